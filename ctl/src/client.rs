@@ -17,6 +17,7 @@ use std::time::Duration;
 use goat_core::model::RequestId;
 use goat_proto::MAX_MESSAGE_BYTES;
 use goat_proto::v1::control_client::ControlClient;
+use goat_system::backoff::Backoff;
 use goat_tls::Transport;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
@@ -30,8 +31,7 @@ use retry::retry_reason;
 
 /// Timeout of the last read of a command that the user has interrupted.
 const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(1);
-const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
-const MAX_BACKOFF: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff::new(80, 1_500);
 
 pub type Control = ControlClient<Channel>;
 
@@ -163,7 +163,7 @@ impl Client {
         // Limit each attempt, so that an unresponsive manager leaves time for the others.
         let share = (within / self.addresses.len() as u32).max(NEXT_MANAGER_AFTER);
         let mut reasons: Vec<Option<String>> = vec![None; self.addresses.len()];
-        let (mut attempts, mut backoff, mut is_any_reached) = (Attempts::new(), INITIAL_BACKOFF, false);
+        let (mut attempts, mut backoff, mut is_any_reached) = (Attempts::new(), BACKOFF, false);
         loop {
             let first = self.preferred.get();
             for step in 0..self.addresses.len() {
@@ -189,9 +189,7 @@ impl Client {
             if left.is_zero() {
                 return Err(self.unreachable(started.elapsed(), &reasons));
             }
-            // Add up to 50 % of jitter, so that many clients do not retry at the same time.
-            sleep(backoff.mul_f64(1.0 + rand::random::<f64>() / 2.0).min(left)).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            sleep(backoff.next_delay().min(left)).await;
         }
     }
 

@@ -6,8 +6,8 @@ pub mod schedule;
 
 use goat_core::archive::{RowCounts, SnapshotHeader, Writer};
 use goat_raft_store::Error;
+use goat_system::clock;
 
-use crate::clock;
 use crate::raft::Group;
 
 /// Approximate size of a chunk; well below the limit of a message.

@@ -12,10 +12,10 @@ use goat_core::model::{Authority, ClusterId, JoinSecrets, Secret};
 use goat_core::state::Security;
 use goat_core::state::command::{Action, Outcome};
 use goat_raft_store::Storage;
+use goat_system::task_set::TaskSet;
 use goat_tls::token::new_secret;
 use goat_tls::{Role, Transport};
 
-use crate::clock;
 use crate::config::{Config, Options};
 use crate::identity::is_already_applied;
 use crate::join::NewManager;
@@ -25,7 +25,6 @@ use crate::raft::proposer::Error;
 use crate::raft::{Group, ManagerIdentity};
 use crate::security;
 use crate::security::issue::issue;
-use crate::taskset::TaskSet;
 
 /// The id of the first manager.
 const FIRST_MANAGER_ID: u64 = 1;
@@ -65,7 +64,7 @@ fn prepare_data_dir(manager: &NewManager) -> anyhow::Result<ClusterId> {
             other.cluster
         ),
         None => {
-            let cluster = ClusterId::from_bits(clock::random());
+            let cluster = ClusterId::from_bits(rand::random());
             ManagerIdentity { id: FIRST_MANAGER_ID, cluster }.claim(dir)?;
             Ok(cluster)
         }

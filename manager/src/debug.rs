@@ -8,11 +8,11 @@ use goat_core::state::RowHash;
 use goat_observe::LogBuffer;
 use goat_observe::metric::render;
 use goat_proto::v1::{DebugReport, DirectorySize};
+use goat_system::clock;
 use prometheus_client::registry::Registry;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tracing::warn;
 
-use crate::clock;
 use crate::config::Config;
 use crate::raft::Group;
 

@@ -46,12 +46,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::PollNext;
-use futures::{Stream, StreamExt, stream};
+use futures::stream::{self, PollNext};
+use futures::{Stream, StreamExt};
 use goat_core::lease::LeasePolicy;
 use goat_core::model::NodeId;
 use goat_proto::v1::dispatcher_server::Dispatcher as DispatcherService;
 use goat_proto::v1::{self, manager_message, worker_message};
+use goat_system::task_set::TaskSet;
 use goat_tls::Caller;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -62,15 +63,6 @@ use tonic::{Request, Response, Status, Streaming, async_trait};
 use crate::metrics::meters::DispatcherMeters;
 use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
-use crate::taskset::TaskSet;
-
-pub use logs::{LogChunks, MESSAGE_BYTES};
-pub use orphans::{MAX_CONTAINERS, MAX_REQUEST_BYTES as MAX_ORPHANS_REQUEST_BYTES};
-pub use servers::DispatcherServers;
-pub use session_manager::SessionManager;
-
-pub(crate) use relay::until_broken;
-
 use duplicate_agent::LeaseQuery;
 use heartbeats::PendingHeartbeats;
 use image_queries::ImageQueries;
@@ -78,6 +70,13 @@ use log_budget::LogBudgets;
 use proposal_queue::ProposalQueue;
 use session_handle::SessionHandle;
 use worker_quotas::{WorkerQuotas, permit};
+
+pub use logs::{LogChunks, MESSAGE_BYTES};
+pub use orphans::{MAX_CONTAINERS, MAX_REQUEST_BYTES as MAX_ORPHANS_REQUEST_BYTES};
+pub use servers::DispatcherServers;
+pub use session_manager::SessionManager;
+
+pub(crate) use relay::until_broken;
 
 /// Timeout of a worker's first message.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);

@@ -97,3 +97,9 @@ impl Duty {
         }
     }
 }
+
+impl From<Duty> for &'static str {
+    fn from(duty: Duty) -> Self {
+        duty.as_str()
+    }
+}

@@ -11,13 +11,12 @@ use goat_core::state::State;
 use goat_core::state::change::ChangeSet;
 use goat_proto::convert::WireEnum;
 use goat_proto::v1;
+use goat_system::clock;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
-use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::watch;
+use tokio::sync::{broadcast, watch};
 
-use crate::clock;
 use crate::machine::View;
 use crate::raft::{Group, leader_of};
 

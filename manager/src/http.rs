@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use async_trait::async_trait;
 use goat_observe::{HttpEndpoints, Readiness, http};
+use goat_system::task_set::TaskSet;
 use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
@@ -16,7 +17,6 @@ use crate::duty::Duty;
 use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
 use crate::raft::proposer::Error;
-use crate::taskset::TaskSet;
 
 /// Monitoring repeats the request, and does not wait long.
 const READY_TIMEOUT: Duration = Duration::from_secs(1);

@@ -4,48 +4,16 @@
 //!
 //! A simulation runs several managers in one process and interrupts their duties at any time: [`DutyInterrupts`].
 
-use std::fmt;
-use std::future::{Future, pending};
+use std::future::pending;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use goat_core::model::NodeState;
 use goat_core::state::command::Action;
+use goat_system::task_set::{DutyInterrupts, TaskSet};
 
-use crate::duty::Duty;
 use crate::machine::View;
 use crate::raft::Group;
-
-type Interrupt = dyn Fn(Duty) -> BoxFuture<'static, ()> + Send + Sync;
-
-/// Interrupts of one manager's duties. The default interrupts none. Clones share the source.
-#[derive(Clone, Default)]
-pub struct DutyInterrupts(Option<Arc<Interrupt>>);
-
-impl fmt::Debug for DutyInterrupts {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("DutyInterrupts").field(&self.0.is_some()).finish()
-    }
-}
-
-impl DutyInterrupts {
-    /// Calls `interrupt` when a duty starts. The duty ends when the returned future does, and panics when it panics.
-    pub fn new(interrupt: impl Fn(Duty) -> BoxFuture<'static, ()> + Send + Sync + 'static) -> Self {
-        Self(Some(Arc::new(interrupt)))
-    }
-
-    /// Runs a duty until it ends or is interrupted.
-    pub(crate) async fn run(self, duty: Duty, work: impl Future<Output = ()>) {
-        let Some(interrupt) = self.0 else { return work.await };
-        tokio::select! {
-            biased;
-            () = interrupt(duty) => {}
-            () = work => {}
-        }
-    }
-}
 
 /// The target of the requested fault, if the fault is of this kind.
 #[cfg(debug_assertions)]
@@ -64,12 +32,16 @@ fn is_requested(kind: &str, name: &str) -> bool {
     target(kind).is_some_and(|target| target == name)
 }
 
-/// Runs a duty's work, or panics or returns early if that fault was requested.
-pub(crate) async fn into_duty(name: &'static str, work: impl Future<Output = ()>) {
-    assert!(!is_requested("panic", name), "injected by a test");
-    if !is_requested("end", name) {
-        work.await;
-    }
+/// Makes a duty panic or end at its start, if that fault was requested.
+pub(crate) fn duty_interrupts() -> DutyInterrupts {
+    DutyInterrupts::new(|name| {
+        Box::pin(async move {
+            assert!(!is_requested("panic", name), "injected by a test");
+            if !is_requested("end", name) {
+                pending::<()>().await;
+            }
+        })
+    })
 }
 
 /// Panics if each plan must panic.
@@ -119,7 +91,7 @@ pub(crate) fn stall(group: &Group) {
     }
     if is_requested("stall", "runtime") {
         let threads = tokio::runtime::Handle::current().metrics().num_workers();
-        let tasks = crate::taskset::TaskSet::new("stall");
+        let tasks = TaskSet::new("stall");
         for _ in 0..threads {
             tasks.spawn("stall", async { park_forever() });
         }
@@ -127,7 +99,7 @@ pub(crate) fn stall(group: &Group) {
     if is_requested("stall", "state-machine") {
         let raft = group.raft().clone();
         let stalled = async move { drop(raft.with_state_machine(|_| Box::pin(pending::<()>())).await) };
-        crate::taskset::TaskSet::new("stall").spawn("stall", stalled);
+        TaskSet::new("stall").spawn("stall", stalled);
     }
 }
 

@@ -17,7 +17,6 @@ use tokio::time::Instant;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
-use crate::clock;
 use crate::raft::ManagerIdentity;
 use crate::security;
 
@@ -111,7 +110,7 @@ pub async fn join_cluster_over(
     };
     let certificate_request = token.map(|_| CertificateRequest::new()).transpose()?;
     let request = JoinManagerRequest {
-        request_id: RequestId::from_bits(clock::random()).to_string(),
+        request_id: RequestId::from_bits(rand::random()).to_string(),
         name: manager.name.clone(),
         address: manager.address.clone(),
         secret: token.map(|token| token.secret().to_owned()).unwrap_or_default(),

@@ -12,6 +12,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use goat_core::lease::LeasePolicy;
+use goat_system::task_set::TaskSet;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use tracing::info;
 
@@ -20,7 +21,6 @@ use crate::duty::Duty;
 use crate::panics::PlannerPanics;
 use crate::raft::Group;
 use crate::security::rotation;
-use crate::taskset::TaskSet;
 
 const STOP_GRACE: Duration = Duration::from_secs(5);
 

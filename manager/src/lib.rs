@@ -38,7 +38,6 @@
 
 pub mod backup;
 pub mod bootstrap;
-pub mod clock;
 pub mod config;
 pub mod connections;
 pub mod control;
@@ -64,9 +63,9 @@ pub mod panics;
 pub mod ping_service;
 pub mod quota;
 pub mod raft;
+pub mod replicated_clock;
 pub mod security;
 pub mod server;
 pub mod streams;
-pub mod taskset;
 pub mod trace_links;
 pub mod worker_problems;

@@ -19,9 +19,9 @@ use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, watch};
 
-use crate::clock::ReplicatedClock;
 use crate::directory::Directory;
 use crate::locks::HeldLock;
+use crate::replicated_clock::ReplicatedClock;
 
 /// Number of change sets that a slow reader may fall behind before it has to read the whole state again.
 const CHANGE_QUEUE: usize = 4_096;

@@ -13,8 +13,9 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use goat_system::task_set;
+
 use crate::duty::Duty;
-use crate::taskset;
 
 const FILE: &str = "planner-panics";
 const MIN_DELAY: Duration = Duration::from_secs(1);
@@ -70,7 +71,7 @@ pub fn abort_on_panic(planner_panics: PlannerPanics) {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         print(info);
-        if let Some(task) = taskset::current() {
+        if let Some(task) = task_set::current() {
             eprintln!("error: the task {task:?} of this manager panicked: aborting the process");
             if task == Duty::Planner.as_str() {
                 planner_panics.record();

@@ -44,29 +44,30 @@ use std::time::Duration;
 use goat_core::model::ClusterId;
 use goat_proto::v1::RaftMessage;
 use goat_raft_store::{LogStore, Member, StateMachineStore, Storage, TypeConfig};
+use goat_system::clock;
+use goat_system::task_set::TaskSet;
 use openraft::alias::WatchReceiverOf;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use openraft::{Instant, RaftMetrics, ServerState};
 use tonic::Status;
 
 use crate::backup::schedule::BackupStatusCell;
-use crate::clock;
 use crate::config::Config;
 use crate::machine::{Machine, View};
 use crate::metrics::meters::Meters;
-use crate::taskset::TaskSet;
 use crate::trace_links::TraceLinks;
 use crate::worker_problems::WorkerProblems;
-pub use manager_identity::{KnownPeers, ManagerIdentity};
-
 use admission::LocalLog;
 use follower::Acknowledged;
 use leader_contact::LeaderContact;
 use network::Network;
 use peers::Peers;
-pub use reachability::LinkStats;
 use reachability::PeerReachability;
 use timing::ElectionTiming;
+
+pub use manager_identity::{KnownPeers, ManagerIdentity};
+
+pub use reachability::LinkStats;
 
 pub type Raft = openraft::Raft<TypeConfig, StateMachineStore<Machine>>;
 pub type Metrics = RaftMetrics<TypeConfig>;

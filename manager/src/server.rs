@@ -15,6 +15,7 @@ use goat_proto::v1::raft_server::RaftServer;
 use goat_raft_store::Storage;
 use goat_system::notify as systemd;
 use goat_system::stall::Watchdog;
+use goat_system::task_set::{DutyInterrupts, TaskSet};
 use goat_tls::{Listener, Network, Transport};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -22,9 +23,7 @@ use tonic::service::Routes;
 use tower_layer::Stack;
 use tracing::{info, warn};
 
-use crate::backup;
 use crate::config::Config;
-use crate::connections;
 use crate::control::exec::{Exec, MAX_EXEC_MESSAGE_BYTES};
 use crate::control::{Control, MAX_REQUEST_BYTES};
 use crate::debug::DebugReporter;
@@ -32,22 +31,17 @@ use crate::dispatcher::{Dispatcher, DispatcherServers, SessionManager};
 use crate::duty::Duty;
 use crate::events::{self, Events};
 use crate::files::{Files, MAX_FILE_REQUEST_BYTES};
-use crate::http;
 use crate::identity::Identity;
-use crate::inject::{self, DutyInterrupts};
-use crate::leader;
-use crate::leader_watchdog;
 use crate::machine::View;
-use crate::metrics::{self, rpc::RpcMetrics};
-use crate::notify;
+use crate::metrics::rpc::RpcMetrics;
 use crate::panics::PlannerPanics;
 use crate::ping_service::Presence;
 use crate::raft::group_cell::GroupCell;
 use crate::raft::peers::Peers;
 use crate::raft::service::Service;
 use crate::raft::{Error, Group, ManagerIdentity, admission};
-use crate::security::{self, gate::GateLayer};
-use crate::taskset::TaskSet;
+use crate::security::gate::GateLayer;
+use crate::{backup, connections, http, inject, leader, leader_watchdog, metrics, notify, security};
 
 /// The request, the vote and the first commit of the new leader: three round trips of up to 300 ms and fsyncs of up to
 /// 200 ms.
@@ -75,14 +69,14 @@ pub struct Environment {
     pub storage: Option<Storage>,
     /// Ends the process if the manager hangs.
     pub watchdog: Option<Watchdog>,
-    /// Faults of a simulation.
-    pub interrupts: DutyInterrupts,
+    /// Faults of a simulation, instead of those of [`inject`].
+    pub interrupts: Option<DutyInterrupts>,
 }
 
 impl Environment {
     /// A simulated network and database, without a watchdog.
     pub fn simulated(network: Network, storage: Storage, interrupts: DutyInterrupts) -> Self {
-        Self { network, storage: Some(storage), watchdog: None, interrupts }
+        Self { network, storage: Some(storage), watchdog: None, interrupts: Some(interrupts) }
     }
 }
 
@@ -103,9 +97,10 @@ pub async fn run(
             config.listen
         )
     })?;
-    let (group_cell, tasks) = (GroupCell::default(), TaskSet::new("manager").with_interrupts(environment.interrupts));
-    let server_stop = CancellationToken::new();
-    let (sessions, rpcs) = (SessionManager::default(), RpcMetrics::default());
+    let interrupts = environment.interrupts.unwrap_or_else(inject::duty_interrupts);
+    let (group_cell, tasks) = (GroupCell::default(), TaskSet::new("manager").with_interrupts(interrupts));
+
+    let (sessions, rpcs, server_stop) = (SessionManager::default(), RpcMetrics::default(), CancellationToken::new());
     let registry = Arc::new(metrics::registry(group_cell.clone(), sessions.clone(), rpcs.clone()));
     let debug = DebugReporter::new(config.clone(), registry.clone(), log);
     let services = Services { sessions, events: Events::default(), rpcs, debug };

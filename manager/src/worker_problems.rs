@@ -3,9 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use goat_system::clock;
 use parking_lot::Mutex;
-
-use crate::clock;
 
 /// Time for which a problem is shown after it was last noticed: three searches of a worker for containers of other
 /// nodes. A refused agent tries again every second.

@@ -1,4 +1,4 @@
-//! Replaces small files atomically: after a crash a file has its old contents or its new ones, never a mixture.
+//! Writes files atomically: after a crash a file has its old contents or its new ones, never a mixture.
 //!
 //! Everything here blocks; async callers use `spawn_blocking`.
 
@@ -37,6 +37,51 @@ pub fn replace(path: &Path, bytes: &[u8], durability: Durability) -> io::Result<
     if durability == Durability::Machine { sync_parent(path) } else { Ok(()) }
 }
 
+/// A file that is written in pieces and gets its name when it is complete. An incomplete file is deleted when dropped.
+#[derive(Debug)]
+pub struct TempFile {
+    pub file: File,
+    path: PathBuf,
+}
+
+impl TempFile {
+    /// Creates a file with mode 0600. Fails if the file exists.
+    pub fn create(path: &Path) -> io::Result<Self> {
+        let file = OpenOptions::new().write(true).create_new(true).mode(MODE).open(path)?;
+        Ok(Self { file, path: path.to_owned() })
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Makes the file durable at `path`, and replaces a file that exists there.
+    pub fn persist(self, path: &Path) -> io::Result<()> {
+        self.file.sync_all()?;
+        fs::rename(&self.path, path)?;
+        sync_parent(path)
+    }
+
+    /// Makes the file durable at `path`. Fails if a file exists there.
+    pub fn persist_new(self, path: &Path) -> io::Result<()> {
+        self.file.sync_all()?;
+        match fs::hard_link(&self.path, path) {
+            Ok(()) => drop(self),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Err(error),
+            // Some file systems do not support links.
+            Err(_) => fs::rename(&self.path, path)?,
+        }
+        sync_parent(path)
+    }
+}
+
+impl Drop for TempFile {
+    fn drop(&mut self) {
+        // Fails after a rename.
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
 /// Makes the creations, renames and removals in a directory durable.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
@@ -68,6 +113,24 @@ mod tests {
             assert_eq!(fs::read_to_string(&path).expect("read"), text);
         }
         assert_eq!(fs::metadata(&path).expect("metadata").permissions().mode() & 0o777, 0o600);
+        assert_eq!(fs::read_dir(dir.path()).expect("listed").count(), 1);
+    }
+
+    #[test]
+    fn a_temporary_file_replaces_another_file_only_on_request_and_is_never_left() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("backup");
+        let written = |text: &str| {
+            let mut temporary = TempFile::create(&dir.path().join("partial")).expect("the previous one is gone");
+            temporary.file.write_all(text.as_bytes()).expect("written");
+            temporary
+        };
+        drop(written("incomplete"));
+        written("one").persist_new(&path).expect("persisted");
+        written("two").persist_new(&path).expect_err("the file exists");
+        assert_eq!(fs::read(&path).expect("read"), b"one");
+        written("three").persist(&path).expect("persisted");
+        assert_eq!(fs::read(&path).expect("read"), b"three");
         assert_eq!(fs::read_dir(dir.path()).expect("listed").count(), 1);
     }
 

@@ -12,9 +12,12 @@
 #![forbid(unsafe_code)]
 
 pub mod atomic_file;
+pub mod backoff;
+pub mod clock;
 pub mod config_file;
 pub mod error_chain;
 pub mod man;
 pub mod notify;
 pub mod size;
 pub mod stall;
+pub mod task_set;

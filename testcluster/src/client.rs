@@ -12,10 +12,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use goat_proto::MAX_MESSAGE_BYTES;
-use goat_proto::v1;
 use goat_proto::v1::control_client::ControlClient;
 use goat_proto::v1::identity_client::IdentityClient;
+use goat_proto::{MAX_MESSAGE_BYTES, v1};
+use goat_system::backoff::Backoff;
 use goat_tls::{Connector, Credentials, Role, Transport};
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
@@ -24,8 +24,7 @@ use tonic::{Code, Request, Response, Status};
 use crate::error::Error;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-const BACKOFF: Duration = Duration::from_millis(10);
-const MAX_BACKOFF: Duration = Duration::from_millis(200);
+const BACKOFF: Backoff = Backoff::new(14, 270);
 /// A connection to a paused or isolated manager is closed after the sum of these.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -160,8 +159,7 @@ impl Client {
             );
             failures += 1;
             if failures % self.controls.len() == 0 {
-                tokio::time::sleep(backoff).await;
-                backoff = (backoff * 2).min(MAX_BACKOFF);
+                backoff.wait().await;
             }
         }
     }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use goat_system::task_set::TaskSet;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
@@ -15,7 +16,6 @@ use crate::cluster::{Cluster, MemberStatus};
 use crate::error::Error;
 use crate::layout::Layout;
 use crate::shape::Shape;
-use crate::taskset::TaskSet;
 
 pub use client::ControlClient;
 
@@ -118,14 +118,14 @@ pub fn serve(cluster: Arc<Cluster>, tasks: &TaskSet, down: &CancellationToken) -
     let path = cluster.layout().control_socket();
     let listener = UnixListener::bind(&path).map_err(Error::io("listen on", &path))?;
     let (connections, down) = (tasks.clone(), down.clone());
-    tasks.spawn(async move {
+    tasks.spawn("control", async move {
         loop {
             let Ok((stream, _)) = listener.accept().await else {
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             };
             let (cluster, down) = (cluster.clone(), down.clone());
-            connections.spawn(async move {
+            connections.spawn("connection", async move {
                 // The client may have disconnected.
                 let _ = serve_connection(&cluster, stream, &down).await;
             });

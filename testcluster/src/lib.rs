@@ -44,7 +44,6 @@ pub mod slow_disk;
 pub mod stall_detector;
 pub mod subnet;
 pub mod supervisor;
-pub mod taskset;
 pub mod timeline;
 pub mod tracer;
 pub mod up;

@@ -11,13 +11,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use goat_proto::v1;
+use goat_system::task_set::TaskSet;
 use tokio::io::{AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::client::Client;
 use crate::echo;
 use crate::error::Error;
-use crate::taskset::TaskSet;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
@@ -49,7 +49,7 @@ pub async fn open(at: SocketAddr, client: Client, tasks: &TaskSet) -> Result<(),
     let replicas = Arc::new(Replicas::default());
     let known = replicas.clone();
     let client = client.with_limits(Duration::from_millis(500), Duration::from_secs(1));
-    tasks.spawn(async move {
+    tasks.spawn("load balancer", async move {
         loop {
             if let Ok(addresses) = running_replicas(&client).await {
                 *known.addresses.lock().expect("no panic holds it") = addresses;
@@ -58,12 +58,12 @@ pub async fn open(at: SocketAddr, client: Client, tasks: &TaskSet) -> Result<(),
         }
     });
     let connections = tasks.clone();
-    tasks.spawn(async move {
+    tasks.spawn("load balancer", async move {
         loop {
             match listener.accept().await {
                 Ok((inbound, _)) if replicas.connections.load(Ordering::Relaxed) < MAX_CONNECTIONS => {
                     let replicas = replicas.clone();
-                    connections.spawn(async move {
+                    connections.spawn("connection", async move {
                         replicas.connections.fetch_add(1, Ordering::Relaxed);
                         replicas.serve(inbound).await;
                         replicas.connections.fetch_sub(1, Ordering::Relaxed);

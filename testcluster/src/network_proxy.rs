@@ -6,10 +6,10 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use goat_system::task_set::TaskSet;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -17,7 +17,6 @@ use crate::error::Error;
 use crate::layout::{Layout, Member};
 use crate::proxied_connection::{LinkRules, ProxiedConnection, listen};
 use crate::shape::Transmitter;
-use crate::taskset::TaskSet;
 
 pub use crate::proxied_connection::LinkRule;
 
@@ -68,7 +67,7 @@ impl NetworkProxy {
             transmitters: self.transmitters.clone(),
             tasks: tasks.clone(),
         };
-        tasks.spawn(acceptor.run(listener));
+        tasks.spawn("network proxy", acceptor.run(listener));
         self.open.lock().expect("no panic holds it").insert(member, tasks);
         Ok(())
     }
@@ -137,7 +136,7 @@ impl Acceptor {
             let connection =
                 ProxiedConnection { rules: self.rules.subscribe(), from, to: self.to.clone(), transmitters };
             let target = self.target;
-            self.tasks.spawn(async move {
+            self.tasks.spawn("network proxy", async move {
                 // Both ends notice a broken connection themselves.
                 let _ = connection.forward(inbound, target).await;
             });
@@ -190,10 +189,10 @@ mod tests {
         let echoes = tasks.clone();
         let (count_bytes, received_bytes) = watch::channel(0);
         let count_bytes = Arc::new(count_bytes);
-        tasks.spawn(async move {
+        tasks.spawn("network proxy", async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let count_bytes = count_bytes.clone();
-                echoes.spawn(async move {
+                echoes.spawn("echo", async move {
                     let mut buffer = [0; 64];
                     while let Ok(bytes @ 1..) = stream.read(&mut buffer).await {
                         count_bytes.send_modify(|received_bytes| *received_bytes += bytes);

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use goat_system::atomic_file::{self, Durability};
 use nix::sys::signal::Signal;
 
 use crate::error::Error;
@@ -36,10 +37,9 @@ impl PidFile {
     pub fn add(&mut self, id: ProcessId) -> Result<(), Error> {
         self.processes.retain(ProcessId::is_alive);
         self.processes.push(id);
-        let next = self.path.with_extension("new");
+
         let text = serde_json::to_vec(&self.processes).expect("the list can be serialized");
-        std::fs::write(&next, text).map_err(Error::io("write", &next))?;
-        std::fs::rename(&next, &self.path).map_err(Error::io("write", &self.path))
+        atomic_file::replace(&self.path, &text, Durability::Process).map_err(Error::io("write", &self.path))
     }
 
     /// Kills the processes that are still running, waits until they have ended, and returns their number.

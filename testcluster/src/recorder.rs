@@ -9,13 +9,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
+use goat_system::task_set::TaskSet;
 use serde::Serialize;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::client::{Client, request_id};
 use crate::error::Error;
-use crate::taskset::TaskSet;
 use crate::writer::{REQUEST_TIMEOUT, RETRY_INTERVAL, WriteLog, Writer};
 
 /// Timeout of one attempt. A follower that forwards a request waits for a new leader meanwhile.
@@ -75,7 +75,7 @@ impl Recorder {
                 count: counter.clone(),
                 stop: stopped.clone(),
             };
-            tasks.spawn(writer.run());
+            tasks.spawn("recorder", writer.run());
         }
         Self { write_log, count, stop, tasks, client: client.clone() }
     }

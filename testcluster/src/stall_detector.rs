@@ -5,10 +5,9 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use goat_system::clock::now_ms;
+use goat_system::task_set::TaskSet;
 use tokio::time::Instant;
-
-use crate::taskset::TaskSet;
-use crate::witness::now_ms;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const STOP_GRACE: Duration = Duration::from_secs(1);
@@ -40,7 +39,7 @@ impl StallDetector {
     pub fn start() -> Self {
         let (log, tasks) = (Arc::<Mutex<StallLog>>::default(), TaskSet::new("stall-detector"));
         let shared_log = log.clone();
-        tasks.spawn(async move {
+        tasks.spawn("stall detector", async move {
             loop {
                 let due = Instant::now() + CHECK_INTERVAL;
                 tokio::time::sleep_until(due).await;

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use goat_system::task_set::TaskSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::client::Client;
@@ -11,7 +12,6 @@ use crate::cluster::{Cluster, Options};
 use crate::control;
 use crate::error::Error;
 use crate::layout::Member;
-use crate::taskset::TaskSet;
 
 const STOP_GRACE: Duration = Duration::from_secs(3);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);

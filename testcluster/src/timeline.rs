@@ -3,10 +3,9 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use goat_system::clock::now_ms;
 use serde::Serialize;
 use tokio::time::Instant;
-
-use crate::witness::now_ms;
 
 /// One event.
 #[derive(Debug, Clone, Serialize)]

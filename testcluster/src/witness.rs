@@ -14,14 +14,15 @@ mod task_run;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
+use goat_system::clock::now_ms;
+use goat_system::task_set::TaskSet;
 use tokio::sync::watch;
 
 use crate::error::Error;
 use crate::layout::{Layout, Member};
 use crate::runtime::RuntimeKind;
-use crate::taskset::TaskSet;
 
 pub use task_run::{Overlap, TaskRun, ended_ms, most_at_once, overlaps, refilled_ms};
 
@@ -29,11 +30,6 @@ const STOP_GRACE: Duration = Duration::from_secs(2);
 /// Start times of a container that differ by less belong to the same start. The time of an event is slightly later than
 /// the time that `inspect` returns.
 const SAME_START_MS: u64 = 500;
-
-/// The current Unix time, on the same clock that the runtimes use.
-pub fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
-}
 
 /// All task runs so far, by the runtime's name of the instance.
 #[derive(Debug, Default, Clone)]

@@ -16,7 +16,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("manager", &["goat-core", "goat-observe", "goat-proto", "goat-raft-store", "goat-system", "goat-tls"]),
     ("worker", &["goat-core", "goat-observe", "goat-proto", "goat-system", "goat-tls"]),
     ("ctl", &["goat-core", "goat-observe", "goat-proto", "goat-system", "goat-tls"]),
-    ("testcluster", &["goat-proto", "goat-tls"]),
+    ("testcluster", &["goat-proto", "goat-system", "goat-tls"]),
 ];
 /// The crates in this directory may depend on every crate.
 const UNRESTRICTED_DIR: &str = "tests";

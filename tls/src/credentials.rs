@@ -1,13 +1,12 @@
 //! A member's key, its certificate, and the authorities that it trusts, in one PEM file so that they are always
 //! consistent.
 
-use std::fmt;
-use std::fs;
-use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::SystemTime;
+use std::{fmt, fs, io};
 
+use ::pem::{EncodeConfig, LineEnding, Pem};
 use goat_system::atomic_file::{self, Durability};
 use rcgen::{CertificateParams, KeyPair};
 use ring::digest::{SHA256, digest};
@@ -239,11 +238,5 @@ pub(crate) fn pem(certificate: &CertificateDer<'static>) -> String {
 }
 
 fn encode_pem(label: &str, bytes: &[u8]) -> String {
-    let body = data_encoding::BASE64.encode(bytes);
-    let mut text = format!("-----BEGIN {label}-----\n");
-    for line in body.as_bytes().chunks(64) {
-        text += std::str::from_utf8(line).expect("base 64 is ASCII");
-        text.push('\n');
-    }
-    text + &format!("-----END {label}-----\n")
+    ::pem::encode_config(&Pem::new(label, bytes), EncodeConfig::new().set_line_ending(LineEnding::LF))
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use goat_core::model::image::architecture;
 use goat_core::model::validate::node::MAX_LABELS;
 use goat_core::model::{Driver, Inventory};
+use goat_system::task_set::TaskSet;
 use goat_tls::Transport;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, mpsc, watch};
@@ -31,7 +32,6 @@ use crate::outbox::Outbox;
 use crate::reconciler::{self, adopt};
 use crate::runtime::{self, Runtimes};
 use crate::task_files::TaskFiles;
-use crate::taskset::TaskSet;
 use crate::{credentials, durable, http, image_gc, notify, peers, session, task_gc};
 
 /// How long the agent's background tasks may take to stop.
@@ -57,8 +57,8 @@ pub enum Error {
          and run `goat-worker join`"
     )]
     Removed { node: goat_core::model::NodeId, dir: PathBuf },
-    #[error("the agent's background task {0:?} has ended: start the agent again, which adopts all tasks")]
-    DutyEnded(&'static str),
+    #[error("{0}: start the agent again, which adopts all tasks")]
+    DutyEnded(String),
     #[error("{0}")]
     Runtime(runtime::Error),
     #[error(
@@ -153,7 +153,7 @@ async fn wait_for_end(
         biased;
         () = stop.cancelled() => Ok(()),
         () = node_removed.notified() => Err(removed),
-        duty = tasks.ended_duty() => Err(Error::DutyEnded(duty)),
+        cause = tasks.failed() => Err(Error::DutyEnded(cause)),
     }
 }
 

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use goat_core::model::HealthCheck;
+use goat_system::clock;
 use tokio::time::Instant;
 use tracing::debug;
 
-use crate::clock;
 use crate::runtime::Runtime;
 use crate::task::TaskMeta;
 

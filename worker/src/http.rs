@@ -7,10 +7,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use goat_observe::{HttpEndpoints, Readiness, http};
 use goat_proto::convert::WireEnum as _;
+use goat_system::task_set::TaskSet;
 use tokio::net::TcpListener;
 
 use crate::metrics::{MetricSources, registry};
-use crate::taskset::TaskSet;
 
 /// Starts to listen and serves until `tasks` is stopped.
 pub async fn serve(at: SocketAddr, sources: MetricSources, tasks: &TaskSet) -> io::Result<()> {

@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use goat_core::lease::WorkerLease;
 use goat_core::model::OnDisconnect;
+use goat_system::clock;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tracing::warn;
 
-use crate::clock;
 use crate::durable::Error;
 
 pub use file::LeaseFile;

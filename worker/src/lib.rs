@@ -39,7 +39,6 @@
 
 pub mod address;
 pub mod agent;
-pub mod clock;
 pub mod config;
 pub mod credentials;
 pub mod disk;
@@ -63,4 +62,3 @@ pub mod session;
 pub mod task;
 pub mod task_files;
 pub mod task_gc;
-pub mod taskset;

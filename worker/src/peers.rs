@@ -15,12 +15,12 @@ use goat_core::isolation::{
 use goat_core::model::NodeId;
 use goat_proto::v1;
 use goat_proto::v1::presence_client::PresenceClient;
+use goat_system::clock;
 use goat_tls::{Connector, Role, Transport};
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tracing::{info, warn};
 
-use crate::clock;
 use crate::identity::{Identity, PeerWorker};
 use crate::lease::Lease;
 
@@ -162,7 +162,7 @@ mod tests {
     use tokio::sync::{Notify, mpsc};
 
     use super::*;
-    use crate::taskset::TaskSet;
+    use goat_system::task_set::TaskSet;
 
     type Accepted = (Box<dyn RawStream>, SocketAddr);
 

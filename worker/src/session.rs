@@ -26,6 +26,7 @@ use goat_core::model::Inventory;
 use goat_core::model::address::is_unreachable;
 use goat_core::state::command::TaskReport;
 use goat_proto::v1;
+use goat_system::task_set::TaskSet;
 use tokio::sync::{Notify, watch};
 use tracing::{info, warn};
 
@@ -35,7 +36,6 @@ use crate::metrics::Meters;
 use crate::outbox::Outbox;
 use crate::reconciler::{Handle, ReconcilerClosed};
 use crate::runtime::Runtimes;
-use crate::taskset::TaskSet;
 
 pub use manager_connector::ManagerConnector;
 

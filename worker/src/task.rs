@@ -130,7 +130,7 @@ impl TaskRecord {
 
     /// Whether the machine has rebooted since the program was started.
     pub fn is_from_another_boot(&self) -> bool {
-        self.boot_id.as_ref().is_some_and(|boot_id| *boot_id != crate::clock::boot_id())
+        self.boot_id.as_ref().is_some_and(|boot_id| *boot_id != goat_system::clock::boot_id())
     }
 
     /// Whether the program was started; it must not be started again.
@@ -141,7 +141,7 @@ impl TaskRecord {
     /// Records that the program runs. A task with a health check stays `starting` until the check has passed.
     pub fn mark_started(&mut self, container_id: String, started_at_ms: u64) {
         self.container_id.get_or_insert(container_id);
-        self.boot_id.get_or_insert_with(crate::clock::boot_id);
+        self.boot_id.get_or_insert_with(goat_system::clock::boot_id);
         let started_at_ms = *self.started_at_ms.get_or_insert(started_at_ms);
         if self.state < TaskState::Running {
             self.state = if self.meta.health.is_some() { TaskState::Starting } else { TaskState::Running };

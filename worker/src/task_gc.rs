@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use goat_core::model::node::RUNTIME_DOWN;
 use goat_core::model::{Inventory, TaskId};
+use goat_system::clock;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use crate::clock;
 use crate::inventory::DISK_PRESSURE;
 use crate::runtime::{Error, ObservedState, ObservedTask, Runtime, Runtimes};
 

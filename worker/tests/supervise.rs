@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use goat_core::model::{Driver, NodeId, OnDisconnect, ServiceId, ServiceSpec, TaskId};
+use goat_system::task_set::TaskSet;
 use goat_worker::runtime::Runtime;
 use goat_worker::runtime::process::ProcessRuntime;
 use goat_worker::task::{StartRequest, TaskMeta};
-use goat_worker::taskset::TaskSet;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -14,7 +14,7 @@ use tar::{Builder, Header};
 use tonic::Streaming;
 
 use super::CommandContext;
-use super::snapshot::{TempFile, io_failure};
+use super::snapshot::{io_failure, temp_file_for};
 use crate::exit::{Failure, print_stderr};
 use crate::output::{format_bytes, rfc3339};
 use crate::redact::Redactor;
@@ -48,7 +48,7 @@ pub async fn debug(context: &CommandContext, file: Option<PathBuf>) -> Result<()
         let hint = "choose another name with -f: existing files are not overwritten";
         return Err(Failure::failed(format!("{} already exists", path.display())).with_hint(hint));
     }
-    let partial = TempFile::create(&path)?;
+    let partial = temp_file_for(&path)?;
     // This fails if no manager answers.
     let request = GetDebugRequest { own_only: false };
     let reports = context.client.stream(request, async |control, request| control.get_debug(request).await).await?;
@@ -61,7 +61,7 @@ pub async fn debug(context: &CommandContext, file: Option<PathBuf>) -> Result<()
     bundle.managers.sort_by(|a, b| a.name.cmp(&b.name));
     bundle.write(&partial.file).map_err(|error| io_failure("write", &path, &error))?;
     let bytes = partial.file.metadata().map_or(0, |metadata| metadata.len());
-    partial.persist(&path)?;
+    partial.persist_new(&path).map_err(|error| io_failure("make", &path, &error))?;
     bundle.report(context, &path, bytes)
 }
 

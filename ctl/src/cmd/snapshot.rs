@@ -1,14 +1,13 @@
 //! `operator snapshot save` and `inspect`. A file gets its final name once it is complete, verified and synced to disk.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{BufReader, ErrorKind, IsTerminal, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::fs::File;
+use std::io::{BufReader, IsTerminal, Write};
+use std::path::Path;
 
 use goat_core::archive::{self, Reader, SnapshotHeader};
 use goat_core::state::State;
 use goat_proto::v1::{SaveSnapshotRequest, SnapshotPiece};
-use goat_system::atomic_file;
+use goat_system::atomic_file::TempFile;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::json;
 
@@ -16,20 +15,17 @@ use super::CommandContext;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, format_bytes, local_time, rfc3339};
 
-/// Readable by the owner only, since snapshots contain secrets.
-const MODE: u32 = 0o600;
-
 pub async fn save(context: &CommandContext, path: &Path) -> Result<(), Failure> {
     if path.exists() {
         let hint = "choose another name: existing files are not overwritten";
         return Err(Failure::failed(format!("{} already exists", path.display())).with_hint(hint));
     }
-    let partial = TempFile::create(path)?;
+    let partial = temp_file_for(path)?;
     let pieces =
         context.client.stream(SaveSnapshotRequest {}, async |control, request| control.save_snapshot(request).await);
     receive(pieces.await?, &partial).await?;
-    let (head, bytes) = check(&partial.path)?;
-    partial.persist(path)?;
+    let (head, bytes) = check(partial.path())?;
+    partial.persist_new(path).map_err(|error| io_failure("make", path, &error))?;
     if context.out.is_json() {
         return context.out.json(&to_json(path, &head, bytes));
     }
@@ -51,14 +47,14 @@ async fn receive(mut pieces: tonic::Streaming<SnapshotPiece>, partial: &TempFile
             Ok(Some(piece)) => {
                 bar.set_length(piece.rows);
                 bar.set_position(piece.rows_done);
-                (&partial.file).write_all(&piece.data).map_err(|error| io_failure("write", &partial.path, &error))?;
+                (&partial.file).write_all(&piece.data).map_err(|error| io_failure("write", partial.path(), &error))?;
             }
             Ok(None) => break,
             Err(status) => return Err(stream_failure(&status)),
         }
     }
     bar.finish_and_clear();
-    partial.file.sync_all().map_err(|error| io_failure("sync", &partial.path, &error))
+    partial.file.sync_all().map_err(|error| io_failure("sync", partial.path(), &error))
 }
 
 /// Converts the error of a broken stream: either the connection was lost, or the manager refused to continue.
@@ -140,43 +136,11 @@ pub(super) fn io_failure(action: &str, path: &Path, error: &std::io::Error) -> F
     Failure::failed(format!("cannot {action} {}: {error}", path.display()))
 }
 
-/// A temporary file next to the final one. It is deleted when dropped, unless it was persisted.
-#[derive(Debug)]
-pub(super) struct TempFile {
-    pub(super) file: File,
-    path: PathBuf,
-    is_persisted: bool,
-}
-
-impl TempFile {
-    pub(super) fn create(path: &Path) -> Result<Self, Failure> {
-        let name = path.file_name().ok_or_else(|| Failure::usage(format!("{} names no file", path.display())))?;
-        let partial = path.with_file_name(format!("{}.partial-{}", name.to_string_lossy(), std::process::id()));
-        let file = OpenOptions::new().write(true).create_new(true).mode(MODE).open(&partial);
-        let file = file.map_err(|error| io_failure("create", &partial, &error))?;
-        Ok(Self { file, path: partial, is_persisted: false })
-    }
-
-    pub(super) fn persist(mut self, path: &Path) -> Result<(), Failure> {
-        // Create a link instead of renaming, so that a file created in the meantime is not overwritten.
-        match fs::hard_link(&self.path, path) {
-            Ok(()) => drop(fs::remove_file(&self.path)),
-            Err(error) if error.kind() == ErrorKind::AlreadyExists => return Err(io_failure("make", path, &error)),
-            // Some file systems do not support links.
-            Err(_) => fs::rename(&self.path, path).map_err(|error| io_failure("make", path, &error))?,
-        }
-        self.is_persisted = true;
-        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        atomic_file::sync_dir(dir).map_err(|error| io_failure("sync", dir, &error))
-    }
-}
-
-impl Drop for TempFile {
-    fn drop(&mut self) {
-        if !self.is_persisted {
-            let _ = fs::remove_file(&self.path);
-        }
-    }
+/// Creates a temporary file next to `path`.
+pub(super) fn temp_file_for(path: &Path) -> Result<TempFile, Failure> {
+    let name = path.file_name().ok_or_else(|| Failure::usage(format!("{} names no file", path.display())))?;
+    let partial = path.with_file_name(format!("{}.partial-{}", name.to_string_lossy(), std::process::id()));
+    TempFile::create(&partial).map_err(|error| io_failure("create", &partial, &error))
 }
 
 #[cfg(test)]

@@ -2,9 +2,9 @@
 //! read and the write, the changes are applied to the new spec, unless both clients have changed the same field.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use goat_proto::v1::{Service, ServiceReply, ServiceSpec, UpdateServiceRequest};
+use goat_system::backoff::Backoff;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Response};
 
@@ -20,8 +20,7 @@ use crate::spec::SpecFlags;
 use crate::wait::ChangeKind;
 
 /// Delay before retrying after a concurrent update; doubled each time.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(20);
-const MAX_BACKOFF: Duration = Duration::from_millis(500);
+const BACKOFF: Backoff = Backoff::new(30, 750);
 
 /// Changes to a spec.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -99,7 +98,7 @@ async fn update_with_retries(
 ) -> Result<(Service, ServiceSpec, ServiceReply), Failure> {
     let deadline = Instant::now() + context.client.timeout();
     let mut first: Option<(ServiceSpec, ServiceSpec)> = None;
-    let mut pause = INITIAL_BACKOFF;
+    let mut backoff = BACKOFF;
     loop {
         let before = get(context, reference.to_owned(), &ReadFlags { stale: false }).await?;
         let seen = before.spec.clone().unwrap_or_default();
@@ -115,13 +114,12 @@ async fn update_with_retries(
         if let Some(reply) = try_update(context, reference, (before.version, &wanted), how).await? {
             return Ok((before, wanted, reply));
         }
+        let pause = backoff.next_delay();
         if Instant::now() + pause >= deadline {
             let text = format!("{} is being updated continuously by other clients", wanted.name);
             return Err(Failure::failed(text).with_hint("nothing was changed; repeat the command, or raise --timeout"));
         }
-        // Add jitter, so that clients that lost against the same update do not retry at the same time.
-        sleep(pause.mul_f64(0.5 + rand::random::<f64>())).await;
-        pause = (pause * 2).min(MAX_BACKOFF);
+        sleep(pause).await;
     }
 }
 

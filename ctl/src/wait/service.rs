@@ -1,8 +1,7 @@
 //! Waits until a service has converged to its spec.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use goat_proto::v1::{GetServiceRequest, ListTasksRequest, Service, Task};
+use goat_system::clock;
 use tokio::time::Instant;
 
 use super::change::Change;
@@ -61,8 +60,8 @@ impl WaitCondition for ConvergenceWait {
         let tasks = client.list_tasks(list).await?.tasks;
         // The task list is newer than the service. The printed count must match the tasks that were evaluated.
         service.replicas_running = tasks.iter().filter(|task| task.state == "running").count() as u32;
-        let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let now = Now { at: Instant::now(), unix_ms: u64::try_from(unix.as_millis()).unwrap_or(u64::MAX) };
+
+        let now = Now { at: Instant::now(), unix_ms: clock::now_ms() };
         let (progress, result) = self.tracker.update(now, &service, &tasks, all);
         // Between its runs, a job has no tasks.
         if service.run.is_none() || is_run_in_progress(&service) {

@@ -1,19 +1,15 @@
 //! Lists, creates and deletes this manager's files in the backup directory.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, BufReader};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use goat_core::archive::{Reader, SnapshotHeader};
-use goat_system::atomic_file;
 
 use super::name::BackupName;
 use super::schedule::Error;
 use crate::raft::Group;
 
-/// Readable only by the owner: the file contains the authority's key.
-const MODE: u32 = 0o600;
 const PARTIAL: &str = ".partial";
 
 /// The backups of one manager. All other files in the directory are ignored.
@@ -63,7 +59,7 @@ impl BackupSet {
         (head.cluster_id == self.cluster && head.created_by == self.manager).then(|| head.clone())
     }
 
-    fn temp_file(&self) -> String {
+    pub(super) fn temp_file(&self) -> String {
         format!(".goat-{}-{}{PARTIAL}", self.cluster, self.manager)
     }
 
@@ -73,35 +69,6 @@ impl BackupSet {
         match fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io("remove", &path)(error)),
             _ => Ok(()),
-        }
-    }
-}
-
-/// A temporary file, which is deleted when this value is dropped, unless [`TempFile::keep`] has renamed it.
-pub(super) struct TempFile {
-    pub(super) file: File,
-    pub(super) path: PathBuf,
-    is_kept: bool,
-}
-
-impl TempFile {
-    pub(super) fn create(dir: &Path, backup_set: &BackupSet) -> Result<Self, Error> {
-        let path = dir.join(backup_set.temp_file());
-        let file = OpenOptions::new().write(true).create_new(true).mode(MODE).open(&path);
-        Ok(Self { file: file.map_err(Error::io("create", &path))?, path, is_kept: false })
-    }
-
-    pub(super) fn keep(mut self, path: &Path) -> Result<(), Error> {
-        fs::rename(&self.path, path).map_err(Error::io("rename to", path))?;
-        self.is_kept = true;
-        atomic_file::sync_parent(path).map_err(Error::io("sync the directory of", path))
-    }
-}
-
-impl Drop for TempFile {
-    fn drop(&mut self) {
-        if !self.is_kept {
-            let _ = fs::remove_file(&self.path);
         }
     }
 }

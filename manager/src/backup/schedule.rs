@@ -15,12 +15,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use goat_core::archive::{self, Reader};
+use goat_system::atomic_file::TempFile;
+use goat_system::clock;
 use parking_lot::Mutex;
 use tracing::{debug, info, warn};
 
-use super::files::{BackupSet, TempFile};
+use super::files::BackupSet;
 use super::name::BackupName;
-use crate::clock;
 use crate::raft::Group;
 
 /// Retry interval after a failure, unless the next backup is due earlier.
@@ -176,7 +177,8 @@ fn save_blocking(group: &Group, schedule: &Schedule) -> Result<Option<(BackupNam
     if newest.is_some_and(|head| head.newest_version >= group.view().read().newest_version()) {
         return Ok(None);
     }
-    let temp_file = TempFile::create(dir, &backup_set)?;
+    let partial = dir.join(backup_set.temp_file());
+    let temp_file = TempFile::create(&partial).map_err(Error::io("create", &partial))?;
     let mut failed = None;
     let head = super::write(group, &mut |piece| match (&temp_file.file).write_all(&piece.data) {
         Ok(()) => true,
@@ -185,11 +187,11 @@ fn save_blocking(group: &Group, schedule: &Schedule) -> Result<Option<(BackupNam
             false
         }
     })?;
-    failed.map_or(Ok(()), Err).map_err(Error::io("write", &temp_file.path))?;
-    temp_file.file.sync_all().map_err(Error::io("sync", &temp_file.path))?;
-    let bytes = check(&temp_file.path)?;
+    failed.map_or(Ok(()), Err).map_err(Error::io("write", &partial))?;
+
+    let bytes = check(&partial)?;
     let name = BackupName::new(&head, &backup_set.manager);
-    temp_file.keep(&dir.join(name.to_string()))?;
+    temp_file.persist(&dir.join(name.to_string())).map_err(Error::io("save", &partial))?;
     backup_set.remove_surplus(dir, schedule.keep, clock::now_ms())?;
     Ok(Some((name, bytes)))
 }

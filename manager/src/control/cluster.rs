@@ -10,11 +10,12 @@ use goat_core::model::{Manager, ManagerRole, RequestId};
 use goat_core::state::State;
 use goat_core::state::command::Action;
 use goat_proto::{convert, v1};
+use goat_system::clock;
 use tonic::Status;
 
 use super::{Control, lookup, node_warnings, read_info};
-use crate::clock;
 use crate::raft::{Group, PeerInfo, group_cell};
+use crate::replicated_clock;
 
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Each change takes a round trip and two fsyncs. `status` warns about averages above these.
@@ -189,7 +190,7 @@ pub(super) async fn status(control: &Control, request: v1::GetStatusRequest) -> 
     warnings.extend(slow_managers(&peers));
     warnings.extend(version_warning(&peers, group.view().read().format()));
     warnings.extend(membership_warnings(&peers));
-    warnings.extend(clock::warning(group.view().now_ms(), clock::now_ms()));
+    warnings.extend(replicated_clock::warning(group.view().now_ms(), clock::now_ms()));
     let unsaved = peers.iter().filter(|peer| !peer.backup_problem.is_empty());
     warnings.extend(unsaved.map(|peer| format!("{} cannot save backups: {}", peer.name, peer.backup_problem)));
     let managers = v1::Managers { total: peers.len() as u32, reachable: (peers.len() - missing.len()) as u32 };

@@ -27,7 +27,6 @@ use tracing::info;
 
 use super::lookup::{self, Access};
 use super::{Reply, ReplyStream, author};
-use crate::clock;
 use crate::dispatcher::{SessionManager, until_broken};
 use crate::quota::{Permit, Quota};
 use crate::raft::Group;
@@ -97,7 +96,7 @@ impl Exec {
         group.linearize().await.map_err(|error| error.into_status(group))?;
         let (task, node) = running_task(&group.view().read(), &start.task)?;
         let permit = self.sessions.reserve_stream(node)?;
-        let stream_id = format!("{task}-{:016x}", clock::random());
+        let stream_id = format!("{task}-{:016x}", rand::random::<u64>());
         let (outputs, opened) = oneshot::channel();
         self.waiting.lock().insert(stream_id.clone(), WaitingClient { inputs, outputs });
         let _registration = Registration { id: stream_id.clone(), waiting: self.waiting.clone() };

@@ -7,7 +7,6 @@ use goat_proto::v1;
 use tonic::Status;
 
 use super::{Control, ReplyStream, lookup};
-use crate::clock;
 use crate::quota::Quota;
 use crate::streams::until_stopped;
 
@@ -60,7 +59,7 @@ pub(super) async fn stream(
         (task.id, node)
     };
     let wanted = v1::LogsWanted {
-        stream_id: format!("{task}-{:016x}", clock::random()),
+        stream_id: format!("{task}-{:016x}", rand::random::<u64>()),
         task_id: task.to_string(),
         follow: request.follow,
         tail: request.tail,

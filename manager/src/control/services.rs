@@ -9,10 +9,9 @@ use goat_core::state::command::{Action, Answer, Outcome};
 use goat_proto::{READ_INDEX, convert, v1};
 use tonic::Status;
 
-use super::lookup::Access;
+use super::lookup::{self, Access};
 use super::pages::{page, range_after};
-use super::{Control, lookup, read_info, with_index, with_read_index};
-use crate::clock;
+use super::{Control, read_info, with_index, with_read_index};
 use crate::raft::Group;
 
 fn spec_of(spec: Option<v1::ServiceSpec>) -> Result<Box<ServiceSpec>, Status> {
@@ -51,7 +50,7 @@ pub(super) async fn create(
     author: String,
 ) -> Result<v1::ServiceReply, Status> {
     let group = control.group()?;
-    let (id, spec) = (ServiceId::from_bits(clock::random()), spec_of(request.spec)?);
+    let (id, spec) = (ServiceId::from_bits(rand::random()), spec_of(request.spec)?);
     check_capacity(control, &group, &request.request_id, &[(id, spec.concurrent_replicas())]).await?;
     let name = spec.name.clone();
     let action = Action::CreateService { id, spec, note: note(&group, author, String::new())? };

@@ -2,11 +2,11 @@
 
 use goat_core::lease::LeaderLeases;
 use goat_core::state::Freeze;
+use goat_system::clock;
 
 use super::LeaderSessions;
 use super::in_flight::InFlightProposals;
 use super::proposal_queue::{Proposal, ProposalKey};
-use crate::clock;
 
 /// The announced outage, timed by this leader's own clock, from when it began to lead or learned of the freeze. So no
 /// grant of this leader or an earlier one lasts longer, whatever the managers' clocks say.

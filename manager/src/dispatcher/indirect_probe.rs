@@ -15,11 +15,11 @@ use futures::{FutureExt, StreamExt};
 use goat_core::model::{NodeId, NodeState};
 use goat_core::scheduler::mix;
 use goat_proto::v1;
+use goat_system::clock;
 use goat_tls::Role;
 use tokio::sync::{mpsc, watch};
 
 use super::LeaderSessions;
-use crate::clock;
 use crate::ping_service::{MAX_ROUND_TRIP, PING_TIMEOUT, first_request_timeout};
 
 /// Interval between probes of the silent nodes.

@@ -10,6 +10,7 @@ use goat_core::state::State;
 use goat_core::state::change::ChangeSet;
 use goat_core::state::command::Refusal;
 use goat_proto::v1::{self, manager_message};
+use goat_system::clock;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 use tracing::{info, warn};
@@ -21,7 +22,6 @@ use super::in_flight::InFlightProposals;
 use super::indirect_probe::{ProbeHandle, ProbeResult, ProbeTargets};
 use super::leases::MAX_WAIT_MS;
 use super::proposal_queue::{Proposal, ProposalKey, ProposalOutcome, ProposalResult};
-use crate::clock;
 
 /// If a turn starts later than this, the process was stalled, and each worker gets its full time again.
 const STALL_THRESHOLD_MS: u64 = 1_000;

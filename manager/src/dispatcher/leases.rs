@@ -38,6 +38,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use goat_core::state::change::ChangeSet;
+use goat_system::clock;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
 use tracing::debug;
@@ -47,7 +48,6 @@ use super::heartbeats::Heartbeat;
 use super::indirect_probe::{ProbeHandle, ProbeResult};
 use super::lease_tracker::LeaseTracker;
 use super::proposal_queue::ProposalResult;
-use crate::clock;
 use crate::inject;
 use crate::raft::proposer::Error;
 

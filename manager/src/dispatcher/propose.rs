@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use goat_core::model::NodeId;
 use goat_core::state::command::{Action, encoded_bytes};
+use goat_system::backoff::Backoff;
 use tokio::time::Instant;
 
 use super::LeaderSessions;
@@ -11,9 +12,9 @@ use crate::raft::proposer::{Applied, Error};
 
 /// Time that a new leader may need until it can propose.
 const LEADER_READY_TIMEOUT: Duration = Duration::from_secs(2);
-const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Longest delay between two proposals of the same command.
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
+const LEADER_READY_POLL: Duration = Duration::from_millis(20);
+/// Delays between two proposals of the same command.
+const BACKOFF: Backoff = Backoff::new(20, 2_000);
 /// Timeout of the first proposal of a worker's data. It doubles with each retry, up to [`MAX_COMMIT_TIMEOUT`]. It is
 /// far longer than a commit takes on the slowest supported disk and link (two round trips of 300 ms, three syncs of 200
 /// ms), since each retry adds an entry to a log that is slow already.
@@ -28,7 +29,7 @@ impl LeaderSessions {
         loop {
             match self.group.propose_locally(action.clone()).await {
                 Err(Error::NotLeader) if self.is_leading() && Instant::now() < deadline => {
-                    tokio::time::sleep(MIN_RETRY_DELAY).await;
+                    tokio::time::sleep(LEADER_READY_POLL).await;
                 }
                 result => return result,
             }
@@ -53,7 +54,7 @@ async fn retry_until_decided<T, F>(propose: impl Fn(Duration) -> F, is_leading: 
 where
     F: Future<Output = Result<T, Error>>,
 {
-    let (mut timeout, mut retry_delay) = (MIN_COMMIT_TIMEOUT, MIN_RETRY_DELAY);
+    let (mut timeout, mut backoff) = (MIN_COMMIT_TIMEOUT, BACKOFF);
     loop {
         let result = propose(timeout).await;
         match result {
@@ -63,8 +64,7 @@ where
         if matches!(result, Err(Error::NoQuorum)) {
             timeout = (timeout * 2).min(MAX_COMMIT_TIMEOUT);
         }
-        tokio::time::sleep(retry_delay).await;
-        retry_delay = (retry_delay * 2).min(MAX_RETRY_DELAY);
+        backoff.wait().await;
     }
 }
 

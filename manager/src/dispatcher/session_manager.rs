@@ -6,6 +6,7 @@ use std::time::Duration;
 use goat_core::lease::LeasePolicy;
 use goat_core::model::NodeId;
 use goat_proto::v1::{self, manager_message};
+use goat_system::task_set::TaskSet;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tonic::Status;
@@ -13,13 +14,12 @@ use tonic::Status;
 use super::heartbeats::PendingHeartbeats;
 use super::image_queries::ImageQueries;
 use super::log_budget::LogBudgets;
-use super::proposal_queue::ProposalQueue;
-use super::{LeaderSessions, LogChunks, indirect_probe, leases, logs, proposal_queue, router};
+use super::proposal_queue::{self, ProposalQueue};
+use super::{LeaderSessions, LogChunks, indirect_probe, leases, logs, router};
 use crate::duty::Duty;
 use crate::metrics::meters::DispatcherMeters;
 use crate::quota::Permit;
 use crate::raft::Group;
-use crate::taskset::TaskSet;
 
 /// Gives the gRPC services access to the leader's sessions, if this manager leads. Cheap to clone.
 #[derive(Debug, Clone, Default)]

@@ -2,21 +2,20 @@
 //! recorded that address.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use goat_core::state::command::{Action, Outcome};
+use goat_system::backoff::Backoff;
 use tracing::{info, warn};
 
 use crate::raft::Group;
 use crate::raft::own_address::AddressCheck;
 
 /// Doubles after each attempt.
-const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
+const BACKOFF: Backoff = Backoff::new(500, 30_000);
 
 /// Ends when another manager reaches this one at its recorded address.
 pub async fn run(group: Group, listen: SocketAddr) {
-    let (mut retry_delay, mut has_warned) = (MIN_RETRY_DELAY, false);
+    let (mut backoff, mut has_warned) = (BACKOFF, false);
     loop {
         match group.check_own_address(listen).await {
             AddressCheck::Recorded => return,
@@ -27,8 +26,7 @@ pub async fn run(group: Group, listen: SocketAddr) {
             ),
             AddressCheck::Unreachable | AddressCheck::NoReply => {}
         }
-        tokio::time::sleep(retry_delay).await;
-        retry_delay = (retry_delay * 2).min(MAX_RETRY_DELAY);
+        backoff.wait().await;
     }
 }
 

@@ -8,10 +8,10 @@ use goat_core::state::command::{Action, split_by_size};
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tracing::{debug, warn};
 
+use crate::inject;
 use crate::panics::{PlannerPanics, planning_delay};
 use crate::raft::Group;
 use crate::raft::proposer::Error;
-use crate::{clock, inject};
 
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Longest wait without a change. The wall clock may be set during a wait.
@@ -79,7 +79,7 @@ async fn plan_until_event(group: &Group) -> PlannerEvent {
         inject::panic_in_plan();
         let since = Instant::now();
         // The time is read while the state is locked, so that it is not behind the state's clock.
-        let plan = planner.plan(&view.read(), view.now_ms(), clock::random());
+        let plan = planner.plan(&view.read(), view.now_ms(), rand::random());
         group.meters().record_plan(&plan.steps, since.elapsed());
         let wake_at_ms = plan.wake_at_ms;
         if !plan.is_empty() {

@@ -16,10 +16,10 @@ use goat_core::model::Manager;
 use goat_core::state::command::{Action, Command, Outcome};
 use goat_core::state::{LogPosition, State};
 use goat_raft_store::{EntryId, Member, Members, OfflineStore, SingleNodeRecovery};
+use goat_system::clock;
 
 use super::data_dir_copy::{CopyResult, copy_data_dir};
 use super::{OfflineState, replay};
-use crate::clock;
 
 /// Elections that the lost managers may have held unseen. Workers and the lost managers themselves accept the larger
 /// term.

@@ -22,18 +22,19 @@ use goat_core::model::{ClusterId, Manager};
 use goat_core::state::command::{Action, Command, Outcome};
 use goat_core::state::{LogPosition, State};
 use goat_raft_store::{EntryId, Member, StoreRestore};
+use goat_system::clock;
 use goat_tls::{Role, Transport};
 
 use super::check::Report;
 use super::recover::{INDEXES_SKIPPED, TERMS_SKIPPED};
 use crate::bootstrap::write_credentials;
-use crate::clock;
 use crate::join::NewManager;
 use crate::machine::{Machine, View};
 use crate::raft::ManagerIdentity;
 use crate::raft::group_cell::fetch_progress;
 use crate::raft::peers::Peers;
-use crate::security::{self, issue::issue};
+use crate::security;
+use crate::security::issue::issue;
 
 /// Manager ids start at a random offset, so that two clusters created from one file by mistake do not share an id.
 const RANDOM_ID_RANGE: u64 = 1_000;
@@ -116,7 +117,7 @@ fn target_identity(dir: &Path, cluster: ClusterId, state: &State) -> anyhow::Res
     let first_free = state.next_free_manager_id();
     let Some(identity) = ManagerIdentity::of(dir)? else {
         goat_raft_store::check_uninitialized(dir)?;
-        let id = first_free.saturating_add(clock::random() % RANDOM_ID_RANGE);
+        let id = first_free.saturating_add(rand::random::<u64>() % RANDOM_ID_RANGE);
         return Ok(TargetIdentity { identity: ManagerIdentity { id, cluster }, is_claimed: false });
     };
     let is_begun = identity.cluster == cluster && identity.id >= first_free && !security::path(dir).exists();

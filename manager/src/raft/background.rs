@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use goat_raft_store::LogStore;
+use goat_system::task_set::TaskSet;
 
 use super::network::Network;
 use super::{Raft, election, heartbeat, leader_process, log_size, open_connections};
 use crate::config::Config;
 use crate::duty::Duty;
-use crate::taskset::TaskSet;
 
 /// Starts the duties in `tasks`.
 pub(super) fn spawn(config: &Config, raft: &Raft, network: &Network, store: &LogStore, tasks: &TaskSet) {

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use goat_raft_store::{LogStore, TypeConfig};
+use goat_system::clock;
 use openraft::errors::RaftError;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft::type_config::async_runtime::watch::WatchReceiver;
@@ -20,7 +21,6 @@ use tracing::debug;
 use super::leader_contact::{LeaderContact, Turn};
 use super::network::Network;
 use super::{Group, Raft};
-use crate::clock;
 
 /// No manager has this id.
 const NOBODY: u64 = 0;

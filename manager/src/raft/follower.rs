@@ -6,6 +6,7 @@
 //! claimed that much, the heartbeat is answered as soon as Raft has handled it.
 
 use goat_raft_store::TypeConfig;
+use goat_system::clock;
 use openraft::RaftState;
 use openraft::alias::{LogIdOf, VoteOf};
 use openraft::entry::RaftEntry as _;
@@ -15,7 +16,6 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::Group;
-use crate::clock;
 
 type Vote = VoteOf<TypeConfig>;
 type LogId = LogIdOf<TypeConfig>;

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use goat_proto::v1::WatchProcessRequest;
 use goat_raft_store::Member;
+use goat_system::clock;
 use openraft::network::RaftNetworkFactory as _;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use tokio::time::{sleep, timeout};
@@ -26,7 +27,6 @@ use super::leader_contact::LeaderVote;
 use super::network::{Link, Network};
 use super::peers::Purpose;
 use super::timing::OPEN_CONNECTION_TIMEOUT;
-use crate::clock;
 
 /// Pause before the second look at a leader whose connection has closed. It doubles up to [`MAX_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_millis(2);

@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use goat_raft_store::TypeConfig;
+use goat_system::clock;
 use openraft::errors::RPCError;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -13,8 +15,6 @@ use tonic::Status;
 use tracing::{info, warn};
 
 use super::timing::PEER_LOST_AFTER;
-use crate::clock;
-use goat_raft_store::TypeConfig;
 
 /// Round trips are compared with the shortest one in this time: a longer one includes waiting behind other traffic.
 const ROUND_TRIP_WINDOW_MS: u64 = 30_000;

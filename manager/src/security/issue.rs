@@ -4,10 +4,9 @@ use std::time::{Duration, SystemTime};
 
 use goat_core::model::ClusterId;
 use goat_core::state::Security;
+use goat_system::clock;
 use goat_tls::credentials::CertificateRequest;
 use goat_tls::{Authority, Credentials, Error, Role, Subject, Validity};
-
-use crate::clock;
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use goat_proto::v1;
+use goat_system::task_set::TaskSet;
 use tokio::time::Instant;
 
 use crate::client::{Client, Control, is_transient, request_id};
 use crate::error::Error;
 use crate::supervisor::SupervisedCluster;
-use crate::taskset::TaskSet;
 
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
@@ -73,7 +73,7 @@ impl WriteLoad {
         let ids = writers.iter().map(|writer| writer.id.clone()).collect();
         let tasks = TaskSet::new("writers");
         for writer in writers {
-            tasks.spawn(writer.run());
+            tasks.spawn("write load", writer.run());
         }
         Ok(Self { counters, ids, tasks })
     }

@@ -11,6 +11,7 @@ impl Client {
     pub async fn join_token(&self, role: &str) -> Result<String, Error> {
         let request = v1::GetJoinTokenRequest { request_id: request_id(), role: role.to_owned(), rotate: false };
         let deadline = Instant::now() + self.timeout;
+        let mut backoff = BACKOFF;
         for at in (0..self.identities.len()).cycle() {
             let mut identity = self.identities[at].clone();
             match tokio::time::timeout(self.attempt_timeout, identity.get_join_token(request.clone())).await {
@@ -21,7 +22,7 @@ impl Client {
                 Err(_) if Instant::now() >= deadline => {
                     return Err(Error::failed("no manager returned a join token in time"));
                 }
-                _ => tokio::time::sleep(BACKOFF).await,
+                _ => backoff.wait().await,
             }
         }
         Err(Error::failed("no manager address was given"))

@@ -4,6 +4,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use goat_system::clock::now_ms;
+use goat_system::task_set::TaskSet;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
@@ -23,10 +25,9 @@ use crate::error::Error;
 use crate::recorder::Recorder;
 use crate::stall_detector::StallDetector;
 use crate::supervisor::SupervisedCluster;
-use crate::taskset::TaskSet;
 use crate::timeline::Timeline;
 use crate::up::print_line;
-use crate::witness::{Witness, now_ms};
+use crate::witness::Witness;
 
 /// Longer stalls may affect the timeouts between members.
 const NOTABLE_STALL_MS: u64 = 250;

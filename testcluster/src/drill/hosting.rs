@@ -2,18 +2,17 @@
 
 use std::path::PathBuf;
 
+use goat_system::task_set::TaskSet;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use super::{DrillOptions, Output};
 use crate::client::request_id;
 use crate::cluster::Options;
-use crate::echo;
 use crate::error::Error;
-use crate::runtime;
 use crate::supervisor::SupervisedCluster;
-use crate::taskset::TaskSet;
 use crate::up::print_line;
+use crate::{echo, runtime};
 
 /// Starts the cluster that the drill requires and waits until there is a leader.
 pub(super) async fn host(options: &DrillOptions) -> Result<SupervisedCluster, Error> {
@@ -54,7 +53,7 @@ pub(super) fn listen(interrupted: &CancellationToken) -> Result<TaskSet, Error> 
     let mut terminate = signal(SignalKind::terminate()).map_err(io)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(io)?;
     let (tasks, interrupted) = (TaskSet::new("signals"), interrupted.clone());
-    tasks.spawn(async move {
+    tasks.spawn("supervisor", async move {
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}

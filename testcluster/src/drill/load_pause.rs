@@ -1,9 +1,10 @@
 //! Pauses the recorder during a drill.
 
+use goat_system::clock::now_ms;
+
 use super::context::DrillContext;
 use crate::error::Error;
 use crate::recorder::Recorder;
-use crate::witness::now_ms;
 
 impl DrillContext {
     /// Stops the writes and verifies all acknowledged ones.

@@ -8,9 +8,10 @@ mod event_log;
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
-use bollard::Docker;
-use bollard::query_parameters as query;
+use bollard::{Docker, query_parameters as query};
 use goat_proto::v1;
+use goat_system::clock::now_ms;
+use goat_system::task_set::TaskSet;
 use rand::RngExt as _;
 use tokio::time::Instant;
 
@@ -18,8 +19,7 @@ use super::context::{DrillContext, Measurements};
 use crate::error::Error;
 use crate::layout::{Layout, Member};
 use crate::runtime::docker_of;
-use crate::taskset::TaskSet;
-use crate::witness::{now_ms, overlaps};
+use crate::witness::overlaps;
 use action::remove_copies;
 use event_log::DockerEventLog;
 
@@ -40,7 +40,7 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let (tasks, event_log) = (TaskSet::new("docker-events"), DockerEventLog::default());
     let spec = spec(ctx)?;
     let service = spec.name.clone();
-    tasks.spawn(event_log.clone().watch(client.clone(), service.clone()));
+    tasks.spawn("manual docker", event_log.clone().watch(client.clone(), service.clone()));
     ctx.client().create_service(spec).await?;
     wait_until_running(ctx, &service).await?;
     let mut copies = Vec::new();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use goat_system::clock::now_ms;
 use tokio::time::Instant;
 
 use super::context::DrillContext;
@@ -12,7 +13,7 @@ use super::run_checks::ended_between;
 use super::topology::OnDisconnect;
 use crate::error::Error;
 use crate::layout::Member;
-use crate::witness::{TaskRun, ended_ms, now_ms, refilled_ms};
+use crate::witness::{TaskRun, ended_ms, refilled_ms};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(90);
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(120);

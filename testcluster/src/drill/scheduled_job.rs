@@ -5,13 +5,13 @@ use std::ops::Range;
 use std::time::Duration;
 
 use goat_proto::v1;
+use goat_system::clock::now_ms;
 use rand::RngExt;
 use tokio::time::Instant;
 
 use super::context::{DrillContext, Measurements};
 use super::probes::TIMEOUT;
 use crate::error::Error;
-use crate::witness::now_ms;
 
 const MINUTE_MS: u64 = 60_000;
 /// Time for creating the job before its first run.

@@ -7,18 +7,18 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bollard::Docker;
 use bollard::models::{ContainerInspectResponse, EventMessage};
-use bollard::query_parameters as query;
+use bollard::{Docker, query_parameters as query};
 use futures::StreamExt;
+use goat_system::clock::{now_ms, parse_time_ms};
+use goat_system::task_set::TaskSet;
 
-use super::{Observations, TaskRun, now_ms, workers};
+use super::{Observations, TaskRun, workers};
 use crate::error::Error;
 use crate::layout::{Layout, Member};
 use crate::leftovers::{self, Labels};
 use crate::process::ProcessId;
 use crate::runtime::docker_of;
-use crate::taskset::TaskSet;
 
 /// Delay before an unresponsive daemon is queried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -58,7 +58,7 @@ pub(super) fn watch(
     tasks: &TaskSet,
 ) -> Result<(), Error> {
     let (sampled, ends) = (processes.clone(), observations.clone());
-    tasks.spawn(async move {
+    tasks.spawn("containers", async move {
         loop {
             tokio::time::sleep(SAMPLE_INTERVAL).await;
             let now_ms = now_ms();
@@ -76,7 +76,7 @@ pub(super) fn watch(
             observations: observations.clone(),
             processes: processes.clone(),
         };
-        tasks.spawn(daemon.watch());
+        tasks.spawn("containers", daemon.watch());
     }
     Ok(())
 }
@@ -192,14 +192,14 @@ async fn inspect(client: &Docker, id: &str, node: &str, processes: &Processes) -
     let ContainerInspectResponse { state, config, .. } =
         tokio::time::timeout(INSPECT_TIMEOUT, asked).await.ok()?.ok()?;
     let state = state?;
-    let from_ms = time_ms(&state.started_at?)?;
+    let from_ms = parse_time_ms(&state.started_at?)?;
     // Sampled regardless of the daemon's events, since a daemon that has just restarted may not have checked the
     // container yet.
     if let Some(pid @ 1..) = state.pid.filter(|_| state.running == Some(true)) {
         processes.note(id, i32::try_from(pid).ok()?);
     }
     // For a running container, `finished_at` is the end of an earlier run, or year 1.
-    let until_ms = if state.running? { None } else { Some(time_ms(&state.finished_at?)?) };
+    let until_ms = if state.running? { None } else { Some(parse_time_ms(&state.finished_at?)?) };
     Some(TaskRun { from_ms, until_ms, ..labelled(&mut config?.labels?, node)? })
 }
 
@@ -212,10 +212,4 @@ fn labelled(labels: &mut Labels, node: &str) -> Option<TaskRun> {
         from_ms: 0,
         until_ms: None,
     })
-}
-
-/// Parses a time. Returns `None` for year 1, which means never.
-fn time_ms(text: &str) -> Option<u64> {
-    let time = humantime::parse_rfc3339(text).ok()?;
-    time.duration_since(std::time::UNIX_EPOCH).ok().map(|since| since.as_millis() as u64)
 }

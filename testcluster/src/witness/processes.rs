@@ -4,11 +4,13 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::{Observations, TaskRun, now_ms, workers};
+use goat_system::clock::now_ms;
+use goat_system::task_set::TaskSet;
+
+use super::{Observations, TaskRun, workers};
 use crate::layout::Layout;
 use crate::leftovers::{self, TaskFiles};
 use crate::process::ProcessId;
-use crate::taskset::TaskSet;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -18,7 +20,7 @@ pub(super) struct Known(HashMap<PathBuf, (ProcessId, Option<u64>)>);
 
 pub(super) fn watch(layout: &Layout, observations: &Observations, tasks: &TaskSet) {
     let (layout, observations) = (layout.clone(), observations.clone());
-    tasks.spawn(async move {
+    tasks.spawn("processes", async move {
         let mut known = Known::default();
         loop {
             let (layout, observations) = (layout.clone(), observations.clone());

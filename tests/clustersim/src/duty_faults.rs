@@ -15,7 +15,7 @@ use std::task::{Context, Poll, Waker};
 
 use futures::FutureExt as _;
 use goat_manager::duty::Duty;
-use goat_manager::inject::DutyInterrupts;
+use goat_system::task_set::DutyInterrupts;
 use parking_lot::Mutex;
 
 use crate::kernel::{HostId, MS, SECOND};
@@ -86,7 +86,10 @@ impl DutyFaults {
     pub(crate) fn interrupts(&self, host: HostId, net: &Net) -> DutyInterrupts {
         *self.0.lock().processes.entry(host).or_default() += 1;
         let (faults, net) = (self.clone(), net.clone());
-        DutyInterrupts::new(move |duty| faults.interrupted(host, duty, net.clone()).boxed())
+        DutyInterrupts::new(move |name| {
+            let duty = Duty::ALL.into_iter().find(|duty| duty.as_str() == name).expect("a duty of managers");
+            faults.interrupted(host, duty, net.clone()).boxed()
+        })
     }
 
     /// Completes or panics when a fault is injected into the duty.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use goat_core::model::{Driver, FailureReason, OnDisconnect, ServiceId, TaskId};
-use goat_worker::clock;
+use goat_system::clock;
 use goat_worker::runtime::{Error, Event, ObservedState, ObservedTask, Runtime, Started};
 use goat_worker::task::{Exit, StartRequest, TaskMeta};
 use parking_lot::Mutex;

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use goat_manager::bootstrap;
 use goat_manager::config::{Config, LogFormat};
-use goat_manager::inject::DutyInterrupts;
 use goat_manager::join::{self, NewManager};
 use goat_manager::raft::{self, ManagerIdentity, admission};
 use goat_manager::server::{self, Environment};
 use goat_observe::LogBuffer;
 use goat_raft_store::Storage;
+use goat_system::task_set::DutyInterrupts;
 use goat_tls::Network;
 use tokio_util::sync::CancellationToken;
 

@@ -10,6 +10,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 use goat_core::lease::WATCHDOG_AFTER_MS;
 use goat_core::model::{Driver, Inventory, Resources};
+use goat_system::clock;
+use goat_system::task_set::TaskSet;
 use goat_tls::{Network, Transport};
 use goat_worker::fence::FenceList;
 use goat_worker::identity::Identity;
@@ -21,8 +23,7 @@ use goat_worker::outbox::Outbox;
 use goat_worker::reconciler::{self, adopt};
 use goat_worker::runtime::{Runtime, Runtimes};
 use goat_worker::task_files::TaskFiles;
-use goat_worker::taskset::TaskSet;
-use goat_worker::{clock, peers, session};
+use goat_worker::{peers, session};
 use tokio::sync::{Notify, mpsc, watch};
 
 use crate::invariants::InvariantChecker;

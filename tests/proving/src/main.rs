@@ -10,7 +10,7 @@ use goat_proving::power::damage::{DamageRound, Tally};
 use goat_proving::power::{self, FileSystem, PowerFailures};
 use goat_proving::report::Report;
 use goat_proving::round::Round;
-use goat_testcluster::taskset::TaskSet;
+use goat_system::task_set::TaskSet;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -151,7 +151,7 @@ fn listen(interrupted: &CancellationToken) -> anyhow::Result<TaskSet> {
     let tasks = TaskSet::new("signals");
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let interrupted = interrupted.clone();
-    tasks.spawn(async move {
+    tasks.spawn("signals", async move {
         tokio::select! {
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}

@@ -4,10 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use goat_proto::v1;
-use goat_proto::{LOG_INDEX, READ_INDEX};
+use goat_proto::{LOG_INDEX, READ_INDEX, v1};
+use goat_system::task_set::TaskSet;
 use goat_testcluster::client::{Client, Control, is_transient};
-use goat_testcluster::taskset::TaskSet;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
@@ -74,7 +73,7 @@ impl Workload {
                 stop: stopped.clone(),
                 next: 0,
             };
-            tasks.spawn(client_loop.run());
+            tasks.spawn("workload", client_loop.run());
         }
         Self { recorder, stop, tasks }
     }

@@ -110,8 +110,7 @@ fn the_top_level_contains_only_known_entries() {
 #[test]
 fn production_code_spawns_in_task_sets_and_does_not_unwrap() {
     let spawn = [concat!("tokio::", "spawn("), concat!("tokio::task::", "spawn("), concat!("use tokio::", "spawn")];
-    let mut spawns = count_words(&spawn, Source::code);
-    spawns.retain(|path, _| !path.ends_with("/taskset.rs"));
+    let spawns = count_words(&spawn, Source::code);
     assert_matches_list("spawned outside of a TaskSet, SPAWNS", &spawns, SPAWNS);
     let unwraps = count_words(&[concat!(".unwr", "ap()")], Source::code);
     assert!(unwraps.is_empty(), "unwrap without a reason; use expect, or an error: {unwraps:#?}");

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use goat_core::model::Driver;
+use goat_system::task_set::TaskSet;
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -16,7 +17,6 @@ use crate::runtime::docker::DockerRuntime;
 use crate::runtime::process::ProcessRuntime;
 use crate::runtime::{self, ObservedTask, Runtime, Runtimes};
 use crate::task::TaskRecord;
-use crate::taskset::TaskSet;
 
 /// Time limit for the first listing of a runtime. A runtime that answers later is listed then.
 const FIRST_LIST_TIMEOUT: Duration = Duration::from_secs(10);

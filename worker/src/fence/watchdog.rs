@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use goat_core::lease::WATCHDOG_AFTER_MS;
 use goat_core::model::{NodeId, TaskId};
+use goat_system::clock;
 use nix::sys::time::TimeSpec;
 use nix::time::{ClockId, ClockNanosleepFlags, clock_nanosleep};
 use tracing::{info, warn};
@@ -26,9 +27,9 @@ use tracing::{info, warn};
 use super::directory::{AgentDirectory, AgentLock, DirectoryState};
 use super::watchdog_lock::{DockerDaemon, acquire_lock};
 use super::{FencedTask, kill};
+use crate::durable;
 use crate::lease::LeaseFile;
 use crate::runtime::docker::DockerRuntime;
-use crate::{clock, durable};
 
 /// Interval of checks while no task has to be killed.
 const CHECK_INTERVAL_MS: u64 = 500;

@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use goat_core::model::{Driver, NodeId};
+use goat_system::task_set::TaskSet;
 use nix::sys::signal::Signal;
 use tokio::sync::watch;
 use tracing::{error, info, warn};
@@ -14,7 +15,6 @@ use super::watchdog_lock::{DockerDaemon, LockOwner, lock_owner};
 use crate::config::Config;
 use crate::identity::Identity;
 use crate::notify;
-use crate::taskset::TaskSet;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Time limit for a new watchdog to acquire its lock, or for an old one to release it.

@@ -3,10 +3,11 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use goat_system::clock;
 use serde::{Deserialize, Serialize};
 
 use super::Error;
-use crate::{clock, durable};
+use crate::durable;
 
 /// The place of a data directory, which a copy does not share.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

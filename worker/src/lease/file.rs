@@ -6,9 +6,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use goat_core::lease::WorkerLease;
+use goat_system::clock;
 use serde::{Deserialize, Serialize};
 
-use crate::clock;
 use crate::durable::Error;
 
 /// The file's fixed size: the text is padded with spaces.

@@ -20,14 +20,14 @@ use std::time::Duration;
 
 use goat_core::model::{FailureReason, PullPolicy, TaskState};
 use goat_observe::child_span;
-use running::ExitCause;
+use goat_system::backoff::Backoff;
+use goat_system::clock;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tracing::{Instrument, warn};
 
 use super::concurrency::ConcurrencyLimits;
 use super::desired_action::{DesiredAction, StopRequest, wait_for_exit, wait_for_stop};
-use crate::clock;
 use crate::fence::FenceList;
 use crate::journal::Journal;
 use crate::lease::Lease;
@@ -35,12 +35,12 @@ use crate::metrics::Meters;
 use crate::runtime::{CreateOutcome, Error, Runtime};
 use crate::task::{Exit, StartRequest, TaskRecord};
 use crate::task_files::TaskFiles;
+use running::ExitCause;
 
 /// If the runtime does not answer for this long while a task is being started, the task fails, so that it is tried
 /// elsewhere.
 const RUNTIME_TIMEOUT: Duration = Duration::from_secs(15);
-const FIRST_RETRY_MS: u64 = 100;
-const MAX_RETRY_MS: u64 = 2_000;
+const BACKOFF: Backoff = Backoff::new(100, 2_000);
 
 /// Drives one task. The control loop sends `exit` when the runtime has reported that the task ended.
 pub(super) struct Actor {
@@ -113,7 +113,7 @@ impl Actor {
     /// Retries until the task runs. `None` if it has ended instead.
     async fn start_with_retries(&mut self, request: &StartRequest) -> Option<()> {
         let deadline = Instant::now() + RUNTIME_TIMEOUT;
-        let mut retry_ms = FIRST_RETRY_MS;
+        let mut backoff = BACKOFF;
         loop {
             let problem = match self.try_start(request).await {
                 Ok(()) => return Some(()),
@@ -135,9 +135,8 @@ impl Actor {
                     self.record.mark_exited(self.classify_exit(exit).await.attribute_external_signal());
                     return None;
                 }
-                () = tokio::time::sleep(Duration::from_millis(clock::jittered_ms(retry_ms / 2))) => {}
+                () = backoff.wait() => {}
             }
-            retry_ms = (retry_ms * 2).min(MAX_RETRY_MS);
         }
     }
 

@@ -14,6 +14,7 @@ use std::time::Instant;
 
 use goat_core::lease::STOP_GRACE_MS;
 use goat_core::model::{Driver, FailureReason, TaskId, TaskState};
+use goat_system::clock;
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 
@@ -23,7 +24,6 @@ use super::deps::ReconcilerDeps;
 use super::desired_action::DesiredAction;
 use super::plan::{self, Action, PlanInput, RejectReason};
 use super::{Command, ConcurrencyLimits, Handle};
-use crate::clock;
 use crate::lease::LeaseStatus;
 use crate::runtime::Event;
 use crate::task::{Assignment, StartRequest, TaskRecord};

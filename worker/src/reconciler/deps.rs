@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use goat_system::task_set::TaskSet;
 use tokio::sync::watch;
 
 use crate::fence::FenceList;
@@ -15,7 +16,6 @@ use crate::metrics::Meters;
 use crate::outbox::Outbox;
 use crate::runtime::Runtimes;
 use crate::task_files::TaskFiles;
-use crate::taskset::TaskSet;
 
 /// The components that the reconciler uses.
 #[derive(Debug)]

@@ -33,8 +33,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bollard::Docker;
-use bollard::query_parameters as query;
+use bollard::{Docker, query_parameters as query};
 use futures::{StreamExt, TryStreamExt};
 use goat_core::model::{ClusterId, Driver, FailureReason, ImageInfo, NodeId, ServiceSpec, TaskId};
 use parking_lot::Mutex;
@@ -179,7 +178,7 @@ impl Runtime for DockerRuntime {
         }
         result.map_err(DockerError::into_start_error)?;
         self.outage.visibility.confirm_visible(vec![handle.to_owned()]).await;
-        Ok(Started { container_id: handle.to_owned(), started_at_ms: crate::clock::now_ms() })
+        Ok(Started { container_id: handle.to_owned(), started_at_ms: goat_system::clock::now_ms() })
     }
 
     async fn stop(&self, meta: &TaskMeta, grace: Duration) -> Result<Option<Exit>, Error> {

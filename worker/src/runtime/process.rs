@@ -29,6 +29,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use goat_core::model::{Driver, FailureReason, ImageInfo, ServiceSpec, TaskId};
+use goat_system::task_set::TaskSet;
 use nix::sys::signal::Signal;
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -36,12 +37,11 @@ use tokio::sync::{mpsc, watch};
 
 use super::{CreateOutcome, Error, Event, LogOptions, LogStream, ObservedState, ObservedTask, Runtime, Started};
 use crate::task::{Exit, StartRequest, TaskMeta};
-use crate::taskset::TaskSet;
 use crate::{durable, notify};
+use fence::has_supervisor;
 use state::{LaunchSpec, ProcessState, StartupMessage, known_reason};
 use watcher::join_blocking;
 
-use fence::has_supervisor;
 pub use fence::{TaskProcess, is_supervised, kill_task, launched_tasks};
 pub use state::Process;
 

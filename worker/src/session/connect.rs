@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use goat_system::backoff;
 use tokio::time::Instant;
 use tracing::{error, info, warn};
 
 use super::register::{RegistrationError, register};
 use super::{OpenSession, SessionDeps};
-use crate::clock;
 
 /// How long a manager may stay silent before the next one is tried as well.
 const STAGGER: Duration = Duration::from_millis(150);
@@ -107,7 +107,7 @@ impl Dialer {
                     self.rounds += 1;
                     let cap_ms = if summary.has_answer { ELECTION_BACKOFF_MS } else { UNREACHABLE_BACKOFF_MS };
                     let wait_ms = (FIRST_BACKOFF_MS << self.rounds.min(10)).min(cap_ms);
-                    tokio::time::sleep(Duration::from_millis(clock::jittered_ms(wait_ms / 2))).await;
+                    tokio::time::sleep(backoff::jittered(wait_ms)).await;
                 }
             }
         }

@@ -7,15 +7,15 @@ use std::time::Duration;
 use goat_core::model::Inventory;
 use goat_proto::v1::manager_message::Message;
 use goat_proto::v1::{self, worker_message};
+use goat_system::clock;
+use goat_system::task_set::TaskSet;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tracing::{debug, warn};
 
 use super::assignments::AssignmentAssembler;
 use super::{OpenSession, SessionDeps, SessionEnd, exec, images, logs};
-use crate::clock;
 use crate::identity::PeerWorker;
-use crate::taskset::TaskSet;
 
 /// Number of unanswered heartbeats after which the session ends and the worker connects again. It must reach a leader,
 /// if necessary through another manager, before the lease expires.

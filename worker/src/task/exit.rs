@@ -25,7 +25,7 @@ pub struct Exit {
 impl Exit {
     /// An exit whose status is unknown, or not known yet.
     pub fn unknown() -> Self {
-        Self { at_ms: crate::clock::now_ms(), ..Self::default() }
+        Self { at_ms: goat_system::clock::now_ms(), ..Self::default() }
     }
 
     /// Returns the same exit for a task that this worker did not stop: a signal sent through Docker then came from

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use goat_core::model::{Driver, NodeId, OnDisconnect, ServiceId, ServiceSpec, TaskId};
+use goat_system::clock;
 use goat_worker::runtime::docker::DockerRuntime;
 use goat_worker::runtime::{CreateOutcome, Runtime};
 use goat_worker::task::{StartRequest, TaskMeta};
-use goat_worker::{clock, task_gc};
+use goat_worker::task_gc;
 
 use crate::daemon::{self, Daemon, Options};
 use crate::processes;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use goat_core::model::{Inventory, TaskId};
 use goat_proto::v1;
+use goat_system::task_set::TaskSet;
 use goat_worker::disk::DiskMonitor;
 use goat_worker::fence::FenceList;
 use goat_worker::identity::Identity;
@@ -20,7 +21,6 @@ use goat_worker::runtime::docker::DockerRuntime;
 use goat_worker::runtime::{LogOptions, ObservedTask, Runtime, Runtimes};
 use goat_worker::task::{Assignment, TaskMeta};
 use goat_worker::task_files::TaskFiles;
-use goat_worker::taskset::TaskSet;
 use tokio::sync::{mpsc, watch};
 
 use crate::daemon::Daemon;
@@ -162,7 +162,7 @@ impl Worker {
     pub async fn run(&mut self, job: Job) -> String {
         if job.is_leased {
             // Longer than any test.
-            self.lease.record_grant(goat_worker::clock::boot_ms(), NEVER.as_millis() as u64);
+            self.lease.record_grant(goat_system::clock::boot_ms(), NEVER.as_millis() as u64);
         }
         let id = TaskId::from_bits(self.next.into()).to_string();
         self.next += 1;

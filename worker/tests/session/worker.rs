@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use goat_core::model::{Driver, Inventory};
+use goat_system::task_set::TaskSet;
 use goat_tls::credentials::CertificateRequest;
 use goat_tls::{Authority, Credentials, Role, Subject, Transport, Validity};
 use goat_worker::fence::FenceList;
@@ -21,7 +22,6 @@ use goat_worker::runtime::{Event, Runtime, Runtimes};
 use goat_worker::session::{self, ManagerConnector};
 use goat_worker::task::TaskRecord;
 use goat_worker::task_files::TaskFiles;
-use goat_worker::taskset::TaskSet;
 use tempfile::TempDir;
 use tokio::sync::{Notify, mpsc, watch};
 

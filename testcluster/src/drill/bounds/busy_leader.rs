@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use goat_proto::v1;
+use goat_system::task_set::TaskSet;
 use tokio::time::Instant;
 
 use super::liveness::{Limits, Period};
@@ -11,7 +12,6 @@ use crate::drill::context::{DrillContext, Measurements};
 use crate::error::Error;
 use crate::goatctl;
 use crate::metrics::Page;
-use crate::taskset::TaskSet;
 
 const TASKS: u32 = 100_000;
 const BUNDLES: u32 = 3;
@@ -94,7 +94,7 @@ async fn read_metrics(ctx: &DrillContext) -> Result<(), Error> {
     let (pages, mut read) = tokio::sync::mpsc::channel(READERS);
     for _ in 0..READERS {
         let pages = pages.clone();
-        readers.spawn(async move { while pages.send(Page::read(at).await).await.is_ok() {} });
+        readers.spawn("reader", async move { while pages.send(Page::read(at).await).await.is_ok() {} });
     }
     drop(pages);
     let mut count = 0_u32;

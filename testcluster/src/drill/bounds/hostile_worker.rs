@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::stream;
 use goat_proto::v1;
 use goat_proto::v1::dispatcher_client::DispatcherClient;
+use goat_system::task_set::TaskSet;
 use goat_tls::{Connector, Credentials, Role, Transport};
 use tokio::process::Command;
 use tokio::time::Instant;
@@ -21,7 +22,6 @@ use crate::cluster::Options;
 use crate::drill::context::{DrillContext, Measurements};
 use crate::error::Error;
 use crate::layout::Layout;
-use crate::taskset::TaskSet;
 
 const NAME: &str = "w99";
 const PUSH_LOGS: &str = "/goat.v1.Dispatcher/PushLogs";
@@ -133,18 +133,19 @@ fn load_identity(path: &Path) -> Result<(Connector, String), Error> {
 /// Starts all attacks on one manager.
 fn attack(attacks: &TaskSet, channel: &Channel, id: &str) {
     let large = v1::Hello { labels: [("x".to_owned(), "a".repeat(LABEL_BYTES))].into(), ..hello(id) };
-    attacks.spawn(open_sessions(channel.clone(), vec![hello_message(large)]));
+    attacks.spawn("attack", open_sessions(channel.clone(), vec![hello_message(large)]));
     let images = v1::Inventory { images: vec![v1::ImageInfo::default(); IMAGES], ..Default::default() };
     let inventory = v1::WorkerMessage { message: Some(v1::worker_message::Message::Inventory(images)) };
-    attacks.spawn(open_sessions(channel.clone(), vec![hello_message(hello(id)), inventory.clone(), inventory]));
+    attacks
+        .spawn("attack", open_sessions(channel.clone(), vec![hello_message(hello(id)), inventory.clone(), inventory]));
     for nth in 0..SESSIONS {
         // A follower relays sessions that request it and redirects the others.
         let hello = v1::Hello { relay: nth % 2 == 0, ..hello(id) };
-        attacks.spawn(open_sessions(channel.clone(), vec![hello_message(hello)]));
+        attacks.spawn("attack", open_sessions(channel.clone(), vec![hello_message(hello)]));
     }
     let message = incomplete_request::message(LOG_BYTES.0, LOG_BYTES.1);
     for _ in 0..LOG_STREAMS {
-        attacks.spawn(incomplete_request::send_repeatedly(channel.clone(), PUSH_LOGS, message.clone()));
+        attacks.spawn("attack", incomplete_request::send_repeatedly(channel.clone(), PUSH_LOGS, message.clone()));
     }
 }
 

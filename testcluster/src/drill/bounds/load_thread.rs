@@ -4,13 +4,13 @@
 use std::thread;
 use std::time::Duration;
 
+use goat_system::task_set::TaskSet;
 use rustix::process::setpriority_process;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::Error;
-use crate::taskset::TaskSet;
 
 const NICENESS: i32 = 10;
 const STOP_GRACE: Duration = Duration::from_secs(5);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use goat_system::task_set::TaskSet;
 use goat_tls::{Connector, JoinToken};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Semaphore;
@@ -13,15 +14,14 @@ use tokio::time::Instant;
 use tonic::codegen::{Service, http};
 use tonic::transport::Endpoint;
 
-use super::liveness::Period;
+use super::incomplete_request;
+use super::liveness::{self, Period};
 use super::load_thread::LoadThread;
 use super::memory::Memory;
-use super::{incomplete_request, liveness};
 use crate::client::Client;
 use crate::drill::context::{DrillContext, Measurements};
 use crate::error::Error;
 use crate::layout::Layout;
-use crate::taskset::TaskSet;
 
 const JOIN_METHOD: &str = "/goat.v1.Identity/JoinWorker";
 /// Largest request to join.
@@ -89,7 +89,7 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let load = LoadThread::start("strangers", move |tasks| {
         let handshakes = Arc::new(Semaphore::new(HANDSHAKES));
         for _ in 0..CONNECTIONS {
-            tasks.spawn(hold_connection(connector.clone(), at, handshakes.clone(), counter.clone()));
+            tasks.spawn("stranger", hold_connection(connector.clone(), at, handshakes.clone(), counter.clone()));
         }
     })?;
     let what = format!("{CONNECTIONS} connections of an unauthenticated client");
@@ -116,7 +116,8 @@ fn send_incomplete_requests(attackers: &TaskSet, connectors: &[Connector], at: S
     for connector in connectors {
         let channel = connector.channel(&endpoint);
         for _ in 0..REQUESTS {
-            attackers.spawn(incomplete_request::send_repeatedly(channel.clone(), JOIN_METHOD, message.clone()));
+            attackers
+                .spawn("attacker", incomplete_request::send_repeatedly(channel.clone(), JOIN_METHOD, message.clone()));
         }
     }
 }

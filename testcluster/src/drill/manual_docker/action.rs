@@ -2,16 +2,14 @@
 
 use std::time::Duration;
 
-use bollard::Docker;
 use bollard::exec::StartExecOptions;
 use bollard::models::{
     ContainerConfig, ContainerCreateBody, ContainerUpdateBody, ExecConfig, RestartPolicy, RestartPolicyNameEnum,
 };
-use bollard::query_parameters as query;
+use bollard::{Docker, query_parameters as query};
+use goat_system::clock::now_ms;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-
-use crate::witness::now_ms;
 
 const PAUSE_TIME: Duration = Duration::from_secs(2);
 

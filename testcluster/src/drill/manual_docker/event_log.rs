@@ -4,11 +4,11 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-use bollard::Docker;
-use bollard::query_parameters as query;
+use bollard::{Docker, query_parameters as query};
 use futures::StreamExt;
+use goat_system::clock::now_ms;
 
-use crate::witness::{TaskRun, now_ms};
+use crate::witness::TaskRun;
 
 #[derive(Debug)]
 struct ContainerEvent {

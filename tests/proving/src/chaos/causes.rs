@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use goat_testcluster::witness::now_ms;
+use goat_system::clock::now_ms;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CauseKind {

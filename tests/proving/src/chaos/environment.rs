@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use goat_system::clock::now_ms;
 use goat_testcluster::cluster::Condition;
-use goat_testcluster::witness::now_ms;
 use goat_testcluster::{Client, Cluster, Timeline};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

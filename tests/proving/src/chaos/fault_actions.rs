@@ -5,9 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use goat_system::clock::now_ms;
 use goat_testcluster::cluster::Condition;
 use goat_testcluster::network_proxy::LinkRule;
-use goat_testcluster::witness::now_ms;
 use goat_testcluster::{daemons, tracer, volumes};
 use tokio::time::Instant;
 

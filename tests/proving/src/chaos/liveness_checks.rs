@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
+use goat_system::clock::now_ms;
 use goat_testcluster::Recorder;
 use goat_testcluster::drill::Checks;
 use goat_testcluster::liveness::{Limits, Period};
 use goat_testcluster::stall_detector::StallDetector;
-use goat_testcluster::witness::{TaskRun, Witness, now_ms};
+use goat_testcluster::witness::{TaskRun, Witness};
 use tokio::time::Instant;
 
 use super::environment::Environment;

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use goat_system::clock::now_ms;
 use goat_testcluster::drill::Checks;
 use goat_testcluster::stall_detector::StallDetector;
-use goat_testcluster::witness::{TaskRun, Witness, now_ms};
+use goat_testcluster::witness::{TaskRun, Witness};
 use tokio::time::Instant;
 
 use super::causes::CauseKind;
@@ -13,9 +14,8 @@ use super::environment::{Environment, UnexpectedExit};
 use super::fault_schedule::ClusterVariant;
 use super::history_checks::{check_history, read_final_state, read_logs};
 use super::liveness_checks::LivenessChecks;
-use super::replica_state;
 use super::services::{CRASHING, ON_DISCONNECT};
-use super::{PositiveControl, Report};
+use super::{PositiveControl, Report, replica_state};
 use crate::history::Response;
 use crate::workload::Workload;
 

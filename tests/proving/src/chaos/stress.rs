@@ -6,12 +6,12 @@ use std::future::Future;
 use std::time::Duration;
 
 use goat_proto::v1;
+use goat_system::task_set::TaskSet;
 use goat_testcluster::client::connector;
 use goat_testcluster::drill::bounds::{HostileWorker, send_unauthenticated_requests};
 use goat_testcluster::layout::Member;
 use goat_testcluster::network_proxy::LinkRule;
 use goat_testcluster::shape::Shape;
-use goat_testcluster::taskset::TaskSet;
 use goat_testcluster::{Client, Error, slow_disk};
 use tokio::time::Instant;
 use tonic::Code;
@@ -160,13 +160,13 @@ impl Environment<'_> {
             let control = v1::control_client::ControlClient::new(connector.channel(&endpoint));
             for _ in 0..READERS {
                 let mut events = control.clone();
-                readers.spawn(async move {
+                readers.spawn("reader", async move {
                     let request = v1::WatchEventsRequest { follow: true, ..Default::default() };
                     let _unread = events.watch_events(request).await;
                     std::future::pending().await
                 });
                 let mut logs = control.clone();
-                readers.spawn(async move {
+                readers.spawn("reader", async move {
                     let reference = format!("{STABLE}.1");
                     let request = v1::TaskLogsRequest { reference, follow: true, ..Default::default() };
                     let _unread = logs.task_logs(request).await;

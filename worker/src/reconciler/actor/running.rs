@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use goat_core::lease::STOP_GRACE_MS;
 use goat_core::model::{FailureReason, TaskState};
+use goat_system::clock;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::super::desired_action::{StopRequest, wait_for_exit, wait_for_stop};
 use super::super::plan::StopReason;
-use super::{Actor, FIRST_RETRY_MS, MAX_RETRY_MS, RUNTIME_TIMEOUT};
-use crate::clock;
+use super::{Actor, BACKOFF, RUNTIME_TIMEOUT};
 use crate::health::{HealthProber, HealthTransition};
 use crate::runtime::{ObservedState, SealResult, Started};
 use crate::task::{Exit, SIGKILL_EXIT_CODE, StopInProgress, StopOutcome};
@@ -163,14 +163,13 @@ impl Actor {
             return;
         }
         let deadline = Instant::now() + RUNTIME_TIMEOUT;
-        let mut retry_ms = FIRST_RETRY_MS;
+        let mut backoff = BACKOFF;
         let error = loop {
             match self.runtime.seal(&container_id).await {
                 Ok(seal) => return self.record_seal(seal),
                 Err(error) if Instant::now() >= deadline => break error,
-                Err(_) => tokio::time::sleep(Duration::from_millis(clock::jittered_ms(retry_ms / 2))).await,
+                Err(_) => backoff.wait().await,
             }
-            retry_ms = (retry_ms * 2).min(MAX_RETRY_MS);
         };
         warn!(
             task_id = %self.record.meta.task,
@@ -195,7 +194,7 @@ impl Actor {
     async fn stop_until_ended(&mut self, outcome: &StopOutcome, grace_ms: u64) -> (Option<StopRequest>, Option<Exit>) {
         let mut slot = self.wait_for_stop_slot(grace_ms).await;
         let mut deadline = KillDeadline::after(grace_ms);
-        let mut retry_ms = FIRST_RETRY_MS;
+        let mut backoff = BACKOFF;
         let runtime = self.runtime.clone();
         let mut journal_at = Instant::now() + JOURNAL_STOP_AFTER;
         loop {
@@ -221,9 +220,8 @@ impl Actor {
             tokio::select! {
                 exit = wait_for_exit(&mut self.exit) => return (deadline.overriding_stop, Some(exit)),
                 stop = wait_for_stop(&mut self.desired_action, deadline.grace_ms) => deadline.shorten(stop),
-                () = tokio::time::sleep(Duration::from_millis(clock::jittered_ms(retry_ms / 2))) => {}
+                () = backoff.wait() => {}
             }
-            retry_ms = (retry_ms * 2).min(MAX_RETRY_MS);
         }
     }
 

@@ -1,17 +1,14 @@
 //! Removes what is left of tasks that managers no longer assign.
 
-use std::time::Duration;
-
 use goat_core::model::TaskId;
+use goat_system::backoff::Backoff;
 use tracing::warn;
 
 use super::Reconciler;
-use crate::clock;
 use crate::runtime::Runtime;
 use crate::task::TaskMeta;
 
-const FIRST_RETRY_MS: u64 = 500;
-const MAX_RETRY_MS: u64 = 30_000;
+const BACKOFF: Backoff = Backoff::new(500, 30_000);
 
 impl Reconciler {
     pub(super) fn remove_task(&mut self, task: TaskId) {
@@ -40,10 +37,9 @@ impl Reconciler {
 
 /// Retries until the removal succeeds.
 async fn remove_with_retries(runtime: &dyn Runtime, meta: &TaskMeta) {
-    let mut retry_ms = FIRST_RETRY_MS;
+    let mut backoff = BACKOFF;
     while let Err(error) = runtime.remove(meta).await {
         warn!(task_id = %meta.task, %error, "what is left of a task could not be removed yet");
-        tokio::time::sleep(Duration::from_millis(clock::jittered_ms(retry_ms / 2))).await;
-        retry_ms = (retry_ms * 2).min(MAX_RETRY_MS);
+        backoff.wait().await;
     }
 }

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use goat_core::model::TaskId;
+use goat_system::task_set::TaskSet;
 use tracing::warn;
 
 use super::super::deps::ReconcilerDeps;
 use crate::journal::Journal;
-use crate::taskset::TaskSet;
 
 /// Longer than any listing takes, and longer than a report can be on its way to a leader.
 const RETENTION: Duration = Duration::from_secs(600);

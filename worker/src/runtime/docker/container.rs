@@ -6,13 +6,14 @@ use bollard::models::{
 };
 use goat_core::model::{NodeId, Resources};
 use goat_proto::convert::WireEnum;
+use goat_system::clock;
 
 use super::super::{Error, ObservedState, ObservedTask};
 use super::options::{self, non_empty};
 use super::settings::Limits;
 use super::{DockerRuntime, labels};
 use crate::task::{Exit, StartRequest, TaskMeta};
-use crate::{clock, task_files};
+use crate::task_files;
 
 /// The container's name: readable and unique per task.
 pub(super) fn name(meta: &TaskMeta) -> String {

@@ -5,10 +5,10 @@ use std::collections::HashMap;
 
 use bollard::models::EventMessage;
 use goat_core::model::TaskId;
+use goat_system::clock;
 use nix::sys::signal::Signal;
 
 use super::labels;
-use crate::clock;
 use crate::task::Exit;
 
 /// How long a program may take to exit after a signal, or after the kernel killed one of its processes. After that the

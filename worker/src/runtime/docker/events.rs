@@ -15,11 +15,12 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use bollard::Docker;
 use bollard::models::EventMessage;
-use bollard::query_parameters as query;
+use bollard::{Docker, query_parameters as query};
 use futures::StreamExt;
 use goat_core::model::{Driver, FailureReason};
+use goat_system::backoff::Backoff;
+use goat_system::clock;
 use tokio::sync::{Notify, mpsc};
 use tracing::{debug, warn};
 
@@ -27,13 +28,11 @@ use super::super::{Error, Event, ObservedState, ObservedTask, Runtime};
 use super::container_events::{ContainerAction, ContainerEvent, EventHistory};
 use super::daemon_info::has_live_restore;
 use super::{DockerRuntime, labels};
-use crate::clock;
 use crate::task::Exit;
 
 const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-const FIRST_RETRY_MS: u64 = 100;
-const MAX_RETRY_MS: u64 = 2_000;
+const BACKOFF: Backoff = Backoff::new(100, 2_000);
 /// Also request events from this long before the stream was opened. Events may be handled twice.
 const EVENTS_OVERLAP_S: u64 = 2;
 const DAEMON_RESTARTED: &str = "the Docker daemon was restarted without live-restore";
@@ -44,7 +43,7 @@ type Events = mpsc::Sender<(Driver, Event)>;
 struct ReceiverClosed;
 
 pub(super) async fn watch(runtime: &DockerRuntime, events: Events) {
-    let mut retry_ms = FIRST_RETRY_MS;
+    let mut backoff = BACKOFF;
     let mut was_down = false;
     loop {
         let result = watch_connection(runtime, &events, was_down).await;
@@ -52,21 +51,18 @@ pub(super) async fn watch(runtime: &DockerRuntime, events: Events) {
         let problem = match result {
             Ok(Some(problem)) => {
                 // The daemon was up and went away; it may be back soon.
-                retry_ms = FIRST_RETRY_MS;
+                backoff = BACKOFF;
                 problem
             }
             Ok(None) => return,
-            Err(error) => {
-                retry_ms = (retry_ms * 2).min(MAX_RETRY_MS);
-                error.to_string()
-            }
+            Err(error) => error.to_string(),
         };
         was_down = true;
         runtime.outage.set_responding(false);
         if send_event(&events, Event::Down { problem }).await.is_err() {
             return;
         }
-        tokio::time::sleep(Duration::from_millis(clock::jittered_ms(retry_ms / 2))).await;
+        backoff.wait().await;
     }
 }
 

@@ -11,11 +11,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use goat_system::clock;
 use serde::{Deserialize, Serialize};
 use tracing::{debug, warn};
 
 use super::super::{ObservedState, ObservedTask};
-use crate::{clock, durable};
+use crate::durable;
 
 /// Length of a container's id in a control group's path.
 const ID_CHARS: usize = 64;

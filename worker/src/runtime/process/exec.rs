@@ -168,7 +168,7 @@ mod tests {
 
     use super::*;
     use crate::task::tests::meta;
-    use crate::taskset::TaskSet;
+    use goat_system::task_set::TaskSet;
 
     const PATIENT: Duration = Duration::from_secs(60);
 

@@ -12,11 +12,11 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use futures::StreamExt;
 use goat_core::model::FailureReason;
+use goat_system::clock;
 use parking_lot::Mutex;
 
 use super::super::{Error, LogChunk, LogOptions, LogStream};
 use super::ExitReceiver;
-use crate::clock;
 
 /// Maximum size of each of the two files.
 const MAX_FILE_BYTES: u64 = 10 << 20;

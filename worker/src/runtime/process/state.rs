@@ -6,14 +6,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use goat_core::model::FailureReason;
+use goat_system::clock;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, Uid, User};
 use serde::{Deserialize, Serialize};
 
+use crate::durable;
 use crate::task::{Exit, StartRequest, TaskMeta};
-use crate::{clock, durable};
 
 /// `spec.json`: what to run.
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -19,6 +19,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use goat_core::model::{FailureReason, OnDisconnect};
+use goat_system::clock;
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::signal::{SigSet, Signal, killpg};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
@@ -27,9 +28,9 @@ use nix::unistd::{Pid, setpgid, setsid};
 use super::blocked_child::BlockedChild;
 use super::logs::{LogWriter, OutputStream};
 use super::state::{LaunchSpec, Process, ProcessState, StartupMessage, send_message};
+use crate::durable;
 use crate::lease::LeaseFile;
 use crate::task::Exit;
-use crate::{clock, durable};
 
 /// How long to wait for the rest of the output after the task's processes are gone.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,10 +1,10 @@
-//! The worker's clocks and randomness. Pure code (`reconciler::plan`) gets times as arguments.
+//! The machine's clocks. Pure code gets times as arguments.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use nix::time::{ClockId, clock_gettime};
 
-/// Wall clock time (Unix ms), for display.
+/// Wall clock time (Unix ms), for display, certificates and files.
 pub fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
@@ -27,11 +27,6 @@ pub fn boot_id() -> String {
 pub fn parse_time_ms(text: &str) -> Option<u64> {
     let time = humantime::parse_rfc3339(text).ok()?;
     time.duration_since(UNIX_EPOCH).ok().map(|since| since.as_millis() as u64)
-}
-
-/// Returns `base_ms` plus a random part of up to `base_ms`, so that peers that failed together do not retry together.
-pub fn jittered_ms(base_ms: u64) -> u64 {
-    base_ms + rand::random_range(0..=base_ms)
 }
 
 #[cfg(test)]

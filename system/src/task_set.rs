@@ -1,21 +1,19 @@
 //! Spawns, names, cancels and joins background tasks. All background tasks are spawned here.
 //!
-//! A task that a manager cannot do without is a [`Duty`]. If a duty panics or ends without being cancelled, its set and
+//! A task that a program cannot do without is a duty. If a duty panics or ends without being cancelled, its set and
 //! all related sets have failed ([`TaskSet::failed`]). A panic of any other task is a failure as well.
 
 use std::any::Any;
-use std::future::Future;
+use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, debug_span, error, warn};
-
-use crate::duty::Duty;
-use crate::inject::{self, DutyInterrupts};
 
 tokio::task_local! {
     /// The name of the current task.
@@ -36,10 +34,38 @@ struct Failure {
 
 impl Failure {
     fn record(&self, text: String) {
-        error!(error = text, "a background task of this manager has failed");
+        error!(error = text, "a background task has failed");
         // Only the first failure counts.
         let _ = self.text.set(text);
         self.has_happened.cancel();
+    }
+}
+
+type Interrupt = dyn Fn(&'static str) -> BoxFuture<'static, ()> + Send + Sync;
+
+/// Fault injection into the duties of a set. The default interrupts none.
+#[derive(Clone, Default)]
+pub struct DutyInterrupts(Option<Arc<Interrupt>>);
+
+impl fmt::Debug for DutyInterrupts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("DutyInterrupts").field(&self.0.is_some()).finish()
+    }
+}
+
+impl DutyInterrupts {
+    /// Calls `interrupt` with the name of each duty that starts. The duty ends or panics when the returned future does.
+    pub fn new(interrupt: impl Fn(&'static str) -> BoxFuture<'static, ()> + Send + Sync + 'static) -> Self {
+        Self(Some(Arc::new(interrupt)))
+    }
+
+    async fn run(self, name: &'static str, work: impl Future<Output = ()>) {
+        let Some(interrupt) = self.0 else { return work.await };
+        tokio::select! {
+            biased;
+            () = interrupt(name) => {}
+            () = work => {}
+        }
     }
 }
 
@@ -89,22 +115,19 @@ impl TaskSet {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.run(name, task, false);
+        self.run(name, Box::pin(task), false);
     }
 
     /// Runs a duty until the set is stopped. The set fails if the duty ends earlier.
-    pub fn spawn_duty<F>(&self, duty: Duty, work: F)
+    pub fn spawn_duty<F>(&self, duty: impl Into<&'static str>, work: F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let work = self.interrupts.clone().run(duty, inject::into_duty(duty.as_str(), work));
-        self.run(duty.as_str(), work, true);
+        let name = duty.into();
+        self.run(name, Box::pin(self.interrupts.clone().run(name, work)), true);
     }
 
-    fn run<F>(&self, name: &'static str, task: F, is_duty: bool)
-    where
-        F: Future<Output = ()> + Send + 'static,
-    {
+    fn run(&self, name: &'static str, task: BoxFuture<'static, ()>, is_duty: bool) {
         let (cancel, failure) = (self.cancel.clone(), self.failure.clone());
         let task = async move {
             tokio::select! {
@@ -117,6 +140,11 @@ impl TaskSet {
             }
         };
         self.tracker.spawn(NAME.scope(name, task).instrument(debug_span!("task", set = self.name, name)));
+    }
+
+    /// Number of running tasks.
+    pub fn running(&self) -> usize {
+        self.tracker.len()
     }
 
     /// Cancels the tasks and waits for them, but at most for `grace`.
@@ -149,11 +177,11 @@ mod tests {
     #[tokio::test]
     async fn a_duty_that_ends_or_panics_fails_all_related_sets() {
         let parent = TaskSet::new("parent");
-        parent.child("child").spawn_duty(Duty::Planner, async {});
+        parent.child("child").spawn_duty("planner", async {});
         assert_eq!(failure_of(&parent).await, "the duty \"planner\" has ended");
 
         let parent = TaskSet::new("parent");
-        parent.child("child").spawn_duty(Duty::Leases, async { panic!("no more {}", 1) });
+        parent.child("child").spawn_duty("leases", async { panic!("no more {}", 1) });
         assert_eq!(failure_of(&parent).await, "the task \"leases\" panicked: no more 1");
     }
 
@@ -161,7 +189,8 @@ mod tests {
     async fn a_task_may_end_and_a_duty_may_be_stopped_but_no_task_may_panic() {
         let tasks = TaskSet::new("tasks");
         tasks.spawn("session", async {});
-        tasks.spawn_duty(Duty::Router, pending());
+        tasks.spawn_duty("router", pending());
+        tasks.spawn_duty("reconciler", tasks.cancelled().cancelled_owned());
         tasks.stop(GRACE).await;
         assert!(!tasks.failure.has_happened.is_cancelled());
 

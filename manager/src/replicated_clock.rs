@@ -1,26 +1,9 @@
-//! The manager's clocks and random numbers, which core receives as arguments.
+//! The cluster's clock, whose time each command carries.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use nix::time::{ClockId, clock_gettime};
-
-/// Wall clock (Unix ms), for the validity of certificates and for files. Times in the replicated state are compared
-/// with [`ReplicatedClock`].
-pub fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
-}
-
-/// A clock that never goes back and includes suspended time (ms), for leases.
-pub fn boot_ms() -> u64 {
-    let now = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("Linux has CLOCK_BOOTTIME");
-    now.tv_sec() as u64 * 1_000 + now.tv_nsec() as u64 / 1_000_000
-}
-
-/// 64 random bits.
-pub fn random() -> u64 {
-    rand::random()
-}
+use goat_system::clock::{boot_ms, now_ms};
 
 /// Returns a warning if the cluster's clock is ahead of this manager's wall clock: schedules of jobs follow it.
 pub fn warning(cluster_ms: u64, wall_ms: u64) -> Option<String> {
