@@ -1,6 +1,5 @@
 //! The domain's values: ids, specs, resources, tasks, nodes. Which value may follow which is decided in `state`.
 
-pub mod address;
 pub mod container;
 pub mod failure_reason;
 pub mod file;
@@ -9,8 +8,6 @@ pub mod image;
 pub mod job;
 pub mod manager;
 pub mod node;
-pub mod placement;
-pub mod resources;
 pub mod revision;
 pub mod security;
 pub mod spec;
@@ -25,14 +22,14 @@ pub use file::{FileKind, MAX_FILE_BYTES, MAX_FILE_LABELS_BYTES, MAX_FILES, MAX_F
 pub use id::{ClusterId, NodeId, ParseIdError, RequestId, ServiceId, TaskId};
 pub use job::{Job, MAX_RUNS, Overlap, Run, RunState, Schedule};
 pub use manager::{Manager, ManagerRole};
+pub use node::Resources;
 pub use node::{
     Availability, ImageInfo, Inventory, MAX_NODE_TASKS, MAX_OPERATOR_LABEL_BYTES, MAX_OPERATOR_LABELS, Node, NodeState,
     OPERATOR_LABEL_PREFIX, default_task_limit,
 };
-pub use placement::{Constraint, Placement, Strategy};
-pub use resources::Resources;
 pub use revision::{ChangeNote, MAX_MESSAGE_BYTES, MAX_REVISION_SPEC_BYTES, MAX_REVISIONS, Revision, UpdateState};
 pub use security::{Authority, JoinRole, JoinSecrets, Secret};
+pub use spec::{Constraint, Placement, Strategy};
 pub use spec::{
     DEFAULT_PIDS_LIMIT, Driver, HealthCheck, HealthProbe, Mode, Mount, OnDisconnect, Port, Protocol, PullPolicy,
     RestartCondition, RestartPolicy, ServiceSpec,

@@ -13,8 +13,6 @@
 //! | `evictions_due` | `evictions_waiting` | evaluating the slot |
 
 mod drain;
-mod evictions;
-mod failure_class;
 mod global;
 mod job;
 mod observe;
@@ -28,20 +26,20 @@ mod selection;
 mod slots;
 mod update;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::ops::Bound;
 
-use crate::model::{ServiceId, TaskState};
+use crate::model::{Desired, ServiceId, TaskId, TaskState};
 use crate::plan::Plan;
 use crate::scheduler::placement_group;
 use crate::state::State;
 use crate::state::command::Step;
-
+use drain::{EvictionReason, UnhealthySlots};
 use pending::Pending;
 use placer::{Placer, can_place, placement_step};
 use plan_builder::{Limit, PlanBuilder};
 use queue::SlotQueue;
-use slots::ServiceCursor;
+use slots::{SLOTS_PER_EVALUATION, ServiceCursor};
 
 pub use drain::{drain_blocker, is_misplaced};
 pub use plan_builder::Policy;
@@ -261,5 +259,42 @@ impl Planner {
         let limit = full.max(Limit::ONE.after(plan.steps.len(), evaluations));
         self.plan_evictions(&mut placer, evictions, (limit, evaluations, search_cost), &mut stopping, &mut plan);
         plan
+    }
+
+    /// Evicts tasks for which another node has room, one per service at a time. Those beyond the plan's limit follow in
+    /// the next plan.
+    fn plan_evictions(
+        &mut self,
+        placer: &mut Placer<'_>,
+        evictions: Vec<(TaskId, EvictionReason)>,
+        (limit, mut evaluations, search_cost): (Limit, usize, usize),
+        stopping: &mut HashSet<TaskId>,
+        plan: &mut Plan,
+    ) {
+        let (state, mut unhealthy) = (placer.state, UnhealthySlots::default());
+        for (id, reason) in evictions {
+            let Some(task) = state.task(id).filter(|task| !stopping.contains(&task.id)) else { continue };
+            if limit.is_reached(plan.steps.len(), evaluations + unhealthy.slots_examined / SLOTS_PER_EVALUATION) {
+                self.evictions_due.insert(task.service, task.slot);
+                continue;
+            }
+            evaluations += 1;
+            // A job would lose what the task has done so far.
+            let is_job = state.spec_of(task).is_some_and(|spec| spec.job.is_some());
+            let must_wait = task.state == TaskState::Running
+                && (is_job || unhealthy.other_unhealthy_slot(state, task, stopping).is_some());
+            if !must_wait && !placer.is_known_unplaceable(task) {
+                evaluations += search_cost;
+            }
+            if must_wait || !matches!(placer.node_for(task), Some(Ok(_))) {
+                self.evictions_waiting.insert(task.service, task.slot);
+                self.next_deadline_ms = self.next_deadline_ms.into_iter().chain(reason.until_ms()).min();
+                continue;
+            }
+            stopping.insert(id);
+            unhealthy.mark_stopping(task);
+            let (desired, cause) = (Desired::Stopped, reason.cause());
+            plan.steps.push(Step::SetDesired { task: id, seen_version: task.version, desired, cause });
+        }
     }
 }

@@ -5,7 +5,6 @@
 mod filter;
 pub mod pending;
 mod score;
-mod spread;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -13,7 +12,7 @@ use std::collections::BTreeMap;
 use crate::model::image::canonical_reference;
 use crate::model::{ImageInfo, Mode, Node, NodeId, ServiceId, ServiceSpec, Task, TaskId};
 use crate::state::{NodeUse, State};
-use spread::TaskCounts;
+use score::TaskCounts;
 
 pub(crate) use filter::truncated;
 pub use filter::{FilterCount, MAX_REASON_BYTES, NO_NODE_FITS, describe, describe_reasons};

@@ -1,9 +1,7 @@
 //! The command-line arguments and their help texts. `cmd` implements the commands.
 
 mod cluster;
-mod exec;
-mod file;
-mod job;
+pub(crate) mod man;
 mod node;
 mod service;
 mod stack;
@@ -15,7 +13,7 @@ use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 use goat_core::model::TaskState;
 
-use crate::globals::Globals;
+use crate::context::Globals;
 use crate::spec::SpecFlags;
 use crate::values;
 
@@ -23,10 +21,8 @@ pub use cluster::{
     CaCommand, ClientCommand, ClusterCommand, ContextCommand, JoinRole, ManagerCommand, OperatorCommand, RaftCommand,
     SnapshotCommand,
 };
-pub use exec::ExecArgs;
-pub use file::FileCommand;
-pub use job::JobCommand;
 pub use node::NodeCommand;
+pub use service::JobCommand;
 pub use service::ServiceCommand;
 pub use stack::{ApplyArgs, ResolveImages, StackCommand};
 
@@ -241,6 +237,62 @@ pub struct EventsArgs {
     /// Only events from this log index on
     #[arg(long, value_name = "INDEX", default_value_t = 0, hide_default_value = true)]
     pub since_index: u64,
+}
+
+#[derive(Debug, Args)]
+pub struct ExecArgs {
+    /// Send the standard input to the command
+    #[arg(short, long)]
+    pub interactive: bool,
+    /// Run the command in a terminal
+    #[arg(short, long)]
+    pub tty: bool,
+    /// User of the command [default: as the task]
+    #[arg(short, long, value_name = "USER", default_value = "", hide_default_value = true)]
+    pub user: String,
+    /// Working directory of the command [default: as the task]
+    #[arg(short, long, value_name = "DIR", default_value = "", hide_default_value = true)]
+    pub workdir: String,
+    /// Set an environment variable, in addition to those of the task; may be repeated
+    #[arg(short, long, value_name = "KEY=VALUE")]
+    pub env: Vec<String>,
+    /// SERVICE.SLOT, SERVICE if it has a single task, ID, or an ID prefix of at least 6 characters
+    #[arg(value_name = "TASK")]
+    pub reference: String,
+    /// The command and its arguments
+    #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true, allow_hyphen_values = true)]
+    pub command: Vec<String>,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum FileCommand {
+    /// Create one from a file or from standard input; its content cannot change later
+    Create {
+        name: String,
+        /// File with the content, at most 500 KiB; - reads standard input
+        file: PathBuf,
+        /// Set a label; can be repeated
+        #[arg(short, long, value_name = "KEY=VALUE", value_parser = values::label)]
+        label: Vec<(String, String)>,
+    },
+    /// List names, sizes, and the services that use them
+    #[command(visible_alias = "list")]
+    Ls {
+        /// Only print names
+        #[arg(short, long, conflicts_with = "output")]
+        quiet: bool,
+    },
+    /// Show the details; for a config, also its content
+    Inspect { name: String },
+    /// Remove those that no service uses
+    #[command(visible_alias = "remove")]
+    Rm {
+        #[arg(required = true)]
+        names: Vec<String>,
+        /// Also remove what only earlier revisions of services use; these cannot be restored any more
+        #[arg(long)]
+        force: bool,
+    },
 }
 
 #[cfg(test)]

@@ -2,28 +2,38 @@
 //!
 //! Every request is safe to repeat: reads by nature, mutations because they contain a request ID. If the result of a
 //! request is unknown, the same request is sent to the next manager until one answers or the time is up.
+//!
+//! Lists with any number of pages. The request timeout applies to each page.
 
+pub(crate) mod address;
 mod connect;
-mod exec;
-mod lists;
+pub(crate) mod expiry;
 mod retry;
-mod services;
 
 use std::cell::{Cell, RefCell};
 use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
+use address::{Address, Addresses};
 use goat_core::model::RequestId;
 use goat_proto::MAX_MESSAGE_BYTES;
 use goat_proto::v1::control_client::ControlClient;
+use goat_proto::v1::exec_client::ExecClient;
+use goat_proto::v1::files_client::FilesClient;
+use goat_proto::v1::identity_client::IdentityClient;
+use goat_proto::v1::{
+    ExecInput, ExecOutput, GetTaskRequest, ListNodesReply, ListNodesRequest, ListServicesReply, ListServicesRequest,
+    ListTasksReply, ListTasksRequest,
+};
 use goat_system::backoff::Backoff;
 use goat_tls::Transport;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use crate::address::{Address, Addresses};
 use crate::context::load_credentials;
 use crate::exit::{Exit, Failure};
 use connect::{Attempts, NEXT_MANAGER_AFTER, open_channel};
@@ -60,6 +70,21 @@ enum AttemptError {
     Final(Status),
     /// Worth retrying with another manager.
     Retry { manager: usize, why: String, is_reached: bool },
+}
+
+/// Requests all pages and collects their rows in the first reply.
+macro_rules! all_pages {
+    ($client:ident, $request:ident, $call:ident, $rows:ident) => {{
+        let mut request = $request;
+        let mut all = $client.unary(request.clone(), async |control, request| control.$call(request).await).await?;
+        while !all.next.is_empty() {
+            request.page = std::mem::take(&mut all.next);
+            let more = $client.unary(request.clone(), async |control, request| control.$call(request).await).await?;
+            all.$rows.extend(more.$rows);
+            all.next = more.next;
+        }
+        Ok(all)
+    }};
 }
 
 impl Client {
@@ -248,6 +273,65 @@ impl Client {
         }
         Failure::new(Exit::Unreachable, message)
             .with_hint("check the addresses (-H or GOAT_ADDR) and whether a majority of the managers is running")
+    }
+
+    /// Runs a command. Unlike other requests, this one is not repeated, since the command may have run.
+    pub async fn exec(&self, task: &str, inputs: mpsc::Receiver<ExecInput>) -> Result<Streaming<ExecOutput>, Failure> {
+        // Finds a manager that answers, and checks the reference.
+        let request = GetTaskRequest { reference: task.to_owned(), ..GetTaskRequest::default() };
+        self.unary(request, async |control, request| control.get_task(request).await).await?;
+        let channel = self.channels.borrow()[self.preferred.get()].clone();
+        let channel = channel.ok_or_else(|| Failure::new(Exit::Unreachable, "the connection was lost"))?;
+        let mut client = ExecClient::new(channel);
+        let answer = timeout(self.timeout, client.run_command(ReceiverStream::new(inputs))).await;
+        let late = || Failure::new(Exit::TimedOut, format!("no answer within {}", format_seconds(self.timeout)));
+        answer.map_err(|_| late())?.map(|outputs| outputs.into_inner()).map_err(|status| Failure::from_status(&status))
+    }
+
+    pub async fn list_tasks(&self, request: ListTasksRequest) -> Result<ListTasksReply, Failure> {
+        all_pages!(self, request, list_tasks, tasks)
+    }
+
+    /// Like [`Client::list_tasks`], but returns `None` if the service does not exist.
+    pub async fn find_tasks(&self, request: ListTasksRequest) -> Result<Option<ListTasksReply>, Failure> {
+        let first = self.find(request.clone(), async |control, request| control.list_tasks(request).await).await?;
+        match first {
+            None => Ok(None),
+            Some(first) if first.next.is_empty() => Ok(Some(first)),
+            Some(_) => self.list_tasks(request).await.map(Some),
+        }
+    }
+
+    pub async fn list_services(&self, request: ListServicesRequest) -> Result<ListServicesReply, Failure> {
+        all_pages!(self, request, list_services, services)
+    }
+
+    pub async fn list_nodes(&self, request: ListNodesRequest) -> Result<ListNodesReply, Failure> {
+        all_pages!(self, request, list_nodes, nodes)
+    }
+
+    /// Like [`Client::unary`], for the service that manages certificates and tokens.
+    pub async fn identity<R, T, F>(&self, request: R, call: F) -> Result<T, Failure>
+    where
+        R: Clone,
+        F: AsyncFn(&mut IdentityClient<Channel>, Request<R>) -> Result<Response<T>, Status>,
+    {
+        self.try_managers(self.timeout, async |channel, left| {
+            call(&mut IdentityClient::new(channel), build_request(request.clone(), Some(left))).await
+        })
+        .await
+    }
+
+    /// Like [`Client::unary`], for the service that stores secrets and configs.
+    pub async fn files<R, T, F>(&self, request: R, call: F) -> Result<T, Failure>
+    where
+        R: Clone,
+        F: AsyncFn(&mut FilesClient<Channel>, Request<R>) -> Result<Response<T>, Status>,
+    {
+        self.try_managers(self.timeout, async |channel, left| {
+            call(&mut FilesClient::new(channel), build_request(request.clone(), Some(left))).await
+        })
+        .await
     }
 }
 

@@ -5,7 +5,6 @@ pub mod apply;
 pub mod authority;
 pub mod clients;
 pub mod cluster;
-pub mod compromised;
 pub mod context;
 pub mod debug;
 pub mod events;
@@ -14,14 +13,10 @@ pub mod file;
 mod images;
 pub mod job;
 mod last_output;
-pub mod leave;
-pub mod logs;
 pub mod manager;
 pub mod node;
 mod node_removal;
-pub mod operator;
 pub mod ps;
-pub mod rebalance;
 pub mod removal;
 pub mod restore;
 pub mod revisions;
@@ -33,7 +28,6 @@ pub mod stack;
 pub mod status;
 pub mod task;
 pub mod update;
-pub mod version;
 
 use std::path::{Path, PathBuf};
 
@@ -47,10 +41,9 @@ use crate::cli::{
     Cli, ClusterCommand, Command, ContextCommand, ManagerCommand, NodeCommand, OperatorCommand, RaftCommand, ReadFlags,
     ServiceCommand, SnapshotCommand, TaskCommand,
 };
-use crate::client::Client;
+use crate::client::{Client, expiry};
 use crate::context::{ResolvedTarget, resolve};
 use crate::exit::{Failure, print_stderr};
-use crate::expiry;
 use crate::output::{Output, format_duration};
 
 /// The client and the output, which every command needs.
@@ -68,7 +61,7 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Operator(OperatorCommand::Snapshot(SnapshotCommand::Inspect { file })) => {
             return snapshot::inspect(&out, &file);
         }
-        Command::Version { client: true } => return version::client(&out),
+        Command::Version { client: true } => return status::client_version(&out),
         Command::Context(command) if !matches!(command, ContextCommand::Renew) => {
             let file = cli.globals.credentials.clone();
             return context::run(with_file(command, file), cli.globals.address, cli.globals.plaintext, &out);
@@ -103,12 +96,12 @@ async fn run_asking(context: &CommandContext, command: Command, credentials: Opt
         Command::Exec(args) => exec::exec(context, args).await,
         Command::Secret(command) => file::run(context, FileKind::Secret, command).await,
         Command::Config(command) => file::run(context, FileKind::Config, command).await,
-        Command::Rebalance { dry_run, wait } => rebalance::rebalance(context, dry_run, &wait).await,
+        Command::Rebalance { dry_run, wait } => task::rebalance(context, dry_run, &wait).await,
         Command::Node(command) => run_node(context, command).await,
         Command::Manager(command) => run_manager(context, command, credentials.as_deref()).await,
         Command::Operator(OperatorCommand::Raft(command)) => match command {
-            RaftCommand::ListPeers { quiet } => operator::list_peers(context, quiet).await,
-            RaftCommand::TransferLeader { to } => operator::transfer_leader(context, to).await,
+            RaftCommand::ListPeers { quiet } => manager::list_peers(context, quiet).await,
+            RaftCommand::TransferLeader { to } => manager::transfer_leader(context, to).await,
         },
         Command::Operator(OperatorCommand::Snapshot(SnapshotCommand::Save { file })) => {
             snapshot::save(context, &file).await
@@ -123,7 +116,7 @@ async fn run_asking(context: &CommandContext, command: Command, credentials: Opt
         })) => restore::restore(context, restore::Restore { file, only, exact, is_other_allowed, yes }).await,
         Command::Status(read) => status::status(context, &read).await,
         Command::Events(events) => events::events(context, events).await,
-        Command::Version { .. } => version::all(context).await,
+        Command::Version { .. } => status::versions(context).await,
         Command::Completion { .. } | Command::Man { .. } | Command::Operator(_) => {
             unreachable!("handled without a manager")
         }
@@ -131,7 +124,7 @@ async fn run_asking(context: &CommandContext, command: Command, credentials: Opt
 }
 
 fn man(dir: &Path) -> Result<(), Failure> {
-    let written = goat_system::man::write(Cli::command(), &crate::man::MAN_PAGES, dir);
+    let written = goat_system::man::write(Cli::command(), &crate::cli::man::MAN_PAGES, dir);
     written.map_err(|error| Failure::failed(format!("{}: {error}", dir.display())))
 }
 
@@ -174,9 +167,9 @@ async fn run_task(context: &CommandContext, command: TaskCommand) -> Result<(), 
             task::ls(context, filter, &list).await
         }
         TaskCommand::Inspect { reference, read } => task::inspect(context, reference, &read).await,
-        TaskCommand::Stop { reference } => rebalance::stop_task(context, reference).await,
+        TaskCommand::Stop { reference } => task::stop_task(context, reference).await,
         TaskCommand::Logs { reference, follow, tail, timestamps } => {
-            logs::logs(context, goat_proto::v1::TaskLogsRequest { reference, follow, tail, timestamps }).await
+            task::logs(context, goat_proto::v1::TaskLogsRequest { reference, follow, tail, timestamps }).await
         }
     }
 }
@@ -203,7 +196,7 @@ async fn run_cluster(context: &CommandContext, command: ClusterCommand, file: Op
         ClusterCommand::Freeze { length, .. } => cluster::freeze(context, length).await,
         ClusterCommand::Client(command) => clients::run(context, command).await,
         ClusterCommand::Leave { name, role, deadline, wait } => {
-            leave::leave(context, name, role, deadline, &wait).await
+            cluster::leave(context, name, role, deadline, &wait).await
         }
         ClusterCommand::Upgrade => cluster::upgrade(context).await,
     }
@@ -221,7 +214,7 @@ async fn run_manager(context: &CommandContext, command: ManagerCommand, file: Op
             manager::set_address(context, manager, new_address, force, &wait).await
         }
         ManagerCommand::Rm { manager, force, compromised: true, wait } => {
-            compromised::rm(context, manager, force, &wait, file).await
+            manager::rm(context, manager, force, &wait, file).await
         }
         ManagerCommand::Rm { manager, force, wait, .. } => {
             manager::set_role(context, manager, Removed, force, &wait).await

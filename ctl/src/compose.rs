@@ -12,12 +12,8 @@ mod document;
 pub mod export;
 mod field;
 mod files;
-mod health;
 mod interpolation;
-mod job;
-mod names;
 pub mod plan;
-mod ports;
 mod service;
 #[cfg(test)]
 mod tests;
@@ -25,20 +21,23 @@ mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use goat_core::model::validate::validate_name;
 use goat_core::model::{RestartCondition, ServiceSpec};
-
-pub use interpolation::{Variables, read_file as read_variables};
-pub use names::STACK_LABEL;
 
 use document::{Position, parse};
 use field::{Field, Report};
 use files::Files;
 use volumes::Volumes;
 
+pub use interpolation::{Variables, read_file as read_variables};
+
 /// Maximum size of a Compose file.
 pub const MAX_FILE_BYTES: u64 = 1 << 20;
+
+/// The label that names a service's stack. Docker's tools use the same one.
+pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 /// The text of a Compose file, and what it refers to.
 #[derive(Debug)]
@@ -144,15 +143,14 @@ fn read_stack(root: &Field<'_>, source: &Source, name: Option<&str>, variables: 
         root.error("the file has no services");
         return None;
     };
-    let stack = name.map(str::to_owned).or(top.name).unwrap_or_else(|| names::stack_name(&source.dir));
-    if let Err(problem) = names::check_stack_name(&stack) {
+    let stack = name.map(str::to_owned).or(top.name).unwrap_or_else(|| stack_name(&source.dir));
+    if let Err(problem) = check_stack_name(&stack) {
         root.error(format!("{problem}; set `name` in the file, or use --stack"));
         return None;
     }
     let volumes = Volumes::read(top.volumes.as_ref(), &stack);
     let entries = services.entries();
-    let names: BTreeMap<&str, String> =
-        entries.iter().map(|(key, _)| (*key, names::service_name(&stack, key))).collect();
+    let names: BTreeMap<&str, String> = entries.iter().map(|(key, _)| (*key, service_name(&stack, key))).collect();
     let files = Files::read(top.secrets.as_ref(), top.configs.as_ref());
     let context = service::Context {
         stack: &stack,
@@ -231,4 +229,24 @@ fn find_cycle(services: &[StackService]) -> Option<Vec<String>> {
             return Some(path.split_off(start).into_iter().map(str::to_owned).collect());
         }
     }
+}
+
+/// Returns the name of a stack from the directory of its file.
+pub fn stack_name(dir: &Path) -> String {
+    dir.file_name().map(|name| dns_label(&name.to_string_lossy())).unwrap_or_default()
+}
+
+/// Returns the name of a service in the cluster: `STACK-SERVICE`.
+pub fn service_name(stack: &str, service: &str) -> String {
+    format!("{stack}-{}", dns_label(service))
+}
+
+pub fn check_stack_name(name: &str) -> Result<(), String> {
+    validate_name(name).map_err(|invalid| format!("the stack's name {}", invalid.problem))
+}
+
+/// Replaces the characters that a service's name cannot have. Compose files often use `_`.
+fn dns_label(text: &str) -> String {
+    let replaced = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
+    text.chars().map(replaced).collect::<String>().trim_matches('-').to_owned()
 }

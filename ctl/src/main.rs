@@ -4,36 +4,19 @@
 // Help texts are doc comments, and HOST[:PORT] in them is not a link.
 #![allow(rustdoc::broken_intra_doc_links)]
 
-mod address;
 mod cli;
 mod client;
 mod cmd;
 mod compose;
-mod container_flags;
 mod context;
 mod describe;
 mod exit;
-mod expiry;
-mod file_flags;
-mod globals;
-mod health;
-mod image_flags;
-mod job;
-mod list_changes;
-mod man;
-mod mounts;
 mod option_names;
 mod output;
-mod pipe;
-mod placement_flags;
 mod redact;
-mod restart_flags;
 mod rows;
 mod spec;
-mod terminal;
-mod update_policy;
 mod values;
-mod variables;
 mod wait;
 
 use std::process::ExitCode;

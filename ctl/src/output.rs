@@ -2,6 +2,8 @@
 //!
 //! No other module writes to it, so that a closed pipe always ends the command silently.
 
+pub(crate) mod pipe;
+
 use std::fmt::Display;
 use std::io::{IsTerminal, Write};
 

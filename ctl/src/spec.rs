@@ -1,5 +1,14 @@
 //! The options that describe a service. All of them are optional, so that `service update` can use them too.
 
+pub(crate) mod container;
+pub(crate) mod files;
+pub(crate) mod health;
+pub(crate) mod job;
+pub(crate) mod list_changes;
+pub(crate) mod mounts;
+pub(crate) mod scheduling;
+pub(crate) mod update_policy;
+
 use std::time::Duration;
 
 use clap::Args;
@@ -7,18 +16,14 @@ use goat_core::model::{Driver, OnDisconnect};
 use goat_proto::convert::{ModeName, WireEnum};
 use goat_proto::v1;
 
-use crate::container_flags::ContainerFlags;
 use crate::exit::{Failure, print_stderr};
-use crate::file_flags::FileFlags;
-use crate::health::HealthFlags;
-use crate::image_flags::ImageFlags;
-use crate::job::JobFlags;
-use crate::mounts;
-use crate::placement_flags::PlacementFlags;
-use crate::restart_flags::RestartFlags;
-use crate::update_policy::UpdateFlags;
 use crate::values::{self, duration_ms};
-use crate::variables;
+use container::ContainerFlags;
+use files::FileFlags;
+use health::HealthFlags;
+use job::JobFlags;
+use scheduling::{ImageFlags, PlacementFlags, RestartFlags};
+use update_policy::UpdateFlags;
 
 const NAME_DIGITS: usize = 5;
 /// Smaller amounts of memory are probably missing a unit, since hardly any program runs with less.
@@ -47,11 +52,11 @@ pub struct SpecFlags {
     pub entrypoint: Option<values::Words>,
     /// Set an environment variable, for a KEY alone to its value here; can be repeated. An update adds to the existing
     /// variables
-    #[arg(short, long, value_name = "KEY=VALUE", value_parser = variables::variable)]
+    #[arg(short, long, value_name = "KEY=VALUE", value_parser = values::variable)]
     pub env: Vec<(String, String)>,
     /// Set the variables of a file with lines KEY=VALUE; can be repeated. --env takes precedence
-    #[arg(long, value_name = "FILE", value_parser = variables::env_file)]
-    pub env_file: Vec<variables::EnvFile>,
+    #[arg(long, value_name = "FILE", value_parser = values::env_file)]
+    pub env_file: Vec<values::EnvFile>,
     /// Set a label; can be repeated. An update adds to the existing labels
     #[arg(short, long, value_name = "KEY=VALUE", alias = "container-label", value_parser = values::label)]
     pub label: Vec<(String, String)>,

@@ -3,7 +3,6 @@
 //! The state is polled. Events only trigger the next poll, so a lost event or a change of leader costs at most a
 //! second. A [`WaitCondition`] defines what to wait for.
 
-mod change;
 mod completion;
 mod convergence;
 mod display;
@@ -25,7 +24,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::client::Client;
 use crate::exit::{Exit, Failure, print_stderr};
 
-pub use change::{Change, ChangeKind};
 pub use completion::CompletionWait;
 pub use display::ProgressDisplay;
 pub use drain::DrainWait;
@@ -149,4 +147,29 @@ async fn wake_on_events(client: &Client, service: &str, since_index: u64, wake: 
         }
         sleep(REOPEN_DELAY).await;
     }
+}
+
+/// The change to wait for.
+#[derive(Debug, Clone, Copy)]
+pub struct Change {
+    /// Log index of the change. Tasks that were assigned later were started by it.
+    pub index: u64,
+    /// Version of the service after the change. Revisions with this or a later version follow from it.
+    pub version: u64,
+    /// Kind of change, for error messages.
+    pub kind: ChangeKind,
+    /// How long new tasks must run; zero disables monitoring.
+    pub monitor: Duration,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ChangeKind {
+    Create,
+    Update,
+    Rollback,
+    /// Continuing a paused update.
+    Resume,
+    /// Starting a run of a job.
+    Run,
+    Scale,
 }

@@ -12,8 +12,8 @@ use goat_core::model::NodeState;
 use goat_core::state::command::Action;
 use goat_system::task_set::{DutyInterrupts, TaskSet};
 
-use crate::machine::View;
 use crate::raft::Group;
+use crate::raft::machine::View;
 
 /// The target of the requested fault, if the fault is of this kind.
 #[cfg(debug_assertions)]

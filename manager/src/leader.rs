@@ -1,28 +1,38 @@
 //! Runs the leader's duties. They start when this manager begins to lead, and are stopped and joined when it stops
 //! leading.
+//!
+//! Ends a leader whose disk or state machine hangs. The followers would wait for it: heartbeats need neither.
+//!
+//! A follower that hangs does not stop the cluster. Its state machine may also be busy for long, with a snapshot from the
+//! leader.
 
+pub mod dispatcher;
 #[cfg(feature = "next-format")]
 mod format_probe;
 mod members;
-mod own_address;
+pub mod panics;
 mod planner;
-mod rebalancer;
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use dispatcher::SessionManager;
 use goat_core::lease::LeasePolicy;
+use goat_system::stall::Beat;
 use goat_system::task_set::TaskSet;
+use openraft::ServerState;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
+use panics::PlannerPanics;
+use tokio::time::sleep;
 use tracing::info;
 
-use crate::dispatcher::SessionManager;
 use crate::duty::Duty;
-use crate::panics::PlannerPanics;
 use crate::raft::Group;
 use crate::security::rotation;
 
 const STOP_GRACE: Duration = Duration::from_secs(5);
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts and stops the duties with this manager's role, for as long as Raft runs. `listen`: the address that this manager
 /// listens on.
@@ -67,11 +77,26 @@ fn start(
 ) -> TaskSet {
     let duties = tasks.child("leader");
     duties.spawn_duty(Duty::Rotation, rotation::run(group.clone(), sessions.clone()));
-    duties.spawn_duty(Duty::Members, members::run(group.clone()));
-    duties.spawn("own address", own_address::run(group.clone(), listen));
+    duties.spawn_duty(Duty::Members, members::adjust_members(group.clone()));
+    duties.spawn("own address", members::correct_own_address(group.clone(), listen));
     duties.spawn_duty(Duty::Planner, planner::run(group.clone(), panics.clone()));
-    duties.spawn("rebalancer", rebalancer::run(group.clone()));
+    duties.spawn("rebalancer", planner::rebalance(group.clone()));
     #[cfg(feature = "next-format")]
     duties.spawn("rehearsal", format_probe::run(group.clone()));
     duties
+}
+
+/// Beats until it is cancelled, except while this manager leads but does not respond.
+pub async fn watch_responses(group: Group, beat: Beat) {
+    loop {
+        let wait = group.raft().wait(None);
+        tokio::select! {
+            // `biased`: a follower is not examined at all.
+            biased;
+            _ = wait.metrics(|metrics| metrics.state != ServerState::Leader, "another leader") => {}
+            _ = group.check_response() => {}
+        }
+        beat.beat();
+        sleep(CHECK_INTERVAL).await;
+    }
 }

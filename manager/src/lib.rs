@@ -36,36 +36,17 @@
 //! ```
 #![forbid(unsafe_code)]
 
+pub mod api;
 pub mod backup;
-pub mod bootstrap;
+pub mod cli;
+pub mod cluster;
 pub mod config;
-pub mod connections;
-pub mod control;
-pub mod debug;
-pub mod directory;
-pub mod dispatcher;
 pub mod duty;
-pub mod events;
-pub mod files;
-pub mod http;
-pub mod identity;
 pub mod inject;
-pub mod join;
 pub mod leader;
-pub mod leader_watchdog;
 pub mod locks;
-pub mod machine;
-pub mod man;
-pub mod metrics;
-pub mod notify;
+pub mod observability;
 pub mod offline;
-pub mod panics;
-pub mod ping_service;
-pub mod quota;
 pub mod raft;
-pub mod replicated_clock;
 pub mod security;
 pub mod server;
-pub mod streams;
-pub mod trace_links;
-pub mod worker_problems;

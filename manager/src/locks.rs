@@ -1,6 +1,6 @@
 //! The rule for this manager's two read-write locks, and a runtime check of it.
 //!
-//! The locks are the one around the replicated state ([`crate::machine::View`]) and the one that openraft keeps around
+//! The locks are the one around the replicated state ([`crate::raft::machine::View`]) and the one that openraft keeps around
 //! its metrics ([`crate::raft::Group::with_metrics`]). Both are fair: a reader waits if a writer waits.
 //!
 //! ```text

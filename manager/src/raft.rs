@@ -6,20 +6,18 @@
 //!                                                       command has a request id or may safely take effect twice.
 //! ```
 
-pub mod admission;
-mod append_stream;
 mod background;
 mod batch;
 mod confirm;
 mod diagnostics;
+pub mod directory;
 mod election;
 mod follower;
 pub mod group_cell;
-mod heartbeat;
 mod leader_contact;
 mod leader_process;
 mod leader_transfer;
-mod log_size;
+pub mod machine;
 mod manager_identity;
 mod membership;
 pub mod message_codec;
@@ -28,9 +26,9 @@ mod open_connections;
 pub mod own_address;
 pub mod peers;
 pub mod proposer;
-mod quorum;
 mod reachability;
 mod reads;
+pub mod replicated_clock;
 pub mod service;
 mod snapshot_transfer;
 mod store;
@@ -46,18 +44,18 @@ use goat_proto::v1::RaftMessage;
 use goat_raft_store::{LogStore, Member, StateMachineStore, Storage, TypeConfig};
 use goat_system::clock;
 use goat_system::task_set::TaskSet;
+use machine::{Machine, View};
 use openraft::alias::WatchReceiverOf;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use openraft::{Instant, RaftMetrics, ServerState};
 use tonic::Status;
 
 use crate::backup::schedule::BackupStatusCell;
+use crate::cluster::admission::{self, LocalLog};
 use crate::config::Config;
-use crate::machine::{Machine, View};
-use crate::metrics::meters::Meters;
-use crate::trace_links::TraceLinks;
-use crate::worker_problems::WorkerProblems;
-use admission::LocalLog;
+use crate::observability::metrics::meters::Meters;
+use crate::observability::trace_links::TraceLinks;
+use crate::observability::worker_problems::WorkerProblems;
 use follower::Acknowledged;
 use leader_contact::LeaderContact;
 use network::Network;

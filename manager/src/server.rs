@@ -1,5 +1,9 @@
 //! The life of a manager: open the store, form or rejoin the group, serve, transfer leadership, stop.
 
+pub mod connections;
+pub mod quota;
+pub mod streams;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,25 +27,27 @@ use tonic::service::Routes;
 use tower_layer::Stack;
 use tracing::{info, warn};
 
+use crate::api::exec::{Exec, MAX_EXEC_MESSAGE_BYTES};
+use crate::api::files::{Files, MAX_FILE_REQUEST_BYTES};
+use crate::api::ping::Presence;
+use crate::api::{Control, MAX_REQUEST_BYTES};
+use crate::cluster::admission;
+use crate::cluster::identity::Identity;
 use crate::config::Config;
-use crate::control::exec::{Exec, MAX_EXEC_MESSAGE_BYTES};
-use crate::control::{Control, MAX_REQUEST_BYTES};
-use crate::debug::DebugReporter;
-use crate::dispatcher::{Dispatcher, DispatcherServers, SessionManager};
 use crate::duty::Duty;
-use crate::events::{self, Events};
-use crate::files::{Files, MAX_FILE_REQUEST_BYTES};
-use crate::identity::Identity;
-use crate::machine::View;
-use crate::metrics::rpc::RpcMetrics;
-use crate::panics::PlannerPanics;
-use crate::ping_service::Presence;
+use crate::leader::dispatcher::{Dispatcher, DispatcherServers, SessionManager};
+use crate::leader::panics::PlannerPanics;
+use crate::observability::debug::DebugReporter;
+use crate::observability::events::{self, Events};
+use crate::observability::metrics::rpc::RpcMetrics;
+use crate::observability::{http, metrics, notify};
 use crate::raft::group_cell::GroupCell;
+use crate::raft::machine::View;
 use crate::raft::peers::Peers;
 use crate::raft::service::Service;
-use crate::raft::{Error, Group, ManagerIdentity, admission};
+use crate::raft::{Error, Group, ManagerIdentity};
 use crate::security::gate::GateLayer;
-use crate::{backup, connections, http, inject, leader, leader_watchdog, metrics, notify, security};
+use crate::{backup, inject, leader, security};
 
 /// The request, the vote and the first commit of the new leader: three round trips of up to 300 ms and fsyncs of up to
 /// 200 ms.
@@ -166,7 +172,7 @@ async fn run_in_group(
     group_cell.set(group.clone());
     if let Some(watchdog) = &watchdog {
         let beat = watchdog.watch("the disk or the state machine of this leader");
-        tasks.spawn_duty(Duty::Watchdog, leader_watchdog::run(group.clone(), beat));
+        tasks.spawn_duty(Duty::Watchdog, leader::watch_responses(group.clone(), beat));
     }
     let probe =
         || watchdog.map(|watchdog| watchdog.probe("a lock of the state or of Raft's metrics", group.lock_probe()));
@@ -176,7 +182,7 @@ async fn run_in_group(
         tasks.spawn_duty(Duty::Notify, notify::run(group.clone()));
     }
     let credentials = security::path(&config.data_dir);
-    tasks.spawn_duty(Duty::Certificate, security::certificate_renewal::run(group.clone(), transport, credentials));
+    tasks.spawn_duty(Duty::Certificate, security::renew_own_certificate(group.clone(), transport, credentials));
     let dir = config.data_dir.display().to_string();
     tokio::select! {
         outcome = run_duties(config, services, tasks, &group) => outcome,

@@ -7,11 +7,8 @@
 mod container;
 mod health;
 mod job;
-mod mode;
-mod restart;
 mod rows;
 mod spec;
-mod update_policy;
 mod wire_enum;
 mod worker;
 
@@ -23,9 +20,9 @@ use goat_core::model::Resources;
 use crate::v1;
 
 pub use job::{DEFAULT_START_DEADLINE_MS, DEFAULT_TIME_ZONE, run};
-pub use mode::mode_name;
 pub use rows::{assigned_spec, assignment, image_text, node, revision, service, task};
 pub use spec::DEFAULT_STOP_GRACE_MS;
+pub use spec::mode_name;
 pub use wire_enum::{ModeName, WireEnum};
 pub use worker::truncate;
 

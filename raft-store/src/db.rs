@@ -11,10 +11,13 @@
 //! | `meta` | `installing` | file name of the snapshot that is replacing `rows` |
 //! | `rows` | defined by the state machine | defined by the state machine |
 //!
-//! Records have the format of [`crate::versioned_record`]. All families share one write-ahead log, and recovery keeps a
+//! Records have the format of [`crate::db`]. All families share one write-ahead log, and recovery keeps a
 //! prefix of it: if a write is lost in a crash, all later writes are lost too. Therefore only votes and entries are
 //! synced. If rows are lost, `applied` is lost with them; the entries that produced the rows are in the log, synced by
 //! a majority, and are applied again.
+//!
+//! Encoding of the values of `log` and `meta`: a format version, then MessagePack with fields by position. The state
+//! machine's rows are stored unchanged.
 
 use std::fs::File;
 use std::io;
@@ -29,7 +32,6 @@ use serde::de::DeserializeOwned;
 use crate::engine::{self, Batch, BlockingExecutor, Engine, Family, TokioBlocking};
 use crate::error::Error;
 use crate::rocks::RocksEngine;
-use crate::versioned_record;
 
 pub(crate) const VOTE: &str = "vote";
 pub(crate) const PURGED: &str = "purged";
@@ -37,6 +39,8 @@ pub(crate) const COMMITTED: &str = "committed";
 pub(crate) const APPLIED: &str = "applied";
 pub(crate) const MEMBERSHIP: &str = "membership";
 pub(crate) const INSTALLING: &str = "installing";
+
+const VERSION: u8 = 1;
 
 /// The lock on a data directory. Held while any part of the store exists.
 #[derive(Debug)]
@@ -112,7 +116,7 @@ impl Db {
 
     pub(crate) fn meta<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, Error> {
         let bytes = self.engine.get(Family::Meta, key.as_bytes())?;
-        bytes.map(|bytes| versioned_record::decode(key, &self.path, &bytes)).transpose()
+        bytes.map(|bytes| decode(key, &self.path, &bytes)).transpose()
     }
 
     /// The executor for blocking work on this database.
@@ -132,5 +136,38 @@ impl Db {
 
 /// Adds a record of the family `meta` to `batch`.
 pub(crate) fn put_meta<T: Serialize>(batch: &mut Batch, key: &str, value: &T) {
-    batch.put(Family::Meta, key, versioned_record::encode(value));
+    batch.put(Family::Meta, key, encode(value));
+}
+
+/// Encodes a record.
+pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
+    let mut out = vec![VERSION];
+    rmp_serde::encode::write(&mut out, value).expect("openraft's types can be serialized to memory");
+    out
+}
+
+/// Decodes a record that [`encode`] wrote. `what` and `path` are for the error message.
+pub(crate) fn decode<T: DeserializeOwned>(what: &str, path: &Path, bytes: &[u8]) -> Result<T, Error> {
+    match bytes.split_first() {
+        Some((&VERSION, body)) => rmp_serde::from_slice(body)
+            .map_err(|error| Error::Corrupt { path: path.to_path_buf(), reason: format!("{what}: {error}") }),
+        Some((&version, _)) if version > VERSION => {
+            Err(Error::NewerFormat { path: path.to_path_buf(), found: version.into(), supported: VERSION.into() })
+        }
+        _ => Err(Error::Corrupt { path: path.to_path_buf(), reason: format!("{what}: no format version") }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_of_a_newer_format_is_refused() {
+        let mut bytes = encode(&5_u64);
+        assert_eq!(decode::<u64>("x", Path::new("db"), &bytes).unwrap(), 5);
+        bytes[0] = VERSION + 1;
+        assert!(matches!(decode::<u64>("x", Path::new("db"), &bytes), Err(Error::NewerFormat { found: 2, .. })));
+        assert!(matches!(decode::<u64>("x", Path::new("db"), &[]), Err(Error::Corrupt { .. })));
+    }
 }

@@ -21,20 +21,21 @@ mod error;
 mod identity;
 mod log;
 mod machine;
-mod missing_rows;
 mod offline;
 mod recovery;
 mod restore;
 mod rocks;
-mod rows_view;
 mod snapshot;
 mod state_machine;
 mod types;
-mod versioned_record;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use db::{Db, DirLock};
+use identity::IdentityFile;
+use snapshot::SnapshotDir;
 
 pub use db::Storage;
 pub use durability_mark::AckedPosition;
@@ -45,14 +46,10 @@ pub use machine::StateMachineStore;
 pub use offline::{LogSummary, Members, Meta, OfflineStore, SnapshotSummary, VoteInfo};
 pub use recovery::{SingleNodeRecovery, force_single_node};
 pub use restore::{StoreRestore, has_log, restore};
-pub use rows_view::RowsView;
 pub use snapshot::{IncomingSnapshot, SnapshotBuilder, SnapshotFile, SnapshotReader};
+pub use state_machine::RowsView;
 pub use state_machine::{RestoreError, RestoreResult, RowChanges, StateMachine};
 pub use types::{EntryId, Member, Payload, Reply, TypeConfig};
-
-use db::{Db, DirLock};
-use identity::IdentityFile;
-use snapshot::SnapshotDir;
 
 const DB_DIR: &str = "db";
 const SNAPSHOTS_DIR: &str = "snapshots";

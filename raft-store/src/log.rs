@@ -23,13 +23,14 @@ use crate::Options;
 use crate::db::Db;
 use crate::error::Error;
 use crate::identity::IdentityFile;
-use crate::rows_view::RowsView;
 use crate::snapshot::{IncomingSnapshot, SnapshotDir};
+use crate::state_machine::RowsView;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use stats::SyncTime;
-pub use stats::{FamilyStats, LogEnds, StoreStats};
 use tail::{CacheLimit, ReadLimit, TailCache, next_index, size_bytes};
 use writer::WriteRequest;
+
+pub use stats::{FamilyStats, LogEnds, StoreStats};
 
 /// Maximum number of requests in the writer's queue.
 const MAX_QUEUED_REQUESTS: usize = 1_024;

@@ -20,10 +20,10 @@ use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 
 use crate::db::{self, Db};
+use crate::durability_mark;
 use crate::engine::{Batch, Family};
 use crate::error::Error;
 use crate::identity::IdentityFile;
-use crate::missing_rows;
 use crate::snapshot::{SnapshotBuilder, SnapshotDir, SnapshotFile};
 use crate::state_machine::{RowChanges, StateMachine};
 use crate::types::{Entry, EntryId, LogId, Reply, SnapshotMeta, StoredMembership, TypeConfig};
@@ -108,7 +108,7 @@ impl<S: StateMachine> Inner<S> {
         }
         let last = restored.map_err(|source| Error::Restore { path: self.db.path().to_path_buf(), source })?;
         machine.applied = self.db.meta(db::APPLIED)?;
-        missing_rows::verify_rows_cover_log(&self.db, last, machine.applied.as_ref())?;
+        durability_mark::verify_rows_cover_log(&self.db, last, machine.applied.as_ref())?;
         machine.membership = self.db.meta(db::MEMBERSHIP)?.unwrap_or_default();
         if let Some(applied) = &machine.applied {
             machine.state.publish(EntryId::of(applied));

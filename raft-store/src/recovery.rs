@@ -20,7 +20,6 @@ use crate::error::Error;
 use crate::log::disk;
 use crate::offline::read_identity;
 use crate::types::{Entry, EntryId, LogId, Member, Payload, TypeConfig, Vote};
-use crate::versioned_record;
 
 type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
 
@@ -78,7 +77,7 @@ pub(crate) fn append_committed(
     for (payload, index) in payloads {
         let id = log_id(EntryId { term, index }, leader);
         let entry = Entry::new(id, payload);
-        batch.put(Family::Log, disk::key(index), versioned_record::encode(&entry));
+        batch.put(Family::Log, disk::key(index), db::encode(&entry));
         end = Some(id);
     }
     let end = end.ok_or_else(|| Error::Background("nothing was appended".into()))?;

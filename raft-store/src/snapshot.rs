@@ -22,15 +22,14 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-pub(crate) use dir::SnapshotDir;
-pub use incoming::IncomingSnapshot;
-
 use crate::db::{self, Db};
 use crate::engine::{self, BlockingExecutor, Family, Read};
 use crate::error::Error;
 use crate::types::SnapshotMeta;
-use crate::versioned_record;
 use format::{Header, Rows, Writer};
+
+pub(crate) use dir::SnapshotDir;
+pub use incoming::IncomingSnapshot;
 
 /// A complete, verified snapshot. Cheap to clone. It stays readable after a newer snapshot replaces it in the
 /// directory.
@@ -226,11 +225,11 @@ pub(crate) fn write_rows<'a>(
 fn applied_meta(db: &Db, view: &dyn Read) -> Result<SnapshotMeta, Error> {
     let get = |key: &str| view.get(Family::Meta, key.as_bytes());
     let last_log_id = match get(db::APPLIED)? {
-        Some(bytes) => Some(versioned_record::decode(db::APPLIED, db.path(), &bytes)?),
+        Some(bytes) => Some(db::decode(db::APPLIED, db.path(), &bytes)?),
         None => None,
     };
     let last_membership = match get(db::MEMBERSHIP)? {
-        Some(bytes) => versioned_record::decode(db::MEMBERSHIP, db.path(), &bytes)?,
+        Some(bytes) => db::decode(db::MEMBERSHIP, db.path(), &bytes)?,
         None => Default::default(),
     };
     Ok(SnapshotMeta { last_log_id, last_membership })

@@ -25,11 +25,11 @@ use std::time::Duration;
 use comfy_table::{Table, presets};
 use serde::Serialize;
 
+use crate::cli::supervisor::SupervisedCluster;
 use crate::cluster::Options;
+use crate::cluster::runtime::RuntimeKind;
 use crate::echo;
 use crate::error::Error;
-use crate::runtime::RuntimeKind;
-use crate::supervisor::SupervisedCluster;
 
 pub use scale::Scale;
 

@@ -1,15 +1,23 @@
 //! The command-line interface and its help texts.
 
+pub mod args;
+pub mod commands;
+pub mod control;
+pub mod detach;
+pub mod supervisor;
+pub mod up;
+pub mod view;
+
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use goat_testcluster::drill::Output;
-use goat_testcluster::layout;
-use goat_testcluster::runtime::RuntimeKind;
 
-use crate::drill_args::DrillArgs;
-use crate::link_args::{LinkArgs, SlowDiskArgs};
-pub use crate::up_args::UpArgs;
+use crate::cluster::layout;
+use crate::cluster::runtime::RuntimeKind;
+use crate::drill::Output;
+use args::{DrillArgs, LinkArgs, SlowDiskArgs};
+
+pub use args::UpArgs;
 
 /// Start a local GOAT cluster of real processes, break it, repair it, and run failure drills
 #[derive(Debug, Parser)]

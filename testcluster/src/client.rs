@@ -2,8 +2,6 @@
 //!
 //! Mutations carry a request id, so every call can be repeated until its outcome is known.
 
-mod lists;
-mod tokens;
 mod user_requests;
 
 use std::future::Future;
@@ -63,6 +61,22 @@ pub fn connector(credentials: &Path) -> Result<Connector, Error> {
     let transport = made.map_err(|error| Error::failed(error.to_string()))?;
     let transport = transport.ok_or_else(|| Error::failed(format!("{} is missing", credentials.display())))?;
     Ok(Connector::new(transport, Role::Manager, None, CONNECT_TIMEOUT))
+}
+
+/// Collects all pages of a list.
+macro_rules! all_pages {
+    ($client:ident, $request:ident, $call:ident, $rows:ident, $what:literal) => {{
+        let (mut request, mut rows) = ($request, Vec::new());
+        loop {
+            let call = |mut control: Control, request| async move { control.$call(request).await };
+            let page = $client.call($what, request.clone(), call).await?;
+            rows.extend(page.$rows);
+            if page.next.is_empty() {
+                return Ok(rows);
+            }
+            request.page = page.next;
+        }
+    }};
 }
 
 impl Client {
@@ -277,5 +291,39 @@ impl Client {
             control.transfer_leader(request).await
         });
         call.await
+    }
+
+    pub async fn list_tasks(&self, request: v1::ListTasksRequest) -> Result<Vec<v1::Task>, Error> {
+        all_pages!(self, request, list_tasks, tasks, "list tasks")
+    }
+
+    pub async fn list_nodes(&self, request: v1::ListNodesRequest) -> Result<Vec<v1::Node>, Error> {
+        all_pages!(self, request, list_nodes, nodes, "list nodes")
+    }
+
+    /// Returns all services, including those that are being removed.
+    pub async fn list_services(&self, request: v1::ListServicesRequest) -> Result<Vec<v1::Service>, Error> {
+        all_pages!(self, request, list_services, services, "list services")
+    }
+
+    /// Returns a token with which a member of the given role can join.
+    pub async fn join_token(&self, role: &str) -> Result<String, Error> {
+        let request = v1::GetJoinTokenRequest { request_id: request_id(), role: role.to_owned(), rotate: false };
+        let deadline = Instant::now() + self.timeout;
+        let mut backoff = BACKOFF;
+        for at in (0..self.identities.len()).cycle() {
+            let mut identity = self.identities[at].clone();
+            match tokio::time::timeout(self.attempt_timeout, identity.get_join_token(request.clone())).await {
+                Ok(Ok(reply)) => return Ok(reply.into_inner().token),
+                Ok(Err(status)) if !is_transient(&status) || Instant::now() >= deadline => {
+                    return Err(Error::Refused { what: "join token", status: Box::new(status) });
+                }
+                Err(_) if Instant::now() >= deadline => {
+                    return Err(Error::failed("no manager returned a join token in time"));
+                }
+                _ => backoff.wait().await,
+            }
+        }
+        Err(Error::failed("no manager address was given"))
     }
 }

@@ -3,8 +3,26 @@
 //! Everything that it starts is stopped by [`Cluster::down`], or by the next supervisor of the directory if the
 //! previous one was killed (`pid_file`, `leftovers`).
 
+pub mod daemons;
+pub mod directory;
+pub mod disk_images;
 mod disturb;
+pub mod launch;
+pub mod layout;
+pub mod leftovers;
+pub mod load_balancer;
 mod membership;
+pub mod network_proxy;
+pub mod options;
+pub mod pid_file;
+pub mod process;
+pub mod programs;
+pub mod registry;
+pub mod runtime;
+pub mod slow_disk;
+pub mod subnet;
+pub mod tracer;
+pub mod volumes;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -12,23 +30,24 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use launch::Launch;
+use layout::{Layout, Member, Part};
+use network_proxy::NetworkProxy;
 use nix::fcntl::Flock;
 use nix::sys::signal::Signal;
+use options::check;
+use pid_file::PidFile;
+use process::Running;
 use serde::{Deserialize, Serialize};
+use subnet::{SubnetLock, take_subnet};
 use tokio::sync::Mutex;
 
 use crate::client::Client;
+use crate::echo;
 use crate::error::Error;
-use crate::launch::Launch;
-use crate::layout::{Layout, Member, Part};
-use crate::network_proxy::NetworkProxy;
-pub use crate::options::Options;
-use crate::options::check;
-use crate::pid_file::PidFile;
-use crate::process::Running;
-use crate::subnet::{SubnetLock, take_subnet};
-use crate::{daemons, directory, echo, launch, leftovers, volumes};
+
 pub(crate) use membership::{JOIN_TIMEOUT, empty};
+pub use options::Options;
 
 /// A leader transfers leadership before it exits; a worker exits immediately.
 pub(crate) const STOP_GRACE: Duration = Duration::from_secs(8);

@@ -17,14 +17,12 @@ mod context;
 mod cut;
 mod disk;
 mod docker_daemon;
-mod extras;
 mod health;
 mod hosting;
 mod images;
 mod leader_kill;
 mod leader_transfer;
 mod load;
-mod load_pause;
 mod manager_restart;
 mod manager_upgrade;
 mod managers;
@@ -46,8 +44,8 @@ use std::path::PathBuf;
 
 use clap::ValueEnum;
 
+use crate::cluster::runtime::{self, RuntimeKind};
 use crate::error::Error;
-use crate::runtime::{self, RuntimeKind};
 
 pub use catalogue::Drill;
 pub use checks::Checks;

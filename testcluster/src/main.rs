@@ -1,26 +1,19 @@
 //! testcluster: parses the command line and runs one command. The library implements the commands.
 #![forbid(unsafe_code)]
 
-mod cli;
-mod commands;
-mod detach;
-mod drill_args;
-mod link_args;
-mod up_args;
-
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use cli::{BenchArgs, Cli, Command, UpArgs};
 use goat_testcluster::bench::{self, Bench, Scale};
-use goat_testcluster::control::ControlClient;
-use goat_testcluster::daemons::DaemonOptions;
-use goat_testcluster::drill::Output;
+use goat_testcluster::cli::control::ControlClient;
+use goat_testcluster::cli::up::{self, UpOptions, print_line};
+use goat_testcluster::cli::{BenchArgs, Cli, Command, UpArgs, commands, detach};
+use goat_testcluster::cluster::daemons::DaemonOptions;
+use goat_testcluster::cluster::{directory, layout, runtime};
+use goat_testcluster::drill::{self, Output};
 use goat_testcluster::error::Error;
-use goat_testcluster::up::{self, UpOptions, print_line};
-use goat_testcluster::{directory, drill, layout, runtime};
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -13,12 +13,13 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bollard::Docker;
-use bollard::query_parameters as query;
+use bollard::{Docker, query_parameters as query};
+use goat_testcluster::cli::control::ControlClient;
+use goat_testcluster::cluster::leftovers;
+use goat_testcluster::cluster::runtime::{self, RuntimeKind};
+use goat_testcluster::echo;
+
 use common::{TestCluster, left_over, text, wait_for};
-use goat_testcluster::control::ControlClient;
-use goat_testcluster::runtime::{self, RuntimeKind};
-use goat_testcluster::{echo, leftovers};
 
 const MAX_HEAD_BYTES: usize = 64 << 10;
 

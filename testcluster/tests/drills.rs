@@ -4,15 +4,16 @@ mod common;
 
 use std::time::Duration;
 
-use common::{TestCluster, lock_machine, testcluster, text};
 use goat_proto::v1::ServiceSpec;
+use goat_testcluster::cli::supervisor::SupervisedCluster;
 use goat_testcluster::cluster::Options;
+use goat_testcluster::cluster::runtime::RuntimeKind;
 use goat_testcluster::drill::Checks;
-use goat_testcluster::runtime::RuntimeKind;
-use goat_testcluster::supervisor::SupervisedCluster;
 use goat_testcluster::{ControlClient, Recorder, echo};
 use serde_json::Value;
 use tokio::time::Instant;
+
+use common::{TestCluster, lock_machine, testcluster, text};
 
 const SOON: Duration = Duration::from_secs(60);
 

@@ -9,6 +9,8 @@
 //!
 //! A handshake uses more processor time than most requests, and anyone who can reach the port can start one. Therefore
 //! handshakes use at most one thread, and the kernel prefers the threads of established connections.
+//!
+//! The established connections of a listener, so that those of a caller whose access has ended can be closed.
 
 use std::future::Future;
 use std::io;
@@ -31,8 +33,8 @@ use crate::caller::{Caller, CallerClass};
 use crate::connection_limit::{ConnectionLimit, ConnectionLimiter, ConnectionPermit, Key, source_network};
 use crate::handshake_thread;
 use crate::network::{Connection, Listener, set_nodelay};
-use crate::open_connections::OpenConnections;
 use crate::stream::{Inner, Stream};
+use crate::subject::Role;
 use crate::transport::Transport;
 
 /// Delay after a failed accept, for example when no file descriptors are left.
@@ -256,4 +258,32 @@ async fn handshake(connection: Connection, address: SocketAddr, transport: &Tran
         None => Caller::unauthenticated(address, false),
     };
     Ok((Either::Right(Box::new(stream)), caller))
+}
+
+/// The established connections by class of callers. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct OpenConnections {
+    /// In the order of [`CallerClass::ALL`].
+    classes: Arc<[ConnectionLimiter; CallerClass::ALL.len()]>,
+}
+
+impl OpenConnections {
+    pub(crate) fn new(limits: Limits) -> Self {
+        Self { classes: Arc::new(CallerClass::ALL.map(|class| ConnectionLimiter::new(limits.limit(class)))) }
+    }
+
+    pub(crate) fn of_class(&self, class: CallerClass) -> &ConnectionLimiter {
+        &self.classes[class as usize]
+    }
+
+    /// Returns the role and the id of each caller that is connected with a valid certificate.
+    pub fn callers(&self) -> Vec<(Role, String)> {
+        let of_role = |role: Role| self.of_class(role.into()).ids().into_iter().map(move |id| (role, id));
+        Role::ALL.into_iter().flat_map(of_role).collect()
+    }
+
+    /// Closes all connections of a caller, with their requests and streams.
+    pub fn close(&self, role: Role, id: &str) {
+        self.of_class(role.into()).close_all(id);
+    }
 }

@@ -21,18 +21,21 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::config::Config;
-use crate::disk::DiskMonitor;
 use crate::fence::{FenceList, WatchdogSupervisor};
-use crate::identity::{self, Identity};
-use crate::inventory::{Collector, NodeHealth};
-use crate::journal::Journal;
-use crate::lease::Lease;
-use crate::metrics::{Meters, MetricSources};
-use crate::outbox::Outbox;
+use crate::lease::{Lease, peers};
+use crate::observability::metrics::{Meters, MetricSources};
+use crate::observability::{self, notify};
+use crate::persistence::durable;
+use crate::persistence::identity::{self, Identity};
+use crate::persistence::journal::Journal;
+use crate::persistence::outbox::Outbox;
 use crate::reconciler::{self, adopt};
+use crate::resources::disk::DiskMonitor;
+use crate::resources::gc;
+use crate::resources::inventory::{Collector, NodeHealth};
 use crate::runtime::{self, Runtimes};
-use crate::task_files::TaskFiles;
-use crate::{credentials, durable, http, image_gc, notify, peers, session, task_gc};
+use crate::task::files::TaskFiles;
+use crate::{credentials, session};
 
 /// How long the agent's background tasks may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -172,7 +175,7 @@ async fn serve_http(
         inventory: deps.inventory.clone(),
         runtimes: deps.runtimes.iter().map(|runtime| runtime.driver()).collect(),
     };
-    http::serve(at, sources, &deps.tasks).await.map_err(|source| Error::ListenHttp { at, source })
+    observability::serve(at, sources, &deps.tasks).await.map_err(|source| Error::ListenHttp { at, source })
 }
 
 /// Starts the watchdog and waits for it briefly. Otherwise the worker would first report that leased tasks cannot be
@@ -280,9 +283,9 @@ async fn start_inventory(
     .with_address(config.address);
     let (inventory, inventory_rx) = watch::channel(collector.collect().await);
     tasks.spawn_duty("inventory", collector.run(inventory));
-    tasks.spawn_duty("remove-ended-tasks", task_gc::run(runtimes.clone(), inventory_rx.clone()));
+    tasks.spawn_duty("remove-ended-tasks", gc::remove_ended_tasks(runtimes.clone(), inventory_rx.clone()));
     if let Some(unused_for) = config.prune_images_after {
-        tasks.spawn_duty("prune-images", image_gc::run(runtimes.clone(), unused_for, inventory_rx.clone()));
+        tasks.spawn_duty("prune-images", gc::prune_images(runtimes.clone(), unused_for, inventory_rx.clone()));
     }
     inventory_rx
 }

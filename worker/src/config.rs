@@ -1,6 +1,7 @@
 //! The options: from a TOML file, the environment and flags, in increasing order of precedence.
 
 mod checks;
+pub mod man;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -15,7 +16,7 @@ use goat_core::model::{Driver, validate};
 use goat_system::config_file;
 use serde::Deserialize;
 
-use crate::identity;
+use crate::persistence::identity;
 
 pub use goat_observe::LogFormat;
 pub use values::{Bytes, DurationOrNever, DurationValue, Labels, RuntimeName};

@@ -16,7 +16,7 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 use tracing::{info, warn};
 
-use crate::identity::{self, Identity};
+use crate::persistence::identity::{self, Identity};
 
 /// The file in the data directory with this worker's key, its certificate and the trusted authorities.
 const FILE: &str = "identity.pem";

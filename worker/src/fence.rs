@@ -24,7 +24,7 @@ use std::time::SystemTime;
 use goat_core::model::{Driver, OnDisconnect, TaskId};
 use serde::{Deserialize, Serialize};
 
-use crate::durable;
+use crate::persistence::durable;
 use crate::task::TaskMeta;
 
 pub use watchdog_lock::DockerDaemon;

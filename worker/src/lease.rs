@@ -7,6 +7,7 @@
 //! of some tasks beyond it (`peers`).
 
 mod file;
+pub mod peers;
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
@@ -20,7 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tracing::warn;
 
-use crate::durable::Error;
+use crate::persistence::durable::Error;
 
 pub use file::LeaseFile;
 

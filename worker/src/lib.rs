@@ -37,28 +37,16 @@
 //! ```
 #![forbid(unsafe_code)]
 
-pub mod address;
 pub mod agent;
 pub mod config;
 pub mod credentials;
-pub mod disk;
-pub mod durable;
 pub mod fence;
 pub mod health;
-pub mod http;
-pub mod identity;
-pub mod image_gc;
-pub mod inventory;
-pub mod journal;
 pub mod lease;
-pub mod man;
-pub mod metrics;
-pub mod notify;
-pub mod outbox;
-pub mod peers;
+pub mod observability;
+pub mod persistence;
 pub mod reconciler;
+pub mod resources;
 pub mod runtime;
 pub mod session;
 pub mod task;
-pub mod task_files;
-pub mod task_gc;

@@ -14,10 +14,10 @@ use goat_system::stall::Watchdog;
 use goat_system::task_set::TaskSet;
 use goat_system::{error_chain, notify};
 use goat_tls::{JoinToken, token};
-use goat_worker::config::{Config, Options};
+use goat_worker::config::{Config, Options, man};
 use goat_worker::fence::{DockerDaemon, watchdog};
 use goat_worker::runtime::relay;
-use goat_worker::{agent, credentials, man};
+use goat_worker::{agent, credentials};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 

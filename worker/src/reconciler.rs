@@ -12,22 +12,32 @@
 
 mod actor;
 pub mod adopt;
-mod concurrency;
 mod control_loop;
-mod deps;
 mod desired_action;
 pub mod plan;
 
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
 use goat_core::model::TaskId;
 use goat_proto::v1;
-use tokio::sync::{mpsc, oneshot};
+use goat_system::task_set::TaskSet;
+use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::fence::FenceList;
+use crate::lease::Lease;
+use crate::observability::metrics::Meters;
+use crate::persistence::identity::Identity;
+use crate::persistence::journal::Journal;
+use crate::persistence::outbox::Outbox;
+use crate::resources::inventory::NodeHealth;
+use crate::runtime::Runtimes;
+use crate::task::files::TaskFiles;
 use crate::task::{Assignment, TaskMeta, TaskRecord};
-
-use concurrency::ConcurrencyLimits;
+use actor::ConcurrencyLimits;
 
 pub use control_loop::Reconciler;
-pub use deps::ReconcilerDeps;
 
 /// Messages from the session.
 #[derive(Debug)]
@@ -90,4 +100,28 @@ impl Handle {
         self.commands.send(Command::FindTask(task, reply_tx)).await.map_err(|_| ReconcilerClosed)?;
         reply_rx.await.map_err(|_| ReconcilerClosed)
     }
+}
+
+/// The components that the reconciler uses.
+#[derive(Debug)]
+pub struct ReconcilerDeps {
+    /// This worker's name.
+    pub node: String,
+    /// Address to which published ports bind.
+    pub address: IpAddr,
+    pub identity: Arc<Identity>,
+    pub runtimes: Runtimes,
+    pub files: TaskFiles,
+    pub journal: Journal,
+    pub outbox: Arc<Outbox>,
+    pub max_concurrent_starts: usize,
+    /// How long to wait for a runtime that is down before tasks that have certainly ended count as failed.
+    pub runtime_down_after: Duration,
+    pub lease: Arc<Lease>,
+    /// Whether a watchdog is running.
+    pub has_watchdog: watch::Receiver<bool>,
+    pub fence: FenceList,
+    pub health: watch::Sender<NodeHealth>,
+    pub meters: Arc<Meters>,
+    pub tasks: TaskSet,
 }

@@ -20,7 +20,7 @@ use futures::stream::BoxStream;
 use goat_core::model::{ClusterId, Driver, FailureReason, ImageInfo, NodeId, ServiceSpec, TaskId};
 use tokio::sync::mpsc;
 
-use crate::durable;
+use crate::persistence::durable;
 use crate::task::{Exit, StartRequest, TaskMeta};
 
 pub use access::{Access, AttachedCommand, CommandControl, ExecOutput, TerminalSize, UserCommand};

@@ -10,7 +10,6 @@
 mod assignments;
 mod connect;
 mod exec;
-mod images;
 mod logs;
 mod manager_connector;
 pub mod orphans;
@@ -23,17 +22,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use goat_core::model::Inventory;
-use goat_core::model::address::is_unreachable;
+use goat_core::model::node::is_unreachable;
 use goat_core::state::command::TaskReport;
 use goat_proto::v1;
 use goat_system::task_set::TaskSet;
 use tokio::sync::{Notify, watch};
 use tracing::{info, warn};
 
-use crate::identity::Identity;
 use crate::lease::Lease;
-use crate::metrics::Meters;
-use crate::outbox::Outbox;
+use crate::observability::metrics::Meters;
+use crate::persistence::identity::Identity;
+use crate::persistence::outbox::Outbox;
 use crate::reconciler::{Handle, ReconcilerClosed};
 use crate::runtime::Runtimes;
 

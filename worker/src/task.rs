@@ -1,8 +1,10 @@
 //! A task as this worker sees it: its assignment and its state. Pure data.
+//!
+//! A stop in progress, as the journal keeps it: an agent that restarts continues the stop. Pure data.
 
 mod exit;
+pub mod files;
 mod start_request;
-mod stop;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -17,7 +19,6 @@ use serde::{Deserialize, Serialize};
 
 pub use exit::{Exit, SIGKILL_EXIT_CODE};
 pub use start_request::StartRequest;
-pub use stop::{StopInProgress, StopOutcome};
 
 /// The part of a started task's assignment that its agent needs. It is stored with the container (as labels) or with the
 /// process, so that an agent that has lost all other state can still identify what it finds.
@@ -210,11 +211,35 @@ impl TaskRecord {
     }
 }
 
+/// The final state of a task that is being stopped.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StopOutcome {
+    pub state: TaskState,
+    pub reason: String,
+    pub error: Option<String>,
+}
+
+/// A stop whose signal is being sent, or was sent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StopInProgress {
+    /// When the stop signal was sent, as the time since the machine's boot: changes of the wall clock do not matter.
+    pub signalled_at_boot_ms: u64,
+    /// The grace period that was left at that time.
+    pub grace_ms: u64,
+    pub outcome: StopOutcome,
+}
+
+impl StopInProgress {
+    /// The rest of the grace period at `boot_ms`. Never more than the whole period, also after a reboot.
+    pub fn remaining_ms(&self, boot_ms: u64) -> u64 {
+        self.grace_ms.saturating_sub(boot_ms.saturating_sub(self.signalled_at_boot_ms))
+    }
+}
+
 #[cfg(test)]
 pub(crate) mod tests {
-    use goat_core::model::NodeId;
-
     use super::*;
+    use goat_core::model::NodeId;
 
     pub(crate) fn meta(task: u64) -> TaskMeta {
         TaskMeta {
@@ -257,5 +282,14 @@ pub(crate) mod tests {
         let assignment = Assignment::from_wire(wire.clone(), None).expect("the ids are valid");
         assert!(assignment.spec.expect_err("unusable").contains("driver"));
         assert!(Assignment::from_wire(v1::Assignment { task_id: "x".into(), ..wire }, None).is_err());
+    }
+
+    #[test]
+    fn the_grace_period_continues_and_never_exceeds_its_length() {
+        let outcome = StopOutcome { state: TaskState::Stopped, reason: "stop-requested".into(), error: None };
+        let stop = StopInProgress { signalled_at_boot_ms: 50_000, grace_ms: 10_000, outcome };
+        assert_eq!(stop.remaining_ms(53_000), 7_000);
+        assert_eq!(stop.remaining_ms(70_000), 0);
+        assert_eq!(stop.remaining_ms(1_000), 10_000, "the machine was rebooted");
     }
 }

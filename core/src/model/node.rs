@@ -1,11 +1,16 @@
 //! The replicated record of a worker. Heartbeats and leases are not replicated: the leader keeps them in memory.
+//!
+//! Amounts of CPU, memory and disk.
+//!
+//! Addresses in configurations: a host name or an IP address, with or without a port.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Driver, NodeId, Resources, ServiceSpec};
+use super::{Driver, NodeId, ServiceSpec};
 use crate::codec::{REVISIONS_FORMAT, is_default};
 
 /// Prefix of the label keys that only an operator can set. A worker cannot declare such labels.
@@ -169,4 +174,86 @@ pub struct ImageInfo {
     /// A reference of the image on the node, tag included.
     pub reference: String,
     pub size_bytes: u64,
+}
+
+/// An amount of each resource: reserved, limited or available.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Resources {
+    /// Thousandths of a CPU.
+    pub cpu_millis: u64,
+    pub memory_bytes: u64,
+    pub disk_bytes: u64,
+}
+
+impl Resources {
+    /// No resources.
+    pub const ZERO: Self = Self { cpu_millis: 0, memory_bytes: 0, disk_bytes: 0 };
+
+    /// Returns the sum of each resource, capped at `u64::MAX`.
+    pub const fn plus(self, other: Self) -> Self {
+        Self {
+            cpu_millis: self.cpu_millis.saturating_add(other.cpu_millis),
+            memory_bytes: self.memory_bytes.saturating_add(other.memory_bytes),
+            disk_bytes: self.disk_bytes.saturating_add(other.disk_bytes),
+        }
+    }
+
+    /// Returns the difference of each resource, or 0 if it would be negative.
+    pub const fn minus(self, other: Self) -> Self {
+        Self {
+            cpu_millis: self.cpu_millis.saturating_sub(other.cpu_millis),
+            memory_bytes: self.memory_bytes.saturating_sub(other.memory_bytes),
+            disk_bytes: self.disk_bytes.saturating_sub(other.disk_bytes),
+        }
+    }
+
+    /// Whether no resource exceeds that of `other`.
+    pub const fn fits_into(self, other: Self) -> bool {
+        self.cpu_millis <= other.cpu_millis
+            && self.memory_bytes <= other.memory_bytes
+            && self.disk_bytes <= other.disk_bytes
+    }
+}
+
+/// Whether the address is a loopback address, which only processes on the same machine can reach.
+pub fn is_loopback(address: &str) -> bool {
+    if let Ok(address) = address.parse::<SocketAddr>() {
+        return address.ip().is_loopback();
+    }
+    let host = match address.parse::<IpAddr>() {
+        Ok(ip) => return ip.is_loopback(),
+        Err(_) => address.rsplit_once(':').map_or(address, |(host, _)| host),
+    };
+    host.eq_ignore_ascii_case("localhost")
+}
+
+/// Whether other machines cannot reach a worker's published ports: its address is a loopback address, although a manager
+/// has an address on another machine.
+pub fn is_unreachable(worker: &str, managers: &[String]) -> bool {
+    is_loopback(worker) && managers.iter().any(|manager| !is_loopback(manager))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loopback_addresses_are_recognized_in_every_form() {
+        for address in ["127.0.0.1", "127.9.0.1:7700", "::1", "[::1]:7700", "localhost", "LOCALHOST:7700"] {
+            assert!(is_loopback(address), "{address}");
+        }
+        for address in ["10.0.0.1", "10.0.0.1:7700", "[fd00::1]:7700", "manager", "localhost.example.org:7700", ""] {
+            assert!(!is_loopback(address), "{address}");
+        }
+    }
+
+    #[test]
+    fn a_loopback_address_is_wrong_only_if_a_manager_is_on_another_machine() {
+        let managers = |addresses: &[&str]| addresses.iter().map(|address| (*address).to_owned()).collect::<Vec<_>>();
+        assert!(is_unreachable("127.0.0.1", &managers(&["127.0.0.1:7700", "10.0.0.1:7700"])));
+        assert!(!is_unreachable("10.0.0.7", &managers(&["10.0.0.1:7700"])));
+        assert!(!is_unreachable("127.0.0.1", &managers(&["127.0.0.1:7700"])), "all on one machine");
+        assert!(!is_unreachable("127.0.0.1", &[]));
+    }
 }

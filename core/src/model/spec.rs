@@ -1,11 +1,13 @@
 //! Service specs. [`super::validate`] defines their limits; every spec in the state has passed it.
+//!
+//! Rules for choosing the nodes of a service's tasks.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ContainerOptions, Job, Placement, Resources, ServiceFile, Tmpfs, UpdatePolicy, VolumeOptions, image};
+use super::{ContainerOptions, Job, Node, Resources, ServiceFile, Tmpfs, UpdatePolicy, VolumeOptions, image};
 use crate::codec::is_default;
 
 /// The specification of a service: an image or a command, a replica count, and policies.
@@ -261,4 +263,54 @@ pub enum HealthProbe {
     Tcp { port: u16 },
     /// Passes if the command exits with 0 inside the container.
     Command { argv: Vec<String> },
+}
+
+/// Rules for the nodes on which the service's tasks may run, and which nodes are preferred.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Placement {
+    pub strategy: Strategy,
+    pub constraints: Vec<Constraint>,
+    /// Maximum number of the service's tasks on one node; zero means unlimited.
+    pub max_per_node: u32,
+    /// Labels or attributes over whose values the tasks are spread evenly, such as a zone. An earlier one takes precedence
+    /// over a later one, and all of them over the strategy.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub spread_over: Vec<String>,
+    /// Whether the leader moves tasks to nodes with fewer tasks of the service, one at a time (see [`crate::rebalance`]).
+    #[serde(skip_serializing_if = "is_default")]
+    pub auto_rebalance: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Strategy {
+    /// Prefers nodes with the fewest tasks of the service, then nodes with the most free resources.
+    #[default]
+    Spread,
+    /// Prefers nodes with the least free resources.
+    Binpack,
+    /// Prefers the smallest increase in the cost of load: Amir et al., "An Opportunity Cost Approach for Job Assignment
+    /// in a Scalable Computing Cluster" (2000).
+    Epvm,
+}
+
+/// `label == value` or `label != value`. The label can also be an attribute (see [`Node::attribute`]).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Constraint {
+    pub label: String,
+    pub equal: bool,
+    pub value: String,
+}
+
+impl Constraint {
+    /// The operator between label and value, as users write it.
+    pub const fn operator(&self) -> &'static str {
+        if self.equal { "==" } else { "!=" }
+    }
+
+    /// Whether the node satisfies the constraint.
+    pub fn holds_on(&self, node: &Node) -> bool {
+        (node.attribute(&self.label).as_deref() == Some(self.value.as_str())) == self.equal
+    }
 }

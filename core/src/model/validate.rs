@@ -3,20 +3,18 @@
 mod container;
 mod health;
 mod image;
-mod job;
 mod mounts;
 pub mod node;
-mod placement;
 mod submitted;
-mod update;
 
 use std::collections::BTreeSet;
 
 use super::{Driver, PullPolicy, Resources, RestartCondition, ServiceSpec};
 use crate::codec;
+use crate::model::{ChangeNote, FailureAction, MAX_MESSAGE_BYTES, Mode, OnDisconnect, UpdateOrder, UpdatePolicy};
+use crate::schedule::{self, Error};
 
 pub use submitted::validate_submitted;
-pub use update::validate_note;
 
 /// Maximum size of an encoded spec.
 pub const MAX_SPEC_BYTES: usize = 64 << 10;
@@ -31,6 +29,12 @@ const MAX_WAIT_MS: u64 = 24 * 3_600_000;
 const MAX_GRACE_MS: u64 = 3_600_000;
 /// Linux's maximum number of process ids.
 const MAX_PIDS: u32 = 1 << 22;
+
+const MAX_CRON_CHARS: usize = 256;
+const MAX_TIME_ZONE_CHARS: usize = 64;
+
+/// Maximum number of labels over whose values tasks are spread.
+const MAX_SPREAD_LABELS: usize = 4;
 
 /// The error for an invalid field.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -63,9 +67,9 @@ pub fn validate(spec: &ServiceSpec) -> Result<(), Invalid> {
     validate_ports(spec)?;
     mounts::validate(spec)?;
     validate_restart(spec)?;
-    job::validate(spec)?;
-    placement::validate(spec)?;
-    update::validate(spec)?;
+    validate_job(spec)?;
+    validate_placement(spec)?;
+    validate_update(spec)?;
     health::validate(spec.health.as_ref())?;
     ensure(spec.stop_grace_ms <= MAX_GRACE_MS, "stop_grace_ms", || {
         format!("{} ms is over the limit of one hour", spec.stop_grace_ms)
@@ -176,6 +180,96 @@ fn validate_restart(spec: &ServiceSpec) -> Result<(), Invalid> {
     })?;
     ensure(restart.stable_after_ms <= MAX_WAIT_MS, "restart.stable_after_ms", || {
         format!("{} ms is over the limit of one day", restart.stable_after_ms)
+    })
+}
+
+fn validate_job(spec: &ServiceSpec) -> Result<(), Invalid> {
+    let Some(job) = &spec.job else { return Ok(()) };
+    let ends = matches!(spec.restart.condition, RestartCondition::No | RestartCondition::OnFailure);
+    ensure(ends, "restart.condition", || "the tasks of a job end; use on-failure or no".into())?;
+    let Some(schedule) = &job.schedule else { return Ok(()) };
+    let too_long = |chars: usize, most: usize| format!("{chars} characters are over the limit of {most}");
+    let (cron, zone) = (schedule.cron.chars().count(), schedule.time_zone.chars().count());
+    ensure(cron <= MAX_CRON_CHARS, "schedule", || too_long(cron, MAX_CRON_CHARS))?;
+    ensure(zone <= MAX_TIME_ZONE_CHARS, "time_zone", || too_long(zone, MAX_TIME_ZONE_CHARS))?;
+    ensure(schedule.start_deadline_ms <= MAX_WAIT_MS, "start_deadline", || {
+        format!("{} ms is over the limit of one day", schedule.start_deadline_ms)
+    })
+}
+
+/// Checks that the schedule can be computed. `apply` does not: the result depends on the version of the time zone data.
+fn validate_schedule(spec: &ServiceSpec) -> Result<(), Invalid> {
+    let schedule = spec.job.as_ref().and_then(|job| job.schedule.as_ref());
+    schedule.map_or(Ok(()), schedule::check).map_err(|error| {
+        let field = if matches!(error, Error::TimeZone(_)) { "time_zone" } else { "schedule" };
+        Invalid { field, problem: error.to_string() }
+    })
+}
+
+fn validate_placement(spec: &ServiceSpec) -> Result<(), Invalid> {
+    let placement = &spec.placement;
+    ensure(spec.mode != Mode::Global || placement.max_per_node == 0, "max_per_node", || {
+        "a global service runs once on each node; remove it".into()
+    })?;
+    for constraint in &placement.constraints {
+        ensure(!constraint.label.is_empty(), "constraints", || {
+            "a constraint needs a label: LABEL==VALUE or LABEL!=VALUE".into()
+        })?;
+    }
+    let count = placement.spread_over.len();
+    ensure(count <= MAX_SPREAD_LABELS, "spread_over", || {
+        format!("{count} labels are over the limit of {MAX_SPREAD_LABELS}; remove some")
+    })?;
+    let is_empty = placement.spread_over.iter().any(String::is_empty);
+    ensure(!is_empty, "spread_over", || "a label is empty; name one, as in spread=zone".into())
+}
+
+/// Validates what a user has written about a change.
+pub fn validate_note(note: &ChangeNote) -> Result<(), Invalid> {
+    let length = note.message.len();
+    ensure(length <= MAX_MESSAGE_BYTES, "message", || {
+        format!("{length} bytes are over the limit of {MAX_MESSAGE_BYTES}; shorten it")
+    })
+}
+
+fn validate_update(spec: &ServiceSpec) -> Result<(), Invalid> {
+    validate_policy(
+        spec.update,
+        ["update.parallelism", "update.delay_ms", "update.monitor_ms", "update.max_failure_ratio"],
+    )?;
+    validate_policy(
+        spec.rollback,
+        ["rollback.parallelism", "rollback.delay_ms", "rollback.monitor_ms", "rollback.max_failure_ratio"],
+    )?;
+    ensure(spec.rollback.failure_action != FailureAction::Rollback, "rollback.failure_action", || {
+        "a rollback that fails cannot be rolled back; use pause or continue".into()
+    })?;
+    ensure(spec.rollback.canary == 0, "rollback.canary", || "a rollback does not wait; remove it".into())?;
+    validate_order(spec, "update.order", spec.update)?;
+    validate_order(spec, "rollback.order", spec.rollback)
+}
+
+fn validate_order(spec: &ServiceSpec, field: &'static str, policy: UpdatePolicy) -> Result<(), Invalid> {
+    let problem = match spec.on_disconnect {
+        _ if policy.order == UpdateOrder::StopFirst => return Ok(()),
+        _ if spec.mode == Mode::Global => "a global service runs once on each node",
+        Some(OnDisconnect::Stop) => "on_disconnect=stop promises that no slot runs twice",
+        _ if policy.canary > 0 => "the first tasks of an update with canaries replace others",
+        _ => return Ok(()),
+    };
+    Err(Invalid { field, problem: format!("start-first is not possible: {problem}; use stop-first") })
+}
+
+fn validate_policy(policy: UpdatePolicy, fields: [&'static str; 4]) -> Result<(), Invalid> {
+    let [parallelism, delay, monitor, share] = fields;
+    ensure(policy.parallelism <= MAX_REPLICAS, parallelism, || {
+        format!("{} is over the limit of {MAX_REPLICAS}; 0 means all tasks", policy.parallelism)
+    })?;
+    for (field, value_ms) in [(delay, policy.delay_ms), (monitor, policy.monitor_ms)] {
+        ensure(value_ms <= MAX_WAIT_MS, field, || format!("{value_ms} ms is over the limit of one day"))?;
+    }
+    ensure(policy.max_failure_permille <= 1_000, share, || {
+        format!("{} is over the limit of 1", f64::from(policy.max_failure_permille) / 1_000.0)
     })
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use super::failure_class;
+use super::restart;
 use crate::model::{Cause, NodeId, ServiceId, Task, TaskState};
 use crate::scheduler::{PlacementGroup, RecentFailures, Scheduler, describe_reasons, placement_group};
 use crate::state::State;
@@ -73,7 +73,7 @@ fn recent_failures(state: &State, task: &Task) -> RecentFailures {
     let failed = tried.take_while(|task| matches!(task.state, TaskState::Failed | TaskState::Rejected));
     let (mut points, mut last): (BTreeMap<NodeId, u32>, _) = (BTreeMap::new(), None);
     for (node, task) in failed.filter_map(|task| Some((task.node?, task))) {
-        let is_caused_there = failure_class::FailureClass::of(task).prefers_another_node();
+        let is_caused_there = restart::FailureClass::of(task).prefers_another_node();
         *points.entry(node).or_default() += if is_caused_there { 2 } else { 1 };
         last.get_or_insert(node);
     }

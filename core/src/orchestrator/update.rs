@@ -8,10 +8,9 @@
 //! `state::slots`). Then the same rule stops old tasks only after as many new ones have been monitored. The selection drops
 //! the slots that are left over at the end.
 
-use super::failure_class::FailureClass;
 use super::job::spec_version_of_run;
 use super::plan_builder::PlanBuilder;
-use super::restart::{RestartDecision, decide_restart, was_stopped_by_user};
+use super::restart::{FailureClass, RestartDecision, decide_restart, was_stopped_by_user};
 use super::slots::SLOTS_PER_EVALUATION;
 use crate::codec::STACKS_FORMAT;
 use crate::model::{

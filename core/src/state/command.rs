@@ -1,12 +1,8 @@
 //! Commands, the only way to change the state. A command carries its time and the versions it was based on; `apply`
 //! returns a refusal if it is stale or invalid.
 
-mod answer;
-mod format;
 mod report;
-mod service_change;
 mod size;
-mod step;
 
 use std::collections::BTreeMap;
 
@@ -14,22 +10,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::is_default;
 use crate::model::{
-    Authority, Availability, ChangeNote, ClusterId, Inventory, JoinRole, JoinSecrets, ManagerRole, NodeId, NodeState,
-    RequestId, Secret, ServiceId, ServiceSpec, TaskId,
+    Authority, Availability, Cause, ChangeNote, ClusterId, Desired, Inventory, JoinRole, JoinSecrets, ManagerRole,
+    NodeId, NodeState, RequestId, Secret, ServiceId, ServiceSpec, TaskId,
 };
 
 pub use super::files::FileChange;
 pub use super::refusal::Refusal;
-pub use answer::{Answer, Outcome};
 pub use report::{
     KnownTask, MAX_REPORT_AHEAD_MS, MAX_REPORT_ERROR_BYTES, MAX_REPORT_ID_BYTES, ReportCounts, TaskOrigin, TaskReport,
 };
-pub use service_change::ServiceChange;
 pub use size::{
     MAX_BACKGROUND_ITEMS_BYTES, MAX_COMMAND_BYTES, MAX_REQUEST_ITEMS_BYTES, encoded_bytes, split_by_size,
     split_into_parts,
 };
-pub use step::{NewTask, Step};
 
 /// A replicated change.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -281,4 +274,116 @@ pub enum Action {
     Plan {
         steps: Vec<Step>,
     },
+}
+
+/// The result of a command, the same on every manager.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum Outcome {
+    Done(Answer),
+    Refused(Refusal),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Answer {
+    Nothing,
+    Cluster {
+        id: ClusterId,
+    },
+    Service {
+        id: ServiceId,
+        version: u64,
+    },
+    Node {
+        id: NodeId,
+        version: u64,
+    },
+    Manager {
+        id: u64,
+        version: u64,
+    },
+    /// Number of steps that took effect, and of stale steps.
+    Counted {
+        applied: u32,
+        stale: u32,
+    },
+    Reported(ReportCounts),
+}
+
+/// The change of one service in [`Action::RestoreServices`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceChange {
+    pub id: ServiceId,
+    /// The service's version that the change is based on; 0 if the service must not exist.
+    pub seen_version: u64,
+    /// `None` removes the service.
+    pub spec: Option<Box<ServiceSpec>>,
+}
+
+impl Action {
+    /// Returns an action that creates a service, without a note.
+    pub fn create_service(id: ServiceId, spec: impl Into<Box<ServiceSpec>>) -> Self {
+        Self::CreateService { id, spec: spec.into(), note: ChangeNote::default() }
+    }
+
+    /// Returns an action that changes several services, without a note.
+    pub fn restore_services(changes: Vec<ServiceChange>) -> Self {
+        Self::RestoreServices { changes, note: ChangeNote::default() }
+    }
+
+    /// Returns an action that updates a service, without a note.
+    pub fn update_service(id: ServiceId, seen_version: Option<u64>, spec: impl Into<Box<ServiceSpec>>) -> Self {
+        Self::UpdateService { id, seen_version, spec: spec.into(), force: false, note: ChangeNote::default() }
+    }
+}
+
+/// One decision of a planner.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum Step {
+    /// Creates a task in a slot whose earlier tasks have all ended.
+    CreateTask(NewTask),
+    /// Assigns a pending task to a node. Skipped if the node can no longer take it.
+    Assign { task: TaskId, seen_version: u64, node: NodeId },
+    /// Records why a pending task cannot be placed.
+    #[serde(rename = "Explain")]
+    SetPendingReason { task: TaskId, seen_version: u64, error: String },
+    /// Advances the desired state of a task.
+    #[serde(rename = "Desire")]
+    SetDesired { task: TaskId, seen_version: u64, desired: Desired, cause: Cause },
+    /// Deletes a task that has ended.
+    #[serde(rename = "Forget")]
+    DeleteTask { task: TaskId, seen_version: u64 },
+    /// Deletes a removed service that has no tasks left.
+    #[serde(rename = "ForgetService")]
+    DeleteService { service: ServiceId, seen_version: u64 },
+    /// Ends the update of a revision: all tasks run the current spec and have done so for the monitor time.
+    CompleteUpdate { service: ServiceId, revision: u32 },
+    /// Makes the update of a revision wait after its first slots.
+    PauseUpdate { service: ServiceId, revision: u32 },
+    /// Applies the failure action to the update of a revision: too many slots have failed.
+    FailUpdate { service: ServiceId, revision: u32, error: String },
+    /// Starts the run of a job that is due at a scheduled time (Unix ms).
+    StartRun { service: ServiceId, due_at_ms: u64 },
+    /// Ends a run whose tasks have all ended. It has failed if there is an error.
+    FinishRun { service: ServiceId, run: u32, error: Option<String> },
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct NewTask {
+    pub id: TaskId,
+    pub service: ServiceId,
+    /// The version of the service that the plan is based on.
+    pub seen_version: u64,
+    pub slot: u32,
+    /// The newest task of the slot, for compare-and-set; `None` if the slot has never had one.
+    pub previous: Option<TaskId>,
+    pub attempt: u32,
+    pub failures: u32,
+    pub not_before_ms: u64,
+    pub cause: Cause,
+    /// The earlier spec that the task runs because the update of its slot is paused; `None` for the service's current spec.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spec_version: Option<u64>,
+    /// Assigns the task immediately, which saves a round trip through the log. If the node can no longer take it, the
+    /// task becomes pending.
+    pub node: Option<NodeId>,
 }

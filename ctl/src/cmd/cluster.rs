@@ -1,13 +1,17 @@
 //! `cluster upgrade` and `cluster freeze`.
+//!
+//! `cluster leave`: removes a worker or a manager permanently.
 
 use std::time::Duration;
 
-use goat_proto::v1::{FreezeRequest, UpgradeClusterRequest};
+use goat_proto::v1::{FreezeRequest, ListNodesRequest, ListPeersRequest, UpgradeClusterRequest};
 use serde_json::json;
 
-use super::CommandContext;
+use super::manager::{self, ManagerRole};
+use super::{CommandContext, node, node_removal};
+use crate::cli::{JoinRole, WaitFlags};
 use crate::client::new_request_id;
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::output::{local_time, rfc3339};
 use crate::values::duration_ms;
 
@@ -51,4 +55,50 @@ pub async fn freeze(context: &CommandContext, length: Option<Duration>) -> Resul
         "frozen until {}; wait two seconds before you stop managers, so that all ready workers receive longer leases",
         local_time(reply.until_ms)
     ))
+}
+
+/// Drains a worker and removes it when it is empty. If the user does not wait, the worker stays in the cluster,
+/// draining.
+pub async fn leave(
+    context: &CommandContext,
+    name: String,
+    role: Option<JoinRole>,
+    deadline: Option<Duration>,
+    wait: &WaitFlags,
+) -> Result<(), Failure> {
+    match role_of(context, &name, role).await? {
+        JoinRole::Manager if deadline.is_some() => {
+            Err(Failure::new(Exit::Usage, format!("{name} is a manager and has no tasks: omit --deadline")))
+        }
+        JoinRole::Manager => manager::set_role(context, name, ManagerRole::Removed, false, wait).await,
+        JoinRole::Worker => {
+            let is_empty = node::drain_until_empty(context, &name, deadline, wait).await?;
+            if is_empty {
+                node_removal::rm(context, vec![name], node_removal::RemovalOptions::default()).await
+            } else {
+                node::print_still_draining(context, &name)
+            }
+        }
+    }
+}
+
+async fn role_of(context: &CommandContext, name: &str, role: Option<JoinRole>) -> Result<JoinRole, Failure> {
+    let nodes = context.client.list_nodes(ListNodesRequest::default()).await?.nodes;
+    let is_worker = nodes.iter().any(|node| node.name == name || node.id == name);
+    let peers = context.client.unary(ListPeersRequest {}, async |control, request| control.list_peers(request).await);
+    let is_manager = peers.await?.peers.iter().any(|peer| peer.name == name);
+    match (is_worker, is_manager, role) {
+        (true, _, Some(JoinRole::Worker)) | (true, false, None) => Ok(JoinRole::Worker),
+        (_, true, Some(JoinRole::Manager)) | (false, true, None) => Ok(JoinRole::Manager),
+        (true, true, None) => {
+            let text = format!("{name:?} is the name of a worker and of a manager");
+            Err(Failure::new(Exit::Usage, text)
+                .with_hint("add --as worker or --as manager; to remove both, run the command twice"))
+        }
+        (_, _, role) => {
+            let what = role.map_or("worker or manager", JoinRole::as_str);
+            Err(Failure::failed(format!("no {what} {name:?}"))
+                .with_hint("`goatctl node ls` and `goatctl manager ls` list the members"))
+        }
+    }
 }

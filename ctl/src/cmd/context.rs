@@ -7,11 +7,11 @@ use goat_tls::credentials::CertificateRequest;
 use serde_json::json;
 
 use super::CommandContext;
-use crate::address::Addresses;
 use crate::cli::ContextCommand;
+use crate::client::address::Addresses;
+use crate::client::expiry;
 use crate::context::{self, Contexts, SavedContext};
 use crate::exit::{Failure, print_stderr};
-use crate::expiry;
 use crate::output::{Output, local_time, rfc3339};
 
 pub fn run(command: ContextCommand, address: Option<Addresses>, plaintext: bool, out: &Output) -> Result<(), Failure> {

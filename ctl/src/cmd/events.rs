@@ -8,8 +8,8 @@ use tokio::time::sleep;
 use super::CommandContext;
 use crate::cli::EventsArgs;
 use crate::exit::Failure;
+use crate::output::pipe::{Piece, Pipe};
 use crate::output::{json_text, local_time};
-use crate::pipe::{Piece, Pipe};
 use crate::rows::EventRow;
 
 /// Delay before the stream is opened again, in case a manager ends every stream immediately.

@@ -1,10 +1,13 @@
 //! `exec`: runs a command next to a task, and exits with its exit code.
+//!
+//! The user's terminal while a command runs in a terminal of its own.
 
-use std::io::{IsTerminal, Read};
+use std::io::{self, IsTerminal, Read, stdin};
 
 use goat_proto::v1::exec_input::Input;
 use goat_proto::v1::exec_output::Output;
-use goat_proto::v1::{EndOfInput, ExecInput, ExecOutput, ExecStart};
+use goat_proto::v1::{EndOfInput, ExecInput, ExecOutput, ExecStart, TerminalSize};
+use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
@@ -12,8 +15,7 @@ use tonic::{Status, Streaming};
 use super::CommandContext;
 use crate::cli::ExecArgs;
 use crate::exit::Failure;
-use crate::pipe::Pipe;
-use crate::terminal::{self, RawTerminal};
+use crate::output::pipe::Pipe;
 
 /// Messages that may wait to be sent.
 const QUEUE: usize = 8;
@@ -29,7 +31,7 @@ pub async fn exec(context: &CommandContext, args: ExecArgs) -> Result<(), Failur
     if args.tty && !std::io::stdin().is_terminal() {
         return Err(Failure::usage("the standard input is not a terminal").with_hint("omit --tty"));
     }
-    let terminal = args.tty.then(terminal::size).transpose()?;
+    let terminal = args.tty.then(size).transpose()?;
     let ExecArgs { reference: task, command, env, user, workdir, .. } = args;
     let (inputs, queued) = mpsc::channel(QUEUE);
     let start = ExecStart { task: task.clone(), command, env, user, workdir, terminal };
@@ -82,7 +84,7 @@ async fn print_output(mut outputs: Streaming<ExecOutput>, inputs: &Inputs, is_tt
                 Ok(Some(code)) => break Ok(code),
                 Err(failure) => break Err(failure),
             },
-            _ = resized.recv(), if is_tty => new_size = Some(terminal::size()?),
+            _ = resized.recv(), if is_tty => new_size = Some(size()?),
             // Waits behind input that the command does not read, while the output goes on.
             Ok(place) = inputs.reserve(), if new_size.is_some() => {
                 if let Some(size) = new_size.take() {
@@ -110,4 +112,31 @@ async fn print(pipe: &mut Pipe, output: Result<Option<ExecOutput>, Status>) -> R
         Ok(None) | Err(_) => return Err(Failure::failed(lost)),
     }
     Ok(None)
+}
+
+/// The terminal in raw mode: it passes every key on, Ctrl-C included, and prints nothing itself. Dropping this restores it.
+pub struct RawTerminal {
+    original: Termios,
+}
+
+impl RawTerminal {
+    pub fn enter() -> io::Result<Self> {
+        let original = tcgetattr(stdin())?;
+        let mut raw = original.clone();
+        raw.make_raw();
+        tcsetattr(stdin(), OptionalActions::Drain, &raw)?;
+        Ok(Self { original })
+    }
+}
+
+impl Drop for RawTerminal {
+    fn drop(&mut self) {
+        let _ = tcsetattr(stdin(), OptionalActions::Drain, &self.original);
+    }
+}
+
+/// Returns the size of the terminal at standard input.
+pub fn size() -> io::Result<TerminalSize> {
+    let size = tcgetwinsize(stdin())?;
+    Ok(TerminalSize { columns: size.ws_col.into(), rows: size.ws_row.into() })
 }

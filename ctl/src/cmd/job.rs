@@ -8,7 +8,7 @@ use goat_proto::v1::{
 };
 
 use super::service::{converge, name_or_reference};
-use super::{CommandContext, logs};
+use super::{CommandContext, task};
 use crate::cli::{ConvergeFlags, JobCommand, ListFlags, ReadFlags, WaitFlags};
 use crate::client::new_request_id;
 use crate::exit::{Failure, print_stderr};
@@ -116,7 +116,7 @@ async fn print_logs(
             print_stderr(&format!("==> {}.{} on {} ({})", task.service, task.slot, task.node, task.state));
         }
         let request = TaskLogsRequest { reference: task.id.clone(), follow: false, tail: None, timestamps };
-        logs::logs(context, request).await?;
+        task::logs(context, request).await?;
     }
     Ok(())
 }

@@ -1,15 +1,26 @@
 //! `manager`: lists the managers and changes their roles.
+//!
+//! `manager rm --compromised`: removes a manager and invalidates all credentials on its disk: the manager's
+//! certificate, the key of the certificate authority and both join tokens. The disk also contains the environment
+//! variables of all services. The manager is removed before new secrets are generated, so that it never receives them.
+//!
+//! `operator raft`: shows the Raft group and transfers leadership.
 
-use goat_proto::v1::{ListPeersRequest, Peer, SetManagerAddressRequest, SetManagerReply, SetManagerRequest};
-use serde_json::json;
+use std::path::Path;
 use std::time::Duration;
+
+use goat_proto::v1::{
+    GetJoinTokenRequest, ListPeersRequest, ListServicesRequest, Peer, SetManagerAddressRequest, SetManagerReply,
+    SetManagerRequest, TransferLeaderRequest,
+};
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::CommandContext;
+use super::{CommandContext, authority};
 use crate::cli::WaitFlags;
 use crate::client::new_request_id;
 use crate::exit::{Exit, Failure, print_stderr};
-use crate::rows::PeerRow;
+use crate::rows::{PeerRow, name_of};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -199,4 +210,94 @@ async fn wait_for_role(
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// `file`: the user's own credentials, which are renewed in the process.
+pub async fn rm(
+    context: &CommandContext,
+    reference: String,
+    force: bool,
+    wait: &WaitFlags,
+    file: Option<&Path>,
+) -> Result<(), Failure> {
+    if wait.detach {
+        let problem = "--compromised has to wait: the manager must be removed before the new authority is created";
+        return Err(Failure::usage(problem).with_hint("omit --detach"));
+    }
+    let Some(file) = file else {
+        return Err(Failure::usage("an unencrypted cluster has no credentials to replace: omit --compromised"));
+    };
+    set_role(context, reference, ManagerRole::Removed, force, wait).await?;
+    for role in ["manager", "worker"] {
+        let request = GetJoinTokenRequest { request_id: new_request_id(), role: role.into(), rotate: true };
+        context.client.identity(request, async |identity, request| identity.get_join_token(request).await).await?;
+        print_stderr(&format!(
+            "replaced the join token for {role}s; `goatctl cluster join-token {role}` prints the new one"
+        ));
+    }
+    authority::rotate(context, wait, Some(file)).await?;
+    let services = context.client.list_services(ListServicesRequest::default()).await?.services;
+    let has_environment =
+        |service: &&goat_proto::v1::Service| service.spec.as_ref().is_some_and(|spec| !spec.env.is_empty());
+    let names: Vec<&str> = services.iter().filter(has_environment).map(name_of).collect();
+    if !names.is_empty() {
+        print_stderr(&format!(
+            "the disk of the removed manager contains the environment variables of the following services. Replace \
+             any secrets among them at their source, then with `goatctl service update --env`: {}",
+            names.join(", ")
+        ));
+    }
+    print_stderr("the credentials of other users are now invalid; create new ones with `goatctl cluster issue-client`");
+    Ok(())
+}
+
+pub async fn list_peers(context: &CommandContext, quiet: bool) -> Result<(), Failure> {
+    let (client, out) = (&context.client, context.out);
+    let reply = client.unary(ListPeersRequest {}, async |control, request| control.list_peers(request).await).await?;
+    if quiet {
+        return out.names(reply.peers.iter().map(|peer| &peer.name));
+    }
+    if out.is_json() {
+        return out.json(&reply.peers.iter().map(PeerRow::from).collect::<Vec<_>>());
+    }
+    let row = |peer: &Peer| {
+        let or_unknown = |text: String| if peer.reachable { text } else { "-".into() };
+        vec![
+            peer.id.to_string(),
+            peer.name.clone(),
+            peer.address.clone(),
+            peer.role.clone(),
+            if peer.reachable { "yes".into() } else { "no".into() },
+            or_unknown(peer.term.to_string()),
+            or_unknown(peer.last_log_index.to_string()),
+            or_unknown(peer.applied_index.to_string()),
+            if peer.silence_limit_ms == 0 { "-".into() } else { format!("{} ms", peer.silence_limit_ms) },
+            or_unknown(peer.version.clone()),
+            or_unknown(peer.format.to_string()),
+        ]
+    };
+    let header = [
+        "ID",
+        "NAME",
+        "ADDRESS",
+        "ROLE",
+        "REACHABLE",
+        "TERM",
+        "LAST LOG INDEX",
+        "APPLIED INDEX",
+        "LEADER LOST AFTER",
+        "VERSION",
+        "FORMAT",
+    ];
+    out.table(&header, reply.peers.iter().map(row).collect())
+}
+
+pub async fn transfer_leader(context: &CommandContext, to: String) -> Result<(), Failure> {
+    let (client, out) = (&context.client, context.out);
+    let request = TransferLeaderRequest { to };
+    let reply = client.unary(request, async |control, request| control.transfer_leader(request).await).await?;
+    if out.is_json() {
+        return out.json(&json!({ "leader": reply.leader, "term": reply.term }));
+    }
+    out.line(format_args!("{} is the leader, term {}", reply.leader, reply.term))
 }

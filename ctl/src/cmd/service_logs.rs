@@ -14,7 +14,7 @@ use tonic::Status;
 use super::CommandContext;
 use crate::describe::task_name;
 use crate::exit::{Failure, print_stderr};
-use crate::pipe::{Piece, Pipe};
+use crate::output::pipe::{Piece, Pipe};
 
 /// Interval of checks for new tasks while following.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,15 +1,33 @@
 //! `task ls` and `task inspect`, and how tasks are shown.
+//!
+//! `task logs`: prints a task's output, standard error of the task to standard error.
+//!
+//! `rebalance` and `task stop`: moving tasks by replacing them.
 
-use goat_proto::v1::{GetTaskRequest, ListTasksRequest, Task, TaskDetail};
+use std::time::Duration;
+
+use goat_proto::v1::{
+    GetTaskRequest, ListTasksRequest, PlanRebalanceRequest, ServiceReply, StopTaskRequest, Task, TaskDetail,
+    TaskLogsRequest, TaskMove,
+};
+use serde_json::json;
+use tokio::time::sleep;
 
 use super::CommandContext;
-use crate::cli::{ListFlags, ReadFlags};
+use super::service::wait_until_converged;
+use crate::cli::{ConvergeFlags, ListFlags, ReadFlags};
+use crate::client::new_request_id;
 use crate::describe::{due_ms, leaving_reason, problem, since_ms, spec_page, task_name};
-use crate::exit::Failure;
+use crate::exit::{Failure, print_stderr};
+use crate::output::pipe::Pipe;
 use crate::output::{age, local_time, or_dash, time_until};
 use crate::rows::{TaskPage, TaskRow, spec_of};
+use crate::wait::{ChangeKind, WaitOutcome};
 
 pub const HEADER: [&str; 8] = ["ID", "NAME", "NODE", "STATE", "DESIRED", "SINCE", "ATTEMPT", "PROBLEM"];
+
+/// Delay before the stream is opened again, in case a manager ends every stream immediately.
+const REOPEN_DELAY: Duration = Duration::from_millis(500);
 
 /// The filters of `task ls`.
 #[derive(Debug)]
@@ -107,4 +125,89 @@ fn row(task: &Task, name: String) -> Vec<String> {
         task.attempt.to_string(),
         problem(task),
     ]
+}
+
+pub async fn logs(context: &CommandContext, mut request: TaskLogsRequest) -> Result<(), Failure> {
+    let client = &context.client;
+    if context.out.is_json() {
+        return Err(Failure::usage("the output of a task cannot be printed as JSON").with_hint("omit -o json"));
+    }
+    let mut pipe = Pipe::new();
+    loop {
+        let mut chunks =
+            client.stream(request.clone(), async |control, request| control.task_logs(request).await).await?;
+        let broken = loop {
+            match chunks.message().await {
+                Ok(Some(chunk)) => pipe.write(chunk.into()).await?,
+                // The task has ended, and its output is complete.
+                Ok(None) => return pipe.finish().await,
+                Err(status) => break status,
+            }
+        };
+        let is_passing = broken.code() == tonic::Code::Unavailable || std::error::Error::source(&broken).is_some();
+        if !is_passing {
+            // Print the remaining output before the error.
+            pipe.finish().await?;
+            return Err(Failure::from_status(&broken));
+        }
+        if !request.follow {
+            pipe.finish().await?;
+            return Err(
+                Failure::failed("the connection was lost before the end of the output").with_hint("repeat the command")
+            );
+        }
+        // The position in the output is unknown, and starting again would repeat all of it.
+        print_stderr("connection lost; continuing with new output (some lines may be missing)");
+        request.tail = Some(0);
+        client.expect_interruptions();
+        sleep(REOPEN_DELAY).await;
+    }
+}
+
+pub async fn stop_task(context: &CommandContext, reference: String) -> Result<(), Failure> {
+    request_stop(context, reference.clone(), false).await?;
+    context.out.line(format_args!("{reference} is being stopped"))
+}
+
+async fn request_stop(context: &CommandContext, reference: String, moved: bool) -> Result<ServiceReply, Failure> {
+    let request = StopTaskRequest { request_id: new_request_id(), reference, moved };
+    context.client.unary(request, async |control, request| control.stop_task(request).await).await
+}
+
+pub async fn rebalance(context: &CommandContext, dry_run: bool, flags: &ConvergeFlags) -> Result<(), Failure> {
+    if flags.wait.detach && !dry_run {
+        let hint = "use --dry-run to list the moves";
+        return Err(Failure::usage("tasks are moved one at a time, which needs this command").with_hint(hint));
+    }
+    let plan = context
+        .client
+        .unary(PlanRebalanceRequest::default(), async |control, request| control.plan_rebalance(request).await);
+    let moves = plan.await?.moves;
+    if context.out.is_json() {
+        let row = |moved: &TaskMove| json!({ "task": moved.task_id, "service": moved.service, "slot": moved.slot, "from": moved.from, "to": moved.to });
+        context.out.json(&moves.iter().map(row).collect::<Vec<_>>())?;
+    } else if moves.is_empty() {
+        context.out.line("nothing to do: the tasks of all services are spread evenly")?;
+    } else {
+        let row =
+            |moved: &TaskMove| vec![format!("{}.{}", moved.service, moved.slot), moved.from.clone(), moved.to.clone()];
+        context.out.table(&["TASK", "FROM", "TO"], moves.iter().map(row).collect())?;
+    }
+    if dry_run {
+        return Ok(());
+    }
+    for moved in moves {
+        let reply = match request_stop(context, moved.task_id, true).await {
+            Ok(reply) => reply,
+            Err(failure) => {
+                print_stderr(&format!("note: {}.{} is left alone: {}", moved.service, moved.slot, failure.message));
+                continue;
+            }
+        };
+        let (outcome, _) = wait_until_converged(context, &reply, &moved.service, (ChangeKind::Scale, flags)).await?;
+        if outcome == WaitOutcome::Detached {
+            return Ok(());
+        }
+    }
+    Ok(())
 }

@@ -14,9 +14,9 @@ use super::service::{converge, get};
 use crate::cli::{ConvergeFlags, ReadFlags};
 use crate::client::new_request_id;
 use crate::exit::{Failure, print_stderr};
-use crate::list_changes::ListChanges;
 use crate::option_names::with_option_names;
 use crate::spec::SpecFlags;
+use crate::spec::list_changes::ListChanges;
 use crate::wait::ChangeKind;
 
 /// Delay before retrying after a concurrent update; doubled each time.

@@ -1,12 +1,18 @@
 //! The keys of a service that are settings of its containers.
+//!
+//! `healthcheck` of a service.
+//!
+//! `ports` of a service.
 
 use std::collections::HashMap;
 
 use goat_proto::v1;
+use goat_proto::v1::health_check::Probe;
 use goat_system::size::parse_bytes;
 
 use super::field::Field;
-use crate::container_flags;
+use crate::spec::container;
+use crate::values::{duration, duration_ms};
 
 /// Reads an entry of a service. Returns `false` if it is not a setting of containers.
 pub fn read(key: &str, field: &Field<'_>, options: &mut v1::ContainerOptions) -> bool {
@@ -25,7 +31,7 @@ pub fn read(key: &str, field: &Field<'_>, options: &mut v1::ContainerOptions) ->
         "sysctls" => options.sysctls = field.labels().collect(),
         "ulimits" => options.ulimits = field.entries().iter().filter_map(ulimit).collect(),
         "devices" => {
-            options.devices = field.items().iter().filter_map(|item| item.parsed(container_flags::device)).collect();
+            options.devices = field.items().iter().filter_map(|item| item.parsed(container::device)).collect();
         }
         "oom_score_adj" => {
             options.oom_score_adj = field.parsed(|text| text.parse().map_err(|_| "expected a number")).unwrap_or(0);
@@ -81,4 +87,102 @@ fn read_logging(field: &Field<'_>, options: &mut v1::ContainerOptions) {
             _ => value.error("expected driver or options"),
         }
     }
+}
+
+/// Returns the health check; `None` if it is disabled.
+pub fn read_health(healthcheck: &Field<'_>) -> Option<v1::HealthCheck> {
+    let (mut health, mut is_disabled) = (v1::HealthCheck::default(), false);
+    for (key, field) in healthcheck.entries() {
+        let milliseconds = || field.parsed(duration).map(duration_ms);
+        match key {
+            "test" => match probe(&field) {
+                Some(argv) if argv.is_empty() => is_disabled = true,
+                Some(argv) => health.probe = Some(Probe::Command(v1::CommandProbe { argv })),
+                None => {}
+            },
+            "disable" => is_disabled = field.boolean()?,
+            "interval" => health.interval_ms = milliseconds(),
+            "timeout" => health.timeout_ms = milliseconds(),
+            "start_period" => health.start_period_ms = milliseconds(),
+            "retries" => health.retries = field.number(),
+            "start_interval" => field.warn("has no effect: the interval also applies in the start period"),
+            _ => field.error("is not a key of a health check"),
+        }
+    }
+    if is_disabled {
+        return None;
+    }
+    if health.probe.is_none() {
+        healthcheck.error("test is missing; the health check of the image cannot be changed");
+    }
+    Some(health)
+}
+
+/// Returns the command that checks the task; empty for `NONE`.
+fn probe(test: &Field<'_>) -> Option<Vec<String>> {
+    let in_shell = |text: String| vec!["/bin/sh".into(), "-c".into(), text];
+    if !test.is_list() {
+        return test.text().map(in_shell);
+    }
+    let mut words = test.items().iter().filter_map(Field::text).collect::<Vec<_>>().into_iter();
+    match words.next().as_deref() {
+        Some("NONE") => Some(Vec::new()),
+        Some("CMD") => Some(words.collect()),
+        Some("CMD-SHELL") => words.next().map(in_shell),
+        _ => {
+            test.error("expected a list that starts with CMD, CMD-SHELL or NONE");
+            None
+        }
+    }
+}
+
+/// Reads one entry of `ports`, which can be a range.
+pub fn read_ports(port: &Field<'_>) -> Vec<v1::Port> {
+    let Some((published, target, protocol)) = (if port.is_mapping() { long_port(port) } else { short_port(port) })
+    else {
+        port.error("expected PUBLISHED:TARGET[/udp], as in \"8080:80\"; an address, or a port without a published one, is not supported");
+        return Vec::new();
+    };
+    match port_range(&published).zip(port_range(&target)) {
+        Some((host, container)) if host.len() == container.len() => {
+            let pair = |(host_port, container_port)| v1::Port { host_port, container_port, protocol: protocol.clone() };
+            host.zip(container).map(pair).collect()
+        }
+        _ => {
+            port.error("expected ports from 1 to 65535, or two ranges of the same length, as in 8000-8005:9000-9005");
+            Vec::new()
+        }
+    }
+}
+
+/// Returns the published port, the one in the container, and the protocol of `PUBLISHED:TARGET[/PROTOCOL]`.
+fn short_port(port: &Field<'_>) -> Option<(String, String, String)> {
+    let text = port.text()?;
+    let (ports, protocol) = text.split_once('/').unwrap_or((&text, "tcp"));
+    let (published, target) = ports.split_once(':').filter(|(_, target)| !target.contains(':'))?;
+    Some((published.to_owned(), target.to_owned(), protocol.to_owned()))
+}
+
+fn long_port(port: &Field<'_>) -> Option<(String, String, String)> {
+    let (mut published, mut target, mut protocol) = (None, None, None);
+    for (key, field) in port.entries() {
+        match key {
+            "published" => published = field.text(),
+            "target" => target = field.text(),
+            "protocol" => protocol = field.text(),
+            "mode" if field.text().as_deref() == Some("host") => {}
+            "mode" => field.warn("has no effect: a port is published on the nodes that run a task"),
+            "name" | "app_protocol" => {}
+            _ => field.error("is not supported yet"),
+        }
+    }
+    Some((published?, target?, protocol.unwrap_or_else(|| "tcp".into())))
+}
+
+/// Parses `PORT` or `FIRST-LAST`.
+fn port_range(text: &str) -> Option<std::ops::Range<u32>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let number = |text: &str| text.parse::<u16>().ok().filter(|port| *port > 0).map(u32::from);
+    let (first, last) = (number(first)?, number(last)?);
+    (first <= last).then_some(first..last + 1)
 }

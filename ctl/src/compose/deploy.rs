@@ -1,6 +1,8 @@
 //! `deploy` of a service.
+//!
+//! `x-goat.job` of a service.
 
-use goat_core::model::{FailureAction, UpdateOrder};
+use goat_core::model::{FailureAction, Overlap, UpdateOrder};
 use goat_proto::convert::ModeName;
 use goat_proto::v1;
 use goat_system::size::parse_bytes;
@@ -114,6 +116,24 @@ fn read_update_policy(config: &Field<'_>, policy: &mut v1::UpdatePolicy) {
             "failure_action" => policy.failure_action = field.parsed(enum_value::<FailureAction>).unwrap_or_default(),
             "order" => policy.order = field.parsed(enum_value::<UpdateOrder>).unwrap_or_default(),
             _ => field.error("is not a key of an update configuration"),
+        }
+    }
+}
+
+/// Reads the settings of a job, whose mode is given in `deploy`.
+pub fn read_job(settings: &Field<'_>, job: &mut v1::Job) {
+    for (key, field) in settings.entries() {
+        match key {
+            "max_concurrent" => job.max_concurrent = field.number().unwrap_or_default(),
+            "schedule" => job.schedule.get_or_insert_default().cron = field.text().unwrap_or_default(),
+            "time_zone" => job.schedule.get_or_insert_default().time_zone = field.text().unwrap_or_default(),
+            "overlap" => {
+                job.schedule.get_or_insert_default().overlap = field.parsed(enum_value::<Overlap>).unwrap_or_default()
+            }
+            "start_deadline" => {
+                job.schedule.get_or_insert_default().start_deadline_ms = field.parsed(duration).map(duration_ms);
+            }
+            _ => field.error("expected max_concurrent, schedule, time_zone, overlap or start_deadline"),
         }
     }
 }

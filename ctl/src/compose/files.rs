@@ -7,7 +7,7 @@ use goat_core::model::FileKind;
 use goat_proto::v1;
 
 use super::field::Field;
-use crate::file_flags;
+use crate::spec::files;
 
 /// The secrets and configs that the file declares, with their names in the cluster.
 #[derive(Debug, Default)]
@@ -48,7 +48,7 @@ impl Files {
             return None;
         };
         let target = if options.contains(",target=") { String::new() } else { format!(",target={key}") };
-        let parsed = file_flags::parse(kind, &format!("source={name}{target}{options}"));
+        let parsed = files::parse(kind, &format!("source={name}{target}{options}"));
         parsed.map_err(|error| item.error(error)).ok()
     }
 }

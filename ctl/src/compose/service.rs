@@ -12,7 +12,7 @@ use super::field::Field;
 use super::files::Files;
 use super::interpolation::Variables;
 use super::volumes::{self, Volumes};
-use super::{DependencyCondition, STACK_LABEL, StackService, container, deploy, health, job, ports};
+use super::{DependencyCondition, STACK_LABEL, StackService, container, deploy};
 use crate::values::{self, cpu_millis, duration, duration_ms};
 
 /// Keys that a service works without, and what applies instead.
@@ -93,14 +93,14 @@ fn read_entry(key: &str, field: &Field<'_>, context: &Context<'_>, spec: &mut v1
         "environment" => spec.env.extend(set_pairs(field, context.variables)),
         "env_file" => other.env_files = read_env_files(field, context.dir),
         "labels" => spec.labels.extend(field.labels()),
-        "ports" => spec.ports = field.items().iter().flat_map(ports::read).collect(),
+        "ports" => spec.ports = field.items().iter().flat_map(container::read_ports).collect(),
         "volumes" => {
             spec.mounts.extend(field.items().iter().filter_map(|item| context.volumes.mount(item, context.dir)));
         }
         "secrets" => spec.files.extend(context.files.of_service(FileKind::Secret, field)),
         "configs" => spec.files.extend(context.files.of_service(FileKind::Config, field)),
         "tmpfs" => spec.mounts.extend(volumes::read_tmpfs(field)),
-        "healthcheck" => spec.health = health::read(field),
+        "healthcheck" => spec.health = container::read_health(field),
         "depends_on" => other.dependencies = read_dependencies(field, context.names),
         "restart" => {
             if let Some((condition, max_attempts)) = field.parsed(values::restart) {
@@ -157,7 +157,7 @@ fn read_own_options(options: &Field<'_>, spec: &mut v1::ServiceSpec) {
                 spec.reservations.get_or_insert_default().disk_bytes = field.parsed(parse_bytes).unwrap_or_default();
             }
             "auto_rebalance" => spec.auto_rebalance = field.boolean().unwrap_or_default(),
-            "job" => job::read(&field, spec.job.get_or_insert_default()),
+            "job" => deploy::read_job(&field, spec.job.get_or_insert_default()),
             _ => field.error("expected on_disconnect, driver, strategy, disk, auto_rebalance or job"),
         }
     }

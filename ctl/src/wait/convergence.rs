@@ -15,11 +15,10 @@ use std::time::Duration;
 use goat_proto::v1;
 use tokio::time::Instant;
 
-use super::PollResult;
-use super::change::{Change, ChangeKind};
 use super::job::{is_run_in_progress, run_result};
 use super::progress::{ServiceProgress, Slot, SlotStatus, is_failure, service_progress};
 use super::update::update_result;
+use super::{Change, ChangeKind, PollResult};
 use crate::exit::{Exit, Failure};
 
 /// Tasks that do not change for this long are not expected to change without intervention.

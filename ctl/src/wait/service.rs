@@ -4,12 +4,11 @@ use goat_proto::v1::{GetServiceRequest, ListTasksRequest, Service, Task};
 use goat_system::clock;
 use tokio::time::Instant;
 
-use super::change::Change;
 use super::convergence::{ConvergenceTracker, Now};
 use super::display::ProgressDisplay;
 use super::job::is_run_in_progress;
 use super::progress::ServiceProgress;
-use super::{PollResult, WaitCondition};
+use super::{Change, PollResult, WaitCondition};
 use crate::client::Client;
 use crate::exit::Failure;
 

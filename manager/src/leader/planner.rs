@@ -1,15 +1,18 @@
 //! Runs core's planner: waits for a change or a timer, plans, and proposes the plan.
+//!
+//! Moves the tasks of services that rebalance themselves, one of each service at a time.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use goat_core::orchestrator::{Planner, Policy};
+use goat_core::rebalance::automatic_moves;
 use goat_core::state::command::{Action, split_by_size};
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
-use tracing::{debug, warn};
+use tracing::{debug, info, warn};
 
+use super::panics::{PlannerPanics, planning_delay};
 use crate::inject;
-use crate::panics::{PlannerPanics, planning_delay};
 use crate::raft::Group;
 use crate::raft::proposer::Error;
 
@@ -18,6 +21,9 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 const MAX_WAIT_MS: u64 = 60_000;
 /// Time without a panic after which earlier panics are forgotten.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
+
+/// A service is moved at most one task per minute, so that it does not have to be examined often.
+const CHECK_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Plans until it is cancelled. After recent panics, planning starts later.
 pub async fn run(group: Group, panics: PlannerPanics) {
@@ -107,6 +113,21 @@ async fn plan_until_event(group: &Group) -> PlannerEvent {
                 Err(TryRecvError::Empty) => break,
                 Err(TryRecvError::Lagged(_)) => return PlannerEvent::Lagged,
                 Err(TryRecvError::Closed) => return PlannerEvent::Closed,
+            }
+        }
+    }
+}
+
+/// Moves tasks until it is cancelled.
+pub async fn rebalance(group: Group) {
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let moves = automatic_moves(&group.view().read(), group.view().now_ms());
+        for moved in moves {
+            info!(task_id = %moved.task, from = %moved.from, to = %moved.to, "rebalancing: a task is moved");
+            if let Err(error) = group.propose_locally(Action::StopTask { id: moved.task, is_moved: true }).await {
+                warn!(%error, "cannot move a task");
+                break;
             }
         }
     }

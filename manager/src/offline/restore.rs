@@ -27,11 +27,11 @@ use goat_tls::{Role, Transport};
 
 use super::check::Report;
 use super::recover::{INDEXES_SKIPPED, TERMS_SKIPPED};
-use crate::bootstrap::write_credentials;
-use crate::join::NewManager;
-use crate::machine::{Machine, View};
+use crate::cluster::bootstrap::write_credentials;
+use crate::cluster::join::NewManager;
 use crate::raft::ManagerIdentity;
 use crate::raft::group_cell::fetch_progress;
+use crate::raft::machine::{Machine, View};
 use crate::raft::peers::Peers;
 use crate::security;
 use crate::security::issue::issue;

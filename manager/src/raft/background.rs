@@ -1,21 +1,80 @@
 //! Starts the background tasks of a Raft node.
+//!
+//! Sends the leader's heartbeats at a fixed interval, independent of the deadline of the previous heartbeat.
+//!
+//! Limits the size of the Raft log. openraft takes snapshots and deletes entries by their number, but one entry may take 1
+//! MiB: 40,000 of them would fill a disk.
 
 use std::time::Duration;
 
 use goat_raft_store::LogStore;
 use goat_system::task_set::TaskSet;
+use openraft::ServerState;
+use openraft::type_config::async_runtime::watch::WatchReceiver;
+use tokio::time::{MissedTickBehavior, interval};
 
+use super::diagnostics::with_metrics;
 use super::network::Network;
-use super::{Raft, election, heartbeat, leader_process, log_size, open_connections};
+use super::{Raft, election, leader_process, open_connections};
 use crate::config::Config;
 use crate::duty::Duty;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts the duties in `tasks`.
 pub(super) fn spawn(config: &Config, raft: &Raft, network: &Network, store: &LogStore, tasks: &TaskSet) {
     tasks.spawn_duty(Duty::Elections, election::run(raft.clone(), network.clone(), store.clone()));
     tasks.spawn_duty(Duty::LeaderProcess, leader_process::run(raft.clone(), network.clone()));
     let interval = Duration::from_millis(config.heartbeat_interval_ms);
-    tasks.spawn_duty(Duty::Heartbeats, heartbeat::run(raft.clone(), interval));
+    tasks.spawn_duty(Duty::Heartbeats, send_heartbeats(raft.clone(), interval));
     tasks.spawn_duty(Duty::Connections, open_connections::run(raft.clone(), network.clone()));
-    tasks.spawn_duty(Duty::LogSize, log_size::run(raft.clone(), store.clone(), config.snapshot_mib << 20));
+    tasks.spawn_duty(Duty::LogSize, limit_log_size(raft.clone(), store.clone(), config.snapshot_mib << 20));
+}
+
+/// Sends heartbeats while this manager leads, until it is cancelled or Raft stops. A peer that has not answered its
+/// last heartbeat yet gets the next one after it has.
+pub(super) async fn send_heartbeats(raft: Raft, interval: Duration) {
+    let mut metrics = raft.server_metrics();
+    let mut ticks = tokio::time::interval(interval);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        let is_leader = metrics.borrow_and_update().state == ServerState::Leader;
+        if is_leader {
+            ticks.tick().await;
+            if raft.trigger().heartbeat().await.is_err() {
+                return;
+            }
+        } else if metrics.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Keeps the log below `max_bytes` until it is cancelled or Raft stops. The log exceeds the limit only while a snapshot is
+/// being taken.
+pub(super) async fn limit_log_size(raft: Raft, store: LogStore, max_bytes: u64) {
+    let mut ticks = interval(CHECK_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        if store.size_bytes() <= max_bytes {
+            continue;
+        }
+        // The second half is kept: a follower that lags behind by less needs no snapshot.
+        let deleted = store.start_of_last(max_bytes / 2).and_then(|first| first.checked_sub(1));
+        let Some(last_deleted) = deleted else { continue };
+        if delete_up_to(&raft, last_deleted).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Deletes the entries up to `last` that are in a snapshot, and takes another one if it does not contain all of them.
+async fn delete_up_to(raft: &Raft, last: u64) -> Result<(), openraft::errors::Fatal<goat_raft_store::TypeConfig>> {
+    let snapshot = with_metrics(raft, |metrics| metrics.snapshot.map(|log_id| log_id.index));
+    if snapshot.is_none_or(|included| included < last) {
+        // Has no effect while one is being taken.
+        raft.trigger().snapshot().await?;
+    }
+    raft.trigger().purge_log(last).await
 }

@@ -8,8 +8,8 @@ use openraft::type_config::async_runtime::watch::WatchReceiver;
 use super::{Group, LinkStats, Metrics, PeerInfo, Raft};
 use crate::backup::schedule::BackupStatusCell;
 use crate::locks::HeldLock;
-use crate::metrics::meters::Meters;
-use crate::worker_problems::WorkerProblems;
+use crate::observability::metrics::meters::Meters;
+use crate::observability::worker_problems::WorkerProblems;
 
 /// A write of the log that runs for longer hangs: five times the slowest supported fsync.
 const SLOW_WRITE: Duration = Duration::from_secs(1);

@@ -8,8 +8,8 @@ use goat_core::state::State;
 use goat_raft_store::Identity;
 
 use super::Error;
+use super::machine::View;
 use crate::config::Config;
-use crate::machine::View;
 
 /// The identity that a data directory is marked with: the manager's id and its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,11 +43,11 @@ impl ManagerIdentity {
 /// The cluster's other managers, as known before Raft runs.
 #[derive(Debug)]
 pub struct KnownPeers {
-    pub(super) id: u64,
-    pub(super) cluster: String,
-    pub(super) dir: String,
+    pub(crate) id: u64,
+    pub(crate) cluster: String,
+    pub(crate) dir: String,
     /// Addresses of the other managers.
-    pub(super) others: Vec<String>,
+    pub(crate) others: Vec<String>,
 }
 
 impl KnownPeers {

@@ -9,6 +9,8 @@
 //! ```
 //! Calls on the last two connections end early if heartbeats have not been answered for 4 s: the connection may be
 //! dead. [`super::open_connections`] keeps a follower's connections open, since a vote has no time to open one.
+//!
+//! Sends a stream of appends in batches that fit the link.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -16,31 +18,31 @@ use std::time::{Duration, Instant};
 
 use futures::Stream;
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
-
+use futures::stream::{self, BoxStream, StreamExt as _};
 use goat_core::model::ClusterId;
-use goat_proto::v1::{self, raft_client::RaftClient};
+use goat_proto::v1;
+use goat_proto::v1::raft_client::RaftClient;
 use goat_raft_store::{Member, SnapshotFile, TypeConfig};
 use openraft::alias::{SnapshotOf, VoteOf};
+use openraft::entry::RaftEntry as _;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-use super::append_stream::{self, Appended};
 use super::batch::{self, BatchSize};
 use super::leader_contact::LeaderContact;
+use super::machine::View;
 use super::message_codec;
 use super::peers::{Peers, Purpose};
 use super::reachability::PeerReachability;
 use super::timing::{HEARTBEAT_TIMEOUT, append_timeout};
-use crate::machine::View;
 
 /// openraft drops a call at its hard limit without an error. The call ends itself shortly before, so that the failure
 /// is recorded.
@@ -300,7 +302,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
-        Box::pin(std::future::ready(Ok(append_stream::send(self, input))))
+        Box::pin(std::future::ready(Ok(send_appends(self, input))))
     }
 
     async fn vote(
@@ -343,4 +345,47 @@ impl RaftNetworkV2<TypeConfig> for Link {
     fn backoff(&self) -> Option<Backoff> {
         Some(Backoff::new(std::iter::repeat(RETRY_AFTER)))
     }
+}
+
+/// The remaining stream of appends: the cut-off part of the last request, and the requests to come.
+struct Appends<'s, S> {
+    link: &'s mut Link,
+    rest: Option<AppendEntriesRequest<TypeConfig>>,
+    input: S,
+}
+
+/// The outcome of one batch.
+pub(super) type Appended = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+
+impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Appends<'_, S> {
+    /// Sends the next batch. The stream ends after an error.
+    async fn next(mut self) -> Option<(Appended, Option<Self>)> {
+        let request = match self.rest.take() {
+            Some(rest) => rest,
+            None => self.input.next().await?,
+        };
+        let (request, rest) = batch::split(request, self.link.batch.bytes());
+        self.rest = rest;
+        let previous = request.prev_log_id;
+        let last = request.entries.last().map(|entry| entry.log_id()).or(previous);
+        let reply = match self.link.append_batch(&request).await {
+            Ok(reply) => reply,
+            Err(error) => return Some((Err(error), None)),
+        };
+        let continues = match &reply {
+            AppendEntriesResponse::Success => true,
+            AppendEntriesResponse::PartialSuccess(upto) => *upto == last,
+            AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => false,
+        };
+        Some((Ok(reply.into_stream_result(previous, last)), continues.then_some(self)))
+    }
+}
+
+/// Sends the requests one after another, and returns the outcome of each batch.
+pub(super) fn send_appends<'s, S>(link: &'s mut Link, input: S) -> BoxStream<'s, Appended>
+where
+    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+{
+    let appends = Appends { link, rest: None, input };
+    stream::unfold(Some(appends), |appends| async move { appends?.next().await }).boxed()
 }

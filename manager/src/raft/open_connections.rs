@@ -78,8 +78,8 @@ mod tests {
     use openraft::raft::{AppendEntriesRequest, VoteRequest};
 
     use super::*;
-    use crate::machine::View;
     use crate::raft::leader_contact::LeaderContact;
+    use crate::raft::machine::View;
     use crate::raft::peers::{ChannelId, Peers};
     use crate::raft::reachability::PeerReachability;
     use crate::raft::timing::ElectionTiming;

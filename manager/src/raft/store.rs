@@ -4,7 +4,7 @@ use goat_raft_store::{Error, IncomingSnapshot, LogEnds, LogStore, Options, RowsV
 use tracing::info;
 
 use super::Group;
-use crate::machine::{Machine, View};
+use super::machine::{Machine, View};
 
 type Store = (LogStore, StateMachineStore<Machine>);
 

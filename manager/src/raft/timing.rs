@@ -3,7 +3,7 @@
 //!
 //! openraft derives the deadlines of its calls from its heartbeat interval and its election timeouts. Here the
 //! deadlines are chosen first, and openraft gets intervals that result in them. The actual heartbeat interval
-//! ([`super::heartbeat`]) and the election timer ([`super::election`]) are not openraft's.
+//! ([`super::background`]) and the election timer ([`super::election`]) are not openraft's.
 
 use std::time::Duration;
 

@@ -189,7 +189,7 @@ fn check_member(path: &str, subject: &Subject, group: &Group) -> Result<(), Stat
 }
 
 /// Whether the manager or the worker was removed, or the client was revoked. Takes no lock of the state.
-pub(super) fn is_revoked(role: Role, id: &str, group: &Group) -> bool {
+pub(crate) fn is_revoked(role: Role, id: &str, group: &Group) -> bool {
     match role {
         Role::Manager => id.parse().is_ok_and(|id| group.is_removed(id)),
         Role::Client => group.view().directory().is_client_revoked(id),

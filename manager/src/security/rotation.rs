@@ -10,7 +10,7 @@ use goat_core::state::{Rotation, Security};
 use tracing::{info, warn};
 
 use super::issue::desired_trust_digest;
-use crate::dispatcher::SessionManager;
+use crate::leader::dispatcher::SessionManager;
 use crate::raft::{Group, group_cell};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

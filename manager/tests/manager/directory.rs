@@ -3,7 +3,7 @@
 use goat_core::codec;
 use goat_core::model::{ManagerRole, NodeId, Secret};
 use goat_core::state::command::{Action, Command};
-use goat_manager::machine::{Machine, View};
+use goat_manager::raft::machine::{Machine, View};
 use goat_raft_store::{EntryId, RowChanges, StateMachine};
 
 const NODE: NodeId = NodeId::from_bits(1);

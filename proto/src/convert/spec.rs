@@ -1,15 +1,20 @@
 //! Service specs. All defaults are applied here, so that they are the same for every client.
+//!
+//! The mode of a service: a name and the number of replicas on the wire.
+//!
+//! Restart policies.
+//!
+//! Update policies. Their defaults are applied here.
 
 use std::collections::HashMap;
 
 use goat_core::model::{
-    Constraint, ContainerOptions, Driver, HealthCheck, Mount, Placement, Port, Protocol, PullPolicy, RestartCondition,
-    ServiceFile, ServiceSpec, Strategy,
+    Constraint, ContainerOptions, Driver, HealthCheck, Mode, Mount, Placement, Port, Protocol, PullPolicy,
+    RestartCondition, RestartPolicy, ServiceFile, ServiceSpec, Strategy, UpdatePolicy,
 };
 
-use super::mode::{mode_name, read_mode};
-use super::wire_enum::WireEnum;
-use super::{Error, job, non_empty, parse_enum, parse_enum_or, port, update_policy};
+use super::wire_enum::{ModeName, WireEnum};
+use super::{Error, job, non_empty, parse_enum, parse_enum_or, port};
 use crate::v1;
 
 /// Default time between the stop signal and the kill signal.
@@ -54,8 +59,8 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             pids_limit: wire.pids_limit,
             files: wire.files.into_iter().map(ServiceFile::try_from).collect::<Result<_, _>>()?,
             container: wire.container.map(ContainerOptions::from).unwrap_or_default(),
-            update: update_policy::read("update", wire.update)?,
-            rollback: update_policy::read("rollback", wire.rollback)?,
+            update: read("update", wire.update)?,
+            rollback: read("rollback", wire.rollback)?,
         })
     }
 }
@@ -148,14 +153,99 @@ impl From<&Constraint> for v1::Constraint {
     }
 }
 
+/// Returns the mode, and whether the service is a job.
+pub(super) fn read_mode(name: &str, replicas: u32) -> Result<(Mode, bool), Error> {
+    let name = parse_enum_or("mode", name, ModeName::default())?;
+    let is_job = matches!(name, ModeName::ReplicatedJob | ModeName::GlobalJob);
+    match name {
+        ModeName::Replicated | ModeName::ReplicatedJob => Ok((Mode::Replicated { replicas }, is_job)),
+        ModeName::Global | ModeName::GlobalJob if replicas == 0 => Ok((Mode::Global, is_job)),
+        ModeName::Global | ModeName::GlobalJob => {
+            let problem =
+                "a global service runs once on each node; remove the number of replicas, or use the mode replicated";
+            Err(Error::new("replicas", problem))
+        }
+    }
+}
+
+/// Returns the name of a spec's mode.
+pub const fn mode_name(spec: &ServiceSpec) -> ModeName {
+    match (spec.mode, &spec.job) {
+        (Mode::Replicated { .. }, None) => ModeName::Replicated,
+        (Mode::Replicated { .. }, Some(_)) => ModeName::ReplicatedJob,
+        (Mode::Global, None) => ModeName::Global,
+        (Mode::Global, Some(_)) => ModeName::GlobalJob,
+    }
+}
+
+impl TryFrom<v1::RestartPolicy> for RestartPolicy {
+    type Error = Error;
+
+    fn try_from(wire: v1::RestartPolicy) -> Result<Self, Error> {
+        let default = Self::default();
+        let delay_ms = wire.delay_ms.unwrap_or(default.delay_ms);
+        Ok(Self {
+            condition: parse_enum_or("restart.condition", &wire.condition, RestartCondition::default())?,
+            max_attempts: wire.max_attempts,
+            delay_ms,
+            // If the first delay is above the default maximum and no maximum is given, use a constant delay.
+            max_delay_ms: wire.max_delay_ms.unwrap_or(default.max_delay_ms.max(delay_ms)),
+            stable_after_ms: wire.stable_after_ms.unwrap_or(default.stable_after_ms),
+        })
+    }
+}
+
+impl From<&RestartPolicy> for v1::RestartPolicy {
+    fn from(core: &RestartPolicy) -> Self {
+        Self {
+            condition: core.condition.wire_name().into(),
+            max_attempts: core.max_attempts,
+            delay_ms: Some(core.delay_ms),
+            max_delay_ms: Some(core.max_delay_ms),
+            stable_after_ms: Some(core.stable_after_ms),
+        }
+    }
+}
+
+/// Reads the policy in a field of a spec.
+pub(super) fn read(field: &str, wire: Option<v1::UpdatePolicy>) -> Result<UpdatePolicy, Error> {
+    let (wire, default) = (wire.unwrap_or_default(), UpdatePolicy::default());
+    Ok(UpdatePolicy {
+        parallelism: wire.parallelism.unwrap_or(default.parallelism),
+        delay_ms: wire.delay_ms,
+        monitor_ms: wire.monitor_ms.unwrap_or(default.monitor_ms),
+        max_failure_permille: wire.max_failure_permille,
+        failure_action: parse_enum_or(
+            &format!("{field}.failure_action"),
+            &wire.failure_action,
+            default.failure_action,
+        )?,
+        order: parse_enum_or(&format!("{field}.order"), &wire.order, default.order)?,
+        canary: wire.canary,
+    })
+}
+
+impl From<UpdatePolicy> for v1::UpdatePolicy {
+    fn from(core: UpdatePolicy) -> Self {
+        Self {
+            parallelism: Some(core.parallelism),
+            delay_ms: core.delay_ms,
+            monitor_ms: Some(core.monitor_ms),
+            max_failure_permille: core.max_failure_permille,
+            failure_action: core.failure_action.wire_name().into(),
+            order: core.order.wire_name().into(),
+            canary: core.canary,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use super::*;
+    use goat_core::model::{FailureAction, UpdateOrder, UpdatePolicy};
     use goat_core::model::{HealthProbe, Mode, OnDisconnect, Resources, RestartPolicy, validate};
 
-    use super::*;
-
     use crate::convert::container;
-    use crate::convert::update_policy::tests::unusual_policy;
 
     fn full() -> ServiceSpec {
         ServiceSpec {
@@ -280,5 +370,25 @@ mod tests {
             refused(|spec| spec.health = Some(v1::HealthCheck::default())),
             "health.probe: one of http, tcp or command is required"
         );
+    }
+
+    #[test]
+    fn a_restart_delay_above_the_default_maximum_raises_the_maximum() {
+        let wire = v1::RestartPolicy { delay_ms: Some(300_000), ..Default::default() };
+        let restart = RestartPolicy::try_from(wire).expect("the input is valid");
+        assert_eq!((restart.delay_ms, restart.max_delay_ms), (300_000, 300_000));
+    }
+
+    /// Returns a policy without default values.
+    pub fn unusual_policy() -> UpdatePolicy {
+        UpdatePolicy {
+            parallelism: 0,
+            delay_ms: 1,
+            monitor_ms: 0,
+            max_failure_permille: 2,
+            failure_action: FailureAction::Rollback,
+            order: UpdateOrder::StartFirst,
+            canary: 3,
+        }
     }
 }

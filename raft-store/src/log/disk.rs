@@ -3,11 +3,10 @@
 use std::ops::Range;
 
 use super::tail::{LogSize, ReadLimit, size_bytes};
-use crate::db::Db;
+use crate::db::{self, Db};
 use crate::engine::{Family, KeyValue};
 use crate::error::Error;
 use crate::types::{Entry, EntryId};
-use crate::versioned_record;
 
 pub(crate) fn key(index: u64) -> [u8; 8] {
     index.to_be_bytes()
@@ -19,7 +18,7 @@ pub(crate) fn decode(db: &Db, key: &[u8], value: &[u8]) -> Result<Entry, Error> 
     let index = <[u8; 8]>::try_from(key)
         .map(u64::from_be_bytes)
         .map_err(|_| corrupt(format!("a log key has {} bytes instead of 8", key.len())))?;
-    let entry: Entry = versioned_record::decode("log entry", db.path(), value)?;
+    let entry: Entry = db::decode("log entry", db.path(), value)?;
     if entry.log_id.index() != index {
         return Err(corrupt(format!("log entry {} is stored at index {index}", entry.log_id)));
     }

@@ -28,7 +28,6 @@ use crate::durability_mark::MarkFile;
 use crate::engine::{Batch, Family};
 use crate::error::Error;
 use crate::types::{Entry, EntryId, LogId, TypeConfig, Vote};
-use crate::versioned_record;
 
 /// A group commit that reaches this size is written before more requests are added, which limits the latency of the
 /// first one.
@@ -143,7 +142,7 @@ impl GroupCommit {
         match request {
             WriteRequest::Append { entries, flushed, budget } => {
                 for entry in &entries {
-                    self.batch.put(Family::Log, disk::key(entry.log_id.index()), versioned_record::encode(entry));
+                    self.batch.put(Family::Log, disk::key(entry.log_id.index()), db::encode(entry));
                 }
                 if let Some(last) = entries.last() {
                     self.mark_written = Some(last.log_id.index() + 1);

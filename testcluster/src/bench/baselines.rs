@@ -13,10 +13,10 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
 
 use crate::client::request_id;
+use crate::cluster::programs;
+use crate::cluster::runtime::docker;
 use crate::echo;
 use crate::error::Error;
-use crate::programs;
-use crate::runtime::docker;
 
 const SYNCS: u32 = 1_000;
 const RUN_TIMEOUT: Duration = Duration::from_secs(60);

@@ -8,11 +8,11 @@ use goat_proto::v1;
 use tokio::time::Instant;
 
 use super::{Baseline, Bound, Figure, baselines, median};
+use crate::cli::supervisor::SupervisedCluster;
 use crate::client::Client;
+use crate::cluster::runtime::{RuntimeKind, docker};
 use crate::echo;
 use crate::error::Error;
-use crate::runtime::{RuntimeKind, docker};
-use crate::supervisor::SupervisedCluster;
 
 const REPLICAS: u32 = 60;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -12,11 +12,11 @@ use tokio::time::Instant;
 use super::control::{CLIENTS, largest_rss_mib};
 use super::write_load::WriteLoad;
 use super::{Baseline, Bound, Figure};
+use crate::cli::supervisor::SupervisedCluster;
 use crate::client::{Client, is_transient};
+use crate::cluster::launch;
 use crate::error::Error;
-use crate::goatctl;
-use crate::recorder::Recorder;
-use crate::supervisor::SupervisedCluster;
+use crate::observe::recorder::Recorder;
 
 const PART: &str = "scale";
 const PER_SERVICE: u32 = 1_000;
@@ -159,7 +159,7 @@ async fn gaps_during_lists(client: &Client, recorder: &Recorder, tasks: u32) -> 
 async fn save(supervised: &SupervisedCluster, round: usize) -> Result<(), Error> {
     let layout = supervised.cluster.layout();
     let file = layout.dir.join(format!("scale-{round}.goat"));
-    let saved = goatctl::run(layout, &["operator", "snapshot", "save", &file.display().to_string()]).await;
+    let saved = launch::goatctl(layout, &["operator", "snapshot", "save", &file.display().to_string()]).await;
     let _ = std::fs::remove_file(&file);
     saved.map(drop)
 }

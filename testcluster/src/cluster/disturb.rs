@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use super::Cluster;
+use super::layout::{self, Layout, Member};
+use super::network_proxy::LinkRule;
+use super::network_proxy::shape::Shape;
+use super::options::Options;
+use super::{Cluster, slow_disk};
 use crate::error::Error;
-use crate::layout::{self, Layout, Member};
-use crate::network_proxy::LinkRule;
-use crate::options::Options;
-use crate::shape::Shape;
-use crate::slow_disk;
 
 const PRELOAD: &str = "LD_PRELOAD";
 

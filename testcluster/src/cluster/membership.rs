@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::Cluster;
+use super::layout::{Member, Part};
+use super::{Cluster, launch};
 use crate::error::Error;
-use crate::launch;
-use crate::layout::{Member, Part};
 
 /// The environment variable for the join token. Command lines are visible to all users.
 const TOKEN: &str = "GOAT_JOIN_TOKEN";

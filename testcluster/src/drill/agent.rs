@@ -9,9 +9,9 @@ use super::Drill;
 use super::context::{DrillContext, Measurements};
 use super::probes::TIMEOUT;
 use super::topology::OnDisconnect;
-use crate::control::ControlRequest;
+use crate::cli::control::ControlRequest;
 use crate::error::Error;
-use crate::witness::TaskRun;
+use crate::observe::witness::TaskRun;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);

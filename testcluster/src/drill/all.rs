@@ -8,9 +8,9 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::{Category, Drill, DrillOptions, Output, Report, run_repeats};
+use crate::cli::up::print_line;
+use crate::cluster::runtime;
 use crate::error::Error;
-use crate::runtime;
-use crate::up::print_line;
 
 /// Prints all drills by category, one per line.
 pub(super) fn list() {

@@ -9,7 +9,7 @@ use super::context::{DrillContext, Measurements};
 use super::probes::TIMEOUT;
 use super::{Drill, bad_update, health};
 use crate::error::Error;
-use crate::witness::{TaskRun, overlaps};
+use crate::observe::witness::{TaskRun, overlaps};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of attempts before the leader is killed, and at the end.

@@ -14,7 +14,7 @@ use super::health::health_check;
 use super::probes::TIMEOUT;
 use crate::echo;
 use crate::error::Error;
-use crate::witness::TaskRun;
+use crate::observe::witness::TaskRun;
 
 const REPLICAS: usize = 10;
 /// When the leader is killed after the update: before, during or after the new task's failure.

@@ -5,10 +5,8 @@ mod busy_leader;
 mod hostile_worker;
 mod incomplete_request;
 mod large_specs;
-mod liveness;
 mod load_thread;
 mod many_tasks;
-mod memory;
 mod slow_disks;
 mod slow_links;
 mod stopped_reader;
@@ -19,9 +17,21 @@ pub use hostile_worker::HostileWorker;
 pub use load_thread::LoadThread;
 pub use stranger::send_unauthenticated_requests;
 
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
 use super::Drill;
 use super::context::{DrillContext, Measurements};
 use crate::error::Error;
+use crate::observe::liveness;
+
+/// Maximum time from the end of a disturbance until the cluster is healthy.
+const RECOVERY_LIMIT: Duration = Duration::from_secs(30);
+
+/// Memory that all unauthenticated clients together, or one worker, may occupy in a manager.
+pub const MAX_GROWTH_KIB: u64 = 64 << 10;
 
 pub(super) async fn run(ctx: &mut DrillContext, drill: Drill) -> Result<Measurements, Error> {
     match drill {
@@ -36,4 +46,93 @@ pub(super) async fn run(ctx: &mut DrillContext, drill: Drill) -> Result<Measurem
         Drill::StoppedReader => stopped_reader::run(ctx).await,
         _ => Err(Error::usage("not a drill of the category `bounds`")),
     }
+}
+
+pub use crate::observe::liveness::Limits;
+
+/// An observation period of a drill.
+#[derive(Debug)]
+pub struct Period {
+    what: String,
+    period: liveness::Period,
+}
+
+impl Period {
+    /// Starts a period. `what` describes the disturbance in messages.
+    pub async fn begin(ctx: &DrillContext, what: impl Into<String>) -> Result<Self, Error> {
+        let period = liveness::Period::begin(ctx.client(), ctx.control().layout(), &ctx.managers()).await?;
+        Ok(Self { what: what.into(), period })
+    }
+
+    /// Ends the period and records violations. Returns the longest time without an accepted write, in ms.
+    pub async fn end(self, ctx: &mut DrillContext, limits: Limits) -> Result<f64, Error> {
+        let Self { what, period } = self;
+        let liveness = period.end(ctx.client(), ctx.recorder()?, limits).await?;
+        ctx.timeline.record(format!("{what}: {}", liveness.summary));
+        ctx.violations.extend(liveness.violations.iter().map(|violation| format!("{what}: {violation}")));
+        Ok(liveness.write_gap.as_secs_f64() * 1e3)
+    }
+}
+
+impl DrillContext {
+    /// Waits until the cluster is healthy after a disturbance. Adds a violation if this exceeds the limit. Returns the
+    /// elapsed time in ms.
+    async fn wait_until_recovered(&mut self, what: &str) -> Result<f64, Error> {
+        let ended = Instant::now();
+        self.wait_until_healthy().await?;
+        let took = ended.elapsed();
+        if took > RECOVERY_LIMIT {
+            let (took, most) = (took.as_millis(), RECOVERY_LIMIT.as_millis());
+            self.violations
+                .push(format!("{what}: the cluster was healthy again after {took} ms, the limit is {most} ms"));
+        }
+        Ok(took.as_secs_f64() * 1e3)
+    }
+}
+
+/// Memory of one process at the start.
+#[derive(Debug)]
+struct Start {
+    name: String,
+    pid: i32,
+    kib: u64,
+}
+
+/// Observes the memory of all managers.
+#[derive(Debug)]
+pub struct Memory(Vec<Start>);
+
+impl Memory {
+    /// Starts the observation and resets the kernel's peak value of each process.
+    pub async fn begin(ctx: &DrillContext) -> Result<Self, Error> {
+        let members = ctx.control().status().await?.members;
+        let managers = members.into_iter().filter(|member| member.name.starts_with('m'));
+        let mut starts = Vec::new();
+        for (name, pid) in managers.filter_map(|member| Some((member.name, member.pid?))) {
+            let path = PathBuf::from(format!("/proc/{pid}/clear_refs"));
+            std::fs::write(&path, "5").map_err(Error::io("reset the peak of", &path))?;
+            starts.push(Start { kib: field(pid, "VmRSS:").unwrap_or_default(), name, pid });
+        }
+        Ok(Self(starts))
+    }
+
+    /// Adds a violation for every manager that exceeds the limit. Managers that have exited are ignored.
+    pub fn check(&self, ctx: &mut DrillContext, what: &str) {
+        for Start { name, pid, kib } in &self.0 {
+            let Some(peak) = field(*pid, "VmHWM:") else { continue };
+            let grown = peak.saturating_sub(*kib);
+            ctx.timeline.record(format!("{what}: {name} grew from {} MiB by {} MiB", kib >> 10, grown >> 10));
+            if grown > MAX_GROWTH_KIB {
+                let most = MAX_GROWTH_KIB >> 10;
+                ctx.violations.push(format!("{what}: {name} grew by {} MiB, the limit is {most} MiB", grown >> 10));
+            }
+        }
+    }
+}
+
+/// Returns a field of `/proc/PID/status` in KiB.
+fn field(pid: i32, name: &str) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix(name))?;
+    line.split_whitespace().next()?.parse().ok()
 }

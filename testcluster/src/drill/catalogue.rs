@@ -4,8 +4,8 @@ use clap::ValueEnum;
 
 use super::requirement::{Category, Requirement};
 use super::topology::ClusterSpec;
-use crate::daemons::DaemonOptions;
-use crate::runtime::RuntimeKind;
+use crate::cluster::daemons::DaemonOptions;
+use crate::cluster::runtime::RuntimeKind;
 
 /// Size of a manager's or worker's file system in drills that fill a disk.
 const SMALL_DISK_MIB: u32 = 256;

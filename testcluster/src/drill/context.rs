@@ -1,5 +1,7 @@
 //! The context of a drill: sets up a cluster, waits until it is healthy before each repetition, verifies it afterwards,
 //! and stops it at the end.
+//!
+//! Pauses the recorder during a drill.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,17 +19,17 @@ use super::report::Outcome;
 use super::run_checks::{Exemptions, check_task_runs, doubled, notable};
 use super::topology::OnDisconnect;
 use super::{DrillOptions, Output};
+use crate::cli::control::ControlClient;
+use crate::cli::supervisor::SupervisedCluster;
+use crate::cli::up::print_line;
 use crate::client::{Client, request_id};
 use crate::cluster::Options;
-use crate::control::ControlClient;
 use crate::echo;
 use crate::error::Error;
-use crate::recorder::Recorder;
-use crate::stall_detector::StallDetector;
-use crate::supervisor::SupervisedCluster;
-use crate::timeline::Timeline;
-use crate::up::print_line;
-use crate::witness::Witness;
+use crate::observe::recorder::Recorder;
+use crate::observe::stall_detector::StallDetector;
+use crate::observe::timeline::Timeline;
+use crate::observe::witness::Witness;
 
 /// Longer stalls may affect the timeouts between members.
 const NOTABLE_STALL_MS: u64 = 250;
@@ -297,5 +299,32 @@ impl DrillContext {
         let dir = supervised.dir();
         supervised.end(keeps).await?;
         Ok(keeps.then_some(dir))
+    }
+
+    /// Stops the writes and verifies all acknowledged ones.
+    pub(super) async fn stop_writes(&mut self) -> Result<(), Error> {
+        let Some(recorder) = self.recorder.take() else { return Ok(()) };
+        let report = recorder.finish().await?;
+        self.violations.extend(report.violations);
+        self.violations.extend(report.failures.iter().map(|failure| format!("a request failed: {failure}")));
+        Ok(())
+    }
+
+    /// Stops the writes without verification.
+    pub(super) async fn abandon(&mut self) {
+        if let Some(recorder) = self.recorder.take() {
+            recorder.abandon().await;
+        }
+    }
+
+    /// Resumes the writes.
+    pub(super) fn resume_writes(&mut self) {
+        let writers = usize::from(self.control().layout().managers);
+        self.recorder = Some(Recorder::start(self.client(), writers, self.options.load_per_s));
+    }
+
+    /// Excludes all task starts and ends until now from the checks.
+    pub(super) fn restart_checks(&mut self) {
+        self.began_ms = now_ms();
     }
 }

@@ -10,7 +10,7 @@ use super::Drill;
 use super::context::{DrillContext, Measurements};
 use super::topology::OnDisconnect;
 use crate::error::Error;
-use crate::witness::{ended_ms, refilled_ms};
+use crate::observe::witness::{ended_ms, refilled_ms};
 
 /// Range of random cut durations.
 const LENGTH_S: std::ops::RangeInclusive<u64> = 5..=60;

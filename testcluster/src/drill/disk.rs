@@ -9,11 +9,10 @@ use tokio::time::Instant;
 
 use super::context::{DrillContext, Measurements};
 use crate::client::Client;
-use crate::cluster::Condition;
+use crate::cluster::layout::Layout;
+use crate::cluster::tracer::{attach, detach};
+use crate::cluster::{Condition, volumes};
 use crate::error::Error;
-use crate::layout::Layout;
-use crate::tracer::{attach, detach};
-use crate::volumes;
 
 const FAILING_S: u64 = 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

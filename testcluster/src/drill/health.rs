@@ -11,7 +11,7 @@ use super::context::{DrillContext, Measurements};
 use super::probes::TIMEOUT;
 use crate::echo;
 use crate::error::Error;
-use crate::witness::TaskRun;
+use crate::observe::witness::TaskRun;
 
 const INTERVAL_MS: u64 = 500;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);

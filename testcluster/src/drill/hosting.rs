@@ -7,12 +7,12 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use super::{DrillOptions, Output};
+use crate::cli::supervisor::SupervisedCluster;
+use crate::cli::up::print_line;
 use crate::client::request_id;
-use crate::cluster::Options;
+use crate::cluster::{Options, runtime};
+use crate::echo;
 use crate::error::Error;
-use crate::supervisor::SupervisedCluster;
-use crate::up::print_line;
-use crate::{echo, runtime};
 
 /// Starts the cluster that the drill requires and waits until there is a leader.
 pub(super) async fn host(options: &DrillOptions) -> Result<SupervisedCluster, Error> {

@@ -5,13 +5,12 @@ use tokio::time::Instant;
 
 use super::application::wait_for_attempts;
 use super::context::{DrillContext, Measurements};
-use crate::daemons;
+use crate::cluster::layout::Member;
+use crate::cluster::registry::{self, Registries};
+use crate::cluster::runtime::docker_of;
+use crate::cluster::{daemons, volumes};
 use crate::error::Error;
-use crate::layout::Member;
-use crate::registry::{self, Registries};
-use crate::runtime::docker_of;
-use crate::volumes;
-use crate::witness::TaskRun;
+use crate::observe::witness::TaskRun;
 
 /// Duration of the registry outage.
 const OUTAGE_S: u64 = 5;

@@ -6,8 +6,8 @@ use std::process::Stdio;
 use tokio::process::Command;
 
 use super::context::{DrillContext, Measurements};
+use crate::cluster::programs;
 use crate::error::Error;
-use crate::programs;
 
 const LOADED_S: u64 = 60;
 

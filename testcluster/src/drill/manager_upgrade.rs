@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use super::context::{DrillContext, Measurements};
 use super::probes::TIMEOUT;
+use crate::cli::control::ControlRequest;
 use crate::cluster::{Condition, Options};
-use crate::control::ControlRequest;
 use crate::error::Error;
 
 /// Directory of the other version below the binaries; created by `testcluster/build next`.

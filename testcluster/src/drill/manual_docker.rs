@@ -16,10 +16,10 @@ use rand::RngExt as _;
 use tokio::time::Instant;
 
 use super::context::{DrillContext, Measurements};
+use crate::cluster::layout::{Layout, Member};
+use crate::cluster::runtime::docker_of;
 use crate::error::Error;
-use crate::layout::{Layout, Member};
-use crate::runtime::docker_of;
-use crate::witness::overlaps;
+use crate::observe::witness::overlaps;
 use action::remove_copies;
 use event_log::DockerEventLog;
 

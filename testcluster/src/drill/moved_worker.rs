@@ -11,9 +11,9 @@ use tokio::time::Instant;
 
 use super::context::{DrillContext, Measurements};
 use super::probes::TIMEOUT;
+use crate::cluster::layout::Member;
 use crate::echo;
 use crate::error::Error;
-use crate::layout::Member;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);

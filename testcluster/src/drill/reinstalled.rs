@@ -12,11 +12,10 @@ use super::Drill;
 use super::context::{DrillContext, Measurements};
 use super::probes::TIMEOUT;
 use super::topology::OnDisconnect;
-use crate::cluster::empty;
+use crate::cluster::layout::Member;
+use crate::cluster::runtime::docker_of;
+use crate::cluster::{empty, leftovers};
 use crate::error::Error;
-use crate::layout::Member;
-use crate::leftovers;
-use crate::runtime::docker_of;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

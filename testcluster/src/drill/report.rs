@@ -7,10 +7,10 @@ use serde::Serialize;
 use super::context::Measurements;
 use super::topology::OnDisconnect;
 use super::{Drill, DrillOptions, Output};
-use crate::recorder;
-use crate::timeline::TimelineEntry;
-use crate::up::print_line;
-use crate::witness::TaskRun;
+use crate::cli::up::print_line;
+use crate::observe::recorder;
+use crate::observe::timeline::TimelineEntry;
+use crate::observe::witness::TaskRun;
 
 /// The result of one repetition.
 #[derive(Debug, Clone, Serialize)]

@@ -1,9 +1,8 @@
 //! The categories and requirements of drills.
 
 use super::manager_upgrade::NEXT;
-use crate::cluster::Options;
-use crate::runtime::RuntimeKind;
-use crate::{daemons, programs, slow_disk};
+use crate::cluster::runtime::RuntimeKind;
+use crate::cluster::{Options, daemons, programs, slow_disk};
 
 /// A category of drills.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

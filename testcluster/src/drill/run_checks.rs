@@ -2,7 +2,7 @@
 
 use super::context::Measurements;
 use super::topology::OnDisconnect;
-use crate::witness::{TaskRun, overlaps};
+use crate::observe::witness::{TaskRun, overlaps};
 
 /// Effects that a drill may have on tasks. By default no task may stop or move.
 #[derive(Debug, Clone, Default)]

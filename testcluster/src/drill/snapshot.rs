@@ -10,8 +10,8 @@ use super::catalogue::Drill;
 use super::context::{DrillContext, Measurements};
 use super::probes::TIMEOUT;
 use super::topology::OnDisconnect;
+use crate::cluster::launch;
 use crate::error::Error;
-use crate::goatctl;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const DOWN_S: u64 = 10;
@@ -125,7 +125,7 @@ async fn undo(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     std::fs::create_dir_all(layout.dir.join("load")).map_err(Error::io("make", &file))?;
     let _ = std::fs::remove_file(&file);
     let began = Instant::now();
-    goatctl::run(&layout, &["operator", "snapshot", "save", &file.display().to_string()]).await?;
+    launch::goatctl(&layout, &["operator", "snapshot", "save", &file.display().to_string()]).await?;
     let saved_ms = began.elapsed().as_secs_f64() * 1e3;
     let mut longest_ms: f64 = 0.0;
     for waits in [true, false] {
@@ -135,11 +135,11 @@ async fn undo(ctx: &mut DrillContext) -> Result<Measurements, Error> {
         let names = ctx.services.iter().map(|(_, name)| name.as_str());
         let file = file.display().to_string();
         let args: Vec<_> = ["operator", "snapshot", "restore", &file, "--yes"].into_iter().chain(names).collect();
-        let output = goatctl::run(&layout, &args).await?;
+        let output = launch::goatctl(&layout, &args).await?;
         ctx.timeline.record(output.lines().last().unwrap_or_default().to_owned());
         ctx.wait_until_healthy().await?;
         longest_ms = longest_ms.max(began.elapsed().as_secs_f64() * 1e3);
-        let again = goatctl::run(&layout, &args).await?;
+        let again = launch::goatctl(&layout, &args).await?;
         if !again.contains("nothing to do") {
             ctx.violations.push(format!("a second restore made changes: {again}"));
         }
@@ -152,7 +152,7 @@ async fn make_mistakes(ctx: &DrillContext, waits: bool) -> Result<(), Error> {
     let (removed, scaled) = (ctx.service(OnDisconnect::Keep).to_owned(), ctx.service(OnDisconnect::Stop).to_owned());
     ctx.client().scale_service(&scaled, REDUCED_REPLICAS).await?;
     if waits {
-        goatctl::run(ctx.control().layout(), &["service", "rm", &removed]).await?;
+        launch::goatctl(ctx.control().layout(), &["service", "rm", &removed]).await?;
     } else {
         ctx.client().remove_service(&removed).await?;
     }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::daemons::DaemonOptions;
+use crate::cluster::daemons::DaemonOptions;
 
 /// The services that every drill observes, by their `on_disconnect` option.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use goat_manager::bootstrap;
+use goat_manager::cluster::join::{self, NewManager};
+use goat_manager::cluster::{admission, bootstrap};
 use goat_manager::config::{Config, LogFormat};
-use goat_manager::join::{self, NewManager};
-use goat_manager::raft::{self, ManagerIdentity, admission};
+use goat_manager::raft::{self, ManagerIdentity};
 use goat_manager::server::{self, Environment};
 use goat_observe::LogBuffer;
 use goat_raft_store::Storage;

@@ -62,6 +62,6 @@ pub enum PositiveControl {
 
 /// Returns the first missing requirement of this machine, or `None` if chaos can run.
 pub fn missing_requirement() -> Option<String> {
-    let daemons = goat_testcluster::daemons::missing_requirement().map(str::to_owned);
-    daemons.or_else(|| (!goat_testcluster::programs::is_there("strace")).then(|| "strace".to_owned()))
+    let daemons = goat_testcluster::cluster::daemons::missing_requirement().map(str::to_owned);
+    daemons.or_else(|| (!goat_testcluster::cluster::programs::is_there("strace")).then(|| "strace".to_owned()))
 }

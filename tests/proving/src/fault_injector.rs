@@ -7,8 +7,8 @@ mod membership;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use goat_testcluster::cluster::Condition;
-use goat_testcluster::{Client, Cluster, tracer};
+use goat_testcluster::cluster::{Condition, tracer};
+use goat_testcluster::{Client, Cluster};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};

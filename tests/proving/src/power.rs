@@ -10,10 +10,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use goat_testcluster::Cluster;
-use goat_testcluster::cluster::Options;
-use goat_testcluster::disk_images;
-pub use goat_testcluster::disk_images::FileSystem;
-use goat_testcluster::runtime::RuntimeKind;
+use goat_testcluster::cluster::runtime::RuntimeKind;
+use goat_testcluster::cluster::{Options, disk_images};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use rand::RngExt;
@@ -23,6 +21,8 @@ use crate::fault_injector::{FaultInjector, Target};
 use crate::report::Report;
 use crate::round::{RoundRecords, check_and_clean_up, finish};
 use crate::workload::{Workload, WorkloadOptions};
+
+pub use goat_testcluster::cluster::disk_images::FileSystem;
 
 /// Snapshot interval in rounds with snapshots.
 const SNAPSHOT_ENTRIES: u64 = 300;

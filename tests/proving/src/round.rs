@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use goat_testcluster::cluster::Options;
-use goat_testcluster::runtime::RuntimeKind;
-use goat_testcluster::{Cluster, volumes};
+use goat_testcluster::Cluster;
+use goat_testcluster::cluster::runtime::RuntimeKind;
+use goat_testcluster::cluster::{Options, volumes};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 

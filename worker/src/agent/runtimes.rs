@@ -11,8 +11,8 @@ use tracing::warn;
 
 use super::Error;
 use crate::config::Config;
-use crate::identity::Identity;
-use crate::inventory::NodeHealth;
+use crate::persistence::identity::Identity;
+use crate::resources::inventory::NodeHealth;
 use crate::runtime::docker::DockerRuntime;
 use crate::runtime::process::ProcessRuntime;
 use crate::runtime::{self, ObservedTask, Runtime, Runtimes};

@@ -15,8 +15,8 @@ use nix::fcntl::{Flock, FlockArg};
 use tracing::warn;
 
 use super::{FenceList, FencedTask};
-use crate::durable;
 use crate::lease::LeaseFile;
+use crate::persistence::durable;
 use crate::runtime::process::{self, TaskProcess};
 
 /// Longer than the resolution of a file system's timestamps: two changes within it may have the same time.

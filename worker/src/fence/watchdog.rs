@@ -27,8 +27,8 @@ use tracing::{info, warn};
 use super::directory::{AgentDirectory, AgentLock, DirectoryState};
 use super::watchdog_lock::{DockerDaemon, acquire_lock};
 use super::{FencedTask, kill};
-use crate::durable;
 use crate::lease::LeaseFile;
+use crate::persistence::durable;
 use crate::runtime::docker::DockerRuntime;
 
 /// Interval of checks while no task has to be killed.

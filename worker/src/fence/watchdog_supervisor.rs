@@ -13,8 +13,8 @@ use tracing::{error, info, warn};
 
 use super::watchdog_lock::{DockerDaemon, LockOwner, lock_owner};
 use crate::config::Config;
-use crate::identity::Identity;
-use crate::notify;
+use crate::observability::notify;
+use crate::persistence::identity::Identity;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Time limit for a new watchdog to acquire its lock, or for an old one to release it.

@@ -9,7 +9,7 @@ use goat_core::lease::WorkerLease;
 use goat_system::clock;
 use serde::{Deserialize, Serialize};
 
-use crate::durable::Error;
+use crate::persistence::durable::Error;
 
 /// The file's fixed size: the text is padded with spaces.
 const FILE_BYTES: usize = 256;

@@ -9,12 +9,16 @@
 //! ```
 //! An actor may be dropped at any await when the agent stops; the next agent finds what it left. While the actor lives,
 //! only the actor writes the task's journal entry.
+//!
+//! Limits how many tasks start and stop at the same time. Hundreds of programs that start or end together keep the
+//! processors of a small machine busy for seconds, and the agent's heartbeats would come too late.
 
 mod preparing;
 mod running;
 #[cfg(test)]
 mod tests;
 
+use std::num::NonZero;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,25 +26,28 @@ use goat_core::model::{FailureReason, PullPolicy, TaskState};
 use goat_observe::child_span;
 use goat_system::backoff::Backoff;
 use goat_system::clock;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tracing::{Instrument, warn};
 
-use super::concurrency::ConcurrencyLimits;
 use super::desired_action::{DesiredAction, StopRequest, wait_for_exit, wait_for_stop};
 use crate::fence::FenceList;
-use crate::journal::Journal;
 use crate::lease::Lease;
-use crate::metrics::Meters;
+use crate::observability::metrics::Meters;
+use crate::persistence::journal::Journal;
 use crate::runtime::{CreateOutcome, Error, Runtime};
+use crate::task::files::TaskFiles;
 use crate::task::{Exit, StartRequest, TaskRecord};
-use crate::task_files::TaskFiles;
 use running::ExitCause;
 
 /// If the runtime does not answer for this long while a task is being started, the task fails, so that it is tried
 /// elsewhere.
 const RUNTIME_TIMEOUT: Duration = Duration::from_secs(15);
 const BACKOFF: Backoff = Backoff::new(100, 2_000);
+
+/// Maximum number of tasks for each processor that have received their stop signal less than a second ago. Tasks whose lease
+/// has expired do not count, and do not wait.
+const STOPS_PER_PROCESSOR: usize = 4;
 
 /// Drives one task. The control loop sends `exit` when the runtime has reported that the task ended.
 pub(super) struct Actor {
@@ -287,5 +294,21 @@ impl Actor {
     async fn publish(&self) {
         // The receiver is gone only while the agent stops.
         let _ = self.updates.send(self.record.clone()).await;
+    }
+}
+
+/// Shared by all tasks of the agent.
+#[derive(Debug, Clone)]
+pub(super) struct ConcurrencyLimits {
+    pub starts: Arc<Semaphore>,
+    pub stops: Arc<Semaphore>,
+}
+
+impl ConcurrencyLimits {
+    pub(super) fn new(max_concurrent_starts: usize) -> Self {
+        let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
+        let most = [max_concurrent_starts, processors * STOPS_PER_PROCESSOR];
+        let [starts, stops] = most.map(|most| Arc::new(Semaphore::new(most)));
+        Self { starts, stops }
     }
 }

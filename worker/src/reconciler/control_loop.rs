@@ -1,10 +1,8 @@
 //! The reconciler's control loop: owns the table of tracked tasks, plans after each change and executes the plan.
 
-mod address_change;
 mod adoption;
 mod containers;
 mod outage;
-mod removal;
 mod task_table;
 mod tombstones;
 mod tracked;
@@ -14,22 +12,24 @@ use std::time::Instant;
 
 use goat_core::lease::STOP_GRACE_MS;
 use goat_core::model::{Driver, FailureReason, TaskId, TaskState};
+use goat_system::backoff::Backoff;
 use goat_system::clock;
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 
 use super::actor::Actor;
 use super::adopt::Adoption;
-use super::deps::ReconcilerDeps;
 use super::desired_action::DesiredAction;
 use super::plan::{self, Action, PlanInput, RejectReason};
-use super::{Command, ConcurrencyLimits, Handle};
+use super::{Command, ConcurrencyLimits, Handle, ReconcilerDeps};
 use crate::lease::LeaseStatus;
-use crate::runtime::Event;
-use crate::task::{Assignment, StartRequest, TaskRecord};
+use crate::runtime::{Event, Runtime};
+use crate::task::{Assignment, StartRequest, TaskMeta, TaskRecord};
 use task_table::TaskTable;
 use tombstones::Tombstones;
 use tracked::{ActorHandle, TrackedTask, to_assigned_task};
+
+const BACKOFF: Backoff = Backoff::new(500, 30_000);
 
 /// The control loop.
 #[derive(Debug)]
@@ -224,7 +224,7 @@ impl Reconciler {
                     address: self.deps.address,
                     traceparent: assignment.traceparent.clone(),
                 };
-                let published_at = address_change::published_at(&request);
+                let published_at = adoption::published_at(&request);
                 let record = TaskRecord { published_at, ..TaskRecord::new(request.meta.clone(), clock::now_ms()) };
                 self.spawn_actor(record, Some(request));
             }
@@ -289,5 +289,37 @@ impl Reconciler {
         let running_since = is_running.then(Instant::now);
         let actor = ActorHandle { desired_action, exit, running_since, paused_since: None };
         self.tracked.insert(TrackedTask::new(record, Some(actor)));
+    }
+
+    fn remove_task(&mut self, task: TaskId) {
+        self.tracked.mark_being_removed(task);
+        let Some(tracked) = self.tracked.get(&task) else { return };
+        let (meta, journal, removed_tx) =
+            (tracked.record.meta.clone(), self.deps.journal.clone(), self.removed_tx.clone());
+        let Some(runtime) = self.deps.runtimes.get(meta.driver).cloned() else {
+            // Without its runtime nothing else of the task can be removed.
+            self.deps.tasks.spawn("remove-task", async move {
+                let _ = journal.bury(meta.task).await;
+                let _ = removed_tx.send(meta.task).await;
+            });
+            return;
+        };
+        self.deps.tasks.spawn("remove-task", async move {
+            remove_with_retries(&*runtime, &meta).await;
+            // Last: as long as anything is left of the task, the journal must say that it has ended.
+            if let Err(error) = journal.bury(meta.task).await {
+                warn!(task_id = %meta.task, %error, "a task could not be removed from the journal");
+            }
+            let _ = removed_tx.send(meta.task).await;
+        });
+    }
+}
+
+/// Retries until the removal succeeds.
+async fn remove_with_retries(runtime: &dyn Runtime, meta: &TaskMeta) {
+    let mut backoff = BACKOFF;
+    while let Err(error) = runtime.remove(meta).await {
+        warn!(task_id = %meta.task, %error, "what is left of a task could not be removed yet");
+        backoff.wait().await;
     }
 }

@@ -36,8 +36,9 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::sync::{mpsc, watch};
 
 use super::{CreateOutcome, Error, Event, LogOptions, LogStream, ObservedState, ObservedTask, Runtime, Started};
+use crate::observability::notify;
+use crate::persistence::durable;
 use crate::task::{Exit, StartRequest, TaskMeta};
-use crate::{durable, notify};
 use fence::has_supervisor;
 use state::{LaunchSpec, ProcessState, StartupMessage, known_reason};
 use watcher::join_blocking;

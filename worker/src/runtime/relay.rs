@@ -21,7 +21,7 @@ use tokio::io::AsyncReadExt;
 use tokio::process::Child;
 use tokio_util::either::Either;
 
-use crate::notify;
+use crate::observability::notify;
 
 const CONNECTED: u8 = b'\n';
 

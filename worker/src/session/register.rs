@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 use tracing::{info, warn};
 
 use super::{OpenSession, SessionDeps};
-use crate::identity;
+use crate::persistence::identity;
 use crate::reconciler::{ReconcilerClosed, TaskSnapshot};
 use crate::runtime::{ObservedState, Runtimes};
 

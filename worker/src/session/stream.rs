@@ -1,12 +1,16 @@
 //! Runs one session: one loop receives and three send. The session ends with the first loop that ends.
+//!
+//! Answers the leader's queries about images in registries.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use goat_core::model::Inventory;
+use goat_core::model::{Driver, Inventory};
+use goat_core::state::command::MAX_REPORT_ERROR_BYTES;
+use goat_proto::convert::truncate;
 use goat_proto::v1::manager_message::Message;
-use goat_proto::v1::{self, worker_message};
+use goat_proto::v1::{self, ImageAnswer, ImageQuery, WorkerMessage, worker_message};
 use goat_system::clock;
 use goat_system::task_set::TaskSet;
 use parking_lot::Mutex;
@@ -14,8 +18,9 @@ use tokio::sync::mpsc;
 use tracing::{debug, warn};
 
 use super::assignments::AssignmentAssembler;
-use super::{OpenSession, SessionDeps, SessionEnd, exec, images, logs};
-use crate::identity::PeerWorker;
+use super::{OpenSession, SessionDeps, SessionEnd, exec, logs};
+use crate::persistence::identity::PeerWorker;
+use crate::runtime::Runtimes;
 
 /// Number of unanswered heartbeats after which the session ends and the worker connects again. It must reach a leader,
 /// if necessary through another manager, before the lease expires.
@@ -225,7 +230,7 @@ impl Session<'_> {
                 self.deps.tasks.spawn("exec", exec::run(wanted, self.address.clone(), self.deps.clone()));
             }
             Message::Image(query) => {
-                let answer = images::answer(query, self.deps.runtimes.clone(), self.to_leader.clone());
+                let answer = answer_image_query(query, self.deps.runtimes.clone(), self.to_leader.clone());
                 self.requests.spawn("image-query", answer);
             }
         }
@@ -250,6 +255,21 @@ impl Session<'_> {
             self.granted_heartbeat.store(heartbeat_sequence, Ordering::Release);
         }
     }
+}
+
+/// Asks the registry with the credentials of the local Docker daemon, and sends the answer.
+pub(super) async fn answer_image_query(query: ImageQuery, runtimes: Runtimes, to_leader: mpsc::Sender<WorkerMessage>) {
+    let resolved = match runtimes.get(Driver::Docker) {
+        Some(docker) => docker.resolve_image(&query.image).await.map_err(|error| error.to_string()),
+        None => Err("the worker has no Docker runtime".into()),
+    };
+    let mut answer = ImageAnswer { id: query.id, ..ImageAnswer::default() };
+    match resolved {
+        Ok(digest) => answer.digest = digest,
+        Err(error) => answer.error = truncate(error, MAX_REPORT_ERROR_BYTES),
+    }
+    // Without a session, nobody waits for the answer.
+    let _ = to_leader.send(WorkerMessage { message: Some(v1::worker_message::Message::Image(answer)) }).await;
 }
 
 #[cfg(test)]

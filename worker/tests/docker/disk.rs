@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use goat_core::model::{Driver, NodeId, OnDisconnect, ServiceId, ServiceSpec, TaskId};
 use goat_system::clock;
+use goat_worker::resources::gc;
 use goat_worker::runtime::docker::DockerRuntime;
 use goat_worker::runtime::{CreateOutcome, Runtime};
 use goat_worker::task::{StartRequest, TaskMeta};
-use goat_worker::task_gc;
 
 use crate::daemon::{self, Daemon, Options};
 use crate::processes;
@@ -27,7 +27,7 @@ fn filler_path(daemon: &Daemon) -> PathBuf {
 fn fill(daemon: &Daemon, leave: u64) {
     let _ = std::fs::remove_file(filler_path(daemon));
     let mut file = std::fs::File::create(filler_path(daemon)).expect("made");
-    let free = || goat_worker::disk::DiskSpace::measure(&daemon.root()).expect("mounted").free_bytes;
+    let free = || goat_worker::resources::disk::DiskSpace::measure(&daemon.root()).expect("mounted").free_bytes;
     let chunk = vec![0; 64 << 10];
     while free() > leave {
         let size = chunk.len().min(free() as usize);
@@ -117,9 +117,9 @@ async fn only_the_last_ended_task_of_a_slot_keeps_its_container_on_a_full_disk()
         async || runtime.list().await.expect("listed").iter().filter(|found| found.is_running()).count();
     eventually("three tasks have ended", async || (count_running().await == 1).then_some(())).await;
 
-    let removed = task_gc::remove_superseded(&runtime, Duration::from_secs(3_600)).await;
+    let removed = gc::remove_superseded(&runtime, Duration::from_secs(3_600)).await;
     assert_eq!(removed, Ok(Vec::new()), "their agent may still need them");
-    let removed = task_gc::remove_superseded(&runtime, Duration::ZERO).await;
+    let removed = gc::remove_superseded(&runtime, Duration::ZERO).await;
     assert_eq!(removed, Ok([1, 2].map(TaskId::from_bits).into()));
     let left: Vec<_> = runtime.list().await.expect("listed").into_iter().map(|found| found.meta.task).collect();
     assert_eq!(left, [3, 4].map(TaskId::from_bits));

@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 use bollard::models::{ContainerConfig, ContainerCreateBody};
 use bollard::query_parameters as query;
 use goat_core::model::ClusterId;
-use goat_worker::identity::Identity;
+use goat_worker::persistence::identity::Identity;
 use goat_worker::runtime::Runtime;
 use goat_worker::runtime::docker::DockerRuntime;
 

@@ -9,8 +9,8 @@ use goat_core::model::{
 };
 use goat_worker::runtime::docker::DockerRuntime;
 use goat_worker::runtime::{CreateOutcome, Runtime};
+use goat_worker::task::files::{self, TaskFiles};
 use goat_worker::task::{StartRequest, TaskMeta};
-use goat_worker::task_files::{self, TaskFiles};
 use serde_json::Value;
 
 use crate::daemon::{self, Daemon, Options};
@@ -217,7 +217,7 @@ async fn a_task_reads_its_secret_from_memory() {
     };
     let request = StartRequest { node_id: node, ..request(spec) };
     // The agent writes the file before it creates the container.
-    let dir = task_files::dir_of(node, request.meta.task);
+    let dir = files::dir_of(node, request.meta.task);
     std::fs::create_dir_all(&dir).expect("memory is writable");
     std::fs::write(dir.join("0"), "swordfish").expect("memory is writable");
     let created = runtime.create(&request).await.expect("created");

@@ -1,7 +1,7 @@
 //! Validation of specs submitted by clients: the rules for all specs, and rules that were added later.
 
-use super::{Invalid, container, ensure, job, mounts, validate};
-use crate::model::{Driver, ServiceSpec};
+use super::{Invalid, container, ensure, mounts, validate};
+use crate::model::{Driver, ServiceSpec, validate};
 
 /// The kernel refuses a quota below 1 ms in Docker's period of 100 ms.
 const MIN_CPU_LIMIT_MILLIS: u64 = 10;
@@ -15,7 +15,7 @@ const MIN_CPU_LIMIT_MILLIS: u64 = 10;
 pub fn validate_submitted(spec: &ServiceSpec) -> Result<(), Invalid> {
     validate(spec)?;
     mounts::validate_sources(spec)?;
-    job::validate_schedule(spec)?;
+    validate::validate_schedule(spec)?;
     container::validate(spec)?;
     let limits = spec.limits;
     ensure(limits.cpu_millis == 0 || limits.cpu_millis >= MIN_CPU_LIMIT_MILLIS, "limits.cpu_millis", || {

@@ -7,13 +7,13 @@ use goat_core::model::validate::node::{
 };
 use goat_core::model::{MAX_MESSAGE_BYTES, MAX_OPERATOR_LABELS};
 use goat_core::state::command::{MAX_REPORT_ERROR_BYTES, MAX_REPORT_ID_BYTES};
-use goat_manager::control::exec::MAX_EXEC_MESSAGE_BYTES;
-use goat_manager::control::{MAX_REFERENCE_BYTES, MAX_REQUEST_BYTES};
-use goat_manager::dispatcher::limits::{
+use goat_manager::api::exec::MAX_EXEC_MESSAGE_BYTES;
+use goat_manager::api::files::MAX_FILE_REQUEST_BYTES;
+use goat_manager::api::{MAX_REFERENCE_BYTES, MAX_REQUEST_BYTES};
+use goat_manager::leader::dispatcher::limits::{
     MAX_HELLO_TASKS, MAX_IMAGE_ANSWER_BYTES, MAX_NAME_BYTES, MAX_REPORTS, MAX_STANCE_BYTES,
 };
-use goat_manager::dispatcher::{MAX_CONTAINERS, MAX_ORPHANS_REQUEST_BYTES};
-use goat_manager::files::MAX_FILE_REQUEST_BYTES;
+use goat_manager::leader::dispatcher::{MAX_CONTAINERS, MAX_ORPHANS_REQUEST_BYTES};
 use goat_manager::server::{MAX_JOIN_BYTES, MAX_PING_BYTES};
 
 use super::bound::Bound;

@@ -7,11 +7,11 @@ use goat_proto::v1;
 use goat_system::task_set::TaskSet;
 use tokio::time::Instant;
 
-use super::liveness::{Limits, Period};
+use super::{Limits, Period};
+use crate::cluster::launch;
 use crate::drill::context::{DrillContext, Measurements};
 use crate::error::Error;
-use crate::goatctl;
-use crate::metrics::Page;
+use crate::observe::metrics::Page;
 
 const TASKS: u32 = 100_000;
 const BUNDLES: u32 = 3;
@@ -78,7 +78,7 @@ async fn until(ctx: &DrillContext, what: &str, is_reached: impl Fn(u32) -> bool)
 async fn debug_bundle(ctx: &DrillContext, number: u32) -> Result<(), Error> {
     let layout = ctx.control().layout();
     let file = layout.dir.join(format!("debug-{number}.tar.gz"));
-    goatctl::run(layout, &["operator", "debug", "--file", &file.display().to_string()]).await?;
+    launch::goatctl(layout, &["operator", "debug", "--file", &file.display().to_string()]).await?;
     let bytes = std::fs::metadata(&file).map_or(0, |file| file.len());
     let _ = std::fs::remove_file(&file);
     ctx.timeline.record(format!("created a debug bundle of {} KiB", bytes >> 10));

@@ -14,14 +14,12 @@ use tokio::time::Instant;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
-use super::incomplete_request;
-use super::liveness::{Limits, Period};
-use super::memory::Memory;
+use super::{Limits, Memory, Period, incomplete_request};
 use crate::client::Client;
 use crate::cluster::Options;
+use crate::cluster::layout::Layout;
 use crate::drill::context::{DrillContext, Measurements};
 use crate::error::Error;
-use crate::layout::Layout;
 
 const NAME: &str = "w99";
 const PUSH_LOGS: &str = "/goat.v1.Dispatcher/PushLogs";

@@ -7,10 +7,10 @@ use std::time::Duration;
 use goat_proto::v1;
 use tonic::Code;
 
-use super::liveness::{Limits, Period};
+use super::{Limits, Period};
+use crate::cluster::layout::Member;
 use crate::drill::context::{DrillContext, Measurements};
 use crate::error::Error;
-use crate::layout::Member;
 
 /// Observation time with a spec that no node satisfies.
 const WATCHED_S: u64 = 15;

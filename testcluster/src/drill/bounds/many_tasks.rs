@@ -7,7 +7,7 @@ use goat_proto::v1;
 use tokio::time::Instant;
 
 use super::large_specs::names_limit;
-use super::liveness::{Limits, Period};
+use super::{Limits, Period};
 use crate::drill::context::{DrillContext, Measurements};
 use crate::error::Error;
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::liveness::{Limits, Period};
+use super::{Limits, Period};
 use crate::drill::context::{DrillContext, Measurements};
 use crate::error::Error;
-use crate::recorder::Recorder;
+use crate::observe::recorder::Recorder;
 
 const LENGTH_S: u64 = 60;
 const WRITERS: usize = 64;

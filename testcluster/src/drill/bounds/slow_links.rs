@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::liveness::{Limits, Period};
+use super::{Limits, Period};
+use crate::cluster::network_proxy::shape::Shape;
 use crate::drill::context::{DrillContext, Measurements};
 use crate::drill::topology::OnDisconnect;
 use crate::error::Error;
-use crate::shape::Shape;
 
 const LENGTH_S: u64 = 60;
 /// A write through a follower takes two round trips.

@@ -7,11 +7,11 @@ use tokio::io::AsyncReadExt;
 use tokio::process::Child;
 use tokio::time::Instant;
 
-use super::liveness::{Limits, Period};
+use super::{Limits, Period};
+use crate::cluster::launch;
 use crate::drill::context::{DrillContext, Measurements};
 use crate::drill::probes::TIMEOUT;
 use crate::error::Error;
-use crate::goatctl;
 
 /// About the maximum that the process runtime keeps: two files of 10 MiB.
 const LINES: u64 = 600_000;
@@ -77,7 +77,7 @@ fn count(bytes: &[u8]) -> u64 {
 }
 
 fn goatctl(ctx: &DrillContext, args: &[&str]) -> Result<Child, Error> {
-    let mut command = goatctl::command(ctx.control().layout())?;
+    let mut command = launch::goatctl_command(ctx.control().layout())?;
     command.args(args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command.spawn().map_err(|source| Error::Io { what: "cannot start goatctl".into(), source })
 }

@@ -14,14 +14,13 @@ use tokio::time::Instant;
 use tonic::codegen::{Service, http};
 use tonic::transport::Endpoint;
 
-use super::incomplete_request;
-use super::liveness::{self, Period};
 use super::load_thread::LoadThread;
-use super::memory::Memory;
+use super::{Memory, Period, incomplete_request};
 use crate::client::Client;
+use crate::cluster::layout::Layout;
+use crate::drill::bounds;
 use crate::drill::context::{DrillContext, Measurements};
 use crate::error::Error;
-use crate::layout::Layout;
 
 const JOIN_METHOD: &str = "/goat.v1.Identity/JoinWorker";
 /// Largest request to join.
@@ -46,7 +45,7 @@ const FIRST_CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-const LIMITS: liveness::Limits = liveness::Limits { write_gap: Duration::from_secs(3) };
+const LIMITS: bounds::Limits = bounds::Limits { write_gap: Duration::from_secs(3) };
 
 /// Holds the requests of [`CLIENTS`] clients without a certificate open at one manager, until the thread is stopped.
 ///

@@ -5,12 +5,11 @@ use std::time::Duration;
 use goat_proto::v1;
 use tokio::time::Instant;
 
-use super::large_specs;
-use super::liveness::{Limits, Period};
+use super::{Limits, Period, large_specs};
+use crate::cluster::network_proxy::shape::Shape;
 use crate::drill::context::{DrillContext, Measurements};
 use crate::error::Error;
-use crate::recorder::Recorder;
-use crate::shape::Shape;
+use crate::observe::recorder::Recorder;
 
 const BYTES_PER_S: u64 = 125_000;
 const ENTRIES: u64 = 2_000;

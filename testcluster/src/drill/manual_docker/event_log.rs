@@ -8,7 +8,7 @@ use bollard::{Docker, query_parameters as query};
 use futures::StreamExt;
 use goat_system::clock::now_ms;
 
-use crate::witness::TaskRun;
+use crate::observe::witness::TaskRun;
 
 #[derive(Debug)]
 struct ContainerEvent {
@@ -76,7 +76,7 @@ impl DockerEventLog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::witness::overlaps;
+    use crate::observe::witness::overlaps;
 
     #[test]
     fn each_run_of_a_container_is_a_separate_task_run() {

@@ -57,7 +57,8 @@ fn meta() -> TaskMeta {
 pub(super) fn journal_samples() -> Vec<Vec<u8>> {
     DIR.with(|dir| {
         let path = dir.path().join("sample.json");
-        goat_worker::durable::write_unsynced(&path, &TaskRecord::new(meta(), 1)).expect("the file can be written");
+        goat_worker::persistence::durable::write_unsynced(&path, &TaskRecord::new(meta(), 1))
+            .expect("the file can be written");
         vec![fs::read(&path).expect("the file can be read")]
     })
 }
@@ -66,7 +67,7 @@ pub(super) fn journal(bytes: &[u8]) {
     DIR.with(|dir| {
         let path = dir.path().join("record.json");
         fs::write(&path, bytes).expect("the file can be written");
-        let _ = goat_worker::durable::read::<TaskRecord>(&path);
+        let _ = goat_worker::persistence::durable::read::<TaskRecord>(&path);
     });
 }
 

@@ -8,8 +8,8 @@ pub mod restart_attempts;
 pub mod task_runs;
 
 use goat_testcluster::drill::OnDisconnect;
-use goat_testcluster::stall_detector::Stall;
-use goat_testcluster::witness::TaskRun;
+use goat_testcluster::observe::stall_detector::Stall;
+use goat_testcluster::observe::witness::TaskRun;
 
 use super::causes::Cause;
 

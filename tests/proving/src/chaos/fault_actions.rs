@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use goat_system::clock::now_ms;
-use goat_testcluster::cluster::Condition;
-use goat_testcluster::network_proxy::LinkRule;
-use goat_testcluster::{daemons, tracer, volumes};
+use goat_testcluster::cluster::network_proxy::LinkRule;
+use goat_testcluster::cluster::{Condition, daemons, tracer, volumes};
 use tokio::time::Instant;
 
 use super::causes::CauseKind;

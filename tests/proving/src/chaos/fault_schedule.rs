@@ -1,8 +1,8 @@
 //! Generates a schedule of overlapping faults from a seed: which fault, when, for how long, on which member. Pure. Only
 //! the name of the leader is resolved later, when a fault begins.
 
+use goat_testcluster::cluster::network_proxy::shape::Shape;
 use goat_testcluster::drill::manual_docker::ManualAction;
-use goat_testcluster::shape::Shape;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};

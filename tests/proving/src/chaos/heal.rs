@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
-use goat_testcluster::cluster::Condition;
-use goat_testcluster::{daemons, volumes};
+use goat_testcluster::cluster::{Condition, daemons, volumes};
 use tokio::time::Instant;
 
 use super::environment::Environment;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use goat_system::clock::now_ms;
 use goat_testcluster::Recorder;
 use goat_testcluster::drill::Checks;
-use goat_testcluster::liveness::{Limits, Period};
-use goat_testcluster::stall_detector::StallDetector;
-use goat_testcluster::witness::{TaskRun, Witness};
+use goat_testcluster::observe::liveness::{Limits, Period};
+use goat_testcluster::observe::stall_detector::StallDetector;
+use goat_testcluster::observe::witness::{TaskRun, Witness};
 use tokio::time::Instant;
 
 use super::environment::Environment;

@@ -1,8 +1,8 @@
 //! Manual changes to containers: what users do with the docker CLI on one worker.
 
+use goat_testcluster::cluster::leftovers::containers_of;
+use goat_testcluster::cluster::runtime::docker_of;
 use goat_testcluster::drill::manual_docker::{ManualAction, perform};
-use goat_testcluster::leftovers::containers_of;
-use goat_testcluster::runtime::docker_of;
 
 use super::causes::CauseKind;
 use super::environment::Environment;

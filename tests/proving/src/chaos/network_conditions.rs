@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use goat_testcluster::network_proxy::{LinkRule, NetworkProxy};
-use goat_testcluster::shape::Shape;
+use goat_testcluster::cluster::network_proxy::shape::Shape;
+use goat_testcluster::cluster::network_proxy::{LinkRule, NetworkProxy};
 
 /// Names of the sender and the receiver.
 pub type Link = (String, String);
@@ -74,7 +74,7 @@ pub fn delay_rule(ms: u64) -> LinkRule {
 #[cfg(test)]
 mod tests {
     use goat_testcluster::Layout;
-    use goat_testcluster::runtime::RuntimeKind;
+    use goat_testcluster::cluster::runtime::RuntimeKind;
 
     use super::*;
 

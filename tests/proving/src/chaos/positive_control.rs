@@ -5,11 +5,11 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bollard::models::ContainerCreateBody;
 use bollard::query_parameters as query;
+use goat_testcluster::cluster::layout::Member;
+use goat_testcluster::cluster::leftovers;
+use goat_testcluster::cluster::process::{ProcessId, command_lines};
+use goat_testcluster::cluster::runtime::docker_of;
 use goat_testcluster::echo;
-use goat_testcluster::layout::Member;
-use goat_testcluster::leftovers;
-use goat_testcluster::process::{ProcessId, command_lines};
-use goat_testcluster::runtime::docker_of;
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use goat_system::clock::now_ms;
 use goat_testcluster::drill::Checks;
-use goat_testcluster::stall_detector::StallDetector;
-use goat_testcluster::witness::{TaskRun, Witness};
+use goat_testcluster::observe::stall_detector::StallDetector;
+use goat_testcluster::observe::witness::{TaskRun, Witness};
 use tokio::time::Instant;
 
 use super::causes::CauseKind;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use goat_testcluster::witness::TaskRun;
+use goat_testcluster::observe::witness::TaskRun;
 
 use crate::history::Attempt;
 

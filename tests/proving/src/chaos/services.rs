@@ -14,8 +14,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use goat_proto::v1;
+use goat_testcluster::cluster::runtime::RuntimeKind;
 use goat_testcluster::drill::OnDisconnect;
-use goat_testcluster::runtime::RuntimeKind;
 use goat_testcluster::{Client, echo};
 use tokio::time::Instant;
 

@@ -13,7 +13,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use goat_testcluster::{Cluster, disk_images};
+use goat_testcluster::Cluster;
+use goat_testcluster::cluster::disk_images;
 use tokio::time::Instant;
 
 /// `EXT4_GOING_FLAGS_NOLOGFLUSH`; XFS uses the same value.

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::super::FenceList;
 use super::*;
-use crate::identity::{self, Identity};
+use crate::persistence::identity::{self, Identity};
 use crate::runtime::process::Process;
 use crate::task::TaskMeta;
 use crate::task::tests::meta;

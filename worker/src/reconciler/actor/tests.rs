@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use super::*;
 use crate::reconciler::plan::StopReason;
 use crate::task::TaskMeta;
+use crate::task::files::TaskFiles;
 use crate::task::tests::{meta, request};
-use crate::task_files::TaskFiles;
 use fake_runtime::{FakeRuntime, STARTED_MS};
 
 /// An actor's surroundings.

@@ -1,10 +1,18 @@
 //! Taking over what the previous agent left.
+//!
+//! Replaces tasks after the worker was started with another address. The published ports of running tasks stay bound to
+//! the former address, where nobody reaches them any more.
 
-use tracing::info;
+use std::net::IpAddr;
+
+use goat_core::model::Driver;
+use tracing::{info, warn};
 
 use super::super::adopt::Adoption;
+use super::super::desired_action::DesiredAction;
+use super::super::plan::StopReason;
 use super::{Reconciler, containers};
-use crate::task::{Exit, TaskRecord};
+use crate::task::{Exit, StartRequest, TaskRecord};
 
 impl Reconciler {
     pub(super) fn adopt_task(&mut self, adoption: Adoption) {
@@ -38,4 +46,33 @@ impl Reconciler {
             tracked.send_exit(exit);
         }
     }
+
+    /// Stops the tasks whose published ports are bound to a former address; the managers replace them, on this worker or
+    /// another. Must only be called when managers have sent all assignments, since otherwise nothing replaces a task.
+    pub(super) fn replace_unreachable(&mut self) {
+        let address = self.deps.address;
+        let is_unreachable = |at: IpAddr| at != address;
+        for tracked in self.tracked.values().filter(|tracked| tracked.record.published_at.is_some_and(is_unreachable)) {
+            let Some(actor) = &tracked.actor else { continue };
+            let meta = &tracked.record.meta;
+            if *actor.desired_action.borrow() == DesiredAction::Run {
+                warn!(
+                    task_id = %meta.task,
+                    service = meta.service,
+                    published_at = ?tracked.record.published_at,
+                    %address,
+                    "the worker's address has changed: replacing a task with published ports"
+                );
+                let stop = DesiredAction::Stop { reason: StopReason::AddressChanged, grace_ms: meta.stop_grace_ms };
+                actor.desired_action.send_replace(stop);
+            }
+        }
+    }
+}
+
+/// Returns the worker's address if the task depends on it. A process listens at that address even without published
+/// ports, and its health check connects there.
+pub(super) fn published_at(request: &StartRequest) -> Option<IpAddr> {
+    let is_probed_there = request.meta.driver == Driver::Process && request.meta.health.is_some();
+    (!request.spec.ports.is_empty() || is_probed_there).then_some(request.address)
 }

@@ -8,8 +8,8 @@ use goat_core::model::TaskId;
 use goat_system::task_set::TaskSet;
 use tracing::warn;
 
-use super::super::deps::ReconcilerDeps;
-use crate::journal::Journal;
+use crate::persistence::journal::Journal;
+use crate::reconciler::ReconcilerDeps;
 
 /// Longer than any listing takes, and longer than a report can be on its way to a leader.
 const RETENTION: Duration = Duration::from_secs(600);

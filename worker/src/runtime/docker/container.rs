@@ -12,8 +12,7 @@ use super::super::{Error, ObservedState, ObservedTask};
 use super::options::{self, non_empty};
 use super::settings::Limits;
 use super::{DockerRuntime, labels};
-use crate::task::{Exit, StartRequest, TaskMeta};
-use crate::task_files;
+use crate::task::{Exit, StartRequest, TaskMeta, files};
 
 /// The container's name: readable and unique per task.
 pub(super) fn name(meta: &TaskMeta) -> String {
@@ -67,7 +66,7 @@ fn host_config(request: &StartRequest, cpus: Option<u64>) -> HostConfig {
     let Resources { memory_bytes, cpu_millis, .. } = spec.limits;
     let cpu_millis = cpus.map_or(cpu_millis, |cpus| cpu_millis.min(cpus.saturating_mul(1_000)));
     let memory = (memory_bytes > 0).then(|| i64::try_from(memory_bytes).unwrap_or(i64::MAX));
-    let files = task_files::dir_of(request.node_id, request.meta.task);
+    let files = files::dir_of(request.node_id, request.meta.task);
     let files = spec.files.iter().enumerate().map(|(at, file)| options::file_mount(&files.join(at.to_string()), file));
     let mounts = spec.mounts.iter().map(|mount| options::mount(mount, request.expand(&mount.source))).chain(files);
     HostConfig {

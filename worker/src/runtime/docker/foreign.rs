@@ -12,7 +12,7 @@ use super::super::{Error, ForeignContainer};
 use super::error::DockerError;
 use super::timeouts::{self, with_timeout};
 use super::{DockerRuntime, container_processes, labels};
-use crate::identity;
+use crate::persistence::identity;
 
 impl DockerRuntime {
     /// Implements `Runtime::foreign_containers`.
@@ -90,7 +90,7 @@ fn may_have_agent(watchdog: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::Identity;
+    use crate::persistence::identity::Identity;
 
     #[test]
     fn agents_are_recognized_by_their_watchdog_and_containers_by_control_group() {

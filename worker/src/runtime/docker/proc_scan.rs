@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tracing::{debug, warn};
 
 use super::super::{ObservedState, ObservedTask};
-use crate::durable;
+use crate::persistence::durable;
 
 /// Length of a container's id in a control group's path.
 const ID_CHARS: usize = 64;

@@ -8,8 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use bollard::Docker;
-use bollard::query_parameters as query;
+use bollard::{Docker, query_parameters as query};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
@@ -17,7 +16,7 @@ use tracing::{info, warn};
 use super::super::Error;
 use super::error::DockerError;
 use super::timeouts::{self, with_timeout};
-use crate::durable;
+use crate::persistence::durable;
 
 /// The contents of `images.json`: the image id that each reference had when it was pulled.
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -21,7 +21,7 @@ use super::daemon_info::has_live_restore;
 use super::error::DockerError;
 use super::events::attribute_to_daemon;
 use super::timeouts::{self, with_timeout};
-use crate::durable;
+use crate::persistence::durable;
 
 /// Docker's default network.
 const DEFAULT_NETWORK: &str = "bridge";

@@ -15,7 +15,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use super::state::{LaunchSpec, StartupMessage, send_message};
-use crate::durable;
+use crate::persistence::durable;
 
 const RELEASE: &[u8] = b"\n";
 

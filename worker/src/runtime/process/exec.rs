@@ -19,7 +19,7 @@ use tokio::process::{Child, Command};
 use super::state::LaunchSpec;
 use super::supervise::reset_oom_score;
 use super::{ProcessRuntime, read_blocking};
-use crate::durable;
+use crate::persistence::durable;
 use crate::runtime::relay::TaskAddress;
 use crate::runtime::{Access, AttachedCommand, Error, ExecOutput, UserCommand};
 use crate::task::TaskMeta;

@@ -10,7 +10,7 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::sys::signal::Signal;
 
 use super::state::{LaunchSpec, Process, ProcessState};
-use crate::durable;
+use crate::persistence::durable;
 
 /// Interval of checks whether a process has ended after its stop signal.
 const GONE_POLL: Duration = Duration::from_millis(50);

@@ -13,7 +13,7 @@ use nix::sys::stat::Mode;
 use nix::unistd::{Pid, Uid, User};
 use serde::{Deserialize, Serialize};
 
-use crate::durable;
+use crate::persistence::durable;
 use crate::task::{Exit, StartRequest, TaskMeta};
 
 /// `spec.json`: what to run.

@@ -28,8 +28,8 @@ use nix::unistd::{Pid, setpgid, setsid};
 use super::blocked_child::BlockedChild;
 use super::logs::{LogWriter, OutputStream};
 use super::state::{LaunchSpec, Process, ProcessState, StartupMessage, send_message};
-use crate::durable;
 use crate::lease::LeaseFile;
+use crate::persistence::durable;
 use crate::task::Exit;
 
 /// How long to wait for the rest of the output after the task's processes are gone.

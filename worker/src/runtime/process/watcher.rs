@@ -14,7 +14,7 @@ use tokio::net::unix::pipe;
 use tracing::warn;
 
 use super::state::ProcessState;
-use crate::durable;
+use crate::persistence::durable;
 use crate::task::Exit;
 
 /// Interval of checks after a task without a supervisor was killed.

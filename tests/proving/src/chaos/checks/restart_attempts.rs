@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use goat_proto::v1;
-use goat_testcluster::witness::TaskRun;
+use goat_testcluster::observe::witness::TaskRun;
 
 use super::super::services::{CRASH_CODE, CRASH_RESTARTS, CRASHING, SINGLE, STABLE, STOP};
 

@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 
 use goat_testcluster::drill::OnDisconnect;
-use goat_testcluster::witness::{TaskRun, overlaps};
+use goat_testcluster::observe::witness::{TaskRun, overlaps};
 
 use super::super::causes::{Cause, CauseKind};
 use super::super::services::STABLE;
@@ -163,7 +163,7 @@ fn check_started_once(observations: &Observations, verdict: &mut Verdict) {
 
 #[cfg(test)]
 mod tests {
-    use goat_testcluster::stall_detector::Stall;
+    use goat_testcluster::observe::stall_detector::Stall;
 
     use super::super::super::services::ON_DISCONNECT;
     use super::*;

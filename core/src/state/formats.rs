@@ -1,0 +1,111 @@
+//! The oldest format that can hold a row.
+//!
+//! The oldest format that can hold a command.
+
+use super::command::{Action, Command, Outcome, Step};
+use crate::codec::{
+    BOUNDED_FORMAT, CONTAINERS_FORMAT, FIRST_FORMAT, IMAGES_FORMAT, JOBS_FORMAT, MODES_FORMAT, REVISIONS_FORMAT,
+    STACKS_FORMAT, Versioned,
+};
+use crate::model::{
+    Availability, ChangeNote, ContainerOptions, Mode, Node, Placement, PullPolicy, ServiceSpec, Task, UpdateOrder,
+    UpdatePolicy,
+};
+
+impl Versioned for ServiceSpec {
+    /// Older builds would lose options that they do not know.
+    fn format(&self) -> u8 {
+        let policies = [self.update, self.rollback];
+        let has_policy = policies.iter().any(|policy| *policy != UpdatePolicy::default());
+        let has_order = policies.iter().any(|policy| policy.order != UpdateOrder::StopFirst || policy.canary > 0);
+        let has_image_options = self.image_digest.is_some() || self.pull != PullPolicy::default();
+        let Placement { constraints, spread_over, auto_rebalance, .. } = &self.placement;
+        // Older builds look for a label with this name.
+        let has_placement =
+            *auto_rebalance || !spread_over.is_empty() || constraints.iter().any(|on| on.label == "node.id");
+        let has_container_options = self.container != ContainerOptions::default()
+            || !self.files.is_empty()
+            || self.mounts.iter().any(|mount| mount.tmpfs.is_some() || mount.volume.is_some());
+        match self {
+            _ if has_container_options => CONTAINERS_FORMAT,
+            _ if has_image_options || has_placement => IMAGES_FORMAT,
+            _ if self.job.is_some() => JOBS_FORMAT,
+            _ if self.mode == Mode::Global || has_order => MODES_FORMAT,
+            _ if has_policy => REVISIONS_FORMAT,
+            _ if self.init || self.pids_limit.is_some() => BOUNDED_FORMAT,
+            _ => FIRST_FORMAT,
+        }
+    }
+}
+
+impl Versioned for Task {
+    fn format(&self) -> u8 {
+        match self {
+            _ if self.run > 0 => JOBS_FORMAT,
+            _ if self.running_since_ms.is_some() => REVISIONS_FORMAT,
+            _ => FIRST_FORMAT,
+        }
+    }
+}
+
+impl Versioned for Node {
+    fn format(&self) -> u8 {
+        match self {
+            _ if self.availability == Availability::Pause => IMAGES_FORMAT,
+            _ if self.number > 0 => MODES_FORMAT,
+            _ => FIRST_FORMAT,
+        }
+    }
+}
+
+impl Versioned for Outcome {}
+
+#[cfg(feature = "next-format")]
+use crate::codec::NEXT_FORMAT;
+
+impl Versioned for Command {
+    fn format(&self) -> u8 {
+        match &self.action {
+            #[cfg(feature = "next-format")]
+            Action::ProbeFormat { .. } => NEXT_FORMAT,
+            Action::ChangeFiles(_) => CONTAINERS_FORMAT,
+            Action::SetAvailability { availability: Availability::Pause, .. } => IMAGES_FORMAT,
+            Action::StopTask { is_moved: true, .. } => IMAGES_FORMAT,
+            Action::StartRun { .. } | Action::StopRun { .. } | Action::StopTask { .. } => JOBS_FORMAT,
+            Action::RollBackService { .. } | Action::SetUpdatePaused { .. } => REVISIONS_FORMAT,
+            Action::StopFreeze
+            | Action::IssueClient { .. }
+            | Action::RevokeClient { .. }
+            | Action::RevokeNode { .. }
+            | Action::SetNodeLabels { .. } => BOUNDED_FORMAT,
+            Action::CreateService { spec, note, .. } => spec.format().max(note.format()),
+            Action::UpdateService { force: true, .. } => REVISIONS_FORMAT,
+            Action::UpdateService { spec, note, .. } => spec.format().max(note.format()),
+            Action::RestoreServices { note, .. } if !note.is_empty() => STACKS_FORMAT,
+            Action::RestoreServices { changes, .. } => {
+                let specs = changes.iter().filter_map(|change| change.spec.as_ref());
+                specs.map(|spec| spec.format()).max().unwrap_or(FIRST_FORMAT)
+            }
+            Action::Plan { steps } => steps.iter().map(Versioned::format).max().unwrap_or(FIRST_FORMAT),
+            _ => FIRST_FORMAT,
+        }
+    }
+}
+
+impl Versioned for Step {
+    fn format(&self) -> u8 {
+        match self {
+            Self::CreateTask(new) if new.spec_version.is_some() => STACKS_FORMAT,
+            Self::StartRun { .. } | Self::FinishRun { .. } => JOBS_FORMAT,
+            Self::PauseUpdate { .. } => MODES_FORMAT,
+            Self::CompleteUpdate { .. } | Self::FailUpdate { .. } => REVISIONS_FORMAT,
+            _ => FIRST_FORMAT,
+        }
+    }
+}
+
+impl Versioned for ChangeNote {
+    fn format(&self) -> u8 {
+        if self.is_empty() { FIRST_FORMAT } else { REVISIONS_FORMAT }
+    }
+}

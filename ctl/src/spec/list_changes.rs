@@ -1,0 +1,158 @@
+//! The options of `service update` that change single entries of a list.
+
+use std::collections::HashMap;
+
+use clap::Args;
+use goat_proto::v1;
+
+use super::files::FileChanges;
+use super::{container, mounts};
+use crate::exit::Failure;
+use crate::values;
+
+#[derive(Debug, Clone, Default, PartialEq, Args)]
+#[command(next_help_heading = "Changes of lists")]
+pub struct ListChanges {
+    /// Remove an environment variable; can be repeated
+    #[arg(long, value_name = "KEY")]
+    pub env_rm: Vec<String>,
+    /// Remove a label; can be repeated
+    #[arg(long, value_name = "KEY")]
+    pub label_rm: Vec<String>,
+    /// Publish another port; can be repeated
+    #[arg(long, value_name = "HOST:CONTAINER[/udp]", value_parser = values::port, conflicts_with = "publish")]
+    pub publish_add: Vec<v1::Port>,
+    /// Stop publishing a port of the node; can be repeated
+    #[arg(long, value_name = "HOST[/udp]", value_parser = values::port, conflicts_with = "publish")]
+    pub publish_rm: Vec<v1::Port>,
+    /// Add a mount, or replace the one with the same target; can be repeated
+    #[arg(long, value_name = "SOURCE:TARGET[:ro]", value_parser = mounts::mount, conflicts_with = "mount")]
+    pub mount_add: Vec<v1::Mount>,
+    /// Remove the mount with this target; can be repeated
+    #[arg(long, value_name = "TARGET", conflicts_with = "mount")]
+    pub mount_rm: Vec<String>,
+    /// Add a constraint; can be repeated
+    #[arg(long, value_name = "LABEL==VALUE", value_parser = values::constraint, conflicts_with = "constraint")]
+    pub constraint_add: Vec<v1::Constraint>,
+    /// Remove a constraint; can be repeated
+    #[arg(long, value_name = "LABEL==VALUE", value_parser = values::constraint, conflicts_with = "constraint")]
+    pub constraint_rm: Vec<v1::Constraint>,
+    /// Add a placement preference; can be repeated
+    #[arg(long, value_name = "spread=LABEL", value_parser = values::placement_pref, conflicts_with = "placement_pref")]
+    pub placement_pref_add: Vec<String>,
+    /// Remove a placement preference; can be repeated
+    #[arg(long, value_name = "spread=LABEL", value_parser = values::placement_pref, conflicts_with = "placement_pref")]
+    pub placement_pref_rm: Vec<String>,
+    /// Set an option of the containers back to its default, as in user or cap-add; can be repeated
+    #[arg(long, value_name = "OPTION", value_parser = container::resettable)]
+    pub reset: Vec<String>,
+    #[command(flatten)]
+    pub files: FileChanges,
+}
+
+impl ListChanges {
+    /// Applies the changes to a spec. Entries are removed first, so that an entry can be replaced.
+    pub fn apply(&self, spec: &mut v1::ServiceSpec) -> Result<(), Failure> {
+        remove_keys(&mut spec.env, &self.env_rm, "--env-rm")?;
+        remove_keys(&mut spec.labels, &self.label_rm, "--label-rm")?;
+        let is_same_port = |a: &v1::Port, b: &v1::Port| (a.host_port, &a.protocol) == (b.host_port, &b.protocol);
+        remove(
+            &mut spec.ports,
+            &self.publish_rm,
+            is_same_port,
+            "--publish-rm: the service does not publish such a port",
+        )?;
+        let is_target = |mount: &v1::Mount, target: &String| mount.target == *target;
+        remove(&mut spec.mounts, &self.mount_rm, is_target, "--mount-rm: the service has no mount with such a target")?;
+        let no_constraint = "--constraint-rm: the service has no such constraint";
+        remove(&mut spec.constraints, &self.constraint_rm, v1::Constraint::eq, no_constraint)?;
+        let no_preference = "--placement-pref-rm: the service has no such preference";
+        remove(&mut spec.spread_over, &self.placement_pref_rm, String::eq, no_preference)?;
+        spec.mounts.retain(|mount| self.mount_add.iter().all(|added| added.target != mount.target));
+        spec.ports.extend(self.publish_add.iter().cloned());
+        spec.mounts.extend(self.mount_add.iter().cloned());
+        add_missing(&mut spec.constraints, &self.constraint_add);
+        add_missing(&mut spec.spread_over, &self.placement_pref_add);
+        self.files.apply(spec)?;
+        for option in &self.reset {
+            container::reset(spec.container.get_or_insert_default(), option);
+        }
+        Ok(())
+    }
+}
+
+fn add_missing<T: Clone + PartialEq>(entries: &mut Vec<T>, added: &[T]) {
+    for added in added {
+        if !entries.contains(added) {
+            entries.push(added.clone());
+        }
+    }
+}
+
+/// Removes the entries that match one of `removed`. Fails if one of those matches none.
+fn remove<T, R>(
+    entries: &mut Vec<T>,
+    removed: &[R],
+    matches: impl Fn(&T, &R) -> bool,
+    missing: &str,
+) -> Result<(), Failure> {
+    for removed in removed {
+        let before = entries.len();
+        entries.retain(|entry| !matches(entry, removed));
+        if entries.len() == before {
+            return Err(Failure::usage(missing));
+        }
+    }
+    Ok(())
+}
+
+/// Removes keys from a map. Fails if one does not exist.
+fn remove_keys(map: &mut HashMap<String, String>, keys: &[String], flag: &str) -> Result<(), Failure> {
+    for key in keys {
+        if map.remove(key).is_none() {
+            return Err(Failure::usage(format!("{flag}: the service has no {key:?} to remove")));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_are_removed_added_and_replaced() {
+        let port = |text| values::port(text).expect("the port is valid");
+        let mount = |text| mounts::mount(text).expect("the mount is valid");
+        let constraint = |text| values::constraint(text).expect("the constraint is valid");
+        let mut spec = v1::ServiceSpec {
+            env: [("A".to_owned(), "1".to_owned())].into(),
+            ports: vec![port("80:80"), port("53:53/udp")],
+            mounts: vec![mount("/a:/data"), mount("/b:/etc")],
+            constraints: vec![constraint("zone==a")],
+            ..Default::default()
+        };
+        let changes = ListChanges {
+            env_rm: vec!["A".into()],
+            publish_rm: vec![port("80")],
+            publish_add: vec![port("80:8080")],
+            mount_add: vec![mount("/c:/data:ro")],
+            mount_rm: vec!["/etc".into()],
+            constraint_add: vec![constraint("zone==a"), constraint("disk==ssd")],
+            ..ListChanges::default()
+        };
+        changes.apply(&mut spec).expect("all entries exist");
+        assert!(spec.env.is_empty());
+        assert_eq!(spec.ports, [port("53:53/udp"), port("80:8080")]);
+        assert_eq!(spec.mounts, [mount("/c:/data:ro")]);
+        assert_eq!(spec.constraints, [constraint("zone==a"), constraint("disk==ssd")]);
+        for missing in [
+            ListChanges { env_rm: vec!["A".into()], ..ListChanges::default() },
+            ListChanges { publish_rm: vec![port("53")], ..ListChanges::default() },
+            ListChanges { mount_rm: vec!["/etc".into()], ..ListChanges::default() },
+            ListChanges { constraint_rm: vec![constraint("zone!=a")], ..ListChanges::default() },
+        ] {
+            assert!(missing.apply(&mut spec).is_err(), "{missing:?}");
+        }
+    }
+}

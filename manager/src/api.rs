@@ -1,0 +1,289 @@
+//! The control API for goatctl, on any manager. Reads are answered from the applied state after a read index; mutations
+//! are proposed at the leader. One file per resource.
+
+mod cluster;
+mod debug;
+mod events;
+pub mod exec;
+pub mod files;
+mod logs;
+mod lookup;
+mod managers;
+mod node_warnings;
+mod nodes;
+mod pages;
+pub mod ping;
+mod refusal_status;
+mod services;
+mod snapshot;
+mod tasks;
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use futures::Stream;
+use goat_core::model::RequestId;
+use goat_core::state::State;
+use goat_core::state::command::{Action, Answer, Outcome};
+use goat_proto::v1::control_server::Control as ControlService;
+use goat_proto::v1::{self, ReadInfo, ReadOptions};
+use goat_proto::{LOG_INDEX, READ_INDEX, convert};
+use goat_tls::Caller;
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status, async_trait};
+
+use crate::leader::dispatcher::SessionManager;
+use crate::observability::debug::DebugReporter;
+use crate::observability::events::Events as EventLog;
+use crate::raft::Group;
+use crate::raft::group_cell::GroupCell;
+use crate::server::quota::Quota;
+
+pub use lookup::MAX_REFERENCE_BYTES;
+pub(crate) use refusal_status::refusal_status;
+
+/// Largest request. A command is smaller than half of it, and a spec much smaller.
+pub const MAX_REQUEST_BYTES: usize = 2 << 20;
+
+type Reply<T> = Result<Response<T>, Status>;
+type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+
+/// The gRPC control service of this manager.
+#[derive(Debug, Clone)]
+pub struct Control {
+    group_cell: GroupCell,
+    sessions: SessionManager,
+    events: EventLog,
+    /// Ends the service's streams when this manager stops.
+    stopping: CancellationToken,
+    snapshot_permits: Arc<Semaphore>,
+    relay_quota: Quota,
+    debug: DebugReporter,
+}
+
+impl Control {
+    /// Requests fail as unavailable until the group runs.
+    pub fn new(
+        group_cell: GroupCell,
+        sessions: SessionManager,
+        events: EventLog,
+        debug: DebugReporter,
+        stopping: CancellationToken,
+    ) -> Self {
+        Self {
+            group_cell,
+            sessions,
+            events,
+            stopping,
+            snapshot_permits: snapshot::snapshot_permits(),
+            relay_quota: logs::relay_quota(),
+            debug,
+        }
+    }
+
+    fn group(&self) -> Result<Group, Status> {
+        self.group_cell
+            .group()
+            .filter(Group::has_members)
+            .ok_or_else(|| Status::unavailable("this manager has not received a message from a leader yet"))
+    }
+
+    /// The group, with a view that is as new as the options require.
+    async fn group_for_read(&self, options: Option<ReadOptions>) -> Result<(Group, ReadInfo), Status> {
+        let group = self.group()?;
+        let is_stale = options.unwrap_or_default().stale;
+        if !is_stale {
+            group.linearize().await.map_err(|error| error.into_status(&group))?;
+        }
+        let index = *group.view().applied().borrow();
+        // Without any contact to a leader, the age of the state is unknown.
+        let age_ms = if is_stale { group.staleness_ms().unwrap_or(u64::MAX) } else { 0 };
+        Ok((group, ReadInfo { index, age_ms }))
+    }
+
+    /// Proposes a client's mutation and waits for its outcome.
+    async fn mutate(&self, group: &Group, request_id: &str, action: Action) -> Result<(Answer, u64), Status> {
+        let request: RequestId = convert::parse("request_id", request_id)?;
+        let applied = group.propose(Some(request), action).await.map_err(|error| error.into_status(group))?;
+        match applied.outcome {
+            Outcome::Done(answer) => Ok((answer, applied.index)),
+            Outcome::Refused(refusal) => Err(with_index(refusal_status(&refusal), LOG_INDEX, applied.index)),
+        }
+    }
+}
+
+/// Returns the name in the caller's certificate; empty without one.
+fn author<T>(request: &Request<T>) -> String {
+    let subject = request.extensions().get::<Caller>().and_then(Caller::certificate_subject);
+    subject.map(|subject| subject.id.clone()).unwrap_or_default()
+}
+
+/// The read index of a state that may have advanced since `read` was taken: the state contains everything up to the
+/// larger of the two indexes, and nothing beyond.
+fn read_info(read: ReadInfo, state: &State) -> ReadInfo {
+    ReadInfo { index: read.index.max(state.applied_index()), ..read }
+}
+
+/// Adds the refusal's position in the log to its metadata.
+fn with_index(mut status: Status, key: &'static str, index: u64) -> Status {
+    status.metadata_mut().insert(key, index.into());
+    status
+}
+
+/// Adds the read index to a not-found status.
+fn with_read_index<T>(found: Result<T, Status>, read: ReadInfo, state: &State) -> Result<T, Status> {
+    found.map_err(|status| with_index(status, READ_INDEX, read_info(read, state).index))
+}
+
+#[async_trait]
+impl ControlService for Control {
+    async fn create_service(&self, request: Request<v1::CreateServiceRequest>) -> Reply<v1::ServiceReply> {
+        let author = author(&request);
+        services::create(self, request.into_inner(), author).await.map(Response::new)
+    }
+
+    async fn update_service(&self, request: Request<v1::UpdateServiceRequest>) -> Reply<v1::ServiceReply> {
+        let author = author(&request);
+        services::update(self, request.into_inner(), author).await.map(Response::new)
+    }
+
+    async fn scale_service(&self, request: Request<v1::ScaleServiceRequest>) -> Reply<v1::ServiceReply> {
+        services::scale(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn roll_back_service(&self, request: Request<v1::RollBackServiceRequest>) -> Reply<v1::ServiceReply> {
+        let author = author(&request);
+        services::roll_back(self, request.into_inner(), author).await.map(Response::new)
+    }
+
+    async fn set_update_paused(&self, request: Request<v1::SetUpdatePausedRequest>) -> Reply<v1::ServiceReply> {
+        services::set_paused(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_revisions(&self, request: Request<v1::ListRevisionsRequest>) -> Reply<v1::ListRevisionsReply> {
+        services::list_revisions(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn start_run(&self, request: Request<v1::StartRunRequest>) -> Reply<v1::ServiceReply> {
+        let author = author(&request);
+        services::start_run(self, request.into_inner(), author).await.map(Response::new)
+    }
+
+    async fn stop_run(&self, request: Request<v1::StopRunRequest>) -> Reply<v1::ServiceReply> {
+        services::stop_run(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_runs(&self, request: Request<v1::ListRunsRequest>) -> Reply<v1::ListRunsReply> {
+        services::list_runs(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn remove_service(&self, request: Request<v1::RemoveServiceRequest>) -> Reply<v1::ServiceReply> {
+        services::remove(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn resolve_image(&self, request: Request<v1::ResolveImageRequest>) -> Reply<v1::ResolveImageReply> {
+        services::resolve_image(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_services(&self, request: Request<v1::ListServicesRequest>) -> Reply<v1::ListServicesReply> {
+        services::list(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn get_service(&self, request: Request<v1::GetServiceRequest>) -> Reply<v1::Service> {
+        services::get(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_tasks(&self, request: Request<v1::ListTasksRequest>) -> Reply<v1::ListTasksReply> {
+        tasks::list(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn get_task(&self, request: Request<v1::GetTaskRequest>) -> Reply<v1::TaskDetail> {
+        tasks::get(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn stop_task(&self, request: Request<v1::StopTaskRequest>) -> Reply<v1::ServiceReply> {
+        tasks::stop_task(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn plan_rebalance(&self, request: Request<v1::PlanRebalanceRequest>) -> Reply<v1::PlanRebalanceReply> {
+        tasks::plan_rebalance(self, request.into_inner()).await.map(Response::new)
+    }
+
+    type TaskLogsStream = ReplyStream<v1::LogChunk>;
+
+    async fn task_logs(&self, request: Request<v1::TaskLogsRequest>) -> Reply<Self::TaskLogsStream> {
+        logs::stream(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_nodes(&self, request: Request<v1::ListNodesRequest>) -> Reply<v1::ListNodesReply> {
+        nodes::list(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn get_node(&self, request: Request<v1::GetNodeRequest>) -> Reply<v1::Node> {
+        nodes::get(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn set_node_labels(&self, request: Request<v1::SetNodeLabelsRequest>) -> Reply<v1::NodeReply> {
+        nodes::set_labels(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn set_node_availability(&self, request: Request<v1::SetNodeAvailabilityRequest>) -> Reply<v1::NodeReply> {
+        nodes::set_availability(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn remove_node(&self, request: Request<v1::RemoveNodeRequest>) -> Reply<v1::NodeReply> {
+        nodes::remove(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn freeze(&self, request: Request<v1::FreezeRequest>) -> Reply<v1::FreezeReply> {
+        cluster::freeze(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn upgrade_cluster(&self, request: Request<v1::UpgradeClusterRequest>) -> Reply<v1::UpgradeClusterReply> {
+        cluster::upgrade(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn get_status(&self, request: Request<v1::GetStatusRequest>) -> Reply<v1::Status> {
+        cluster::status(self, request.into_inner()).await.map(Response::new)
+    }
+
+    type WatchEventsStream = ReplyStream<v1::Event>;
+
+    async fn watch_events(&self, request: Request<v1::WatchEventsRequest>) -> Reply<Self::WatchEventsStream> {
+        events::watch(self, request.into_inner()).await.map(Response::new)
+    }
+
+    type SaveSnapshotStream = ReplyStream<v1::SnapshotPiece>;
+
+    async fn save_snapshot(&self, _: Request<v1::SaveSnapshotRequest>) -> Reply<Self::SaveSnapshotStream> {
+        snapshot::save(self).await.map(Response::new)
+    }
+
+    type GetDebugStream = ReplyStream<v1::DebugReport>;
+
+    async fn get_debug(&self, request: Request<v1::GetDebugRequest>) -> Reply<Self::GetDebugStream> {
+        debug::collect(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn restore_services(&self, request: Request<v1::RestoreServicesRequest>) -> Reply<v1::RestoreServicesReply> {
+        let author = author(&request);
+        snapshot::restore_services(self, request.into_inner(), author).await.map(Response::new)
+    }
+
+    async fn list_peers(&self, _: Request<v1::ListPeersRequest>) -> Reply<v1::ListPeersReply> {
+        cluster::list_peers(self).await.map(Response::new)
+    }
+
+    async fn set_manager(&self, request: Request<v1::SetManagerRequest>) -> Reply<v1::SetManagerReply> {
+        managers::set_role(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn set_manager_address(&self, request: Request<v1::SetManagerAddressRequest>) -> Reply<v1::SetManagerReply> {
+        managers::set_address(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn transfer_leader(&self, request: Request<v1::TransferLeaderRequest>) -> Reply<v1::TransferLeaderReply> {
+        cluster::transfer_leader(self, request.into_inner()).await.map(Response::new)
+    }
+}

@@ -1,0 +1,290 @@
+//! The cluster as a whole: status, peers, leadership transfer, freeze, upgrade.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::Duration;
+
+use futures::future::join_all;
+use goat_core::codec;
+use goat_core::membership::operator_advice;
+use goat_core::model::{Manager, ManagerRole, RequestId};
+use goat_core::state::State;
+use goat_core::state::command::Action;
+use goat_proto::{convert, v1};
+use goat_system::clock;
+use tonic::Status;
+
+use super::{Control, lookup, node_warnings, read_info};
+use crate::raft::{Group, PeerInfo, group_cell, replicated_clock};
+
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Each change takes a round trip and two fsyncs. `status` warns about averages above these.
+const SLOW_ROUND_TRIP_US: u64 = 50_000;
+const SLOW_FSYNC_US: u64 = 20_000;
+
+/// All managers: the members, and those that have joined but do not run yet.
+pub(super) async fn peers(group: &Group) -> Vec<v1::Peer> {
+    let leader = group.leader().map(|leader| leader.id);
+    let mut members = group.members();
+    let standings: BTreeMap<u64, ManagerRole> = {
+        let state = group.view().read();
+        let is_new = |manager: &&Manager| manager.is_member() && members.iter().all(|member| member.id != manager.id);
+        let new: Vec<_> = state.managers().filter(is_new).cloned().collect();
+        members.extend(new.into_iter().map(|Manager { id, name, address, .. }| PeerInfo {
+            id,
+            name,
+            address,
+            is_voter: false,
+        }));
+        state.managers().map(|manager| (manager.id, manager.role)).collect()
+    };
+    let answers = join_all(members.into_iter().map(|member| async move {
+        let progress = if member.id == group.id() {
+            Some(group.progress())
+        } else {
+            group_cell::fetch_progress(group.peers(), group.id(), &member.address)
+                .await
+                .filter(|reply| reply.id == member.id)
+        };
+        (member, progress)
+    }))
+    .await;
+    // The leader knows the links to all others. A manager that has just been deposed may still report links as well.
+    let leads =
+        answers.iter().filter_map(|(_, progress)| progress.as_ref()).filter(|progress| !progress.links.is_empty());
+    let links = leads.max_by_key(|progress| progress.term).map(|progress| progress.links.clone()).unwrap_or_default();
+    let view = PeerView { group, leader, links };
+    answers
+        .into_iter()
+        .map(|(member, progress)| {
+            let standing = standings.get(&member.id).copied();
+            view.peer(member, standing, progress)
+        })
+        .collect()
+}
+
+/// The data that the description of each peer needs.
+struct PeerView<'a> {
+    group: &'a Group,
+    leader: Option<u64>,
+    links: Vec<v1::PeerLink>,
+}
+
+impl PeerView<'_> {
+    fn peer(&self, member: PeerInfo, standing: Option<ManagerRole>, progress: Option<v1::ProgressReply>) -> v1::Peer {
+        let role = match () {
+            () if Some(member.id) == self.leader => "leader",
+            () if member.is_voter => "follower",
+            () if self.group.is_member(member.id) => "learner",
+            () => "joining",
+        };
+        let link = self.links.iter().find(|link| link.id == member.id);
+        let problem = link.filter(|_| progress.is_some()).and_then(participation_problem);
+        let reachable = progress.is_some() && problem.is_none();
+        let progress = progress.unwrap_or_default();
+        v1::Peer {
+            id: member.id,
+            name: member.name,
+            address: member.address,
+            role: role.to_owned(),
+            reachable,
+            term: progress.term,
+            last_log_index: progress.last_log_index,
+            applied_index: progress.applied_index,
+            version: progress.version,
+            format: if reachable { progress.format.max(codec::FIRST_FORMAT.into()) } else { 0 },
+            standing: standing.map_or("", ManagerRole::as_str).to_owned(),
+            backup_problem: progress.backup_problem,
+            round_trip_us: link.map_or(0, |link| link.round_trip_us),
+            fsync_us: progress.fsync_us,
+            silence_limit_ms: progress.silence_limit_ms,
+            problem: problem.unwrap_or_default(),
+            worker_problems: progress.worker_problems,
+        }
+    }
+}
+
+/// Why a manager that answers does not take part in Raft.
+fn participation_problem(link: &v1::PeerLink) -> Option<String> {
+    if link.is_reached {
+        return None;
+    }
+    match link.silent_ms {
+        0 => Some("answers, but has not answered the leader's heartbeats yet".to_owned()),
+        silent_ms => Some(format!(
+            "answers, but has not answered the leader's heartbeats for {}",
+            humantime::format_duration(Duration::from_secs(silent_ms.div_ceil(1_000)))
+        )),
+    }
+}
+
+/// Warnings about managers whose link or disk slows down every change.
+fn slow_managers(peers: &[v1::Peer]) -> impl Iterator<Item = String> + '_ {
+    let ms = |us: u64| us / 1_000;
+    let links =
+        peers.iter().filter(|peer| peer.reachable && peer.round_trip_us > SLOW_ROUND_TRIP_US).map(move |peer| {
+            format!(
+                "the link between {} and the leader is slow: a round trip takes {} ms",
+                peer.name,
+                ms(peer.round_trip_us)
+            )
+        });
+    let disks = peers.iter().filter(|peer| peer.reachable && peer.fsync_us > SLOW_FSYNC_US).map(move |peer| {
+        format!("the disk of {} is slow: making a log entry durable takes {} ms", peer.name, ms(peer.fsync_us))
+    });
+    links.chain(disks)
+}
+
+/// The warning if managers have several versions, or if all of them could use a newer format.
+fn version_warning(peers: &[v1::Peer], in_use: u8) -> Option<String> {
+    let reached = || peers.iter().filter(|peer| peer.reachable);
+    let versions: BTreeSet<_> = reached().map(|peer| (peer.format, peer.version.as_str())).collect();
+    if versions.len() > 1 {
+        let each: Vec<_> = reached().map(|peer| format!("{} {}", peer.name, peer.version)).collect();
+        return Some(format!("managers have several versions: {}", each.join(", ")));
+    }
+    let is_behind = versions.first().is_some_and(|(format, _)| *format > u32::from(in_use));
+    (is_behind && reached().count() == peers.len()).then(|| {
+        "all managers have the new version: `goatctl cluster upgrade` lets them use its format, which cannot be undone".to_owned()
+    })
+}
+
+/// Warnings about the number of managers, and about those that have joined but never ran.
+fn membership_warnings(peers: &[v1::Peer]) -> Vec<String> {
+    let voters = peers.iter().filter(|peer| peer.standing == ManagerRole::Voter.as_str());
+    let joining: Vec<_> = peers.iter().filter(|peer| peer.role == "joining").map(|peer| peer.name.as_str()).collect();
+    let joining =
+        (!joining.is_empty()).then(|| format!("managers that have joined but never ran: {}", joining.join(", ")));
+    operator_advice(voters.count()).into_iter().chain(joining).collect()
+}
+
+/// Counts the tasks that have not ended, by state.
+fn count_live_tasks(state: &State) -> HashMap<String, u32> {
+    let live = state.tasks_by_state().iter().filter(|(of, _)| !of.is_terminal());
+    let counts: Vec<_> = live.map(|(of, count)| (of, *count as u32)).collect();
+    let total: u32 = counts.iter().map(|(_, count)| count).sum();
+    let named = counts.into_iter().map(|(of, count)| (of.as_str().to_owned(), count));
+    named.chain([("total".to_owned(), total)]).collect()
+}
+
+fn count_by_name<'a>(words: impl Iterator<Item = &'a str>) -> HashMap<String, u32> {
+    let mut counts = HashMap::from([("total".to_owned(), 0)]);
+    for word in words {
+        *counts.entry(word.to_owned()).or_default() += 1;
+        *counts.entry("total".to_owned()).or_default() += 1;
+    }
+    counts
+}
+
+pub(super) async fn status(control: &Control, request: v1::GetStatusRequest) -> Result<v1::Status, Status> {
+    let (group, read) = control.group_for_read(request.read).await?;
+    let peers = peers(&group).await;
+    let (leader, term) = (group.leader(), group.with_metrics(|metrics| metrics.current_term));
+    let missing: Vec<_> = peers.iter().filter(|peer| !peer.reachable).map(|peer| peer.name.as_str()).collect();
+    let mut warnings = Vec::new();
+    if !missing.is_empty() {
+        warnings.push(format!("unreachable managers: {}", missing.join(", ")));
+    }
+    let not_taking_part = peers.iter().filter(|peer| !peer.problem.is_empty());
+    warnings.extend(not_taking_part.map(|peer| format!("{} {}", peer.name, peer.problem)));
+    warnings.extend(slow_managers(&peers));
+    warnings.extend(version_warning(&peers, group.view().read().format()));
+    warnings.extend(membership_warnings(&peers));
+    warnings.extend(replicated_clock::warning(group.view().now_ms(), clock::now_ms()));
+    let unsaved = peers.iter().filter(|peer| !peer.backup_problem.is_empty());
+    warnings.extend(unsaved.map(|peer| format!("{} cannot save backups: {}", peer.name, peer.backup_problem)));
+    let managers = v1::Managers { total: peers.len() as u32, reachable: (peers.len() - missing.len()) as u32 };
+    let state = group.view().read();
+    warnings.extend(node_warnings::warnings(&state, group.view().now_ms(), &peers));
+    warnings.extend(state.pending_restore().map(|restored| {
+        let reported = state.nodes().filter(|node| node.reconciled_version > restored.version).count();
+        let all = state.nodes().len();
+        format!("restored from a snapshot: {reported} of {all} workers have reported their tasks; no task is started until all have reported or timed out")
+    }));
+    Ok(v1::Status {
+        cluster_id: state.cluster_id().map(|id| id.to_string()).unwrap_or_default(),
+        leader: leader.as_ref().map(|leader| leader.name.clone()).unwrap_or_default(),
+        term,
+        managers: Some(managers),
+        nodes: count_by_name(state.nodes().map(|node| node.state.as_str())),
+        services: state.services().len() as u32,
+        tasks: count_live_tasks(&state),
+        read: Some(read_info(read, &state)),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        warnings,
+        format: state.format().into(),
+    })
+}
+
+pub(super) async fn freeze(control: &Control, request: v1::FreezeRequest) -> Result<v1::FreezeReply, Status> {
+    let group = control.group()?;
+    let action = if request.stop { Action::StopFreeze } else { Action::Freeze { duration_ms: request.for_ms } };
+    let (_, index) = control.mutate(&group, &request.request_id, action).await?;
+    group.linearize().await.map_err(|error| error.into_status(&group))?;
+    let freeze = group.view().read().freeze();
+    Ok(v1::FreezeReply {
+        index,
+        until_ms: freeze.map_or(0, |freeze| freeze.began_at_ms.saturating_add(freeze.duration_ms)),
+    })
+}
+
+pub(super) async fn upgrade(
+    control: &Control,
+    request: v1::UpgradeClusterRequest,
+) -> Result<v1::UpgradeClusterReply, Status> {
+    let group = control.group()?;
+    // Checked even if there turns out to be nothing to propose.
+    convert::parse::<RequestId>("request_id", &request.request_id)?;
+    group.linearize().await.map_err(|error| error.into_status(&group))?;
+    let before = group.view().read().format();
+    let peers = peers(&group).await;
+    let missing: Vec<_> = peers.iter().filter(|peer| !peer.reachable).map(|peer| peer.name.as_str()).collect();
+    if !missing.is_empty() {
+        return Err(Status::failed_precondition(format!(
+            "unreachable managers: {}; their versions are not known, and an older one could not read the new format: \
+             bring them back, or remove them",
+            missing.join(", ")
+        )));
+    }
+    let oldest = peers.iter().min_by_key(|peer| peer.format);
+    let format = oldest.and_then(|peer| u8::try_from(peer.format).ok()).unwrap_or(before);
+    if format > before {
+        control.mutate(&group, &request.request_id, Action::SetFormat { format }).await?;
+    }
+    Ok(v1::UpgradeClusterReply { before: before.into(), format: format.max(before).into() })
+}
+
+pub(super) async fn list_peers(control: &Control) -> Result<v1::ListPeersReply, Status> {
+    Ok(v1::ListPeersReply { peers: peers(&control.group()?).await })
+}
+
+pub(super) async fn transfer_leader(
+    control: &Control,
+    request: v1::TransferLeaderRequest,
+) -> Result<v1::TransferLeaderReply, Status> {
+    let group = control.group()?;
+    lookup::check_length("to", &request.to)?;
+    let leader = group.leader().ok_or_else(|| crate::raft::proposer::Error::NoLeader.into_status(&group))?;
+    if !leader.is_self {
+        let mut client =
+            group.peers().control(&leader.address).map_err(|error| Status::unavailable(error.to_string()))?;
+        let call = tokio::time::timeout(TRANSFER_TIMEOUT, client.transfer_leader(request));
+        let reply = call.await.map_err(|_| {
+            Status::deadline_exceeded("the leader does not answer; check `goatctl status` and try again")
+        })?;
+        return Ok(reply?.into_inner());
+    }
+    let to = match request.to.as_str() {
+        "" => group.best_successor().ok_or_else(|| Status::failed_precondition("no other manager can take over"))?,
+        name => {
+            let member =
+                group.members().into_iter().find(|member| member.name == name || member.id.to_string() == name);
+            let member = member.ok_or_else(|| Status::not_found(format!("no manager {name:?}")))?;
+            if !member.is_voter {
+                return Err(Status::failed_precondition(format!("{} is a learner and cannot lead", member.name)));
+            }
+            member.id
+        }
+    };
+    let leader = group.transfer_leadership(to, TRANSFER_TIMEOUT).await.map_err(|error| error.into_status(&group))?;
+    Ok(v1::TransferLeaderReply { leader: leader.name, term: leader.term })
+}

@@ -1,0 +1,196 @@
+//! The gRPC service for secrets and configs, on any manager. It encrypts contents before they are replicated, and decrypts
+//! them for the workers that run a task with them.
+//!
+//! ```text
+//! goatctl ─ content ─► CreateFile ─ seal ─► log, rows, snapshots      (only encrypted contents)
+//! worker  ─ task id ─► GetTaskFiles ◄─ open ─ rows                    (only for the node of the task)
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::StreamExt as _;
+use futures::stream::{self, BoxStream};
+use goat_core::codec::CONTAINERS_FORMAT;
+use goat_core::model::{FileKind, MAX_FILE_BYTES, NodeId, Secret, StoredFile, TaskId};
+use goat_core::state::State;
+use goat_core::state::command::{Action, FileChange, Outcome};
+use goat_proto::convert;
+use goat_proto::v1::files_server::Files as FilesService;
+use goat_proto::v1::{
+    CreateFileReply, CreateFileRequest, FileInfo, GetConfigReply, GetConfigRequest, GetTaskFilesRequest,
+    ListFilesReply, ListFilesRequest, RemoveFileReply, RemoveFileRequest, TaskFile,
+};
+use goat_tls::{Caller, Role, new_sealing_key, open, seal};
+use tonic::{Request, Response, Status, async_trait};
+
+use crate::api::refusal_status;
+use crate::raft::Group;
+use crate::raft::group_cell::GroupCell;
+use crate::server::quota::Quota;
+
+/// Largest request: a content with a name and labels.
+pub const MAX_FILE_REQUEST_BYTES: usize = MAX_FILE_BYTES + (64 << 10);
+/// Services that a list names for each file. The whole list fits into one message.
+const MAX_SHOWN_SERVICES: usize = 20;
+/// Requests of one worker for the files of tasks that are served at the same time.
+const MAX_REQUESTS_PER_NODE: usize = 64;
+
+type Reply<T> = Result<Response<T>, Status>;
+
+/// The service.
+#[derive(Debug, Clone)]
+pub struct Files {
+    group_cell: GroupCell,
+    quota: Quota,
+}
+
+impl Files {
+    pub fn new(group_cell: GroupCell) -> Self {
+        Self { group_cell, quota: Quota::new(usize::MAX, MAX_REQUESTS_PER_NODE) }
+    }
+
+    /// The group after a linearizable read.
+    async fn group(&self) -> Result<Group, Status> {
+        let group = self.group_cell.group().filter(Group::has_members);
+        let group =
+            group.ok_or_else(|| Status::unavailable("this manager has not received a message from a leader yet"))?;
+        group.linearize().await.map_err(|error| error.into_status(&group))?;
+        Ok(group)
+    }
+}
+
+async fn propose(group: &Group, request_id: &str, action: Action) -> Result<(), Status> {
+    let request = convert::parse("request_id", request_id)?;
+    let applied = group.propose(Some(request), action).await.map_err(|error| error.into_status(group))?;
+    match applied.outcome {
+        Outcome::Done(_) => Ok(()),
+        Outcome::Refused(refusal) => Err(refusal_status(&refusal)),
+    }
+}
+
+/// Returns the key that encrypts all contents. The first request creates it.
+async fn encryption_key(group: &Group) -> Result<Secret, Status> {
+    let known = |group: &Group| group.view().read().file_encryption_key().cloned();
+    if let Some(key) = known(group) {
+        return Ok(key);
+    }
+    if group.view().read().format() < CONTAINERS_FORMAT {
+        let problem = "secrets and configs need a newer data format: run `goatctl cluster upgrade`";
+        return Err(Status::failed_precondition(problem));
+    }
+    let key = new_sealing_key().map_err(|error| Status::internal(error.to_string()))?;
+    // Refused if another manager has created one in the meantime.
+    let action = Action::ChangeFiles(FileChange::SetKey { key: Secret::new(key) });
+    group.propose(None, action).await.map_err(|error| error.into_status(group))?;
+    group.linearize().await.map_err(|error| error.into_status(group))?;
+    known(group).ok_or_else(|| Status::unavailable("the encryption key is not replicated yet; try again"))
+}
+
+/// Names a sealed content, so that it cannot stand for another one.
+fn context(kind: FileKind, name: &str) -> String {
+    format!("{kind} {name}")
+}
+
+/// Returns the content of a file. Decrypts it without a lock on the state.
+fn content(group: &Group, kind: FileKind, name: &str) -> Result<Vec<u8>, Status> {
+    let (file, key) = {
+        let state = group.view().read();
+        let file = state.file(kind, name).cloned();
+        let file = file.ok_or_else(|| Status::not_found(format!("there is no {kind} named {name}")))?;
+        let key = state.file_encryption_key().cloned();
+        (file, key.ok_or_else(|| Status::data_loss("the encryption key is missing"))?)
+    };
+    open(key.expose(), &context(kind, name), file.sealed.expose())
+        .map_err(|error| Status::data_loss(format!("{kind} {name}: {error}")))
+}
+
+/// Describes the files of a kind.
+fn describe(state: &State, kind: FileKind) -> Vec<FileInfo> {
+    let mut users: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for service in state.services() {
+        for file in service.spec.files.iter().filter(|file| file.kind == kind) {
+            let users = users.entry(&file.name).or_default();
+            if users.len() < MAX_SHOWN_SERVICES {
+                users.push(service.spec.name.clone());
+            }
+        }
+    }
+    let info = |file: &Arc<StoredFile>| FileInfo {
+        name: file.name.clone(),
+        labels: file.labels.clone().into_iter().collect(),
+        created_at_ms: file.created_at_ms,
+        size_bytes: file.size_bytes,
+        services: users.get(file.name.as_str()).cloned().unwrap_or_default(),
+    };
+    state.files(kind).map(info).collect()
+}
+
+#[async_trait]
+impl FilesService for Files {
+    async fn create_file(&self, request: Request<CreateFileRequest>) -> Reply<CreateFileReply> {
+        let CreateFileRequest { request_id, kind, name, labels, data } = request.into_inner();
+        let kind: FileKind = convert::parse_enum("kind", &kind)?;
+        if data.len() > MAX_FILE_BYTES {
+            let problem = format!("data: {} bytes are over the limit of {MAX_FILE_BYTES}", data.len());
+            return Err(Status::invalid_argument(problem));
+        }
+        let group = self.group().await?;
+        let key = encryption_key(&group).await?;
+        let sealed = seal(key.expose(), &context(kind, &name), &data);
+        let sealed = Secret::new(sealed.map_err(|error| Status::internal(error.to_string()))?);
+        let labels = labels.into_iter().collect();
+        let size_bytes = data.len() as u64;
+        let file = Box::new(StoredFile { kind, name, labels, created_at_ms: 0, size_bytes, sealed });
+        propose(&group, &request_id, Action::ChangeFiles(FileChange::Create { file })).await?;
+        Ok(Response::new(CreateFileReply {}))
+    }
+
+    async fn list_files(&self, request: Request<ListFilesRequest>) -> Reply<ListFilesReply> {
+        let kind = convert::parse_enum("kind", &request.into_inner().kind)?;
+        let group = self.group().await?;
+        let files = describe(&group.view().read(), kind);
+        Ok(Response::new(ListFilesReply { files }))
+    }
+
+    async fn get_config(&self, request: Request<GetConfigRequest>) -> Reply<GetConfigReply> {
+        let group = self.group().await?;
+        let data = content(&group, FileKind::Config, &request.into_inner().name)?;
+        Ok(Response::new(GetConfigReply { data: data.into() }))
+    }
+
+    async fn remove_file(&self, request: Request<RemoveFileRequest>) -> Reply<RemoveFileReply> {
+        let RemoveFileRequest { request_id, kind, name, force } = request.into_inner();
+        let kind = convert::parse_enum("kind", &kind)?;
+        let change = FileChange::Remove { kind, name, force };
+        propose(&self.group().await?, &request_id, Action::ChangeFiles(change)).await?;
+        Ok(Response::new(RemoveFileReply {}))
+    }
+
+    type GetTaskFilesStream = BoxStream<'static, Result<TaskFile, Status>>;
+
+    async fn get_task_files(&self, request: Request<GetTaskFilesRequest>) -> Reply<Self::GetTaskFilesStream> {
+        // Unknown without encryption.
+        let subject = request.extensions().get::<Caller>().and_then(|caller| caller.subject.clone());
+        let worker = subject.filter(|subject| subject.role == Role::Worker);
+        let permit = worker.as_ref().map(|worker| self.quota.take(&worker.id)).transpose();
+        let permit = permit.map_err(|_| Status::unavailable("too many requests for the files of tasks are open"))?;
+        let task: TaskId = convert::parse("task_id", &request.into_inner().task_id)?;
+        let node: Option<NodeId> = worker.map(|worker| convert::parse("node", &worker.id)).transpose()?;
+        let group = self.group().await?;
+        let files = {
+            let state = group.view().read();
+            let found = state.task(task).filter(|task| node.is_none_or(|node| task.node == Some(node)));
+            let found = found.filter(|task| !task.state.is_terminal());
+            let spec = found.and_then(|task| state.spec_of(task));
+            let spec = spec.ok_or_else(|| Status::not_found(format!("task {task} does not run on this node")))?;
+            spec.files.clone()
+        };
+        // One content at a time is decrypted, when the previous one was sent.
+        let contents = stream::iter(files).map(move |file| {
+            let _permit = &permit;
+            content(&group, file.kind, &file.name).map(|data| TaskFile { data: data.into() })
+        });
+        Ok(Response::new(contents.boxed()))
+    }
+}

@@ -1,0 +1,69 @@
+//! Streams a task's output. The task's worker sends it to the leader, and a follower relays the leader's stream.
+
+use std::time::Duration;
+
+use futures::StreamExt;
+use goat_proto::v1;
+use tonic::Status;
+
+use super::{Control, ReplyStream, lookup};
+use crate::server::quota::Quota;
+use crate::server::streams::until_stopped;
+
+/// Timeout of the leader's first reply; the worker has ten seconds of it.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// Log streams that this manager relays from the leader at the same time, each on a separate connection.
+const MAX_RELAYED: usize = 64;
+
+/// The quota for relayed log streams.
+pub(super) fn relay_quota() -> Quota {
+    Quota::new(MAX_RELAYED, MAX_RELAYED)
+}
+
+pub(super) async fn stream(
+    control: &Control,
+    request: v1::TaskLogsRequest,
+) -> Result<ReplyStream<v1::LogChunk>, Status> {
+    let (group, _) = control.group_for_read(None).await?;
+    let leader = group.leader().ok_or_else(|| Status::unavailable("no manager leads at present; try again"))?;
+    let stopping = control.stopping.clone();
+    if !leader.is_self {
+        let gone = |problem: String| {
+            Status::unavailable(format!("cannot get the output from the leader {}: {problem}", leader.name))
+        };
+        let permit = control.relay_quota.take("").map_err(|_| {
+            Status::resource_exhausted(format!(
+                "this manager relays {MAX_RELAYED} log streams already, which is the limit: close one of them, or \
+                 connect to the leader {} at {}",
+                leader.name, leader.address
+            ))
+        })?;
+        let client = group.peers().control_for_stream(&leader.address);
+        let mut client = client.map_err(|error| gone(error.to_string()))?;
+        let passed = tokio::time::timeout(OPEN_TIMEOUT, client.task_logs(request))
+            .await
+            .map_err(|_| gone(format!("no answer within {} s", OPEN_TIMEOUT.as_secs())))??;
+        let passed = passed.into_inner().map(move |chunk| {
+            let _ = &permit;
+            chunk
+        });
+        return Ok(until_stopped(passed, stopping).boxed());
+    }
+    let (task, node) = {
+        let state = group.view().read();
+        let task = lookup::task_with_output(&state, &request.reference)?;
+        let node = task.node.ok_or_else(|| {
+            Status::failed_precondition(format!("task {} was never placed on a node, so it has no output", task.id))
+        })?;
+        (task.id, node)
+    };
+    let wanted = v1::LogsWanted {
+        stream_id: format!("{task}-{:016x}", rand::random::<u64>()),
+        task_id: task.to_string(),
+        follow: request.follow,
+        tail: request.tail,
+        timestamps: request.timestamps,
+    };
+    Ok(until_stopped(control.sessions.logs(node, wanted).await?, stopping).boxed())
+}

@@ -1,0 +1,114 @@
+//! Warnings about workers for `goatctl status`: workers that do not respond, workers whose published ports other
+//! machines cannot reach, and problems that managers have noticed.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, UNIX_EPOCH};
+
+use goat_core::lease::{LeasePolicy, MASS_FAILURE_WINDOW_MS};
+use goat_core::model::node::is_unreachable;
+use goat_core::model::{Node, NodeState};
+use goat_core::state::{Freeze, State};
+use goat_proto::v1;
+
+/// Maximum number of names in one warning.
+const MAX_NAMES: usize = 5;
+
+/// Returns the present warnings. `now_ms`: the replicated time.
+pub(super) fn warnings(state: &State, now_ms: u64, managers: &[v1::Peer]) -> impl Iterator<Item = String> {
+    let addresses: Vec<_> = managers.iter().map(|manager| manager.address.clone()).collect();
+    // After a change of leader, two managers may have noticed the same problem.
+    let noticed: BTreeSet<_> = managers.iter().flat_map(|manager| manager.worker_problems.iter().cloned()).collect();
+    let of_state = silence_warning(state, now_ms).into_iter().chain(state.freeze().map(freeze_warning));
+    of_state.chain(loopback_warning(state.nodes(), &addresses)).chain(noticed)
+}
+
+/// The warning if no worker responds, or if half of them fell silent at once.
+fn silence_warning(state: &State, now_ms: u64) -> Option<String> {
+    let is_recent = |node: &&Node| now_ms.saturating_sub(node.state_since_ms) < MASS_FAILURE_WINDOW_MS;
+    let of_state = |wanted: NodeState| state.nodes().filter(move |node| node.state == wanted);
+    let down = of_state(NodeState::Down).filter(is_recent).count();
+    let (silent, ready) = (of_state(NodeState::Disconnected).count(), of_state(NodeState::Ready).count());
+    if silent > 0 && ready == 0 {
+        return Some(
+            "no worker is responding; tasks will not be moved until at least one responds. Check the network between managers and workers, or start a worker".into(),
+        );
+    }
+    let missing = silent + down;
+    let known = missing + ready;
+    (missing >= 2 && 2 * missing >= known).then(|| {
+        let every_s = LeasePolicy::default().mass_failure_interval_ms / 1_000;
+        format!(
+            "{missing} of {known} workers fell silent at once: one of them is marked down every {every_s} s. Check the \
+             network between managers and workers"
+        )
+    })
+}
+
+/// The last time that can be written as a date (9999-12-31, Unix ms). A wrong clock may be beyond it.
+const LATEST_MS: u64 = 253_402_300_799_000;
+
+fn freeze_warning(freeze: Freeze) -> String {
+    let until_ms = freeze.began_at_ms.saturating_add(freeze.duration_ms).min(LATEST_MS);
+    let until = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(until_ms));
+    match freeze.stopped {
+        false => format!("frozen until {until} at least: leased tasks of a lost worker are not moved before then"),
+        true => format!(
+            "the freeze was stopped: leased tasks of a worker that has not responded since are not moved before {until}"
+        ),
+    }
+}
+
+/// The warning about workers whose `address` is a loopback address although managers are on other machines.
+fn loopback_warning<'a>(nodes: impl Iterator<Item = &'a Node>, managers: &[String]) -> Option<String> {
+    let is_affected = |node: &&Node| node.state != NodeState::Down && is_unreachable(&node.address, managers);
+    let names: Vec<_> = nodes.filter(is_affected).map(|node| node.name.as_str()).collect();
+    let (shown, others) = (names.iter().take(MAX_NAMES), names.len().saturating_sub(MAX_NAMES));
+    let mut list = shown.copied().collect::<Vec<_>>().join(", ");
+    if others > 0 {
+        list += &format!(" and {others} more");
+    }
+    (!names.is_empty()).then(|| {
+        format!(
+            "other machines cannot reach the published ports of workers whose `address` is a loopback address: {list}; set \
+             `address` in the worker's configuration to an address of its machine"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use goat_core::model::{Inventory, NodeId};
+
+    use super::*;
+
+    fn node(number: u64, address: &str, state: NodeState) -> Node {
+        Node {
+            id: NodeId::from_bits(number),
+            name: format!("w{number}"),
+            address: address.into(),
+            labels: Default::default(),
+            state,
+            availability: Default::default(),
+            drain_until_ms: None,
+            inventory: Inventory::default(),
+            registered_at_ms: 0,
+            state_since_ms: 0,
+            reconciled_version: 0,
+            number: 0,
+            version: 0,
+        }
+    }
+
+    #[test]
+    fn workers_with_a_loopback_address_are_listed_if_managers_are_on_other_machines() {
+        let (remote, local) = (["10.0.0.1:7700".to_owned()], ["127.0.0.1:7700".to_owned()]);
+        let ready = |number| node(number, "127.0.0.1", NodeState::Ready);
+        let nodes = [ready(1), node(2, "10.0.0.2", NodeState::Ready), node(3, "127.0.0.1", NodeState::Down)];
+        let warned = loopback_warning(nodes.iter(), &remote).expect("w1 is affected");
+        assert!(warned.contains(": w1; set `address`"), "{warned}");
+        assert_eq!(loopback_warning(nodes.iter(), &local), None);
+        assert_eq!(loopback_warning(nodes[1..].iter(), &remote), None);
+        let many: Vec<_> = (1..=8).map(ready).collect();
+        assert!(loopback_warning(many.iter(), &remote).expect("all are").contains("w4, w5 and 3 more"));
+    }
+}

@@ -1,0 +1,100 @@
+//! Nodes: list, get, drain, activate, label, remove.
+
+use goat_core::model::{Availability, MAX_OPERATOR_LABELS, Node, NodeId, NodeState};
+use goat_core::state::State;
+use goat_core::state::command::{Action, Answer, Outcome};
+use goat_proto::{convert, v1};
+use tonic::Status;
+
+use super::lookup::{self, Access};
+use super::pages::{page, range_after};
+use super::{Control, read_info, with_read_index};
+use crate::raft::Group;
+
+fn to_wire(state: &State, row: &Node) -> v1::Node {
+    let usage = state.node_use(row.id);
+    convert::node(row, usage.tasks, usage.reserved)
+}
+
+fn reply((answer, index): (Answer, u64), name: String) -> Result<v1::NodeReply, Status> {
+    match answer {
+        Answer::Node { id, version } => Ok(v1::NodeReply { id: id.to_string(), version, index, name }),
+        other => Err(Status::already_exists(format!("the request id was already used for another request: {other:?}"))),
+    }
+}
+
+pub(super) async fn list(control: &Control, request: v1::ListNodesRequest) -> Result<v1::ListNodesReply, Status> {
+    let (group, read) = control.group_for_read(request.read).await?;
+    let state = group.view().read();
+    let read = read_info(read, &state);
+    let rows = state.nodes_in(range_after::<NodeId>(&request.page)?);
+    let (nodes, next) = page(rows, |row: &Node| to_wire(&state, row), |row: &Node| row.id.to_string());
+    Ok(v1::ListNodesReply { read: Some(read), nodes, next })
+}
+
+pub(super) async fn get(control: &Control, request: v1::GetNodeRequest) -> Result<v1::Node, Status> {
+    let (group, _) = control.group_for_read(request.read).await?;
+    let state = group.view().read();
+    Ok(to_wire(&state, lookup::node(&state, &request.reference, Access::Read)?))
+}
+
+/// The node that a change is for, and its name. See the same function for services about retries.
+async fn resolve_node(control: &Control, request_id: &str, reference: &str) -> Result<(Group, NodeId, String), Status> {
+    let (group, read) = control.group_for_read(None).await?;
+    let request = convert::parse("request_id", request_id)?;
+    let (id, name) = {
+        let state = group.view().read();
+        let id = match state.cached_response(request) {
+            Some(Outcome::Done(Answer::Node { id, .. })) => *id,
+            Some(_) => NodeId::from_bits(0),
+            None => with_read_index(lookup::node(&state, reference, Access::Change), read, &state)?.id,
+        };
+        (id, state.node(id).map(|node| node.name.clone()).unwrap_or_default())
+    };
+    Ok((group, id, name))
+}
+
+pub(super) async fn set_availability(
+    control: &Control,
+    request: v1::SetNodeAvailabilityRequest,
+) -> Result<v1::NodeReply, Status> {
+    let (group, node, name) = resolve_node(control, &request.request_id, &request.reference).await?;
+    let availability: Availability = convert::parse_enum("availability", &request.availability)?;
+    let action = match (availability, request.within_ms) {
+        (Availability::Drain, Some(within_ms)) => Action::DrainNode { node, within_ms },
+        (availability, _) => Action::SetAvailability { node, availability },
+    };
+    reply(control.mutate(&group, &request.request_id, action).await?, name)
+}
+
+pub(super) async fn set_labels(control: &Control, request: v1::SetNodeLabelsRequest) -> Result<v1::NodeReply, Status> {
+    for (field, count) in [("set", request.set.len()), ("remove", request.remove.len())] {
+        if count > MAX_OPERATOR_LABELS {
+            return Err(Status::invalid_argument(format!(
+                "{field}: {count} labels are over the limit of {MAX_OPERATOR_LABELS} for one request; use several \
+                 requests"
+            )));
+        }
+    }
+    let (group, node, name) = resolve_node(control, &request.request_id, &request.reference).await?;
+    let action = Action::SetNodeLabels { node, set: request.set.into_iter().collect(), remove: request.remove };
+    reply(control.mutate(&group, &request.request_id, action).await?, name)
+}
+
+pub(super) async fn remove(control: &Control, request: v1::RemoveNodeRequest) -> Result<v1::NodeReply, Status> {
+    let (group, node, name) = resolve_node(control, &request.request_id, &request.reference).await?;
+    let row = group.view().read().node(node).map(|node| (node.state, node.version));
+    let action = match row {
+        Some((NodeState::Ready, _)) if request.powered_off => {
+            return Err(Status::failed_precondition(format!(
+                "powered_off: the machine of node {name} is not off, since its worker is connected; remove it with `force` instead"
+            )));
+        }
+        Some((NodeState::Disconnected, seen_version)) if request.powered_off => {
+            Action::SetNodeState { node, seen_version, state: NodeState::Down }
+        }
+        Some((NodeState::Ready | NodeState::Disconnected, _)) if request.force => Action::RevokeNode { node },
+        _ => Action::RemoveNode { node },
+    };
+    reply(control.mutate(&group, &request.request_id, action).await?, name)
+}

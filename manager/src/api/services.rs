@@ -1,0 +1,256 @@
+//! Services: create, update, scale, remove, list. `revisions` has what concerns their history.
+//!
+//! Revisions of services: listing and restoring them, and pausing updates.
+//!
+//! Runs of jobs: starting, stopping and listing them.
+//!
+//! Resolving the tags of images to digests. The leader asks a worker, and a follower asks the leader.
+
+use std::time::Duration;
+
+use goat_core::capacity;
+use goat_core::codec::{IMAGES_FORMAT, REVISIONS_FORMAT};
+use goat_core::model::validate::node::MAX_IMAGE_REFERENCE_BYTES;
+use goat_core::model::validate::{validate_note, validate_submitted};
+use goat_core::model::{ChangeNote, ServiceId, ServiceSpec};
+use goat_core::state::Service;
+use goat_core::state::command::{Action, Answer, Outcome};
+use goat_proto::{READ_INDEX, convert, v1};
+use tonic::Status;
+
+use super::lookup::{self, Access};
+use super::pages::{page, range_after};
+use super::{Control, read_info, with_index, with_read_index};
+use crate::raft::{Group, proposer};
+
+/// Timeout of the leader's answer. The leader waits for a worker for up to 8 s.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+
+fn spec_of(spec: Option<v1::ServiceSpec>) -> Result<Box<ServiceSpec>, Status> {
+    let spec = spec.ok_or_else(|| Status::invalid_argument("spec: is missing"))?;
+    let spec = ServiceSpec::try_from(spec)?;
+    validate_submitted(&spec).map_err(|invalid| Status::invalid_argument(invalid.to_string()))?;
+    Ok(Box::new(spec))
+}
+
+/// Returns what is recorded with the change of a service.
+pub(super) fn note(group: &Group, author: String, message: String) -> Result<ChangeNote, Status> {
+    note_since(REVISIONS_FORMAT, group, author, message)
+}
+
+/// Returns what is recorded with a change. Managers of earlier versions do not know authors, so that none is recorded
+/// until the cluster uses the `format` that contains them.
+pub(super) fn note_since(format: u8, group: &Group, author: String, message: String) -> Result<ChangeNote, Status> {
+    let has_authors = group.view().read().format() >= format;
+    let note = ChangeNote { author: if has_authors { author } else { String::new() }, message };
+    validate_note(&note).map_err(|invalid| Status::invalid_argument(invalid.to_string()))?;
+    Ok(note)
+}
+
+pub(super) fn reply((answer, index): (Answer, u64), name: String) -> Result<v1::ServiceReply, Status> {
+    match answer {
+        Answer::Service { id, version } => {
+            Ok(v1::ServiceReply { id: id.to_string(), version, index, name, is_unchanged: false })
+        }
+        other => Err(Status::already_exists(format!("the request id was already used for another request: {other:?}"))),
+    }
+}
+
+pub(super) async fn create(
+    control: &Control,
+    request: v1::CreateServiceRequest,
+    author: String,
+) -> Result<v1::ServiceReply, Status> {
+    let group = control.group()?;
+    let (id, spec) = (ServiceId::from_bits(rand::random()), spec_of(request.spec)?);
+    check_capacity(control, &group, &request.request_id, &[(id, spec.concurrent_replicas())]).await?;
+    let name = spec.name.clone();
+    let action = Action::CreateService { id, spec, note: note(&group, author, String::new())? };
+    reply(control.mutate(&group, &request.request_id, action).await?, name)
+}
+
+/// Refuses a change that makes more tasks than the nodes can hold. `changes`: the services with their new numbers of
+/// replicas. A retry is not checked, since its outcome is known.
+pub(super) async fn check_capacity(
+    control: &Control,
+    group: &Group,
+    request_id: &str,
+    changes: &[(ServiceId, u32)],
+) -> Result<(), Status> {
+    let request = convert::parse("request_id", request_id)?;
+    let check = || {
+        let state = group.view().read();
+        if state.cached_response(request).is_some() { Ok(()) } else { capacity::check(&state, changes) }
+    };
+    if check().is_ok() {
+        return Ok(());
+    }
+    // This manager may be behind, and a node that has just joined counts.
+    let (_, read) = control.group_for_read(None).await?;
+    check().map_err(|exceeded| with_index(Status::resource_exhausted(exceeded.to_string()), READ_INDEX, read.index))
+}
+
+/// The service that a change is for, and its name. A retry refers to the service of the first attempt. That service may
+/// have been deleted since and then has no name here: the cached response is returned, and the rest of the command is
+/// ignored.
+pub(super) async fn resolve_service(
+    control: &Control,
+    request_id: &str,
+    reference: &str,
+) -> Result<(Group, ServiceId, String), Status> {
+    let (group, read) = control.group_for_read(None).await?;
+    let request = convert::parse("request_id", request_id)?;
+    let (id, name) = {
+        let state = group.view().read();
+        let id = match state.cached_response(request) {
+            Some(Outcome::Done(Answer::Service { id, .. })) => *id,
+            Some(_) => ServiceId::from_bits(0),
+            None => with_read_index(lookup::service(&state, reference, Access::Change), read, &state)?.id,
+        };
+        (id, state.service(id).map(|service| service.spec.name.clone()).unwrap_or_default())
+    };
+    Ok((group, id, name))
+}
+
+/// Whether the service already has a spec that satisfies `is_wanted`. Returns `false` for a retry, since the first
+/// attempt may have changed the service.
+fn is_unchanged(
+    group: &Group,
+    request_id: &str,
+    id: ServiceId,
+    is_wanted: impl Fn(&ServiceSpec) -> bool,
+) -> Result<bool, Status> {
+    let request = convert::parse("request_id", request_id)?;
+    let state = group.view().read();
+    let is_retry = state.cached_response(request).is_some();
+    Ok(!is_retry && state.service(id).is_some_and(|service| is_wanted(&service.spec)))
+}
+
+pub(super) async fn update(
+    control: &Control,
+    request: v1::UpdateServiceRequest,
+    author: String,
+) -> Result<v1::ServiceReply, Status> {
+    let (group, id, name) = resolve_service(control, &request.request_id, &request.reference).await?;
+    let spec = spec_of(request.spec)?;
+    check_capacity(control, &group, &request.request_id, &[(id, spec.concurrent_replicas())]).await?;
+    let is_same = |current: &ServiceSpec| !request.force && *current == *spec;
+    let is_unchanged = is_unchanged(&group, &request.request_id, id, is_same)?;
+    let (seen_version, force, note) = (request.seen_version, request.force, note(&group, author, request.message)?);
+    let action = Action::UpdateService { id, seen_version, spec, force, note };
+    let reply = reply(control.mutate(&group, &request.request_id, action).await?, name)?;
+    Ok(v1::ServiceReply { is_unchanged, ..reply })
+}
+
+pub(super) async fn scale(control: &Control, request: v1::ScaleServiceRequest) -> Result<v1::ServiceReply, Status> {
+    let (group, id, name) = resolve_service(control, &request.request_id, &request.reference).await?;
+    let most = group.view().read().service(id).map_or(u32::MAX, |service| service.spec.max_concurrent());
+    check_capacity(control, &group, &request.request_id, &[(id, request.replicas.min(most))]).await?;
+    let is_unchanged = is_unchanged(&group, &request.request_id, id, |current| current.replicas() == request.replicas)?;
+    let action = Action::ScaleService { id, replicas: request.replicas };
+    let reply = reply(control.mutate(&group, &request.request_id, action).await?, name)?;
+    Ok(v1::ServiceReply { is_unchanged, ..reply })
+}
+
+pub(super) async fn remove(control: &Control, request: v1::RemoveServiceRequest) -> Result<v1::ServiceReply, Status> {
+    let (group, id, name) = resolve_service(control, &request.request_id, &request.reference).await?;
+    reply(control.mutate(&group, &request.request_id, Action::RemoveService { id }).await?, name)
+}
+
+pub(super) async fn list(control: &Control, request: v1::ListServicesRequest) -> Result<v1::ListServicesReply, Status> {
+    let (group, read) = control.group_for_read(request.read).await?;
+    let state = group.view().read();
+    let show = |row: &Service| convert::service(&state, row);
+    let rows = state.services_in(range_after::<ServiceId>(&request.page)?);
+    let (services, next) = page(rows, show, |row: &Service| row.id.to_string());
+    Ok(v1::ListServicesReply { read: Some(read_info(read, &state)), services, next })
+}
+
+pub(super) async fn get(control: &Control, request: v1::GetServiceRequest) -> Result<v1::Service, Status> {
+    let (group, read) = control.group_for_read(request.read).await?;
+    let state = group.view().read();
+    let row = with_read_index(lookup::service(&state, &request.reference, Access::Read), read, &state)?;
+    Ok(v1::Service { read: Some(read_info(read, &state)), ..convert::service(&state, row) })
+}
+
+pub(super) async fn list_revisions(
+    control: &Control,
+    request: v1::ListRevisionsRequest,
+) -> Result<v1::ListRevisionsReply, Status> {
+    let (group, read) = control.group_for_read(request.read).await?;
+    let state = group.view().read();
+    let id = with_read_index(lookup::service(&state, &request.reference, Access::Read), read, &state)?.id;
+    let revisions = state.revisions(id).iter();
+    let revisions = revisions
+        .map(|revision| convert::revision(revision, state.spec(id, revision.spec_version).map(AsRef::as_ref)))
+        .collect();
+    Ok(v1::ListRevisionsReply { read: Some(read_info(read, &state)), revisions })
+}
+
+pub(super) async fn roll_back(
+    control: &Control,
+    request: v1::RollBackServiceRequest,
+    author: String,
+) -> Result<v1::ServiceReply, Status> {
+    let (group, id, name) = resolve_service(control, &request.request_id, &request.reference).await?;
+    let note = note(&group, author, request.message)?;
+    let action = Action::RollBackService { id, to: request.revision, note };
+    reply(control.mutate(&group, &request.request_id, action).await?, name)
+}
+
+pub(super) async fn set_paused(
+    control: &Control,
+    request: v1::SetUpdatePausedRequest,
+) -> Result<v1::ServiceReply, Status> {
+    let (group, id, name) = resolve_service(control, &request.request_id, &request.reference).await?;
+    let action = Action::SetUpdatePaused { id, paused: request.paused };
+    reply(control.mutate(&group, &request.request_id, action).await?, name)
+}
+
+pub(super) async fn start_run(
+    control: &Control,
+    request: v1::StartRunRequest,
+    author: String,
+) -> Result<v1::ServiceReply, Status> {
+    let (group, id, name) = resolve_service(control, &request.request_id, &request.reference).await?;
+    let action = Action::StartRun { id, note: note(&group, author, request.message)? };
+    reply(control.mutate(&group, &request.request_id, action).await?, name)
+}
+
+pub(super) async fn stop_run(control: &Control, request: v1::StopRunRequest) -> Result<v1::ServiceReply, Status> {
+    let (group, id, name) = resolve_service(control, &request.request_id, &request.reference).await?;
+    reply(control.mutate(&group, &request.request_id, Action::StopRun { id }).await?, name)
+}
+
+pub(super) async fn list_runs(control: &Control, request: v1::ListRunsRequest) -> Result<v1::ListRunsReply, Status> {
+    let (group, read) = control.group_for_read(request.read).await?;
+    let state = group.view().read();
+    let id = with_read_index(lookup::service(&state, &request.reference, Access::Read), read, &state)?.id;
+    let runs = state.runs(id).iter().map(convert::run).collect();
+    Ok(v1::ListRunsReply { read: Some(read_info(read, &state)), runs })
+}
+
+pub(super) async fn resolve_image(
+    control: &Control,
+    request: v1::ResolveImageRequest,
+) -> Result<v1::ResolveImageReply, Status> {
+    let bytes = request.image.len();
+    if bytes > MAX_IMAGE_REFERENCE_BYTES {
+        return Err(Status::invalid_argument(format!(
+            "image: {bytes} bytes are over the limit of {MAX_IMAGE_REFERENCE_BYTES}; use a shorter reference"
+        )));
+    }
+    let group = control.group()?;
+    if group.view().read().format() < IMAGES_FORMAT {
+        let problem = "the cluster uses an older data format; run `goatctl cluster upgrade`".to_owned();
+        return Ok(v1::ResolveImageReply { digest: String::new(), problem });
+    }
+    let leader = group.leader().ok_or_else(|| proposer::Error::NoLeader.into_status(&group))?;
+    if leader.is_self {
+        return control.sessions.resolve_image(&request.image).await;
+    }
+    let client = group.peers().control(&leader.address);
+    let mut client = client.map_err(|error| Status::unavailable(error.to_string()))?;
+    let reply = tokio::time::timeout(LEADER_TIMEOUT, client.resolve_image(request)).await;
+    Ok(reply.map_err(|_| Status::unavailable("the leader does not answer"))??.into_inner())
+}

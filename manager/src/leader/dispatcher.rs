@@ -1,0 +1,222 @@
+//! Serves the workers' sessions on every manager. Only the leader keeps sessions. The other managers return the
+//! leader's address, or relay the session of a worker that cannot reach the leader.
+//!
+//! ```text
+//! worker ─► Dispatcher ─► SessionManager ─ not leading ─► redirect, or relay
+//!                                         └ leading ─► session ─┬ hello, reports, inventory ─► propose
+//!                                                               ├ heartbeats ─► leases ─ quorum confirmed ─► grant
+//!                                                               └◄ assignments ◄─ router ◄─ change sets
+//! ```
+//! The session manager is activated when this manager begins to lead. It is deactivated, and all its sessions end, when
+//! this manager stops leading. Makes no decisions about tasks: the planner does.
+
+mod agent_address;
+mod assignment_tracker;
+mod duplicate_agent;
+mod heartbeats;
+mod image_queries;
+mod in_flight;
+mod indirect_probe;
+mod inventory;
+mod lease_tracker;
+mod leases;
+pub mod limits;
+mod log_budget;
+mod logs;
+mod orphans;
+mod peer_discovery;
+mod proposal_queue;
+mod propose;
+mod registration;
+mod relay;
+mod reports;
+mod router;
+mod servers;
+mod session;
+mod session_codec;
+mod session_handle;
+mod session_manager;
+mod trust_digest;
+
+use std::collections::{HashMap, HashSet};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::{self, PollNext};
+use futures::{Stream, StreamExt};
+use goat_core::lease::LeasePolicy;
+use goat_core::model::NodeId;
+use goat_proto::v1::dispatcher_server::Dispatcher as DispatcherService;
+use goat_proto::v1::{self, manager_message, worker_message};
+use goat_system::task_set::TaskSet;
+use goat_tls::Caller;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, watch};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status, Streaming, async_trait};
+
+use crate::observability::metrics::meters::DispatcherMeters;
+use crate::raft::Group;
+use crate::raft::group_cell::GroupCell;
+use duplicate_agent::LeaseQuery;
+use heartbeats::PendingHeartbeats;
+use image_queries::ImageQueries;
+use limits::{WorkerQuotas, permit};
+use log_budget::LogBudgets;
+use proposal_queue::ProposalQueue;
+use session_handle::SessionHandle;
+
+pub use logs::{LogChunks, MESSAGE_BYTES};
+pub use orphans::{MAX_CONTAINERS, MAX_REQUEST_BYTES as MAX_ORPHANS_REQUEST_BYTES};
+pub use servers::DispatcherServers;
+pub use session_manager::SessionManager;
+
+pub(crate) use relay::until_broken;
+
+/// Timeout of a worker's first message.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+/// Messages queued for a slow worker; when the queue is full, its session waits.
+const MESSAGE_QUEUE: usize = 64;
+/// Messages with assignments that are queued for a slow worker.
+const ASSIGNMENT_QUEUE: usize = 2;
+type ToWorker = mpsc::Sender<Result<v1::ManagerMessage, Status>>;
+
+/// The sessions and loops that exist only while this manager leads.
+#[derive(Debug)]
+pub struct LeaderSessions {
+    group: Group,
+    term: u64,
+    policy: LeasePolicy,
+    sessions: Mutex<SessionRegistry>,
+    /// Counts the workers that have registered.
+    registrations: watch::Sender<u64>,
+    heartbeats: PendingHeartbeats,
+    log_budgets: LogBudgets,
+    /// Proposals that the lease tracker has submitted.
+    proposals: ProposalQueue,
+    /// Questions since the lease tracker's last turn.
+    lease_queries: Mutex<Vec<LeaseQuery>>,
+    /// Silent nodes whose names unknown workers have claimed since the lease tracker's last turn.
+    name_claims: Mutex<HashSet<NodeId>>,
+    logs: logs::Broker,
+    image_queries: ImageQueries,
+    tasks: TaskSet,
+    meters: Arc<DispatcherMeters>,
+}
+
+#[derive(Debug, Default)]
+struct SessionRegistry {
+    last_number: u64,
+    by_node: HashMap<NodeId, Arc<SessionHandle>>,
+    /// Held by a node's session for its whole life, so that two sessions of a node never overlap.
+    session_locks: HashMap<NodeId, Arc<tokio::sync::Mutex<()>>>,
+}
+
+impl LeaderSessions {
+    fn message(&self, message: manager_message::Message) -> v1::ManagerMessage {
+        v1::ManagerMessage { term: self.term, message: Some(message) }
+    }
+
+    fn session_of(&self, node: NodeId) -> Option<Arc<SessionHandle>> {
+        self.sessions.lock().by_node.get(&node).cloned()
+    }
+
+    fn sessions(&self) -> Vec<Arc<SessionHandle>> {
+        self.sessions.lock().by_node.values().cloned().collect()
+    }
+
+    fn is_leading(&self) -> bool {
+        self.group.leader().is_some_and(|leader| leader.is_self && leader.term == self.term)
+    }
+}
+
+/// The gRPC service for workers.
+#[derive(Debug, Clone)]
+pub struct Dispatcher {
+    group_cell: GroupCell,
+    sessions: SessionManager,
+    /// Ends relayed sessions when this manager stops.
+    stopping: CancellationToken,
+    quotas: WorkerQuotas,
+}
+
+impl Dispatcher {
+    pub fn new(group_cell: GroupCell, sessions: SessionManager, stopping: CancellationToken) -> Self {
+        Self { group_cell, sessions, stopping, quotas: WorkerQuotas::default() }
+    }
+
+    fn group(&self) -> Result<Group, Status> {
+        self.group_cell
+            .group()
+            .filter(Group::has_members)
+            .ok_or_else(|| Status::unavailable("this manager has not joined its group yet"))
+    }
+}
+
+type Messages = Pin<Box<dyn Stream<Item = Result<v1::ManagerMessage, Status>> + Send>>;
+
+#[async_trait]
+impl DispatcherService for Dispatcher {
+    type SessionStream = Messages;
+
+    async fn session(&self, request: Request<Streaming<v1::WorkerMessage>>) -> Result<Response<Messages>, Status> {
+        let group = self.group()?;
+        // Held until the session is registered, refused or relayed: a hello may have 8 MiB.
+        let _permit = permit(&self.quotas.unregistered, request.extensions(), "unregistered sessions")?;
+        let caller = request.extensions().get::<Caller>().cloned();
+        let mut from_worker = request.into_inner();
+        let first = tokio::time::timeout(HELLO_TIMEOUT, from_worker.message())
+            .await
+            .map_err(|_| Status::deadline_exceeded("no hello arrived in time"))??;
+        let Some(worker_message::Message::Hello(mut hello)) = first.and_then(|first| first.message) else {
+            return Err(Status::invalid_argument("the first message of a session must be a hello"));
+        };
+        registration::check_certificate(caller.as_ref(), &hello)?;
+        limits::check_hello(&hello)?;
+        hello.source_ip = agent_address::source_ip(&group, caller.as_ref(), &hello);
+        let Some(active) = self.sessions.active() else {
+            return match group.leader().filter(|leader| hello.relay && !leader.is_self) {
+                Some(leader) => relay::relay_session(&group, &leader.address, hello, from_worker, &self.stopping).await,
+                None => Ok(Response::new(stream::iter([Ok(peer_discovery::redirect(&group))]).boxed())),
+            };
+        };
+        let mut hello = registration::Hello::read(hello)?;
+        active.admit(&hello)?;
+        active.check_agent_address(&mut hello);
+        active.refuse_duplicate_agent(&hello).await?;
+        let (to_worker, messages) = mpsc::channel(MESSAGE_QUEUE);
+        let (assignments, to_assign) = mpsc::channel(ASSIGNMENT_QUEUE);
+        let tasks = active.tasks.clone();
+        tasks.spawn("session", session::run(active, hello, from_worker, (to_worker, assignments)));
+        // Lease grants must not wait for assignments.
+        let (messages, to_assign) = (ReceiverStream::new(messages), ReceiverStream::new(to_assign));
+        let messages = stream::select_with_strategy(messages, to_assign, |(): &mut ()| PollNext::Left);
+        // Tells the worker where the leader is now, after all other messages.
+        let last = stream::once(async move { Ok(peer_discovery::redirect(&group)) });
+        Ok(Response::new(messages.chain(last).boxed()))
+    }
+
+    async fn push_logs(
+        &self,
+        request: Request<Streaming<v1::PushLogsMessage>>,
+    ) -> Result<Response<v1::PushLogsReply>, Status> {
+        let _permit = permit(&self.quotas.log_streams, request.extensions(), "log streams")?;
+        let Some(active) = self.sessions.active() else {
+            let group = self.group()?;
+            let leader = group.leader().filter(|leader| !leader.is_self);
+            let leader = leader.ok_or_else(|| Status::unavailable("this manager does not lead any more"))?;
+            return relay::relay_logs(&group, &leader.address, request.into_inner()).await;
+        };
+        active.receive_logs(request.into_inner()).await?;
+        Ok(Response::new(v1::PushLogsReply {}))
+    }
+
+    async fn find_orphans(
+        &self,
+        request: Request<v1::FindOrphansRequest>,
+    ) -> Result<Response<v1::FindOrphansReply>, Status> {
+        orphans::find(&self.group()?, request).await.map(Response::new)
+    }
+}

@@ -1,0 +1,230 @@
+//! Tracks which assignments a worker has received, and computes the next ones. Pure.
+//!
+//! A [`Batch`] is collected while the state is locked and encoded afterwards: encoding the specs of a large node takes
+//! milliseconds. The tasks of a batch are sorted by service, and each message contains the spec of a service and
+//! version once.
+
+use std::collections::HashMap;
+use std::iter::Peekable;
+use std::sync::Arc;
+use std::vec;
+
+use goat_core::model::{Desired, NodeId, OnDisconnect, ServiceSpec, Task, TaskId, TaskState};
+use goat_core::state::{Service, State};
+use goat_proto::v1::{self, manager_message};
+use goat_proto::{MAX_MESSAGE_BYTES, convert};
+use prost::Message as _;
+
+use crate::observability::trace_links::{self, TraceLinks};
+
+/// A message with assignments ends with the one that exceeds this size. Lease grants are sent between two messages, so
+/// a message must not take long on a slow link.
+const CHUNK_BYTES: usize = 128 << 10;
+/// Ids of removed tasks in one message, 14 bytes each.
+const REMOVED_PER_CHUNK: usize = 5_000;
+/// Space for the other fields of a full set that is sent as a single message.
+const ENVELOPE_BYTES: usize = 4 << 10;
+
+/// The parts of an assignment that may change later.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct SentAssignment {
+    desired: Desired,
+    on_disconnect: OnDisconnect,
+}
+
+/// The assignments that the worker has received.
+#[derive(Debug)]
+pub(super) struct AssignmentTracker {
+    node: NodeId,
+    /// Whether the worker supports full sets in several messages, and shared specs.
+    is_chunked: bool,
+    sequence: u64,
+    sent: HashMap<TaskId, SentAssignment>,
+}
+
+/// One task of a batch.
+#[derive(Debug)]
+struct Item {
+    assignment: v1::Assignment,
+    spec: Arc<ServiceSpec>,
+}
+
+/// Assignments to send, not encoded yet.
+#[derive(Debug)]
+pub(super) struct Batch {
+    /// Whether this is the full set, which replaces everything that was sent before.
+    is_full: bool,
+    has_started: bool,
+    set: Peekable<vec::IntoIter<Item>>,
+    removed: Vec<TaskId>,
+}
+
+/// The full set does not fit into the single message that the worker's version needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the assignments of this worker have {bytes} bytes, over the limit of {MAX_MESSAGE_BYTES} for the single message \
+     that its version supports: upgrade goat-worker on it"
+)]
+pub(super) struct TooLarge {
+    bytes: usize,
+}
+
+impl Batch {
+    fn new(is_full: bool, mut set: Vec<Item>, removed: Vec<TaskId>) -> Self {
+        let key = |item: &Item| (item.assignment.service_id.clone(), item.assignment.spec_version);
+        set.sort_by_cached_key(key);
+        Self { is_full, has_started: false, set: set.into_iter().peekable(), removed }
+    }
+
+    /// Whether the whole batch has been converted to messages.
+    fn is_finished(&mut self) -> bool {
+        self.set.peek().is_none() && self.removed.is_empty() && (self.has_started || !self.is_full)
+    }
+}
+
+impl AssignmentTracker {
+    pub(super) fn new(node: NodeId, is_chunked: bool) -> Self {
+        Self { node, is_chunked, sequence: 0, sent: HashMap::new() }
+    }
+
+    /// The full set: the first batch of a session, and the next one whenever changes were missed.
+    pub(super) fn full(&mut self, state: &State, trace_links: &TraceLinks) -> Batch {
+        self.sent.clear();
+        let mut set = Vec::new();
+        for task in state.tasks_of_node(self.node) {
+            if let Some(node_task) = NodeTask::of(state, task, self.node) {
+                self.sent.insert(task.id, node_task.sent);
+                set.push(node_task.item(trace_links));
+            }
+        }
+        Batch::new(true, set, Vec::new())
+    }
+
+    /// The changes of these tasks; may be empty.
+    pub(super) fn changes(
+        &mut self,
+        state: &State,
+        dirty: impl IntoIterator<Item = TaskId>,
+        trace_links: &TraceLinks,
+    ) -> Batch {
+        let (mut set, mut removed) = (Vec::new(), Vec::new());
+        for id in dirty {
+            match state.task(id).and_then(|task| NodeTask::of(state, task, self.node)) {
+                Some(node_task) => {
+                    if self.sent.insert(id, node_task.sent) != Some(node_task.sent) {
+                        set.push(node_task.item(trace_links));
+                    }
+                }
+                None => {
+                    if self.sent.remove(&id).is_some() {
+                        removed.push(id);
+                    }
+                }
+            }
+        }
+        Batch::new(false, set, removed)
+    }
+
+    /// The next message of a batch; `None` after the last.
+    ///
+    /// # Errors
+    /// [`TooLarge`], only for workers of an older version.
+    pub(super) fn next_message(&mut self, batch: &mut Batch) -> Result<Option<manager_message::Message>, TooLarge> {
+        if batch.is_finished() {
+            return Ok(None);
+        }
+        self.sequence += 1;
+        let sequence = self.sequence;
+        if !batch.is_full {
+            let cut = batch.removed.len().saturating_sub(REMOVED_PER_CHUNK);
+            let removed: Vec<String> = batch.removed.drain(cut..).map(|id| id.to_string()).collect();
+            let (set, specs) = self.chunk(&mut batch.set, removed.len() * 14, CHUNK_BYTES);
+            return Ok(Some(manager_message::Message::Changes(v1::AssignmentChanges {
+                sequence,
+                set,
+                removed,
+                specs,
+            })));
+        }
+        let continues = std::mem::replace(&mut batch.has_started, true);
+        let max_bytes = if self.is_chunked { CHUNK_BYTES } else { MAX_MESSAGE_BYTES - ENVELOPE_BYTES };
+        let (tasks, specs) = self.chunk(&mut batch.set, 0, max_bytes);
+        let more = batch.set.peek().is_some();
+        if more && !self.is_chunked {
+            let left = batch.set.by_ref().map(|item| with_spec(item).encoded_len()).sum::<usize>();
+            return Err(TooLarge { bytes: max_bytes + left });
+        }
+        Ok(Some(manager_message::Message::Assignments(v1::Assignments { sequence, tasks, continues, more, specs })))
+    }
+
+    /// Takes as many items as fit into `max_bytes`, but at least one.
+    fn chunk(
+        &self,
+        items: &mut Peekable<vec::IntoIter<Item>>,
+        mut bytes: usize,
+        max_bytes: usize,
+    ) -> (Vec<v1::Assignment>, Vec<v1::SharedSpec>) {
+        let (mut set, mut specs): (Vec<_>, Vec<v1::SharedSpec>) = (Vec::new(), Vec::new());
+        let mut last: Option<Arc<ServiceSpec>> = None;
+        while let Some(item) = items.peek() {
+            let is_shared = self.is_chunked && last.as_ref().is_some_and(|last| Arc::ptr_eq(last, &item.spec));
+            let spec = (!is_shared).then(|| convert::assigned_spec(&item.spec));
+            let spec_bytes = spec.as_ref().map_or(0, |spec| spec.encoded_len() + OVERHEAD_BYTES);
+            bytes += item.assignment.encoded_len() + OVERHEAD_BYTES + spec_bytes;
+            if bytes > max_bytes && !set.is_empty() {
+                break;
+            }
+            let Some(Item { mut assignment, spec: shared }) = items.next() else { break };
+            match spec {
+                Some(spec) if self.is_chunked => {
+                    let (service_id, spec_version) = (assignment.service_id.clone(), assignment.spec_version);
+                    specs.push(v1::SharedSpec { service_id, spec_version, spec: Some(spec) });
+                }
+                spec => assignment.spec = spec,
+            }
+            last = Some(shared);
+            set.push(assignment);
+        }
+        (set, specs)
+    }
+}
+
+/// Overhead of an assignment in a message: tags and lengths, an id and a version.
+const OVERHEAD_BYTES: usize = 40;
+
+fn with_spec(item: Item) -> v1::Assignment {
+    v1::Assignment { spec: Some(convert::assigned_spec(&item.spec)), ..item.assignment }
+}
+
+/// A task of the node, with its rows in the state.
+struct NodeTask<'a> {
+    task: &'a Task,
+    service: &'a Service,
+    spec: &'a Arc<ServiceSpec>,
+    sent: SentAssignment,
+}
+
+impl<'a> NodeTask<'a> {
+    /// `None` if the task does not belong to the node (any more). A task that has ended must not start again, whatever
+    /// its desired state is: its worker only keeps what is left of it, for its logs.
+    fn of(state: &'a State, task: &'a Task, node: NodeId) -> Option<Self> {
+        if task.node != Some(node) || task.state == TaskState::Lost {
+            return None;
+        }
+        let spec = state.spec_of(task)?;
+        let service = state.service(task.service)?;
+        let desired = if task.state.is_terminal() { task.desired.max(Desired::Stopped) } else { task.desired };
+        Some(Self { task, service, spec, sent: SentAssignment { desired, on_disconnect: spec.on_disconnect() } })
+    }
+
+    fn item(&self, trace_links: &TraceLinks) -> Item {
+        let mut assignment = convert::assignment(self.task, &self.service.spec.name, self.sent.desired);
+        if let Some(index) = trace_links::causing_index(self.task, self.service) {
+            assignment.traceparent = trace_links.assignment_header(index, &assignment.task_id).unwrap_or_default();
+        }
+        Item { assignment, spec: self.spec.clone() }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,114 @@
+//! Limits for messages from workers. A message over a limit ends the session with an error that names the field, the
+//! value, the limit and the remedy, which the worker logs. Nothing over a limit reaches the log.
+//!
+//! Limits the requests that one worker can have open at a manager.
+
+use goat_core::model::validate::node;
+use goat_core::model::{Inventory, MAX_NODE_TASKS};
+use goat_proto::v1::{self, worker_message};
+use goat_tls::{Caller, Role};
+use prost::Message as _;
+use tonic::{Extensions, Status};
+
+use super::{logs, orphans};
+use crate::server::quota::{Exceeded, Permit, Quota};
+
+/// Tasks in a worker's hello: the running ones, and for each of them more ended ones than managers keep.
+pub const MAX_HELLO_TASKS: usize = MAX_NODE_TASKS as usize * 8;
+/// Reports in one batch. Workers of this version send at most 500.
+pub const MAX_REPORTS: usize = 1_000;
+/// Bytes of one batch of reports.
+pub const MAX_REPORTS_BYTES: usize = 4 << 20;
+/// The trust digest in a heartbeat.
+pub const MAX_STANCE_BYTES: usize = 512;
+/// The digest and the error in an answer about an image.
+pub const MAX_IMAGE_ANSWER_BYTES: usize = 2_048;
+/// Coarse limit for ids and names; [`goat_core`] checks their exact forms.
+pub const MAX_NAME_BYTES: usize = 128;
+
+/// Sessions of one worker whose hello is awaited or being checked. The manager keeps each of these hellos in memory.
+const MAX_UNREGISTERED: usize = 2;
+
+fn too_many(field: &str, what: &str, value: usize, limit: usize) -> Status {
+    Status::resource_exhausted(format!("{field}: {value} {what} are over the limit of {limit} for one worker"))
+}
+
+fn at_most(field: &str, what: &str, value: usize, limit: usize) -> Result<(), Status> {
+    if value <= limit { Ok(()) } else { Err(too_many(field, what, value, limit)) }
+}
+
+/// Checks a worker's first message before it is parsed.
+pub(super) fn check_hello(hello: &v1::Hello) -> Result<(), Status> {
+    at_most("tasks", "tasks", hello.tasks.len(), MAX_HELLO_TASKS)?;
+    at_most("origins", "origins", hello.origins.len(), MAX_HELLO_TASKS)?;
+    at_most("stopping", "tasks", hello.stopping.len(), MAX_HELLO_TASKS)?;
+    at_most("node_id", "bytes", hello.node_id.len(), MAX_NAME_BYTES)?;
+    at_most("cluster_id", "bytes", hello.cluster_id.len(), MAX_NAME_BYTES)?;
+    at_most("name", "bytes", hello.name.len(), MAX_NAME_BYTES)?;
+    at_most("source_ip", "bytes", hello.source_ip.len(), MAX_NAME_BYTES)?;
+    at_most("instance_id", "bytes", hello.instance_id.len(), MAX_NAME_BYTES)?;
+    node::validate_address("address", &hello.address).map_err(invalid_argument)?;
+    let labels = hello.labels.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
+    at_most("labels", "labels", hello.labels.len(), node::MAX_LABELS)?;
+    node::validate_labels(&labels).map_err(invalid_argument)
+}
+
+/// Checks a later message before it is parsed. [`inventory`] checks inventories.
+pub(super) fn check_message(message: &worker_message::Message) -> Result<(), Status> {
+    match message {
+        worker_message::Message::Heartbeat(heartbeat) => {
+            at_most("stance", "bytes", heartbeat.stance.len(), MAX_STANCE_BYTES)
+        }
+        worker_message::Message::Reports(batch) => {
+            at_most("reports", "reports", batch.reports.len(), MAX_REPORTS)?;
+            at_most("reports", "bytes", batch.encoded_len(), MAX_REPORTS_BYTES)
+        }
+        worker_message::Message::Image(answer) => {
+            at_most("digest", "bytes", answer.digest.len(), MAX_IMAGE_ANSWER_BYTES)?;
+            at_most("error", "bytes", answer.error.len(), MAX_IMAGE_ANSWER_BYTES)
+        }
+        worker_message::Message::Hello(_) | worker_message::Message::Inventory(_) => Ok(()),
+    }
+}
+
+/// Parses an inventory. Older workers may report many images, of which the largest are kept.
+pub(super) fn inventory(wire: v1::Inventory) -> Result<Inventory, Status> {
+    at_most("inventory.drivers", "drivers", wire.drivers.len(), node::MAX_DRIVERS)?;
+    let mut inventory = Inventory::from(wire);
+    inventory.images = node::largest_images(inventory.images);
+    node::validate_inventory(&inventory).map_err(invalid_argument)?;
+    Ok(inventory)
+}
+
+fn invalid_argument(invalid: goat_core::model::validate::Invalid) -> Status {
+    Status::invalid_argument(invalid.to_string())
+}
+
+/// Counted per worker certificate. Relayed streams are counted by the manager that the worker is connected to.
+#[derive(Debug, Clone)]
+pub(super) struct WorkerQuotas {
+    pub unregistered: Quota,
+    pub log_streams: Quota,
+    pub orphan_requests: Quota,
+}
+
+impl Default for WorkerQuotas {
+    fn default() -> Self {
+        Self {
+            unregistered: Quota::new(usize::MAX, MAX_UNREGISTERED),
+            log_streams: Quota::new(usize::MAX, logs::MAX_STREAMS_PER_NODE),
+            orphan_requests: Quota::new(usize::MAX, orphans::MAX_REQUESTS_PER_NODE),
+        }
+    }
+}
+
+/// Reserves one more request for the worker that owns the connection. `caller`: the request's
+/// extensions. Managers and plaintext callers are not counted.
+pub(super) fn permit(quota: &Quota, caller: &Extensions, what: &str) -> Result<Option<Permit>, Status> {
+    let subject = caller.get::<Caller>().and_then(|caller| caller.subject.clone());
+    let Some(subject) = subject.filter(|subject| subject.role == Role::Worker) else { return Ok(None) };
+    quota.take(&subject.id).map(Some).map_err(|exceeded| {
+        let (Exceeded::Each(limit) | Exceeded::Total(limit)) = exceeded;
+        Status::unavailable(format!("{limit} {what} are open, which is the limit for one worker"))
+    })
+}

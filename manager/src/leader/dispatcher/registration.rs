@@ -1,0 +1,151 @@
+//! Parses a worker's first message and decides whether to accept the worker.
+//!
+//! Reports the tasks of a worker to the state, in a cluster that was restored from a snapshot
+//! (`goat_core::state::PendingRestore`). [`super::leases`] finishes the restore once all workers have reported.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::net::IpAddr;
+
+use goat_core::model::{ClusterId, Inventory, NodeId, TaskId, TaskState};
+use goat_core::state::command::{Action, KnownTask, Refusal, TaskOrigin, TaskReport};
+use goat_proto::{convert, v1};
+use goat_tls::{Caller, Role};
+use tonic::Status;
+use tracing::info;
+
+use super::session::SessionEnd;
+use super::{LeaderSessions, limits};
+
+/// With up to this many tasks their containers' ids fit into the command; with more they are left out, and come with
+/// the next reports.
+const MAX_WITH_CONTAINERS: usize = 1_500;
+
+/// A worker's first message, validated.
+#[derive(Debug)]
+pub(super) struct Hello {
+    pub node: NodeId,
+    cluster: Option<ClusterId>,
+    term: u64,
+    pub name: String,
+    pub address: String,
+    /// Identifies the agent's process; empty from an earlier version.
+    pub instance: String,
+    /// Whether the agent's data directory may be a copy. `false` from an earlier version.
+    pub may_be_copy: bool,
+    pub labels: BTreeMap<String, String>,
+    pub inventory: Inventory,
+    /// IP address that the session comes from, if it is known.
+    pub source_ip: Option<IpAddr>,
+    pub tasks: Vec<TaskReport>,
+    pub origins: HashMap<TaskId, TaskOrigin>,
+    stopping: HashSet<TaskId>,
+    /// Whether the worker understands the message that its registration is in progress.
+    pub awaits_registration: bool,
+    /// Whether the worker supports full sets of assignments in several messages.
+    pub is_chunked: bool,
+    pub answers_image_queries: bool,
+}
+
+fn origin(wire: &v1::TaskOrigin) -> Result<(TaskId, TaskOrigin), Status> {
+    let service = convert::parse("service_id", &wire.service_id)?;
+    let v1::TaskOrigin { slot, attempt, spec_version, fencing_token, .. } = *wire;
+    let origin = TaskOrigin { service, slot, attempt, spec_version, fencing_token };
+    Ok((convert::parse("task_id", &wire.task_id)?, origin))
+}
+
+impl Hello {
+    pub(super) fn read(wire: v1::Hello) -> Result<Self, Status> {
+        let cluster = match wire.cluster_id.as_str() {
+            "" => None,
+            text => Some(convert::parse("cluster_id", text)?),
+        };
+        Ok(Self {
+            node: convert::parse("node_id", &wire.node_id)?,
+            awaits_registration: wire.awaits_registration,
+            cluster,
+            term: wire.term,
+            name: wire.name,
+            address: wire.address,
+            instance: wire.instance_id,
+            may_be_copy: wire.may_be_copy,
+            labels: wire.labels.into_iter().collect(),
+            inventory: limits::inventory(wire.inventory.unwrap_or_default())?,
+            source_ip: wire.source_ip.parse().ok(),
+            is_chunked: wire.chunked_assignments,
+            answers_image_queries: wire.answers_image_queries,
+            tasks: wire.tasks.into_iter().map(TaskReport::try_from).collect::<Result<_, _>>()?,
+            origins: wire.origins.iter().map(origin).collect::<Result<_, _>>()?,
+            stopping: wire.stopping.iter().map(|id| convert::parse("stopping", id)).collect::<Result<_, _>>()?,
+        })
+    }
+
+    /// The tasks that run and are not being stopped.
+    pub(super) fn running_tasks(&self) -> Vec<TaskId> {
+        let runs = |report: &&TaskReport| report.state == TaskState::Running && !self.stopping.contains(&report.task);
+        self.tasks.iter().filter(runs).map(|report| report.task).collect()
+    }
+}
+
+/// Refuses a worker whose certificate names another node. Managers may relay the hello of any worker.
+pub(super) fn check_certificate(caller: Option<&Caller>, hello: &v1::Hello) -> Result<(), Status> {
+    match caller.and_then(|caller| caller.subject.as_ref()) {
+        Some(subject) if subject.role == Role::Worker && subject.id != hello.node_id => {
+            Err(Status::permission_denied(format!(
+                "node {} uses the certificate of node {}: this data directory is a mix of two",
+                hello.node_id, subject.id
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+impl LeaderSessions {
+    /// Refuses a worker of another cluster, and one that has followed a newer leader.
+    pub(super) fn admit(&self, hello: &Hello) -> Result<(), Status> {
+        let own = self.group.view().read().cluster_id();
+        let own = own.ok_or_else(|| Status::unavailable("the cluster has no id yet"))?;
+        match hello.cluster {
+            Some(other) if other != own => Err(Status::failed_precondition(format!(
+                "this worker belongs to cluster {other}, and this is cluster {own}: give the worker the managers of its \
+                 own cluster, or another data_dir to join this one"
+            ))),
+            _ if hello.term > self.term => Err(Status::unavailable("a newer leader was elected")),
+            _ => Ok(()),
+        }
+    }
+
+    /// Proposes the worker's tasks if the state was restored and cannot know them.
+    pub(super) async fn reconcile_worker(&self, node: NodeId, known_tasks: Vec<KnownTask>) -> Result<(), SessionEnd> {
+        if self.group.view().read().pending_restore().is_none() {
+            return Ok(());
+        }
+        let tasks = known_tasks.len();
+        self.propose_until_decided(node, Action::ReconcileWorker { node, known: known_tasks }).await?;
+        info!(node_id = %node, tasks, "reconciled a worker's tasks with the restored state");
+        Ok(())
+    }
+}
+
+/// The status for a worker whose registration was refused.
+pub(super) fn refusal_status(refusal: &Refusal) -> Status {
+    match refusal {
+        Refusal::NodeNameTaken { .. } => Status::already_exists(refusal.to_string()),
+        Refusal::Invalid { .. } => Status::invalid_argument(refusal.to_string()),
+        _ => Status::failed_precondition(refusal.to_string()),
+    }
+}
+
+/// The tasks in a hello that have not ended, with their origins. Ended tasks are reported before, so that the state
+/// does not take them for running.
+pub(super) fn known_tasks(hello: &Hello) -> Vec<KnownTask> {
+    let live = || hello.tasks.iter().filter(|report| !report.state.is_terminal());
+    let has_containers = live().count() <= MAX_WITH_CONTAINERS;
+    let known_tasks = live().map(|report| KnownTask {
+        task: report.task,
+        origin: hello.origins.get(&report.task).copied(),
+        state: report.state,
+        container_id: report.container_id.clone().filter(|_| has_containers),
+        at_ms: report.at_ms,
+    });
+    known_tasks.collect()
+}

@@ -1,0 +1,274 @@
+//! A worker's session with the leader.
+//!
+//! ```text
+//! hello ─► lock (the older session has ended) ─► RegisterNode, ReportTasks ─► Welcome, Assignments ─► serve
+//! serve: read ─ heartbeats ─► leases              until the worker, a newer session, the removal of the node or the
+//!         └──── reports, inventory ─► propose ─► ack                                        loss of leadership ends it
+//!        changed tasks ─► AssignmentChanges
+//! ```
+//! No message of a node's older session takes effect after a newer session has begun: the newer one waits for the older
+//! one's end, and what the older one had proposed by then comes first in the log.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use goat_core::state::command::{Action, Outcome, TaskReport};
+use goat_proto::v1::{self, manager_message, worker_message};
+use tokio::sync::mpsc;
+use tonic::{Status, Streaming};
+use tracing::{info, warn};
+
+use super::assignment_tracker::AssignmentTracker;
+use super::heartbeats::Heartbeat;
+use super::registration::{self, Hello, refusal_status};
+use super::reports::ReportBatch;
+use super::session_handle::{Agent, PendingChanges, SessionHandle};
+use super::{LeaderSessions, ToWorker, inventory, limits};
+use crate::raft::proposer::Error as ProposeError;
+
+/// Batches of reports that wait to be proposed. When the queue is full, no more messages are read, not even heartbeats.
+/// Usually there are at most four.
+const REPORT_QUEUE: usize = 8;
+
+impl LeaderSessions {
+    fn register_session(
+        &self,
+        agent: Agent,
+        to_worker: ToWorker,
+        assignments: ToWorker,
+    ) -> (Arc<SessionHandle>, Arc<tokio::sync::Mutex<()>>) {
+        let node = agent.node;
+        let mut sessions = self.sessions.lock();
+        sessions.last_number += 1;
+        let entry = Arc::new(SessionHandle::new(sessions.last_number, agent, to_worker, assignments));
+        if let Some(older) = sessions.by_node.insert(node, entry.clone()) {
+            older.end.cancel();
+        }
+        (entry, sessions.session_locks.entry(node).or_default().clone())
+    }
+
+    fn remove_session(&self, entry: &SessionHandle) {
+        let mut sessions = self.sessions.lock();
+        if sessions.by_node.get(&entry.node).is_some_and(|now| now.number == entry.number) {
+            sessions.by_node.remove(&entry.node);
+            sessions.session_locks.remove(&entry.node);
+        }
+    }
+}
+
+/// Runs a session until the worker closes it, a newer session replaces it, or this manager stops leading.
+pub(super) async fn run(
+    active: Arc<LeaderSessions>,
+    hello: Hello,
+    from_worker: Streaming<v1::WorkerMessage>,
+    (to_worker, assignments): (ToWorker, ToWorker),
+) {
+    let agent = Agent {
+        node: hello.node,
+        instance: hello.instance.clone(),
+        address: hello.address.clone(),
+        answers_image_queries: hello.answers_image_queries,
+    };
+    let (entry, session_lock) = active.register_session(agent, to_worker, assignments);
+    let name = hello.name.clone();
+    let session = Session {
+        active: &active,
+        entry: &entry,
+        has_warned: AtomicBool::new(false),
+        is_chunked: hello.is_chunked,
+        inventory: inventory::LatestInventory::new(hello.inventory.clone()),
+    };
+    let end = tokio::select! {
+        end = session.serve(hello, from_worker, session_lock) => end,
+        () = entry.end.cancelled() => SessionEnd::Replaced,
+    };
+    active.remove_session(&entry);
+    match end {
+        SessionEnd::Refused(status) => {
+            warn!(node_id = %entry.node, name, error = status.message(), "refused a worker");
+            let _ = entry.to_worker.try_send(Err(status));
+        }
+        SessionEnd::Lost(problem) => info!(node_id = %entry.node, name, error = problem, "a worker's session ended"),
+        SessionEnd::Replaced => {
+            info!(node_id = %entry.node, name, "a worker's session was replaced by a newer one, or ended with its node")
+        }
+    }
+}
+
+pub(super) enum SessionEnd {
+    Refused(Status),
+    Lost(String),
+    Replaced,
+}
+
+impl From<ProposeError> for SessionEnd {
+    fn from(error: ProposeError) -> Self {
+        Self::Lost(error.to_string())
+    }
+}
+
+pub(super) struct Session<'a> {
+    pub(super) active: &'a Arc<LeaderSessions>,
+    pub(super) entry: &'a Arc<SessionHandle>,
+    /// Whether the log contains a warning about this session's reports.
+    pub(super) has_warned: AtomicBool,
+    /// Whether the worker supports full sets of assignments in several messages.
+    is_chunked: bool,
+    pub(super) inventory: inventory::LatestInventory,
+}
+
+impl Session<'_> {
+    async fn serve(
+        &self,
+        hello: Hello,
+        from_worker: Streaming<v1::WorkerMessage>,
+        session_lock: Arc<tokio::sync::Mutex<()>>,
+    ) -> SessionEnd {
+        let _lock = session_lock.lock().await;
+        let name = hello.name.clone();
+        if hello.awaits_registration
+            && let Err(end) = self.announce_registration().await
+        {
+            return end;
+        }
+        if let Err(end) = self.register(hello).await {
+            return end;
+        }
+        info!(node_id = %self.entry.node, name, "a worker's session began");
+        self.active.registrations.send_modify(|count| *count += 1);
+        self.active.meters.sessions_begun.add(1);
+        let (batches, queued_batches) = mpsc::channel(REPORT_QUEUE);
+        tokio::select! {
+            end = self.read(from_worker, batches) => end,
+            end = self.propose_batches(queued_batches) => end,
+            end = self.update_inventory() => end,
+            end = self.send_assignments() => end,
+            end = self.send_peer_workers() => end,
+            end = self.send_manager_addresses() => end,
+            end = self.send_trust_digest() => end,
+        }
+    }
+
+    /// Confirms to the worker that it has found the leader, once a majority has confirmed that. Otherwise the worker
+    /// tries another manager.
+    async fn announce_registration(&self) -> Result<(), SessionEnd> {
+        self.active.group.confirm_leadership().await?;
+        self.send(manager_message::Message::Registering(v1::Registering {})).await
+    }
+
+    pub(super) async fn send(&self, message: manager_message::Message) -> Result<(), SessionEnd> {
+        let message = self.active.message(message);
+        self.entry.to_worker.send(Ok(message)).await.map_err(|_| SessionEnd::Lost("the worker closed it".into()))
+    }
+
+    async fn register(&self, hello: Hello) -> Result<(), SessionEnd> {
+        let node = hello.node;
+        let known_tasks = registration::known_tasks(&hello);
+        let register = Action::RegisterNode {
+            node,
+            running: hello.running_tasks(),
+            name: hello.name,
+            address: hello.address,
+            labels: hello.labels,
+            inventory: hello.inventory,
+        };
+        if let Outcome::Refused(refusal) = self.active.propose_until_decided(node, register).await?.outcome {
+            self.active.record_name_claim(node, &refusal);
+            return Err(SessionEnd::Refused(refusal_status(&refusal)));
+        }
+        if !hello.tasks.is_empty() {
+            // The worker cannot know which tasks the state has forgotten while it was away, so unknown tasks are not
+            // counted here.
+            self.propose_reports(hello.tasks, |counts| counts.rejected_count()).await?;
+        }
+        self.active.reconcile_worker(node, known_tasks).await?;
+        let cluster = self.active.group.cluster_id().to_string();
+        let policy = &self.active.policy;
+        self.send(manager_message::Message::Welcome(v1::Welcome {
+            cluster_id: cluster,
+            heartbeat_interval_ms: policy.heartbeat_ms as u32,
+            lease_ttl_ms: policy.lease_ttl_ms as u32,
+            managers: self.active.group.member_addresses(),
+        }))
+        .await
+    }
+
+    /// Records a heartbeat. One that is dropped has the same effect as one lost on the network: the next one renews the
+    /// lease.
+    fn record_heartbeat(&self, v1::Heartbeat { sequence, stance, lease_sequence }: v1::Heartbeat) {
+        let entry = self.entry.clone();
+        *entry.stance.lock() = stance;
+        entry.heartbeats.send_modify(|count| *count += 1);
+        // A heartbeat that still waits for its grant is superseded by the newer one.
+        if self.active.heartbeats.put(Heartbeat { entry, sequence, lease_sequence }) {
+            self.active.meters.heartbeats_dropped.add(1);
+        }
+    }
+
+    async fn read(
+        &self,
+        mut from_worker: Streaming<v1::WorkerMessage>,
+        batches: mpsc::Sender<ReportBatch>,
+    ) -> SessionEnd {
+        loop {
+            let message = match from_worker.message().await {
+                Ok(Some(message)) => message.message,
+                Ok(None) => return SessionEnd::Lost("the worker closed it".into()),
+                Err(status) => return SessionEnd::Lost(status.message().to_owned()),
+            };
+            // A message that only newer workers send is ignored.
+            let Some(message) = message else { continue };
+            let batch = match self.handle_message(message) {
+                Ok(Some(batch)) => batch,
+                Ok(None) => continue,
+                Err(status) => return SessionEnd::Refused(status),
+            };
+            if batches.send(batch).await.is_err() {
+                return SessionEnd::Lost("reports are no longer accepted".into());
+            }
+        }
+    }
+
+    /// Returns the reports in a message. Any other message takes effect immediately.
+    fn handle_message(&self, message: worker_message::Message) -> Result<Option<ReportBatch>, Status> {
+        limits::check_message(&message)?;
+        match message {
+            worker_message::Message::Heartbeat(heartbeat) => self.record_heartbeat(heartbeat),
+            worker_message::Message::Reports(batch) => {
+                let reports = batch.reports.into_iter().map(TaskReport::try_from).collect::<Result<_, _>>()?;
+                return Ok(Some(ReportBatch { sequence: batch.sequence, reports }));
+            }
+            worker_message::Message::Inventory(wire) => self.inventory.set(limits::inventory(wire)?),
+            worker_message::Message::Image(answer) => self.active.image_queries.answer(self.entry.node, answer),
+            worker_message::Message::Hello(_) => {
+                return Err(Status::invalid_argument("a session has only one hello"));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Sends the full set of assignments, then the changes.
+    async fn send_assignments(&self) -> SessionEnd {
+        let mut tracker = AssignmentTracker::new(self.entry.node, self.is_chunked);
+        self.entry.mark_all_changed();
+        loop {
+            self.entry.has_changes.notified().await;
+            let PendingChanges { tasks, all } = std::mem::take(&mut *self.entry.pending.lock());
+            let mut batch = {
+                let state = self.active.group.view().read();
+                let trace_links = self.active.group.trace_links();
+                if all { tracker.full(&state, trace_links) } else { tracker.changes(&state, tasks, trace_links) }
+            };
+            loop {
+                let message = match tracker.next_message(&mut batch) {
+                    Ok(Some(message)) => self.active.message(message),
+                    Ok(None) => break,
+                    Err(error) => return SessionEnd::Refused(Status::resource_exhausted(error.to_string())),
+                };
+                if self.entry.assignments.send(Ok(message)).await.is_err() {
+                    return SessionEnd::Lost("the worker closed it".into());
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Access to the leader's sessions for the gRPC services.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use goat_core::lease::LeasePolicy;
+use goat_core::model::NodeId;
+use goat_proto::v1::{self, manager_message};
+use goat_system::task_set::TaskSet;
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::watch;
+use tonic::Status;
+
+use super::heartbeats::PendingHeartbeats;
+use super::image_queries::ImageQueries;
+use super::log_budget::LogBudgets;
+use super::proposal_queue::{self, ProposalQueue};
+use super::{LeaderSessions, LogChunks, indirect_probe, leases, logs, router};
+use crate::duty::Duty;
+use crate::observability::metrics::meters::DispatcherMeters;
+use crate::raft::Group;
+use crate::server::quota::Permit;
+
+/// Gives the gRPC services access to the leader's sessions, if this manager leads. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct SessionManager {
+    active: Arc<RwLock<Option<Arc<LeaderSessions>>>>,
+    meters: Arc<DispatcherMeters>,
+}
+
+impl SessionManager {
+    /// Accepts sessions, as the leader of `term`. Its background tasks belong to `duties`.
+    pub fn activate(&self, group: Group, term: u64, policy: LeasePolicy, duties: &TaskSet) {
+        let active = Arc::new(LeaderSessions {
+            group,
+            term,
+            policy,
+            sessions: Mutex::default(),
+            registrations: watch::Sender::new(0),
+            heartbeats: PendingHeartbeats::default(),
+            log_budgets: LogBudgets::default(),
+            proposals: ProposalQueue::default(),
+            lease_queries: Mutex::default(),
+            name_claims: Mutex::default(),
+            logs: logs::Broker::default(),
+            image_queries: ImageQueries::default(),
+            tasks: duties.child("sessions"),
+            meters: self.meters.clone(),
+        });
+        let ((prober, probes), (result_sender, results)) = (indirect_probe::channel(), proposal_queue::channel());
+        duties.spawn_duty(Duty::IndirectProbe, indirect_probe::run(active.clone(), prober));
+        duties.spawn_duty(Duty::ProposalQueue, proposal_queue::run(active.clone(), result_sender));
+        duties.spawn_duty(Duty::Leases, leases::run(active.clone(), probes, results));
+        duties.spawn_duty(Duty::Router, router::run(active.clone()));
+        *self.active.write() = Some(active);
+    }
+
+    /// Accepts no more sessions and ends the present ones; their workers get the new leader's address.
+    pub async fn deactivate(&self, grace: Duration) {
+        let active = self.active.write().take();
+        if let Some(active) = active {
+            active.tasks.stop(grace).await;
+        }
+    }
+
+    /// The dispatcher's metrics.
+    pub fn meters(&self) -> &DispatcherMeters {
+        &self.meters
+    }
+
+    /// Number of workers that have a session with this manager as leader.
+    pub fn sessions(&self) -> usize {
+        self.active().map_or(0, |active| active.sessions.lock().by_node.len())
+    }
+
+    pub(super) fn active(&self) -> Option<Arc<LeaderSessions>> {
+        self.active.read().clone()
+    }
+
+    fn leading(&self) -> Result<Arc<LeaderSessions>, Status> {
+        self.active().ok_or_else(|| Status::unavailable("this manager does not lead any more"))
+    }
+
+    /// Reserves one of the streams that a worker may have open; this manager must lead.
+    pub fn reserve_stream(&self, node: NodeId) -> Result<Permit, Status> {
+        self.leading()?.reserve_stream(node)
+    }
+
+    /// Sends a request to a worker over its session; this manager must lead.
+    pub async fn send(&self, node: NodeId, message: manager_message::Message) -> Result<(), Status> {
+        let active = self.leading()?;
+        let session = active.session_of(node);
+        let session = session.ok_or_else(|| Status::unavailable("the task's worker is not connected to the leader"))?;
+        let sent = session.to_worker.send(Ok(active.message(message))).await;
+        sent.map_err(|_| Status::unavailable("the task's worker has disconnected"))
+    }
+
+    /// A task's output from its worker; this manager must lead.
+    pub async fn logs(&self, node: NodeId, wanted: v1::LogsWanted) -> Result<LogChunks, Status> {
+        self.leading()?.open_logs(node, wanted).await
+    }
+
+    /// Returns the digest that the tag of an image has in its registry; this manager must lead.
+    pub async fn resolve_image(&self, image: &str) -> Result<v1::ResolveImageReply, Status> {
+        self.leading()?.resolve_image(image).await
+    }
+}

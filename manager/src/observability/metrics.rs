@@ -1,0 +1,203 @@
+//! Collects a manager's metrics: counters that are updated continuously ([`meters`], [`rpc`]), and values that are
+//! computed for each request.
+//!
+//! This module scans no data that grows with history: an index of the state counts the tasks. Pending tasks and workers
+//! are scanned; nodes are examined for the reasons of at most [`MAX_EXPLAINED_SPECS`] specs. The metrics of the state
+//! are computed once for all requests within [`CACHE_TTL`], in steps that each lock the state for a short time.
+
+pub mod meters;
+pub mod names;
+pub mod rpc;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use goat_core::model::{Availability, NodeState, TaskState};
+use goat_core::scheduler::pending::PendingCounter;
+use goat_observe::MetricWriter;
+use goat_observe::metric::{MetricSource, register};
+use goat_observe::process::ThisProcess;
+use goat_proto::convert::WireEnum as _;
+use goat_raft_store::FamilyStats;
+use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
+
+use crate::leader::dispatcher::SessionManager;
+use crate::raft::Group;
+use crate::raft::group_cell::GroupCell;
+use crate::raft::machine::View;
+use rpc::RpcMetrics;
+
+/// Number of specs for which the reason of their pending tasks is determined.
+const MAX_EXPLAINED_SPECS: usize = 20;
+
+/// Pending tasks counted while the state is locked once, at about 100 ns each.
+const TASKS_PER_LOCK: usize = 10_000;
+/// Time for which the metrics of the state are reused, so that frequent requests cause no more work than this.
+/// Monitoring usually asks every 15 s.
+const CACHE_TTL: Duration = Duration::from_secs(1);
+
+/// The registry with all metrics of a manager.
+pub fn registry(group_cell: GroupCell, sessions: SessionManager, rpcs: RpcMetrics) -> Registry {
+    let mut registry = Registry::default();
+    register(&mut registry, Manager { group_cell, sessions, state_metrics: Mutex::default() });
+    register(&mut registry, rpcs);
+    register(&mut registry, ThisProcess);
+    registry
+}
+
+/// All metrics except those of RPCs and of the process.
+#[derive(Debug)]
+struct Manager {
+    group_cell: GroupCell,
+    sessions: SessionManager,
+    /// Held during the computation, so that concurrent requests share its result.
+    state_metrics: Mutex<Option<(Instant, StateMetrics)>>,
+}
+
+impl MetricSource for Manager {
+    fn write_metrics(&self, writer: &mut MetricWriter<'_>) -> fmt::Result {
+        writer.write_labeled(&names::BUILD, [(["goat-manager", env!("CARGO_PKG_VERSION")], true)])?;
+        show_dispatcher(&self.sessions, writer)?;
+        // Before Raft runs there are no other metrics.
+        let Some(group) = self.group_cell.group() else { return Ok(()) };
+        show_raft(&group, writer)?;
+        show_store(&group, writer)?;
+        show_planner(&group, writer)?;
+        self.state_metrics(group.view()).write_metrics(writer)
+    }
+}
+
+impl Manager {
+    fn state_metrics(&self, view: &View) -> StateMetrics {
+        let mut last = self.state_metrics.lock();
+        if let Some((made_at, state_metrics)) = &*last
+            && made_at.elapsed() < CACHE_TTL
+        {
+            return state_metrics.clone();
+        }
+        let state_metrics = StateMetrics::of(view);
+        *last = Some((Instant::now(), state_metrics.clone()));
+        state_metrics
+    }
+}
+
+fn show_raft(group: &Group, writer: &mut MetricWriter<'_>) -> fmt::Result {
+    let meters = group.meters();
+    let leader = group.leader();
+    let members = group.members();
+    writer.write(&names::RAFT_SILENCE_LIMIT, group.silence_limit().unwrap_or_default().as_secs_f64())?;
+    writer.write(&names::RAFT_IS_LEADER, leader.as_ref().is_some_and(|leader| leader.is_self))?;
+    writer.write(&names::RAFT_HAS_LEADER, leader.is_some())?;
+    if let Some(age_ms) = group.staleness_ms() {
+        writer.write(&names::RAFT_CONTACT_AGE, age_ms as f64 / 1_000.0)?;
+    }
+    let voters = members.iter().filter(|member| member.is_voter).count();
+    writer.write_labeled(&names::RAFT_MEMBERS, [(["voter"], voters), (["learner"], members.len() - voters)])?;
+    writer.write(&names::RAFT_MISSED_PEERS, group.unreachable_peers().len())?;
+    writer.write(&names::RAFT_LEADER_CHANGES, meters.leader_changes.get())?;
+    writer.write_labeled(&names::RAFT_PROPOSALS, meters.proposals.rows())?;
+    writer.write_histogram(&names::RAFT_COMMIT_SECONDS, &meters.commit)?;
+
+    let reached = members.iter().map(|member| (member, group.link_stats(member.id)));
+    let reached = reached.filter(|(member, link)| member.id != group.id() && link.is_reached);
+    let round_trips = reached.map(|(member, link)| ([member.name.clone()], link.round_trip_us as f64 / 1e6));
+    writer.write_labeled(
+        &names::RAFT_PEER_ROUND_TRIP,
+        round_trips.filter(|_| leader.as_ref().is_some_and(|leader| leader.is_self)),
+    )?;
+    writer.write(&names::RAFT_FSYNC, group.store().sync_time().as_secs_f64())?;
+    let metrics = group.with_metrics(Clone::clone);
+    let index = |id: &Option<_>| id.as_ref().map_or(0, openraft::LogId::index);
+    let (last, applied) = (metrics.last_log_index.unwrap_or(0), index(&metrics.last_applied));
+    let committed = index(&metrics.cluster_committed);
+    writer.write(&names::RAFT_TERM, metrics.current_term)?;
+    writer.write(&names::RAFT_ELECTIONS, metrics.current_term.saturating_sub(meters.first_term))?;
+    writer.write(&names::RAFT_LAST_LOG_INDEX, last)?;
+    writer.write(&names::RAFT_COMMITTED_INDEX, committed)?;
+    writer.write(&names::RAFT_APPLIED_INDEX, applied)?;
+    writer.write(&names::RAFT_APPLY_LAG, committed.saturating_sub(applied))?;
+    let matched = metrics.replication.iter().flatten().filter(|(id, _)| **id != group.id());
+    let peers = matched.map(|(id, matched)| {
+        let name =
+            members.iter().find(|member| member.id == *id).map_or_else(|| id.to_string(), |member| member.name.clone());
+        ([name], last.saturating_sub(index(matched)))
+    });
+    writer.write_labeled(&names::RAFT_PEER_LAG, peers)?;
+    writer.write(&names::RAFT_SNAPSHOT_INDEX, index(&metrics.snapshot))
+}
+
+fn show_store(group: &Group, writer: &mut MetricWriter<'_>) -> fmt::Result {
+    let (ends, stats) = (group.store().ends(), group.store().stats());
+    let of_each =
+        |value: fn(&FamilyStats) -> u64| stats.families.iter().map(move |family| ([family.name], value(family)));
+    // The index after the last purged entry, if any entry was purged.
+    let begin = ends.purged.map_or(0, |id| id.index + 1);
+    let end = ends.last.map_or(begin, |id| id.index + 1);
+    writer.write(&names::RAFT_LOG_ENTRIES, end.saturating_sub(begin))?;
+    writer.write(&names::RAFT_SNAPSHOT_BYTES, stats.snapshot_bytes)?;
+    writer.write_labeled(&names::STORE_FILES, of_each(|family| family.files_bytes))?;
+    writer.write_labeled(&names::STORE_LIVE, of_each(|family| family.live_bytes))?;
+    writer.write_labeled(&names::STORE_MEMTABLES, of_each(|family| family.memtables_bytes))?;
+    writer.write_labeled(&names::STORE_PENDING_COMPACTION, of_each(|family| family.pending_compaction_bytes))?;
+    writer.write(&names::STORE_BLOCK_CACHE, stats.block_cache_bytes)?;
+    writer.write(&names::STORE_COMPACTIONS, stats.running_compactions)?;
+    writer.write(&names::STORE_ERRORS, stats.background_errors)?;
+    writer.write(&names::STORE_STOPPED, stats.is_write_stopped)
+}
+
+fn show_planner(group: &Group, writer: &mut MetricWriter<'_>) -> fmt::Result {
+    let meters = group.meters();
+    writer.write(&names::PLANS, meters.plans.get())?;
+    writer.write_labeled(&names::PLAN_STEPS, meters.steps.rows())?;
+    writer.write_histogram(&names::PLAN_SECONDS, &meters.plan)?;
+    writer.write(&names::PLANNER_RESTARTS, meters.planner_restarts.get())?;
+    writer.write(&names::PLANNER_PANICS, meters.planner_panics.load(Ordering::Relaxed))
+}
+
+fn show_dispatcher(sessions: &SessionManager, writer: &mut MetricWriter<'_>) -> fmt::Result {
+    let meters = sessions.meters();
+    writer.write(&names::SESSIONS, sessions.sessions())?;
+    writer.write(&names::SESSIONS_BEGUN, meters.sessions_begun.get())?;
+    writer.write(&names::GRANTS, meters.grants.get())?;
+    writer.write(&names::HEARTBEATS_DROPPED, meters.heartbeats_dropped.get())?;
+    writer.write(&names::REPORTS, meters.reports.get())?;
+    writer.write_labeled(&names::SILENCES, meters.silences.rows())
+}
+
+/// The metrics of the applied state.
+#[derive(Debug, Clone)]
+struct StateMetrics {
+    services: usize,
+    tasks: Vec<(TaskState, usize)>,
+    nodes: Vec<(NodeState, usize)>,
+    draining: usize,
+    pending: BTreeMap<&'static str, usize>,
+}
+
+impl StateMetrics {
+    fn of(view: &View) -> Self {
+        let mut census = PendingCounter::new(view.now_ms(), MAX_EXPLAINED_SPECS);
+        while census.count_next(&view.read(), TASKS_PER_LOCK) {}
+        let state = view.read();
+        let counts = state.tasks_by_state();
+        let of_state = |wanted: &NodeState| state.nodes().filter(|node| node.state == *wanted).count();
+        Self {
+            services: state.services().len(),
+            tasks: TaskState::ALL.iter().map(|of| (*of, counts.get(of).copied().unwrap_or(0))).collect(),
+            nodes: NodeState::ALL.iter().map(|wanted| (*wanted, of_state(wanted))).collect(),
+            draining: state.nodes().filter(|node| node.availability == Availability::Drain).count(),
+            pending: census.finish(),
+        }
+    }
+
+    fn write_metrics(&self, writer: &mut MetricWriter<'_>) -> fmt::Result {
+        writer.write(&names::SERVICES, self.services)?;
+        writer.write_labeled(&names::TASKS, self.tasks.iter().map(|(state, count)| ([state.wire_name()], *count)))?;
+        writer.write_labeled(&names::NODES, self.nodes.iter().map(|(state, count)| ([state.wire_name()], *count)))?;
+        writer.write(&names::NODES_DRAINING, self.draining)?;
+        writer.write_labeled(&names::PENDING, self.pending.iter().map(|(reason, count)| ([*reason], *count)))
+    }
+}

@@ -1,0 +1,176 @@
+//! Selects the runtime of a cluster's workers, and finds the Docker daemon.
+
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bollard::{BollardRequest, Docker};
+use hyper::Uri;
+use serde::{Deserialize, Serialize};
+
+use super::layout::{Layout, Member};
+use crate::error::Error;
+
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
+const MIN_API: (u32, u32) = (1, 41);
+const CALL_SECS: u64 = 60;
+/// The socket of the system's daemon.
+const SYSTEM_SOCKET: &str = "/var/run/docker.sock";
+const DOCKER_HOST: &str = "DOCKER_HOST";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RuntimeKind {
+    Docker,
+    Process,
+}
+
+impl RuntimeKind {
+    /// The name used on command lines and in specs.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Docker => "docker",
+            Self::Process => "process",
+        }
+    }
+}
+
+/// Returns the Unix socket of the Docker daemon that this user's docker client would use: the one in DOCKER_HOST;
+/// otherwise the system's, or the user's own (rootless Docker) if only that one responds.
+pub fn docker_socket() -> Result<PathBuf, Error> {
+    let runtime_dir = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
+    socket_of(std::env::var(DOCKER_HOST).ok().as_deref(), runtime_dir.as_deref(), |socket| {
+        UnixStream::connect(socket).is_ok()
+    })
+}
+
+fn socket_of(
+    host: Option<&str>,
+    runtime_dir: Option<&Path>,
+    answers: impl Fn(&Path) -> bool,
+) -> Result<PathBuf, Error> {
+    if let Some(host) = host.filter(|host| !host.is_empty()) {
+        let path = Path::new(host.strip_prefix("unix://").unwrap_or(host));
+        // Same rule as for the workers' option `docker_host`.
+        return if path.is_absolute() {
+            Ok(path.to_owned())
+        } else {
+            Err(Error::failed(format!(
+                "{DOCKER_HOST}={host}: workers can only use Docker through a Unix socket; set it to unix:///PATH, unset it, \
+                 or use --runtime process"
+            )))
+        };
+    }
+    let (system, own) = (PathBuf::from(SYSTEM_SOCKET), runtime_dir.map(|dir| dir.join("docker.sock")));
+    // Connections are only tested if there are two candidates, since connecting to a hanging daemon may block.
+    Ok(own.filter(|own| answers(own) && !answers(&system)).unwrap_or(system))
+}
+
+/// Returns a client for the daemon at [`docker_socket`]. It connects on first use.
+pub fn docker() -> Result<Docker, Error> {
+    docker_at(&docker_socket()?)
+}
+
+/// Returns a client for the daemon that the worker uses.
+pub fn docker_of(layout: &Layout, worker: Member) -> Result<Docker, Error> {
+    layout.docker_socket(worker).map_or_else(docker, |socket| docker_at(&socket))
+}
+
+fn docker_at(socket: &Path) -> Result<Docker, Error> {
+    let socket = socket.display().to_string();
+    let client = Docker::connect_with_unix(&socket, CALL_SECS, bollard::API_DEFAULT_VERSION);
+    Ok(client.map_err(Error::docker("connect"))?.with_request_modifier(unversioned))
+}
+
+/// Removes the API version from the path of a request, so that the daemon uses its newest version. bollard 0.21.1 sends
+/// no version, but a later release may send one that the daemon does not support.
+fn unversioned(mut request: BollardRequest) -> BollardRequest {
+    let mut parts = request.uri().clone().into_parts();
+    let path = parts.path_and_query.as_ref().and_then(|path| without_version(path.as_str()));
+    if let Some(Ok(path)) = path.map(str::parse) {
+        parts.path_and_query = Some(path);
+        if let Ok(uri) = Uri::from_parts(parts) {
+            *request.uri_mut() = uri;
+        }
+    }
+    request
+}
+
+/// Returns `/info` for `/v1.41/info`, or `None` if the path has no version.
+fn without_version(path: &str) -> Option<&str> {
+    let rest = path.strip_prefix("/v")?;
+    let end = rest.find('/')?;
+    let (major, minor) = rest[..end].split_once('.')?;
+    [major, minor].iter().all(|number| number.parse::<u32>().is_ok()).then(|| &rest[end..])
+}
+
+/// Checks whether containers can run on this machine. The error is the reason why not.
+pub async fn probe() -> Result<String, String> {
+    let socket = docker_socket().map_err(|error| error.to_string())?;
+    let client = docker_at(&socket).map_err(|error| error.to_string())?;
+    let at = socket.display();
+    let version = match tokio::time::timeout(PING_TIMEOUT, client.version()).await {
+        Ok(Ok(version)) => version,
+        Ok(Err(error)) => return Err(format!("the docker daemon at {at} does not respond ({error})")),
+        Err(_) => {
+            return Err(format!("the docker daemon at {at} does not respond within {} s", PING_TIMEOUT.as_secs()));
+        }
+    };
+    let api = version.api_version.unwrap_or_default();
+    let parsed = api.split_once('.').and_then(|(major, minor)| Some((major.parse().ok()?, minor.parse().ok()?)));
+    match parsed {
+        Some(found) if found >= MIN_API => {
+            Ok(format!("docker {} with API {api} at {at}", version.version.unwrap_or_default()))
+        }
+        _ => Err(format!(
+            "the docker daemon at {at} has API {api}, but {}.{} or later is required",
+            MIN_API.0, MIN_API.1
+        )),
+    }
+}
+
+/// Selects the runtime and returns it with the reason. `asked` is `None` if any runtime is acceptable.
+pub async fn choose(asked: Option<RuntimeKind>) -> Result<(RuntimeKind, String), Error> {
+    match asked {
+        Some(RuntimeKind::Process) => Ok((RuntimeKind::Process, "process, as requested".into())),
+        Some(RuntimeKind::Docker) => match probe().await {
+            Ok(why) => Ok((RuntimeKind::Docker, format!("docker, as requested: {why}"))),
+            Err(why) => Err(Error::failed(format!("{why}; start docker, or use --runtime process"))),
+        },
+        None => Ok(match probe().await {
+            Ok(why) => (RuntimeKind::Docker, format!("docker: {why}")),
+            Err(why) => (RuntimeKind::Process, format!("process (without isolation): {why}")),
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_selected_daemon_is_the_one_that_the_docker_client_uses() {
+        let own = Path::new("/run/user/1000");
+        let socket = |host, answering: &str| {
+            socket_of(host, Some(own), |socket| socket == Path::new(answering)).map(|path| path.display().to_string())
+        };
+        assert_eq!(socket(None, SYSTEM_SOCKET).expect("found"), SYSTEM_SOCKET);
+        assert_eq!(socket(None, "/run/user/1000/docker.sock").expect("found"), "/run/user/1000/docker.sock");
+        assert_eq!(socket(None, "").expect("found"), SYSTEM_SOCKET);
+        assert_eq!(socket(Some(""), SYSTEM_SOCKET).expect("found"), SYSTEM_SOCKET);
+        assert_eq!(socket(Some("unix:///run/d.sock"), SYSTEM_SOCKET).expect("named"), "/run/d.sock");
+        assert_eq!(socket(Some("/run/d.sock"), SYSTEM_SOCKET).expect("named"), "/run/d.sock");
+        for host in ["tcp://10.0.0.1:2375", "ssh://host", "unix://relative"] {
+            let error = socket(Some(host), SYSTEM_SOCKET).expect_err("not a socket").to_string();
+            assert!(error.contains(host) && error.contains("--runtime process"), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_api_version_is_removed_from_request_paths() {
+        assert_eq!(without_version("/v1.53/containers/json?all=true"), Some("/containers/json?all=true"));
+        assert_eq!(without_version("/volumes/v1.5/x"), None);
+        assert_eq!(without_version("/version"), None);
+        assert_eq!(without_version("/v1.x/y"), None);
+    }
+}

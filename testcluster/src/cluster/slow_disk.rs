@@ -1,0 +1,74 @@
+//! Simulates slow disks: a preloaded library delays every sync of a manager.
+//!
+//! Each manager has a file of eight bytes with the current delay, so that it can be changed while the manager runs.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::layout::{Layout, Member};
+use crate::error::Error;
+
+const LIBRARY: &str = "examples/libslow_disk.so";
+/// Name of the directory below the cluster's directory.
+pub const DIR: &str = "disks";
+/// Longer delays would make members appear dead with any settings.
+pub const MAX_DELAY: Duration = Duration::from_secs(10);
+
+fn delay_file(layout: &Layout, manager: Member) -> PathBuf {
+    layout.dir.join(DIR).join(manager.name())
+}
+
+/// Returns the path of the library, which cargo builds next to the other programs.
+pub fn library(binaries: &Path) -> Result<PathBuf, Error> {
+    let path = binaries.join(LIBRARY);
+    if path.is_file() {
+        return Ok(path);
+    }
+    Err(Error::failed(format!(
+        "{} is missing; build it with `cargo build -p goat-testcluster --example slow_disk`",
+        path.display()
+    )))
+}
+
+/// Creates the delay file of a manager, without a delay. Returns the environment variables that load the library.
+/// `preloaded` is loaded before it.
+pub fn prepare(
+    layout: &Layout,
+    binaries: &Path,
+    manager: Member,
+    preloaded: Option<&str>,
+) -> Result<Vec<(String, String)>, Error> {
+    let library = library(binaries)?.display().to_string();
+    let dir = layout.dir.join(DIR);
+    std::fs::create_dir_all(&dir).map_err(Error::io("make", &dir))?;
+    set(layout, manager, Duration::ZERO)?;
+    let preload = preloaded.map_or_else(|| library.clone(), |others| format!("{others}:{library}"));
+    let file = delay_file(layout, manager).display().to_string();
+    Ok(vec![("LD_PRELOAD".to_owned(), preload), ("SLOW_DISK".to_owned(), file)])
+}
+
+/// Sets the delay of each sync of the manager; zero removes it.
+pub fn set(layout: &Layout, manager: Member, delay: Duration) -> Result<(), Error> {
+    if delay > MAX_DELAY {
+        return Err(Error::usage(format!(
+            "a disk delay of {} ms exceeds the maximum of {} ms",
+            delay.as_millis(),
+            MAX_DELAY.as_millis()
+        )));
+    }
+    let us = u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
+    let path = delay_file(layout, manager);
+    // Written in place: the manager has it mapped.
+    let write = || {
+        use std::os::unix::fs::FileExt as _;
+        let file = std::fs::OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
+        file.write_all_at(&us.to_ne_bytes(), 0)
+    };
+    write().map_err(Error::io("write", &path))
+}
+
+/// Returns the delay of each sync of the manager, or `None` if the cluster was started without the library.
+pub fn get(layout: &Layout, manager: Member) -> Option<Duration> {
+    let bytes = std::fs::read(delay_file(layout, manager)).ok()?;
+    Some(Duration::from_micros(u64::from_ne_bytes(bytes.try_into().ok()?)))
+}

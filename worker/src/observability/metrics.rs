@@ -1,0 +1,144 @@
+//! A worker's metrics: counters that are updated during operation ([`Meters`]), and values that are read on request.
+
+pub mod names;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use goat_core::model::{Driver, Inventory, TaskState};
+use goat_observe::MetricWriter;
+use goat_observe::metric::{LabeledCounters, MetricSource, long_duration_histogram, register};
+use goat_observe::process::ThisProcess;
+use goat_proto::convert::WireEnum as _;
+use parking_lot::Mutex;
+use prometheus_client::metrics::histogram::Histogram;
+use prometheus_client::registry::Registry;
+use tokio::sync::watch;
+
+use crate::lease::Lease;
+use crate::persistence::outbox::Outbox;
+use crate::resources::inventory::{CONDITIONS, NodeHealth};
+
+/// Counters, updated by the code that does the work.
+#[derive(Debug)]
+pub struct Meters {
+    sessions: AtomicU64,
+    /// The leader's address during a session.
+    leader: Mutex<Option<String>>,
+    lease_expiries: AtomicU64,
+    tasks: Mutex<BTreeMap<TaskState, usize>>,
+    starts: LabeledCounters<3>,
+    start: Histogram,
+    pulls: LabeledCounters<2>,
+    pull: Histogram,
+}
+
+impl Default for Meters {
+    fn default() -> Self {
+        Self {
+            sessions: AtomicU64::new(0),
+            leader: Mutex::default(),
+            lease_expiries: AtomicU64::new(0),
+            tasks: Mutex::default(),
+            starts: LabeledCounters::new(["started", "failed", "stopped"]),
+            start: long_duration_histogram(),
+            pulls: LabeledCounters::new(["done", "failed"]),
+            pull: long_duration_histogram(),
+        }
+    }
+}
+
+impl Meters {
+    /// Records a new session with a leader.
+    pub fn session_began(&self, leader: &str) {
+        self.sessions.fetch_add(1, Ordering::Relaxed);
+        *self.leader.lock() = Some(leader.to_owned());
+    }
+
+    pub fn session_ended(&self) {
+        *self.leader.lock() = None;
+    }
+
+    /// The leader's address during a session.
+    pub fn leader(&self) -> Option<String> {
+        self.leader.lock().clone()
+    }
+
+    pub fn lease_expired(&self) {
+        self.lease_expiries.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Records the number of tracked tasks in each state.
+    pub fn tasks(&self, by_state: BTreeMap<TaskState, usize>) {
+        *self.tasks.lock() = by_state;
+    }
+
+    /// Records that a task was started, or ended before that; `state` is then its final state.
+    pub fn start_finished(&self, state: TaskState, took: Duration) {
+        match state {
+            TaskState::Stopped => self.starts.add("stopped", 1),
+            TaskState::Failed | TaskState::Rejected => self.starts.add("failed", 1),
+            _ => {
+                self.starts.add("started", 1);
+                self.start.observe(took.as_secs_f64());
+            }
+        }
+    }
+
+    pub fn pull_finished(&self, is_done: bool, took: Duration) {
+        self.pulls.add(if is_done { "done" } else { "failed" }, 1);
+        self.pull.observe(took.as_secs_f64());
+    }
+}
+
+/// The sources of the metrics.
+#[derive(Debug, Clone)]
+pub struct MetricSources {
+    pub meters: Arc<Meters>,
+    pub lease: Arc<Lease>,
+    pub outbox: Arc<Outbox>,
+    pub health: watch::Receiver<NodeHealth>,
+    pub inventory: watch::Receiver<Inventory>,
+    /// The enabled runtimes.
+    pub runtimes: Vec<Driver>,
+}
+
+/// Returns a registry with all metrics of a worker.
+pub fn registry(sources: MetricSources) -> Registry {
+    let mut registry = Registry::default();
+    register(&mut registry, sources);
+    register(&mut registry, ThisProcess);
+    registry
+}
+
+impl MetricSource for MetricSources {
+    fn write_metrics(&self, writer: &mut MetricWriter<'_>) -> fmt::Result {
+        let meters = &self.meters;
+        writer.write_labeled(&names::BUILD, [(["goat-worker", env!("CARGO_PKG_VERSION")], true)])?;
+        writer.write(&names::SESSION_UP, meters.leader.lock().is_some())?;
+        writer.write(&names::SESSIONS, meters.sessions.load(Ordering::Relaxed))?;
+        writer.write(&names::LEASE_REMAINING, self.lease.remaining_ms() as f64 / 1_000.0)?;
+        writer.write(&names::LEASE_EXPIRIES, meters.lease_expiries.load(Ordering::Relaxed))?;
+        writer.write(&names::UNACKED_REPORTS, self.outbox.unacked())?;
+        let tasks = meters.tasks.lock().clone();
+        let of_state = |state: &TaskState| ([state.wire_name()], tasks.get(state).copied().unwrap_or(0));
+        writer.write_labeled(&names::TASKS, TaskState::ALL.iter().map(of_state))?;
+        writer.write_labeled(&names::STARTS, meters.starts.rows())?;
+        writer.write_histogram(&names::START_SECONDS, &meters.start)?;
+        writer.write_labeled(&names::PULLS, meters.pulls.rows())?;
+        writer.write_histogram(&names::PULL_SECONDS, &meters.pull)?;
+
+        let health = self.health.borrow().clone();
+        let up = self.runtimes.iter().map(|driver| ([driver.wire_name()], !health.runtimes_down.contains(driver)));
+        writer.write_labeled(&names::RUNTIME_UP, up)?;
+        writer.write(&names::WATCHDOG_UP, !health.is_watchdog_down)?;
+        let inventory = self.inventory.borrow().clone();
+        let holds = |word: &str| inventory.conditions.contains(word);
+        writer.write_labeled(&names::CONDITION, CONDITIONS.map(|condition| ([condition], holds(condition))))?;
+        writer.write(&names::DISK_FREE, inventory.disk_free_bytes)?;
+        writer.write(&names::IMAGES, inventory.images.len())
+    }
+}

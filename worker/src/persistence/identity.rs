@@ -1,0 +1,330 @@
+//! This worker's identity and the data directory, which is locked while the agent runs.
+//!
+//! | file | contents | written |
+//! | --- | --- | --- |
+//! | `lock` | locked by the running agent | never |
+//! | `node.json` | node id, cluster id | once, and again when the worker first joins |
+//! | `place.json` | where the directory was when managers accepted this worker | when that changes |
+//! | `session.json` | highest accepted term with the authorities trusted then, addresses of managers and other workers | on each change, synced |
+//! | `lease.json` | the lease's deadline and the machine's boot | with each grant, unsynced |
+//! | `fence/ID.json` | running leased tasks, for the watchdog (`fence`) | before each start, unsynced |
+//! | `watchdog.lock` | locked by the watchdog; its process and Docker's socket | by each watchdog |
+//! | `tasks/ID.json` | the journal (`journal`) | when a task runs, and when it ends |
+//! | `tasks/ID.gone` | tombstones of the journal | when a task is removed |
+//! | `process/ID/` | tasks of the process runtime (`runtime::process`) | |
+//!
+//! The place of the data directory. An agent at another place may be a copy, whose original still runs.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use goat_core::model::{ClusterId, NodeId};
+use goat_system::clock;
+use nix::errno::Errno;
+use nix::fcntl::{Flock, FlockArg};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::durable;
+
+/// The watchdog locks the file for a moment when it checks whether an agent is running.
+const LOCK_TRIES: u32 = 30;
+const LOCK_WAIT: Duration = Duration::from_millis(10);
+
+/// Why the data directory cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    File(#[from] durable::Error),
+    #[error("another goat-worker is running with the data directory {path}; stop it, or set another data_dir")]
+    InUse { path: PathBuf },
+    #[error("cannot lock {path}: {source}")]
+    Lock { path: PathBuf, source: io::Error },
+    #[error(
+        "this worker belongs to cluster {own}, but the manager to cluster {other}; use the data_dir of that cluster"
+    )]
+    OtherCluster { own: ClusterId, other: ClusterId },
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct NodeFile {
+    node_id: NodeId,
+    cluster_id: Option<ClusterId>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct SessionFile {
+    term: u64,
+    /// The authorities that were trusted when `term` was accepted.
+    #[serde(default)]
+    authorities: Vec<String>,
+    managers: Vec<String>,
+    #[serde(default)]
+    workers: Vec<PeerWorker>,
+}
+
+/// Another worker, to ask if no manager answers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerWorker {
+    pub node: NodeId,
+    /// `HOST:PORT` on which its agent listens.
+    pub address: String,
+}
+
+impl SessionFile {
+    /// The highest term accepted while these authorities were trusted. Other terms do not count: after a rotation of
+    /// the authority, a term may have been named by a manager whose certificate is not valid any more. That manager
+    /// could otherwise exclude this worker from its cluster permanently.
+    fn highest_term(&self, authorities: &[String]) -> u64 {
+        if self.authorities == authorities { self.term } else { 0 }
+    }
+}
+
+#[derive(Debug)]
+struct State {
+    node: NodeFile,
+    session: SessionFile,
+    /// The directory's place when managers last accepted this worker.
+    accepted_place: Option<Place>,
+}
+
+/// The open data directory. Methods that change something write it to disk before they return. They block for that time
+/// (usually well below a millisecond), but are called rarely.
+#[derive(Debug)]
+pub struct Identity {
+    root: PathBuf,
+    place: Place,
+    state: Mutex<State>,
+    _lock: Flock<File>,
+}
+
+impl Identity {
+    /// Opens or creates the data directory, and locks it until the result is dropped.
+    pub fn open(root: &Path) -> Result<Self, Error> {
+        durable::make_dir(root)?;
+        durable::make_dir(&root.join("tasks"))?;
+        let lock = lock(root)?;
+        let node_path = root.join("node.json");
+        let node = match durable::read(&node_path)? {
+            Some(node) => node,
+            None => {
+                let node = NodeFile { node_id: NodeId::from_bits(rand::random()), cluster_id: None };
+                durable::write(&node_path, &node)?;
+                node
+            }
+        };
+        let session = durable::read(&root.join("session.json"))?.unwrap_or_default();
+        let accepted_place = durable::read(&root.join("place.json"))?;
+        let state = Mutex::new(State { node, session, accepted_place });
+        Ok(Self { root: root.to_owned(), place: Place::of(root)?, state, _lock: lock })
+    }
+
+    pub fn root(&self) -> &Path {
+        &self.root
+    }
+
+    pub fn node_id(&self) -> NodeId {
+        self.state.lock().node.node_id
+    }
+
+    /// `None` until the worker has joined a cluster.
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.state.lock().node.cluster_id
+    }
+
+    /// Joins the cluster on the first call; later calls check that it is the same.
+    pub fn join(&self, cluster: ClusterId) -> Result<(), Error> {
+        let mut state = self.state.lock();
+        match state.node.cluster_id {
+            Some(own) if own == cluster => Ok(()),
+            Some(own) => Err(Error::OtherCluster { own, other: cluster }),
+            None => {
+                let node = NodeFile { cluster_id: Some(cluster), ..state.node.clone() };
+                durable::write(&self.root.join("node.json"), &node)?;
+                state.node = node;
+                Ok(())
+            }
+        }
+    }
+
+    /// Whether the data directory may be a copy: managers have accepted this worker only while the directory was at
+    /// another place, or before the machine's last boot.
+    pub fn may_be_copy(&self) -> bool {
+        self.state.lock().accepted_place.as_ref() != Some(&self.place)
+    }
+
+    /// Records that managers have accepted this worker with the directory at its present place.
+    pub fn confirm_place(&self) -> Result<(), Error> {
+        let mut state = self.state.lock();
+        if state.accepted_place.as_ref() != Some(&self.place) {
+            // The memory is updated first: a full disk affects only the next agent.
+            state.accepted_place = Some(self.place.clone());
+            durable::write(&self.root.join("place.json"), &self.place)?;
+        }
+        Ok(())
+    }
+
+    /// The highest term accepted so far while `authorities` were trusted.
+    pub fn term(&self, authorities: &[String]) -> u64 {
+        self.state.lock().session.highest_term(authorities)
+    }
+
+    /// Accepts a message of `term` on a connection that was opened while `authorities` were trusted. Returns `false` if
+    /// a higher term was accepted before. A new highest term is saved before this returns.
+    pub fn accept_term(&self, term: u64, authorities: &[String]) -> Result<bool, Error> {
+        let mut state = self.state.lock();
+        if term > state.session.highest_term(authorities) {
+            let session = SessionFile { term, authorities: authorities.to_vec(), ..state.session.clone() };
+            durable::write(&self.root.join("session.json"), &session)?;
+            state.session = session;
+        }
+        Ok(term == state.session.highest_term(authorities))
+    }
+
+    /// The managers' addresses that were received from managers.
+    pub fn managers(&self) -> Vec<String> {
+        self.state.lock().session.managers.clone()
+    }
+
+    /// Stores the managers' addresses, in memory even if they cannot be saved.
+    pub fn learn_managers(&self, mut managers: Vec<String>) -> Result<(), Error> {
+        managers.sort();
+        managers.dedup();
+        let mut state = self.state.lock();
+        if !managers.is_empty() && managers != state.session.managers {
+            // The memory is updated first: even with a full disk the worker must not look for managers at old
+            // addresses.
+            state.session.managers = managers;
+            durable::write(&self.root.join("session.json"), &state.session)?;
+        }
+        Ok(())
+    }
+
+    /// The other workers that managers have named.
+    pub fn workers(&self) -> Vec<PeerWorker> {
+        self.state.lock().session.workers.clone()
+    }
+
+    /// Replaces and saves the list of other workers.
+    pub fn learn_workers(&self, workers: Vec<PeerWorker>) -> Result<(), Error> {
+        let mut state = self.state.lock();
+        if workers != state.session.workers {
+            let session = SessionFile { workers, ..state.session.clone() };
+            durable::write(&self.root.join("session.json"), &session)?;
+            state.session = session;
+        }
+        Ok(())
+    }
+}
+
+fn lock(root: &Path) -> Result<Flock<File>, Error> {
+    let path = root.join("lock");
+    let failed = |source| Error::Lock { path: path.clone(), source };
+    let mut file = OpenOptions::new().write(true).create(true).truncate(false).open(&path).map_err(failed)?;
+    for _ in 0..LOCK_TRIES {
+        file = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
+            Ok(lock) => return Ok(lock),
+            Err((file, Errno::EWOULDBLOCK)) => file,
+            Err((_, errno)) => return Err(failed(errno.into())),
+        };
+        std::thread::sleep(LOCK_WAIT);
+    }
+    Err(Error::InUse { path: root.to_owned() })
+}
+
+/// Whether an agent may be running with the data directory that has this lock file; also if that cannot be determined.
+/// Takes the lock for a moment.
+pub fn may_be_in_use(lock: &Path) -> bool {
+    File::open(lock).map_or(true, |file| Flock::lock(file, FlockArg::LockExclusiveNonblock).is_err())
+}
+
+/// The machine's name in lower case, up to its first dot; `None` if the kernel does not tell.
+pub fn host_name() -> Option<String> {
+    let text = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
+    let name = text.trim().split('.').next()?.to_lowercase();
+    (!name.is_empty()).then_some(name)
+}
+
+/// The place of a data directory, which a copy does not share.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Place {
+    /// Differs between machines, and changes with each reboot.
+    boot_id: String,
+    device: u64,
+    inode: u64,
+}
+
+impl Place {
+    pub fn of(root: &Path) -> Result<Self, Error> {
+        let io_error = |source| durable::Error::Io { path: root.to_owned(), source };
+        let found = std::fs::metadata(root).map_err(io_error)?;
+        Ok(Self { boot_id: clock::boot_id(), device: found.dev(), inode: found.ino() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Identity;
+    use super::*;
+
+    #[test]
+    fn a_node_keeps_its_id_its_cluster_and_its_term() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let first = Identity::open(dir.path()).expect("opened");
+        let (node, cluster) = (first.node_id(), ClusterId::from_bits(7));
+        first.join(cluster).expect("joined");
+        assert!(first.accept_term(5, &[]).expect("written"));
+        first.learn_managers(vec!["b:1".into(), "a:1".into(), "a:1".into()]).expect("written");
+        drop(first);
+        let again = Identity::open(dir.path()).expect("opened again");
+        assert_eq!((again.node_id(), again.cluster_id(), again.term(&[])), (node, Some(cluster), 5));
+        assert_eq!(again.managers(), ["a:1", "b:1"]);
+        assert!(!again.accept_term(4, &[]).expect("no error"));
+    }
+
+    #[test]
+    fn a_term_counts_only_while_the_same_authorities_are_trusted() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let identity = Identity::open(dir.path()).expect("opened");
+        let (old, new) = (["old".to_owned()], ["new".to_owned()]);
+        assert!(identity.accept_term(u64::MAX, &old).expect("written"));
+        assert!(!identity.accept_term(7, &old).expect("no error"));
+        assert_eq!(identity.term(&new), 0);
+        assert!(identity.accept_term(7, &new).expect("written"));
+        assert!(!identity.accept_term(6, &new).expect("no error"));
+    }
+
+    #[test]
+    fn a_second_agent_and_another_cluster_are_rejected() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let first = Identity::open(dir.path()).expect("opened");
+        assert!(matches!(Identity::open(dir.path()), Err(Error::InUse { .. })));
+        first.join(ClusterId::from_bits(1)).expect("joined");
+        assert!(matches!(first.join(ClusterId::from_bits(2)), Err(Error::OtherCluster { .. })));
+    }
+
+    #[test]
+    fn a_copied_directory_is_noticed_until_managers_accept_its_worker() {
+        let parent = tempfile::tempdir().expect("a directory");
+        let (original, copy) = (parent.path().join("original"), parent.path().join("copy"));
+        let first = Identity::open(&original).expect("opened");
+        assert!(first.may_be_copy(), "no manager has accepted the worker yet");
+        first.confirm_place().expect("written");
+        drop(first);
+        assert!(!Identity::open(&original).expect("opened again").may_be_copy());
+
+        std::fs::create_dir(&copy).expect("created");
+        for file in ["node.json", "place.json"] {
+            std::fs::copy(original.join(file), copy.join(file)).expect("copied");
+        }
+        let second = Identity::open(&copy).expect("opened");
+        assert!(second.may_be_copy());
+        second.confirm_place().expect("written");
+        assert!(!second.may_be_copy());
+        drop(second);
+        assert!(!Identity::open(&copy).expect("opened again").may_be_copy());
+    }
+}

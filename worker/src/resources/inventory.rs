@@ -1,0 +1,290 @@
+//! The inventory that this worker reports: resources, runtimes and images. The session sends it when it changes.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use goat_core::model::node::{RUNTIME_DOWN, WATCHDOG_DOWN};
+use goat_core::model::validate::node::largest_images;
+use goat_core::model::{Driver, ImageInfo, Inventory, Resources, default_task_limit};
+use procfs::Current;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use super::address::AddressMonitor;
+use super::disk::{DiskMonitor, DiskSpace};
+use crate::config::AdvertisedResources;
+use crate::runtime::Runtimes;
+
+/// Free space is rounded to this step and reported again after a change of at least this size, so that the inventory
+/// rarely changes: every change is written to the managers' log, with all images.
+const DISK_STEP_BYTES: u64 = 64 << 20;
+const DISK_INTERVAL: Duration = Duration::from_secs(10);
+const IMAGES_INTERVAL: Duration = Duration::from_secs(60);
+/// Delay after a change of images, since changes come in bursts.
+const IMAGES_DEBOUNCE: Duration = Duration::from_millis(300);
+/// Condition of a node with too little free space: it gets no new tasks.
+pub const DISK_PRESSURE: &str = "disk-pressure";
+/// Condition of a node that has lost the address of published ports: it gets no new tasks.
+const ADDRESS_MISSING: &str = "address-missing";
+/// All conditions.
+pub(crate) const CONDITIONS: [&str; 4] = [RUNTIME_DOWN, WATCHDOG_DOWN, DISK_PRESSURE, ADDRESS_MISSING];
+
+/// The part of the worker's health that the inventory depends on; the reconciler keeps it up to date.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NodeHealth {
+    pub runtimes_down: BTreeSet<Driver>,
+    /// Whether no watchdog is running.
+    pub is_watchdog_down: bool,
+    /// Incremented when images may have changed.
+    pub images_version: u64,
+    /// Number of tasks that have failed because the disk was full.
+    pub disk_full_failures: u64,
+}
+
+/// Collects the inventory.
+#[derive(Debug)]
+pub struct Collector {
+    runtimes: Runtimes,
+    advertised: AdvertisedResources,
+    /// Address at which the agent answers pings.
+    agent_address: String,
+    health: watch::Receiver<NodeHealth>,
+    /// The path whose file system is measured.
+    disk_root: PathBuf,
+    has_disk_root: bool,
+    disk_monitor: DiskMonitor,
+    /// The free space in the last inventory.
+    reported_free_bytes: u64,
+    address_monitor: Option<AddressMonitor>,
+    images: Vec<ImageInfo>,
+}
+
+/// The free space to report, if `reported_bytes` were reported last.
+const fn free_space_to_report(free_bytes: u64, reported_bytes: u64) -> u64 {
+    let has_changed = free_bytes.abs_diff(reported_bytes) >= DISK_STEP_BYTES;
+    if has_changed { free_bytes / DISK_STEP_BYTES * DISK_STEP_BYTES } else { reported_bytes }
+}
+
+impl Collector {
+    /// `agent_address` is the address at which the agent answers pings. The disk of `data_dir` is measured until a
+    /// runtime reports the location of its data.
+    pub fn new(
+        runtimes: Runtimes,
+        advertised: AdvertisedResources,
+        agent_address: String,
+        disk_monitor: DiskMonitor,
+        health: watch::Receiver<NodeHealth>,
+        data_dir: &Path,
+    ) -> Self {
+        let disk_root = data_dir.to_owned();
+        Self {
+            runtimes,
+            advertised,
+            agent_address,
+            health,
+            disk_root,
+            has_disk_root: false,
+            disk_monitor,
+            reported_free_bytes: 0,
+            address_monitor: None,
+            images: Vec::new(),
+        }
+    }
+
+    /// Also reports whether the machine has lost the address at which ports are published.
+    #[must_use]
+    pub fn with_address(self, address: IpAddr) -> Self {
+        Self { address_monitor: Some(AddressMonitor::new(address)), ..self }
+    }
+
+    /// Collects the current inventory. Runtimes that do not answer delay this only briefly.
+    pub async fn collect(&mut self) -> Inventory {
+        self.find_disk_root().await;
+        self.refresh_images().await;
+        self.inventory()
+    }
+
+    /// Keeps `inventory` up to date until the reconciler has ended.
+    pub async fn run(mut self, inventory: watch::Sender<Inventory>) {
+        let mut disk_due = tokio::time::interval(DISK_INTERVAL);
+        let mut images_due = Instant::now() + IMAGES_INTERVAL;
+        let mut images_version = self.health.borrow().images_version;
+        loop {
+            tokio::select! {
+                _ = disk_due.tick() => {}
+                () = tokio::time::sleep_until(images_due) => {
+                    self.refresh_images().await;
+                    images_due = Instant::now() + IMAGES_INTERVAL;
+                }
+                changed = self.health.changed() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    let version = self.health.borrow_and_update().images_version;
+                    if std::mem::replace(&mut images_version, version) != version {
+                        images_due = images_due.min(Instant::now() + IMAGES_DEBOUNCE);
+                    }
+                }
+            }
+            self.find_disk_root().await;
+            let now = self.inventory();
+            inventory.send_if_modified(|current| {
+                let has_changed = *current != now;
+                *current = now;
+                has_changed
+            });
+        }
+    }
+
+    /// Finds the directory of Docker's data, since that is what fills the disk.
+    async fn find_disk_root(&mut self) {
+        if self.has_disk_root {
+            return;
+        }
+        let Some(runtime) = self.runtimes.get(Driver::Docker) else {
+            return;
+        };
+        if self.health.borrow().runtimes_down.contains(&Driver::Docker) {
+            return;
+        }
+        let Ok(root) = runtime.disk_root().await else {
+            return;
+        };
+        // The data of a daemon on another machine or in a container is not visible here.
+        if DiskSpace::measure(&root).is_some() {
+            self.disk_root = root;
+        }
+        self.has_disk_root = true;
+    }
+
+    async fn refresh_images(&mut self) {
+        let mut images = Vec::new();
+        for runtime in self.runtimes.iter() {
+            if self.health.borrow().runtimes_down.contains(&runtime.driver()) {
+                return;
+            }
+            match runtime.images().await {
+                Ok(present) => images.extend(present),
+                Err(error) => {
+                    warn!(%error, "images could not be listed");
+                    return;
+                }
+            }
+        }
+        self.images = largest_images(images);
+    }
+
+    fn inventory(&mut self) -> Inventory {
+        let measured = DiskSpace::measure(&self.disk_root);
+        let space = measured.unwrap_or_default();
+        self.reported_free_bytes = free_space_to_report(space.free_bytes, self.reported_free_bytes);
+        let conditions = self.conditions(measured.as_ref());
+        let advertised = &self.advertised;
+        let offered = Resources {
+            cpu_millis: advertised.cpu_millis.unwrap_or_else(cpu_millis),
+            memory_bytes: advertised.memory_bytes.unwrap_or_else(memory_bytes),
+            disk_bytes: advertised.disk_bytes.unwrap_or(space.total_bytes),
+        };
+        let total = offered.minus(advertised.reserved);
+        Inventory {
+            total,
+            max_tasks: advertised.max_tasks.unwrap_or_else(|| default_task_limit(total)),
+            drivers: self.runtimes.iter().map(|runtime| runtime.driver()).collect(),
+            images: self.images.clone(),
+            disk_free_bytes: self.reported_free_bytes,
+            agent_version: env!("CARGO_PKG_VERSION").into(),
+            agent_address: self.agent_address.clone(),
+            conditions,
+        }
+    }
+
+    fn conditions(&mut self, space: Option<&DiskSpace>) -> BTreeSet<String> {
+        let (is_down, is_watchdog_down, disk_full) = {
+            let health = self.health.borrow();
+            (!health.runtimes_down.is_empty(), health.is_watchdog_down, health.disk_full_failures)
+        };
+        // Without a measurement there is no pressure.
+        let was_pressed = self.disk_monitor.is_under_pressure();
+        let is_under_pressure =
+            space.is_some_and(|space| self.disk_monitor.observe(space, disk_full, std::time::Instant::now()));
+        if is_under_pressure != was_pressed {
+            info!(is_under_pressure, free_bytes = space.map_or(0, |space| space.free_bytes), "disk pressure changed");
+        }
+        let is_address_missing = self.address_monitor.as_mut().is_some_and(AddressMonitor::observe);
+        let conditions = [
+            (is_down, RUNTIME_DOWN),
+            (is_watchdog_down, WATCHDOG_DOWN),
+            (is_under_pressure, DISK_PRESSURE),
+            (is_address_missing, ADDRESS_MISSING),
+        ];
+        conditions.into_iter().filter(|(holds, _)| *holds).map(|(_, word)| word.to_owned()).collect()
+    }
+}
+
+fn cpu_millis() -> u64 {
+    std::thread::available_parallelism().map_or(1, |cpus| cpus.get()) as u64 * 1_000
+}
+
+fn memory_bytes() -> u64 {
+    procfs::Meminfo::current().map_or(0, |memory| memory.mem_total)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_inventory_has_the_configured_resources_minus_the_reserved_ones() {
+        let (_health, seen) = watch::channel(NodeHealth::default());
+        let advertised = AdvertisedResources {
+            cpu_millis: Some(1_500),
+            reserved: Resources { cpu_millis: 500, memory_bytes: 1 << 20, disk_bytes: 0 },
+            ..AdvertisedResources::default()
+        };
+        let disk_monitor = DiskMonitor::new(Some(0));
+        let mut collector =
+            Collector::new(Runtimes::default(), advertised, String::new(), disk_monitor, seen, Path::new("/"));
+        let inventory = collector.collect().await;
+        assert_eq!(inventory.total.cpu_millis, 1_000);
+        assert_eq!(inventory.total.memory_bytes, memory_bytes() - (1 << 20));
+        assert!(inventory.total.disk_bytes > 0 && inventory.disk_free_bytes % DISK_STEP_BYTES == 0);
+        assert_eq!(inventory.conditions, BTreeSet::new());
+        assert_eq!(inventory.max_tasks, 125, "limited by the CPU");
+    }
+
+    #[test]
+    fn free_space_that_moves_around_a_step_is_reported_once() {
+        let step = DISK_STEP_BYTES;
+        let reported = |measured: &[u64]| {
+            let report = |reported: &mut u64, free: &u64| {
+                *reported = free_space_to_report(*free, *reported);
+                Some(*reported / step)
+            };
+            measured.iter().scan(0, report).collect::<Vec<_>>()
+        };
+        assert_eq!(reported(&[10 * step, 10 * step - 1, 10 * step, 11 * step - 1]), [10, 10, 10, 10]);
+        assert_eq!(reported(&[10 * step, 11 * step, 10 * step + 1, 10 * step, 0]), [10, 11, 11, 10, 0]);
+    }
+
+    #[tokio::test]
+    async fn conditions_are_constants() {
+        let (health, seen) = watch::channel(NodeHealth::default());
+        let mut collector = Collector::new(
+            Runtimes::default(),
+            AdvertisedResources::default(),
+            String::new(),
+            DiskMonitor::new(Some(0)),
+            seen,
+            Path::new("/"),
+        );
+        health.send_modify(|health| {
+            health.runtimes_down.insert(Driver::Docker);
+            health.disk_full_failures += 1;
+        });
+        let words: Vec<String> = collector.collect().await.conditions.into_iter().collect();
+        assert_eq!(words, ["disk-pressure", "runtime-down"]);
+    }
+}
