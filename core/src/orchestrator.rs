@@ -13,14 +13,12 @@
 //! | `evictions_due` | `evictions_waiting` | evaluating the slot |
 
 mod drain;
-mod global;
 mod job;
 mod observe;
 mod pending;
 mod placer;
 mod plan_builder;
 mod queue;
-mod removal;
 mod restart;
 mod selection;
 mod slots;
@@ -37,9 +35,9 @@ use crate::state::command::Step;
 use drain::{EvictionReason, UnhealthySlots};
 use pending::Pending;
 use placer::{Placer, can_place, placement_step};
-use plan_builder::{Limit, PlanBuilder};
+use plan_builder::{Limit, PlanBuilder, SLOTS_PER_EVALUATION};
 use queue::SlotQueue;
-use slots::{SLOTS_PER_EVALUATION, ServiceCursor};
+use slots::ServiceCursor;
 
 pub use drain::{drain_blocker, is_misplaced};
 pub use plan_builder::Policy;
@@ -163,7 +161,7 @@ impl Planner {
         while !builder.is_full()
             && let Some((service, slot)) = self.evictions_due.pop()
         {
-            builder.plan_slot_by_id(service, slot);
+            slots::plan_slot_by_id(builder, service, slot);
         }
         let has_pending = !builder.pending.is_empty() || self.pending.has_work(builder.now_ms);
         let reserved = if has_pending { 2 } else { 0 } + usize::from(!builder.evictions.is_empty());
@@ -176,7 +174,7 @@ impl Planner {
         while !builder.is_full()
             && let Some((service, slot)) = self.slots.pop()
         {
-            builder.plan_slot_by_id(service, slot);
+            slots::plan_slot_by_id(builder, service, slot);
         }
     }
 
@@ -188,7 +186,7 @@ impl Planner {
         {
             builder.begin_share(turn);
             builder.limit = builder.limit.min(limit);
-            if let Some(phase) = builder.plan_service(service, cursor.phase, &mut self.slots) {
+            if let Some(phase) = slots::plan_service(builder, service, cursor.phase, &mut self.slots) {
                 self.services.insert(service, ServiceCursor { phase, ..cursor });
             } else if cursor.has_changed {
                 changed.push(service);

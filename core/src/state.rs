@@ -3,6 +3,7 @@
 //! Only `apply` writes. It is total and deterministic: the same commands in the same order produce the same rows on
 //! every manager, and a stale or invalid command returns a refusal.
 
+mod actions;
 mod apply;
 pub mod change;
 mod clients;
@@ -11,10 +12,11 @@ pub mod command;
 mod files;
 mod formats;
 mod index;
+mod keys;
 mod managers;
 mod nodes;
 mod plan_steps;
-mod range_queries;
+mod queries;
 mod readopt;
 mod refusal;
 mod reports;
@@ -26,21 +28,25 @@ mod rows;
 mod runs;
 mod security;
 mod services;
-mod slots;
 mod updates;
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{BOUNDED_FORMAT, FIRST_FORMAT, Versioned, is_default};
 use crate::model::{
-    ClusterId, Manager, Node, NodeId, Protocol, Resources, ServiceId, ServiceSpec, Task, TaskId, TaskState,
+    ClusterId, FileKind, Manager, Node, NodeId, Protocol, RequestId, Resources, Secret, ServiceId, ServiceSpec,
+    StoredFile, Task, TaskId, TaskState,
 };
+use apply::Apply;
+use change::{ChangeSet, RowChange};
+use command::{Command, Outcome};
 use files::Files;
 use index::Indexes;
+use managers::SKIPPED_MANAGER_IDS;
 use requests::Requests;
 use revisions::Revisions;
 use runs::Runs;
@@ -48,14 +54,16 @@ use runs::Runs;
 pub use clients::{Client, MAX_CLIENT_NAME_BYTES, MAX_CLIENTS};
 pub use cluster::Freeze;
 pub use index::NodeUse;
+pub use keys::{LoadError, Table};
 pub use managers::MAX_MANAGERS;
 pub use nodes::MAX_REVOKED_NODES;
+pub(crate) use queries::allows_node;
+pub use reports::is_new_report;
 pub use requests::{CACHED_RESPONSE_TTL_MS, MAX_CACHED_RESPONSE_BYTES, MIN_CACHED_RESPONSES};
 pub use restore::PendingRestore;
 pub use rows::RowHash;
-pub use rows::{LoadError, Table, newest_version_in};
+pub use rows::newest_version_in;
 pub use security::{Rotation, Security};
-pub(crate) use slots::allows_node;
 
 /// The position of a command in the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -293,5 +301,150 @@ impl State {
     /// Returns the number of running tasks of a service.
     pub fn running(&self, service: ServiceId) -> u32 {
         self.index.running.get(&service).copied().unwrap_or(0)
+    }
+
+    /// Returns all known clients, ordered by name.
+    pub fn clients(&self) -> impl ExactSizeIterator<Item = &Client> {
+        self.clients.values()
+    }
+
+    pub fn client(&self, name: &str) -> Option<&Client> {
+        self.clients.get(name)
+    }
+
+    /// Whether certificates of this name are rejected.
+    pub fn is_client_revoked(&self, name: &str) -> bool {
+        self.clients.get(name).is_some_and(|client| client.revoked_at_ms.is_some())
+    }
+
+    /// Returns the key that encrypts secrets and configs; `None` before the first one.
+    pub fn file_encryption_key(&self) -> Option<&Secret> {
+        self.files.key.as_ref().map(|row| &row.key)
+    }
+
+    /// Returns the files of a kind, ordered by name.
+    pub fn files(&self, kind: FileKind) -> impl Iterator<Item = &Arc<StoredFile>> {
+        self.files
+            .by_name
+            .range((kind, String::new())..)
+            .map(|(_, file)| file)
+            .take_while(move |file| file.kind == kind)
+    }
+
+    pub fn file(&self, kind: FileKind, name: &str) -> Option<&Arc<StoredFile>> {
+        self.files.by_name.get(&(kind, name.to_owned()))
+    }
+
+    /// Returns the name of a service that uses the file, and whether only an earlier revision or an old task does.
+    fn file_user(&self, kind: FileKind, name: &str) -> Option<(String, bool)> {
+        let uses = |spec: &ServiceSpec| spec.files.iter().any(|file| file.kind == kind && file.name == name);
+        let current = self.services.values().find(|service| uses(&service.spec));
+        let earlier = || self.old_specs.values().find(|spec| uses(spec)).map(|spec| (spec.name.clone(), true));
+        current.map(|service| (service.spec.name.clone(), false)).or_else(earlier)
+    }
+
+    /// Returns all managers ordered by id, removed ones included.
+    pub fn managers(&self) -> impl Iterator<Item = &Manager> {
+        self.managers.values()
+    }
+
+    /// Returns a manager, or `None` if it never existed or was removed long ago.
+    pub fn manager(&self, id: u64) -> Option<&Manager> {
+        self.managers.get(&id)
+    }
+
+    /// Returns the lower bound of the next manager's id; 0 if there is none. Lost managers may have assigned lower ids.
+    pub const fn next_manager_id(&self) -> u64 {
+        self.meta.next_manager_id
+    }
+
+    /// Whether `id` belongs to a removed manager or may have been assigned by a lost one.
+    pub fn is_removed_manager(&self, id: u64) -> bool {
+        // A missing id below the bound was assigned by a lost manager, if at all.
+        let is_unknown = || id < self.meta.next_manager_id;
+        self.managers.get(&id).map_or_else(is_unknown, |manager| !manager.is_member())
+    }
+
+    /// Returns the restore in progress, if workers may still run tasks that the state does not contain.
+    pub const fn pending_restore(&self) -> Option<PendingRestore> {
+        self.meta.pending_restore
+    }
+
+    /// Returns the lowest id that the first manager of a cluster restored from this state may have.
+    pub fn next_free_manager_id(&self) -> u64 {
+        let highest = self.managers.last_key_value().map_or(0, |(id, _)| *id);
+        self.meta.next_manager_id.max(highest.saturating_add(SKIPPED_MANAGER_IDS))
+    }
+
+    /// Returns the cached response to a request.
+    pub fn cached_response(&self, request: RequestId) -> Option<&Outcome> {
+        self.requests.get(request)
+    }
+
+    /// Returns the removed or revoked nodes whose certificates may still be valid.
+    pub fn revoked_nodes(&self) -> impl ExactSizeIterator<Item = NodeId> {
+        self.revoked.keys().copied()
+    }
+
+    /// Returns the services whose ids are within bounds, ordered by id.
+    pub fn services_in(&self, bounds: impl RangeBounds<ServiceId>) -> impl Iterator<Item = &Service> {
+        self.services.range(bounds).map(|(_, service)| service)
+    }
+
+    /// Returns the tasks whose ids are within bounds, ordered by id.
+    pub fn tasks_in(&self, bounds: impl RangeBounds<TaskId>) -> impl Iterator<Item = &Task> {
+        self.tasks.range(bounds).map(|(_, task)| task)
+    }
+
+    /// Returns the tasks of [`State::pending`] whose ids are within bounds.
+    pub fn pending_in(&self, bounds: impl RangeBounds<TaskId>) -> impl Iterator<Item = TaskId> {
+        self.index.pending.range(bounds).copied()
+    }
+
+    /// Returns the slots of a service that are within bounds and have or had a task, in order.
+    pub fn slots_in(
+        &self,
+        service: ServiceId,
+        bounds: impl RangeBounds<u32>,
+    ) -> impl DoubleEndedIterator<Item = (u32, &[TaskId])> {
+        let bounds = (bounds.start_bound().cloned(), bounds.end_bound().cloned());
+        let is_empty = matches!(bounds, (Bound::Included(from), Bound::Included(to)) if from > to);
+        let slots = self.index.slots.get(&service).filter(|_| !is_empty);
+        slots.into_iter().flat_map(move |slots| slots.range(bounds)).map(|(slot, tasks)| (*slot, tasks.as_slice()))
+    }
+
+    /// Returns the tasks of a node whose ids are within bounds, ordered by id.
+    pub fn tasks_of_node_in(&self, node: NodeId, bounds: impl RangeBounds<TaskId>) -> impl Iterator<Item = &Task> {
+        let bounds = (bounds.start_bound().cloned(), bounds.end_bound().cloned());
+        let ids = self.index.by_node.get(&node).into_iter().flat_map(move |tasks| tasks.range(bounds));
+        ids.filter_map(|id| self.tasks.get(id))
+    }
+
+    /// Returns the nodes whose ids are within bounds, ordered by id.
+    pub fn nodes_in(&self, bounds: impl RangeBounds<NodeId>) -> impl Iterator<Item = &Node> {
+        self.nodes.range(bounds).map(|(_, node)| node)
+    }
+
+    /// Applies a command. Appends the changed rows to `rows` and returns the outcome and the change set.
+    pub fn apply(&mut self, at: LogPosition, command: &Command, rows: &mut Vec<RowChange>) -> (Outcome, ChangeSet) {
+        self.meta.applied_index = at.index;
+        self.meta.clock_ms = self.meta.clock_ms.max(command.now_ms);
+        rows.push(Self::meta_row(&self.meta));
+        if let Some(first) = command.request.and_then(|id| self.requests.get(id)) {
+            return (first.clone(), ChangeSet { index: at.index, term: at.term, ..ChangeSet::default() });
+        }
+        let now_ms = self.meta.clock_ms;
+        let changes = ChangeSet { index: at.index, term: at.term, at_ms: now_ms, ..ChangeSet::default() };
+        // Versions continue above those of existing rows. The change set keeps the log's own index.
+        let version = at.index.saturating_add(self.meta.index_base);
+        let mut apply = Apply { state: self, version, now_ms, rows, changes };
+        let outcome = match actions::execute(&mut apply, &command.action) {
+            Ok(answer) => Outcome::Done(answer),
+            Err(refusal) => Outcome::Refused(refusal),
+        };
+        if let Some(request) = command.request {
+            requests::cache_response(&mut apply, request, outcome.clone());
+        }
+        (outcome, apply.changes)
     }
 }

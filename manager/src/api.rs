@@ -36,8 +36,8 @@ use tonic::{Request, Response, Status, async_trait};
 use crate::leader::dispatcher::SessionManager;
 use crate::observability::debug::DebugReporter;
 use crate::observability::events::Events as EventLog;
-use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
+use crate::raft::{Group, reads};
 use crate::server::quota::Quota;
 
 pub use lookup::MAX_REFERENCE_BYTES;
@@ -94,7 +94,7 @@ impl Control {
         let group = self.group()?;
         let is_stale = options.unwrap_or_default().stale;
         if !is_stale {
-            group.linearize().await.map_err(|error| error.into_status(&group))?;
+            reads::linearize(&group).await.map_err(|error| error.into_status(&group))?;
         }
         let index = *group.view().applied().borrow();
         // Without any contact to a leader, the age of the state is unknown.

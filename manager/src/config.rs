@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use clap::Args;
 use goat_core::lease::LeasePolicy;
-pub use goat_observe::LogFormat;
 use goat_system::config_file;
 use serde::Deserialize;
 
-use crate::backup::schedule::Schedule;
+pub use goat_observe::LogFormat;
 
 /// A larger log than 1 TiB is a mistake in the unit.
 const MAX_SNAPSHOT_MIB: u64 = 1 << 20;
@@ -241,6 +240,15 @@ impl Config {
         }
         Ok(())
     }
+}
+
+/// The configuration of the periodic backups.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Schedule {
+    pub dir: PathBuf,
+    pub every: Duration,
+    /// Number of this manager's files to keep.
+    pub keep: usize,
 }
 
 #[cfg(test)]

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use goat_core::model::NodeState;
 use goat_core::state::command::Action;
+use goat_raft_store::{StateMachineStore, TypeConfig};
 use goat_system::task_set::{DutyInterrupts, TaskSet};
 
-use crate::raft::Group;
-use crate::raft::machine::View;
+use crate::raft::machine::{Machine, View};
 
 /// The target of the requested fault, if the fault is of this kind.
 #[cfg(debug_assertions)]
@@ -80,13 +80,13 @@ fn wait_while(condition: impl Fn() -> bool) {
 }
 
 /// Blocks all threads of the runtime, the state machine, or holds the state's lock, if that fault was requested.
-pub(crate) fn stall(group: &Group) {
+pub(crate) fn stall(view: &View, raft: &openraft::Raft<TypeConfig, StateMachineStore<Machine>>) {
     if let Some(file) = target("lock-state") {
-        let view = group.view().clone();
+        let view = view.clone();
         std::thread::spawn(move || lock_state(&view, Path::new(&file)));
     }
     if is_requested("stall", "locks") {
-        let view = group.view().clone();
+        let view = view.clone();
         std::thread::spawn(move || view.write_locked(park_forever));
     }
     if is_requested("stall", "runtime") {
@@ -97,7 +97,7 @@ pub(crate) fn stall(group: &Group) {
         }
     }
     if is_requested("stall", "state-machine") {
-        let raft = group.raft().clone();
+        let raft = raft.clone();
         let stalled = async move { drop(raft.with_state_machine(|_| Box::pin(pending::<()>())).await) };
         TaskSet::new("stall").spawn("stall", stalled);
     }

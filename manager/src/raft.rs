@@ -8,7 +8,7 @@
 
 mod background;
 mod batch;
-mod confirm;
+pub(crate) mod confirm;
 mod diagnostics;
 pub mod directory;
 mod election;
@@ -16,10 +16,10 @@ mod follower;
 pub mod group_cell;
 mod leader_contact;
 mod leader_process;
-mod leader_transfer;
+pub(crate) mod leader_transfer;
 pub mod machine;
-mod manager_identity;
-mod membership;
+pub(crate) mod manager_identity;
+pub(crate) mod membership;
 pub mod message_codec;
 pub mod network;
 mod open_connections;
@@ -27,30 +27,30 @@ pub mod own_address;
 pub mod peers;
 pub mod proposer;
 mod reachability;
-mod reads;
+pub(crate) mod reads;
 pub mod replicated_clock;
 pub mod service;
 mod snapshot_transfer;
-mod store;
 mod timing;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use goat_core::model::ClusterId;
 use goat_proto::v1::RaftMessage;
-use goat_raft_store::{LogStore, Member, StateMachineStore, Storage, TypeConfig};
+use goat_raft_store::{
+    IncomingSnapshot, LogEnds, LogStore, Member, Options, RowsView, StateMachineStore, Storage, TypeConfig,
+};
 use goat_system::clock;
 use goat_system::task_set::TaskSet;
-use machine::{Machine, View};
 use openraft::alias::WatchReceiverOf;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use openraft::{Instant, RaftMetrics, ServerState};
 use tonic::Status;
+use tracing::info;
 
-use crate::backup::schedule::BackupStatusCell;
 use crate::cluster::admission::{self, LocalLog};
 use crate::config::Config;
 use crate::observability::metrics::meters::Meters;
@@ -58,12 +58,14 @@ use crate::observability::trace_links::TraceLinks;
 use crate::observability::worker_problems::WorkerProblems;
 use follower::Acknowledged;
 use leader_contact::LeaderContact;
+use machine::{Machine, View};
 use network::Network;
 use peers::Peers;
 use reachability::PeerReachability;
 use timing::ElectionTiming;
 
-pub use manager_identity::{KnownPeers, ManagerIdentity};
+use manager_identity::KnownPeers;
+pub use manager_identity::ManagerIdentity;
 
 pub use reachability::LinkStats;
 
@@ -134,9 +136,8 @@ struct Inner {
     cluster: ClusterId,
     /// When a leader last sent entries or a heartbeat (CLOCK_BOOTTIME, ms); 0 if it never did.
     leader_contact_ms: AtomicU64,
-    backups: BackupStatusCell,
+
     worker_problems: WorkerProblems,
-    trace_links: TraceLinks,
 }
 
 impl Group {
@@ -157,10 +158,10 @@ impl Group {
             ..goat_raft_store::Options::default()
         };
         let (machine, began) = (Machine::new(view.clone()), clock::boot_ms());
-        let (store, machine) = store::open(options, machine, storage).await?;
+        let (store, machine) = open_store(options, machine, storage).await?;
         let ends = store.ends();
         let own = LocalLog { last_index: ends.last.map_or(0, |last| last.index), vote_term: store.vote_term() };
-        store::log_startup_read(clock::boot_ms().saturating_sub(began), ends, &view);
+        log_startup_read(clock::boot_ms().saturating_sub(began), ends, &view);
         admission::check(&KnownPeers::new(config, identity, &view), &peers, own).await?;
         let network = Network {
             id,
@@ -189,9 +190,8 @@ impl Group {
             meters,
             cluster,
             leader_contact_ms: AtomicU64::new(0),
-            backups: BackupStatusCell::default(),
+
             worker_problems: WorkerProblems::default(),
-            trace_links: TraceLinks::default(),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -224,11 +224,6 @@ impl Group {
     /// The applied state.
     pub fn view(&self) -> &View {
         &self.inner.view
-    }
-
-    /// The traced requests that this manager proposed recently.
-    pub fn trace_links(&self) -> &TraceLinks {
-        &self.inner.trace_links
     }
 
     /// Connections to the other managers.
@@ -330,6 +325,42 @@ impl Group {
             tracing::warn!(%error, "raft did not stop cleanly");
         }
     }
+
+    async fn receive_snapshot(&self) -> Result<IncomingSnapshot, goat_raft_store::Error> {
+        self.inner.store.receive_snapshot().await
+    }
+
+    /// Passes a consistent view of the applied rows to `show`. Blocks.
+    pub(crate) fn with_rows<T>(&self, show: impl FnOnce(&RowsView<'_>) -> T) -> T {
+        self.inner.store.with_rows(show)
+    }
+
+    /// Whether the manager was removed; its messages are then refused. While a removal is only requested, the manager
+    /// is still a member and may even lead.
+    pub fn is_removed(&self, id: u64) -> bool {
+        // Called for each Raft message, so it must not take the state's lock.
+        id != 0 && self.view().directory().is_removed_manager(id) && !self.is_member(id)
+    }
+
+    /// Whether the manager is a voter or a learner.
+    pub fn is_member(&self, id: u64) -> bool {
+        self.with_metrics(|metrics| metrics.membership_config.membership().get_node(&id).is_some())
+    }
+
+    /// All members, voters and learners.
+    pub fn members(&self) -> Vec<PeerInfo> {
+        self.with_metrics(|metrics| {
+            let membership = metrics.membership_config.membership();
+            let voters: BTreeSet<u64> = membership.voter_ids().collect();
+            let members = membership.nodes().map(|(id, member)| PeerInfo {
+                id: *id,
+                name: member.name.clone(),
+                address: member.address.clone(),
+                is_voter: voters.contains(id),
+            });
+            members.collect()
+        })
+    }
 }
 
 fn has_members(metrics: &Metrics) -> bool {
@@ -345,4 +376,30 @@ pub fn leader_of(metrics: &Metrics, own_id: u64) -> Option<Leader> {
     }
     let member = metrics.membership_config.membership().get_node(&id)?;
     Some(Leader { id, name: member.name.clone(), address: member.address.clone(), term: metrics.current_term, is_self })
+}
+
+type Store = (LogStore, StateMachineStore<Machine>);
+
+/// Logs what was read at the start: the rows, and the part of the log that has yet to be applied.
+fn log_startup_read(took_ms: u64, ends: LogEnds, view: &View) {
+    let state = view.read();
+    info!(
+        took_ms,
+        tasks = state.tasks().len(),
+        applied_index = state.applied_index(),
+        first_log_index = ends.purged.map_or(0, |purged| purged.index + 1),
+        last_log_index = ends.last.map_or(0, |last| last.index),
+        "read the data directory"
+    );
+}
+
+/// Opens the store, in RocksDB if no other storage is given.
+async fn open_store(options: Options, machine: Machine, storage: Option<Storage>) -> Result<Store, Error> {
+    match storage {
+        Some(storage) => Ok(goat_raft_store::open_with_storage(options, machine, storage)?),
+        None => {
+            let opened = tokio::task::spawn_blocking(move || goat_raft_store::open(options, machine)).await;
+            Ok(opened.map_err(|error| crate::raft::Error::Raft(error.to_string()))??)
+        }
+    }
 }

@@ -31,6 +31,7 @@ use crate::api::exec::{Exec, MAX_EXEC_MESSAGE_BYTES};
 use crate::api::files::{Files, MAX_FILE_REQUEST_BYTES};
 use crate::api::ping::Presence;
 use crate::api::{Control, MAX_REQUEST_BYTES};
+use crate::backup::schedule::BackupStatusCell;
 use crate::cluster::admission;
 use crate::cluster::identity::Identity;
 use crate::config::Config;
@@ -45,7 +46,7 @@ use crate::raft::group_cell::GroupCell;
 use crate::raft::machine::View;
 use crate::raft::peers::Peers;
 use crate::raft::service::Service;
-use crate::raft::{Error, Group, ManagerIdentity};
+use crate::raft::{Error, Group, ManagerIdentity, leader_transfer, membership};
 use crate::security::gate::GateLayer;
 use crate::{backup, inject, leader, security};
 
@@ -177,7 +178,7 @@ async fn run_in_group(
     let probe =
         || watchdog.map(|watchdog| watchdog.probe("a lock of the state or of Raft's metrics", group.lock_probe()));
     let _probe = probe().transpose()?;
-    inject::stall(&group);
+    inject::stall(group.view(), group.raft());
     if systemd::is_enabled() {
         tasks.spawn_duty(Duty::Notify, notify::run(group.clone()));
     }
@@ -185,15 +186,21 @@ async fn run_in_group(
     tasks.spawn_duty(Duty::Certificate, security::renew_own_certificate(group.clone(), transport, credentials));
     let dir = config.data_dir.display().to_string();
     tokio::select! {
-        outcome = run_duties(config, services, tasks, &group) => outcome,
-        error = admission::wait_for_removal(&group, &dir) => Err(error.into()),
+        outcome = run_duties(config, services, tasks, &group, group_cell.backups.clone()) => outcome,
+        error = membership::wait_for_removal(&group, &dir) => Err(error.into()),
     }
 }
 
-async fn run_duties(config: &Config, services: &Services, tasks: &TaskSet, group: &Group) -> anyhow::Result<()> {
+async fn run_duties(
+    config: &Config,
+    services: &Services,
+    tasks: &TaskSet,
+    group: &Group,
+    backups: BackupStatusCell,
+) -> anyhow::Result<()> {
     group.wait_for_members().await?;
     if let Some(schedule) = config.backup.clone() {
-        tasks.spawn_duty(Duty::Backups, backup::schedule::run(group.clone(), schedule));
+        tasks.spawn_duty(Duty::Backups, backup::schedule::run(group.clone(), schedule, backups));
     }
     tasks.spawn_duty(Duty::LeaderEvents, events::run_leaders(services.events.clone(), group.clone()));
     let (sessions, policy) = (services.sessions.clone(), config.lease_policy());
@@ -208,9 +215,9 @@ async fn run_duties(config: &Config, services: &Services, tasks: &TaskSet, group
 
 async fn stop_group(group: &Group, sessions: &SessionManager, tasks: &TaskSet) {
     if group.leader().is_some_and(|leader| leader.is_self)
-        && let Some(successor) = group.best_successor()
+        && let Some(successor) = leader_transfer::best_successor(group)
     {
-        match group.transfer_leadership(successor, LEADER_TRANSFER_TIMEOUT).await {
+        match leader_transfer::transfer_leadership(group, successor, LEADER_TRANSFER_TIMEOUT).await {
             Ok(leader) => info!(leader = leader.name, "transferred leadership"),
             Err(error) => warn!(%error, "cannot transfer leadership; the others will elect a leader"),
         }

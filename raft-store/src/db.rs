@@ -31,7 +31,7 @@ use serde::de::DeserializeOwned;
 
 use crate::engine::{self, Batch, BlockingExecutor, Engine, Family, TokioBlocking};
 use crate::error::Error;
-use crate::rocks::RocksEngine;
+use crate::rocks::{DirLock, RocksEngine};
 
 pub(crate) const VOTE: &str = "vote";
 pub(crate) const PURGED: &str = "purged";
@@ -41,31 +41,6 @@ pub(crate) const MEMBERSHIP: &str = "membership";
 pub(crate) const INSTALLING: &str = "installing";
 
 const VERSION: u8 = 1;
-
-/// The lock on a data directory. Held while any part of the store exists.
-#[derive(Debug)]
-pub(crate) struct DirLock(#[allow(dead_code, reason = "unlocks when dropped")] Flock<File>);
-
-impl DirLock {
-    pub(crate) const FILE_NAME: &str = "LOCK";
-
-    pub(crate) fn take(dir: &Path) -> Result<Self, Error> {
-        let path = dir.join(Self::FILE_NAME);
-        let file =
-            File::options().create(true).truncate(false).write(true).open(&path).map_err(Error::io("open", &path))?;
-        match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
-            Ok(lock) => Ok(Self(lock)),
-            Err((_, Errno::EWOULDBLOCK)) => Err(Error::Locked { dir: dir.to_path_buf() }),
-            Err((_, errno)) => Err(Error::io("lock", &path)(io::Error::from(errno))),
-        }
-    }
-
-    /// Like [`Self::take`], but does not create the lock file. Returns `None` if the file does not exist: then no
-    /// process has ever used the directory.
-    pub(crate) fn take_existing(dir: &Path) -> Result<Option<Self>, Error> {
-        if dir.join(Self::FILE_NAME).exists() { Self::take(dir).map(Some) } else { Ok(None) }
-    }
-}
 
 /// An open database, and the executor for blocking work on it.
 #[derive(Debug, Clone)]

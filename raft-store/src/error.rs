@@ -20,7 +20,7 @@ pub enum Error {
     #[error(
         "{dir} is not a data directory of goat-manager: it has no file {identity}, but contains {found}. Use an empty \
          directory or an existing data directory",
-        dir = dir.display(), identity = crate::identity::FILE_NAME
+        dir = dir.display(), identity = crate::IDENTITY_FILE
     )]
     ForeignFiles { dir: PathBuf, found: String },
 
@@ -32,7 +32,7 @@ pub enum Error {
 
     #[error(
         "{dir} is not a manager's data directory (it has no file {identity}): use the data directory of `goat-manager run`",
-        dir = dir.display(), identity = crate::identity::FILE_NAME
+        dir = dir.display(), identity = crate::IDENTITY_FILE
     )]
     MissingIdentity { dir: PathBuf },
 

@@ -8,17 +8,15 @@
 //! crc32: 1c291ca3              of the lines above, including line ends
 //! ```
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use goat_system::atomic_file::{self, Durability};
 use parking_lot::Mutex;
 
+use crate::IDENTITY_FILE;
 use crate::error::Error;
 
-/// The file's name in the data directory.
-pub(crate) const FILE_NAME: &str = "IDENTITY";
 /// The file's names while it is being written, by this build and by earlier ones.
 pub(crate) const TEMP_FILE_NAMES: [&str; 2] = ["IDENTITY.new", "IDENTITY.tmp"];
 /// The newest format of the data directory that this build reads and writes.
@@ -51,7 +49,7 @@ impl IdentityFile {
         if let Some(id) = &wanted.cluster_id {
             check_cluster_id(id)?;
         }
-        let path = dir.join(FILE_NAME);
+        let path = dir.join(IDENTITY_FILE);
         let current = match read(&path)? {
             Some(found) => verify_matches(&path, found, wanted)?,
             None => {

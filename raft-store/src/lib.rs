@@ -33,8 +33,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use db::{Db, DirLock};
+use db::Db;
 use identity::IdentityFile;
+use rocks::DirLock;
 use snapshot::SnapshotDir;
 
 pub use db::Storage;
@@ -43,16 +44,19 @@ pub use error::Error;
 pub use identity::Identity;
 pub use log::{FamilyStats, LogEnds, LogStore, StoreStats};
 pub use machine::StateMachineStore;
+pub use offline::RowsView;
 pub use offline::{LogSummary, Members, Meta, OfflineStore, SnapshotSummary, VoteInfo};
 pub use recovery::{SingleNodeRecovery, force_single_node};
 pub use restore::{StoreRestore, has_log, restore};
 pub use snapshot::{IncomingSnapshot, SnapshotBuilder, SnapshotFile, SnapshotReader};
-pub use state_machine::RowsView;
 pub use state_machine::{RestoreError, RestoreResult, RowChanges, StateMachine};
 pub use types::{EntryId, Member, Payload, Reply, TypeConfig};
 
 const DB_DIR: &str = "db";
 const SNAPSHOTS_DIR: &str = "snapshots";
+
+/// The file's name in the data directory.
+pub(crate) const IDENTITY_FILE: &str = "IDENTITY";
 
 /// Options for opening a store.
 #[derive(Debug, Clone)]
@@ -80,7 +84,7 @@ impl Default for Options {
 
 /// Whether `dir` is a data directory, that is, has an identity file.
 pub fn exists(dir: impl AsRef<Path>) -> bool {
-    dir.as_ref().join(identity::FILE_NAME).exists()
+    dir.as_ref().join(IDENTITY_FILE).exists()
 }
 
 /// Returns the identity of the data directory `dir`, or `None` if `dir` was never used.
@@ -88,7 +92,7 @@ pub fn exists(dir: impl AsRef<Path>) -> bool {
 /// # Errors
 /// See [`Error`].
 pub fn identity(dir: impl AsRef<Path>) -> Result<Option<Identity>, Error> {
-    identity::read(&dir.as_ref().join(identity::FILE_NAME))
+    identity::read(&dir.as_ref().join(IDENTITY_FILE))
 }
 
 /// Initializes `dir`, which must be empty or not exist, as the data directory of a manager that has its id but has not

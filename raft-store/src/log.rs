@@ -2,6 +2,7 @@
 //! Writes go through one queue to one thread ([`writer`]), in the order of the calls.
 
 pub(crate) mod disk;
+pub(crate) mod size;
 mod stats;
 mod tail;
 mod writer;
@@ -17,17 +18,18 @@ use futures::stream::{self, Stream, TryStreamExt};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::Mutex;
+use size::{ReadLimit, size_bytes};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::Options;
 use crate::db::Db;
 use crate::error::Error;
 use crate::identity::IdentityFile;
+use crate::offline::RowsView;
 use crate::snapshot::{IncomingSnapshot, SnapshotDir};
-use crate::state_machine::RowsView;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use stats::SyncTime;
-use tail::{CacheLimit, ReadLimit, TailCache, next_index, size_bytes};
+use tail::{CacheLimit, TailCache, next_index};
 use writer::WriteRequest;
 
 pub use stats::{FamilyStats, LogEnds, StoreStats};

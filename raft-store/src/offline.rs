@@ -9,13 +9,13 @@ use std::sync::Arc;
 use openraft::EntryPayload;
 
 use crate::SNAPSHOTS_DIR;
-use crate::db::{self, Db, DirLock};
+use crate::db::{self, Db};
 use crate::durability_mark::{self, AckedPosition};
-use crate::engine::{Family, KeyValue, TokioBlocking};
+use crate::engine::{Family, KeyValue, Read, TokioBlocking};
 use crate::error::Error;
 use crate::identity::{self, Identity};
 use crate::log::disk;
-use crate::rocks;
+use crate::rocks::{self, DirLock};
 use crate::snapshot::SnapshotFile;
 use crate::types::{Entry, EntryId, LogId, Member, StoredMembership};
 
@@ -210,7 +210,7 @@ impl OfflineStore {
 }
 
 pub(crate) fn read_identity(dir: &Path) -> Result<Identity, Error> {
-    let found = if dir.is_dir() { identity::read(&dir.join(identity::FILE_NAME))? } else { None };
+    let found = if dir.is_dir() { identity::read(&dir.join(crate::IDENTITY_FILE))? } else { None };
     found.ok_or_else(|| Error::MissingIdentity { dir: dir.to_path_buf() })
 }
 
@@ -240,5 +240,38 @@ impl Members {
             voters: membership.voter_ids().collect(),
             all: membership.nodes().map(|(id, member)| (*id, member.clone())).collect(),
         }
+    }
+}
+
+/// All rows at one moment, and the last entry that they include. The rows can be read several times.
+pub struct RowsView<'a> {
+    db: &'a Db,
+    view: &'a dyn Read,
+}
+
+impl std::fmt::Debug for RowsView<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RowsView").field("db", self.db).finish_non_exhaustive()
+    }
+}
+
+impl<'a> RowsView<'a> {
+    pub(crate) fn new(db: &'a Db, view: &'a dyn Read) -> Self {
+        Self { db, view }
+    }
+
+    /// The last entry whose rows are in the view.
+    ///
+    /// # Errors
+    /// If the record cannot be read.
+    pub fn applied(&self) -> Result<Option<EntryId>, Error> {
+        let applied = self.view.get(Family::Meta, db::APPLIED.as_bytes())?;
+        let id = applied.map(|bytes| db::decode::<LogId>(db::APPLIED, self.db.path(), &bytes)).transpose()?;
+        Ok(id.as_ref().map(EntryId::of))
+    }
+
+    /// Every row, in key order.
+    pub fn rows(&self) -> impl Iterator<Item = Result<Row, Error>> + '_ {
+        self.view.scan(Family::Rows, &[], None)
     }
 }

@@ -14,11 +14,12 @@ use openraft::entry::RaftEntry;
 use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, Membership};
 
-use crate::db::{self, Db, DirLock};
+use crate::db::{self, Db};
 use crate::engine::{Batch, Family};
 use crate::error::Error;
 use crate::log::disk;
 use crate::offline::read_identity;
+use crate::rocks::DirLock;
 use crate::types::{Entry, EntryId, LogId, Member, Payload, TypeConfig, Vote};
 
 type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;

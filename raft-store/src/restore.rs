@@ -13,11 +13,12 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 
 use crate::SNAPSHOTS_DIR;
-use crate::db::{self, Db, DirLock};
+use crate::db::{self, Db};
 use crate::engine::{Batch, Family};
 use crate::error::Error;
 use crate::offline::read_identity;
 use crate::recovery::{append_committed, log_id, single_member};
+use crate::rocks::DirLock;
 use crate::snapshot::{SnapshotDir, write_rows};
 use crate::types::{EntryId, Member, Payload, SnapshotMeta, StoredMembership, Vote};
 

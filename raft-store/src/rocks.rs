@@ -1,15 +1,17 @@
 //! RocksDB as the store's engine: one column family per [`Family`], and the options.
 
 use std::ffi::CStr;
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use nix::errno::Errno;
+use nix::fcntl::{Flock, FlockArg};
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode, Direction,
     ErrorKind, IteratorMode, LogLevel, ReadOptions, WriteBatch,
 };
 
-use crate::db::DirLock;
 use crate::engine::{Batch, Change, Engine, Family, KeyValue, KeyValues, Manifest, Read};
 use crate::error::Error;
 
@@ -209,6 +211,31 @@ fn classify(path: &Path, error: rocksdb::Error) -> Error {
             source: io::Error::new(io::ErrorKind::StorageFull, error.into_string()),
         },
         _ => Error::Database { path, source: error },
+    }
+}
+
+/// The lock on a data directory. Held while any part of the store exists.
+#[derive(Debug)]
+pub(crate) struct DirLock(#[allow(dead_code, reason = "unlocks when dropped")] Flock<File>);
+
+impl DirLock {
+    pub(crate) const FILE_NAME: &str = "LOCK";
+
+    pub(crate) fn take(dir: &Path) -> Result<Self, Error> {
+        let path = dir.join(Self::FILE_NAME);
+        let file =
+            File::options().create(true).truncate(false).write(true).open(&path).map_err(Error::io("open", &path))?;
+        match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
+            Ok(lock) => Ok(Self(lock)),
+            Err((_, Errno::EWOULDBLOCK)) => Err(Error::Locked { dir: dir.to_path_buf() }),
+            Err((_, errno)) => Err(Error::io("lock", &path)(io::Error::from(errno))),
+        }
+    }
+
+    /// Like [`Self::take`], but does not create the lock file. Returns `None` if the file does not exist: then no
+    /// process has ever used the directory.
+    pub(crate) fn take_existing(dir: &Path) -> Result<Option<Self>, Error> {
+        if dir.join(Self::FILE_NAME).exists() { Self::take(dir).map(Some) } else { Ok(None) }
     }
 }
 

@@ -26,9 +26,8 @@ use comfy_table::{Table, presets};
 use serde::Serialize;
 
 use crate::cli::supervisor::SupervisedCluster;
-use crate::cluster::Options;
-use crate::cluster::runtime::RuntimeKind;
-use crate::echo;
+use crate::cluster::layout::RuntimeKind;
+use crate::cluster::{Options, echo};
 use crate::error::Error;
 
 pub use scale::Scale;

@@ -12,8 +12,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-use crate::cluster::layout;
-use crate::cluster::runtime::RuntimeKind;
+use crate::cluster::layout::{self, RuntimeKind};
 use crate::drill::Output;
 use args::{DrillArgs, LinkArgs, SlowDiskArgs};
 

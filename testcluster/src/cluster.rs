@@ -7,6 +7,7 @@ pub mod daemons;
 pub mod directory;
 pub mod disk_images;
 mod disturb;
+pub mod echo;
 pub mod launch;
 pub mod layout;
 pub mod leftovers;
@@ -30,21 +31,20 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use launch::Launch;
-use layout::{Layout, Member, Part};
-use network_proxy::NetworkProxy;
 use nix::fcntl::Flock;
 use nix::sys::signal::Signal;
-use options::check;
-use pid_file::PidFile;
-use process::Running;
 use serde::{Deserialize, Serialize};
-use subnet::{SubnetLock, take_subnet};
 use tokio::sync::Mutex;
 
 use crate::client::Client;
-use crate::echo;
 use crate::error::Error;
+use launch::Launch;
+use layout::{Layout, Member, Part};
+use network_proxy::NetworkProxy;
+use options::check;
+use pid_file::PidFile;
+use process::Running;
+use subnet::{SubnetLock, take_subnet};
 
 pub(crate) use membership::{JOIN_TIMEOUT, empty};
 pub use options::Options;

@@ -44,12 +44,14 @@ use std::path::PathBuf;
 
 use clap::ValueEnum;
 
-use crate::cluster::runtime::{self, RuntimeKind};
+use crate::cluster::layout::RuntimeKind;
+use crate::cluster::runtime;
 use crate::error::Error;
 
 pub use catalogue::Drill;
 pub use checks::Checks;
-pub use context::{DrillContext, Measurements};
+pub use context::DrillContext;
+pub use report::Measurements;
 pub use report::{Outcome, Report};
 pub use requirement::{Category, Requirement};
 pub use topology::{ClusterSpec, OnDisconnect};

@@ -17,7 +17,6 @@ pub mod cli;
 pub mod client;
 pub mod cluster;
 pub mod drill;
-pub mod echo;
 pub mod error;
 pub mod observe;
 

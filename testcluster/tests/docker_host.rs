@@ -15,9 +15,8 @@ use std::time::Duration;
 
 use bollard::{Docker, query_parameters as query};
 use goat_testcluster::cli::control::ControlClient;
-use goat_testcluster::cluster::leftovers;
-use goat_testcluster::cluster::runtime::{self, RuntimeKind};
-use goat_testcluster::echo;
+use goat_testcluster::cluster::layout::RuntimeKind;
+use goat_testcluster::cluster::{echo, leftovers, runtime};
 
 use common::{TestCluster, left_over, text, wait_for};
 

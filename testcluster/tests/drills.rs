@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use goat_proto::v1::ServiceSpec;
 use goat_testcluster::cli::supervisor::SupervisedCluster;
-use goat_testcluster::cluster::Options;
-use goat_testcluster::cluster::runtime::RuntimeKind;
+use goat_testcluster::cluster::layout::RuntimeKind;
+use goat_testcluster::cluster::{Options, echo};
 use goat_testcluster::drill::Checks;
-use goat_testcluster::{ControlClient, Recorder, echo};
+use goat_testcluster::{ControlClient, Recorder};
 use serde_json::Value;
 use tokio::time::Instant;
 

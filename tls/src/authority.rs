@@ -1,9 +1,11 @@
 //! The cluster's certificate authority.
 
 use std::fmt;
+use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use data_encoding::BASE32_NOPAD;
+use pem::{EncodeConfig, LineEnding, Pem};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SerialNumber,
@@ -13,7 +15,6 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use crate::Error;
-use crate::credentials::pem;
 use crate::subject::{Role, Subject};
 
 /// Maximum size of a certificate request. A valid one has a few hundred bytes.
@@ -160,4 +161,12 @@ pub(crate) fn random<const N: usize>() -> Result<[u8; N], Error> {
     ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes)
         .map_err(|_| Error::Make("the system's random number generator failed".into()))?;
     Ok(bytes)
+}
+
+pub(crate) fn pem(certificate: &CertificateDer<'static>) -> String {
+    encode_pem("CERTIFICATE", certificate)
+}
+
+pub(crate) fn encode_pem(label: &str, bytes: &[u8]) -> String {
+    pem::encode_config(&Pem::new(label, bytes), EncodeConfig::new().set_line_ending(LineEnding::LF))
 }

@@ -1,13 +1,12 @@
 //! Outgoing connections.
 
-use std::fmt;
 use std::future::Future;
-use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use std::{fmt, io};
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
@@ -238,63 +237,5 @@ pub fn explain_tls_error(error: &rustls::Error, role: Role) -> String {
         ),
         Tls::InvalidMessage(_) => "it does not use TLS: check whether it was started with --plaintext".into(),
         error => error.to_string(),
-    }
-}
-
-/// Trusts only the authority whose certificate has the given digest. The server sends that certificate in the
-/// handshake.
-#[derive(Debug)]
-pub(crate) struct PinnedCaVerifier {
-    authority: String,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl PinnedCaVerifier {
-    pub(crate) fn new(authority: &str) -> Self {
-        Self { authority: authority.to_owned(), algorithms: provider().signature_verification_algorithms }
-    }
-}
-
-impl ServerCertVerifier for PinnedCaVerifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let authority = intermediates
-            .iter()
-            .find(|certificate| digest_of(certificate) == self.authority)
-            .ok_or(rustls::Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure))?;
-        let mut roots = RootCertStore::empty();
-        roots.add(authority.clone().into_owned())?;
-        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
-            .build()
-            .map_err(|error| rustls::Error::General(error.to_string()))?;
-        verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::General("only TLS 1.3 is supported".into()))
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls13_signature(message, cert, dss, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
     }
 }

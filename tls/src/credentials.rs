@@ -6,7 +6,6 @@ use std::path::Path;
 use std::time::SystemTime;
 use std::{fmt, fs, io};
 
-use ::pem::{EncodeConfig, LineEnding, Pem};
 use goat_system::atomic_file::{self, Durability};
 use rcgen::{CertificateParams, KeyPair};
 use ring::digest::{SHA256, digest};
@@ -14,7 +13,7 @@ use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::Error;
-use crate::authority::{digest_of, fingerprint, unix_s};
+use crate::authority::{digest_of, encode_pem, fingerprint, pem, unix_s};
 use crate::subject::{Subject, issuer_and_subject, validity};
 
 /// A private key and a request for its certificate.
@@ -231,12 +230,4 @@ fn describe_pem_error(error: &pem::Error) -> String {
 
 fn first_certificate(text: &str) -> Result<CertificateDer<'static>, Error> {
     certificates(text)?.into_iter().next().ok_or_else(|| Error::malformed("the certificate", "there is none"))
-}
-
-pub(crate) fn pem(certificate: &CertificateDer<'static>) -> String {
-    encode_pem("CERTIFICATE", certificate)
-}
-
-fn encode_pem(label: &str, bytes: &[u8]) -> String {
-    ::pem::encode_config(&Pem::new(label, bytes), EncodeConfig::new().set_line_ending(LineEnding::LF))
 }

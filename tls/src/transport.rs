@@ -4,12 +4,15 @@
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use rustls::client::Resumption;
-use rustls::crypto::CryptoProvider;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{Resumption, WebPkiServerVerifier};
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
 
 use crate::Error;
+use crate::authority::digest_of;
 use crate::credentials::Credentials;
 use crate::expired_client::ExpiredClientVerifier;
 use crate::network::Network;
@@ -130,7 +133,7 @@ impl CurrentConfig {
 /// The TLS settings of a joining member: no certificate of its own, and trust in one authority only, identified by its
 /// digest.
 pub(crate) fn joining_client_config(authority: &str) -> Result<Arc<ClientConfig>, Error> {
-    let verifier = crate::connect::PinnedCaVerifier::new(authority);
+    let verifier = PinnedCaVerifier::new(authority);
     let mut client = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
@@ -139,4 +142,62 @@ pub(crate) fn joining_client_config(authority: &str) -> Result<Arc<ClientConfig>
     client.alpn_protocols = vec![ALPN.into()];
     client.resumption = Resumption::disabled();
     Ok(Arc::new(client))
+}
+
+/// Trusts only the authority whose certificate has the given digest. The server sends that certificate in the
+/// handshake.
+#[derive(Debug)]
+pub(crate) struct PinnedCaVerifier {
+    authority: String,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl PinnedCaVerifier {
+    pub(crate) fn new(authority: &str) -> Self {
+        Self { authority: authority.to_owned(), algorithms: provider().signature_verification_algorithms }
+    }
+}
+
+impl ServerCertVerifier for PinnedCaVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        let authority = intermediates
+            .iter()
+            .find(|certificate| digest_of(certificate) == self.authority)
+            .ok_or(rustls::Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure))?;
+        let mut roots = RootCertStore::empty();
+        roots.add(authority.clone().into_owned())?;
+        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
+            .build()
+            .map_err(|error| rustls::Error::General(error.to_string()))?;
+        verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Err(rustls::Error::General("only TLS 1.3 is supported".into()))
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        rustls::crypto::verify_tls13_signature(message, cert, dss, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
 }

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::config::Config;
+use crate::credentials;
 use crate::fence::{FenceList, WatchdogSupervisor};
 use crate::lease::{Lease, peers};
 use crate::observability::metrics::{Meters, MetricSources};
@@ -34,8 +35,8 @@ use crate::resources::disk::DiskMonitor;
 use crate::resources::gc;
 use crate::resources::inventory::{Collector, NodeHealth};
 use crate::runtime::{self, Runtimes};
+use crate::session::{self, manager_connector};
 use crate::task::files::TaskFiles;
-use crate::{credentials, session};
 
 /// How long the agent's background tasks may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -94,7 +95,7 @@ pub async fn run(config: Config, supervisor: PathBuf, stop: CancellationToken) -
     let (health, health_rx) = watch::channel(NodeHealth::default());
     let observed = runtimes::list_existing_tasks(&runtimes, &health).await?;
     let (outbox, meters, current_session) = <(Arc<Outbox>, Arc<Meters>, watch::Sender<_>)>::default();
-    let connector = session::ManagerConnector::new(transport.clone(), config.bind_source);
+    let connector = manager_connector::ManagerConnector::new(transport.clone(), config.bind_source);
     let deps = reconciler::ReconcilerDeps {
         files: TaskFiles::new(node_id, connector.clone(), current_session.subscribe()).retain(observed.as_deref()),
         node: config.name.clone(),

@@ -11,13 +11,15 @@ pub mod relay;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use goat_core::model::{ClusterId, Driver, FailureReason, ImageInfo, NodeId, ServiceSpec, TaskId};
+use goat_system::notify;
+use tokio::process::Command;
 use tokio::sync::mpsc;
 
 use crate::persistence::durable;
@@ -276,4 +278,15 @@ impl Runtimes {
     pub fn iter(&self) -> impl Iterator<Item = &Arc<dyn Runtime>> {
         self.0.values()
     }
+}
+
+/// Returns a command that runs this agent's own program as a separate process. Such processes outlive the agent and
+/// must not send notifications for it.
+pub fn agent_command(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.arg0("goat-worker");
+    for variable in notify::ENVIRONMENT_VARIABLES {
+        command.env_remove(variable);
+    }
+    command
 }

@@ -11,7 +11,7 @@ mod assignments;
 mod connect;
 mod exec;
 mod logs;
-mod manager_connector;
+pub mod manager_connector;
 pub mod orphans;
 mod register;
 mod stream;
@@ -35,8 +35,9 @@ use crate::persistence::identity::Identity;
 use crate::persistence::outbox::Outbox;
 use crate::reconciler::{Handle, ReconcilerClosed};
 use crate::runtime::Runtimes;
+use manager_connector::CurrentSession;
 
-pub use manager_connector::ManagerConnector;
+use manager_connector::ManagerConnector;
 
 /// Interval of warnings while tasks of a removed node are still running.
 const EVICTION_WARN_INTERVAL: Duration = Duration::from_secs(60);
@@ -79,13 +80,6 @@ impl SessionDeps {
             warn!(%error, "the managers' addresses could not be saved");
         }
     }
-}
-
-/// The manager and the term of the current session.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CurrentSession {
-    pub manager: String,
-    pub term: u64,
 }
 
 /// A session that a leader has accepted.

@@ -6,10 +6,10 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::global;
 use super::restart::was_stopped_by_user;
 use super::selection::Selection;
-use crate::model::{Availability, Cause, Desired, Mode, NodeId, ServiceId, Task, TaskId, TaskState};
+use super::slots;
+use crate::model::{Availability, Cause, Desired, Mode, Node, NodeId, ServiceId, Task, TaskId, TaskState};
 use crate::scheduler::{RecentFailures, Scheduler, describe};
 use crate::state::{Service, State};
 
@@ -78,7 +78,7 @@ pub(super) fn drain_mode(state: &State, node: NodeId, now_ms: u64) -> Option<Dra
 /// others have left or the deadline has passed.
 pub(super) fn drain_mode_of(state: &State, service: &Service, task: &Task, now_ms: u64) -> Option<DrainMode> {
     let node = state.node(task.node?)?;
-    let is_last = || service.spec.mode == Mode::Global && global::has_only_global_tasks(state, node);
+    let is_last = || service.spec.mode == Mode::Global && has_only_global_tasks(state, node);
     match drain_mode(state, node.id, now_ms)? {
         DrainMode::Graceful(_) if is_last() => Some(DrainMode::Immediate),
         mode => Some(mode),
@@ -157,4 +157,11 @@ pub fn drain_blocker(state: &State, task: &Task) -> Option<String> {
         Ok(_) => Some("its turn".into()),
         Err(counts) => Some(format!("room ({})", describe(&counts))),
     }
+}
+
+/// Whether all tasks that the node holds belong to global services. They are the last to leave a node that is drained, so
+/// that they can serve the others until then.
+pub(super) fn has_only_global_tasks(state: &State, node: &Node) -> bool {
+    let is_global = |service: &Service| service.spec.mode == Mode::Global;
+    state.node_use(node.id).by_service.keys().all(|id| state.service(*id).is_none_or(is_global))
 }

@@ -1,9 +1,8 @@
 //! Planning the runs of jobs: following the schedule, and detecting the end of a run.
 
-use super::plan_builder::PlanBuilder;
-use super::restart::{RestartDecision, decide_restart};
-use super::slots::SLOTS_PER_EVALUATION;
-use super::update::failure_text;
+use super::plan_builder::{self, PlanBuilder, SLOTS_PER_EVALUATION};
+use super::restart::{RestartDecision, decide_restart, failure_text};
+use super::update;
 use crate::model::{Run, Task, TaskState};
 use crate::schedule::Timetable;
 use crate::scheduler::{MAX_REASON_BYTES, truncated};
@@ -21,44 +20,42 @@ pub(super) fn is_of_active_run(state: &State, task: &Task) -> bool {
     state.active_run(task.service).is_some_and(|run| run.number == task.run)
 }
 
-impl PlanBuilder<'_> {
-    pub(super) fn plan_job(&mut self, service: &Service) {
-        if service.spec.job.is_some() {
-            self.plan_end_of_run(service);
-            self.plan_schedule(service);
-        }
+pub(super) fn plan_job(builder: &mut PlanBuilder<'_>, service: &Service) {
+    if service.spec.job.is_some() {
+        plan_end_of_run(builder, service);
+        plan_schedule(builder, service);
     }
+}
 
-    /// Starts the run that is due, or sets the time at which the next one will be. If several times have passed, only the last
-    /// one gets a run.
-    fn plan_schedule(&mut self, service: &Service) {
-        let Some(schedule) = service.spec.job.as_ref().and_then(|job| job.schedule.as_ref()) else { return };
-        let after_ms = self.state.scheduled_until_ms(service.id);
-        // Schedules are checked when they are submitted. One that only another version accepts has no runs here.
-        let Ok(timetable) = Timetable::new(schedule) else { return };
-        if let Some(due_at_ms) = timetable.last_between(after_ms, self.now_ms) {
-            self.plan.steps.push(Step::StartRun { service: service.id, due_at_ms });
-        } else if let Some(next_ms) = timetable.next_after(after_ms) {
-            self.wake_for_service(next_ms);
-        }
+/// Starts the run that is due, or sets the time at which the next one will be. If several times have passed, only the last
+/// one gets a run.
+fn plan_schedule(builder: &mut PlanBuilder<'_>, service: &Service) {
+    let Some(schedule) = service.spec.job.as_ref().and_then(|job| job.schedule.as_ref()) else { return };
+    let after_ms = builder.state.scheduled_until_ms(service.id);
+    // Schedules are checked when they are submitted. One that only another version accepts has no runs here.
+    let Ok(timetable) = Timetable::new(schedule) else { return };
+    if let Some(due_at_ms) = timetable.last_between(after_ms, builder.now_ms) {
+        builder.plan.steps.push(Step::StartRun { service: service.id, due_at_ms });
+    } else if let Some(next_ms) = timetable.next_after(after_ms) {
+        plan_builder::wake_for_service(builder, next_ms);
     }
+}
 
-    /// Ends the run in progress if all of its tasks have ended and none is restarted.
-    fn plan_end_of_run(&mut self, service: &Service) {
-        let state = self.state;
-        let Some(run) = state.active_run(service.id) else { return };
-        let mut failed: Option<&Task> = None;
-        for slot in state.required_slots(service, 1) {
-            let newest = state.slot(service.id, slot).last().and_then(|id| state.task(*id));
-            let Some(task) = newest.filter(|task| has_ended_in(service, run, task)) else { return };
-            if task.state != TaskState::Complete {
-                failed = failed.filter(|other| other.version > task.version).or(Some(task));
-            }
+/// Ends the run in progress if all of its tasks have ended and none is restarted.
+fn plan_end_of_run(builder: &mut PlanBuilder<'_>, service: &Service) {
+    let state = builder.state;
+    let Some(run) = state.active_run(service.id) else { return };
+    let mut failed: Option<&Task> = None;
+    for slot in state.required_slots(service, 1) {
+        let newest = state.slot(service.id, slot).last().and_then(|id| state.task(*id));
+        let Some(task) = newest.filter(|task| has_ended_in(service, run, task)) else { return };
+        if task.state != TaskState::Complete {
+            failed = failed.filter(|other| other.version > task.version).or(Some(task));
         }
-        self.evaluations += service.spec.replicas() as usize / SLOTS_PER_EVALUATION;
-        let error = failed.map(|task| truncated(failure_text(state, service, task), MAX_REASON_BYTES));
-        self.plan.steps.push(Step::FinishRun { service: service.id, run: run.number, error });
     }
+    builder.evaluations += service.spec.replicas() as usize / SLOTS_PER_EVALUATION;
+    let error = failed.map(|task| truncated(failure_text(state, service, task), MAX_REASON_BYTES));
+    builder.plan.steps.push(Step::FinishRun { service: service.id, run: run.number, error });
 }
 
 /// Whether the slot of this task is done in the run.

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use super::drain::EvictionReason;
 use super::selection::Selection;
-use crate::model::{ServiceId, Task, TaskId};
+use crate::model::{Cause, Desired, ServiceId, Task, TaskId};
 use crate::plan::Plan;
 use crate::scheduler::mix;
 use crate::state::command::{NewTask, Step};
@@ -12,6 +12,9 @@ use crate::state::{Service, State};
 
 /// Number of nodes that can be searched at the cost of evaluating one slot.
 const NODES_PER_EVALUATION: usize = 40;
+
+/// Number of slots whose newest task can be examined at the cost of evaluating one slot.
+pub(super) const SLOTS_PER_EVALUATION: usize = 8;
 
 /// The limits of planning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -168,4 +171,17 @@ impl<'a> PlanBuilder<'a> {
         }
         self.plan.steps.push(Step::CreateTask(new));
     }
+}
+
+impl PlanBuilder<'_> {
+    pub(super) fn set_desired(&mut self, task: &Task, desired: Desired, cause: Cause) {
+        if task.desired < desired && self.stopping.insert(task.id) {
+            self.plan.steps.push(Step::SetDesired { task: task.id, seen_version: task.version, desired, cause });
+        }
+    }
+}
+
+/// Evaluates the service again at this time, even if nothing changes.
+pub(super) fn wake_for_service(builder: &mut PlanBuilder<'_>, at_ms: u64) {
+    builder.service_wake_ms = Some(builder.service_wake_ms.map_or(at_ms, |earlier| earlier.min(at_ms)));
 }

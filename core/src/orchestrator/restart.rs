@@ -11,6 +11,7 @@
 //! | image | `image-not-found`, `pull-denied` | the restart policy with long delays, until a user corrects the name or the credentials |
 
 use crate::model::{Cause, Desired, FailureReason, RestartCondition, RestartPolicy, Task, TaskState};
+use crate::state::{Service, State};
 
 /// Delay after the first failure to find the image, doubled with each further one.
 const IMAGE_DELAY_MS: u64 = 30_000;
@@ -135,6 +136,18 @@ impl FailureClass {
             }
         }
     }
+}
+
+/// Whether a task has ended and will not be followed by another.
+pub(super) fn is_finished(service: &Service, ended: &Task) -> bool {
+    ended.spec_version == service.spec_version
+        && decide_restart(&service.spec.restart, ended, 0) == RestartDecision::Leave
+}
+
+pub(super) fn failure_text(state: &State, service: &Service, task: &Task) -> String {
+    let node = task.node.and_then(|id| state.node(id)).map_or("a removed node", |node| &node.name);
+    let why = task.error.as_deref().or(task.reason.as_deref()).unwrap_or("unknown reason");
+    format!("{}.{} failed on {node}: {why}", service.spec.name, task.slot)
 }
 
 #[cfg(test)]

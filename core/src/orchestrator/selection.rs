@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
-use super::update::is_finished;
+use super::restart::is_finished;
 use crate::model::{Desired, NodeId, Task, TaskId, TaskState};
 use crate::state::{Service, State};
 

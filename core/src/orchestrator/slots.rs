@@ -1,19 +1,19 @@
 //! Planning the slots of a service: creating missing tasks, and replacing, stopping or deleting others.
+//!
+//! Global services: one task on each node that the placement allows. The slot of a node is its number.
+//!
+//! Removing services: their tasks are stopped and deleted, then the service.
 
 use super::drain::{self, DrainMode, EvictionReason};
-use super::global;
-use super::job::is_of_active_run;
-use super::plan_builder::PlanBuilder;
+use super::job::{self, is_of_active_run};
+use super::plan_builder::{PlanBuilder, SLOTS_PER_EVALUATION};
 use super::queue::SlotQueue;
 use super::restart::{RestartDecision, decide_restart};
 use super::selection::Selection;
-use super::update::{kept_spec_version, spec_version_before_pause};
-use crate::model::{Cause, Desired, Mode, ServiceId, Task, TaskId, TaskState};
+use super::update::{self, kept_spec_version, spec_version_before_pause};
+use crate::model::{Cause, Desired, Mode, Node, ServiceId, Task, TaskId, TaskState};
 use crate::state::command::{NewTask, Step};
-use crate::state::{Service, State};
-
-/// Number of slots whose newest task can be examined at the cost of evaluating one slot.
-pub(super) const SLOTS_PER_EVALUATION: usize = 8;
+use crate::state::{Service, State, allows_node};
 
 /// The demand of a service for a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,193 +64,231 @@ impl ServicePhase {
     }
 }
 
-impl PlanBuilder<'_> {
-    /// Plans the slots of a service, from `at` on. Returns where to continue if the plan is full. Removes the planned
-    /// slots from `slots`, the queue of changed slots.
-    pub(super) fn plan_service(
-        &mut self,
-        id: ServiceId,
-        at: ServicePhase,
-        slots: &mut SlotQueue,
-    ) -> Option<ServicePhase> {
-        let state = self.state;
-        let service = state.service(id)?;
-        let mut at = at.checked_for(service);
-        if at == ServicePhase::default() && self.plan_failed_update(service) {
-            return None;
-        }
-        if let ServicePhase::Required(from) = at {
-            for slot in state.required_slots(service, from) {
-                if self.is_full() {
-                    return Some(ServicePhase::Required(slot));
-                }
-                slots.remove(id, slot);
-                self.plan_slot(service, slot);
-            }
-            at = ServicePhase::Surplus(u32::MAX);
-        }
-        if let ServicePhase::Surplus(from) = at {
-            if let Some(next) = self.plan_surplus(service, from, slots) {
-                return Some(ServicePhase::Surplus(next));
-            }
-            self.plan_update(service);
-            self.plan_job(service);
-        }
-        if let ServicePhase::Removed(from) = at {
-            return self.plan_removed(service, from, slots);
-        }
-        None
+/// Plans the slots of a service, from `at` on. Returns where to continue if the plan is full. Removes the planned
+/// slots from `slots`, the queue of changed slots.
+pub(super) fn plan_service(
+    builder: &mut PlanBuilder<'_>,
+    id: ServiceId,
+    at: ServicePhase,
+    slots: &mut SlotQueue,
+) -> Option<ServicePhase> {
+    let state = builder.state;
+    let service = state.service(id)?;
+    let mut at = at.checked_for(service);
+    if at == ServicePhase::default() && update::plan_failed_update(builder, service) {
+        return None;
     }
-
-    /// Plans the slots that should have no task, from `from` downwards. Returns the next one if the plan is full.
-    fn plan_surplus(&mut self, service: &Service, from: u32, slots: &mut SlotQueue) -> Option<u32> {
-        for slot in self.state.surplus_slots(service, from) {
-            if self.is_full() {
-                return Some(slot);
+    if let ServicePhase::Required(from) = at {
+        for slot in state.required_slots(service, from) {
+            if builder.is_full() {
+                return Some(ServicePhase::Required(slot));
             }
-            slots.remove(service.id, slot);
-            self.plan_slot(service, slot);
+            slots.remove(id, slot);
+            plan_slot(builder, service, slot);
         }
-        self.is_full().then_some(0)
+        at = ServicePhase::Surplus(u32::MAX);
     }
+    if let ServicePhase::Surplus(from) = at {
+        if let Some(next) = plan_surplus(builder, service, from, slots) {
+            return Some(ServicePhase::Surplus(next));
+        }
+        update::plan_update(builder, service);
+        job::plan_job(builder, service);
+    }
+    if let ServicePhase::Removed(from) = at {
+        return plan_removed(builder, service, from, slots);
+    }
+    None
+}
 
-    /// Plans a single slot.
-    pub(super) fn plan_slot_by_id(&mut self, id: ServiceId, slot: u32) {
-        let Some(service) = self.state.service(id) else { return };
-        if !service.removed {
-            self.plan_slot(service, slot);
+/// Plans the slots that should have no task, from `from` downwards. Returns the next one if the plan is full.
+fn plan_surplus(builder: &mut PlanBuilder<'_>, service: &Service, from: u32, slots: &mut SlotQueue) -> Option<u32> {
+    for slot in builder.state.surplus_slots(service, from) {
+        if builder.is_full() {
+            return Some(slot);
+        }
+        slots.remove(service.id, slot);
+        plan_slot(builder, service, slot);
+    }
+    builder.is_full().then_some(0)
+}
+
+/// Plans a single slot.
+pub(super) fn plan_slot_by_id(builder: &mut PlanBuilder<'_>, id: ServiceId, slot: u32) {
+    let Some(service) = builder.state.service(id) else { return };
+    if !service.removed {
+        plan_slot(builder, service, slot);
+        return;
+    }
+    let is_clear = clear_slot(builder, id, slot);
+    if is_clear && builder.state.slots_in(id, ..).all(|(other, _)| other == slot) {
+        delete_service(builder, service);
+    }
+}
+
+fn plan_slot(builder: &mut PlanBuilder<'_>, service: &Service, slot: u32) {
+    // The service may get another spec.
+    let is_changing = builder.failed_updates.contains(&service.id);
+    if is_changing || !builder.begin_slot(service.id, slot) {
+        return;
+    }
+    let state = builder.state;
+    let tasks: Vec<&Task> = state.slot(service.id, slot).iter().filter_map(|id| state.task(*id)).collect();
+    let demand = demand(builder, service, slot);
+    if let SlotDemand::Remove(cause) = demand {
+        remove_tasks(builder, &tasks, cause);
+        return;
+    }
+    match tasks.last() {
+        Some(newest) if !newest.state.is_terminal() => plan_live(builder, service, newest, demand),
+        // The task that stood in for a readopted one may not have ended yet.
+        Some(_) if tasks.iter().any(|task| !task.state.is_terminal()) => {}
+        _ if matches!(demand, SlotDemand::Keep | SlotDemand::Stop) || !builder.may_create_task(service) => {}
+        None => builder.create(first_task(state, service, slot, builder.task_id(service.id, slot, 1))),
+        Some(newest) => plan_ended(builder, service, newest),
+    }
+    let ended: Vec<&&Task> = tasks.iter().filter(|task| task.state.is_terminal()).collect();
+    // The newest task is kept: it shows that the slot was used and why it gets no new task.
+    let kept = builder.history_per_slot.max(1);
+    for task in &ended[..ended.len().saturating_sub(kept)] {
+        builder.plan.steps.push(Step::DeleteTask { task: task.id, seen_version: task.version });
+    }
+}
+
+fn demand(builder: &mut PlanBuilder<'_>, service: &Service, slot: u32) -> SlotDemand {
+    if service.spec.job.is_some() && builder.state.active_run(service.id).is_none() {
+        return SlotDemand::Stop;
+    }
+    match service.spec.mode {
+        Mode::Global => global_demand(builder.state, service, slot),
+        Mode::Replicated { .. } if is_selected(builder, service, slot) => SlotDemand::Run,
+        Mode::Replicated { .. } => SlotDemand::Remove(Cause::Scale),
+    }
+}
+
+/// Whether the slot should hold a task. The slots of a service are selected together, once per plan.
+fn is_selected(builder: &mut PlanBuilder<'_>, service: &Service, slot: u32) -> bool {
+    if !builder.selections.contains_key(&service.id) {
+        let selection = Selection::of(builder.state, service, builder.now_ms);
+        builder.evaluations += selection.slots_examined / SLOTS_PER_EVALUATION;
+        builder.selections.insert(service.id, selection);
+    }
+    builder.selections.get(&service.id).is_none_or(|selection| selection.contains(slot))
+}
+
+fn remove_tasks(builder: &mut PlanBuilder<'_>, tasks: &[&Task], cause: Cause) {
+    for task in tasks {
+        if task.state.is_terminal() {
+            builder.plan.steps.push(Step::DeleteTask { task: task.id, seen_version: task.version });
+        } else {
+            builder.set_desired(task, Desired::Removed, cause);
+        }
+    }
+}
+
+fn plan_ended(builder: &mut PlanBuilder<'_>, service: &Service, newest: &Task) {
+    // Only a false attempt number from a worker, accepted under the first format, can be this high.
+    let Some(attempt) = newest.attempt.checked_add(1) else { return };
+    let id = builder.task_id(service.id, newest.slot, attempt);
+    let kept_spec_version = kept_spec_version(builder.state, newest);
+    let decision = match service.spec.job {
+        Some(_) if !is_of_active_run(builder.state, newest) => FIRST_OF_RUN,
+        // A failure under another spec does not count for the current one.
+        None if newest.spec_version != service.spec_version && kept_spec_version.is_none() => {
+            RestartDecision::Restart { wait_ms: 0, failures: 0, cause: Cause::Update }
+        }
+        _ => decide_restart(&service.spec.restart, newest, id.bits()),
+    };
+    let RestartDecision::Restart { wait_ms, failures, cause } = decision else {
+        return;
+    };
+    builder.create(NewTask {
+        id,
+        service: service.id,
+        seen_version: service.version,
+        slot: newest.slot,
+        previous: Some(newest.id),
+        attempt,
+        failures,
+        not_before_ms: if wait_ms == 0 { 0 } else { builder.now_ms.saturating_add(wait_ms) },
+        cause,
+        spec_version: kept_spec_version,
+        node: None,
+    });
+}
+
+fn plan_live(builder: &mut PlanBuilder<'_>, service: &Service, task: &Task, demand: SlotDemand) {
+    if task.desired != Desired::Running {
+        return;
+    }
+    if service.spec.job.is_some() && !is_of_active_run(builder.state, task) {
+        builder.set_desired(task, Desired::Stopped, Cause::User);
+        return;
+    }
+    if task.state == TaskState::Pending {
+        if demand == SlotDemand::Keep {
+            builder.set_desired(task, Desired::Stopped, Cause::Drain);
             return;
         }
-        let is_clear = self.clear_slot(id, slot);
-        if is_clear && self.state.slots_in(id, ..).all(|(other, _)| other == slot) {
-            self.delete_service(service);
+        if task.spec_version == service.spec_version || kept_spec_version(builder.state, task).is_some() {
+            builder.pending.push(task.id);
+        } else {
+            // The task has not started and must not start with the old spec.
+            builder.set_desired(task, Desired::Stopped, Cause::Update);
         }
+        return;
     }
-
-    fn plan_slot(&mut self, service: &Service, slot: u32) {
-        // The service may get another spec.
-        let is_changing = self.failed_updates.contains(&service.id);
-        if is_changing || !self.begin_slot(service.id, slot) {
-            return;
+    match drain::drain_mode_of(builder.state, service, task, builder.now_ms) {
+        None if drain::is_misplaced(builder.state, task) => {
+            builder.evictions.push((task.id, EvictionReason::Misplaced))
         }
-        let state = self.state;
-        let tasks: Vec<&Task> = state.slot(service.id, slot).iter().filter_map(|id| state.task(*id)).collect();
-        let demand = self.demand(service, slot);
-        if let SlotDemand::Remove(cause) = demand {
-            self.remove_tasks(&tasks, cause);
-            return;
-        }
-        match tasks.last() {
-            Some(newest) if !newest.state.is_terminal() => self.plan_live(service, newest, demand),
-            // The task that stood in for a readopted one may not have ended yet.
-            Some(_) if tasks.iter().any(|task| !task.state.is_terminal()) => {}
-            _ if matches!(demand, SlotDemand::Keep | SlotDemand::Stop) || !self.may_create_task(service) => {}
-            None => self.create(first_task(state, service, slot, self.task_id(service.id, slot, 1))),
-            Some(newest) => self.plan_ended(service, newest),
-        }
-        let ended: Vec<&&Task> = tasks.iter().filter(|task| task.state.is_terminal()).collect();
-        // The newest task is kept: it shows that the slot was used and why it gets no new task.
-        let kept = self.history_per_slot.max(1);
-        for task in &ended[..ended.len().saturating_sub(kept)] {
-            self.plan.steps.push(Step::DeleteTask { task: task.id, seen_version: task.version });
-        }
+        None => {}
+        Some(DrainMode::Immediate) => builder.set_desired(task, Desired::Stopped, Cause::Drain),
+        Some(DrainMode::Graceful(until_ms)) => builder.evictions.push((task.id, EvictionReason::Drained { until_ms })),
     }
+}
 
-    fn demand(&mut self, service: &Service, slot: u32) -> SlotDemand {
-        if service.spec.job.is_some() && self.state.active_run(service.id).is_none() {
-            return SlotDemand::Stop;
+pub(super) fn plan_removed(
+    builder: &mut PlanBuilder<'_>,
+    service: &Service,
+    from: u32,
+    slots: &mut SlotQueue,
+) -> Option<ServicePhase> {
+    // If this does not cover all slots, `plan_slot_by_id` deletes the service with its last slot.
+    let mut is_clear = from == 0;
+    for (slot, _) in builder.state.slots_in(service.id, from..) {
+        if builder.is_full() {
+            return Some(ServicePhase::Removed(slot));
         }
-        match service.spec.mode {
-            Mode::Global => global::demand(self.state, service, slot),
-            Mode::Replicated { .. } if self.is_selected(service, slot) => SlotDemand::Run,
-            Mode::Replicated { .. } => SlotDemand::Remove(Cause::Scale),
-        }
+        slots.remove(service.id, slot);
+        is_clear &= clear_slot(builder, service.id, slot);
     }
-
-    /// Whether the slot should hold a task. The slots of a service are selected together, once per plan.
-    fn is_selected(&mut self, service: &Service, slot: u32) -> bool {
-        if !self.selections.contains_key(&service.id) {
-            let selection = Selection::of(self.state, service, self.now_ms);
-            self.evaluations += selection.slots_examined / SLOTS_PER_EVALUATION;
-            self.selections.insert(service.id, selection);
-        }
-        self.selections.get(&service.id).is_none_or(|selection| selection.contains(slot))
+    if is_clear {
+        delete_service(builder, service);
     }
+    None
+}
 
-    fn remove_tasks(&mut self, tasks: &[&Task], cause: Cause) {
-        for task in tasks {
-            if task.state.is_terminal() {
-                self.plan.steps.push(Step::DeleteTask { task: task.id, seen_version: task.version });
-            } else {
-                self.set_desired(task, Desired::Removed, cause);
+/// Deletes the ended tasks of a slot and stops the others. Returns whether no task is left.
+pub(super) fn clear_slot(builder: &mut PlanBuilder<'_>, service: ServiceId, slot: u32) -> bool {
+    let is_first_look = builder.begin_slot(service, slot);
+    let mut is_clear = true;
+    for task in builder.state.slot(service, slot).iter().filter_map(|id| builder.state.task(*id)) {
+        match task.state.is_terminal() {
+            true if !is_first_look => {}
+            true => builder.plan.steps.push(Step::DeleteTask { task: task.id, seen_version: task.version }),
+            false => {
+                builder.set_desired(task, Desired::Removed, Cause::User);
+                is_clear = false;
             }
         }
     }
+    is_clear
+}
 
-    fn plan_ended(&mut self, service: &Service, newest: &Task) {
-        // Only a false attempt number from a worker, accepted under the first format, can be this high.
-        let Some(attempt) = newest.attempt.checked_add(1) else { return };
-        let id = self.task_id(service.id, newest.slot, attempt);
-        let kept_spec_version = kept_spec_version(self.state, newest);
-        let decision = match service.spec.job {
-            Some(_) if !is_of_active_run(self.state, newest) => FIRST_OF_RUN,
-            // A failure under another spec does not count for the current one.
-            None if newest.spec_version != service.spec_version && kept_spec_version.is_none() => {
-                RestartDecision::Restart { wait_ms: 0, failures: 0, cause: Cause::Update }
-            }
-            _ => decide_restart(&service.spec.restart, newest, id.bits()),
-        };
-        let RestartDecision::Restart { wait_ms, failures, cause } = decision else {
-            return;
-        };
-        self.create(NewTask {
-            id,
-            service: service.id,
-            seen_version: service.version,
-            slot: newest.slot,
-            previous: Some(newest.id),
-            attempt,
-            failures,
-            not_before_ms: if wait_ms == 0 { 0 } else { self.now_ms.saturating_add(wait_ms) },
-            cause,
-            spec_version: kept_spec_version,
-            node: None,
-        });
-    }
-
-    fn plan_live(&mut self, service: &Service, task: &Task, demand: SlotDemand) {
-        if task.desired != Desired::Running {
-            return;
-        }
-        if service.spec.job.is_some() && !is_of_active_run(self.state, task) {
-            self.set_desired(task, Desired::Stopped, Cause::User);
-            return;
-        }
-        if task.state == TaskState::Pending {
-            if demand == SlotDemand::Keep {
-                self.set_desired(task, Desired::Stopped, Cause::Drain);
-                return;
-            }
-            if task.spec_version == service.spec_version || kept_spec_version(self.state, task).is_some() {
-                self.pending.push(task.id);
-            } else {
-                // The task has not started and must not start with the old spec.
-                self.set_desired(task, Desired::Stopped, Cause::Update);
-            }
-            return;
-        }
-        match drain::drain_mode_of(self.state, service, task, self.now_ms) {
-            None if drain::is_misplaced(self.state, task) => self.evictions.push((task.id, EvictionReason::Misplaced)),
-            None => {}
-            Some(DrainMode::Immediate) => self.set_desired(task, Desired::Stopped, Cause::Drain),
-            Some(DrainMode::Graceful(until_ms)) => self.evictions.push((task.id, EvictionReason::Drained { until_ms })),
-        }
-    }
-
-    pub(super) fn set_desired(&mut self, task: &Task, desired: Desired, cause: Cause) {
-        if task.desired < desired && self.stopping.insert(task.id) {
-            self.plan.steps.push(Step::SetDesired { task: task.id, seen_version: task.version, desired, cause });
-        }
+pub(super) fn delete_service(builder: &mut PlanBuilder<'_>, service: &Service) {
+    if builder.deleted_services.insert(service.id) {
+        builder.plan.steps.push(Step::DeleteService { service: service.id, seen_version: service.version });
     }
 }
 
@@ -272,5 +310,16 @@ fn first_task(state: &State, service: &Service, slot: u32, id: TaskId) -> NewTas
         cause,
         spec_version: spec_version_before_pause(state, service),
         node: None,
+    }
+}
+
+/// Returns what a global service needs of a slot. A node that is down keeps its tasks in the state: they are readopted when it
+/// returns.
+pub(super) fn global_demand(state: &State, service: &Service, slot: u32) -> SlotDemand {
+    match state.node_by_number(slot) {
+        None => SlotDemand::Remove(Cause::NodeLost),
+        Some(_) if state.requires_slot(service, slot) => SlotDemand::Run,
+        Some(node) if allows_node(&service.spec, node) => SlotDemand::Keep,
+        Some(_) => SlotDemand::Remove(Cause::Update),
     }
 }

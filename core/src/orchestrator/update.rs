@@ -9,9 +9,8 @@
 //! the slots that are left over at the end.
 
 use super::job::spec_version_of_run;
-use super::plan_builder::PlanBuilder;
-use super::restart::{FailureClass, RestartDecision, decide_restart, was_stopped_by_user};
-use super::slots::SLOTS_PER_EVALUATION;
+use super::plan_builder::{PlanBuilder, SLOTS_PER_EVALUATION, wake_for_service};
+use super::restart::{FailureClass, RestartDecision, decide_restart, failure_text, is_finished, was_stopped_by_user};
 use crate::codec::STACKS_FORMAT;
 use crate::model::{
     Cause, Desired, FailureAction, Mode, NodeState, Revision, Task, TaskState, UpdateOrder, UpdatePolicy, UpdateState,
@@ -74,107 +73,100 @@ struct Progress<'a> {
     updated: u32,
 }
 
-impl<'a> PlanBuilder<'a> {
-    /// Ends the update of a service if too many slots have failed. Returns whether it has ended: the service's slots are
-    /// then planned after that has been applied.
-    pub(super) fn plan_failed_update(&mut self, service: &Service) -> bool {
-        let state = self.state;
-        let Some(revision) = state.current_update(service.id) else { return false };
-        let (policy, replicas) = (revision.policy(&service.spec), state.desired_tasks(&service.spec));
-        if !policy.can_fail(replicas) {
-            return false;
-        }
-        self.evaluations += replicas as usize / SLOTS_PER_EVALUATION;
-        let failure = |ids: &[_]| {
-            let mut tasks = ids.iter().rev().filter_map(|id| state.task(*id));
-            tasks.find(|task| has_failed_update(service, revision, policy, task))
+/// Ends the update of a service if too many slots have failed. Returns whether it has ended: the service's slots are
+/// then planned after that has been applied.
+pub(super) fn plan_failed_update(builder: &mut PlanBuilder<'_>, service: &Service) -> bool {
+    let state = builder.state;
+    let Some(revision) = state.current_update(service.id) else { return false };
+    let (policy, replicas) = (revision.policy(&service.spec), state.desired_tasks(&service.spec));
+    if !policy.can_fail(replicas) {
+        return false;
+    }
+    builder.evaluations += replicas as usize / SLOTS_PER_EVALUATION;
+    let failure = |ids: &[_]| {
+        let mut tasks = ids.iter().rev().filter_map(|id| state.task(*id));
+        tasks.find(|task| has_failed_update(service, revision, policy, task))
+    };
+    let failures: Vec<&Task> = state.slots(service.id).filter_map(|(_, ids)| failure(ids)).collect();
+    if !policy.is_exceeded(failures.len() as u32, replicas) {
+        return false;
+    }
+    let Some(newest) = failures.into_iter().max_by_key(|task| task.version) else { return false };
+    let error = truncated(failure_text(state, service, newest), MAX_REASON_BYTES);
+    builder.plan.steps.push(Step::FailUpdate { service: service.id, revision: revision.number, error });
+    builder.failed_updates.insert(service.id);
+    true
+}
+
+/// Replaces tasks of an earlier spec as far as the update policy allows, and ends an update that is complete.
+pub(super) fn plan_update(builder: &mut PlanBuilder<'_>, service: &Service) {
+    let state = builder.state;
+    if !state.is_update_active(service.id) {
+        return;
+    }
+    let revision = state.current_update(service.id);
+    let policy = revision.map_or(WITHOUT_REVISION, |revision| revision.policy(&service.spec));
+    let mut progress = update_progress(builder, service, policy.monitor_ms);
+    builder.evaluations += progress.slots as usize / SLOTS_PER_EVALUATION;
+    if let Some(revision) = revision.filter(|_| progress.is_complete()) {
+        builder.plan.steps.push(Step::CompleteUpdate { service: service.id, revision: revision.number });
+        return;
+    }
+    let canary = revision.map_or(0, |revision| if revision.has_passed_canary { 0 } else { policy.canary });
+    if let Some(revision) = revision.filter(|_| canary > 0 && progress.updated >= canary) {
+        builder.plan.steps.push(Step::PauseUpdate { service: service.id, revision: revision.number });
+        return;
+    }
+    // A task that does not run anyway is replaced regardless of the others.
+    progress.missing = progress.missing.saturating_add(progress.idle.len() as u32);
+    for task in std::mem::take(&mut progress.idle) {
+        builder.set_desired(task, Desired::Stopped, Cause::Update);
+    }
+    let next_ms = progress.last_updated_ms.map_or(0, |last_ms| last_ms.saturating_add(policy.delay_ms));
+    if next_ms > builder.now_ms && !progress.outdated.is_empty() {
+        wake_for_service(builder, next_ms);
+    } else {
+        let most = match policy.order {
+            UpdateOrder::StartFirst => state.additional_tasks(service),
+            UpdateOrder::StopFirst if canary > 0 => policy.max_parallel().min(canary - progress.updated),
+            UpdateOrder::StopFirst => policy.max_parallel(),
         };
-        let failures: Vec<&Task> = state.slots(service.id).filter_map(|(_, ids)| failure(ids)).collect();
-        if !policy.is_exceeded(failures.len() as u32, replicas) {
-            return false;
+        for task in progress.outdated.into_iter().take(most.saturating_sub(progress.missing) as usize) {
+            builder.set_desired(task, Desired::Stopped, Cause::Update);
         }
-        let Some(newest) = failures.into_iter().max_by_key(|task| task.version) else { return false };
-        let error = truncated(failure_text(state, service, newest), MAX_REASON_BYTES);
-        self.plan.steps.push(Step::FailUpdate { service: service.id, revision: revision.number, error });
-        self.failed_updates.insert(service.id);
-        true
     }
+    if let Some(next_ms) = progress.next_updated_ms {
+        wake_for_service(builder, next_ms);
+    }
+}
 
-    /// Replaces tasks of an earlier spec as far as the update policy allows, and ends an update that is complete.
-    pub(super) fn plan_update(&mut self, service: &Service) {
-        let state = self.state;
-        if !state.is_update_active(service.id) {
-            return;
+fn update_progress<'a>(builder: &PlanBuilder<'a>, service: &Service, monitor_ms: u64) -> Progress<'a> {
+    let state = builder.state;
+    let mut progress = Progress::default();
+    let is_global = service.spec.mode == Mode::Global;
+    for task in state.slots(service.id).filter_map(|(_, ids)| state.task(*ids.last()?)) {
+        // Nodes that are down or draining do not take part.
+        if is_global && !state.requires_slot(service, task.slot) {
+            continue;
         }
-        let revision = state.current_update(service.id);
-        let policy = revision.map_or(WITHOUT_REVISION, |revision| revision.policy(&service.spec));
-        let mut progress = self.update_progress(service, policy.monitor_ms);
-        self.evaluations += progress.slots as usize / SLOTS_PER_EVALUATION;
-        if let Some(revision) = revision.filter(|_| progress.is_complete()) {
-            self.plan.steps.push(Step::CompleteUpdate { service: service.id, revision: revision.number });
-            return;
-        }
-        let canary = revision.map_or(0, |revision| if revision.has_passed_canary { 0 } else { policy.canary });
-        if let Some(revision) = revision.filter(|_| canary > 0 && progress.updated >= canary) {
-            self.plan.steps.push(Step::PauseUpdate { service: service.id, revision: revision.number });
-            return;
-        }
-        // A task that does not run anyway is replaced regardless of the others.
-        progress.missing = progress.missing.saturating_add(progress.idle.len() as u32);
-        for task in std::mem::take(&mut progress.idle) {
-            self.set_desired(task, Desired::Stopped, Cause::Update);
-        }
-        let next_ms = progress.last_updated_ms.map_or(0, |last_ms| last_ms.saturating_add(policy.delay_ms));
-        if next_ms > self.now_ms && !progress.outdated.is_empty() {
-            self.wake_for_service(next_ms);
-        } else {
-            let most = match policy.order {
-                UpdateOrder::StartFirst => state.additional_tasks(service),
-                UpdateOrder::StopFirst if canary > 0 => policy.max_parallel().min(canary - progress.updated),
-                UpdateOrder::StopFirst => policy.max_parallel(),
-            };
-            for task in progress.outdated.into_iter().take(most.saturating_sub(progress.missing) as usize) {
-                self.set_desired(task, Desired::Stopped, Cause::Update);
+        progress.slots += 1;
+        let should_run = task.desired == Desired::Running && !builder.stopping.contains(&task.id);
+        let is_outdated = task.spec_version != service.spec_version;
+        match task.state {
+            TaskState::Running if should_run && is_outdated => progress.outdated.push(task),
+            TaskState::Running if should_run => progress.add_running(state, task, monitor_ms, builder.now_ms),
+            TaskState::Complete if !is_outdated && is_finished(service, task) => {
+                progress.updated += 1;
+                progress.last_updated_ms = progress.last_updated_ms.max(task.finished_at_ms);
             }
-        }
-        if let Some(next_ms) = progress.next_updated_ms {
-            self.wake_for_service(next_ms);
+            _ if !is_outdated && was_stopped_by_user(&service.spec.restart, task) => progress.updated += 1,
+            ended if is_outdated && should_run && !ended.is_terminal() => progress.idle.push(task),
+            _ => progress.missing += 1,
         }
     }
-
-    /// Evaluates the service again at this time, even if nothing changes.
-    pub(super) fn wake_for_service(&mut self, at_ms: u64) {
-        self.service_wake_ms = Some(self.service_wake_ms.map_or(at_ms, |earlier| earlier.min(at_ms)));
-    }
-
-    fn update_progress(&self, service: &Service, monitor_ms: u64) -> Progress<'a> {
-        let state = self.state;
-        let mut progress = Progress::default();
-        let is_global = service.spec.mode == Mode::Global;
-        for task in state.slots(service.id).filter_map(|(_, ids)| state.task(*ids.last()?)) {
-            // Nodes that are down or draining do not take part.
-            if is_global && !state.requires_slot(service, task.slot) {
-                continue;
-            }
-            progress.slots += 1;
-            let should_run = task.desired == Desired::Running && !self.stopping.contains(&task.id);
-            let is_outdated = task.spec_version != service.spec_version;
-            match task.state {
-                TaskState::Running if should_run && is_outdated => progress.outdated.push(task),
-                TaskState::Running if should_run => progress.add_running(state, task, monitor_ms, self.now_ms),
-                TaskState::Complete if !is_outdated && is_finished(service, task) => {
-                    progress.updated += 1;
-                    progress.last_updated_ms = progress.last_updated_ms.max(task.finished_at_ms);
-                }
-                _ if !is_outdated && was_stopped_by_user(&service.spec.restart, task) => progress.updated += 1,
-                ended if is_outdated && should_run && !ended.is_terminal() => progress.idle.push(task),
-                _ => progress.missing += 1,
-            }
-        }
-        let required = state.desired_tasks(&service.spec).saturating_add(state.additional_tasks(service));
-        progress.missing = progress.missing.saturating_add(required.saturating_sub(progress.slots));
-        progress
-    }
+    let required = state.desired_tasks(&service.spec).saturating_add(state.additional_tasks(service));
+    progress.missing = progress.missing.saturating_add(required.saturating_sub(progress.slots));
+    progress
 }
 
 impl Progress<'_> {
@@ -199,12 +191,6 @@ impl Progress<'_> {
     }
 }
 
-/// Whether a task has ended and will not be followed by another.
-pub(super) fn is_finished(service: &Service, ended: &Task) -> bool {
-    ended.spec_version == service.spec_version
-        && decide_restart(&service.spec.restart, ended, 0) == RestartDecision::Leave
-}
-
 /// Whether the task's slot has failed in the update: a new task ended by itself before it had run for the monitor time.
 /// Failures that the node or the registry caused do not count.
 fn has_failed_update(service: &Service, revision: &Revision, policy: UpdatePolicy, task: &Task) -> bool {
@@ -224,10 +210,4 @@ fn has_failed_update(service: &Service, revision: &Revision, policy: UpdatePolic
     };
     let ran_ms = task.started_at_ms.zip(task.finished_at_ms).map(|(from_ms, to_ms)| to_ms.saturating_sub(from_ms));
     has_failed && ran_ms.is_none_or(|ran_ms| ran_ms < policy.monitor_ms)
-}
-
-pub(super) fn failure_text(state: &State, service: &Service, task: &Task) -> String {
-    let node = task.node.and_then(|id| state.node(id)).map_or("a removed node", |node| &node.name);
-    let why = task.error.as_deref().or(task.reason.as_deref()).unwrap_or("unknown reason");
-    format!("{}.{} failed on {node}: {why}", service.spec.name, task.slot)
 }

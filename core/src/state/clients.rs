@@ -9,7 +9,7 @@ use super::State;
 use super::apply::{Apply, ApplyResult};
 use super::change::RowChange;
 use super::command::{Answer, Refusal};
-use super::rows::client_key;
+use super::keys::client_key;
 use crate::codec::{self, BOUNDED_FORMAT, Versioned};
 
 /// Maximum number of client names in the table.
@@ -39,98 +39,80 @@ impl Versioned for Client {
     }
 }
 
-impl State {
-    /// Returns all known clients, ordered by name.
-    pub fn clients(&self) -> impl ExactSizeIterator<Item = &Client> {
-        self.clients.values()
+pub(super) fn issue_client(apply: &mut Apply<'_>, name: &str, expires_at_ms: u64) -> ApplyResult {
+    let mut client = named_client(apply, name)?;
+    if client.revoked_at_ms.is_some() {
+        let what = format!("client {name} was revoked: issue a certificate for another name");
+        return Err(Refusal::Impossible { what });
     }
+    client.issued_at_ms = Some(apply.now_ms);
+    client.expires_at_ms = Some(expires_at_ms);
+    client.predates_signer = false;
+    put_client(apply, client)
+}
 
-    pub fn client(&self, name: &str) -> Option<&Client> {
-        self.clients.get(name)
-    }
+/// Revokes a name. It may be missing in the table, because earlier versions did not record issued certificates.
+pub(super) fn revoke_client(apply: &mut Apply<'_>, name: &str) -> ApplyResult {
+    let mut client = named_client(apply, name)?;
+    client.revoked_at_ms.get_or_insert(apply.now_ms);
+    put_client(apply, client)
+}
 
-    /// Whether certificates of this name are rejected.
-    pub fn is_client_revoked(&self, name: &str) -> bool {
-        self.clients.get(name).is_some_and(|client| client.revoked_at_ms.is_some())
+/// Marks all clients after another authority has begun to sign: their certificates are from an earlier one.
+pub(super) fn mark_clients_before_signer(apply: &mut Apply<'_>) {
+    let clients: Vec<Client> = apply.state.clients.values().cloned().collect();
+    for client in clients {
+        write_client(apply, Client { predates_signer: true, ..client });
     }
 }
 
-impl Apply<'_> {
-    pub(super) fn issue_client(&mut self, name: &str, expires_at_ms: u64) -> ApplyResult {
-        let mut client = self.named_client(name)?;
-        if client.revoked_at_ms.is_some() {
-            let what = format!("client {name} was revoked: issue a certificate for another name");
-            return Err(Refusal::Impossible { what });
-        }
-        client.issued_at_ms = Some(self.now_ms);
-        client.expires_at_ms = Some(expires_at_ms);
-        client.predates_signer = false;
-        self.put_client(client)
+/// Deletes the clients whose certificates were signed by an authority that is now removed.
+pub(super) fn prune_clients_before_signer(apply: &mut Apply<'_>) {
+    let names: Vec<String> = apply
+        .state
+        .clients
+        .values()
+        .filter(|client| client.predates_signer)
+        .map(|client| client.name.clone())
+        .collect();
+    for name in names {
+        apply.delete(client_key(&name));
+        apply.state.clients.remove(&name);
     }
+}
 
-    /// Revokes a name. It may be missing in the table, because earlier versions did not record issued certificates.
-    pub(super) fn revoke_client(&mut self, name: &str) -> ApplyResult {
-        let mut client = self.named_client(name)?;
-        client.revoked_at_ms.get_or_insert(self.now_ms);
-        self.put_client(client)
+fn named_client(apply: &Apply<'_>, name: &str) -> Result<Client, Refusal> {
+    if name.is_empty() || name.len() > MAX_CLIENT_NAME_BYTES {
+        let problem = format!("{} bytes, and 1 to {MAX_CLIENT_NAME_BYTES} are allowed", name.len());
+        return Err(Refusal::Invalid { field: "name".into(), problem });
     }
+    if let Some(client) = apply.state.clients.get(name) {
+        return Ok(client.clone());
+    }
+    if apply.state.clients.len() >= MAX_CLIENTS {
+        let what = format!(
+            "{MAX_CLIENTS} names of clients are known, and more are not allowed: `goatctl cluster ca rotate` forgets them all"
+        );
+        return Err(Refusal::Impossible { what });
+    }
+    Ok(Client {
+        name: name.to_owned(),
+        issued_at_ms: None,
+        expires_at_ms: None,
+        revoked_at_ms: None,
+        predates_signer: false,
+    })
+}
 
-    /// Marks all clients after another authority has begun to sign: their certificates are from an earlier one.
-    pub(super) fn mark_clients_before_signer(&mut self) {
-        let clients: Vec<Client> = self.state.clients.values().cloned().collect();
-        for client in clients {
-            self.write_client(Client { predates_signer: true, ..client });
-        }
-    }
+fn put_client(apply: &mut Apply<'_>, client: Client) -> ApplyResult {
+    write_client(apply, client);
+    apply.changes.security = true;
+    Ok(Answer::Nothing)
+}
 
-    /// Deletes the clients whose certificates were signed by an authority that is now removed.
-    pub(super) fn prune_clients_before_signer(&mut self) {
-        let names: Vec<String> = self
-            .state
-            .clients
-            .values()
-            .filter(|client| client.predates_signer)
-            .map(|client| client.name.clone())
-            .collect();
-        for name in names {
-            self.delete(client_key(&name));
-            self.state.clients.remove(&name);
-        }
-    }
-
-    fn named_client(&self, name: &str) -> Result<Client, Refusal> {
-        if name.is_empty() || name.len() > MAX_CLIENT_NAME_BYTES {
-            let problem = format!("{} bytes, and 1 to {MAX_CLIENT_NAME_BYTES} are allowed", name.len());
-            return Err(Refusal::Invalid { field: "name".into(), problem });
-        }
-        if let Some(client) = self.state.clients.get(name) {
-            return Ok(client.clone());
-        }
-        if self.state.clients.len() >= MAX_CLIENTS {
-            let what = format!(
-                "{MAX_CLIENTS} names of clients are known, and more are not allowed: `goatctl cluster ca rotate` forgets them all"
-            );
-            return Err(Refusal::Impossible { what });
-        }
-        Ok(Client {
-            name: name.to_owned(),
-            issued_at_ms: None,
-            expires_at_ms: None,
-            revoked_at_ms: None,
-            predates_signer: false,
-        })
-    }
-
-    fn put_client(&mut self, client: Client) -> ApplyResult {
-        self.write_client(client);
-        self.changes.security = true;
-        Ok(Answer::Nothing)
-    }
-
-    fn write_client(&mut self, client: Client) {
-        self.rows.push(row(&client));
-        self.state.clients.insert(client.name.clone(), client);
-    }
+fn write_client(apply: &mut Apply<'_>, client: Client) {
+    apply.rows.push(row(&client));
+    apply.state.clients.insert(client.name.clone(), client);
 }
 
 pub(super) fn row(client: &Client) -> RowChange {

@@ -3,9 +3,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::State;
 use super::apply::{Apply, ApplyResult};
 use super::command::{Answer, Refusal};
+use super::{State, nodes, queries};
 use crate::codec::{MODES_FORMAT, is_default};
 use crate::model::ClusterId;
 
@@ -26,58 +26,56 @@ pub struct Freeze {
     pub stopped: bool,
 }
 
-impl Apply<'_> {
-    pub(super) fn init_cluster(&mut self, id: ClusterId) -> ApplyResult {
-        if let Some(id) = self.state.meta.cluster {
-            return Err(Refusal::ClusterExists { id });
-        }
-        self.state.meta.cluster = Some(id);
-        self.rows.push(State::meta_row(&self.state.meta));
-        Ok(Answer::Cluster { id })
+pub(super) fn init_cluster(apply: &mut Apply<'_>, id: ClusterId) -> ApplyResult {
+    if let Some(id) = apply.state.meta.cluster {
+        return Err(Refusal::ClusterExists { id });
     }
+    apply.state.meta.cluster = Some(id);
+    apply.rows.push(State::meta_row(&apply.state.meta));
+    Ok(Answer::Cluster { id })
+}
 
-    pub(super) fn set_format(&mut self, format: u8) -> ApplyResult {
-        let found = self.state.format();
-        if format <= found {
-            return Err(Refusal::Impossible { what: format!("the cluster uses format {found} already") });
-        }
-        self.state.meta.format = Some(format);
-        self.rows.push(State::meta_row(&self.state.meta));
-        if (found..format).contains(&(MODES_FORMAT - 1)) {
-            self.number_nodes();
-        }
-        Ok(Answer::Nothing)
+pub(super) fn set_format(apply: &mut Apply<'_>, format: u8) -> ApplyResult {
+    let found = apply.state.format();
+    if format <= found {
+        return Err(Refusal::Impossible { what: format!("the cluster uses format {found} already") });
     }
+    apply.state.meta.format = Some(format);
+    apply.rows.push(State::meta_row(&apply.state.meta));
+    if (found..format).contains(&(MODES_FORMAT - 1)) {
+        nodes::number_nodes(apply);
+    }
+    Ok(Answer::Nothing)
+}
 
-    pub(super) fn freeze(&mut self, duration_ms: u64) -> ApplyResult {
-        if duration_ms == 0 || duration_ms > MAX_FREEZE_MS {
-            let problem = format!("{duration_ms} ms is not between 1 ms and one day");
-            return Err(Refusal::Invalid { field: "for".into(), problem });
-        }
-        // Leases of an earlier, longer freeze may already be granted and have to be waited for.
-        let granted_ms = self.state.meta.freeze.map_or(0, |freeze| freeze.duration_ms);
-        let duration_ms = duration_ms.max(granted_ms);
-        self.set_freeze(Some(Freeze { duration_ms, began_at_ms: self.now_ms, version: self.version, stopped: false }))
+pub(super) fn freeze(apply: &mut Apply<'_>, duration_ms: u64) -> ApplyResult {
+    if duration_ms == 0 || duration_ms > MAX_FREEZE_MS {
+        let problem = format!("{duration_ms} ms is not between 1 ms and one day");
+        return Err(Refusal::Invalid { field: "for".into(), problem });
     }
+    // Leases of an earlier, longer freeze may already be granted and have to be waited for.
+    let granted_ms = apply.state.meta.freeze.map_or(0, |freeze| freeze.duration_ms);
+    let duration_ms = duration_ms.max(granted_ms);
+    set_freeze(apply, Some(Freeze { duration_ms, began_at_ms: apply.now_ms, version: apply.version, stopped: false }))
+}
 
-    pub(super) fn stop_freeze(&mut self) -> ApplyResult {
-        match self.state.meta.freeze {
-            Some(freeze) => self.set_freeze(Some(Freeze { stopped: true, ..freeze })),
-            None => Err(Refusal::Impossible { what: "the cluster is not frozen".into() }),
-        }
+pub(super) fn stop_freeze(apply: &mut Apply<'_>) -> ApplyResult {
+    match apply.state.meta.freeze {
+        Some(freeze) => set_freeze(apply, Some(Freeze { stopped: true, ..freeze })),
+        None => Err(Refusal::Impossible { what: "the cluster is not frozen".into() }),
     }
+}
 
-    pub(super) fn end_freeze(&mut self, seen: u64) -> ApplyResult {
-        match self.state.meta.freeze {
-            Some(freeze) if freeze.version == seen => self.set_freeze(None),
-            Some(freeze) => Err(Refusal::Stale { seen, found: freeze.version }),
-            None => Err(Refusal::Impossible { what: "the cluster is not frozen".into() }),
-        }
+pub(super) fn end_freeze(apply: &mut Apply<'_>, seen: u64) -> ApplyResult {
+    match apply.state.meta.freeze {
+        Some(freeze) if freeze.version == seen => set_freeze(apply, None),
+        Some(freeze) => Err(Refusal::Stale { seen, found: freeze.version }),
+        None => Err(Refusal::Impossible { what: "the cluster is not frozen".into() }),
     }
+}
 
-    fn set_freeze(&mut self, freeze: Option<Freeze>) -> ApplyResult {
-        self.state.meta.freeze = freeze;
-        self.rows.push(State::meta_row(&self.state.meta));
-        Ok(Answer::Nothing)
-    }
+fn set_freeze(apply: &mut Apply<'_>, freeze: Option<Freeze>) -> ApplyResult {
+    apply.state.meta.freeze = freeze;
+    apply.rows.push(State::meta_row(&apply.state.meta));
+    Ok(Answer::Nothing)
 }

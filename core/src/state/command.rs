@@ -10,11 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::is_default;
 use crate::model::{
-    Authority, Availability, Cause, ChangeNote, ClusterId, Desired, Inventory, JoinRole, JoinSecrets, ManagerRole,
-    NodeId, NodeState, RequestId, Secret, ServiceId, ServiceSpec, TaskId,
+    Authority, Availability, Cause, ChangeNote, ClusterId, Desired, FileKind, Inventory, JoinRole, JoinSecrets,
+    ManagerRole, NodeId, NodeState, RequestId, Secret, ServiceId, ServiceSpec, StoredFile, TaskId,
 };
 
-pub use super::files::FileChange;
 pub use super::refusal::Refusal;
 pub use report::{
     KnownTask, MAX_REPORT_AHEAD_MS, MAX_REPORT_ERROR_BYTES, MAX_REPORT_ID_BYTES, ReportCounts, TaskOrigin, TaskReport,
@@ -386,4 +385,22 @@ pub struct NewTask {
     /// Assigns the task immediately, which saves a round trip through the log. If the node can no longer take it, the
     /// task becomes pending.
     pub node: Option<NodeId>,
+}
+
+/// A change of secrets and configs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FileChange {
+    /// Sets the key that encrypts them. Refused if there is one.
+    SetKey {
+        key: Secret,
+    },
+    Create {
+        file: Box<StoredFile>,
+    },
+    Remove {
+        kind: FileKind,
+        name: String,
+        /// Removes the file although an earlier revision uses it.
+        force: bool,
+    },
 }

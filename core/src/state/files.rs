@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::State;
 use super::apply::{Apply, ApplyResult};
-use super::command::{Answer, Refusal};
-use super::rows::{LoadError, file_key, file_key_key};
+use super::command::{Answer, FileChange, Refusal};
+use super::keys::{LoadError, file_key, file_key_key};
 use crate::codec::{self, CONTAINERS_FORMAT, Versioned};
 use crate::model::file::is_file_name;
 use crate::model::{
@@ -19,24 +19,6 @@ use crate::model::{
 
 /// Largest encrypted content: base64, with the nonce and the tag.
 const MAX_SEALED_BYTES: usize = MAX_FILE_BYTES / 3 * 4 + 64;
-
-/// A change of secrets and configs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FileChange {
-    /// Sets the key that encrypts them. Refused if there is one.
-    SetKey {
-        key: Secret,
-    },
-    Create {
-        file: Box<StoredFile>,
-    },
-    Remove {
-        kind: FileKind,
-        name: String,
-        /// Removes the file although an earlier revision uses it.
-        force: bool,
-    },
-}
 
 /// The tables.
 #[derive(Debug, Default)]
@@ -76,123 +58,91 @@ impl Versioned for StoredFile {
     }
 }
 
-impl State {
-    /// Returns the key that encrypts secrets and configs; `None` before the first one.
-    pub fn file_encryption_key(&self) -> Option<&Secret> {
-        self.files.key.as_ref().map(|row| &row.key)
-    }
-
-    /// Returns the files of a kind, ordered by name.
-    pub fn files(&self, kind: FileKind) -> impl Iterator<Item = &Arc<StoredFile>> {
-        self.files
-            .by_name
-            .range((kind, String::new())..)
-            .map(|(_, file)| file)
-            .take_while(move |file| file.kind == kind)
-    }
-
-    pub fn file(&self, kind: FileKind, name: &str) -> Option<&Arc<StoredFile>> {
-        self.files.by_name.get(&(kind, name.to_owned()))
-    }
-
-    /// Returns the name of a service that uses the file, and whether only an earlier revision or an old task does.
-    fn file_user(&self, kind: FileKind, name: &str) -> Option<(String, bool)> {
-        let uses = |spec: &ServiceSpec| spec.files.iter().any(|file| file.kind == kind && file.name == name);
-        let current = self.services.values().find(|service| uses(&service.spec));
-        let earlier = || self.old_specs.values().find(|spec| uses(spec)).map(|spec| (spec.name.clone(), true));
-        current.map(|service| (service.spec.name.clone(), false)).or_else(earlier)
+pub(super) fn change_files(apply: &mut Apply<'_>, change: &FileChange) -> ApplyResult {
+    match change {
+        FileChange::SetKey { key } => set_file_key(apply, key),
+        FileChange::Create { file } => create_file(apply, file),
+        FileChange::Remove { kind, name, force } => remove_file(apply, *kind, name, *force),
     }
 }
 
-impl Apply<'_> {
-    pub(super) fn change_files(&mut self, change: &FileChange) -> ApplyResult {
-        match change {
-            FileChange::SetKey { key } => self.set_file_key(key),
-            FileChange::Create { file } => self.create_file(file),
-            FileChange::Remove { kind, name, force } => self.remove_file(*kind, name, *force),
-        }
+/// Sets the key if there is none. A second one is refused, since the files of the first could not be read.
+fn set_file_key(apply: &mut Apply<'_>, key: &Secret) -> ApplyResult {
+    if apply.state.files.key.is_some() {
+        return Err(Refusal::Impossible { what: "secrets and configs have an encryption key already".into() });
     }
+    let row = EncryptionKey { key: key.clone() };
+    apply.write(file_key_key(), codec::encode(&row));
+    apply.state.files.key = Some(row);
+    Ok(Answer::Nothing)
+}
 
-    /// Sets the key if there is none. A second one is refused, since the files of the first could not be read.
-    fn set_file_key(&mut self, key: &Secret) -> ApplyResult {
-        if self.state.files.key.is_some() {
-            return Err(Refusal::Impossible { what: "secrets and configs have an encryption key already".into() });
-        }
-        let row = EncryptionKey { key: key.clone() };
-        self.write(file_key_key(), codec::encode(&row));
-        self.state.files.key = Some(row);
-        Ok(Answer::Nothing)
+fn create_file(apply: &mut Apply<'_>, file: &StoredFile) -> ApplyResult {
+    let (kind, name) = (file.kind, &file.name);
+    let invalid = |field: &str, problem: String| Err(Refusal::Invalid { field: field.into(), problem });
+    if !is_file_name(name) {
+        let shown: String = name.chars().take(80).collect();
+        return invalid(
+            "name",
+            format!("{shown:?} is not 1 to 64 of a-z, A-Z, 0-9, -, _ and ., or does not begin with a letter or digit"),
+        );
     }
+    if file.size_bytes > MAX_FILE_BYTES as u64 || file.sealed.expose().len() > MAX_SEALED_BYTES {
+        return invalid("data", format!("{} bytes are over the limit of {MAX_FILE_BYTES}", file.size_bytes));
+    }
+    let label_bytes: usize = file.labels.iter().map(|(key, value)| key.len() + value.len()).sum();
+    if label_bytes > MAX_FILE_LABELS_BYTES {
+        return invalid("labels", format!("{label_bytes} bytes are over the limit of {MAX_FILE_LABELS_BYTES}"));
+    }
+    if apply.state.file(kind, name).is_some() {
+        let what = format!(
+            "a {kind} named {name} exists already, and its content cannot change: create one with another name, and \
+             replace it with `goatctl service update --{kind}-rm {name} --{kind}-add ...`"
+        );
+        return Err(Refusal::Impossible { what });
+    }
+    let files = &apply.state.files.by_name;
+    let total: u64 = files.values().map(|file| file.size_bytes).sum();
+    if files.len() >= MAX_FILES || total + file.size_bytes > MAX_FILES_BYTES {
+        let what = format!(
+            "there can be {MAX_FILES} secrets and configs, with {MAX_FILES_BYTES} bytes together; remove unused ones"
+        );
+        return Err(Refusal::Impossible { what });
+    }
+    let file = StoredFile { created_at_ms: apply.now_ms, ..file.clone() };
+    apply.write(file_key(kind, name), codec::encode(&file));
+    apply.state.files.by_name.insert((kind, name.clone()), Arc::new(file));
+    Ok(Answer::Nothing)
+}
 
-    fn create_file(&mut self, file: &StoredFile) -> ApplyResult {
-        let (kind, name) = (file.kind, &file.name);
-        let invalid = |field: &str, problem: String| Err(Refusal::Invalid { field: field.into(), problem });
-        if !is_file_name(name) {
-            let shown: String = name.chars().take(80).collect();
-            return invalid(
-                "name",
-                format!(
-                    "{shown:?} is not 1 to 64 of a-z, A-Z, 0-9, -, _ and ., or does not begin with a letter or digit"
-                ),
-            );
-        }
-        if file.size_bytes > MAX_FILE_BYTES as u64 || file.sealed.expose().len() > MAX_SEALED_BYTES {
-            return invalid("data", format!("{} bytes are over the limit of {MAX_FILE_BYTES}", file.size_bytes));
-        }
-        let label_bytes: usize = file.labels.iter().map(|(key, value)| key.len() + value.len()).sum();
-        if label_bytes > MAX_FILE_LABELS_BYTES {
-            return invalid("labels", format!("{label_bytes} bytes are over the limit of {MAX_FILE_LABELS_BYTES}"));
-        }
-        if self.state.file(kind, name).is_some() {
-            let what = format!(
-                "a {kind} named {name} exists already, and its content cannot change: create one with another name, and \
-                 replace it with `goatctl service update --{kind}-rm {name} --{kind}-add ...`"
-            );
-            return Err(Refusal::Impossible { what });
-        }
-        let files = &self.state.files.by_name;
-        let total: u64 = files.values().map(|file| file.size_bytes).sum();
-        if files.len() >= MAX_FILES || total + file.size_bytes > MAX_FILES_BYTES {
-            let what = format!(
-                "there can be {MAX_FILES} secrets and configs, with {MAX_FILES_BYTES} bytes together; remove unused ones"
-            );
-            return Err(Refusal::Impossible { what });
-        }
-        let file = StoredFile { created_at_ms: self.now_ms, ..file.clone() };
-        self.write(file_key(kind, name), codec::encode(&file));
-        self.state.files.by_name.insert((kind, name.clone()), Arc::new(file));
-        Ok(Answer::Nothing)
+/// Removes a file that no service uses. `force` also removes one that only earlier revisions use.
+fn remove_file(apply: &mut Apply<'_>, kind: FileKind, name: &str, force: bool) -> ApplyResult {
+    if apply.state.file(kind, name).is_none() {
+        return Err(Refusal::Impossible { what: format!("there is no {kind} named {name}") });
     }
+    let what = match apply.state.file_user(kind, name) {
+        Some((service, false)) => format!(
+            "{kind} {name} is used by service {service}: remove it there first, with `goatctl service update {service} \
+             --{kind}-rm {name}`"
+        ),
+        Some((service, true)) if !force => format!(
+            "{kind} {name} is used by an earlier revision of service {service}, which a rollback may restore; --force \
+             removes it nevertheless"
+        ),
+        _ => {
+            apply.delete(file_key(kind, name));
+            apply.state.files.by_name.remove(&(kind, name.to_owned()));
+            return Ok(Answer::Nothing);
+        }
+    };
+    Err(Refusal::Impossible { what })
+}
 
-    /// Removes a file that no service uses. `force` also removes one that only earlier revisions use.
-    fn remove_file(&mut self, kind: FileKind, name: &str, force: bool) -> ApplyResult {
-        if self.state.file(kind, name).is_none() {
-            return Err(Refusal::Impossible { what: format!("there is no {kind} named {name}") });
-        }
-        let what = match self.state.file_user(kind, name) {
-            Some((service, false)) => format!(
-                "{kind} {name} is used by service {service}: remove it there first, with `goatctl service update {service} \
-                 --{kind}-rm {name}`"
-            ),
-            Some((service, true)) if !force => format!(
-                "{kind} {name} is used by an earlier revision of service {service}, which a rollback may restore; --force \
-                 removes it nevertheless"
-            ),
-            _ => {
-                self.delete(file_key(kind, name));
-                self.state.files.by_name.remove(&(kind, name.to_owned()));
-                return Ok(Answer::Nothing);
-            }
-        };
-        Err(Refusal::Impossible { what })
-    }
-
-    /// Refuses a spec with a file that does not exist.
-    pub(super) fn check_files(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
-        let missing = spec.files.iter().find(|file| self.state.file(file.kind, &file.name).is_none());
-        let Some(file) = missing else { return Ok(()) };
-        let (kind, name) = (file.kind, &file.name);
-        let problem = format!("there is no {kind} named {name}; create it with `goatctl {kind} create {name} FILE`");
-        Err(Refusal::Invalid { field: "files".into(), problem })
-    }
+/// Refuses a spec with a file that does not exist.
+pub(super) fn check_files(apply: &Apply<'_>, spec: &ServiceSpec) -> Result<(), Refusal> {
+    let missing = spec.files.iter().find(|file| apply.state.file(file.kind, &file.name).is_none());
+    let Some(file) = missing else { return Ok(()) };
+    let (kind, name) = (file.kind, &file.name);
+    let problem = format!("there is no {kind} named {name}; create it with `goatctl {kind} create {name} FILE`");
+    Err(Refusal::Invalid { field: "files".into(), problem })
 }

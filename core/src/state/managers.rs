@@ -3,7 +3,7 @@
 use super::State;
 use super::apply::{Apply, ApplyResult};
 use super::command::{Answer, Refusal};
-use super::rows::manager_key;
+use super::keys::manager_key;
 use crate::codec::{self, Versioned};
 use crate::model::validate::validate_name;
 use crate::model::{Manager, ManagerRole};
@@ -18,152 +18,129 @@ const MAX_ADDRESS_BYTES: usize = 300;
 
 impl Versioned for Manager {}
 
-impl State {
-    /// Returns all managers ordered by id, removed ones included.
-    pub fn managers(&self) -> impl Iterator<Item = &Manager> {
-        self.managers.values()
-    }
-
-    /// Returns a manager, or `None` if it never existed or was removed long ago.
-    pub fn manager(&self, id: u64) -> Option<&Manager> {
-        self.managers.get(&id)
-    }
-
-    /// Returns the lower bound of the next manager's id; 0 if there is none. Lost managers may have assigned lower ids.
-    pub const fn next_manager_id(&self) -> u64 {
-        self.meta.next_manager_id
-    }
-
-    /// Whether `id` belongs to a removed manager or may have been assigned by a lost one.
-    pub fn is_removed_manager(&self, id: u64) -> bool {
-        // A missing id below the bound was assigned by a lost manager, if at all.
-        let is_unknown = || id < self.meta.next_manager_id;
-        self.managers.get(&id).map_or_else(is_unknown, |manager| !manager.is_member())
-    }
-}
-
-impl Apply<'_> {
-    pub(super) fn add_manager(&mut self, name: &str, address: &str) -> ApplyResult {
-        validate_name(name).map_err(|invalid| Refusal::Invalid { field: "name".into(), problem: invalid.problem })?;
-        check_address(address)?;
-        let mut count = 0;
-        for member in self.state.managers.values().filter(|manager| manager.is_member()) {
-            if member.name == name {
-                return Err(Refusal::ManagerNameTaken { name: name.to_owned(), id: member.id });
-            }
-            if member.address == address {
-                return Err(Refusal::ManagerAddressTaken { address: address.to_owned(), name: member.name.clone() });
-            }
-            count += 1;
+pub(super) fn add_manager(apply: &mut Apply<'_>, name: &str, address: &str) -> ApplyResult {
+    validate_name(name).map_err(|invalid| Refusal::Invalid { field: "name".into(), problem: invalid.problem })?;
+    check_address(address)?;
+    let mut count = 0;
+    for member in apply.state.managers.values().filter(|manager| manager.is_member()) {
+        if member.name == name {
+            return Err(Refusal::ManagerNameTaken { name: name.to_owned(), id: member.id });
         }
-        if count >= MAX_MANAGERS {
-            return Err(Refusal::Impossible {
-                what: format!("there are {count} managers already, the most that a cluster may have; remove one first"),
-            });
+        if member.address == address {
+            return Err(Refusal::ManagerAddressTaken { address: address.to_owned(), name: member.name.clone() });
         }
-        let id = self.state.managers.last_key_value().map_or(Some(1), |(last, _)| last.checked_add(1));
-        let id = id.ok_or_else(|| Refusal::Impossible { what: "the numbers of managers have run out".into() })?;
-        let id = id.max(self.state.meta.next_manager_id);
-        self.put_manager(Manager {
+        count += 1;
+    }
+    if count >= MAX_MANAGERS {
+        return Err(Refusal::Impossible {
+            what: format!("there are {count} managers already, the most that a cluster may have; remove one first"),
+        });
+    }
+    let id = apply.state.managers.last_key_value().map_or(Some(1), |(last, _)| last.checked_add(1));
+    let id = id.ok_or_else(|| Refusal::Impossible { what: "the numbers of managers have run out".into() })?;
+    let id = id.max(apply.state.meta.next_manager_id);
+    put_manager(
+        apply,
+        Manager {
             id,
             name: name.to_owned(),
             address: address.to_owned(),
             role: ManagerRole::Voter,
-            joined_at_ms: self.now_ms,
+            joined_at_ms: apply.now_ms,
             version: 0,
-        })
-    }
+        },
+    )
+}
 
-    pub(super) fn set_manager(&mut self, id: u64, standing: ManagerRole) -> ApplyResult {
-        let manager = self.state.managers.get(&id).ok_or(Refusal::NoSuchManager { id })?;
-        if manager.role == ManagerRole::Removed {
-            if standing == ManagerRole::Removed {
-                return Ok(Answer::Manager { id, version: manager.version });
-            }
-            return Err(Refusal::ManagerRemoved { name: manager.name.clone() });
+pub(super) fn set_manager(apply: &mut Apply<'_>, id: u64, standing: ManagerRole) -> ApplyResult {
+    let manager = apply.state.managers.get(&id).ok_or(Refusal::NoSuchManager { id })?;
+    if manager.role == ManagerRole::Removed {
+        if standing == ManagerRole::Removed {
+            return Ok(Answer::Manager { id, version: manager.version });
         }
-        let is_voter = |other: &&Manager| other.role == ManagerRole::Voter;
-        let others = self.state.managers.values().filter(|other| other.id != id).filter(is_voter).count();
-        if standing != ManagerRole::Voter && others == 0 {
-            return Err(Refusal::LastManager { name: manager.name.clone() });
-        }
-        let manager = Manager { role: standing, ..manager.clone() };
-        let done = self.put_manager(manager);
-        self.prune_removed_managers();
-        done
+        return Err(Refusal::ManagerRemoved { name: manager.name.clone() });
     }
+    let is_voter = |other: &&Manager| other.role == ManagerRole::Voter;
+    let others = apply.state.managers.values().filter(|other| other.id != id).filter(is_voter).count();
+    if standing != ManagerRole::Voter && others == 0 {
+        return Err(Refusal::LastManager { name: manager.name.clone() });
+    }
+    let manager = Manager { role: standing, ..manager.clone() };
+    let done = put_manager(apply, manager);
+    prune_removed_managers(apply);
+    done
+}
 
-    pub(super) fn set_manager_address(&mut self, id: u64, address: &str) -> ApplyResult {
+pub(super) fn set_manager_address(apply: &mut Apply<'_>, id: u64, address: &str) -> ApplyResult {
+    check_address(address)?;
+    let manager = apply.state.managers.get(&id).ok_or(Refusal::NoSuchManager { id })?;
+    if !manager.is_member() {
+        return Err(Refusal::ManagerRemoved { name: manager.name.clone() });
+    }
+    let mut others = apply.state.managers.values().filter(|other| other.is_member() && other.id != id);
+    if let Some(holder) = others.find(|other| other.address == address) {
+        return Err(Refusal::ManagerAddressTaken { address: address.to_owned(), name: holder.name.clone() });
+    }
+    let manager = Manager { address: address.to_owned(), ..manager.clone() };
+    put_manager(apply, manager)
+}
+
+/// Makes one manager the only one. Skips the versions and manager ids that lost managers may have assigned, and
+/// removes those managers, so that they are rejected if they return.
+pub(super) fn recover(apply: &mut Apply<'_>, survivor: u64, address: Option<&str>, skip_versions: u64) -> ApplyResult {
+    let own = apply.state.managers.get(&survivor).ok_or(Refusal::NoSuchManager { id: survivor })?.clone();
+    if !own.is_member() {
+        return Err(Refusal::ManagerRemoved { name: own.name });
+    }
+    if let Some(address) = address {
         check_address(address)?;
-        let manager = self.state.managers.get(&id).ok_or(Refusal::NoSuchManager { id })?;
-        if !manager.is_member() {
-            return Err(Refusal::ManagerRemoved { name: manager.name.clone() });
-        }
-        let mut others = self.state.managers.values().filter(|other| other.is_member() && other.id != id);
-        if let Some(holder) = others.find(|other| other.address == address) {
-            return Err(Refusal::ManagerAddressTaken { address: address.to_owned(), name: holder.name.clone() });
-        }
-        let manager = Manager { address: address.to_owned(), ..manager.clone() };
-        self.put_manager(manager)
     }
+    advance_versions(apply, skip_versions, apply.state.next_free_manager_id());
+    remove_other_managers(apply, survivor)?;
+    let address = address.map_or(own.address.clone(), str::to_owned);
+    let done = put_manager(apply, Manager { role: ManagerRole::Voter, address, ..own });
+    prune_removed_managers(apply);
+    done
+}
 
-    /// Makes one manager the only one. Skips the versions and manager ids that lost managers may have assigned, and
-    /// removes those managers, so that they are rejected if they return.
-    pub(super) fn recover(&mut self, survivor: u64, address: Option<&str>, skip_versions: u64) -> ApplyResult {
-        let own = self.state.managers.get(&survivor).ok_or(Refusal::NoSuchManager { id: survivor })?.clone();
-        if !own.is_member() {
-            return Err(Refusal::ManagerRemoved { name: own.name });
-        }
-        if let Some(address) = address {
-            check_address(address)?;
-        }
-        self.skip_versions(skip_versions, self.state.next_free_manager_id());
-        self.remove_other_managers(survivor)?;
-        let address = address.map_or(own.address.clone(), str::to_owned);
-        let done = self.put_manager(Manager { role: ManagerRole::Voter, address, ..own });
-        self.prune_removed_managers();
-        done
-    }
+/// Raises the next version and the next manager id above everything that lost managers can have assigned.
+pub(super) fn advance_versions(apply: &mut Apply<'_>, versions: u64, next_manager_id: u64) {
+    let meta = &mut apply.state.meta;
+    meta.index_base = meta.index_base.saturating_add(versions);
+    meta.next_manager_id = meta.next_manager_id.max(next_manager_id);
+    apply.version = apply.version.saturating_add(versions);
+    apply.rows.push(State::meta_row(&apply.state.meta));
+}
 
-    /// Raises the next version and the next manager id above everything that lost managers can have assigned.
-    pub(super) fn skip_versions(&mut self, versions: u64, next_manager_id: u64) {
-        let meta = &mut self.state.meta;
-        meta.index_base = meta.index_base.saturating_add(versions);
-        meta.next_manager_id = meta.next_manager_id.max(next_manager_id);
-        self.version = self.version.saturating_add(versions);
-        self.rows.push(State::meta_row(&self.state.meta));
+pub(super) fn remove_other_managers(apply: &mut Apply<'_>, survivor: u64) -> Result<(), Refusal> {
+    let members = apply.state.managers.values().filter(|other| other.is_member() && other.id != survivor);
+    for lost in members.cloned().collect::<Vec<_>>() {
+        put_manager(apply, Manager { role: ManagerRole::Removed, ..lost })?;
     }
+    Ok(())
+}
 
-    pub(super) fn remove_other_managers(&mut self, survivor: u64) -> Result<(), Refusal> {
-        let members = self.state.managers.values().filter(|other| other.is_member() && other.id != survivor);
-        for lost in members.cloned().collect::<Vec<_>>() {
-            self.put_manager(Manager { role: ManagerRole::Removed, ..lost })?;
-        }
-        Ok(())
+/// Deletes the oldest removed managers beyond the limit. Keeps the highest id, because the next id is derived from
+/// it.
+fn prune_removed_managers(apply: &mut Apply<'_>) {
+    let managers = &apply.state.managers;
+    let highest = managers.last_key_value().map(|(id, _)| *id);
+    let removed: Vec<u64> =
+        managers.values().filter(|manager| !manager.is_member()).map(|manager| manager.id).collect();
+    let surplus = removed.len().saturating_sub(MAX_REMOVED_MANAGERS);
+    for id in removed.into_iter().take(surplus).filter(|id| Some(*id) != highest) {
+        apply.state.managers.remove(&id);
+        apply.delete(manager_key(id));
     }
+}
 
-    /// Deletes the oldest removed managers beyond the limit. Keeps the highest id, because the next id is derived from
-    /// it.
-    fn prune_removed_managers(&mut self) {
-        let managers = &self.state.managers;
-        let highest = managers.last_key_value().map(|(id, _)| *id);
-        let removed: Vec<u64> =
-            managers.values().filter(|manager| !manager.is_member()).map(|manager| manager.id).collect();
-        let surplus = removed.len().saturating_sub(MAX_REMOVED_MANAGERS);
-        for id in removed.into_iter().take(surplus).filter(|id| Some(*id) != highest) {
-            self.state.managers.remove(&id);
-            self.delete(manager_key(id));
-        }
-    }
-
-    pub(super) fn put_manager(&mut self, mut manager: Manager) -> ApplyResult {
-        let (id, version) = (manager.id, self.version);
-        manager.version = version;
-        self.write(manager_key(id), codec::encode(&manager));
-        self.state.managers.insert(id, manager);
-        self.changes.managers.push(id);
-        Ok(Answer::Manager { id, version })
-    }
+pub(super) fn put_manager(apply: &mut Apply<'_>, mut manager: Manager) -> ApplyResult {
+    let (id, version) = (manager.id, apply.version);
+    manager.version = version;
+    apply.write(manager_key(id), codec::encode(&manager));
+    apply.state.managers.insert(id, manager);
+    apply.changes.managers.push(id);
+    Ok(Answer::Manager { id, version })
 }
 
 pub(super) fn check_address(address: &str) -> Result<(), Refusal> {

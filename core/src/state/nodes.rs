@@ -11,12 +11,12 @@
 
 use std::collections::BTreeMap;
 
-use super::RevokedNode;
 use super::apply::{Apply, ApplyResult};
 use super::change::NodeChange;
 use super::command::{Answer, Refusal};
-use super::rows::{node_key, revoked_key, revoked_row};
-use crate::codec::{self, BOUNDED_FORMAT, JOBS_FORMAT};
+use super::keys::{node_key, revoked_key, revoked_row};
+use super::{RevokedNode, State};
+use crate::codec::{self, BOUNDED_FORMAT, JOBS_FORMAT, MODES_FORMAT};
 use crate::model::validate::validate_name;
 use crate::model::{
     Availability, Cause, Inventory, MAX_OPERATOR_LABEL_BYTES, MAX_OPERATOR_LABELS, Node, NodeId, NodeState,
@@ -33,265 +33,240 @@ const REVOKED_TTL_MS: u64 = 120 * 24 * 3_600_000;
 /// Longer than a manager is expected to be cut off or stopped with the registration of a node that is removed meanwhile.
 const LATE_REGISTRATION_MS: u64 = 3_600_000;
 
-impl Apply<'_> {
-    fn node(&self, id: NodeId) -> Result<&Node, Refusal> {
-        self.state.nodes.get(&id).ok_or(Refusal::NoSuchNode { id })
-    }
+pub(super) fn set_availability(apply: &mut Apply<'_>, id: NodeId, availability: Availability) -> ApplyResult {
+    let mut node = apply.node(id)?.clone();
+    (node.availability, node.drain_until_ms) = (availability, None);
+    Ok(put_node(apply, node))
+}
 
-    pub(super) fn set_availability(&mut self, id: NodeId, availability: Availability) -> ApplyResult {
-        let mut node = self.node(id)?.clone();
-        (node.availability, node.drain_until_ms) = (availability, None);
-        Ok(self.put_node(node))
+pub(super) fn drain_node(apply: &mut Apply<'_>, id: NodeId, within_ms: u64) -> ApplyResult {
+    if within_ms == 0 || within_ms > MAX_DRAIN_MS {
+        let problem = format!("{within_ms} ms is not between 1 ms and 30 days; without a deadline tasks go at once");
+        return Err(Refusal::Invalid { field: "deadline".into(), problem });
     }
+    let mut node = apply.node(id)?.clone();
+    node.availability = Availability::Drain;
+    node.drain_until_ms = Some(apply.now_ms.saturating_add(within_ms));
+    Ok(put_node(apply, node))
+}
 
-    pub(super) fn drain_node(&mut self, id: NodeId, within_ms: u64) -> ApplyResult {
-        if within_ms == 0 || within_ms > MAX_DRAIN_MS {
-            let problem =
-                format!("{within_ms} ms is not between 1 ms and 30 days; without a deadline tasks go at once");
-            return Err(Refusal::Invalid { field: "deadline".into(), problem });
-        }
-        let mut node = self.node(id)?.clone();
-        node.availability = Availability::Drain;
-        node.drain_until_ms = Some(self.now_ms.saturating_add(within_ms));
-        Ok(self.put_node(node))
+pub(super) fn revoke_node(apply: &mut Apply<'_>, id: NodeId) -> ApplyResult {
+    let node = apply.node(id)?.clone();
+    if apply.state.security.is_none() {
+        let what = "the cluster runs with --plaintext: its nodes have no certificates to refuse";
+        return Err(Refusal::Impossible { what: what.into() });
     }
+    revoke(apply, id);
+    Ok(put_node(apply, node))
+}
 
-    pub(super) fn revoke_node(&mut self, id: NodeId) -> ApplyResult {
-        let node = self.node(id)?.clone();
-        if self.state.security.is_none() {
-            let what = "the cluster runs with --plaintext: its nodes have no certificates to refuse";
-            return Err(Refusal::Impossible { what: what.into() });
-        }
-        self.revoke(id);
-        Ok(self.put_node(node))
+pub(super) fn remove_node(apply: &mut Apply<'_>, id: NodeId) -> ApplyResult {
+    let node = apply.node(id)?;
+    // A drained, empty node has no tasks that would need fencing.
+    let is_left = node.availability == Availability::Drain && apply.state.node_use(id).tasks == 0;
+    if node.state != NodeState::Down && !is_left {
+        return Err(Refusal::NodeNotDown { name: node.name.clone(), state: node.state });
     }
-
-    pub(super) fn remove_node(&mut self, id: NodeId) -> ApplyResult {
-        let node = self.node(id)?;
-        // A drained, empty node has no tasks that would need fencing.
-        let is_left = node.availability == Availability::Drain && self.state.node_use(id).tasks == 0;
-        if node.state != NodeState::Down && !is_left {
-            return Err(Refusal::NodeNotDown { name: node.name.clone(), state: node.state });
-        }
-        let is_secured = self.state.security.is_some();
-        if is_secured && self.state.is_bounded() && self.state.revoked.len() >= MAX_REVOKED_NODES {
-            return Err(Refusal::Impossible {
-                what: format!(
-                    "{MAX_REVOKED_NODES} removed nodes are remembered, the most there may be, since their certificates may be \
-                     valid: after `goatctl cluster ca rotate` they are not, and are forgotten"
-                ),
-            });
-        }
-        let node = node.clone();
-        self.state.nodes.remove(&id);
-        self.state.index.remove_node(&node);
-        self.delete(node_key(id));
-        self.changes.nodes.push(NodeChange { node: id, from: Some(node.state), to: None });
-        if is_secured {
-            self.revoke(id);
-        }
-        Ok(Answer::Node { id, version: self.version })
+    let is_secured = apply.state.security.is_some();
+    if is_secured && apply.state.is_bounded() && apply.state.revoked.len() >= MAX_REVOKED_NODES {
+        return Err(Refusal::Impossible {
+            what: format!(
+                "{MAX_REVOKED_NODES} removed nodes are remembered, the most there may be, since their certificates may be \
+                 valid: after `goatctl cluster ca rotate` they are not, and are forgotten"
+            ),
+        });
     }
-
-    pub(super) fn register_node(
-        &mut self,
-        id: NodeId,
-        name: &str,
-        address: &str,
-        labels: &BTreeMap<String, String>,
-        inventory: &Inventory,
-    ) -> ApplyResult {
-        validate_name(name).map_err(|invalid| Refusal::Invalid { field: "name".into(), problem: invalid.problem })?;
-        if self.state.is_revoked(id) {
-            return Err(Refusal::NodeRemoved { id });
-        }
-        let is_name_kept = self.state.format() >= BOUNDED_FORMAT && self.state.nodes.contains_key(&id);
-        self.release_node_name(id, name, is_name_kept)?;
-        let labels = self.labels_of(id, labels);
-        let known = self.state.nodes.get(&id);
-        let state_since_ms = match known {
-            Some(node) if node.state == NodeState::Ready => node.state_since_ms,
-            _ => self.now_ms,
-        };
-        let node = Node {
-            id,
-            name: name.to_owned(),
-            address: address.to_owned(),
-            labels,
-            state: NodeState::Ready,
-            availability: known.map(|node| node.availability).unwrap_or_default(),
-            drain_until_ms: known.and_then(|node| node.drain_until_ms),
-            inventory: inventory.clone(),
-            registered_at_ms: known.map_or(self.now_ms, |node| node.registered_at_ms),
-            state_since_ms,
-            reconciled_version: known.map_or(0, |node| node.reconciled_version),
-            number: known.map_or(0, |node| node.number),
-            version: 0,
-        };
-        Ok(self.put_node(node))
+    let node = node.clone();
+    apply.state.nodes.remove(&id);
+    apply.state.index.remove_node(&node);
+    apply.delete(node_key(id));
+    apply.changes.nodes.push(NodeChange { node: id, from: Some(node.state), to: None });
+    if is_secured {
+        revoke(apply, id);
     }
+    Ok(Answer::Node { id, version: apply.version })
+}
 
-    /// Makes sure that no other node has the name. A node that is down loses the name to the registering one and is
-    /// renamed to its id, with a number appended if that name is taken as well.
-    /// `is_kept`: the node has registered before. It must not take another node's name, because tasks may be bound to
-    /// it.
-    fn release_node_name(&mut self, id: NodeId, name: &str, is_kept: bool) -> Result<(), Refusal> {
-        let Some(holder) = self.state.node_by_name(name).filter(|holder| holder.id != id) else {
-            return Ok(());
-        };
-        if is_kept && holder.state == NodeState::Down {
-            let what = format!(
-                "node {id} has registered before and cannot take the name {name} of node {}: remove that node first (`goatctl node rm \
-                 {}`), or give the worker another name",
-                holder.id, holder.id
-            );
-            return Err(Refusal::Impossible { what });
-        }
-        if holder.state != NodeState::Down {
-            return Err(Refusal::NodeNameTaken { name: name.to_owned() });
-        }
-        let mut holder = holder.clone();
-        let names = &self.state.index.node_names;
-        let numbered = (2..).map(|number: u64| format!("{}-{number}", holder.id));
-        let mut others = std::iter::once(holder.id.to_string()).chain(numbered);
-        holder.name = others.find(|other| !names.contains_key(other)).expect("the numbered names are unlimited");
-        self.put_node(holder);
-        Ok(())
+pub(super) fn register_node(
+    apply: &mut Apply<'_>,
+    id: NodeId,
+    name: &str,
+    address: &str,
+    labels: &BTreeMap<String, String>,
+    inventory: &Inventory,
+) -> ApplyResult {
+    validate_name(name).map_err(|invalid| Refusal::Invalid { field: "name".into(), problem: invalid.problem })?;
+    if apply.state.is_revoked(id) {
+        return Err(Refusal::NodeRemoved { id });
     }
+    let is_name_kept = apply.state.format() >= BOUNDED_FORMAT && apply.state.nodes.contains_key(&id);
+    release_node_name(apply, id, name, is_name_kept)?;
+    let labels = labels_of(apply, id, labels);
+    let known = apply.state.nodes.get(&id);
+    let state_since_ms = match known {
+        Some(node) if node.state == NodeState::Ready => node.state_since_ms,
+        _ => apply.now_ms,
+    };
+    let node = Node {
+        id,
+        name: name.to_owned(),
+        address: address.to_owned(),
+        labels,
+        state: NodeState::Ready,
+        availability: known.map(|node| node.availability).unwrap_or_default(),
+        drain_until_ms: known.and_then(|node| node.drain_until_ms),
+        inventory: inventory.clone(),
+        registered_at_ms: known.map_or(apply.now_ms, |node| node.registered_at_ms),
+        state_since_ms,
+        reconciled_version: known.map_or(0, |node| node.reconciled_version),
+        number: known.map_or(0, |node| node.number),
+        version: 0,
+    };
+    Ok(put_node(apply, node))
+}
 
-    /// Returns the labels of a registering node: those that it declares, and those that operators have set.
-    fn labels_of(&self, id: NodeId, declared: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-        if self.state.format() < BOUNDED_FORMAT {
-            return declared.clone();
-        }
-        let is_operators = |key: &String| key.starts_with(OPERATOR_LABEL_PREFIX);
-        let known = self.state.nodes.get(&id).into_iter().flat_map(|node| &node.labels);
-        let set = known.filter(|(key, _)| is_operators(key));
-        let declared = declared.iter().filter(|(key, _)| !is_operators(key));
-        set.chain(declared).map(|(key, value)| (key.clone(), value.clone())).collect()
+/// Makes sure that no other node has the name. A node that is down loses the name to the registering one and is
+/// renamed to its id, with a number appended if that name is taken as well.
+/// `is_kept`: the node has registered before. It must not take another node's name, because tasks may be bound to
+/// it.
+fn release_node_name(apply: &mut Apply<'_>, id: NodeId, name: &str, is_kept: bool) -> Result<(), Refusal> {
+    let Some(holder) = apply.state.node_by_name(name).filter(|holder| holder.id != id) else {
+        return Ok(());
+    };
+    if is_kept && holder.state == NodeState::Down {
+        let what = format!(
+            "node {id} has registered before and cannot take the name {name} of node {}: remove that node first (`goatctl node rm \
+             {}`), or give the worker another name",
+            holder.id, holder.id
+        );
+        return Err(Refusal::Impossible { what });
     }
-
-    pub(super) fn set_node_labels(
-        &mut self,
-        id: NodeId,
-        set: &BTreeMap<String, String>,
-        remove: &[String],
-    ) -> ApplyResult {
-        let mut node = self.node(id)?.clone();
-        for (key, value) in set {
-            check_operator_label(key, value)?;
-        }
-        for key in remove {
-            check_operator_label(key, "")?;
-            node.labels.remove(key);
-        }
-        node.labels.extend(set.iter().map(|(key, value)| (key.clone(), value.clone())));
-        let count = node.labels.keys().filter(|key| key.starts_with(OPERATOR_LABEL_PREFIX)).count();
-        if count > MAX_OPERATOR_LABELS {
-            let problem = format!(
-                "the node would have {count} labels of {OPERATOR_LABEL_PREFIX}, and at most {MAX_OPERATOR_LABELS} are allowed"
-            );
-            return Err(Refusal::Invalid { field: "labels".into(), problem });
-        }
-        Ok(self.put_node(node))
+    if holder.state != NodeState::Down {
+        return Err(Refusal::NodeNameTaken { name: name.to_owned() });
     }
+    let mut holder = holder.clone();
+    let names = &apply.state.index.node_names;
+    let numbered = (2..).map(|number: u64| format!("{}-{number}", holder.id));
+    let mut others = std::iter::once(holder.id.to_string()).chain(numbered);
+    holder.name = others.find(|other| !names.contains_key(other)).expect("the numbered names are unlimited");
+    put_node(apply, holder);
+    Ok(())
+}
 
-    pub(super) fn update_inventory(&mut self, id: NodeId, inventory: &Inventory) -> ApplyResult {
-        let mut node = self.node(id)?.clone();
-        node.inventory = inventory.clone();
-        Ok(self.put_node(node))
+/// Returns the labels of a registering node: those that it declares, and those that operators have set.
+fn labels_of(apply: &Apply<'_>, id: NodeId, declared: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    if apply.state.format() < BOUNDED_FORMAT {
+        return declared.clone();
     }
+    let is_operators = |key: &String| key.starts_with(OPERATOR_LABEL_PREFIX);
+    let known = apply.state.nodes.get(&id).into_iter().flat_map(|node| &node.labels);
+    let set = known.filter(|(key, _)| is_operators(key));
+    let declared = declared.iter().filter(|(key, _)| !is_operators(key));
+    set.chain(declared).map(|(key, value)| (key.clone(), value.clone())).collect()
+}
 
-    pub(super) fn set_node_state(&mut self, id: NodeId, seen_version: u64, state: NodeState) -> ApplyResult {
-        let mut node = self.node(id)?.clone();
-        if node.version != seen_version {
-            return Err(Refusal::Stale { seen: seen_version, found: node.version });
-        }
-        if node.state != state {
-            node.state = state;
-            node.state_since_ms = self.now_ms;
-        }
-        let answer = self.put_node(node);
-        if state == NodeState::Down {
-            self.lose_tasks_of(id);
-        }
-        Ok(answer)
+pub(super) fn set_node_labels(
+    apply: &mut Apply<'_>,
+    id: NodeId,
+    set: &BTreeMap<String, String>,
+    remove: &[String],
+) -> ApplyResult {
+    let mut node = apply.node(id)?.clone();
+    for (key, value) in set {
+        check_operator_label(key, value)?;
     }
-
-    fn lose_tasks_of(&mut self, node: NodeId) {
-        let lost: Vec<Task> =
-            self.state.tasks_of_node(node).filter(|task| !task.state.is_terminal()).cloned().collect();
-        for mut task in lost {
-            task.fenced = self.state.spec_of(&task).is_some_and(|spec| spec.on_disconnect().is_leased());
-            task.state = TaskState::Lost;
-            task.reason = Some(reason::NODE_LOST.into());
-            task.finished_at_ms = Some(self.now_ms);
-            self.put_task(task, Cause::NodeLost);
-        }
+    for key in remove {
+        check_operator_label(key, "")?;
+        node.labels.remove(key);
     }
-
-    pub(super) fn put_node(&mut self, mut node: Node) -> Answer {
-        node.version = self.version;
-        self.number_node(&mut node);
-        let before = self.state.nodes.get(&node.id);
-        if let Some(before) = before {
-            self.state.index.remove_node(before);
-        }
-        let change = NodeChange { node: node.id, from: before.map(|before| before.state), to: Some(node.state) };
-        self.changes.nodes.push(change);
-        self.write(node_key(node.id), codec::encode(&node));
-        let answer = Answer::Node { id: node.id, version: node.version };
-        self.state.index.add_node(&node);
-        self.state.nodes.insert(node.id, node);
-        answer
+    node.labels.extend(set.iter().map(|(key, value)| (key.clone(), value.clone())));
+    let count = node.labels.keys().filter(|key| key.starts_with(OPERATOR_LABEL_PREFIX)).count();
+    if count > MAX_OPERATOR_LABELS {
+        let problem = format!(
+            "the node would have {count} labels of {OPERATOR_LABEL_PREFIX}, and at most {MAX_OPERATOR_LABELS} are allowed"
+        );
+        return Err(Refusal::Invalid { field: "labels".into(), problem });
     }
+    Ok(put_node(apply, node))
+}
 
-    pub(super) fn mark_reconciled(&mut self, id: NodeId) {
-        if let Some(node) = self.state.node(id).cloned() {
-            self.put_node(Node { reconciled_version: self.version, ..node });
-        }
+pub(super) fn update_inventory(apply: &mut Apply<'_>, id: NodeId, inventory: &Inventory) -> ApplyResult {
+    let mut node = apply.node(id)?.clone();
+    node.inventory = inventory.clone();
+    Ok(put_node(apply, node))
+}
+
+pub(super) fn set_node_state(apply: &mut Apply<'_>, id: NodeId, seen_version: u64, state: NodeState) -> ApplyResult {
+    let mut node = apply.node(id)?.clone();
+    if node.version != seen_version {
+        return Err(Refusal::Stale { seen: seen_version, found: node.version });
     }
-
-    pub(super) fn is_down(&self, id: NodeId) -> bool {
-        self.state.node(id).is_some_and(|node| node.state == NodeState::Down)
+    if node.state != state {
+        node.state = state;
+        node.state_since_ms = apply.now_ms;
     }
-
-    /// Revokes the node's certificate until the authority that signed it is no longer trusted. The expiry of the
-    /// certificate is not considered, because clocks may be wrong.
-    pub(super) fn revoke(&mut self, id: NodeId) {
-        if !self.state.is_bounded() {
-            self.prune_expired();
-        }
-        let version = if self.state.is_bounded() { self.version } else { 0 };
-        let revoked = RevokedNode { at_ms: self.now_ms, version };
-        self.state.revoked.insert(id, revoked);
-        self.rows.push(revoked_row(id, revoked));
-        self.changes.security = true;
+    let answer = put_node(apply, node);
+    if state == NodeState::Down {
+        lose_tasks_of(apply, id);
     }
+    Ok(answer)
+}
 
-    /// Deletes revocations older than `version`. Called at the end of a rotation: certificates signed before the
-    /// current authority began to sign are not trusted any more. Recent ones are kept until the next rotation, because a
-    /// manager that was stopped or cut off may still propose the registration of a removed node.
-    pub(super) fn prune_revoked_before(&mut self, version: u64) {
-        let keeps_recent = self.state.format() >= JOBS_FORMAT;
-        let is_recent =
-            |row: &RevokedNode| keeps_recent && self.now_ms.saturating_sub(row.at_ms) < LATE_REGISTRATION_MS;
-        let (before, left) = std::mem::take(&mut self.state.revoked)
-            .into_iter()
-            .partition(|(_, row)| row.version < version && !is_recent(row));
-        self.state.revoked = left;
-        let before: BTreeMap<NodeId, RevokedNode> = before;
-        before.into_keys().for_each(|id| self.delete(revoked_key(id)));
+fn lose_tasks_of(apply: &mut Apply<'_>, node: NodeId) {
+    let lost: Vec<Task> = apply.state.tasks_of_node(node).filter(|task| !task.state.is_terminal()).cloned().collect();
+    for mut task in lost {
+        task.fenced = apply.state.spec_of(&task).is_some_and(|spec| spec.on_disconnect().is_leased());
+        task.state = TaskState::Lost;
+        task.reason = Some(reason::NODE_LOST.into());
+        task.finished_at_ms = Some(apply.now_ms);
+        apply.put_task(task, Cause::NodeLost);
     }
+}
 
-    fn prune_expired(&mut self) {
-        let expired_ms = self.now_ms.saturating_sub(REVOKED_TTL_MS);
-        let expired: Vec<NodeId> =
-            self.state.revoked.iter().filter(|(_, row)| row.at_ms < expired_ms).map(|(id, _)| *id).collect();
-        for old in expired {
-            self.state.revoked.remove(&old);
-            self.delete(revoked_key(old));
-        }
+pub(super) fn mark_reconciled(apply: &mut Apply<'_>, id: NodeId) {
+    if let Some(node) = apply.state.node(id).cloned() {
+        put_node(apply, Node { reconciled_version: apply.version, ..node });
+    }
+}
+
+pub(super) fn is_down(apply: &Apply<'_>, id: NodeId) -> bool {
+    apply.state.node(id).is_some_and(|node| node.state == NodeState::Down)
+}
+
+/// Revokes the node's certificate until the authority that signed it is no longer trusted. The expiry of the
+/// certificate is not considered, because clocks may be wrong.
+pub(super) fn revoke(apply: &mut Apply<'_>, id: NodeId) {
+    if !apply.state.is_bounded() {
+        prune_expired(apply);
+    }
+    let version = if apply.state.is_bounded() { apply.version } else { 0 };
+    let revoked = RevokedNode { at_ms: apply.now_ms, version };
+    apply.state.revoked.insert(id, revoked);
+    apply.rows.push(revoked_row(id, revoked));
+    apply.changes.security = true;
+}
+
+/// Deletes revocations older than `version`. Called at the end of a rotation: certificates signed before the
+/// current authority began to sign are not trusted any more. Recent ones are kept until the next rotation, because a
+/// manager that was stopped or cut off may still propose the registration of a removed node.
+pub(super) fn prune_revoked_before(apply: &mut Apply<'_>, version: u64) {
+    let keeps_recent = apply.state.format() >= JOBS_FORMAT;
+    let is_recent = |row: &RevokedNode| keeps_recent && apply.now_ms.saturating_sub(row.at_ms) < LATE_REGISTRATION_MS;
+    let (before, left) = std::mem::take(&mut apply.state.revoked)
+        .into_iter()
+        .partition(|(_, row)| row.version < version && !is_recent(row));
+    apply.state.revoked = left;
+    let before: BTreeMap<NodeId, RevokedNode> = before;
+    before.into_keys().for_each(|id| apply.delete(revoked_key(id)));
+}
+
+fn prune_expired(apply: &mut Apply<'_>) {
+    let expired_ms = apply.now_ms.saturating_sub(REVOKED_TTL_MS);
+    let expired: Vec<NodeId> =
+        apply.state.revoked.iter().filter(|(_, row)| row.at_ms < expired_ms).map(|(id, _)| *id).collect();
+    for old in expired {
+        apply.state.revoked.remove(&old);
+        apply.delete(revoked_key(old));
     }
 }
 
@@ -307,4 +282,40 @@ fn check_operator_label(key: &str, value: &str) -> Result<(), Refusal> {
         return Ok(());
     };
     Err(Refusal::Invalid { field: "labels".into(), problem })
+}
+
+/// Gives all nodes a number that registered before the cluster used [`MODES_FORMAT`].
+pub(super) fn number_nodes(apply: &mut Apply<'_>) {
+    let mut nodes: Vec<Node> = apply.state.nodes().filter(|node| node.number == 0).cloned().collect();
+    nodes.sort_by_key(|node| (node.registered_at_ms, node.id));
+    for node in nodes {
+        put_node(apply, node);
+    }
+}
+
+/// Gives a node the next number if it has none.
+pub(super) fn number_node(apply: &mut Apply<'_>, node: &mut Node) {
+    if node.number == 0 && apply.state.format() >= MODES_FORMAT {
+        // Not reused: a removed node's slots may still have tasks.
+        let last = &mut apply.state.meta.last_node_number;
+        *last = last.saturating_add(1);
+        node.number = *last;
+        apply.rows.push(State::meta_row(&apply.state.meta));
+    }
+}
+
+pub(super) fn put_node(apply: &mut Apply<'_>, mut node: Node) -> Answer {
+    node.version = apply.version;
+    number_node(apply, &mut node);
+    let before = apply.state.nodes.get(&node.id);
+    if let Some(before) = before {
+        apply.state.index.remove_node(before);
+    }
+    let change = NodeChange { node: node.id, from: before.map(|before| before.state), to: Some(node.state) };
+    apply.changes.nodes.push(change);
+    apply.write(node_key(node.id), codec::encode(&node));
+    let answer = Answer::Node { id: node.id, version: node.version };
+    apply.state.index.add_node(&node);
+    apply.state.nodes.insert(node.id, node);
+    answer
 }

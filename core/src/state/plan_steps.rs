@@ -1,155 +1,151 @@
 //! Applying the steps of plans. Each step is checked against the current state, and a stale one is skipped.
 
-use super::State;
 use super::apply::Apply;
 use super::command::{Answer, NewTask, Step};
-use super::slots::allows_node;
+use super::queries::allows_node;
+use super::{State, runs, services, updates};
 use crate::model::{Availability, Desired, NodeId, NodeState, Task, TaskId, TaskState};
 
-impl Apply<'_> {
-    pub(super) fn plan(&mut self, steps: &[Step]) -> Answer {
-        let (mut applied, mut stale) = (0, 0);
-        for step in steps {
-            if self.step(step) { applied += 1 } else { stale += 1 }
-        }
-        Answer::Counted { applied, stale }
+pub(super) fn apply_plan(apply: &mut Apply<'_>, steps: &[Step]) -> Answer {
+    let (mut applied, mut stale) = (0, 0);
+    for step in steps {
+        if apply_step(apply, step) { applied += 1 } else { stale += 1 }
     }
+    Answer::Counted { applied, stale }
+}
 
-    fn step(&mut self, step: &Step) -> bool {
-        match step {
-            Step::CreateTask(new) => self.create_task(new),
-            Step::Assign { task, seen_version, node } => self.assign(*task, *seen_version, *node),
-            Step::SetPendingReason { task, seen_version, error } => {
-                self.set_pending_reason(*task, *seen_version, error)
+fn apply_step(apply: &mut Apply<'_>, step: &Step) -> bool {
+    match step {
+        Step::CreateTask(new) => create_task(apply, new),
+        Step::Assign { task, seen_version, node } => assign(apply, *task, *seen_version, *node),
+        Step::SetPendingReason { task, seen_version, error } => set_pending_reason(apply, *task, *seen_version, error),
+        Step::SetDesired { task, seen_version, desired, cause } => {
+            unchanged_task(apply, *task, *seen_version).is_some() && apply.set_desired(*task, *desired, *cause)
+        }
+        Step::DeleteTask { task, seen_version } => {
+            let ended = unchanged_task(apply, *task, *seen_version).is_some_and(|task| task.state.is_terminal());
+            if ended {
+                apply.delete_task(*task);
             }
-            Step::SetDesired { task, seen_version, desired, cause } => {
-                self.unchanged_task(*task, *seen_version).is_some() && self.set_desired(*task, *desired, *cause)
+            ended
+        }
+        Step::DeleteService { service, seen_version } => {
+            let Some(row) = apply.state.service(*service) else {
+                return false;
+            };
+            let gone = row.removed && row.version == *seen_version && apply.state.slots(*service).next().is_none();
+            if gone {
+                services::delete_service(apply, *service);
             }
-            Step::DeleteTask { task, seen_version } => {
-                let ended = self.unchanged_task(*task, *seen_version).is_some_and(|task| task.state.is_terminal());
-                if ended {
-                    self.delete_task(*task);
-                }
-                ended
-            }
-            Step::DeleteService { service, seen_version } => {
-                let Some(row) = self.state.service(*service) else {
-                    return false;
-                };
-                let gone = row.removed && row.version == *seen_version && self.state.slots(*service).next().is_none();
-                if gone {
-                    self.delete_service(*service);
-                }
-                gone
-            }
-            Step::CompleteUpdate { service, revision } => self.complete_update(*service, *revision),
-            Step::PauseUpdate { service, revision } => self.pause_after_canary(*service, *revision),
-            Step::FailUpdate { service, revision, error } => self.fail_update(*service, *revision, error),
-            Step::StartRun { service, due_at_ms } => self.start_scheduled_run(*service, *due_at_ms),
-            Step::FinishRun { service, run, error } => self.finish_run(*service, *run, error.as_deref()),
+            gone
         }
+        Step::CompleteUpdate { service, revision } => updates::complete_update(apply, *service, *revision),
+        Step::PauseUpdate { service, revision } => updates::pause_after_canary(apply, *service, *revision),
+        Step::FailUpdate { service, revision, error } => updates::fail_update(apply, *service, *revision, error),
+        Step::StartRun { service, due_at_ms } => runs::start_scheduled_run(apply, *service, *due_at_ms),
+        Step::FinishRun { service, run, error } => runs::finish_run(apply, *service, *run, error.as_deref()),
     }
+}
 
-    fn set_pending_reason(&mut self, id: TaskId, seen_version: u64, error: &str) -> bool {
-        let Some(task) = self.unchanged_task(id, seen_version) else { return false };
-        if task.state != TaskState::Pending || task.error.as_deref() == Some(error) {
-            return false;
-        }
-        let mut task = task.clone();
-        task.error = Some(error.to_owned());
-        let cause = task.cause;
-        self.put_task(task, cause);
-        true
+fn set_pending_reason(apply: &mut Apply<'_>, id: TaskId, seen_version: u64, error: &str) -> bool {
+    let Some(task) = unchanged_task(apply, id, seen_version) else { return false };
+    if task.state != TaskState::Pending || task.error.as_deref() == Some(error) {
+        return false;
     }
+    let mut task = task.clone();
+    task.error = Some(error.to_owned());
+    let cause = task.cause;
+    apply.put_task(task, cause);
+    true
+}
 
-    fn unchanged_task(&self, task: TaskId, seen_version: u64) -> Option<&Task> {
-        self.state.task(task).filter(|task| task.version == seen_version)
-    }
+fn unchanged_task<'a>(apply: &'a Apply<'_>, task: TaskId, seen_version: u64) -> Option<&'a Task> {
+    apply.state.task(task).filter(|task| task.version == seen_version)
+}
 
-    /// Creates a task if all earlier tasks of its slot have ended.
-    fn create_task(&mut self, new: &NewTask) -> bool {
-        let Some(service) = self.state.service(new.service) else {
-            return false;
-        };
-        let is_wanted =
-            !service.removed && service.version == new.seen_version && self.state.requires_slot(service, new.slot);
-        let is_wanted = is_wanted && self.state.may_create_tasks(service, 1);
-        let earlier = self.state.slot(new.service, new.slot);
-        let is_free = earlier.last().copied() == new.previous
-            && earlier.iter().filter_map(|id| self.state.task(*id)).all(|task| task.state.is_terminal());
-        let previous = new.previous.and_then(|id| self.state.task(id));
-        let is_next = previous.map_or(0, |previous| previous.attempt).checked_add(1) == Some(new.attempt);
-        if !is_wanted || !is_free || !is_next || self.state.task(new.id).is_some() {
-            return false;
-        }
-        let Some(mut task) = new.row(self.state, self.now_ms) else { return false };
-        if let Some(node) = new.node.filter(|node| self.can_place_tasks() && self.can_start_on(*node, &task)) {
-            self.assign_to(&mut task, node);
-        }
-        self.put_task(task, new.cause);
-        true
+/// Creates a task if all earlier tasks of its slot have ended.
+fn create_task(apply: &mut Apply<'_>, new: &NewTask) -> bool {
+    let Some(service) = apply.state.service(new.service) else {
+        return false;
+    };
+    let is_wanted =
+        !service.removed && service.version == new.seen_version && apply.state.requires_slot(service, new.slot);
+    let is_wanted = is_wanted && apply.state.may_create_tasks(service, 1);
+    let earlier = apply.state.slot(new.service, new.slot);
+    let is_free = earlier.last().copied() == new.previous
+        && earlier.iter().filter_map(|id| apply.state.task(*id)).all(|task| task.state.is_terminal());
+    let previous = new.previous.and_then(|id| apply.state.task(id));
+    let is_next = previous.map_or(0, |previous| previous.attempt).checked_add(1) == Some(new.attempt);
+    if !is_wanted || !is_free || !is_next || apply.state.task(new.id).is_some() {
+        return false;
     }
+    let Some(mut task) = new.row(apply.state, apply.now_ms) else { return false };
+    if let Some(node) = new.node.filter(|node| can_place_tasks(apply) && can_start_on(apply, *node, &task)) {
+        assign_to(apply, &mut task, node);
+    }
+    apply.put_task(task, new.cause);
+    true
+}
 
-    fn assign(&mut self, id: TaskId, seen_version: u64, node: NodeId) -> bool {
-        let Some(task) = self.unchanged_task(id, seen_version) else {
-            return false;
-        };
-        let is_pending = task.state == TaskState::Pending && task.desired == Desired::Running;
-        if !is_pending || !self.can_place_tasks() || !self.can_start_on(node, task) {
-            return false;
-        }
-        let mut task = task.clone();
-        let cause = task.cause;
-        self.assign_to(&mut task, node);
-        self.put_task(task, cause);
-        true
+fn assign(apply: &mut Apply<'_>, id: TaskId, seen_version: u64, node: NodeId) -> bool {
+    let Some(task) = unchanged_task(apply, id, seen_version) else {
+        return false;
+    };
+    let is_pending = task.state == TaskState::Pending && task.desired == Desired::Running;
+    if !is_pending || !can_place_tasks(apply) || !can_start_on(apply, node, task) {
+        return false;
     }
+    let mut task = task.clone();
+    let cause = task.cause;
+    assign_to(apply, &mut task, node);
+    apply.put_task(task, cause);
+    true
+}
 
-    /// Whether tasks can be placed. While a restore is pending, workers may run tasks that the state does not contain.
-    fn can_place_tasks(&self) -> bool {
-        self.state.pending_restore().is_none()
-    }
+/// Whether tasks can be placed. While a restore is pending, workers may run tasks that the state does not contain.
+fn can_place_tasks(apply: &Apply<'_>) -> bool {
+    apply.state.pending_restore().is_none()
+}
 
-    fn assign_to(&self, task: &mut Task, node: NodeId) {
-        task.node = Some(node);
-        task.state = TaskState::Assigned;
-        task.error = None;
-        task.fencing_token = self.version;
-    }
+fn assign_to(apply: &Apply<'_>, task: &mut Task, node: NodeId) {
+    task.node = Some(node);
+    task.state = TaskState::Assigned;
+    task.error = None;
+    task.fencing_token = apply.version;
+}
 
-    /// Whether the node can start the task now. The service's placement may have changed since the plan was made.
-    fn can_start_on(&self, id: NodeId, task: &Task) -> bool {
-        self.fits_on(id, task) && (!self.state.is_bounded() || self.satisfies_placement(id, task))
-    }
+/// Whether the node can start the task now. The service's placement may have changed since the plan was made.
+fn can_start_on(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
+    fits_on(apply, id, task) && (!apply.state.is_bounded() || satisfies_placement(apply, id, task))
+}
 
-    fn satisfies_placement(&self, id: NodeId, task: &Task) -> bool {
-        let is_wanted = self.state.service(task.service).is_some_and(|service| !service.removed);
-        let (Some(node), Some(spec)) = (self.state.node(id), self.state.spec_of(task)) else { return false };
-        let node_use = self.state.node_use(id);
-        let here = node_use.by_service.get(&task.service).copied().unwrap_or(0);
-        let most = spec.placement.max_per_node;
-        is_wanted
-            && node.inventory.can_start(spec, self.state.format())
-            && allows_node(spec, node)
-            && (most == 0 || here < most)
-            && node_use.tasks < node.inventory.task_limit()
-            && self.state.is_slot_of_node(spec, task.slot, id)
-    }
+fn satisfies_placement(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
+    let is_wanted = apply.state.service(task.service).is_some_and(|service| !service.removed);
+    let (Some(node), Some(spec)) = (apply.state.node(id), apply.state.spec_of(task)) else { return false };
+    let node_use = apply.state.node_use(id);
+    let here = node_use.by_service.get(&task.service).copied().unwrap_or(0);
+    let most = spec.placement.max_per_node;
+    is_wanted
+        && node.inventory.can_start(spec, apply.state.format())
+        && allows_node(spec, node)
+        && (most == 0 || here < most)
+        && node_use.tasks < node.inventory.task_limit()
+        && apply.state.is_slot_of_node(spec, task.slot, id)
+}
 
-    /// Whether the node is available and has room. This is checked under every format, so that nothing is allocated
-    /// twice.
-    pub(super) fn fits_on(&self, id: NodeId, task: &Task) -> bool {
-        let Some(node) = self.state.node(id) else { return false };
-        node.state == NodeState::Ready && node.availability == Availability::Active && self.has_room(id, task)
-    }
+/// Whether the node is available and has room. This is checked under every format, so that nothing is allocated
+/// twice.
+pub(super) fn fits_on(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
+    let Some(node) = apply.state.node(id) else { return false };
+    node.state == NodeState::Ready && node.availability == Availability::Active && has_room(apply, id, task)
+}
 
-    pub(super) fn has_room(&self, id: NodeId, task: &Task) -> bool {
-        let Some(node) = self.state.node(id) else { return false };
-        let node_use = self.state.node_use(id);
-        let free = node.inventory.total.minus(node_use.reserved);
-        task.reservations.fits_into(free)
-            && task.ports.iter().all(|port| !node_use.ports.contains_key(&(port.host_port, port.protocol)))
-    }
+pub(super) fn has_room(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
+    let Some(node) = apply.state.node(id) else { return false };
+    let node_use = apply.state.node_use(id);
+    let free = node.inventory.total.minus(node_use.reserved);
+    task.reservations.fits_into(free)
+        && task.ports.iter().all(|port| !node_use.ports.contains_key(&(port.host_port, port.protocol)))
 }
 
 impl NewTask {

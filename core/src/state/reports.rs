@@ -8,27 +8,14 @@ use super::command::{
 };
 use crate::model::{Cause, Desired, NodeId, Task, TaskState};
 
-impl State {
-    /// Whether a report would change its task if it was applied now. If not, adds it to `rejected`.
-    pub fn is_new_report(&self, node: NodeId, report: &TaskReport, now_ms: u64, rejected: &mut ReportCounts) -> bool {
-        let checker = ReportChecker { state: self, now_ms: now_ms.max(self.clock_ms()) };
-        let check = checker.check_report(node, report);
-        let is_new = matches!(check, ReportCheck::New(_));
-        if !is_new {
-            check.count_in(rejected);
-        }
-        is_new
-    }
-}
-
 /// Checks reports against the current rows.
-struct ReportChecker<'a> {
+pub(super) struct ReportChecker<'a> {
     state: &'a State,
     now_ms: u64,
 }
 
 impl ReportChecker<'_> {
-    fn check_report(&self, node: NodeId, report: &TaskReport) -> ReportCheck {
+    pub(super) fn check_report(&self, node: NodeId, report: &TaskReport) -> ReportCheck {
         let Some(task) = self.state.task(report.task) else {
             return ReportCheck::Unknown;
         };
@@ -50,44 +37,42 @@ impl ReportChecker<'_> {
     }
 }
 
-impl Apply<'_> {
-    pub(super) fn report_tasks(&mut self, node: NodeId, reports: &[TaskReport]) -> Answer {
-        let mut counts = ReportCounts::default();
-        for report in reports {
-            let checker = ReportChecker { state: self.state, now_ms: self.now_ms };
-            let check = checker.check_report(node, report);
-            check.count_in(&mut counts);
-            if let ReportCheck::New(task) = check {
-                self.apply_report(task, report);
-            }
+pub(super) fn report_tasks(apply: &mut Apply<'_>, node: NodeId, reports: &[TaskReport]) -> Answer {
+    let mut counts = ReportCounts::default();
+    for report in reports {
+        let checker = ReportChecker { state: apply.state, now_ms: apply.now_ms };
+        let check = checker.check_report(node, report);
+        check.count_in(&mut counts);
+        if let ReportCheck::New(task) = check {
+            apply_report(apply, task, report);
         }
-        Answer::Reported(counts)
     }
+    Answer::Reported(counts)
+}
 
-    /// Applies a valid report that advances the task.
-    fn apply_report(&mut self, mut task: Box<Task>, report: &TaskReport) {
-        let at_ms = report.at_ms.min(self.now_ms);
-        task.state = report.state;
-        if report.container_id.is_some() {
-            task.container_id.clone_from(&report.container_id);
-        }
-        task.reason.clone_from(&report.reason);
-        task.error.clone_from(&report.error);
-        if task.state == TaskState::Running && task.started_at_ms.is_none() {
-            task.started_at_ms = Some(at_ms);
-            task.running_since_ms = self.state.records_revisions().then_some(self.now_ms);
-        }
-        if task.state.is_terminal() {
-            task.exit_code = report.exit_code;
-            task.finished_at_ms = Some(at_ms.max(task.started_at_ms.unwrap_or(0)));
-        }
-        let cause = cause_of(&task);
-        self.put_task(*task, cause);
+/// Applies a valid report that advances the task.
+fn apply_report(apply: &mut Apply<'_>, mut task: Box<Task>, report: &TaskReport) {
+    let at_ms = report.at_ms.min(apply.now_ms);
+    task.state = report.state;
+    if report.container_id.is_some() {
+        task.container_id.clone_from(&report.container_id);
     }
+    task.reason.clone_from(&report.reason);
+    task.error.clone_from(&report.error);
+    if task.state == TaskState::Running && task.started_at_ms.is_none() {
+        task.started_at_ms = Some(at_ms);
+        task.running_since_ms = apply.state.records_revisions().then_some(apply.now_ms);
+    }
+    if task.state.is_terminal() {
+        task.exit_code = report.exit_code;
+        task.finished_at_ms = Some(at_ms.max(task.started_at_ms.unwrap_or(0)));
+    }
+    let cause = cause_of(&task);
+    apply.put_task(*task, cause);
 }
 
 /// The result of checking a report.
-enum ReportCheck {
+pub(super) enum ReportCheck {
     /// Valid and new. Contains the current row of the task.
     New(Box<Task>),
     Stale,
@@ -98,7 +83,7 @@ enum ReportCheck {
 }
 
 impl ReportCheck {
-    const fn count_in(&self, counts: &mut ReportCounts) {
+    pub(super) const fn count_in(&self, counts: &mut ReportCounts) {
         *match self {
             Self::New(_) => &mut counts.applied,
             Self::Stale => &mut counts.stale,
@@ -128,4 +113,21 @@ fn cause_of(task: &Task) -> Cause {
         (Desired::Running, _) if task.was_unhealthy() => Cause::Health,
         (Desired::Running, _) => Cause::Exit,
     }
+}
+
+/// Whether a report would change its task if it was applied now. If not, adds it to `rejected`.
+pub fn is_new_report(
+    state: &State,
+    node: NodeId,
+    report: &TaskReport,
+    now_ms: u64,
+    rejected: &mut ReportCounts,
+) -> bool {
+    let checker = ReportChecker { state, now_ms: now_ms.max(state.clock_ms()) };
+    let check = checker.check_report(node, report);
+    let is_new = matches!(check, ReportCheck::New(_));
+    if !is_new {
+        check.count_in(rejected);
+    }
+    is_new
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::Apply;
 use super::command::Outcome;
-use super::rows::request_key;
+use super::keys::request_key;
 use crate::codec::{self, Versioned, is_default};
 use crate::model::RequestId;
 
@@ -94,18 +94,16 @@ impl Requests {
     }
 }
 
-impl Apply<'_> {
-    pub(super) fn cache_response(&mut self, request: RequestId, outcome: Outcome) {
-        let is_by_time = self.state.is_bounded();
-        let at_ms = if is_by_time { self.now_ms } else { 0 };
-        let response = CachedResponse { index: self.version, outcome, at_ms };
-        let row = codec::encode(&response);
-        self.state.requests.insert(request, response, row.len());
-        self.write(request_key(request), row);
-        let mut dropped = 0;
-        while let Some(id) = self.state.requests.pop_surplus(is_by_time, self.now_ms, dropped) {
-            self.delete(request_key(id));
-            dropped += 1;
-        }
+pub(super) fn cache_response(apply: &mut Apply<'_>, request: RequestId, outcome: Outcome) {
+    let is_by_time = apply.state.is_bounded();
+    let at_ms = if is_by_time { apply.now_ms } else { 0 };
+    let response = CachedResponse { index: apply.version, outcome, at_ms };
+    let row = codec::encode(&response);
+    apply.state.requests.insert(request, response, row.len());
+    apply.write(request_key(request), row);
+    let mut dropped = 0;
+    while let Some(id) = apply.state.requests.pop_surplus(is_by_time, apply.now_ms, dropped) {
+        apply.delete(request_key(id));
+        dropped += 1;
     }
 }

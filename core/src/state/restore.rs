@@ -12,10 +12,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::State;
 use super::apply::{Apply, ApplyResult};
 use super::command::{Answer, KnownTask, Refusal, TaskOrigin};
-use super::managers::{SKIPPED_MANAGER_IDS, check_address};
+use super::managers::{self, SKIPPED_MANAGER_IDS, check_address};
+use super::{State, nodes, plan_steps};
 use crate::model::validate::validate_name;
 use crate::model::{
     Cause, Desired, Manager, ManagerRole, NodeId, NodeState, Resources, Task, TaskId, TaskState, reason,
@@ -33,197 +33,183 @@ pub struct PendingRestore {
     pub at_ms: u64,
 }
 
-impl State {
-    /// Returns the restore in progress, if workers may still run tasks that the state does not contain.
-    pub const fn pending_restore(&self) -> Option<PendingRestore> {
-        self.meta.pending_restore
+/// Starts the restore. This is the first command after the rows of the snapshot. Removes all managers except the
+/// new one.
+pub(super) fn bootstrap_from_snapshot(
+    apply: &mut Apply<'_>,
+    id: u64,
+    name: &str,
+    address: &str,
+    skip_versions: u64,
+) -> ApplyResult {
+    validate_name(name).map_err(|invalid| Refusal::Invalid { field: "name".into(), problem: invalid.problem })?;
+    check_address(address)?;
+    let first_free = apply.state.next_free_manager_id();
+    if id < first_free {
+        let what = format!("manager id {id} may have been used before the restore; the first free id is {first_free}");
+        return Err(Refusal::Impossible { what });
     }
-
-    /// Returns the lowest id that the first manager of a cluster restored from this state may have.
-    pub fn next_free_manager_id(&self) -> u64 {
-        let highest = self.managers.last_key_value().map_or(0, |(id, _)| *id);
-        self.meta.next_manager_id.max(highest.saturating_add(SKIPPED_MANAGER_IDS))
-    }
-}
-
-impl Apply<'_> {
-    /// Starts the restore. This is the first command after the rows of the snapshot. Removes all managers except the
-    /// new one.
-    pub(super) fn bootstrap_from_snapshot(
-        &mut self,
-        id: u64,
-        name: &str,
-        address: &str,
-        skip_versions: u64,
-    ) -> ApplyResult {
-        validate_name(name).map_err(|invalid| Refusal::Invalid { field: "name".into(), problem: invalid.problem })?;
-        check_address(address)?;
-        let first_free = self.state.next_free_manager_id();
-        if id < first_free {
-            let what =
-                format!("manager id {id} may have been used before the restore; the first free id is {first_free}");
-            return Err(Refusal::Impossible { what });
-        }
-        self.skip_versions(skip_versions, id.saturating_add(1));
-        let (version, at_ms) = (self.version, self.now_ms);
-        self.set_pending_restore(Some(PendingRestore { version, at_ms }));
-        self.remove_other_managers(id)?;
-        self.put_manager(Manager {
+    managers::advance_versions(apply, skip_versions, id.saturating_add(1));
+    let (version, at_ms) = (apply.version, apply.now_ms);
+    set_pending_restore(apply, Some(PendingRestore { version, at_ms }));
+    managers::remove_other_managers(apply, id)?;
+    managers::put_manager(
+        apply,
+        Manager {
             id,
             name: name.to_owned(),
             address: address.to_owned(),
             role: ManagerRole::Voter,
             joined_at_ms: at_ms,
             version: 0,
-        })
-    }
+        },
+    )
+}
 
-    pub(super) fn finish_restore(&mut self, seen: u64) -> ApplyResult {
-        match self.state.meta.pending_restore {
-            Some(restored) if restored.version == seen => {
-                self.set_pending_restore(None);
-                self.changes.restore_finished = true;
-                Ok(Answer::Nothing)
-            }
-            Some(restored) => Err(Refusal::Stale { seen, found: restored.version }),
-            None => Err(Refusal::Impossible { what: "no restore from a snapshot is in progress".into() }),
+pub(super) fn finish_restore(apply: &mut Apply<'_>, seen: u64) -> ApplyResult {
+    match apply.state.meta.pending_restore {
+        Some(restored) if restored.version == seen => {
+            set_pending_restore(apply, None);
+            apply.changes.restore_finished = true;
+            Ok(Answer::Nothing)
+        }
+        Some(restored) => Err(Refusal::Stale { seen, found: restored.version }),
+        None => Err(Refusal::Impossible { what: "no restore from a snapshot is in progress".into() }),
+    }
+}
+
+fn set_pending_restore(apply: &mut Apply<'_>, restored: Option<PendingRestore>) {
+    apply.state.meta.pending_restore = restored;
+    apply.rows.push(State::meta_row(&apply.state.meta));
+}
+
+/// Reconciles the state with all tasks that a node knows, ended ones included. Does nothing if no restore is
+/// pending.
+pub(super) fn reconcile_worker(apply: &mut Apply<'_>, node: NodeId, known: &[KnownTask]) -> ApplyResult {
+    let row = apply.state.node(node).ok_or(Refusal::NoSuchNode { id: node })?;
+    let Some(restored) = apply.state.meta.pending_restore.filter(|_| row.state == NodeState::Ready) else {
+        return Ok(Answer::Nothing);
+    };
+    lose_missing_tasks(apply, node, known);
+    let live = known.iter().filter(|task| !task.state.is_terminal());
+    let mut oldest_first: Vec<(&KnownTask, TaskOrigin)> = live.filter_map(|task| Some((task, task.origin?))).collect();
+    oldest_first.sort_by_key(|(_, origin)| origin.fencing_token);
+    for (task, origin) in oldest_first {
+        let is_from_lost_managers = (1..restored.version).contains(&origin.fencing_token);
+        if is_from_lost_managers && apply.state.task(task.task).is_none() {
+            adopt_reported_task(apply, node, task, origin);
         }
     }
+    nodes::mark_reconciled(apply, node);
+    Ok(Answer::Nothing)
+}
 
-    fn set_pending_restore(&mut self, restored: Option<PendingRestore>) {
-        self.state.meta.pending_restore = restored;
-        self.rows.push(State::meta_row(&self.state.meta));
+/// Marks tasks as lost that should run on the node but are unknown to it. They have ended and were deleted there;
+/// if they stayed assigned, the node would run them a second time.
+fn lose_missing_tasks(apply: &mut Apply<'_>, node: NodeId, known: &[KnownTask]) {
+    let known: BTreeSet<TaskId> = known.iter().map(|task| task.task).collect();
+    let gone = apply.state.tasks_of_node(node);
+    let gone = gone.filter(|task| !task.state.is_terminal() && !known.contains(&task.id));
+    for mut task in gone.cloned().collect::<Vec<_>>() {
+        (task.state, task.fenced) = (TaskState::Lost, true);
+        task.reason = Some(reason::NOT_ON_NODE.into());
+        task.finished_at_ms = Some(apply.now_ms);
+        apply.put_task(task, Cause::NodeBack);
     }
+}
 
-    /// Reconciles the state with all tasks that a node knows, ended ones included. Does nothing if no restore is
-    /// pending.
-    pub(super) fn reconcile_worker(&mut self, node: NodeId, known: &[KnownTask]) -> ApplyResult {
-        let row = self.state.node(node).ok_or(Refusal::NoSuchNode { id: node })?;
-        let Some(restored) = self.state.meta.pending_restore.filter(|_| row.state == NodeState::Ready) else {
-            return Ok(Answer::Nothing);
+/// Adds a task that lost managers had created. It keeps running if its slot needs it. Otherwise it will be stopped,
+/// and its slot waits for that.
+fn adopt_reported_task(apply: &mut Apply<'_>, node: NodeId, known: &KnownTask, origin: TaskOrigin) {
+    let Some(service) = apply.state.service(origin.service) else { return };
+    let is_removed = service.removed;
+    let is_as_wanted = !is_removed
+        && apply.state.requires_slot(service, origin.slot)
+        && apply.state.is_slot_of_node(&service.spec, origin.slot, node)
+        && origin.spec_version == service.spec_version;
+    let Some(mut task) = task_from_report(apply, node, known, origin) else { return };
+    let (newest, keeper) = (newest_in_slot_of(apply, &task), confirmed_in_slot_of(apply, &task));
+    let keeps = is_as_wanted && keeper.is_none() && plan_steps::has_room(apply, node, &task);
+    if let Some(newest) = &newest {
+        let Some(attempt) = newest.attempt.checked_add(1) else { return };
+        (task.attempt, task.previous) = (attempt.max(task.attempt), Some(newest.id));
+    }
+    if !keeps {
+        // The reservations of a stopping task are not counted: they may exceed what the node has.
+        (task.reservations, task.ports) = (Resources::default(), Vec::new());
+        let (desired, cause) = match (is_removed, is_as_wanted) {
+            (true, _) => (Desired::Removed, Cause::User),
+            (false, true) => (Desired::Stopped, Cause::NodeBack),
+            (false, false) => (Desired::Stopped, Cause::Update),
         };
-        self.lose_missing_tasks(node, known);
-        let live = known.iter().filter(|task| !task.state.is_terminal());
-        let mut oldest_first: Vec<(&KnownTask, TaskOrigin)> =
-            live.filter_map(|task| Some((task, task.origin?))).collect();
-        oldest_first.sort_by_key(|(_, origin)| origin.fencing_token);
-        for (task, origin) in oldest_first {
-            let is_from_lost_managers = (1..restored.version).contains(&origin.fencing_token);
-            if is_from_lost_managers && self.state.task(task.task).is_none() {
-                self.adopt_reported_task(node, task, origin);
-            }
-        }
-        self.mark_reconciled(node);
-        Ok(Answer::Nothing)
+        (task.desired, task.stop_cause) = (desired, Some(cause));
     }
-
-    /// Marks tasks as lost that should run on the node but are unknown to it. They have ended and were deleted there;
-    /// if they stayed assigned, the node would run them a second time.
-    fn lose_missing_tasks(&mut self, node: NodeId, known: &[KnownTask]) {
-        let known: BTreeSet<TaskId> = known.iter().map(|task| task.task).collect();
-        let gone = self.state.tasks_of_node(node);
-        let gone = gone.filter(|task| !task.state.is_terminal() && !known.contains(&task.id));
-        for mut task in gone.cloned().collect::<Vec<_>>() {
-            (task.state, task.fenced) = (TaskState::Lost, true);
-            task.reason = Some(reason::NOT_ON_NODE.into());
-            task.finished_at_ms = Some(self.now_ms);
-            self.put_task(task, Cause::NodeBack);
+    let (id, attempt) = (task.id, task.attempt);
+    for other in apply.state.slot(task.service, task.slot).to_vec() {
+        if Some(other) != keeper && apply.state.task(other).is_some_and(|other| !other.state.is_terminal()) {
+            apply.set_desired(other, Desired::Stopped, Cause::NodeBack);
         }
     }
-
-    /// Adds a task that lost managers had created. It keeps running if its slot needs it. Otherwise it will be stopped,
-    /// and its slot waits for that.
-    fn adopt_reported_task(&mut self, node: NodeId, known: &KnownTask, origin: TaskOrigin) {
-        let Some(service) = self.state.service(origin.service) else { return };
-        let is_removed = service.removed;
-        let is_as_wanted = !is_removed
-            && self.state.requires_slot(service, origin.slot)
-            && self.state.is_slot_of_node(&service.spec, origin.slot, node)
-            && origin.spec_version == service.spec_version;
-        let Some(mut task) = self.task_from_report(node, known, origin) else { return };
-        let (newest, keeper) = (self.newest_in_slot_of(&task), self.confirmed_in_slot_of(&task));
-        let keeps = is_as_wanted && keeper.is_none() && self.has_room(node, &task);
-        if let Some(newest) = &newest {
-            let Some(attempt) = newest.attempt.checked_add(1) else { return };
-            (task.attempt, task.previous) = (attempt.max(task.attempt), Some(newest.id));
-        }
-        if !keeps {
-            // The reservations of a stopping task are not counted: they may exceed what the node has.
-            (task.reservations, task.ports) = (Resources::default(), Vec::new());
-            let (desired, cause) = match (is_removed, is_as_wanted) {
-                (true, _) => (Desired::Removed, Cause::User),
-                (false, true) => (Desired::Stopped, Cause::NodeBack),
-                (false, false) => (Desired::Stopped, Cause::Update),
-            };
-            (task.desired, task.stop_cause) = (desired, Some(cause));
-        }
-        let (id, attempt) = (task.id, task.attempt);
-        for other in self.state.slot(task.service, task.slot).to_vec() {
-            if Some(other) != keeper && self.state.task(other).is_some_and(|other| !other.state.is_terminal()) {
-                self.set_desired(other, Desired::Stopped, Cause::NodeBack);
-            }
-        }
-        self.put_task(task, Cause::NodeBack);
-        // The kept task becomes the newest, so that later tasks follow the one that ran last.
-        if let Some(mut keeper) = keeper.and_then(|id| self.state.task(id)).cloned() {
-            (keeper.attempt, keeper.previous) = (attempt.saturating_add(1), Some(id));
-            keeper.readopted_version = self.version;
-            self.put_task(keeper, Cause::NodeBack);
-        }
+    apply.put_task(task, Cause::NodeBack);
+    // The kept task becomes the newest, so that later tasks follow the one that ran last.
+    if let Some(mut keeper) = keeper.and_then(|id| apply.state.task(id)).cloned() {
+        (keeper.attempt, keeper.previous) = (attempt.saturating_add(1), Some(id));
+        keeper.readopted_version = apply.version;
+        apply.put_task(keeper, Cause::NodeBack);
     }
+}
 
-    fn task_from_report(&self, node: NodeId, known: &KnownTask, origin: TaskOrigin) -> Option<Task> {
-        let service = self.state.service(origin.service)?;
-        let running = (known.state == TaskState::Running).then_some(known.at_ms.min(self.now_ms));
-        (origin.slot > 0 && known.state != TaskState::Pending).then(|| Task {
-            id: known.task,
-            service: origin.service,
-            slot: origin.slot,
-            // If the task runs another spec, it will be stopped, and its exact spec does not matter.
-            spec_version: service.spec_version,
-            run: self.state.active_run(origin.service).map_or(0, |run| run.number),
-            node: Some(node),
-            desired: Desired::Running,
-            state: known.state,
-            attempt: self.plausible_attempt(origin.attempt),
-            failures: 0,
-            not_before_ms: 0,
-            cause: Cause::NodeBack,
-            previous: None,
-            created_at_ms: self.now_ms,
-            started_at_ms: running,
-            finished_at_ms: None,
-            running_since_ms: running.filter(|_| self.state.records_revisions()).map(|_| self.now_ms),
-            exit_code: None,
-            reason: None,
-            error: None,
-            container_id: known.container_id.clone(),
-            reservations: service.spec.reservations,
-            ports: service.spec.ports.clone(),
-            fencing_token: origin.fencing_token,
-            stop_cause: None,
-            fenced: false,
-            readopted_version: self.version,
-            version: 0,
-        })
-    }
+fn task_from_report(apply: &Apply<'_>, node: NodeId, known: &KnownTask, origin: TaskOrigin) -> Option<Task> {
+    let service = apply.state.service(origin.service)?;
+    let running = (known.state == TaskState::Running).then_some(known.at_ms.min(apply.now_ms));
+    (origin.slot > 0 && known.state != TaskState::Pending).then(|| Task {
+        id: known.task,
+        service: origin.service,
+        slot: origin.slot,
+        // If the task runs another spec, it will be stopped, and its exact spec does not matter.
+        spec_version: service.spec_version,
+        run: apply.state.active_run(origin.service).map_or(0, |run| run.number),
+        node: Some(node),
+        desired: Desired::Running,
+        state: known.state,
+        attempt: plausible_attempt(apply, origin.attempt),
+        failures: 0,
+        not_before_ms: 0,
+        cause: Cause::NodeBack,
+        previous: None,
+        created_at_ms: apply.now_ms,
+        started_at_ms: running,
+        finished_at_ms: None,
+        running_since_ms: running.filter(|_| apply.state.records_revisions()).map(|_| apply.now_ms),
+        exit_code: None,
+        reason: None,
+        error: None,
+        container_id: known.container_id.clone(),
+        reservations: service.spec.reservations,
+        ports: service.spec.ports.clone(),
+        fencing_token: origin.fencing_token,
+        stop_cause: None,
+        fenced: false,
+        readopted_version: apply.version,
+        version: 0,
+    })
+}
 
-    /// Limits a reported attempt to a number that can still be incremented.
-    fn plausible_attempt(&self, attempt: u32) -> u32 {
-        let most = if self.state.is_bounded() { MAX_ATTEMPT } else { u32::MAX };
-        attempt.clamp(1, most)
-    }
+/// Limits a reported attempt to a number that can still be incremented.
+fn plausible_attempt(apply: &Apply<'_>, attempt: u32) -> u32 {
+    let most = if apply.state.is_bounded() { MAX_ATTEMPT } else { u32::MAX };
+    attempt.clamp(1, most)
+}
 
-    fn newest_in_slot_of(&self, task: &Task) -> Option<Task> {
-        self.state.slot(task.service, task.slot).last().and_then(|id| self.state.task(*id)).cloned()
-    }
+fn newest_in_slot_of(apply: &Apply<'_>, task: &Task) -> Option<Task> {
+    apply.state.slot(task.service, task.slot).last().and_then(|id| apply.state.task(*id)).cloned()
+}
 
-    /// Returns another task of the same slot that should run and that its node has reported as alive.
-    fn confirmed_in_slot_of(&self, task: &Task) -> Option<TaskId> {
-        let others = self.state.slot(task.service, task.slot).iter().filter_map(|id| self.state.task(*id));
-        let since = self.state.meta.pending_restore.map_or(0, |restored| restored.version);
-        let is_heard = |node: NodeId| self.state.node(node).is_some_and(|node| node.reconciled_version > since);
-        let mut alive = others.filter(|other| !other.state.is_terminal() && other.desired == Desired::Running);
-        alive.find(|other| other.node.is_some_and(is_heard)).map(|other| other.id)
-    }
+/// Returns another task of the same slot that should run and that its node has reported as alive.
+fn confirmed_in_slot_of(apply: &Apply<'_>, task: &Task) -> Option<TaskId> {
+    let others = apply.state.slot(task.service, task.slot).iter().filter_map(|id| apply.state.task(*id));
+    let since = apply.state.meta.pending_restore.map_or(0, |restored| restored.version);
+    let is_heard = |node: NodeId| apply.state.node(node).is_some_and(|node| node.reconciled_version > since);
+    let mut alive = others.filter(|other| !other.state.is_terminal() && other.desired == Desired::Running);
+    alive.find(|other| other.node.is_some_and(is_heard)).map(|other| other.id)
 }

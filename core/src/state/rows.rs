@@ -1,25 +1,4 @@
-//! Encoding of the state as rows, and loading it from rows.
-//!
-//! | key | value |
-//! | --- | --- |
-//! | `01` | cluster id, clock, applied index and other cluster-wide facts |
-//! | `02` service (8 bytes) | service |
-//! | `03` service, spec version (8 bytes) | an earlier spec of the service that tasks or revisions still refer to |
-//! | `04` task | task |
-//! | `05` node | node |
-//! | `06` request | cached response with its version |
-//! | `07` manager (8 bytes) | manager, removed ones included |
-//! | `08` | certificate authorities and join secrets |
-//! | `09` node | when the node was revoked (Unix ms, version) |
-//! | `0a` client name | the client's certificates, and whether they are revoked |
-//! | `0b` service | the service's revisions |
-//! | `0c` service | the job's runs |
-//! | `0d` | the key that encrypts secrets and configs |
-//! | `0e` kind (1 byte), name | a secret or config, encrypted |
-//!
-//! Numbers are big-endian. Values are in [`crate::codec`]'s encoding.
-//!
-//! A hash of all rows, to compare the states of managers.
+//! Encoding of the state as rows, loading it from rows, and a hash of all rows to compare the states of managers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,133 +6,17 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 
 use super::change::RowChange;
+use super::keys::{
+    CLIENT, FILE, FILE_KEY, LoadError, MANAGER, META, NODE, OLD_SPEC, REQUEST, REVISIONS, REVOKED, RUNS, SECURITY,
+    SERVICE, TASK, file_key, file_key_key, key, manager_key, meta_key, node_key, old_spec_key, request_key,
+    revisions_key, revoked_row, runs_key, service_key, task_key,
+};
 use super::requests::CachedResponse;
 use super::revisions::Revisions;
 use super::runs::Runs;
 use super::{Client, Meta, RevokedNode, Service, State, clients, security};
 use crate::codec;
 use crate::model::{FileKind, Manager, Node, NodeId, RequestId, ServiceId, ServiceSpec, Task, TaskId};
-
-const META: u8 = 1;
-const SERVICE: u8 = 2;
-const OLD_SPEC: u8 = 3;
-const TASK: u8 = 4;
-const NODE: u8 = 5;
-const REQUEST: u8 = 6;
-const MANAGER: u8 = 7;
-const SECURITY: u8 = 8;
-const REVOKED: u8 = 9;
-const CLIENT: u8 = 10;
-const REVISIONS: u8 = 11;
-const RUNS: u8 = 12;
-const FILE_KEY: u8 = 13;
-const FILE: u8 = 14;
-
-/// The table of a row, as far as other modules distinguish them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Table {
-    Service,
-    Task,
-    Node,
-    /// Any other table known to this build.
-    Other,
-}
-
-impl Table {
-    /// Returns the table of a key, or `None` if this build does not know it.
-    pub fn of(key: &[u8]) -> Option<Self> {
-        match *key.first()? {
-            SERVICE => Some(Self::Service),
-            TASK => Some(Self::Task),
-            NODE => Some(Self::Node),
-            META | OLD_SPEC | REQUEST | MANAGER | SECURITY | REVOKED | CLIENT | REVISIONS | RUNS | FILE_KEY | FILE => {
-                Some(Self::Other)
-            }
-            _ => None,
-        }
-    }
-}
-
-/// The reason why rows cannot be loaded.
-#[derive(Debug, thiserror::Error)]
-pub enum LoadError {
-    #[error(transparent)]
-    Codec(#[from] codec::Error),
-    #[error("unknown row key {0:02x?}; it was written by a newer build: upgrade this manager")]
-    Key(Vec<u8>),
-    #[error("the state's rows are inconsistent: {0}")]
-    Inconsistent(String),
-}
-
-pub(super) fn meta_key() -> Vec<u8> {
-    vec![META]
-}
-
-fn key(table: u8, id: u64) -> Vec<u8> {
-    let mut key = Vec::with_capacity(9);
-    key.push(table);
-    key.extend(id.to_be_bytes());
-    key
-}
-
-pub(super) fn service_key(id: ServiceId) -> Vec<u8> {
-    key(SERVICE, id.bits())
-}
-
-pub(super) fn old_spec_key(id: ServiceId, version: u64) -> Vec<u8> {
-    let mut key = key(OLD_SPEC, id.bits());
-    key.extend(version.to_be_bytes());
-    key
-}
-
-pub(super) fn task_key(id: TaskId) -> Vec<u8> {
-    key(TASK, id.bits())
-}
-
-pub(super) fn node_key(id: NodeId) -> Vec<u8> {
-    key(NODE, id.bits())
-}
-
-pub(super) fn request_key(id: RequestId) -> Vec<u8> {
-    key(REQUEST, id.bits())
-}
-
-pub(super) fn manager_key(id: u64) -> Vec<u8> {
-    key(MANAGER, id)
-}
-
-pub(super) fn revoked_key(id: NodeId) -> Vec<u8> {
-    key(REVOKED, id.bits())
-}
-
-pub(super) fn client_key(name: &str) -> Vec<u8> {
-    [&[CLIENT], name.as_bytes()].concat()
-}
-
-pub(super) fn revisions_key(id: ServiceId) -> Vec<u8> {
-    key(REVISIONS, id.bits())
-}
-
-pub(super) fn runs_key(id: ServiceId) -> Vec<u8> {
-    key(RUNS, id.bits())
-}
-
-/// The key of the row that contains the encryption key.
-pub(super) fn file_key_key() -> Vec<u8> {
-    vec![FILE_KEY]
-}
-
-pub(super) fn file_key(kind: FileKind, name: &str) -> Vec<u8> {
-    [&[FILE, kind as u8], name.as_bytes()].concat()
-}
-
-pub(super) fn security_key() -> Vec<u8> {
-    vec![SECURITY]
-}
-
-pub(super) fn revoked_row(id: NodeId, revoked: RevokedNode) -> RowChange {
-    RowChange { key: revoked_key(id), value: Some(codec::encode(&revoked)) }
-}
 
 fn parse_u64(bytes: &[u8]) -> Option<u64> {
     bytes.try_into().ok().map(u64::from_be_bytes)

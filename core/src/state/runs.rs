@@ -2,10 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::apply::{Apply, ApplyResult};
+use super::apply::{Apply, ApplyResult, check_note};
 use super::command::{Answer, Refusal};
-use super::revisions::check_note;
-use super::rows::runs_key;
+use super::keys::runs_key;
 use super::{Service, State};
 use crate::codec::{self, JOBS_FORMAT, Versioned};
 use crate::model::job::drop_oldest_runs;
@@ -27,7 +26,7 @@ impl Versioned for Runs {
 }
 
 impl Runs {
-    fn active(&self) -> Option<&Run> {
+    pub(super) fn active(&self) -> Option<&Run> {
         self.list.iter().rev().find(|run| run.state == RunState::Running)
     }
 
@@ -38,169 +37,141 @@ impl Runs {
     }
 }
 
-impl State {
-    /// Returns the runs of a job, oldest first.
-    pub fn runs(&self, service: ServiceId) -> &[Run] {
-        self.runs.get(&service).map_or(&[], |runs| &runs.list)
-    }
-
-    /// Returns the run of a job that is in progress.
-    pub fn active_run(&self, service: ServiceId) -> Option<&Run> {
-        self.runs.get(&service)?.active()
-    }
-
-    /// Returns the time up to which a job's schedule has been followed (Unix ms).
-    pub fn scheduled_until_ms(&self, service: ServiceId) -> u64 {
-        self.runs.get(&service).map_or(0, |runs| runs.scheduled_until_ms)
-    }
-
-    /// Returns when the schedule of a job is due next (Unix ms).
-    pub fn next_run_ms(&self, service: &Service) -> Option<u64> {
-        let schedule = service.spec.job.as_ref()?.schedule.as_ref().filter(|_| !service.removed)?;
-        let after_ms = self.scheduled_until_ms(service.id).max(self.clock_ms());
-        Timetable::new(schedule).ok()?.next_after(after_ms)
-    }
-
-    /// Whether a service may get `count` further tasks. A job only gets tasks during a run, and may have a limit.
-    pub(crate) fn may_create_tasks(&self, service: &Service, count: u32) -> bool {
-        service.spec.job.is_none()
-            || self.active_run(service.id).is_some()
-                && self.live_tasks(service).saturating_add(count) <= service.spec.max_concurrent()
+/// Starts the first run of a new job, unless it has a schedule.
+pub(super) fn record_job_creation(apply: &mut Apply<'_>, service: &Service, note: &ChangeNote) {
+    let Some(job) = &service.spec.job else { return };
+    if job.schedule.is_none() {
+        begin_run(apply, service, Runs::default(), None, note.clone());
+    } else {
+        put_runs(apply, service.id, Runs { scheduled_until_ms: apply.now_ms, ..Runs::default() });
     }
 }
 
-impl Apply<'_> {
-    /// Starts the first run of a new job, unless it has a schedule.
-    pub(super) fn record_job_creation(&mut self, service: &Service, note: &ChangeNote) {
-        let Some(job) = &service.spec.job else { return };
-        if job.schedule.is_none() {
-            self.begin_run(service, Runs::default(), None, note.clone());
-        } else {
-            self.put_runs(service.id, Runs { scheduled_until_ms: self.now_ms, ..Runs::default() });
+/// Follows a change of a job. `is_rerun`: whether the change affects what the tasks run. A job without a schedule then
+/// runs again; others use the new spec from their next run on.
+pub(super) fn record_job_change(
+    apply: &mut Apply<'_>,
+    old: &Service,
+    new: &Service,
+    is_rerun: bool,
+    note: &ChangeNote,
+) {
+    let (Some(before), Some(job)) = (&old.spec.job, &new.spec.job) else { return };
+    let mut runs = apply.state.runs.get(&new.id).cloned().unwrap_or_default();
+    if job.schedule.is_none() && is_rerun {
+        runs.end_active(RunState::Replaced, apply.now_ms);
+        begin_run(apply, new, runs, None, note.clone());
+    } else if job.schedule != before.schedule {
+        // Times of the new schedule that have passed do not count as missed.
+        runs.scheduled_until_ms = apply.now_ms;
+        put_runs(apply, new.id, runs);
+    }
+}
+
+pub(super) fn start_run(apply: &mut Apply<'_>, id: ServiceId, note: &ChangeNote) -> ApplyResult {
+    check_note(note)?;
+    let service = live_job(apply, id)?;
+    let (name, version) = (&service.spec.name, service.version);
+    if let Some(run) = apply.state.active_run(id) {
+        let what = format!("run {} of job {name:?} is in progress; stop it with `goatctl job stop {name}`", run.number);
+        return Err(Refusal::Impossible { what });
+    }
+    let runs = apply.state.runs.get(&id).cloned().unwrap_or_default();
+    begin_run(apply, &service, runs, None, note.clone());
+    Ok(Answer::Service { id, version })
+}
+
+/// Ends the run in progress. The planner stops its tasks.
+pub(super) fn stop_run(apply: &mut Apply<'_>, id: ServiceId) -> ApplyResult {
+    let service = live_job(apply, id)?;
+    let runs = apply.state.runs.get(&id).filter(|runs| runs.active().is_some()).cloned();
+    let Some(mut runs) = runs else {
+        return Err(Refusal::Impossible { what: format!("no run of job {:?} is in progress", service.spec.name) });
+    };
+    runs.end_active(RunState::Stopped, apply.now_ms);
+    put_runs(apply, id, runs);
+    Ok(Answer::Service { id, version: service.version })
+}
+
+fn live_job(apply: &Apply<'_>, id: ServiceId) -> Result<Service, Refusal> {
+    let service = apply.live_service(id)?;
+    if service.spec.job.is_none() {
+        return Err(Refusal::Impossible { what: format!("service {:?} is not a job", service.spec.name) });
+    }
+    Ok(service.clone())
+}
+
+/// Starts the run that is due at a scheduled time, or records why it does not start. Returns `false` if that time was
+/// handled before, so that each time has at most one run whatever leaders propose.
+pub(super) fn start_scheduled_run(apply: &mut Apply<'_>, id: ServiceId, due_at_ms: u64) -> bool {
+    let Some(service) = apply.state.service(id).filter(|service| !service.removed).cloned() else { return false };
+    let Some(schedule) = service.spec.job.as_ref().and_then(|job| job.schedule.as_ref()) else { return false };
+    let mut runs = apply.state.runs.get(&id).cloned().unwrap_or_default();
+    if due_at_ms <= runs.scheduled_until_ms {
+        return false;
+    }
+    runs.scheduled_until_ms = due_at_ms;
+    let (state, error) = match runs.active() {
+        _ if apply.now_ms > due_at_ms.saturating_add(schedule.start_deadline_ms) => {
+            (RunState::Missed, "no manager could start it within its start deadline".to_owned())
         }
-    }
-
-    /// Follows a change of a job. `is_rerun`: whether the change affects what the tasks run. A job without a schedule then
-    /// runs again; others use the new spec from their next run on.
-    pub(super) fn record_job_change(&mut self, old: &Service, new: &Service, is_rerun: bool, note: &ChangeNote) {
-        let (Some(before), Some(job)) = (&old.spec.job, &new.spec.job) else { return };
-        let mut runs = self.state.runs.get(&new.id).cloned().unwrap_or_default();
-        if job.schedule.is_none() && is_rerun {
-            runs.end_active(RunState::Replaced, self.now_ms);
-            self.begin_run(new, runs, None, note.clone());
-        } else if job.schedule != before.schedule {
-            // Times of the new schedule that have passed do not count as missed.
-            runs.scheduled_until_ms = self.now_ms;
-            self.put_runs(new.id, runs);
+        Some(active) if schedule.overlap == Overlap::Forbid => {
+            (RunState::Skipped, format!("run {} was still in progress", active.number))
         }
-    }
-
-    pub(super) fn start_run(&mut self, id: ServiceId, note: &ChangeNote) -> ApplyResult {
-        check_note(note)?;
-        let service = self.live_job(id)?;
-        let (name, version) = (&service.spec.name, service.version);
-        if let Some(run) = self.state.active_run(id) {
-            let what =
-                format!("run {} of job {name:?} is in progress; stop it with `goatctl job stop {name}`", run.number);
-            return Err(Refusal::Impossible { what });
+        _ => {
+            runs.end_active(RunState::Replaced, apply.now_ms);
+            begin_run(apply, &service, runs, Some(due_at_ms), ChangeNote::default());
+            return true;
         }
-        let runs = self.state.runs.get(&id).cloned().unwrap_or_default();
-        self.begin_run(&service, runs, None, note.clone());
-        Ok(Answer::Service { id, version })
-    }
+    };
+    let run = new_run(apply, &service, &runs, Some(due_at_ms));
+    runs.list.push(Run { state, error: Some(error), finished_at_ms: Some(apply.now_ms), ..run });
+    put_runs(apply, id, runs);
+    true
+}
 
-    /// Ends the run in progress. The planner stops its tasks.
-    pub(super) fn stop_run(&mut self, id: ServiceId) -> ApplyResult {
-        let service = self.live_job(id)?;
-        let runs = self.state.runs.get(&id).filter(|runs| runs.active().is_some()).cloned();
-        let Some(mut runs) = runs else {
-            return Err(Refusal::Impossible { what: format!("no run of job {:?} is in progress", service.spec.name) });
-        };
-        runs.end_active(RunState::Stopped, self.now_ms);
-        self.put_runs(id, runs);
-        Ok(Answer::Service { id, version: service.version })
+/// Ends a run whose tasks have all ended. Returns `false` if it is not in progress.
+pub(super) fn finish_run(apply: &mut Apply<'_>, id: ServiceId, number: u32, error: Option<&str>) -> bool {
+    let runs = apply.state.runs.get(&id).filter(|runs| runs.active().is_some_and(|run| run.number == number));
+    let Some(mut runs) = runs.cloned() else { return false };
+    let state = if error.is_some() { RunState::Failed } else { RunState::Complete };
+    runs.end_active(state, apply.now_ms);
+    if let Some(run) = runs.list.iter_mut().find(|run| run.number == number) {
+        run.error = error.map(str::to_owned);
     }
+    put_runs(apply, id, runs);
+    true
+}
 
-    fn live_job(&self, id: ServiceId) -> Result<Service, Refusal> {
-        let service = self.live_service(id)?;
-        if service.spec.job.is_none() {
-            return Err(Refusal::Impossible { what: format!("service {:?} is not a job", service.spec.name) });
-        }
-        Ok(service.clone())
+fn begin_run(apply: &mut Apply<'_>, service: &Service, mut runs: Runs, due_at_ms: Option<u64>, note: ChangeNote) {
+    let run = new_run(apply, service, &runs, due_at_ms);
+    runs.list.push(Run { note, ..run });
+    put_runs(apply, service.id, runs);
+}
+
+fn new_run(apply: &Apply<'_>, service: &Service, runs: &Runs, due_at_ms: Option<u64>) -> Run {
+    Run {
+        number: runs.list.last().map_or(1, |last| last.number.saturating_add(1)),
+        due_at_ms,
+        started_at_ms: apply.now_ms,
+        finished_at_ms: None,
+        state: RunState::Running,
+        error: None,
+        spec_version: service.spec_version,
+        note: ChangeNote::default(),
     }
+}
 
-    /// Starts the run that is due at a scheduled time, or records why it does not start. Returns `false` if that time was
-    /// handled before, so that each time has at most one run whatever leaders propose.
-    pub(super) fn start_scheduled_run(&mut self, id: ServiceId, due_at_ms: u64) -> bool {
-        let Some(service) = self.state.service(id).filter(|service| !service.removed).cloned() else { return false };
-        let Some(schedule) = service.spec.job.as_ref().and_then(|job| job.schedule.as_ref()) else { return false };
-        let mut runs = self.state.runs.get(&id).cloned().unwrap_or_default();
-        if due_at_ms <= runs.scheduled_until_ms {
-            return false;
-        }
-        runs.scheduled_until_ms = due_at_ms;
-        let (state, error) = match runs.active() {
-            _ if self.now_ms > due_at_ms.saturating_add(schedule.start_deadline_ms) => {
-                (RunState::Missed, "no manager could start it within its start deadline".to_owned())
-            }
-            Some(active) if schedule.overlap == Overlap::Forbid => {
-                (RunState::Skipped, format!("run {} was still in progress", active.number))
-            }
-            _ => {
-                runs.end_active(RunState::Replaced, self.now_ms);
-                self.begin_run(&service, runs, Some(due_at_ms), ChangeNote::default());
-                return true;
-            }
-        };
-        let run = self.new_run(&service, &runs, Some(due_at_ms));
-        runs.list.push(Run { state, error: Some(error), finished_at_ms: Some(self.now_ms), ..run });
-        self.put_runs(id, runs);
-        true
-    }
+fn put_runs(apply: &mut Apply<'_>, id: ServiceId, mut runs: Runs) {
+    drop_oldest_runs(&mut runs.list);
+    apply.write(runs_key(id), codec::encode(&runs));
+    apply.changes.add_service(id);
+    apply.state.runs.insert(id, runs);
+}
 
-    /// Ends a run whose tasks have all ended. Returns `false` if it is not in progress.
-    pub(super) fn finish_run(&mut self, id: ServiceId, number: u32, error: Option<&str>) -> bool {
-        let runs = self.state.runs.get(&id).filter(|runs| runs.active().is_some_and(|run| run.number == number));
-        let Some(mut runs) = runs.cloned() else { return false };
-        let state = if error.is_some() { RunState::Failed } else { RunState::Complete };
-        runs.end_active(state, self.now_ms);
-        if let Some(run) = runs.list.iter_mut().find(|run| run.number == number) {
-            run.error = error.map(str::to_owned);
-        }
-        self.put_runs(id, runs);
-        true
-    }
-
-    fn begin_run(&mut self, service: &Service, mut runs: Runs, due_at_ms: Option<u64>, note: ChangeNote) {
-        let run = self.new_run(service, &runs, due_at_ms);
-        runs.list.push(Run { note, ..run });
-        self.put_runs(service.id, runs);
-    }
-
-    fn new_run(&self, service: &Service, runs: &Runs, due_at_ms: Option<u64>) -> Run {
-        Run {
-            number: runs.list.last().map_or(1, |last| last.number.saturating_add(1)),
-            due_at_ms,
-            started_at_ms: self.now_ms,
-            finished_at_ms: None,
-            state: RunState::Running,
-            error: None,
-            spec_version: service.spec_version,
-            note: ChangeNote::default(),
-        }
-    }
-
-    fn put_runs(&mut self, id: ServiceId, mut runs: Runs) {
-        drop_oldest_runs(&mut runs.list);
-        self.write(runs_key(id), codec::encode(&runs));
-        self.changes.add_service(id);
-        self.state.runs.insert(id, runs);
-    }
-
-    /// Deletes the runs of a deleted service.
-    pub(super) fn delete_runs(&mut self, id: ServiceId) {
-        if self.state.runs.remove(&id).is_some() {
-            self.delete(runs_key(id));
-        }
+/// Deletes the runs of a deleted service.
+pub(super) fn delete_runs(apply: &mut Apply<'_>, id: ServiceId) {
+    if apply.state.runs.remove(&id).is_some() {
+        apply.delete(runs_key(id));
     }
 }

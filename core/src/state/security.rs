@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::apply::{Apply, ApplyResult};
 use super::change::RowChange;
 use super::command::{Answer, Refusal};
-use super::rows::{LoadError, security_key};
+use super::keys::{LoadError, security_key};
+use super::{clients, nodes};
 use crate::codec::{self, Versioned, is_default};
 use crate::model::{Authority, JoinRole, JoinSecrets, Secret};
 
@@ -65,78 +66,76 @@ impl Security {
     }
 }
 
-impl Apply<'_> {
-    pub(super) fn init_security(&mut self, authority: &Authority, secrets: &JoinSecrets) -> ApplyResult {
-        if self.state.security.is_some() {
-            return Err(Refusal::Impossible { what: "the cluster has a certificate authority already".into() });
-        }
-        check_authority(authority)?;
-        for invited in [JoinRole::Manager, JoinRole::Worker] {
-            check_secret(secrets.for_role(invited))?;
-        }
-        let authorities = vec![authority.clone()];
-        self.put_security(Security { authorities, signer: 0, secrets: secrets.clone(), signs_since: 0, version: 0 })
+pub(super) fn init_security(apply: &mut Apply<'_>, authority: &Authority, secrets: &JoinSecrets) -> ApplyResult {
+    if apply.state.security.is_some() {
+        return Err(Refusal::Impossible { what: "the cluster has a certificate authority already".into() });
     }
+    check_authority(authority)?;
+    for invited in [JoinRole::Manager, JoinRole::Worker] {
+        check_secret(secrets.for_role(invited))?;
+    }
+    let authorities = vec![authority.clone()];
+    put_security(apply, Security { authorities, signer: 0, secrets: secrets.clone(), signs_since: 0, version: 0 })
+}
 
-    pub(super) fn rotate_secret(&mut self, invited: JoinRole, secret: &Secret) -> ApplyResult {
-        check_secret(secret)?;
-        let mut security = self.security()?;
-        match invited {
-            JoinRole::Manager => security.secrets.manager = secret.clone(),
-            JoinRole::Worker => security.secrets.worker = secret.clone(),
-        }
-        self.put_security(security)
+pub(super) fn rotate_secret(apply: &mut Apply<'_>, invited: JoinRole, secret: &Secret) -> ApplyResult {
+    check_secret(secret)?;
+    let mut security = security(apply)?;
+    match invited {
+        JoinRole::Manager => security.secrets.manager = secret.clone(),
+        JoinRole::Worker => security.secrets.worker = secret.clone(),
     }
+    put_security(apply, security)
+}
 
-    pub(super) fn announce_authority(&mut self, authority: &Authority) -> ApplyResult {
-        check_authority(authority)?;
-        let mut security = self.security()?;
-        if security.rotation() != Rotation::None {
-            let what = "the certificate authority is being rotated already; `goatctl cluster ca` says how far it is";
-            return Err(Refusal::Impossible { what: what.into() });
-        }
-        security.authorities.push(authority.clone());
-        self.put_security(security)
+pub(super) fn announce_authority(apply: &mut Apply<'_>, authority: &Authority) -> ApplyResult {
+    check_authority(authority)?;
+    let mut security = security(apply)?;
+    if security.rotation() != Rotation::None {
+        let what = "the certificate authority is being rotated already; `goatctl cluster ca` says how far it is";
+        return Err(Refusal::Impossible { what: what.into() });
     }
+    security.authorities.push(authority.clone());
+    put_security(apply, security)
+}
 
-    /// `seen`: the version that the request is based on, so that it cannot advance a different rotation.
-    pub(super) fn advance_rotation(&mut self, seen: u64) -> ApplyResult {
-        let mut security = self.security()?;
-        if security.version != seen {
-            return Err(Refusal::Stale { seen, found: security.version });
+/// `seen`: the version that the request is based on, so that it cannot advance a different rotation.
+pub(super) fn advance_rotation(apply: &mut Apply<'_>, seen: u64) -> ApplyResult {
+    let mut security = security(apply)?;
+    if security.version != seen {
+        return Err(Refusal::Stale { seen, found: security.version });
+    }
+    match security.rotation() {
+        Rotation::None => {
+            return Err(Refusal::Impossible { what: "the certificate authority is not being rotated".into() });
         }
-        match security.rotation() {
-            Rotation::None => {
-                return Err(Refusal::Impossible { what: "the certificate authority is not being rotated".into() });
-            }
-            Rotation::Announced => {
-                security.signer = security.authorities.len() - 1;
-                security.signs_since = if self.state.is_bounded() { self.version } else { 0 };
-                self.mark_clients_before_signer();
-            }
-            Rotation::Signing => {
-                security.authorities.drain(..security.signer);
-                security.signer = 0;
-                // 0 if the rotation began under the first format: the next rotation deletes those revocations.
-                self.prune_revoked_before(security.signs_since);
-                self.prune_clients_before_signer();
-            }
+        Rotation::Announced => {
+            security.signer = security.authorities.len() - 1;
+            security.signs_since = if apply.state.is_bounded() { apply.version } else { 0 };
+            clients::mark_clients_before_signer(apply);
         }
-        self.put_security(security)
+        Rotation::Signing => {
+            security.authorities.drain(..security.signer);
+            security.signer = 0;
+            // 0 if the rotation began under the first format: the next rotation deletes those revocations.
+            nodes::prune_revoked_before(apply, security.signs_since);
+            clients::prune_clients_before_signer(apply);
+        }
     }
+    put_security(apply, security)
+}
 
-    fn security(&self) -> Result<Security, Refusal> {
-        let what = || "the cluster has no certificate authority: its managers run with --plaintext".to_owned();
-        self.state.security.clone().ok_or_else(|| Refusal::Impossible { what: what() })
-    }
+fn security(apply: &Apply<'_>) -> Result<Security, Refusal> {
+    let what = || "the cluster has no certificate authority: its managers run with --plaintext".to_owned();
+    apply.state.security.clone().ok_or_else(|| Refusal::Impossible { what: what() })
+}
 
-    fn put_security(&mut self, mut security: Security) -> ApplyResult {
-        security.version = self.version;
-        self.rows.push(row(&security));
-        self.state.security = Some(security);
-        self.changes.security = true;
-        Ok(Answer::Nothing)
-    }
+fn put_security(apply: &mut Apply<'_>, mut security: Security) -> ApplyResult {
+    security.version = apply.version;
+    apply.rows.push(row(&security));
+    apply.state.security = Some(security);
+    apply.changes.security = true;
+    Ok(Answer::Nothing)
 }
 
 pub(super) fn row(security: &Security) -> RowChange {

@@ -5,6 +5,7 @@ use goat_core::model::{NodeId, ServiceId, Task, TaskId, TaskState};
 use goat_core::state::command::{
     Action, Answer, MAX_REPORT_AHEAD_MS, MAX_REPORT_ERROR_BYTES, MAX_REPORT_ID_BYTES, ReportCounts, TaskReport,
 };
+use goat_core::state::is_new_report;
 
 use crate::support::{APPLIED, Leader, NOTHING_REPORTED, STALE, report_of, spec};
 
@@ -31,7 +32,7 @@ fn assigned() -> (Leader, Task, NodeId, NodeId) {
 fn apply_report(leader: &mut Leader, node: NodeId, report: TaskReport) -> Answer {
     let before = leader.state.rows();
     let mut rejected = NOTHING_REPORTED;
-    let is_new = leader.state.is_new_report(node, &report, leader.now_ms, &mut rejected);
+    let is_new = is_new_report(&leader.state, node, &report, leader.now_ms, &mut rejected);
     let answer = leader.done(Action::ReportTasks { node, reports: vec![report] });
     assert_eq!(answer, if is_new { APPLIED } else { Answer::Reported(rejected) });
     if answer != APPLIED {

@@ -14,7 +14,7 @@ use goat_system::clock;
 use tonic::Status;
 
 use super::{Control, lookup, node_warnings, read_info};
-use crate::raft::{Group, PeerInfo, group_cell, replicated_clock};
+use crate::raft::{Group, PeerInfo, group_cell, leader_transfer, peers, reads, replicated_clock};
 
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Each change takes a round trip and two fsyncs. `status` warns about averages above these.
@@ -22,7 +22,7 @@ const SLOW_ROUND_TRIP_US: u64 = 50_000;
 const SLOW_FSYNC_US: u64 = 20_000;
 
 /// All managers: the members, and those that have joined but do not run yet.
-pub(super) async fn peers(group: &Group) -> Vec<v1::Peer> {
+pub(super) async fn peers(control: &Control, group: &Group) -> Vec<v1::Peer> {
     let leader = group.leader().map(|leader| leader.id);
     let mut members = group.members();
     let standings: BTreeMap<u64, ManagerRole> = {
@@ -39,9 +39,9 @@ pub(super) async fn peers(group: &Group) -> Vec<v1::Peer> {
     };
     let answers = join_all(members.into_iter().map(|member| async move {
         let progress = if member.id == group.id() {
-            Some(group.progress())
+            Some(control.group_cell.progress(0))
         } else {
-            group_cell::fetch_progress(group.peers(), group.id(), &member.address)
+            peers::fetch_progress(group.peers(), group.id(), &member.address)
                 .await
                 .filter(|reply| reply.id == member.id)
         };
@@ -177,7 +177,7 @@ fn count_by_name<'a>(words: impl Iterator<Item = &'a str>) -> HashMap<String, u3
 
 pub(super) async fn status(control: &Control, request: v1::GetStatusRequest) -> Result<v1::Status, Status> {
     let (group, read) = control.group_for_read(request.read).await?;
-    let peers = peers(&group).await;
+    let peers = peers(control, &group).await;
     let (leader, term) = (group.leader(), group.with_metrics(|metrics| metrics.current_term));
     let missing: Vec<_> = peers.iter().filter(|peer| !peer.reachable).map(|peer| peer.name.as_str()).collect();
     let mut warnings = Vec::new();
@@ -219,7 +219,7 @@ pub(super) async fn freeze(control: &Control, request: v1::FreezeRequest) -> Res
     let group = control.group()?;
     let action = if request.stop { Action::StopFreeze } else { Action::Freeze { duration_ms: request.for_ms } };
     let (_, index) = control.mutate(&group, &request.request_id, action).await?;
-    group.linearize().await.map_err(|error| error.into_status(&group))?;
+    reads::linearize(&group).await.map_err(|error| error.into_status(&group))?;
     let freeze = group.view().read().freeze();
     Ok(v1::FreezeReply {
         index,
@@ -234,9 +234,9 @@ pub(super) async fn upgrade(
     let group = control.group()?;
     // Checked even if there turns out to be nothing to propose.
     convert::parse::<RequestId>("request_id", &request.request_id)?;
-    group.linearize().await.map_err(|error| error.into_status(&group))?;
+    reads::linearize(&group).await.map_err(|error| error.into_status(&group))?;
     let before = group.view().read().format();
-    let peers = peers(&group).await;
+    let peers = peers(control, &group).await;
     let missing: Vec<_> = peers.iter().filter(|peer| !peer.reachable).map(|peer| peer.name.as_str()).collect();
     if !missing.is_empty() {
         return Err(Status::failed_precondition(format!(
@@ -254,7 +254,7 @@ pub(super) async fn upgrade(
 }
 
 pub(super) async fn list_peers(control: &Control) -> Result<v1::ListPeersReply, Status> {
-    Ok(v1::ListPeersReply { peers: peers(&control.group()?).await })
+    Ok(v1::ListPeersReply { peers: peers(control, &control.group()?).await })
 }
 
 pub(super) async fn transfer_leader(
@@ -274,7 +274,8 @@ pub(super) async fn transfer_leader(
         return Ok(reply?.into_inner());
     }
     let to = match request.to.as_str() {
-        "" => group.best_successor().ok_or_else(|| Status::failed_precondition("no other manager can take over"))?,
+        "" => leader_transfer::best_successor(&group)
+            .ok_or_else(|| Status::failed_precondition("no other manager can take over"))?,
         name => {
             let member =
                 group.members().into_iter().find(|member| member.name == name || member.id.to_string() == name);
@@ -285,6 +286,8 @@ pub(super) async fn transfer_leader(
             member.id
         }
     };
-    let leader = group.transfer_leadership(to, TRANSFER_TIMEOUT).await.map_err(|error| error.into_status(&group))?;
+    let leader = leader_transfer::transfer_leadership(&group, to, TRANSFER_TIMEOUT)
+        .await
+        .map_err(|error| error.into_status(&group))?;
     Ok(v1::TransferLeaderReply { leader: leader.name, term: leader.term })
 }

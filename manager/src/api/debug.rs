@@ -25,7 +25,7 @@ pub(super) async fn collect(
     let own = own.map_err(|error| Status::internal(error.to_string()))?;
     let first = stream::iter([Ok(own)]);
     let Some(group) = group.filter(|_| !request.own_only) else { return Ok(first.boxed()) };
-    let others = peers(&group).await.into_iter().filter(|peer| peer.id != group.id());
+    let others = peers(control, &group).await.into_iter().filter(|peer| peer.id != group.id());
     let others: FuturesUnordered<_> = others.map(|peer| fetch_report(group.clone(), peer)).collect();
     Ok(first.chain(others.map(Ok)).take_until(control.stopping.clone().cancelled_owned()).boxed())
 }

@@ -28,8 +28,8 @@ use tracing::info;
 use super::lookup::{self, Access};
 use super::{Reply, ReplyStream, author};
 use crate::leader::dispatcher::{SessionManager, until_broken};
-use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
+use crate::raft::{Group, reads};
 use crate::server::quota::{Permit, Quota};
 use crate::server::streams::until_stopped;
 
@@ -93,7 +93,7 @@ impl Exec {
         start: ExecStart,
         inputs: Streaming<ExecInput>,
     ) -> Result<(Streaming<ExecOutput>, Permit), Status> {
-        group.linearize().await.map_err(|error| error.into_status(group))?;
+        reads::linearize(group).await.map_err(|error| error.into_status(group))?;
         let (task, node) = running_task(&group.view().read(), &start.task)?;
         let permit = self.sessions.reserve_stream(node)?;
         let stream_id = format!("{task}-{:016x}", rand::random::<u64>());

@@ -25,8 +25,8 @@ use goat_tls::{Caller, Role, new_sealing_key, open, seal};
 use tonic::{Request, Response, Status, async_trait};
 
 use crate::api::refusal_status;
-use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
+use crate::raft::{Group, reads};
 use crate::server::quota::Quota;
 
 /// Largest request: a content with a name and labels.
@@ -55,7 +55,7 @@ impl Files {
         let group = self.group_cell.group().filter(Group::has_members);
         let group =
             group.ok_or_else(|| Status::unavailable("this manager has not received a message from a leader yet"))?;
-        group.linearize().await.map_err(|error| error.into_status(&group))?;
+        reads::linearize(&group).await.map_err(|error| error.into_status(&group))?;
         Ok(group)
     }
 }
@@ -83,7 +83,7 @@ async fn encryption_key(group: &Group) -> Result<Secret, Status> {
     // Refused if another manager has created one in the meantime.
     let action = Action::ChangeFiles(FileChange::SetKey { key: Secret::new(key) });
     group.propose(None, action).await.map_err(|error| error.into_status(group))?;
-    group.linearize().await.map_err(|error| error.into_status(group))?;
+    reads::linearize(group).await.map_err(|error| error.into_status(group))?;
     known(group).ok_or_else(|| Status::unavailable("the encryption key is not replicated yet; try again"))
 }
 

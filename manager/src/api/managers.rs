@@ -8,14 +8,14 @@ use tonic::Status;
 
 use super::cluster::peers;
 use super::{Control, lookup};
-use crate::raft::{Group, group_cell};
+use crate::raft::{Group, group_cell, peers, reads};
 
 pub(super) async fn set_role(control: &Control, request: v1::SetManagerRequest) -> Result<v1::SetManagerReply, Status> {
     let group = control.group()?;
     let standing = parse_standing(&request.standing)?;
-    group.linearize().await.map_err(|error| error.into_status(&group))?;
+    reads::linearize(&group).await.map_err(|error| error.into_status(&group))?;
     let manager = find(&group, &request.reference)?;
-    let peers = peers(&group).await;
+    let peers = peers(control, &group).await;
     let becomes = |peer: &v1::Peer| match peer.id == manager.id {
         true => standing == ManagerRole::Voter,
         false => peer.standing == ManagerRole::Voter.as_str(),
@@ -45,10 +45,10 @@ pub(super) async fn set_address(
 ) -> Result<v1::SetManagerReply, Status> {
     let group = control.group()?;
     lookup::check_length("address", &request.address)?;
-    group.linearize().await.map_err(|error| error.into_status(&group))?;
+    reads::linearize(&group).await.map_err(|error| error.into_status(&group))?;
     let Manager { id, name, .. } = find(&group, &request.reference)?;
     // This manager is asked as well: the new address may be its own, and no other manager may be reachable there.
-    let answer = group_cell::fetch_progress(group.peers(), group.id(), &request.address).await;
+    let answer = peers::fetch_progress(group.peers(), group.id(), &request.address).await;
     let is_there = answer.as_ref().is_some_and(|reply| reply.id == id && belongs_to(&group, &reply.cluster_id));
     if !is_there && !request.force {
         let found = match answer {

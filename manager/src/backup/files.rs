@@ -2,12 +2,11 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufReader};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use goat_core::archive::{Reader, SnapshotHeader};
+use goat_core::archive::{self, Reader, SnapshotHeader};
 
 use super::name::BackupName;
-use super::schedule::Error;
 use crate::raft::Group;
 
 const PARTIAL: &str = ".partial";
@@ -70,6 +69,25 @@ impl BackupSet {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io("remove", &path)(error)),
             _ => Ok(()),
         }
+    }
+}
+
+/// Why the state could not be saved.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("cannot {action} {path}: {source}", path = path.display())]
+    Io { action: &'static str, path: PathBuf, source: io::Error },
+    #[error("the state cannot be read: {0}")]
+    State(#[from] goat_raft_store::Error),
+    #[error("{path} is not identical to what was written: {source}", path = path.display())]
+    Check { path: PathBuf, source: archive::Error },
+    #[error("the backup task ended early")]
+    Ended,
+}
+
+impl Error {
+    pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Io { action, path: path.to_path_buf(), source }
     }
 }
 

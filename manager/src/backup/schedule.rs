@@ -20,8 +20,9 @@ use goat_system::clock;
 use parking_lot::Mutex;
 use tracing::{debug, info, warn};
 
-use super::files::BackupSet;
+use super::files::{BackupSet, Error};
 use super::name::BackupName;
+use crate::config::Schedule;
 use crate::raft::Group;
 
 /// Retry interval after a failure, unless the next backup is due earlier.
@@ -30,15 +31,6 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Longest wait between two checks of the wall clock, which may be set.
 const MAX_WAIT: Duration = Duration::from_secs(60);
-
-/// The configuration of the periodic backups.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Schedule {
-    pub dir: PathBuf,
-    pub every: Duration,
-    /// Number of this manager's files to keep.
-    pub keep: usize,
-}
 
 /// The shared status of the periodic backups. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -84,28 +76,8 @@ impl BackupStatusCell {
     }
 }
 
-/// Why the state could not be saved.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
-    #[error("cannot {action} {path}: {source}", path = path.display())]
-    Io { action: &'static str, path: PathBuf, source: io::Error },
-    #[error("the state cannot be read: {0}")]
-    State(#[from] goat_raft_store::Error),
-    #[error("{path} is not identical to what was written: {source}", path = path.display())]
-    Check { path: PathBuf, source: archive::Error },
-    #[error("the backup task ended early")]
-    Ended,
-}
-
-impl Error {
-    pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
-        move |source| Self::Io { action, path: path.to_path_buf(), source }
-    }
-}
-
 /// Saves the state until it is cancelled.
-pub async fn run(group: Group, schedule: Schedule) {
-    let status_cell = group.backups().clone();
+pub async fn run(group: Group, schedule: Schedule, status_cell: BackupStatusCell) {
     status_cell.0.lock().is_on = true;
     // The name is part of the file names; a manager that has just joined does not know its own yet.
     while group.name().is_empty() {

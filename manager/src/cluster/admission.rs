@@ -10,18 +10,13 @@ use std::time::Duration;
 use futures::future::join_all;
 use goat_proto::v1::ProgressReply;
 
-use crate::raft::group_cell::fetch_progress;
-use crate::raft::peers::Peers;
-use crate::raft::{Group, KnownPeers};
+use crate::raft::Group;
+use crate::raft::manager_identity::KnownPeers;
+use crate::raft::peers::{Peers, fetch_progress};
 
 /// Time to wait for the other managers. None of them has to answer: without them, this manager may be needed for a
 /// quorum. Opening a connection takes three round trips of up to 300 ms, and the request takes one more.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// After this long without a leader's message, the manager asks its peers whether it was removed.
-const ASK_PEERS_AFTER_MS: u64 = 3_000;
-/// After this long without a leader's message, the manager trusts its own state when that says that it was removed.
-const REMOVED_AFTER_MS: u64 = 500;
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -74,30 +69,6 @@ fn check_reply(known_peers: &KnownPeers, own: LocalLog, reply: &ProgressReply) -
         return Err(Error::OldDisk { id: *id, dir: dir.clone(), last, matched: reply.caller_matched_index });
     }
     Ok(())
-}
-
-/// Returns when this manager has been removed.
-pub async fn wait_for_removal(group: &Group, dir: &str) -> Error {
-    loop {
-        let silent_ms = group.staleness_ms().unwrap_or(u64::MAX);
-        if silent_ms > REMOVED_AFTER_MS && group.is_removed(group.id()) {
-            break;
-        }
-        if silent_ms > ASK_PEERS_AFTER_MS {
-            let others = group.members().into_iter().filter(|member| member.id != group.id());
-            let addresses: Vec<_> = others.map(|member| member.address).collect();
-            let asked = addresses.iter().map(|address| fetch_progress(group.peers(), group.id(), address));
-            let cluster = group.cluster_id().to_string();
-            let says_so = |reply: Option<ProgressReply>| {
-                reply.is_some_and(|reply| reply.is_caller_removed && reply.cluster_id == cluster)
-            };
-            if join_all(asked).await.into_iter().any(says_so) {
-                break;
-            }
-        }
-        tokio::time::sleep(CHECK_INTERVAL).await;
-    }
-    Error::Removed { id: group.id(), cluster: group.cluster_id().to_string(), dir: dir.to_owned() }
 }
 
 #[cfg(test)]

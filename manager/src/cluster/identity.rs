@@ -15,8 +15,8 @@ use tracing::info;
 
 use crate::api::refusal_status;
 use crate::leader::dispatcher::SessionManager;
-use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
+use crate::raft::{Group, reads};
 use crate::security::issue::{self, SignedCertificate, sign};
 use crate::security::join_rate_limit::JoinRateLimiter;
 use crate::security::rotation::members_behind;
@@ -47,7 +47,7 @@ impl Identity {
     /// The group and its security configuration after a linearizable read; `None` if the cluster is not encrypted.
     async fn read_security(&self) -> Result<(Group, Option<Security>), Status> {
         let group = self.group()?;
-        group.linearize().await.map_err(|error| error.into_status(&group))?;
+        reads::linearize(&group).await.map_err(|error| error.into_status(&group))?;
         let security = group.view().read().security().cloned();
         Ok((group, security))
     }

@@ -17,26 +17,22 @@ mod heartbeats;
 mod image_queries;
 mod in_flight;
 mod indirect_probe;
-mod inventory;
 mod lease_tracker;
 mod leases;
 pub mod limits;
 mod log_budget;
 mod logs;
 mod orphans;
-mod peer_discovery;
 mod proposal_queue;
 mod propose;
 mod registration;
 mod relay;
-mod reports;
 mod router;
 mod servers;
 mod session;
 mod session_codec;
 mod session_handle;
 mod session_manager;
-mod trust_digest;
 
 use std::collections::{HashMap, HashSet};
 use std::pin::Pin;
@@ -179,13 +175,13 @@ impl DispatcherService for Dispatcher {
         let Some(active) = self.sessions.active() else {
             return match group.leader().filter(|leader| hello.relay && !leader.is_self) {
                 Some(leader) => relay::relay_session(&group, &leader.address, hello, from_worker, &self.stopping).await,
-                None => Ok(Response::new(stream::iter([Ok(peer_discovery::redirect(&group))]).boxed())),
+                None => Ok(Response::new(stream::iter([Ok(relay::redirect(&group))]).boxed())),
             };
         };
         let mut hello = registration::Hello::read(hello)?;
-        active.admit(&hello)?;
-        active.check_agent_address(&mut hello);
-        active.refuse_duplicate_agent(&hello).await?;
+        registration::admit(&active, &hello)?;
+        agent_address::check_agent_address(&active, &mut hello);
+        duplicate_agent::refuse_duplicate_agent(&active, &hello).await?;
         let (to_worker, messages) = mpsc::channel(MESSAGE_QUEUE);
         let (assignments, to_assign) = mpsc::channel(ASSIGNMENT_QUEUE);
         let tasks = active.tasks.clone();
@@ -194,7 +190,7 @@ impl DispatcherService for Dispatcher {
         let (messages, to_assign) = (ReceiverStream::new(messages), ReceiverStream::new(to_assign));
         let messages = stream::select_with_strategy(messages, to_assign, |(): &mut ()| PollNext::Left);
         // Tells the worker where the leader is now, after all other messages.
-        let last = stream::once(async move { Ok(peer_discovery::redirect(&group)) });
+        let last = stream::once(async move { Ok(relay::redirect(&group)) });
         Ok(Response::new(messages.chain(last).boxed()))
     }
 
@@ -209,7 +205,7 @@ impl DispatcherService for Dispatcher {
             let leader = leader.ok_or_else(|| Status::unavailable("this manager does not lead any more"))?;
             return relay::relay_logs(&group, &leader.address, request.into_inner()).await;
         };
-        active.receive_logs(request.into_inner()).await?;
+        logs::receive_logs(&active, request.into_inner()).await?;
         Ok(Response::new(v1::PushLogsReply {}))
     }
 

@@ -13,7 +13,7 @@ use tracing::{info, warn};
 
 use crate::raft::Group;
 use crate::raft::machine::wait_for_change;
-use crate::raft::own_address::AddressCheck;
+use crate::raft::own_address::{self, AddressCheck};
 
 /// No change set reports that a learner has caught up or that a peer is reachable again, so both are polled.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -27,10 +27,10 @@ pub async fn adjust_members(group: Group) {
     let mut changes = group.view().changes();
     loop {
         // The two locks must not be held together.
-        let members = group.raft_members();
+        let members = crate::raft::membership::raft_members(&group);
         let step = membership::next_change(group.view().read().managers(), &members);
         if let Some(step) = step {
-            match group.apply_change(step).await {
+            match crate::raft::membership::apply_change(&group, step).await {
                 Ok(()) => info!(?step, "changed the Raft membership"),
                 Err(error) => {
                     warn!(%error, ?step, "cannot change the Raft membership, retrying");
@@ -52,7 +52,7 @@ pub async fn adjust_members(group: Group) {
 pub async fn correct_own_address(group: Group, listen: SocketAddr) {
     let (mut backoff, mut has_warned) = (BACKOFF, false);
     loop {
-        match group.check_own_address(listen).await {
+        match own_address::check_own_address(&group, listen).await {
             AddressCheck::Recorded => return,
             AddressCheck::Moved(address) => record(&group, address).await,
             AddressCheck::Unreachable if !std::mem::replace(&mut has_warned, true) => warn!(

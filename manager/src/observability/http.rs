@@ -14,9 +14,9 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::duty::Duty;
-use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
 use crate::raft::proposer::Error;
+use crate::raft::{Group, reads};
 
 /// Monitoring repeats the request, and does not wait long.
 const READY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -71,7 +71,7 @@ async fn check_readiness(group: Option<Group>) -> Result<String, String> {
     if !group.has_members() {
         return Err("this manager has joined, but has not received a message from a leader yet".into());
     }
-    match tokio::time::timeout(READY_TIMEOUT, group.linearize()).await {
+    match tokio::time::timeout(READY_TIMEOUT, reads::linearize(&group)).await {
         Ok(Ok(())) => return Ok(describe(&group)),
         Ok(Err(Error::Stopped(reason))) => return Err(format!("Raft has stopped here: {reason}")),
         // There is no majority, whichever way that was detected.

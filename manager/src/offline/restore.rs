@@ -30,9 +30,8 @@ use super::recover::{INDEXES_SKIPPED, TERMS_SKIPPED};
 use crate::cluster::bootstrap::write_credentials;
 use crate::cluster::join::NewManager;
 use crate::raft::ManagerIdentity;
-use crate::raft::group_cell::fetch_progress;
 use crate::raft::machine::{Machine, View};
-use crate::raft::peers::Peers;
+use crate::raft::peers::{Peers, fetch_progress};
 use crate::security;
 use crate::security::issue::issue;
 

@@ -26,8 +26,8 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use super::Group;
 use super::proposer::Error;
+use super::{Group, follower};
 
 /// Bounds the calls in flight to a peer that does not answer: 400 in the 2 s after which a call fails.
 const ROUND_INTERVAL: Duration = Duration::from_millis(5);
@@ -86,77 +86,71 @@ impl Quorums {
     }
 }
 
-impl Group {
-    /// Returns once a majority has confirmed, after the call began, that this manager leads.
-    pub async fn confirm_leadership(&self) -> Result<(), Error> {
-        let mut round = self.inner.rounds.join(|outcome| {
-            let group = self.clone();
-            self.inner.tasks.spawn("leadership confirmation", async move {
-                group.inner.rounds.begin().await;
-                let confirmed = group.confirm_once().await;
-                // The callers may have stopped waiting.
-                let _ = outcome.send(Some(confirmed));
-            });
+/// Returns once a majority has confirmed, after the call began, that this manager leads.
+pub async fn confirm_leadership(group: &Group) -> Result<(), Error> {
+    let mut round = group.inner.rounds.join(|outcome| {
+        let (tasks, group) = (&group.inner.tasks, group.clone());
+        tasks.spawn("leadership confirmation", async move {
+            group.inner.rounds.begin().await;
+            let confirmed = confirm_once(&group).await;
+            // The callers may have stopped waiting.
+            let _ = outcome.send(Some(confirmed));
         });
-        let outcome = round.wait_for(Option::is_some).await.map(|outcome| outcome.clone());
-        // If this manager stops, the task ends without an outcome.
-        outcome.ok().flatten().unwrap_or(Err(Error::NotLeader))
-    }
+    });
+    let outcome = round.wait_for(Option::is_some).await.map(|outcome| outcome.clone());
+    // If this manager stops, the task ends without an outcome.
+    outcome.ok().flatten().unwrap_or(Err(Error::NotLeader))
+}
 
-    /// Asks each other voter once.
-    async fn confirm_once(&self) -> Result<(), Error> {
-        let (is_leader, vote, sets, members) = self.with_metrics(|metrics| {
-            let membership = metrics.membership_config.membership();
-            let members: BTreeMap<_, _> = membership.nodes().map(|(id, member)| (*id, member.clone())).collect();
-            (metrics.state == ServerState::Leader, metrics.vote, membership.get_joint_config().clone(), members)
+/// Asks each other voter once.
+async fn confirm_once(group: &Group) -> Result<(), Error> {
+    let (is_leader, vote, sets, members) = group.with_metrics(|metrics| {
+        let membership = metrics.membership_config.membership();
+        let members: BTreeMap<_, _> = membership.nodes().map(|(id, member)| (*id, member.clone())).collect();
+        (metrics.state == ServerState::Leader, metrics.vote, membership.get_joint_config().clone(), members)
+    });
+    if !is_leader {
+        return Err(Error::NotLeader);
+    }
+    let mut quorums = Quorums { sets, confirmed: BTreeSet::new() };
+    let others: BTreeSet<u64> = quorums.sets.iter().flatten().copied().filter(|id| *id != group.id()).collect();
+    let members = members.into_iter().filter(|(id, _)| others.contains(id));
+    let mut answers = ask_voters(group, vote, members).await;
+    // This manager must confirm as well: it may have given its vote to another candidate.
+    if follower::follows(group, vote).await {
+        quorums.confirmed.insert(group.id());
+    }
+    while !quorums.are_reached() {
+        match answers.recv().await {
+            Some((id, Ok(AppendEntriesResponse::Success))) => drop(quorums.confirmed.insert(id)),
+            // openraft's own heartbeats handle the higher vote.
+            Some((_, Ok(AppendEntriesResponse::HigherVote(_)))) => return Err(Error::NotLeader),
+            Some((_, Ok(_) | Err(_))) => {}
+            None => return Err(Error::NoQuorum),
+        }
+    }
+    Ok(())
+}
+
+/// Asks each of these managers whether its vote is `vote`. The channel closes when all calls have ended.
+async fn ask_voters(
+    group: &Group,
+    vote: VoteOf<TypeConfig>,
+    voters: impl Iterator<Item = (u64, Member)>,
+) -> mpsc::Receiver<(u64, VoterReply)> {
+    let (answers, answered) = mpsc::channel(MAX_ANSWERS);
+    for (id, member) in voters {
+        let mut link = group.inner.network.clone().new_client(id, &member).await;
+        let request =
+            AppendEntriesRequest::<TypeConfig> { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+        let answers = answers.clone();
+        group.inner.tasks.spawn("leadership question", async move {
+            let answer = link.append_batch(&request).await;
+            // The receiver is gone if a majority has confirmed before.
+            let _ = answers.send((id, answer)).await;
         });
-        if !is_leader {
-            return Err(Error::NotLeader);
-        }
-        let mut quorums = Quorums { sets, confirmed: BTreeSet::new() };
-        let others: BTreeSet<u64> = quorums.sets.iter().flatten().copied().filter(|id| *id != self.id()).collect();
-        let members = members.into_iter().filter(|(id, _)| others.contains(id));
-        let mut answers = self.ask_voters(vote, members).await;
-        // This manager must confirm as well: it may have given its vote to another candidate.
-        if self.follows(vote).await {
-            quorums.confirmed.insert(self.id());
-        }
-        while !quorums.are_reached() {
-            match answers.recv().await {
-                Some((id, Ok(AppendEntriesResponse::Success))) => drop(quorums.confirmed.insert(id)),
-                // openraft's own heartbeats handle the higher vote.
-                Some((_, Ok(AppendEntriesResponse::HigherVote(_)))) => return Err(Error::NotLeader),
-                Some((_, Ok(_) | Err(_))) => {}
-                None => return Err(Error::NoQuorum),
-            }
-        }
-        Ok(())
     }
-
-    /// Asks each of these managers whether its vote is `vote`. The channel closes when all calls have ended.
-    async fn ask_voters(
-        &self,
-        vote: VoteOf<TypeConfig>,
-        voters: impl Iterator<Item = (u64, Member)>,
-    ) -> mpsc::Receiver<(u64, VoterReply)> {
-        let (answers, answered) = mpsc::channel(MAX_ANSWERS);
-        for (id, member) in voters {
-            let mut link = self.inner.network.clone().new_client(id, &member).await;
-            let request = AppendEntriesRequest::<TypeConfig> {
-                vote,
-                prev_log_id: None,
-                entries: Vec::new(),
-                leader_commit: None,
-            };
-            let answers = answers.clone();
-            self.inner.tasks.spawn("leadership question", async move {
-                let answer = link.append_batch(&request).await;
-                // The receiver is gone if a majority has confirmed before.
-                let _ = answers.send((id, answer)).await;
-            });
-        }
-        answered
-    }
+    answered
 }
 
 #[cfg(test)]

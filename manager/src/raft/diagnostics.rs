@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use goat_core::codec;
+use goat_proto::v1::{PeerLink, ProgressReply};
 use goat_raft_store::LogStore;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
+use openraft::vote::RaftLeaderId as _;
+use rand::RngExt;
 
 use super::{Group, LinkStats, Metrics, PeerInfo, Raft};
-use crate::backup::schedule::BackupStatusCell;
 use crate::locks::HeldLock;
 use crate::observability::metrics::meters::Meters;
 use crate::observability::worker_problems::WorkerProblems;
@@ -15,6 +18,9 @@ use crate::observability::worker_problems::WorkerProblems;
 const SLOW_WRITE: Duration = Duration::from_secs(1);
 /// Interval at which a write that hangs is examined again.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+const WAITING: &str = "waiting";
+const MEMBER: &str = "member";
 
 /// Passes Raft's current metrics to `look`, under their lock: `look` must be short and must not take another lock
 /// ([`crate::locks`]). All reads of the metrics go through this function, so that no guard outlives its line.
@@ -60,11 +66,6 @@ impl Group {
         &self.inner.meters
     }
 
-    /// The status of this manager's periodic backups.
-    pub fn backups(&self) -> &BackupStatusCell {
-        &self.inner.backups
-    }
-
     /// The problems of workers that this manager has noticed.
     pub fn worker_problems(&self) -> &WorkerProblems {
         &self.inner.worker_problems
@@ -100,4 +101,64 @@ impl Group {
             false => format!("; unreachable from here: {}", unreachable_peers.join(", ")),
         }
     }
+
+    /// The index up to which the other manager's log is known to match; this manager must lead.
+    pub fn matched(&self, id: u64) -> Option<u64> {
+        self.with_metrics(|metrics| {
+            metrics.replication.as_ref()?.get(&id).copied().flatten().map(|log_id| log_id.index)
+        })
+    }
+
+    /// The silence after which this manager counts its leader as lost. `None` if it leads or has no leader.
+    pub fn silence_limit(&self) -> Option<Duration> {
+        let has_leader = self.leader().is_some_and(|leader| !leader.is_self);
+        has_leader.then(|| self.inner.network.contact.silence_limit())
+    }
+
+    /// This manager's progress in the log, for other managers and for status reports.
+    pub fn progress(&self) -> ProgressReply {
+        let of_raft = self.with_metrics(|metrics| ProgressReply {
+            term: metrics.current_term,
+            last_log_index: metrics.last_log_index.unwrap_or(0),
+            applied_index: metrics.last_applied.map_or(0, |log_id| log_id.index),
+            phase: if super::has_members(metrics) { MEMBER } else { WAITING }.to_owned(),
+            ..build_info()
+        });
+        ProgressReply {
+            id: self.id(),
+            name: self.name(),
+            cluster_id: self.cluster_id().to_string(),
+            stance: self.trust_digest(),
+
+            fsync_us: self.inner.store.sync_time().as_micros() as u64,
+            links: self.links(),
+            silence_limit_ms: self.silence_limit().map_or(0, |limit| limit.as_millis() as u64),
+            worker_problems: self.worker_problems().current(),
+            ..of_raft
+        }
+    }
+
+    /// The leader's links to the other members; empty if this manager does not lead.
+    fn links(&self) -> Vec<PeerLink> {
+        let matched: Vec<_> = self.with_metrics(|metrics| {
+            let matched = metrics.replication.iter().flatten().filter(|(id, _)| **id != self.inner.id);
+            matched.map(|(id, matched)| (*id, matched.as_ref().map_or(0, |log_id| log_id.index))).collect()
+        });
+        let link = |(id, matched_index)| {
+            let stats = self.inner.network.reachability.stats(id);
+            PeerLink {
+                id,
+                is_reached: stats.is_reached,
+                silent_ms: stats.silent_ms.unwrap_or(0),
+                round_trip_us: stats.round_trip_us,
+                matched_index,
+            }
+        };
+        matched.into_iter().map(link).collect()
+    }
+}
+
+pub(super) fn build_info() -> ProgressReply {
+    let version = env!("CARGO_PKG_VERSION").to_owned();
+    ProgressReply { version, format: codec::FORMAT.into(), ..ProgressReply::default() }
 }

@@ -121,49 +121,41 @@ async fn end_lease(raft: &Raft, contact: &LeaderContact) -> bool {
     raft.handle_transfer_leader(TransferLeaderRequest::new(vote, NOBODY, None)).await.is_ok()
 }
 
-impl Group {
-    /// Answers a candidate. A vote gives the candidate time to become the leader.
-    pub(super) async fn vote(
-        &self,
-        request: VoteRequest<TypeConfig>,
-    ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
-        let contact = &self.inner.network.contact;
-        let _vote_lock = contact.lock_vote().await;
-        if let Some(refusal) = self.refuse_vote(&request).await {
-            return Ok(refusal);
-        }
-        let reply = self.raft().vote(request).await?;
-        if reply.vote_granted {
-            contact.record_vote(clock::boot_ms());
-        }
-        Ok(reply)
+/// Answers a candidate. A vote gives the candidate time to become the leader.
+pub(super) async fn vote(
+    group: &Group,
+    request: VoteRequest<TypeConfig>,
+) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
+    let contact = &group.inner.network.contact;
+    let _vote_lock = contact.lock_vote().await;
+    if let Some(refusal) = refuse_vote(group, &request).await {
+        return Ok(refusal);
     }
+    let reply = group.raft().vote(request).await?;
+    if reply.vote_granted {
+        contact.record_vote(clock::boot_ms());
+    }
+    Ok(reply)
+}
 
-    /// The silence after which this manager counts its leader as lost. `None` if it leads or has no leader.
-    pub fn silence_limit(&self) -> Option<Duration> {
-        let has_leader = self.leader().is_some_and(|leader| !leader.is_self);
-        has_leader.then(|| self.inner.network.contact.silence_limit())
+/// Returns a refusal if the leader is alive, so that no candidate can disturb it. Otherwise makes Raft accept
+/// candidates. A candidate to which the leader transfers its leadership is never refused.
+pub(super) async fn refuse_vote(group: &Group, request: &VoteRequest<TypeConfig>) -> Option<VoteResponse<TypeConfig>> {
+    let contact = &group.inner.network.contact;
+    if request.leadership_transfer {
+        return None;
     }
-
-    /// Returns a refusal if the leader is alive, so that no candidate can disturb it. Otherwise makes Raft accept
-    /// candidates. A candidate to which the leader transfers its leadership is never refused.
-    pub(super) async fn refuse_vote(&self, request: &VoteRequest<TypeConfig>) -> Option<VoteResponse<TypeConfig>> {
-        let contact = &self.inner.network.contact;
-        if request.leadership_transfer {
-            return None;
-        }
-        if !contact.is_leader_alive(clock::boot_ms()) {
-            end_lease(self.raft(), contact).await;
-            return None;
-        }
-        let (answer, refusal) = oneshot::channel();
-        let question = move |state: &RaftState<TypeConfig>| {
-            // The caller may have stopped waiting.
-            let _ = answer.send(VoteResponse::new(state.vote_ref(), None, false));
-        };
-        self.raft().external_request(question).await.ok()?;
-        refusal.await.ok()
+    if !contact.is_leader_alive(clock::boot_ms()) {
+        end_lease(group.raft(), contact).await;
+        return None;
     }
+    let (answer, refusal) = oneshot::channel();
+    let question = move |state: &RaftState<TypeConfig>| {
+        // The caller may have stopped waiting.
+        let _ = answer.send(VoteResponse::new(state.vote_ref(), None, false));
+    };
+    group.raft().external_request(question).await.ok()?;
+    refusal.await.ok()
 }
 
 #[cfg(test)]

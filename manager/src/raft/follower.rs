@@ -36,56 +36,54 @@ impl Acknowledged {
     }
 }
 
-impl Group {
-    /// Handles a leader's append. See the module about when it is answered.
-    pub(super) async fn append(
-        &self,
-        request: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RaftError<TypeConfig>> {
-        let (leader, previous) = (request.vote, request.prev_log_id);
-        let last = request.entries.last().map(|entry| entry.log_id()).or(previous);
-        let is_answered_early = request.entries.is_empty() && self.inner.acknowledged.covers(&leader, previous);
-        self.record_contact(&leader);
-        let mut durable = std::pin::pin!(self.raft().append_entries(request));
-        let reply = if is_answered_early {
-            tokio::select! {
-                // `biased`: Raft must receive the append before the question about its vote.
-                biased;
-                reply = &mut durable => reply?,
-                follows = self.follows(leader) => match follows {
-                    true => AppendEntriesResponse::Success,
-                    false => durable.await?,
-                },
-            }
-        } else {
-            durable.await?
-        };
-        if matches!(reply, AppendEntriesResponse::Success) {
-            self.record_contact(&leader);
-            self.record_leader_contact();
-            if !is_answered_early {
-                self.inner.acknowledged.record(leader, last);
-            }
+/// Handles a leader's append. See the module about when it is answered.
+pub(super) async fn append(
+    group: &Group,
+    request: AppendEntriesRequest<TypeConfig>,
+) -> Result<AppendEntriesResponse<TypeConfig>, RaftError<TypeConfig>> {
+    let (leader, previous) = (request.vote, request.prev_log_id);
+    let last = request.entries.last().map(|entry| entry.log_id()).or(previous);
+    let is_answered_early = request.entries.is_empty() && group.inner.acknowledged.covers(&leader, previous);
+    record_contact(group, &leader);
+    let mut durable = std::pin::pin!(group.raft().append_entries(request));
+    let reply = if is_answered_early {
+        tokio::select! {
+            // `biased`: Raft must receive the append before the question about its vote.
+            biased;
+            reply = &mut durable => reply?,
+            follows = follows(group, leader) => match follows {
+                true => AppendEntriesResponse::Success,
+                false => durable.await?,
+            },
         }
-        Ok(reply)
-    }
-
-    /// Whether Raft's vote is for this leader, after Raft has handled everything that was sent to it before this call.
-    pub(super) async fn follows(&self, leader: Vote) -> bool {
-        // `with_raft_state` logs an error if its caller has stopped waiting.
-        let (answer, follows) = oneshot::channel();
-        let question = move |state: &RaftState<TypeConfig>| {
-            let _ = answer.send(*state.vote_ref() == leader);
-        };
-        self.raft().external_request(question).await.is_ok() && follows.await.unwrap_or(false)
-    }
-
-    /// Resets the election timer if the sender is the leader that this manager follows.
-    fn record_contact(&self, leader: &Vote) {
-        let follows = self.with_metrics(|metrics| metrics.vote == *leader);
-        if follows {
-            self.inner.network.contact.record(*leader, clock::boot_ms());
+    } else {
+        durable.await?
+    };
+    if matches!(reply, AppendEntriesResponse::Success) {
+        record_contact(group, &leader);
+        group.record_leader_contact();
+        if !is_answered_early {
+            group.inner.acknowledged.record(leader, last);
         }
+    }
+    Ok(reply)
+}
+
+/// Whether Raft's vote is for this leader, after Raft has handled everything that was sent to it before this call.
+pub(super) async fn follows(group: &Group, leader: Vote) -> bool {
+    // `with_raft_state` logs an error if its caller has stopped waiting.
+    let (answer, follows) = oneshot::channel();
+    let question = move |state: &RaftState<TypeConfig>| {
+        let _ = answer.send(*state.vote_ref() == leader);
+    };
+    group.raft().external_request(question).await.is_ok() && follows.await.unwrap_or(false)
+}
+
+/// Resets the election timer if the sender is the leader that this manager follows.
+fn record_contact(group: &Group, leader: &Vote) {
+    let follows = group.with_metrics(|metrics| metrics.vote == *leader);
+    if follows {
+        group.inner.network.contact.record(*leader, clock::boot_ms());
     }
 }
 

@@ -22,6 +22,7 @@ use tokio::sync::{broadcast, watch};
 use super::directory::Directory;
 use super::replicated_clock::ReplicatedClock;
 use crate::locks::HeldLock;
+use crate::observability::trace_links::TraceLinks;
 
 /// Number of change sets that a slow reader may fall behind before it has to read the whole state again.
 const CHANGE_QUEUE: usize = 4_096;
@@ -72,6 +73,7 @@ struct Inner {
     /// Locked only for as long as it takes to clone or replace the pointer.
     directory: RwLock<Arc<Directory>>,
     clock: ReplicatedClock,
+    trace_links: TraceLinks,
     changes: broadcast::Sender<Arc<ChangeSet>>,
     applied: watch::Sender<u64>,
     /// Counts how often the whole state was replaced (at the start, or by a Raft snapshot).
@@ -88,6 +90,7 @@ impl View {
                 state: RwLock::new(state),
                 directory: RwLock::new(directory),
                 clock: ReplicatedClock::default(),
+                trace_links: TraceLinks::default(),
                 changes: broadcast::Sender::new(CHANGE_QUEUE),
                 applied: watch::Sender::new(0),
                 replacements: watch::Sender::new(0),
@@ -136,9 +139,7 @@ impl View {
     pub fn replacements(&self) -> watch::Receiver<u64> {
         self.inner.replacements.subscribe()
     }
-}
 
-impl View {
     /// Updates the directory after a command. Only `Machine` calls this, so nothing is applied in the meantime.
     fn update_directory(&self, changes: &ChangeSet, format: u8) {
         let now = self.directory();
@@ -146,6 +147,11 @@ impl View {
             let new = Arc::new(Directory::of(&self.read()));
             *self.inner.directory.write() = new;
         }
+    }
+
+    /// The traces of applied commands that this manager proposed recently.
+    pub fn trace_links(&self) -> &TraceLinks {
+        &self.inner.trace_links
     }
 }
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use goat_proto::v1::FindCallerRequest;
 
-use super::{Group, group_cell};
+use super::{Group, group_cell, peers};
 
 /// The recorded address and the listen address.
 const MAX_ADDRESSES: usize = 2;
@@ -61,43 +61,41 @@ fn resolve(address: &str, source: Option<SocketAddr>) -> Option<String> {
     Some(SocketAddr::new(ip, listen.port()).to_string())
 }
 
-impl Group {
-    /// Asks the other managers at which address they reach this one. Asks nobody if this manager listens on its recorded
-    /// address. `listen`: the address that this manager listens on.
-    pub async fn check_own_address(&self, listen: SocketAddr) -> AddressCheck {
-        let recorded = self.view().directory().address(self.id()).map(str::to_owned);
-        let listen = listen.to_string();
-        let Some(recorded) = recorded.filter(|recorded| *recorded != listen) else { return AddressCheck::Recorded };
-        let request = FindCallerRequest { from: self.id(), addresses: vec![recorded.clone(), listen] };
-        let others = self.members().into_iter().filter(|member| member.id != self.id());
-        let replies = others.map(|other| {
-            let request = request.clone();
-            async move {
-                let mut client = self.peers().raft(&other.address).ok()?;
-                let reply = tokio::time::timeout(FIND_TIMEOUT, client.find_caller(request)).await.ok()?.ok()?;
-                Some(Some(reply.into_inner().address).filter(|address| !address.is_empty()))
-            }
-        });
-        let found: Vec<_> = join_all(replies).await.into_iter().flatten().collect();
-        AddressCheck::new(&recorded, &found)
-    }
+/// Asks the other managers at which address they reach this one. Asks nobody if this manager listens on its recorded
+/// address. `listen`: the address that this manager listens on.
+pub async fn check_own_address(group: &Group, listen: SocketAddr) -> AddressCheck {
+    let recorded = group.view().directory().address(group.id()).map(str::to_owned);
+    let listen = listen.to_string();
+    let Some(recorded) = recorded.filter(|recorded| *recorded != listen) else { return AddressCheck::Recorded };
+    let request = FindCallerRequest { from: group.id(), addresses: vec![recorded.clone(), listen] };
+    let others = group.members().into_iter().filter(|member| member.id != group.id());
+    let replies = others.map(|other| {
+        let request = request.clone();
+        async move {
+            let mut client = group.peers().raft(&other.address).ok()?;
+            let reply = tokio::time::timeout(FIND_TIMEOUT, client.find_caller(request)).await.ok()?.ok()?;
+            Some(Some(reply.into_inner().address).filter(|address| !address.is_empty()))
+        }
+    });
+    let found: Vec<_> = join_all(replies).await.into_iter().flatten().collect();
+    AddressCheck::new(&recorded, &found)
+}
 
-    /// Returns the first of `addresses` at which manager `id` of this cluster answers. `source`: the address from which
-    /// the manager called.
-    pub(super) async fn find_manager(
-        &self,
-        id: u64,
-        addresses: &[String],
-        source: Option<SocketAddr>,
-    ) -> Option<String> {
-        let cluster = self.cluster_id().to_string();
-        let candidates = addresses.iter().take(MAX_ADDRESSES).filter_map(|address| resolve(address, source));
-        let probes = candidates.map(|address| async {
-            let reply = group_cell::fetch_progress(self.peers(), self.id(), &address).await?;
-            (reply.id == id && reply.cluster_id == cluster).then_some(address)
-        });
-        join_all(probes).await.into_iter().flatten().next()
-    }
+/// Returns the first of `addresses` at which manager `id` of this cluster answers. `source`: the address from which
+/// the manager called.
+pub(super) async fn find_manager(
+    group: &Group,
+    id: u64,
+    addresses: &[String],
+    source: Option<SocketAddr>,
+) -> Option<String> {
+    let cluster = group.cluster_id().to_string();
+    let candidates = addresses.iter().take(MAX_ADDRESSES).filter_map(|address| resolve(address, source));
+    let probes = candidates.map(|address| async {
+        let reply = peers::fetch_progress(group.peers(), group.id(), &address).await?;
+        (reply.id == id && reply.cluster_id == cluster).then_some(address)
+    });
+    join_all(probes).await.into_iter().flatten().next()
 }
 
 #[cfg(test)]

@@ -14,9 +14,12 @@ use goat_proto::v1::exec_client::ExecClient;
 use goat_proto::v1::identity_client::IdentityClient;
 use goat_proto::v1::presence_client::PresenceClient;
 use goat_proto::v1::raft_client::RaftClient;
+use goat_proto::v1::{ProgressReply, ProgressRequest};
 use goat_tls::{Connector, Role, Transport};
 use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint};
+
+use super::timing::OPEN_CONNECTION_TIMEOUT;
 
 /// TCP and TLS take three round trips, 900 ms at the longest supported one, and the kernel repeats a lost SYN after 1
 /// s.
@@ -210,6 +213,14 @@ impl Peers {
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES))
     }
+}
+
+/// The progress of the manager at `address`; `None` if it does not answer. `from`: the id of the manager that asks.
+pub async fn fetch_progress(peers: &Peers, from: u64, address: &str) -> Option<ProgressReply> {
+    let mut client = peers.raft(address).ok()?;
+    let reply =
+        tokio::time::timeout(OPEN_CONNECTION_TIMEOUT, client.progress(ProgressRequest { from })).await.ok()?.ok()?;
+    Some(reply.into_inner())
 }
 
 #[cfg(test)]

@@ -202,7 +202,7 @@ impl Group {
                     codec::decode("outcome", &response.data.0).map_err(|error| Error::Stopped(error.to_string()))?;
                 let index = response.log_id.index;
                 if let Some(trace) = trace {
-                    self.trace_links().record(index, trace);
+                    self.view().trace_links().record(index, trace);
                 }
                 Ok(Applied { index, outcome })
             }

@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use super::group_cell::GroupCell;
 use super::proposer::COMMIT_TIMEOUT;
-use super::{Group, message_codec};
+use super::{Group, election, follower, message_codec, own_address, reads};
 
 /// The service. Until this manager belongs to a group, it only reports its progress.
 #[derive(Debug, Clone)]
@@ -104,7 +104,7 @@ impl RaftService for Service {
         let since = Instant::now();
         let (caller, message) = split_request(request);
         let (group, body) = self.decode_message::<AppendEntriesRequest<TypeConfig>>(caller, &message)?;
-        let reply = group.append(body).await.map_err(stopped)?;
+        let reply = follower::append(&group, body).await.map_err(stopped)?;
         reply_message(&group, message.from, &reply, since)
     }
 
@@ -112,7 +112,7 @@ impl RaftService for Service {
         let since = Instant::now();
         let (caller, message) = split_request(request);
         let (group, body) = self.decode_message::<VoteRequest<TypeConfig>>(caller, &message)?;
-        let reply = group.vote(body).await.map_err(stopped)?;
+        let reply = election::vote(&group, body).await.map_err(stopped)?;
         reply_message(&group, message.from, &reply, since)
     }
 
@@ -120,7 +120,7 @@ impl RaftService for Service {
         let since = Instant::now();
         let (caller, message) = split_request(request);
         let (group, body) = self.decode_message::<VoteRequest<TypeConfig>>(caller, &message)?;
-        let reply = match group.refuse_vote(&body).await {
+        let reply = match election::refuse_vote(&group, &body).await {
             Some(refusal) => refusal,
             None => group.raft().pre_vote(body).await.map_err(stopped)?,
         };
@@ -175,7 +175,7 @@ impl RaftService for Service {
         if request.get_ref().to != group.id() {
             return Err(Status::failed_precondition("the request is for another manager"));
         }
-        let index = group.local_read_index().await.map_err(|error| error.into_status(&group))?;
+        let index = reads::local_read_index(&group).await.map_err(|error| error.into_status(&group))?;
         Ok(Response::new(ReadIndexReply { index }))
     }
 
@@ -187,7 +187,7 @@ impl RaftService for Service {
         let group = self.group()?;
         let (caller, request) = split_request(request);
         let source = caller.and_then(|caller| caller.address);
-        let address = group.find_manager(request.from, &request.addresses, source).await;
+        let address = own_address::find_manager(&group, request.from, &request.addresses, source).await;
         Ok(Response::new(FindCallerReply { address: address.unwrap_or_default() }))
     }
 }

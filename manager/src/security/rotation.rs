@@ -11,7 +11,7 @@ use tracing::{info, warn};
 
 use super::issue::desired_trust_digest;
 use crate::leader::dispatcher::SessionManager;
-use crate::raft::{Group, group_cell};
+use crate::raft::{Group, group_cell, peers};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -50,9 +50,7 @@ pub async fn members_behind(group: &Group, sessions: &SessionManager, security: 
     let asked = group.members().into_iter().map(|member| async move {
         let stance = match member.id == group.id() {
             true => Some(group.progress().stance),
-            false => {
-                group_cell::fetch_progress(group.peers(), group.id(), &member.address).await.map(|reply| reply.stance)
-            }
+            false => peers::fetch_progress(group.peers(), group.id(), &member.address).await.map(|reply| reply.stance),
         };
         (member.name, stance)
     });

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::tail::{LogSize, ReadLimit, size_bytes};
+use super::size::{LogSize, ReadLimit, size_bytes};
 use crate::db::{self, Db};
 use crate::engine::{Family, KeyValue};
 use crate::error::Error;
@@ -25,28 +25,11 @@ pub(crate) fn decode(db: &Db, key: &[u8], value: &[u8]) -> Result<Entry, Error> 
     Ok(entry)
 }
 
-/// Returns the last entry and the size of a log that starts at `first`, and fails if the log has a gap. A database that
-/// lost data in the middle still has its first and last entry, so all keys are checked.
-pub(super) fn check_contiguous(db: &Db, first: u64) -> Result<(Option<Entry>, LogSize), Error> {
-    let (mut next, mut last, mut size) = (first, None, LogSize::default());
-    for pair in db.engine().scan(Family::Log, &[], None) {
-        let pair = pair?;
-        if *pair.0 != key(next) {
-            let found = EntryId::of(&decode(db, &pair.0, &pair.1)?.log_id);
-            let reason = format!("the log has no entries from {next} to {found}");
-            return Err(Error::Corrupt { path: db.path().to_path_buf(), reason });
-        }
-        size.add(next, pair.1.len());
-        (next, last) = (next + 1, Some(pair));
-    }
-    Ok((decode_pair(db, last)?, size))
-}
-
 pub(crate) fn last(db: &Db) -> Result<Option<Entry>, Error> {
     decode_pair(db, db.engine().last(Family::Log)?)
 }
 
-fn decode_pair(db: &Db, pair: Option<KeyValue>) -> Result<Option<Entry>, Error> {
+pub(super) fn decode_pair(db: &Db, pair: Option<KeyValue>) -> Result<Option<Entry>, Error> {
     pair.map(|(key, value)| decode(db, &key, &value)).transpose()
 }
 
@@ -71,4 +54,21 @@ pub(super) fn read(db: &Db, range: Range<u64>, limit: ReadLimit) -> Result<Vec<E
         entries.push(entry);
     }
     Ok(entries)
+}
+
+/// Returns the last entry and the size of a log that starts at `first`, and fails if the log has a gap. A database that
+/// lost data in the middle still has its first and last entry, so all keys are checked.
+pub(super) fn check_contiguous(db: &Db, first: u64) -> Result<(Option<Entry>, LogSize), Error> {
+    let (mut next, mut last, mut size) = (first, None, LogSize::default());
+    for pair in db.engine().scan(Family::Log, &[], None) {
+        let pair = pair?;
+        if *pair.0 != key(next) {
+            let found = EntryId::of(&decode(db, &pair.0, &pair.1)?.log_id);
+            let reason = format!("the log has no entries from {next} to {found}");
+            return Err(Error::Corrupt { path: db.path().to_path_buf(), reason });
+        }
+        size.add(next, pair.1.len());
+        (next, last) = (next + 1, Some(pair));
+    }
+    Ok((decode_pair(db, last)?, size))
 }

@@ -1,46 +1,23 @@
 //! The in-memory part of the log: its ends, the vote, and the most recent entries. An entry stays in memory at least
 //! until it is written, so that it can be read as soon as it is appended. Does no I/O after loading.
 
-mod size;
-
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use super::disk;
+use super::disk::{self, check_contiguous, decode, decode_pair, key, last};
+use super::size::{ReadLimit, size_bytes};
 use crate::db::{self, Db};
+use crate::engine::Family;
 use crate::error::Error;
-use crate::types::{Entry, LogId, Vote};
-pub(super) use size::LogSize;
+use crate::types::{Entry, EntryId, LogId, Vote};
 
-/// Approximate size of an entry without its payload.
-const ENTRY_OVERHEAD_BYTES: usize = 96;
-
-/// The size of an entry for the purpose of limits.
-pub(super) fn size_bytes(entry: &Entry) -> usize {
-    let payload_bytes = match &entry.payload {
-        openraft::EntryPayload::Normal(payload) => payload.0.len(),
-        openraft::EntryPayload::Blank => 0,
-        openraft::EntryPayload::Membership(_) => 1_024,
-    };
-    payload_bytes + ENTRY_OVERHEAD_BYTES
-}
+pub(super) use super::size::LogSize;
 
 /// The maximum number and size of cached entries.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CacheLimit {
     pub(super) entries: usize,
     pub(super) bytes: usize,
-}
-
-/// The maximum number and size of entries that one read returns. A read returns at least one entry.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct ReadLimit {
-    pub(super) entries: usize,
-    pub(super) bytes: usize,
-}
-
-impl ReadLimit {
-    pub(super) const NONE: Self = Self { entries: usize::MAX, bytes: usize::MAX };
 }
 
 /// A plan for reading a range: first the entries on disk, then the cached ones.
@@ -71,7 +48,7 @@ pub(super) struct TailCache {
 impl TailCache {
     pub(super) fn load(db: &Db, limit: CacheLimit) -> Result<Self, Error> {
         let purged: Option<LogId> = db.meta(db::PURGED)?;
-        let (last, size) = disk::check_contiguous(db, purged.map_or(0, |id| id.index() + 1))?;
+        let (last, size) = check_contiguous(db, purged.map_or(0, |id| id.index() + 1))?;
         let last = last.map(|entry| entry.log_id).or(purged);
         Ok(Self {
             vote: db.meta(db::VOTE)?,

@@ -13,9 +13,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
 
 use crate::client::request_id;
-use crate::cluster::programs;
 use crate::cluster::runtime::docker;
-use crate::echo;
+use crate::cluster::{echo, programs};
 use crate::error::Error;
 
 const SYNCS: u32 = 1_000;

@@ -10,8 +10,9 @@ use tokio::time::Instant;
 use super::{Baseline, Bound, Figure, baselines, median};
 use crate::cli::supervisor::SupervisedCluster;
 use crate::client::Client;
-use crate::cluster::runtime::{RuntimeKind, docker};
-use crate::echo;
+use crate::cluster::echo;
+use crate::cluster::layout::RuntimeKind;
+use crate::cluster::runtime::docker;
 use crate::error::Error;
 
 const REPLICAS: u32 = 60;

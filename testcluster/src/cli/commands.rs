@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::args::LinkArgs;
 use super::control::{ControlClient, ControlRequest, Status};
 use super::detach;
-use super::up::print_line;
+use super::view::print_line;
 use crate::cli::Command;
 use crate::cluster::{Condition, directory, layout};
 use crate::error::Error;

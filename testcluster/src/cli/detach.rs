@@ -11,8 +11,7 @@ use tokio::process::Command;
 use tokio::time::Instant;
 
 use super::control::ControlClient;
-use super::up::print_line;
-use super::view;
+use super::view::{self, print_line};
 use crate::cli::UpArgs;
 use crate::error::Error;
 

@@ -7,11 +7,10 @@ use std::path::PathBuf;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::supervisor::SupervisedCluster;
-use super::view;
+use super::view::{self, print_line};
 use crate::cluster::daemons::DaemonOptions;
-use crate::cluster::runtime::{self, RuntimeKind};
-use crate::cluster::{Options, load_balancer};
-use crate::echo;
+use crate::cluster::layout::RuntimeKind;
+use crate::cluster::{Options, echo, load_balancer, runtime};
 use crate::error::Error;
 
 /// Options of `testcluster up`.
@@ -33,11 +32,6 @@ pub struct UpOptions {
     pub slow_disks: bool,
     /// The collector to which members export traces.
     pub otlp_endpoint: Option<String>,
-}
-
-/// Prints a line to standard output. Ignores a closed output.
-pub fn print_line(line: &str) {
-    let _ = writeln!(std::io::stdout(), "{line}");
 }
 
 /// Runs the cluster until it is stopped.

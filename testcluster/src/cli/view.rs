@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use goat_proto::v1;
 
-use super::up::print_line;
 use crate::client::Client;
 use crate::cluster::layout::{Layout, Member};
 use crate::cluster::{Cluster, Condition, MemberStatus};
@@ -179,4 +178,9 @@ pub fn hints(layout: &Layout, binaries: &Path) -> String {
 pub fn environment(layout: &Layout) -> String {
     let (addresses, credentials) = (layout.addresses().join(","), layout.credentials());
     format!("export GOAT_ADDR={addresses} GOAT_CREDENTIALS={}", credentials.display())
+}
+
+/// Prints a line to standard output. Ignores a closed output.
+pub fn print_line(line: &str) {
+    let _ = writeln!(std::io::stdout(), "{line}");
 }

@@ -18,8 +18,7 @@ use tokio::time::Instant;
 use super::layout::{Layout, Member};
 use super::process::{ProcessId, command_lines, parent_of};
 use super::runtime::docker_of;
-use super::{programs, volumes};
-use crate::echo;
+use super::{echo, programs, volumes};
 use crate::error::Error;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);

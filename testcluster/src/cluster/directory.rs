@@ -14,8 +14,7 @@ use nix::unistd::{Uid, User};
 
 use super::layout::{self, CREDENTIALS, Layout};
 use super::pid_file::PidFile;
-use super::{daemons, leftovers, volumes};
-use crate::echo;
+use super::{daemons, echo, leftovers, volumes};
 use crate::error::Error;
 
 const LOCK: &str = "lock";

@@ -21,9 +21,9 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use bollard::Docker;
 use serde::{Deserialize, Serialize};
 
-use super::runtime::RuntimeKind;
 use crate::error::Error;
 
 pub const ADVERTISED_PORT: u16 = 7700;
@@ -260,6 +260,23 @@ pub const CLIENT: &str = "client";
 
 pub fn control_socket(dir: &Path) -> PathBuf {
     dir.join("control.sock")
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RuntimeKind {
+    Docker,
+    Process,
+}
+
+impl RuntimeKind {
+    /// The name used on command lines and in specs.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Docker => "docker",
+            Self::Process => "process",
+        }
+    }
 }
 
 #[cfg(test)]

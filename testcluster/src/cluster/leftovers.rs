@@ -11,9 +11,9 @@ use futures::future::join_all;
 use nix::sys::signal::Signal;
 use serde::Deserialize;
 
-use super::layout::{Layout, Member};
+use super::layout::{Layout, Member, RuntimeKind};
 use super::process::{ProcessId, command_lines};
-use super::runtime::{RuntimeKind, docker_of};
+use super::runtime::docker_of;
 use crate::error::Error;
 
 /// Poll interval for the exit of killed processes.

@@ -15,8 +15,8 @@ use goat_system::task_set::TaskSet;
 use tokio::io::{AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 
+use super::echo;
 use crate::client::Client;
-use crate::echo;
 use crate::error::Error;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

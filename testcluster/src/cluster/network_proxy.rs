@@ -12,14 +12,14 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use connection::{LinkRules, ProxiedConnection, listen};
 use goat_system::task_set::TaskSet;
-use shape::Transmitter;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::layout::{Layout, Member};
 use crate::error::Error;
+use connection::{LinkRules, ProxiedConnection, listen};
+use shape::Transmitter;
 
 pub use connection::LinkRule;
 
@@ -155,7 +155,7 @@ mod tests {
 
     use super::shape::Shape;
     use super::*;
-    use crate::cluster::runtime::RuntimeKind;
+    use crate::cluster::layout::RuntimeKind;
     use crate::cluster::subnet::{SubnetLock, take_subnet};
 
     const M1: Member = Member::Manager(1);

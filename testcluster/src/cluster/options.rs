@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use super::daemons::{self, DaemonOptions};
 use super::disk_images::FileSystem;
-use super::layout::{MAX_MANAGERS, MAX_WORKERS};
-use super::runtime::{RuntimeKind, docker_socket};
+use super::layout::{MAX_MANAGERS, MAX_WORKERS, RuntimeKind};
+use super::runtime::docker_socket;
 use crate::error::Error;
 
 /// The options of a cluster.

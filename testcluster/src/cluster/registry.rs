@@ -13,9 +13,8 @@ use futures::StreamExt;
 use tokio::process::Child;
 use tokio::time::Instant;
 
-use super::daemons;
 use super::layout::Layout;
-use crate::echo;
+use super::{daemons, echo};
 use crate::error::Error;
 
 /// Docker accepts plain HTTP from loopback addresses.

@@ -8,7 +8,7 @@ use bollard::{BollardRequest, Docker};
 use hyper::Uri;
 use serde::{Deserialize, Serialize};
 
-use super::layout::{Layout, Member};
+use super::layout::{Layout, Member, RuntimeKind};
 use crate::error::Error;
 
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
@@ -17,23 +17,6 @@ const CALL_SECS: u64 = 60;
 /// The socket of the system's daemon.
 const SYSTEM_SOCKET: &str = "/var/run/docker.sock";
 const DOCKER_HOST: &str = "DOCKER_HOST";
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum RuntimeKind {
-    Docker,
-    Process,
-}
-
-impl RuntimeKind {
-    /// The name used on command lines and in specs.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Docker => "docker",
-            Self::Process => "process",
-        }
-    }
-}
 
 /// Returns the Unix socket of the Docker daemon that this user's docker client would use: the one in DOCKER_HOST;
 /// otherwise the system's, or the user's own (rootless Docker) if only that one responds.

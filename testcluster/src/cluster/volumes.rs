@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MntFlags, MsFlags, mount as mount_it, umount2};
 use nix::sys::statvfs::statvfs;
 
+use super::Options;
 use super::disk_images;
 use super::layout::{Layout, Member};
-use super::options::Options;
 use crate::error::Error;
 
 /// Creates the directory and mounts a file system of that size on it.

@@ -6,8 +6,9 @@ use goat_proto::v1;
 use tokio::time::Instant;
 
 use super::Drill;
-use super::context::{DrillContext, Measurements};
+use super::context::DrillContext;
 use super::probes::TIMEOUT;
+use super::report::Measurements;
 use super::topology::OnDisconnect;
 use crate::cli::control::ControlRequest;
 use crate::error::Error;

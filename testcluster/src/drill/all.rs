@@ -8,7 +8,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::{Category, Drill, DrillOptions, Output, Report, run_repeats};
-use crate::cli::up::print_line;
+use crate::cli::view::print_line;
 use crate::cluster::runtime;
 use crate::error::Error;
 

@@ -5,8 +5,9 @@ use std::time::Duration;
 use goat_proto::v1;
 use tokio::time::Instant;
 
-use super::context::{DrillContext, Measurements};
+use super::context::DrillContext;
 use super::probes::TIMEOUT;
+use super::report::Measurements;
 use super::{Drill, bad_update, health};
 use crate::error::Error;
 use crate::observe::witness::{TaskRun, overlaps};

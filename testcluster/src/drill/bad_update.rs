@@ -9,10 +9,11 @@ use goat_proto::v1;
 use rand::RngExt;
 use tokio::time::Instant;
 
-use super::context::{DrillContext, Measurements};
+use super::context::DrillContext;
 use super::health::health_check;
 use super::probes::TIMEOUT;
-use crate::echo;
+use super::report::Measurements;
+use crate::cluster::echo;
 use crate::error::Error;
 use crate::observe::witness::TaskRun;
 

@@ -23,7 +23,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Drill;
-use super::context::{DrillContext, Measurements};
+use super::context::DrillContext;
+use super::report::Measurements;
 use crate::error::Error;
 use crate::observe::liveness;
 

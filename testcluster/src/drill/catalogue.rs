@@ -5,7 +5,7 @@ use clap::ValueEnum;
 use super::requirement::{Category, Requirement};
 use super::topology::ClusterSpec;
 use crate::cluster::daemons::DaemonOptions;
-use crate::cluster::runtime::RuntimeKind;
+use crate::cluster::layout::RuntimeKind;
 
 /// Size of a manager's or worker's file system in drills that fill a disk.
 const SMALL_DISK_MIB: u32 = 256;

@@ -7,9 +7,10 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::Instant;
 
-use super::context::{DrillContext, Measurements};
+use super::context::DrillContext;
 use super::probes::TIMEOUT;
 use super::reinstalled::remove_old_nodes;
+use super::report::Measurements;
 use super::{leader_kill, worker_kill};
 use crate::cluster::empty;
 use crate::error::Error;

@@ -15,16 +15,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::checks::Checks;
 use super::hosting::{host, listen};
-use super::report::Outcome;
+use super::report::{Measurements, Outcome};
 use super::run_checks::{Exemptions, check_task_runs, doubled, notable};
 use super::topology::OnDisconnect;
 use super::{DrillOptions, Output};
 use crate::cli::control::ControlClient;
 use crate::cli::supervisor::SupervisedCluster;
-use crate::cli::up::print_line;
+use crate::cli::view::print_line;
 use crate::client::{Client, request_id};
-use crate::cluster::Options;
-use crate::echo;
+use crate::cluster::{Options, echo};
 use crate::error::Error;
 use crate::observe::recorder::Recorder;
 use crate::observe::stall_detector::StallDetector;
@@ -34,9 +33,6 @@ use crate::observe::witness::Witness;
 /// Longer stalls may affect the timeouts between members.
 const NOTABLE_STALL_MS: u64 = 250;
 const FIRST_WRITE_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// The measurements of one repetition: name and milliseconds.
-pub type Measurements = Vec<(&'static str, f64)>;
 
 /// A drill's cluster and the state of the current repetition.
 #[derive(Debug)]

@@ -7,7 +7,8 @@ use rand::{Rng, RngExt};
 use tokio::time::Instant;
 
 use super::Drill;
-use super::context::{DrillContext, Measurements};
+use super::context::DrillContext;
+use super::report::Measurements;
 use super::topology::OnDisconnect;
 use crate::error::Error;
 use crate::observe::witness::{ended_ms, refilled_ms};

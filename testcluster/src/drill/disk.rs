@@ -7,7 +7,8 @@ use std::time::Duration;
 use goat_proto::v1;
 use tokio::time::Instant;
 
-use super::context::{DrillContext, Measurements};
+use super::context::DrillContext;
+use super::report::Measurements;
 use crate::client::Client;
 use crate::cluster::layout::Layout;
 use crate::cluster::tracer::{attach, detach};

@@ -3,7 +3,8 @@
 use tokio::time::Instant;
 
 use super::Drill;
-use super::context::{DrillContext, Measurements};
+use super::context::DrillContext;
+use super::report::Measurements;
 use crate::error::Error;
 
 const DOWN_S: u64 = 5;

@@ -7,9 +7,10 @@ use goat_proto::v1;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
-use super::context::{DrillContext, Measurements};
+use super::context::DrillContext;
 use super::probes::TIMEOUT;
-use crate::echo;
+use super::report::Measurements;
+use crate::cluster::echo;
 use crate::error::Error;
 use crate::observe::witness::TaskRun;
 

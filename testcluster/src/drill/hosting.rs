@@ -8,10 +8,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::{DrillOptions, Output};
 use crate::cli::supervisor::SupervisedCluster;
-use crate::cli::up::print_line;
+use crate::cli::view::print_line;
 use crate::client::request_id;
-use crate::cluster::{Options, runtime};
-use crate::echo;
+use crate::cluster::{Options, echo, runtime};
 use crate::error::Error;
 
 /// Starts the cluster that the drill requires and waits until there is a leader.

@@ -4,7 +4,8 @@ use goat_proto::v1;
 use tokio::time::Instant;
 
 use super::application::wait_for_attempts;
-use super::context::{DrillContext, Measurements};
+use super::context::DrillContext;
+use super::report::Measurements;
 use crate::cluster::layout::Member;
 use crate::cluster::registry::{self, Registries};
 use crate::cluster::runtime::docker_of;

@@ -1,6 +1,7 @@
 //! Kills the leader during writes, and measures the time until the next write is accepted.
 
-use super::context::{DrillContext, Measurements};
+use super::context::DrillContext;
+use super::report::Measurements;
 use crate::error::Error;
 
 pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {

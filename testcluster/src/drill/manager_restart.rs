@@ -5,7 +5,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::catalogue::Drill;
-use super::context::{DrillContext, Measurements};
+use super::context::DrillContext;
+use super::report::Measurements;
 use crate::error::Error;
 
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::context::{DrillContext, Measurements};
+use super::context::DrillContext;
 use super::probes::TIMEOUT;
+use super::report::Measurements;
 use crate::cli::control::ControlRequest;
 use crate::cluster::{Condition, Options};
 use crate::error::Error;

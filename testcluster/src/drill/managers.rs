@@ -8,7 +8,8 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::catalogue::Drill;
-use super::context::{DrillContext, Measurements};
+use super::context::DrillContext;
+use super::report::Measurements;
 use super::topology::OnDisconnect;
 use crate::client::request_id;
 use crate::error::Error;

@@ -15,7 +15,8 @@ use goat_system::task_set::TaskSet;
 use rand::RngExt as _;
 use tokio::time::Instant;
 
-use super::context::{DrillContext, Measurements};
+use super::context::DrillContext;
+use super::report::Measurements;
 use crate::cluster::layout::{Layout, Member};
 use crate::cluster::runtime::docker_of;
 use crate::error::Error;

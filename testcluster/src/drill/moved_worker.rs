@@ -9,10 +9,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-use super::context::{DrillContext, Measurements};
+use super::context::DrillContext;
 use super::probes::TIMEOUT;
+use super::report::Measurements;
+use crate::cluster::echo;
 use crate::cluster::layout::Member;
-use crate::echo;
 use crate::error::Error;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

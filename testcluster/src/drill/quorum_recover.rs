@@ -3,7 +3,8 @@
 
 use tokio::time::Instant;
 
-use super::context::{DrillContext, Measurements};
+use super::context::DrillContext;
+use super::report::Measurements;
 use super::topology::OnDisconnect;
 use crate::error::Error;
 

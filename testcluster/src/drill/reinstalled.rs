@@ -9,8 +9,9 @@ use futures::future::try_join_all;
 use tokio::time::Instant;
 
 use super::Drill;
-use super::context::{DrillContext, Measurements};
+use super::context::DrillContext;
 use super::probes::TIMEOUT;
+use super::report::Measurements;
 use super::topology::OnDisconnect;
 use crate::cluster::layout::Member;
 use crate::cluster::runtime::docker_of;

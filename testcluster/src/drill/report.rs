@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use serde::Serialize;
+use tokio::time::Instant;
 
-use super::context::Measurements;
 use super::topology::OnDisconnect;
 use super::{Drill, DrillOptions, Output};
-use crate::cli::up::print_line;
+use crate::cli::view::print_line;
 use crate::observe::recorder;
 use crate::observe::timeline::TimelineEntry;
 use crate::observe::witness::TaskRun;
@@ -187,3 +187,6 @@ impl Report {
         print_line(&format!("{verdict} {} ({} of {} repeats)", self.drill, self.runs.len(), self.repeat));
     }
 }
+
+/// The measurements of one repetition: name and milliseconds.
+pub type Measurements = Vec<(&'static str, f64)>;

@@ -1,7 +1,7 @@
 //! The categories and requirements of drills.
 
 use super::manager_upgrade::NEXT;
-use crate::cluster::runtime::RuntimeKind;
+use crate::cluster::layout::RuntimeKind;
 use crate::cluster::{Options, daemons, programs, slow_disk};
 
 /// A category of drills.

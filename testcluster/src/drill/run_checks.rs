@@ -1,6 +1,6 @@
 //! Checks of the task runs that the witness recorded during a drill. Pure functions.
 
-use super::context::Measurements;
+use super::report::Measurements;
 use super::topology::OnDisconnect;
 use crate::observe::witness::{TaskRun, overlaps};
 

@@ -9,8 +9,9 @@ use goat_system::clock::now_ms;
 use rand::RngExt;
 use tokio::time::Instant;
 
-use super::context::{DrillContext, Measurements};
+use super::context::DrillContext;
 use super::probes::TIMEOUT;
+use super::report::Measurements;
 use crate::error::Error;
 
 const MINUTE_MS: u64 = 60_000;

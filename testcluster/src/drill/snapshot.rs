@@ -7,8 +7,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::catalogue::Drill;
-use super::context::{DrillContext, Measurements};
+use super::context::DrillContext;
 use super::probes::TIMEOUT;
+use super::report::Measurements;
 use super::topology::OnDisconnect;
 use crate::cluster::launch;
 use crate::error::Error;

@@ -1,7 +1,8 @@
 //! Drills with machine failures: a worker with its tasks, alone or together with the leader. Measures the time until
 //! all slots are running on other nodes.
 
-use super::context::{DrillContext, Measurements};
+use super::context::DrillContext;
+use super::report::Measurements;
 use super::topology::OnDisconnect;
 use crate::error::Error;
 

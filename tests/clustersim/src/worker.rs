@@ -22,7 +22,7 @@ use goat_worker::persistence::outbox::Outbox;
 use goat_worker::reconciler::{self, adopt};
 use goat_worker::resources::inventory::NodeHealth;
 use goat_worker::runtime::{Runtime, Runtimes};
-use goat_worker::session;
+use goat_worker::session::{self, manager_connector};
 use goat_worker::task::files::TaskFiles;
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -81,7 +81,7 @@ pub async fn run(options: AgentOptions) -> anyhow::Result<()> {
         address: address.ip(),
         labels: BTreeMap::new(),
         managers: agent.options.managers,
-        connector: session::ManagerConnector::new(agent.transport, None),
+        connector: manager_connector::ManagerConnector::new(agent.transport, None),
         desired_trust_digest: Arc::new(watch::channel(String::new()).0),
         identity: agent.identity,
         reconciler,

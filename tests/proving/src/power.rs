@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use goat_testcluster::Cluster;
-use goat_testcluster::cluster::runtime::RuntimeKind;
+use goat_testcluster::cluster::layout::RuntimeKind;
 use goat_testcluster::cluster::{Options, disk_images};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};

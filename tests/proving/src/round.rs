@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use goat_testcluster::Cluster;
-use goat_testcluster::cluster::runtime::RuntimeKind;
+use goat_testcluster::cluster::layout::RuntimeKind;
 use goat_testcluster::cluster::{Options, volumes};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

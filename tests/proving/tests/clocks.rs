@@ -8,7 +8,7 @@ use std::time::Duration;
 use goat_proving::chaos::clocks::Clocks;
 use goat_testcluster::Cluster;
 use goat_testcluster::cluster::Options;
-use goat_testcluster::cluster::runtime::RuntimeKind;
+use goat_testcluster::cluster::layout::RuntimeKind;
 use serde_json::Value;
 use tokio::time::Instant;
 

@@ -15,7 +15,7 @@ use nix::unistd::Pid;
 
 use super::FencedTask;
 use super::directory::AgentDirectory;
-use crate::runtime::docker::{DockerRuntime, container_processes};
+use crate::runtime::docker::{DockerRuntime, container_processes, fence};
 
 /// Time limit of a call to the daemon, which may be as dead as the agent.
 pub(super) const DOCKER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -50,7 +50,7 @@ async fn kill_containers(due: &[&FencedTask], docker: &DockerRuntime) -> Vec<Tas
     };
     // Without an answer of Docker the processes are killed, but the container could still be started.
     let removals = join_all(due.iter().map(|fenced| async {
-        let removed = tokio::time::timeout(DOCKER_TIMEOUT, docker.fence(&fenced.container_id)).await;
+        let removed = tokio::time::timeout(DOCKER_TIMEOUT, fence::fence(docker, &fenced.container_id)).await;
         matches!(removed, Ok(Ok(()))).then_some(fenced.meta.task)
     }));
     tokio::select! {

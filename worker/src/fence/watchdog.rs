@@ -25,11 +25,11 @@ use nix::time::{ClockId, ClockNanosleepFlags, clock_nanosleep};
 use tracing::{info, warn};
 
 use super::directory::{AgentDirectory, AgentLock, DirectoryState};
-use super::watchdog_lock::{DockerDaemon, acquire_lock};
+use super::watchdog_lock::{DockerDaemon, Error, acquire_lock};
 use super::{FencedTask, kill};
 use crate::lease::LeaseFile;
 use crate::persistence::durable;
-use crate::runtime::docker::DockerRuntime;
+use crate::runtime::docker::{DockerRuntime, fence};
 
 /// Interval of checks while no task has to be killed.
 const CHECK_INTERVAL_MS: u64 = 500;
@@ -37,17 +37,6 @@ const CHECK_INTERVAL_MS: u64 = 500;
 const KILL_INTERVAL_MS: u64 = 100;
 /// Interval of checks whether a task still runs while there is no agent.
 const TASKS_INTERVAL_MS: u64 = 10_000;
-
-/// Why the watchdog cannot run.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    #[error(transparent)]
-    File(#[from] durable::Error),
-    #[error("another watchdog holds {path}")]
-    Locked { path: PathBuf },
-    #[error("{path}: {source}")]
-    Io { path: PathBuf, source: io::Error },
-}
 
 /// Runs the watchdog. `root` is the agent's data directory.
 pub fn run(root: &Path, node: NodeId, docker: &DockerDaemon) -> Result<(), Error> {
@@ -216,13 +205,13 @@ impl Watchdog {
         if self.directory.has_processes() {
             return true;
         }
-        let containers = tokio::time::timeout(kill::DOCKER_TIMEOUT, self.docker.list_running());
+        let containers = tokio::time::timeout(kill::DOCKER_TIMEOUT, fence::list_running(&self.docker));
         self.uses_docker && !matches!(containers.await, Ok(Ok(running)) if running.is_empty())
     }
 
     /// Stops the remaining tasks of a worker whose directory was removed: without its identity no agent can adopt them.
     async fn stop_unleased_tasks(&self, now_ms: u64) -> Option<u64> {
-        let containers = async { if self.uses_docker { self.docker.stop_all().await } else { Ok(0) } };
+        let containers = async { if self.uses_docker { fence::stop_all(&self.docker).await } else { Ok(0) } };
         let (containers, processes) = tokio::join!(containers, self.directory.stop_processes());
         match containers {
             Ok(containers) => {

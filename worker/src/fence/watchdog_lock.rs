@@ -9,7 +9,7 @@ use std::time::Duration;
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
-use super::watchdog::Error;
+use crate::persistence::durable;
 use crate::runtime::process::Process;
 
 /// The lock may be held for a moment by an agent that checks whether a watchdog is running.
@@ -74,4 +74,15 @@ pub(super) fn lock_owner(root: &Path) -> Option<Option<LockOwner>> {
         Ok(_free) => None,
         Err(_) => Some(read.ok().and_then(|_| serde_json::from_str(&text).ok())),
     }
+}
+
+/// Why the watchdog cannot run.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    File(#[from] durable::Error),
+    #[error("another watchdog holds {path}")]
+    Locked { path: PathBuf },
+    #[error("{path}: {source}")]
+    Io { path: PathBuf, source: io::Error },
 }

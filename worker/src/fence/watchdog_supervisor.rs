@@ -15,6 +15,7 @@ use super::watchdog_lock::{DockerDaemon, LockOwner, lock_owner};
 use crate::config::Config;
 use crate::observability::notify;
 use crate::persistence::identity::Identity;
+use crate::runtime;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Time limit for a new watchdog to acquire its lock, or for an old one to release it.
@@ -97,7 +98,7 @@ impl WatchdogSupervisor {
     }
 
     async fn start(&self) -> bool {
-        let child = notify::agent_command(&self.program)
+        let child = runtime::agent_command(&self.program)
             .arg("watchdog")
             .arg(&self.root)
             .arg("--node")

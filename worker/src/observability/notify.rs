@@ -11,18 +11,7 @@ use tokio::process::Command;
 use tokio::sync::watch;
 
 use crate::reconciler::Handle;
-use crate::session::CurrentSession;
-
-/// Returns a command that runs this agent's own program as a separate process. Such processes outlive the agent and
-/// must not send notifications for it.
-pub fn agent_command(program: &Path) -> Command {
-    let mut command = Command::new(program);
-    command.arg0("goat-worker");
-    for variable in notify::ENVIRONMENT_VARIABLES {
-        command.env_remove(variable);
-    }
-    command
-}
+use crate::session::manager_connector::CurrentSession;
 
 /// Notifies systemd, if it expects that, until the future is dropped.
 pub async fn run(reconciler: Handle, current_session: watch::Receiver<Option<CurrentSession>>) {

@@ -69,7 +69,7 @@ impl Reconciler {
             removed_tx,
         };
         for adoption in adoptions {
-            reconciler.adopt_task(adoption);
+            adoption::adopt_task(&mut reconciler, adoption);
         }
         (reconciler, Handle { commands })
     }
@@ -124,7 +124,7 @@ impl Reconciler {
                 let all = assignments.into_iter().map(|assignment| (assignment.meta.task, assignment)).collect();
                 self.assigned = Some(all);
                 self.mark_all_changed();
-                self.replace_unreachable();
+                adoption::replace_unreachable(self);
             }
             Command::AssignChanges { set, removed } => {
                 let assigned = self.assigned.get_or_insert_default();
@@ -167,12 +167,14 @@ impl Reconciler {
 
     fn handle_event(&mut self, driver: Driver, event: Event) {
         match event {
-            Event::Up => self.runtime_up(driver),
-            Event::Down { problem } => self.runtime_down(driver, &problem),
+            Event::Up => outage::runtime_up(self, driver),
+            Event::Down { problem } => outage::runtime_down(self, driver, &problem),
             Event::ImagesChanged => self.deps.health.send_modify(|health| health.images_version += 1),
-            Event::Exited { task, container_id, exit } => self.handle_exit(task, container_id.as_deref(), exit),
-            Event::Started { task, container_id } => self.handle_container_start(task, container_id),
-            Event::Resync { requested_at, observed } => self.resync(driver, requested_at, observed),
+            Event::Exited { task, container_id, exit } => {
+                containers::handle_exit(self, task, container_id.as_deref(), exit)
+            }
+            Event::Started { task, container_id } => containers::handle_container_start(self, task, container_id),
+            Event::Resync { requested_at, observed } => adoption::resync(self, driver, requested_at, observed),
         }
     }
 

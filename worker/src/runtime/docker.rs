@@ -5,7 +5,6 @@
 //! lists containers with its own node id. Docker's restart policy is always `no`.
 
 mod api_version;
-mod attach;
 mod container;
 mod container_events;
 mod create;
@@ -13,7 +12,7 @@ mod daemon_info;
 mod error;
 mod events;
 mod exec;
-mod fence;
+pub(crate) mod fence;
 mod foreign;
 mod images;
 mod inspect;
@@ -165,7 +164,7 @@ impl Runtime for DockerRuntime {
     }
 
     async fn create(&self, request: &StartRequest) -> Result<CreateOutcome, Error> {
-        self.create_container(request).await
+        create::create_container(self, request).await
     }
 
     async fn start(&self, _request: &StartRequest, handle: &str) -> Result<Started, Error> {
@@ -183,14 +182,14 @@ impl Runtime for DockerRuntime {
 
     async fn stop(&self, meta: &TaskMeta, grace: Duration) -> Result<Option<Exit>, Error> {
         // Stop it first, without a lookup that could delay the stop.
-        let container = self.container_of(meta);
-        self.stop_by_name(&container, grace).await?;
-        let ended = match self.inspect_by_name(&container).await? {
+        let container = inspect::container_of(self, meta);
+        stop::stop_by_name(self, &container, grace).await?;
+        let ended = match inspect::inspect_by_name(self, &container).await? {
             Some(observed) => Some(observed),
-            None => match self.find_renamed(meta).await? {
+            None => match inspect::find_renamed(self, meta).await? {
                 Some(id) => {
-                    self.stop_by_name(&id, grace).await?;
-                    self.inspect_by_name(&id).await?
+                    stop::stop_by_name(self, &id, grace).await?;
+                    inspect::inspect_by_name(self, &id).await?
                 }
                 None => None,
             },
@@ -210,8 +209,8 @@ impl Runtime for DockerRuntime {
     }
 
     async fn remove(&self, meta: &TaskMeta) -> Result<(), Error> {
-        if !self.remove_by_name(&self.container_of(meta)).await?
-            && let Some(id) = self.find_renamed(meta).await?
+        if !self.remove_by_name(&inspect::container_of(self, meta)).await?
+            && let Some(id) = inspect::find_renamed(self, meta).await?
         {
             self.remove_by_name(&id).await?;
         }
@@ -220,19 +219,19 @@ impl Runtime for DockerRuntime {
     }
 
     async fn inspect(&self, meta: &TaskMeta) -> Result<Option<ObservedTask>, Error> {
-        self.find_container(meta).await
+        inspect::find_container(self, meta).await
     }
 
     async fn seal(&self, container_id: &str) -> Result<SealResult, Error> {
-        self.seal_container(container_id).await
+        fence::seal_container(self, container_id).await
     }
 
     async fn stop_container(&self, container_id: &str, grace: Duration) -> Result<bool, Error> {
-        self.stop_if_running(container_id, grace).await
+        stop::stop_if_running(self, container_id, grace).await
     }
 
     async fn list(&self) -> Result<Vec<ObservedTask>, Error> {
-        self.list_verified().await
+        inspect::list_verified(self).await
     }
 
     async fn logs(&self, meta: &TaskMeta, options: LogOptions) -> Result<LogStream, Error> {
@@ -245,7 +244,7 @@ impl Runtime for DockerRuntime {
             .tail(&tail)
             .build();
         let client = self.client()?;
-        let Some(observed) = self.find_container(meta).await? else {
+        let Some(observed) = inspect::find_container(self, meta).await? else {
             let problem = "the task's container was removed, and its output with it: by hand, or by the worker because \
                            the disk was almost full";
             return Err(Error::failed(FailureReason::ContainerRemoved, problem));
@@ -274,7 +273,7 @@ impl Runtime for DockerRuntime {
     }
 
     async fn foreign_containers(&self, cluster: ClusterId) -> Result<Vec<ForeignContainer>, Error> {
-        self.list_foreign(cluster).await
+        foreign::list_foreign(self, cluster).await
     }
 
     async fn certainly_ended(&self, container_ids: Vec<String>) -> Vec<String> {

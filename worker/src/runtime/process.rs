@@ -38,6 +38,7 @@ use tokio::sync::{mpsc, watch};
 use super::{CreateOutcome, Error, Event, LogOptions, LogStream, ObservedState, ObservedTask, Runtime, Started};
 use crate::observability::notify;
 use crate::persistence::durable;
+use crate::runtime;
 use crate::task::{Exit, StartRequest, TaskMeta};
 use fence::has_supervisor;
 use state::{LaunchSpec, ProcessState, StartupMessage, known_reason};
@@ -156,7 +157,7 @@ impl ProcessRuntime {
             return Err(Error::Unreachable { problem: "a supervisor is already starting the task".into() });
         }
         LaunchSpec::prepare_dir(&dir, request)?;
-        let mut child = notify::agent_command(&self.supervisor)
+        let mut child = runtime::agent_command(&self.supervisor)
             .arg("supervise")
             .arg(&dir)
             .stdin(Stdio::null())

@@ -22,6 +22,7 @@ use tokio::process::Child;
 use tokio_util::either::Either;
 
 use crate::observability::notify;
+use crate::runtime;
 
 const CONNECTED: u8 = b'\n';
 
@@ -75,7 +76,7 @@ impl Relay {
         let (socket, relay_socket) = UnixStream::pair()?;
         socket.set_nonblocking(true)?;
         let mut stream = tokio::net::UnixStream::from_std(socket)?;
-        let mut command = notify::agent_command(&self.program);
+        let mut command = runtime::agent_command(&self.program);
         command.arg("relay").arg(self.pid.to_string()).arg(address.to_string());
         command.stdin(OwnedFd::from(relay_socket)).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
         let child = command.spawn()?;

@@ -39,3 +39,10 @@ impl ManagerConnector {
         endpoint.connect_with_connector(connector).await.map_err(|error| root_cause(address, &error))
     }
 }
+
+/// The manager and the term of the current session.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CurrentSession {
+    pub manager: String,
+    pub term: u64,
+}

@@ -20,7 +20,7 @@ use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use tokio::sync::{Semaphore, watch};
 
 use crate::runtime::ObservedTask;
-use crate::session::{CurrentSession, ManagerConnector};
+use crate::session::manager_connector::{CurrentSession, ManagerConnector};
 use crate::task::StartRequest;
 
 /// A file system in memory that every Linux has.

@@ -57,26 +57,24 @@ fn is_accepted(address: &str, source: Option<IpAddr>, node: Option<&Node>, has_o
     is_recorded_or_allowed || address.parse().is_ok_and(is_own)
 }
 
-impl LeaderSessions {
-    /// Removes the agent's address from a hello if other members must not connect to that address.
-    pub(super) fn check_agent_address(&self, hello: &mut Hello) {
-        let address = &mut hello.inventory.agent_address;
-        if address.is_empty() {
-            return;
-        }
-        let is_accepted = {
-            let state = self.group.view().read();
-            is_accepted(address, hello.source_ip, state.node(hello.node), state.format() >= BOUNDED_FORMAT)
-        };
-        if !is_accepted {
-            warn!(
-                node_id = %hello.node, name = hello.name, address = *address, source_ip = hello.source_ip.map(field::display),
-                "the agent's address differs from the one that its session comes from, so the agent will not be pinged: \
-                 correct the worker's `advertise`, or allow the address with \
-                 `goatctl node label NODE operator/agent-address=ADDRESS` and restart the agent"
-            );
-            address.clear();
-        }
+/// Removes the agent's address from a hello if other members must not connect to that address.
+pub(super) fn check_agent_address(active: &LeaderSessions, hello: &mut Hello) {
+    let address = &mut hello.inventory.agent_address;
+    if address.is_empty() {
+        return;
+    }
+    let is_accepted = {
+        let state = active.group.view().read();
+        is_accepted(address, hello.source_ip, state.node(hello.node), state.format() >= BOUNDED_FORMAT)
+    };
+    if !is_accepted {
+        warn!(
+            node_id = %hello.node, name = hello.name, address = *address, source_ip = hello.source_ip.map(field::display),
+            "the agent's address differs from the one that its session comes from, so the agent will not be pinged: \
+             correct the worker's `advertise`, or allow the address with \
+             `goatctl node label NODE operator/agent-address=ADDRESS` and restart the agent"
+        );
+        address.clear();
     }
 }
 

@@ -43,73 +43,70 @@ impl LeaseQuery {
     }
 }
 
-impl LeaderSessions {
-    /// Refuses a worker if another agent with its identity runs, or may still hold a lease.
-    pub(super) async fn refuse_duplicate_agent(&self, hello: &Hello) -> Result<(), Status> {
-        self.refuse_live_duplicate(hello).await?;
-        self.refuse_possible_copy(hello).await
-    }
+/// Refuses a worker if another agent with its identity runs, or may still hold a lease.
+pub(super) async fn refuse_duplicate_agent(active: &LeaderSessions, hello: &Hello) -> Result<(), Status> {
+    refuse_live_duplicate(active, hello).await?;
+    refuse_possible_copy(active, hello).await
+}
 
-    async fn refuse_live_duplicate(&self, hello: &Hello) -> Result<(), Status> {
-        let older = self.session_of(hello.node).filter(|older| {
-            let is_known = !older.instance.is_empty() && !hello.instance.is_empty();
-            is_known && older.instance != hello.instance
-        });
-        let Some(older) = older else { return Ok(()) };
-        let mut heartbeats = older.heartbeats.subscribe();
-        let target = *heartbeats.borrow() + REQUIRED_HEARTBEATS;
-        let timeout = Duration::from_millis(self.policy.heartbeat_ms * REQUIRED_HEARTBEATS + MARGIN_MS);
-        let is_alive = tokio::select! {
-            reached = tokio::time::timeout(timeout, heartbeats.wait_for(|count| *count >= target)) => reached.is_ok(),
-            () = older.end.cancelled() => false,
-        };
-        if !is_alive {
-            return Ok(());
-        }
-        // The copy may have been given another name.
-        let name =
-            self.group.view().read().node(hello.node).map_or_else(|| hello.name.clone(), |node| node.name.clone());
-        warn!(node_id = %hello.node, name, address = hello.address, "two agents use one identity, refusing the newer one");
-        self.group.worker_problems().record(format!(
-            "worker {name} has two agents, and the newer one (at {}) is refused: its data directory is a copy; stop that \
-             agent, empty its data directory and let it join",
-            hello.address
-        ));
-        Err(Status::already_exists(format!(
-            "node {} has a session with another live agent at {}: this data directory is a copy of that agent's. Stop \
-             this agent, empty its data directory and let it join",
-            hello.node, older.address
-        )))
+async fn refuse_live_duplicate(active: &LeaderSessions, hello: &Hello) -> Result<(), Status> {
+    let older = active.session_of(hello.node).filter(|older| {
+        let is_known = !older.instance.is_empty() && !hello.instance.is_empty();
+        is_known && older.instance != hello.instance
+    });
+    let Some(older) = older else { return Ok(()) };
+    let mut heartbeats = older.heartbeats.subscribe();
+    let target = *heartbeats.borrow() + REQUIRED_HEARTBEATS;
+    let timeout = Duration::from_millis(active.policy.heartbeat_ms * REQUIRED_HEARTBEATS + MARGIN_MS);
+    let is_alive = tokio::select! {
+        reached = tokio::time::timeout(timeout, heartbeats.wait_for(|count| *count >= target)) => reached.is_ok(),
+        () = older.end.cancelled() => false,
+    };
+    if !is_alive {
+        return Ok(());
     }
+    // The copy may have been given another name.
+    let name = active.group.view().read().node(hello.node).map_or_else(|| hello.name.clone(), |node| node.name.clone());
+    warn!(node_id = %hello.node, name, address = hello.address, "two agents use one identity, refusing the newer one");
+    active.group.worker_problems().record(format!(
+        "worker {name} has two agents, and the newer one (at {}) is refused: its data directory is a copy; stop that \
+         agent, empty its data directory and let it join",
+        hello.address
+    ));
+    Err(Status::already_exists(format!(
+        "node {} has a session with another live agent at {}: this data directory is a copy of that agent's. Stop \
+         this agent, empty its data directory and let it join",
+        hello.node, older.address
+    )))
+}
 
-    async fn refuse_possible_copy(&self, hello: &Hello) -> Result<(), Status> {
-        if !hello.may_be_copy {
-            return Ok(());
-        }
-        let last_address = {
-            let state = self.group.view().read();
-            let managers: Vec<String> = state.managers().map(|manager| manager.address.clone()).collect();
-            // Every machine has the same loopback addresses.
-            let is_ambiguous = is_unreachable(&hello.address, &managers);
-            let node = state.node(hello.node).filter(|node| node.state != NodeState::Down);
-            node.filter(|node| node.address != hello.address || is_ambiguous).map(|node| node.address.clone())
-        };
-        let Some(last_address) = last_address else { return Ok(()) };
-        let (reply, has_lease_ended) = oneshot::channel();
-        self.lease_queries.lock().push(LeaseQuery { node: hello.node, reply });
-        let has_lease_ended = tokio::select! {
-            answer = has_lease_ended => answer.is_ok_and(|has_ended| has_ended),
-            () = self.tasks.cancelled().cancelled_owned() => {
-                return Err(Status::unavailable("this manager does not lead any more"));
-            }
-        };
-        if has_lease_ended {
-            return Ok(());
-        }
-        Err(Status::already_exists(format!(
-            "node {} was at {last_address}, and its agent there may still hold a lease: this agent, at {}, is admitted after \
-             that lease, unless the other one responds",
-            hello.node, hello.address
-        )))
+async fn refuse_possible_copy(active: &LeaderSessions, hello: &Hello) -> Result<(), Status> {
+    if !hello.may_be_copy {
+        return Ok(());
     }
+    let last_address = {
+        let state = active.group.view().read();
+        let managers: Vec<String> = state.managers().map(|manager| manager.address.clone()).collect();
+        // Every machine has the same loopback addresses.
+        let is_ambiguous = is_unreachable(&hello.address, &managers);
+        let node = state.node(hello.node).filter(|node| node.state != NodeState::Down);
+        node.filter(|node| node.address != hello.address || is_ambiguous).map(|node| node.address.clone())
+    };
+    let Some(last_address) = last_address else { return Ok(()) };
+    let (reply, has_lease_ended) = oneshot::channel();
+    active.lease_queries.lock().push(LeaseQuery { node: hello.node, reply });
+    let has_lease_ended = tokio::select! {
+        answer = has_lease_ended => answer.is_ok_and(|has_ended| has_ended),
+        () = active.tasks.cancelled().cancelled_owned() => {
+            return Err(Status::unavailable("this manager does not lead any more"));
+        }
+    };
+    if has_lease_ended {
+        return Ok(());
+    }
+    Err(Status::already_exists(format!(
+        "node {} was at {last_address}, and its agent there may still hold a lease: this agent, at {}, is admitted after \
+         that lease, unless the other one responds",
+        hello.node, hello.address
+    )))
 }

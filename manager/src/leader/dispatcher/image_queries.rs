@@ -68,43 +68,40 @@ impl ImageQueries {
     }
 }
 
-impl LeaderSessions {
-    /// Asks one worker, preferably one that has the image.
-    pub(super) async fn resolve_image(&self, image: &str) -> Result<v1::ResolveImageReply, Status> {
-        let unresolved = |problem: String| v1::ResolveImageReply { digest: String::new(), problem };
-        let Some(session) = self.worker_for(image) else {
-            return Ok(unresolved("no worker with Docker is connected".into()));
-        };
-        let (query, answer) = self.image_queries.begin(session.node)?;
-        let message = v1::ImageQuery { id: query.id, image: image.to_owned() };
-        let message = self.message(manager_message::Message::Image(message));
-        let asked = async {
-            session.to_worker.send(Ok(message)).await.ok()?;
-            answer.await.ok()
-        };
-        Ok(match tokio::time::timeout(ANSWER_TIMEOUT, asked).await {
-            Ok(Some(answer)) if is_digest(&answer.digest) => {
-                v1::ResolveImageReply { digest: answer.digest, problem: String::new() }
-            }
-            Ok(Some(answer)) if answer.error.is_empty() => unresolved("the registry returned no valid digest".into()),
-            Ok(Some(answer)) => unresolved(answer.error),
-            Ok(None) => unresolved("the worker that was asked has disconnected".into()),
-            Err(_) => unresolved(format!("the worker did not answer within {} s", ANSWER_TIMEOUT.as_secs())),
-        })
-    }
+/// Asks one worker, preferably one that has the image.
+pub(super) async fn resolve_image(active: &LeaderSessions, image: &str) -> Result<v1::ResolveImageReply, Status> {
+    let unresolved = |problem: String| v1::ResolveImageReply { digest: String::new(), problem };
+    let Some(session) = worker_for(active, image) else {
+        return Ok(unresolved("no worker with Docker is connected".into()));
+    };
+    let (query, answer) = active.image_queries.begin(session.node)?;
+    let message = v1::ImageQuery { id: query.id, image: image.to_owned() };
+    let message = active.message(manager_message::Message::Image(message));
+    let asked = async {
+        session.to_worker.send(Ok(message)).await.ok()?;
+        answer.await.ok()
+    };
+    Ok(match tokio::time::timeout(ANSWER_TIMEOUT, asked).await {
+        Ok(Some(answer)) if is_digest(&answer.digest) => {
+            v1::ResolveImageReply { digest: answer.digest, problem: String::new() }
+        }
+        Ok(Some(answer)) if answer.error.is_empty() => unresolved("the registry returned no valid digest".into()),
+        Ok(Some(answer)) => unresolved(answer.error),
+        Ok(None) => unresolved("the worker that was asked has disconnected".into()),
+        Err(_) => unresolved(format!("the worker did not answer within {} s", ANSWER_TIMEOUT.as_secs())),
+    })
+}
 
-    fn worker_for(&self, image: &str) -> Option<Arc<SessionHandle>> {
-        let (image, sessions) = (canonical_reference(image), self.sessions());
-        let state = self.group.view().read();
-        let usable = sessions.into_iter().filter_map(|session| {
-            let inventory = &state.node(session.node)?.inventory;
-            let has_docker =
-                inventory.drivers.contains(&Driver::Docker) && !inventory.conditions.contains(RUNTIME_DOWN);
-            let has_image = inventory.images.iter().any(|other| other.reference == image);
-            (session.answers_image_queries && has_docker).then_some((has_image, session))
-        });
-        usable.max_by_key(|(has_image, _)| *has_image).map(|(_, session)| session)
-    }
+fn worker_for(active: &LeaderSessions, image: &str) -> Option<Arc<SessionHandle>> {
+    let (image, sessions) = (canonical_reference(image), active.sessions());
+    let state = active.group.view().read();
+    let usable = sessions.into_iter().filter_map(|session| {
+        let inventory = &state.node(session.node)?.inventory;
+        let has_docker = inventory.drivers.contains(&Driver::Docker) && !inventory.conditions.contains(RUNTIME_DOWN);
+        let has_image = inventory.images.iter().any(|other| other.reference == image);
+        (session.answers_image_queries && has_docker).then_some((has_image, session))
+    });
+    usable.max_by_key(|(has_image, _)| *has_image).map(|(_, session)| session)
 }
 
 #[cfg(test)]

@@ -103,7 +103,7 @@ pub(super) async fn run(active: Arc<LeaderSessions>, mut prober: Prober) {
         let answers = nodes.into_iter().map(|node| {
             let (active, results) = (&active, &prober.results);
             async move {
-                let is_reached = active.is_reachable_from_others(node, started_ms).await;
+                let is_reached = is_reachable_from_others(active, node, started_ms).await;
                 let _ = results.send(ProbeResult { node, started_ms, is_reached }).await;
             }
         });
@@ -113,53 +113,51 @@ pub(super) async fn run(active: Arc<LeaderSessions>, mut prober: Prober) {
     }
 }
 
-impl LeaderSessions {
-    async fn is_reachable_from_others(&self, node: NodeId, seed: u64) -> bool {
-        let (address, mut helpers) = self.probing_workers(node, seed);
-        if address.is_empty() {
-            return false;
-        }
-        let managers = self.group.members().into_iter().filter(|member| member.id != self.group.id());
-        helpers.extend(managers.map(|member| {
-            // A manager that has never answered is probably gone, and must not delay the result.
-            let round_trip = Duration::from_micros(self.group.link_stats(member.id).round_trip_us);
-            Helper { role: Role::Manager, address: member.address, timeout: probe_timeout(round_trip) }
-        }));
-        let request = v1::PingForRequest { node_id: node.to_string(), address };
-        let mut asked: FuturesUnordered<_> =
-            helpers.into_iter().map(|helper| self.probe_through(helper, request.clone()).boxed()).collect();
-        while let Some(reached) = asked.next().await {
-            if reached {
-                return true;
-            }
-        }
-        false
+async fn is_reachable_from_others(active: &LeaderSessions, node: NodeId, seed: u64) -> bool {
+    let (address, mut helpers) = probing_workers(active, node, seed);
+    if address.is_empty() {
+        return false;
     }
-
-    /// The address of the node's agent, and the workers that are asked to ping it: a different two each time.
-    fn probing_workers(&self, node: NodeId, seed: u64) -> (String, Vec<Helper>) {
-        let state = self.group.view().read();
-        let address = state.node(node).map(|row| row.inventory.agent_address.clone()).unwrap_or_default();
-        let mut workers: Vec<_> = state
-            .nodes()
-            .filter(|other| other.id != node && other.state == NodeState::Ready)
-            .filter(|other| !other.inventory.agent_address.is_empty())
-            .map(|other| (mix(other.id.bits() ^ seed), other.inventory.agent_address.clone()))
-            .collect();
-        workers.sort_unstable();
-        let timeout = probe_timeout(MAX_ROUND_TRIP);
-        let helper = |(_, address)| Helper { role: Role::Worker, address, timeout };
-        (address, workers.into_iter().take(PROBING_WORKERS).map(helper).collect())
-    }
-
-    async fn probe_through(&self, helper: Helper, request: v1::PingForRequest) -> bool {
-        let Ok(mut client) = self.group.peers().presence(helper.role, &helper.address) else {
-            return false;
-        };
-        match tokio::time::timeout(helper.timeout, client.ping_for(request)).await {
-            Ok(Ok(reply)) => reply.into_inner().reached,
-            Ok(Err(_)) | Err(_) => false,
+    let managers = active.group.members().into_iter().filter(|member| member.id != active.group.id());
+    helpers.extend(managers.map(|member| {
+        // A manager that has never answered is probably gone, and must not delay the result.
+        let round_trip = Duration::from_micros(active.group.link_stats(member.id).round_trip_us);
+        Helper { role: Role::Manager, address: member.address, timeout: probe_timeout(round_trip) }
+    }));
+    let request = v1::PingForRequest { node_id: node.to_string(), address };
+    let mut asked: FuturesUnordered<_> =
+        helpers.into_iter().map(|helper| probe_through(active, helper, request.clone()).boxed()).collect();
+    while let Some(reached) = asked.next().await {
+        if reached {
+            return true;
         }
+    }
+    false
+}
+
+/// The address of the node's agent, and the workers that are asked to ping it: a different two each time.
+fn probing_workers(active: &LeaderSessions, node: NodeId, seed: u64) -> (String, Vec<Helper>) {
+    let state = active.group.view().read();
+    let address = state.node(node).map(|row| row.inventory.agent_address.clone()).unwrap_or_default();
+    let mut workers: Vec<_> = state
+        .nodes()
+        .filter(|other| other.id != node && other.state == NodeState::Ready)
+        .filter(|other| !other.inventory.agent_address.is_empty())
+        .map(|other| (mix(other.id.bits() ^ seed), other.inventory.agent_address.clone()))
+        .collect();
+    workers.sort_unstable();
+    let timeout = probe_timeout(MAX_ROUND_TRIP);
+    let helper = |(_, address)| Helper { role: Role::Worker, address, timeout };
+    (address, workers.into_iter().take(PROBING_WORKERS).map(helper).collect())
+}
+
+async fn probe_through(active: &LeaderSessions, helper: Helper, request: v1::PingForRequest) -> bool {
+    let Ok(mut client) = active.group.peers().presence(helper.role, &helper.address) else {
+        return false;
+    };
+    match tokio::time::timeout(helper.timeout, client.ping_for(request)).await {
+        Ok(Ok(reply)) => reply.into_inner().reached,
+        Ok(Err(_)) | Err(_) => false,
     }
 }
 

@@ -6,6 +6,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use futures::StreamExt;
 use goat_core::lease::LeaderLeases;
 use goat_core::model::{NodeId, NodeState};
 use goat_core::state::change::ChangeSet;
@@ -21,7 +22,6 @@ use super::LeaderSessions;
 use super::heartbeats::Heartbeat;
 use super::in_flight::InFlightProposals;
 use super::indirect_probe::{ProbeHandle, ProbeResult, ProbeTargets};
-use super::leases::MAX_WAIT_MS;
 use super::proposal_queue::{Proposal, ProposalKey, ProposalOutcome, ProposalResult};
 
 /// If a turn starts later than this, the process was stalled, and each worker gets its full time again.
@@ -31,6 +31,9 @@ const GRANTS_PER_LOCK: usize = 256;
 /// Time for which a probe of a node counts, from its start. Longer than the 2 s until a result plus the next probe, so
 /// that a node that is probed continuously always has a result that counts.
 const PROBE_VALID_MS: u64 = 4_500;
+
+/// Longest wait between two turns.
+pub(super) const MAX_WAIT_MS: u64 = 250;
 
 fn new_leases(active: &LeaderSessions) -> LeaderLeases {
     let state = active.group.view().read();
@@ -152,7 +155,7 @@ impl<'a> LeaseTracker<'a> {
                         let node = heartbeat.entry.node;
                         self.leases.record_grant_confirmed(node, heartbeat.lease_sequence);
                         self.leases.record_grant(node, now_ms);
-                        self.active.send_grant(heartbeat, self.leases.lease_ttl_ms() as u32);
+                        send_grant(self.active, heartbeat, self.leases.lease_ttl_ms() as u32);
                         self.leases.record_grant_sent(node, heartbeat.sequence);
                     }
                     // The worker's silence until then must have no consequences.
@@ -280,23 +283,21 @@ impl<'a> LeaseTracker<'a> {
     }
 }
 
-impl LeaderSessions {
-    /// Reports to the lease tracker that an unknown worker was refused because a silent node has its name.
-    pub(super) fn record_name_claim(&self, worker: NodeId, refusal: &Refusal) {
-        let Refusal::NodeNameTaken { name } = refusal else { return };
-        let state = self.group.view().read();
-        let holder = state.node_by_name(name).filter(|holder| holder.state == NodeState::Disconnected);
-        if let Some(holder) = holder.filter(|_| state.node(worker).is_none()) {
-            self.name_claims.lock().insert(holder.id);
-        }
+/// Reports to the lease tracker that an unknown worker was refused because a silent node has its name.
+pub(super) fn record_name_claim(active: &LeaderSessions, worker: NodeId, refusal: &Refusal) {
+    let Refusal::NodeNameTaken { name } = refusal else { return };
+    let state = active.group.view().read();
+    let holder = state.node_by_name(name).filter(|holder| holder.state == NodeState::Disconnected);
+    if let Some(holder) = holder.filter(|_| state.node(worker).is_none()) {
+        active.name_claims.lock().insert(holder.id);
     }
+}
 
-    /// A grant that does not fit into the queue is dropped, as on a lossy network.
-    fn send_grant(&self, heartbeat: &Heartbeat, ttl_ms: u32) {
-        let grant = v1::LeaseGrant { heartbeat_sequence: heartbeat.sequence, ttl_ms };
-        let _ = heartbeat.entry.to_worker.try_send(Ok(self.message(manager_message::Message::Lease(grant))));
-        self.meters.grants.add(1);
-    }
+/// A grant that does not fit into the queue is dropped, as on a lossy network.
+fn send_grant(active: &LeaderSessions, heartbeat: &Heartbeat, ttl_ms: u32) {
+    let grant = v1::LeaseGrant { heartbeat_sequence: heartbeat.sequence, ttl_ms };
+    let _ = heartbeat.entry.to_worker.try_send(Ok(active.message(manager_message::Message::Lease(grant))));
+    active.meters.grants.add(1);
 }
 
 /// The announced outage, timed by this leader's own clock, from when it began to lead or learned of the freeze. So no

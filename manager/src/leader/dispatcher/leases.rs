@@ -49,10 +49,9 @@ use super::indirect_probe::{ProbeHandle, ProbeResult};
 use super::lease_tracker::LeaseTracker;
 use super::proposal_queue::ProposalResult;
 use crate::inject;
+use crate::raft::confirm;
 use crate::raft::proposer::Error;
 
-/// Longest wait between two turns.
-pub(super) const MAX_WAIT_MS: u64 = 250;
 /// Quorum checks in flight at the same time. A further one begins [`CHECK_INTERVAL_MS`] after the last: on a link with
 /// a round trip of 300 ms a heartbeat then waits for one round trip, not for two.
 const MAX_CHECKS: usize = 4;
@@ -98,7 +97,7 @@ pub(super) async fn run(
             Wakeup::Heartbeats => {
                 checked_at_ms = clock::boot_ms();
                 let (arrived, group) = (active.heartbeats.take(), &active.group);
-                checks.push(Box::pin(async move { (arrived, group.confirm_leadership().await) }));
+                checks.push(Box::pin(async move { (arrived, confirm::confirm_leadership(group).await) }));
             }
             Wakeup::Checked((arrived, Ok(_))) => tracker.grant(&arrived),
             Wakeup::Checked((_, Err(error))) => {

@@ -91,70 +91,74 @@ fn broken() -> Status {
     Status::unavailable("the log stream from the task's worker broke")
 }
 
-impl LeaderSessions {
-    /// Reserves one of the streams that a worker may have open for logs and commands. Each has its own connection, and
-    /// together they must leave room for the worker's other connections.
-    pub(super) fn reserve_stream(&self, node: NodeId) -> Result<Permit, Status> {
-        self.logs.open.take(&node.to_string()).map_err(|limit| exceeded(node, limit))
-    }
+/// Reserves one of the streams that a worker may have open for logs and commands. Each has its own connection, and
+/// together they must leave room for the worker's other connections.
+pub(super) fn reserve_stream(active: &LeaderSessions, node: NodeId) -> Result<Permit, Status> {
+    active.logs.open.take(&node.to_string()).map_err(|limit| exceeded(node, limit))
+}
 
-    pub(super) async fn open_logs(&self, node: NodeId, wanted: v1::LogsWanted) -> Result<LogChunks, Status> {
-        let session = self.session_of(node).ok_or_else(|| {
-            Status::unavailable(
-                "the task's worker is not connected to the leader at present; the output is still on the worker",
-            )
-        })?;
-        let permit = self.reserve_stream(node)?;
-        let (opened, mut replies) = mpsc::channel(1);
-        let id = wanted.stream_id.clone();
-        let waiting = self.logs.waiting.clone();
-        waiting.lock().insert(id.clone(), opened);
-        let _waiting = Waiting { id, waiting };
-        let message = self.message(manager_message::Message::Logs(wanted));
-        let unanswered = || {
-            Status::deadline_exceeded(format!("the task's worker did not answer within {} s", OPEN_TIMEOUT.as_secs()))
-        };
-        let opening = async {
-            session
-                .to_worker
-                .send(Ok(message))
-                .await
-                .map_err(|_| Status::unavailable("the task's worker has disconnected"))?;
-            replies.recv().await.ok_or_else(|| Status::unavailable("the leader is stepping down"))
-        };
-        let reply = tokio::time::timeout(OPEN_TIMEOUT, opening).await.map_err(|_| unanswered())??;
-        let (chunks, output) = mpsc::channel(QUEUE);
-        let end = StreamEnd::new(broken());
-        let sink = Sink { chunks, ending: end.clone() };
-        reply.send(sink).map_err(|_| Status::unavailable("the task's worker has disconnected"))?;
-        Ok(with_permit(ending(output, end), permit))
-    }
+pub(super) async fn open_logs(
+    active: &LeaderSessions,
+    node: NodeId,
+    wanted: v1::LogsWanted,
+) -> Result<LogChunks, Status> {
+    let session = active.session_of(node).ok_or_else(|| {
+        Status::unavailable(
+            "the task's worker is not connected to the leader at present; the output is still on the worker",
+        )
+    })?;
+    let permit = reserve_stream(active, node)?;
+    let (opened, mut replies) = mpsc::channel(1);
+    let id = wanted.stream_id.clone();
+    let waiting = active.logs.waiting.clone();
+    waiting.lock().insert(id.clone(), opened);
+    let _waiting = Waiting { id, waiting };
+    let message = active.message(manager_message::Message::Logs(wanted));
+    let unanswered =
+        || Status::deadline_exceeded(format!("the task's worker did not answer within {} s", OPEN_TIMEOUT.as_secs()));
+    let opening = async {
+        session
+            .to_worker
+            .send(Ok(message))
+            .await
+            .map_err(|_| Status::unavailable("the task's worker has disconnected"))?;
+        replies.recv().await.ok_or_else(|| Status::unavailable("the leader is stepping down"))
+    };
+    let reply = tokio::time::timeout(OPEN_TIMEOUT, opening).await.map_err(|_| unanswered())??;
+    let (chunks, output) = mpsc::channel(QUEUE);
+    let end = StreamEnd::new(broken());
+    let sink = Sink { chunks, ending: end.clone() };
+    reply.send(sink).map_err(|_| Status::unavailable("the task's worker has disconnected"))?;
+    Ok(with_permit(ending(output, end), permit))
+}
 
-    /// Forwards a worker's stream to the client until the stream ends or the client disconnects.
-    pub(super) async fn receive_logs(&self, mut messages: Streaming<v1::PushLogsMessage>) -> Result<(), Status> {
-        let first = tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, messages.message()).await.map_err(|_| {
-            Status::deadline_exceeded(format!(
-                "no first message of a log stream within {} s",
-                FIRST_MESSAGE_TIMEOUT.as_secs()
-            ))
-        })??;
-        let first = first.ok_or_else(|| Status::invalid_argument("the log stream is empty"))?;
-        let opened = self.logs.waiting.lock().get(&first.stream_id).cloned();
-        let opened = opened.ok_or_else(|| Status::not_found("no client waits for this log stream"))?;
-        let (reply, sink) = oneshot::channel();
-        opened.try_send(reply).map_err(|_| Status::not_found("no client waits for this log stream"))?;
-        let sink = sink.await.map_err(|_| Status::cancelled("no client waits for this log stream any more"))?;
-        let ended = self.tasks.cancelled();
-        tokio::select! {
-            outcome = forward(first, messages, &sink) => match &outcome {
-                Ok(()) => sink.ending.complete(),
-                Err(status) => sink.ending.fail(status.clone()),
-            },
-            () = sink.chunks.closed() => {}
-            () = ended.cancelled() => sink.ending.fail(Status::unavailable("the leader is stepping down")),
-        }
-        Ok(())
+/// Forwards a worker's stream to the client until the stream ends or the client disconnects.
+pub(super) async fn receive_logs(
+    active: &LeaderSessions,
+    mut messages: Streaming<v1::PushLogsMessage>,
+) -> Result<(), Status> {
+    let first = tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, messages.message()).await.map_err(|_| {
+        Status::deadline_exceeded(format!(
+            "no first message of a log stream within {} s",
+            FIRST_MESSAGE_TIMEOUT.as_secs()
+        ))
+    })??;
+    let first = first.ok_or_else(|| Status::invalid_argument("the log stream is empty"))?;
+    let opened = active.logs.waiting.lock().get(&first.stream_id).cloned();
+    let opened = opened.ok_or_else(|| Status::not_found("no client waits for this log stream"))?;
+    let (reply, sink) = oneshot::channel();
+    opened.try_send(reply).map_err(|_| Status::not_found("no client waits for this log stream"))?;
+    let sink = sink.await.map_err(|_| Status::cancelled("no client waits for this log stream any more"))?;
+    let ended = active.tasks.cancelled();
+    tokio::select! {
+        outcome = forward(first, messages, &sink) => match &outcome {
+            Ok(()) => sink.ending.complete(),
+            Err(status) => sink.ending.fail(status.clone()),
+        },
+        () = sink.chunks.closed() => {}
+        () = ended.cancelled() => sink.ending.fail(Status::unavailable("the leader is stepping down")),
     }
+    Ok(())
 }
 
 /// Forwards the output until the worker has sent everything.

@@ -11,7 +11,7 @@ use goat_proto::{convert, v1};
 use goat_tls::Caller;
 use tonic::{Request, Status};
 
-use crate::raft::Group;
+use crate::raft::{Group, reads};
 
 /// Maximum number of containers in one request.
 pub const MAX_CONTAINERS: usize = 1_000;
@@ -38,7 +38,7 @@ pub(super) async fn find(
         return Err(Status::resource_exhausted(problem));
     }
     let containers = request.containers.into_iter().map(from_wire).collect::<Result<Vec<_>, Status>>()?;
-    group.linearize().await.map_err(|error| error.into_status(group))?;
+    reads::linearize(group).await.map_err(|error| error.into_status(group))?;
     let (orphans, problems) = {
         let (state, now_ms) = (group.view().read(), group.view().now_ms());
         let (orphans, kept): (Vec<_>, Vec<_>) =

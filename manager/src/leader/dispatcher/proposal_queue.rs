@@ -20,6 +20,7 @@ use tokio::sync::{Notify, mpsc};
 use tracing::debug;
 
 use super::LeaderSessions;
+use crate::raft::reads;
 
 /// Commands in flight at the same time: as many as Raft takes into one batch.
 const MAX_PROPOSALS: usize = 512;
@@ -111,7 +112,7 @@ pub(super) async fn run(active: Arc<LeaderSessions>, results: mpsc::Sender<Propo
     loop {
         tokio::select! {
             (key, proposal) = active.proposals.next(), if proposals.len() < MAX_PROPOSALS => {
-                proposals.push(active.propose_queued(key, proposal));
+                proposals.push(propose_queued(&active, key, proposal));
             }
             Some(result) = proposals.next() => {
                 // The receiver lives as long as this manager leads.
@@ -121,31 +122,29 @@ pub(super) async fn run(active: Arc<LeaderSessions>, results: mpsc::Sender<Propo
     }
 }
 
-impl LeaderSessions {
-    async fn propose_queued(&self, key: ProposalKey, proposal: Proposal) -> ProposalResult {
-        let Proposal { seen_version, state, .. } = proposal;
-        let action = match key {
-            ProposalKey::Node(node) => Action::SetNodeState { node, seen_version, state },
-            ProposalKey::EndFreeze => Action::EndFreeze { seen_version },
-            ProposalKey::FinishRestore => Action::FinishRestore { seen_version },
-        };
-        let outcome = match self.propose(action).await {
-            Ok(applied) => match applied.outcome {
-                Outcome::Done(_) => ProposalOutcome::Done,
-                // The node's row has changed in the meantime; the next deadline checks it again.
-                Outcome::Refused(Refusal::Stale { .. }) => ProposalOutcome::Refused,
-                Outcome::Refused(refusal) => {
-                    debug!(?key, error = %refusal, "a decision of the lease tracker was refused");
-                    ProposalOutcome::Refused
-                }
-            },
-            Err(error) => {
-                debug!(?key, %error, "cannot propose a decision of the lease tracker");
-                ProposalOutcome::Unknown { has_quorum: self.group.local_read_index().await.is_ok() }
+async fn propose_queued(active: &LeaderSessions, key: ProposalKey, proposal: Proposal) -> ProposalResult {
+    let Proposal { seen_version, state, .. } = proposal;
+    let action = match key {
+        ProposalKey::Node(node) => Action::SetNodeState { node, seen_version, state },
+        ProposalKey::EndFreeze => Action::EndFreeze { seen_version },
+        ProposalKey::FinishRestore => Action::FinishRestore { seen_version },
+    };
+    let outcome = match active.propose(action).await {
+        Ok(applied) => match applied.outcome {
+            Outcome::Done(_) => ProposalOutcome::Done,
+            // The node's row has changed in the meantime; the next deadline checks it again.
+            Outcome::Refused(Refusal::Stale { .. }) => ProposalOutcome::Refused,
+            Outcome::Refused(refusal) => {
+                debug!(?key, error = %refusal, "a decision of the lease tracker was refused");
+                ProposalOutcome::Refused
             }
-        };
-        ProposalResult { key, proposal, outcome }
-    }
+        },
+        Err(error) => {
+            debug!(?key, %error, "cannot propose a decision of the lease tracker");
+            ProposalOutcome::Unknown { has_quorum: reads::local_read_index(&active.group).await.is_ok() }
+        }
+    };
+    ProposalResult { key, proposal, outcome }
 }
 
 #[cfg(test)]

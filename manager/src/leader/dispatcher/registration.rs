@@ -13,7 +13,7 @@ use goat_tls::{Caller, Role};
 use tonic::Status;
 use tracing::info;
 
-use super::session::SessionEnd;
+use super::session_handle::SessionEnd;
 use super::{LeaderSessions, limits};
 
 /// With up to this many tasks their containers' ids fit into the command; with more they are left out, and come with
@@ -99,31 +99,33 @@ pub(super) fn check_certificate(caller: Option<&Caller>, hello: &v1::Hello) -> R
     }
 }
 
-impl LeaderSessions {
-    /// Refuses a worker of another cluster, and one that has followed a newer leader.
-    pub(super) fn admit(&self, hello: &Hello) -> Result<(), Status> {
-        let own = self.group.view().read().cluster_id();
-        let own = own.ok_or_else(|| Status::unavailable("the cluster has no id yet"))?;
-        match hello.cluster {
-            Some(other) if other != own => Err(Status::failed_precondition(format!(
-                "this worker belongs to cluster {other}, and this is cluster {own}: give the worker the managers of its \
-                 own cluster, or another data_dir to join this one"
-            ))),
-            _ if hello.term > self.term => Err(Status::unavailable("a newer leader was elected")),
-            _ => Ok(()),
-        }
+/// Refuses a worker of another cluster, and one that has followed a newer leader.
+pub(super) fn admit(active: &LeaderSessions, hello: &Hello) -> Result<(), Status> {
+    let own = active.group.view().read().cluster_id();
+    let own = own.ok_or_else(|| Status::unavailable("the cluster has no id yet"))?;
+    match hello.cluster {
+        Some(other) if other != own => Err(Status::failed_precondition(format!(
+            "this worker belongs to cluster {other}, and this is cluster {own}: give the worker the managers of its \
+             own cluster, or another data_dir to join this one"
+        ))),
+        _ if hello.term > active.term => Err(Status::unavailable("a newer leader was elected")),
+        _ => Ok(()),
     }
+}
 
-    /// Proposes the worker's tasks if the state was restored and cannot know them.
-    pub(super) async fn reconcile_worker(&self, node: NodeId, known_tasks: Vec<KnownTask>) -> Result<(), SessionEnd> {
-        if self.group.view().read().pending_restore().is_none() {
-            return Ok(());
-        }
-        let tasks = known_tasks.len();
-        self.propose_until_decided(node, Action::ReconcileWorker { node, known: known_tasks }).await?;
-        info!(node_id = %node, tasks, "reconciled a worker's tasks with the restored state");
-        Ok(())
+/// Proposes the worker's tasks if the state was restored and cannot know them.
+pub(super) async fn reconcile_worker(
+    active: &LeaderSessions,
+    node: NodeId,
+    known_tasks: Vec<KnownTask>,
+) -> Result<(), SessionEnd> {
+    if active.group.view().read().pending_restore().is_none() {
+        return Ok(());
     }
+    let tasks = known_tasks.len();
+    active.propose_until_decided(node, Action::ReconcileWorker { node, known: known_tasks }).await?;
+    info!(node_id = %node, tasks, "reconciled a worker's tasks with the restored state");
+    Ok(())
 }
 
 /// The status for a worker whose registration was refused.

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
-use goat_proto::v1::{self, worker_message};
+use goat_proto::v1::{self, manager_message, worker_message};
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status, Streaming};
 
@@ -59,4 +59,19 @@ fn with_error_at_break(from_worker: Streaming<v1::PushLogsMessage>) -> impl Stre
     let broken =
         |_| v1::PushLogsMessage { error: "the log stream from the task's worker broke".into(), ..Default::default() };
     from_worker.map(move |message| message.unwrap_or_else(broken))
+}
+
+/// The address of the leader, and those of all managers.
+pub(super) fn redirect(group: &Group) -> v1::ManagerMessage {
+    let leader = group.leader();
+    // Sent even if no leader is known: the term shows that the message is not outdated.
+    let term = group.with_metrics(|metrics| metrics.current_term);
+    v1::ManagerMessage {
+        term,
+        message: Some(manager_message::Message::Redirect(v1::Redirect {
+            // A manager that has just stepped down may still consider itself the leader.
+            leader_address: leader.filter(|leader| !leader.is_self).map(|leader| leader.address).unwrap_or_default(),
+            managers: group.member_addresses(),
+        })),
+    }
 }

@@ -17,51 +17,49 @@ pub(super) async fn run(active: Arc<LeaderSessions>) {
     loop {
         tokio::select! {
             received = changes.recv() => match received {
-                Ok(change) => active.route(&change),
-                Err(RecvError::Lagged(_)) => active.mark_all_changed(),
+                Ok(change) => route(&active, &change),
+                Err(RecvError::Lagged(_)) => mark_all_changed(&active),
                 Err(RecvError::Closed) => return,
             },
             changed = restored.changed() => match changed {
-                Ok(()) => active.mark_all_changed(),
+                Ok(()) => mark_all_changed(&active),
                 Err(_) => return,
             },
         }
     }
 }
 
-impl LeaderSessions {
-    fn mark_all_changed(&self) {
-        for session in self.sessions() {
-            session.mark_all_changed();
+fn mark_all_changed(active: &LeaderSessions) {
+    for session in active.sessions() {
+        session.mark_all_changed();
+    }
+}
+
+fn route(active: &LeaderSessions, change: &ChangeSet) {
+    let mut touched: HashMap<NodeId, Vec<TaskId>> = HashMap::new();
+    for task in &change.tasks {
+        if let Some(node) = task.node {
+            touched.entry(node).or_default().push(task.task);
         }
     }
-
-    fn route(&self, change: &ChangeSet) {
-        let mut touched: HashMap<NodeId, Vec<TaskId>> = HashMap::new();
-        for task in &change.tasks {
+    for node in &change.nodes {
+        if active.group.view().read().is_revoked(node.node)
+            && let Some(session) = active.session_of(node.node)
+        {
+            session.end.cancel();
+        }
+    }
+    if !change.services.is_empty() {
+        let state = active.group.view().read();
+        for task in change.services.iter().flat_map(|service| state.tasks_of_service(*service)) {
             if let Some(node) = task.node {
-                touched.entry(node).or_default().push(task.task);
+                touched.entry(node).or_default().push(task.id);
             }
         }
-        for node in &change.nodes {
-            if self.group.view().read().is_revoked(node.node)
-                && let Some(session) = self.session_of(node.node)
-            {
-                session.end.cancel();
-            }
-        }
-        if !change.services.is_empty() {
-            let state = self.group.view().read();
-            for task in change.services.iter().flat_map(|service| state.tasks_of_service(*service)) {
-                if let Some(node) = task.node {
-                    touched.entry(node).or_default().push(task.id);
-                }
-            }
-        }
-        for (node, tasks) in touched {
-            if let Some(session) = self.session_of(node) {
-                session.mark_changed(tasks);
-            }
+    }
+    for (node, tasks) in touched {
+        if let Some(session) = active.session_of(node) {
+            session.mark_changed(tasks);
         }
     }
 }

@@ -9,9 +9,15 @@
 //! No message of a node's older session takes effect after a newer session has begun: the newer one waits for the older
 //! one's end, and what the older one had proposed by then comes first in the log.
 
+pub(crate) mod inventory;
+pub(crate) mod peer_discovery;
+pub(crate) mod reports;
+
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use goat_core::model::NodeId;
 use goat_core::state::command::{Action, Outcome, TaskReport};
 use goat_proto::v1::{self, manager_message, worker_message};
 use tokio::sync::mpsc;
@@ -21,38 +27,39 @@ use tracing::{info, warn};
 use super::assignment_tracker::AssignmentTracker;
 use super::heartbeats::Heartbeat;
 use super::registration::{self, Hello, refusal_status};
-use super::reports::ReportBatch;
-use super::session_handle::{Agent, PendingChanges, SessionHandle};
-use super::{LeaderSessions, ToWorker, inventory, limits};
+use super::session_handle::{Agent, PendingChanges, SessionEnd, SessionHandle};
+use super::{LeaderSessions, SessionManager, ToWorker, lease_tracker, limits};
+use crate::raft::confirm;
+use crate::raft::machine::wait_for_change;
 use crate::raft::proposer::Error as ProposeError;
+use crate::security::issue::desired_trust_digest;
+use reports::ReportBatch;
 
 /// Batches of reports that wait to be proposed. When the queue is full, no more messages are read, not even heartbeats.
 /// Usually there are at most four.
 const REPORT_QUEUE: usize = 8;
 
-impl LeaderSessions {
-    fn register_session(
-        &self,
-        agent: Agent,
-        to_worker: ToWorker,
-        assignments: ToWorker,
-    ) -> (Arc<SessionHandle>, Arc<tokio::sync::Mutex<()>>) {
-        let node = agent.node;
-        let mut sessions = self.sessions.lock();
-        sessions.last_number += 1;
-        let entry = Arc::new(SessionHandle::new(sessions.last_number, agent, to_worker, assignments));
-        if let Some(older) = sessions.by_node.insert(node, entry.clone()) {
-            older.end.cancel();
-        }
-        (entry, sessions.session_locks.entry(node).or_default().clone())
+fn register_session(
+    active: &LeaderSessions,
+    agent: Agent,
+    to_worker: ToWorker,
+    assignments: ToWorker,
+) -> (Arc<SessionHandle>, Arc<tokio::sync::Mutex<()>>) {
+    let node = agent.node;
+    let mut sessions = active.sessions.lock();
+    sessions.last_number += 1;
+    let entry = Arc::new(SessionHandle::new(sessions.last_number, agent, to_worker, assignments));
+    if let Some(older) = sessions.by_node.insert(node, entry.clone()) {
+        older.end.cancel();
     }
+    (entry, sessions.session_locks.entry(node).or_default().clone())
+}
 
-    fn remove_session(&self, entry: &SessionHandle) {
-        let mut sessions = self.sessions.lock();
-        if sessions.by_node.get(&entry.node).is_some_and(|now| now.number == entry.number) {
-            sessions.by_node.remove(&entry.node);
-            sessions.session_locks.remove(&entry.node);
-        }
+fn remove_session(active: &LeaderSessions, entry: &SessionHandle) {
+    let mut sessions = active.sessions.lock();
+    if sessions.by_node.get(&entry.node).is_some_and(|now| now.number == entry.number) {
+        sessions.by_node.remove(&entry.node);
+        sessions.session_locks.remove(&entry.node);
     }
 }
 
@@ -69,7 +76,7 @@ pub(super) async fn run(
         address: hello.address.clone(),
         answers_image_queries: hello.answers_image_queries,
     };
-    let (entry, session_lock) = active.register_session(agent, to_worker, assignments);
+    let (entry, session_lock) = register_session(&active, agent, to_worker, assignments);
     let name = hello.name.clone();
     let session = Session {
         active: &active,
@@ -82,7 +89,7 @@ pub(super) async fn run(
         end = session.serve(hello, from_worker, session_lock) => end,
         () = entry.end.cancelled() => SessionEnd::Replaced,
     };
-    active.remove_session(&entry);
+    remove_session(&active, &entry);
     match end {
         SessionEnd::Refused(status) => {
             warn!(node_id = %entry.node, name, error = status.message(), "refused a worker");
@@ -92,18 +99,6 @@ pub(super) async fn run(
         SessionEnd::Replaced => {
             info!(node_id = %entry.node, name, "a worker's session was replaced by a newer one, or ended with its node")
         }
-    }
-}
-
-pub(super) enum SessionEnd {
-    Refused(Status),
-    Lost(String),
-    Replaced,
-}
-
-impl From<ProposeError> for SessionEnd {
-    fn from(error: ProposeError) -> Self {
-        Self::Lost(error.to_string())
     }
 }
 
@@ -140,11 +135,11 @@ impl Session<'_> {
         let (batches, queued_batches) = mpsc::channel(REPORT_QUEUE);
         tokio::select! {
             end = self.read(from_worker, batches) => end,
-            end = self.propose_batches(queued_batches) => end,
-            end = self.update_inventory() => end,
+            end = reports::propose_batches(self, queued_batches) => end,
+            end = inventory::update_inventory(self) => end,
             end = self.send_assignments() => end,
-            end = self.send_peer_workers() => end,
-            end = self.send_manager_addresses() => end,
+            end = peer_discovery::send_peer_workers(self) => end,
+            end = peer_discovery::send_manager_addresses(self) => end,
             end = self.send_trust_digest() => end,
         }
     }
@@ -152,7 +147,7 @@ impl Session<'_> {
     /// Confirms to the worker that it has found the leader, once a majority has confirmed that. Otherwise the worker
     /// tries another manager.
     async fn announce_registration(&self) -> Result<(), SessionEnd> {
-        self.active.group.confirm_leadership().await?;
+        confirm::confirm_leadership(&self.active.group).await?;
         self.send(manager_message::Message::Registering(v1::Registering {})).await
     }
 
@@ -173,15 +168,15 @@ impl Session<'_> {
             inventory: hello.inventory,
         };
         if let Outcome::Refused(refusal) = self.active.propose_until_decided(node, register).await?.outcome {
-            self.active.record_name_claim(node, &refusal);
+            lease_tracker::record_name_claim(self.active, node, &refusal);
             return Err(SessionEnd::Refused(refusal_status(&refusal)));
         }
         if !hello.tasks.is_empty() {
             // The worker cannot know which tasks the state has forgotten while it was away, so unknown tasks are not
             // counted here.
-            self.propose_reports(hello.tasks, |counts| counts.rejected_count()).await?;
+            reports::propose_reports(self, hello.tasks, |counts| counts.rejected_count()).await?;
         }
-        self.active.reconcile_worker(node, known_tasks).await?;
+        registration::reconcile_worker(self.active, node, known_tasks).await?;
         let cluster = self.active.group.cluster_id().to_string();
         let policy = &self.active.policy;
         self.send(manager_message::Message::Welcome(v1::Welcome {
@@ -256,7 +251,7 @@ impl Session<'_> {
             let PendingChanges { tasks, all } = std::mem::take(&mut *self.entry.pending.lock());
             let mut batch = {
                 let state = self.active.group.view().read();
-                let trace_links = self.active.group.trace_links();
+                let trace_links = self.active.group.view().trace_links();
                 if all { tracker.full(&state, trace_links) } else { tracker.changes(&state, tasks, trace_links) }
             };
             loop {
@@ -268,6 +263,23 @@ impl Session<'_> {
                 if self.entry.assignments.send(Ok(message)).await.is_err() {
                     return SessionEnd::Lost("the worker closed it".into());
                 }
+            }
+        }
+    }
+
+    /// Sends the worker the desired trust digest now and whenever it changes.
+    pub(super) async fn send_trust_digest(&self) -> SessionEnd {
+        let view = self.active.group.view();
+        let mut changes = view.changes();
+        loop {
+            let security = view.read().security().cloned();
+            if let Some(wanted) = security.and_then(|security| desired_trust_digest(&security).ok())
+                && let Err(end) = self.send(manager_message::Message::Stance(v1::Stance { wanted })).await
+            {
+                return end;
+            }
+            if wait_for_change(&mut changes, |change| change.security).await.is_none() {
+                return SessionEnd::Lost("the state was closed".into());
             }
         }
     }

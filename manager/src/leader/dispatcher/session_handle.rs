@@ -6,8 +6,10 @@ use goat_core::model::{NodeId, TaskId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
+use tonic::Status;
 
 use super::ToWorker;
+use crate::raft::proposer::Error as ProposeError;
 
 /// The agent on the other end of a session, as it describes itself.
 #[derive(Debug, Clone)]
@@ -75,5 +77,17 @@ impl SessionHandle {
     pub fn mark_all_changed(&self) {
         self.pending.lock().all = true;
         self.has_changes.notify_one();
+    }
+}
+
+pub(super) enum SessionEnd {
+    Refused(Status),
+    Lost(String),
+    Replaced,
+}
+
+impl From<ProposeError> for SessionEnd {
+    fn from(error: ProposeError) -> Self {
+        Self::Lost(error.to_string())
     }
 }

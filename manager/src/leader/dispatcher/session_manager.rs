@@ -1,5 +1,6 @@
 //! Access to the leader's sessions for the gRPC services.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use super::heartbeats::PendingHeartbeats;
-use super::image_queries::ImageQueries;
+use super::image_queries::{self, ImageQueries};
 use super::log_budget::LogBudgets;
 use super::proposal_queue::{self, ProposalQueue};
 use super::{LeaderSessions, LogChunks, indirect_probe, leases, logs, router};
@@ -83,7 +84,7 @@ impl SessionManager {
 
     /// Reserves one of the streams that a worker may have open; this manager must lead.
     pub fn reserve_stream(&self, node: NodeId) -> Result<Permit, Status> {
-        self.leading()?.reserve_stream(node)
+        logs::reserve_stream(&*self.leading()?, node)
     }
 
     /// Sends a request to a worker over its session; this manager must lead.
@@ -97,11 +98,17 @@ impl SessionManager {
 
     /// A task's output from its worker; this manager must lead.
     pub async fn logs(&self, node: NodeId, wanted: v1::LogsWanted) -> Result<LogChunks, Status> {
-        self.leading()?.open_logs(node, wanted).await
+        logs::open_logs(&*self.leading()?, node, wanted).await
     }
 
     /// Returns the digest that the tag of an image has in its registry; this manager must lead.
     pub async fn resolve_image(&self, image: &str) -> Result<v1::ResolveImageReply, Status> {
-        self.leading()?.resolve_image(image).await
+        image_queries::resolve_image(&*self.leading()?, image).await
+    }
+
+    /// The trust digest that each worker last reported; empty if this manager does not lead.
+    pub fn trust_digests(&self) -> HashMap<NodeId, String> {
+        let Some(active) = self.active() else { return HashMap::new() };
+        active.sessions().into_iter().map(|entry| (entry.node, entry.stance.lock().clone())).collect()
     }
 }

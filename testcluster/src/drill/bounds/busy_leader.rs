@@ -9,7 +9,8 @@ use tokio::time::Instant;
 
 use super::{Limits, Period};
 use crate::cluster::launch;
-use crate::drill::context::{DrillContext, Measurements};
+use crate::drill::context::DrillContext;
+use crate::drill::report::Measurements;
 use crate::error::Error;
 use crate::observe::metrics::Page;
 

@@ -18,7 +18,8 @@ use super::{Limits, Memory, Period, incomplete_request};
 use crate::client::Client;
 use crate::cluster::Options;
 use crate::cluster::layout::Layout;
-use crate::drill::context::{DrillContext, Measurements};
+use crate::drill::context::DrillContext;
+use crate::drill::report::Measurements;
 use crate::error::Error;
 
 const NAME: &str = "w99";

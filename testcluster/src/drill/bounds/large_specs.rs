@@ -9,7 +9,8 @@ use tonic::Code;
 
 use super::{Limits, Period};
 use crate::cluster::layout::Member;
-use crate::drill::context::{DrillContext, Measurements};
+use crate::drill::context::DrillContext;
+use crate::drill::report::Measurements;
 use crate::error::Error;
 
 /// Observation time with a spec that no node satisfies.

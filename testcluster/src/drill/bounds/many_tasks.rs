@@ -8,7 +8,8 @@ use tokio::time::Instant;
 
 use super::large_specs::names_limit;
 use super::{Limits, Period};
-use crate::drill::context::{DrillContext, Measurements};
+use crate::drill::context::DrillContext;
+use crate::drill::report::Measurements;
 use crate::error::Error;
 
 const BEYOND: u32 = 100_000;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::{Limits, Period};
-use crate::drill::context::{DrillContext, Measurements};
+use crate::drill::context::DrillContext;
+use crate::drill::report::Measurements;
 use crate::error::Error;
 use crate::observe::recorder::Recorder;
 

@@ -7,7 +7,8 @@ use tokio::time::Instant;
 
 use super::{Limits, Period};
 use crate::cluster::network_proxy::shape::Shape;
-use crate::drill::context::{DrillContext, Measurements};
+use crate::drill::context::DrillContext;
+use crate::drill::report::Measurements;
 use crate::drill::topology::OnDisconnect;
 use crate::error::Error;
 

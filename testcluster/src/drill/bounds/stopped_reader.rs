@@ -9,8 +9,9 @@ use tokio::time::Instant;
 
 use super::{Limits, Period};
 use crate::cluster::launch;
-use crate::drill::context::{DrillContext, Measurements};
+use crate::drill::context::DrillContext;
 use crate::drill::probes::TIMEOUT;
+use crate::drill::report::Measurements;
 use crate::error::Error;
 
 /// About the maximum that the process runtime keeps: two files of 10 MiB.

@@ -19,7 +19,8 @@ use super::{Memory, Period, incomplete_request};
 use crate::client::Client;
 use crate::cluster::layout::Layout;
 use crate::drill::bounds;
-use crate::drill::context::{DrillContext, Measurements};
+use crate::drill::context::DrillContext;
+use crate::drill::report::Measurements;
 use crate::error::Error;
 
 const JOIN_METHOD: &str = "/goat.v1.Identity/JoinWorker";

@@ -7,7 +7,8 @@ use tokio::time::Instant;
 
 use super::{Limits, Period, large_specs};
 use crate::cluster::network_proxy::shape::Shape;
-use crate::drill::context::{DrillContext, Measurements};
+use crate::drill::context::DrillContext;
+use crate::drill::report::Measurements;
 use crate::error::Error;
 use crate::observe::recorder::Recorder;
 

@@ -17,6 +17,7 @@ use super::fault::{Fault, LEADER};
 use super::fault_schedule::ScheduledFault;
 use super::network_conditions::NetworkConditions;
 use super::services::Users;
+use super::{fault_actions, manual_actions, membership, stress};
 
 /// Interval of the check for members that have exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -143,28 +144,30 @@ impl Environment<'_> {
 
     async fn inject(&self, nth: usize, fault: &Fault, until: Instant) -> anyhow::Result<()> {
         match fault {
-            Fault::KillManagers(names) => self.kill_managers(names, until).await,
-            Fault::FreezeManager(name) => self.freeze(name, CauseKind::Manager, until).await,
-            Fault::FailFsync(name) => self.fail_fsync(name, until).await,
-            Fault::FillManagerDisk(name) => self.fill_manager_disk(name, until).await,
+            Fault::KillManagers(names) => fault_actions::kill_managers(self, names, until).await,
+            Fault::FreezeManager(name) => fault_actions::freeze(self, name, CauseKind::Manager, until).await,
+            Fault::FailFsync(name) => fault_actions::fail_fsync(self, name, until).await,
+            Fault::FillManagerDisk(name) => fault_actions::fill_manager_disk(self, name, until).await,
             Fault::TransferLeader | Fault::Demote(_) | Fault::Replace(_) | Fault::Resize => {
-                self.change_members(fault).await
+                membership::change_members(self, fault).await
             }
-            Fault::KillAgent(name) => self.kill_agent(name, until).await,
-            Fault::FreezeAgent(name) => self.freeze(name, CauseKind::Agent, until).await,
-            Fault::KillMachine(name) => self.kill_machine(name, until).await,
+            Fault::KillAgent(name) => fault_actions::kill_agent(self, name, until).await,
+            Fault::FreezeAgent(name) => fault_actions::freeze(self, name, CauseKind::Agent, until).await,
+            Fault::KillMachine(name) => fault_actions::kill_machine(self, name, until).await,
             Fault::KillDaemon(name) | Fault::StopDaemon(name) => {
-                self.end_daemon(name, matches!(fault, Fault::StopDaemon(_)), until).await
+                fault_actions::end_daemon(self, name, matches!(fault, Fault::StopDaemon(_)), until).await
             }
-            Fault::FreezeDaemon(name) => self.freeze_daemon(name, until).await,
-            Fault::FillDaemonDisk(name) => self.fill_daemon_disk(name, until).await,
-            Fault::FillAgentDisk(name) => self.fill_agent_disk(name, until).await,
-            Fault::Cut(..) | Fault::Bridge(_) | Fault::Delay(..) => self.disturb_links(nth, fault, until).await,
+            Fault::FreezeDaemon(name) => fault_actions::freeze_daemon(self, name, until).await,
+            Fault::FillDaemonDisk(name) => fault_actions::fill_daemon_disk(self, name, until).await,
+            Fault::FillAgentDisk(name) => fault_actions::fill_agent_disk(self, name, until).await,
+            Fault::Cut(..) | Fault::Bridge(_) | Fault::Delay(..) => {
+                fault_actions::disturb_links(self, nth, fault, until).await
+            }
             Fault::StepClock(name, ms) => self.clocks.step(name, *ms),
-            Fault::FarClock(name, days) => self.set_far_clock(name, *days, until).await,
-            Fault::ManualAction(worker, action) => self.change_container(nth, worker, *action).await,
-            Fault::Stress(stress) => self.apply_stress(nth, *stress, self.hold_until(until)).await,
-            Fault::Drain(name) => self.drain(name, until).await,
+            Fault::FarClock(name, days) => fault_actions::set_far_clock(self, name, *days, until).await,
+            Fault::ManualAction(worker, action) => manual_actions::change_container(self, nth, worker, *action).await,
+            Fault::Stress(stress) => stress::apply_stress(self, nth, *stress, self.hold_until(until)).await,
+            Fault::Drain(name) => fault_actions::drain(self, name, until).await,
             Fault::Scale(_) | Fault::Update | Fault::Recreate => self.users.change(self, fault).await,
         }
     }

@@ -21,193 +21,206 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time limit for making a worker active again.
 const ACTIVATE_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Environment<'_> {
-    pub(super) async fn kill_managers(&self, names: &[String], until: Instant) -> anyhow::Result<()> {
-        let causes: Vec<_> = names.iter().map(|name| self.causes.begin(CauseKind::Manager, name)).collect();
-        for name in names {
-            if let Err(error) = self.cluster.kill(name, false).await {
-                self.record(format!("{name}: {error}"));
+pub(super) async fn kill_managers(env: &Environment<'_>, names: &[String], until: Instant) -> anyhow::Result<()> {
+    let causes: Vec<_> = names.iter().map(|name| env.causes.begin(CauseKind::Manager, name)).collect();
+    for name in names {
+        if let Err(error) = env.cluster.kill(name, false).await {
+            env.record(format!("{name}: {error}"));
+        }
+    }
+    env.hold_until(until).await;
+    for name in names.iter().filter(|name| env.state().members.contains(*name)) {
+        if let Err(error) = env.cluster.start(name).await {
+            env.record(format!("{name}: {error}"));
+        }
+    }
+    causes.into_iter().for_each(|cause| env.causes.end(cause));
+    Ok(())
+}
+
+pub(super) async fn freeze(env: &Environment<'_>, name: &str, kind: CauseKind, until: Instant) -> anyhow::Result<()> {
+    let cause = env.causes.begin(kind, name);
+    env.cluster.freeze(name).await?;
+    env.hold_until(until).await;
+    env.cluster.thaw(name).await?;
+    env.causes.end(cause);
+    Ok(())
+}
+
+pub(super) async fn fail_fsync(env: &Environment<'_>, name: &str, until: Instant) -> anyhow::Result<()> {
+    let status = env.cluster.status().await;
+    let pid = status.iter().find(|member| member.name == name).and_then(|member| member.pid);
+    let cause = env.causes.begin(CauseKind::Disk, name);
+    let mut strace = tracer::attach(pid.with_context(|| format!("{name} is not running"))?).await?;
+    env.hold_until(until).await;
+    tracer::detach(&mut strace).await?;
+    restart_if_exited(env, name).await?;
+    env.causes.end(cause);
+    Ok(())
+}
+
+pub(super) async fn fill_manager_disk(env: &Environment<'_>, name: &str, until: Instant) -> anyhow::Result<()> {
+    let layout = env.cluster.layout();
+    let dir = layout.data_dir(layout.find(name)?);
+    fill_disk(env, &dir, (CauseKind::Disk, name), until).await?;
+    restart_if_exited(env, name).await
+}
+
+pub(super) async fn fill_agent_disk(env: &Environment<'_>, name: &str, until: Instant) -> anyhow::Result<()> {
+    let layout = env.cluster.layout();
+    let dir = layout.data_dir(layout.find(name)?);
+    let cause = env.causes.begin(CauseKind::Disk, name);
+    fill_disk(env, &dir, (CauseKind::Agent, name), until).await?;
+    restart_if_exited(env, name).await?;
+    env.causes.end(cause);
+    Ok(())
+}
+
+pub(super) async fn fill_daemon_disk(env: &Environment<'_>, worker: &str, until: Instant) -> anyhow::Result<()> {
+    let dir = daemons::data_root(env.cluster.layout(), number(worker)?);
+    fill_disk(env, &dir, (CauseKind::DaemonOnly, worker), until).await
+}
+
+async fn fill_disk(
+    env: &Environment<'_>,
+    dir: &Path,
+    (kind, member): (CauseKind, &str),
+    until: Instant,
+) -> anyhow::Result<()> {
+    let cause = env.causes.begin(kind, member);
+    volumes::fill(dir, 0)?;
+    env.hold_until(until).await;
+    volumes::empty(dir)?;
+    env.causes.end(cause);
+    Ok(())
+}
+
+/// Restarts a member that exited because its disk failed. A member may exit then, or keep running.
+async fn restart_if_exited(env: &Environment<'_>, name: &str) -> anyhow::Result<()> {
+    let deadline = Instant::now() + EXIT_TIMEOUT;
+    while Instant::now() < deadline {
+        for member in env.cluster.status().await.into_iter().filter(|member| member.name == name) {
+            if let Condition::Ended(status) = member.condition {
+                env.record(format!("{name} exited by itself ({status}) and is restarted"));
+                env.state().exits.push(UnexpectedExit { name: name.to_owned(), status, at_ms: now_ms() });
+                return Ok(env.cluster.start(name).await?);
             }
         }
-        self.hold_until(until).await;
-        for name in names.iter().filter(|name| self.state().members.contains(*name)) {
-            if let Err(error) = self.cluster.start(name).await {
-                self.record(format!("{name}: {error}"));
-            }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+pub(super) async fn kill_agent(env: &Environment<'_>, name: &str, until: Instant) -> anyhow::Result<()> {
+    let cause = env.causes.begin(CauseKind::Agent, name);
+    env.cluster.kill(name, false).await?;
+    env.hold_until(until).await;
+    env.cluster.start(name).await?;
+    env.causes.end(cause);
+    Ok(())
+}
+
+/// Kills the agent, its watchdog, every container and the daemon, like a power failure of the machine.
+pub(super) async fn kill_machine(env: &Environment<'_>, name: &str, until: Instant) -> anyhow::Result<()> {
+    let daemon = daemon_of(name);
+    let cause = env.causes.begin(CauseKind::Machine, name);
+    let killed = env.cluster.kill(name, true).await;
+    env.cluster.kill(&daemon, false).await?;
+    daemons::power_off(env.cluster.layout(), number(name)?).await;
+    killed?;
+    env.hold_until(until).await;
+    env.cluster.start(&daemon).await?;
+    env.cluster.start(name).await?;
+    env.causes.end(cause);
+    Ok(())
+}
+
+pub(super) async fn end_daemon(
+    env: &Environment<'_>,
+    worker: &str,
+    is_graceful: bool,
+    until: Instant,
+) -> anyhow::Result<()> {
+    let daemon = daemon_of(worker);
+    let kind = if env.is_live_restore { CauseKind::DaemonOnly } else { CauseKind::DaemonAndContainers };
+    let cause = env.causes.begin(kind, worker);
+    let result = match is_graceful {
+        true => env.cluster.stop(&daemon).await,
+        false => env.cluster.kill(&daemon, false).await,
+    };
+    if let Err(error) = result {
+        env.record(format!("{daemon}: {error}"));
+    }
+    env.hold_until(until).await;
+    env.cluster.start(&daemon).await?;
+    // Without live-restore, the daemon ends the remaining containers while it starts.
+    wait_for_daemon(env, worker).await?;
+    env.causes.end(cause);
+    Ok(())
+}
+
+pub(super) async fn freeze_daemon(env: &Environment<'_>, worker: &str, until: Instant) -> anyhow::Result<()> {
+    let daemon = daemon_of(worker);
+    let cause = env.causes.begin(CauseKind::DaemonOnly, worker);
+    env.cluster.freeze(&daemon).await?;
+    env.hold_until(until).await;
+    env.cluster.thaw(&daemon).await?;
+    wait_for_daemon(env, worker).await?;
+    env.causes.end(cause);
+    Ok(())
+}
+
+async fn wait_for_daemon(env: &Environment<'_>, worker: &str) -> anyhow::Result<()> {
+    Ok(daemons::wait_until_ready(env.cluster.layout(), number(worker)?).await?)
+}
+
+pub(super) async fn disturb_links(
+    env: &Environment<'_>,
+    nth: usize,
+    fault: &Fault,
+    until: Instant,
+) -> anyhow::Result<()> {
+    let rules = link_rules(fault);
+    let mut affected: Vec<&String> = rules.iter().flat_map(|((from, to), _)| [from, to]).collect();
+    affected.sort();
+    affected.dedup();
+    let causes: Vec<_> = affected.into_iter().map(|name| env.causes.begin(CauseKind::Links, name)).collect();
+    env.network.change(env.cluster.links(), nth, rules);
+    env.hold_until(until).await;
+    env.network.change(env.cluster.links(), nth, Vec::new());
+    causes.into_iter().for_each(|cause| env.causes.end(cause));
+    Ok(())
+}
+
+/// Sets a machine's clock wrong by several days. In this time, the machine and the others reject each other's
+/// certificates.
+pub(super) async fn set_far_clock(env: &Environment<'_>, name: &str, days: i64, until: Instant) -> anyhow::Result<()> {
+    const DAY_MS: i64 = 24 * 3_600_000;
+    let cause = env.causes.begin(CauseKind::Links, name);
+    env.clocks.step(name, days * DAY_MS)?;
+    env.hold_until(until).await;
+    env.clocks.step(name, 0)?;
+    env.causes.end(cause);
+    Ok(())
+}
+
+pub(super) async fn drain(env: &Environment<'_>, worker: &str, until: Instant) -> anyhow::Result<()> {
+    let cause = env.causes.begin(CauseKind::Drain, worker);
+    if let Err(error) = env.client.set_availability(worker, "drain").await {
+        // Whether the worker is drained is unknown. It is made active again in any case.
+        env.record(format!("the drain of {worker} was not confirmed: {error}"));
+    }
+    env.hold_until(until).await;
+    let deadline = Instant::now() + ACTIVATE_TIMEOUT;
+    loop {
+        match env.client.set_availability(worker, "active").await {
+            Ok(_) => break,
+            Err(error) if Instant::now() >= deadline => return Err(error.into()),
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
-        causes.into_iter().for_each(|cause| self.causes.end(cause));
-        Ok(())
     }
-
-    pub(super) async fn freeze(&self, name: &str, kind: CauseKind, until: Instant) -> anyhow::Result<()> {
-        let cause = self.causes.begin(kind, name);
-        self.cluster.freeze(name).await?;
-        self.hold_until(until).await;
-        self.cluster.thaw(name).await?;
-        self.causes.end(cause);
-        Ok(())
-    }
-
-    pub(super) async fn fail_fsync(&self, name: &str, until: Instant) -> anyhow::Result<()> {
-        let status = self.cluster.status().await;
-        let pid = status.iter().find(|member| member.name == name).and_then(|member| member.pid);
-        let cause = self.causes.begin(CauseKind::Disk, name);
-        let mut strace = tracer::attach(pid.with_context(|| format!("{name} is not running"))?).await?;
-        self.hold_until(until).await;
-        tracer::detach(&mut strace).await?;
-        self.restart_if_exited(name).await?;
-        self.causes.end(cause);
-        Ok(())
-    }
-
-    pub(super) async fn fill_manager_disk(&self, name: &str, until: Instant) -> anyhow::Result<()> {
-        let layout = self.cluster.layout();
-        let dir = layout.data_dir(layout.find(name)?);
-        self.fill_disk(&dir, (CauseKind::Disk, name), until).await?;
-        self.restart_if_exited(name).await
-    }
-
-    pub(super) async fn fill_agent_disk(&self, name: &str, until: Instant) -> anyhow::Result<()> {
-        let layout = self.cluster.layout();
-        let dir = layout.data_dir(layout.find(name)?);
-        let cause = self.causes.begin(CauseKind::Disk, name);
-        self.fill_disk(&dir, (CauseKind::Agent, name), until).await?;
-        self.restart_if_exited(name).await?;
-        self.causes.end(cause);
-        Ok(())
-    }
-
-    pub(super) async fn fill_daemon_disk(&self, worker: &str, until: Instant) -> anyhow::Result<()> {
-        let dir = daemons::data_root(self.cluster.layout(), number(worker)?);
-        self.fill_disk(&dir, (CauseKind::DaemonOnly, worker), until).await
-    }
-
-    async fn fill_disk(&self, dir: &Path, (kind, member): (CauseKind, &str), until: Instant) -> anyhow::Result<()> {
-        let cause = self.causes.begin(kind, member);
-        volumes::fill(dir, 0)?;
-        self.hold_until(until).await;
-        volumes::empty(dir)?;
-        self.causes.end(cause);
-        Ok(())
-    }
-
-    /// Restarts a member that exited because its disk failed. A member may exit then, or keep running.
-    async fn restart_if_exited(&self, name: &str) -> anyhow::Result<()> {
-        let deadline = Instant::now() + EXIT_TIMEOUT;
-        while Instant::now() < deadline {
-            for member in self.cluster.status().await.into_iter().filter(|member| member.name == name) {
-                if let Condition::Ended(status) = member.condition {
-                    self.record(format!("{name} exited by itself ({status}) and is restarted"));
-                    self.state().exits.push(UnexpectedExit { name: name.to_owned(), status, at_ms: now_ms() });
-                    return Ok(self.cluster.start(name).await?);
-                }
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        Ok(())
-    }
-
-    pub(super) async fn kill_agent(&self, name: &str, until: Instant) -> anyhow::Result<()> {
-        let cause = self.causes.begin(CauseKind::Agent, name);
-        self.cluster.kill(name, false).await?;
-        self.hold_until(until).await;
-        self.cluster.start(name).await?;
-        self.causes.end(cause);
-        Ok(())
-    }
-
-    /// Kills the agent, its watchdog, every container and the daemon, like a power failure of the machine.
-    pub(super) async fn kill_machine(&self, name: &str, until: Instant) -> anyhow::Result<()> {
-        let daemon = daemon_of(name);
-        let cause = self.causes.begin(CauseKind::Machine, name);
-        let killed = self.cluster.kill(name, true).await;
-        self.cluster.kill(&daemon, false).await?;
-        daemons::power_off(self.cluster.layout(), number(name)?).await;
-        killed?;
-        self.hold_until(until).await;
-        self.cluster.start(&daemon).await?;
-        self.cluster.start(name).await?;
-        self.causes.end(cause);
-        Ok(())
-    }
-
-    pub(super) async fn end_daemon(&self, worker: &str, is_graceful: bool, until: Instant) -> anyhow::Result<()> {
-        let daemon = daemon_of(worker);
-        let kind = if self.is_live_restore { CauseKind::DaemonOnly } else { CauseKind::DaemonAndContainers };
-        let cause = self.causes.begin(kind, worker);
-        let result = match is_graceful {
-            true => self.cluster.stop(&daemon).await,
-            false => self.cluster.kill(&daemon, false).await,
-        };
-        if let Err(error) = result {
-            self.record(format!("{daemon}: {error}"));
-        }
-        self.hold_until(until).await;
-        self.cluster.start(&daemon).await?;
-        // Without live-restore, the daemon ends the remaining containers while it starts.
-        self.wait_for_daemon(worker).await?;
-        self.causes.end(cause);
-        Ok(())
-    }
-
-    pub(super) async fn freeze_daemon(&self, worker: &str, until: Instant) -> anyhow::Result<()> {
-        let daemon = daemon_of(worker);
-        let cause = self.causes.begin(CauseKind::DaemonOnly, worker);
-        self.cluster.freeze(&daemon).await?;
-        self.hold_until(until).await;
-        self.cluster.thaw(&daemon).await?;
-        self.wait_for_daemon(worker).await?;
-        self.causes.end(cause);
-        Ok(())
-    }
-
-    async fn wait_for_daemon(&self, worker: &str) -> anyhow::Result<()> {
-        Ok(daemons::wait_until_ready(self.cluster.layout(), number(worker)?).await?)
-    }
-
-    pub(super) async fn disturb_links(&self, nth: usize, fault: &Fault, until: Instant) -> anyhow::Result<()> {
-        let rules = link_rules(fault);
-        let mut affected: Vec<&String> = rules.iter().flat_map(|((from, to), _)| [from, to]).collect();
-        affected.sort();
-        affected.dedup();
-        let causes: Vec<_> = affected.into_iter().map(|name| self.causes.begin(CauseKind::Links, name)).collect();
-        self.network.change(self.cluster.links(), nth, rules);
-        self.hold_until(until).await;
-        self.network.change(self.cluster.links(), nth, Vec::new());
-        causes.into_iter().for_each(|cause| self.causes.end(cause));
-        Ok(())
-    }
-
-    /// Sets a machine's clock wrong by several days. In this time, the machine and the others reject each other's
-    /// certificates.
-    pub(super) async fn set_far_clock(&self, name: &str, days: i64, until: Instant) -> anyhow::Result<()> {
-        const DAY_MS: i64 = 24 * 3_600_000;
-        let cause = self.causes.begin(CauseKind::Links, name);
-        self.clocks.step(name, days * DAY_MS)?;
-        self.hold_until(until).await;
-        self.clocks.step(name, 0)?;
-        self.causes.end(cause);
-        Ok(())
-    }
-
-    pub(super) async fn drain(&self, worker: &str, until: Instant) -> anyhow::Result<()> {
-        let cause = self.causes.begin(CauseKind::Drain, worker);
-        if let Err(error) = self.client.set_availability(worker, "drain").await {
-            // Whether the worker is drained is unknown. It is made active again in any case.
-            self.record(format!("the drain of {worker} was not confirmed: {error}"));
-        }
-        self.hold_until(until).await;
-        let deadline = Instant::now() + ACTIVATE_TIMEOUT;
-        loop {
-            match self.client.set_availability(worker, "active").await {
-                Ok(_) => break,
-                Err(error) if Instant::now() >= deadline => return Err(error.into()),
-                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
-            }
-        }
-        self.causes.end(cause);
-        Ok(())
-    }
+    env.causes.end(cause);
+    Ok(())
 }
 
 pub(super) fn link_rules(fault: &Fault) -> LinkRules {

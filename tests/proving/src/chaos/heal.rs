@@ -7,6 +7,7 @@ use goat_testcluster::cluster::{Condition, daemons, volumes};
 use tokio::time::Instant;
 
 use super::environment::Environment;
+use super::{membership, stress};
 
 /// Time limit for restoring the membership.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(60);
@@ -14,86 +15,84 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Minimum number of managers after healing.
 const VOTERS: usize = 3;
 
-impl Environment<'_> {
-    /// Undoes all faults. The cluster has to recover from their consequences by itself.
-    ///
-    /// # Errors
-    /// If a member cannot be started, or the membership is not restored in time.
-    pub async fn heal(&self) -> anyhow::Result<()> {
-        self.cluster.heal()?;
-        self.record_exits(false).await;
-        let layout = self.cluster.layout();
-        for n in 1..=layout.workers {
-            let worker = layout.data_dir(layout.find(&format!("w{n}"))?);
-            for dir in [daemons::data_root(layout, n), worker] {
-                // Usually the disk was not filled.
-                let _ = volumes::empty(&dir);
-            }
+/// Undoes all faults. The cluster has to recover from their consequences by itself.
+///
+/// # Errors
+/// If a member cannot be started, or the membership is not restored in time.
+pub async fn heal(env: &Environment<'_>) -> anyhow::Result<()> {
+    env.cluster.heal()?;
+    env.record_exits(false).await;
+    let layout = env.cluster.layout();
+    for n in 1..=layout.workers {
+        let worker = layout.data_dir(layout.find(&format!("w{n}"))?);
+        for dir in [daemons::data_root(layout, n), worker] {
+            // Usually the disk was not filled.
+            let _ = volumes::empty(&dir);
         }
-        for manager in self.members() {
-            let _ = volumes::empty(&layout.data_dir(layout.find(&manager)?));
-        }
-        for member in self.cluster.status().await {
-            let is_spare = member.name.starts_with('m') && !self.state().members.contains(&member.name);
-            match member.condition {
-                Condition::Frozen => self.cluster.thaw(&member.name).await?,
-                Condition::Stopped | Condition::Ended(_) if !is_spare => self.cluster.start(&member.name).await?,
-                _ => {}
-            }
-        }
-        let deadline = Instant::now() + MEMBERS_TIMEOUT;
-        loop {
-            let Err(why) = self.restore_membership().await else { break };
-            if Instant::now() >= deadline {
-                return Err(why.context("the membership was not restored after everything was healed"));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        self.end_stress().await?;
-        for n in 1..=layout.workers {
-            self.client.set_availability(&format!("w{n}"), "active").await?;
-        }
-        Ok(())
     }
+    for manager in env.members() {
+        let _ = volumes::empty(&layout.data_dir(layout.find(&manager)?));
+    }
+    for member in env.cluster.status().await {
+        let is_spare = member.name.starts_with('m') && !env.state().members.contains(&member.name);
+        match member.condition {
+            Condition::Frozen => env.cluster.thaw(&member.name).await?,
+            Condition::Stopped | Condition::Ended(_) if !is_spare => env.cluster.start(&member.name).await?,
+            _ => {}
+        }
+    }
+    let deadline = Instant::now() + MEMBERS_TIMEOUT;
+    loop {
+        let Err(why) = restore_membership(env).await else { break };
+        if Instant::now() >= deadline {
+            return Err(why.context("the membership was not restored after everything was healed"));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    stress::end_stress(env).await?;
+    for n in 1..=layout.workers {
+        env.client.set_availability(&format!("w{n}"), "active").await?;
+    }
+    Ok(())
+}
 
-    /// Makes one change towards the required membership. An error describes what is still wrong.
-    async fn restore_membership(&self) -> anyhow::Result<()> {
-        let peers = self.client.peers().await?;
-        let status = self.cluster.status().await;
-        let is_running =
-            |name: &str| status.iter().any(|member| member.name == name && member.condition == Condition::Running);
-        for peer in &peers {
-            if peer.standing == "removed" {
-                anyhow::bail!("{} is removed, but still a member", peer.name);
-            }
-            if !is_running(&peer.name) {
-                // The manager was added, but its process was not started, or not started again.
-                if let Err(error) = self.cluster.start(&peer.name).await {
-                    self.record(format!("{}: {error}", peer.name));
-                }
-                anyhow::bail!("{} is a member, but not running", peer.name);
-            }
-            if peer.standing == "learner" {
-                self.client.set_manager(&peer.name, "voter").await?;
-                anyhow::bail!("{} was not a voter", peer.name);
-            }
+/// Makes one change towards the required membership. An error describes what is still wrong.
+async fn restore_membership(env: &Environment<'_>) -> anyhow::Result<()> {
+    let peers = env.client.peers().await?;
+    let status = env.cluster.status().await;
+    let is_running =
+        |name: &str| status.iter().any(|member| member.name == name && member.condition == Condition::Running);
+    for peer in &peers {
+        if peer.standing == "removed" {
+            anyhow::bail!("{} is removed, but still a member", peer.name);
         }
-        let names: std::collections::BTreeSet<String> = peers.iter().map(|peer| peer.name.clone()).collect();
-        for member in status.iter().filter(|member| member.name.starts_with('m') && !names.contains(&member.name)) {
-            if member.condition == Condition::Running {
-                let _ = self.cluster.kill(&member.name, false).await;
+        if !is_running(&peer.name) {
+            // The manager was added, but its process was not started, or not started again.
+            if let Err(error) = env.cluster.start(&peer.name).await {
+                env.record(format!("{}: {error}", peer.name));
             }
+            anyhow::bail!("{} is a member, but not running", peer.name);
         }
-        self.state().members.clone_from(&names);
-        if names.len() < VOTERS {
-            let layout = self.cluster.layout();
-            let spare = (1..=layout.managers).map(|n| format!("m{n}")).find(|name| !names.contains(name));
-            self.add(&spare.context("no spare manager is left")?).await?;
+        if peer.standing == "learner" {
+            env.client.set_manager(&peer.name, "voter").await?;
+            anyhow::bail!("{} was not a voter", peer.name);
         }
-        let votes = |role: &str| role == "leader" || role == "follower";
-        match peers.iter().find(|peer| !votes(&peer.role)) {
-            None => Ok(()),
-            Some(peer) => anyhow::bail!("{} is {}", peer.name, peer.role),
+    }
+    let names: std::collections::BTreeSet<String> = peers.iter().map(|peer| peer.name.clone()).collect();
+    for member in status.iter().filter(|member| member.name.starts_with('m') && !names.contains(&member.name)) {
+        if member.condition == Condition::Running {
+            let _ = env.cluster.kill(&member.name, false).await;
         }
+    }
+    env.state().members.clone_from(&names);
+    if names.len() < VOTERS {
+        let layout = env.cluster.layout();
+        let spare = (1..=layout.managers).map(|n| format!("m{n}")).find(|name| !names.contains(name));
+        membership::add(env, &spare.context("no spare manager is left")?).await?;
+    }
+    let votes = |role: &str| role == "leader" || role == "follower";
+    match peers.iter().find(|peer| !votes(&peer.role)) {
+        None => Ok(()),
+        Some(peer) => anyhow::bail!("{} is {}", peer.name, peer.role),
     }
 }

@@ -13,8 +13,8 @@ use tokio::time::Instant;
 
 use super::environment::Environment;
 use super::recovery_checks::wait_until_healthy;
-use super::stress::Stress;
-use super::{PositiveControl, fault_schedule};
+use super::stress::{self, Stress};
+use super::{PositiveControl, fault_schedule, positive_control};
 
 const QUIET_PERIOD: Duration = Duration::from_secs(5);
 const STRESS_PERIOD: Duration = Duration::from_secs(15);
@@ -59,7 +59,7 @@ impl LivenessChecks<'_> {
         recorder.first_write_after(Instant::now(), FIRST_WRITE_TIMEOUT).await?;
         let control = async {
             match self.control {
-                Some(PositiveControl::FrozenLeader) => self.environment.freeze_leader().await,
+                Some(PositiveControl::FrozenLeader) => positive_control::freeze_leader(self.environment).await,
                 _ => Ok(()),
             }
         };
@@ -82,7 +82,7 @@ impl LivenessChecks<'_> {
         let end = Instant::now() + length;
         let applied = stress.iter().enumerate().map(|(nth, stress)| {
             // The faults of the schedule have low numbers.
-            environment.apply_stress(usize::MAX - nth, *stress, tokio::time::sleep_until(end))
+            stress::apply_stress(environment, usize::MAX - nth, *stress, tokio::time::sleep_until(end))
         });
         let observed = async {
             tokio::time::sleep_until(end).await;

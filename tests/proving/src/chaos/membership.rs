@@ -14,94 +14,92 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-impl Environment<'_> {
-    pub(super) async fn change_members(&self, fault: &Fault) -> anyhow::Result<()> {
-        match fault {
-            Fault::TransferLeader => {
-                // The transfer may be refused for good reasons.
-                match self.client.transfer_leader("").await {
-                    Ok(reply) => self.record(format!("{} is the leader now, term {}", reply.leader, reply.term)),
-                    Err(error) => self.record(format!("the leadership was not transferred: {error}")),
-                }
-                Ok(())
+pub(super) async fn change_members(env: &Environment<'_>, fault: &Fault) -> anyhow::Result<()> {
+    match fault {
+        Fault::TransferLeader => {
+            // The transfer may be refused for good reasons.
+            match env.client.transfer_leader("").await {
+                Ok(reply) => env.record(format!("{} is the leader now, term {}", reply.leader, reply.term)),
+                Err(error) => env.record(format!("the leadership was not transferred: {error}")),
             }
-            Fault::Demote(name) => {
-                self.client.set_manager(name, "learner").await?;
-                let demoted = self.wait_for_role(name, &["learner"]).await;
-                self.client.set_manager(name, "voter").await?;
-                demoted
-            }
-            Fault::Replace(name) => {
-                self.remove(name).await?;
-                self.add(name).await
-            }
-            _ => {
-                let members = self.members();
-                let layout = self.cluster.layout();
-                let spare = (1..=layout.managers).map(|n| format!("m{n}")).find(|name| !members.contains(name));
-                match spare {
-                    Some(name) => self.add(&name).await,
-                    None => self.remove(members.last().context("the cluster has managers")?).await,
-                }
+            Ok(())
+        }
+        Fault::Demote(name) => {
+            env.client.set_manager(name, "learner").await?;
+            let demoted = wait_for_role(env, name, &["learner"]).await;
+            env.client.set_manager(name, "voter").await?;
+            demoted
+        }
+        Fault::Replace(name) => {
+            remove(env, name).await?;
+            add(env, name).await
+        }
+        _ => {
+            let members = env.members();
+            let layout = env.cluster.layout();
+            let spare = (1..=layout.managers).map(|n| format!("m{n}")).find(|name| !members.contains(name));
+            match spare {
+                Some(name) => add(env, &name).await,
+                None => remove(env, members.last().context("the cluster has managers")?).await,
             }
         }
     }
+}
 
-    pub(super) async fn add(&self, name: &str) -> anyhow::Result<()> {
-        // A data directory must not be erased while another manager still relies on it.
-        self.wait_until_removed(name).await?;
-        self.cluster.join(name).await?;
-        self.state().members.insert(name.to_owned());
-        self.wait_for_role(name, &["follower", "leader"]).await?;
-        self.record(format!("{name} has joined"));
-        Ok(())
+pub(super) async fn add(env: &Environment<'_>, name: &str) -> anyhow::Result<()> {
+    // A data directory must not be erased while another manager still relies on it.
+    wait_until_removed(env, name).await?;
+    env.cluster.join(name).await?;
+    env.state().members.insert(name.to_owned());
+    wait_for_role(env, name, &["follower", "leader"]).await?;
+    env.record(format!("{name} has joined"));
+    Ok(())
+}
+
+pub(super) async fn remove(env: &Environment<'_>, name: &str) -> anyhow::Result<()> {
+    let cause = env.causes.begin(CauseKind::Manager, name);
+    env.client.set_manager(name, "removed").await?;
+    wait_until_removed(env, name).await?;
+    env.state().members.remove(name);
+    // The manager may have exited by itself.
+    let _ = env.cluster.kill(name, false).await;
+    env.causes.end(cause);
+    env.record(format!("{name} is removed"));
+    Ok(())
+}
+
+async fn wait_until_removed(env: &Environment<'_>, name: &str) -> anyhow::Result<()> {
+    let deadline = Instant::now() + TIMEOUT;
+    while !is_removed_everywhere(env, name).await? {
+        anyhow::ensure!(Instant::now() < deadline, "some managers still have {name} as a member");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
+    Ok(())
+}
 
-    pub(super) async fn remove(&self, name: &str) -> anyhow::Result<()> {
-        let cause = self.causes.begin(CauseKind::Manager, name);
-        self.client.set_manager(name, "removed").await?;
-        self.wait_until_removed(name).await?;
-        self.state().members.remove(name);
-        // The manager may have exited by itself.
-        let _ = self.cluster.kill(name, false).await;
-        self.causes.end(cause);
-        self.record(format!("{name} is removed"));
-        Ok(())
-    }
-
-    async fn wait_until_removed(&self, name: &str) -> anyhow::Result<()> {
-        let deadline = Instant::now() + TIMEOUT;
-        while !self.is_removed_everywhere(name).await? {
-            anyhow::ensure!(Instant::now() < deadline, "some managers still have {name} as a member");
-            tokio::time::sleep(POLL_INTERVAL).await;
+/// Whether no other manager has it in its configuration. Only then does nobody rely on its disk.
+async fn is_removed_everywhere(env: &Environment<'_>, name: &str) -> anyhow::Result<bool> {
+    let client = env.client.with_limits(RPC_TIMEOUT, RPC_TIMEOUT);
+    for member in env.members().iter().filter(|member| *member != name) {
+        let Ok(peers) = client.peers_of(manager_index(member)?).await else { return Ok(false) };
+        if peers.iter().any(|peer| peer.name == name) {
+            return Ok(false);
         }
-        Ok(())
     }
+    Ok(true)
+}
 
-    /// Whether no other manager has it in its configuration. Only then does nobody rely on its disk.
-    async fn is_removed_everywhere(&self, name: &str) -> anyhow::Result<bool> {
-        let client = self.client.with_limits(RPC_TIMEOUT, RPC_TIMEOUT);
-        for member in self.members().iter().filter(|member| *member != name) {
-            let Ok(peers) = client.peers_of(manager_index(member)?).await else { return Ok(false) };
-            if peers.iter().any(|peer| peer.name == name) {
-                return Ok(false);
-            }
+/// Waits until the leader reports the manager in one of the roles.
+async fn wait_for_role(env: &Environment<'_>, name: &str, roles: &[&str]) -> anyhow::Result<()> {
+    let deadline = Instant::now() + TIMEOUT;
+    let client = env.client.with_limits(RPC_TIMEOUT, RPC_TIMEOUT);
+    loop {
+        let peers = client.peers().await.unwrap_or_default();
+        if peers.iter().any(|peer| peer.name == name && roles.contains(&peer.role.as_str())) {
+            return Ok(());
         }
-        Ok(true)
-    }
-
-    /// Waits until the leader reports the manager in one of the roles.
-    async fn wait_for_role(&self, name: &str, roles: &[&str]) -> anyhow::Result<()> {
-        let deadline = Instant::now() + TIMEOUT;
-        let client = self.client.with_limits(RPC_TIMEOUT, RPC_TIMEOUT);
-        loop {
-            let peers = client.peers().await.unwrap_or_default();
-            if peers.iter().any(|peer| peer.name == name && roles.contains(&peer.role.as_str())) {
-                return Ok(());
-            }
-            anyhow::ensure!(Instant::now() < deadline, "{name} is not yet a {}", roles.join(" or "));
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        anyhow::ensure!(Instant::now() < deadline, "{name} is not yet a {}", roles.join(" or "));
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -74,7 +74,7 @@ pub fn delay_rule(ms: u64) -> LinkRule {
 #[cfg(test)]
 mod tests {
     use goat_testcluster::Layout;
-    use goat_testcluster::cluster::runtime::RuntimeKind;
+    use goat_testcluster::cluster::layout::RuntimeKind;
 
     use super::*;
 

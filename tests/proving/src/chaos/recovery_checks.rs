@@ -15,7 +15,7 @@ use super::fault_schedule::ClusterVariant;
 use super::history_checks::{check_history, read_final_state, read_logs};
 use super::liveness_checks::LivenessChecks;
 use super::services::{CRASHING, ON_DISCONNECT};
-use super::{PositiveControl, Report, replica_state};
+use super::{PositiveControl, Report, heal, replica_state};
 use crate::history::Response;
 use crate::workload::Workload;
 
@@ -115,7 +115,7 @@ async fn wait_for_recovery(
     checks: &Checks,
     violations: &mut Vec<String>,
 ) -> anyhow::Result<()> {
-    environment.heal().await?;
+    heal::heal(environment).await?;
     environment.causes.end_all();
     environment.record("everything is healed");
     let recovered = async {

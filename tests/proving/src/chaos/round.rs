@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use futures::future::{join, join_all};
 use goat_testcluster::cli::supervisor::SupervisedCluster;
 use goat_testcluster::cluster::daemons::DaemonOptions;
-use goat_testcluster::cluster::runtime::RuntimeKind;
+use goat_testcluster::cluster::layout::RuntimeKind;
 use goat_testcluster::cluster::{Options, volumes};
 use goat_testcluster::drill::Checks;
 use goat_testcluster::observe::stall_detector::StallDetector;
@@ -24,7 +24,7 @@ use super::fault_schedule::{self, ClusterMembers, ClusterVariant, ScheduledFault
 use super::network_conditions::NetworkConditions;
 use super::recovery_checks::{RecoveryChecks, wait_until_healthy};
 use super::services::Users;
-use super::{Chaos, Report};
+use super::{Chaos, Report, positive_control};
 use crate::workload::{Workload, WorkloadOptions};
 
 const MANAGERS: u8 = 3;
@@ -138,7 +138,7 @@ impl Chaos {
         let control = async {
             let Some(control) = self.control else { return Ok(()) };
             tokio::time::sleep(self.length.mul_f64(rand::rng().random_range(0.1..0.3))).await;
-            environment.cause_violation(control).await.context("the positive control")
+            positive_control::cause_violation(environment, control).await.context("the positive control")
         };
         let schedule =
             join_all(schedule.iter().enumerate().map(|(nth, scheduled)| environment.run_fault(nth, scheduled)));

@@ -14,9 +14,10 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use goat_proto::v1;
-use goat_testcluster::cluster::runtime::RuntimeKind;
+use goat_testcluster::Client;
+use goat_testcluster::cluster::echo;
+use goat_testcluster::cluster::layout::RuntimeKind;
 use goat_testcluster::drill::OnDisconnect;
-use goat_testcluster::{Client, echo};
 use tokio::time::Instant;
 
 use super::environment::Environment;

@@ -78,112 +78,110 @@ impl fmt::Display for Stress {
     }
 }
 
-impl Environment<'_> {
-    /// Applies stress until `end` is ready. `nth` identifies it among the faults that set link rules.
-    pub(super) async fn apply_stress(
-        &self,
-        nth: usize,
-        stress: Stress,
-        end: impl Future<Output = ()>,
-    ) -> anyhow::Result<()> {
-        match stress {
-            Stress::ManagerLinks(shape) => {
-                self.shape_manager_links(nth, shape, end).await;
-                Ok(())
-            }
-            Stress::SlowDisks(ms) => {
-                self.slow_disks(Duration::from_millis(ms))?;
-                end.await;
-                self.slow_disks(Duration::ZERO)
-            }
-            Stress::LargeService => {
-                self.client.create_service(self.large_spec()).await?;
-                end.await;
-                remove_large_service(&self.client).await
-            }
-            Stress::HostileWorker => {
-                let worker = HostileWorker::join(&self.client, self.cluster.layout()).await?;
-                let attacks = worker.attack();
-                end.await;
-                attacks.stop(STOP_GRACE).await;
-                Ok(HostileWorker::remove(&self.client).await?)
-            }
-            Stress::UnauthenticatedClients => {
-                let leader = self.client.status().await?.leader;
-                let load = send_unauthenticated_requests(&self.client, self.cluster.layout(), &leader).await?;
-                end.await;
-                load.stop().await;
-                Ok(())
-            }
-            Stress::StoppedReaders => {
-                let readers = self.start_readers()?;
-                end.await;
-                readers.stop(STOP_GRACE).await;
-                Ok(())
-            }
+/// Applies stress until `end` is ready. `nth` identifies it among the faults that set link rules.
+pub(super) async fn apply_stress(
+    env: &Environment<'_>,
+    nth: usize,
+    stress: Stress,
+    end: impl Future<Output = ()>,
+) -> anyhow::Result<()> {
+    match stress {
+        Stress::ManagerLinks(shape) => {
+            shape_manager_links(env, nth, shape, end).await;
+            Ok(())
+        }
+        Stress::SlowDisks(ms) => {
+            slow_disks(env, Duration::from_millis(ms))?;
+            end.await;
+            slow_disks(env, Duration::ZERO)
+        }
+        Stress::LargeService => {
+            env.client.create_service(large_spec(env)).await?;
+            end.await;
+            remove_large_service(&env.client).await
+        }
+        Stress::HostileWorker => {
+            let worker = HostileWorker::join(&env.client, env.cluster.layout()).await?;
+            let attacks = worker.attack();
+            end.await;
+            attacks.stop(STOP_GRACE).await;
+            Ok(HostileWorker::remove(&env.client).await?)
+        }
+        Stress::UnauthenticatedClients => {
+            let leader = env.client.status().await?.leader;
+            let load = send_unauthenticated_requests(&env.client, env.cluster.layout(), &leader).await?;
+            end.await;
+            load.stop().await;
+            Ok(())
+        }
+        Stress::StoppedReaders => {
+            let readers = start_readers(env)?;
+            end.await;
+            readers.stop(STOP_GRACE).await;
+            Ok(())
         }
     }
+}
 
-    async fn shape_manager_links(&self, nth: usize, shape: Shape, end: impl Future<Output = ()>) {
-        let managers = self.members();
-        let causes: Vec<_> = managers.iter().map(|name| self.causes.begin(CauseKind::Links, name)).collect();
-        let mut rules = both_ways(&managers, &managers, LinkRule::Shape(shape));
-        rules.retain(|((from, to), _)| from != to);
-        self.network.change(self.cluster.links(), nth, rules);
-        end.await;
-        self.network.change(self.cluster.links(), nth, Vec::new());
-        causes.into_iter().for_each(|cause| self.causes.end(cause));
+async fn shape_manager_links(env: &Environment<'_>, nth: usize, shape: Shape, end: impl Future<Output = ()>) {
+    let managers = env.members();
+    let causes: Vec<_> = managers.iter().map(|name| env.causes.begin(CauseKind::Links, name)).collect();
+    let mut rules = both_ways(&managers, &managers, LinkRule::Shape(shape));
+    rules.retain(|((from, to), _)| from != to);
+    env.network.change(env.cluster.links(), nth, rules);
+    end.await;
+    env.network.change(env.cluster.links(), nth, Vec::new());
+    causes.into_iter().for_each(|cause| env.causes.end(cause));
+}
+
+fn slow_disks(env: &Environment<'_>, delay: Duration) -> anyhow::Result<()> {
+    let layout = env.cluster.layout();
+    for n in 1..=layout.managers {
+        slow_disk::set(layout, Member::Manager(n), delay)?;
     }
+    Ok(())
+}
 
-    fn slow_disks(&self, delay: Duration) -> anyhow::Result<()> {
-        let layout = self.cluster.layout();
-        for n in 1..=layout.managers {
-            slow_disk::set(layout, Member::Manager(n), delay)?;
+fn large_spec(env: &Environment<'_>) -> v1::ServiceSpec {
+    let mut spec = env.users.spec(LARGE, LARGE_REPLICAS);
+    let value = "a".repeat(CONSTRAINT_BYTES);
+    spec.constraints.push(v1::Constraint { label: "x".into(), equal: true, value });
+    spec.env.insert("LARGE".into(), "a".repeat(ENV_BYTES));
+    spec
+}
+
+/// Follows events and a task's output at every manager, without reading the streams.
+fn start_readers(env: &Environment<'_>) -> anyhow::Result<TaskSet> {
+    let layout = env.cluster.layout();
+    let connector = connector(&layout.credentials())?;
+    let readers = TaskSet::new("readers");
+    for address in layout.addresses() {
+        let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
+        let control = v1::control_client::ControlClient::new(connector.channel(&endpoint));
+        for _ in 0..READERS {
+            let mut events = control.clone();
+            readers.spawn("reader", async move {
+                let request = v1::WatchEventsRequest { follow: true, ..Default::default() };
+                let _unread = events.watch_events(request).await;
+                std::future::pending().await
+            });
+            let mut logs = control.clone();
+            readers.spawn("reader", async move {
+                let reference = format!("{STABLE}.1");
+                let request = v1::TaskLogsRequest { reference, follow: true, ..Default::default() };
+                let _unread = logs.task_logs(request).await;
+                std::future::pending().await
+            });
         }
-        Ok(())
     }
+    Ok(readers)
+}
 
-    fn large_spec(&self) -> v1::ServiceSpec {
-        let mut spec = self.users.spec(LARGE, LARGE_REPLICAS);
-        let value = "a".repeat(CONSTRAINT_BYTES);
-        spec.constraints.push(v1::Constraint { label: "x".into(), equal: true, value });
-        spec.env.insert("LARGE".into(), "a".repeat(ENV_BYTES));
-        spec
-    }
-
-    /// Follows events and a task's output at every manager, without reading the streams.
-    fn start_readers(&self) -> anyhow::Result<TaskSet> {
-        let layout = self.cluster.layout();
-        let connector = connector(&layout.credentials())?;
-        let readers = TaskSet::new("readers");
-        for address in layout.addresses() {
-            let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
-            let control = v1::control_client::ControlClient::new(connector.channel(&endpoint));
-            for _ in 0..READERS {
-                let mut events = control.clone();
-                readers.spawn("reader", async move {
-                    let request = v1::WatchEventsRequest { follow: true, ..Default::default() };
-                    let _unread = events.watch_events(request).await;
-                    std::future::pending().await
-                });
-                let mut logs = control.clone();
-                readers.spawn("reader", async move {
-                    let reference = format!("{STABLE}.1");
-                    let request = v1::TaskLogsRequest { reference, follow: true, ..Default::default() };
-                    let _unread = logs.task_logs(request).await;
-                    std::future::pending().await
-                });
-            }
-        }
-        Ok(readers)
-    }
-
-    /// Removes what an interrupted stress may have left.
-    pub(super) async fn end_stress(&self) -> anyhow::Result<()> {
-        self.slow_disks(Duration::ZERO)?;
-        remove_large_service(&self.client).await?;
-        Ok(HostileWorker::remove(&self.client).await?)
-    }
+/// Removes what an interrupted stress may have left.
+pub(super) async fn end_stress(env: &Environment<'_>) -> anyhow::Result<()> {
+    slow_disks(env, Duration::ZERO)?;
+    remove_large_service(&env.client).await?;
+    Ok(HostileWorker::remove(&env.client).await?)
 }
 
 /// Removes the service and waits until its tasks are gone.

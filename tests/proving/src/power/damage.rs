@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use goat_raft_store::{AckedPosition, OfflineStore};
 use goat_testcluster::Cluster;
-use goat_testcluster::cluster::runtime::RuntimeKind;
+use goat_testcluster::cluster::layout::RuntimeKind;
 use goat_testcluster::cluster::{Condition, Options};
 use rand::RngExt;
 use rand::rngs::StdRng;

@@ -17,8 +17,8 @@ use tracing::{info, warn};
 use super::super::adopt;
 use super::super::desired_action::DesiredAction;
 use super::super::plan::StopReason;
-use super::Reconciler;
 use super::tracked::ActorHandle;
+use super::{Reconciler, adoption, outage};
 use crate::runtime::{ObservedState, ObservedTask};
 use crate::task::{Exit, TaskMeta};
 
@@ -29,145 +29,107 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// If it still runs after these attempts, the next listing shows it.
 const MAX_TRIES: u32 = 3;
 
-impl Reconciler {
-    pub(super) fn handle_exit(&mut self, task: TaskId, container_id: Option<&str>, exit: Exit) {
-        let Some(tracked) = self.tracked.get(&task) else { return };
-        let own_id = tracked.record.container_id.as_deref();
-        if container_id.is_none_or(|id| own_id.is_none_or(|own_id| own_id == id)) {
-            tracked.send_exit(exit);
+pub(super) fn handle_exit(reconciler: &mut Reconciler, task: TaskId, container_id: Option<&str>, exit: Exit) {
+    let Some(tracked) = reconciler.tracked.get(&task) else { return };
+    let own_id = tracked.record.container_id.as_deref();
+    if container_id.is_none_or(|id| own_id.is_none_or(|own_id| own_id == id)) {
+        tracked.send_exit(exit);
+    }
+}
+
+pub(super) fn detect_missed_exits(
+    reconciler: &mut Reconciler,
+    driver: Driver,
+    requested_at: Instant,
+    observed: &BTreeMap<TaskId, ObservedTask>,
+) {
+    for (task, tracked) in reconciler.tracked.iter_mut() {
+        let Some(actor) = &mut tracked.actor else { continue };
+        let ran_before = actor.running_since.is_some_and(|since| since < requested_at);
+        if tracked.record.meta.driver != driver || !ran_before || actor.exit.borrow().is_some() {
+            continue;
+        }
+        match observed.get(task).map(|observed| &observed.state) {
+            Some(ObservedState::Running { is_paused, .. }) => {
+                check_pause(actor, &tracked.record.meta, *is_paused, requested_at)
+            }
+            Some(ObservedState::Ended(exit)) => {
+                // If the exit is unknown, the actor looks it up.
+                let exit = exit.clone().unwrap_or_else(Exit::unknown);
+                tracked.send_exit(exit);
+            }
+            Some(ObservedState::Created) | None => tracked.send_exit(container_lost()),
         }
     }
+}
 
-    /// Compares a listing with the tracked tasks, since events may have been missed.
-    pub(super) fn resync(&mut self, driver: Driver, requested_at: Instant, observed: Vec<ObservedTask>) {
-        let ids = self.tracked.iter().map(|(task, tracked)| (*task, tracked.record.container_id.clone())).collect();
-        let (observed, copies) = adopt::separate_copies(observed, &ids);
-        for copy in copies {
-            self.stop_copy(copy.meta, copy.container_id);
-        }
-        self.detect_missed_exits(driver, requested_at, &observed);
-        self.tombstones.expire(requested_at);
-        for (task, stray) in observed {
-            if let Some(tracked) = self.tracked.get(&task)
-                && tracked.ended_at.is_some_and(|ended_at| ended_at < requested_at)
-                && stray.is_running()
-                && !self.is_late_start(&stray, requested_at)
-            {
-                self.stop_restarted(stray.meta, stray.container_id);
-                continue;
-            }
-            let was_removed_since = self.tombstones.was_added_since(task, requested_at);
-            let (is_known, is_late_start) =
-                (self.tracked.contains_key(&task), self.is_late_start(&stray, requested_at));
-            if !is_late_start && (is_known || self.is_assigned(task) || was_removed_since) {
-                continue;
-            }
-            match stray.state {
-                _ if is_late_start => self.remove_stray(stray),
-                ObservedState::Created => self.remove_stray(stray),
-                // The labels say that the task is this node's, but it is not tracked: treat it as an agent does at
-                // startup.
-                _ => {
-                    for adoption in adopt::adopt(Vec::new(), Some(vec![stray])) {
-                        self.adopt_task(adoption);
-                    }
+/// Handles the start of a container that has the task's labels.
+pub(super) fn handle_container_start(reconciler: &mut Reconciler, task: TaskId, container_id: String) {
+    // An unknown container is adopted or removed by the next listing.
+    let Some(tracked) = reconciler.tracked.get(&task) else { return };
+    let meta = tracked.record.meta.clone();
+    if tracked.record.container_id.as_ref().is_some_and(|own_id| *own_id != container_id) {
+        stop_copy(reconciler, meta, container_id);
+    } else if tracked.ended_at.is_some() {
+        stop_restarted(reconciler, meta, container_id);
+    }
+}
+
+pub(super) fn stop_copy(reconciler: &Reconciler, meta: TaskMeta, container_id: String) {
+    stop_container(
+        reconciler,
+        meta,
+        container_id,
+        "stopped a copy of a task's container: its labels mark it as started by GOAT; to run a copy, add --label \
+         io.goat.node= to docker run",
+    );
+}
+
+pub(super) fn stop_restarted(reconciler: &Reconciler, meta: TaskMeta, container_id: String) {
+    stop_container(
+        reconciler,
+        meta,
+        container_id,
+        "stopped the container of an ended task, which was started again outside GOAT (docker start, docker \
+         restart)",
+    );
+}
+
+/// Stops a container; without a grace period if the task is leased, since it may run elsewhere by now.
+fn stop_container(reconciler: &Reconciler, meta: TaskMeta, container_id: String, message: &'static str) {
+    let Some(runtime) = reconciler.deps.runtimes.get(meta.driver).cloned() else { return };
+    let is_leased = meta.on_disconnect.is_leased();
+    let grace = Duration::from_millis(if is_leased { 0 } else { meta.stop_grace_ms });
+    reconciler.deps.tasks.spawn("stop-container", async move {
+        for _ in 0..MAX_TRIES {
+            match runtime.stop_container(&container_id, grace).await {
+                Ok(false) => return,
+                Ok(true) => return warn!(task_id = %meta.task, service = meta.service, container_id, "{message}"),
+                Err(error) => {
+                    warn!(
+                        task_id = %meta.task,
+                        container_id,
+                        %error,
+                        "a container that must not run could not be stopped yet",
+                    );
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                 }
             }
         }
-    }
+    });
+}
 
-    fn detect_missed_exits(
-        &mut self,
-        driver: Driver,
-        requested_at: Instant,
-        observed: &BTreeMap<TaskId, ObservedTask>,
-    ) {
-        for (task, tracked) in self.tracked.iter_mut() {
-            let Some(actor) = &mut tracked.actor else { continue };
-            let ran_before = actor.running_since.is_some_and(|since| since < requested_at);
-            if tracked.record.meta.driver != driver || !ran_before || actor.exit.borrow().is_some() {
-                continue;
-            }
-            match observed.get(task).map(|observed| &observed.state) {
-                Some(ObservedState::Running { is_paused, .. }) => {
-                    check_pause(actor, &tracked.record.meta, *is_paused, requested_at)
-                }
-                Some(ObservedState::Ended(exit)) => {
-                    // If the exit is unknown, the actor looks it up.
-                    let exit = exit.clone().unwrap_or_else(Exit::unknown);
-                    tracked.send_exit(exit);
-                }
-                Some(ObservedState::Created) | None => tracked.send_exit(container_lost()),
-            }
+/// Removes a container that should not run, and in most cases never did.
+pub(super) fn remove_stray(reconciler: &Reconciler, observed: ObservedTask) {
+    let Some(runtime) = reconciler.deps.runtimes.get(observed.meta.driver).cloned() else {
+        return;
+    };
+    info!(task_id = %observed.meta.task, container_id = observed.container_id, "removing a stray container");
+    reconciler.deps.tasks.spawn("remove-stray", async move {
+        if let Err(error) = runtime.remove(&observed.meta).await {
+            warn!(task_id = %observed.meta.task, %error, "a stray container could not be removed yet");
         }
-    }
-
-    /// Handles the start of a container that has the task's labels.
-    pub(super) fn handle_container_start(&mut self, task: TaskId, container_id: String) {
-        // An unknown container is adopted or removed by the next listing.
-        let Some(tracked) = self.tracked.get(&task) else { return };
-        let meta = tracked.record.meta.clone();
-        if tracked.record.container_id.as_ref().is_some_and(|own_id| *own_id != container_id) {
-            self.stop_copy(meta, container_id);
-        } else if tracked.ended_at.is_some() {
-            self.stop_restarted(meta, container_id);
-        }
-    }
-
-    pub(super) fn stop_copy(&self, meta: TaskMeta, container_id: String) {
-        self.stop_container(
-            meta,
-            container_id,
-            "stopped a copy of a task's container: its labels mark it as started by GOAT; to run a copy, add --label \
-             io.goat.node= to docker run",
-        );
-    }
-
-    pub(super) fn stop_restarted(&self, meta: TaskMeta, container_id: String) {
-        self.stop_container(
-            meta,
-            container_id,
-            "stopped the container of an ended task, which was started again outside GOAT (docker start, docker \
-             restart)",
-        );
-    }
-
-    /// Stops a container; without a grace period if the task is leased, since it may run elsewhere by now.
-    fn stop_container(&self, meta: TaskMeta, container_id: String, message: &'static str) {
-        let Some(runtime) = self.deps.runtimes.get(meta.driver).cloned() else { return };
-        let is_leased = meta.on_disconnect.is_leased();
-        let grace = Duration::from_millis(if is_leased { 0 } else { meta.stop_grace_ms });
-        self.deps.tasks.spawn("stop-container", async move {
-            for _ in 0..MAX_TRIES {
-                match runtime.stop_container(&container_id, grace).await {
-                    Ok(false) => return,
-                    Ok(true) => return warn!(task_id = %meta.task, service = meta.service, container_id, "{message}"),
-                    Err(error) => {
-                        warn!(
-                            task_id = %meta.task,
-                            container_id,
-                            %error,
-                            "a container that must not run could not be stopped yet",
-                        );
-                        tokio::time::sleep(RETRY_INTERVAL).await;
-                    }
-                }
-            }
-        });
-    }
-
-    /// Removes a container that should not run, and in most cases never did.
-    pub(super) fn remove_stray(&self, observed: ObservedTask) {
-        let Some(runtime) = self.deps.runtimes.get(observed.meta.driver).cloned() else {
-            return;
-        };
-        info!(task_id = %observed.meta.task, container_id = observed.container_id, "removing a stray container");
-        self.deps.tasks.spawn("remove-stray", async move {
-            if let Err(error) = runtime.remove(&observed.meta).await {
-                warn!(task_id = %observed.meta.task, %error, "a stray container could not be removed yet");
-            }
-        });
-    }
+    });
 }
 
 /// The exit of a task whose container or process does not exist any more.

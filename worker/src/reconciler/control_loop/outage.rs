@@ -17,69 +17,65 @@ use crate::task::Exit;
 #[derive(Debug, Default)]
 pub(super) struct Outages(BTreeMap<Driver, Instant>);
 
-impl Reconciler {
-    pub(super) fn runtime_up(&mut self, driver: Driver) {
-        let outage = self.outages.0.remove(&driver);
-        self.deps.health.send_modify(|health| {
-            health.images_version += 1;
-            health.runtimes_down.remove(&driver);
-        });
-        if let Some(since) = outage {
-            info!(?driver, down_ms = since.elapsed().as_millis() as u64, "the runtime is up again");
-        }
+pub(super) fn runtime_up(reconciler: &mut Reconciler, driver: Driver) {
+    let outage = reconciler.outages.0.remove(&driver);
+    reconciler.deps.health.send_modify(|health| {
+        health.images_version += 1;
+        health.runtimes_down.remove(&driver);
+    });
+    if let Some(since) = outage {
+        info!(?driver, down_ms = since.elapsed().as_millis() as u64, "the runtime is up again");
     }
+}
 
-    /// Called repeatedly until the runtime answers.
-    pub(super) fn runtime_down(&mut self, driver: Driver, problem: &str) {
-        self.deps.health.send_if_modified(|health| health.runtimes_down.insert(driver));
-        let since = *self.outages.0.entry(driver).or_insert_with(|| {
-            warn!(?driver, error = problem, "the runtime is down");
-            Instant::now()
-        });
-        if since.elapsed() >= self.deps.runtime_down_after {
-            self.report_ended_containers(driver);
-        }
+/// Called repeatedly until the runtime answers.
+pub(super) fn runtime_down(reconciler: &mut Reconciler, driver: Driver, problem: &str) {
+    reconciler.deps.health.send_if_modified(|health| health.runtimes_down.insert(driver));
+    let since = *reconciler.outages.0.entry(driver).or_insert_with(|| {
+        warn!(?driver, error = problem, "the runtime is down");
+        Instant::now()
+    });
+    if since.elapsed() >= reconciler.deps.runtime_down_after {
+        report_ended_containers(reconciler, driver);
     }
+}
 
-    /// Reports the exit of tasks that have certainly ended.
-    fn report_ended_containers(&self, driver: Driver) {
-        let Some(runtime) = self.deps.runtimes.get(driver).cloned() else {
-            return;
-        };
-        let live = self.tracked.values().filter(|tracked| tracked.record.meta.driver == driver);
-        let is_waiting = |actor: &&ActorHandle| actor.exit.borrow().is_none();
-        let mut pending: BTreeMap<String, _> = live
-            .filter_map(|tracked| {
-                let actor = tracked.actor.as_ref().filter(is_waiting)?;
-                Some((tracked.record.container_id.clone()?, actor.exit.clone()))
-            })
-            .collect();
-        if pending.is_empty() {
-            return;
-        }
-        self.deps.tasks.spawn("report-ended-containers", async move {
-            for container_id in runtime.certainly_ended(pending.keys().cloned().collect()).await {
-                let Some(exit) = pending.remove(&container_id) else { continue };
-                warn!(container_id, "a container ended while the runtime was down");
-                exit.send_if_modified(|current| {
-                    current.is_none().then(|| *current = Some(unobserved_exit())).is_some()
-                });
-            }
-        });
+/// Reports the exit of tasks that have certainly ended.
+fn report_ended_containers(reconciler: &Reconciler, driver: Driver) {
+    let Some(runtime) = reconciler.deps.runtimes.get(driver).cloned() else {
+        return;
+    };
+    let live = reconciler.tracked.values().filter(|tracked| tracked.record.meta.driver == driver);
+    let is_waiting = |actor: &&ActorHandle| actor.exit.borrow().is_none();
+    let mut pending: BTreeMap<String, _> = live
+        .filter_map(|tracked| {
+            let actor = tracked.actor.as_ref().filter(is_waiting)?;
+            Some((tracked.record.container_id.clone()?, actor.exit.clone()))
+        })
+        .collect();
+    if pending.is_empty() {
+        return;
     }
-
-    /// Whether an ended task has a container that has not ended, because the runtime executed a request late: it
-    /// created the container after the end of the task; or the task failed because its runtime was down, and was then
-    /// started, by the runtime or by somebody else.
-    pub(super) fn is_late_start(&self, observed: &ObservedTask, requested_at: Instant) -> bool {
-        let tracked = self.tracked.get(&observed.meta.task).filter(|tracked| tracked.actor.is_none());
-        let Some(tracked) = tracked else { return false };
-        let was_given_up = tracked.record.reason.as_deref() == Some(FailureReason::RuntimeDown.as_str());
-        match observed.state {
-            ObservedState::Created => was_given_up || tracked.ended_at.is_some_and(|ended_at| ended_at < requested_at),
-            ObservedState::Running { .. } => was_given_up,
-            ObservedState::Ended(_) => false,
+    reconciler.deps.tasks.spawn("report-ended-containers", async move {
+        for container_id in runtime.certainly_ended(pending.keys().cloned().collect()).await {
+            let Some(exit) = pending.remove(&container_id) else { continue };
+            warn!(container_id, "a container ended while the runtime was down");
+            exit.send_if_modified(|current| current.is_none().then(|| *current = Some(unobserved_exit())).is_some());
         }
+    });
+}
+
+/// Whether an ended task has a container that has not ended, because the runtime executed a request late: it
+/// created the container after the end of the task; or the task failed because its runtime was down, and was then
+/// started, by the runtime or by somebody else.
+pub(super) fn is_late_start(reconciler: &Reconciler, observed: &ObservedTask, requested_at: Instant) -> bool {
+    let tracked = reconciler.tracked.get(&observed.meta.task).filter(|tracked| tracked.actor.is_none());
+    let Some(tracked) = tracked else { return false };
+    let was_given_up = tracked.record.reason.as_deref() == Some(FailureReason::RuntimeDown.as_str());
+    match observed.state {
+        ObservedState::Created => was_given_up || tracked.ended_at.is_some_and(|ended_at| ended_at < requested_at),
+        ObservedState::Running { .. } => was_given_up,
+        ObservedState::Ended(_) => false,
     }
 }
 

@@ -9,9 +9,9 @@ use goat_proto::convert::WireEnum;
 use goat_system::clock;
 
 use super::super::{Error, ObservedState, ObservedTask};
+use super::labels::{self, Limits};
 use super::options::{self, non_empty};
-use super::settings::Limits;
-use super::{DockerRuntime, labels};
+use super::{DockerRuntime, daemon_info};
 use crate::task::{Exit, StartRequest, TaskMeta, files};
 
 /// The container's name: readable and unique per task.
@@ -51,14 +51,12 @@ pub(super) fn body(request: &StartRequest, node: NodeId, cpus: Option<u64>) -> C
     }
 }
 
-impl DockerRuntime {
-    /// The number of the daemon's CPUs if the task has a CPU limit, since Docker rejects limits above it.
-    pub(super) async fn daemon_cpus_for(&self, request: &StartRequest) -> Result<Option<u64>, Error> {
-        if request.spec.limits.cpu_millis == 0 {
-            return Ok(None);
-        }
-        Ok(self.daemon_info().await?.cpus)
+/// The number of the daemon's CPUs if the task has a CPU limit, since Docker rejects limits above it.
+pub(super) async fn daemon_cpus_for(runtime: &DockerRuntime, request: &StartRequest) -> Result<Option<u64>, Error> {
+    if request.spec.limits.cpu_millis == 0 {
+        return Ok(None);
     }
+    Ok(daemon_info::daemon_info(runtime).await?.cpus)
 }
 
 fn host_config(request: &StartRequest, cpus: Option<u64>) -> HostConfig {

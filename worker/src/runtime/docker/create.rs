@@ -5,49 +5,47 @@ use bollard::query_parameters as query;
 
 use super::super::{CreateOutcome, Error, ObservedState, ObservedTask, Started};
 use super::error::DockerError;
-use super::{DockerRuntime, container, timeouts};
+use super::{DockerRuntime, container, inspect, timeouts};
 use crate::task::{Exit, StartRequest};
 
-impl DockerRuntime {
-    /// Implements `Runtime::create`.
-    pub(super) async fn create_container(&self, request: &StartRequest) -> Result<CreateOutcome, Error> {
-        let name = container::name(&request.meta);
-        // Try again after removing a container that never ran and blocked the name.
-        for _ in 0..2 {
-            let error = match self.create_named(&name, request).await {
-                Ok(handle) => return Ok(CreateOutcome::Created { handle }),
-                Err(error) => error,
-            };
-            if error.status() != Some(409) {
-                return Err(error.into_create_error());
-            }
-            match self.inspect_by_name(&name).await? {
-                Some(observed) if observed.meta.task != request.meta.task => return Err(error.into_create_error()),
-                Some(ObservedTask { container_id, state: ObservedState::Running { started_at_ms, .. }, .. }) => {
-                    return Ok(CreateOutcome::Running(Started { container_id, started_at_ms }));
-                }
-                Some(ObservedTask { container_id, state: ObservedState::Ended(exit), .. }) => {
-                    return Ok(CreateOutcome::Ended { container_id, exit: exit.unwrap_or_else(Exit::unknown) });
-                }
-                Some(_) => {
-                    self.remove_by_name(&name).await?;
-                }
-                None => {}
-            }
+/// Implements `Runtime::create`.
+pub(super) async fn create_container(runtime: &DockerRuntime, request: &StartRequest) -> Result<CreateOutcome, Error> {
+    let name = container::name(&request.meta);
+    // Try again after removing a container that never ran and blocked the name.
+    for _ in 0..2 {
+        let error = match create_named(runtime, &name, request).await {
+            Ok(handle) => return Ok(CreateOutcome::Created { handle }),
+            Err(error) => error,
+        };
+        if error.status() != Some(409) {
+            return Err(error.into_create_error());
         }
-        Err(Error::Unreachable { problem: format!("the name {name} is still in use") })
+        match inspect::inspect_by_name(runtime, &name).await? {
+            Some(observed) if observed.meta.task != request.meta.task => return Err(error.into_create_error()),
+            Some(ObservedTask { container_id, state: ObservedState::Running { started_at_ms, .. }, .. }) => {
+                return Ok(CreateOutcome::Running(Started { container_id, started_at_ms }));
+            }
+            Some(ObservedTask { container_id, state: ObservedState::Ended(exit), .. }) => {
+                return Ok(CreateOutcome::Ended { container_id, exit: exit.unwrap_or_else(Exit::unknown) });
+            }
+            Some(_) => {
+                runtime.remove_by_name(&name).await?;
+            }
+            None => {}
+        }
     }
+    Err(Error::Unreachable { problem: format!("the name {name} is still in use") })
+}
 
-    async fn create_named(&self, name: &str, request: &StartRequest) -> Result<String, DockerError> {
-        let cpus = self.daemon_cpus_for(request).await.map_err(DockerError::Classified)?;
-        let client = self.client().map_err(DockerError::Classified)?.with_timeout(timeouts::UNLIMITED);
-        let options = query::CreateContainerOptionsBuilder::default().name(name).build();
-        let create = client.create_container(Some(options), container::body(request, self.node, cpus));
-        let created = self.outage.unless_down(timeouts::PATIENCE, create).await.map_err(DockerError::Classified)?;
-        let id = created?.id;
-        self.container_ids.lock().insert(request.meta.task, id.clone());
-        Ok(id)
-    }
+async fn create_named(runtime: &DockerRuntime, name: &str, request: &StartRequest) -> Result<String, DockerError> {
+    let cpus = container::daemon_cpus_for(runtime, request).await.map_err(DockerError::Classified)?;
+    let client = runtime.client().map_err(DockerError::Classified)?.with_timeout(timeouts::UNLIMITED);
+    let options = query::CreateContainerOptionsBuilder::default().name(name).build();
+    let create = client.create_container(Some(options), container::body(request, runtime.node, cpus));
+    let created = runtime.outage.unless_down(timeouts::PATIENCE, create).await.map_err(DockerError::Classified)?;
+    let id = created?.id;
+    runtime.container_ids.lock().insert(request.meta.task, id.clone());
+    Ok(id)
 }
 
 #[cfg(test)]
@@ -80,7 +78,7 @@ mod tests {
             // Closing it now could discard the response.
             stream
         };
-        let (created, _stream) = tokio::join!(runtime.create_container(&request), answer_after_an_hour);
+        let (created, _stream) = tokio::join!(create_container(&runtime, &request), answer_after_an_hour);
         assert_eq!(created, Ok(CreateOutcome::Created { handle: "c".into() }));
     }
 }

@@ -29,16 +29,14 @@ impl DaemonInfo {
     }
 }
 
-impl DockerRuntime {
-    /// Asks the daemon until it has answered once.
-    pub(super) async fn daemon_info(&self) -> Result<DaemonInfo, Error> {
-        let ask = async {
-            let client = self.client()?;
-            let info = with_timeout(timeouts::INSPECT, client.info()).await.map_err(DockerError::into_unreachable)?;
-            Ok::<_, Error>(DaemonInfo::read(&info))
-        };
-        self.daemon_info.get_or_try_init(|| ask).await.copied()
-    }
+/// Asks the daemon until it has answered once.
+pub(super) async fn daemon_info(runtime: &DockerRuntime) -> Result<DaemonInfo, Error> {
+    let ask = async {
+        let client = runtime.client()?;
+        let info = with_timeout(timeouts::INSPECT, client.info()).await.map_err(DockerError::into_unreachable)?;
+        Ok::<_, Error>(DaemonInfo::read(&info))
+    };
+    runtime.daemon_info.get_or_try_init(|| ask).await.copied()
 }
 
 /// Whether containers keep running while the daemon is down. A restarted daemon may have another configuration.

@@ -27,7 +27,8 @@ use tracing::{debug, warn};
 use super::super::{Error, Event, ObservedState, ObservedTask, Runtime};
 use super::container_events::{ContainerAction, ContainerEvent, EventHistory};
 use super::daemon_info::has_live_restore;
-use super::{DockerRuntime, labels};
+use super::unseen_restart::{self, DAEMON_RESTARTED, attribute_to_daemon, runtime_down_failure};
+use super::{DockerRuntime, labels, settings};
 use crate::task::Exit;
 
 const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
@@ -35,7 +36,6 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 const BACKOFF: Backoff = Backoff::new(100, 2_000);
 /// Also request events from this long before the stream was opened. Events may be handled twice.
 const EVENTS_OVERLAP_S: u64 = 2;
-const DAEMON_RESTARTED: &str = "the Docker daemon was restarted without live-restore";
 
 type Events = mpsc::Sender<(Driver, Event)>;
 
@@ -175,7 +175,7 @@ impl Connection<'_> {
                 send_event(self.events, Event::Started { task, container_id }).await
             }
             ContainerAction::Update => {
-                if let Err(error) = self.runtime.restore_settings(&container_id).await {
+                if let Err(error) = settings::restore_settings(self.runtime, &container_id).await {
                     warn!(container_id, %error, "the settings of an updated container could not be checked");
                 }
                 Ok(())
@@ -239,7 +239,7 @@ impl Connection<'_> {
                     if send_event(self.events, Event::Resync { requested_at, observed }).await.is_err() {
                         return ReceiverClosed;
                     }
-                    is_daemon_saved = is_daemon_saved || self.runtime.save_daemon_process().await;
+                    is_daemon_saved = is_daemon_saved || unseen_restart::save_daemon_process(self.runtime).await;
                 }
                 Err(error) => warn!(%error, "containers could not be listed"),
             }
@@ -260,18 +260,6 @@ impl Connection<'_> {
 
 fn stream_end(error: Option<bollard::errors::Error>) -> Option<String> {
     Some(error.map_or_else(|| "the event stream ended".into(), |error| format!("the event stream failed: {error}")))
-}
-
-/// The failure of a task that the daemon stopped.
-fn runtime_down_failure(problem: &str) -> Option<(String, String)> {
-    Some((FailureReason::RuntimeDown.into(), format!("its container was stopped: {problem}")))
-}
-
-pub(super) fn attribute_to_daemon(observed: &mut ObservedTask) {
-    if observed.state == ObservedState::Ended(None) {
-        let failure = runtime_down_failure(DAEMON_RESTARTED);
-        observed.state = ObservedState::Ended(Some(Exit { failure, ..Exit::unknown() }));
-    }
 }
 
 #[cfg(test)]

@@ -14,37 +14,30 @@ use super::timeouts::{self, with_timeout};
 use super::{DockerRuntime, container_processes, labels};
 use crate::persistence::identity;
 
-impl DockerRuntime {
-    /// Implements `Runtime::foreign_containers`.
-    pub(super) async fn list_foreign(&self, cluster: ClusterId) -> Result<Vec<ForeignContainer>, Error> {
-        let filters = HashMap::from([("label", vec![labels::cluster_filter(cluster)])]);
-        let options = query::ListContainersOptionsBuilder::default().filters(&filters).build();
-        let client = self.client()?;
-        let running = with_timeout(timeouts::LIST, client.list_containers(Some(options)))
-            .await
-            .map_err(DockerError::into_unreachable)?;
-        let foreign = running.into_iter().filter_map(|container| {
-            let labels = container.labels?;
-            // A container without a node does not belong to GOAT: `docker run --label io.goat.node=` makes that explicit.
-            let node = labels::read_node(&labels).filter(|node| *node != self.node)?;
-            Some(ForeignContainer {
-                container_id: container.id?,
-                node,
-                meta: labels::read(&labels)?,
-                is_unattended: false,
-            })
-        });
-        let mut foreign: Vec<_> = foreign.collect();
-        if !foreign.is_empty() {
-            let scan = tokio::task::spawn_blocking(|| VisibleProcesses::scan(Path::new("/proc"))).await;
-            let processes = scan.expect("scanning does not panic and is not aborted");
-            foreign.retain(|container| !processes.attended_nodes.contains(&container.node.to_string()));
-            for container in &mut foreign {
-                container.is_unattended = processes.containers.contains(&container.container_id);
-            }
+/// Implements `Runtime::foreign_containers`.
+pub(super) async fn list_foreign(runtime: &DockerRuntime, cluster: ClusterId) -> Result<Vec<ForeignContainer>, Error> {
+    let filters = HashMap::from([("label", vec![labels::cluster_filter(cluster)])]);
+    let options = query::ListContainersOptionsBuilder::default().filters(&filters).build();
+    let client = runtime.client()?;
+    let running = with_timeout(timeouts::LIST, client.list_containers(Some(options)))
+        .await
+        .map_err(DockerError::into_unreachable)?;
+    let foreign = running.into_iter().filter_map(|container| {
+        let labels = container.labels?;
+        // A container without a node does not belong to GOAT: `docker run --label io.goat.node=` makes that explicit.
+        let node = labels::read_node(&labels).filter(|node| *node != runtime.node)?;
+        Some(ForeignContainer { container_id: container.id?, node, meta: labels::read(&labels)?, is_unattended: false })
+    });
+    let mut foreign: Vec<_> = foreign.collect();
+    if !foreign.is_empty() {
+        let scan = tokio::task::spawn_blocking(|| VisibleProcesses::scan(Path::new("/proc"))).await;
+        let processes = scan.expect("scanning does not panic and is not aborted");
+        foreign.retain(|container| !processes.attended_nodes.contains(&container.node.to_string()));
+        for container in &mut foreign {
+            container.is_unattended = processes.containers.contains(&container.container_id);
         }
-        Ok(foreign)
     }
+    Ok(foreign)
 }
 
 /// The nodes and containers that have processes which this worker can see.

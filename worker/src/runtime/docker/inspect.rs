@@ -19,108 +19,106 @@ use tracing::warn;
 use super::super::{Error, ObservedTask};
 use super::error::DockerError;
 use super::timeouts::{self, with_timeout};
-use super::{DockerRuntime, container, labels};
+use super::{DockerRuntime, container, labels, unseen_restart};
 use crate::task::TaskMeta;
 
-impl DockerRuntime {
-    /// The container with this name or id; `None` if there is none, or if it does not belong to a task.
-    pub(super) async fn inspect_by_name(&self, name: &str) -> Result<Option<ObservedTask>, Error> {
-        let client = self.client()?;
-        match with_timeout(timeouts::INSPECT, client.inspect_container(name, None)).await {
-            Ok(response) => Ok(container::from_inspect(response)),
-            Err(error) if error.is_not_found() => Ok(None),
-            Err(error) => Err(error.into_unreachable()),
-        }
+/// The container with this name or id; `None` if there is none, or if it does not belong to a task.
+pub(super) async fn inspect_by_name(runtime: &DockerRuntime, name: &str) -> Result<Option<ObservedTask>, Error> {
+    let client = runtime.client()?;
+    match with_timeout(timeouts::INSPECT, client.inspect_container(name, None)).await {
+        Ok(response) => Ok(container::from_inspect(response)),
+        Err(error) if error.is_not_found() => Ok(None),
+        Err(error) => Err(error.into_unreachable()),
     }
+}
 
-    /// The id of the task's container, or its name if the id is not known.
-    pub(super) fn container_of(&self, meta: &TaskMeta) -> String {
-        self.container_ids.lock().get(&meta.task).cloned().unwrap_or_else(|| container::name(meta))
+/// The id of the task's container, or its name if the id is not known.
+pub(super) fn container_of(runtime: &DockerRuntime, meta: &TaskMeta) -> String {
+    runtime.container_ids.lock().get(&meta.task).cloned().unwrap_or_else(|| container::name(meta))
+}
+
+/// The task's container, also if it was renamed.
+pub(super) async fn find_container(runtime: &DockerRuntime, meta: &TaskMeta) -> Result<Option<ObservedTask>, Error> {
+    let named = inspect_by_name(runtime, &container_of(runtime, meta)).await?;
+    if named.as_ref().is_some_and(|found| found.meta.task == meta.task) {
+        return Ok(named);
     }
-
-    /// The task's container, also if it was renamed.
-    pub(super) async fn find_container(&self, meta: &TaskMeta) -> Result<Option<ObservedTask>, Error> {
-        let named = self.inspect_by_name(&self.container_of(meta)).await?;
-        if named.as_ref().is_some_and(|found| found.meta.task == meta.task) {
-            return Ok(named);
-        }
-        match self.find_renamed(meta).await? {
-            Some(id) => self.inspect_by_name(&id).await,
-            None => Ok(None),
-        }
+    match find_renamed(runtime, meta).await? {
+        Some(id) => inspect_by_name(runtime, &id).await,
+        None => Ok(None),
     }
+}
 
-    /// The id of the task's container, looked up by its labels. Returns the oldest one, since copies (`docker commit`)
-    /// inherit the labels.
-    pub(super) async fn find_renamed(&self, meta: &TaskMeta) -> Result<Option<String>, Error> {
-        let found = self.list_labelled(Some(labels::task_filter(meta.task))).await?;
-        Ok(found.into_iter().next().map(|found| found.container_id))
-    }
+/// The id of the task's container, looked up by its labels. Returns the oldest one, since copies (`docker commit`)
+/// inherit the labels.
+pub(super) async fn find_renamed(runtime: &DockerRuntime, meta: &TaskMeta) -> Result<Option<String>, Error> {
+    let found = list_labelled(runtime, Some(labels::task_filter(meta.task))).await?;
+    Ok(found.into_iter().next().map(|found| found.container_id))
+}
 
-    /// Sends a request about the task's container.
-    pub(super) async fn request_container<T, Fut>(
-        &self,
-        meta: &TaskMeta,
-        request: impl Fn(String) -> Fut + Send + Sync,
-    ) -> Result<T, DockerError>
-    where
-        T: Send,
-        Fut: Future<Output = Result<T, DockerError>> + Send,
-    {
-        match request(self.container_of(meta)).await {
-            Err(error) if error.is_not_found() => {
-                match self.find_renamed(meta).await.map_err(DockerError::Classified)? {
-                    Some(id) => request(id).await,
-                    None => Err(error),
-                }
+/// Sends a request about the task's container.
+pub(super) async fn request_container<T, Fut>(
+    runtime: &DockerRuntime,
+    meta: &TaskMeta,
+    request: impl Fn(String) -> Fut + Send + Sync,
+) -> Result<T, DockerError>
+where
+    T: Send,
+    Fut: Future<Output = Result<T, DockerError>> + Send,
+{
+    match request(container_of(runtime, meta)).await {
+        Err(error) if error.is_not_found() => {
+            match find_renamed(runtime, meta).await.map_err(DockerError::Classified)? {
+                Some(id) => request(id).await,
+                None => Err(error),
             }
-            answer => answer,
         }
+        answer => answer,
     }
+}
 
-    /// This node's containers as the daemon lists them, the oldest first. With `label`, only those that have it.
-    pub(super) async fn list_labelled(&self, label: Option<String>) -> Result<Vec<ObservedTask>, Error> {
-        let mut wanted = vec![labels::node_filter(self.node)];
-        wanted.extend(label);
-        let filters = HashMap::from([("label", wanted)]);
-        let options = query::ListContainersOptionsBuilder::default().all(true).filters(&filters).build();
-        let client = self.client()?;
-        let listed = with_timeout(timeouts::LIST, client.list_containers(Some(options)))
-            .await
-            .map_err(DockerError::into_unreachable)?;
-        // The daemon lists the newest first.
-        Ok(listed.into_iter().rev().filter_map(container::from_summary).collect())
-    }
+/// This node's containers as the daemon lists them, the oldest first. With `label`, only those that have it.
+pub(super) async fn list_labelled(runtime: &DockerRuntime, label: Option<String>) -> Result<Vec<ObservedTask>, Error> {
+    let mut wanted = vec![labels::node_filter(runtime.node)];
+    wanted.extend(label);
+    let filters = HashMap::from([("label", wanted)]);
+    let options = query::ListContainersOptionsBuilder::default().all(true).filters(&filters).build();
+    let client = runtime.client()?;
+    let listed = with_timeout(timeouts::LIST, client.list_containers(Some(options)))
+        .await
+        .map_err(DockerError::into_unreachable)?;
+    // The daemon lists the newest first.
+    Ok(listed.into_iter().rev().filter_map(container::from_summary).collect())
+}
 
-    /// This node's containers in their real state.
-    pub(super) async fn list_verified(&self) -> Result<Vec<ObservedTask>, Error> {
-        let known: BTreeSet<TaskId> = self.container_ids.lock().keys().copied().collect();
-        let listed = self.list_labelled(None).await?;
-        // Not those that were known before: they may have been removed in the meantime.
-        for found in listed.iter().filter(|found| !known.contains(&found.meta.task)) {
-            // Of several containers with the labels of a task, the oldest is its own and is listed first.
-            self.container_ids.lock().entry(found.meta.task).or_insert_with(|| found.container_id.clone());
-        }
-        let suspects = self.outage.visibility.suspects(&listed).await;
-        let mut checked = Vec::with_capacity(listed.len());
-        for found in listed {
-            if !suspects.contains(&found.container_id) {
-                checked.push(found);
-                continue;
-            }
-            let Some(inspected) = self.inspect_by_name(&found.container_id).await? else { continue };
-            if discriminant(&inspected.state) != discriminant(&found.state) {
-                warn!(
-                    task_id = %found.meta.task,
-                    container_id = found.container_id,
-                    listed = ?found.state,
-                    is = ?inspected.state,
-                    "the Docker daemon lists a wrong state of a container: its disk may have been full"
-                );
-            }
-            checked.push(inspected);
-        }
-        self.attribute_unseen_restart(&mut checked).await?;
-        Ok(checked)
+/// This node's containers in their real state.
+pub(super) async fn list_verified(runtime: &DockerRuntime) -> Result<Vec<ObservedTask>, Error> {
+    let known: BTreeSet<TaskId> = runtime.container_ids.lock().keys().copied().collect();
+    let listed = list_labelled(runtime, None).await?;
+    // Not those that were known before: they may have been removed in the meantime.
+    for found in listed.iter().filter(|found| !known.contains(&found.meta.task)) {
+        // Of several containers with the labels of a task, the oldest is its own and is listed first.
+        runtime.container_ids.lock().entry(found.meta.task).or_insert_with(|| found.container_id.clone());
     }
+    let suspects = runtime.outage.visibility.suspects(&listed).await;
+    let mut checked = Vec::with_capacity(listed.len());
+    for found in listed {
+        if !suspects.contains(&found.container_id) {
+            checked.push(found);
+            continue;
+        }
+        let Some(inspected) = inspect_by_name(runtime, &found.container_id).await? else { continue };
+        if discriminant(&inspected.state) != discriminant(&found.state) {
+            warn!(
+                task_id = %found.meta.task,
+                container_id = found.container_id,
+                listed = ?found.state,
+                is = ?inspected.state,
+                "the Docker daemon lists a wrong state of a container: its disk may have been full"
+            );
+        }
+        checked.push(inspected);
+    }
+    unseen_restart::attribute_unseen_restart(runtime, &mut checked).await?;
+    Ok(checked)
 }

@@ -2,10 +2,11 @@
 
 use std::collections::HashMap;
 
+use bollard::models::{ContainerUpdateBody, HostConfig};
 use goat_core::model::{ClusterId, Driver, NodeId, OnDisconnect, TaskId};
 use goat_proto::convert::{self, WireEnum};
+use serde::{Deserialize, Serialize};
 
-use super::settings::Limits;
 use crate::task::{StartRequest, TaskMeta};
 
 const PREFIX: &str = "io.goat.";
@@ -103,6 +104,35 @@ pub(super) fn read_node(labels: &HashMap<String, String>) -> Option<NodeId> {
 /// Only the task's id, as an event's attributes contain it.
 pub(super) fn read_task(labels: &HashMap<String, String>) -> Option<goat_core::model::TaskId> {
     labels.get(TASK)?.parse().ok()
+}
+
+/// The limits of a container; `None` is no limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Limits {
+    memory_bytes: Option<i64>,
+    nano_cpus: Option<i64>,
+    pids: Option<i64>,
+}
+
+impl Limits {
+    pub(super) fn of(config: &HostConfig) -> Self {
+        let limit = |value: Option<i64>| value.filter(|value| *value != 0);
+        Self { memory_bytes: limit(config.memory), nano_cpus: limit(config.nano_cpus), pids: limit(config.pids_limit) }
+    }
+
+    /// The change that restores these limits; it is empty if the container still has them.
+    pub(super) fn restored_from(self, current: Self) -> ContainerUpdateBody {
+        // If the kernel does not support a limit, Docker discards it each time.
+        let changed = |own: Option<i64>, current: Option<i64>| own.filter(|_| current.is_some() && own != current);
+        let memory = changed(self.memory_bytes, current.memory_bytes);
+        ContainerUpdateBody {
+            memory,
+            memory_swap: memory,
+            nano_cpus: changed(self.nano_cpus, current.nano_cpus),
+            pids_limit: changed(self.pids, current.pids),
+            ..ContainerUpdateBody::default()
+        }
+    }
 }
 
 #[cfg(test)]

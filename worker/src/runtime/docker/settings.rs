@@ -10,40 +10,10 @@ use tracing::warn;
 
 use super::super::Error;
 use super::error::DockerError;
+use super::fence::{self, NO_RESTARTS};
+use super::labels::{self, Limits};
 use super::timeouts::{self, with_timeout};
-use super::{DockerRuntime, labels};
-
-pub(super) const NO_RESTARTS: RestartPolicy =
-    RestartPolicy { name: Some(RestartPolicyNameEnum::NO), maximum_retry_count: None };
-
-/// The limits of a container; `None` is no limit.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Limits {
-    memory_bytes: Option<i64>,
-    nano_cpus: Option<i64>,
-    pids: Option<i64>,
-}
-
-impl Limits {
-    pub(super) fn of(config: &HostConfig) -> Self {
-        let limit = |value: Option<i64>| value.filter(|value| *value != 0);
-        Self { memory_bytes: limit(config.memory), nano_cpus: limit(config.nano_cpus), pids: limit(config.pids_limit) }
-    }
-
-    /// The change that restores these limits; it is empty if the container still has them.
-    fn restored_from(self, current: Self) -> ContainerUpdateBody {
-        // If the kernel does not support a limit, Docker discards it each time.
-        let changed = |own: Option<i64>, current: Option<i64>| own.filter(|_| current.is_some() && own != current);
-        let memory = changed(self.memory_bytes, current.memory_bytes);
-        ContainerUpdateBody {
-            memory,
-            memory_swap: memory,
-            nano_cpus: changed(self.nano_cpus, current.nano_cpus),
-            pids_limit: changed(self.pids, current.pids),
-            ..ContainerUpdateBody::default()
-        }
-    }
-}
+use super::{DockerRuntime, inspect};
 
 /// The change that restores the container's settings.
 fn restored(inspected: &ContainerInspectResponse) -> ContainerUpdateBody {
@@ -61,39 +31,37 @@ fn restored(inspected: &ContainerInspectResponse) -> ContainerUpdateBody {
     }
 }
 
-impl DockerRuntime {
-    /// Restores the settings of an updated container.
-    pub(super) async fn restore_settings(&self, id: &str) -> Result<(), Error> {
-        let client = self.client()?;
-        let inspected = match with_timeout(timeouts::INSPECT, client.inspect_container(id, None)).await {
-            Ok(inspected) => inspected,
-            Err(error) if error.is_not_found() => return Ok(()),
-            Err(error) => return Err(error.into_unreachable()),
-        };
-        let change = restored(&inspected);
-        if change == ContainerUpdateBody::default() {
-            return Ok(());
+/// Restores the settings of an updated container.
+pub(super) async fn restore_settings(runtime: &DockerRuntime, id: &str) -> Result<(), Error> {
+    let client = runtime.client()?;
+    let inspected = match with_timeout(timeouts::INSPECT, client.inspect_container(id, None)).await {
+        Ok(inspected) => inspected,
+        Err(error) if error.is_not_found() => return Ok(()),
+        Err(error) => return Err(error.into_unreachable()),
+    };
+    let change = restored(&inspected);
+    if change == ContainerUpdateBody::default() {
+        return Ok(());
+    }
+    let (limits, policy) = (inspected.host_config.as_ref().map(Limits::of), &change.restart_policy);
+    warn!(
+        container_id = id,
+        changed_limits = ?limits,
+        resets_restart_policy = policy.is_some(),
+        "restored the settings of a task's container, which were changed outside GOAT (docker update): change the \
+         service instead"
+    );
+    let has_cpu_limit = change.nano_cpus.is_some();
+    match with_timeout(timeouts::KILL, client.update_container(id, change)).await {
+        Err(error) if error.is_not_found() => return Ok(()),
+        result => result.map_err(DockerError::into_unreachable)?,
+    }
+    // If the container ended in the meantime, this has removed its seal.
+    match inspect::inspect_by_name(runtime, id).await? {
+        Some(found) if has_cpu_limit && !found.is_running() && found.meta.on_disconnect.is_leased() => {
+            fence::seal_container(runtime, id).await.map(drop)
         }
-        let (limits, policy) = (inspected.host_config.as_ref().map(Limits::of), &change.restart_policy);
-        warn!(
-            container_id = id,
-            changed_limits = ?limits,
-            resets_restart_policy = policy.is_some(),
-            "restored the settings of a task's container, which were changed outside GOAT (docker update): change the \
-             service instead"
-        );
-        let has_cpu_limit = change.nano_cpus.is_some();
-        match with_timeout(timeouts::KILL, client.update_container(id, change)).await {
-            Err(error) if error.is_not_found() => return Ok(()),
-            result => result.map_err(DockerError::into_unreachable)?,
-        }
-        // If the container ended in the meantime, this has removed its seal.
-        match self.inspect_by_name(id).await? {
-            Some(found) if has_cpu_limit && !found.is_running() && found.meta.on_disconnect.is_leased() => {
-                self.seal_container(id).await.map(drop)
-            }
-            _ => Ok(()),
-        }
+        _ => Ok(()),
     }
 }
 

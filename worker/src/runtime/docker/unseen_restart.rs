@@ -9,8 +9,11 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::Instant;
 
 use bollard::query_parameters as query;
+use futures::StreamExt;
+use goat_core::model::FailureReason;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 use tracing::warn;
@@ -19,12 +22,14 @@ use super::super::{Error, ObservedState, ObservedTask};
 use super::DockerRuntime;
 use super::daemon_info::has_live_restore;
 use super::error::DockerError;
-use super::events::attribute_to_daemon;
 use super::timeouts::{self, with_timeout};
 use crate::persistence::durable;
+use crate::task::Exit;
 
 /// Docker's default network.
 const DEFAULT_NETWORK: &str = "bridge";
+
+pub(super) const DAEMON_RESTARTED: &str = "the Docker daemon was restarted without live-restore";
 
 /// Identifies a process of the daemon.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,51 +57,64 @@ impl UnseenRestart {
     }
 }
 
-impl DockerRuntime {
-    /// Marks the tasks in a listing that the daemon stopped while no agent ran.
-    pub(super) async fn attribute_unseen_restart(&self, listed: &mut [ObservedTask]) -> Result<(), Error> {
-        let find_stopped = async {
-            let ended = listed.iter().filter(|found| matches!(found.state, ObservedState::Ended(_)));
-            let ended: BTreeSet<String> = ended.map(|found| found.container_id.clone()).collect();
-            let were_stopped = !ended.is_empty() && self.has_restarted_unseen().await?;
-            Ok::<_, Error>(if were_stopped { ended } else { BTreeSet::new() })
-        };
-        let stopped = self.unseen_restart.stopped.get_or_try_init(|| find_stopped).await?;
-        listed.iter_mut().filter(|found| stopped.contains(&found.container_id)).for_each(attribute_to_daemon);
-        Ok(())
-    }
+/// Marks the tasks in a listing that the daemon stopped while no agent ran.
+pub(super) async fn attribute_unseen_restart(
+    runtime: &DockerRuntime,
+    listed: &mut [ObservedTask],
+) -> Result<(), Error> {
+    let find_stopped = async {
+        let ended = listed.iter().filter(|found| matches!(found.state, ObservedState::Ended(_)));
+        let ended: BTreeSet<String> = ended.map(|found| found.container_id.clone()).collect();
+        let were_stopped = !ended.is_empty() && has_restarted_unseen(runtime).await?;
+        Ok::<_, Error>(if were_stopped { ended } else { BTreeSet::new() })
+    };
+    let stopped = runtime.unseen_restart.stopped.get_or_try_init(|| find_stopped).await?;
+    listed.iter_mut().filter(|found| stopped.contains(&found.container_id)).for_each(attribute_to_daemon);
+    Ok(())
+}
 
-    async fn has_restarted_unseen(&self) -> Result<bool, Error> {
-        let Some(previous) = &self.unseen_restart.previous else { return Ok(false) };
-        let is_other = self.daemon_process().await?.is_some_and(|current| current != *previous);
-        Ok(is_other && !has_live_restore(&self.client()?).await?)
-    }
+async fn has_restarted_unseen(runtime: &DockerRuntime) -> Result<bool, Error> {
+    let Some(previous) = &runtime.unseen_restart.previous else { return Ok(false) };
+    let is_other = daemon_process(runtime).await?.is_some_and(|current| current != *previous);
+    Ok(is_other && !has_live_restore(&runtime.client()?).await?)
+}
 
-    /// `None` if the daemon does not tell.
-    async fn daemon_process(&self) -> Result<Option<DaemonProcess>, Error> {
-        let client = self.client()?;
-        let request = client.inspect_network(DEFAULT_NETWORK, None::<query::InspectNetworkOptions>);
-        match with_timeout(timeouts::INSPECT, request).await {
-            Ok(network) => Ok(network.id.map(|default_network_id| DaemonProcess { default_network_id })),
-            Err(DockerError::Response { .. }) => Ok(None),
-            Err(error) => Err(error.into_unreachable()),
-        }
+/// `None` if the daemon does not tell.
+async fn daemon_process(runtime: &DockerRuntime) -> Result<Option<DaemonProcess>, Error> {
+    let client = runtime.client()?;
+    let request = client.inspect_network(DEFAULT_NETWORK, None::<query::InspectNetworkOptions>);
+    match with_timeout(timeouts::INSPECT, request).await {
+        Ok(network) => Ok(network.id.map(|default_network_id| DaemonProcess { default_network_id })),
+        Err(DockerError::Response { .. }) => Ok(None),
+        Err(error) => Err(error.into_unreachable()),
     }
+}
 
-    /// Saves the daemon's process for the next agent. Must only be called when the exits that an earlier restart has
-    /// caused were reported. Returns `false` if it has to be tried again.
-    pub(super) async fn save_daemon_process(&self) -> bool {
-        let current = match self.daemon_process().await {
-            Ok(Some(current)) => current,
-            Ok(None) => return true,
-            Err(_) => return false,
-        };
-        let path = self.unseen_restart.path.clone();
-        let written = tokio::task::spawn_blocking(move || durable::write(&path, &current)).await;
-        let written = written.expect("writing a file does not panic and is not aborted");
-        if let Err(error) = &written {
-            warn!(%error, "the Docker daemon's process could not be saved yet");
-        }
-        written.is_ok()
+/// Saves the daemon's process for the next agent. Must only be called when the exits that an earlier restart has
+/// caused were reported. Returns `false` if it has to be tried again.
+pub(super) async fn save_daemon_process(runtime: &DockerRuntime) -> bool {
+    let current = match daemon_process(runtime).await {
+        Ok(Some(current)) => current,
+        Ok(None) => return true,
+        Err(_) => return false,
+    };
+    let path = runtime.unseen_restart.path.clone();
+    let written = tokio::task::spawn_blocking(move || durable::write(&path, &current)).await;
+    let written = written.expect("writing a file does not panic and is not aborted");
+    if let Err(error) = &written {
+        warn!(%error, "the Docker daemon's process could not be saved yet");
+    }
+    written.is_ok()
+}
+
+/// The failure of a task that the daemon stopped.
+pub(super) fn runtime_down_failure(problem: &str) -> Option<(String, String)> {
+    Some((FailureReason::RuntimeDown.into(), format!("its container was stopped: {problem}")))
+}
+
+pub(super) fn attribute_to_daemon(observed: &mut ObservedTask) {
+    if observed.state == ObservedState::Ended(None) {
+        let failure = runtime_down_failure(DAEMON_RESTARTED);
+        observed.state = ObservedState::Ended(Some(Exit { failure, ..Exit::unknown() }));
     }
 }

@@ -23,8 +23,8 @@ use futures::StreamExt;
 use goat_proto::v1;
 
 use crate::cluster::Options;
-use crate::cluster::layout::{Layout, Member};
-use crate::cluster::runtime::{RuntimeKind, docker_of};
+use crate::cluster::layout::{Layout, Member, RuntimeKind};
+use crate::cluster::runtime::docker_of;
 use crate::error::Error;
 
 pub const SERVICE: &str = "echo";

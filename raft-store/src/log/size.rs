@@ -2,8 +2,13 @@
 
 use std::collections::VecDeque;
 
+use crate::types::Entry;
+
 /// Size of a part, which is the accuracy of the results.
 const PART_BYTES: u64 = 64 << 10;
+
+/// Approximate size of an entry without its payload.
+const ENTRY_OVERHEAD_BYTES: usize = 96;
 
 /// The sizes of consecutive parts of the log. A part that a truncation or a purge has cut keeps its size.
 #[derive(Debug, Default)]
@@ -56,6 +61,27 @@ impl LogSize {
         });
         last.last().map(|part| part.first)
     }
+}
+
+/// The size of an entry for the purpose of limits.
+pub(super) fn size_bytes(entry: &Entry) -> usize {
+    let payload_bytes = match &entry.payload {
+        openraft::EntryPayload::Normal(payload) => payload.0.len(),
+        openraft::EntryPayload::Blank => 0,
+        openraft::EntryPayload::Membership(_) => 1_024,
+    };
+    payload_bytes + ENTRY_OVERHEAD_BYTES
+}
+
+/// The maximum number and size of entries that one read returns. A read returns at least one entry.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ReadLimit {
+    pub(super) entries: usize,
+    pub(super) bytes: usize,
+}
+
+impl ReadLimit {
+    pub(super) const NONE: Self = Self { entries: usize::MAX, bytes: usize::MAX };
 }
 
 #[cfg(test)]

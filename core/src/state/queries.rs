@@ -1,3 +1,5 @@
+//! Queries that combine rows or derive a value from them. Lookups of single tables are in the parent module.
+//!
 //! The slots in which a service should have a task.
 //!
 //! | mode | slots |
@@ -5,12 +7,111 @@
 //! | replicated | 1 to the replica count, and further ones while an update starts new tasks first |
 //! | global | the number of each node that the placement allows, unless the node is down or draining |
 
+use std::sync::Arc;
+
 use super::apply::Apply;
+use super::command::{ReportCounts, TaskReport};
+use super::reports::{ReportCheck, ReportChecker};
+use super::revisions::can_keep_tasks;
 use super::{Service, State};
-use crate::codec::MODES_FORMAT;
-use crate::model::{Availability, Mode, Node, NodeId, NodeState, ServiceId, ServiceSpec, UpdateOrder};
+use crate::codec::{MODES_FORMAT, REVISIONS_FORMAT};
+use crate::model::{
+    Availability, Mode, Node, NodeId, NodeState, Revision, Run, ServiceId, ServiceSpec, Task, UpdateOrder, UpdateState,
+};
+use crate::schedule::Timetable;
 
 impl State {
+    /// Whether revisions are recorded, which requires [`REVISIONS_FORMAT`].
+    pub(crate) fn records_revisions(&self) -> bool {
+        self.format() >= REVISIONS_FORMAT
+    }
+
+    /// Returns the spec that a task runs.
+    pub fn spec_of(&self, task: &Task) -> Option<&Arc<ServiceSpec>> {
+        self.spec(task.service, task.spec_version)
+    }
+
+    /// Returns the current or an earlier spec of a service; `None` if it is no longer stored.
+    pub fn spec(&self, service: ServiceId, spec_version: u64) -> Option<&Arc<ServiceSpec>> {
+        let current = self.services.get(&service)?;
+        if current.spec_version == spec_version {
+            return Some(&current.spec);
+        }
+        self.old_specs.get(&(service, spec_version))
+    }
+
+    /// Returns the service and version of each stored earlier spec.
+    pub fn old_specs(&self) -> impl Iterator<Item = (ServiceId, u64)> {
+        self.old_specs.keys().copied()
+    }
+
+    /// Whether any task of the service that has not ended runs an older spec than the service's.
+    pub fn is_updating(&self, service: ServiceId) -> bool {
+        self.outdated_tasks(service) > 0
+    }
+
+    /// Returns the revisions of a service, oldest first. Empty if it has not been changed since revisions are recorded.
+    pub fn revisions(&self, service: ServiceId) -> &[Revision] {
+        self.revisions.get(&service).map_or(&[], |revisions| &revisions.list)
+    }
+
+    /// Returns the current revision while its update is in progress and not paused.
+    pub fn current_update(&self, service: ServiceId) -> Option<&Revision> {
+        self.revisions(service).last().filter(|current| current.state == UpdateState::Updating)
+    }
+
+    /// Whether tasks of the service are being replaced or judged.
+    pub fn is_update_active(&self, service: ServiceId) -> bool {
+        if self.service(service).is_some_and(|service| service.spec.job.is_some()) {
+            return false;
+        }
+        match self.revisions(service).last().map(|current| current.state) {
+            Some(UpdateState::Updating) => true,
+            Some(UpdateState::Paused) => false,
+            _ => self.is_updating(service),
+        }
+    }
+
+    /// Returns the newest earlier revision that did not fail: the one that an automatic rollback restores.
+    pub(crate) fn previous_revision(&self, service: ServiceId) -> Option<&Revision> {
+        self.revisions(service).iter().rev().skip(1).find(|revision| revision.state != UpdateState::Failed)
+    }
+
+    /// Whether the tasks of a revision would run the same as those of the current one.
+    pub(super) fn is_same_as_current(&self, service: &Service, revision: &Revision) -> bool {
+        let spec = self.spec(service.id, revision.spec_version);
+        spec.is_none_or(|spec| can_keep_tasks(spec, &service.spec))
+    }
+
+    /// Returns the runs of a job, oldest first.
+    pub fn runs(&self, service: ServiceId) -> &[Run] {
+        self.runs.get(&service).map_or(&[], |runs| &runs.list)
+    }
+
+    /// Returns the run of a job that is in progress.
+    pub fn active_run(&self, service: ServiceId) -> Option<&Run> {
+        self.runs.get(&service)?.active()
+    }
+
+    /// Returns the time up to which a job's schedule has been followed (Unix ms).
+    pub fn scheduled_until_ms(&self, service: ServiceId) -> u64 {
+        self.runs.get(&service).map_or(0, |runs| runs.scheduled_until_ms)
+    }
+
+    /// Returns when the schedule of a job is due next (Unix ms).
+    pub fn next_run_ms(&self, service: &Service) -> Option<u64> {
+        let schedule = service.spec.job.as_ref()?.schedule.as_ref().filter(|_| !service.removed)?;
+        let after_ms = self.scheduled_until_ms(service.id).max(self.clock_ms());
+        Timetable::new(schedule).ok()?.next_after(after_ms)
+    }
+
+    /// Whether a service may get `count` further tasks. A job only gets tasks during a run, and may have a limit.
+    pub(crate) fn may_create_tasks(&self, service: &Service, count: u32) -> bool {
+        service.spec.job.is_none()
+            || self.active_run(service.id).is_some()
+                && self.live_tasks(service).saturating_add(count) <= service.spec.max_concurrent()
+    }
+
     /// Whether the service should have a task in the slot. New tasks are only created in such slots.
     pub fn requires_slot(&self, service: &Service, slot: u32) -> bool {
         match service.spec.mode {
@@ -96,28 +197,6 @@ impl State {
     }
 }
 
-impl Apply<'_> {
-    /// Gives all nodes a number that registered before the cluster used [`MODES_FORMAT`].
-    pub(super) fn number_nodes(&mut self) {
-        let mut nodes: Vec<Node> = self.state.nodes().filter(|node| node.number == 0).cloned().collect();
-        nodes.sort_by_key(|node| (node.registered_at_ms, node.id));
-        for node in nodes {
-            self.put_node(node);
-        }
-    }
-
-    /// Gives a node the next number if it has none.
-    pub(super) fn number_node(&mut self, node: &mut Node) {
-        if node.number == 0 && self.state.format() >= MODES_FORMAT {
-            // Not reused: a removed node's slots may still have tasks.
-            let last = &mut self.state.meta.last_node_number;
-            *last = last.saturating_add(1);
-            node.number = *last;
-            self.rows.push(State::meta_row(&self.state.meta));
-        }
-    }
-}
-
 /// Whether the driver and the constraints of a spec allow the node, whatever state the node is in.
 pub(crate) fn allows_node(spec: &ServiceSpec, node: &Node) -> bool {
     node.inventory.drivers.contains(&spec.driver)
@@ -125,6 +204,6 @@ pub(crate) fn allows_node(spec: &ServiceSpec, node: &Node) -> bool {
 }
 
 /// Whether a global service should have a task on the node.
-fn is_required_on(spec: &ServiceSpec, node: &Node) -> bool {
+pub(super) fn is_required_on(spec: &ServiceSpec, node: &Node) -> bool {
     node.state != NodeState::Down && node.availability == Availability::Active && allows_node(spec, node)
 }

@@ -7,7 +7,8 @@ use goat_core::state::command::Action;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::session::{Session, SessionEnd};
+use super::Session;
+use crate::leader::dispatcher::session_handle::SessionEnd;
 
 /// Time between two entries of one node: free disk space and images change all the time.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(5);
@@ -42,34 +43,31 @@ fn is_urgent(proposed: &Inventory, latest: &Inventory) -> bool {
         || proposed.max_tasks != latest.max_tasks
 }
 
-impl Session<'_> {
-    /// Proposes the worker's inventory whenever it has changed.
-    pub(super) async fn update_inventory(&self) -> SessionEnd {
-        let mut latest = self.inventory.latest.subscribe();
-        let (mut proposed, mut last) = (self.inventory.registered.clone(), None::<Instant>);
-        loop {
-            if *latest.borrow_and_update() == proposed {
-                if latest.changed().await.is_err() {
-                    return SessionEnd::Lost("the worker closed it".into());
-                }
-                continue;
+/// Proposes the worker's inventory whenever it has changed.
+pub(super) async fn update_inventory(session: &Session<'_>) -> SessionEnd {
+    let mut latest = session.inventory.latest.subscribe();
+    let (mut proposed, mut last) = (session.inventory.registered.clone(), None::<Instant>);
+    loop {
+        if *latest.borrow_and_update() == proposed {
+            if latest.changed().await.is_err() {
+                return SessionEnd::Lost("the worker closed it".into());
             }
-            // Another inventory may arrive during the pause and be urgent.
-            while let Some(last) = last {
-                let pause =
-                    if is_urgent(&proposed, &latest.borrow()) { URGENT_UPDATE_INTERVAL } else { UPDATE_INTERVAL };
-                tokio::select! {
-                    biased;
-                    () = tokio::time::sleep_until(last + pause) => break,
-                    _ = latest.changed() => {}
-                }
-            }
-            let inventory = latest.borrow_and_update().clone();
-            let update = Action::UpdateInventory { node: self.entry.node, inventory: inventory.clone() };
-            if let Err(error) = self.active.propose_until_decided(self.entry.node, update).await {
-                return error.into();
-            }
-            (proposed, last) = (inventory, Some(Instant::now()));
+            continue;
         }
+        // Another inventory may arrive during the pause and be urgent.
+        while let Some(last) = last {
+            let pause = if is_urgent(&proposed, &latest.borrow()) { URGENT_UPDATE_INTERVAL } else { UPDATE_INTERVAL };
+            tokio::select! {
+                biased;
+                () = tokio::time::sleep_until(last + pause) => break,
+                _ = latest.changed() => {}
+            }
+        }
+        let inventory = latest.borrow_and_update().clone();
+        let update = Action::UpdateInventory { node: session.entry.node, inventory: inventory.clone() };
+        if let Err(error) = session.active.propose_until_decided(session.entry.node, update).await {
+            return error.into();
+        }
+        (proposed, last) = (inventory, Some(Instant::now()));
     }
 }

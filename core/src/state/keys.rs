@@ -1,0 +1,146 @@
+//! The keys of the rows.
+//!
+//! | key | value |
+//! | --- | --- |
+//! | `01` | cluster id, clock, applied index and other cluster-wide facts |
+//! | `02` service (8 bytes) | service |
+//! | `03` service, spec version (8 bytes) | an earlier spec of the service that tasks or revisions still refer to |
+//! | `04` task | task |
+//! | `05` node | node |
+//! | `06` request | cached response with its version |
+//! | `07` manager (8 bytes) | manager, removed ones included |
+//! | `08` | certificate authorities and join secrets |
+//! | `09` node | when the node was revoked (Unix ms, version) |
+//! | `0a` client name | the client's certificates, and whether they are revoked |
+//! | `0b` service | the service's revisions |
+//! | `0c` service | the job's runs |
+//! | `0d` | the key that encrypts secrets and configs |
+//! | `0e` kind (1 byte), name | a secret or config, encrypted |
+//!
+//! Numbers are big-endian. Values are in [`crate::codec`]'s encoding.
+
+use super::change::RowChange;
+use super::{RevokedNode, Service};
+use crate::codec;
+use crate::model::{FileKind, Node, NodeId, RequestId, ServiceId, Task, TaskId};
+
+pub(super) const META: u8 = 1;
+pub(super) const SERVICE: u8 = 2;
+pub(super) const OLD_SPEC: u8 = 3;
+pub(super) const TASK: u8 = 4;
+pub(super) const NODE: u8 = 5;
+pub(super) const REQUEST: u8 = 6;
+pub(super) const MANAGER: u8 = 7;
+pub(super) const SECURITY: u8 = 8;
+pub(super) const REVOKED: u8 = 9;
+pub(super) const CLIENT: u8 = 10;
+pub(super) const REVISIONS: u8 = 11;
+pub(super) const RUNS: u8 = 12;
+pub(super) const FILE_KEY: u8 = 13;
+pub(super) const FILE: u8 = 14;
+
+/// The table of a row, as far as other modules distinguish them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Table {
+    Service,
+    Task,
+    Node,
+    /// Any other table known to this build.
+    Other,
+}
+
+impl Table {
+    /// Returns the table of a key, or `None` if this build does not know it.
+    pub fn of(key: &[u8]) -> Option<Self> {
+        match *key.first()? {
+            SERVICE => Some(Self::Service),
+            TASK => Some(Self::Task),
+            NODE => Some(Self::Node),
+            META | OLD_SPEC | REQUEST | MANAGER | SECURITY | REVOKED | CLIENT | REVISIONS | RUNS | FILE_KEY | FILE => {
+                Some(Self::Other)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// The reason why rows cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError {
+    #[error(transparent)]
+    Codec(#[from] codec::Error),
+    #[error("unknown row key {0:02x?}; it was written by a newer build: upgrade this manager")]
+    Key(Vec<u8>),
+    #[error("the state's rows are inconsistent: {0}")]
+    Inconsistent(String),
+}
+
+pub(super) fn meta_key() -> Vec<u8> {
+    vec![META]
+}
+
+pub(super) fn key(table: u8, id: u64) -> Vec<u8> {
+    let mut key = Vec::with_capacity(9);
+    key.push(table);
+    key.extend(id.to_be_bytes());
+    key
+}
+
+pub(super) fn service_key(id: ServiceId) -> Vec<u8> {
+    key(SERVICE, id.bits())
+}
+
+pub(super) fn old_spec_key(id: ServiceId, version: u64) -> Vec<u8> {
+    let mut key = key(OLD_SPEC, id.bits());
+    key.extend(version.to_be_bytes());
+    key
+}
+
+pub(super) fn task_key(id: TaskId) -> Vec<u8> {
+    key(TASK, id.bits())
+}
+
+pub(super) fn node_key(id: NodeId) -> Vec<u8> {
+    key(NODE, id.bits())
+}
+
+pub(super) fn request_key(id: RequestId) -> Vec<u8> {
+    key(REQUEST, id.bits())
+}
+
+pub(super) fn manager_key(id: u64) -> Vec<u8> {
+    key(MANAGER, id)
+}
+
+pub(super) fn revoked_key(id: NodeId) -> Vec<u8> {
+    key(REVOKED, id.bits())
+}
+
+pub(super) fn client_key(name: &str) -> Vec<u8> {
+    [&[CLIENT], name.as_bytes()].concat()
+}
+
+pub(super) fn revisions_key(id: ServiceId) -> Vec<u8> {
+    key(REVISIONS, id.bits())
+}
+
+pub(super) fn runs_key(id: ServiceId) -> Vec<u8> {
+    key(RUNS, id.bits())
+}
+
+/// The key of the row that contains the encryption key.
+pub(super) fn file_key_key() -> Vec<u8> {
+    vec![FILE_KEY]
+}
+
+pub(super) fn file_key(kind: FileKind, name: &str) -> Vec<u8> {
+    [&[FILE, kind as u8], name.as_bytes()].concat()
+}
+
+pub(super) fn security_key() -> Vec<u8> {
+    vec![SECURITY]
+}
+
+pub(super) fn revoked_row(id: NodeId, revoked: RevokedNode) -> RowChange {
+    RowChange { key: revoked_key(id), value: Some(codec::encode(&revoked)) }
+}

@@ -1,0 +1,69 @@
+//! Sends workers the addresses that they may need: the leader, the other managers in case this one is lost, and other
+//! workers in case no manager answers.
+
+use std::time::Duration;
+
+use goat_core::model::{Node, NodeState};
+use goat_proto::v1::{self, manager_message};
+
+use super::Session;
+use crate::leader::dispatcher::session_handle::SessionEnd;
+use crate::raft::Group;
+use crate::raft::machine::wait_for_change;
+
+/// Number of other workers that a worker knows.
+const PEER_WORKERS: usize = 5;
+/// Number of nodes to examine for those; nodes that are down are skipped.
+const MAX_NODES_EXAMINED: usize = 50;
+/// Interval at which the other workers are checked again.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Sends the managers' addresses now and whenever they change: a session may outlive all managers but one.
+pub(super) async fn send_manager_addresses(session: &Session<'_>) -> SessionEnd {
+    let view = session.active.group.view();
+    let mut changes = view.changes();
+    loop {
+        let addresses = {
+            let state = view.read();
+            let members = state.managers().filter(|manager| manager.is_member());
+            members.map(|manager| manager.address.clone()).collect()
+        };
+        let sent = manager_message::Message::Managers(v1::ManagerAddresses { addresses });
+        if let Err(end) = session.send(sent).await {
+            return end;
+        }
+        if wait_for_change(&mut changes, |change| !change.managers.is_empty()).await.is_none() {
+            return SessionEnd::Lost("the state was closed".into());
+        }
+    }
+}
+
+/// Sends a few other workers' addresses now and whenever they change. A newly registered worker is announced at
+/// once, since the managers may be lost at any moment.
+pub(super) async fn send_peer_workers(session: &Session<'_>) -> SessionEnd {
+    let mut registrations = session.active.registrations.subscribe();
+    let mut sent = None;
+    loop {
+        registrations.mark_unchanged();
+        let workers = {
+            let state = session.active.group.view().read();
+            let others = state.nodes_after(session.entry.node).take(MAX_NODES_EXAMINED);
+            let others =
+                others.filter(|node| node.state != NodeState::Down && !node.inventory.agent_address.is_empty());
+            let worker = |node: &Node| v1::PeerWorker {
+                node_id: node.id.to_string(),
+                address: node.inventory.agent_address.clone(),
+            };
+            others.take(PEER_WORKERS).map(worker).collect::<Vec<_>>()
+        };
+        if sent.as_ref() != Some(&workers) {
+            let peers = v1::Peers { workers: workers.clone() };
+            if let Err(end) = session.send(manager_message::Message::Peers(peers)).await {
+                return end;
+            }
+            sent = Some(workers);
+        }
+        // Checks again after the timeout, even if no worker has registered.
+        let _ = tokio::time::timeout(REFRESH_INTERVAL, registrations.changed()).await;
+    }
+}
