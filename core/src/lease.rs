@@ -27,6 +27,8 @@
 //!    first grants a heartbeat of another node.
 
 mod leader;
+pub mod proposals;
+pub mod tracker;
 
 pub use leader::LeaderLeases;
 

@@ -10,6 +10,8 @@
 //! scheduler        where a task should run             >  plan(&state, .., now, seed) -> Plan
 //! schedule         when jobs are due
 //! lease            when a worker's tasks may be moved /
+//! assignments      which assignments the leader sends to a worker
+//! agent            which tasks a worker starts and stops, and which reports it sends
 //! membership       the next change of Raft's membership towards the managers' rows
 //! isolation        whether a worker is isolated or all managers are down
 //! orphans          which containers no agent will ever stop
@@ -21,7 +23,9 @@
 //! ```
 #![forbid(unsafe_code)]
 
+pub mod agent;
 pub mod archive;
+pub mod assignments;
 pub mod capacity;
 pub mod check;
 pub mod codec;

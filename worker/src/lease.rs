@@ -14,6 +14,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::Duration;
 
+use goat_core::agent::plan::LeaseStatus;
 use goat_core::lease::WorkerLease;
 use goat_core::model::OnDisconnect;
 use goat_system::clock;
@@ -27,15 +28,6 @@ pub use file::LeaseFile;
 
 /// Maximum interval of clock checks; short compared to the time that is reserved for killing tasks.
 const MAX_CHECK_INTERVAL_MS: u64 = 100;
-
-/// Which tasks may run now.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct LeaseStatus {
-    /// The lease is valid: all tasks may run.
-    pub is_leased: bool,
-    /// The lease is valid, or other workers confirm that the managers are gone: `stop-if-isolated` tasks may run.
-    pub is_leased_or_extended: bool,
-}
 
 #[derive(Debug, Default)]
 struct Current {

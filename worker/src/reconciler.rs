@@ -14,7 +14,6 @@ mod actor;
 pub mod adopt;
 mod control_loop;
 mod desired_action;
-pub mod plan;
 
 use std::net::IpAddr;
 use std::sync::Arc;

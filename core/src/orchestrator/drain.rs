@@ -8,7 +8,6 @@ use std::collections::{HashMap, HashSet};
 
 use super::restart::was_stopped_by_user;
 use super::selection::Selection;
-use super::slots;
 use crate::model::{Availability, Cause, Desired, Mode, Node, NodeId, ServiceId, Task, TaskId, TaskState};
 use crate::scheduler::{RecentFailures, Scheduler, describe};
 use crate::state::{Service, State};

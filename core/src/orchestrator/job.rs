@@ -2,7 +2,6 @@
 
 use super::plan_builder::{self, PlanBuilder, SLOTS_PER_EVALUATION};
 use super::restart::{RestartDecision, decide_restart, failure_text};
-use super::update;
 use crate::model::{Run, Task, TaskState};
 use crate::schedule::Timetable;
 use crate::scheduler::{MAX_REASON_BYTES, truncated};

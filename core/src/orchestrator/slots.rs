@@ -11,7 +11,7 @@ use super::queue::SlotQueue;
 use super::restart::{RestartDecision, decide_restart};
 use super::selection::Selection;
 use super::update::{self, kept_spec_version, spec_version_before_pause};
-use crate::model::{Cause, Desired, Mode, Node, ServiceId, Task, TaskId, TaskState};
+use crate::model::{Cause, Desired, Mode, ServiceId, Task, TaskId, TaskState};
 use crate::state::command::{NewTask, Step};
 use crate::state::{Service, State, allows_node};
 

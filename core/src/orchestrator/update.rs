@@ -10,7 +10,7 @@
 
 use super::job::spec_version_of_run;
 use super::plan_builder::{PlanBuilder, SLOTS_PER_EVALUATION, wake_for_service};
-use super::restart::{FailureClass, RestartDecision, decide_restart, failure_text, is_finished, was_stopped_by_user};
+use super::restart::{FailureClass, failure_text, is_finished, was_stopped_by_user};
 use crate::codec::STACKS_FORMAT;
 use crate::model::{
     Cause, Desired, FailureAction, Mode, NodeState, Revision, Task, TaskState, UpdateOrder, UpdatePolicy, UpdateState,

@@ -1,7 +1,7 @@
 //! Maps each action to the function that applies it.
 
 use super::apply::{Apply, ApplyResult};
-use super::command::{Action, Answer};
+use super::command::Action;
 use super::{
     clients, cluster, files, managers, nodes, plan_steps, readopt, reports, restore, restore_services, revisions, runs,
     security, services, updates,

@@ -1,10 +1,10 @@
 //! Applying a command: changing the tables and recording the changed rows. The actions are implemented by subject, in
 //! `services`, `nodes`, `managers`, `reports` (of workers), `plan_steps` (of planners) and others.
 
-use super::change::{ChangeSet, NodeChange, RowChange, TaskChange};
-use super::command::{Action, Answer, Command, Outcome, Refusal};
-use super::keys::{node_key, old_spec_key, service_key, task_key};
-use super::{LogPosition, Service, State, nodes, queries, revisions};
+use super::change::{ChangeSet, RowChange, TaskChange};
+use super::command::{Answer, Refusal};
+use super::keys::{old_spec_key, service_key, task_key};
+use super::{Service, State};
 use crate::codec;
 use crate::model::validate::{Invalid, validate_note};
 use crate::model::{Cause, ChangeNote, Desired, Node, NodeId, ServiceId, Task, TaskId, TaskState};

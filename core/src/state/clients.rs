@@ -5,7 +5,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::State;
 use super::apply::{Apply, ApplyResult};
 use super::change::RowChange;
 use super::command::{Answer, Refusal};

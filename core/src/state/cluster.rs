@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::{Apply, ApplyResult};
 use super::command::{Answer, Refusal};
-use super::{State, nodes, queries};
+use super::{State, nodes};
 use crate::codec::{MODES_FORMAT, is_default};
 use crate::model::ClusterId;
 

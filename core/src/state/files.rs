@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::State;
 use super::apply::{Apply, ApplyResult};
 use super::command::{Answer, FileChange, Refusal};
 use super::keys::{LoadError, file_key, file_key_key};

@@ -19,10 +19,10 @@
 //!
 //! Numbers are big-endian. Values are in [`crate::codec`]'s encoding.
 
+use super::RevokedNode;
 use super::change::RowChange;
-use super::{RevokedNode, Service};
 use crate::codec;
-use crate::model::{FileKind, Node, NodeId, RequestId, ServiceId, Task, TaskId};
+use crate::model::{FileKind, NodeId, RequestId, ServiceId, TaskId};
 
 pub(super) const META: u8 = 1;
 pub(super) const SERVICE: u8 = 2;

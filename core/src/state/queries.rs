@@ -9,12 +9,9 @@
 
 use std::sync::Arc;
 
-use super::apply::Apply;
-use super::command::{ReportCounts, TaskReport};
-use super::reports::{ReportCheck, ReportChecker};
 use super::revisions::can_keep_tasks;
 use super::{Service, State};
-use crate::codec::{MODES_FORMAT, REVISIONS_FORMAT};
+use crate::codec::REVISIONS_FORMAT;
 use crate::model::{
     Availability, Mode, Node, NodeId, NodeState, Revision, Run, ServiceId, ServiceSpec, Task, UpdateOrder, UpdateState,
 };

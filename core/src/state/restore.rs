@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::{Apply, ApplyResult};
 use super::command::{Answer, KnownTask, Refusal, TaskOrigin};
-use super::managers::{self, SKIPPED_MANAGER_IDS, check_address};
+use super::managers::{self, check_address};
 use super::{State, nodes, plan_steps};
 use crate::model::validate::validate_name;
 use crate::model::{

@@ -8,14 +8,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::apply::{Apply, ApplyResult, check_note, delete_old_spec, delete_unused_spec, invalid, is_spec_used};
+use super::apply::{Apply, ApplyResult, check_note, delete_old_spec, delete_unused_spec, is_spec_used};
 use super::command::{Answer, Refusal};
 use super::keys::{old_spec_key, revisions_key};
-use super::{Service, State, files, runs};
+use super::{Service, files, runs};
 use crate::codec::{self, REVISIONS_FORMAT, Versioned};
 use crate::model::revision::drop_oldest_revisions;
-use crate::model::validate::validate_note;
-use crate::model::{ChangeNote, Mode, Revision, ServiceId, ServiceSpec, Task, UpdateState};
+use crate::model::{ChangeNote, Mode, Revision, ServiceId, ServiceSpec, UpdateState};
 
 /// The row with a service's revisions, oldest first.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

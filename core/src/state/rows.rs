@@ -8,15 +8,15 @@ use serde::de::DeserializeOwned;
 use super::change::RowChange;
 use super::keys::{
     CLIENT, FILE, FILE_KEY, LoadError, MANAGER, META, NODE, OLD_SPEC, REQUEST, REVISIONS, REVOKED, RUNS, SECURITY,
-    SERVICE, TASK, file_key, file_key_key, key, manager_key, meta_key, node_key, old_spec_key, request_key,
-    revisions_key, revoked_row, runs_key, service_key, task_key,
+    SERVICE, TASK, file_key, file_key_key, manager_key, meta_key, node_key, old_spec_key, request_key, revisions_key,
+    revoked_row, runs_key, service_key, task_key,
 };
 use super::requests::CachedResponse;
 use super::revisions::Revisions;
 use super::runs::Runs;
-use super::{Client, Meta, RevokedNode, Service, State, clients, security};
+use super::{Client, Meta, Service, State, clients, security};
 use crate::codec;
-use crate::model::{FileKind, Manager, Node, NodeId, RequestId, ServiceId, ServiceSpec, Task, TaskId};
+use crate::model::{Manager, Node, NodeId, RequestId, ServiceId, ServiceSpec, Task};
 
 fn parse_u64(bytes: &[u8]) -> Option<u64> {
     bytes.try_into().ok().map(u64::from_be_bytes)

@@ -2,14 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Service;
 use super::apply::{Apply, ApplyResult, check_note};
 use super::command::{Answer, Refusal};
 use super::keys::runs_key;
-use super::{Service, State};
 use crate::codec::{self, JOBS_FORMAT, Versioned};
 use crate::model::job::drop_oldest_runs;
 use crate::model::{ChangeNote, Overlap, Run, RunState, ServiceId};
-use crate::schedule::Timetable;
 
 /// The row with a job's runs, oldest first.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

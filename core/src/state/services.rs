@@ -1,14 +1,12 @@
 //! Applying commands about services.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::apply::{Apply, ApplyResult, invalid};
 use super::command::{Answer, Refusal};
 use super::keys::service_key;
 use super::{Service, files, revisions, runs};
-use crate::codec;
-use crate::model::validate::{Invalid, validate};
+use crate::model::validate::validate;
 use crate::model::{Cause, ChangeNote, Desired, Mode, ServiceId, ServiceSpec, TaskId};
 
 pub(super) fn create_service(

@@ -3,7 +3,7 @@
 //! The checker applies the committed log to a state of its own. It also records what no state keeps: every fencing
 //! token, the last state of each task, the first response to each request, and every process that was started.
 
-mod recovery;
+pub(crate) mod recovery;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -61,167 +61,160 @@ impl InvariantChecker {
     }
 }
 
-impl World {
-    /// Applies a committed entry to the checker's state, and checks the result.
-    pub(crate) fn on_committed(&mut self, entry: &CommittedEntry) {
-        self.checker.last_commit_ms = self.now_ms;
-        let position = LogPosition { index: entry.index, term: entry.term };
-        let (outcome, changes) = self.checker.committed_state.apply(position, &entry.command, &mut Vec::new());
-        self.count_changes(&entry.command.action, &outcome, &changes);
-        if !matches!(entry.command.action, Action::Plan { .. }) {
-            self.checker.consecutive_plans = 0;
+/// Applies a committed entry to the checker's state, and checks the result.
+pub(crate) fn on_committed(world: &mut World, entry: &CommittedEntry) {
+    world.checker.last_commit_ms = world.now_ms;
+    let position = LogPosition { index: entry.index, term: entry.term };
+    let (outcome, changes) = world.checker.committed_state.apply(position, &entry.command, &mut Vec::new());
+    count_changes(world, &entry.command.action, &outcome, &changes);
+    if !matches!(entry.command.action, Action::Plan { .. }) {
+        world.checker.consecutive_plans = 0;
+    }
+    let problem = check_request(world, entry, &outcome, &changes).or_else(|| check_changes(world, &changes));
+    world.checker.outcomes.insert(entry.index, outcome);
+    let problem = problem.or_else(|| {
+        let is_full_check = world.random.once_in(COMMANDS_PER_FULL_CHECK);
+        let found = if is_full_check { check_state(&world.checker.committed_state) } else { Vec::new() };
+        found.first().map(ToString::to_string)
+    });
+    if let Some(problem) = problem {
+        world.fail(format!("{problem}, after {:?}", entry.command));
+    }
+}
+
+/// Checks that a repeated request changes nothing and gets its first response again.
+fn check_request(world: &mut World, entry: &CommittedEntry, outcome: &Outcome, changes: &ChangeSet) -> Option<String> {
+    let id = entry.command.request?;
+    let Some(first) = world.checker.requests.get(&id) else {
+        world.checker.requests.insert(id, outcome.clone());
+        return None;
+    };
+    world.coverage.count("retries answered from the cache");
+    if !changes.is_empty() {
+        return Some(format!("request {id} took effect twice"));
+    }
+    (first != outcome).then(|| format!("request {id} got the response {first:?}, and after a retry {outcome:?}"))
+}
+
+fn check_changes(world: &mut World, changes: &ChangeSet) -> Option<String> {
+    changes.tasks.iter().find_map(|change| check_change(world, change))
+}
+
+fn check_change(world: &mut World, change: &TaskChange) -> Option<String> {
+    world.checker.transitions.push((world.now_ms, change.task, change.to, change.cause));
+    let (id, Some(to)) = (change.task, change.to) else {
+        let last = world.checker.last_states.get(&change.task);
+        let is_live = last.is_some_and(|(state, _)| !state.is_terminal());
+        return is_live.then(|| format!("task {} was deleted while it was live", change.task));
+    };
+    let before = world.checker.last_states.insert(id, (to, change.desired));
+    if before.map(|(state, _)| state) != change.from {
+        return Some(format!("task {id} was {before:?}, but the change starts from {:?}", change.from));
+    }
+    if let Some((state, desired)) = before {
+        let is_readopted = state == TaskState::Lost && to == TaskState::Running && change.cause == Cause::NodeBack;
+        if to < state && !is_readopted || desired > change.desired {
+            return Some(format!("task {id} went back from {state:?} {desired:?} to {to:?} {:?}", change.desired));
         }
-        let problem = self.check_request(entry, &outcome, &changes).or_else(|| self.check_changes(&changes));
-        self.checker.outcomes.insert(entry.index, outcome);
-        let problem = problem.or_else(|| {
-            let is_full_check = self.random.once_in(COMMANDS_PER_FULL_CHECK);
-            let found = if is_full_check { check_state(&self.checker.committed_state) } else { Vec::new() };
-            found.first().map(ToString::to_string)
-        });
-        if let Some(problem) = problem {
-            self.fail(format!("{problem}, after {:?}", entry.command));
+        if state.is_terminal() && to != state && !is_readopted {
+            return Some(format!("task {id} ended as {state:?} and then as {to:?}"));
         }
     }
-
-    /// Checks that a repeated request changes nothing and gets its first response again.
-    fn check_request(&mut self, entry: &CommittedEntry, outcome: &Outcome, changes: &ChangeSet) -> Option<String> {
-        let id = entry.command.request?;
-        let Some(first) = self.checker.requests.get(&id) else {
-            self.checker.requests.insert(id, outcome.clone());
-            return None;
-        };
-        self.coverage.count("retries answered from the cache");
-        if !changes.is_empty() {
-            return Some(format!("request {id} took effect twice"));
+    let task = world.checker.committed_state.task(id)?;
+    let is_assigned = to == TaskState::Assigned && before.is_none_or(|(state, _)| state != TaskState::Assigned);
+    if is_assigned {
+        let last = world.checker.fencing_tokens.insert((task.service, task.slot), task.fencing_token).unwrap_or(0);
+        if task.fencing_token <= last {
+            return Some(format!("task {id} got fencing token {}, but an earlier one was {last}", task.fencing_token));
         }
-        (first != outcome).then(|| format!("request {id} got the response {first:?}, and after a retry {outcome:?}"))
     }
+    None
+}
 
-    fn check_changes(&mut self, changes: &ChangeSet) -> Option<String> {
-        changes.tasks.iter().find_map(|change| self.check_change(change))
+/// Checks that a manager gets the same outcome from an entry as all others.
+pub(crate) fn check_outcome(world: &mut World, manager: usize, entry: &CommittedEntry, outcome: &Outcome) {
+    if world.checker.outcomes.get(&entry.index) != Some(outcome) {
+        let expected = world.checker.outcomes.get(&entry.index);
+        world.fail(format!(
+            "m{manager} applied entry {} with the outcome {outcome:?}, others with {expected:?}",
+            entry.index
+        ));
     }
+}
 
-    fn check_change(&mut self, change: &TaskChange) -> Option<String> {
-        self.checker.transitions.push((self.now_ms, change.task, change.to, change.cause));
-        let (id, Some(to)) = (change.task, change.to) else {
-            let last = self.checker.last_states.get(&change.task);
-            let is_live = last.is_some_and(|(state, _)| !state.is_terminal());
-            return is_live.then(|| format!("task {} was deleted while it was live", change.task));
-        };
-        let before = self.checker.last_states.insert(id, (to, change.desired));
-        if before.map(|(state, _)| state) != change.from {
-            return Some(format!("task {id} was {before:?}, but the change starts from {:?}", change.from));
+/// Checks that a response matches the log.
+pub(crate) fn check_answer(world: &mut World, id: RequestId, index: u64, outcome: &Outcome) {
+    if world.checker.outcomes.get(&index) != Some(outcome) {
+        world.fail(format!("request {id} got the response {outcome:?}, which differs from log entry {index}"));
+    }
+    if world.checker.requests.get(&id).is_some_and(|first| first != outcome) {
+        world.fail(format!("request {id} got a second, different response: {outcome:?}"));
+    }
+}
+
+/// Checks a process that starts: its task must not have been started before, and a slot of a leased service must
+/// not have two live processes, whatever the managers' state says.
+pub(crate) fn check_start(world: &mut World, worker: usize, task: TaskId) {
+    let Some(local) = world.machines[worker].local_tasks.get(&task) else { return };
+    let (service, slot) = (local.service, local.slot);
+    if !world.checker.started.insert(task) {
+        return world.fail(format!("w{worker} starts {task} a second time; {}", task_history(world, task)));
+    }
+    let Some(local) = world.machines[worker].local_tasks.get(&task) else { return };
+    let is_exclusive = match local.on_disconnect {
+        OnDisconnect::Keep => false,
+        OnDisconnect::Stop => true,
+        OnDisconnect::StopIfIsolated => world.script.parameters.fault_model != FaultModel::Unrestricted,
+    };
+    if !is_exclusive {
+        return;
+    }
+    let now_ms = world.now_ms;
+    let running = |machine: &crate::worker::Machine| {
+        let in_slot = machine.local_tasks.iter().filter(|(_, local)| (local.service, local.slot) == (service, slot));
+        in_slot.filter(|(_, local)| machine.runs(local, now_ms)).map(|(task, _)| (machine.index, *task)).collect()
+    };
+    let live: Vec<(usize, TaskId)> = world.machines.iter().flat_map(|machine| -> Vec<_> { running(machine) }).collect();
+    if live.len() > 1 {
+        let describe =
+            |(worker, task): &(usize, TaskId)| format!("{task} on w{worker} ({})", task_history(world, *task));
+        let text: Vec<String> = live.iter().map(describe).collect();
+        world.fail(format!("slot {service}.{slot} runs more than once: {}", text.join("; ")));
+    }
+}
+
+fn task_history(world: &World, task: TaskId) -> String {
+    let transitions = world.checker.transitions.iter().filter(|(_, id, ..)| *id == task);
+    let lines = transitions.map(|(at_ms, _, to, cause)| match to {
+        Some(to) => format!("{at_ms} {} ({})", to.as_str(), cause.as_str()),
+        None => format!("{at_ms} deleted"),
+    });
+    lines.collect::<Vec<_>>().join(", ")
+}
+
+fn count_changes(world: &mut World, action: &Action, outcome: &Outcome, changes: &ChangeSet) {
+    world.coverage.count("commands");
+    match (action, outcome) {
+        (Action::ReportTasks { .. }, Outcome::Done(Answer::Reported(counts))) => {
+            world.coverage.add("reports without effect", u64::from(counts.stale + counts.unknown));
         }
-        if let Some((state, desired)) = before {
-            let is_readopted = state == TaskState::Lost && to == TaskState::Running && change.cause == Cause::NodeBack;
-            if to < state && !is_readopted || desired > change.desired {
-                return Some(format!("task {id} went back from {state:?} {desired:?} to {to:?} {:?}", change.desired));
+        (Action::StopFreeze, Outcome::Done(_)) => world.coverage.count("freezes stopped"),
+        (Action::EndFreeze { .. }, Outcome::Done(_)) => world.coverage.count("freezes ended"),
+        (_, Outcome::Refused(_)) => world.coverage.count("commands refused"),
+        _ => {}
+    }
+    for change in &changes.tasks {
+        match (change.from, change.to) {
+            (Some(TaskState::Lost), Some(TaskState::Running)) => world.coverage.count("tasks readopted"),
+            (from, Some(TaskState::Lost)) if from != Some(TaskState::Lost) => {
+                world.coverage.count("tasks lost");
+                let is_fenced = world.checker.committed_state.task(change.task).is_some_and(|task| task.fenced);
+                world.coverage.add("tasks fenced", u64::from(is_fenced));
             }
-            if state.is_terminal() && to != state && !is_readopted {
-                return Some(format!("task {id} ended as {state:?} and then as {to:?}"));
-            }
-        }
-        let task = self.checker.committed_state.task(id)?;
-        let is_assigned = to == TaskState::Assigned && before.is_none_or(|(state, _)| state != TaskState::Assigned);
-        if is_assigned {
-            let last = self.checker.fencing_tokens.insert((task.service, task.slot), task.fencing_token).unwrap_or(0);
-            if task.fencing_token <= last {
-                return Some(format!(
-                    "task {id} got fencing token {}, but an earlier one was {last}",
-                    task.fencing_token
-                ));
-            }
-        }
-        None
-    }
-
-    /// Checks that a manager gets the same outcome from an entry as all others.
-    pub(crate) fn check_outcome(&mut self, manager: usize, entry: &CommittedEntry, outcome: &Outcome) {
-        if self.checker.outcomes.get(&entry.index) != Some(outcome) {
-            let expected = self.checker.outcomes.get(&entry.index);
-            self.fail(format!(
-                "m{manager} applied entry {} with the outcome {outcome:?}, others with {expected:?}",
-                entry.index
-            ));
-        }
-    }
-
-    /// Checks that a response matches the log.
-    pub(crate) fn check_answer(&mut self, id: RequestId, index: u64, outcome: &Outcome) {
-        if self.checker.outcomes.get(&index) != Some(outcome) {
-            self.fail(format!("request {id} got the response {outcome:?}, which differs from log entry {index}"));
-        }
-        if self.checker.requests.get(&id).is_some_and(|first| first != outcome) {
-            self.fail(format!("request {id} got a second, different response: {outcome:?}"));
-        }
-    }
-
-    /// Checks a process that starts: its task must not have been started before, and a slot of a leased service must
-    /// not have two live processes, whatever the managers' state says.
-    pub(crate) fn check_start(&mut self, worker: usize, task: TaskId) {
-        let Some(local) = self.machines[worker].local_tasks.get(&task) else { return };
-        let (service, slot) = (local.service, local.slot);
-        if !self.checker.started.insert(task) {
-            return self.fail(format!("w{worker} starts {task} a second time; {}", self.task_history(task)));
-        }
-        let Some(local) = self.machines[worker].local_tasks.get(&task) else { return };
-        let is_exclusive = match local.on_disconnect {
-            OnDisconnect::Keep => false,
-            OnDisconnect::Stop => true,
-            OnDisconnect::StopIfIsolated => self.script.parameters.fault_model != FaultModel::Unrestricted,
-        };
-        if !is_exclusive {
-            return;
-        }
-        let now_ms = self.now_ms;
-        let running = |machine: &crate::worker::Machine| {
-            let in_slot =
-                machine.local_tasks.iter().filter(|(_, local)| (local.service, local.slot) == (service, slot));
-            in_slot.filter(|(_, local)| machine.runs(local, now_ms)).map(|(task, _)| (machine.index, *task)).collect()
-        };
-        let live: Vec<(usize, TaskId)> =
-            self.machines.iter().flat_map(|machine| -> Vec<_> { running(machine) }).collect();
-        if live.len() > 1 {
-            let describe =
-                |(worker, task): &(usize, TaskId)| format!("{task} on w{worker} ({})", self.task_history(*task));
-            let text: Vec<String> = live.iter().map(describe).collect();
-            self.fail(format!("slot {service}.{slot} runs more than once: {}", text.join("; ")));
-        }
-    }
-
-    fn task_history(&self, task: TaskId) -> String {
-        let transitions = self.checker.transitions.iter().filter(|(_, id, ..)| *id == task);
-        let lines = transitions.map(|(at_ms, _, to, cause)| match to {
-            Some(to) => format!("{at_ms} {} ({})", to.as_str(), cause.as_str()),
-            None => format!("{at_ms} deleted"),
-        });
-        lines.collect::<Vec<_>>().join(", ")
-    }
-
-    fn count_changes(&mut self, action: &Action, outcome: &Outcome, changes: &ChangeSet) {
-        self.coverage.count("commands");
-        match (action, outcome) {
-            (Action::ReportTasks { .. }, Outcome::Done(Answer::Reported(counts))) => {
-                self.coverage.add("reports without effect", u64::from(counts.stale + counts.unknown));
-            }
-            (Action::StopFreeze, Outcome::Done(_)) => self.coverage.count("freezes stopped"),
-            (Action::EndFreeze { .. }, Outcome::Done(_)) => self.coverage.count("freezes ended"),
-            (_, Outcome::Refused(_)) => self.coverage.count("commands refused"),
             _ => {}
         }
-        for change in &changes.tasks {
-            match (change.from, change.to) {
-                (Some(TaskState::Lost), Some(TaskState::Running)) => self.coverage.count("tasks readopted"),
-                (from, Some(TaskState::Lost)) if from != Some(TaskState::Lost) => {
-                    self.coverage.count("tasks lost");
-                    let is_fenced = self.checker.committed_state.task(change.task).is_some_and(|task| task.fenced);
-                    self.coverage.add("tasks fenced", u64::from(is_fenced));
-                }
-                _ => {}
-            }
-        }
-        let is_down = |state: Option<NodeState>| state == Some(NodeState::Down);
-        let removed = changes.nodes.iter().filter(|change| is_down(change.from) && change.to.is_none()).count();
-        self.coverage.add("node rows removed", removed as u64);
     }
+    let is_down = |state: Option<NodeState>| state == Some(NodeState::Down);
+    let removed = changes.nodes.iter().filter(|change| is_down(change.from) && change.to.is_none()).count();
+    world.coverage.add("node rows removed", removed as u64);
 }

@@ -1,23 +1,23 @@
 //! A worker's machine: its clock, containers, watchdog and disk, and the agent, which may be dead or frozen while the
 //! rest runs on.
 
-mod lifecycle;
-mod outbox;
-mod peers;
-mod plan;
-mod session;
+pub(crate) mod lifecycle;
+pub(crate) mod peers;
+pub(crate) mod session;
 mod task_execution;
-mod watchdog;
+pub(crate) mod watchdog;
 
 use std::collections::BTreeMap;
 
-use goat_core::lease::WorkerLease;
-use goat_core::model::{NodeId, OnDisconnect, ServiceId, TaskId, TaskState};
+use goat_core::agent::outbox::ReportQueue;
+use goat_core::agent::plan::{self, Activity, AssignedTask, LeaseStatus, PlanInput};
+use goat_core::lease::{STOP_GRACE_MS, WorkerLease};
+use goat_core::model::{Driver, NodeId, OnDisconnect, ServiceId, TaskId, TaskState};
+use goat_core::state::command::TaskReport;
 
 use crate::random::Random;
 use crate::script::Parameters;
 use crate::wire::Assignment;
-use outbox::Outbox;
 
 #[derive(Debug)]
 pub(crate) struct Machine {
@@ -82,16 +82,6 @@ struct TrackedTask {
     at_ms: u64,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Activity {
-    /// The task has ended or was never started.
-    Idle,
-    Running,
-    Stopping {
-        grace_ms: u64,
-    },
-}
-
 #[derive(Debug)]
 struct Agent {
     session: Session,
@@ -104,7 +94,7 @@ struct Agent {
     /// A manager that may relay the session to the leader.
     relay: Option<usize>,
     assigned: Option<BTreeMap<TaskId, Assignment>>,
-    outbox: Outbox,
+    outbox: ReportQueue<TaskReport>,
     probed_ms: u64,
     is_probing: bool,
 }
@@ -193,6 +183,32 @@ impl Machine {
     pub(crate) fn runs(&self, local: &LocalTask, now_ms: u64) -> bool {
         self.is_up && !self.is_suspended && local.is_alive && now_ms >= local.wake_grace_until_ms
     }
+
+    /// Returns the actions that the real agent's planner decides on for this machine.
+    fn plan(&self, now_ms: u64) -> Vec<plan::Action> {
+        let Some(agent) = &self.agent else { return Vec::new() };
+        let to_assigned = |&Assignment { task, desired, on_disconnect, .. }: &Assignment| {
+            (task, AssignedTask { desired, driver: Driver::Docker, on_disconnect, spec_error: None })
+        };
+        let assigned: Option<BTreeMap<_, _>> =
+            agent.assigned.as_ref().map(|all| all.values().map(to_assigned).collect());
+        let local = self.local_tasks.iter().filter_map(|(task, local)| {
+            let TrackedTask { state, activity, .. } = *local.tracked.as_ref()?;
+            let LocalTask { on_disconnect, stop_grace_ms, .. } = *local;
+            Some((*task, plan::LocalTask { state, activity, on_disconnect, stop_grace_ms }))
+        });
+        plan::plan(&PlanInput {
+            assigned: assigned.as_ref(),
+            local: &local.collect(),
+            drivers: &[Driver::Docker].into(),
+            lease: LeaseStatus {
+                is_leased: self.allows(OnDisconnect::Stop, now_ms),
+                is_leased_or_extended: self.allows(OnDisconnect::StopIfIsolated, now_ms),
+            },
+            has_watchdog: self.has_watchdog,
+            lease_stop_grace_ms: STOP_GRACE_MS,
+        })
+    }
 }
 
 impl OpenSession {
@@ -218,7 +234,7 @@ impl Agent {
             tried_hint: None,
             relay: None,
             assigned: None,
-            outbox: Outbox::default(),
+            outbox: ReportQueue::default(),
             probed_ms: 0,
             is_probing: false,
         }

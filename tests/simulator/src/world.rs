@@ -1,11 +1,11 @@
 //! The simulated cluster: its clock, its event queue, its machines and the network between them. The modules below
 //! handle the events, one for each kind of actor.
 
-mod elections;
-mod false_reports;
+pub(crate) mod elections;
+pub(crate) mod false_reports;
 mod faults;
-mod log;
-mod manager;
+pub(crate) mod log;
+pub(crate) mod manager;
 mod network;
 mod queue;
 mod requests;
@@ -13,21 +13,25 @@ mod requests;
 use std::collections::BTreeMap;
 
 use goat_core::lease::LeasePolicy;
+use goat_core::membership::is_quorum;
 use goat_core::scheduler::mix;
+use goat_core::state::State;
 
 use crate::coverage::Coverage;
-use crate::faults::MAX_MANAGERS;
-use crate::invariants::InvariantChecker;
+use crate::faults::{Host, MAX_MANAGERS};
+use crate::invariants::{InvariantChecker, recovery};
+use crate::leader::{self, Leadership};
 use crate::random::Random;
 use crate::script::{Bug, Script};
 use crate::wire::Connections;
-use crate::worker::Machine;
+use crate::worker::{Machine, peers, watchdog};
 use log::Raft;
-pub(crate) use log::{CommittedEntry, Purpose};
-pub(crate) use manager::{EPOCH_MS, Manager};
 use network::Network;
 use queue::Queue;
 use requests::ClientRequest;
+
+pub(crate) use log::{CommittedEntry, Purpose};
+pub(crate) use manager::{EPOCH_MS, Manager};
 
 /// Time limit from the end of the last fault until the cluster has recovered. It covers the longest freeze, a full
 /// lease for each node, backoffs and rolling updates.
@@ -176,9 +180,9 @@ impl World {
     /// Schedules the first events.
     fn bootstrap(&mut self) {
         self.schedule_at(self.script.parameters.heal_at_ms, Event::Heal);
-        self.elect(0);
+        elections::elect(self, 0);
         for index in 0..self.machines.len() {
-            self.wake_machine(index, 100 + 37 * index as u64);
+            watchdog::wake_machine(self, index, 100 + 37 * index as u64);
         }
     }
 
@@ -188,7 +192,7 @@ impl World {
             let Some((at_ms, event)) = self.queue.next(&self.script) else { break };
             self.now_ms = at_ms;
             if self.now_ms > until_ms {
-                let blocker = self.describe_recovery_blocker();
+                let blocker = faults::describe_recovery_blocker(&mut self);
                 self.fail(format!("not recovered {RECOVERY_LIMIT_MS} ms after the last fault ended: {blocker}"));
                 break;
             }
@@ -233,30 +237,58 @@ impl World {
 
     fn handle_event(&mut self, event: Event) {
         match event {
-            Event::ScheduledAction(index) => self.apply_action(index),
-            Event::Heal => self.heal(),
+            Event::ScheduledAction(index) => faults::apply_action(self, index),
+            Event::Heal => faults::heal(self),
             Event::CheckRecovery => self.check_recovery(),
             Event::Deliver { connection, is_to_manager } => self.deliver(connection, is_to_manager),
-            Event::Machine(index) => self.run_machine(index),
-            Event::Commit => self.commit(),
-            Event::Election => self.hold_election(),
-            Event::BecomeLeader { manager, term } => self.become_leader(manager, term),
-            Event::LearnLeader { manager, term } => self.learn_leader(manager, term),
-            Event::Manager(manager, event) => self.manager_event(manager, event),
-            Event::SendRequest(request) => self.send_request(request),
-            Event::Response(request) => self.on_response(request),
+            Event::Machine(index) => watchdog::run_machine(self, index),
+            Event::Commit => log::commit(self),
+            Event::Election => elections::hold_election(self),
+            Event::BecomeLeader { manager, term } => leader::become_leader(self, manager, term),
+            Event::LearnLeader { manager, term } => elections::learn_leader(self, manager, term),
+            Event::Manager(manager, event) => manager::manager_event(self, manager, event),
+            Event::SendRequest(request) => requests::send_request(self, request),
+            Event::Response(request) => requests::on_response(self, request),
             Event::PeerAnswers { worker, probed_ms, grant_ages_ms } => {
-                self.on_peer_answers(worker, probed_ms, grant_ages_ms)
+                peers::on_peer_answers(self, worker, probed_ms, grant_ages_ms)
             }
         }
     }
 
     fn check_recovery(&mut self) {
-        if self.is_recovered() {
-            self.check_final_state();
+        if faults::is_recovered(self) {
+            recovery::check_final_state(self);
             self.checker.is_finished = true;
         } else {
             self.schedule_in(RECOVERY_CHECK_INTERVAL_MS, Event::CheckRecovery);
         }
+    }
+
+    pub(super) fn clock_ms(&self, manager: usize) -> u64 {
+        self.managers[manager].clock_ms(self.now_ms)
+    }
+
+    pub(crate) fn leadership(&mut self, manager: usize) -> Option<&mut Leadership> {
+        self.managers[manager].leadership.as_deref_mut()
+    }
+
+    /// Whether the manager exchanges messages with a majority of the voters, itself included.
+    pub(crate) fn has_quorum(&self, manager: usize) -> bool {
+        let replica = &self.managers[manager];
+        if !replica.is_up || replica.is_frozen {
+            return false;
+        }
+        let reaches = |other: &&usize| {
+            let peer = &self.managers[**other];
+            peer.is_up
+                && !peer.is_frozen
+                && self.network.is_open_both_ways(Host::Manager(manager), Host::Manager(**other))
+        };
+        is_quorum(self.raft.voters.iter().filter(reaches).count(), self.raft.voters.len())
+    }
+
+    /// The state after all committed entries.
+    pub(crate) fn committed_state(&self) -> &State {
+        &self.checker.committed_state
     }
 }

@@ -10,6 +10,7 @@ mod tracked;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
+use goat_core::agent::plan::{self, Action, LeaseStatus, PlanInput, RejectReason};
 use goat_core::lease::STOP_GRACE_MS;
 use goat_core::model::{Driver, FailureReason, TaskId, TaskState};
 use goat_system::backoff::Backoff;
@@ -20,9 +21,7 @@ use tracing::{info, warn};
 use super::actor::Actor;
 use super::adopt::Adoption;
 use super::desired_action::DesiredAction;
-use super::plan::{self, Action, PlanInput, RejectReason};
 use super::{Command, ConcurrencyLimits, Handle, ReconcilerDeps};
-use crate::lease::LeaseStatus;
 use crate::runtime::{Event, Runtime};
 use crate::task::{Assignment, StartRequest, TaskMeta, TaskRecord};
 use task_table::TaskTable;

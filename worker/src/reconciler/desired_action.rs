@@ -1,9 +1,9 @@
 //! The action that the control loop wants from an actor, and how the actor waits for it or for the task's exit.
 
+use goat_core::agent::plan::StopReason;
 use goat_core::model::TaskState;
 use tokio::sync::watch;
 
-use super::plan::StopReason;
 use crate::task::{Exit, StopOutcome};
 
 /// The action that an actor must take for its task.

@@ -1,4 +1,4 @@
-//! Tracks which assignments a worker has received, and computes the next ones. Pure.
+//! Converts the assignments of a worker to messages of bounded size. Pure.
 //!
 //! A [`Batch`] is collected while the state is locked and encoded afterwards: encoding the specs of a large node takes
 //! milliseconds. The tasks of a batch are sorted by service, and each message contains the spec of a service and
@@ -9,6 +9,7 @@ use std::iter::Peekable;
 use std::sync::Arc;
 use std::vec;
 
+use goat_core::assignments::{NodeTask, SentAssignments};
 use goat_core::model::{Desired, NodeId, OnDisconnect, ServiceSpec, Task, TaskId, TaskState};
 use goat_core::state::{Service, State};
 use goat_proto::v1::{self, manager_message};
@@ -25,21 +26,13 @@ const REMOVED_PER_CHUNK: usize = 5_000;
 /// Space for the other fields of a full set that is sent as a single message.
 const ENVELOPE_BYTES: usize = 4 << 10;
 
-/// The parts of an assignment that may change later.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct SentAssignment {
-    desired: Desired,
-    on_disconnect: OnDisconnect,
-}
-
 /// The assignments that the worker has received.
 #[derive(Debug)]
 pub(super) struct AssignmentTracker {
-    node: NodeId,
     /// Whether the worker supports full sets in several messages, and shared specs.
     is_chunked: bool,
     sequence: u64,
-    sent: HashMap<TaskId, SentAssignment>,
+    sent: SentAssignments,
 }
 
 /// One task of a batch.
@@ -84,20 +77,12 @@ impl Batch {
 
 impl AssignmentTracker {
     pub(super) fn new(node: NodeId, is_chunked: bool) -> Self {
-        Self { node, is_chunked, sequence: 0, sent: HashMap::new() }
+        Self { is_chunked, sequence: 0, sent: SentAssignments::new(node) }
     }
 
     /// The full set: the first batch of a session, and the next one whenever changes were missed.
     pub(super) fn full(&mut self, state: &State, trace_links: &TraceLinks) -> Batch {
-        self.sent.clear();
-        let mut set = Vec::new();
-        for task in state.tasks_of_node(self.node) {
-            if let Some(node_task) = NodeTask::of(state, task, self.node) {
-                self.sent.insert(task.id, node_task.sent);
-                set.push(node_task.item(trace_links));
-            }
-        }
-        Batch::new(true, set, Vec::new())
+        Batch::new(true, items(self.sent.full(state), trace_links), Vec::new())
     }
 
     /// The changes of these tasks; may be empty.
@@ -107,22 +92,8 @@ impl AssignmentTracker {
         dirty: impl IntoIterator<Item = TaskId>,
         trace_links: &TraceLinks,
     ) -> Batch {
-        let (mut set, mut removed) = (Vec::new(), Vec::new());
-        for id in dirty {
-            match state.task(id).and_then(|task| NodeTask::of(state, task, self.node)) {
-                Some(node_task) => {
-                    if self.sent.insert(id, node_task.sent) != Some(node_task.sent) {
-                        set.push(node_task.item(trace_links));
-                    }
-                }
-                None => {
-                    if self.sent.remove(&id).is_some() {
-                        removed.push(id);
-                    }
-                }
-            }
-        }
-        Batch::new(false, set, removed)
+        let (set, removed) = self.sent.changes(state, dirty);
+        Batch::new(false, items(set, trace_links), removed)
     }
 
     /// The next message of a batch; `None` after the last.
@@ -196,34 +167,15 @@ fn with_spec(item: Item) -> v1::Assignment {
     v1::Assignment { spec: Some(convert::assigned_spec(&item.spec)), ..item.assignment }
 }
 
-/// A task of the node, with its rows in the state.
-struct NodeTask<'a> {
-    task: &'a Task,
-    service: &'a Service,
-    spec: &'a Arc<ServiceSpec>,
-    sent: SentAssignment,
-}
-
-impl<'a> NodeTask<'a> {
-    /// `None` if the task does not belong to the node (any more). A task that has ended must not start again, whatever
-    /// its desired state is: its worker only keeps what is left of it, for its logs.
-    fn of(state: &'a State, task: &'a Task, node: NodeId) -> Option<Self> {
-        if task.node != Some(node) || task.state == TaskState::Lost {
-            return None;
-        }
-        let spec = state.spec_of(task)?;
-        let service = state.service(task.service)?;
-        let desired = if task.state.is_terminal() { task.desired.max(Desired::Stopped) } else { task.desired };
-        Some(Self { task, service, spec, sent: SentAssignment { desired, on_disconnect: spec.on_disconnect() } })
-    }
-
-    fn item(&self, trace_links: &TraceLinks) -> Item {
-        let mut assignment = convert::assignment(self.task, &self.service.spec.name, self.sent.desired);
-        if let Some(index) = trace_links::causing_index(self.task, self.service) {
+fn items(tasks: Vec<NodeTask<'_>>, trace_links: &TraceLinks) -> Vec<Item> {
+    let item = |NodeTask { task, service, spec, desired }| {
+        let mut assignment = convert::assignment(task, &service.spec.name, desired);
+        if let Some(index) = trace_links::causing_index(task, service) {
             assignment.traceparent = trace_links.assignment_header(index, &assignment.task_id).unwrap_or_default();
         }
-        Item { assignment, spec: self.spec.clone() }
-    }
+        Item { assignment, spec: spec.clone() }
+    };
+    tasks.into_iter().map(item).collect()
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use goat_core::lease::tracker::ProbeResult;
 use goat_core::model::{NodeId, NodeState};
 use goat_core::scheduler::mix;
 use goat_proto::v1;
@@ -39,14 +40,6 @@ struct Helper {
     role: Role,
     address: String,
     timeout: Duration,
-}
-
-/// Whether another member reached the node, in a probe that began at `started_ms`.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct ProbeResult {
-    pub node: NodeId,
-    pub started_ms: u64,
-    pub is_reached: bool,
 }
 
 /// The nodes to probe.

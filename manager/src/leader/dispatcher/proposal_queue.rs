@@ -5,7 +5,7 @@
 //!        ◄────────────── results ─────────┘
 //! ```
 //! A proposal that is replaced before it is taken is never written. One that was written may take effect long after its
-//! proposer has stopped waiting, and then ends as [`ProposalOutcome::Unknown`]; [`super::leases`] explains what that
+//! proposer has stopped waiting, and then ends as [`ProposalOutcome::Unknown`]; [`goat_core::lease::tracker`] explains what that
 //! means for grants.
 
 use std::collections::BTreeMap;
@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use goat_core::lease::proposals::{Proposal, ProposalKey, ProposalOutcome, ProposalResult, QueuedProposals};
 use goat_core::model::{NodeId, NodeState};
 use goat_core::state::command::{Action, Outcome, Refusal};
 use parking_lot::Mutex;
@@ -27,63 +28,22 @@ const MAX_PROPOSALS: usize = 512;
 /// Results queued for the lease tracker, which never waits before it takes them.
 const RESULT_QUEUE: usize = 64;
 
-/// The subject of a proposal. A newer proposal replaces an older one with the same key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum ProposalKey {
-    Node(NodeId),
-    EndFreeze,
-    FinishRestore,
-}
-
-/// The change that is proposed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Proposal {
-    /// The version of the row that the decision was based on: if the row has changed since, the command is refused.
-    pub seen_version: u64,
-    /// The node's new state; unused for other keys.
-    pub state: NodeState,
-    /// The state in the row when the decision was made.
-    pub previous_state: NodeState,
-}
-
-impl Proposal {
-    /// A proposal that does not concern a node.
-    pub const fn for_cluster(seen_version: u64) -> Self {
-        Self { seen_version, state: NodeState::Ready, previous_state: NodeState::Ready }
-    }
-}
-
-/// The outcome of a proposal.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ProposalOutcome {
-    /// The change took effect.
-    Done,
-    /// The change will never take effect.
-    Refused,
-    /// The change may take effect later. `has_quorum`: whether a majority still answers this manager.
-    Unknown { has_quorum: bool },
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(super) struct ProposalResult {
-    pub key: ProposalKey,
-    pub proposal: Proposal,
-    pub outcome: ProposalOutcome,
-}
-
 /// Proposals that wait to be written.
 #[derive(Debug, Default)]
 pub(super) struct ProposalQueue {
-    newest: Mutex<BTreeMap<ProposalKey, Proposal>>,
+    newest: Mutex<QueuedProposals>,
     has_proposals: Notify,
 }
 
 impl ProposalQueue {
-    /// Adds a proposal. Returns the one that it replaces, which will not be written.
-    pub fn put(&self, key: ProposalKey, proposal: Proposal) -> Option<Proposal> {
-        let replaced = self.newest.lock().insert(key, proposal);
-        self.has_proposals.notify_one();
-        replaced
+    /// Lets `submit` add and replace proposals. None is taken in the meantime.
+    pub fn update<T>(&self, submit: impl FnOnce(&mut QueuedProposals) -> T) -> T {
+        let mut newest = self.newest.lock();
+        let result = submit(&mut newest);
+        if !newest.is_empty() {
+            self.has_proposals.notify_one();
+        }
+        result
     }
 
     /// Takes a proposal.
@@ -123,13 +83,7 @@ pub(super) async fn run(active: Arc<LeaderSessions>, results: mpsc::Sender<Propo
 }
 
 async fn propose_queued(active: &LeaderSessions, key: ProposalKey, proposal: Proposal) -> ProposalResult {
-    let Proposal { seen_version, state, .. } = proposal;
-    let action = match key {
-        ProposalKey::Node(node) => Action::SetNodeState { node, seen_version, state },
-        ProposalKey::EndFreeze => Action::EndFreeze { seen_version },
-        ProposalKey::FinishRestore => Action::FinishRestore { seen_version },
-    };
-    let outcome = match active.propose(action).await {
+    let outcome = match active.propose(proposal.action(key)).await {
         Ok(applied) => match applied.outcome {
             Outcome::Done(_) => ProposalOutcome::Done,
             // The node's row has changed in the meantime; the next deadline checks it again.
@@ -158,9 +112,10 @@ mod tests {
     #[tokio::test]
     async fn a_replaced_proposal_is_not_written() {
         let (queue, node) = (ProposalQueue::default(), ProposalKey::Node(NodeId::from_bits(1)));
-        assert_eq!(queue.put(node, proposal(3, NodeState::Down)), None);
-        assert_eq!(queue.put(ProposalKey::EndFreeze, proposal(9, NodeState::Ready)), None);
-        assert_eq!(queue.put(node, proposal(3, NodeState::Ready)), Some(proposal(3, NodeState::Down)));
+        let put = |key, proposal| queue.update(|queued| queued.insert(key, proposal));
+        assert_eq!(put(node, proposal(3, NodeState::Down)), None);
+        assert_eq!(put(ProposalKey::EndFreeze, proposal(9, NodeState::Ready)), None);
+        assert_eq!(put(node, proposal(3, NodeState::Ready)), Some(proposal(3, NodeState::Down)));
         assert_eq!(queue.next().await, (node, proposal(3, NodeState::Ready)));
         assert_eq!(queue.next().await, (ProposalKey::EndFreeze, proposal(9, NodeState::Ready)));
         assert_eq!(queue.pop(), None);

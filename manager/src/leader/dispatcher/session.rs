@@ -28,7 +28,7 @@ use super::assignment_tracker::AssignmentTracker;
 use super::heartbeats::Heartbeat;
 use super::registration::{self, Hello, refusal_status};
 use super::session_handle::{Agent, PendingChanges, SessionEnd, SessionHandle};
-use super::{LeaderSessions, SessionManager, ToWorker, lease_tracker, limits};
+use super::{LeaderSessions, SessionManager, ToWorker, leases, limits};
 use crate::raft::confirm;
 use crate::raft::machine::wait_for_change;
 use crate::raft::proposer::Error as ProposeError;
@@ -168,7 +168,7 @@ impl Session<'_> {
             inventory: hello.inventory,
         };
         if let Outcome::Refused(refusal) = self.active.propose_until_decided(node, register).await?.outcome {
-            lease_tracker::record_name_claim(self.active, node, &refusal);
+            leases::record_name_claim(self.active, node, &refusal);
             return Err(SessionEnd::Refused(refusal_status(&refusal)));
         }
         if !hello.tasks.is_empty() {

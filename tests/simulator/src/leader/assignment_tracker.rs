@@ -1,29 +1,24 @@
-//! Tracks which assignments a worker has received, and computes the next ones, as the dispatcher's `AssignmentTracker`
-//! does.
+//! Converts the assignments of a worker to simulated messages.
 
-use std::collections::BTreeMap;
-
-use goat_core::model::{Desired, NodeId, OnDisconnect, Task, TaskId, TaskState};
+use goat_core::assignments::{NodeTask, SentAssignments};
+use goat_core::model::{NodeId, TaskId};
 use goat_core::state::State;
 
 use crate::wire::{Assignment, ManagerMessage};
 
 #[derive(Debug)]
 pub(super) struct AssignmentTracker {
-    node: NodeId,
     sequence: u64,
-    sent: BTreeMap<TaskId, (Desired, OnDisconnect)>,
+    sent: SentAssignments,
 }
 
 impl AssignmentTracker {
     pub fn new(node: NodeId) -> Self {
-        Self { node, sequence: 0, sent: BTreeMap::new() }
+        Self { sequence: 0, sent: SentAssignments::new(node) }
     }
 
     pub fn full_set(&mut self, state: &State) -> ManagerMessage {
-        let tasks: Vec<Assignment> =
-            state.tasks_of_node(self.node).filter_map(|task| assignment(state, task, self.node)).collect();
-        self.sent = tasks.iter().map(|item| (item.task, (item.desired, item.on_disconnect))).collect();
+        let tasks = self.sent.full(state).into_iter().map(assignment).collect();
         self.sequence += 1;
         ManagerMessage::Assignments { sequence: self.sequence, tasks }
     }
@@ -36,19 +31,8 @@ impl AssignmentTracker {
 
     /// The next increment. `None` if nothing has changed for the worker.
     pub fn changes(&mut self, state: &State, changed: impl IntoIterator<Item = TaskId>) -> Option<ManagerMessage> {
-        let (mut set, mut removed) = (Vec::new(), Vec::new());
-        for id in changed {
-            match state.task(id).and_then(|task| assignment(state, task, self.node)) {
-                Some(assignment) => {
-                    let sent = (assignment.desired, assignment.on_disconnect);
-                    if self.sent.insert(id, sent) != Some(sent) {
-                        set.push(assignment);
-                    }
-                }
-                None if self.sent.remove(&id).is_some() => removed.push(id),
-                None => {}
-            }
-        }
+        let (set, removed) = self.sent.changes(state, changed);
+        let set: Vec<_> = set.into_iter().map(assignment).collect();
         if set.is_empty() && removed.is_empty() {
             return None;
         }
@@ -57,14 +41,8 @@ impl AssignmentTracker {
     }
 }
 
-/// The assignment as the worker receives it. A task that has ended must not start again, whatever its desired state is.
-fn assignment(state: &State, task: &Task, node: NodeId) -> Option<Assignment> {
-    if task.node != Some(node) || task.state == TaskState::Lost {
-        return None;
-    }
-    let spec = state.spec_of(task)?;
-    let desired = if task.state.is_terminal() { task.desired.max(Desired::Stopped) } else { task.desired };
-    Some(Assignment {
+fn assignment(NodeTask { task, spec, desired, .. }: NodeTask<'_>) -> Assignment {
+    Assignment {
         task: task.id,
         service: task.service,
         slot: task.slot,
@@ -72,5 +50,5 @@ fn assignment(state: &State, task: &Task, node: NodeId) -> Option<Assignment> {
         on_disconnect: spec.on_disconnect(),
         has_health: spec.health.is_some(),
         stop_grace_ms: spec.stop_grace_ms,
-    })
+    }
 }

@@ -9,48 +9,46 @@ use crate::world::{Event, ManagerEvent, World};
 const PEER_WORKERS: usize = 5;
 const REFRESH_INTERVAL_MS: u64 = 2_000;
 
-impl World {
-    /// Sends the peers now, and again at intervals.
-    pub(super) fn start_peer_discovery(&mut self, manager: usize, number: u64) {
-        let Some(term) = self.leadership(manager).map(|leadership| leadership.term) else { return };
-        self.send_peers(manager, number);
-        self.schedule_in(
-            REFRESH_INTERVAL_MS,
-            Event::Manager(manager, ManagerEvent::RefreshPeers { term, session: number }),
-        );
-    }
+/// Sends the peers now, and again at intervals.
+pub(super) fn start_peer_discovery(world: &mut World, manager: usize, number: u64) {
+    let Some(term) = world.leadership(manager).map(|leadership| leadership.term) else { return };
+    send_peers(world, manager, number);
+    world.schedule_in(
+        REFRESH_INTERVAL_MS,
+        Event::Manager(manager, ManagerEvent::RefreshPeers { term, session: number }),
+    );
+}
 
-    /// Sends the peers again, if the session still exists.
-    pub(crate) fn refresh_peers(&mut self, manager: usize, number: u64) {
-        if self.leadership(manager).is_some_and(|leadership| leadership.sessions.contains_key(&number)) {
-            self.start_peer_discovery(manager, number);
-        }
+/// Sends the peers again, if the session still exists.
+pub(crate) fn refresh_peers(world: &mut World, manager: usize, number: u64) {
+    if world.leadership(manager).is_some_and(|leadership| leadership.sessions.contains_key(&number)) {
+        start_peer_discovery(world, manager, number);
     }
+}
 
-    /// Sends the peers to all workers, because a node has registered.
-    pub(super) fn send_peers_to_all(&mut self, manager: usize) {
-        let numbers: Vec<u64> = match self.leadership(manager) {
-            Some(leadership) => leadership.sessions.keys().copied().collect(),
-            None => return,
-        };
-        for number in numbers {
-            self.send_peers(manager, number);
-        }
+/// Sends the peers to all workers, because a node has registered.
+pub(super) fn send_peers_to_all(world: &mut World, manager: usize) {
+    let numbers: Vec<u64> = match world.leadership(manager) {
+        Some(leadership) => leadership.sessions.keys().copied().collect(),
+        None => return,
+    };
+    for number in numbers {
+        send_peers(world, manager, number);
     }
+}
 
-    fn send_peers(&mut self, manager: usize, number: u64) {
-        let replica = &mut self.managers[manager];
-        let Some(leadership) = replica.leadership.as_deref_mut() else { return };
-        let term = leadership.term;
-        let Some(session) = leadership.sessions.get_mut(&number).filter(|session| session.assignments.is_some()) else {
-            return;
-        };
-        let others = replica.state.nodes_after(session.node).filter(|node| node.state != NodeState::Down);
-        let others: Vec<NodeId> = others.take(PEER_WORKERS).map(|node| node.id).collect();
-        if session.sent_peers.as_ref() != Some(&others) {
-            session.sent_peers = Some(others.clone());
-            let connection = session.connection;
-            self.send_to_worker(connection, term, ManagerMessage::Peers(others));
-        }
+fn send_peers(world: &mut World, manager: usize, number: u64) {
+    let replica = &mut world.managers[manager];
+    let Some(leadership) = replica.leadership.as_deref_mut() else { return };
+    let term = leadership.term;
+    let Some(session) = leadership.sessions.get_mut(&number).filter(|session| session.assignments.is_some()) else {
+        return;
+    };
+    let others = replica.state.nodes_after(session.node).filter(|node| node.state != NodeState::Down);
+    let others: Vec<NodeId> = others.take(PEER_WORKERS).map(|node| node.id).collect();
+    if session.sent_peers.as_ref() != Some(&others) {
+        session.sent_peers = Some(others.clone());
+        let connection = session.connection;
+        world.send_to_worker(connection, term, ManagerMessage::Peers(others));
     }
 }

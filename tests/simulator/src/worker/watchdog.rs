@@ -4,7 +4,7 @@
 use goat_core::lease::WATCHDOG_AFTER_MS;
 use goat_core::model::{OnDisconnect, TaskState};
 
-use super::Machine;
+use super::{Machine, session};
 use crate::random::Random;
 use crate::script::Bug;
 use crate::world::{Event, World};
@@ -13,75 +13,73 @@ use crate::world::{Event, World};
 /// allowance (`kill_ms`).
 const KILL_MS: u64 = 500;
 
-impl World {
-    /// Runs the machine at `at_ms`, unless an earlier time is set.
-    pub(crate) fn wake_machine(&mut self, worker: usize, at_ms: u64) {
-        if self.machines[worker].next_wake_ms > at_ms {
-            self.machines[worker].next_wake_ms = at_ms.max(self.now_ms);
-            self.schedule_at(at_ms, Event::Machine(worker));
-        }
+/// Runs the machine at `at_ms`, unless an earlier time is set.
+pub(crate) fn wake_machine(world: &mut World, worker: usize, at_ms: u64) {
+    if world.machines[worker].next_wake_ms > at_ms {
+        world.machines[worker].next_wake_ms = at_ms.max(world.now_ms);
+        world.schedule_at(at_ms, Event::Machine(worker));
     }
+}
 
-    pub(crate) fn run_machine(&mut self, worker: usize) {
-        if self.machines[worker].next_wake_ms != self.now_ms {
-            // An earlier time was set later, and has been handled.
-            return;
-        }
-        self.machines[worker].next_wake_ms = u64::MAX;
-        let seed = self.random.draw() ^ worker as u64;
-        let machine = &mut self.machines[worker];
-        machine.random = Random::new(seed, 200);
-        if !machine.is_up || machine.is_suspended {
-            return;
-        }
-        self.finish_processes(worker);
-        self.run_watchdog(worker);
-        if self.machines[worker].is_responsive() {
-            self.run_agent(worker);
-        }
-        let next_ms = self.machines[worker].next_ms(self.now_ms);
-        if next_ms < u64::MAX {
-            self.wake_machine(worker, next_ms.max(self.now_ms + 1));
-        }
+pub(crate) fn run_machine(world: &mut World, worker: usize) {
+    if world.machines[worker].next_wake_ms != world.now_ms {
+        // An earlier time was set later, and has been handled.
+        return;
     }
+    world.machines[worker].next_wake_ms = u64::MAX;
+    let seed = world.random.draw() ^ worker as u64;
+    let machine = &mut world.machines[worker];
+    machine.random = Random::new(seed, 200);
+    if !machine.is_up || machine.is_suspended {
+        return;
+    }
+    finish_processes(world, worker);
+    run_watchdog(world, worker);
+    if world.machines[worker].is_responsive() {
+        session::run_agent(world, worker);
+    }
+    let next_ms = world.machines[worker].next_ms(world.now_ms);
+    if next_ms < u64::MAX {
+        wake_machine(world, worker, next_ms.max(world.now_ms + 1));
+    }
+}
 
-    fn finish_processes(&mut self, worker: usize) {
-        let (machine, now_ms) = (&mut self.machines[worker], self.now_ms);
-        for local in machine.local_tasks.values_mut() {
-            if let Some((_, state)) = local.scheduled_exit.filter(|(at_ms, _)| local.is_alive && *at_ms <= now_ms) {
-                (local.is_alive, local.exit, local.scheduled_exit) = (false, Some(state), None);
-            }
+fn finish_processes(world: &mut World, worker: usize) {
+    let (machine, now_ms) = (&mut world.machines[worker], world.now_ms);
+    for local in machine.local_tasks.values_mut() {
+        if let Some((_, state)) = local.scheduled_exit.filter(|(at_ms, _)| local.is_alive && *at_ms <= now_ms) {
+            (local.is_alive, local.exit, local.scheduled_exit) = (false, Some(state), None);
         }
     }
+}
 
-    fn run_watchdog(&mut self, worker: usize) {
-        let is_disabled = self.has_bug(Bug::NoWatchdog);
-        let (machine, now_ms) = (&mut self.machines[worker], self.now_ms);
-        if !machine.has_watchdog && machine.watchdog_restart_ms <= now_ms && machine.is_responsive() {
-            (machine.has_watchdog, machine.watchdog_restart_ms) = (true, u64::MAX);
-        }
-        if !machine.has_watchdog || is_disabled {
-            return;
-        }
-        let clock_ms = machine.clock_ms(now_ms);
-        let ends_ms = |on_disconnect| machine.lease_ends_ms(on_disconnect).saturating_add(WATCHDOG_AFTER_MS);
-        let (leased_ms, extended_ms) = (ends_ms(OnDisconnect::Stop), ends_ms(OnDisconnect::StopIfIsolated));
-        let mut killed = 0;
-        for local in machine.local_tasks.values_mut().filter(|local| local.is_alive) {
-            let end_ms = match local.on_disconnect {
-                OnDisconnect::Keep => continue,
-                OnDisconnect::Stop => leased_ms,
-                OnDisconnect::StopIfIsolated => extended_ms,
-            };
-            let latest_ms = now_ms + KILL_MS;
-            if clock_ms >= end_ms && local.scheduled_exit.is_none_or(|(at_ms, _)| at_ms > latest_ms) {
-                let duration_ms = 1 + machine.random.below(KILL_MS);
-                local.scheduled_exit = Some((now_ms + duration_ms, TaskState::Stopped));
-                killed += 1;
-            }
-        }
-        self.coverage.add("tasks killed by the watchdog", killed);
+fn run_watchdog(world: &mut World, worker: usize) {
+    let is_disabled = world.has_bug(Bug::NoWatchdog);
+    let (machine, now_ms) = (&mut world.machines[worker], world.now_ms);
+    if !machine.has_watchdog && machine.watchdog_restart_ms <= now_ms && machine.is_responsive() {
+        (machine.has_watchdog, machine.watchdog_restart_ms) = (true, u64::MAX);
     }
+    if !machine.has_watchdog || is_disabled {
+        return;
+    }
+    let clock_ms = machine.clock_ms(now_ms);
+    let ends_ms = |on_disconnect| machine.lease_ends_ms(on_disconnect).saturating_add(WATCHDOG_AFTER_MS);
+    let (leased_ms, extended_ms) = (ends_ms(OnDisconnect::Stop), ends_ms(OnDisconnect::StopIfIsolated));
+    let mut killed = 0;
+    for local in machine.local_tasks.values_mut().filter(|local| local.is_alive) {
+        let end_ms = match local.on_disconnect {
+            OnDisconnect::Keep => continue,
+            OnDisconnect::Stop => leased_ms,
+            OnDisconnect::StopIfIsolated => extended_ms,
+        };
+        let latest_ms = now_ms + KILL_MS;
+        if clock_ms >= end_ms && local.scheduled_exit.is_none_or(|(at_ms, _)| at_ms > latest_ms) {
+            let duration_ms = 1 + machine.random.below(KILL_MS);
+            local.scheduled_exit = Some((now_ms + duration_ms, TaskState::Stopped));
+            killed += 1;
+        }
+    }
+    world.coverage.add("tasks killed by the watchdog", killed);
 }
 
 impl Machine {

@@ -3,42 +3,38 @@
 use goat_core::model::{TaskId, TaskState};
 use goat_core::state::command::{Action, Answer, Outcome, TaskReport};
 
-use super::{Purpose, World};
+use super::{Purpose, World, log};
 use crate::faults::FalseReport;
 
 /// Exceeds every limit for the texts of a report.
 const LONG_BYTES: usize = 64 << 10;
 
-impl World {
-    pub(super) fn send_false_reports(&mut self, worker: usize, kind: FalseReport) {
-        let Some(node) = self.machines.get(worker).map(|machine| machine.id) else { return };
-        let is_about_others = matches!(kind, FalseReport::OthersFailed | FalseReport::OthersRunHere);
-        let is_selected = |task: &&goat_core::model::Task| match task.node {
-            Some(assigned) => (assigned != node) == is_about_others,
-            // Not assigned to any worker yet.
-            None => false,
-        };
-        let tasks: Vec<TaskId> = match kind {
-            FalseReport::UnknownTasks => {
-                (1..=16).map(|_| TaskId::from_bits(self.random.between(1, u64::MAX))).collect()
-            }
-            _ => self.committed_state().tasks().filter(is_selected).map(|task| task.id).collect(),
-        };
-        let reports: Vec<TaskReport> = tasks.into_iter().map(|task| report(task, kind)).collect();
-        if reports.is_empty() {
-            return;
-        }
-        let (leader, term) = (self.raft.leader, self.raft.term);
-        self.propose_action(leader, term, Action::ReportTasks { node, reports }, Purpose::FalseReports);
+pub(super) fn send_false_reports(world: &mut World, worker: usize, kind: FalseReport) {
+    let Some(node) = world.machines.get(worker).map(|machine| machine.id) else { return };
+    let is_about_others = matches!(kind, FalseReport::OthersFailed | FalseReport::OthersRunHere);
+    let is_selected = |task: &&goat_core::model::Task| match task.node {
+        Some(assigned) => (assigned != node) == is_about_others,
+        // Not assigned to any worker yet.
+        None => false,
+    };
+    let tasks: Vec<TaskId> = match kind {
+        FalseReport::UnknownTasks => (1..=16).map(|_| TaskId::from_bits(world.random.between(1, u64::MAX))).collect(),
+        _ => world.committed_state().tasks().filter(is_selected).map(|task| task.id).collect(),
+    };
+    let reports: Vec<TaskReport> = tasks.into_iter().map(|task| report(task, kind)).collect();
+    if reports.is_empty() {
+        return;
     }
+    let (leader, term) = (world.raft.leader, world.raft.term);
+    log::propose_action(world, leader, term, Action::ReportTasks { node, reports }, Purpose::FalseReports);
+}
 
-    pub(crate) fn check_false_reports(&mut self, outcome: &Outcome) {
-        self.coverage.count("false reports");
-        if let Outcome::Done(Answer::Reported(counts)) = outcome
-            && counts.applied > 0
-        {
-            self.fail(format!("false reports were accepted: {counts:?}"));
-        }
+pub(crate) fn check_false_reports(world: &mut World, outcome: &Outcome) {
+    world.coverage.count("false reports");
+    if let Outcome::Done(Answer::Reported(counts)) = outcome
+        && counts.applied > 0
+    {
+        world.fail(format!("false reports were accepted: {counts:?}"));
     }
 }
 

@@ -3,116 +3,114 @@
 use goat_core::model::{Availability, NodeId, NodeState};
 use goat_core::state::command::Action;
 
-use super::requests::ClientRequest;
-use super::{Event, Purpose, World};
+use super::requests::{self, ClientRequest};
+use super::{Event, Purpose, World, elections, false_reports, log, manager};
 use crate::faults::{FaultAction, Host};
+use crate::invariants::recovery;
+use crate::worker::lifecycle;
 
-impl World {
-    pub(super) fn apply_action(&mut self, index: usize) {
-        let scheduled = self.script.actions[index].clone();
-        match scheduled.action {
-            FaultAction::CrashManager(manager) => self.crash_manager(manager),
-            FaultAction::StartManager(manager) => self.start_manager(manager),
-            FaultAction::FreezeManager(manager) => self.freeze_manager(manager),
-            FaultAction::ThawManager(manager) => self.thaw_manager(manager),
-            FaultAction::SetClock { manager, ahead_ms } => {
-                self.coverage.count("clocks set");
-                self.managers[manager].wall_offset_ms = ahead_ms;
+pub(super) fn apply_action(world: &mut World, index: usize) {
+    let scheduled = world.script.actions[index].clone();
+    match scheduled.action {
+        FaultAction::CrashManager(manager) => manager::crash_manager(world, manager),
+        FaultAction::StartManager(manager) => manager::start_manager(world, manager),
+        FaultAction::FreezeManager(manager) => manager::freeze_manager(world, manager),
+        FaultAction::ThawManager(manager) => manager::thaw_manager(world, manager),
+        FaultAction::SetClock { manager, ahead_ms } => {
+            world.coverage.count("clocks set");
+            world.managers[manager].wall_offset_ms = ahead_ms;
+        }
+        FaultAction::FalseReports { worker, kind } => false_reports::send_false_reports(world, worker, kind),
+        FaultAction::Elect(manager) => {
+            if world.raft.voters.contains(&manager) && world.has_quorum(manager) {
+                elections::elect(world, manager);
             }
-            FaultAction::FalseReports { worker, kind } => self.send_false_reports(worker, kind),
-            FaultAction::Elect(manager) => {
-                if self.raft.voters.contains(&manager) && self.has_quorum(manager) {
-                    self.elect(manager);
-                }
-            }
-            FaultAction::Cut { from, to } => self.set_cut(from, to, true),
-            FaultAction::Heal { from, to } => self.set_cut(from, to, false),
-            FaultAction::Isolate(host) => self.set_isolated(host, true),
-            FaultAction::Rejoin(host) => self.set_isolated(host, false),
-            FaultAction::Slow { for_ms, max_delay_ms } => {
-                self.network.delay_messages(self.now_ms + for_ms, max_delay_ms)
-            }
-            FaultAction::Ask { via, request } => {
-                self.submit_request(ClientRequest::new(scheduled.number, via, request))
-            }
-            action => self.apply_machine_action(&action),
         }
-    }
-
-    fn apply_machine_action(&mut self, action: &FaultAction) {
-        match *action {
-            FaultAction::CrashMachine(worker) => self.crash_machine(worker),
-            FaultAction::StartMachine(worker) => self.start_machine(worker),
-            FaultAction::KillAgent(worker) => self.kill_agent(worker),
-            FaultAction::StartAgent(worker) => self.start_agent(worker),
-            FaultAction::FreezeAgent(worker) => self.freeze_agent(worker),
-            FaultAction::ThawAgent(worker) => self.thaw_agent(worker),
-            FaultAction::KillWatchdog(worker) => self.kill_watchdog(worker),
-            FaultAction::Suspend(worker) => self.suspend(worker),
-            FaultAction::Resume(worker) => self.resume(worker),
-            _ => {}
+        FaultAction::Cut { from, to } => set_cut(world, from, to, true),
+        FaultAction::Heal { from, to } => set_cut(world, from, to, false),
+        FaultAction::Isolate(host) => set_isolated(world, host, true),
+        FaultAction::Rejoin(host) => set_isolated(world, host, false),
+        FaultAction::Slow { for_ms, max_delay_ms } => world.network.delay_messages(world.now_ms + for_ms, max_delay_ms),
+        FaultAction::Ask { via, request } => {
+            requests::submit_request(world, ClientRequest::new(scheduled.number, via, request))
         }
+        action => apply_machine_action(world, &action),
     }
+}
 
-    fn set_cut(&mut self, from: Host, to: Host, is_cut: bool) {
-        self.network.set_cut(from, to, is_cut);
-        self.on_links_changed();
+fn apply_machine_action(world: &mut World, action: &FaultAction) {
+    match *action {
+        FaultAction::CrashMachine(worker) => lifecycle::crash_machine(world, worker),
+        FaultAction::StartMachine(worker) => lifecycle::start_machine(world, worker),
+        FaultAction::KillAgent(worker) => lifecycle::kill_agent(world, worker),
+        FaultAction::StartAgent(worker) => lifecycle::start_agent(world, worker),
+        FaultAction::FreezeAgent(worker) => lifecycle::freeze_agent(world, worker),
+        FaultAction::ThawAgent(worker) => lifecycle::thaw_agent(world, worker),
+        FaultAction::KillWatchdog(worker) => lifecycle::kill_watchdog(world, worker),
+        FaultAction::Suspend(worker) => lifecycle::suspend(world, worker),
+        FaultAction::Resume(worker) => lifecycle::resume(world, worker),
+        _ => {}
     }
+}
 
-    fn set_isolated(&mut self, host: Host, is_isolated: bool) {
-        self.network.set_isolated(host, is_isolated);
-        self.on_links_changed();
-    }
+fn set_cut(world: &mut World, from: Host, to: Host, is_cut: bool) {
+    world.network.set_cut(from, to, is_cut);
+    on_links_changed(world);
+}
 
-    fn on_links_changed(&mut self) {
-        self.update_raft();
-        self.resume_streams();
-    }
+fn set_isolated(world: &mut World, host: Host, is_isolated: bool) {
+    world.network.set_isolated(host, is_isolated);
+    on_links_changed(world);
+}
 
-    /// Ends all faults. No new ones occur afterwards.
-    pub(super) fn heal(&mut self) {
-        self.is_healed = true;
-        self.network.heal();
-        for manager in 0..self.managers.len() {
-            self.thaw_manager(manager);
-            self.start_manager(manager);
-        }
-        for worker in 0..self.machines.len() {
-            self.start_machine(worker);
-            self.resume(worker);
-            self.start_agent(worker);
-            self.thaw_agent(worker);
-        }
-        self.on_links_changed();
-        self.activate_all();
-        self.schedule_in(1_000, Event::CheckRecovery);
-    }
+fn on_links_changed(world: &mut World) {
+    elections::update_raft(world);
+    world.resume_streams();
+}
 
-    /// Activates all draining and paused nodes; otherwise some tasks would have no node to run on.
-    fn activate_all(&mut self) {
-        let drained = self.committed_state().nodes().filter(|node| node.availability != Availability::Active);
-        let nodes: Vec<NodeId> = drained.map(|node| node.id).collect();
-        let (leader, term) = (self.raft.leader, self.raft.term);
-        for node in nodes {
-            let action = Action::SetAvailability { node, availability: Availability::Active };
-            self.propose_action(leader, term, action, Purpose::Unwatched);
-        }
+/// Ends all faults. No new ones occur afterwards.
+pub(super) fn heal(world: &mut World) {
+    world.is_healed = true;
+    world.network.heal();
+    for manager in 0..world.managers.len() {
+        manager::thaw_manager(world, manager);
+        manager::start_manager(world, manager);
     }
+    for worker in 0..world.machines.len() {
+        lifecycle::start_machine(world, worker);
+        lifecycle::resume(world, worker);
+        lifecycle::start_agent(world, worker);
+        lifecycle::thaw_agent(world, worker);
+    }
+    on_links_changed(world);
+    activate_all(world);
+    world.schedule_in(1_000, Event::CheckRecovery);
+}
 
-    /// Whether the cluster has recovered.
-    pub(super) fn is_recovered(&mut self) -> bool {
-        if self.committed_state().nodes().any(|node| node.availability != Availability::Active) {
-            self.activate_all();
-        }
-        // A node whose machine has joined again with another id never returns.
-        let is_ready = |node: &goat_core::model::Node| {
-            node.state == NodeState::Ready || !self.machines.iter().any(|machine| machine.id == node.id)
-        };
-        let all_ready = self.committed_state().nodes().all(is_ready);
-        all_ready && self.recovery_blocker().is_none()
+/// Activates all draining and paused nodes; otherwise some tasks would have no node to run on.
+fn activate_all(world: &mut World) {
+    let drained = world.committed_state().nodes().filter(|node| node.availability != Availability::Active);
+    let nodes: Vec<NodeId> = drained.map(|node| node.id).collect();
+    let (leader, term) = (world.raft.leader, world.raft.term);
+    for node in nodes {
+        let action = Action::SetAvailability { node, availability: Availability::Active };
+        log::propose_action(world, leader, term, action, Purpose::Unwatched);
     }
+}
 
-    pub(super) fn describe_recovery_blocker(&mut self) -> String {
-        self.recovery_blocker().unwrap_or_else(|| "nodes are not ready".into())
+/// Whether the cluster has recovered.
+pub(super) fn is_recovered(world: &mut World) -> bool {
+    if world.committed_state().nodes().any(|node| node.availability != Availability::Active) {
+        activate_all(world);
     }
+    // A node whose machine has joined again with another id never returns.
+    let is_ready = |node: &goat_core::model::Node| {
+        node.state == NodeState::Ready || !world.machines.iter().any(|machine| machine.id == node.id)
+    };
+    let all_ready = world.committed_state().nodes().all(is_ready);
+    all_ready && recovery::recovery_blocker(world).is_none()
+}
+
+pub(super) fn describe_recovery_blocker(world: &mut World) -> String {
+    recovery::recovery_blocker(world).unwrap_or_else(|| "nodes are not ready".into())
 }

@@ -5,16 +5,16 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
-use goat_core::membership::is_quorum;
-use goat_core::model::{NodeId, NodeState};
+use goat_core::lease::proposals::{Proposal, ProposalKey};
+use goat_core::state::LogPosition;
 use goat_core::state::command::{Action, Command, Outcome};
-use goat_core::state::{LogPosition, State};
 
 use super::manager::Manager;
-use super::{Event, ManagerEvent, World};
+use super::{Event, ManagerEvent, World, requests};
 use crate::faults::Host;
 use crate::random::Random;
 use crate::script::Parameters;
+use crate::{invariants, leader};
 
 /// A proposal that takes longer has lost its quorum. The same value as in the managers.
 pub(crate) const COMMIT_TIMEOUT_MS: u64 = 1_800;
@@ -86,8 +86,7 @@ pub(crate) enum Purpose {
     RegistrationReports { session: u64 },
     Reports { session: u64, sequence: u64 },
     Plan,
-    NodeState { node: NodeId, state: NodeState, before: Option<NodeState>, is_returning: bool },
-    EndFreeze,
+    Lease { key: ProposalKey, proposal: Proposal },
     FalseReports,
 }
 
@@ -98,134 +97,112 @@ pub(super) struct ProposalWaiter {
     pub purpose: Purpose,
 }
 
-impl World {
-    /// Whether the manager exchanges messages with a majority of the voters, itself included.
-    pub(crate) fn has_quorum(&self, manager: usize) -> bool {
-        let replica = &self.managers[manager];
-        if !replica.is_up || replica.is_frozen {
-            return false;
-        }
-        let reaches = |other: &&usize| {
-            let peer = &self.managers[**other];
-            peer.is_up
-                && !peer.is_frozen
-                && self.network.is_open_both_ways(Host::Manager(manager), Host::Manager(**other))
-        };
-        is_quorum(self.raft.voters.iter().filter(reaches).count(), self.raft.voters.len())
-    }
+pub(super) fn is_led(world: &World) -> bool {
+    !world.raft.is_leaderless && world.has_quorum(world.raft.leader)
+}
 
-    pub(super) fn is_led(&self) -> bool {
-        !self.raft.is_leaderless && self.has_quorum(self.raft.leader)
+/// Proposes a command as the leader of `term`. If the manager no longer leads, the proposal times out.
+pub(crate) fn propose(world: &mut World, manager: usize, term: u64, command: Command, purpose: Purpose) {
+    world.raft.proposals += 1;
+    let proposal = world.raft.proposals;
+    world.waiters.insert(proposal, ProposalWaiter { manager, term, purpose });
+    world.schedule_in(COMMIT_TIMEOUT_MS, Event::Manager(manager, ManagerEvent::Timeout { proposal }));
+    if (world.raft.leader, world.raft.term) != (manager, term) {
+        return;
     }
+    let raft = &mut world.raft;
+    let duration_ms = if raft.random.once_in(30) { raft.random.below(300) } else { 1 + raft.random.below(6) };
+    let after_ms = raft.pending.back().map_or(0, |last| last.ready_ms);
+    let ready_ms = after_ms.max(world.now_ms + duration_ms);
+    raft.pending.push_back(UncommittedEntry { proposal, command, ready_ms });
+    world.schedule_at(ready_ms, Event::Commit);
+}
 
-    /// Proposes a command as the leader of `term`. If the manager no longer leads, the proposal times out.
-    pub(crate) fn propose(&mut self, manager: usize, term: u64, command: Command, purpose: Purpose) {
-        self.raft.proposals += 1;
-        let proposal = self.raft.proposals;
-        self.waiters.insert(proposal, ProposalWaiter { manager, term, purpose });
-        self.schedule_in(COMMIT_TIMEOUT_MS, Event::Manager(manager, ManagerEvent::Timeout { proposal }));
-        if (self.raft.leader, self.raft.term) != (manager, term) {
+pub(crate) fn propose_action(world: &mut World, manager: usize, term: u64, action: Action, purpose: Purpose) {
+    let now_ms = world.managers[manager].wall_ms(world.now_ms);
+    propose(world, manager, term, Command { now_ms, request: None, action }, purpose);
+}
+
+pub(super) fn commit(world: &mut World) {
+    while world.raft.pending.front().is_some_and(|first| first.ready_ms <= world.now_ms) {
+        if !is_led(world) {
+            // The next change of a manager or link tries again.
             return;
         }
-        let raft = &mut self.raft;
-        let duration_ms = if raft.random.once_in(30) { raft.random.below(300) } else { 1 + raft.random.below(6) };
-        let after_ms = raft.pending.back().map_or(0, |last| last.ready_ms);
-        let ready_ms = after_ms.max(self.now_ms + duration_ms);
-        raft.pending.push_back(UncommittedEntry { proposal, command, ready_ms });
-        self.schedule_at(ready_ms, Event::Commit);
+        let Some(first) = world.raft.pending.pop_front() else { return };
+        append(world, first);
     }
+}
 
-    pub(crate) fn propose_action(&mut self, manager: usize, term: u64, action: Action, purpose: Purpose) {
-        let now_ms = self.managers[manager].wall_ms(self.now_ms);
-        self.propose(manager, term, Command { now_ms, request: None, action }, purpose);
+pub(super) fn append(world: &mut World, pending: UncommittedEntry) {
+    let raft = &mut world.raft;
+    raft.last_index += 1;
+    let UncommittedEntry { proposal, command, .. } = pending;
+    let entry = Rc::new(CommittedEntry { index: raft.last_index, term: raft.term, command, proposal });
+    raft.log.push(entry.clone());
+    invariants::on_committed(world, &entry);
+    for manager in 0..world.managers.len() {
+        schedule_apply(world, manager);
     }
+}
 
-    pub(super) fn commit(&mut self) {
-        while self.raft.pending.front().is_some_and(|first| first.ready_ms <= self.now_ms) {
-            if !self.is_led() {
-                // The next change of a manager or link tries again.
-                return;
-            }
-            let Some(first) = self.raft.pending.pop_front() else { return };
-            self.append(first);
+/// Schedules the next entries on a manager that the leader can reach. Each manager applies them at its own speed.
+pub(crate) fn schedule_apply(world: &mut World, manager: usize) {
+    let leader = world.raft.leader;
+    let replica = &world.managers[manager];
+    let is_behind = replica.applied < world.raft.log.len() && replica.can_apply(world.raft.is_member(manager));
+    if !is_behind || replica.is_apply_due || !world.network.is_open(Host::Manager(leader), Host::Manager(manager)) {
+        return;
+    }
+    let max_delay_ms = if manager == leader { 3 } else { replica.max_apply_delay_ms };
+    let wait_ms = 1 + world.raft.random.below(max_delay_ms);
+    world.managers[manager].is_apply_due = true;
+    world.schedule_in(wait_ms, Event::Manager(manager, ManagerEvent::Apply));
+}
+
+pub(super) fn timed_out(world: &mut World, proposal: u64) {
+    if let Some(waiter) = world.waiters.remove(&proposal) {
+        fail_proposal(world, waiter);
+    }
+}
+
+/// Applies one entry as in production: the rows are written to disk, and the changes are sent to the leader's
+/// loops.
+pub(super) fn apply_one(world: &mut World, manager: usize) {
+    let entry = world.raft.log[world.managers[manager].applied].clone();
+    let replica = &mut world.managers[manager];
+    let mut rows = Vec::new();
+    let position = LogPosition { index: entry.index, term: entry.term };
+    let (outcome, changes) = replica.state.apply(position, &entry.command, &mut rows);
+    replica.applied += 1;
+    replica.write(rows);
+    invariants::check_outcome(world, manager, &entry, &outcome);
+    if world.managers[manager].leadership.is_some() {
+        leader::on_leader_applied(world, manager, Rc::new(changes));
+    }
+    if let Some(waiter) = world.waiters.remove(&entry.proposal) {
+        if waiter.manager == manager {
+            deliver_outcome(world, waiter, entry.index, outcome);
+        } else {
+            world.waiters.insert(entry.proposal, waiter);
         }
     }
+}
 
-    pub(super) fn append(&mut self, pending: UncommittedEntry) {
-        let raft = &mut self.raft;
-        raft.last_index += 1;
-        let UncommittedEntry { proposal, command, .. } = pending;
-        let entry = Rc::new(CommittedEntry { index: raft.last_index, term: raft.term, command, proposal });
-        raft.log.push(entry.clone());
-        self.on_committed(&entry);
-        for manager in 0..self.managers.len() {
-            self.schedule_apply(manager);
-        }
+fn deliver_outcome(world: &mut World, waiter: ProposalWaiter, index: u64, outcome: Outcome) {
+    if let Purpose::Request(request) = waiter.purpose {
+        return requests::respond(world, request, index, outcome);
     }
-
-    /// Schedules the next entries on a manager that the leader can reach. Each manager applies them at its own speed.
-    pub(crate) fn schedule_apply(&mut self, manager: usize) {
-        let leader = self.raft.leader;
-        let replica = &self.managers[manager];
-        let is_behind = replica.applied < self.raft.log.len() && replica.can_apply(self.raft.is_member(manager));
-        if !is_behind || replica.is_apply_due || !self.network.is_open(Host::Manager(leader), Host::Manager(manager)) {
-            return;
-        }
-        let max_delay_ms = if manager == leader { 3 } else { replica.max_apply_delay_ms };
-        let wait_ms = 1 + self.raft.random.below(max_delay_ms);
-        self.managers[manager].is_apply_due = true;
-        self.schedule_in(wait_ms, Event::Manager(manager, ManagerEvent::Apply));
+    let is_led =
+        |manager: &Manager| manager.leadership.as_ref().is_some_and(|leadership| leadership.term == waiter.term);
+    if is_led(&world.managers[waiter.manager]) {
+        leader::proposal_done(world, waiter.manager, waiter.purpose, outcome);
     }
+}
 
-    pub(super) fn timed_out(&mut self, proposal: u64) {
-        if let Some(waiter) = self.waiters.remove(&proposal) {
-            self.fail_proposal(waiter);
-        }
-    }
-
-    /// Applies one entry as in production: the rows are written to disk, and the changes are sent to the leader's
-    /// loops.
-    pub(super) fn apply_one(&mut self, manager: usize) {
-        let entry = self.raft.log[self.managers[manager].applied].clone();
-        let replica = &mut self.managers[manager];
-        let mut rows = Vec::new();
-        let position = LogPosition { index: entry.index, term: entry.term };
-        let (outcome, changes) = replica.state.apply(position, &entry.command, &mut rows);
-        replica.applied += 1;
-        replica.write(rows);
-        self.check_outcome(manager, &entry, &outcome);
-        if self.managers[manager].leadership.is_some() {
-            self.on_leader_applied(manager, Rc::new(changes));
-        }
-        if let Some(waiter) = self.waiters.remove(&entry.proposal) {
-            if waiter.manager == manager {
-                self.deliver_outcome(waiter, entry.index, outcome);
-            } else {
-                self.waiters.insert(entry.proposal, waiter);
-            }
-        }
-    }
-
-    fn deliver_outcome(&mut self, waiter: ProposalWaiter, index: u64, outcome: Outcome) {
-        if let Purpose::Request(request) = waiter.purpose {
-            return self.respond(request, index, outcome);
-        }
-        let is_led =
-            |manager: &Manager| manager.leadership.as_ref().is_some_and(|leadership| leadership.term == waiter.term);
-        if is_led(&self.managers[waiter.manager]) {
-            self.proposal_done(waiter.manager, waiter.purpose, outcome);
-        }
-    }
-
-    pub(super) fn fail_proposal(&mut self, waiter: ProposalWaiter) {
-        let leadership = self.managers[waiter.manager].leadership.as_ref();
-        if leadership.is_some_and(|leadership| leadership.term == waiter.term) {
-            self.proposal_failed(waiter.manager, waiter.purpose);
-        }
-    }
-
-    /// The state after all committed entries.
-    pub(crate) fn committed_state(&self) -> &State {
-        &self.checker.committed_state
+pub(super) fn fail_proposal(world: &mut World, waiter: ProposalWaiter) {
+    let leadership = world.managers[waiter.manager].leadership.as_ref();
+    if leadership.is_some_and(|leadership| leadership.term == waiter.term) {
+        leader::proposal_failed(world, waiter.manager, waiter.purpose);
     }
 }

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use goat_core::state::State;
 use goat_core::state::change::RowChange;
 
-use super::{Event, ManagerEvent, World};
+use super::{Event, ManagerEvent, World, elections, log, requests};
 use crate::faults::Host;
-use crate::leader::Leadership;
+use crate::leader::{Leadership, indirect_probe, leases, members, peer_discovery, planner, sessions};
 use crate::random::Random;
 use crate::script::Parameters;
 
@@ -100,124 +100,124 @@ impl Manager {
     }
 }
 
-impl World {
-    pub(super) fn manager_event(&mut self, manager: usize, event: ManagerEvent) {
-        let replica = &mut self.managers[manager];
-        if replica.is_frozen {
-            replica.deferred_events.push(event);
+pub(super) fn manager_event(world: &mut World, manager: usize, event: ManagerEvent) {
+    let replica = &mut world.managers[manager];
+    if replica.is_frozen {
+        replica.deferred_events.push(event);
+        return;
+    }
+    match event {
+        ManagerEvent::Apply => apply(world, manager),
+        ManagerEvent::Timeout { proposal } => log::timed_out(world, proposal),
+        ManagerEvent::Request { request, attempt, is_forwarded } => {
+            requests::receive_request(world, manager, request, attempt, is_forwarded);
+        }
+        ManagerEvent::CheckQuorum { term } if leads(world, manager, term) => leases::check_quorum(world, manager, term),
+        ManagerEvent::QuorumResult { term, is_confirmed } if leads(world, manager, term) => {
+            leases::on_quorum_result(world, manager, is_confirmed);
+        }
+        ManagerEvent::Leases { term } if leads(world, manager, term) => leases::run_lease_turn(world, manager),
+        ManagerEvent::Planner { term } if leads(world, manager, term) => planner::run_planner(world, manager),
+        ManagerEvent::IndirectProbe { term } if leads(world, manager, term) => {
+            indirect_probe::probe_suspects(world, manager)
+        }
+        ManagerEvent::AfterLostMessage { term, connection, sends_full_set } if leads(world, manager, term) => {
+            sessions::send_after_loss(world, manager, connection, sends_full_set);
+        }
+        ManagerEvent::Membership { term } if leads(world, manager, term) => members::update_membership(world, manager),
+        ManagerEvent::RefreshPeers { term, session } if leads(world, manager, term) => {
+            peer_discovery::refresh_peers(world, manager, session);
+        }
+        _ => {}
+    }
+}
+
+fn leads(world: &World, manager: usize, term: u64) -> bool {
+    world.managers[manager].leadership.as_ref().is_some_and(|leadership| leadership.term == term)
+}
+
+fn apply(world: &mut World, manager: usize) {
+    world.managers[manager].is_apply_due = false;
+    let max_entries = 1 + world.random.below(20) as usize;
+    for _ in 0..max_entries {
+        let replica = &world.managers[manager];
+        if !replica.is_up || replica.applied >= world.raft.log.len() {
             return;
         }
-        match event {
-            ManagerEvent::Apply => self.apply(manager),
-            ManagerEvent::Timeout { proposal } => self.timed_out(proposal),
-            ManagerEvent::Request { request, attempt, is_forwarded } => {
-                self.receive_request(manager, request, attempt, is_forwarded);
-            }
-            ManagerEvent::CheckQuorum { term } if self.leads(manager, term) => self.check_quorum(manager, term),
-            ManagerEvent::QuorumResult { term, is_confirmed } if self.leads(manager, term) => {
-                self.on_quorum_result(manager, is_confirmed);
-            }
-            ManagerEvent::Leases { term } if self.leads(manager, term) => self.run_lease_turn(manager),
-            ManagerEvent::Planner { term } if self.leads(manager, term) => self.run_planner(manager),
-            ManagerEvent::IndirectProbe { term } if self.leads(manager, term) => self.probe_suspects(manager),
-            ManagerEvent::AfterLostMessage { term, connection, sends_full_set } if self.leads(manager, term) => {
-                self.send_after_loss(manager, connection, sends_full_set);
-            }
-            ManagerEvent::Membership { term } if self.leads(manager, term) => self.update_membership(manager),
-            ManagerEvent::RefreshPeers { term, session } if self.leads(manager, term) => {
-                self.refresh_peers(manager, session);
-            }
-            _ => {}
-        }
+        log::apply_one(world, manager);
     }
+    log::schedule_apply(world, manager);
+}
 
-    fn leads(&self, manager: usize, term: u64) -> bool {
-        self.managers[manager].leadership.as_ref().is_some_and(|leadership| leadership.term == term)
-    }
+/// Stops a manager that was removed from the cluster.
+pub(crate) fn remove_manager(world: &mut World, manager: usize) {
+    elections::step_down(world, manager);
+    crash_manager(world, manager);
+}
 
-    fn apply(&mut self, manager: usize) {
-        self.managers[manager].is_apply_due = false;
-        let max_entries = 1 + self.random.below(20) as usize;
-        for _ in 0..max_entries {
-            let replica = &self.managers[manager];
-            if !replica.is_up || replica.applied >= self.raft.log.len() {
-                return;
-            }
-            self.apply_one(manager);
-        }
-        self.schedule_apply(manager);
+pub(super) fn crash_manager(world: &mut World, manager: usize) {
+    if !world.managers[manager].is_up {
+        return;
     }
+    world.drop_connections_of(Host::Manager(manager));
+    world.waiters.retain(|_, waiter| waiter.manager != manager);
+    let replica = &mut world.managers[manager];
+    (replica.is_up, replica.is_frozen, replica.is_apply_due, replica.stalled_ms) = (false, false, false, 0);
+    (replica.leadership, replica.known_leader) = (None, None);
+    replica.deferred_events.clear();
+    world.raft.is_leaderless |= world.raft.leader == manager;
+    elections::update_raft(world);
+}
 
-    /// Stops a manager that was removed from the cluster.
-    pub(crate) fn remove_manager(&mut self, manager: usize) {
-        self.step_down(manager);
-        self.crash_manager(manager);
+/// Starts a manager from its rows. It receives the rest of the log from the others.
+pub(super) fn start_manager(world: &mut World, manager: usize) {
+    let replica = &mut world.managers[manager];
+    if replica.is_up || !world.raft.is_member(manager) {
+        return;
     }
+    replica.is_up = true;
+    if !replica.rows.is_empty() {
+        match replica.load_rows() {
+            Ok(state) => replica.state = state,
+            Err(error) => return world.fail(format!("m{manager} cannot load its own rows: {error}")),
+        }
+        world.coverage.count("managers restarted from disk");
+    }
+    elections::update_raft(world);
+}
 
-    pub(super) fn crash_manager(&mut self, manager: usize) {
-        if !self.managers[manager].is_up {
-            return;
-        }
-        self.drop_connections_of(Host::Manager(manager));
-        self.waiters.retain(|_, waiter| waiter.manager != manager);
-        let replica = &mut self.managers[manager];
-        (replica.is_up, replica.is_frozen, replica.is_apply_due, replica.stalled_ms) = (false, false, false, 0);
-        (replica.leadership, replica.known_leader) = (None, None);
-        replica.deferred_events.clear();
-        self.raft.is_leaderless |= self.raft.leader == manager;
-        self.update_raft();
-    }
+/// Starts a new manager with an empty disk, from a snapshot of `from`.
+pub(crate) fn start_joining_manager(world: &mut World, manager: usize, from: usize) {
+    let snapshot = (world.managers[from].load_rows(), world.managers[from].rows.clone(), world.managers[from].applied);
+    let replica = &mut world.managers[manager];
+    let (Ok(state), rows, applied) = snapshot else {
+        return world.fail(format!("the snapshot of m{from} cannot be loaded"));
+    };
+    (replica.state, replica.rows, replica.applied) = (state, rows, applied);
+    (replica.is_up, replica.is_frozen, replica.is_apply_due, replica.leadership, replica.known_leader) =
+        (true, false, false, None, None);
+    elections::update_raft(world);
+}
 
-    /// Starts a manager from its rows. It receives the rest of the log from the others.
-    pub(super) fn start_manager(&mut self, manager: usize) {
-        let replica = &mut self.managers[manager];
-        if replica.is_up || !self.raft.is_member(manager) {
-            return;
-        }
-        replica.is_up = true;
-        if !replica.rows.is_empty() {
-            match replica.load_rows() {
-                Ok(state) => replica.state = state,
-                Err(error) => return self.fail(format!("m{manager} cannot load its own rows: {error}")),
-            }
-            self.coverage.count("managers restarted from disk");
-        }
-        self.update_raft();
+pub(super) fn freeze_manager(world: &mut World, manager: usize) {
+    let replica = &mut world.managers[manager];
+    if replica.is_up && !replica.is_frozen {
+        (replica.is_frozen, replica.frozen_at_ms) = (true, world.now_ms);
+        elections::update_raft(world);
     }
+}
 
-    /// Starts a new manager with an empty disk, from a snapshot of `from`.
-    pub(crate) fn start_joining_manager(&mut self, manager: usize, from: usize) {
-        let snapshot = (self.managers[from].load_rows(), self.managers[from].rows.clone(), self.managers[from].applied);
-        let replica = &mut self.managers[manager];
-        let (Ok(state), rows, applied) = snapshot else {
-            return self.fail(format!("the snapshot of m{from} cannot be loaded"));
-        };
-        (replica.state, replica.rows, replica.applied) = (state, rows, applied);
-        (replica.is_up, replica.is_frozen, replica.is_apply_due, replica.leadership, replica.known_leader) =
-            (true, false, false, None, None);
-        self.update_raft();
+pub(super) fn thaw_manager(world: &mut World, manager: usize) {
+    let now_ms = world.now_ms;
+    let replica = &mut world.managers[manager];
+    if !replica.is_frozen {
+        return;
     }
-
-    pub(super) fn freeze_manager(&mut self, manager: usize) {
-        let replica = &mut self.managers[manager];
-        if replica.is_up && !replica.is_frozen {
-            (replica.is_frozen, replica.frozen_at_ms) = (true, self.now_ms);
-            self.update_raft();
-        }
+    replica.is_frozen = false;
+    replica.stalled_ms = now_ms - replica.frozen_at_ms;
+    for event in std::mem::take(&mut replica.deferred_events) {
+        world.schedule_at(now_ms, Event::Manager(manager, event));
     }
-
-    pub(super) fn thaw_manager(&mut self, manager: usize) {
-        let now_ms = self.now_ms;
-        let replica = &mut self.managers[manager];
-        if !replica.is_frozen {
-            return;
-        }
-        replica.is_frozen = false;
-        replica.stalled_ms = now_ms - replica.frozen_at_ms;
-        for event in std::mem::take(&mut replica.deferred_events) {
-            self.schedule_at(now_ms, Event::Manager(manager, event));
-        }
-        self.resume_streams();
-        self.update_raft();
-    }
+    world.resume_streams();
+    elections::update_raft(world);
 }

@@ -1,11 +1,12 @@
 //! The network: which links are cut, and how long messages take.
 
+use super::{Event, World};
 use crate::faults::{Host, MAX_MANAGERS};
+use crate::leader::sessions;
 use crate::random::Random;
 use crate::script::{FaultModel, Parameters};
 use crate::wire::{ManagerMessage, WorkerMessage};
-
-use super::{Event, World};
+use crate::worker::session;
 
 const MAX_HOSTS: usize = 64;
 
@@ -126,12 +127,12 @@ impl World {
             if is_to_manager {
                 let Some(message) = connection.to_manager.pop_due(now_ms) else { return };
                 if connection.to_manager.is_read {
-                    self.manager_receives(manager, number, message);
+                    sessions::manager_receives(self, manager, number, message);
                 }
             } else {
                 let Some((term, message)) = connection.to_worker.pop_due(now_ms) else { return };
                 if connection.to_worker.is_read {
-                    self.agent_receives(worker, number, term, message);
+                    session::agent_receives(self, worker, number, term, message);
                 }
             }
         }

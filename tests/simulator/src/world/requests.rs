@@ -6,8 +6,9 @@ use goat_core::scheduler::mix;
 use goat_core::state::State;
 use goat_core::state::command::{Action, Command, Outcome};
 
-use super::{Event, ManagerEvent, Purpose, World};
+use super::{Event, ManagerEvent, Purpose, World, elections, log};
 use crate::faults::{Host, ServiceParameters, UserRequest};
+use crate::invariants;
 use crate::script::Bug;
 
 /// Maximum number of attempts for a request. Without a limit, a cluster without a leader would never finish.
@@ -39,123 +40,127 @@ impl ClientRequest {
     }
 }
 
-impl World {
-    pub(super) fn submit_request(&mut self, request: ClientRequest) {
-        self.requests.push(request);
-        self.schedule_in(0, Event::SendRequest(self.requests.len() - 1));
-    }
+pub(super) fn submit_request(world: &mut World, request: ClientRequest) {
+    world.requests.push(request);
+    world.schedule_in(0, Event::SendRequest(world.requests.len() - 1));
+}
 
-    pub(super) fn send_request(&mut self, request_index: usize) {
-        let wait_ms = self.random.between(1_000, 2_500);
-        let request = &mut self.requests[request_index];
-        if request.is_answered || request.attempts >= MAX_ATTEMPTS {
-            return;
-        }
-        request.attempts += 1;
-        let (attempt, via) = (request.attempts, request.via);
-        // The next attempt uses another manager.
-        request.via = (via + 1) % self.managers.len();
-        let delay_ms = self.network.delay_ms(self.now_ms);
-        let event = ManagerEvent::Request { request: request_index, attempt, is_forwarded: false };
-        if self.managers[via].is_up && self.raft.is_member(via) {
-            self.schedule_in(delay_ms, Event::Manager(via, event));
-            self.schedule_in(wait_ms, Event::SendRequest(request_index));
-        } else {
-            self.schedule_in(100, Event::SendRequest(request_index));
-        }
+pub(super) fn send_request(world: &mut World, request_index: usize) {
+    let wait_ms = world.random.between(1_000, 2_500);
+    let request = &mut world.requests[request_index];
+    if request.is_answered || request.attempts >= MAX_ATTEMPTS {
+        return;
     }
-
-    /// Handles a request at a manager: the leader proposes it, others forward it.
-    pub(super) fn receive_request(&mut self, manager: usize, request_index: usize, attempt: u32, is_forwarded: bool) {
-        if !self.managers[manager].is_up {
-            return;
-        }
-        if let Some(term) = self.managers[manager].leadership.as_ref().map(|leadership| leadership.term) {
-            let Some(action) = self.build_action(manager, request_index) else { return };
-            let id = self.requests[request_index].id;
-            let is_fresh = self.has_bug(Bug::FreshRequestIds);
-            let request = if is_fresh { RequestId::from_bits(mix(id.bits() ^ u64::from(attempt))) } else { id };
-            let now_ms = self.managers[manager].wall_ms(self.now_ms);
-            let command = Command { now_ms, request: Some(request), action };
-            return self.propose(manager, term, command, Purpose::Request(request_index));
-        }
-        let Some(leader) = self.leader_known_to(manager).filter(|_| !is_forwarded) else { return };
-        if !self.network.is_open(Host::Manager(manager), Host::Manager(leader)) {
-            return;
-        }
-        let delay_ms = self.network.delay_ms(self.now_ms);
-        let event = || ManagerEvent::Request { request: request_index, attempt, is_forwarded: true };
-        self.schedule_in(delay_ms, Event::Manager(leader, event()));
-        if !self.is_healed && self.random.once_in(12) {
-            // A duplicate arrives, possibly long after the response.
-            let late_ms = delay_ms + self.random.below(6_000);
-            self.schedule_in(late_ms, Event::Manager(leader, event()));
-        }
+    request.attempts += 1;
+    let (attempt, via) = (request.attempts, request.via);
+    // The next attempt uses another manager.
+    request.via = (via + 1) % world.managers.len();
+    let delay_ms = world.network.delay_ms(world.now_ms);
+    let event = ManagerEvent::Request { request: request_index, attempt, is_forwarded: false };
+    if world.managers[via].is_up && world.raft.is_member(via) {
+        world.schedule_in(delay_ms, Event::Manager(via, event));
+        world.schedule_in(wait_ms, Event::SendRequest(request_index));
+    } else {
+        world.schedule_in(100, Event::SendRequest(request_index));
     }
+}
 
-    /// The action that a manager derives from the request and its own state. `None` if the request names something that
-    /// does not exist.
-    fn build_action(&self, manager: usize, request_index: usize) -> Option<Action> {
-        let state = &self.managers[manager].state;
-        let ClientRequest { request, number, .. } = &self.requests[request_index];
-        if let Some((worker, availability)) = request.node_change() {
-            let node = self.machines.get(worker)?.id;
-            return match availability {
-                Some(availability) => Some(Action::SetAvailability { node, availability }),
-                None => Some(Action::RemoveNode { node }),
-            };
-        }
-        let find_service = |service: u64| {
-            let found = state.service_by_name(&ServiceParameters::name(service));
-            found.map(|service| (service.id, service.spec.clone()))
+/// Handles a request at a manager: the leader proposes it, others forward it.
+pub(super) fn receive_request(
+    world: &mut World,
+    manager: usize,
+    request_index: usize,
+    attempt: u32,
+    is_forwarded: bool,
+) {
+    if !world.managers[manager].is_up {
+        return;
+    }
+    if let Some(term) = world.managers[manager].leadership.as_ref().map(|leadership| leadership.term) {
+        let Some(action) = build_action(world, manager, request_index) else { return };
+        let id = world.requests[request_index].id;
+        let is_fresh = world.has_bug(Bug::FreshRequestIds);
+        let request = if is_fresh { RequestId::from_bits(mix(id.bits() ^ u64::from(attempt))) } else { id };
+        let now_ms = world.managers[manager].wall_ms(world.now_ms);
+        let command = Command { now_ms, request: Some(request), action };
+        return log::propose(world, manager, term, command, Purpose::Request(request_index));
+    }
+    let Some(leader) = elections::leader_known_to(world, manager).filter(|_| !is_forwarded) else { return };
+    if !world.network.is_open(Host::Manager(manager), Host::Manager(leader)) {
+        return;
+    }
+    let delay_ms = world.network.delay_ms(world.now_ms);
+    let event = || ManagerEvent::Request { request: request_index, attempt, is_forwarded: true };
+    world.schedule_in(delay_ms, Event::Manager(leader, event()));
+    if !world.is_healed && world.random.once_in(12) {
+        // A duplicate arrives, possibly long after the response.
+        let late_ms = delay_ms + world.random.below(6_000);
+        world.schedule_in(late_ms, Event::Manager(leader, event()));
+    }
+}
+
+/// The action that a manager derives from the request and its own state. `None` if the request names something that
+/// does not exist.
+fn build_action(world: &World, manager: usize, request_index: usize) -> Option<Action> {
+    let state = &world.managers[manager].state;
+    let ClientRequest { request, number, .. } = &world.requests[request_index];
+    if let Some((worker, availability)) = request.node_change() {
+        let node = world.machines.get(worker)?.id;
+        return match availability {
+            Some(availability) => Some(Action::SetAvailability { node, availability }),
+            None => Some(Action::RemoveNode { node }),
         };
-        match request {
-            UserRequest::Update { service, image } => {
-                let (id, spec) = find_service(*service)?;
-                let spec = ServiceSpec { image: format!("registry.example/app:{image}"), ..(*spec).clone() };
-                Some(Action::update_service(id, None, spec))
-            }
-            UserRequest::RollBack { service } => find_service(*service).map(|(id, _)| roll_back(id)),
-            UserRequest::SetUpdatePaused { service, paused } => {
-                find_service(*service).map(|(id, _)| Action::SetUpdatePaused { id, paused: *paused })
-            }
-            UserRequest::StartRun { service } => find_service(*service).map(|(id, _)| start_run(id)),
-            UserRequest::StopRun { service } => find_service(*service).map(|(id, _)| Action::StopRun { id }),
-            UserRequest::StopTask { service, is_moved } => {
-                find_service(*service).and_then(|(id, _)| stop_task(state, id, *is_moved))
-            }
-            UserRequest::Scale { service, replicas } => {
-                find_service(*service).map(|(id, _)| Action::ScaleService { id, replicas: *replicas })
-            }
-            UserRequest::Remove { service } => find_service(*service).map(|(id, _)| Action::RemoveService { id }),
-            // A manager that is being removed can join again once it is gone.
-            UserRequest::AddManager { manager } if self.raft.is_member(*manager) => None,
-            UserRequest::SetManager { manager, role } => set_manager(state, *manager, *role),
-            request => request.action(*number),
-        }
     }
-
-    pub(super) fn respond(&mut self, request_index: usize, index: u64, outcome: Outcome) {
-        self.check_answer(self.requests[request_index].id, index, &outcome);
-        let before = self.requests[request_index].outcome.replace((index, outcome.clone()));
-        if let Some((_, before)) = before.filter(|(_, before)| *before != outcome) {
-            self.fail(format!("a request got the response {before:?}, and after a retry {outcome:?}"));
+    let find_service = |service: u64| {
+        let found = state.service_by_name(&ServiceParameters::name(service));
+        found.map(|service| (service.id, service.spec.clone()))
+    };
+    match request {
+        UserRequest::Update { service, image } => {
+            let (id, spec) = find_service(*service)?;
+            let spec = ServiceSpec { image: format!("registry.example/app:{image}"), ..(*spec).clone() };
+            Some(Action::update_service(id, None, spec))
         }
-        // The response may be lost.
-        if self.is_healed || !self.random.once_in(10) {
-            let delay_ms = self.network.delay_ms(self.now_ms);
-            self.schedule_in(delay_ms, Event::Response(request_index));
+        UserRequest::RollBack { service } => find_service(*service).map(|(id, _)| roll_back(id)),
+        UserRequest::SetUpdatePaused { service, paused } => {
+            find_service(*service).map(|(id, _)| Action::SetUpdatePaused { id, paused: *paused })
         }
+        UserRequest::StartRun { service } => find_service(*service).map(|(id, _)| start_run(id)),
+        UserRequest::StopRun { service } => find_service(*service).map(|(id, _)| Action::StopRun { id }),
+        UserRequest::StopTask { service, is_moved } => {
+            find_service(*service).and_then(|(id, _)| stop_task(state, id, *is_moved))
+        }
+        UserRequest::Scale { service, replicas } => {
+            find_service(*service).map(|(id, _)| Action::ScaleService { id, replicas: *replicas })
+        }
+        UserRequest::Remove { service } => find_service(*service).map(|(id, _)| Action::RemoveService { id }),
+        // A manager that is being removed can join again once it is gone.
+        UserRequest::AddManager { manager } if world.raft.is_member(*manager) => None,
+        UserRequest::SetManager { manager, role } => set_manager(state, *manager, *role),
+        request => request.action(*number),
     }
+}
 
-    pub(super) fn on_response(&mut self, request_index: usize) {
-        if !std::mem::replace(&mut self.requests[request_index].is_answered, true) {
-            self.coverage.count("requests acknowledged");
-            if let (id, Some((_, Outcome::Done(_)))) =
-                (self.requests[request_index].id, &self.requests[request_index].outcome)
-            {
-                self.checker.acknowledged.insert(id);
-            }
+pub(super) fn respond(world: &mut World, request_index: usize, index: u64, outcome: Outcome) {
+    invariants::check_answer(world, world.requests[request_index].id, index, &outcome);
+    let before = world.requests[request_index].outcome.replace((index, outcome.clone()));
+    if let Some((_, before)) = before.filter(|(_, before)| *before != outcome) {
+        world.fail(format!("a request got the response {before:?}, and after a retry {outcome:?}"));
+    }
+    // The response may be lost.
+    if world.is_healed || !world.random.once_in(10) {
+        let delay_ms = world.network.delay_ms(world.now_ms);
+        world.schedule_in(delay_ms, Event::Response(request_index));
+    }
+}
+
+pub(super) fn on_response(world: &mut World, request_index: usize) {
+    if !std::mem::replace(&mut world.requests[request_index].is_answered, true) {
+        world.coverage.count("requests acknowledged");
+        if let (id, Some((_, Outcome::Done(_)))) =
+            (world.requests[request_index].id, &world.requests[request_index].outcome)
+        {
+            world.checker.acknowledged.insert(id);
         }
     }
 }

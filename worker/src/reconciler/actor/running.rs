@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use goat_core::agent::plan::StopReason;
 use goat_core::lease::STOP_GRACE_MS;
 use goat_core::model::{FailureReason, TaskState};
 use goat_system::clock;
@@ -11,7 +12,6 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::super::desired_action::{StopRequest, wait_for_exit, wait_for_stop};
-use super::super::plan::StopReason;
 use super::{Actor, BACKOFF, RUNTIME_TIMEOUT};
 use crate::health::{HealthProber, HealthTransition};
 use crate::runtime::{ObservedState, SealResult, Started};

@@ -3,11 +3,11 @@
 mod fake_runtime;
 mod restarts;
 
+use goat_core::agent::plan::StopReason;
 use goat_core::model::{HealthCheck, HealthProbe, NodeId, ServiceSpec};
 use parking_lot::Mutex;
 
 use super::*;
-use crate::reconciler::plan::StopReason;
 use crate::task::TaskMeta;
 use crate::task::files::TaskFiles;
 use crate::task::tests::{meta, request};

@@ -6,12 +6,12 @@
 use std::net::IpAddr;
 use std::time::Instant;
 
+use goat_core::agent::plan::StopReason;
 use goat_core::model::Driver;
 use tracing::{info, warn};
 
 use super::super::adopt::Adoption;
 use super::super::desired_action::DesiredAction;
-use super::super::plan::StopReason;
 use super::containers::{self, detect_missed_exits, remove_stray, stop_copy, stop_restarted};
 use super::{Reconciler, outage};
 use crate::reconciler::adopt;

@@ -11,12 +11,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use goat_core::agent::plan::StopReason;
 use goat_core::model::{Driver, TaskId};
 use tracing::{info, warn};
 
 use super::super::adopt;
 use super::super::desired_action::DesiredAction;
-use super::super::plan::StopReason;
 use super::tracked::ActorHandle;
 use super::{Reconciler, adoption, outage};
 use crate::runtime::{ObservedState, ObservedTask};

@@ -2,12 +2,12 @@
 
 use std::time::Instant;
 
+use goat_core::agent::plan::{self, Activity};
 use tokio::sync::watch;
 
 use super::super::TaskSnapshot;
 use super::super::adopt::exit_after_reboot;
 use super::super::desired_action::DesiredAction;
-use super::super::plan::{self, Activity};
 use crate::task::{Assignment, Exit, TaskRecord};
 
 #[derive(Debug)]

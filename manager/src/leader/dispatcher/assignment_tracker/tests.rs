@@ -124,9 +124,7 @@ fn removed_tasks_are_split_and_an_empty_full_set_is_one_message() {
     let batch = tracker.full(&empty, &TraceLinks::default());
     assert_eq!(sets(messages(&mut tracker, batch)), [v1::Assignments { sequence: 1, ..Default::default() }]);
     let ids: Vec<TaskId> = (0..12_000).map(TaskId::from_bits).collect();
-    let sent = SentAssignment { desired: Desired::Running, on_disconnect: OnDisconnect::Keep };
-    tracker.sent = ids.iter().map(|id| (*id, sent)).collect();
-    let batch = tracker.changes(&empty, ids, &TraceLinks::default());
+    let batch = Batch::new(false, Vec::new(), ids);
     let removed = messages(&mut tracker, batch).into_iter().map(|message| match message {
         manager_message::Message::Changes(changes) => changes.removed.len(),
         other => panic!("no changes: {other:?}"),

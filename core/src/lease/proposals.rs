@@ -1,14 +1,16 @@
-//! Tracks the lease tracker's proposals in flight, and the nodes that a `Down` may still affect. Pure.
+//! Tracks the lease tracker's proposals in flight, and the nodes that a `Down` may still affect.
 //!
 //! A `Down` is based on a version of the node's row and takes effect only if the row still has it. One that timed out
 //! may be in the log, and so may several with the same version. They are counted until it is known that none of them
-//! can take effect any more ([`super::leases`] has the argument).
+//! can take effect any more ([`super::tracker`] has the argument).
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
-use goat_core::model::{Node, NodeId, NodeState};
+use crate::model::{Node, NodeId, NodeState};
+use crate::state::command::Action;
 
-use super::proposal_queue::{Proposal, ProposalKey, ProposalOutcome, ProposalQueue, ProposalResult};
+/// Proposals that wait to be written. One that is replaced before it is taken is never written.
+pub type QueuedProposals = BTreeMap<ProposalKey, Proposal>;
 
 /// Proposals of `Down` for a node that may still commit.
 #[derive(Debug, Clone, Copy)]
@@ -20,19 +22,19 @@ struct UndecidedDowns {
 
 /// The proposals in flight.
 #[derive(Debug, Default)]
-pub(super) struct InFlightProposals {
+pub struct InFlightProposals {
     /// The newest proposal of each key, until its result is known.
-    outstanding: HashMap<ProposalKey, Proposal>,
-    undecided: HashMap<NodeId, UndecidedDowns>,
+    outstanding: BTreeMap<ProposalKey, Proposal>,
+    undecided: BTreeMap<NodeId, UndecidedDowns>,
 }
 
 impl InFlightProposals {
     /// Submits a proposal, unless the same one is in flight.
-    pub fn submit(&mut self, queue: &ProposalQueue, key: ProposalKey, proposal: Proposal) {
+    pub fn submit(&mut self, queue: &mut QueuedProposals, key: ProposalKey, proposal: Proposal) {
         if self.outstanding.insert(key, proposal) == Some(proposal) {
             return;
         }
-        let replaced = queue.put(key, proposal);
+        let replaced = queue.insert(key, proposal);
         let ProposalKey::Node(node) = key else { return };
         if let Some(replaced) = replaced.filter(|replaced| replaced.state == NodeState::Down) {
             // It was not written, and will not be; an earlier one may have been.
@@ -47,7 +49,7 @@ impl InFlightProposals {
     }
 
     /// Submits a change of a node's state.
-    pub fn submit_node_state(&mut self, queue: &ProposalQueue, node: &Node, state: NodeState) {
+    pub fn submit_node_state(&mut self, queue: &mut QueuedProposals, node: &Node, state: NodeState) {
         let proposal = Proposal { seen_version: node.version, state, previous_state: node.state };
         self.submit(queue, ProposalKey::Node(node.id), proposal);
     }
@@ -88,6 +90,60 @@ impl InFlightProposals {
     }
 }
 
+/// The subject of a proposal. A newer proposal replaces an older one with the same key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum ProposalKey {
+    Node(NodeId),
+    EndFreeze,
+    FinishRestore,
+}
+
+/// The change that is proposed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Proposal {
+    /// The version of the row that the decision was based on: if the row has changed since, the command is refused.
+    pub seen_version: u64,
+    /// The node's new state; unused for other keys.
+    pub state: NodeState,
+    /// The state in the row when the decision was made.
+    pub previous_state: NodeState,
+}
+
+impl Proposal {
+    /// A proposal that does not concern a node.
+    pub const fn for_cluster(seen_version: u64) -> Self {
+        Self { seen_version, state: NodeState::Ready, previous_state: NodeState::Ready }
+    }
+
+    /// Returns the action for the log.
+    pub const fn action(self, key: ProposalKey) -> Action {
+        let Self { seen_version, state, .. } = self;
+        match key {
+            ProposalKey::Node(node) => Action::SetNodeState { node, seen_version, state },
+            ProposalKey::EndFreeze => Action::EndFreeze { seen_version },
+            ProposalKey::FinishRestore => Action::FinishRestore { seen_version },
+        }
+    }
+}
+
+/// The outcome of a proposal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProposalOutcome {
+    /// The change took effect.
+    Done,
+    /// The change will never take effect.
+    Refused,
+    /// The change may take effect later. `has_quorum`: whether a majority still answers this manager.
+    Unknown { has_quorum: bool },
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct ProposalResult {
+    pub key: ProposalKey,
+    pub proposal: Proposal,
+    pub outcome: ProposalOutcome,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -120,11 +176,11 @@ mod tests {
 
     #[test]
     fn a_down_that_timed_out_may_take_effect_until_the_row_has_changed() {
-        let (mut in_flight, queue) = (InFlightProposals::default(), ProposalQueue::default());
+        let (mut in_flight, mut queue) = (InFlightProposals::default(), QueuedProposals::default());
         let silent = node(7, NodeState::Disconnected);
         assert!(!in_flight.may_still_go_down(&silent));
-        in_flight.submit_node_state(&queue, &silent, NodeState::Down);
-        queue.pop().expect("a proposal is queued");
+        in_flight.submit_node_state(&mut queue, &silent, NodeState::Down);
+        queue.pop_first().expect("a proposal is queued");
         assert!(in_flight.may_still_go_down(&silent));
         in_flight.record_result(result(&silent, NodeState::Down, UNKNOWN));
         assert!(in_flight.may_still_go_down(&silent));
@@ -136,32 +192,32 @@ mod tests {
 
     #[test]
     fn a_replaced_down_has_no_effect_but_an_earlier_one_may() {
-        let (mut in_flight, queue) = (InFlightProposals::default(), ProposalQueue::default());
+        let (mut in_flight, mut queue) = (InFlightProposals::default(), QueuedProposals::default());
         let silent = node(7, NodeState::Disconnected);
-        in_flight.submit_node_state(&queue, &silent, NodeState::Down);
-        in_flight.submit_node_state(&queue, &silent, NodeState::Ready);
+        in_flight.submit_node_state(&mut queue, &silent, NodeState::Down);
+        in_flight.submit_node_state(&mut queue, &silent, NodeState::Ready);
         assert!(!in_flight.may_still_go_down(&silent), "it never was in the log");
 
-        in_flight.submit_node_state(&queue, &silent, NodeState::Down);
-        queue.pop().expect("a proposal is queued");
+        in_flight.submit_node_state(&mut queue, &silent, NodeState::Down);
+        queue.pop_first().expect("a proposal is queued");
         in_flight.record_result(result(&silent, NodeState::Down, UNKNOWN));
-        in_flight.submit_node_state(&queue, &silent, NodeState::Down);
-        in_flight.submit_node_state(&queue, &silent, NodeState::Ready);
+        in_flight.submit_node_state(&mut queue, &silent, NodeState::Down);
+        in_flight.submit_node_state(&mut queue, &silent, NodeState::Ready);
         assert!(in_flight.may_still_go_down(&silent), "the first may be in the log");
     }
 
     #[test]
     fn a_proposal_in_flight_is_not_repeated() {
-        let (mut in_flight, queue) = (InFlightProposals::default(), ProposalQueue::default());
+        let (mut in_flight, mut queue) = (InFlightProposals::default(), QueuedProposals::default());
         let back = node(7, NodeState::Disconnected);
         for _ in 0..3 {
-            in_flight.submit_node_state(&queue, &back, NodeState::Ready);
+            in_flight.submit_node_state(&mut queue, &back, NodeState::Ready);
         }
-        assert!(queue.pop().is_some());
-        in_flight.submit_node_state(&queue, &back, NodeState::Ready);
-        assert!(queue.pop().is_none());
+        assert!(queue.pop_first().is_some());
+        in_flight.submit_node_state(&mut queue, &back, NodeState::Ready);
+        assert!(queue.pop_first().is_none());
         in_flight.record_result(result(&back, NodeState::Ready, UNKNOWN));
-        in_flight.submit_node_state(&queue, &back, NodeState::Ready);
-        assert!(queue.pop().is_some());
+        in_flight.submit_node_state(&mut queue, &back, NodeState::Ready);
+        assert!(queue.pop_first().is_some());
     }
 }

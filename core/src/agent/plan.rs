@@ -4,9 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use goat_core::model::{Desired, Driver, OnDisconnect, TaskId, TaskState};
-
-use crate::lease::LeaseStatus;
+use crate::model::{Desired, Driver, OnDisconnect, TaskId, TaskState};
 
 /// An assignment, as far as the plan needs it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -200,6 +198,15 @@ fn plan_new_task(input: &PlanInput<'_>, task: TaskId, assigned: &AssignedTask) -
     // An extension by peers does not allow new starts.
     let may_run = !assigned.on_disconnect.is_leased() || (input.lease.is_leased && input.has_watchdog);
     may_run.then_some(Action::Start { task })
+}
+
+/// Which tasks may run now.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct LeaseStatus {
+    /// The lease is valid: all tasks may run.
+    pub is_leased: bool,
+    /// The lease is valid, or other workers confirm that the managers are gone: `stop-if-isolated` tasks may run.
+    pub is_leased_or_extended: bool,
 }
 
 #[cfg(test)]

@@ -1,0 +1,4 @@
+//! The decisions of a worker's agent, which the agent and the simulator share.
+
+pub mod outbox;
+pub mod plan;
