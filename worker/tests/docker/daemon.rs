@@ -7,10 +7,11 @@ use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use bollard::Docker;
-use bollard::query_parameters as query;
+use bollard::{Docker, query_parameters as query};
 use futures::StreamExt;
 use nix::sys::signal::Signal;
 
@@ -18,6 +19,9 @@ use crate::processes::{self, wait_for};
 
 /// One daemon at a time, since they start slowly side by side.
 static SERIAL: Mutex<()> = Mutex::new(());
+/// A daemon is killed after this time, so that a test that waits for it fails and the others get their turn. The longest test
+/// takes 80 s on a busy machine.
+const MAX_LIFETIME: Duration = Duration::from_secs(300);
 const BUSYBOX: &str = "/bin/busybox";
 
 /// Options of a daemon.
@@ -36,6 +40,7 @@ pub struct Daemon {
     options: Options,
     /// Name of the network namespace and the control group.
     name: String,
+    _watchdog: mpsc::Sender<()>,
     _turn: MutexGuard<'static, ()>,
 }
 
@@ -86,7 +91,8 @@ impl Daemon {
         let guard = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
         let dir = tempfile::Builder::new().prefix("goat-dockerd-").tempdir().expect("a directory");
         let name = dir.path().file_name().and_then(|name| name.to_str()).expect("text").to_owned();
-        let mut daemon = Self { dir, child: None, options, name, _turn: guard };
+        let watchdog = start_watchdog(dir.path().to_owned(), name.clone());
+        let mut daemon = Self { dir, child: None, options, name, _watchdog: watchdog, _turn: guard };
         run(system("ip").args(["netns", "add", &daemon.name]));
         run(daemon.inside("ip").args(["link", "set", "lo", "up"]));
         std::fs::create_dir(daemon.root()).expect("made");
@@ -145,7 +151,8 @@ impl Daemon {
         wait_for("the daemon answers", || {
             let ended = child.try_wait().expect("a child process");
             assert!(ended.is_none(), "dockerd ended: {}", std::fs::read_to_string(path("log")).unwrap_or_default());
-            let asked = Command::new("docker").args(["--host", &host, "version"]).output();
+            // The daemon accepts connections before it answers, and the client has no time limit.
+            let asked = Command::new("timeout").args(["20", "docker", "--host", &host, "version"]).output();
             asked.is_ok_and(|output| output.status.success())
         });
     }
@@ -248,6 +255,19 @@ impl Drop for Daemon {
         }
         let _ = system("ip").args(["netns", "delete", &self.name]).output();
     }
+}
+
+/// Prints the daemon's log and kills its processes after [`MAX_LIFETIME`], unless the result is dropped before.
+fn start_watchdog(dir: PathBuf, cgroup: String) -> mpsc::Sender<()> {
+    let (sender, dropped) = mpsc::channel();
+    std::thread::spawn(move || {
+        if dropped.recv_timeout(MAX_LIFETIME) == Err(RecvTimeoutError::Timeout) {
+            let log = std::fs::read_to_string(dir.join("log")).unwrap_or_default();
+            let _ = writeln!(std::io::stderr(), "a test hangs: killing its Docker daemon, whose log is\n{log}");
+            processes::kill_all(&dir, &cgroup);
+        }
+    });
+    sender
 }
 
 /// Runs a program that must succeed.

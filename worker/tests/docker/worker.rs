@@ -283,7 +283,7 @@ fn watch_lease(lease: &Arc<Lease>, tasks: &TaskSet) {
 pub async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        if let Some(answer) = ask().await {
+        if let Ok(Some(answer)) = tokio::time::timeout_at(deadline.into(), ask()).await {
             return answer;
         }
         assert!(Instant::now() < deadline, "not within {} s: {what}", TIMEOUT.as_secs());
