@@ -232,11 +232,17 @@ impl Cluster {
     }
 
     pub async fn names(&self, at: usize) -> Result<Vec<String>, Status> {
-        let reply = self.managers[at].client().await?.list_services(ListServicesRequest::default()).await?;
-        let specs = reply.into_inner().services.into_iter().filter_map(|service| service.spec);
-        let mut names: Vec<_> = specs.map(|spec| spec.name).collect();
-        names.sort();
-        Ok(names)
+        let mut client = self.managers[at].client().await?;
+        let (mut names, mut page) = (Vec::new(), String::new());
+        loop {
+            let reply = client.list_services(ListServicesRequest { page, ..Default::default() }).await?.into_inner();
+            names.extend(reply.services.into_iter().filter_map(|service| Some(service.spec?.name)));
+            page = reply.next;
+            if page.is_empty() {
+                names.sort();
+                return Ok(names);
+            }
+        }
     }
 
     /// Waits until all three managers are voters.
