@@ -25,3 +25,6 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 
 /// Maximum message size, for all servers and clients.
 pub const MAX_MESSAGE_BYTES: usize = 8 << 20;
+
+/// Messages with standard input of a command that may wait for their [`v1::InputTaken`].
+pub const EXEC_INPUT_WINDOW: usize = 32;

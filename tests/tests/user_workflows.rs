@@ -257,11 +257,14 @@ fn a_command_runs_next_to_a_task_through_any_manager() {
     let (code, _, err) = cluster.run(&["exec", "nothing", "/bin/true"]);
     assert!(code == 1 && err.contains("no task \"nothing\""), "{err}");
 
-    // The command is killed with its client.
+    // The command is killed with its client, also if it does not read its input.
     let file = cluster.path("pid");
     let script = format!("echo $$ > {}; exec sleep 1000", file.display());
     let mut command = cluster.goatctl(cluster.addresses());
-    let mut running = command.args(["exec", "web", "/bin/sh", "-c", &script]).spawn().expect("the program starts");
+    command.args(["exec", "-i", "web", "/bin/sh", "-c", &script]).stdin(Stdio::piped());
+    let mut running = command.spawn().expect("the program starts");
+    // More than the command's pipe holds.
+    running.stdin.as_ref().expect("it is piped").write_all(&large.as_bytes()[..768 << 10]).expect("it is sent");
     let written = || std::fs::read_to_string(&file).ok()?.trim().parse::<u32>().ok();
     let pid = cluster.until("the command runs", written);
     running.kill().expect("it runs");

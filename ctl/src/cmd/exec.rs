@@ -1,9 +1,8 @@
 //! `exec`: runs a command next to a task, and exits with its exit code.
-//!
-//! The user's terminal while a command runs in a terminal of its own.
 
 use std::io::{self, IsTerminal, Read, stdin};
 
+use goat_proto::EXEC_INPUT_WINDOW;
 use goat_proto::v1::exec_input::Input;
 use goat_proto::v1::exec_output::Output;
 use goat_proto::v1::{EndOfInput, ExecInput, ExecOutput, ExecStart, TerminalSize};
@@ -38,14 +37,16 @@ pub async fn exec(context: &CommandContext, args: ExecArgs) -> Result<(), Failur
     inputs.try_send(message(Input::Start(start))).expect("the queue is empty");
     let outputs = context.client.exec(&task, queued).await?;
     let raw = args.tty.then(RawTerminal::enter).transpose()?;
+    // Has an element for each message with input that the worker has not acknowledged.
+    let (window, unacked) = mpsc::channel(EXEC_INPUT_WINDOW);
     if args.interactive {
         let inputs = inputs.clone();
         // Not a task of the runtime: the program does not wait for a read that never ends.
-        std::thread::spawn(move || send_stdin(&inputs));
+        std::thread::spawn(move || send_stdin(&inputs, &window));
     } else {
         inputs.try_send(message(Input::End(EndOfInput {}))).expect("there is room");
     }
-    let code = print_output(outputs, &inputs, args.tty).await;
+    let code = print_output(outputs, &inputs, unacked, args.tty).await;
     drop(raw);
     match code? {
         0 => Ok(()),
@@ -57,9 +58,9 @@ fn message(input: Input) -> ExecInput {
     ExecInput { input: Some(input) }
 }
 
-fn send_stdin(inputs: &Inputs) {
+fn send_stdin(inputs: &Inputs, window: &mpsc::Sender<()>) {
     let mut buffer = vec![0; MAX_INPUT_BYTES];
-    loop {
+    while window.blocking_send(()).is_ok() {
         let read = std::io::stdin().lock().read(&mut buffer);
         let input = match read {
             Ok(0) | Err(_) => Input::End(EndOfInput {}),
@@ -73,19 +74,24 @@ fn send_stdin(inputs: &Inputs) {
 }
 
 /// Prints the output until the command has ended, and returns its exit code.
-async fn print_output(mut outputs: Streaming<ExecOutput>, inputs: &Inputs, is_tty: bool) -> Result<i32, Failure> {
+async fn print_output(
+    mut outputs: Streaming<ExecOutput>,
+    inputs: &Inputs,
+    mut unacked: mpsc::Receiver<()>,
+    is_tty: bool,
+) -> Result<i32, Failure> {
     let mut pipe = Pipe::new();
     let mut new_size = None;
     let mut resized = signal(SignalKind::window_change())?;
     let ended = loop {
         tokio::select! {
-            output = outputs.message() => match print(&mut pipe, output).await {
+            output = outputs.message() => match print(&mut pipe, &mut unacked, output).await {
                 Ok(None) => {}
                 Ok(Some(code)) => break Ok(code),
                 Err(failure) => break Err(failure),
             },
             _ = resized.recv(), if is_tty => new_size = Some(size()?),
-            // Waits behind input that the command does not read, while the output goes on.
+            // Waits behind input on a slow link, while the output goes on.
             Ok(place) = inputs.reserve(), if new_size.is_some() => {
                 if let Some(size) = new_size.take() {
                     place.send(message(Input::Size(size)));
@@ -98,11 +104,16 @@ async fn print_output(mut outputs: Streaming<ExecOutput>, inputs: &Inputs, is_tt
 }
 
 /// Prints a part of the output. Returns the exit code if it was the last one.
-async fn print(pipe: &mut Pipe, output: Result<Option<ExecOutput>, Status>) -> Result<Option<i32>, Failure> {
+async fn print(
+    pipe: &mut Pipe,
+    unacked: &mut mpsc::Receiver<()>,
+    output: Result<Option<ExecOutput>, Status>,
+) -> Result<Option<i32>, Failure> {
     let lost = "the connection was lost, and the command was stopped";
     match output.map(|output| output.and_then(|output| output.output)) {
         Ok(Some(Output::Chunk(chunk))) => pipe.write(chunk.into()).await?,
         Ok(Some(Output::StreamId(_))) => {}
+        Ok(Some(Output::Taken(_))) => unacked.try_recv().unwrap_or_default(),
         Ok(Some(Output::ExitCode(code))) => return Ok(Some(code)),
         Ok(Some(Output::Error(problem))) => return Err(Failure::failed(problem)),
         Err(status) if std::error::Error::source(&status).is_none() => {

@@ -6,10 +6,11 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use futures::StreamExt;
+use goat_proto::EXEC_INPUT_WINDOW;
 use goat_proto::v1::exec_client::ExecClient;
 use goat_proto::v1::exec_input::Input;
 use goat_proto::v1::exec_output::Output;
-use goat_proto::v1::{ExecInput, ExecOutput, ExecStart, ExecWanted};
+use goat_proto::v1::{ExecInput, ExecOutput, ExecStart, ExecWanted, InputTaken};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -24,6 +25,8 @@ use crate::runtime::{AttachedCommand, CommandControl, LogStream, TerminalSize, U
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// Messages that may wait to be sent.
 const QUEUE_LEN: usize = 4;
+
+const DISCONNECTED: &str = "the client has disconnected";
 
 type Outputs = mpsc::Sender<ExecOutput>;
 
@@ -67,10 +70,12 @@ async fn run_command(
     let started = tokio::time::timeout(START_TIMEOUT, runtime.attach(&meta, &command)).await;
     let started = started.map_err(|_| "the runtime does not answer".to_owned())?;
     let AttachedCommand { input, output, mut control } = started.map_err(|error| error.to_string())?;
-    // Both at the same time: a command that waits for a reader of its output may not read its input.
+    let (to_command, received) = mpsc::channel(EXEC_INPUT_WINDOW + 1);
+    // All at the same time: a command that waits for a reader of its output may not read its input.
     let sent = tokio::select! {
         sent = send_output(output, outputs) => sent,
-        problem = receive_input(inputs, input, (control.as_ref(), command.terminal)) => Err(problem),
+        problem = receive_input(inputs, &to_command, (control.as_ref(), command.terminal)) => Err(problem),
+        () = write_input(received, input, outputs) => Err(DISCONNECTED.into()),
     };
     if let Err(problem) = sent {
         control.kill().await;
@@ -84,45 +89,56 @@ async fn send_output(output: LogStream, outputs: &Outputs) -> Result<(), String>
     let mut chunks = chunks(output);
     while let Some(chunk) = chunks.next().await {
         let message = ExecOutput { output: Some(Output::Chunk(chunk?)) };
-        outputs.send(message).await.map_err(|_| "the client has disconnected".to_owned())?;
+        outputs.send(message).await.map_err(|_| DISCONNECTED.to_owned())?;
     }
     Ok(())
 }
 
-/// Passes the user's input to the command until the client disconnects.
+/// Receives the user's input until the client disconnects. Never waits for the command, so that it notices the disconnect.
 async fn receive_input(
     inputs: &mut Streaming<ExecInput>,
-    input: Pin<Box<dyn AsyncWrite + Send>>,
+    to_command: &mpsc::Sender<Input>,
     (control, terminal): (&dyn CommandControl, Option<TerminalSize>),
 ) -> String {
     if let Some(size) = terminal {
         // Docker before version 23 ignores the size in the request that starts the command.
         control.resize(size).await;
     }
-    let mut input = Some(input);
+
     while let Ok(Some(message)) = inputs.message().await {
         match message.input {
-            Some(Input::Data(data)) => {
-                let Some(open) = &mut input else { continue };
-                let written = async {
-                    open.write_all(&data).await?;
-                    open.flush().await
-                };
-                // The command has closed its input, which is not an error.
-                if written.await.is_err() {
-                    input = None;
-                }
-            }
-            Some(Input::End(_)) => {
-                if let Some(mut open) = input.take() {
-                    let _ = open.shutdown().await;
+            Some(input @ (Input::Data(_) | Input::End(_))) => {
+                if to_command.try_send(input).is_err() {
+                    return format!("the client sent more than {EXEC_INPUT_WINDOW} unacknowledged messages with input");
                 }
             }
             Some(Input::Size(changed)) => control.resize(size(changed)).await,
             Some(Input::Start(_)) | None => {}
         }
     }
-    "the client has disconnected".into()
+    DISCONNECTED.into()
+}
+
+/// Passes input to the command and acknowledges it. Returns when the connection has ended.
+async fn write_input(mut received: mpsc::Receiver<Input>, stdin: Pin<Box<dyn AsyncWrite + Send>>, outputs: &Outputs) {
+    let mut stdin = Some(stdin);
+    while let Some(input) = received.recv().await {
+        let Input::Data(data) = input else {
+            if let Some(mut open) = stdin.take() {
+                let _ = open.shutdown().await;
+            }
+            continue;
+        };
+        if let Some(open) = &mut stdin
+            && (open.write_all(&data).await.is_err() || open.flush().await.is_err())
+        {
+            // The command has closed its input, which is not an error.
+            stdin = None;
+        }
+        if outputs.send(ExecOutput { output: Some(Output::Taken(InputTaken {})) }).await.is_err() {
+            return;
+        }
+    }
 }
 
 fn size(size: goat_proto::v1::TerminalSize) -> TerminalSize {
