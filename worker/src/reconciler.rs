@@ -14,6 +14,7 @@ mod actor;
 pub mod adopt;
 mod control_loop;
 mod desired_action;
+mod stages;
 
 use std::net::IpAddr;
 use std::sync::Arc;

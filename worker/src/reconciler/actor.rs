@@ -9,11 +9,7 @@
 //! ```
 //! An actor may be dropped at any await when the agent stops; the next agent finds what it left. While the actor lives,
 //! only the actor writes the task's journal entry.
-//!
-//! Limits how many tasks start and stop at the same time. Hundreds of programs that start or end together keep the
-//! processors of a small machine busy for seconds, and the agent's heartbeats would come too late.
 
-mod preparing;
 mod running;
 #[cfg(test)]
 mod tests;
@@ -31,12 +27,11 @@ use tokio::time::Instant;
 use tracing::{Instrument, warn};
 
 use super::desired_action::{DesiredAction, StopRequest, wait_for_exit, wait_for_stop};
-use crate::fence::FenceList;
+use super::stages::{Stage, Stages};
 use crate::lease::Lease;
 use crate::observability::metrics::Meters;
 use crate::persistence::journal::Journal;
 use crate::runtime::{CreateOutcome, Error, Runtime};
-use crate::task::files::TaskFiles;
 use crate::task::{Exit, StartRequest, TaskRecord};
 use running::ExitCause;
 
@@ -55,11 +50,11 @@ pub(super) struct Actor {
     /// The request to start the task; `None` for a task that was already started.
     pub request: Option<StartRequest>,
     pub runtime: Arc<dyn Runtime>,
-    pub files: TaskFiles,
+    pub stages: Arc<Stages>,
     pub concurrency: ConcurrencyLimits,
     pub journal: Journal,
     pub lease: Arc<Lease>,
-    pub fence: FenceList,
+
     pub meters: Arc<Meters>,
     pub desired_action: watch::Receiver<DesiredAction>,
     pub exit: watch::Receiver<Option<Exit>>,
@@ -92,14 +87,8 @@ impl Actor {
                 return self.finish().await;
             }
         }
-        // A task that was already running may not be on the fence list yet.
-        if let Err(error) = self.fence.add(&self.record.meta, self.record.container_id.as_deref().unwrap_or_default()) {
-            warn!(
-                task_id = %self.record.meta.task,
-                %error,
-                "a running task could not be added to the watchdog's fence list",
-            );
-        }
+        let handle = self.record.container_id.as_deref().unwrap_or_default();
+        self.stages.in_order.iter().for_each(|stage| stage.poststart(&self.record.meta, handle));
         let exit_cause = match self.record.stop.clone() {
             Some(stop) => self.resume_stop(stop).await,
             None => self.supervise().await,
@@ -110,8 +99,7 @@ impl Actor {
             // update: publish before journaling.
             self.publish().await;
             self.save().await;
-            self.fence.remove(self.record.meta.task);
-            self.files.remove(self.record.meta.task);
+            self.exit_stages();
         } else {
             self.finish().await;
         }
@@ -148,11 +136,11 @@ impl Actor {
     }
 
     async fn try_start(&mut self, request: &StartRequest) -> Result<(), StartAborted> {
-        self.prepare_files(request).await?;
-        let mut has_pulled = request.spec.pull == PullPolicy::Always;
-        if has_pulled {
-            self.pull_image(request).await?;
+        let stages = self.stages.clone();
+        for stage in &stages.in_order {
+            self.prepare(stage.as_ref(), request).await?;
         }
+        let mut has_pulled = request.spec.pull == PullPolicy::Always;
         loop {
             let start_slots = self.concurrency.starts.clone();
             let permit = tokio::select! {
@@ -180,12 +168,25 @@ impl Actor {
                 }
                 Err(Error::ImageMissing) if !has_pulled => {
                     drop(permit);
-                    self.pull_image(request).await?;
+                    self.prepare(&stages.missing_image, request).await?;
                     has_pulled = true;
                 }
                 Err(error) => return Err(self.handle_error(error).await),
             }
         }
+    }
+
+    async fn prepare(&mut self, stage: &dyn Stage, request: &StartRequest) -> Result<(), StartAborted> {
+        if stage.is_slow(request) {
+            self.set_state(TaskState::Preparing).await;
+        }
+        let prepared = tokio::select! {
+            biased;
+            stop = wait_for_stop(&mut self.desired_action, u64::MAX) => return Err(self.stop_unstarted(stop).await),
+            prepared = stage.prepare(request) => prepared,
+        };
+        let Err(error) = prepared else { return Ok(()) };
+        Err(self.handle_error(error).await)
     }
 
     async fn start_created(&mut self, request: &StartRequest, handle: &str) -> Result<(), StartAborted> {
@@ -205,12 +206,9 @@ impl Actor {
     }
 
     async fn start(&mut self, request: &StartRequest, handle: &str) -> Result<(), StartAborted> {
-        if let Err(error) = self.fence.add(&self.record.meta, handle) {
-            return Err(self.handle_error(error.into()).await);
-        }
-        // Check the lease once more: an agent that was frozen after the decision to start must not execute it now.
-        if !self.lease.allows(self.record.meta.on_disconnect) {
-            return Err(StartAborted::Retry { problem: "the lease has expired".into() });
+        if let Err(error) = self.stages.in_order.iter().try_for_each(|stage| stage.prestart(&self.record.meta, handle))
+        {
+            return Err(self.handle_error(error).await);
         }
         // The call is not aborted half-way, so that a request to stop finds a task that either runs or does not.
         self.may_be_running = true;
@@ -281,8 +279,11 @@ impl Actor {
         // Journal first: a task that the managers know as ended must not be started again by the next agent.
         self.save().await;
         self.publish().await;
-        self.fence.remove(self.record.meta.task);
-        self.files.remove(self.record.meta.task);
+        self.exit_stages();
+    }
+
+    fn exit_stages(&self) {
+        self.stages.in_order.iter().rev().for_each(|stage| stage.exited(&self.record.meta));
     }
 
     async fn save(&self) {
@@ -297,7 +298,8 @@ impl Actor {
     }
 }
 
-/// Shared by all tasks of the agent.
+/// Limits how many tasks start and stop at the same time. Hundreds of programs that start or end together keep the
+/// processors of a small machine busy for seconds, and the agent's heartbeats would come too late.
 #[derive(Debug, Clone)]
 pub(super) struct ConcurrencyLimits {
     pub starts: Arc<Semaphore>,

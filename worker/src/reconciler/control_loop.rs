@@ -21,6 +21,7 @@ use tracing::{info, warn};
 use super::actor::Actor;
 use super::adopt::Adoption;
 use super::desired_action::DesiredAction;
+use super::stages::Stages;
 use super::{Command, ConcurrencyLimits, Handle, ReconcilerDeps};
 use crate::runtime::{Event, Runtime};
 use crate::task::{Assignment, StartRequest, TaskMeta, TaskRecord};
@@ -270,17 +271,17 @@ impl Reconciler {
         };
         let (desired_action, exit) = (watch::Sender::new(DesiredAction::Run), watch::Sender::new(None));
         let is_running = record.was_started();
+        let ReconcilerDeps { files, fence, lease, meters, .. } = &self.deps;
         let actor = Actor {
             record: record.clone(),
             may_be_oom_killed: request.as_ref().is_none_or(|request| request.spec.limits.memory_bytes > 0),
             request,
+            stages: Stages::new(runtime.clone(), files.clone(), fence.clone(), lease.clone(), meters.clone()),
             runtime,
-            files: self.deps.files.clone(),
             concurrency: self.concurrency.clone(),
             journal: self.deps.journal.clone(),
-            lease: self.deps.lease.clone(),
-            fence: self.deps.fence.clone(),
-            meters: self.deps.meters.clone(),
+            lease: lease.clone(),
+            meters: meters.clone(),
             desired_action: desired_action.subscribe(),
             exit: exit.subscribe(),
             updates: self.updates_tx.clone(),

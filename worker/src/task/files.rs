@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, chown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,9 +29,26 @@ const MEMORY: &str = "/dev/shm";
 const MAX_FETCHES: usize = 4;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// Held from the check of the node's directory until the end of its use. If the agent removed the directory in between, another
+/// user could create it.
+static NODE_DIR: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+
 /// The directory of a task's files.
 pub fn dir_of(node: NodeId, task: TaskId) -> PathBuf {
-    Path::new(MEMORY).join(format!("goat-{node}")).join(task.to_string())
+    node_dir(node).join(task.to_string())
+}
+
+fn node_dir(node: NodeId) -> PathBuf {
+    Path::new(MEMORY).join(format!("goat-{node}"))
+}
+
+/// Checks that only this user can use the node's directory. Every user can create that name in [`MEMORY`], also as a link.
+fn check_private(dir: &Path) -> io::Result<()> {
+    let metadata = fs::symlink_metadata(dir)?;
+    if metadata.is_dir() && metadata.uid() == nix::unistd::geteuid().as_raw() && metadata.mode() & 0o077 == 0 {
+        return Ok(());
+    }
+    Err(io::Error::other(format!("{} is not a private directory of the agent's user: remove it", dir.display())))
 }
 
 /// Gets and removes the files of this node's tasks.
@@ -64,7 +81,7 @@ impl TaskFiles {
     ///
     /// # Errors
     /// If no manager answers, or the files cannot be written. The task can be tried again.
-    pub async fn prepare(&self, request: &StartRequest) -> Result<(), String> {
+    pub async fn write(&self, request: &StartRequest) -> Result<(), String> {
         let _turn = match &self.source {
             Some(source) => source.turns.acquire().await.ok(),
             None => None,
@@ -97,10 +114,13 @@ impl TaskFiles {
 
     /// Removes the files of a task that has ended. Blocks only on memory.
     pub fn remove(&self, task: TaskId) {
-        let dir = dir_of(self.node, task);
-        remove_dir(&dir);
-        // Fails while another task has files.
-        let _ = dir.parent().map(fs::remove_dir);
+        let root = node_dir(self.node);
+        let _guard = NODE_DIR.lock();
+        if check_private(&root).is_ok() {
+            remove_dir(&dir_of(self.node, task));
+            // Fails while another task has files.
+            let _ = fs::remove_dir(root);
+        }
     }
 
     /// Removes the files that an earlier agent left, except those of the observed tasks. `None`: the tasks are not known.
@@ -108,8 +128,8 @@ impl TaskFiles {
     pub fn retain(self, observed: Option<&[ObservedTask]>) -> Self {
         let Some(observed) = observed else { return self };
         let tasks: BTreeSet<TaskId> = observed.iter().map(|task| task.meta.task).collect();
-        let root = Path::new(MEMORY).join(format!("goat-{}", self.node));
-        for entry in fs::read_dir(&root).into_iter().flatten().flatten() {
+        let root = node_dir(self.node);
+        for entry in check_private(&root).and_then(|()| fs::read_dir(&root)).into_iter().flatten().flatten() {
             let task = entry.file_name().to_str().and_then(|name| name.parse().ok());
             if !task.is_some_and(|task| tasks.contains(&task)) {
                 remove_dir(&entry.path());
@@ -131,11 +151,15 @@ fn write_all(dir: &Path, files: &[ServiceFile], contents: &[Vec<u8>]) -> io::Res
     if statfs(MEMORY)?.filesystem_type() != TMPFS_MAGIC {
         return Err(io::Error::other("it is not a file system in memory"));
     }
+    let root = dir.parent().expect("a task's directory is in its node's");
+    let _guard = NODE_DIR.lock();
+    DirBuilder::new().recursive(true).mode(0o700).create(root)?;
+    check_private(root)?;
     // Left by an earlier attempt.
     if dir.exists() {
         fs::remove_dir_all(dir)?;
     }
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    DirBuilder::new().mode(0o700).create(dir)?;
     for (at, (file, content)) in files.iter().zip(contents).enumerate() {
         let path = dir.join(at.to_string());
         OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?.write_all(content)?;
@@ -156,6 +180,26 @@ mod tests {
     use super::*;
     use crate::runtime::ObservedState;
     use crate::task::tests::meta;
+
+    #[test]
+    fn a_link_or_an_open_directory_in_place_of_the_nodes_directory_is_not_used() {
+        let (node, task) = (NodeId::from_bits(rand::random()), TaskId::from_bits(7));
+        let (root, victim) = (node_dir(node), tempfile::tempdir().expect("a directory"));
+        let data = victim.path().join(task.to_string());
+        fs::create_dir(&data).expect("created");
+        std::os::unix::fs::symlink(victim.path(), &root).expect("linked");
+        let through_link = write_all(&dir_of(node, task), &[], &[]);
+        TaskFiles::without_managers(node).retain(Some(&[])).remove(task);
+        fs::remove_file(&root).expect("the link exists");
+        assert!(through_link.is_err() && data.exists());
+
+        fs::create_dir(&root)
+            .and_then(|()| fs::set_permissions(&root, fs::Permissions::from_mode(0o777)))
+            .expect("created");
+        let in_open = write_all(&dir_of(node, task), &[], &[]);
+        fs::remove_dir_all(&root).expect("removed");
+        assert!(in_open.expect_err("others can use it").to_string().contains("not a private directory"));
+    }
 
     #[test]
     fn files_are_written_in_memory_with_their_mode_and_removed() {

@@ -8,6 +8,7 @@ use goat_core::model::{HealthCheck, HealthProbe, NodeId, ServiceSpec};
 use parking_lot::Mutex;
 
 use super::*;
+use crate::fence::FenceList;
 use crate::task::TaskMeta;
 use crate::task::files::TaskFiles;
 use crate::task::tests::{meta, request};
@@ -45,15 +46,17 @@ fn harness(adopted: Option<TaskState>, probes: &str, stops_within_ms: u64) -> (H
         record.state = state;
     }
     let request = StartRequest { meta: meta_with_health_check(), ..request(1, ServiceSpec::default()) };
+    let lease = Arc::new(Lease::open(dir.path()).expect("opened"));
+    let (files, fence) =
+        (TaskFiles::without_managers(NodeId::from_bits(1)), FenceList::open(dir.path()).expect("opened"));
     let actor = Actor {
         record,
         request: adopted.is_none().then_some(request),
         runtime: runtime.clone(),
-        files: TaskFiles::without_managers(NodeId::from_bits(1)),
+        stages: Stages::new(runtime.clone(), files, fence, lease.clone(), Arc::default()),
         concurrency: ConcurrencyLimits::new(1),
         journal: journal.clone(),
-        lease: Arc::new(Lease::open(dir.path()).expect("opened")),
-        fence: FenceList::open(dir.path()).expect("opened"),
+        lease,
         meters: Arc::default(),
         desired_action: desired_action.subscribe(),
         exit: exit.subscribe(),

@@ -15,10 +15,9 @@ use goat_core::agent::plan::StopReason;
 use goat_core::model::{Driver, TaskId};
 use tracing::{info, warn};
 
-use super::super::adopt;
 use super::super::desired_action::DesiredAction;
+use super::Reconciler;
 use super::tracked::ActorHandle;
-use super::{Reconciler, adoption, outage};
 use crate::runtime::{ObservedState, ObservedTask};
 use crate::task::{Exit, TaskMeta};
 
