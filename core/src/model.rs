@@ -22,17 +22,15 @@ pub use file::{FileKind, MAX_FILE_BYTES, MAX_FILE_LABELS_BYTES, MAX_FILES, MAX_F
 pub use id::{ClusterId, NodeId, ParseIdError, RequestId, ServiceId, TaskId};
 pub use job::{Job, MAX_RUNS, Overlap, Run, RunState, Schedule};
 pub use manager::{Manager, ManagerRole};
-pub use node::Resources;
 pub use node::{
     Availability, ImageInfo, Inventory, MAX_NODE_TASKS, MAX_OPERATOR_LABEL_BYTES, MAX_OPERATOR_LABELS, Node, NodeState,
-    OPERATOR_LABEL_PREFIX, default_task_limit,
+    OPERATOR_LABEL_PREFIX, Resources, default_task_limit,
 };
 pub use revision::{ChangeNote, MAX_MESSAGE_BYTES, MAX_REVISION_SPEC_BYTES, MAX_REVISIONS, Revision, UpdateState};
 pub use security::{Authority, JoinRole, JoinSecrets, Secret};
-pub use spec::{Constraint, Placement, Strategy};
 pub use spec::{
-    DEFAULT_PIDS_LIMIT, Driver, HealthCheck, HealthProbe, Mode, Mount, OnDisconnect, Port, Protocol, PullPolicy,
-    RestartCondition, RestartPolicy, ServiceSpec,
+    Constraint, DEFAULT_PIDS_LIMIT, Driver, HealthCheck, HealthProbe, Mode, Mount, OnDisconnect, Placement, Port,
+    Protocol, PullPolicy, RestartCondition, RestartPolicy, ServiceSpec, Strategy,
 };
 pub use task::{Cause, Desired, Task, TaskState, reason};
 pub use update::{FailureAction, UpdateOrder, UpdatePolicy};

@@ -61,8 +61,7 @@ pub(crate) use queries::allows_node;
 pub use reports::is_new_report;
 pub use requests::{CACHED_RESPONSE_TTL_MS, MAX_CACHED_RESPONSE_BYTES, MIN_CACHED_RESPONSES};
 pub use restore::PendingRestore;
-pub use rows::RowHash;
-pub use rows::newest_version_in;
+pub use rows::{RowHash, newest_version_in};
 pub use security::{Rotation, Security};
 
 /// The position of a command in the Raft log.

@@ -22,8 +22,7 @@ pub use cluster::{
     SnapshotCommand,
 };
 pub use node::NodeCommand;
-pub use service::JobCommand;
-pub use service::ServiceCommand;
+pub use service::{JobCommand, ServiceCommand};
 pub use stack::{ApplyArgs, ResolveImages, StackCommand};
 
 const EXIT_CODES: &str = "Exit codes: 0 success, 1 failure, 2 invalid usage, 3 no node fits, 4 timed out, 5 no leader or \

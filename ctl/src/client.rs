@@ -3,7 +3,7 @@
 //! Every request is safe to repeat: reads by nature, mutations because they contain a request ID. If the result of a
 //! request is unknown, the same request is sent to the next manager until one answers or the time is up.
 //!
-//! Lists with any number of pages. The request timeout applies to each page.
+//! Lists may have any number of pages. The request timeout applies to each page.
 
 pub(crate) mod address;
 mod connect;

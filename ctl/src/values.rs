@@ -1,8 +1,6 @@
 //! Parsers for option values. They only check the syntax; the managers validate the values, for all clients alike.
 //!
 //! Each error describes the expected format with an example. clap adds the name of the option.
-//!
-//! The values of --env and --env-file.
 
 use std::time::Duration;
 

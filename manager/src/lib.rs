@@ -1,38 +1,20 @@
 //! The manager: the Raft group, the leader's loops, the control API.
 //!
 //! ```text
-//! bootstrap     `init`: creates a cluster of one manager
-//! join          `join`: what a manager does before it is a member
-//! server        `run`: the life of a manager
-//! config        options from file, environment, flags
-//! raft          the Raft group: transport, membership, proposals, reads
-//! machine       the applied state and its change sets
-//! directory     the facts that Raft's message path needs of the state, without its lock
-//! leader        loops that run only while this manager leads
-//! dispatcher    workers' sessions, leases, assignments
-//! control       the API for goatctl
-//! identity      the API for joining, certificates and join tokens
-//! ping_service  pings, and indirect probes of workers
-//! security      access control, certificate signing and renewal
-//! connections   limits on connections and their memory
-//! quota         limits on what each caller holds
-//! offline       operations on a data directory while no manager runs on it
-//! backup        the state as a file, also at intervals
-//! events        the event log for users
-//! metrics       metrics and their names
-//! trace_links   links traced requests to the tasks that they led to
-//! worker_problems  problems of workers that `goatctl status` shows
-//! http          health and metrics pages
-//! notify        status for systemd
-//! debug         this manager's part of a debug bundle
-//! man           sections of the man page that clap does not generate
-//! duty          background tasks that must not end
-//! panics        ends the process after a panic, and delays the next planner
-//! taskset       spawns, cancels and joins background tasks
-//! streams       streams that distinguish a complete end from an interruption
-//! locks         the rule for read-write locks, and a check of it
-//! inject        fault injection for tests
-//! clock         clocks and random numbers
+//! cli            the command line
+//! config         options from file, environment, flags
+//! cluster        creating a cluster, joining it, admitting members
+//! server         `run`: the life of a manager, and the limits on its connections
+//! raft           the Raft group: transport, membership, proposals, reads, the applied state
+//! leader         loops that run only while this manager leads; `dispatcher`: workers' sessions, leases, assignments
+//! api            the API for goatctl
+//! security       access control, certificate signing and renewal
+//! backup         the state as a file, also at intervals
+//! offline        operations on a data directory while no manager runs on it
+//! observability  events, metrics, health, debug bundles
+//! duty           background tasks that must not end
+//! locks          the rule for read-write locks, and a check of it
+//! inject         fault injection for tests
 //! ```
 #![forbid(unsafe_code)]
 

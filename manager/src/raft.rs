@@ -54,17 +54,16 @@ use tracing::info;
 use crate::cluster::admission::{self, LocalLog};
 use crate::config::Config;
 use crate::observability::metrics::meters::Meters;
-use crate::observability::trace_links::TraceLinks;
 use crate::observability::worker_problems::WorkerProblems;
 use follower::Acknowledged;
 use leader_contact::LeaderContact;
 use machine::{Machine, View};
+use manager_identity::KnownPeers;
 use network::Network;
 use peers::Peers;
 use reachability::PeerReachability;
 use timing::ElectionTiming;
 
-use manager_identity::KnownPeers;
 pub use manager_identity::ManagerIdentity;
 
 pub use reachability::LinkStats;

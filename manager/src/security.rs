@@ -8,8 +8,6 @@
 //! | [`certificate_renewal`] | renews this manager's own certificate, also for each step of a rotation |
 //! | [`revocation`] | closes the connections of removed members and revoked clients |
 //! | [`rotation`] | on the leader: advances a rotation when every member has followed |
-//!
-//! Renews this manager's own certificate. The manager signs it itself with the authority in the replicated state.
 
 pub mod gate;
 pub mod issue;
@@ -63,7 +61,7 @@ pub fn transport(data_dir: &Path, is_plaintext: bool) -> Result<Transport, Error
     }
 }
 
-/// Renews the certificate until it is cancelled. `path`: the credentials' file.
+/// Renews this manager's own certificate. The manager signs it itself with the authority in the replicated state.
 pub async fn renew_own_certificate(group: Group, transport: Transport, path: PathBuf) {
     let mut changes = group.view().changes();
     let mut restored = group.view().replacements();

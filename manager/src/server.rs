@@ -32,7 +32,6 @@ use crate::api::files::{Files, MAX_FILE_REQUEST_BYTES};
 use crate::api::ping::Presence;
 use crate::api::{Control, MAX_REQUEST_BYTES};
 use crate::backup::schedule::BackupStatusCell;
-use crate::cluster::admission;
 use crate::cluster::identity::Identity;
 use crate::config::Config;
 use crate::duty::Duty;

@@ -21,8 +21,7 @@ use crate::v1;
 
 pub use job::{DEFAULT_START_DEADLINE_MS, DEFAULT_TIME_ZONE, run};
 pub use rows::{assigned_spec, assignment, image_text, node, revision, service, task};
-pub use spec::DEFAULT_STOP_GRACE_MS;
-pub use spec::mode_name;
+pub use spec::{DEFAULT_STOP_GRACE_MS, mode_name};
 pub use wire_enum::{ModeName, WireEnum};
 pub use worker::truncate;
 

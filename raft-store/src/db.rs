@@ -11,7 +11,7 @@
 //! | `meta` | `installing` | file name of the snapshot that is replacing `rows` |
 //! | `rows` | defined by the state machine | defined by the state machine |
 //!
-//! Records have the format of [`crate::db`]. All families share one write-ahead log, and recovery keeps a
+//! All families share one write-ahead log, and recovery keeps a
 //! prefix of it: if a write is lost in a crash, all later writes are lost too. Therefore only votes and entries are
 //! synced. If rows are lost, `applied` is lost with them; the entries that produced the rows are in the log, synced by
 //! a majority, and are applied again.
@@ -19,13 +19,9 @@
 //! Encoding of the values of `log` and `meta`: a format version, then MessagePack with fields by position. The state
 //! machine's rows are stored unchanged.
 
-use std::fs::File;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use nix::errno::Errno;
-use nix::fcntl::{Flock, FlockArg};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

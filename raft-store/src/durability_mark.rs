@@ -19,10 +19,6 @@
 //! without a sync of its own, after the log is synced, and it is lowered and synced before entries are truncated. A
 //! crash may therefore leave it behind, so that less is detected, but never ahead. For the `MANIFEST` it records the
 //! length observed some time ago, which RocksDB has synced since.
-//!
-//! Detects missing rows. RocksDB opens a database that has lost some of its tables, and the remaining rows may be older
-//! than the record of the last applied entry. A manager that continued with them would differ from the others
-//! permanently.
 
 use std::fs::File;
 use std::io;
@@ -234,6 +230,10 @@ impl MarkFile {
     }
 }
 
+/// Detects missing rows. RocksDB opens a database that has lost some of its tables, and the remaining rows may be older
+/// than the record of the last applied entry. A manager that continued with them would differ from the others
+/// permanently.
+///
 /// Refuses rows whose last command is `last` if the log has a later command that was applied. Does nothing if the rows
 /// do not record their last command.
 ///

@@ -1,10 +1,6 @@
 //! The interface to the owner of the replicated state: the calls that it receives and the rows that it may write.
 
-use crate::db::{self, Db};
-use crate::engine::{Family, Read};
-use crate::error::Error;
-use crate::offline::Row;
-use crate::types::{EntryId, LogId, Reply};
+use crate::types::{EntryId, Reply};
 
 /// The reason why the state could not be restored from its rows.
 pub type RestoreError = Box<dyn std::error::Error + Send + Sync>;

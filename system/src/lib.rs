@@ -1,7 +1,10 @@
 //! Integration of our programs with the operating system on which they are installed:
 //!
 //! ```text
-//! atomic_file  replaces small files so that a crash leaves the old contents or the new ones
+//! atomic_file  writes files so that a crash leaves the old contents or the new ones
+//! task_set     spawns, cancels and joins background tasks
+//! backoff      delays between retries
+//! clock        the wall clock, and the monotonic clock for leases
 //! error_chain  formats an error with its causes, for the final message of a program
 //! notify       reports readiness, status and liveness to systemd
 //! stall        aborts a process if one of its components stops making progress

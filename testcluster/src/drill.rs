@@ -51,8 +51,7 @@ use crate::error::Error;
 pub use catalogue::Drill;
 pub use checks::Checks;
 pub use context::DrillContext;
-pub use report::Measurements;
-pub use report::{Outcome, Report};
+pub use report::{Measurements, Outcome, Report};
 pub use requirement::{Category, Requirement};
 pub use topology::{ClusterSpec, OnDisconnect};
 

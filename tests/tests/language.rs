@@ -25,6 +25,13 @@ const WORDS: &[(&str, &str)] = &[
     ("whoever", "anyone who"),
 ];
 
+/// Metaphors, bare participles and pronouns that must not name a type.
+const TYPE_NAMES: &str = "Alone Aside Asked Asking Blow Book Cast Deed Desk Doing Draft Ear Fabric Fate Gathered \
+    Given Gone Ground Heard Held Invited Judge Keeper Kept Kindred Later Lenient Lot Mind \
+    Newcomer Parcel Parts Place Placing Promised Ran Refound Remembered Room Roster Scene Seat \
+    Seated Seen Sheet Shown Sight Standing Strike Told Undo Unsettled Unwelcome Vain Want Way \
+    Weather Who Wish Word Workshop Yard Yardstick";
+
 /// Known number of findings by crate or page.
 const KNOWN: &[(&str, usize)] = &[];
 
@@ -94,6 +101,18 @@ fn comments_and_documentation_use_plain_english() {
     }
     let text = differences(&counts, KNOWN);
     assert!(text.is_empty(), "KNOWN in tests/tests/language.rs:\n{text}\n{}", lines.join("\n"));
+}
+
+#[test]
+fn types_are_named_with_standard_terms() {
+    let mut found = Vec::new();
+    for source in sources(".rs") {
+        let words: Vec<_> = source.text.split(|c: char| !c.is_alphanumeric()).collect();
+        let types = words.windows(2).filter(|pair| ["struct", "enum", "trait", "type"].contains(&pair[0]));
+        let banned = types.filter(|pair| TYPE_NAMES.split(' ').any(|name| name == pair[1]));
+        found.extend(banned.map(|pair| format!("{}: {}", source.path, pair[1])));
+    }
+    assert!(found.is_empty(), "use a noun from the field: {found:#?}");
 }
 
 #[test]

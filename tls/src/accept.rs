@@ -9,8 +9,6 @@
 //!
 //! A handshake uses more processor time than most requests, and anyone who can reach the port can start one. Therefore
 //! handshakes use at most one thread, and the kernel prefers the threads of established connections.
-//!
-//! The established connections of a listener, so that those of a caller whose access has ended can be closed.
 
 use std::future::Future;
 use std::io;
@@ -260,7 +258,7 @@ async fn handshake(connection: Connection, address: SocketAddr, transport: &Tran
     Ok((Either::Right(Box::new(stream)), caller))
 }
 
-/// The established connections by class of callers. Cheap to clone.
+/// The established connections of a listener, so that those of a caller whose access has ended can be closed.
 #[derive(Debug, Clone)]
 pub struct OpenConnections {
     /// In the order of [`CallerClass::ALL`].

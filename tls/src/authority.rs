@@ -1,7 +1,6 @@
 //! The cluster's certificate authority.
 
 use std::fmt;
-use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use data_encoding::BASE32_NOPAD;

@@ -10,22 +10,17 @@ use std::{fmt, io};
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, ClientConfig};
 use tokio::net::lookup_host;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::authority::digest_of;
 use crate::network::{Connection, Network, set_nodelay};
 use crate::subject::Role;
 use crate::token::JoinToken;
-use crate::transport::{Transport, joining_client_config, provider};
+use crate::transport::{Transport, joining_client_config};
 
 /// Connects to members of one role.
 #[derive(Debug, Clone)]

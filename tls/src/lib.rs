@@ -35,8 +35,7 @@ pub mod subject;
 pub mod token;
 pub mod transport;
 
-pub use accept::OpenConnections;
-pub use accept::{Incoming, Limits};
+pub use accept::{Incoming, Limits, OpenConnections};
 pub use authority::{Authority, Validity};
 pub use caller::{Caller, CallerClass};
 pub use connect::Connector;

@@ -4,36 +4,19 @@
 //! `docs/worker.md` describes the whole design.
 //!
 //! ```text
-//! agent        the life of the agent: starts everything below
-//! session      the session with the leader: register, receive assignments, send reports and heartbeats
-//! reconciler   starts, supervises and stops tasks according to the assignments and the lease
-//! runtime      runs tasks as Docker containers or as processes
-//! health       health checks of tasks
-//! task         a task's assignment and state
-//! outbox       task reports that the leader has not acknowledged
-//!
-//! lease        the lease, and which tasks may run without a leader
-//! fence        the watchdog, a process that kills leased tasks when the lease expires
-//! peers        pings between workers, to tell an isolated worker from an outage of the managers
-//!
-//! identity     the data directory: node id, cluster id, addresses
-//! credentials  the worker's certificate
-//! journal      the state of each task on disk
-//! durable      small files that survive a power loss
-//!
-//! inventory    resources, images and conditions reported to the managers
-//! disk         detection of disk pressure
-//! address      detection of a lost address
-//! image_gc     removal of unused images
-//! task_gc      removal of ended tasks' files under disk pressure
-//!
-//! config       options from file, environment and flags
-//! metrics      metrics and their names
-//! http         health and metrics endpoints
-//! notify       status for systemd
-//! man          sections of the man page that clap does not generate
-//! taskset      spawns, cancels and joins background tasks
-//! clock        clocks and random delays
+//! agent          the life of the agent: starts everything below
+//! session        the session with the leader: register, receive assignments, send reports and heartbeats
+//! reconciler     starts, supervises and stops tasks according to the assignments and the lease
+//! runtime        runs tasks as Docker containers or as processes
+//! health         health checks of tasks
+//! task           a task's assignment, state, secrets and configs
+//! lease          the lease, which tasks may run without a leader, and pings between workers
+//! fence          the watchdog, a process that kills leased tasks when the lease expires
+//! persistence    the data directory, the journal, unacknowledged reports
+//! credentials    the worker's certificate
+//! resources      inventory, disk pressure, garbage collection
+//! config         options from file, environment and flags
+//! observability  metrics, health endpoints, status for systemd
 //! ```
 #![forbid(unsafe_code)]
 

@@ -1,8 +1,4 @@
 //! The replicated record of a worker. Heartbeats and leases are not replicated: the leader keeps them in memory.
-//!
-//! Amounts of CPU, memory and disk.
-//!
-//! Addresses in configurations: a host name or an IP address, with or without a port.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};

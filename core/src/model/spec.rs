@@ -1,6 +1,4 @@
 //! Service specs. [`super::validate`] defines their limits; every spec in the state has passed it.
-//!
-//! Rules for choosing the nodes of a service's tasks.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

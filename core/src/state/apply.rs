@@ -1,5 +1,5 @@
-//! Applying a command: changing the tables and recording the changed rows. The actions are implemented by subject, in
-//! `services`, `nodes`, `managers`, `reports` (of workers), `plan_steps` (of planners) and others.
+//! The context of applying one command, and the changes of rows that several subjects share. [`super::actions`] leads from
+//! each action to its subject.
 
 use super::change::{ChangeSet, RowChange, TaskChange};
 use super::command::{Answer, Refusal};

@@ -1,6 +1,4 @@
-//! The oldest format that can hold a row.
-//!
-//! The oldest format that can hold a command.
+//! The oldest format that can hold a row or a command.
 
 use super::command::{Action, Command, Outcome, Step};
 use crate::codec::{

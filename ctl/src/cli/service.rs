@@ -1,6 +1,4 @@
-//! The arguments of `service`.
-//!
-//! The arguments of `job`.
+//! The arguments of `service` and `job`.
 
 use clap::Subcommand;
 

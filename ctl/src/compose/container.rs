@@ -1,8 +1,6 @@
 //! The keys of a service that are settings of its containers.
 //!
-//! `healthcheck` of a service.
-//!
-//! `ports` of a service.
+//! Also reads `healthcheck` and `ports`.
 
 use std::collections::HashMap;
 

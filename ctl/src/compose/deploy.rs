@@ -1,6 +1,4 @@
 //! `deploy` of a service.
-//!
-//! `x-goat.job` of a service.
 
 use goat_core::model::{FailureAction, Overlap, UpdateOrder};
 use goat_proto::convert::ModeName;

@@ -1,6 +1,4 @@
 //! Describes service specs.
-//!
-//! Describes the settings of containers.
 
 use goat_core::model::{
     Constraint, ContainerOptions, Driver, FailureAction, FileKind, HealthCheck, HealthProbe, Mount, Overlap, Placement,

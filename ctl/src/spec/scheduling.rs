@@ -1,8 +1,4 @@
-//! The options for choosing nodes.
-//!
-//! The options for restarting tasks that have ended.
-//!
-//! The options for pulling images and for resolving their tags.
+//! The options for choosing nodes, pulling images and restarting tasks.
 
 use std::time::Duration;
 

@@ -14,7 +14,7 @@ use goat_system::clock;
 use tonic::Status;
 
 use super::{Control, lookup, node_warnings, read_info};
-use crate::raft::{Group, PeerInfo, group_cell, leader_transfer, peers, reads, replicated_clock};
+use crate::raft::{Group, PeerInfo, leader_transfer, peers, reads, replicated_clock};
 
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Each change takes a round trip and two fsyncs. `status` warns about averages above these.

@@ -8,7 +8,7 @@ use tonic::Status;
 
 use super::cluster::peers;
 use super::{Control, lookup};
-use crate::raft::{Group, group_cell, peers, reads};
+use crate::raft::{Group, peers, reads};
 
 pub(super) async fn set_role(control: &Control, request: v1::SetManagerRequest) -> Result<v1::SetManagerReply, Status> {
     let group = control.group()?;

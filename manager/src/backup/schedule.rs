@@ -9,8 +9,8 @@
 //! A failure of the directory must not affect the manager.
 
 use std::fs::{self, File};
-use std::io::{self, BufReader, Write};
-use std::path::{Path, PathBuf};
+use std::io::{BufReader, Write};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 

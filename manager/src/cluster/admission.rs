@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures::future::join_all;
 use goat_proto::v1::ProgressReply;
 
-use crate::raft::Group;
 use crate::raft::manager_identity::KnownPeers;
 use crate::raft::peers::{Peers, fetch_progress};
 

@@ -1,7 +1,4 @@
 //! Adjusts Raft's membership to the managers' rows, one change at a time.
-//!
-//! Corrects a new leader's own address: the manager may have restarted at another address and been elected before anybody
-//! recorded that address.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -48,7 +45,8 @@ pub async fn adjust_members(group: Group) {
     }
 }
 
-/// Ends when another manager reaches this one at its recorded address.
+/// Corrects a new leader's own address: the manager may have restarted at another address and been elected before anybody
+/// recorded that address.
 pub async fn correct_own_address(group: Group, listen: SocketAddr) {
     let (mut backoff, mut has_warned) = (BACKOFF, false);
     loop {

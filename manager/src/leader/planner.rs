@@ -1,6 +1,4 @@
 //! Runs core's planner: waits for a change or a timer, plans, and proposes the plan.
-//!
-//! Moves the tasks of services that rebalance themselves, one of each service at a time.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -118,7 +116,7 @@ async fn plan_until_event(group: &Group) -> PlannerEvent {
     }
 }
 
-/// Moves tasks until it is cancelled.
+/// Moves the tasks of services that rebalance themselves, one of each service at a time.
 pub async fn rebalance(group: Group) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;

@@ -1,9 +1,4 @@
-//! Starts the background tasks of a Raft node.
-//!
-//! Sends the leader's heartbeats at a fixed interval, independent of the deadline of the previous heartbeat.
-//!
-//! Limits the size of the Raft log. openraft takes snapshots and deletes entries by their number, but one entry may take 1
-//! MiB: 40,000 of them would fill a disk.
+//! Starts the background tasks of a Raft node, and contains the small ones.
 
 use std::time::Duration;
 
@@ -31,6 +26,8 @@ pub(super) fn spawn(config: &Config, raft: &Raft, network: &Network, store: &Log
     tasks.spawn_duty(Duty::LogSize, limit_log_size(raft.clone(), store.clone(), config.snapshot_mib << 20));
 }
 
+/// Sends the leader's heartbeats at a fixed interval, independent of the deadline of the previous heartbeat.
+///
 /// Sends heartbeats while this manager leads, until it is cancelled or Raft stops. A peer that has not answered its
 /// last heartbeat yet gets the next one after it has.
 pub(super) async fn send_heartbeats(raft: Raft, interval: Duration) {
@@ -50,6 +47,9 @@ pub(super) async fn send_heartbeats(raft: Raft, interval: Duration) {
     }
 }
 
+/// Limits the size of the Raft log. openraft takes snapshots and deletes entries by their number, but one entry may take 1
+/// MiB: 40,000 of them would fill a disk.
+///
 /// Keeps the log below `max_bytes` until it is cancelled or Raft stops. The log exceeds the limit only while a snapshot is
 /// being taken.
 pub(super) async fn limit_log_size(raft: Raft, store: LogStore, max_bytes: u64) {

@@ -6,8 +6,6 @@ use goat_core::codec;
 use goat_proto::v1::{PeerLink, ProgressReply};
 use goat_raft_store::LogStore;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
-use openraft::vote::RaftLeaderId as _;
-use rand::RngExt;
 
 use super::{Group, LinkStats, Metrics, PeerInfo, Raft};
 use crate::locks::HeldLock;

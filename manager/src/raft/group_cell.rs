@@ -2,14 +2,11 @@
 
 use std::sync::Arc;
 
-use goat_core::codec;
-use goat_proto::v1::{PeerLink, ProgressReply, ProgressRequest};
+use goat_proto::v1::ProgressReply;
 use parking_lot::RwLock;
 
 use super::Group;
 use super::diagnostics::build_info;
-use super::peers::Peers;
-use super::timing::OPEN_CONNECTION_TIMEOUT;
 use crate::backup::schedule::BackupStatusCell;
 
 const STARTING: &str = "starting";

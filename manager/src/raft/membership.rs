@@ -11,7 +11,7 @@ use openraft::ChangeMembers;
 
 use super::peers::fetch_progress;
 use super::proposer::Error;
-use super::{Group, PeerInfo, leader_transfer};
+use super::{Group, leader_transfer};
 use crate::cluster::admission;
 
 /// A membership change takes two commits.

@@ -9,8 +9,6 @@
 //! ```
 //! Calls on the last two connections end early if heartbeats have not been answered for 4 s: the connection may be
 //! dead. [`super::open_connections`] keeps a follower's connections open, since a vote has no time to open one.
-//!
-//! Sends a stream of appends in batches that fit the link.
 
 use std::future::Future;
 use std::sync::Arc;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use goat_proto::v1::FindCallerRequest;
 
-use super::{Group, group_cell, peers};
+use super::{Group, peers};
 
 /// The recorded address and the listen address.
 const MAX_ADDRESSES: usize = 2;

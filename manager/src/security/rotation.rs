@@ -11,7 +11,7 @@ use tracing::{info, warn};
 
 use super::issue::desired_trust_digest;
 use crate::leader::dispatcher::SessionManager;
-use crate::raft::{Group, group_cell, peers};
+use crate::raft::{Group, peers};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -1,10 +1,4 @@
 //! Service specs. All defaults are applied here, so that they are the same for every client.
-//!
-//! The mode of a service: a name and the number of replicas on the wire.
-//!
-//! Restart policies.
-//!
-//! Update policies. Their defaults are applied here.
 
 use std::collections::HashMap;
 

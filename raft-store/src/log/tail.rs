@@ -4,12 +4,11 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use super::disk::{self, check_contiguous, decode, decode_pair, key, last};
+use super::disk::check_contiguous;
 use super::size::{ReadLimit, size_bytes};
 use crate::db::{self, Db};
-use crate::engine::Family;
 use crate::error::Error;
-use crate::types::{Entry, EntryId, LogId, Vote};
+use crate::types::{Entry, LogId, Vote};
 
 pub(super) use super::size::LogSize;
 

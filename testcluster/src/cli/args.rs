@@ -1,8 +1,4 @@
-//! The command-line options of `testcluster up`.
-//!
-//! The command line of `testcluster drill`.
-//!
-//! The command lines of `testcluster link` and `testcluster slow-disk`.
+//! The options of `testcluster up`, `drill`, `link` and `slow-disk`.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,6 +1,5 @@
 //! `testcluster up`: runs a cluster with the service echo in the foreground until a signal or `testcluster down`.
 
-use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 

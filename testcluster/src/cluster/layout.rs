@@ -21,7 +21,6 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use bollard::Docker;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;

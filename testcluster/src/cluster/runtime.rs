@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bollard::{BollardRequest, Docker};
 use hyper::Uri;
-use serde::{Deserialize, Serialize};
 
 use super::layout::{Layout, Member, RuntimeKind};
 use crate::error::Error;

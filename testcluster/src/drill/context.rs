@@ -1,7 +1,5 @@
 //! The context of a drill: sets up a cluster, waits until it is healthy before each repetition, verifies it afterwards,
 //! and stops it at the end.
-//!
-//! Pauses the recorder during a drill.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use serde::Serialize;
-use tokio::time::Instant;
 
 use super::topology::OnDisconnect;
 use super::{Drill, DrillOptions, Output};

@@ -172,7 +172,7 @@ impl Witness {
         match self.layout.runtime {
             RuntimeKind::Docker => containers::look(&self.layout, &self.observations, &self.containers).await,
             RuntimeKind::Process => {
-                processes::look(&self.layout, &self.observations, &mut processes::Known::default());
+                processes::look(&self.layout, &self.observations, &mut processes::KnownProcesses::default());
                 Ok(())
             }
         }

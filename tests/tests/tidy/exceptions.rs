@@ -6,7 +6,7 @@ pub const LONG_FILES: &[(&str, usize)] = &[
     ("core/tests/core/disaster_recovery.rs", 378),
     ("ctl/tests/ctl/control.rs", 316),
     ("ctl/tests/ctl/reads.rs", 312),
-    ("manager/src/identity.rs", 368),
+    ("manager/src/cluster/identity.rs", 368),
     ("manager/src/raft.rs", 349),
     ("manager/src/raft/network.rs", 346),
     ("raft-store/src/log.rs", 325),
@@ -15,6 +15,9 @@ pub const LONG_FILES: &[(&str, usize)] = &[
     ("tls/tests/connections.rs", 311),
     ("worker/src/runtime/process.rs", 363),
 ];
+
+/// Number of production files under 60 lines, by crate.
+pub const SHORT_FILES: &[(&str, usize)] = &[];
 
 /// Functions over the target of 40 lines.
 pub const LONG_FUNCTIONS: &[(&str, usize)] = &[
@@ -25,11 +28,11 @@ pub const LONG_FUNCTIONS: &[(&str, usize)] = &[
     ("core/tests/core/disaster_recovery.rs: after_a_restore_no_task_runs_twice_and_matching_tasks_keep_running", 46),
     ("ctl/src/cmd/events.rs: events", 44),
     ("manager/src/backup/schedule.rs: run", 42),
-    ("manager/src/bootstrap.rs: write_initial_state", 41),
-    ("manager/src/control/logs.rs: stream", 46),
-    ("manager/src/dispatcher/leases.rs: run", 48),
-    ("manager/src/events.rs: describe", 42),
-    ("manager/src/metrics.rs: show_raft", 44),
+    ("manager/src/cluster/bootstrap.rs: write_initial_state", 41),
+    ("manager/src/api/logs.rs: stream", 46),
+    ("manager/src/leader/dispatcher/leases.rs: run", 48),
+    ("manager/src/observability/events.rs: describe", 42),
+    ("manager/src/observability/metrics.rs: show_raft", 44),
     ("manager/src/offline/recover.rs: plan", 42),
     ("manager/src/raft.rs: start", 53),
     ("manager/src/raft/snapshot_transfer.rs: send_snapshot", 44),
@@ -42,9 +45,9 @@ pub const LONG_FUNCTIONS: &[(&str, usize)] = &[
     ),
     ("raft-store/tests/store/crash.rs: child", 41),
     ("testcluster/src/bin/echo/http.rs: read", 59),
-    ("testcluster/src/detach.rs: up", 42),
+    ("testcluster/src/cli/detach.rs: up", 42),
     ("testcluster/src/drill.rs: run_drill", 42),
-    ("testcluster/src/launch.rs: command", 45),
+    ("testcluster/src/cluster/launch.rs: command", 45),
     ("testcluster/tests/commands.rs: a_cluster_survives_all_faults_and_leaves_nothing_behind", 52),
     ("tests/proving/src/chaos/recovery_checks.rs: run", 44),
     ("tests/proving/src/chaos/round.rs: run_on", 45),
@@ -118,4 +121,4 @@ pub const SLEEPS: &[(&str, usize)] = &[
 /// Tasks outside of a task set: the server, which is stopped after the task set; the signal handler of main; and the
 /// loop that accepts connections, which ends with its listener.
 pub const SPAWNS: &[(&str, usize)] =
-    &[("manager/src/main.rs", 1), ("manager/src/server.rs", 1), ("tls/src/accept.rs", 1)];
+    &[("manager/src/cli.rs", 1), ("manager/src/server.rs", 1), ("tls/src/accept.rs", 1)];

@@ -2,6 +2,7 @@
 //! excesses are listed with their value, which may only decrease.
 
 mod exceptions;
+mod structure;
 
 use std::collections::BTreeMap;
 

@@ -13,8 +13,7 @@
 mod tests;
 
 use std::collections::BTreeSet;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use goat_core::lease::WATCHDOG_AFTER_MS;

@@ -13,7 +13,6 @@ use tracing::{error, info, warn};
 
 use super::watchdog_lock::{DockerDaemon, LockOwner, lock_owner};
 use crate::config::Config;
-use crate::observability::notify;
 use crate::persistence::identity::Identity;
 use crate::runtime;
 

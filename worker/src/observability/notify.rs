@@ -3,11 +3,8 @@
 //! The agent is ready when its journal, its watchdog and its runtimes have been started; neither a manager nor Docker
 //! has to be available.
 
-use std::path::Path;
-
 use goat_core::state::command::TaskReport;
 use goat_system::notify;
-use tokio::process::Command;
 use tokio::sync::watch;
 
 use crate::reconciler::Handle;

@@ -12,8 +12,6 @@
 //! | `tasks/ID.json` | the journal (`journal`) | when a task runs, and when it ends |
 //! | `tasks/ID.gone` | tombstones of the journal | when a task is removed |
 //! | `process/ID/` | tasks of the process runtime (`runtime::process`) | |
-//!
-//! The place of the data directory. An agent at another place may be a copy, whose original still runs.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -88,7 +86,7 @@ struct State {
     node: NodeFile,
     session: SessionFile,
     /// The directory's place when managers last accepted this worker.
-    accepted_place: Option<Place>,
+    accepted_place: Option<DirectoryLocation>,
 }
 
 /// The open data directory. Methods that change something write it to disk before they return. They block for that time
@@ -96,7 +94,7 @@ struct State {
 #[derive(Debug)]
 pub struct Identity {
     root: PathBuf,
-    place: Place,
+    place: DirectoryLocation,
     state: Mutex<State>,
     _lock: Flock<File>,
 }
@@ -119,7 +117,7 @@ impl Identity {
         let session = durable::read(&root.join("session.json"))?.unwrap_or_default();
         let accepted_place = durable::read(&root.join("place.json"))?;
         let state = Mutex::new(State { node, session, accepted_place });
-        Ok(Self { root: root.to_owned(), place: Place::of(root)?, state, _lock: lock })
+        Ok(Self { root: root.to_owned(), place: DirectoryLocation::of(root)?, state, _lock: lock })
     }
 
     pub fn root(&self) -> &Path {
@@ -248,16 +246,16 @@ pub fn host_name() -> Option<String> {
     (!name.is_empty()).then_some(name)
 }
 
-/// The place of a data directory, which a copy does not share.
+/// The place of the data directory. An agent at another place may be a copy, whose original still runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Place {
+struct DirectoryLocation {
     /// Differs between machines, and changes with each reboot.
     boot_id: String,
     device: u64,
     inode: u64,
 }
 
-impl Place {
+impl DirectoryLocation {
     pub fn of(root: &Path) -> Result<Self, Error> {
         let io_error = |source| durable::Error::Io { path: root.to_owned(), source };
         let found = std::fs::metadata(root).map_err(io_error)?;

@@ -36,7 +36,6 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::sync::{mpsc, watch};
 
 use super::{CreateOutcome, Error, Event, LogOptions, LogStream, ObservedState, ObservedTask, Runtime, Started};
-use crate::observability::notify;
 use crate::persistence::durable;
 use crate::runtime;
 use crate::task::{Exit, StartRequest, TaskMeta};

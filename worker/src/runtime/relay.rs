@@ -21,7 +21,6 @@ use tokio::io::AsyncReadExt;
 use tokio::process::Child;
 use tokio_util::either::Either;
 
-use crate::observability::notify;
 use crate::runtime;
 
 const CONNECTED: u8 = b'\n';

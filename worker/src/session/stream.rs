@@ -1,6 +1,4 @@
 //! Runs one session: one loop receives and three send. The session ends with the first loop that ends.
-//!
-//! Answers the leader's queries about images in registries.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -4,14 +4,13 @@
 //! milliseconds. The tasks of a batch are sorted by service, and each message contains the spec of a service and
 //! version once.
 
-use std::collections::HashMap;
 use std::iter::Peekable;
 use std::sync::Arc;
 use std::vec;
 
 use goat_core::assignments::{NodeTask, SentAssignments};
-use goat_core::model::{Desired, NodeId, OnDisconnect, ServiceSpec, Task, TaskId, TaskState};
-use goat_core::state::{Service, State};
+use goat_core::model::{NodeId, ServiceSpec, TaskId};
+use goat_core::state::State;
 use goat_proto::v1::{self, manager_message};
 use goat_proto::{MAX_MESSAGE_BYTES, convert};
 use prost::Message as _;

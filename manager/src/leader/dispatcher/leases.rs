@@ -10,20 +10,17 @@
 //!             results ◄── proposal_queue ◄──┘
 //! ```
 
-use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use goat_core::lease::LeaderLeases;
-use goat_core::lease::proposals::{InFlightProposals, Proposal, ProposalKey, ProposalOutcome, ProposalResult};
+use goat_core::lease::proposals::{ProposalKey, ProposalOutcome, ProposalResult};
 use goat_core::lease::tracker::{GrantDecision, LeaseTracker, MAX_WAIT_MS, ProbeResult, STALL_AFTER_MS};
 use goat_core::model::{NodeId, NodeState};
 use goat_core::state::change::ChangeSet;
 use goat_core::state::command::Refusal;
-use goat_core::state::{Freeze, State};
 use goat_proto::v1::{self, manager_message};
 use goat_system::clock;
 use tokio::sync::broadcast::error::RecvError;

@@ -8,14 +8,12 @@
 //! proposer has stopped waiting, and then ends as [`ProposalOutcome::Unknown`]; [`goat_core::lease::tracker`] explains what that
 //! means for grants.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use goat_core::lease::proposals::{Proposal, ProposalKey, ProposalOutcome, ProposalResult, QueuedProposals};
-use goat_core::model::{NodeId, NodeState};
-use goat_core::state::command::{Action, Outcome, Refusal};
+use goat_core::state::command::{Outcome, Refusal};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tracing::debug;
@@ -103,6 +101,9 @@ async fn propose_queued(active: &LeaderSessions, key: ProposalKey, proposal: Pro
 
 #[cfg(test)]
 mod tests {
+    use goat_core::model::NodeId;
+    use goat_core::model::NodeState;
+
     use super::*;
 
     fn proposal(seen_version: u64, state: NodeState) -> Proposal {

@@ -13,11 +13,9 @@ pub(crate) mod inventory;
 pub(crate) mod peer_discovery;
 pub(crate) mod reports;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use goat_core::model::NodeId;
 use goat_core::state::command::{Action, Outcome, TaskReport};
 use goat_proto::v1::{self, manager_message, worker_message};
 use tokio::sync::mpsc;
@@ -28,10 +26,9 @@ use super::assignment_tracker::AssignmentTracker;
 use super::heartbeats::Heartbeat;
 use super::registration::{self, Hello, refusal_status};
 use super::session_handle::{Agent, PendingChanges, SessionEnd, SessionHandle};
-use super::{LeaderSessions, SessionManager, ToWorker, leases, limits};
+use super::{LeaderSessions, ToWorker, leases, limits};
 use crate::raft::confirm;
 use crate::raft::machine::wait_for_change;
-use crate::raft::proposer::Error as ProposeError;
 use crate::security::issue::desired_trust_digest;
 use reports::ReportBatch;
 
@@ -109,7 +106,7 @@ pub(super) struct Session<'a> {
     pub(super) has_warned: AtomicBool,
     /// Whether the worker supports full sets of assignments in several messages.
     is_chunked: bool,
-    pub(super) inventory: inventory::LatestInventory,
+    inventory: inventory::LatestInventory,
 }
 
 impl Session<'_> {

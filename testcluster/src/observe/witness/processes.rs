@@ -16,12 +16,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Known instances: their process, and their exit time once it is known.
 #[derive(Debug, Default)]
-pub(super) struct Known(HashMap<PathBuf, (ProcessId, Option<u64>)>);
+pub(super) struct KnownProcesses(HashMap<PathBuf, (ProcessId, Option<u64>)>);
 
 pub(super) fn watch(layout: &Layout, observations: &Observations, tasks: &TaskSet) {
     let (layout, observations) = (layout.clone(), observations.clone());
     tasks.spawn("processes", async move {
-        let mut known = Known::default();
+        let mut known = KnownProcesses::default();
         loop {
             let (layout, observations) = (layout.clone(), observations.clone());
             let looked = tokio::task::spawn_blocking(move || {
@@ -38,7 +38,7 @@ pub(super) fn watch(layout: &Layout, observations: &Observations, tasks: &TaskSe
 }
 
 /// Inspects all tasks of all workers once.
-pub(super) fn look(layout: &Layout, observations: &Observations, known: &mut Known) {
+pub(super) fn look(layout: &Layout, observations: &Observations, known: &mut KnownProcesses) {
     for worker in workers(layout) {
         for dir in leftovers::task_dirs(&layout.data_dir(worker)) {
             look_at(&worker.name(), dir, observations, known);
@@ -56,7 +56,7 @@ pub(super) fn look(layout: &Layout, observations: &Observations, known: &mut Kno
     });
 }
 
-fn look_at(node: &str, dir: PathBuf, observations: &Observations, known: &mut Known) {
+fn look_at(node: &str, dir: PathBuf, observations: &Observations, known: &mut KnownProcesses) {
     let instance = dir.display().to_string();
     let now_ms = now_ms();
     match known.0.get_mut(&dir) {

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use bollard::models::EventMessage;
 use bollard::{Docker, query_parameters as query};
 use futures::StreamExt;
-use goat_core::model::{Driver, FailureReason};
+use goat_core::model::Driver;
 use goat_system::backoff::Backoff;
 use goat_system::clock;
 use tokio::sync::{Notify, mpsc};

@@ -2,10 +2,7 @@
 //! start the container next to its replacement, and the limits of the service, which are stored in a label. Docker
 //! cannot remove a limit that the service does not have.
 
-use bollard::models::{
-    ContainerInspectResponse, ContainerUpdateBody, HostConfig, RestartPolicy, RestartPolicyNameEnum,
-};
-use serde::{Deserialize, Serialize};
+use bollard::models::{ContainerInspectResponse, ContainerUpdateBody, RestartPolicyNameEnum};
 use tracing::warn;
 
 use super::super::Error;
@@ -70,6 +67,9 @@ mod tests {
     use std::collections::HashMap;
 
     use bollard::models::{ContainerConfig, ContainerState};
+
+    use bollard::models::HostConfig;
+    use bollard::models::RestartPolicy;
 
     use super::*;
 

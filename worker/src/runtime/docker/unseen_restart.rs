@@ -9,10 +9,8 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::Instant;
 
 use bollard::query_parameters as query;
-use futures::StreamExt;
 use goat_core::model::FailureReason;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;

@@ -8,7 +8,6 @@ use goat_proto::v1::{self, manager_message};
 
 use super::Session;
 use crate::leader::dispatcher::session_handle::SessionEnd;
-use crate::raft::Group;
 use crate::raft::machine::wait_for_change;
 
 /// Number of other workers that a worker knows.

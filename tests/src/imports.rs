@@ -1,0 +1,77 @@
+//! Finds import cycles between the modules of a crate, from the text of their files.
+//!
+//! A module may use its ancestors: a folder shares the types of its root file. All other imports must form no cycle.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Returns all paths with at least two segments in the code, with the braces of imports expanded.
+fn paths(code: &str) -> Vec<Vec<String>> {
+    let lines: Vec<_> = code.lines().map(|line| line.split("//").next().unwrap_or_default()).collect();
+    let text = lines.join(" ").replace("::", "/") + " ";
+    let (mut found, mut prefixes) = (Vec::new(), Vec::<String>::new());
+    let is_end = |c: char| !c.is_alphanumeric() && c != '_' && c != '/';
+    for token in text.split_inclusive(is_end) {
+        let word = token.trim_end_matches(is_end);
+        let path = prefixes.concat() + word;
+        if token.ends_with("/{") {
+            prefixes.push(word.to_owned());
+        } else if !word.is_empty() && path.contains('/') {
+            found.push(path.split('/').map(str::to_owned).collect());
+        }
+        if token.ends_with('}') {
+            prefixes.pop();
+        }
+    }
+    found
+}
+
+/// Returns the innermost module that a path in the module `from` names, unless that is `from` or one of its ancestors.
+fn target<'a>(modules: &BTreeMap<&'a str, &str>, from: &str, path: &[String]) -> Option<&'a str> {
+    let mut segments: Vec<&str> = from.split('/').collect();
+    for segment in path {
+        match segment.as_str() {
+            "crate" => segments.clear(),
+            "super" => drop(segments.pop()),
+            "self" => {}
+            name => segments.push(name),
+        }
+    }
+    let (name, _) =
+        (1..=segments.len()).rev().find_map(|end| modules.get_key_value(segments[..end].join("/").as_str()))?;
+    (!format!("{from}/").starts_with(&format!("{name}/"))).then_some(name)
+}
+
+/// Returns the imports that are part of a cycle. `modules` maps names such as `raft/network` to their code.
+pub fn cyclic_imports<'a>(modules: &BTreeMap<&'a str, &str>) -> Vec<(&'a str, &'a str)> {
+    let imports_of = |from, code| paths(code).iter().filter_map(|path| target(modules, from, path)).collect();
+    let imports: BTreeMap<&str, BTreeSet<&str>> =
+        modules.iter().map(|(from, code)| (*from, imports_of(from, code))).collect();
+    let leads_back = |&(from, to): &(&str, &str)| {
+        let (mut reached, mut next) = (BTreeSet::new(), vec![to]);
+        while let Some(module) = next.pop() {
+            if reached.insert(module) {
+                next.extend(&imports[module]);
+            }
+        }
+        reached.contains(from)
+    };
+    imports.iter().flat_map(|(from, all)| all.iter().map(|to| (*from, *to))).filter(leads_back).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cycles_are_found_through_braces_and_relative_paths_but_not_through_ancestors_or_comments() {
+        let mut modules = BTreeMap::from([
+            ("a", "fn f() { x::run() }"),
+            ("a/x", "use super::{A, y::{self, Y}};"),
+            ("a/y", "use crate::{b};"),
+            ("b", "// crate::a::A"),
+        ]);
+        assert_eq!(cyclic_imports(&modules), []);
+        modules.insert("b", "use crate::a::A;");
+        assert_eq!(cyclic_imports(&modules), [("a", "a/x"), ("a/x", "a/y"), ("a/y", "b"), ("b", "a")]);
+    }
+}
