@@ -85,7 +85,7 @@ pub struct SpecFlags {
     #[command(flatten)]
     pub placement: PlacementFlags,
     /// Policy for tasks whose node loses contact with the managers: keep, stop or stop-if-isolated
-    /// [default: stop-if-isolated for a single replica, otherwise keep]
+    /// [default: stop-if-isolated if created with at most one replica, otherwise keep]
     #[arg(long, value_name = "POLICY", value_parser = values::enum_value::<OnDisconnect>)]
     pub on_disconnect: Option<String>,
     /// Time between the stop signal and the kill signal [default: 10s]

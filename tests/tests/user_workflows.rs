@@ -272,3 +272,12 @@ fn a_command_runs_next_to_a_task_through_any_manager() {
     let is_gone = || (!Path::new(&format!("/proc/{pid}")).exists()).then_some(());
     cluster.until("the command is killed", is_gone);
 }
+
+#[test]
+fn scaling_does_not_change_what_tasks_do_without_managers() {
+    let cluster = Cluster::up("process", &[]);
+    run_sleeper(&cluster, "db", &[]);
+    cluster.ok(&["service", "scale", "--detach", "db", "2"]);
+    let page = cluster.ok(&["service", "inspect", "db"]);
+    assert!(page.contains("stop-if-isolated"), "{page}");
+}

@@ -71,6 +71,17 @@ pub struct ServiceSpec {
 pub const DEFAULT_PIDS_LIMIT: u32 = 4_096;
 
 impl ServiceSpec {
+    /// Stores the defaults that depend on the number of replicas, so that scaling does not change them. A change of the service
+    /// keeps the values of its `current` spec.
+    pub fn resolve_defaults(&mut self, current: Option<&Self>) {
+        // Earlier versions stored no value. Submitting such a spec again must not count as a change.
+        let is_same = current
+            .is_some_and(|current| current.on_disconnect.is_none() && current.on_disconnect() == self.on_disconnect());
+        if self.on_disconnect.is_none() && !is_same {
+            self.on_disconnect = Some(current.unwrap_or(self).on_disconnect());
+        }
+    }
+
     /// Returns what the service's tasks do while no manager is reachable: the configured policy, or by default
     /// `stop-if-isolated` for a single replica, otherwise `keep`.
     pub fn on_disconnect(&self) -> OnDisconnect {

@@ -1,6 +1,6 @@
 //! Specs of services and inventories of nodes.
 
-use goat_core::model::{Driver, Inventory, Mode, Port, Protocol, Resources, ServiceSpec, UpdatePolicy};
+use goat_core::model::{Driver, Inventory, Mode, OnDisconnect, Port, Protocol, Resources, ServiceSpec, UpdatePolicy};
 
 use crate::support::GIB;
 
@@ -42,4 +42,27 @@ pub fn needing(cpu_millis: u64, memory_bytes: u64) -> Resources {
 
 pub const fn tcp(host_port: u16) -> Port {
     Port { host_port, container_port: 80, protocol: Protocol::Tcp }
+}
+
+#[test]
+fn the_default_of_on_disconnect_is_resolved_once() {
+    use OnDisconnect::{Keep, Stop, StopIfIsolated};
+    let spec = |(replicas, on_disconnect)| ServiceSpec {
+        mode: Mode::Replicated { replicas },
+        on_disconnect,
+        ..ServiceSpec::default()
+    };
+    for (current, submitted, stored) in [
+        (None, (1, None), Some(StopIfIsolated)),
+        (None, (2, None), Some(Keep)),
+        (Some((2, Some(Keep))), (1, None), Some(Keep)),
+        (Some((2, Some(Keep))), (2, Some(Stop)), Some(Stop)),
+        // Stored by an earlier version.
+        (Some((1, None)), (1, None), None),
+        (Some((1, None)), (2, None), Some(StopIfIsolated)),
+    ] {
+        let mut resolved = spec(submitted);
+        resolved.resolve_defaults(current.map(spec).as_ref());
+        assert_eq!(resolved.on_disconnect, stored, "{submitted:?} after {current:?}");
+    }
 }

@@ -79,10 +79,14 @@ pub fn plan(
 fn effect_on(service: &StackService, now: Option<&CurrentService>) -> (Effect, ServiceSpec) {
     let mut spec = service.spec.clone();
     // A service that is being removed is kept, with the new spec.
-    let Some(now) = now.filter(|now| !now.removed) else { return (Effect::Created, spec) };
+    let Some(now) = now.filter(|now| !now.removed) else {
+        spec.resolve_defaults(None);
+        return (Effect::Created, spec);
+    };
     if !service.has_replicas && spec.mode != Mode::Global && now.spec.mode != Mode::Global {
         spec.mode = now.spec.mode;
     }
+    spec.resolve_defaults(Some(&now.spec));
     match spec == now.spec {
         true => (Effect::Unchanged, spec),
         false => (Effect::Updated(describe_changes(&now.spec, &spec)), spec),

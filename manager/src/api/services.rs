@@ -62,7 +62,8 @@ pub(super) async fn create(
     author: String,
 ) -> Result<v1::ServiceReply, Status> {
     let group = control.group()?;
-    let (id, spec) = (ServiceId::from_bits(rand::random()), spec_of(request.spec)?);
+    let (id, mut spec) = (ServiceId::from_bits(rand::random()), spec_of(request.spec)?);
+    spec.resolve_defaults(None);
     check_capacity(control, &group, &request.request_id, &[(id, spec.concurrent_replicas())]).await?;
     let name = spec.name.clone();
     let action = Action::CreateService { id, spec, note: note(&group, author, String::new())? };
@@ -132,7 +133,8 @@ pub(super) async fn update(
     author: String,
 ) -> Result<v1::ServiceReply, Status> {
     let (group, id, name) = resolve_service(control, &request.request_id, &request.reference).await?;
-    let spec = spec_of(request.spec)?;
+    let mut spec = spec_of(request.spec)?;
+    spec.resolve_defaults(group.view().read().service(id).map(|service| &*service.spec));
     check_capacity(control, &group, &request.request_id, &[(id, spec.concurrent_replicas())]).await?;
     let is_same = |current: &ServiceSpec| !request.force && *current == *spec;
     let is_unchanged = is_unchanged(&group, &request.request_id, id, is_same)?;
