@@ -57,7 +57,7 @@ fn extract_limit(text: &str) -> Option<u32> {
 async fn scale_to_limit(ctx: &mut DrillContext, limit: u32) -> Result<Measurements, Error> {
     let own = ctx.client().tasks(false).await?.len();
     let left = limit.saturating_sub(u32::try_from(own).unwrap_or(u32::MAX));
-    let spec = ctx.extra_spec("many", 1)?;
+    let spec = v1::ServiceSpec { on_disconnect: "keep".into(), ..ctx.extra_spec("many", 1)? };
     let name = spec.name.clone();
     ctx.client().create_service(spec).await?;
     let began = Instant::now();
