@@ -28,16 +28,16 @@ pub(super) fn execute(apply: &mut Apply<'_>, action: &Action) -> ApplyResult {
         Action::RevokeNode { node } => nodes::revoke_node(apply, *node),
         Action::RemoveNode { node } => nodes::remove_node(apply, *node),
         Action::AddManager { name, address } => managers::add_manager(apply, name, address),
-        Action::Recover { survivor, address, skip_versions: n } => {
-            managers::recover(apply, *survivor, address.as_deref(), *n)
+        Action::Recover { survivor, address, skip_versions } => {
+            managers::recover(apply, *survivor, address.as_deref(), *skip_versions)
         }
-        Action::BootstrapFromSnapshot { id, name, address, skip_versions: leap } => {
-            restore::bootstrap_from_snapshot(apply, *id, name, address, *leap)
+        Action::BootstrapFromSnapshot { id, name, address, skip_versions } => {
+            restore::bootstrap_from_snapshot(apply, *id, name, address, *skip_versions)
         }
         Action::FinishRestore { seen_version } => restore::finish_restore(apply, *seen_version),
         Action::ReconcileWorker { node, known } => restore::reconcile_worker(apply, *node, known),
         Action::SetManagerAddress { id, address } => managers::set_manager_address(apply, *id, address),
-        Action::SetManager { id, role: standing } => managers::set_manager(apply, *id, *standing),
+        Action::SetManager { id, role } => managers::set_manager(apply, *id, *role),
         Action::RegisterNode { node, name, address, labels, inventory, running } => {
             readopt::register_with_tasks(apply, *node, (name, address, labels, inventory), running)
         }
@@ -51,14 +51,14 @@ pub(super) fn execute(apply: &mut Apply<'_>, action: &Action) -> ApplyResult {
         Action::EndFreeze { seen_version } => cluster::end_freeze(apply, *seen_version),
         Action::SetFormat { format } => cluster::set_format(apply, *format),
         Action::InitSecurity { authority, secrets } => security::init_security(apply, authority, secrets),
-        Action::RotateJoinSecret { role: invited, secret } => security::rotate_secret(apply, *invited, secret),
+        Action::RotateJoinSecret { role, secret } => security::rotate_secret(apply, *role, secret),
         Action::AnnounceAuthority { authority } => security::announce_authority(apply, authority),
         Action::IssueClient { name, expires_at_ms } => clients::issue_client(apply, name, *expires_at_ms),
         Action::RevokeClient { name } => clients::revoke_client(apply, name),
         Action::ChangeFiles(change) => files::change_files(apply, change),
         Action::AdvanceRotation { seen_version } => security::advance_rotation(apply, *seen_version),
         #[cfg(feature = "next-format")]
-        Action::ProbeFormat { .. } => Ok(Answer::Nothing),
+        Action::ProbeFormat { .. } => Ok(super::command::Answer::Nothing),
         Action::Plan { steps } => Ok(plan_steps::apply_plan(apply, steps)),
     }
 }
