@@ -21,6 +21,7 @@ use std::io::{self, Read};
 use serde::{Deserialize, Serialize};
 
 use crate::check::check_state;
+use crate::model::Version;
 use crate::state::{LoadError, State};
 
 const MAGIC: [u8; 8] = *b"GOATSAVE";
@@ -53,7 +54,7 @@ pub struct SnapshotHeader {
     pub nodes: u64,
     /// The largest version that a row in it may have. Unlike `index`, it keeps growing when the cluster starts a new
     /// log.
-    pub newest_version: u64,
+    pub newest_version: Version,
 }
 
 /// The reason why a file cannot be used.
@@ -279,7 +280,7 @@ pub struct RowCounts {
     pub services: u64,
     pub tasks: u64,
     pub nodes: u64,
-    pub newest_version: u64,
+    pub newest_version: Version,
 }
 
 impl RowCounts {

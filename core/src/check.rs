@@ -12,7 +12,7 @@ use std::fmt;
 use crate::codec::{BOUNDED_FORMAT, REVISIONS_FORMAT};
 use crate::model::{
     Desired, MAX_REVISIONS, Mode, Node, NodeId, NodeState, Port, Protocol, Resources, Revision, ServiceId, Task,
-    TaskId, TaskState, UpdateState,
+    TaskId, TaskState, UpdateState, Version,
 };
 use crate::state::{Service, State};
 
@@ -141,7 +141,7 @@ fn row_problem(task: &Task) -> Option<&'static str> {
         {
             Some("is assigned but has no node")
         }
-        _ if task.node.is_some() != (task.fencing_token > 0) => {
+        _ if task.node.is_some() != (task.fencing_token > Version(0)) => {
             Some("must have a fencing token exactly if it has a node")
         }
         _ if task.slot == 0 || task.attempt == 0 => Some("has slot or attempt 0; both start at 1"),
@@ -178,7 +178,7 @@ fn relation_problem(state: &State, rows: &Rows<'_>, task: &Task) -> Option<&'sta
 fn version_problem(state: &State, task: &Task) -> Option<&'static str> {
     let applied = state.newest_version();
     let newest = task.version.max(task.spec_version).max(task.fencing_token).max(task.readopted_version);
-    (task.version == 0 || newest > applied || task.fencing_token.max(task.readopted_version) > task.version)
+    (task.version == Version(0) || newest > applied || task.fencing_token.max(task.readopted_version) > task.version)
         .then_some("has a version newer than the last applied command")
 }
 
@@ -186,13 +186,13 @@ fn version_problem(state: &State, task: &Task) -> Option<&'static str> {
 /// readopted task becomes the newest again, while its replacement may still be stopping.
 fn check_slot(service: ServiceId, slot: u32, tasks: &mut [&Task], found: &mut Vec<Violation>) {
     tasks.sort_by_key(|task| task.attempt);
-    let is_returned = tasks.last().is_some_and(|task| task.readopted_version > 0);
+    let is_returned = tasks.last().is_some_and(|task| task.readopted_version > Version(0));
     let may_run = |task: &&&Task| !has_ended(task) && (!is_returned || task.desired == Desired::Running);
     let side_by_side: Vec<TaskId> = tasks.iter().filter(may_run).map(|task| task.id).collect();
     if side_by_side.len() > 1 {
         found.push(Violation::DuplicateSlot { service, slot, tasks: side_by_side });
     }
-    let mut last = 0;
+    let mut last = Version(0);
     for (at, task) in tasks.iter().enumerate() {
         let mut wrong = |problem| found.push(Violation::Task { task: task.id, problem });
         if at + 1 < tasks.len() && may_run(&task) {
@@ -202,13 +202,14 @@ fn check_slot(service: ServiceId, slot: u32, tasks: &mut [&Task], found: &mut Ve
             wrong("has the same attempt as another of its slot");
         }
         // The previous task may have been deleted or readopted.
-        let is_in = |tasks: &[&Task], id| tasks.iter().any(|other| other.id == id && other.readopted_version == 0);
+        let is_in =
+            |tasks: &[&Task], id| tasks.iter().any(|other| other.id == id && other.readopted_version == Version(0));
         let follows = task.previous.is_some_and(|id| id == tasks[at.max(1) - 1].id || !is_in(tasks, id));
         if at > 0 && !follows {
             wrong("does not follow the task before it");
         }
         let held_since = task.fencing_token.max(task.readopted_version);
-        if held_since > 0 {
+        if held_since > Version(0) {
             if held_since <= last {
                 wrong("has a fencing token that is not greater than the previous one");
             }
@@ -264,7 +265,8 @@ fn check_names(state: &State, found: &mut Vec<Violation>) {
 }
 
 fn check(state: &State, found: &mut Vec<Violation>) {
-    let mut used: BTreeSet<(ServiceId, u64)> = state.tasks().map(|task| (task.service, task.spec_version)).collect();
+    let mut used: BTreeSet<(ServiceId, Version)> =
+        state.tasks().map(|task| (task.service, task.spec_version)).collect();
     for service in state.services() {
         let revisions = state.revisions(service.id);
         used.extend(revisions.iter().map(|revision| (service.id, revision.spec_version)));

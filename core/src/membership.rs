@@ -108,9 +108,10 @@ pub const fn is_quorum(reachable: usize, voters: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::Version;
 
     fn manager(id: u64, role: ManagerRole) -> Manager {
-        Manager { id, name: format!("m{id}"), address: format!("h:{id}"), role, joined_at_ms: 0, version: 0 }
+        Manager { id, name: format!("m{id}"), address: format!("h:{id}"), role, joined_at_ms: 0, version: Version(0) }
     }
 
     fn members(leader: u64, voters: &[u64], learners: &[u64]) -> RaftMembers {

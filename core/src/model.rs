@@ -19,7 +19,7 @@ pub mod validate;
 pub use container::{ContainerOptions, Device, Tmpfs, Ulimit, VolumeOptions};
 pub use failure_reason::FailureReason;
 pub use file::{FileKind, MAX_FILE_BYTES, MAX_FILE_LABELS_BYTES, MAX_FILES, MAX_FILES_BYTES, ServiceFile, StoredFile};
-pub use id::{ClusterId, NodeId, ParseIdError, RequestId, ServiceId, TaskId};
+pub use id::{ClusterId, NodeId, ParseIdError, RequestId, ServiceId, TaskId, Version};
 pub use job::{Job, MAX_RUNS, Overlap, Run, RunState, Schedule};
 pub use manager::{Manager, ManagerRole};
 pub use node::{

@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use crate::model::image::canonical_reference;
-use crate::model::{ImageInfo, Mode, Node, NodeId, ServiceId, ServiceSpec, Task, TaskId};
+use crate::model::{ImageInfo, Mode, Node, NodeId, ServiceId, ServiceSpec, Task, TaskId, Version};
 use crate::state::{NodeUse, State};
 use score::TaskCounts;
 
@@ -47,7 +47,7 @@ pub struct RecentFailures {
 }
 
 /// Identifies tasks that fit on the same nodes: service, spec version and, for a global service, the slot.
-pub(crate) type PlacementGroup = (ServiceId, u64, u32);
+pub(crate) type PlacementGroup = (ServiceId, Version, u32);
 
 pub(crate) fn placement_group(state: &State, task: &Task) -> PlacementGroup {
     let is_global = state.service(task.service).is_some_and(|service| service.spec.mode == Mode::Global);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::codec;
-use crate::model::{ServiceId, ServiceSpec};
+use crate::model::{ServiceId, ServiceSpec, Version};
 use crate::state::State;
 use crate::state::command::{Action, Command, ServiceChange};
 
@@ -17,7 +17,7 @@ pub struct CurrentService {
     pub spec: ServiceSpec,
     /// Whether the service is being removed.
     pub removed: bool,
-    pub version: u64,
+    pub version: Version,
 }
 
 /// The options of a restore.
@@ -117,7 +117,7 @@ pub fn plan(
 fn restore_service(id: ServiceId, saved: &ServiceSpec, now: Option<&CurrentService>) -> ServiceRestore {
     let change = |id, seen_version| Some(ServiceChange { id, seen_version, spec: Some(Box::new(saved.clone())) });
     let (outcome, change) = match now {
-        None => (RestoreOutcome::Recreated, change(id, 0)),
+        None => (RestoreOutcome::Recreated, change(id, Version(0))),
         Some(now) if now.removed => (RestoreOutcome::Undeleted, change(now.id, now.version)),
         Some(now) if now.spec == *saved => (RestoreOutcome::Unchanged, None),
         Some(now) => (RestoreOutcome::Reverted(changed_fields(&now.spec, saved)), change(now.id, now.version)),

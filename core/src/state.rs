@@ -39,7 +39,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{BOUNDED_FORMAT, FIRST_FORMAT, Versioned, is_default};
 use crate::model::{
     ClusterId, FileKind, Manager, Node, NodeId, Protocol, RequestId, Resources, Secret, ServiceId, ServiceSpec,
-    StoredFile, Task, TaskId, TaskState,
+    StoredFile, Task, TaskId, TaskState, Version,
 };
 use apply::Apply;
 use change::{ChangeSet, RowChange};
@@ -77,13 +77,13 @@ pub struct Service {
     pub id: ServiceId,
     pub spec: Arc<ServiceSpec>,
     /// The version at which the spec last changed in a way that requires new tasks. Scaling does not change it.
-    pub spec_version: u64,
+    pub spec_version: Version,
     /// Whether the service is being removed. The row is deleted with the last task.
     pub removed: bool,
     pub created_at_ms: u64,
     pub updated_at_ms: u64,
     /// The version of the last change.
-    pub version: u64,
+    pub version: Version,
 }
 
 /// The cluster-wide record.
@@ -124,7 +124,7 @@ struct RevokedNode {
     at_ms: u64,
     /// The version at which the node was removed; 0 under the first format.
     #[serde(default, skip_serializing_if = "is_default")]
-    version: u64,
+    version: Version,
 }
 
 impl Versioned for RevokedNode {}
@@ -141,7 +141,7 @@ pub struct State {
     meta: Meta,
     services: BTreeMap<ServiceId, Service>,
     /// Earlier specs that tasks, ended ones in the history included, or revisions still refer to.
-    old_specs: BTreeMap<(ServiceId, u64), Arc<ServiceSpec>>,
+    old_specs: BTreeMap<(ServiceId, Version), Arc<ServiceSpec>>,
     revisions: BTreeMap<ServiceId, Revisions>,
     runs: BTreeMap<ServiceId, Runs>,
     tasks: BTreeMap<TaskId, Task>,
@@ -171,8 +171,13 @@ impl State {
 
     /// Returns the largest version or fencing token that a row may have. A command at log index `i` has the version `i`
     /// plus the offsets that recoveries and restores have added.
-    pub const fn newest_version(&self) -> u64 {
-        self.meta.index_base.saturating_add(self.meta.applied_index)
+    pub const fn newest_version(&self) -> Version {
+        self.version_at(self.meta.applied_index)
+    }
+
+    /// Returns the version of the rows that the command at this log index writes, if no recovery has happened since.
+    pub const fn version_at(&self, index: u64) -> Version {
+        Version(self.meta.index_base.saturating_add(index))
     }
 
     /// Returns the replicated clock (Unix ms): the largest time that any command carried.
@@ -435,7 +440,7 @@ impl State {
         let now_ms = self.meta.clock_ms;
         let changes = ChangeSet { index: at.index, term: at.term, at_ms: now_ms, ..ChangeSet::default() };
         // Versions continue above those of existing rows. The change set keeps the log's own index.
-        let version = at.index.saturating_add(self.meta.index_base);
+        let version = self.version_at(at.index);
         let mut apply = Apply { state: self, version, now_ms, rows, changes };
         let outcome = match actions::execute(&mut apply, &command.action) {
             Ok(answer) => Outcome::Done(answer),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{AMOUNTS, Rows, Violation, has_ended, sum};
 use crate::model::{
     Availability, Desired, Mode, Node, NodeId, NodeState, Port, Protocol, Resources, Run, RunState, ServiceId,
-    ServiceSpec, Task, TaskId, TaskState, UpdateOrder, UpdateState,
+    ServiceSpec, Task, TaskId, TaskState, UpdateOrder, UpdateState, Version,
 };
 use crate::plan::Plan;
 use crate::state::command::{NewTask, Step};
@@ -102,7 +102,7 @@ impl<'a> PlanChecker<'a> {
         }
     }
 
-    fn delete_service(&self, service: ServiceId, seen_version: u64) -> CheckResult {
+    fn delete_service(&self, service: ServiceId, seen_version: Version) -> CheckResult {
         let row = self.rows.services.get(&service).ok_or("deletes a service that does not exist")?;
         ensure(row.removed, "deletes a service that was not removed")?;
         ensure(row.version == seen_version, "is based on another version")?;
@@ -156,7 +156,7 @@ impl<'a> PlanChecker<'a> {
     }
 
     /// Looks up the task of a step. A plan may contain only one step per task: the first one changes the version.
-    fn task(&mut self, id: TaskId, seen_version: u64) -> Result<&'a Task, &'static str> {
+    fn task(&mut self, id: TaskId, seen_version: Version) -> Result<&'a Task, &'static str> {
         let task = *self.tasks.get(&id).ok_or("refers to a task that does not exist")?;
         ensure(task.version == seen_version, "is based on another version")?;
         ensure(self.touched.insert(id), "changes a task twice")?;
@@ -183,7 +183,7 @@ impl<'a> PlanChecker<'a> {
         )?;
         let revisions = self.state.revisions(new.service);
         let run = self.active_run(new.service);
-        let is_known = |version: u64| match newest {
+        let is_known = |version: Version| match newest {
             _ if row.spec.job.is_some() => run.is_some_and(|run| run.spec_version == version),
             Some(newest) => newest.spec_version == version,
             None => revisions.iter().any(|revision| revision.spec_version == version),

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::{Node, NodeId, NodeState};
+use crate::model::{Node, NodeId, NodeState, Version};
 use crate::state::command::Action;
 
 /// Proposals that wait to be written. One that is replaced before it is taken is never written.
@@ -16,7 +16,7 @@ pub type QueuedProposals = BTreeMap<ProposalKey, Proposal>;
 #[derive(Debug, Clone, Copy)]
 struct UndecidedDowns {
     /// The version of the row that they are based on.
-    version: u64,
+    version: Version,
     count: usize,
 }
 
@@ -80,7 +80,7 @@ impl InFlightProposals {
         self.undecided.remove(&node);
     }
 
-    fn withdraw(&mut self, node: NodeId, version: u64) {
+    fn withdraw(&mut self, node: NodeId, version: Version) {
         if let Some(undecided) = self.undecided.get_mut(&node).filter(|undecided| undecided.version == version) {
             undecided.count -= 1;
             if undecided.count == 0 {
@@ -102,7 +102,7 @@ pub enum ProposalKey {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Proposal {
     /// The version of the row that the decision was based on: if the row has changed since, the command is refused.
-    pub seen_version: u64,
+    pub seen_version: Version,
     /// The node's new state; unused for other keys.
     pub state: NodeState,
     /// The state in the row when the decision was made.
@@ -111,7 +111,7 @@ pub struct Proposal {
 
 impl Proposal {
     /// A proposal that does not concern a node.
-    pub const fn for_cluster(seen_version: u64) -> Self {
+    pub const fn for_cluster(seen_version: Version) -> Self {
         Self { seen_version, state: NodeState::Ready, previous_state: NodeState::Ready }
     }
 
@@ -148,7 +148,7 @@ pub struct ProposalResult {
 mod tests {
     use super::*;
 
-    fn node(version: u64, state: NodeState) -> Node {
+    fn node(version: Version, state: NodeState) -> Node {
         let id = NodeId::from_bits(1);
         Node {
             id,
@@ -161,7 +161,7 @@ mod tests {
             inventory: Default::default(),
             registered_at_ms: 0,
             state_since_ms: 0,
-            reconciled_version: 0,
+            reconciled_version: Version(0),
             number: 0,
             version,
         }
@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn a_down_that_timed_out_may_take_effect_until_the_row_has_changed() {
         let (mut in_flight, mut queue) = (InFlightProposals::default(), QueuedProposals::default());
-        let silent = node(7, NodeState::Disconnected);
+        let silent = node(Version(7), NodeState::Disconnected);
         assert!(!in_flight.may_still_go_down(&silent));
         in_flight.submit_node_state(&mut queue, &silent, NodeState::Down);
         queue.pop_first().expect("a proposal is queued");
@@ -185,7 +185,7 @@ mod tests {
         in_flight.record_result(result(&silent, NodeState::Down, UNKNOWN));
         assert!(in_flight.may_still_go_down(&silent));
         // The node's registration, or a `Ready`, came first in the log.
-        assert!(!in_flight.may_still_go_down(&node(8, NodeState::Ready)));
+        assert!(!in_flight.may_still_go_down(&node(Version(8), NodeState::Ready)));
         in_flight.record_result(result(&silent, NodeState::Down, ProposalOutcome::Refused));
         assert!(!in_flight.may_still_go_down(&silent));
     }
@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn a_replaced_down_has_no_effect_but_an_earlier_one_may() {
         let (mut in_flight, mut queue) = (InFlightProposals::default(), QueuedProposals::default());
-        let silent = node(7, NodeState::Disconnected);
+        let silent = node(Version(7), NodeState::Disconnected);
         in_flight.submit_node_state(&mut queue, &silent, NodeState::Down);
         in_flight.submit_node_state(&mut queue, &silent, NodeState::Ready);
         assert!(!in_flight.may_still_go_down(&silent), "it never was in the log");
@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn a_proposal_in_flight_is_not_repeated() {
         let (mut in_flight, mut queue) = (InFlightProposals::default(), QueuedProposals::default());
-        let back = node(7, NodeState::Disconnected);
+        let back = node(Version(7), NodeState::Disconnected);
         for _ in 0..3 {
             in_flight.submit_node_state(&mut queue, &back, NodeState::Ready);
         }

@@ -121,6 +121,19 @@ id!(
     RequestId
 );
 
+/// The version of a row: the log index of the command that wrote it, plus the offset that recoveries and restores have added.
+/// Versions never decrease, whereas a restored cluster starts a new log, so a version must not be compared with a log index.
+/// 0 is older than every row.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Version(pub u64);
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ChangeNote;
 use crate::codec::is_default;
+use crate::model::Version;
 
 /// Maximum number of runs that are kept of a job.
 pub const MAX_RUNS: usize = 20;
@@ -68,7 +69,7 @@ pub struct Run {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// The version of the spec that the run's tasks have.
-    pub spec_version: u64,
+    pub spec_version: Version,
     /// The user who started the run, and the reason.
     pub note: ChangeNote,
 }

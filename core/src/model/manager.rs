@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::model::Version;
+
 /// The role that a manager should have in the Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ManagerRole {
@@ -37,7 +39,7 @@ pub struct Manager {
     /// Unix ms, by the replicated clock.
     pub joined_at_ms: u64,
     /// The version of the last change.
-    pub version: u64,
+    pub version: Version,
 }
 
 impl Manager {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Driver, NodeId, ServiceSpec};
 use crate::codec::{REVISIONS_FORMAT, is_default};
+use crate::model::Version;
 
 /// Prefix of the label keys that only an operator can set. A worker cannot declare such labels.
 pub const OPERATOR_LABEL_PREFIX: &str = "operator/";
@@ -40,13 +41,13 @@ pub struct Node {
     pub state_since_ms: u64,
     /// The version at which the node was last reconciled with a restored state; 0 if never.
     #[serde(rename = "stocked", default, skip_serializing_if = "is_default")]
-    pub reconciled_version: u64,
+    pub reconciled_version: Version,
     /// Identifies the node's slot in global services. Counts the nodes of the cluster from 1, removed ones included. 0
     /// before the cluster uses [`MODES_FORMAT`](crate::codec::MODES_FORMAT).
     #[serde(default, skip_serializing_if = "is_default")]
     pub number: u32,
     /// The version of the last change.
-    pub version: u64,
+    pub version: Version,
 }
 
 impl Node {

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ServiceSpec, UpdatePolicy};
 use crate::codec;
+use crate::model::Version;
 
 /// Maximum number of revisions that are kept of a service.
 pub const MAX_REVISIONS: usize = 10;
@@ -70,9 +71,9 @@ pub struct Revision {
     /// Counts the revisions of the service from 1.
     pub number: u32,
     /// The version at which the revision began.
-    pub version: u64,
+    pub version: Version,
     /// The version of the spec. A rollback has the same one as the revision that it restores.
-    pub spec_version: u64,
+    pub spec_version: Version,
     /// The size of the encoded spec.
     pub spec_bytes: u32,
     pub created_at_ms: u64,
@@ -93,7 +94,7 @@ pub struct Revision {
 
 impl Revision {
     /// Returns a revision whose update starts now. Its number is set when it is added.
-    pub fn new(spec_version: u64, spec: &ServiceSpec, created_at_ms: u64) -> Self {
+    pub fn new(spec_version: Version, spec: &ServiceSpec, created_at_ms: u64) -> Self {
         Self {
             number: 1,
             version: spec_version,
@@ -111,7 +112,7 @@ impl Revision {
     }
 
     /// Returns the first revision of a service, whose tasks replace no others.
-    pub fn first(spec_version: u64, spec: &ServiceSpec, created_at_ms: u64) -> Self {
+    pub fn first(spec_version: Version, spec: &ServiceSpec, created_at_ms: u64) -> Self {
         let finished_at_ms = Some(created_at_ms);
         Self { state: UpdateState::Completed, finished_at_ms, ..Self::new(spec_version, spec, created_at_ms) }
     }
@@ -135,7 +136,7 @@ impl Revision {
 
 /// Drops the oldest revisions beyond the limits. Keeps the last one and the one that an automatic rollback restores.
 /// Returns the spec versions of the dropped revisions.
-pub fn drop_oldest_revisions(revisions: &mut Vec<Revision>) -> Vec<u64> {
+pub fn drop_oldest_revisions(revisions: &mut Vec<Revision>) -> Vec<Version> {
     let mut dropped = Vec::new();
     while revisions.len() > 2 {
         let bytes = revisions.iter().fold(0_u32, |bytes, revision| bytes.saturating_add(revision.spec_bytes));

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{FailureReason, NodeId, Port, Resources, ServiceId, TaskId};
 use crate::codec::is_default;
+use crate::model::Version;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
@@ -24,7 +25,7 @@ pub struct Task {
     /// Starts at 1.
     pub slot: u32,
     /// The version of the service's spec that the task runs.
-    pub spec_version: u64,
+    pub spec_version: Version,
     /// The number of the job's run that the task belongs to; 0 if the service is not a job.
     #[serde(default, skip_serializing_if = "is_default")]
     pub run: u32,
@@ -60,7 +61,7 @@ pub struct Task {
     pub reservations: Resources,
     pub ports: Vec<Port>,
     /// The version at which the task was assigned. Increases with each task of a slot.
-    pub fencing_token: u64,
+    pub fencing_token: Version,
     /// Why the task should not run any more; `None` while it should run.
     #[serde(default)]
     pub stop_cause: Option<Cause>,
@@ -70,9 +71,9 @@ pub struct Task {
     pub fenced: bool,
     /// The version at which the task was last readopted; 0 for never.
     #[serde(rename = "returned", default)]
-    pub readopted_version: u64,
+    pub readopted_version: Version,
     /// The version of the last change. A command that is based on another version is refused.
-    pub version: u64,
+    pub version: Version,
 }
 
 impl Task {

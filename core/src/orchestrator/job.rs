@@ -2,14 +2,14 @@
 
 use super::plan_builder::{self, PlanBuilder, SLOTS_PER_EVALUATION};
 use super::restart::{RestartDecision, decide_restart, failure_text};
-use crate::model::{Run, Task, TaskState};
+use crate::model::{Run, Task, TaskState, Version};
 use crate::schedule::Timetable;
 use crate::scheduler::{MAX_REASON_BYTES, truncated};
 use crate::state::command::Step;
 use crate::state::{Service, State};
 
 /// Returns the spec version that new tasks of a job get, if that is not the current one: all tasks of a run have the same spec.
-pub(super) fn spec_version_of_run(state: &State, service: &Service) -> Option<u64> {
+pub(super) fn spec_version_of_run(state: &State, service: &Service) -> Option<Version> {
     let version = state.active_run(service.id)?.spec_version;
     (version != service.spec_version && state.spec(service.id, version).is_some()).then_some(version)
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use crate::model::{ServiceId, Task, TaskId};
+use crate::model::{ServiceId, Task, TaskId, Version};
 use crate::scheduler::PlacementGroup;
 
 #[derive(Debug, Default)]
@@ -184,5 +184,5 @@ impl Pending {
 }
 
 fn groups_of(service: ServiceId) -> std::ops::RangeInclusive<PlacementGroup> {
-    (service, 0, 0)..=(service, u64::MAX, u32::MAX)
+    (service, Version(0), 0)..=(service, Version(u64::MAX), u32::MAX)
 }

@@ -14,6 +14,7 @@ use super::restart::{FailureClass, failure_text, is_finished, was_stopped_by_use
 use crate::codec::STACKS_FORMAT;
 use crate::model::{
     Cause, Desired, FailureAction, Mode, NodeState, Revision, Task, TaskState, UpdateOrder, UpdatePolicy, UpdateState,
+    Version,
 };
 use crate::scheduler::{MAX_REASON_BYTES, truncated};
 use crate::state::command::Step;
@@ -32,7 +33,7 @@ const WITHOUT_REVISION: UpdatePolicy = UpdatePolicy {
 
 /// Returns the spec version that a new task gets in the slot of `ended`, if that is not the current one: while an update is
 /// paused, a slot that it has not reached keeps its spec.
-pub(super) fn kept_spec_version(state: &State, ended: &Task) -> Option<u64> {
+pub(super) fn kept_spec_version(state: &State, ended: &Task) -> Option<Version> {
     let service = state.service(ended.service)?;
     if service.spec.job.is_some() {
         return spec_version_of_run(state, service);
@@ -45,7 +46,7 @@ pub(super) fn kept_spec_version(state: &State, ended: &Task) -> Option<u64> {
 
 /// Returns the spec version of a new slot while an update is paused: the one that the update would have replaced. `None` means
 /// the current one.
-pub(super) fn spec_version_before_pause(state: &State, service: &Service) -> Option<u64> {
+pub(super) fn spec_version_before_pause(state: &State, service: &Service) -> Option<Version> {
     if service.spec.job.is_some() {
         return spec_version_of_run(state, service);
     }

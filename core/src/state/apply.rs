@@ -7,7 +7,7 @@ use super::keys::{old_spec_key, service_key, task_key};
 use super::{Service, State};
 use crate::codec;
 use crate::model::validate::{Invalid, validate_note};
-use crate::model::{Cause, ChangeNote, Desired, Node, NodeId, ServiceId, Task, TaskId, TaskState};
+use crate::model::{Cause, ChangeNote, Desired, Node, NodeId, ServiceId, Task, TaskId, TaskState, Version};
 
 pub(super) type ApplyResult = Result<Answer, Refusal>;
 
@@ -15,7 +15,7 @@ pub(super) type ApplyResult = Result<Answer, Refusal>;
 pub(super) struct Apply<'a> {
     pub state: &'a mut State,
     /// The version that changed rows get: the command's log index plus [`State`]'s offset from log indexes to versions.
-    pub version: u64,
+    pub version: Version,
     pub now_ms: u64,
     pub rows: &'a mut Vec<RowChange>,
     pub(super) changes: ChangeSet,
@@ -114,19 +114,19 @@ impl Apply<'_> {
 }
 
 /// Deletes an earlier spec that neither a task nor a revision refers to.
-pub(super) fn delete_unused_spec(apply: &mut Apply<'_>, id: ServiceId, version: u64) {
+pub(super) fn delete_unused_spec(apply: &mut Apply<'_>, id: ServiceId, version: Version) {
     if !is_spec_used(apply, id, version) {
         delete_old_spec(apply, (id, version));
     }
 }
 
-pub(super) fn delete_old_spec(apply: &mut Apply<'_>, key: (ServiceId, u64)) {
+pub(super) fn delete_old_spec(apply: &mut Apply<'_>, key: (ServiceId, Version)) {
     if apply.state.old_specs.remove(&key).is_some() {
         apply.delete(old_spec_key(key.0, key.1));
     }
 }
 
-pub(super) fn is_spec_used(apply: &Apply<'_>, id: ServiceId, version: u64) -> bool {
+pub(super) fn is_spec_used(apply: &Apply<'_>, id: ServiceId, version: Version) -> bool {
     apply.state.index.spec_use.contains_key(&(id, version))
         || apply.state.revisions(id).iter().any(|revision| revision.spec_version == version)
 }

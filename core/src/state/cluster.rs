@@ -7,7 +7,7 @@ use super::apply::{Apply, ApplyResult};
 use super::command::{Answer, Refusal};
 use super::{State, nodes};
 use crate::codec::{MODES_FORMAT, is_default};
-use crate::model::ClusterId;
+use crate::model::{ClusterId, Version};
 
 const MAX_FREEZE_MS: u64 = 24 * 3_600_000;
 
@@ -19,7 +19,7 @@ pub struct Freeze {
     /// By the replicated clock (Unix ms), for display. Leaders measure the freeze with their own clocks.
     pub began_at_ms: u64,
     /// The version at which it began.
-    pub version: u64,
+    pub version: Version,
     /// Whether new leases have their ordinary length again. Longer ones may still exist: the leader waits until their
     /// workers confirm shorter ones, or until the freeze would have ended.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -66,7 +66,7 @@ pub(super) fn stop_freeze(apply: &mut Apply<'_>) -> ApplyResult {
     }
 }
 
-pub(super) fn end_freeze(apply: &mut Apply<'_>, seen: u64) -> ApplyResult {
+pub(super) fn end_freeze(apply: &mut Apply<'_>, seen: Version) -> ApplyResult {
     match apply.state.meta.freeze {
         Some(freeze) if freeze.version == seen => set_freeze(apply, None),
         Some(freeze) => Err(Refusal::Stale { seen, found: freeze.version }),

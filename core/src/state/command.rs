@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::is_default;
 use crate::model::{
     Authority, Availability, Cause, ChangeNote, ClusterId, Desired, FileKind, Inventory, JoinRole, JoinSecrets,
-    ManagerRole, NodeId, NodeState, RequestId, Secret, ServiceId, ServiceSpec, StoredFile, TaskId,
+    ManagerRole, NodeId, NodeState, RequestId, Secret, ServiceId, ServiceSpec, StoredFile, TaskId, Version,
 };
 
 pub use super::refusal::Refusal;
@@ -50,7 +50,7 @@ pub enum Action {
     /// Refused if the service's version is not `seen_version`.
     UpdateService {
         id: ServiceId,
-        seen_version: Option<u64>,
+        seen_version: Option<Version>,
         spec: Box<ServiceSpec>,
         /// Replaces the tasks even if they could be kept.
         #[serde(default, skip_serializing_if = "is_default")]
@@ -227,13 +227,13 @@ pub enum Action {
     },
     /// Takes the next step of a rotation. Must be proposed only when every member is ready for it.
     AdvanceRotation {
-        seen_version: u64,
+        seen_version: Version,
     },
     /// Changes a node's state. `Down` makes its tasks `lost` and must be proposed only after their leases have expired
     /// (see `lease`).
     SetNodeState {
         node: NodeId,
-        seen_version: u64,
+        seen_version: Version,
         state: NodeState,
     },
     /// Announces an outage of the managers: leases last `duration_ms` from now on, so that leased tasks keep running.
@@ -250,13 +250,13 @@ pub enum Action {
     /// Ends the freeze: none of its leases can still be valid. Proposed by a leader that has led for the whole length
     /// of the freeze.
     EndFreeze {
-        seen_version: u64,
+        seen_version: Version,
     },
     /// Ends a restore from a snapshot: every node has reported its tasks or has been given the full time to do so. From
     /// now on tasks are placed again.
     #[serde(rename = "SettleRestore")]
     FinishRestore {
-        seen_version: u64,
+        seen_version: Version,
     },
     /// Allows commands and rows of this format. Must be proposed only when every manager can read it: an older build
     /// stops at this command and cannot open its data directory any more.
@@ -290,15 +290,15 @@ pub enum Answer {
     },
     Service {
         id: ServiceId,
-        version: u64,
+        version: Version,
     },
     Node {
         id: NodeId,
-        version: u64,
+        version: Version,
     },
     Manager {
         id: u64,
-        version: u64,
+        version: Version,
     },
     /// Number of steps that took effect, and of stale steps.
     Counted {
@@ -313,7 +313,7 @@ pub enum Answer {
 pub struct ServiceChange {
     pub id: ServiceId,
     /// The service's version that the change is based on; 0 if the service must not exist.
-    pub seen_version: u64,
+    pub seen_version: Version,
     /// `None` removes the service.
     pub spec: Option<Box<ServiceSpec>>,
 }
@@ -330,7 +330,7 @@ impl Action {
     }
 
     /// Returns an action that updates a service, without a note.
-    pub fn update_service(id: ServiceId, seen_version: Option<u64>, spec: impl Into<Box<ServiceSpec>>) -> Self {
+    pub fn update_service(id: ServiceId, seen_version: Option<Version>, spec: impl Into<Box<ServiceSpec>>) -> Self {
         Self::UpdateService { id, seen_version, spec: spec.into(), force: false, note: ChangeNote::default() }
     }
 }
@@ -341,19 +341,19 @@ pub enum Step {
     /// Creates a task in a slot whose earlier tasks have all ended.
     CreateTask(NewTask),
     /// Assigns a pending task to a node. Skipped if the node can no longer take it.
-    Assign { task: TaskId, seen_version: u64, node: NodeId },
+    Assign { task: TaskId, seen_version: Version, node: NodeId },
     /// Records why a pending task cannot be placed.
     #[serde(rename = "Explain")]
-    SetPendingReason { task: TaskId, seen_version: u64, error: String },
+    SetPendingReason { task: TaskId, seen_version: Version, error: String },
     /// Advances the desired state of a task.
     #[serde(rename = "Desire")]
-    SetDesired { task: TaskId, seen_version: u64, desired: Desired, cause: Cause },
+    SetDesired { task: TaskId, seen_version: Version, desired: Desired, cause: Cause },
     /// Deletes a task that has ended.
     #[serde(rename = "Forget")]
-    DeleteTask { task: TaskId, seen_version: u64 },
+    DeleteTask { task: TaskId, seen_version: Version },
     /// Deletes a removed service that has no tasks left.
     #[serde(rename = "ForgetService")]
-    DeleteService { service: ServiceId, seen_version: u64 },
+    DeleteService { service: ServiceId, seen_version: Version },
     /// Ends the update of a revision: all tasks run the current spec and have done so for the monitor time.
     CompleteUpdate { service: ServiceId, revision: u32 },
     /// Makes the update of a revision wait after its first slots.
@@ -371,7 +371,7 @@ pub struct NewTask {
     pub id: TaskId,
     pub service: ServiceId,
     /// The version of the service that the plan is based on.
-    pub seen_version: u64,
+    pub seen_version: Version,
     pub slot: u32,
     /// The newest task of the slot, for compare-and-set; `None` if the slot has never had one.
     pub previous: Option<TaskId>,
@@ -381,7 +381,7 @@ pub struct NewTask {
     pub cause: Cause,
     /// The earlier spec that the task runs because the update of its slot is paused; `None` for the service's current spec.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub spec_version: Option<u64>,
+    pub spec_version: Option<Version>,
     /// Assigns the task immediately, which saves a round trip through the log. If the node can no longer take it, the
     /// task becomes pending.
     pub node: Option<NodeId>,

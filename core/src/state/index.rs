@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::Service;
-use crate::model::{Desired, Mode, Node, NodeId, Protocol, Resources, ServiceId, Task, TaskId, TaskState};
+use crate::model::{Desired, Mode, Node, NodeId, Protocol, Resources, ServiceId, Task, TaskId, TaskState, Version};
 
 #[derive(Debug, Default)]
 pub(super) struct Indexes {
@@ -15,7 +15,7 @@ pub(super) struct Indexes {
     /// The tasks of each slot, from oldest to newest.
     pub slots: HashMap<ServiceId, BTreeMap<u32, Vec<TaskId>>>,
     /// The use of each spec, by service and version. Specs without a task are omitted.
-    pub spec_use: HashMap<(ServiceId, u64), SpecUse>,
+    pub spec_use: HashMap<(ServiceId, Version), SpecUse>,
     pub by_node: HashMap<NodeId, BTreeSet<TaskId>>,
     pub pending: BTreeSet<TaskId>,
     pub running: HashMap<ServiceId, u32>,
@@ -166,7 +166,7 @@ impl Indexes {
     }
 
     /// Returns the number of tasks with this spec that have not ended.
-    pub fn live_tasks(&self, spec: (ServiceId, u64)) -> u32 {
+    pub fn live_tasks(&self, spec: (ServiceId, Version)) -> u32 {
         self.spec_use.get(&spec).map_or(0, |spec_use| spec_use.live)
     }
 

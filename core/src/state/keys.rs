@@ -22,7 +22,7 @@
 use super::RevokedNode;
 use super::change::RowChange;
 use crate::codec;
-use crate::model::{FileKind, NodeId, RequestId, ServiceId, TaskId};
+use crate::model::{FileKind, NodeId, RequestId, ServiceId, TaskId, Version};
 
 pub(super) const META: u8 = 1;
 pub(super) const SERVICE: u8 = 2;
@@ -90,9 +90,9 @@ pub(super) fn service_key(id: ServiceId) -> Vec<u8> {
     key(SERVICE, id.bits())
 }
 
-pub(super) fn old_spec_key(id: ServiceId, version: u64) -> Vec<u8> {
+pub(super) fn old_spec_key(id: ServiceId, version: Version) -> Vec<u8> {
     let mut key = key(OLD_SPEC, id.bits());
-    key.extend(version.to_be_bytes());
+    key.extend(version.0.to_be_bytes());
     key
 }
 

@@ -6,7 +6,7 @@ use super::command::{Answer, Refusal};
 use super::keys::manager_key;
 use crate::codec::{self, Versioned};
 use crate::model::validate::validate_name;
-use crate::model::{Manager, ManagerRole};
+use crate::model::{Manager, ManagerRole, Version};
 
 /// More managers make the Raft group slower, not safer.
 pub const MAX_MANAGERS: usize = 32;
@@ -47,7 +47,7 @@ pub(super) fn add_manager(apply: &mut Apply<'_>, name: &str, address: &str) -> A
             address: address.to_owned(),
             role: ManagerRole::Voter,
             joined_at_ms: apply.now_ms,
-            version: 0,
+            version: Version(0),
         },
     )
 }
@@ -108,7 +108,7 @@ pub(super) fn advance_versions(apply: &mut Apply<'_>, versions: u64, next_manage
     let meta = &mut apply.state.meta;
     meta.index_base = meta.index_base.saturating_add(versions);
     meta.next_manager_id = meta.next_manager_id.max(next_manager_id);
-    apply.version = apply.version.saturating_add(versions);
+    apply.version.0 = apply.version.0.saturating_add(versions);
     apply.rows.push(State::meta_row(&apply.state.meta));
 }
 

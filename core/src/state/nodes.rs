@@ -20,7 +20,7 @@ use crate::codec::{self, BOUNDED_FORMAT, JOBS_FORMAT, MODES_FORMAT};
 use crate::model::validate::validate_name;
 use crate::model::{
     Availability, Cause, Inventory, MAX_OPERATOR_LABEL_BYTES, MAX_OPERATOR_LABELS, Node, NodeId, NodeState,
-    OPERATOR_LABEL_PREFIX, Task, TaskState, reason,
+    OPERATOR_LABEL_PREFIX, Task, TaskState, Version, reason,
 };
 
 /// Maximum number of revoked nodes. Further nodes can be removed only after a rotation of the certificate authority.
@@ -118,9 +118,9 @@ pub(super) fn register_node(
         inventory: inventory.clone(),
         registered_at_ms: known.map_or(apply.now_ms, |node| node.registered_at_ms),
         state_since_ms,
-        reconciled_version: known.map_or(0, |node| node.reconciled_version),
+        reconciled_version: known.map_or(Version(0), |node| node.reconciled_version),
         number: known.map_or(0, |node| node.number),
-        version: 0,
+        version: Version(0),
     };
     Ok(put_node(apply, node))
 }
@@ -196,7 +196,12 @@ pub(super) fn update_inventory(apply: &mut Apply<'_>, id: NodeId, inventory: &In
     Ok(put_node(apply, node))
 }
 
-pub(super) fn set_node_state(apply: &mut Apply<'_>, id: NodeId, seen_version: u64, state: NodeState) -> ApplyResult {
+pub(super) fn set_node_state(
+    apply: &mut Apply<'_>,
+    id: NodeId,
+    seen_version: Version,
+    state: NodeState,
+) -> ApplyResult {
     let mut node = apply.node(id)?.clone();
     if node.version != seen_version {
         return Err(Refusal::Stale { seen: seen_version, found: node.version });
@@ -239,7 +244,7 @@ pub(super) fn revoke(apply: &mut Apply<'_>, id: NodeId) {
     if !apply.state.is_bounded() {
         prune_expired(apply);
     }
-    let version = if apply.state.is_bounded() { apply.version } else { 0 };
+    let version = if apply.state.is_bounded() { apply.version } else { Version(0) };
     let revoked = RevokedNode { at_ms: apply.now_ms, version };
     apply.state.revoked.insert(id, revoked);
     apply.rows.push(revoked_row(id, revoked));
@@ -249,7 +254,7 @@ pub(super) fn revoke(apply: &mut Apply<'_>, id: NodeId) {
 /// Deletes revocations older than `version`. Called at the end of a rotation: certificates signed before the
 /// current authority began to sign are not trusted any more. Recent ones are kept until the next rotation, because a
 /// manager that was stopped or cut off may still propose the registration of a removed node.
-pub(super) fn prune_revoked_before(apply: &mut Apply<'_>, version: u64) {
+pub(super) fn prune_revoked_before(apply: &mut Apply<'_>, version: Version) {
     let keeps_recent = apply.state.format() >= JOBS_FORMAT;
     let is_recent = |row: &RevokedNode| keeps_recent && apply.now_ms.saturating_sub(row.at_ms) < LATE_REGISTRATION_MS;
     let (before, left) = std::mem::take(&mut apply.state.revoked)

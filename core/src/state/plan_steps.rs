@@ -4,7 +4,7 @@ use super::apply::Apply;
 use super::command::{Answer, NewTask, Step};
 use super::queries::allows_node;
 use super::{State, runs, services, updates};
-use crate::model::{Availability, Desired, NodeId, NodeState, Task, TaskId, TaskState};
+use crate::model::{Availability, Desired, NodeId, NodeState, Task, TaskId, TaskState, Version};
 
 pub(super) fn apply_plan(apply: &mut Apply<'_>, steps: &[Step]) -> Answer {
     let (mut applied, mut stale) = (0, 0);
@@ -47,7 +47,7 @@ fn apply_step(apply: &mut Apply<'_>, step: &Step) -> bool {
     }
 }
 
-fn set_pending_reason(apply: &mut Apply<'_>, id: TaskId, seen_version: u64, error: &str) -> bool {
+fn set_pending_reason(apply: &mut Apply<'_>, id: TaskId, seen_version: Version, error: &str) -> bool {
     let Some(task) = unchanged_task(apply, id, seen_version) else { return false };
     if task.state != TaskState::Pending || task.error.as_deref() == Some(error) {
         return false;
@@ -59,7 +59,7 @@ fn set_pending_reason(apply: &mut Apply<'_>, id: TaskId, seen_version: u64, erro
     true
 }
 
-fn unchanged_task<'a>(apply: &'a Apply<'_>, task: TaskId, seen_version: u64) -> Option<&'a Task> {
+fn unchanged_task<'a>(apply: &'a Apply<'_>, task: TaskId, seen_version: Version) -> Option<&'a Task> {
     apply.state.task(task).filter(|task| task.version == seen_version)
 }
 
@@ -87,7 +87,7 @@ fn create_task(apply: &mut Apply<'_>, new: &NewTask) -> bool {
     true
 }
 
-fn assign(apply: &mut Apply<'_>, id: TaskId, seen_version: u64, node: NodeId) -> bool {
+fn assign(apply: &mut Apply<'_>, id: TaskId, seen_version: Version, node: NodeId) -> bool {
     let Some(task) = unchanged_task(apply, id, seen_version) else {
         return false;
     };
@@ -177,11 +177,11 @@ impl NewTask {
             container_id: None,
             reservations: spec.reservations,
             ports: spec.ports.clone(),
-            fencing_token: 0,
+            fencing_token: Version(0),
             stop_cause: None,
             fenced: false,
-            readopted_version: 0,
-            version: 0,
+            readopted_version: Version(0),
+            version: Version(0),
         })
     }
 }

@@ -14,6 +14,7 @@ use super::{Service, State};
 use crate::codec::REVISIONS_FORMAT;
 use crate::model::{
     Availability, Mode, Node, NodeId, NodeState, Revision, Run, ServiceId, ServiceSpec, Task, UpdateOrder, UpdateState,
+    Version,
 };
 use crate::schedule::Timetable;
 
@@ -29,7 +30,7 @@ impl State {
     }
 
     /// Returns the current or an earlier spec of a service; `None` if it is no longer stored.
-    pub fn spec(&self, service: ServiceId, spec_version: u64) -> Option<&Arc<ServiceSpec>> {
+    pub fn spec(&self, service: ServiceId, spec_version: Version) -> Option<&Arc<ServiceSpec>> {
         let current = self.services.get(&service)?;
         if current.spec_version == spec_version {
             return Some(&current.spec);
@@ -38,7 +39,7 @@ impl State {
     }
 
     /// Returns the service and version of each stored earlier spec.
-    pub fn old_specs(&self) -> impl Iterator<Item = (ServiceId, u64)> {
+    pub fn old_specs(&self) -> impl Iterator<Item = (ServiceId, Version)> {
         self.old_specs.keys().copied()
     }
 
@@ -175,7 +176,7 @@ impl State {
 
     /// Returns the number of tasks that run an earlier spec and have not ended.
     pub(super) fn outdated_tasks(&self, service: ServiceId) -> u32 {
-        let specs = self.old_specs.range((service, 0)..=(service, u64::MAX));
+        let specs = self.old_specs.range((service, Version(0))..=(service, Version(u64::MAX)));
         specs.map(|(key, _)| self.index.live_tasks(*key)).sum()
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::apply::{Apply, ApplyResult};
 use super::{nodes, plan_steps};
-use crate::model::{Cause, Desired, Inventory, NodeId, OnDisconnect, Task, TaskId, TaskState};
+use crate::model::{Cause, Desired, Inventory, NodeId, OnDisconnect, Task, TaskId, TaskState, Version};
 
 /// Registers a node and, if it was down, readopts the tasks that it still runs.
 pub(super) fn register_with_tasks(
@@ -25,7 +25,7 @@ pub(super) fn register_with_tasks(
 /// one is kept.
 fn readopt_tasks(apply: &mut Apply<'_>, node: NodeId, running: &[TaskId]) {
     let mut oldest_first: Vec<TaskId> = running.to_vec();
-    oldest_first.sort_by_key(|id| apply.state.task(*id).map_or(0, |task| task.fencing_token));
+    oldest_first.sort_by_key(|id| apply.state.task(*id).map_or(Version(0), |task| task.fencing_token));
     for id in oldest_first {
         if let Some(task) = can_readopt(apply, node, id).cloned() {
             readopt(apply, task);
@@ -62,7 +62,7 @@ fn can_readopt<'a>(apply: &'a Apply<'_>, node: NodeId, id: TaskId) -> Option<&'a
     let is_settled = others.any(|other| match other.state {
         TaskState::Complete => other.attempt > task.attempt,
         state if state.is_terminal() => false,
-        _ => other.desired == Desired::Running && (1..task.fencing_token).contains(&other.fencing_token),
+        _ => other.desired == Desired::Running && (Version(1)..task.fencing_token).contains(&other.fencing_token),
     });
     (is_its_own && is_wanted && !is_settled && plan_steps::fits_on(apply, node, task)).then_some(task)
 }

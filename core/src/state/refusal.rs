@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{ClusterId, NodeId, NodeState, ServiceId};
+use crate::model::{ClusterId, NodeId, NodeState, ServiceId, Version};
 
 /// The reason why a command changed nothing.
 ///
@@ -48,7 +48,7 @@ pub enum Refusal {
     #[error("{name} is the last voting manager, and the cluster needs at least one; add another manager first")]
     LastManager { name: String },
     #[error("the object has changed (expected version {seen}, found {found}); read it again and repeat the request")]
-    Stale { seen: u64, found: u64 },
+    Stale { seen: Version, found: Version },
     #[error("{field}: {problem}")]
     Invalid { field: String, problem: String },
     #[error("{what}")]

@@ -18,7 +18,7 @@ use super::managers::{self, check_address};
 use super::{State, nodes, plan_steps};
 use crate::model::validate::validate_name;
 use crate::model::{
-    Cause, Desired, Manager, ManagerRole, NodeId, NodeState, Resources, Task, TaskId, TaskState, reason,
+    Cause, Desired, Manager, ManagerRole, NodeId, NodeState, Resources, Task, TaskId, TaskState, Version, reason,
 };
 
 /// Maximum attempt number accepted from a worker. It leaves room for one restart per second for 68 years.
@@ -28,7 +28,7 @@ const MAX_ATTEMPT: u32 = u32::MAX / 2;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingRestore {
     /// The version at which the restore began. Everything that lost managers assigned has a lower version.
-    pub version: u64,
+    pub version: Version,
     /// By the replicated clock (Unix ms), for display.
     pub at_ms: u64,
 }
@@ -61,12 +61,12 @@ pub(super) fn bootstrap_from_snapshot(
             address: address.to_owned(),
             role: ManagerRole::Voter,
             joined_at_ms: at_ms,
-            version: 0,
+            version: Version(0),
         },
     )
 }
 
-pub(super) fn finish_restore(apply: &mut Apply<'_>, seen: u64) -> ApplyResult {
+pub(super) fn finish_restore(apply: &mut Apply<'_>, seen: Version) -> ApplyResult {
     match apply.state.meta.pending_restore {
         Some(restored) if restored.version == seen => {
             set_pending_restore(apply, None);
@@ -95,7 +95,7 @@ pub(super) fn reconcile_worker(apply: &mut Apply<'_>, node: NodeId, known: &[Kno
     let mut oldest_first: Vec<(&KnownTask, TaskOrigin)> = live.filter_map(|task| Some((task, task.origin?))).collect();
     oldest_first.sort_by_key(|(_, origin)| origin.fencing_token);
     for (task, origin) in oldest_first {
-        let is_from_lost_managers = (1..restored.version).contains(&origin.fencing_token);
+        let is_from_lost_managers = (Version(1)..restored.version).contains(&origin.fencing_token);
         if is_from_lost_managers && apply.state.task(task.task).is_none() {
             adopt_reported_task(apply, node, task, origin);
         }
@@ -191,7 +191,7 @@ fn task_from_report(apply: &Apply<'_>, node: NodeId, known: &KnownTask, origin: 
         stop_cause: None,
         fenced: false,
         readopted_version: apply.version,
-        version: 0,
+        version: Version(0),
     })
 }
 
@@ -208,7 +208,7 @@ fn newest_in_slot_of(apply: &Apply<'_>, task: &Task) -> Option<Task> {
 /// Returns another task of the same slot that should run and that its node has reported as alive.
 fn confirmed_in_slot_of(apply: &Apply<'_>, task: &Task) -> Option<TaskId> {
     let others = apply.state.slot(task.service, task.slot).iter().filter_map(|id| apply.state.task(*id));
-    let since = apply.state.meta.pending_restore.map_or(0, |restored| restored.version);
+    let since = apply.state.meta.pending_restore.map_or(Version(0), |restored| restored.version);
     let is_heard = |node: NodeId| apply.state.node(node).is_some_and(|node| node.reconciled_version > since);
     let mut alive = others.filter(|other| !other.state.is_terminal() && other.desired == Desired::Running);
     alive.find(|other| other.node.is_some_and(is_heard)).map(|other| other.id)

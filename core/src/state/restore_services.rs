@@ -6,7 +6,7 @@ use super::apply::{Apply, ApplyResult, check_note};
 use super::command::{Answer, Refusal, ServiceChange};
 use super::services::{self, check_permanent_fields, check_spec};
 use super::{Service, files, revisions};
-use crate::model::{ChangeNote, ServiceId, ServiceSpec};
+use crate::model::{ChangeNote, ServiceId, ServiceSpec, Version};
 
 pub(super) fn restore_services(apply: &mut Apply<'_>, changes: &[ServiceChange], note: &ChangeNote) -> ApplyResult {
     check_note(note)?;
@@ -32,7 +32,7 @@ pub(super) fn restore_services(apply: &mut Apply<'_>, changes: &[ServiceChange],
 fn check_change(apply: &Apply<'_>, change: &ServiceChange) -> Result<(), Refusal> {
     let ServiceChange { id, seen_version: seen, spec } = change;
     let now = apply.state.service(*id);
-    let found = now.map_or(0, |service| service.version);
+    let found = now.map_or(Version(0), |service| service.version);
     if found != *seen {
         return Err(Refusal::Stale { seen: *seen, found });
     }

@@ -16,17 +16,17 @@ use super::revisions::Revisions;
 use super::runs::Runs;
 use super::{Client, Meta, Service, State, clients, security};
 use crate::codec;
-use crate::model::{Manager, Node, NodeId, RequestId, ServiceId, ServiceSpec, Task};
+use crate::model::{Manager, Node, NodeId, RequestId, ServiceId, ServiceSpec, Task, Version};
 
 fn parse_u64(bytes: &[u8]) -> Option<u64> {
     bytes.try_into().ok().map(u64::from_be_bytes)
 }
 
 /// Returns [`State::newest_version`] if this row contains it.
-pub fn newest_version_in(key: &[u8], value: &[u8]) -> Option<u64> {
+pub fn newest_version_in(key: &[u8], value: &[u8]) -> Option<Version> {
     (key == meta_key()).then_some(())?;
     let meta: Meta = codec::decode("meta row", value).ok()?;
-    Some(meta.index_base.saturating_add(meta.applied_index))
+    Some(Version(meta.index_base.saturating_add(meta.applied_index)))
 }
 
 impl State {
@@ -51,7 +51,7 @@ impl State {
                 let service = parse_u64(&rest[..8]).ok_or_else(unknown)?;
                 let version = parse_u64(&rest[8..]).ok_or_else(unknown)?;
                 let spec: ServiceSpec = codec::decode("spec row", value)?;
-                self.old_specs.insert((ServiceId::from_bits(service), version), Arc::new(spec));
+                self.old_specs.insert((ServiceId::from_bits(service), Version(version)), Arc::new(spec));
             }
             Some((&TASK, _)) => insert(&mut self.tasks, "task row", value, |task: &Task| task.id)?,
             Some((&NODE, _)) => insert(&mut self.nodes, "node row", value, |node: &Node| node.id)?,

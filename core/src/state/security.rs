@@ -15,7 +15,7 @@ use super::command::{Answer, Refusal};
 use super::keys::{LoadError, security_key};
 use super::{clients, nodes};
 use crate::codec::{self, Versioned, is_default};
-use crate::model::{Authority, JoinRole, JoinSecrets, Secret};
+use crate::model::{Authority, JoinRole, JoinSecrets, Secret, Version};
 
 /// Well above the size of a certificate or a key in PEM.
 const MAX_PEM_BYTES: usize = 16 << 10;
@@ -31,9 +31,9 @@ pub struct Security {
     pub secrets: JoinSecrets,
     /// The version at which the current signer began to sign; 0 for the first authority, and under the first format.
     #[serde(default, skip_serializing_if = "is_default")]
-    signs_since: u64,
+    signs_since: Version,
     /// The version of the last change.
-    pub version: u64,
+    pub version: Version,
 }
 
 impl Versioned for Security {}
@@ -75,7 +75,10 @@ pub(super) fn init_security(apply: &mut Apply<'_>, authority: &Authority, secret
         check_secret(secrets.for_role(invited))?;
     }
     let authorities = vec![authority.clone()];
-    put_security(apply, Security { authorities, signer: 0, secrets: secrets.clone(), signs_since: 0, version: 0 })
+    put_security(
+        apply,
+        Security { authorities, signer: 0, secrets: secrets.clone(), signs_since: Version(0), version: Version(0) },
+    )
 }
 
 pub(super) fn rotate_secret(apply: &mut Apply<'_>, invited: JoinRole, secret: &Secret) -> ApplyResult {
@@ -100,7 +103,7 @@ pub(super) fn announce_authority(apply: &mut Apply<'_>, authority: &Authority) -
 }
 
 /// `seen`: the version that the request is based on, so that it cannot advance a different rotation.
-pub(super) fn advance_rotation(apply: &mut Apply<'_>, seen: u64) -> ApplyResult {
+pub(super) fn advance_rotation(apply: &mut Apply<'_>, seen: Version) -> ApplyResult {
     let mut security = security(apply)?;
     if security.version != seen {
         return Err(Refusal::Stale { seen, found: security.version });
@@ -111,7 +114,7 @@ pub(super) fn advance_rotation(apply: &mut Apply<'_>, seen: u64) -> ApplyResult 
         }
         Rotation::Announced => {
             security.signer = security.authorities.len() - 1;
-            security.signs_since = if apply.state.is_bounded() { apply.version } else { 0 };
+            security.signs_since = if apply.state.is_bounded() { apply.version } else { Version(0) };
             clients::mark_clients_before_signer(apply);
         }
         Rotation::Signing => {

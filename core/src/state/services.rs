@@ -7,7 +7,7 @@ use super::command::{Answer, Refusal};
 use super::keys::service_key;
 use super::{Service, files, revisions, runs};
 use crate::model::validate::validate;
-use crate::model::{Cause, ChangeNote, Desired, Mode, ServiceId, ServiceSpec, TaskId};
+use crate::model::{Cause, ChangeNote, Desired, Mode, ServiceId, ServiceSpec, TaskId, Version};
 
 pub(super) fn create_service(
     apply: &mut Apply<'_>,
@@ -42,7 +42,7 @@ pub(super) fn create_service(
 pub(super) fn update_service(
     apply: &mut Apply<'_>,
     id: ServiceId,
-    seen_version: Option<u64>,
+    seen_version: Option<Version>,
     spec: &ServiceSpec,
     (force, note): (bool, &ChangeNote),
 ) -> ApplyResult {

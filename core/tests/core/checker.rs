@@ -2,7 +2,7 @@
 
 use goat_core::check::{Violation, check_plan, check_state};
 use goat_core::codec;
-use goat_core::model::{Desired, NodeState, ServiceId, Task, TaskId, TaskState};
+use goat_core::model::{Desired, NodeState, ServiceId, Task, TaskId, TaskState, Version};
 use goat_core::plan::Plan;
 use goat_core::state::State;
 use goat_core::state::command::Step;
@@ -53,7 +53,7 @@ fn two_running_tasks_in_a_slot_are_a_violation() {
     let other = TaskId::from_bits(u64::MAX);
     let found = violations(&leader, Some(other), |task| {
         (task.attempt, task.previous, task.node) = (2, Some(first), None);
-        (task.state, task.fencing_token, task.started_at_ms) = (TaskState::Pending, 0, None);
+        (task.state, task.fencing_token, task.started_at_ms) = (TaskState::Pending, Version(0), None);
     });
     let twice = format!("slot {WEB}.1 may run 2 tasks: [{first}, {other}]");
     assert_eq!(found, [twice, format!("task {first} may run although its slot has a newer one")]);
@@ -89,10 +89,13 @@ fn inconsistent_rows_are_violations() {
         ("has an exit code but has not ended", Box::new(|task| task.exit_code = Some(0))),
         ("is pending but has a node", Box::new(|task| task.state = TaskState::Pending)),
         ("is running but has no start time", Box::new(|task| task.started_at_ms = None)),
-        ("is assigned but has no node", Box::new(|task| (task.node, task.fencing_token) = (None, 0))),
-        ("must have a fencing token exactly if it has a node", Box::new(|task| task.fencing_token = 0)),
+        ("is assigned but has no node", Box::new(|task| (task.node, task.fencing_token) = (None, Version(0)))),
+        ("must have a fencing token exactly if it has a node", Box::new(|task| task.fencing_token = Version(0))),
         ("may run on a node that is down", Box::new(move |task| task.node = Some(down))),
-        ("has a version newer than the last applied command", Box::new(move |task| task.version = applied + 1)),
+        (
+            "has a version newer than the last applied command",
+            Box::new(move |task| task.version = Version(applied + 1)),
+        ),
     ];
     for (problem, forge) in cases {
         let found = violations(&leader, None, forge);
@@ -111,7 +114,7 @@ fn invalid_steps_are_violations() {
     let cases = [
         (vec![Step::Assign { task: id, seen_version, node }], "assigns a task that is not pending"),
         (vec![Step::DeleteTask { task: id, seen_version }], "deletes a task that may run"),
-        (vec![Step::DeleteTask { task: id, seen_version: seen_version + 1 }], "is based on another version"),
+        (vec![Step::DeleteTask { task: id, seen_version: Version(seen_version.0 + 1) }], "is based on another version"),
         (vec![stop.clone(), stop], "changes a task twice"),
         (
             vec![Step::DeleteService { service: WEB, seen_version: service_version }],
@@ -139,7 +142,7 @@ fn next_to_a_readopted_task_only_a_stopping_replacement_may_run() {
     assert_eq!(leader.state.task(other).map(|task| task.state), Some(TaskState::Running));
     leader.node_with(node.bits(), sized(8_000, 0), vec![back.id]);
     let back = leader.state.task(back.id).expect("it is there").clone();
-    assert!(back.readopted_version > 0 && check_state(&leader.state).is_empty());
+    assert!(back.readopted_version > Version(0) && check_state(&leader.state).is_empty());
 
     let other = leader.state.task(other).expect("it is there").clone();
     let wanted = Task { desired: Desired::Running, stop_cause: None, ..other.clone() };
@@ -150,6 +153,6 @@ fn next_to_a_readopted_task_only_a_stopping_replacement_may_run() {
     );
     let fenced = Task { fenced: true, ..back.clone() };
     assert_eq!(violations_with(&leader, &fenced), [format!("task {} is fenced but may run", back.id)]);
-    let never = Task { readopted_version: 0, ..back };
+    let never = Task { readopted_version: Version(0), ..back };
     assert!(violations_with(&leader, &never).iter().any(|text| text.contains("may run 2 tasks")));
 }

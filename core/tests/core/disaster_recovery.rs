@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use goat_core::model::{
     Desired, ManagerRole, NodeId, NodeState, OnDisconnect, RestartCondition, RestartPolicy, ServiceId, ServiceSpec,
-    Task, TaskId, TaskState,
+    Task, TaskId, TaskState, Version,
 };
 use goat_core::state::State;
 use goat_core::state::command::{Action, KnownTask, Refusal, TaskOrigin};
@@ -112,7 +112,7 @@ fn a_restored_cluster_continues_with_higher_versions_and_rejects_lost_managers()
         assert!(matches!(new.refused(bootstrap(used)), Refusal::Impossible { .. }), "{used}");
     }
     new.done(bootstrap(500));
-    assert!(new.state.newest_version() > before + LEAP);
+    assert!(new.state.newest_version().0 > before.0 + LEAP);
     let members: Vec<u64> = new.state.managers().filter(|manager| manager.is_member()).map(|own| own.id).collect();
     assert_eq!(members, [500]);
     assert!([1, 2, 3, 4, 102, 499].into_iter().all(|lost| new.state.is_removed_manager(lost)));
@@ -141,7 +141,7 @@ fn saved_tasks_keep_running_and_no_task_starts_before_the_restore_has_finished()
     settle(&mut new);
     assert_eq!(wanted(&new, WEB), before);
     assert_eq!(new.state.running(ServiceId::from_bits(2)), 2);
-    assert!(matches!(new.refused(Action::FinishRestore { seen_version: 1 }), Refusal::Impossible { .. }));
+    assert!(matches!(new.refused(Action::FinishRestore { seen_version: Version(1) }), Refusal::Impossible { .. }));
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn an_unknown_running_task_is_adopted_in_any_order_of_reports() {
         // Its replacement has a higher attempt.
         new.report(moved.id, TaskState::Failed);
         new.run_workers();
-        assert!(new.newest(WEB, 1).fencing_token > moved.fencing_token + LEAP);
+        assert!(new.newest(WEB, 1).fencing_token.0 > moved.fencing_token.0 + LEAP);
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use goat_core::codec::FORMAT;
 use goat_core::model::{
     Availability, Cause, ClusterId, Desired, HealthCheck, HealthProbe, ImageInfo, Inventory, ManagerRole, Mode, NodeId,
-    NodeState, Port, Protocol, Resources, RestartPolicy, ServiceId, ServiceSpec, TaskId, TaskState,
+    NodeState, Port, Protocol, Resources, RestartPolicy, ServiceId, ServiceSpec, TaskId, TaskState, Version,
 };
 use goat_core::orchestrator::{Planner, Policy};
 use goat_core::state::command::{
@@ -71,19 +71,19 @@ fn extreme_inventory(a: u64, b: u64) -> Inventory {
 
 fn extreme_step(state: &State, (what, a, b, c, d): Numbers) -> Step {
     let some = state.tasks().nth((a % 4) as usize);
-    let (task, seen_version) = some.map_or((TaskId::from_bits(a), c), |task| (task.id, task.version));
+    let (task, seen_version) = some.map_or((TaskId::from_bits(a), Version(c)), |task| (task.id, task.version));
     let service = ServiceId::from_bits(a % 3);
-    let version = state.service(service).map_or(c, |service| service.version);
+    let version = state.service(service).map_or(c, |service| service.version.0);
     match what % 6 {
         0 => Step::Assign { task, seen_version, node: NodeId::from_bits(b) },
         1 => Step::SetPendingReason { task, seen_version, error: String::new() },
         2 => Step::SetDesired { task, seen_version, desired: Desired::Stopped, cause: Cause::Drain },
         3 => Step::DeleteTask { task, seen_version },
-        4 => Step::DeleteService { service, seen_version: version },
+        4 => Step::DeleteService { service, seen_version: Version(version) },
         _ => Step::CreateTask(NewTask {
             id: TaskId::from_bits(b),
             service,
-            seen_version: version,
+            seen_version: Version(version),
             slot: c as u32,
             previous: state.slot(service, c as u32).last().copied(),
             attempt: d as u32,
@@ -98,14 +98,20 @@ fn extreme_step(state: &State, (what, a, b, c, d): Numbers) -> Step {
 
 /// Returns reported tasks, some of which do not exist.
 fn known(state: &State, a: u64, b: u64, c: u64) -> Vec<KnownTask> {
-    let versions = |service: ServiceId| state.service(service).map_or(c, |service| service.spec_version);
+    let versions = |service: ServiceId| state.service(service).map_or(c, |service| service.spec_version.0);
     let task = |number: u64, attempt: u64| {
         let service = ServiceId::from_bits(a % 3);
         let spec_version = if b.is_multiple_of(2) { versions(service) } else { c };
         let (slot, attempt) = ((number % 3) as u32, attempt as u32);
         KnownTask {
             task: TaskId::from_bits(number.wrapping_add(1_000)),
-            origin: Some(TaskOrigin { service, slot, attempt, spec_version, fencing_token: b }),
+            origin: Some(TaskOrigin {
+                service,
+                slot,
+                attempt,
+                spec_version: Version(spec_version),
+                fencing_token: Version(b),
+            }),
             state: if a.is_multiple_of(2) { TaskState::Running } else { TaskState::Complete },
             container_id: None,
             at_ms: c,
@@ -138,20 +144,22 @@ fn action(state: &State, numbers: Numbers) -> Action {
         8 | 9 => Action::ReconcileWorker { node, known: known(state, b, c, d) },
         10 => Action::Freeze { duration_ms: b },
         11 if b.is_multiple_of(2) => Action::StopFreeze,
-        11 => Action::EndFreeze { seen_version: b },
+        11 => Action::EndFreeze { seen_version: Version(b) },
         12 => Action::DrainNode { node, within_ms: b },
         13 => Action::SetAvailability { node, availability: Availability::Active },
         14 => {
-            let seen_version = state.node(node).map_or(b, |node| node.version);
+            let seen_version = state.node(node).map_or(Version(b), |node| node.version);
             let state = if b.is_multiple_of(2) { NodeState::Down } else { NodeState::Disconnected };
             Action::SetNodeState { node, seen_version, state }
         }
         15 => Action::restore_services(vec![ServiceChange {
             id: service,
-            seen_version: state.service(service).map_or(0, |service| service.version),
+            seen_version: state.service(service).map_or(Version(0), |service| service.version),
             spec: (!b.is_multiple_of(3)).then(|| Box::new(extreme_spec(a, c, d))),
         }]),
-        16 => Action::FinishRestore { seen_version: state.pending_restore().map_or(b, |restored| restored.version) },
+        16 => Action::FinishRestore {
+            seen_version: state.pending_restore().map_or(Version(b), |restored| restored.version),
+        },
         17 => Action::SetManager { id: b, role: ManagerRole::Learner },
         18 => Action::AddManager { name: format!("m{}", a % 5), address: format!("10.0.0.{}:7700", a % 250 + 1) },
         19 => Action::InitCluster { id: ClusterId::from_bits(b) },
@@ -235,7 +243,7 @@ fn a_false_attempt_number_from_a_worker_does_not_stop_the_planner() {
         let mut state = restored(&leader, 1_000_000);
         let mut planner = Planner::new(&state, Policy::default());
         let spec_version = state.service(web).expect("it is there").spec_version;
-        let origin = TaskOrigin { service: web, slot: 1, attempt, spec_version, fencing_token: 500 };
+        let origin = TaskOrigin { service: web, slot: 1, attempt, spec_version, fencing_token: Version(500) };
         let task = TaskId::from_bits(77);
         let known = KnownTask { task, origin: Some(origin), state: TaskState::Running, container_id: None, at_ms: 1 };
         apply(&mut state, &mut planner, 1, Action::ReconcileWorker { node, known: vec![known] });

@@ -1,7 +1,7 @@
 //! Encoded values of several format versions: which format is written, and which builds can read it.
 
 use goat_core::codec::{self, BOUNDED_FORMAT, FIRST_FORMAT, FORMAT, REVISIONS_FORMAT, STACKS_FORMAT, Versioned as _};
-use goat_core::model::{ChangeNote, ClusterId, ServiceId, ServiceSpec, UpdatePolicy};
+use goat_core::model::{ChangeNote, ClusterId, ServiceId, ServiceSpec, UpdatePolicy, Version};
 use goat_core::orchestrator::Policy;
 use goat_core::state::command::{Action, Command, Outcome, Refusal, ServiceChange, Step};
 use goat_core::state::{Freeze, State};
@@ -67,7 +67,7 @@ fn a_service_with_options_unknown_to_older_versions_requires_a_newer_format() {
     let (plain, with_init) = (plain_spec("web", 1), ServiceSpec { init: true, ..plain_spec("web", 1) });
     let create = |spec: &ServiceSpec| Action::create_service(id, spec.clone());
     let restore = |spec: &ServiceSpec| {
-        let change = ServiceChange { id, seen_version: 0, spec: Some(Box::new(spec.clone())) };
+        let change = ServiceChange { id, seen_version: Version(0), spec: Some(Box::new(spec.clone())) };
         Action::restore_services(vec![change])
     };
     for action in [&create as &dyn Fn(&ServiceSpec) -> Action, &restore] {

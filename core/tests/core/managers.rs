@@ -104,7 +104,7 @@ fn a_recovered_manager_skips_everything_that_lost_ones_may_have_assigned() {
     assert_eq!(numbers(&leader), [1]);
     let own = leader.state.manager(1).expect("it is left");
     assert_eq!((own.role, own.address.as_str()), (ManagerRole::Voter, "new.example:1"));
-    assert_eq!(own.version, before + 1 + 1_000);
+    assert_eq!(own.version.0, before.0 + 1 + 1_000);
     // Known managers, and managers that the lost ones may have added.
     for lost in [2, 3, 4, 102] {
         assert!(leader.state.is_removed_manager(lost), "{lost}");
@@ -112,7 +112,7 @@ fn a_recovered_manager_skips_everything_that_lost_ones_may_have_assigned() {
     assert!(!leader.state.is_removed_manager(103));
     leader.done(add("m2"));
     assert_eq!(numbers(&leader), [1, 103]);
-    assert_eq!(leader.state.newest_version(), before + 2 + 1_000);
+    assert_eq!(leader.state.newest_version().0, before.0 + 2 + 1_000);
 
     let rows = leader.state.rows().into_iter().map(|row| (row.key, row.value.expect("no row is deleted here")));
     assert_eq!(State::from_rows(rows).expect("its own rows").newest_version(), leader.state.newest_version());

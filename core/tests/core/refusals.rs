@@ -2,7 +2,7 @@
 
 use goat_core::model::{
     Availability, ClusterId, Constraint, Driver, ImageInfo, Inventory, NodeId, NodeState, Protocol, Resources,
-    ServiceId, ServiceSpec,
+    ServiceId, ServiceSpec, Version,
 };
 use goat_core::scheduler::{MAX_REASON_BYTES, describe, describe_reasons, explain};
 use goat_core::state::command::Action;
@@ -138,7 +138,7 @@ fn refusals_contain_a_remedy() {
         ),
         (create(2, spec("b", 100_001)), "replicas: 100001 is over the limit of 100000".into()),
         (
-            update(Some(applied + 9), spec("web", 1)),
+            update(Some(Version(applied + 9)), spec("web", 1)),
             format!(
                 "the object has changed (expected version {}, found {version}); read it again and repeat the request",
                 applied + 9

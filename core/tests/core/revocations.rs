@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use goat_core::model::{Availability, JoinRole, NodeId, NodeState};
+use goat_core::model::{Availability, JoinRole, NodeId, NodeState, Version};
 use goat_core::orchestrator::Policy;
 use goat_core::state::command::{Action, Command, Outcome, Refusal};
 use goat_core::state::{LogPosition, MAX_REVOKED_NODES, Rotation, State};
@@ -84,7 +84,7 @@ fn the_number_of_revoked_nodes_is_limited_until_a_rotation() {
     let mut apply = |action| {
         let at = LogPosition { index: state.applied_index() + 1, term: 1 };
         let outcome = state.apply(at, &Command { now_ms: now_ms.get(), request: None, action }, &mut Vec::new()).0;
-        (outcome, state.security().map_or(0, |security| security.version))
+        (outcome, state.security().map_or(Version(0), |security| security.version))
     };
     let mut removed = |number: u64| {
         let node = NodeId::from_bits(number);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use goat_core::model::{Authority, JoinRole, JoinSecrets, MAX_OPERATOR_LABELS, NodeId, NodeState, Secret};
+use goat_core::model::{Authority, JoinRole, JoinSecrets, MAX_OPERATOR_LABELS, NodeId, NodeState, Secret, Version};
 use goat_core::state::command::{Action, Refusal};
 use goat_core::state::{MAX_CLIENT_NAME_BYTES, MAX_CLIENTS, Rotation, Security, State};
 
@@ -103,7 +103,7 @@ fn a_plaintext_cluster_refuses_rotations() {
     let mut leader = Leader::new();
     leader.refused(Action::RotateJoinSecret { role: JoinRole::Worker, secret: secret("new") });
     leader.refused(Action::AnnounceAuthority { authority: authority("two") });
-    leader.refused(Action::AdvanceRotation { seen_version: 0 });
+    leader.refused(Action::AdvanceRotation { seen_version: Version(0) });
     assert!(leader.state.security().is_none());
 }
 

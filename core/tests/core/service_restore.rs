@@ -1,6 +1,6 @@
 //! Restoring services from a saved state: planning the changes, and applying all of them or none.
 
-use goat_core::model::{Desired, ServiceId, ServiceSpec, TaskId, TaskState};
+use goat_core::model::{Desired, ServiceId, ServiceSpec, TaskId, TaskState, Version};
 use goat_core::service_restore::{CurrentService, RestoreOptions, RestorePlan, plan};
 use goat_core::state::State;
 use goat_core::state::command::{Action, Command, Outcome, Refusal, ServiceChange};
@@ -158,9 +158,9 @@ fn one_invalid_change_refuses_the_whole_restore() {
     };
     let good = change(2, version, Some(spec("b", 5)));
     for bad in [
-        change(11, 0, Some(spec("Not A Name", 1))),
-        change(11, 0, Some(spec("a", 1))),
-        change(11, 0, None),
+        change(11, Version(0), Some(spec("Not A Name", 1))),
+        change(11, Version(0), Some(spec("a", 1))),
+        change(11, Version(0), None),
         change(2, version, None),
         change(3, leader.state.service(ServiceId::from_bits(3)).expect("there").version, Some(spec("x", 1))),
     ] {

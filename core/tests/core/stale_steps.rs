@@ -1,7 +1,7 @@
 //! Stale steps: a step that is based on an older version of its task or service has no effect, whatever the current row
 //! looks like.
 
-use goat_core::model::{Cause, Desired, ServiceId, TaskState};
+use goat_core::model::{Cause, Desired, ServiceId, TaskState, Version};
 use goat_core::state::command::{Action, Answer, Command, NewTask, Outcome, Step};
 use goat_core::state::{LogPosition, State};
 
@@ -23,10 +23,10 @@ fn plan(state: &mut State, step: Step) -> Answer {
 
 /// Checks that the step has an effect only if it is based on `version`.
 #[track_caller]
-fn counts_only_for(leader: &Leader, version: u64, step: impl Fn(u64) -> Step) {
+fn counts_only_for(leader: &Leader, version: Version, step: impl Fn(Version) -> Step) {
     let mut state = leader.reload();
     let before = state.rows();
-    for other in [0, 1, version - 1, version + 1, u64::MAX] {
+    for other in [0, 1, version.0 - 1, version.0 + 1, u64::MAX].map(Version) {
         let step = step(other);
         assert_eq!(plan(&mut state, step.clone()), NOT_CARRIED_OUT, "version {version}: {step:?}");
         assert_eq!(before[1..], state.rows()[1..], "{step:?}");

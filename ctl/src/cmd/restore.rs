@@ -6,7 +6,7 @@ use std::io::{BufRead, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use goat_core::archive::SnapshotHeader;
-use goat_core::model::ServiceSpec;
+use goat_core::model::{ServiceSpec, Version};
 use goat_core::service_restore::{CurrentService, RestoreOptions, RestoreOutcome, RestorePlan, ServiceRestore, plan};
 use goat_core::state::command::{MAX_REQUEST_ITEMS_BYTES, ServiceChange as Change, split_into_parts};
 use goat_proto::convert;
@@ -159,7 +159,7 @@ pub(super) async fn current_services(context: &CommandContext) -> Result<Vec<Cur
             id: convert::parse("id", &service.id)?,
             spec: ServiceSpec::try_from(spec)?,
             removed: service.removed,
-            version: service.version,
+            version: Version(service.version),
         })
     };
     let present: Result<Vec<_>, _> = reply.services.into_iter().map(read).collect();
@@ -206,7 +206,7 @@ fn confirm(changes: usize) -> Result<(), Failure> {
 async fn propose(context: &CommandContext, changes: Vec<Change>, message: &str) -> Result<Option<u64>, Failure> {
     let change = |change: Change| ServiceChange {
         id: change.id.to_string(),
-        seen_version: change.seen_version,
+        seen_version: change.seen_version.0,
         spec: change.spec.as_deref().map(WireSpec::from),
     };
     let request = RestoreServicesRequest {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use goat_core::model::{Mode, ServiceId, ServiceSpec};
+use goat_core::model::{Mode, ServiceId, ServiceSpec, Version};
 use goat_core::service_restore::{CurrentService, changed_fields};
 use goat_core::state::command::ServiceChange;
 
@@ -61,7 +61,7 @@ pub fn plan(
             return Err(format!("service {name} exists already and does not belong to the stack {}", stack.name));
         }
         let (effect, spec) = effect_on(service, now);
-        let (id, seen_version) = now.map_or_else(|| (new_id(), 0), |now| (now.id, now.version));
+        let (id, seen_version) = now.map_or_else(|| (new_id(), Version(0)), |now| (now.id, now.version));
         let change =
             (effect != Effect::Unchanged).then(|| ServiceChange { id, seen_version, spec: Some(Box::new(spec)) });
         planned.push(PlannedService { name, effect, change, dependencies: service.dependencies.clone() });

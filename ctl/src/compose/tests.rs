@@ -1,6 +1,6 @@
 //! Compose files, and what becomes of them.
 
-use goat_core::model::{HealthProbe, Mode, OnDisconnect, ServiceId};
+use goat_core::model::{HealthProbe, Mode, OnDisconnect, ServiceId, Version};
 use goat_core::service_restore::CurrentService;
 
 use super::plan::{Effect, PlannedService, plan, split_by_dependencies};
@@ -148,7 +148,7 @@ fn current(stack: &Stack) -> Vec<CurrentService> {
         id: ServiceId::from_bits(at as u64 + 1),
         spec: service.spec.clone(),
         removed: false,
-        version: 5,
+        version: Version(5),
     };
     stack.services.iter().enumerate().map(now).collect()
 }

@@ -47,6 +47,8 @@ pub struct Now {
 #[derive(Debug)]
 pub struct ConvergenceTracker {
     change: Change,
+    /// The version of the change. Tasks with a higher fencing token were assigned after it.
+    changed_at: u64,
     last_update: Option<Instant>,
     /// When `signature` last changed.
     since: Option<Instant>,
@@ -65,6 +67,7 @@ impl ConvergenceTracker {
     pub fn new(change: Change) -> Self {
         Self {
             change,
+            changed_at: change.index,
             last_update: None,
             since: None,
             signature: vec![],
@@ -83,7 +86,8 @@ impl ConvergenceTracker {
         tasks: &[v1::Task],
         has_history: bool,
     ) -> (ServiceProgress, PollResult) {
-        let mut progress = service_progress(service, tasks, self.change.index);
+        self.changed_at = self.change.index.saturating_add(service.version_offset);
+        let mut progress = service_progress(service, tasks, self.changed_at);
         if !has_history {
             self.count_attempts(&mut progress, tasks);
         }
@@ -117,7 +121,7 @@ impl ConvergenceTracker {
     }
 
     fn is_new(&self, task: &v1::Task) -> bool {
-        task.fencing_token > self.change.index
+        task.fencing_token > self.changed_at
     }
 
     fn unchanged_for(&mut self, now: Instant, tasks: &[v1::Task]) -> Duration {

@@ -110,7 +110,7 @@ impl ServiceProgress {
     }
 }
 
-/// Derives the state of each slot. `changed_at` is the log index of the change to wait for.
+/// Derives the state of each slot. `changed_at` is the version of the change to wait for.
 pub fn service_progress(service: &v1::Service, tasks: &[v1::Task], changed_at: u64) -> ServiceProgress {
     let desired = slots_of(service);
     let mut by_slot: BTreeMap<u32, Vec<&v1::Task>> = (1..=desired).map(|slot| (slot, vec![])).collect();
@@ -199,7 +199,7 @@ fn has_failed(state: &str) -> bool {
 }
 
 fn slot_status(service: &v1::Service, task: &v1::Task) -> SlotStatus {
-    // Older managers do not send the task's version of the spec. The fencing token is the log index of the assignment: a
+    // Older managers do not send the task's version of the spec. The fencing token is the version of the assignment: a
     // task that was assigned before the spec changed runs the previous spec.
     let is_outdated = match task.spec_version {
         0 => task.fencing_token > 0 && task.fencing_token <= service.spec_version,

@@ -79,6 +79,8 @@ fn loopback_warning<'a>(nodes: impl Iterator<Item = &'a Node>, managers: &[Strin
 mod tests {
     use goat_core::model::{Inventory, NodeId};
 
+    use goat_core::model::Version;
+
     use super::*;
 
     fn node(number: u64, address: &str, state: NodeState) -> Node {
@@ -93,9 +95,9 @@ mod tests {
             inventory: Inventory::default(),
             registered_at_ms: 0,
             state_since_ms: 0,
-            reconciled_version: 0,
+            reconciled_version: Version(0),
             number: 0,
-            version: 0,
+            version: Version(0),
         }
     }
 

@@ -18,7 +18,7 @@ fn to_wire(state: &State, row: &Node) -> v1::Node {
 
 fn reply((answer, index): (Answer, u64), name: String) -> Result<v1::NodeReply, Status> {
     match answer {
-        Answer::Node { id, version } => Ok(v1::NodeReply { id: id.to_string(), version, index, name }),
+        Answer::Node { id, version } => Ok(v1::NodeReply { id: id.to_string(), version: version.0, index, name }),
         other => Err(Status::already_exists(format!("the request id was already used for another request: {other:?}"))),
     }
 }

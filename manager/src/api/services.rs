@@ -12,7 +12,7 @@ use goat_core::capacity;
 use goat_core::codec::{IMAGES_FORMAT, REVISIONS_FORMAT};
 use goat_core::model::validate::node::MAX_IMAGE_REFERENCE_BYTES;
 use goat_core::model::validate::{validate_note, validate_submitted};
-use goat_core::model::{ChangeNote, ServiceId, ServiceSpec};
+use goat_core::model::{ChangeNote, ServiceId, ServiceSpec, Version};
 use goat_core::state::Service;
 use goat_core::state::command::{Action, Answer, Outcome};
 use goat_proto::{READ_INDEX, convert, v1};
@@ -50,7 +50,7 @@ pub(super) fn note_since(format: u8, group: &Group, author: String, message: Str
 pub(super) fn reply((answer, index): (Answer, u64), name: String) -> Result<v1::ServiceReply, Status> {
     match answer {
         Answer::Service { id, version } => {
-            Ok(v1::ServiceReply { id: id.to_string(), version, index, name, is_unchanged: false })
+            Ok(v1::ServiceReply { id: id.to_string(), version: version.0, index, name, is_unchanged: false })
         }
         other => Err(Status::already_exists(format!("the request id was already used for another request: {other:?}"))),
     }
@@ -138,7 +138,8 @@ pub(super) async fn update(
     check_capacity(control, &group, &request.request_id, &[(id, spec.concurrent_replicas())]).await?;
     let is_same = |current: &ServiceSpec| !request.force && *current == *spec;
     let is_unchanged = is_unchanged(&group, &request.request_id, id, is_same)?;
-    let (seen_version, force, note) = (request.seen_version, request.force, note(&group, author, request.message)?);
+    let (seen_version, force, note) =
+        (request.seen_version.map(Version), request.force, note(&group, author, request.message)?);
     let action = Action::UpdateService { id, seen_version, spec, force, note };
     let reply = reply(control.mutate(&group, &request.request_id, action).await?, name)?;
     Ok(v1::ServiceReply { is_unchanged, ..reply })

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use goat_core::codec::STACKS_FORMAT;
-use goat_core::model::ServiceSpec;
+use goat_core::model::{ServiceSpec, Version};
 use goat_core::service_restore::command_bytes;
 use goat_core::state::command::{Action, MAX_COMMAND_BYTES, ServiceChange};
 use goat_proto::{convert, v1};
@@ -90,7 +90,7 @@ fn stalled() -> Status {
 
 fn parse_change(wire: v1::ServiceChange) -> Result<ServiceChange, Status> {
     let spec = wire.spec.map(ServiceSpec::try_from).transpose()?.map(Box::new);
-    Ok(ServiceChange { id: convert::parse("id", &wire.id)?, seen_version: wire.seen_version, spec })
+    Ok(ServiceChange { id: convert::parse("id", &wire.id)?, seen_version: Version(wire.seen_version), spec })
 }
 
 pub(super) async fn restore_services(

@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 
 use goat_core::codec::IMAGES_FORMAT;
-use goat_core::model::{Availability, Node, NodeId, ServiceId, Task, TaskId, TaskState};
+use goat_core::model::{Availability, Node, NodeId, ServiceId, Task, TaskId, TaskState, Version};
 use goat_core::state::State;
 use goat_core::state::command::{Action, Outcome};
 use goat_core::{orchestrator, rebalance, scheduler};
@@ -25,7 +25,7 @@ const MAX_COUNTED_KINDS: usize = 16;
 /// Why nodes refuse pending tasks, with the number of nodes, by service and version of the spec. The rows contain only
 /// the reason.
 #[derive(Debug, Default)]
-struct PendingReasons(RefCell<HashMap<(ServiceId, u64), Option<String>>>);
+struct PendingReasons(RefCell<HashMap<(ServiceId, Version), Option<String>>>);
 
 impl PendingReasons {
     /// A pending task's reason with counts; `None` if the row already contains everything that is known.

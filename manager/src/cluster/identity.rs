@@ -356,7 +356,7 @@ impl Identity {
             }
             .to_owned(),
             waiting_for,
-            version: security.version,
+            version: security.version.0,
         })
     }
 }

@@ -167,7 +167,7 @@ fn write_store(
     let now_ms = clock::now_ms();
     // The term grows with the wall clock, so that a later restore from the same file gets a higher one.
     let term = applied.term.saturating_add(TERMS_SKIPPED).max(now_ms);
-    let leap = now_ms.saturating_mul(1_000).saturating_sub(state.newest_version()).max(INDEXES_SKIPPED);
+    let leap = now_ms.saturating_mul(1_000).saturating_sub(state.newest_version().0).max(INDEXES_SKIPPED);
     let (name, address) = (manager.name.clone(), manager.address.clone());
     let action = Action::BootstrapFromSnapshot {
         id: identity.id,

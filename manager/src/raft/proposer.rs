@@ -202,7 +202,8 @@ impl Group {
                     codec::decode("outcome", &response.data.0).map_err(|error| Error::Stopped(error.to_string()))?;
                 let index = response.log_id.index;
                 if let Some(trace) = trace {
-                    self.view().trace_links().record(index, trace);
+                    let version = self.view().read().version_at(index);
+                    self.view().trace_links().record(version, trace);
                 }
                 Ok(Applied { index, outcome })
             }
@@ -308,6 +309,8 @@ mod tests {
     use goat_core::model::{ClusterId, ServiceId, ServiceSpec};
     use goat_core::state::command::{Action, ServiceChange};
 
+    use goat_core::model::Version;
+
     use super::*;
 
     #[test]
@@ -328,7 +331,7 @@ mod tests {
         let change = |bytes: usize| {
             let env = [("A".to_owned(), "a".repeat(bytes))].into();
             let spec = Some(Box::new(ServiceSpec { env, ..ServiceSpec::default() }));
-            ServiceChange { id: ServiceId::from_bits(1), seen_version: 0, spec }
+            ServiceChange { id: ServiceId::from_bits(1), seen_version: Version(0), spec }
         };
         let restore = |bytes| command(Action::restore_services(vec![change(bytes)]));
         encoded(&restore(MAX_COMMAND_BYTES - 2_000)).expect("the size is within the limit");

@@ -17,14 +17,15 @@ pub fn service(state: &State, row: &Service) -> v1::Service {
         replicas_desired: state.wanted_tasks(row),
         replicas_running: state.running(row.id),
         removed: row.removed,
-        spec_version: row.spec_version,
+        spec_version: row.spec_version.0,
         created_at_ms: row.created_at_ms,
         updated_at_ms: row.updated_at_ms,
-        version: row.version,
+        version: row.version.0,
         read: None,
         revision: state.revisions(row.id).last().map(|row| revision(row, None)),
         run: job::current_run(state, row),
         next_run_at_ms: state.next_run_ms(row),
+        version_offset: state.version_at(0).0,
     }
 }
 
@@ -40,7 +41,7 @@ pub fn revision(row: &Revision, spec: Option<&ServiceSpec>) -> v1::Revision {
         finished_at_ms: row.finished_at_ms,
         error: row.error.clone().unwrap_or_default(),
         spec: spec.map(v1::ServiceSpec::from),
-        version: row.version,
+        version: row.version.0,
         waits_after_canary: row.state == UpdateState::Paused && row.has_passed_canary && row.error.is_none(),
     }
 }
@@ -72,11 +73,11 @@ pub fn task(row: &Task, service: &str, node: &str) -> v1::Task {
         container_id: row.container_id.clone().unwrap_or_default(),
         cause: row.cause.wire_name().into(),
         not_before_ms: row.not_before_ms,
-        fencing_token: row.fencing_token,
-        version: row.version,
+        fencing_token: row.fencing_token.0,
+        version: row.version.0,
         waits_for: String::new(),
         misplaced: false,
-        spec_version: row.spec_version,
+        spec_version: row.spec_version.0,
         run: row.run,
         image: String::new(),
     }
@@ -96,7 +97,7 @@ pub fn node(row: &Node, tasks: u32, reserved: Resources) -> v1::Node {
         reserved: Some(reserved.into()),
         registered_at_ms: row.registered_at_ms,
         state_since_ms: row.state_since_ms,
-        version: row.version,
+        version: row.version.0,
         drain_until_ms: row.drain_until_ms,
     }
 }
@@ -112,9 +113,9 @@ pub fn assignment(row: &Task, service: &str, desired: Desired) -> v1::Assignment
         slot: row.slot,
         attempt: row.attempt,
         desired: desired.wire_name().into(),
-        fencing_token: row.fencing_token,
+        fencing_token: row.fencing_token.0,
         spec: None,
-        spec_version: row.spec_version,
+        spec_version: row.spec_version.0,
     }
 }
 
@@ -130,6 +131,8 @@ pub fn assigned_spec(spec: &ServiceSpec) -> v1::ServiceSpec {
 mod tests {
     use goat_core::model::{Cause, Mode, NodeId, ServiceId, TaskId, TaskState};
 
+    use goat_core::model::Version;
+
     use super::*;
 
     fn pending() -> Task {
@@ -137,7 +140,7 @@ mod tests {
             id: TaskId::from_bits(1),
             service: ServiceId::from_bits(2),
             slot: 3,
-            spec_version: 4,
+            spec_version: Version(4),
             run: 0,
             node: None,
             desired: Desired::Running,
@@ -157,11 +160,11 @@ mod tests {
             container_id: None,
             reservations: Resources::ZERO,
             ports: vec![],
-            fencing_token: 8,
+            fencing_token: Version(8),
             stop_cause: None,
             fenced: false,
-            readopted_version: 0,
-            version: 9,
+            readopted_version: Version(0),
+            version: Version(9),
         }
     }
 

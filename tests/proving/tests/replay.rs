@@ -76,7 +76,7 @@ impl Recording {
         self.log.add_entry("m1", EntryId { term: 1, index: at.index }, Some(codec::encode(&command)));
         let response = match outcome {
             Outcome::Done(Answer::Service { id, version }) => {
-                Response::Done { id: id.to_string(), version, index: at.index }
+                Response::Done { id: id.to_string(), version: version.0, index: at.index }
             }
             Outcome::Refused(refusal) => Response::Refused {
                 code: tonic::Code::AlreadyExists,

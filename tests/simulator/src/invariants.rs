@@ -123,8 +123,8 @@ fn check_change(world: &mut World, change: &TaskChange) -> Option<String> {
     let task = world.checker.committed_state.task(id)?;
     let is_assigned = to == TaskState::Assigned && before.is_none_or(|(state, _)| state != TaskState::Assigned);
     if is_assigned {
-        let last = world.checker.fencing_tokens.insert((task.service, task.slot), task.fencing_token).unwrap_or(0);
-        if task.fencing_token <= last {
+        let last = world.checker.fencing_tokens.insert((task.service, task.slot), task.fencing_token.0).unwrap_or(0);
+        if task.fencing_token.0 <= last {
             return Some(format!("task {id} got fencing token {}, but an earlier one was {last}", task.fencing_token));
         }
     }

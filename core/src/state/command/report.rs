@@ -4,7 +4,7 @@ use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{ServiceId, TaskId, TaskState};
+use crate::model::{ServiceId, TaskId, TaskState, Version};
 
 /// Maximum length of a report's error text. The dispatcher truncates longer ones; `apply` rejects them.
 pub const MAX_REPORT_ERROR_BYTES: usize = 4_096;
@@ -84,6 +84,6 @@ pub struct TaskOrigin {
     pub service: ServiceId,
     pub slot: u32,
     pub attempt: u32,
-    pub spec_version: u64,
-    pub fencing_token: u64,
+    pub spec_version: Version,
+    pub fencing_token: Version,
 }

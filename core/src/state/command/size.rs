@@ -67,10 +67,15 @@ mod tests {
     use super::*;
     use crate::codec;
     use crate::model::TaskId;
+    use crate::model::Version;
     use crate::state::command::{Action, Command, Step};
 
     fn explain(number: u64, bytes: usize) -> Step {
-        Step::SetPendingReason { task: TaskId::from_bits(number), seen_version: u64::MAX, error: "x".repeat(bytes) }
+        Step::SetPendingReason {
+            task: TaskId::from_bits(number),
+            seen_version: Version(u64::MAX),
+            error: "x".repeat(bytes),
+        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! One sample of each answer and refusal.
 
-use goat_core::model::{ClusterId, NodeState};
+use goat_core::model::{ClusterId, NodeState, Version};
 use goat_core::state::command::{Answer, Refusal, ReportCounts};
 
 use super::samples::{NODE, SERVICE, text};
@@ -9,9 +9,9 @@ pub fn answers() -> Vec<Answer> {
     vec![
         Answer::Nothing,
         Answer::Cluster { id: ClusterId::from_bits(1) },
-        Answer::Service { id: SERVICE, version: 1 },
-        Answer::Node { id: NODE, version: 1 },
-        Answer::Manager { id: 1, version: 1 },
+        Answer::Service { id: SERVICE, version: Version(1) },
+        Answer::Node { id: NODE, version: Version(1) },
+        Answer::Manager { id: 1, version: Version(1) },
         Answer::Counted { applied: 1, stale: 2 },
         Answer::Reported(ReportCounts { applied: 1, stale: 2, unknown: 3, wrong_node: 4, backwards: 5, malformed: 6 }),
     ]
@@ -34,7 +34,7 @@ pub fn refusals() -> Vec<Refusal> {
         Refusal::ManagerAddressTaken { address: text("h:1"), name: name() },
         Refusal::ManagerRemoved { name: name() },
         Refusal::LastManager { name: name() },
-        Refusal::Stale { seen: 1, found: 2 },
+        Refusal::Stale { seen: Version(1), found: Version(2) },
         Refusal::Invalid { field: text("name"), problem: text("wrong") },
         Refusal::Impossible { what: text("no") },
     ]

@@ -7,7 +7,7 @@ use goat_core::model::{
     Authority, Availability, Cause, ChangeNote, ClusterId, Constraint, ContainerOptions, Desired, Device, Driver,
     FailureAction, HealthCheck, HealthProbe, ImageInfo, Inventory, JoinRole, JoinSecrets, ManagerRole, Mode, Mount,
     NodeId, NodeState, OnDisconnect, Placement, Port, Protocol, PullPolicy, RequestId, Resources, RestartCondition,
-    RestartPolicy, Secret, ServiceId, ServiceSpec, Strategy, TaskId, TaskState, Tmpfs, Ulimit, UpdatePolicy,
+    RestartPolicy, Secret, ServiceId, ServiceSpec, Strategy, TaskId, TaskState, Tmpfs, Ulimit, UpdatePolicy, Version,
     VolumeOptions,
 };
 use goat_core::orchestrator::Policy;
@@ -126,7 +126,7 @@ fn register(node: NodeId, name: &str) -> Action {
     Action::RegisterNode { node, name, address, labels, inventory: inventory(), running: vec![TASK] }
 }
 
-pub fn new_task(seen_version: u64) -> NewTask {
+pub fn new_task(seen_version: Version) -> NewTask {
     NewTask {
         id: TASK,
         service: SERVICE,
@@ -155,7 +155,8 @@ fn report() -> TaskReport {
 }
 
 fn known(task: TaskId) -> KnownTask {
-    let origin = TaskOrigin { service: SERVICE, slot: 2, attempt: 1, spec_version: 2, fencing_token: 3 };
+    let origin =
+        TaskOrigin { service: SERVICE, slot: 2, attempt: 1, spec_version: Version(2), fencing_token: Version(3) };
     KnownTask { task, origin: Some(origin), state: TaskState::Running, container_id: Some(text("c2")), at_ms: 9 }
 }
 
@@ -165,12 +166,12 @@ pub fn note() -> ChangeNote {
 
 fn steps() -> Vec<Step> {
     vec![
-        Step::CreateTask(new_task(1)),
-        Step::Assign { task: TASK, seen_version: 1, node: NODE },
-        Step::SetPendingReason { task: TASK, seen_version: 1, error: text("no node fits") },
-        Step::SetDesired { task: TASK, seen_version: 1, desired: Desired::Stopped, cause: Cause::Drain },
-        Step::DeleteTask { task: TASK, seen_version: 1 },
-        Step::DeleteService { service: SERVICE, seen_version: 1 },
+        Step::CreateTask(new_task(Version(1))),
+        Step::Assign { task: TASK, seen_version: Version(1), node: NODE },
+        Step::SetPendingReason { task: TASK, seen_version: Version(1), error: text("no node fits") },
+        Step::SetDesired { task: TASK, seen_version: Version(1), desired: Desired::Stopped, cause: Cause::Drain },
+        Step::DeleteTask { task: TASK, seen_version: Version(1) },
+        Step::DeleteService { service: SERVICE, seen_version: Version(1) },
         Step::CompleteUpdate { service: SERVICE, revision: 2 },
         Step::FailUpdate { service: SERVICE, revision: 2, error: text("exit") },
     ]
@@ -181,12 +182,12 @@ pub fn actions() -> Vec<Action> {
     vec![
         Action::InitCluster { id: ClusterId::from_bits(1) },
         Action::create_service(SERVICE, spec("a:1")),
-        Action::update_service(SERVICE, Some(1), spec("a:2")),
+        Action::update_service(SERVICE, Some(Version(1)), spec("a:2")),
         Action::RollBackService { id: SERVICE, to: Some(2), note: note() },
         Action::SetUpdatePaused { id: SERVICE, paused: true },
         Action::ScaleService { id: SERVICE, replicas: 3 },
         Action::RemoveService { id: SERVICE },
-        Action::restore_services(vec![ServiceChange { id: SERVICE, seen_version: 1, spec: None }]),
+        Action::restore_services(vec![ServiceChange { id: SERVICE, seen_version: Version(1), spec: None }]),
         Action::SetAvailability { node: NODE, availability: Availability::Drain },
         Action::DrainNode { node: NODE, within_ms: 5 },
         Action::SetNodeLabels { node: NODE, set: map("operator/a", "b"), remove: vec![text("operator/c")] },
@@ -206,12 +207,12 @@ pub fn actions() -> Vec<Action> {
         Action::UpdateInventory { node: NODE, inventory: Inventory::default() },
         Action::ReportTasks { node: NODE, reports: vec![report()] },
         Action::InitSecurity { authority: authority("first"), secrets: secrets() },
-        Action::AdvanceRotation { seen_version: 1 },
-        Action::SetNodeState { node: NODE, seen_version: 1, state: NodeState::Disconnected },
+        Action::AdvanceRotation { seen_version: Version(1) },
+        Action::SetNodeState { node: NODE, seen_version: Version(1), state: NodeState::Disconnected },
         Action::Freeze { duration_ms: 60_000 },
         Action::StopFreeze,
-        Action::EndFreeze { seen_version: 1 },
-        Action::FinishRestore { seen_version: 1 },
+        Action::EndFreeze { seen_version: Version(1) },
+        Action::FinishRestore { seen_version: Version(1) },
         Action::SetFormat { format: 2 },
         Action::Plan { steps: steps() },
     ]
@@ -219,10 +220,12 @@ pub fn actions() -> Vec<Action> {
 
 /// Commands with fields that are left out while they have their default.
 pub fn optional_actions() -> Vec<Action> {
-    let changes = vec![ServiceChange { id: SERVICE, seen_version: 1, spec: None }];
+    let changes = vec![ServiceChange { id: SERVICE, seen_version: Version(1), spec: None }];
     vec![
         Action::RestoreServices { changes, note: note() },
-        Action::Plan { steps: vec![Step::CreateTask(NewTask { spec_version: Some(2), ..new_task(1) })] },
+        Action::Plan {
+            steps: vec![Step::CreateTask(NewTask { spec_version: Some(Version(2)), ..new_task(Version(1)) })],
+        },
     ]
 }
 

@@ -2,7 +2,7 @@
 
 use goat_core::model::{
     Availability, Cause, ClusterId, Desired, NodeId, NodeState, OnDisconnect, RequestId, RestartCondition, ServiceId,
-    ServiceSpec, TaskId, TaskState,
+    ServiceSpec, TaskId, TaskState, Version,
 };
 use goat_core::scheduler::mix;
 use goat_core::state::command::{Action, Command, NewTask, Step, TaskReport};
@@ -100,7 +100,7 @@ fn service_action(leader: &Leader, number: u64, what: u8, variant: u8) -> Action
         3 | 4 => {
             let name = leader.state.service(id).map(|service| service.spec.name.clone());
             let spec = Box::new(ServiceSpec { name: name.unwrap_or_default(), ..*boxed() });
-            Action::update_service(id, (what > 200).then_some(u64::from(variant)), spec)
+            Action::update_service(id, (what > 200).then_some(Version(u64::from(variant))), spec)
         }
         5 => Action::ScaleService { id, replicas: if variant == 255 { u32::MAX } else { u32::from(variant % 6) } },
         6 => Action::RemoveService { id },
@@ -130,8 +130,12 @@ fn node_action(leader: &Leader, number: u64, what: u8, variant: u8) -> Action {
         },
         3 => Action::UpdateInventory { node, inventory: inventory() },
         4 | 5 => {
-            let version = leader.state.node(node).map_or(0, |node| node.version);
-            Action::SetNodeState { node, seen_version: if what > 200 { u64::from(variant) } else { version }, state }
+            let version = leader.state.node(node).map_or(0, |node| node.version.0);
+            Action::SetNodeState {
+                node,
+                seen_version: if what > 200 { Version(u64::from(variant)) } else { Version(version) },
+                state,
+            }
         }
         6 => Action::RemoveNode { node },
         _ => {
@@ -194,18 +198,22 @@ fn some_step(leader: &Leader, what: u8, pick: u8, node: u64, sees: Sees, variant
         Sees::Now => now.unwrap_or(0),
         Sees::Version(version) => version,
     };
-    let (node, seen_version) = (NodeId::from_bits(node), version(task.map(|task| task.version)));
+    let (node, seen_version) = (NodeId::from_bits(node), version(task.map(|task| task.version.0)));
     let service = task.map_or(ServiceId::from_bits(u64::from(pick % 5)), |task| task.service);
-    let service_version = version(leader.state.service(service).map(|service| service.version));
+    let service_version = version(leader.state.service(service).map(|service| service.version.0));
     match what % 6 {
-        0 => Step::Assign { task: id, seen_version, node },
-        1 => Step::SetPendingReason { task: id, seen_version, error: format!("because {variant}") },
+        0 => Step::Assign { task: id, seen_version: Version(seen_version), node },
+        1 => Step::SetPendingReason {
+            task: id,
+            seen_version: Version(seen_version),
+            error: format!("because {variant}"),
+        },
         2 => {
             let desired = [Desired::Running, Desired::Stopped, Desired::Removed][usize::from(variant % 3)];
-            Step::SetDesired { task: id, seen_version, desired, cause: Cause::Health }
+            Step::SetDesired { task: id, seen_version: Version(seen_version), desired, cause: Cause::Health }
         }
-        3 => Step::DeleteTask { task: id, seen_version },
-        4 => Step::DeleteService { service, seen_version: service_version },
+        3 => Step::DeleteTask { task: id, seen_version: Version(seen_version) },
+        4 => Step::DeleteService { service, seen_version: Version(service_version) },
         _ => {
             let slot = u32::from(variant % 7);
             let previous = leader.state.slot(service, slot).last().copied();
@@ -214,7 +222,7 @@ fn some_step(leader: &Leader, what: u8, pick: u8, node: u64, sees: Sees, variant
             Step::CreateTask(NewTask {
                 id: TaskId::from_bits(mix(u64::from(what) << 16 | u64::from(variant) << 8 | u64::from(pick))),
                 service,
-                seen_version: service_version,
+                seen_version: Version(service_version),
                 slot,
                 previous: if variant > 240 { Some(id) } else { previous },
                 attempt: if variant % 16 == 5 { u32::MAX } else { attempt },

@@ -74,6 +74,15 @@ fn only_tasks_started_by_the_change_must_run_for_the_monitor_time() {
 }
 
 #[test]
+fn failures_from_before_a_recovery_do_not_count_against_a_change() {
+    let recovered = v1::Service { version_offset: 1_000, ..service(1, "always") };
+    let attempts =
+        [(1, "failed"), (2, "failed"), (3, "failed"), (4, "pending")].map(|(nth, state)| task(1, nth, state));
+    assert!(poll_unchanged(&recovered, &attempts).is_none());
+    assert!(matches!(poll_unchanged(&service(1, "always"), &attempts), Some((_, PollResult::Failed(_)))));
+}
+
+#[test]
 fn without_a_monitor_time_running_tasks_are_sufficient() {
     let mut tracker = tracker(ChangeKind::Create);
     tracker.change.monitor = Duration::ZERO;

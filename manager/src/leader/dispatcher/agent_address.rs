@@ -82,6 +82,8 @@ pub(super) fn check_agent_address(active: &LeaderSessions, hello: &mut Hello) {
 mod tests {
     use goat_core::model::{Inventory, NodeId, NodeState};
 
+    use goat_core::model::Version;
+
     use super::*;
 
     fn node(agent_address: &str, allowed: &str) -> Node {
@@ -96,9 +98,9 @@ mod tests {
             inventory: Inventory { agent_address: agent_address.into(), ..Inventory::default() },
             registered_at_ms: 0,
             state_since_ms: 0,
-            reconciled_version: 0,
+            reconciled_version: Version(0),
             number: 0,
-            version: 1,
+            version: Version(1),
         }
     }
 

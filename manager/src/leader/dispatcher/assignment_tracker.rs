@@ -169,8 +169,8 @@ fn with_spec(item: Item) -> v1::Assignment {
 fn items(tasks: Vec<NodeTask<'_>>, trace_links: &TraceLinks) -> Vec<Item> {
     let item = |NodeTask { task, service, spec, desired }| {
         let mut assignment = convert::assignment(task, &service.spec.name, desired);
-        if let Some(index) = trace_links::causing_index(task, service) {
-            assignment.traceparent = trace_links.assignment_header(index, &assignment.task_id).unwrap_or_default();
+        if let Some(version) = trace_links::causing_version(task, service) {
+            assignment.traceparent = trace_links.assignment_header(version, &assignment.task_id).unwrap_or_default();
         }
         Item { assignment, spec: spec.clone() }
     };

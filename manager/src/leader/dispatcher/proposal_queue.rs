@@ -104,10 +104,12 @@ mod tests {
     use goat_core::model::NodeId;
     use goat_core::model::NodeState;
 
+    use goat_core::model::Version;
+
     use super::*;
 
     fn proposal(seen_version: u64, state: NodeState) -> Proposal {
-        Proposal { seen_version, state, previous_state: NodeState::Ready }
+        Proposal { seen_version: Version(seen_version), state, previous_state: NodeState::Ready }
     }
 
     #[tokio::test]

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::IpAddr;
 
-use goat_core::model::{ClusterId, Inventory, NodeId, TaskId, TaskState};
+use goat_core::model::{ClusterId, Inventory, NodeId, TaskId, TaskState, Version};
 use goat_core::state::command::{Action, KnownTask, Refusal, TaskOrigin, TaskReport};
 use goat_proto::{convert, v1};
 use goat_tls::{Caller, Role};
@@ -49,7 +49,13 @@ pub(super) struct Hello {
 fn origin(wire: &v1::TaskOrigin) -> Result<(TaskId, TaskOrigin), Status> {
     let service = convert::parse("service_id", &wire.service_id)?;
     let v1::TaskOrigin { slot, attempt, spec_version, fencing_token, .. } = *wire;
-    let origin = TaskOrigin { service, slot, attempt, spec_version, fencing_token };
+    let origin = TaskOrigin {
+        service,
+        slot,
+        attempt,
+        spec_version: Version(spec_version),
+        fencing_token: Version(fencing_token),
+    };
     Ok((convert::parse("task_id", &wire.task_id)?, origin))
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use goat_core::check::check_state;
 use goat_core::model::{
     Authority, Availability, Cause, ClusterId, Desired, ManagerRole, NodeId, NodeState, OnDisconnect, RequestId,
-    Resources, Secret, ServiceId, ServiceSpec, TaskId, TaskState,
+    Resources, Secret, ServiceId, ServiceSpec, TaskId, TaskState, Version,
 };
 use goat_core::orchestrator::{Planner, Policy};
 use goat_core::state::command::{Action, Command, NewTask, Step};
@@ -78,7 +78,7 @@ fn service(a: u8, b: u8) -> ServiceSpec {
 fn action(state: &State, [kind, target, a, b]: [u8; 4]) -> Option<Action> {
     let node = NodeId::from_bits(u64::from(target % 4) + 1);
     let id = pick(state.services().map(|service| service.id), target);
-    let seen_version = |state: &State| state.node(node).map_or(u64::from(b), |row| row.version);
+    let seen_version = |state: &State| state.node(node).map_or(u64::from(b), |row| row.version.0);
     Some(match kind % 16 {
         0 => register(state, node, a, b),
         1 => Action::create_service(ServiceId::from_bits(u64::from(target)), service(a, b)),
@@ -97,7 +97,7 @@ fn action(state: &State, [kind, target, a, b]: [u8; 4]) -> Option<Action> {
         }
         8 => {
             let state_to = [NodeState::Ready, NodeState::Disconnected, NodeState::Down][usize::from(a) % 3];
-            Action::SetNodeState { node, seen_version: seen_version(state), state: state_to }
+            Action::SetNodeState { node, seen_version: Version(seen_version(state)), state: state_to }
         }
         9 | 10 => {
             let mut planner = Planner::new(state, Policy::default());
@@ -133,7 +133,7 @@ fn security(state: &State, target: u8, b: u8) -> Action {
     match target % 3 {
         0 => Action::InitSecurity { authority, secrets: secrets() },
         1 => Action::AnnounceAuthority { authority },
-        _ => Action::AdvanceRotation { seen_version: state.security().map_or(0, |security| security.version) },
+        _ => Action::AdvanceRotation { seen_version: state.security().map_or(Version(0), |security| security.version) },
     }
 }
 
@@ -141,7 +141,7 @@ fn cluster(state: &State, target: u8, a: u8, b: u8) -> Action {
     match target % 6 {
         0 => Action::InitCluster { id: ClusterId::from_bits(u64::from(a)) },
         1 => Action::Freeze { duration_ms: u64::from(a) * u64::from(b) },
-        2 => Action::EndFreeze { seen_version: state.freeze().map_or(0, |freeze| freeze.version) },
+        2 => Action::EndFreeze { seen_version: state.freeze().map_or(Version(0), |freeze| freeze.version) },
         3 => Action::SetFormat { format: goat_core::codec::FORMAT },
         4 => Action::StopFreeze,
         _ => Action::Recover { survivor: u64::from(a % 4), address: None, skip_versions: u64::from(b) },
@@ -162,7 +162,7 @@ fn steps(state: &State, target: u8, a: u8, b: u8) -> Vec<Step> {
         _ => Step::CreateTask(NewTask {
             id: TaskId::from_bits(u64::from(b)),
             service: task.service,
-            seen_version: state.service(task.service).map_or(0, |service| service.version),
+            seen_version: state.service(task.service).map_or(Version(0), |service| service.version),
             slot: task.slot + u32::from(b % 2),
             previous: Some(id),
             attempt: task.attempt.saturating_add(1),

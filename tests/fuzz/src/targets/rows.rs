@@ -1,10 +1,9 @@
 //! Encoded commands, outcomes and rows, and saved snapshots.
 
-use goat_core::archive;
-use goat_core::codec;
-use goat_core::model::{NodeId, TaskId};
+use goat_core::model::{NodeId, TaskId, Version};
 use goat_core::state::command::{Answer, Command, Outcome, Refusal};
 use goat_core::state::{LogPosition, State};
+use goat_core::{archive, codec};
 
 use super::samples;
 
@@ -38,9 +37,9 @@ pub(super) fn sample_state() -> State {
 }
 
 pub(super) fn outcomes() -> Vec<Vec<u8>> {
-    let stale = Outcome::Refused(Refusal::Stale { seen: 1, found: 2 });
+    let stale = Outcome::Refused(Refusal::Stale { seen: Version(1), found: Version(2) });
     let invalid = Refusal::Invalid { field: "name".into(), problem: "must not be empty".into() };
-    let done = Outcome::Done(Answer::Node { id: NodeId::from_bits(1), version: 3 });
+    let done = Outcome::Done(Answer::Node { id: NodeId::from_bits(1), version: Version(3) });
     [done, stale, Outcome::Refused(invalid)].iter().map(codec::encode).collect()
 }
 

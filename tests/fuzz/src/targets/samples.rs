@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use goat_core::model::{
     Authority, Availability, Cause, ClusterId, Constraint, Desired, Driver, HealthCheck, HealthProbe, Inventory,
     JoinRole, JoinSecrets, ManagerRole, Mode, Mount, NodeId, NodeState, OnDisconnect, Port, Protocol, RequestId,
-    Resources, RestartCondition, Secret, ServiceId, ServiceSpec, TaskId, TaskState,
+    Resources, RestartCondition, Secret, ServiceId, ServiceSpec, TaskId, TaskState, Version,
 };
 use goat_core::state::command::{Action, Command, NewTask, Step, TaskReport};
 
@@ -66,7 +66,7 @@ fn new_task() -> NewTask {
     NewTask {
         id: TaskId::from_bits(1),
         service: ServiceId::from_bits(1),
-        seen_version: 3,
+        seen_version: Version(3),
         slot: 1,
         previous: None,
         attempt: 1,
@@ -82,11 +82,15 @@ fn steps() -> Vec<Step> {
     let (task, seen_version) = (TaskId::from_bits(1), 4);
     vec![
         Step::CreateTask(new_task()),
-        Step::Assign { task, seen_version, node: NodeId::from_bits(1) },
-        Step::SetPendingReason { task, seen_version, error: "no node fits: there is no node".into() },
-        Step::SetDesired { task, seen_version, desired: Desired::Stopped, cause: Cause::Drain },
-        Step::DeleteTask { task, seen_version },
-        Step::DeleteService { service: ServiceId::from_bits(1), seen_version },
+        Step::Assign { task, seen_version: Version(seen_version), node: NodeId::from_bits(1) },
+        Step::SetPendingReason {
+            task,
+            seen_version: Version(seen_version),
+            error: "no node fits: there is no node".into(),
+        },
+        Step::SetDesired { task, seen_version: Version(seen_version), desired: Desired::Stopped, cause: Cause::Drain },
+        Step::DeleteTask { task, seen_version: Version(seen_version) },
+        Step::DeleteService { service: ServiceId::from_bits(1), seen_version: Version(seen_version) },
     ]
 }
 
@@ -109,10 +113,10 @@ pub(super) fn actions() -> Vec<Action> {
         Action::create_service(service, spec()),
         Action::Plan { steps: steps() },
         Action::ReportTasks { node, reports: vec![report(1, TaskState::Running), report(1, TaskState::Failed)] },
-        Action::update_service(service, Some(4), spec()),
+        Action::update_service(service, Some(Version(4)), spec()),
         Action::ScaleService { id: service, replicas: 2 },
         Action::SetAvailability { node, availability: Availability::Drain },
-        Action::SetNodeState { node, seen_version: 3, state: NodeState::Down },
+        Action::SetNodeState { node, seen_version: Version(3), state: NodeState::Down },
         Action::UpdateInventory { node, inventory: inventory() },
         Action::RemoveNode { node },
         Action::AddManager { name: "m1".into(), address: "10.0.0.2:7700".into() },
@@ -120,10 +124,10 @@ pub(super) fn actions() -> Vec<Action> {
         Action::Recover { survivor: 1, address: None, skip_versions: 1_000 },
         Action::RotateJoinSecret { role: JoinRole::Worker, secret: secret() },
         Action::AnnounceAuthority { authority: authority() },
-        Action::AdvanceRotation { seen_version: 5 },
+        Action::AdvanceRotation { seen_version: Version(5) },
         Action::Freeze { duration_ms: 60_000 },
         Action::StopFreeze,
-        Action::EndFreeze { seen_version: 6 },
+        Action::EndFreeze { seen_version: Version(6) },
         Action::SetFormat { format: 1 },
         Action::RemoveService { id: service },
     ]

@@ -196,7 +196,7 @@ impl<'a> Replay<'a> {
                 (
                     Response::Done { id, version, .. },
                     Some(Outcome::Done(Answer::Service { id: expected, version: at })),
-                ) => *id == expected.to_string() && version == at,
+                ) => *id == expected.to_string() && *version == at.0,
                 (Response::Refused { position: RefusalPosition::Entry(_), .. }, Some(Outcome::Refused(_))) => true,
                 // The request was refused before it was in the log, or never was in the log.
                 (Response::Refused { position: RefusalPosition::State(index), .. }, _) => {
@@ -248,7 +248,7 @@ fn check_response(attempt: &Attempt, entry: Option<(&Command, &Outcome)>) -> Res
     }
     let matches = match (&attempt.response, outcome) {
         (Response::Done { id, version, .. }, Outcome::Done(Answer::Service { id: expected, version: at })) => {
-            *id == expected.to_string() && version == at
+            *id == expected.to_string() && *version == at.0
         }
         (Response::Refused { text, .. }, Outcome::Refused(refusal)) => *text == refusal.to_string(),
         _ => false,
