@@ -2,7 +2,7 @@
 //!
 //! openraft protects a leader by a lease of fixed length, during which nobody starts an election or gets a vote.
 //! [`LeaderContact`] knows better when a leader is lost. [`end_lease`] therefore ends openraft's lease before an election
-//! and before a vote, as openraft itself does for a leadership transfer, and [`Group::refuse_vote`] protects a leader that
+//! and before a vote, as openraft itself does for a leadership transfer, and [`refuse_vote`] protects a leader that
 //! is alive.
 
 use std::time::Duration;
