@@ -86,10 +86,13 @@ fn effect_on(service: &StackService, now: Option<&CurrentService>) -> (Effect, S
     if !service.has_replicas && spec.mode != Mode::Global && now.spec.mode != Mode::Global {
         spec.mode = now.spec.mode;
     }
+    // A default that is only stored now is not a change to report.
+    let before = ServiceSpec { on_disconnect: spec.on_disconnect.and(now.spec.on_disconnect), ..now.spec.clone() };
+    let changes = describe_changes(&before, &spec);
     spec.resolve_defaults(Some(&now.spec));
     match spec == now.spec {
         true => (Effect::Unchanged, spec),
-        false => (Effect::Updated(describe_changes(&now.spec, &spec)), spec),
+        false => (Effect::Updated(changes), spec),
     }
 }
 
