@@ -1,5 +1,6 @@
 //! Tests of the settings of containers, compared with those that Docker's own client makes, and of private registries.
 
+use std::os::unix::fs::DirBuilderExt;
 use std::process::Command;
 use std::sync::Arc;
 
@@ -218,7 +219,7 @@ async fn a_task_reads_its_secret_from_memory() {
     let request = StartRequest { node_id: node, ..request(spec) };
     // The agent writes the file before it creates the container.
     let dir = files::dir_of(node, request.meta.task);
-    std::fs::create_dir_all(&dir).expect("memory is writable");
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir).expect("memory is writable");
     std::fs::write(dir.join("0"), "swordfish").expect("memory is writable");
     let created = runtime.create(&request).await.expect("created");
     let CreateOutcome::Created { handle } = created else { panic!("{created:?}") };
