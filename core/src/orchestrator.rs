@@ -22,6 +22,7 @@ mod queue;
 mod restart;
 mod selection;
 mod slots;
+pub mod status;
 mod update;
 
 use std::collections::{BTreeMap, HashSet};

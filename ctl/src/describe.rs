@@ -21,7 +21,7 @@ pub fn since_ms(task: &Task) -> u64 {
 
 /// When a pending task that is waiting after a failure will be started.
 pub fn due_ms(task: &Task) -> Option<u64> {
-    Some(task.not_before_ms).filter(|at_ms| *at_ms > 0 && task.state == "pending")
+    Some(task.not_before_ms).filter(|at_ms| *at_ms > 0 && task.state() == Some(TaskState::Pending))
 }
 
 /// The task's name: SERVICE.SLOT.
@@ -40,7 +40,7 @@ pub fn problem(task: &Task) -> String {
         (reason, "") => reason.to_owned(),
         (reason, error) => format!("{reason}: {error}"),
     };
-    match task.exit_code.filter(|code| *code != 0 && task.state != "stopped") {
+    match task.exit_code.filter(|code| *code != 0 && task.state() != Some(TaskState::Stopped)) {
         None => text,
         Some(code) if text.is_empty() => format!("exit code {code}"),
         Some(code) => format!("{text} (exit code {code})"),

@@ -3,7 +3,6 @@
 //! The state is polled. Events only trigger the next poll, so a lost event or a change of leader costs at most a
 //! second. A [`WaitCondition`] defines what to wait for.
 
-mod completion;
 mod convergence;
 mod display;
 mod drain;
@@ -24,11 +23,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::client::Client;
 use crate::exit::{Exit, Failure, print_stderr};
 
-pub use completion::CompletionWait;
 pub use display::ProgressDisplay;
 pub use drain::DrainWait;
 pub use removal::RemovalWait;
-pub use service::ConvergenceWait;
+pub use service::{CompletionWait, ConvergenceWait};
 
 /// Minimum time between two polls. It is also at least this multiple of the duration of a poll, so that a large service
 /// is not listed continuously.

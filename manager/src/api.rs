@@ -194,6 +194,10 @@ impl ControlService for Control {
         services::get(self, request.into_inner()).await.map(Response::new)
     }
 
+    async fn get_service_status(&self, request: Request<v1::GetServiceStatusRequest>) -> Reply<v1::ServiceStatus> {
+        services::status(self, request.into_inner()).await.map(Response::new)
+    }
+
     async fn list_tasks(&self, request: Request<v1::ListTasksRequest>) -> Reply<v1::ListTasksReply> {
         tasks::list(self, request.into_inner()).await.map(Response::new)
     }

@@ -247,8 +247,7 @@ fn small_runtime() -> std::io::Result<tokio::runtime::Runtime> {
 }
 
 fn read_config(file: Option<PathBuf>, options: Options) -> Result<Config, crate::config::Error> {
-    let file = file.map(|path| Options::read(&path)).transpose()?.unwrap_or_default();
-    options.or(file).into_config()
+    goat_system::config_file::layer(options, file.as_deref())?.into_config()
 }
 
 fn run(config: Config) -> anyhow::Result<()> {

@@ -1,10 +1,11 @@
 //! Options from a TOML file, the environment and flags; a later source overrides an earlier one.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use conflate::Merge;
 use goat_core::lease::LeasePolicy;
 use goat_system::config_file;
 use serde::Deserialize;
@@ -26,7 +27,8 @@ pub enum Error {
 }
 
 /// Each option may come from the file, the environment (`GOAT_MANAGER_` and the key in capitals) or a flag.
-#[derive(Debug, Clone, Default, Args, Deserialize)]
+#[derive(Debug, Clone, Default, Args, Deserialize, Merge)]
+#[merge(strategy = conflate::option::overwrite_none)]
 #[serde(default, deny_unknown_fields)]
 pub struct Options {
     /// Address to listen on, for clients, workers and managers [default: 127.0.0.1:7700]
@@ -40,6 +42,7 @@ pub struct Options {
     pub data_dir: Option<PathBuf>,
     /// The cluster was created without encryption and certificates; only on this machine's loopback
     #[arg(long, env = "GOAT_MANAGER_PLAINTEXT")]
+    #[merge(strategy = conflate::bool::overwrite_false)]
     pub plaintext: bool,
     /// Local address of outgoing connections to other managers
     #[arg(long, env = "GOAT_MANAGER_BIND_SOURCE", value_name = "IP")]
@@ -108,36 +111,6 @@ pub struct Config {
 }
 
 impl Options {
-    /// Reads a config file. Unknown keys are errors.
-    pub fn read(path: &Path) -> Result<Self, Error> {
-        Ok(config_file::read(path)?)
-    }
-
-    /// These options, with the missing ones taken from `file`.
-    #[must_use]
-    pub fn or(self, file: Self) -> Self {
-        Self {
-            listen: self.listen.or(file.listen),
-            http_listen: self.http_listen.or(file.http_listen),
-            data_dir: self.data_dir.or(file.data_dir),
-            plaintext: self.plaintext || file.plaintext,
-            bind_source: self.bind_source.or(file.bind_source),
-            heartbeat_interval_ms: self.heartbeat_interval_ms.or(file.heartbeat_interval_ms),
-            election_timeout_min_ms: self.election_timeout_min_ms.or(file.election_timeout_min_ms),
-            election_timeout_max_ms: self.election_timeout_max_ms.or(file.election_timeout_max_ms),
-            worker_heartbeat_ms: self.worker_heartbeat_ms.or(file.worker_heartbeat_ms),
-            lease_ttl_ms: self.lease_ttl_ms.or(file.lease_ttl_ms),
-            snapshot_entries: self.snapshot_entries.or(file.snapshot_entries),
-            snapshot_mib: self.snapshot_mib.or(file.snapshot_mib),
-            backup_dir: self.backup_dir.or(file.backup_dir),
-            backup_every: self.backup_every.or(file.backup_every),
-            backup_keep: self.backup_keep.or(file.backup_keep),
-            log_level: self.log_level.or(file.log_level),
-            log_format: self.log_format.or(file.log_format),
-            otlp_endpoint: self.otlp_endpoint.or(file.otlp_endpoint),
-        }
-    }
-
     /// Fills in defaults and validates everything that does not depend on the machine.
     pub fn into_config(self) -> Result<Config, Error> {
         let backup = backup(self.backup_dir, self.backup_every.as_deref(), self.backup_keep)?;

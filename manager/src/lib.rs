@@ -30,5 +30,6 @@ pub mod locks;
 pub mod observability;
 pub mod offline;
 pub mod raft;
+pub mod read_model;
 pub mod security;
 pub mod server;

@@ -2,11 +2,12 @@
 //! exported through that constant. This keeps the documentation and the exported metrics consistent.
 
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet, prometheus_text};
 use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
@@ -52,6 +53,12 @@ impl Metric {
 
     pub const fn histogram(name: &'static str, labels: &'static [&'static str], help: &'static str) -> Self {
         Self { name, kind: MetricKind::Histogram, labels, help }
+    }
+
+    /// Pairs the values with the names of the labels, in order.
+    pub fn label<const N: usize>(&self, values: [&'static str; N]) -> Labels<N> {
+        debug_assert_eq!(self.labels.len(), N, "{}", self.name);
+        std::array::from_fn(|at| (self.labels[at], values[at]))
     }
 
     /// Returns the name without the suffix `_total`, which the library appends to counters itself.
@@ -136,23 +143,9 @@ impl<'a> MetricWriter<'a> {
         Ok(())
     }
 
-    /// Writes a histogram without labels.
-    pub fn write_histogram(&mut self, metric: &'static Metric, histogram: &Histogram) -> fmt::Result {
-        histogram.encode(self.begin(metric)?)
-    }
-
-    /// Writes histograms with labels.
-    pub fn write_labeled_histograms<'h, const N: usize, L: AsRef<str>>(
-        &mut self,
-        metric: &'static Metric,
-        rows: impl IntoIterator<Item = ([L; N], &'h Histogram)>,
-    ) -> fmt::Result {
-        let mut encoder = self.begin(metric)?;
-        for (labels, histogram) in rows {
-            let labels = label_pairs(metric, &labels);
-            histogram.encode(encoder.encode_family(&labels)?)?;
-        }
-        Ok(())
+    /// Writes a histogram or a family.
+    pub fn encode(&mut self, metric: &'static Metric, values: &impl EncodeMetric) -> fmt::Result {
+        values.encode(self.begin(metric)?)
     }
 }
 
@@ -207,31 +200,14 @@ pub fn markdown_table(metrics: &[Metric]) -> String {
     text
 }
 
-/// Counters for a fixed set of label values.
-#[derive(Debug)]
-pub struct LabeledCounters<const N: usize> {
-    labels: [&'static str; N],
-    counts: [AtomicU64; N],
-}
+/// The names and values of a metric's labels.
+pub type Labels<const N: usize> = [(&'static str, &'static str); N];
 
-impl<const N: usize> LabeledCounters<N> {
-    pub const fn new(labels: [&'static str; N]) -> Self {
-        Self { labels, counts: [const { AtomicU64::new(0) }; N] }
-    }
-
-    /// Adds to the counter of a label value. Ignores unknown values.
-    pub fn add(&self, label: &str, count: usize) {
-        let at = self.labels.iter().position(|known| *known == label);
-        debug_assert!(at.is_some(), "unknown label value {label:?}, expected one of {:?}", self.labels);
-        if let Some(at) = at {
-            self.counts[at].fetch_add(count as u64, Ordering::Relaxed);
-        }
-    }
-
-    /// The rows for [`MetricWriter::write_labeled`].
-    pub fn rows(&self) -> impl Iterator<Item = ([&'static str; 1], u64)> {
-        self.labels.iter().zip(&self.counts).map(|(label, count)| ([*label], count.load(Ordering::Relaxed)))
-    }
+/// Returns the counters of a metric with one label. Each of the values is exported from the start, as 0.
+pub fn counters(metric: &Metric, values: &[&'static str]) -> Family<Labels<1>, Counter> {
+    let family: Family<_, Counter> = Family::default();
+    values.iter().for_each(|value| drop(family.get_or_create(&metric.label([value]))));
+    family
 }
 
 /// Creates a histogram for durations from 0.5 ms, as for a commit on a fast disk, to 10 s.
@@ -259,9 +235,9 @@ mod tests {
         fn write_metrics(&self, writer: &mut MetricWriter<'_>) -> fmt::Result {
             writer.write(&UP, true)?;
             writer.write_labeled(&SEEN, [(["a\"b", "x"], 2_u64), (["c", "y"], 1 << 60)])?;
-            let histogram = Histogram::new([1.0]);
-            histogram.observe(0.5);
-            writer.write_labeled_histograms(&TOOK, [(["x"], &histogram)])
+            let family: Family<_, Histogram> = Family::new_with_constructor(|| Histogram::new([1.0]));
+            family.get_or_create(&TOOK.label(["x"])).observe(0.5);
+            writer.encode(&TOOK, &family)
         }
     }
 

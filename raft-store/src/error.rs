@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::state_machine::RestoreError;
+use crate::types::RestoreError;
 
 /// An error of the store.
 #[derive(Debug, thiserror::Error)]

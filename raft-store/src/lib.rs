@@ -26,7 +26,6 @@ mod recovery;
 mod restore;
 mod rocks;
 mod snapshot;
-mod state_machine;
 mod types;
 
 use std::fs;
@@ -48,8 +47,8 @@ pub use offline::{LogSummary, Members, Meta, OfflineStore, RowsView, SnapshotSum
 pub use recovery::{SingleNodeRecovery, force_single_node};
 pub use restore::{StoreRestore, has_log, restore};
 pub use snapshot::{IncomingSnapshot, SnapshotBuilder, SnapshotFile, SnapshotReader};
-pub use state_machine::{RestoreError, RestoreResult, RowChanges, StateMachine};
 pub use types::{EntryId, Member, Payload, Reply, TypeConfig};
+pub use types::{RestoreError, RestoreResult, RowChanges, StateMachine};
 
 const DB_DIR: &str = "db";
 const SNAPSHOTS_DIR: &str = "snapshots";

@@ -25,8 +25,8 @@ use crate::engine::{Batch, Family};
 use crate::error::Error;
 use crate::identity::IdentityFile;
 use crate::snapshot::{SnapshotBuilder, SnapshotDir, SnapshotFile};
-use crate::state_machine::{RowChanges, StateMachine};
 use crate::types::{Entry, EntryId, LogId, Reply, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::types::{RowChanges, StateMachine};
 
 /// Maximum number of entries that are applied before their replies are sent.
 const MAX_BATCH_ENTRIES: usize = 1_024;

@@ -26,7 +26,7 @@ use crate::db::{self, Db};
 use crate::engine::{self, BlockingExecutor, Family, Read};
 use crate::error::Error;
 use crate::types::SnapshotMeta;
-use format::{Header, Rows, Writer};
+use format::{Header, Writer};
 
 pub(crate) use dir::SnapshotDir;
 pub use incoming::IncomingSnapshot;
@@ -108,16 +108,11 @@ impl SnapshotFile {
     }
 
     /// Calls `visit` for each row, in key order. Blocks.
-    pub(crate) fn visit_rows<F>(&self, mut visit: F) -> Result<(), Error>
+    pub(crate) fn visit_rows<F>(&self, visit: F) -> Result<(), Error>
     where
         F: FnMut(&[u8], &[u8]) -> Result<(), Error>,
     {
-        let path = self.path();
-        for row in Rows::open(&self.inner.file, &path, self.inner.len_bytes)? {
-            let (key, value) = row?;
-            visit(&key, &value)?;
-        }
-        Ok(())
+        format::read(&self.inner.file, &self.path(), visit).map(drop)
     }
 }
 
@@ -192,7 +187,7 @@ impl SnapshotBuilder {
 fn build(db: &Db, view: &dyn Read, snapshots: &SnapshotDir, cluster_id: Option<String>) -> Result<SnapshotFile, Error> {
     let header = Header { cluster_id, meta: applied_meta(db, view)? };
     let temporary = snapshots.create("building")?;
-    let mut writer = Writer::begin(temporary.file(), temporary.path(), &header)?;
+    let mut writer = Writer::begin(temporary.file(), temporary.path(), &header);
     for row in view.scan(Family::Rows, &[], None) {
         let (key, value) = row?;
         writer.row(&key, &value)?;
@@ -211,7 +206,7 @@ pub(crate) fn write_rows<'a>(
     rows: impl Iterator<Item = (&'a [u8], &'a [u8])>,
 ) -> Result<SnapshotFile, Error> {
     let temporary = snapshots.create("building")?;
-    let mut writer = Writer::begin(temporary.file(), temporary.path(), &Header { cluster_id, meta })?;
+    let mut writer = Writer::begin(temporary.file(), temporary.path(), &Header { cluster_id, meta });
     for (key, value) in rows {
         writer.row(key, value)?;
     }

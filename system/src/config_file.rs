@@ -27,6 +27,14 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T, Error> {
     toml::from_str(&text).map_err(|source| Error::Parse { path: path.to_owned(), source: Box::new(source) })
 }
 
+/// Completes the options from flags and the environment with those of a config file, if there is one.
+pub fn layer<T: DeserializeOwned + conflate::Merge>(mut options: T, file: Option<&Path>) -> Result<T, Error> {
+    if let Some(path) = file {
+        options.merge(read(path)?);
+    }
+    Ok(options)
+}
+
 /// A parsed annotated config file.
 #[derive(Debug, Default)]
 pub struct AnnotatedConfig {

@@ -25,10 +25,10 @@ use std::time::Duration;
 use comfy_table::{Table, presets};
 use serde::Serialize;
 
+use crate::Error;
 use crate::cli::supervisor::SupervisedCluster;
 use crate::cluster::layout::RuntimeKind;
 use crate::cluster::{Options, echo};
-use crate::error::Error;
 
 pub use scale::Scale;
 

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
-use crate::error::Error;
+use crate::Error;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const BACKOFF: Backoff = Backoff::new(14, 270);

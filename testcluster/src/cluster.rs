@@ -36,8 +36,8 @@ use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
+use crate::Error;
 use crate::client::Client;
-use crate::error::Error;
 use launch::Launch;
 use layout::{Layout, Member, Part};
 use network_proxy::NetworkProxy;

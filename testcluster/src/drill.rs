@@ -17,12 +17,10 @@ mod context;
 mod cut;
 mod disk;
 mod docker_daemon;
+mod failover;
 mod health;
 mod hosting;
 mod images;
-mod leader_kill;
-mod leader_transfer;
-mod load;
 mod manager_restart;
 mod manager_upgrade;
 mod managers;
@@ -38,15 +36,14 @@ mod run_checks;
 mod scheduled_job;
 mod snapshot;
 mod topology;
-mod worker_kill;
 
 use std::path::PathBuf;
 
 use clap::ValueEnum;
 
+use crate::Error;
 use crate::cluster::layout::RuntimeKind;
 use crate::cluster::runtime;
-use crate::error::Error;
 
 pub use catalogue::Drill;
 pub use checks::Checks;
@@ -154,21 +151,21 @@ async fn run_drill(ctx: &mut DrillContext, drill: Drill) -> Result<Measurements,
         drill if drill.category() == Some(Category::Docker) => docker_daemon::run(ctx, drill).await,
         drill if drill.category() == Some(Category::Bounds) => bounds::run(ctx, drill).await,
         drill if drill.category() == Some(Category::Agent) => agent::run(ctx, drill).await,
-        Drill::WorkerKill => worker_kill::run(ctx).await,
+        Drill::WorkerKill => failover::kill_worker(ctx).await,
         drill @ (Drill::WorkerCut | Drill::WorkerCutOutbound | Drill::WorkerCutInbound | Drill::RandomCuts) => {
             cut::worker(ctx, drill).await
         }
         Drill::WorkerCutLeader => cut::worker_from_leader(ctx).await,
         Drill::WorkersCut => cut::workers(ctx).await,
         Drill::Minority => cut::minority(ctx).await,
-        Drill::LeaderAndWorker => worker_kill::with_leader(ctx).await,
+        Drill::LeaderAndWorker => failover::kill_worker_and_leader(ctx).await,
         drill @ (Drill::PurgedWorker | Drill::ReimagedWorkers) => reinstalled::run(ctx, drill).await,
         Drill::ClonedWorker => cloned_worker::run(ctx).await,
         Drill::MovedWorker => moved_worker::run(ctx).await,
-        Drill::Load => load::run(ctx).await,
-        Drill::LeaderKill => leader_kill::run(ctx).await,
+        Drill::Load => failover::overload(ctx).await,
+        Drill::LeaderKill => failover::kill_leader(ctx).await,
         Drill::ScheduledJob => scheduled_job::run(ctx).await,
-        Drill::LeaderTransfer => leader_transfer::run(ctx).await,
+        Drill::LeaderTransfer => failover::transfer_leadership(ctx).await,
         Drill::LeaderFreeze => managers::leader_freeze(ctx).await,
         Drill::LeaderCut => cut::leader(ctx, false).await,
         Drill::LeaderCutWorkers => cut::leader(ctx, true).await,

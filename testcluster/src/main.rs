@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
+use goat_testcluster::Error;
 use goat_testcluster::bench::{self, Bench, Scale};
 use goat_testcluster::cli::control::ControlClient;
 use goat_testcluster::cli::up::{self, UpOptions};
@@ -14,7 +15,6 @@ use goat_testcluster::cli::{BenchArgs, Cli, Command, UpArgs, commands, detach};
 use goat_testcluster::cluster::daemons::DaemonOptions;
 use goat_testcluster::cluster::{directory, layout, runtime};
 use goat_testcluster::drill::{self, Output};
-use goat_testcluster::error::Error;
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 

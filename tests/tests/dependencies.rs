@@ -7,8 +7,9 @@ use goat_tests::tree::{root, sources};
 
 /// The crates of this workspace that each crate may depend on, also in its tests.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
-    ("core", &[]),
-    ("raft-store", &["goat-system"]),
+    ("core", &["goat-row-file"]),
+    ("core/row-file", &[]),
+    ("raft-store", &["goat-row-file", "goat-system"]),
     ("proto", &["goat-core"]),
     ("tls", &["goat-system"]),
     ("observe", &[]),

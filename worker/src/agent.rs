@@ -24,8 +24,8 @@ use crate::config::Config;
 use crate::credentials;
 use crate::fence::{FenceList, WatchdogSupervisor};
 use crate::lease::{Lease, peers};
+use crate::observability;
 use crate::observability::metrics::{Meters, MetricSources};
-use crate::observability::{self, notify};
 use crate::persistence::durable;
 use crate::persistence::identity::{self, Identity};
 use crate::persistence::journal::Journal;
@@ -98,19 +98,19 @@ pub async fn run(config: Config, supervisor: PathBuf, stop: CancellationToken) -
     let connector = manager_connector::ManagerConnector::new(transport.clone(), config.bind_source);
     let deps = reconciler::ReconcilerDeps {
         files: TaskFiles::new(node_id, connector.clone(), current_session.subscribe()).retain(observed.as_deref()),
-        node: config.name.clone(),
-        address: config.address,
-        identity: identity.clone(),
+        node: reconciler::LocalNode { name: config.name.clone(), address: config.address, identity: identity.clone() },
         runtimes: runtimes.clone(),
         journal,
-        outbox: outbox.clone(),
-        max_concurrent_starts: config.max_concurrent_starts,
-        runtime_down_after: config.runtime_down_after,
-        lease: lease.clone(),
-        has_watchdog: watchdog.is_alive(),
-        fence: FenceList::open(identity.root())?,
-        health,
-        meters: meters.clone(),
+        limits: reconciler::Limits {
+            max_concurrent_starts: config.max_concurrent_starts,
+            runtime_down_after: config.runtime_down_after,
+        },
+        fencing: reconciler::Fencing {
+            lease: lease.clone(),
+            has_watchdog: watchdog.is_alive(),
+            fence: FenceList::open(identity.root())?,
+        },
+        outputs: reconciler::Outputs { outbox: outbox.clone(), health, meters: meters.clone() },
         tasks: tasks.child("tasks"),
     };
     let (control_loop, reconciler) = reconciler::Reconciler::new(deps, adopt::adopt(records, observed), tombstones);
@@ -120,21 +120,21 @@ pub async fn run(config: Config, supervisor: PathBuf, stop: CancellationToken) -
     let node_removed = Arc::new(Notify::new());
     let deps = session::SessionDeps {
         inventory: start_inventory(&config, &runtimes, health_rx.clone(), &tasks).await,
-        desired_trust_digest: start_certificate_renewal(&config, &identity, &transport, &tasks),
-        name: config.name,
-        address: config.address,
+        signals: session::SessionSignals {
+            desired_trust_digest: start_certificate_renewal(&config, &identity, &transport, &tasks),
+            node_removed: node_removed.clone(),
+            current_session,
+        },
         labels: with_platform(config.labels),
         managers: config.managers,
         connector,
-        identity,
+        node: reconciler::LocalNode { name: config.name, address: config.address, identity },
         reconciler,
         outbox,
         lease,
         meters,
         runtimes,
         tasks: tasks.clone(),
-        node_removed: node_removed.clone(),
-        current_session,
     };
     serve_http(config.http_listen, &deps, health_rx).await?;
     start_session(deps);
@@ -210,7 +210,10 @@ fn start_reconciler(control_loop: reconciler::Reconciler, runtimes: &Runtimes, t
 fn start_session(deps: session::SessionDeps) {
     let tasks = deps.tasks.clone();
     if goat_system::notify::is_enabled() {
-        tasks.spawn_duty("notify", notify::run(deps.reconciler.clone(), deps.current_session.subscribe()));
+        tasks.spawn_duty(
+            "notify",
+            observability::notify_systemd(deps.reconciler.clone(), deps.signals.current_session.subscribe()),
+        );
     }
     tasks.spawn_duty("orphans", session::orphans::run(deps.clone(), session::orphans::CHECK_INTERVAL));
     tasks.spawn_duty("session", session::run(deps));

@@ -8,10 +8,11 @@ mod values;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use conflate::Merge;
 use goat_core::model::{Driver, validate};
 use goat_system::config_file;
 use serde::Deserialize;
@@ -37,7 +38,8 @@ pub enum Error {
 }
 
 /// Every option can be set in the file, in the environment (`GOAT_WORKER_` and the key in capitals) or with a flag.
-#[derive(Debug, Clone, Default, Args, Deserialize)]
+#[derive(Debug, Clone, Default, Args, Deserialize, Merge)]
+#[merge(strategy = conflate::option::overwrite_none)]
 #[serde(default, deny_unknown_fields)]
 pub struct Options {
     /// This worker's name, unique in the cluster [default: the host's name]
@@ -60,6 +62,7 @@ pub struct Options {
     pub advertise: Option<String>,
     /// The cluster was created without encryption and certificates; only allowed on the loopback interface
     #[arg(long, env = "GOAT_WORKER_PLAINTEXT")]
+    #[merge(strategy = conflate::bool::overwrite_false)]
     pub plaintext: bool,
     /// Local source address of connections to managers
     #[arg(long, env = "GOAT_WORKER_BIND_SOURCE", value_name = "IP")]
@@ -167,45 +170,6 @@ pub struct AdvertisedResources {
 }
 
 impl Options {
-    /// Reads a config file. Unknown keys are errors.
-    pub fn read(path: &Path) -> Result<Self, Error> {
-        Ok(config_file::read(path)?)
-    }
-
-    /// Returns these options, completed with those of `file`.
-    #[must_use]
-    pub fn or(self, file: Self) -> Self {
-        Self {
-            name: self.name.or(file.name),
-            managers: self.managers.or(file.managers),
-            plaintext: self.plaintext || file.plaintext,
-            address: self.address.or(file.address),
-            listen: self.listen.or(file.listen),
-            http_listen: self.http_listen.or(file.http_listen),
-            advertise: self.advertise.or(file.advertise),
-            bind_source: self.bind_source.or(file.bind_source),
-            data_dir: self.data_dir.or(file.data_dir),
-            labels: self.labels.or(file.labels),
-            runtimes: self.runtimes.or(file.runtimes),
-            docker_host: self.docker_host.or(file.docker_host),
-            docker_config: self.docker_config.or(file.docker_config),
-            cpu_millis: self.cpu_millis.or(file.cpu_millis),
-            memory: self.memory.or(file.memory),
-            disk: self.disk.or(file.disk),
-            reserve_cpu_millis: self.reserve_cpu_millis.or(file.reserve_cpu_millis),
-            reserve_memory: self.reserve_memory.or(file.reserve_memory),
-            reserve_disk: self.reserve_disk.or(file.reserve_disk),
-            disk_pressure_below: self.disk_pressure_below.or(file.disk_pressure_below),
-            prune_images_after: self.prune_images_after.or(file.prune_images_after),
-            runtime_down_after: self.runtime_down_after.or(file.runtime_down_after),
-            max_concurrent_starts: self.max_concurrent_starts.or(file.max_concurrent_starts),
-            max_tasks: self.max_tasks.or(file.max_tasks),
-            log_level: self.log_level.or(file.log_level),
-            log_format: self.log_format.or(file.log_format),
-            otlp_endpoint: self.otlp_endpoint.or(file.otlp_endpoint),
-        }
-    }
-
     /// Applies defaults and checks everything that does not need the data directory or the network.
     pub fn into_config(self) -> Result<Config, Error> {
         let advertised_resources = self.advertised_resources();

@@ -221,11 +221,7 @@ async fn run_agent(config: Config, watchdog: Watchdog) -> anyhow::Result<()> {
 }
 
 fn load_config(file: Option<PathBuf>, options: Options) -> Result<Config, goat_worker::config::Error> {
-    let file = match file {
-        Some(path) => Options::read(&path)?,
-        None => Options::default(),
-    };
-    options.or(file).into_config()
+    goat_system::config_file::layer(options, file.as_deref())?.into_config()
 }
 
 fn start_telemetry(config: &Config) -> Result<TracingGuard, goat_observe::Error> {

@@ -1,18 +1,23 @@
-//! The worker's HTTP endpoints (`goat_observe`) and its readiness.
+//! The worker's HTTP endpoints (`goat_observe`), its readiness, and its status for systemd.
 
 pub mod metrics;
-pub mod notify;
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use goat_core::state::command::TaskReport;
 use goat_observe::{HttpEndpoints, Readiness, http};
 use goat_proto::convert::WireEnum as _;
+use goat_system::notify;
 use goat_system::task_set::TaskSet;
 use metrics::{MetricSources, registry};
 use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+use crate::reconciler::Handle;
+use crate::session::manager_connector::CurrentSession;
 
 /// Starts to listen and serves until `tasks` is stopped.
 pub async fn serve(at: SocketAddr, sources: MetricSources, tasks: &TaskSet) -> io::Result<()> {
@@ -51,4 +56,22 @@ impl Readiness for WorkerReadiness {
             false => Err(missing.join("; ")),
         }
     }
+}
+
+/// Notifies systemd, if it expects that, until the future is dropped. The agent is ready when its journal, its watchdog and
+/// its runtimes have been started; neither a manager nor Docker has to be available.
+pub async fn notify_systemd(reconciler: Handle, current_session: watch::Receiver<Option<CurrentSession>>) {
+    notify::run(|| status_text(&reconciler, &current_session)).await;
+}
+
+async fn status_text(reconciler: &Handle, current_session: &watch::Receiver<Option<CurrentSession>>) -> Option<String> {
+    let tasks = reconciler.task_reports().await.ok()?;
+    let tasks = tasks.into_iter().filter_map(|task| TaskReport::try_from(task).ok());
+    let live = tasks.filter(|task| !task.state.is_terminal()).count();
+    let tasks = if live == 1 { "1 task".to_owned() } else { format!("{live} tasks") };
+    let current_session = current_session.borrow();
+    Some(match &*current_session {
+        Some(CurrentSession { manager, term }) => format!("session with {manager} in term {term}, {tasks}"),
+        None => format!("no session, looking for a manager, {tasks}"),
+    })
 }

@@ -102,26 +102,49 @@ impl Handle {
     }
 }
 
-/// The components that the reconciler uses.
-#[derive(Debug)]
-pub struct ReconcilerDeps {
-    /// This worker's name.
-    pub node: String,
+/// This worker as a member of the cluster.
+#[derive(Debug, Clone)]
+pub struct LocalNode {
+    pub name: String,
     /// Address to which published ports bind.
     pub address: IpAddr,
     pub identity: Arc<Identity>,
-    pub runtimes: Runtimes,
-    pub files: TaskFiles,
-    pub journal: Journal,
-    pub outbox: Arc<Outbox>,
-    pub max_concurrent_starts: usize,
-    /// How long to wait for a runtime that is down before tasks that have certainly ended count as failed.
-    pub runtime_down_after: Duration,
+}
+
+/// The means by which leased tasks end in time.
+#[derive(Debug, Clone)]
+pub struct Fencing {
     pub lease: Arc<Lease>,
     /// Whether a watchdog is running.
     pub has_watchdog: watch::Receiver<bool>,
     pub fence: FenceList,
+}
+
+/// The receivers of the reconciler's results.
+#[derive(Debug)]
+pub struct Outputs {
+    pub outbox: Arc<Outbox>,
     pub health: watch::Sender<NodeHealth>,
     pub meters: Arc<Meters>,
+}
+
+/// The configured limits of the reconciler.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    pub max_concurrent_starts: usize,
+    /// How long to wait for a runtime that is down before tasks that have certainly ended count as failed.
+    pub runtime_down_after: Duration,
+}
+
+/// The components that the reconciler uses.
+#[derive(Debug)]
+pub struct ReconcilerDeps {
+    pub node: LocalNode,
+    pub runtimes: Runtimes,
+    pub files: TaskFiles,
+    pub journal: Journal,
+    pub fencing: Fencing,
+    pub outputs: Outputs,
+    pub limits: Limits,
     pub tasks: TaskSet,
 }

@@ -17,7 +17,6 @@ mod register;
 mod stream;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,9 +30,8 @@ use tracing::{info, warn};
 
 use crate::lease::Lease;
 use crate::observability::metrics::Meters;
-use crate::persistence::identity::Identity;
 use crate::persistence::outbox::Outbox;
-use crate::reconciler::{Handle, ReconcilerClosed};
+use crate::reconciler::{Handle, LocalNode, ReconcilerClosed};
 use crate::runtime::Runtimes;
 use manager_connector::CurrentSession;
 
@@ -46,16 +44,12 @@ const EVICTION_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The components that sessions use.
 #[derive(Debug, Clone)]
 pub struct SessionDeps {
-    pub name: String,
-    /// Address at which published ports are reached.
-    pub address: IpAddr,
+    pub node: LocalNode,
     pub labels: BTreeMap<String, String>,
     /// Managers from the configuration.
     pub managers: Vec<String>,
     pub connector: ManagerConnector,
-    /// The trust digest that the leader wants this worker's certificate to have.
-    pub desired_trust_digest: Arc<watch::Sender<String>>,
-    pub identity: Arc<Identity>,
+
     pub reconciler: Handle,
     pub outbox: Arc<Outbox>,
     pub lease: Arc<Lease>,
@@ -63,6 +57,14 @@ pub struct SessionDeps {
     pub inventory: watch::Receiver<Inventory>,
     pub runtimes: Runtimes,
     pub tasks: TaskSet,
+    pub signals: SessionSignals,
+}
+
+/// The news that sessions pass to the rest of the agent.
+#[derive(Debug, Clone, Default)]
+pub struct SessionSignals {
+    /// The trust digest that the leader wants this worker's certificate to have.
+    pub desired_trust_digest: Arc<watch::Sender<String>>,
     /// Notified when this node was removed from the cluster and none of its tasks runs any more.
     pub node_removed: Arc<Notify>,
     /// The current session; `None` while there is none.
@@ -76,7 +78,7 @@ impl SessionDeps {
     }
 
     fn learn_managers(&self, managers: Vec<String>) {
-        if let Err(error) = self.identity.learn_managers(managers) {
+        if let Err(error) = self.node.identity.learn_managers(managers) {
             warn!(%error, "the managers' addresses could not be saved");
         }
     }
@@ -137,9 +139,9 @@ pub async fn run(deps: SessionDeps) {
         info!(manager = address, raft_term = opened.term, "session with the leader");
         deps.meters.session_began(&address);
         has_warned = has_warned || warn_if_unreachable(&deps);
-        deps.current_session.send_replace(Some(CurrentSession { manager: address.clone(), term: opened.term }));
+        deps.signals.current_session.send_replace(Some(CurrentSession { manager: address.clone(), term: opened.term }));
         let end = stream::run(opened, &deps).await;
-        deps.current_session.send_replace(None);
+        deps.signals.current_session.send_replace(None);
         deps.meters.session_ended();
         match &end {
             SessionEnd::Stopping => return,
@@ -161,10 +163,10 @@ pub async fn run(deps: SessionDeps) {
 
 /// Warns if other machines cannot reach published ports. Returns whether that is so.
 fn warn_if_unreachable(deps: &SessionDeps) -> bool {
-    let is_unreachable = is_unreachable(&deps.address.to_string(), &deps.identity.managers());
+    let is_unreachable = is_unreachable(&deps.node.address.to_string(), &deps.node.identity.managers());
     if is_unreachable {
         warn!(
-            address = %deps.address,
+            address = %deps.node.address,
             "other machines cannot reach published ports, since `address` is a loopback address: set it to an address \
              of this machine"
         );
@@ -187,7 +189,7 @@ async fn evict(deps: &SessionDeps) {
             |task: &v1::TaskReport| TaskReport::try_from(task.clone()).is_ok_and(|task| task.state.is_terminal());
         let running = tasks.iter().filter(|task| !has_ended(task)).count();
         if running == 0 {
-            return deps.node_removed.notify_one();
+            return deps.signals.node_removed.notify_one();
         }
         if tokio::time::Instant::now() >= warn_at {
             warn!(running, "this node was removed from the cluster, but some of its tasks are still running");

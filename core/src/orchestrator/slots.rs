@@ -134,7 +134,7 @@ fn plan_slot(builder: &mut PlanBuilder<'_>, service: &Service, slot: u32) {
     }
     let state = builder.state;
     let tasks: Vec<&Task> = state.slot(service.id, slot).iter().filter_map(|id| state.task(*id)).collect();
-    let demand = demand(builder, service, slot);
+    let demand = demand(state, service, slot, || is_selected(builder, service, slot));
     if let SlotDemand::Remove(cause) = demand {
         remove_tasks(builder, &tasks, cause);
         return;
@@ -155,13 +155,14 @@ fn plan_slot(builder: &mut PlanBuilder<'_>, service: &Service, slot: u32) {
     }
 }
 
-fn demand(builder: &mut PlanBuilder<'_>, service: &Service, slot: u32) -> SlotDemand {
-    if service.spec.job.is_some() && builder.state.active_run(service.id).is_none() {
+/// Returns what the service needs of a slot. `is_selected` is called only if the answer depends on the [`Selection`].
+pub(super) fn demand(state: &State, service: &Service, slot: u32, is_selected: impl FnOnce() -> bool) -> SlotDemand {
+    if service.spec.job.is_some() && state.active_run(service.id).is_none() {
         return SlotDemand::Stop;
     }
     match service.spec.mode {
-        Mode::Global => global_demand(builder.state, service, slot),
-        Mode::Replicated { .. } if is_selected(builder, service, slot) => SlotDemand::Run,
+        Mode::Global => global_demand(state, service, slot),
+        Mode::Replicated { .. } if is_selected() => SlotDemand::Run,
         Mode::Replicated { .. } => SlotDemand::Remove(Cause::Scale),
     }
 }

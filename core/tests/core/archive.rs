@@ -68,6 +68,8 @@ fn every_flipped_bit_and_trailing_data_are_detected() {
 fn newer_snapshots_and_other_files_have_different_errors() {
     let mut newer = file();
     newer[8] = 9;
+    assert!(matches!(read(&newer), Err(Error::Damaged(_))), "the checksum also covers the version");
+    newer.extend(crc32fast::hash(&newer).to_le_bytes());
     assert!(matches!(read(&newer), Err(Error::Newer { found: 9 })));
     assert!(matches!(read(b"PK\x03\x04 and something more"), Err(Error::NotASnapshot)));
     assert!(matches!(read(b""), Err(Error::Empty)));

@@ -35,6 +35,7 @@ mod security;
 mod service_restore;
 mod specs;
 mod stale_steps;
+mod status;
 mod support;
 mod timing;
 mod updates;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use goat_core::model::{Inventory, Resources};
+use goat_core::model::{Inventory, NodeState, Resources};
 use goat_proto::convert::WireEnum;
 use goat_proto::v1::{
     GetNodeRequest, ListNodesRequest, Node, NodeReply, SetNodeAvailabilityRequest, SetNodeLabelsRequest,
@@ -63,7 +63,7 @@ fn row(node: &Node) -> Vec<String> {
 /// Whether the machine has joined again as a new node with the same name. The old node, which was down, is then renamed
 /// to its ID.
 fn is_replaced(node: &Node) -> bool {
-    node.state == "down" && node.name.starts_with(&node.id)
+    node.state() == Some(NodeState::Down) && node.name.starts_with(&node.id)
 }
 
 /// The availability, with the time until the deadline of a drain.

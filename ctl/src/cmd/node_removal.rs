@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use goat_core::model::NodeState;
 use goat_proto::v1::{GetNodeRequest, NodeReply, RemoveNodeRequest};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -73,7 +74,7 @@ async fn removed_when_down(context: &CommandContext, id: &str) -> Result<(), Fai
         let found = context.client.find(request, async |control, request| control.get_node(request).await).await?;
         match found {
             None => return Ok(()),
-            Some(node) if node.state == "down" => {
+            Some(node) if node.state() == Some(NodeState::Down) => {
                 return remove(context, id, RemovalOptions::default()).await.map(drop);
             }
             Some(node) if Instant::now() >= deadline => {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use goat_core::model::Desired;
 use goat_proto::v1::{ListTasksRequest, Task};
 
 use super::{CommandContext, service};
@@ -85,7 +86,7 @@ fn row(task: &Task, is_earlier: bool) -> Vec<String> {
 /// error message.
 fn detail(task: &Task) -> String {
     let waits = due_ms(task).and_then(time_until).map(|time| format!("next attempt {time}"));
-    let stops = (task.desired != "running" && !has_ended(&task.state)).then(|| "stopping".to_owned());
+    let stops = (task.desired() != Some(Desired::Running) && !has_ended(&task.state)).then(|| "stopping".to_owned());
     // For exits, the columns already show the reason and the exit code.
     let error = Some(task.error.clone()).filter(|error| !error.is_empty() && task.reason != "exit");
     let leaves = Some(leaving_reason(task)).filter(|text| task.misplaced && !text.is_empty());

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use goat_core::model::UpdateState;
 use goat_proto::convert::{ModeName, WireEnum};
 use goat_proto::v1::{
     CreateServiceRequest, GetServiceRequest, ListServicesRequest, ScaleServiceRequest, Service, ServiceReply,
@@ -213,14 +214,14 @@ fn running_text(service: &Service) -> String {
 
 /// Returns what is unusual about a service, if anything.
 fn status(service: &Service) -> String {
-    let update = service.revision.as_ref().map_or("", |revision| revision.state.as_str());
+    let update = service.revision.as_ref().and_then(|revision| revision.state());
     match update {
         _ if service.removed => "being removed".into(),
-        "updating" => "updating".into(),
-        "paused" if service.revision.as_ref().is_some_and(|revision| revision.waits_after_canary) => {
+        Some(UpdateState::Updating) => "updating".into(),
+        Some(UpdateState::Paused) if service.revision.as_ref().is_some_and(|revision| revision.waits_after_canary) => {
             "update waits for `service promote`".into()
         }
-        "paused" => "update paused".into(),
+        Some(UpdateState::Paused) => "update paused".into(),
         _ => run_text(service).unwrap_or_default(),
     }
 }

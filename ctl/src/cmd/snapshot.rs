@@ -120,7 +120,7 @@ fn open(path: &Path) -> Result<(BufReader<File>, u64), Failure> {
     Ok((BufReader::with_capacity(256 << 10, file), bytes))
 }
 
-fn unusable(path: &Path, error: &archive::Error) -> Failure {
+fn unusable(path: &Path, error: &impl std::fmt::Display) -> Failure {
     Failure::failed(format!("{}: {error}", path.display()))
 }
 

@@ -1,200 +1,95 @@
-//! Decides whether a service has converged, from successive lists of its tasks. Does no I/O; time is an argument.
-//!
-//! ```text
-//! update --> the managers have paused or rolled back the update                --> failed (exit code 6)
-//!        --> all slots run the current spec, new tasks for the monitor time --> reached
-//!        --> the tasks of a slot keep failing since the change              --> failed (exit code 6)
-//!        --> the remaining tasks cannot be placed, unchanged for 3 s        --> failed (exit code 3)
-//!        --> the remaining tasks have ended, unchanged for 3 s              --> failed (exit code 6)
-//!        --> otherwise                                                      --> pending
-//! ```
+//! Turns the managers' status of a service into the result of a command. Only the times for which a status must last are
+//! decided here. Does no I/O; time is an argument.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use goat_proto::v1;
+use goat_proto::v1::{self, Convergence, SlotStatus};
 use tokio::time::Instant;
 
 use super::job::{is_run_in_progress, run_result};
-use super::progress::{ServiceProgress, Slot, SlotStatus, is_failure, service_progress};
+use super::progress::{ServiceProgress, Slot};
 use super::update::update_result;
 use super::{Change, ChangeKind, PollResult};
 use crate::exit::{Exit, Failure};
 
-/// Tasks that do not change for this long are not expected to change without intervention.
+/// A blocked service is reported after this time without a change. A node may be about to join or to return.
 const STABLE_AFTER: Duration = Duration::from_secs(3);
-/// Maximum delay of a report that a task has ended. A task has run for the monitor time if no such report has arrived
-/// for this much longer.
+/// Maximum delay of a report that a task has ended, which is added to the monitor time.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
-/// After a longer gap between two updates, earlier observations are discarded: the managers were unavailable.
+/// After a longer gap between two polls, the stable time starts again: the managers were unavailable.
 const MAX_UPDATE_GAP: Duration = Duration::from_secs(2);
-/// A slot is in a crash loop if this many of its tasks have failed since the change and the first failure is this long
-/// ago. Fewer failures, or several in quick succession, may be caused by a dependency that is still starting.
-const MAX_FAILURES: usize = 3;
+/// A crash loop is reported this long after the first failure. A dependency may still be starting.
 const FAILING_FOR: Duration = Duration::from_secs(5);
-/// If the next attempt is further away, waiting is pointless: the cause needs intervention, such as a missing image.
-const MAX_RETRY_WAIT_MS: u64 = 15_000;
 
-/// The time of an update, on two clocks.
-#[derive(Debug, Clone, Copy)]
-pub struct Now {
-    pub at: Instant,
-    /// This machine's clock (Unix ms), to compare with the time of the next attempt.
-    pub unix_ms: u64,
+/// Measures how long a value has been the same.
+#[derive(Debug, Default)]
+struct Unchanged(Option<(u64, Instant)>);
+
+impl Unchanged {
+    fn update(&mut self, value: u64, now: Instant) -> Duration {
+        self.0.take_if(|(last, _)| *last != value);
+        now - self.0.get_or_insert((value, now)).1
+    }
 }
 
-/// Tracks the tasks of one service from update to update.
+/// Follows the status of one service from poll to poll.
 #[derive(Debug)]
 pub struct ConvergenceTracker {
-    change: Change,
-    /// The version of the change. Tasks with a higher fencing token were assigned after it.
-    changed_at: u64,
+    pub change: Change,
     last_update: Option<Instant>,
-    /// When `signature` last changed.
-    since: Option<Instant>,
-    signature: Vec<(String, String, String)>,
-    /// IDs of the new tasks that are running, and when each was first seen running.
-    running_since: BTreeMap<String, Instant>,
-    /// When a failure since the change was first seen.
-    failing_since: Option<Instant>,
-    /// The first attempt of each slot seen since the change. Only used without a history.
-    first_attempts: BTreeMap<u32, u32>,
+    last_change: Unchanged,
+    last_start: Unchanged,
+    has_failed: Unchanged,
     /// The newest task that has failed since the change. Its output may explain the failure.
     pub failed: Option<v1::Task>,
 }
 
 impl ConvergenceTracker {
     pub fn new(change: Change) -> Self {
-        Self {
-            change,
-            changed_at: change.index,
-            last_update: None,
-            since: None,
-            signature: vec![],
-            running_since: BTreeMap::new(),
-            failing_since: None,
-            first_attempts: BTreeMap::new(),
-            failed: None,
-        }
+        let (last_change, last_start, has_failed) = Default::default();
+        Self { change, last_update: None, last_change, last_start, has_failed, failed: None }
     }
 
-    /// Evaluates the service's tasks. `has_history`: whether `tasks` includes those that have ended.
     pub fn update(
         &mut self,
-        now: Now,
+        now: Instant,
         service: &v1::Service,
-        tasks: &[v1::Task],
-        has_history: bool,
+        status: &v1::ServiceStatus,
     ) -> (ServiceProgress, PollResult) {
-        self.changed_at = self.change.index.saturating_add(service.version_offset);
-        let mut progress = service_progress(service, tasks, self.changed_at);
-        if !has_history {
-            self.count_attempts(&mut progress, tasks);
+        if self.last_update.replace(now).is_some_and(|last| now - last > MAX_UPDATE_GAP) {
+            self.last_change = Unchanged::default();
         }
-        let unchanged = self.unchanged_for(now.at, tasks);
-        let left = self.monitor_time_left(now.at, tasks);
-        let failed = tasks.iter().filter(|task| self.is_new(task) && is_failure(service, task));
-        self.failed = failed.max_by_key(|task| task.fencing_token).cloned();
-        let has_failed = progress.slots.iter().any(|slot| slot.failures > 0);
-        self.failing_since = self.failing_since.or(has_failed.then_some(now.at));
-        let result = match run_result(service, self.change).or_else(|| update_result(service, self.change)) {
-            Some(result) => result,
-            None => match self.evaluate(&mut progress, now, tasks, (unchanged, left)) {
-                // The tasks of a job also have to complete.
-                PollResult::Reached if is_run_in_progress(service) => PollResult::Pending(STABLE_AFTER),
-                result => result,
-            },
+        self.failed = status.last_failed.clone().or(self.failed.take());
+        let mut progress = ServiceProgress::of(status);
+        let of_tasks = match self.evaluate(&mut progress, now, status) {
+            // The tasks of a job also have to complete.
+            PollResult::Reached if is_run_in_progress(service) => PollResult::Pending(STABLE_AFTER),
+            result => result,
         };
-        (progress, result)
+        (progress, run_result(service, self.change).or_else(|| update_result(service, self.change)).unwrap_or(of_tasks))
     }
 
-    /// Counts each further attempt of a slot as a failure if there is no history. Other causes, such as a drain, also
-    /// create attempts, but three of them in one slot during a wait are unlikely.
-    fn count_attempts(&mut self, progress: &mut ServiceProgress, tasks: &[v1::Task]) {
-        let new = tasks.iter().filter(|task| task.fencing_token == 0 || self.is_new(task));
-        let attempts: BTreeMap<u32, u32> = new.map(|task| (task.slot, task.attempt)).collect();
-        for slot in &mut progress.slots {
-            let Some(attempt) = attempts.get(&slot.number) else { continue };
-            let first = self.first_attempts.entry(slot.number).or_insert(*attempt);
-            slot.failures = attempt.saturating_sub(*first) as usize;
+    fn evaluate(&mut self, progress: &mut ServiceProgress, now: Instant, status: &v1::ServiceStatus) -> PollResult {
+        let unchanged = self.last_change.update(status.last_change, now);
+        let running = self.last_start.update(status.last_start, now);
+        let failing = self.has_failed.update(self.failed.is_some().into(), now);
+        if status.convergence() == Convergence::Converged {
+            let left = (self.change.monitor + REPORT_DELAY).saturating_sub(running);
+            progress.is_monitored = status.last_start > 0 && !self.change.monitor.is_zero() && !left.is_zero();
+            return if progress.is_monitored { PollResult::Pending(left) } else { PollResult::Reached };
         }
-    }
-
-    fn is_new(&self, task: &v1::Task) -> bool {
-        task.fencing_token > self.changed_at
-    }
-
-    fn unchanged_for(&mut self, now: Instant, tasks: &[v1::Task]) -> Duration {
-        let signature: Vec<_> =
-            tasks.iter().map(|task| (task.id.clone(), task.state.clone(), task.error.clone())).collect();
-        let is_gap = self.last_update.is_none_or(|last| now.duration_since(last) > MAX_UPDATE_GAP);
-        if is_gap || signature != self.signature {
-            self.since = Some(now);
-            self.signature = signature;
-        }
-        self.last_update = Some(now);
-        self.since.map_or(Duration::ZERO, |since| now.duration_since(since))
-    }
-
-    /// Remaining time that the new tasks have to run.
-    fn monitor_time_left(&mut self, now: Instant, tasks: &[v1::Task]) -> Duration {
-        let monitor = self.change.monitor;
-        if monitor.is_zero() {
-            return Duration::ZERO;
-        }
-        let new = tasks.iter().filter(|task| self.is_new(task) && task.state == "running");
-        let running: BTreeSet<&str> = new.map(|task| task.id.as_str()).collect();
-        self.running_since.retain(|id, _| running.contains(id.as_str()));
-        for id in running {
-            self.running_since.entry(id.to_owned()).or_insert(now);
-        }
-        let youngest = self.running_since.values().max();
-        let until = youngest.map(|since| *since + monitor + REPORT_DELAY);
-        until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now))
-    }
-
-    fn evaluate(
-        &self,
-        progress: &mut ServiceProgress,
-        now: Now,
-        tasks: &[v1::Task],
-        (unchanged, left): (Duration, Duration),
-    ) -> PollResult {
-        if let Some(slot) = progress.slots.iter().find(|slot| self.keeps_failing(slot, now, tasks)) {
-            return PollResult::Failed(self.crash_loop_failure(progress, slot));
-        }
-        let any = |status| progress.slots.iter().any(|slot| slot.status == status);
-        if progress.converged_slots() == progress.desired as usize && progress.surplus == 0 {
-            progress.is_monitored = !left.is_zero();
-            return if left.is_zero() { PollResult::Reached } else { PollResult::Pending(left) };
-        }
-        // A misplaced task waits for another task of its service, which will end, or for room, which may never be
-        // available.
-        let is_turn = |slot: &Slot| slot.status == SlotStatus::Misplaced && !slot.problem.starts_with("waits for room");
-        let is_ended = any(SlotStatus::Unplaceable) || any(SlotStatus::Failed) || any(SlotStatus::Misplaced);
-        if any(SlotStatus::InProgress) || progress.surplus > 0 || progress.slots.iter().any(is_turn) || !is_ended {
+        let blocking = progress.slots.iter().find(|slot| slot.status == status.blocked_by());
+        let Some(slot) = blocking.filter(|_| status.convergence() == Convergence::Blocked) else {
             return PollResult::Pending(STABLE_AFTER);
-        }
-        if unchanged < STABLE_AFTER {
-            return PollResult::Pending(STABLE_AFTER - unchanged);
-        }
-        PollResult::Failed(match () {
-            () if any(SlotStatus::Failed) => self.ended_failure(progress),
-            () if any(SlotStatus::Unplaceable) => placement_failure(progress),
-            () => misplaced_failure(progress),
-        })
-    }
-
-    /// Whether the slot's tasks keep failing, so that waiting for another attempt is pointless.
-    fn keeps_failing(&self, slot: &Slot, now: Now, tasks: &[v1::Task]) -> bool {
-        let waits_long = |task: &v1::Task| {
-            task.slot == slot.number
-                && task.state == "pending"
-                && task.not_before_ms > now.unix_ms.saturating_add(MAX_RETRY_WAIT_MS)
         };
-        let has_long = self.failing_since.is_some_and(|since| now.at.duration_since(since) >= FAILING_FOR);
-        slot.status != SlotStatus::Running
-            && ((slot.failures >= MAX_FAILURES && has_long) || (slot.failures > 0 && tasks.iter().any(waits_long)))
+        match slot.status {
+            SlotStatus::CrashLoop if failing < FAILING_FOR => PollResult::Pending(FAILING_FOR - failing),
+            SlotStatus::CrashLoop | SlotStatus::BackOff => PollResult::Failed(self.crash_loop_failure(progress, slot)),
+            _ if unchanged < STABLE_AFTER => PollResult::Pending(STABLE_AFTER - unchanged),
+            SlotStatus::Unplaceable => PollResult::Failed(placement_failure(progress)),
+            SlotStatus::Misplaced => PollResult::Failed(misplaced_failure(progress)),
+            _ => PollResult::Failed(self.ended_failure(progress)),
+        }
     }
 
     fn failure_subject(&self, progress: &ServiceProgress) -> String {
@@ -251,7 +146,7 @@ impl ConvergenceTracker {
 }
 
 fn placement_failure(progress: &ServiceProgress) -> Failure {
-    let stuck = progress.slots.iter().filter(|slot| slot.status == SlotStatus::Unplaceable).count();
+    let stuck = progress.count(SlotStatus::Unplaceable);
     let message = format!(
         "{} cannot be placed: {}{}",
         progress.name,
@@ -267,7 +162,7 @@ fn placement_failure(progress: &ServiceProgress) -> Failure {
 }
 
 fn misplaced_failure(progress: &ServiceProgress) -> Failure {
-    let misplaced = progress.slots.iter().filter(|slot| slot.status == SlotStatus::Misplaced).count();
+    let misplaced = progress.count(SlotStatus::Misplaced);
     let message = format!(
         "{misplaced} of {} tasks of {} run on nodes that its placement excludes, and cannot be moved{}",
         progress.desired,
@@ -279,4 +174,65 @@ fn misplaced_failure(progress: &ServiceProgress) -> Failure {
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use super::*;
+
+    /// Polls at these seconds. Returns the second of the first final result, and its exit code if it is a failure.
+    fn result(
+        seconds: impl IntoIterator<Item = u64>,
+        status: impl Fn(u64) -> v1::ServiceStatus,
+    ) -> Option<(u64, Option<Exit>)> {
+        let change = Change { index: 1, version: 1, kind: ChangeKind::Create, monitor: Duration::from_secs(5) };
+        let (mut tracker, start, service) = (ConvergenceTracker::new(change), Instant::now(), v1::Service::default());
+        seconds.into_iter().find_map(|at| {
+            match tracker.update(start + Duration::from_secs(at), &service, &status(at)).1 {
+                PollResult::Pending(_) => None,
+                PollResult::Reached => Some((at, None)),
+                PollResult::Failed(failure) => Some((at, Some(failure.exit))),
+            }
+        })
+    }
+
+    fn blocked(by: SlotStatus) -> v1::ServiceStatus {
+        let task = Some(v1::Task::default());
+        v1::ServiceStatus {
+            convergence: Convergence::Blocked.into(),
+            blocked_by: by.into(),
+            slots: vec![v1::SlotReport { status: by.into(), task: task.clone(), ..Default::default() }],
+            last_failed: task,
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn the_youngest_new_task_must_run_for_the_monitor_time() {
+        let converged = |last_start| v1::ServiceStatus {
+            convergence: Convergence::Converged.into(),
+            last_start,
+            ..Default::default()
+        };
+        assert_eq!(result(0..20, |_| converged(0)), Some((0, None)));
+        assert_eq!(result(0..20, |_| converged(7)), Some((6, None)));
+        assert_eq!(result(0..20, |at| converged(if at < 5 { 7 } else { 9 })), Some((11, None)));
+    }
+
+    #[test]
+    fn each_kind_of_blocked_service_fails_after_its_own_time() {
+        for (by, at, exit) in [
+            (SlotStatus::BackOff, 0, Exit::TasksFail),
+            (SlotStatus::CrashLoop, 5, Exit::TasksFail),
+            (SlotStatus::Failed, 3, Exit::TasksFail),
+            (SlotStatus::Unplaceable, 3, Exit::CannotBePlaced),
+            (SlotStatus::Misplaced, 3, Exit::CannotBePlaced),
+        ] {
+            assert_eq!(result(0..20, |_| blocked(by)), Some((at, Some(exit))), "{by:?}");
+        }
+    }
+
+    #[test]
+    fn a_gap_between_polls_or_a_changed_task_restarts_the_stable_time() {
+        let unplaceable = |last_change| v1::ServiceStatus { last_change, ..blocked(SlotStatus::Unplaceable) };
+        assert_eq!(result([0, 9, 10, 11, 12], |_| unplaceable(1)), Some((12, Some(Exit::CannotBePlaced))));
+        assert_eq!(result(0..20, unplaceable), None);
+    }
+}

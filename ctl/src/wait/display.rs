@@ -4,10 +4,11 @@ use std::collections::{BTreeSet, HashMap};
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use goat_proto::v1::Task;
+use goat_core::model::TaskState;
+use goat_proto::v1::{SlotStatus, Task};
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-use super::progress::{ServiceProgress, Slot, SlotStatus};
+use super::progress::{ServiceProgress, Slot};
 use crate::exit::print_stderr;
 
 /// With more slots, only the total is shown.
@@ -63,8 +64,8 @@ impl ProgressDisplay {
     }
 
     /// Shows how many tasks are left to stop.
-    pub fn tasks_left(&mut self, name: &str, tasks: &[Task], to_do: &str) {
-        let text = format!("{} {to_do}", tasks.len());
+    pub fn tasks_left(&mut self, name: &str, tasks: &[Task]) {
+        let text = format!("{} to stop", tasks.len());
         match &mut self.output {
             ProgressOutput::Hidden => {}
             ProgressOutput::Lines(lines) => lines.print_if_changed(format!("{name}: {text}")),
@@ -154,7 +155,7 @@ impl ProgressBars {
     fn service(&mut self, progress: &ServiceProgress) {
         let counts = (progress.converged_slots() as u64, u64::from(progress.desired).max(1));
         self.overall("{spinner} {prefix} [{bar:30}] {msg}", &progress.name, summary(progress), counts);
-        if progress.slots.len() > MAX_BARS {
+        if progress.desired as usize > MAX_BARS {
             return;
         }
         self.slots.retain(|number, bar| {
@@ -208,24 +209,24 @@ fn style(template: &str) -> ProgressStyle {
 }
 
 fn bar_position(slot: &Slot) -> u64 {
-    match (slot.status, slot.task_state.as_str()) {
+    match (slot.status, slot.task.state()) {
         (SlotStatus::Running | SlotStatus::Completed, _) => STEPS,
-        (_, "starting") => 3,
-        (_, "preparing") => 2,
-        (_, "assigned") => 1,
+        (_, Some(TaskState::Starting)) => 3,
+        (_, Some(TaskState::Preparing)) => 2,
+        (_, Some(TaskState::Assigned)) => 1,
         _ => 0,
     }
 }
 
 fn slot_text(slot: &Slot) -> String {
-    let mut text = slot.task_state.clone();
+    let mut text = slot.task.state.clone();
     match slot.status {
         SlotStatus::Outdated => text.push_str(" (to be replaced)"),
         SlotStatus::Misplaced => text.push_str(" (to be moved)"),
         _ => {}
     }
-    if !slot.node.is_empty() {
-        text.push_str(&format!(" on {}", slot.node));
+    if !slot.task.node.is_empty() {
+        text.push_str(&format!(" on {}", slot.task.node));
     }
     if !slot.problem.is_empty() {
         text.push_str(&format!(": {}", slot.problem.replace('\n', " ")));

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use goat_core::model::Availability;
 use goat_proto::v1::{GetNodeRequest, ListTasksRequest, Node};
 
 use super::display::ProgressDisplay;
@@ -36,7 +37,7 @@ impl WaitCondition for DrainWait {
     async fn poll(&mut self, client: &Client, display: &mut ProgressDisplay) -> Result<PollResult, Failure> {
         let get = GetNodeRequest { read: None, reference: self.id.clone() };
         let node = client.unary(get, async |control, request| control.get_node(request).await).await?;
-        let (left, is_drained) = (node.tasks, node.availability == "drain");
+        let (left, is_drained) = (node.tasks, node.availability() == Some(Availability::Drain));
         self.name.clone_from(&node.name);
         self.node = Some(node);
         if !is_drained {

@@ -1,5 +1,6 @@
 //! The managers' judgement of a job's run.
 
+use goat_core::model::RunState;
 use goat_proto::v1;
 
 use super::{Change, ChangeKind, PollResult};
@@ -8,7 +9,7 @@ use crate::rows::name_of;
 
 /// Whether the service is a job with a run in progress.
 pub fn is_run_in_progress(service: &v1::Service) -> bool {
-    service.run.as_ref().is_some_and(|run| run.state == "running")
+    service.run.as_ref().is_some_and(|run| run.state() == Some(RunState::Running))
 }
 
 /// Returns the result of a change of a job. `None`: the service is not a job, or the run is in progress.
@@ -24,10 +25,12 @@ pub fn run_result(service: &v1::Service, change: Change) -> Option<PollResult> {
         let hint = format!("`goatctl job logs {name}` shows the output, `goatctl job run {name}` starts another run");
         Some(PollResult::Failed(Failure::new(Exit::TasksFail, what).with_hint(hint)))
     };
-    match run.state.as_str() {
-        "running" => None,
-        "failed" => failure(format!("run {} of {name} failed: {}", run.number, run.error)),
-        "stopped" | "replaced" => failure(format!("run {} of {name} was {}", run.number, run.state)),
+    match run.state() {
+        Some(RunState::Running) => None,
+        Some(RunState::Failed) => failure(format!("run {} of {name} failed: {}", run.number, run.error)),
+        Some(RunState::Stopped) | Some(RunState::Replaced) => {
+            failure(format!("run {} of {name} was {}", run.number, run.state))
+        }
         _ => Some(PollResult::Reached),
     }
 }

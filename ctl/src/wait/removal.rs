@@ -47,7 +47,7 @@ impl WaitCondition for RemovalWait {
         };
         self.left = listed.tasks.len();
         if self.left > 0 {
-            display.tasks_left(&self.name, &listed.tasks, "to stop");
+            display.tasks_left(&self.name, &listed.tasks);
         }
         Ok(PollResult::Pending(Duration::MAX))
     }

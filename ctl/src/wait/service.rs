@@ -1,19 +1,28 @@
-//! Waits until a service has converged to its spec.
+//! Waits until a service has converged to its spec, or until its tasks have completed.
 
-use goat_proto::v1::{GetServiceRequest, ListTasksRequest, Service, Task};
-use goat_system::clock;
+use std::time::Duration;
+
+use goat_core::model::RunState;
+use goat_proto::v1::{GetServiceStatusRequest, Service, ServiceStatus, SlotStatus, Task};
 use tokio::time::Instant;
 
-use super::convergence::{ConvergenceTracker, Now};
+use super::convergence::ConvergenceTracker;
 use super::display::ProgressDisplay;
 use super::job::is_run_in_progress;
 use super::progress::ServiceProgress;
 use super::{Change, PollResult, WaitCondition};
 use crate::client::Client;
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 
-/// For larger services, the history is not requested, since it could exceed the maximum message size.
-const MAX_REPLICAS_WITH_HISTORY: u32 = 500;
+/// Reads the status of a service since the change at a log index.
+async fn get_status(client: &Client, id: &str, since_index: u64) -> Result<ServiceStatus, Failure> {
+    let request = GetServiceStatusRequest { reference: id.to_owned(), since_index };
+    let status = client.unary(request, async |control, request| control.get_service_status(request).await).await;
+    status.map_err(|failure| match failure.exit {
+        Exit::Unreachable => failure,
+        _ => failure.after_acceptance(&format!("service {id}")),
+    })
+}
 
 /// The condition that a service has converged.
 #[derive(Debug)]
@@ -49,19 +58,12 @@ impl WaitCondition for ConvergenceWait {
     }
 
     async fn poll(&mut self, client: &Client, display: &mut ProgressDisplay) -> Result<PollResult, Failure> {
-        let get = GetServiceRequest { read: None, reference: self.id.clone() };
-        let mut service = client.unary(get, async |control, request| control.get_service(request).await).await?;
+        let status = get_status(client, &self.id, self.tracker.change.index).await?;
+        let service = status.service.clone().unwrap_or_default();
         if service.removed {
             return Ok(PollResult::Failed(Failure::failed(format!("{} was removed meanwhile", self.name))));
         }
-        let all = service.replicas_desired <= MAX_REPLICAS_WITH_HISTORY;
-        let list = ListTasksRequest { service: self.id.clone(), all, ..ListTasksRequest::default() };
-        let tasks = client.list_tasks(list).await?.tasks;
-        // The task list is newer than the service. The printed count must match the tasks that were evaluated.
-        service.replicas_running = tasks.iter().filter(|task| task.state == "running").count() as u32;
-
-        let now = Now { at: Instant::now(), unix_ms: clock::now_ms() };
-        let (progress, result) = self.tracker.update(now, &service, &tasks, all);
+        let (progress, result) = self.tracker.update(Instant::now(), &service, &status);
         // Between its runs, a job has no tasks.
         if service.run.is_none() || is_run_in_progress(&service) {
             display.service(&progress);
@@ -74,12 +76,60 @@ impl WaitCondition for ConvergenceWait {
     fn unmet(&self) -> String {
         let mut text = format!("{} has {}", self.name, self.progress.summary());
         for slot in self.progress.slots.iter().filter(|slot| !slot.problem.is_empty()).take(5) {
-            text.push_str(&format!("\n  {}.{} {}: {}", self.name, slot.number, slot.task_state, slot.problem));
+            text.push_str(&format!("\n  {}.{} {}: {}", self.name, slot.number, slot.task.state, slot.problem));
         }
         text
     }
 
     fn detached_hint(&self) -> String {
         format!("the service continues to converge; `goatctl service ps {}` shows its progress", self.name)
+    }
+}
+
+/// The condition that all tasks have completed, for services that run once, such as a migration.
+#[derive(Debug)]
+pub struct CompletionWait {
+    id: String,
+    progress: ServiceProgress,
+}
+
+impl CompletionWait {
+    pub fn new(id: &str, name: &str) -> Self {
+        let mut progress = ServiceProgress::default();
+        progress.name = name.into();
+        Self { id: id.into(), progress }
+    }
+}
+
+impl WaitCondition for CompletionWait {
+    fn watched_service(&self) -> &str {
+        &self.id
+    }
+
+    async fn poll(&mut self, client: &Client, display: &mut ProgressDisplay) -> Result<PollResult, Failure> {
+        let status = get_status(client, &self.id, 0).await?;
+        self.progress = ServiceProgress::of(&status);
+        let (progress, name) = (&self.progress, &self.progress.name);
+        let failed = progress.slots.iter().find(|slot| slot.status == SlotStatus::Failed);
+        let run = status.service.and_then(|service| service.run);
+        let run = run.filter(|run| !matches!(run.state(), Some(RunState::Running | RunState::Complete)));
+        let message = match (failed, run) {
+            (Some(slot), _) => format!("{name}.{} has not completed: {}", slot.number, slot.problem),
+            (_, Some(run)) => format!("{name} has not completed: run {} {} {}", run.number, run.state, run.error),
+            _ if progress.count(SlotStatus::Completed) >= progress.desired => return Ok(PollResult::Reached),
+            _ => {
+                display.service(progress);
+                return Ok(PollResult::Pending(Duration::MAX));
+            }
+        };
+        Ok(PollResult::Failed(Failure::new(Exit::TasksFail, message.trim_end())))
+    }
+
+    fn unmet(&self) -> String {
+        format!("{} has not completed yet: {}", self.progress.name, self.progress.summary())
+    }
+
+    fn detached_hint(&self) -> String {
+        format!("the tasks continue; `goatctl service ps {}` shows them", self.progress.name)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use goat_core::model::UpdateState;
 use goat_proto::v1;
 
 use super::{Change, ChangeKind, PollResult};
@@ -21,13 +22,13 @@ pub fn update_result(service: &v1::Service, change: Change) -> Option<PollResult
     }
     let name = name_of(service);
     let is_rolled_back = revision.restores.is_some() && change.kind != ChangeKind::Rollback;
-    match revision.state.as_str() {
-        "paused" if revision.waits_after_canary => Some(PollResult::Reached),
-        "paused" if revision.error.is_empty() => {
+    match revision.state() {
+        Some(UpdateState::Paused) if revision.waits_after_canary => Some(PollResult::Reached),
+        Some(UpdateState::Paused) if revision.error.is_empty() => {
             let failure = Failure::failed(format!("the update of {name} was paused by a user"));
             Some(PollResult::Failed(failure.with_hint(format!("`goatctl service resume {name}` continues it"))))
         }
-        "paused" => {
+        Some(UpdateState::Paused) => {
             let hint = format!(
                 "correct it with `goatctl service update`, go back with `goatctl service rollback {name}`, or continue with \
                  `goatctl service resume {name}`"
@@ -35,14 +36,14 @@ pub fn update_result(service: &v1::Service, change: Change) -> Option<PollResult
             let message = format!("the update of {name} was paused: {}", revision.error);
             Some(PollResult::Failed(Failure::new(Exit::TasksFail, message).with_hint(hint)))
         }
-        "completed" if is_rolled_back => {
+        Some(UpdateState::Completed) if is_rolled_back => {
             let restored = revision.restores.unwrap_or_default();
             let message = format!("{name} was rolled back to revision {restored}: {}", revision.message);
             let hint = format!("`goatctl service history {name}` lists all revisions");
             Some(PollResult::Failed(Failure::new(Exit::TasksFail, message).with_hint(hint)))
         }
         // The managers still replace or monitor tasks.
-        "updating" => Some(PollResult::Pending(Duration::MAX)),
+        Some(UpdateState::Updating) => Some(PollResult::Pending(Duration::MAX)),
         _ => None,
     }
 }

@@ -145,6 +145,10 @@ impl Control for FakeControl {
         .await
     }
 
+    async fn get_service_status(&self, request: Request<GetServiceStatusRequest>) -> Reply<ServiceStatus> {
+        self.reply(|state| crate::status::of(state, request.get_ref())).await
+    }
+
     async fn list_tasks(&self, request: Request<ListTasksRequest>) -> Reply<ListTasksReply> {
         self.reply(|state| Ok(state.list_tasks(&request.into_inner()))).await
     }

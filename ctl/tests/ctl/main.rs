@@ -18,5 +18,6 @@ mod references;
 mod restore;
 mod run;
 mod snapshot;
+mod status;
 mod usage;
 mod waits;

@@ -1,7 +1,6 @@
 //! Nodes: list, get, drain, activate, label, remove.
 
 use goat_core::model::{Availability, MAX_OPERATOR_LABELS, Node, NodeId, NodeState};
-use goat_core::state::State;
 use goat_core::state::command::{Action, Answer, Outcome};
 use goat_proto::{convert, v1};
 use tonic::Status;
@@ -10,11 +9,7 @@ use super::lookup::{self, Access};
 use super::pages::{page, range_after};
 use super::{Control, read_info, with_read_index};
 use crate::raft::Group;
-
-fn to_wire(state: &State, row: &Node) -> v1::Node {
-    let usage = state.node_use(row.id);
-    convert::node(row, usage.tasks, usage.reserved)
-}
+use crate::read_model;
 
 fn reply((answer, index): (Answer, u64), name: String) -> Result<v1::NodeReply, Status> {
     match answer {
@@ -28,14 +23,14 @@ pub(super) async fn list(control: &Control, request: v1::ListNodesRequest) -> Re
     let state = group.view().read();
     let read = read_info(read, &state);
     let rows = state.nodes_in(range_after::<NodeId>(&request.page)?);
-    let (nodes, next) = page(rows, |row: &Node| to_wire(&state, row), |row: &Node| row.id.to_string());
+    let (nodes, next) = page(rows, |row: &Node| read_model::node(&state, row), |row: &Node| row.id.to_string());
     Ok(v1::ListNodesReply { read: Some(read), nodes, next })
 }
 
 pub(super) async fn get(control: &Control, request: v1::GetNodeRequest) -> Result<v1::Node, Status> {
     let (group, _) = control.group_for_read(request.read).await?;
     let state = group.view().read();
-    Ok(to_wire(&state, lookup::node(&state, &request.reference, Access::Read)?))
+    Ok(read_model::node(&state, lookup::node(&state, &request.reference, Access::Read)?))
 }
 
 /// The node that a change is for, and its name. See the same function for services about retries.

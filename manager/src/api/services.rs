@@ -1,10 +1,4 @@
-//! Services: create, update, scale, remove, list. `revisions` has what concerns their history.
-//!
-//! Revisions of services: listing and restoring them, and pausing updates.
-//!
-//! Runs of jobs: starting, stopping and listing them.
-//!
-//! Resolving the tags of images to digests. The leader asks a worker, and a follower asks the leader.
+//! Services with their revisions, the runs of jobs, and the resolution of image tags.
 
 use std::time::Duration;
 
@@ -13,6 +7,7 @@ use goat_core::codec::{IMAGES_FORMAT, REVISIONS_FORMAT};
 use goat_core::model::validate::node::MAX_IMAGE_REFERENCE_BYTES;
 use goat_core::model::validate::{validate_note, validate_submitted};
 use goat_core::model::{ChangeNote, ServiceId, ServiceSpec, Version};
+use goat_core::orchestrator::status::ServiceStatus;
 use goat_core::state::Service;
 use goat_core::state::command::{Action, Answer, Outcome};
 use goat_proto::{READ_INDEX, convert, v1};
@@ -22,9 +17,12 @@ use super::lookup::{self, Access};
 use super::pages::{page, range_after};
 use super::{Control, read_info, with_index, with_read_index};
 use crate::raft::{Group, proposer};
+use crate::read_model;
 
 /// Timeout of the leader's answer. The leader waits for a worker for up to 8 s.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Slots that are examined while the state is locked once.
+const MAX_SLOTS_PER_LOCK: usize = 1_000;
 
 fn spec_of(spec: Option<v1::ServiceSpec>) -> Result<Box<ServiceSpec>, Status> {
     let spec = spec.ok_or_else(|| Status::invalid_argument("spec: is missing"))?;
@@ -163,7 +161,7 @@ pub(super) async fn remove(control: &Control, request: v1::RemoveServiceRequest)
 pub(super) async fn list(control: &Control, request: v1::ListServicesRequest) -> Result<v1::ListServicesReply, Status> {
     let (group, read) = control.group_for_read(request.read).await?;
     let state = group.view().read();
-    let show = |row: &Service| convert::service(&state, row);
+    let show = |row: &Service| read_model::service(&state, row);
     let rows = state.services_in(range_after::<ServiceId>(&request.page)?);
     let (services, next) = page(rows, show, |row: &Service| row.id.to_string());
     Ok(v1::ListServicesReply { read: Some(read_info(read, &state)), services, next })
@@ -173,7 +171,25 @@ pub(super) async fn get(control: &Control, request: v1::GetServiceRequest) -> Re
     let (group, read) = control.group_for_read(request.read).await?;
     let state = group.view().read();
     let row = with_read_index(lookup::service(&state, &request.reference, Access::Read), read, &state)?;
-    Ok(v1::Service { read: Some(read_info(read, &state)), ..convert::service(&state, row) })
+    Ok(v1::Service { read: Some(read_info(read, &state)), ..read_model::service(&state, row) })
+}
+
+pub(super) async fn status(
+    control: &Control,
+    request: v1::GetServiceStatusRequest,
+) -> Result<v1::ServiceStatus, Status> {
+    let (group, _) = control.group_for_read(None).await?;
+    let mut status = ServiceStatus::since(&group.view().read(), request.since_index);
+    loop {
+        {
+            let state = group.view().read();
+            let row = lookup::service(&state, &request.reference, Access::Read)?;
+            if !status.add_slots(&state, row, MAX_SLOTS_PER_LOCK) {
+                return Ok(read_model::service_status(&state, row, &status));
+            }
+        }
+        tokio::task::yield_now().await;
+    }
 }
 
 pub(super) async fn list_revisions(

@@ -2,14 +2,11 @@
 //!
 //! Stopping single tasks, and finding those that should move to other nodes.
 
-use std::cell::RefCell;
-use std::collections::HashMap;
-
 use goat_core::codec::IMAGES_FORMAT;
-use goat_core::model::{Availability, Node, NodeId, ServiceId, Task, TaskId, TaskState, Version};
+use goat_core::model::{Availability, Node, NodeId, ServiceId, Task, TaskId};
 use goat_core::state::State;
 use goat_core::state::command::{Action, Outcome};
-use goat_core::{orchestrator, rebalance, scheduler};
+use goat_core::{orchestrator, rebalance};
 use goat_proto::{convert, v1};
 use tonic::Status;
 
@@ -17,42 +14,7 @@ use super::lookup::{self, Access};
 use super::pages::{Page, parse_slot, range_after, slot_token};
 use super::services::reply;
 use super::{Control, read_info, with_read_index};
-
-/// Groups of pending tasks on one page for which the nodes are counted; each count examines all nodes. Tasks of further
-/// groups are shown with the reason in their row, which has no counts.
-const MAX_COUNTED_KINDS: usize = 16;
-
-/// Why nodes refuse pending tasks, with the number of nodes, by service and version of the spec. The rows contain only
-/// the reason.
-#[derive(Debug, Default)]
-struct PendingReasons(RefCell<HashMap<(ServiceId, Version), Option<String>>>);
-
-impl PendingReasons {
-    /// A pending task's reason with counts; `None` if the row already contains everything that is known.
-    fn of(&self, state: &State, task: &Task) -> Option<String> {
-        let is_refused =
-            task.state == TaskState::Pending && task.error.as_deref()?.starts_with(scheduler::NO_NODE_FITS);
-        let (mut kinds, kind) = (self.0.borrow_mut(), (task.service, task.spec_version));
-        if !is_refused || (kinds.len() >= MAX_COUNTED_KINDS && !kinds.contains_key(&kind)) {
-            return None;
-        }
-        let explained = || Some(scheduler::explain(state, task.id)).filter(|counts| !counts.is_empty());
-        kinds.entry(kind).or_insert_with(|| explained().map(|counts| scheduler::describe(&counts))).clone()
-    }
-}
-
-fn to_wire(state: &State, task: &Task, reasons: &PendingReasons) -> v1::Task {
-    let service = state.service(task.service).map_or("", |service| &service.spec.name);
-    let node = task.node.and_then(|node| state.node(node)).map_or("", |node| &node.name);
-    let waits_for = orchestrator::drain_blocker(state, task).unwrap_or_default();
-    let misplaced = orchestrator::is_misplaced(state, task);
-    let image = state.spec_of(task).map(|spec| convert::image_text(spec)).unwrap_or_default();
-    let mut wire = v1::Task { waits_for, misplaced, image, ..convert::task(task, service, node) };
-    if let Some(reason) = reasons.of(state, task) {
-        wire.error = reason;
-    }
-    wire
-}
+use crate::read_model::{self, PendingReasons};
 
 /// Work while the state is locked once, in examined rows: well below a millisecond. A list whose filter matches few
 /// rows examines all of them for one page.
@@ -125,7 +87,7 @@ impl Filter {
             done += 1;
             if self.fits(task) {
                 done += row_cost(state, task);
-                page.push(to_wire(state, task, &self.reasons));
+                page.push(read_model::task(state, task, &self.reasons));
             }
             if (done >= MAX_WORK_PER_LOCK || page.is_full()) && tasks.peek().is_some() {
                 return page.pause(token(task));
@@ -154,24 +116,7 @@ pub(super) async fn get(control: &Control, request: v1::GetTaskRequest) -> Resul
     let (group, _) = control.group_for_read(request.read).await?;
     let state = group.view().read();
     let task = lookup::task(&state, &request.reference, Access::Read)?;
-    let reasons = PendingReasons::default();
-    let filters = match task.node {
-        None if !task.state.is_terminal() => scheduler::explain(&state, task.id),
-        _ => Vec::new(),
-    };
-    let earlier = state.slot(task.service, task.slot).iter().rev().filter_map(|id| state.task(*id));
-    Ok(v1::TaskDetail {
-        task: Some(to_wire(&state, task, &reasons)),
-        spec: state.spec_of(task).map(|spec| v1::ServiceSpec::from(&**spec)),
-        filters: filters
-            .into_iter()
-            .map(|count| v1::FilterCount { filter: count.filter.to_owned(), nodes: count.nodes, text: count.text })
-            .collect(),
-        history: earlier
-            .filter(|other| other.attempt < task.attempt)
-            .map(|other| to_wire(&state, other, &reasons))
-            .collect(),
-    })
+    Ok(read_model::task_detail(&state, task))
 }
 
 pub(super) async fn stop_task(control: &Control, request: v1::StopTaskRequest) -> Result<v1::ServiceReply, Status> {

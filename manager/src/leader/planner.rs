@@ -54,7 +54,7 @@ pub async fn run(group: Group, panics: PlannerPanics) {
 async fn plan_repeatedly(group: &Group) {
     loop {
         let event = plan_until_event(group).await;
-        group.meters().planner_restarts.add(1);
+        group.meters().planner_restarts.inc();
         match event {
             PlannerEvent::Closed => return,
             PlannerEvent::Lagged => debug!("fell behind the changes, examining the whole state again"),

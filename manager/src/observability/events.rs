@@ -138,7 +138,7 @@ pub async fn run_leaders(events: Events, group: Group) {
             && is_news
         {
             reported = Some((leader.id, leader.term));
-            group.meters().leader_changes.add(1);
+            group.meters().leader_changes.inc();
             events.push(vec![v1::Event {
                 index,
                 at_ms: clock::now_ms(),

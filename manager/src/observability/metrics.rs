@@ -98,8 +98,8 @@ fn show_raft(group: &Group, writer: &mut MetricWriter<'_>) -> fmt::Result {
     writer.write_labeled(&names::RAFT_MEMBERS, [(["voter"], voters), (["learner"], members.len() - voters)])?;
     writer.write(&names::RAFT_MISSED_PEERS, group.unreachable_peers().len())?;
     writer.write(&names::RAFT_LEADER_CHANGES, meters.leader_changes.get())?;
-    writer.write_labeled(&names::RAFT_PROPOSALS, meters.proposals.rows())?;
-    writer.write_histogram(&names::RAFT_COMMIT_SECONDS, &meters.commit)?;
+    writer.encode(&names::RAFT_PROPOSALS, &meters.proposals)?;
+    writer.encode(&names::RAFT_COMMIT_SECONDS, &meters.commit)?;
 
     let reached = members.iter().map(|member| (member, group.link_stats(member.id)));
     let reached = reached.filter(|(member, link)| member.id != group.id() && link.is_reached);
@@ -151,8 +151,8 @@ fn show_store(group: &Group, writer: &mut MetricWriter<'_>) -> fmt::Result {
 fn show_planner(group: &Group, writer: &mut MetricWriter<'_>) -> fmt::Result {
     let meters = group.meters();
     writer.write(&names::PLANS, meters.plans.get())?;
-    writer.write_labeled(&names::PLAN_STEPS, meters.steps.rows())?;
-    writer.write_histogram(&names::PLAN_SECONDS, &meters.plan)?;
+    writer.encode(&names::PLAN_STEPS, &meters.steps)?;
+    writer.encode(&names::PLAN_SECONDS, &meters.plan)?;
     writer.write(&names::PLANNER_RESTARTS, meters.planner_restarts.get())?;
     writer.write(&names::PLANNER_PANICS, meters.planner_panics.load(Ordering::Relaxed))
 }
@@ -164,7 +164,7 @@ fn show_dispatcher(sessions: &SessionManager, writer: &mut MetricWriter<'_>) -> 
     writer.write(&names::GRANTS, meters.grants.get())?;
     writer.write(&names::HEARTBEATS_DROPPED, meters.heartbeats_dropped.get())?;
     writer.write(&names::REPORTS, meters.reports.get())?;
-    writer.write_labeled(&names::SILENCES, meters.silences.rows())
+    writer.encode(&names::SILENCES, &meters.silences)
 }
 
 /// The metrics of the applied state.

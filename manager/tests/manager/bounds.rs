@@ -73,6 +73,7 @@ const SIMPLE_CALLS: &[(&str, &str)] = &[
     ("Control/StopRun", "StopRunRequest"),
     ("Control/StopTask", "StopTaskRequest"),
     ("Control/PlanRebalance", "PlanRebalanceRequest"),
+    ("Control/GetServiceStatus", "GetServiceStatusRequest"),
     ("Control/ListRuns", "ListRunsRequest"),
     ("Control/RemoveNode", "RemoveNodeRequest"),
     ("Control/Freeze", "FreezeRequest"),

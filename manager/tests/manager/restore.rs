@@ -111,6 +111,7 @@ async fn an_unusable_snapshot_file_is_refused_with_a_reason_and_changes_nothing(
     altered[whole.len() / 2] ^= 1;
     let mut newer = whole.clone();
     newer[8] = 9;
+    newer.extend(crc32fast::hash(&newer).to_le_bytes());
     for (path, expected) in [
         (with("cut", &whole[..whole.len() / 2]), "the snapshot is truncated"),
         (with("altered", &altered), "damaged"),

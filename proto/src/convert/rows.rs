@@ -25,7 +25,6 @@ pub fn service(state: &State, row: &Service) -> v1::Service {
         revision: state.revisions(row.id).last().map(|row| revision(row, None)),
         run: job::current_run(state, row),
         next_run_at_ms: state.next_run_ms(row),
-        version_offset: state.version_at(0).0,
     }
 }
 

@@ -2,8 +2,11 @@
 
 use goat_core::model::{
     Availability, Cause, Desired, Driver, FailureAction, FileKind, NodeState, OnDisconnect, Overlap, Protocol,
-    PullPolicy, RestartCondition, Strategy, TaskState, UpdateOrder,
+    PullPolicy, RestartCondition, RunState, Strategy, TaskState, UpdateOrder, UpdateState,
 };
+use goat_core::orchestrator::status::SlotStatus;
+
+use crate::v1;
 
 /// The name of a [`Mode`](goat_core::model::Mode).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -57,6 +60,22 @@ wire_enum!(FileKind { Secret = "secret", Config = "config" });
 wire_enum!(Overlap { Forbid = "forbid", Replace = "replace" });
 wire_enum!(NodeState { Ready = "ready", Disconnected = "disconnected", Down = "down" });
 wire_enum!(Availability { Active = "active", Pause = "pause", Drain = "drain" });
+wire_enum!(UpdateState {
+    Updating = "updating",
+    Paused = "paused",
+    Completed = "completed",
+    Failed = "failed",
+    Superseded = "superseded",
+});
+wire_enum!(RunState {
+    Running = "running",
+    Complete = "complete",
+    Failed = "failed",
+    Stopped = "stopped",
+    Replaced = "replaced",
+    Skipped = "skipped",
+    Missed = "missed",
+});
 wire_enum!(Desired { Running = "running", Stopped = "stopped", Removed = "removed" });
 wire_enum!(TaskState {
     Pending = "pending",
@@ -80,6 +99,45 @@ wire_enum!(Cause {
     Scale = "scale",
     NodeBack = "node-back",
 });
+
+/// Gives the text fields that contain states an accessor with their type, as protobuf's enums have.
+macro_rules! typed_fields {
+    ($($message:ident . $field:ident : $type:ident),+ $(,)?) => {$(
+        impl v1::$message {
+            /// Returns `None` for a value that is newer than this program.
+            pub fn $field(&self) -> Option<$type> {
+                <$type as WireEnum>::ALL.iter().copied().find(|value| value.wire_name() == self.$field)
+            }
+        }
+    )+};
+}
+
+typed_fields! {
+    Task.state: TaskState,
+    Task.desired: Desired,
+    SlotCount.task_state: TaskState,
+    Node.state: NodeState,
+    Node.availability: Availability,
+    Revision.state: UpdateState,
+    Run.state: RunState,
+}
+
+impl From<SlotStatus> for v1::SlotStatus {
+    fn from(core: SlotStatus) -> Self {
+        match core {
+            SlotStatus::BackOff => Self::BackOff,
+            SlotStatus::CrashLoop => Self::CrashLoop,
+            SlotStatus::Failed => Self::Failed,
+            SlotStatus::Unplaceable => Self::Unplaceable,
+            SlotStatus::Misplaced => Self::Misplaced,
+            SlotStatus::InProgress => Self::InProgress,
+            SlotStatus::Outdated => Self::Outdated,
+            SlotStatus::Running => Self::Running,
+            SlotStatus::Completed => Self::Completed,
+            SlotStatus::Stopped => Self::Stopped,
+        }
+    }
+}
 
 #[cfg(test)]
 mod tests {

@@ -12,10 +12,10 @@ use bollard::query_parameters as query;
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
 
+use crate::Error;
 use crate::client::request_id;
 use crate::cluster::runtime::docker;
 use crate::cluster::{echo, programs};
-use crate::error::Error;
 
 const SYNCS: u32 = 1_000;
 const RUN_TIMEOUT: Duration = Duration::from_secs(60);

@@ -8,12 +8,12 @@ use goat_proto::v1;
 use tokio::time::Instant;
 
 use super::{Baseline, Bound, Figure, baselines, median};
+use crate::Error;
 use crate::cli::supervisor::SupervisedCluster;
 use crate::client::Client;
 use crate::cluster::echo;
 use crate::cluster::layout::RuntimeKind;
 use crate::cluster::runtime::docker;
-use crate::error::Error;
 
 const REPLICAS: u32 = 60;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -6,8 +6,8 @@ use tokio::time::Instant;
 
 use super::write_load::WriteLoad;
 use super::{Baseline, Bound, Figure, baselines, median};
+use crate::Error;
 use crate::cli::supervisor::SupervisedCluster;
-use crate::error::Error;
 
 pub(super) const CLIENTS: usize = 64;
 const WARM_UP_TIME: Duration = Duration::from_secs(2);

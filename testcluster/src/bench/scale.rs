@@ -12,10 +12,10 @@ use tokio::time::Instant;
 use super::control::{CLIENTS, largest_rss_mib};
 use super::write_load::WriteLoad;
 use super::{Baseline, Bound, Figure};
+use crate::Error;
 use crate::cli::supervisor::SupervisedCluster;
 use crate::client::{Client, is_transient};
 use crate::cluster::launch;
-use crate::error::Error;
 use crate::observe::recorder::Recorder;
 
 const PART: &str = "scale";

@@ -9,9 +9,9 @@ use goat_proto::v1;
 use goat_system::task_set::TaskSet;
 use tokio::time::Instant;
 
+use crate::Error;
 use crate::cli::supervisor::SupervisedCluster;
 use crate::client::{Client, Control, is_transient, request_id};
-use crate::error::Error;
 
 const STOP_GRACE: Duration = Duration::from_secs(5);
 

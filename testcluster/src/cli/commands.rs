@@ -8,9 +8,9 @@ use super::args::LinkArgs;
 use super::control::{ControlClient, ControlRequest, Status};
 use super::detach;
 use super::view::print_line;
+use crate::Error;
 use crate::cli::Command;
 use crate::cluster::{Condition, directory, layout};
-use crate::error::Error;
 
 /// Refresh interval of `status -w`.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);

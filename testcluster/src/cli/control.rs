@@ -14,10 +14,10 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio_util::sync::CancellationToken;
 
+use crate::Error;
 use crate::cluster::layout::{Layout, Part};
 use crate::cluster::network_proxy::shape::Shape;
 use crate::cluster::{Cluster, MemberStatus};
-use crate::error::Error;
 
 pub use client::ControlClient;
 

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use super::control::ControlClient;
 use super::view::{self, print_line};
+use crate::Error;
 use crate::cli::UpArgs;
-use crate::error::Error;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -8,10 +8,10 @@ use goat_system::task_set::TaskSet;
 use tokio_util::sync::CancellationToken;
 
 use super::control;
+use crate::Error;
 use crate::client::Client;
 use crate::cluster::layout::Member;
 use crate::cluster::{Cluster, Options};
-use crate::error::Error;
 
 const STOP_GRACE: Duration = Duration::from_secs(3);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);

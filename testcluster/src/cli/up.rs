@@ -7,10 +7,10 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::supervisor::SupervisedCluster;
 use super::view::{self, print_line};
+use crate::Error;
 use crate::cluster::daemons::DaemonOptions;
 use crate::cluster::layout::RuntimeKind;
 use crate::cluster::{Options, echo, load_balancer, runtime};
-use crate::error::Error;
 
 /// Options of `testcluster up`.
 #[derive(Debug, Clone)]

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use goat_proto::v1;
 
+use crate::Error;
 use crate::client::Client;
 use crate::cluster::layout::{Layout, Member};
 use crate::cluster::{Cluster, Condition, MemberStatus};
-use crate::error::Error;
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of listed tasks. Of further tasks only the number is shown.

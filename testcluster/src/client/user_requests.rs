@@ -4,7 +4,7 @@ use goat_proto::v1;
 use tonic::{Response, Status};
 
 use super::{Client, Control, request_id};
-use crate::error::Error;
+use crate::Error;
 
 impl Client {
     /// Updates a service regardless of its current version.

@@ -19,7 +19,7 @@ use super::layout::{Layout, Member};
 use super::process::{ProcessId, command_lines, parent_of};
 use super::runtime::docker_of;
 use super::{echo, programs, volumes};
-use crate::error::Error;
+use crate::Error;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const PING_TIMEOUT: Duration = Duration::from_secs(2);

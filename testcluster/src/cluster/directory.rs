@@ -15,7 +15,7 @@ use nix::unistd::{Uid, User};
 use super::layout::{self, CREDENTIALS, Layout};
 use super::pid_file::PidFile;
 use super::{daemons, echo, leftovers, volumes};
-use crate::error::Error;
+use crate::Error;
 
 const LOCK: &str = "lock";
 /// Write permissions of the group and of others.

@@ -9,7 +9,7 @@ use nix::mount::{MntFlags, umount2};
 
 use super::layout::{Layout, Member};
 use super::programs;
-use crate::error::Error;
+use crate::Error;
 
 /// Enough for a journal, and the minimum size of XFS. The file is sparse.
 const BYTES: u64 = 320 << 20;

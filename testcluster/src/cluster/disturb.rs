@@ -7,7 +7,7 @@ use super::network_proxy::LinkRule;
 use super::network_proxy::shape::Shape;
 use super::options::Options;
 use super::{Cluster, slow_disk};
-use crate::error::Error;
+use crate::Error;
 
 const PRELOAD: &str = "LD_PRELOAD";
 

@@ -22,10 +22,10 @@ use bytes::Bytes;
 use futures::StreamExt;
 use goat_proto::v1;
 
+use crate::Error;
 use crate::cluster::Options;
 use crate::cluster::layout::{Layout, Member, RuntimeKind};
 use crate::cluster::runtime::docker_of;
-use crate::error::Error;
 
 pub const SERVICE: &str = "echo";
 /// The port on each worker's address and inside containers.

@@ -8,8 +8,8 @@ use std::time::Duration;
 use tokio::process::Command;
 
 use super::layout::{Layout, Member};
+use crate::Error;
 use crate::cluster::Options;
-use crate::error::Error;
 
 /// Timeout of a command that exits by itself.
 const GOATCTL_TIMEOUT: Duration = Duration::from_secs(60);

@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::Error;
+use crate::Error;
 
 pub const ADVERTISED_PORT: u16 = 7700;
 pub const LISTEN_PORT: u16 = 7800;

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use super::layout::{Layout, Member, RuntimeKind};
 use super::process::{ProcessId, command_lines};
 use super::runtime::docker_of;
-use crate::error::Error;
+use crate::Error;
 
 /// Poll interval for the exit of killed processes.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);

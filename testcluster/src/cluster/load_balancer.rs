@@ -16,8 +16,8 @@ use tokio::io::{AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::echo;
+use crate::Error;
 use crate::client::Client;
-use crate::error::Error;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::layout::{Member, Part};
 use super::{Cluster, launch};
-use crate::error::Error;
+use crate::Error;
 
 /// The environment variable for the join token. Command lines are visible to all users.
 const TOKEN: &str = "GOAT_JOIN_TOKEN";

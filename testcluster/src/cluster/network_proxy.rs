@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::layout::{Layout, Member};
-use crate::error::Error;
+use crate::Error;
 use connection::{LinkRules, ProxiedConnection, listen};
 use shape::Transmitter;
 

@@ -7,7 +7,7 @@ use super::daemons::{self, DaemonOptions};
 use super::disk_images::FileSystem;
 use super::layout::{MAX_MANAGERS, MAX_WORKERS, RuntimeKind};
 use super::runtime::docker_socket;
-use crate::error::Error;
+use crate::Error;
 
 /// The options of a cluster.
 #[derive(Debug, Clone)]

@@ -8,7 +8,7 @@ use goat_system::atomic_file::{self, Durability};
 use nix::sys::signal::Signal;
 
 use super::process::ProcessId;
-use crate::error::Error;
+use crate::Error;
 
 /// Maximum time from SIGKILL until a process has ended.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);

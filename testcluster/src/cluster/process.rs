@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
 
 use super::programs;
-use crate::error::Error;
+use crate::Error;
 
 /// Identifies one process, even if its pid is reused later.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::layout::Layout;
 use super::{daemons, echo};
-use crate::error::Error;
+use crate::Error;
 
 /// Docker accepts plain HTTP from loopback addresses.
 const ADDRESS: &str = "127.0.0.1:5000";

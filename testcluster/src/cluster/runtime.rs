@@ -8,7 +8,7 @@ use bollard::{BollardRequest, Docker};
 use hyper::Uri;
 
 use super::layout::{Layout, Member, RuntimeKind};
-use crate::error::Error;
+use crate::Error;
 
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_API: (u32, u32) = (1, 41);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::layout::{Layout, Member};
-use crate::error::Error;
+use crate::Error;
 
 const LIBRARY: &str = "examples/libslow_disk.so";
 /// Name of the directory below the cluster's directory.

@@ -8,7 +8,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
 
 use super::layout::{ADVERTISED_PORT, LISTEN_PORT};
-use crate::error::Error;
+use crate::Error;
 
 /// 127.X.0.0/24.
 const SUBNETS: std::ops::RangeInclusive<u8> = 20..=119;

@@ -8,7 +8,7 @@ use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
 use super::programs;
-use crate::error::Error;
+use crate::Error;
 
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 const DETACH_TIMEOUT: Duration = Duration::from_secs(5);

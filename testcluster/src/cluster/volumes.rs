@@ -10,7 +10,7 @@ use nix::sys::statvfs::statvfs;
 use super::Options;
 use super::disk_images;
 use super::layout::{Layout, Member};
-use crate::error::Error;
+use crate::Error;
 
 /// Creates the directory and mounts a file system of that size on it.
 pub fn mount(dir: &Path, mib: u32) -> Result<(), Error> {

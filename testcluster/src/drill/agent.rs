@@ -10,8 +10,8 @@ use super::context::DrillContext;
 use super::probes::TIMEOUT;
 use super::report::Measurements;
 use super::topology::OnDisconnect;
+use crate::Error;
 use crate::cli::control::ControlRequest;
-use crate::error::Error;
 use crate::observe::witness::TaskRun;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

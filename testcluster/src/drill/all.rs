@@ -8,9 +8,9 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::{Category, Drill, DrillOptions, Output, Report, run_repeats};
+use crate::Error;
 use crate::cli::view::print_line;
 use crate::cluster::runtime;
-use crate::error::Error;
 
 /// Prints all drills by category, one per line.
 pub(super) fn list() {

@@ -9,7 +9,7 @@ use super::context::DrillContext;
 use super::probes::TIMEOUT;
 use super::report::Measurements;
 use super::{Drill, bad_update, health};
-use crate::error::Error;
+use crate::Error;
 use crate::observe::witness::{TaskRun, overlaps};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

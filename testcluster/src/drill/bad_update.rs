@@ -13,8 +13,8 @@ use super::context::DrillContext;
 use super::health::health_check;
 use super::probes::TIMEOUT;
 use super::report::Measurements;
+use crate::Error;
 use crate::cluster::echo;
-use crate::error::Error;
 use crate::observe::witness::TaskRun;
 
 const REPLICAS: usize = 10;

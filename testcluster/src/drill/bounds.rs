@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use super::Drill;
 use super::context::DrillContext;
 use super::report::Measurements;
-use crate::error::Error;
+use crate::Error;
 use crate::observe::liveness;
 
 /// Maximum time from the end of a disturbance until the cluster is healthy.

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use goat_proto::v1;
 
+use crate::Error;
 use crate::cli::control::ControlClient;
 use crate::client::Client;
 use crate::cluster::Condition;
 use crate::cluster::layout::Member;
 use crate::cluster::leftovers::{self, LiveTask};
-use crate::error::Error;
 
 /// Name prefix of the recorders' services, which have no tasks and are ignored.
 const RECORDER: &str = "rec-";

@@ -8,12 +8,12 @@ use tokio::process::Command;
 use tokio::time::Instant;
 
 use super::context::DrillContext;
+use super::failover;
 use super::probes::TIMEOUT;
 use super::reinstalled::remove_old_nodes;
 use super::report::Measurements;
-use super::{leader_kill, worker_kill};
+use crate::Error;
 use crate::cluster::empty;
-use crate::error::Error;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -25,7 +25,7 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     ctx.exemptions.lost_nodes.clone_from(&lost);
     ctx.restart_clock();
     ctx.control().kill(&copy, true).await?;
-    worker_kill::wait_for_replacements(ctx).await?;
+    failover::wait_for_replacements(ctx).await?;
     clone_data_dir(ctx, &original, &copy).await?;
     let started = ctx.restart_clock();
     ctx.control().start(&copy).await?;
@@ -33,7 +33,7 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let refused = wait_until_refused(ctx, &original, started).await?;
 
     let killed = Instant::now();
-    let mut measured = leader_kill::run(ctx).await?;
+    let mut measured = failover::kill_leader(ctx).await?;
     // The new leader has refused nobody yet.
     let refused_again = wait_until_refused(ctx, &original, killed).await?;
 

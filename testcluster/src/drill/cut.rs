@@ -10,7 +10,7 @@ use super::Drill;
 use super::context::DrillContext;
 use super::report::Measurements;
 use super::topology::OnDisconnect;
-use crate::error::Error;
+use crate::Error;
 use crate::observe::witness::{ended_ms, refilled_ms};
 
 /// Range of random cut durations.
@@ -78,7 +78,7 @@ pub(super) async fn workers(ctx: &mut DrillContext) -> Result<Measurements, Erro
 pub(super) async fn minority(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let victim = vec![ctx.pick_worker()?];
     ctx.exemptions.lost_nodes.clone_from(&victim);
-    with_leader(ctx, victim, WORKERS_CUT_S).await
+    kill_worker_and_leader(ctx, victim, WORKERS_CUT_S).await
 }
 
 /// Isolates the leader, with `with_workers` together with all workers.
@@ -87,10 +87,14 @@ pub(super) async fn leader(ctx: &mut DrillContext, with_workers: bool) -> Result
     if with_workers {
         ctx.exemptions.may_stop.push(OnDisconnect::Stop);
     }
-    with_leader(ctx, companions, MANAGERS_CUT_S).await
+    kill_worker_and_leader(ctx, companions, MANAGERS_CUT_S).await
 }
 
-async fn with_leader(ctx: &mut DrillContext, companions: Vec<String>, default_s: u64) -> Result<Measurements, Error> {
+async fn kill_worker_and_leader(
+    ctx: &mut DrillContext,
+    companions: Vec<String>,
+    default_s: u64,
+) -> Result<Measurements, Error> {
     let status = ctx.client().status().await?;
     let mut ones = vec![status.leader.clone()];
     ones.extend(companions.iter().cloned());

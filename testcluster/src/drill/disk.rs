@@ -9,11 +9,11 @@ use tokio::time::Instant;
 
 use super::context::DrillContext;
 use super::report::Measurements;
+use crate::Error;
 use crate::client::Client;
 use crate::cluster::layout::Layout;
 use crate::cluster::tracer::{attach, detach};
 use crate::cluster::{Condition, volumes};
-use crate::error::Error;
 
 const FAILING_S: u64 = 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

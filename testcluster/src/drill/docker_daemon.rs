@@ -5,7 +5,7 @@ use tokio::time::Instant;
 use super::Drill;
 use super::context::DrillContext;
 use super::report::Measurements;
-use crate::error::Error;
+use crate::Error;
 
 const DOWN_S: u64 = 5;
 const FROZEN_S: u64 = 10;

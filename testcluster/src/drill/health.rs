@@ -10,8 +10,8 @@ use tokio::net::TcpStream;
 use super::context::DrillContext;
 use super::probes::TIMEOUT;
 use super::report::Measurements;
+use crate::Error;
 use crate::cluster::echo;
-use crate::error::Error;
 use crate::observe::witness::TaskRun;
 
 const INTERVAL_MS: u64 = 500;

@@ -7,11 +7,11 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use super::{DrillOptions, Output};
+use crate::Error;
 use crate::cli::supervisor::SupervisedCluster;
 use crate::cli::view::print_line;
 use crate::client::request_id;
 use crate::cluster::{Options, echo, runtime};
-use crate::error::Error;
 
 /// Starts the cluster that the drill requires and waits until there is a leader.
 pub(super) async fn host(options: &DrillOptions) -> Result<SupervisedCluster, Error> {

@@ -6,11 +6,11 @@ use tokio::time::Instant;
 use super::application::wait_for_attempts;
 use super::context::DrillContext;
 use super::report::Measurements;
+use crate::Error;
 use crate::cluster::layout::Member;
 use crate::cluster::registry::{self, Registries};
 use crate::cluster::runtime::docker_of;
 use crate::cluster::{daemons, volumes};
-use crate::error::Error;
 use crate::observe::witness::TaskRun;
 
 /// Duration of the registry outage.

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::catalogue::Drill;
 use super::context::DrillContext;
 use super::report::Measurements;
-use crate::error::Error;
+use crate::Error;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

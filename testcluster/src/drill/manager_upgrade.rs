@@ -10,9 +10,9 @@ use tokio::time::Instant;
 use super::context::DrillContext;
 use super::probes::TIMEOUT;
 use super::report::Measurements;
+use crate::Error;
 use crate::cli::control::ControlRequest;
 use crate::cluster::{Condition, Options};
-use crate::error::Error;
 
 /// Directory of the other version below the binaries; created by `testcluster/build next`.
 pub const NEXT: &str = "next";

@@ -11,8 +11,8 @@ use super::catalogue::Drill;
 use super::context::DrillContext;
 use super::report::Measurements;
 use super::topology::OnDisconnect;
+use crate::Error;
 use crate::client::request_id;
-use crate::error::Error;
 
 const FROZEN_S: u64 = 10;
 const DOWN_S: u64 = 20;

@@ -17,9 +17,9 @@ use tokio::time::Instant;
 
 use super::context::DrillContext;
 use super::report::Measurements;
+use crate::Error;
 use crate::cluster::layout::{Layout, Member};
 use crate::cluster::runtime::docker_of;
-use crate::error::Error;
 use crate::observe::witness::overlaps;
 use action::remove_copies;
 use event_log::DockerEventLog;

@@ -9,8 +9,8 @@ use super::catalogue::Drill;
 use super::context::DrillContext;
 use super::probes::TIMEOUT;
 use super::report::Measurements;
+use crate::Error;
 use crate::cluster::Condition;
-use crate::error::Error;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Log message of a manager that was removed.

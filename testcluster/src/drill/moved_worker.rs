@@ -12,9 +12,9 @@ use tokio::time::Instant;
 use super::context::DrillContext;
 use super::probes::TIMEOUT;
 use super::report::Measurements;
+use crate::Error;
 use crate::cluster::echo;
 use crate::cluster::layout::Member;
-use crate::error::Error;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);

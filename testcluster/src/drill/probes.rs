@@ -14,9 +14,9 @@ use tokio::time::Instant;
 use super::context::DrillContext;
 use super::run_checks::ended_between;
 use super::topology::OnDisconnect;
+use crate::Error;
 use crate::cluster::layout::Member;
 use crate::cluster::{Options, echo};
-use crate::error::Error;
 use crate::observe::witness::{TaskRun, ended_ms, refilled_ms};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(90);

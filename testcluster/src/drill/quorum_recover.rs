@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use super::context::DrillContext;
 use super::report::Measurements;
 use super::topology::OnDisconnect;
-use crate::error::Error;
+use crate::Error;
 
 /// Additional replicas with which the recovered cluster is tested.
 const EXTRA_REPLICAS: u32 = 2;

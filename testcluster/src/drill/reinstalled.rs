@@ -13,10 +13,10 @@ use super::context::DrillContext;
 use super::probes::TIMEOUT;
 use super::report::Measurements;
 use super::topology::OnDisconnect;
+use crate::Error;
 use crate::cluster::layout::Member;
 use crate::cluster::runtime::docker_of;
 use crate::cluster::{empty, leftovers};
-use crate::error::Error;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::context::DrillContext;
 use super::probes::TIMEOUT;
 use super::report::Measurements;
-use crate::error::Error;
+use crate::Error;
 
 const MINUTE_MS: u64 = 60_000;
 /// Time for creating the job before its first run.

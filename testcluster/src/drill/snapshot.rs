@@ -11,8 +11,8 @@ use super::context::DrillContext;
 use super::probes::TIMEOUT;
 use super::report::Measurements;
 use super::topology::OnDisconnect;
+use crate::Error;
 use crate::cluster::launch;
-use crate::error::Error;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const DOWN_S: u64 = 10;

@@ -8,9 +8,9 @@ use tokio::time::Instant;
 
 use super::metrics::Page;
 use super::recorder::Recorder;
+use crate::Error;
 use crate::client::Client;
 use crate::cluster::layout::{Layout, Member};
-use crate::error::Error;
 
 /// Minimum rate of lease renewals per worker. A worker sends two heartbeats per second, and the leader may combine
 /// several grants, so half of the heartbeats are expected.

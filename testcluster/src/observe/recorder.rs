@@ -17,8 +17,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use writer::{REQUEST_TIMEOUT, RETRY_INTERVAL, WriteLog, Writer};
 
+use crate::Error;
 use crate::client::{Client, request_id};
-use crate::error::Error;
 
 /// Timeout of one attempt. A follower that forwards a request waits for a new leader meanwhile.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);

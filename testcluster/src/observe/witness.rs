@@ -20,8 +20,8 @@ use goat_system::clock::now_ms;
 use goat_system::task_set::TaskSet;
 use tokio::sync::watch;
 
+use crate::Error;
 use crate::cluster::layout::{Layout, Member, RuntimeKind};
-use crate::error::Error;
 
 pub use task_run::{Overlap, TaskRun, ended_ms, most_at_once, overlaps, refilled_ms};
 

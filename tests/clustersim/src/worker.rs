@@ -77,22 +77,22 @@ pub async fn run(options: AgentOptions) -> anyhow::Result<()> {
     agent.watch_lease();
     let (_inventory, inventory) = watch::channel(inventory(address));
     let deps = session::SessionDeps {
-        name: name(agent.options.host),
-        address: address.ip(),
         labels: BTreeMap::new(),
         managers: agent.options.managers,
         connector: manager_connector::ManagerConnector::new(agent.transport, None),
-        desired_trust_digest: Arc::new(watch::channel(String::new()).0),
-        identity: agent.identity,
+        signals: session::SessionSignals {
+            desired_trust_digest: Arc::new(watch::channel(String::new()).0),
+            node_removed: Arc::new(Notify::new()),
+            current_session: watch::Sender::default(),
+        },
+        node: reconciler::LocalNode { name: name(agent.options.host), address: address.ip(), identity: agent.identity },
         reconciler,
         outbox: agent.outbox,
         lease: agent.lease,
         inventory,
         runtimes: Runtimes::new([runtime]),
         tasks: agent.tasks,
-        node_removed: Arc::new(Notify::new()),
         meters: agent.meters,
-        current_session: watch::Sender::default(),
     };
     session::run(deps).await;
     anyhow::bail!("the session has ended permanently")
@@ -107,21 +107,22 @@ impl Agent {
         // The watchdog runs while the machine is on.
         let (watched, has_watchdog) = watch::channel(true);
         let deps = reconciler::ReconcilerDeps {
-            node: name(self.options.host),
-            address: IpAddr::from(net::ip(self.options.host)),
-            identity: self.identity.clone(),
+            node: reconciler::LocalNode {
+                name: name(self.options.host),
+                address: IpAddr::from(net::ip(self.options.host)),
+                identity: self.identity.clone(),
+            },
             runtimes: Runtimes::new([runtime.clone()]),
             files: TaskFiles::without_managers(self.identity.node_id()),
             journal,
-            outbox: self.outbox.clone(),
-            max_concurrent_starts: 8,
-            runtime_down_after: Duration::from_secs(60),
-            lease: self.lease.clone(),
-            has_watchdog,
-            fence: FenceList::open(root)?,
-            health: watch::channel(NodeHealth::default()).0,
+            limits: reconciler::Limits { max_concurrent_starts: 8, runtime_down_after: Duration::from_secs(60) },
+            fencing: reconciler::Fencing { lease: self.lease.clone(), has_watchdog, fence: FenceList::open(root)? },
             tasks: self.tasks.child("tasks"),
-            meters: self.meters.clone(),
+            outputs: reconciler::Outputs {
+                outbox: self.outbox.clone(),
+                health: watch::channel(NodeHealth::default()).0,
+                meters: self.meters.clone(),
+            },
         };
         let (control_loop, handle) =
             reconciler::Reconciler::new(deps, adopt::adopt(records, Some(observed)), tombstones);

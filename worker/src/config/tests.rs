@@ -33,7 +33,7 @@ fn all_keys_are_read_and_flags_win_over_the_file() {
         labels: Some("zone=b,disk=ssd".parse().expect("labels")),
         ..Options::default()
     };
-    let config = flags.or(file).into_config().expect("it is right");
+    let config = conflate::MergeFrom::merge_from(flags, file).into_config().expect("it is right");
     assert_eq!(config.name, "w2");
     assert_eq!(config.labels, BTreeMap::from([("zone".into(), "b".into()), ("disk".into(), "ssd".into())]));
     assert_eq!(config.runtimes, [Driver::Docker, Driver::Process]);

@@ -10,10 +10,12 @@ use std::time::Duration;
 
 use goat_core::model::{Driver, Inventory, TaskState};
 use goat_observe::MetricWriter;
-use goat_observe::metric::{LabeledCounters, MetricSource, long_duration_histogram, register};
+use goat_observe::metric::{Labels, MetricSource, counters, long_duration_histogram, register};
 use goat_observe::process::ThisProcess;
 use goat_proto::convert::WireEnum as _;
 use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
@@ -30,9 +32,9 @@ pub struct Meters {
     leader: Mutex<Option<String>>,
     lease_expiries: AtomicU64,
     tasks: Mutex<BTreeMap<TaskState, usize>>,
-    starts: LabeledCounters<3>,
+    starts: Family<Labels<1>, Counter>,
     start: Histogram,
-    pulls: LabeledCounters<2>,
+    pulls: Family<Labels<1>, Counter>,
     pull: Histogram,
 }
 
@@ -43,9 +45,9 @@ impl Default for Meters {
             leader: Mutex::default(),
             lease_expiries: AtomicU64::new(0),
             tasks: Mutex::default(),
-            starts: LabeledCounters::new(["started", "failed", "stopped"]),
+            starts: counters(&names::STARTS, &["started", "failed", "stopped"]),
             start: long_duration_histogram(),
-            pulls: LabeledCounters::new(["done", "failed"]),
+            pulls: counters(&names::PULLS, &["done", "failed"]),
             pull: long_duration_histogram(),
         }
     }
@@ -78,18 +80,19 @@ impl Meters {
 
     /// Records that a task was started, or ended before that; `state` is then its final state.
     pub fn start_finished(&self, state: TaskState, took: Duration) {
-        match state {
-            TaskState::Stopped => self.starts.add("stopped", 1),
-            TaskState::Failed | TaskState::Rejected => self.starts.add("failed", 1),
+        let result = match state {
+            TaskState::Stopped => "stopped",
+            TaskState::Failed | TaskState::Rejected => "failed",
             _ => {
-                self.starts.add("started", 1);
                 self.start.observe(took.as_secs_f64());
+                "started"
             }
-        }
+        };
+        self.starts.get_or_create(&names::STARTS.label([result])).inc();
     }
 
     pub fn pull_finished(&self, is_done: bool, took: Duration) {
-        self.pulls.add(if is_done { "done" } else { "failed" }, 1);
+        self.pulls.get_or_create(&names::PULLS.label([if is_done { "done" } else { "failed" }])).inc();
         self.pull.observe(took.as_secs_f64());
     }
 }
@@ -126,10 +129,10 @@ impl MetricSource for MetricSources {
         let tasks = meters.tasks.lock().clone();
         let of_state = |state: &TaskState| ([state.wire_name()], tasks.get(state).copied().unwrap_or(0));
         writer.write_labeled(&names::TASKS, TaskState::ALL.iter().map(of_state))?;
-        writer.write_labeled(&names::STARTS, meters.starts.rows())?;
-        writer.write_histogram(&names::START_SECONDS, &meters.start)?;
-        writer.write_labeled(&names::PULLS, meters.pulls.rows())?;
-        writer.write_histogram(&names::PULL_SECONDS, &meters.pull)?;
+        writer.encode(&names::STARTS, &meters.starts)?;
+        writer.encode(&names::START_SECONDS, &meters.start)?;
+        writer.encode(&names::PULLS, &meters.pulls)?;
+        writer.encode(&names::PULL_SECONDS, &meters.pull)?;
 
         let health = self.health.borrow().clone();
         let up = self.runtimes.iter().map(|driver| ([driver.wire_name()], !health.runtimes_down.contains(driver)));

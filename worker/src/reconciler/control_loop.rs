@@ -22,7 +22,7 @@ use super::actor::Actor;
 use super::adopt::Adoption;
 use super::desired_action::DesiredAction;
 use super::stages::Stages;
-use super::{Command, ConcurrencyLimits, Handle, ReconcilerDeps};
+use super::{Command, ConcurrencyLimits, Handle, Outputs, ReconcilerDeps};
 use crate::runtime::{Event, Runtime};
 use crate::task::{Assignment, StartRequest, TaskMeta, TaskRecord};
 use task_table::TaskTable;
@@ -56,7 +56,7 @@ impl Reconciler {
         let (removed_tx, removed_rx) = mpsc::channel(1_024);
         let mut reconciler = Self {
             drivers: deps.runtimes.iter().map(|runtime| runtime.driver()).collect(),
-            concurrency: ConcurrencyLimits::new(deps.max_concurrent_starts),
+            concurrency: ConcurrencyLimits::new(deps.limits.max_concurrent_starts),
             tombstones: Tombstones::new(tombstones, &deps),
             deps,
             tracked: TaskTable::default(),
@@ -76,20 +76,20 @@ impl Reconciler {
 
     /// Runs until the senders are gone. May be dropped at any await.
     pub async fn run(mut self, mut events: mpsc::Receiver<(Driver, Event)>) {
-        let mut lease = self.deps.lease.status();
-        let mut watched = self.deps.has_watchdog.clone();
+        let mut lease = self.deps.fencing.lease.status();
+        let mut watched = self.deps.fencing.has_watchdog.clone();
         let mut last_conditions = None;
         loop {
             let conditions = (*lease.borrow_and_update(), *watched.borrow_and_update());
             let (lease_now, has_watchdog) = conditions;
-            self.deps.health.send_if_modified(|health| {
+            self.deps.outputs.health.send_if_modified(|health| {
                 std::mem::replace(&mut health.is_watchdog_down, !has_watchdog) == has_watchdog
             });
             if last_conditions.replace(conditions) != Some(conditions) {
                 self.mark_all_changed();
             }
             self.reconcile(lease_now, has_watchdog);
-            self.deps.meters.tasks(self.tracked.count_by_state());
+            self.deps.outputs.meters.tasks(self.tracked.count_by_state());
             tokio::select! {
                 // Updates of actors come before events of runtimes, so that a task's container is known before its
                 // start event.
@@ -103,7 +103,7 @@ impl Reconciler {
                     let LeaseStatus { is_leased, is_leased_or_extended } = *lease.borrow();
                     info!(is_leased, is_leased_or_extended, "the lease status changed");
                     if !is_leased {
-                        self.deps.meters.lease_expired();
+                        self.deps.outputs.meters.lease_expired();
                     }
                 }
                 Ok(()) = watched.changed() => {}
@@ -159,9 +159,9 @@ impl Reconciler {
             "a task changed its state"
         );
         if record.reason.as_deref() == Some(FailureReason::DiskFull.as_str()) {
-            self.deps.health.send_modify(|health| health.disk_full_failures += 1);
+            self.deps.outputs.health.send_modify(|health| health.disk_full_failures += 1);
         }
-        self.deps.outbox.push(&record);
+        self.deps.outputs.outbox.push(&record);
         self.tracked.update(record);
     }
 
@@ -169,7 +169,7 @@ impl Reconciler {
         match event {
             Event::Up => outage::runtime_up(self, driver),
             Event::Down { problem } => outage::runtime_down(self, driver, &problem),
-            Event::ImagesChanged => self.deps.health.send_modify(|health| health.images_version += 1),
+            Event::ImagesChanged => self.deps.outputs.health.send_modify(|health| health.images_version += 1),
             Event::Exited { task, container_id, exit } => {
                 containers::handle_exit(self, task, container_id.as_deref(), exit)
             }
@@ -220,10 +220,10 @@ impl Reconciler {
                 let request = StartRequest {
                     meta: assignment.meta.clone(),
                     spec: spec.clone(),
-                    cluster: self.deps.identity.cluster_id(),
-                    node_id: self.deps.identity.node_id(),
-                    node: self.deps.node.clone(),
-                    address: self.deps.address,
+                    cluster: self.deps.node.identity.cluster_id(),
+                    node_id: self.deps.node.identity.node_id(),
+                    node: self.deps.node.name.clone(),
+                    address: self.deps.node.address,
                     traceparent: assignment.traceparent.clone(),
                 };
                 let published_at = adoption::published_at(&request);
@@ -271,16 +271,16 @@ impl Reconciler {
         };
         let (desired_action, exit) = (watch::Sender::new(DesiredAction::Run), watch::Sender::new(None));
         let is_running = record.was_started();
-        let ReconcilerDeps { files, fence, lease, meters, .. } = &self.deps;
+        let ReconcilerDeps { files, fencing, outputs: Outputs { meters, .. }, .. } = &self.deps;
         let actor = Actor {
             record: record.clone(),
             may_be_oom_killed: request.as_ref().is_none_or(|request| request.spec.limits.memory_bytes > 0),
             request,
-            stages: Stages::new(runtime.clone(), files.clone(), fence.clone(), lease.clone(), meters.clone()),
+            stages: Stages::new(runtime.clone(), files.clone(), fencing.clone(), meters.clone()),
             runtime,
             concurrency: self.concurrency.clone(),
             journal: self.deps.journal.clone(),
-            lease: lease.clone(),
+            lease: fencing.lease.clone(),
             meters: meters.clone(),
             desired_action: desired_action.subscribe(),
             exit: exit.subscribe(),

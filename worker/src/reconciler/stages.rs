@@ -15,8 +15,7 @@ use goat_observe::child_span;
 use tokio::time::Instant;
 use tracing::{Instrument, warn};
 
-use crate::fence::FenceList;
-use crate::lease::Lease;
+use super::Fencing;
 use crate::observability::metrics::Meters;
 use crate::runtime::{Error, Runtime};
 use crate::task::files::TaskFiles;
@@ -55,20 +54,11 @@ pub(super) struct Stages {
 }
 
 impl Stages {
-    pub(super) fn new(
-        runtime: Arc<dyn Runtime>,
-        files: TaskFiles,
-        fence: FenceList,
-        lease: Arc<Lease>,
-        meters: Arc<Meters>,
-    ) -> Arc<Self> {
+    pub(super) fn new(runtime: Arc<dyn Runtime>, files: TaskFiles, fencing: Fencing, meters: Arc<Meters>) -> Arc<Self> {
         let missing_image = ImagePull { runtime, meters, is_missing: true };
         let image = ImagePull { is_missing: false, ..missing_image.clone() };
         // Fencing is last: nothing may delay the start after the lease was checked.
-        Arc::new(Self {
-            in_order: vec![Box::new(files), Box::new(image), Box::new(Fencing { fence, lease })],
-            missing_image,
-        })
+        Arc::new(Self { in_order: vec![Box::new(files), Box::new(image), Box::new(fencing)], missing_image })
     }
 }
 
@@ -112,11 +102,6 @@ impl Stage for ImagePull {
 }
 
 /// Keeps a task on the watchdog's list for as long as it may run.
-struct Fencing {
-    fence: FenceList,
-    lease: Arc<Lease>,
-}
-
 impl Stage for Fencing {
     fn prestart(&self, meta: &TaskMeta, handle: &str) -> Result<(), Error> {
         self.fence.add(meta, handle)?;

@@ -136,7 +136,7 @@ impl Dialer {
 
     /// The configured addresses and those received from managers, in the order in which to try them.
     fn addresses(&self, deps: &SessionDeps) -> VecDeque<String> {
-        let learned = deps.identity.managers();
+        let learned = deps.node.identity.managers();
         let mut addresses: Vec<&String> = self.configured.iter().chain(&learned).collect();
         let rank = |address: &&String| match *address {
             address if Some(address) == self.leader_hint.as_ref() => 0,

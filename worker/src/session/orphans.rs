@@ -24,7 +24,7 @@ pub async fn run(deps: SessionDeps, interval: Duration) {
     let (mut previous, mut logged) = (BTreeSet::new(), BTreeSet::new());
     loop {
         tokio::time::sleep(interval).await;
-        let Some(cluster) = deps.identity.cluster_id() else { continue };
+        let Some(cluster) = deps.node.identity.cluster_id() else { continue };
         let mut present = BTreeSet::new();
         for runtime in deps.runtimes.iter() {
             let Ok(mut foreign) = runtime.foreign_containers(cluster).await else { continue };
@@ -44,7 +44,7 @@ pub async fn run(deps: SessionDeps, interval: Duration) {
 
 /// Asks the manager of the current session. Returns no orphans if it does not answer.
 async fn find_orphans(deps: &SessionDeps, foreign: &[ForeignContainer]) -> BTreeSet<String> {
-    let Some(manager) = deps.current_session.borrow().as_ref().map(|session| session.manager.clone()) else {
+    let Some(manager) = deps.signals.current_session.borrow().as_ref().map(|session| session.manager.clone()) else {
         return BTreeSet::new();
     };
     let to_wire = |container: &ForeignContainer| LabeledContainer {

@@ -144,7 +144,7 @@ fn accept_welcome(
     (term, authorities): (u64, &[String]),
     welcome: &v1::Welcome,
 ) -> Result<(), RegistrationError> {
-    let identity = &deps.identity;
+    let identity = &deps.node.identity;
     let rejected = |problem: String| RegistrationError::Rejected(format!("{address}: {problem}"));
     let cluster = convert::parse("cluster_id", &welcome.cluster_id).map_err(|error| rejected(error.to_string()))?;
     identity.join(cluster).map_err(|error| rejected(error.to_string()))?;
@@ -181,22 +181,22 @@ async fn build_hello(
     let mut tasks: Vec<v1::TaskReport> = snapshots.iter().map(|snapshot| snapshot.record.report()).collect();
     truncate_errors(&mut tasks);
     Ok(v1::Hello {
-        node_id: deps.identity.node_id().to_string(),
-        name: deps.name.clone(),
-        address: deps.address.to_string(),
+        node_id: deps.node.identity.node_id().to_string(),
+        name: deps.node.name.clone(),
+        address: deps.node.address.to_string(),
         answers_image_queries: true,
         labels: deps.labels.iter().map(|(key, value)| (key.clone(), value.clone())).collect(),
         inventory: Some(inventory),
         stopping: stopping.collect(),
         tasks,
         origins: snapshots.iter().map(|snapshot| snapshot.record.origin()).collect(),
-        cluster_id: deps.identity.cluster_id().map(|id| id.to_string()).unwrap_or_default(),
-        term: deps.identity.term(authorities),
+        cluster_id: deps.node.identity.cluster_id().map(|id| id.to_string()).unwrap_or_default(),
+        term: deps.node.identity.term(authorities),
         relay: is_relayed,
         awaits_registration: true,
         chunked_assignments: true,
         instance_id: INSTANCE.clone(),
-        may_be_copy: deps.identity.may_be_copy(),
+        may_be_copy: deps.node.identity.may_be_copy(),
         // Managers determine it.
         source_ip: String::new(),
     })

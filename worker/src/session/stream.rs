@@ -174,9 +174,11 @@ impl Session<'_> {
     }
 
     fn check_term(&self, term: u64) -> Result<(), SessionEnd> {
-        match self.deps.identity.accept_term(term, &self.authorities) {
+        match self.deps.node.identity.accept_term(term, &self.authorities) {
             Ok(true) => Ok(()),
-            Ok(false) => Err(SessionEnd::StaleTerm { got: term, highest: self.deps.identity.term(&self.authorities) }),
+            Ok(false) => {
+                Err(SessionEnd::StaleTerm { got: term, highest: self.deps.node.identity.term(&self.authorities) })
+            }
             Err(error) => Err(SessionEnd::LocalError(error.to_string())),
         }
     }
@@ -185,14 +187,14 @@ impl Session<'_> {
         let worker =
             |peer: v1::PeerWorker| Some(PeerWorker { node: peer.node_id.parse().ok()?, address: peer.address });
         let workers = peers.workers.into_iter().filter_map(worker).collect();
-        if let Err(error) = self.deps.identity.learn_workers(workers) {
+        if let Err(error) = self.deps.node.identity.learn_workers(workers) {
             warn!(%error, "the addresses of other workers could not be saved");
         }
     }
 
     /// Passes on the trust digest that the leader wants this worker's certificate to have.
     fn set_desired_trust_digest(&self, wanted: String) {
-        self.deps.desired_trust_digest.send_if_modified(|known| {
+        self.deps.signals.desired_trust_digest.send_if_modified(|known| {
             let is_new = *known != wanted;
             *known = wanted;
             is_new

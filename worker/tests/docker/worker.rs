@@ -114,20 +114,17 @@ impl Worker {
         let observed: Option<Vec<ObservedTask>> = runtime.list().await.ok();
         let lease = Arc::new(Lease::open(root).expect("opened"));
         let deps = reconciler::ReconcilerDeps {
-            node: "w1".into(),
-            address,
             files: TaskFiles::without_managers(identity.node_id()),
-            identity,
+            node: reconciler::LocalNode { name: "w1".into(), address, identity },
             runtimes: runtimes.clone(),
             journal,
-            outbox: Arc::new(Outbox::default()),
-            max_concurrent_starts: 4,
-            runtime_down_after,
-            lease: lease.clone(),
-            has_watchdog: watch::channel(true).1,
-            fence: FenceList::open(root).expect("opened"),
-            health,
-            meters: Arc::default(),
+            limits: reconciler::Limits { max_concurrent_starts: 4, runtime_down_after },
+            fencing: reconciler::Fencing {
+                lease: lease.clone(),
+                has_watchdog: watch::channel(true).1,
+                fence: FenceList::open(root).expect("opened"),
+            },
+            outputs: reconciler::Outputs { outbox: Arc::new(Outbox::default()), health, meters: Arc::default() },
             tasks: tasks.child("tasks"),
         };
         watch_lease(&lease, &tasks);

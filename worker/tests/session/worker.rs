@@ -110,13 +110,15 @@ impl Worker {
         let (inventory_tx, inventory) = watch::channel(Inventory::default());
         let node_removed = Arc::new(Notify::new());
         let deps = session::SessionDeps {
-            name: "w".into(),
-            address: IpAddr::from(Ipv4Addr::LOCALHOST),
             labels: BTreeMap::new(),
             managers: vec![manager],
             connector: ManagerConnector::new(members.worker, None),
-            desired_trust_digest: Arc::new(watch::channel(String::new()).0),
-            identity,
+            signals: session::SessionSignals {
+                desired_trust_digest: Arc::new(watch::channel(String::new()).0),
+                node_removed: node_removed.clone(),
+                current_session: watch::Sender::default(),
+            },
+            node: reconciler::LocalNode { name: "w".into(), address: IpAddr::from(Ipv4Addr::LOCALHOST), identity },
             reconciler,
             outbox,
             lease: lease.clone(),
@@ -124,8 +126,6 @@ impl Worker {
             inventory,
             runtimes,
             tasks: tasks.clone(),
-            node_removed: node_removed.clone(),
-            current_session: watch::Sender::default(),
         };
         tasks.spawn("orphans", session::orphans::run(deps.clone(), Duration::from_millis(100)));
         tasks.spawn("session", session::run(deps));
@@ -163,20 +163,25 @@ fn reconciler_deps(
     tasks: &TaskSet,
 ) -> reconciler::ReconcilerDeps {
     reconciler::ReconcilerDeps {
-        node: "w".into(),
-        address: IpAddr::from(Ipv4Addr::LOCALHOST),
-        identity: identity.clone(),
+        node: reconciler::LocalNode {
+            name: "w".into(),
+            address: IpAddr::from(Ipv4Addr::LOCALHOST),
+            identity: identity.clone(),
+        },
         runtimes: Runtimes::new([]),
         files: TaskFiles::without_managers(identity.node_id()),
         journal: Journal::inline(root),
-        outbox: outbox.clone(),
-        max_concurrent_starts: 1,
-        runtime_down_after: Duration::from_secs(60),
-        lease: lease.clone(),
-        has_watchdog,
-        fence: FenceList::open(root).expect("opened"),
-        health: watch::channel(NodeHealth::default()).0,
+        limits: reconciler::Limits { max_concurrent_starts: 1, runtime_down_after: Duration::from_secs(60) },
+        fencing: reconciler::Fencing {
+            lease: lease.clone(),
+            has_watchdog,
+            fence: FenceList::open(root).expect("opened"),
+        },
         tasks: tasks.child("tasks"),
-        meters: Arc::default(),
+        outputs: reconciler::Outputs {
+            outbox: outbox.clone(),
+            health: watch::channel(NodeHealth::default()).0,
+            meters: Arc::default(),
+        },
     }
 }

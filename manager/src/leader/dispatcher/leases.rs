@@ -31,6 +31,7 @@ use super::LeaderSessions;
 use super::heartbeats::Heartbeat;
 use super::indirect_probe::{ProbeHandle, ProbeTargets};
 use crate::inject;
+use crate::observability::metrics::names;
 use crate::raft::confirm;
 use crate::raft::proposer::Error;
 
@@ -119,7 +120,7 @@ pub(super) fn record_name_claim(active: &LeaderSessions, worker: NodeId, refusal
 fn send_grant(active: &LeaderSessions, heartbeat: &Heartbeat, ttl_ms: u32) {
     let grant = v1::LeaseGrant { heartbeat_sequence: heartbeat.sequence, ttl_ms };
     let _ = heartbeat.entry.to_worker.try_send(Ok(active.message(manager_message::Message::Lease(grant))));
-    active.meters.grants.add(1);
+    active.meters.grants.inc();
 }
 
 /// Connects the tracker to the clock, the state and the sessions. Never awaits.
@@ -207,7 +208,7 @@ impl<'a> LeaseLoop<'a> {
             (ProposalKey::Node(node), NodeState::Ready) => info!(node_id = %node, "a worker is responding again"),
             (ProposalKey::Node(node), state) => {
                 warn!(node_id = %node, state_to = state.as_str(), "a worker is silent");
-                self.active.meters.silences.add(state.as_str(), 1);
+                self.active.meters.silences.get_or_create(&names::SILENCES.label([state.as_str()])).inc();
             }
             (ProposalKey::EndFreeze, _) => info!("the freeze has ended"),
             (ProposalKey::FinishRestore, _) => info!("every worker has reported its tasks: the restore is finished"),

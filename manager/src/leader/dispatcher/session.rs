@@ -128,7 +128,7 @@ impl Session<'_> {
         }
         info!(node_id = %self.entry.node, name, "a worker's session began");
         self.active.registrations.send_modify(|count| *count += 1);
-        self.active.meters.sessions_begun.add(1);
+        self.active.meters.sessions_begun.inc();
         let (batches, queued_batches) = mpsc::channel(REPORT_QUEUE);
         tokio::select! {
             end = self.read(from_worker, batches) => end,
@@ -193,7 +193,7 @@ impl Session<'_> {
         entry.heartbeats.send_modify(|count| *count += 1);
         // A heartbeat that still waits for its grant is superseded by the newer one.
         if self.active.heartbeats.put(Heartbeat { entry, sequence, lease_sequence }) {
-            self.active.meters.heartbeats_dropped.add(1);
+            self.active.meters.heartbeats_dropped.inc();
         }
     }
 

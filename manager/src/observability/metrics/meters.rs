@@ -1,27 +1,16 @@
 //! Counters and histograms that a manager updates while it works. They are read when a client requests the metrics.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use goat_core::state::command::{Outcome, Step};
-use goat_observe::metric::{LabeledCounters, duration_histogram};
+use goat_observe::metric::{Labels, counters, duration_histogram};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 
+use super::names;
 use crate::raft::proposer::{Applied, Error};
-
-/// A counter that only grows.
-#[derive(Debug, Default)]
-pub struct Counter(AtomicU64);
-
-impl Counter {
-    pub fn add(&self, count: usize) {
-        self.0.fetch_add(count as u64, Ordering::Relaxed);
-    }
-
-    pub fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
-    }
-}
 
 /// The label values of [`step_kind`].
 const STEP_KINDS: [&str; 11] = [
@@ -60,10 +49,10 @@ pub struct Meters {
     /// The Raft term when this manager started.
     pub first_term: u64,
     pub leader_changes: Counter,
-    pub proposals: LabeledCounters<8>,
+    pub proposals: Family<Labels<1>, Counter>,
     pub commit: Histogram,
     pub plans: Counter,
-    pub steps: LabeledCounters<11>,
+    pub steps: Family<Labels<1>, Counter>,
     pub plan: Histogram,
     pub planner_restarts: Counter,
     /// Recent panics of this manager's planner.
@@ -75,19 +64,13 @@ impl Meters {
         Self {
             first_term,
             leader_changes: Counter::default(),
-            proposals: LabeledCounters::new([
-                "done",
-                "refused",
-                "not-leader",
-                "no-quorum",
-                "stopped",
-                "format",
-                "too-large",
-                "other",
-            ]),
+            proposals: counters(
+                &names::RAFT_PROPOSALS,
+                &["done", "refused", "not-leader", "no-quorum", "stopped", "format", "too-large", "other"],
+            ),
             commit: duration_histogram(),
             plans: Counter::default(),
-            steps: LabeledCounters::new(STEP_KINDS),
+            steps: counters(&names::PLAN_STEPS, &STEP_KINDS),
             plan: duration_histogram(),
             planner_restarts: Counter::default(),
             planner_panics: AtomicU64::default(),
@@ -111,15 +94,15 @@ impl Meters {
             Err(Error::TooLarge { .. }) => "too-large",
             Err(Error::Membership(_)) => "other",
         };
-        self.proposals.add(word, 1);
+        self.proposals.get_or_create(&names::RAFT_PROPOSALS.label([word])).inc();
     }
 
     /// Records a plan.
     pub fn record_plan(&self, steps: &[Step], took: Duration) {
-        self.plans.add(1);
+        self.plans.inc();
         self.plan.observe(took.as_secs_f64());
         for step in steps {
-            self.steps.add(step_kind(step), 1);
+            self.steps.get_or_create(&names::PLAN_STEPS.label([step_kind(step)])).inc();
         }
     }
 }
@@ -131,7 +114,7 @@ pub struct DispatcherMeters {
     pub grants: Counter,
     pub heartbeats_dropped: Counter,
     pub reports: Counter,
-    pub silences: LabeledCounters<2>,
+    pub silences: Family<Labels<1>, Counter>,
 }
 
 impl Default for DispatcherMeters {
@@ -141,7 +124,7 @@ impl Default for DispatcherMeters {
             grants: Counter::default(),
             heartbeats_dropped: Counter::default(),
             reports: Counter::default(),
-            silences: LabeledCounters::new(["disconnected", "down"]),
+            silences: counters(&names::SILENCES, &["disconnected", "down"]),
         }
     }
 }

@@ -1,17 +1,16 @@
 //! Counts and times every call, by method and code. This layer encloses the gate, so that refused calls are counted as
 //! well.
 
-use std::collections::HashMap;
 use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Instant;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use goat_observe::MetricWriter;
-use goat_observe::metric::{MetricSource, duration_histogram};
+use goat_observe::metric::{Labels, MetricSource, duration_histogram};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use tonic::Code;
 use tonic::body::Body;
@@ -24,68 +23,39 @@ use crate::security::gate::RULES;
 const PACKAGE: &str = "/goat.v1.";
 /// Stands for all unknown methods, since callers can invent any number of names.
 const UNKNOWN: &str = "unknown";
-/// gRPC's codes are 0 to 16.
-const CODES: usize = 17;
 
-#[derive(Debug)]
-struct Method {
-    name: &'static str,
-    codes: [AtomicU64; CODES],
-    took: Histogram,
-}
-
-impl Method {
-    fn new(name: &'static str) -> Self {
-        Self { name, codes: [const { AtomicU64::new(0) }; CODES], took: duration_histogram() }
-    }
-
-    fn answered(&self, code: Code, since: Instant) {
-        if let Some(count) = self.codes.get(code as usize) {
-            count.fetch_add(1, Ordering::Relaxed);
-        }
-        self.took.observe(since.elapsed().as_secs_f64());
-    }
-
-    fn is_used(&self) -> bool {
-        self.codes.iter().any(|count| count.load(Ordering::Relaxed) > 0)
-    }
-}
+type MethodAndCode = (Labels<1>, [(&'static str, String); 1]);
 
 /// The metrics of all methods. Clones share them.
 #[derive(Debug, Clone)]
-pub struct RpcMetrics(Arc<HashMap<&'static str, Arc<Method>>>);
+pub struct RpcMetrics {
+    calls: Family<MethodAndCode, Counter>,
+    durations: Family<Labels<1>, Histogram>,
+}
 
 impl Default for RpcMetrics {
     fn default() -> Self {
-        let known = RULES.iter().map(|(path, _)| (*path, path.strip_prefix(PACKAGE).unwrap_or(path)));
-        let methods = known.chain([(UNKNOWN, UNKNOWN)]);
-        Self(Arc::new(methods.map(|(path, name)| (path, Arc::new(Method::new(name)))).collect()))
+        Self { calls: Family::default(), durations: Family::new_with_constructor(duration_histogram) }
     }
 }
 
 impl RpcMetrics {
-    fn method(&self, path: &str) -> Arc<Method> {
-        self.0.get(path).unwrap_or_else(|| &self.0[UNKNOWN]).clone()
+    fn record(&self, method: &'static str, code: Code, since: Instant) {
+        let method = names::RPC_SECONDS.label([method]);
+        self.calls.get_or_create(&(method, [("code", format!("{code:?}"))])).inc();
+        self.durations.get_or_create(&method).observe(since.elapsed().as_secs_f64());
     }
 }
 
 impl MetricSource for RpcMetrics {
     fn write_metrics(&self, writer: &mut MetricWriter<'_>) -> fmt::Result {
-        let mut methods: Vec<_> = self.0.values().filter(|method| method.is_used()).collect();
-        methods.sort_by_key(|method| method.name);
-        let rows = methods.iter().flat_map(|method| {
-            let counts = method.codes.iter().enumerate().map(|(code, count)| (code, count.load(Ordering::Relaxed)));
-            let used = counts.filter(|(_, count)| *count > 0);
-            used.map(|(code, count)| ([method.name.to_owned(), code_word(code)], count))
-        });
-        writer.write_labeled(&names::RPCS, rows)?;
-        writer.write_labeled_histograms(&names::RPC_SECONDS, methods.iter().map(|method| ([method.name], &method.took)))
+        writer.encode(&names::RPCS, &self.calls)?;
+        writer.encode(&names::RPC_SECONDS, &self.durations)
     }
 }
 
-/// The name of the code in gRPC, such as `DeadlineExceeded`.
-fn code_word(code: usize) -> String {
-    format!("{:?}", Code::from_i32(code as i32))
+fn method_name(path: &str) -> &'static str {
+    RULES.iter().find(|(known, _)| *known == path).and_then(|(known, _)| known.strip_prefix(PACKAGE)).unwrap_or(UNKNOWN)
 }
 
 impl<S> Layer<S> for RpcMetrics {
@@ -118,9 +88,9 @@ where
     }
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
-        let (method, since) = (self.rpcs.method(request.uri().path()), Instant::now());
+        let (rpcs, method, since) = (self.rpcs.clone(), method_name(request.uri().path()), Instant::now());
         let answer = self.inner.call(request);
-        answer.inspect(move |answer| method.answered(code_of(answer.as_ref().ok()), since)).boxed()
+        answer.inspect(move |answer| rpcs.record(method, code_of(answer.as_ref().ok()), since)).boxed()
     }
 }
 
@@ -141,11 +111,9 @@ mod tests {
 
     #[test]
     fn unknown_methods_share_one_name() {
-        let rpcs = RpcMetrics::default();
-        assert_eq!(rpcs.method("/goat.v1.Control/GetStatus").name, "Control/GetStatus");
+        assert_eq!(method_name("/goat.v1.Control/GetStatus"), "Control/GetStatus");
         for path in ["/goat.v1.Control/DropEverything", "/", "unknown"] {
-            assert_eq!(rpcs.method(path).name, UNKNOWN);
+            assert_eq!(method_name(path), UNKNOWN);
         }
-        assert_eq!(code_word(4), "DeadlineExceeded");
     }
 }

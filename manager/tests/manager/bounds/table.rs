@@ -217,6 +217,7 @@ pub const BOUNDS: &[(&str, Bound)] = &[
     ("ImageInfo.reference", Bound::Truncated(MAX_IMAGE_REFERENCE_BYTES)),
     ("HttpProbe.path", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("CommandProbe.argv", Bound::Grouped("spec", MAX_SPEC_BYTES)),
+    ("GetServiceStatusRequest.reference", Bound::MaxBytes(MAX_REFERENCE_BYTES)),
     ("ResolveImageRequest.image", Bound::MaxBytes(MAX_IMAGE_REFERENCE_BYTES)),
     ("FindCallerRequest.addresses", Bound::ManagersOnly),
 ];

@@ -7,11 +7,11 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 
 use super::{ControlRequest, ControlResponse, Status, line_of};
+use crate::Error;
 use crate::client::Client;
 use crate::cluster::layout::{self, Layout};
 use crate::cluster::network_proxy::shape::Shape;
 use crate::cluster::{JOIN_TIMEOUT, STOP_GRACE, directory};
-use crate::error::Error;
 
 /// Maximum waiting time before a request is executed: another membership change may have to complete first.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -8,10 +8,10 @@ use goat_system::task_set::TaskSet;
 use tokio::time::Instant;
 
 use super::{Limits, Period};
+use crate::Error;
 use crate::cluster::launch;
 use crate::drill::context::DrillContext;
 use crate::drill::report::Measurements;
-use crate::error::Error;
 use crate::observe::metrics::Page;
 
 const TASKS: u32 = 100_000;

@@ -15,12 +15,12 @@ use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
 use super::{Limits, Memory, Period, incomplete_request};
+use crate::Error;
 use crate::client::Client;
 use crate::cluster::Options;
 use crate::cluster::layout::Layout;
 use crate::drill::context::DrillContext;
 use crate::drill::report::Measurements;
-use crate::error::Error;
 
 const NAME: &str = "w99";
 const PUSH_LOGS: &str = "/goat.v1.Dispatcher/PushLogs";

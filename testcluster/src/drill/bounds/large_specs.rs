@@ -8,10 +8,10 @@ use goat_proto::v1;
 use tonic::Code;
 
 use super::{Limits, Period};
+use crate::Error;
 use crate::cluster::layout::Member;
 use crate::drill::context::DrillContext;
 use crate::drill::report::Measurements;
-use crate::error::Error;
 
 /// Observation time with a spec that no node satisfies.
 const WATCHED_S: u64 = 15;

@@ -10,7 +10,7 @@ use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use crate::error::Error;
+use crate::Error;
 
 const NICENESS: i32 = 10;
 const STOP_GRACE: Duration = Duration::from_secs(5);

@@ -8,9 +8,9 @@ use tokio::time::Instant;
 
 use super::large_specs::names_limit;
 use super::{Limits, Period};
+use crate::Error;
 use crate::drill::context::DrillContext;
 use crate::drill::report::Measurements;
-use crate::error::Error;
 
 const BEYOND: u32 = 100_000;
 const LIMITS: Limits = Limits { write_gap: Duration::from_secs(3) };

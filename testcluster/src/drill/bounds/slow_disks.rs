@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::{Limits, Period};
+use crate::Error;
 use crate::drill::context::DrillContext;
 use crate::drill::report::Measurements;
-use crate::error::Error;
 use crate::observe::recorder::Recorder;
 
 const LENGTH_S: u64 = 60;

@@ -6,11 +6,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Limits, Period};
+use crate::Error;
 use crate::cluster::network_proxy::shape::Shape;
 use crate::drill::context::DrillContext;
 use crate::drill::report::Measurements;
 use crate::drill::topology::OnDisconnect;
-use crate::error::Error;
 
 const LENGTH_S: u64 = 60;
 /// A write through a follower takes two round trips.

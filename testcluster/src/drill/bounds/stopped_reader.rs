@@ -8,11 +8,11 @@ use tokio::process::Child;
 use tokio::time::Instant;
 
 use super::{Limits, Period};
+use crate::Error;
 use crate::cluster::launch;
 use crate::drill::context::DrillContext;
 use crate::drill::probes::TIMEOUT;
 use crate::drill::report::Measurements;
-use crate::error::Error;
 
 /// About the maximum that the process runtime keeps: two files of 10 MiB.
 const LINES: u64 = 600_000;

@@ -16,12 +16,12 @@ use tonic::transport::Endpoint;
 
 use super::load_thread::LoadThread;
 use super::{Memory, Period, incomplete_request};
+use crate::Error;
 use crate::client::Client;
 use crate::cluster::layout::Layout;
 use crate::drill::bounds;
 use crate::drill::context::DrillContext;
 use crate::drill::report::Measurements;
-use crate::error::Error;
 
 const JOIN_METHOD: &str = "/goat.v1.Identity/JoinWorker";
 /// Largest request to join.

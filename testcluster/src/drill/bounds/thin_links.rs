@@ -6,10 +6,10 @@ use goat_proto::v1;
 use tokio::time::Instant;
 
 use super::{Limits, Period, large_specs};
+use crate::Error;
 use crate::cluster::network_proxy::shape::Shape;
 use crate::drill::context::DrillContext;
 use crate::drill::report::Measurements;
-use crate::error::Error;
 use crate::observe::recorder::Recorder;
 
 const BYTES_PER_S: u64 = 125_000;

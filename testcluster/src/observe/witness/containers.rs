@@ -14,11 +14,11 @@ use goat_system::clock::{now_ms, parse_time_ms};
 use goat_system::task_set::TaskSet;
 
 use super::{Observations, TaskRun, workers};
+use crate::Error;
 use crate::cluster::layout::{Layout, Member};
 use crate::cluster::leftovers::{self, Labels};
 use crate::cluster::process::ProcessId;
 use crate::cluster::runtime::docker_of;
-use crate::error::Error;
 
 /// Delay before an unresponsive daemon is queried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);

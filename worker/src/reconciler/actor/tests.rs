@@ -49,11 +49,12 @@ fn harness(adopted: Option<TaskState>, probes: &str, stops_within_ms: u64) -> (H
     let lease = Arc::new(Lease::open(dir.path()).expect("opened"));
     let (files, fence) =
         (TaskFiles::without_managers(NodeId::from_bits(1)), FenceList::open(dir.path()).expect("opened"));
+    let fencing = crate::reconciler::Fencing { fence, lease: lease.clone(), has_watchdog: watch::channel(true).1 };
     let actor = Actor {
         record,
         request: adopted.is_none().then_some(request),
         runtime: runtime.clone(),
-        stages: Stages::new(runtime.clone(), files, fence, lease.clone(), Arc::default()),
+        stages: Stages::new(runtime.clone(), files, fencing, Arc::default()),
         concurrency: ConcurrencyLimits::new(1),
         journal: journal.clone(),
         lease,

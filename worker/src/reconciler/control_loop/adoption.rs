@@ -53,7 +53,7 @@ fn record_exit(reconciler: &mut Reconciler, record: TaskRecord, exit: Exit) {
 /// Stops the tasks whose published ports are bound to a former address; the managers replace them, on this worker or
 /// another. Must only be called when managers have sent all assignments, since otherwise nothing replaces a task.
 pub(super) fn replace_unreachable(reconciler: &mut Reconciler) {
-    let address = reconciler.deps.address;
+    let address = reconciler.deps.node.address;
     let is_unreachable = |at: IpAddr| at != address;
     for tracked in reconciler.tracked.values().filter(|tracked| tracked.record.published_at.is_some_and(is_unreachable))
     {

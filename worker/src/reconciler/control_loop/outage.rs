@@ -19,7 +19,7 @@ pub(super) struct Outages(BTreeMap<Driver, Instant>);
 
 pub(super) fn runtime_up(reconciler: &mut Reconciler, driver: Driver) {
     let outage = reconciler.outages.0.remove(&driver);
-    reconciler.deps.health.send_modify(|health| {
+    reconciler.deps.outputs.health.send_modify(|health| {
         health.images_version += 1;
         health.runtimes_down.remove(&driver);
     });
@@ -30,12 +30,12 @@ pub(super) fn runtime_up(reconciler: &mut Reconciler, driver: Driver) {
 
 /// Called repeatedly until the runtime answers.
 pub(super) fn runtime_down(reconciler: &mut Reconciler, driver: Driver, problem: &str) {
-    reconciler.deps.health.send_if_modified(|health| health.runtimes_down.insert(driver));
+    reconciler.deps.outputs.health.send_if_modified(|health| health.runtimes_down.insert(driver));
     let since = *reconciler.outages.0.entry(driver).or_insert_with(|| {
         warn!(?driver, error = problem, "the runtime is down");
         Instant::now()
     });
-    if since.elapsed() >= reconciler.deps.runtime_down_after {
+    if since.elapsed() >= reconciler.deps.limits.runtime_down_after {
         report_ended_containers(reconciler, driver);
     }
 }

@@ -53,7 +53,7 @@ pub(super) async fn propose_reports(
     reports: Vec<TaskReport>,
     count_rejected: fn(&ReportCounts) -> u32,
 ) -> Result<(), SessionEnd> {
-    session.active.meters.reports.add(reports.len());
+    session.active.meters.reports.inc_by(reports.len() as u64);
     let node = session.entry.node;
     let (new, mut counts) = remove_rejected(session, reports);
     for reports in split_by_size(new) {

@@ -1,0 +1,193 @@
+//! The convergence of a service: how far its tasks are from its spec, by the rules with which the planner changes them.
+//!
+//! A status contains no durations, so managers with different clocks compute the same one. A client that wants tasks to
+//! run for some time waits until [`ServiceStatus::last_start`] has not changed for that long.
+
+use std::collections::BTreeMap;
+
+use super::drain::is_misplaced;
+use super::job::is_of_active_run;
+use super::restart::{is_finished, was_stopped_by_user};
+use super::selection::Selection;
+use super::slots::{SlotDemand, demand};
+use crate::model::{Desired, Mode, Task, TaskId, TaskState, Version};
+use crate::scheduler;
+use crate::state::{Service, State};
+
+/// Maximum number of slots that a status describes individually.
+pub const MAX_LISTED_SLOTS: usize = 20;
+/// A slot is in a crash loop after this many failures. Fewer may be caused by a dependency that is still starting.
+const MAX_FAILURES: u32 = 3;
+/// A longer delay before the next attempt means that the cause needs a person, as a missing image does.
+const MAX_RETRY_WAIT_MS: u64 = 15_000;
+
+/// The state of a slot relative to the service's spec. Those that need most attention come first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SlotStatus {
+    /// A task has failed since the change, and the next attempt is far away.
+    BackOff,
+    /// Several tasks have failed since the change.
+    CrashLoop,
+    /// The task has failed, and the restart policy does not restart it.
+    Failed,
+    /// No node fits the task.
+    Unplaceable,
+    /// The task runs on a node that the service's placement excludes.
+    Misplaced,
+    /// Without a task yet, or with one that is not running yet or is stopping.
+    InProgress,
+    /// The task runs an earlier spec.
+    Outdated,
+    Running,
+    /// The task has completed, and the restart policy does not restart it.
+    Completed,
+    /// A user has stopped the task, and the restart policy does not restart it.
+    Stopped,
+}
+
+/// The result for the whole service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Convergence {
+    /// All slots are as the spec requires, and no other task is left.
+    Converged,
+    InProgress,
+    /// The service will not converge by itself, because of the slots with this status.
+    Blocked(SlotStatus),
+}
+
+/// One slot of a [`ServiceStatus`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SlotReport {
+    pub status: SlotStatus,
+    pub slot: u32,
+    /// The newest task.
+    pub task: TaskId,
+    /// Number of tasks in the history that have failed since the change, and the newest of them.
+    pub failures: u32,
+    pub last_failed: Option<TaskId>,
+}
+
+/// The status of a service since a change. It is collected in pieces, between which the state may change.
+#[derive(Debug, Clone, Default)]
+pub struct ServiceStatus {
+    /// The version of the change. Tasks with a higher fencing token were started after it.
+    since: Version,
+    next_slot: u32,
+    /// Number of slots that the service should have.
+    pub desired: u32,
+    /// Number of slots by their status and the state of their newest task.
+    pub counts: BTreeMap<(SlotStatus, TaskState), u32>,
+    /// Number of tasks that have not ended and are no longer needed.
+    pub surplus: u32,
+    /// The slots that need most attention, in that order.
+    pub slots: Vec<SlotReport>,
+    /// The fencing token and id of the newest task that has failed since the change.
+    pub last_failed: Option<(Version, TaskId)>,
+    /// The highest version of the running tasks that were started since the change; 0 if there is none.
+    pub last_start: Version,
+    /// The highest version of all tasks.
+    pub last_change: Version,
+}
+
+impl ServiceStatus {
+    /// Starts the status for the change at this log index.
+    pub fn since(state: &State, index: u64) -> Self {
+        Self { since: state.version_at(index), ..Self::default() }
+    }
+
+    /// Examines up to `max_slots` further slots. Returns whether there are more.
+    pub fn add_slots(&mut self, state: &State, service: &Service, max_slots: usize) -> bool {
+        let selection = Selection::of(state, service, 0);
+        let mut slots = state.slots_in(service.id, self.next_slot..);
+        for (slot, ids) in slots.by_ref().take(max_slots) {
+            let tasks: Vec<&Task> = ids.iter().filter_map(|id| state.task(*id)).collect();
+            self.add_slot(state, service, &tasks, demand(state, service, slot, || selection.contains(slot)));
+        }
+        self.slots.sort_unstable();
+        self.slots.truncate(MAX_LISTED_SLOTS);
+        if let Some((slot, _)) = slots.next() {
+            self.next_slot = slot;
+            return true;
+        }
+        self.desired = match service.spec.mode {
+            _ if state.wanted_tasks(service) == 0 => 0,
+            Mode::Replicated { replicas } if service.spec.job.is_none() => replicas,
+            _ => state.required_slots(service, 1).count() as u32,
+        };
+        let empty = self.desired.saturating_sub(self.counts.values().sum());
+        if empty > 0 {
+            *self.counts.entry((SlotStatus::InProgress, TaskState::Pending)).or_default() += empty;
+        }
+        false
+    }
+
+    fn add_slot(&mut self, state: &State, service: &Service, tasks: &[&Task], demand: SlotDemand) {
+        let Some((newest, earlier)) = tasks.split_last() else { return };
+        let since = self.since;
+        let failed = || tasks.iter().filter(|task| task.fencing_token > since && is_failure(service, task));
+        let last_failed = failed().next_back();
+        self.last_failed = self.last_failed.max(last_failed.map(|task| (task.fencing_token, task.id)));
+        self.last_change = self.last_change.max(newest.version);
+        let is_of_other_run = service.spec.job.is_some() && !is_of_active_run(state, newest);
+        let is_needed = demand == SlotDemand::Run && !is_of_other_run;
+        let others = if is_needed || demand == SlotDemand::Keep { earlier } else { tasks };
+        self.surplus += others.iter().filter(|task| !task.state.is_terminal()).count() as u32;
+        if !is_needed {
+            return;
+        }
+        if newest.state == TaskState::Running && newest.fencing_token > since {
+            self.last_start = self.last_start.max(newest.version);
+        }
+        let failures = failed().count() as u32;
+        let status = slot_status(state, service, newest, failures);
+        *self.counts.entry((status, newest.state)).or_default() += 1;
+        let last_failed = last_failed.map(|task| task.id);
+        self.slots.push(SlotReport { status, slot: newest.slot, task: newest.id, failures, last_failed });
+    }
+
+    /// Returns the result after all slots were added.
+    pub fn convergence(&self, state: &State) -> Convergence {
+        let is_changing = self.surplus > 0 || self.counts.keys().any(|(status, _)| *status == SlotStatus::InProgress);
+        // All misplaced tasks have the same spec, so one search shows whether they can move.
+        let has_room = || self.slots.first().is_some_and(|slot| scheduler::explain(state, slot.task).is_empty());
+        match self.counts.keys().next().map(|(worst, _)| *worst) {
+            Some(status @ (SlotStatus::BackOff | SlotStatus::CrashLoop)) => Convergence::Blocked(status),
+            _ if is_changing => Convergence::InProgress,
+            Some(SlotStatus::Misplaced) if has_room() => Convergence::InProgress,
+            Some(SlotStatus::InProgress | SlotStatus::Outdated) => Convergence::InProgress,
+            None | Some(SlotStatus::Running | SlotStatus::Completed | SlotStatus::Stopped) => Convergence::Converged,
+            Some(status) => Convergence::Blocked(status),
+        }
+    }
+}
+
+/// Whether the task failed, or completed although it should run permanently.
+fn is_failure(service: &Service, task: &Task) -> bool {
+    match task.state {
+        TaskState::Failed | TaskState::Rejected => true,
+        TaskState::Complete => {
+            task.desired == Desired::Running && service.spec.job.is_none() && !is_finished(service, task)
+        }
+        _ => false,
+    }
+}
+
+fn slot_status(state: &State, service: &Service, task: &Task, failures: u32) -> SlotStatus {
+    let is_outdated = task.spec_version != service.spec_version && service.spec.job.is_none();
+    let waits_long = task.not_before_ms > task.created_at_ms.saturating_add(MAX_RETRY_WAIT_MS);
+    match task.state {
+        ended if ended.is_terminal() && is_finished(service, task) => match ended {
+            _ if was_stopped_by_user(&service.spec.restart, task) => SlotStatus::Stopped,
+            TaskState::Complete => SlotStatus::Completed,
+            _ => SlotStatus::Failed,
+        },
+        _ if task.desired != Desired::Running => SlotStatus::InProgress,
+        TaskState::Running if is_outdated => SlotStatus::Outdated,
+        TaskState::Running if is_misplaced(state, task) => SlotStatus::Misplaced,
+        TaskState::Running => SlotStatus::Running,
+        TaskState::Pending if failures > 0 && waits_long => SlotStatus::BackOff,
+        _ if failures >= MAX_FAILURES => SlotStatus::CrashLoop,
+        TaskState::Pending if task.error.is_some() => SlotStatus::Unplaceable,
+        _ => SlotStatus::InProgress,
+    }
+}
