@@ -30,11 +30,13 @@ pub const JOBS_FORMAT: u8 = 6;
 pub const IMAGES_FORMAT: u8 = 7;
 /// From this format on, services have settings for their containers, and mounts in memory or with options of a volume.
 pub const CONTAINERS_FORMAT: u8 = 8;
+/// From this format on, the cluster has settings, runs of a job can overlap, and single slots can be restarted.
+pub const SETTINGS_FORMAT: u8 = 9;
 /// The newest format that this build writes and reads. The feature `next-format` makes the build behave like a later
 /// version.
-pub const FORMAT: u8 = if cfg!(feature = "next-format") { NEXT_FORMAT } else { CONTAINERS_FORMAT };
+pub const FORMAT: u8 = if cfg!(feature = "next-format") { NEXT_FORMAT } else { SETTINGS_FORMAT };
 /// A format that only builds with the feature `next-format` can read.
-pub const NEXT_FORMAT: u8 = CONTAINERS_FORMAT + 1;
+pub const NEXT_FORMAT: u8 = SETTINGS_FORMAT + 1;
 
 /// Fits most tasks and nodes. Applying a command encodes one or more of them.
 const TYPICAL_BYTES: usize = 512;

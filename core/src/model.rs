@@ -20,7 +20,7 @@ pub use container::{ContainerOptions, Device, Tmpfs, Ulimit, VolumeOptions};
 pub use failure_reason::FailureReason;
 pub use file::{FileKind, MAX_FILE_BYTES, MAX_FILE_LABELS_BYTES, MAX_FILES, MAX_FILES_BYTES, ServiceFile, StoredFile};
 pub use id::{ClusterId, NodeId, ParseIdError, RequestId, ServiceId, TaskId, Version};
-pub use job::{Job, MAX_RUNS, Overlap, Run, RunState, Schedule};
+pub use job::{Job, MAX_ACTIVE_RUNS, MAX_RUNS, Overlap, Run, RunState, Schedule};
 pub use manager::{Manager, ManagerRole};
 pub use node::{
     Availability, ImageInfo, Inventory, MAX_NODE_TASKS, MAX_OPERATOR_LABEL_BYTES, MAX_OPERATOR_LABELS, Node, NodeState,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::codec::IMAGES_FORMAT;
 use crate::model::{Desired, Mode, NodeId, RestartCondition, Strategy, Task, TaskId, TaskState};
-use crate::scheduler::{RecentFailures, Scheduler};
+use crate::scheduler::Scheduler;
 use crate::state::{Service, State};
 
 /// Maximum number of moves in one plan. Further ones are found after these have been made.
@@ -42,7 +42,9 @@ pub fn automatic_moves(state: &State, now_ms: u64) -> Vec<TaskMove> {
     let has_settled = |service: &&Service| {
         state.running(service.id) == service.spec.replicas() && state.tasks_of_service(service.id).all(runs)
     };
-    let automatic = |service: &&Service| service.spec.placement.auto_rebalance && is_spread(state, service);
+    let automatic = |service: &&Service| {
+        service.spec.placement.auto_rebalance.unwrap_or(state.settings().auto_rebalance) && is_spread(state, service)
+    };
     let mut services = state.services().filter(automatic).filter(has_settled).peekable();
     if services.peek().is_none() {
         return Vec::new();
@@ -81,20 +83,17 @@ fn plan_service(
     for task in state.tasks_of_service(service.id).filter(is_running) {
         by_node.entry(task.node.unwrap_or(NodeId::from_bits(0))).or_default().push(task);
     }
-    // A task that was moved stays where it is.
-    let mut arrived: BTreeMap<NodeId, usize> = BTreeMap::new();
+    let zone = |id: &NodeId| {
+        let values = service.spec.placement.spread_over.iter().map(|label| state.node(*id)?.attribute(label));
+        values.collect::<Vec<_>>()
+    };
     while moves.len() < limit {
-        let count = |node: &NodeId| by_node.get(node).map_or(0, Vec::len) + arrived.get(node).copied().unwrap_or(0);
-        let Some(from) = by_node.keys().copied().max_by_key(count) else { return };
-        let before = count(&from);
-        let Some(task) = by_node.get(&from).and_then(|tasks| tasks.last()).copied() else { return };
-        let Ok(to) = scheduler.place(task, &service.spec, &RecentFailures::default()) else { return };
-        // A difference of one task is as even as it can be.
-        if count(&to) + 1 >= before {
-            return;
+        let Some((&from, tasks)) = by_node.iter_mut().max_by_key(|(_, tasks)| tasks.len()) else { return };
+        let Some(task) = tasks.pop() else { return };
+        match scheduler.relocate(task, &service.spec) {
+            Some(to) => moves.push(TaskMove { task: task.id, from, to }),
+            // If the fullest node of a zone keeps its tasks, so do the others.
+            None => by_node.retain(|other, _| zone(other) != zone(&from)),
         }
-        moves.push(TaskMove { task: task.id, from, to });
-        by_node.entry(from).or_default().pop();
-        *arrived.entry(to).or_default() += 1;
     }
 }

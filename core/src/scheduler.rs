@@ -104,10 +104,34 @@ impl<'a> Scheduler<'a> {
         Ok(best.node.id)
     }
 
+    /// Finds the node that a running task would get if it were replaced. Moves its allocation there if that spreads the service
+    /// more evenly.
+    pub fn relocate(&mut self, task: &Task, spec: &ServiceSpec) -> Option<NodeId> {
+        let from = self.position(task.node?)?;
+        self.candidates[from].used.to_mut().remove(task);
+        let failures = &RecentFailures::default();
+        let request = PlacementRequest { task, spec, image: None, failures, format: self.format };
+        let counts = TaskCounts::new(&self.candidates, &request);
+        let to = self.place(task, spec, failures).ok().and_then(|node| self.position(node));
+        if let Some(to) = to {
+            self.candidates[to].used.to_mut().remove(task);
+        }
+        let load = |at: usize| {
+            (counts.of(self.candidates[at].node), self.candidates[at].used.by_service.get(&task.service).copied())
+        };
+        let better = to.filter(|to| load(*to) < load(from));
+        self.candidates[better.unwrap_or(from)].used.to_mut().add(task);
+        better.map(|to| self.candidates[to].node.id)
+    }
+
+    fn position(&self, node: NodeId) -> Option<usize> {
+        self.candidates.binary_search_by_key(&node, |other| other.node.id).ok()
+    }
+
     /// Returns the node to which a slot of global services belongs, if it exists.
     fn node_of_slot(&mut self, slot: u32) -> &mut [Candidate<'a>] {
         let node = self.state.node_by_number(slot);
-        let at = node.and_then(|node| self.candidates.binary_search_by_key(&node.id, |other| other.node.id).ok());
+        let at = node.and_then(|node| self.position(node.id));
         at.map_or(&mut [], |at| &mut self.candidates[at..=at])
     }
 

@@ -52,7 +52,7 @@ use revisions::Revisions;
 use runs::Runs;
 
 pub use clients::{Client, MAX_CLIENT_NAME_BYTES, MAX_CLIENTS};
-pub use cluster::Freeze;
+pub use cluster::{Freeze, Settings, SettingsChange};
 pub use index::NodeUse;
 pub use keys::{LoadError, Table};
 pub use managers::MAX_MANAGERS;
@@ -109,6 +109,8 @@ struct Meta {
     last_node_number: u32,
     #[serde(rename = "restored", default, skip_serializing_if = "Option::is_none")]
     pending_restore: Option<PendingRestore>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    settings: Settings,
 }
 
 impl Versioned for Meta {
@@ -203,6 +205,10 @@ impl State {
     /// Returns the certificate authorities and join secrets; `None` if the managers run with `--plaintext`.
     pub const fn security(&self) -> Option<&Security> {
         self.security.as_ref()
+    }
+
+    pub const fn settings(&self) -> Settings {
+        self.meta.settings
     }
 
     /// Returns the announced outage, if there is one.

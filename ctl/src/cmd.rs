@@ -38,8 +38,8 @@ use goat_proto::v1::{ReadInfo, ReadOptions};
 use goat_tls::Role;
 
 use crate::cli::{
-    Cli, ClusterCommand, Command, ContextCommand, ManagerCommand, NodeCommand, OperatorCommand, RaftCommand, ReadFlags,
-    ServiceCommand, SnapshotCommand, TaskCommand,
+    Cli, ClusterCommand, Command, ContextCommand, ConvergeFlags, ManagerCommand, NodeCommand, OperatorCommand,
+    RaftCommand, ReadFlags, ServiceCommand, SnapshotCommand, TaskCommand,
 };
 use crate::client::{Client, expiry};
 use crate::context::{ResolvedTarget, resolve};
@@ -55,6 +55,7 @@ pub struct CommandContext {
 
 pub async fn run(cli: Cli) -> Result<(), Failure> {
     let out = Output::new(cli.globals.output);
+    cli.command.converge_flags().map_or(Ok(()), ConvergeFlags::check)?;
     let command = match cli.command {
         Command::Completion { shell } => return completion(&out, shell),
         Command::Man { dir } => return man(&dir),
@@ -133,11 +134,14 @@ async fn run_service(context: &CommandContext, command: ServiceCommand) -> Resul
         ServiceCommand::Create { name, spec, wait, words } => {
             service::create(context, (name, words), *spec, &wait).await
         }
-        ServiceCommand::Update { reference, image, lists, message, spec, wait, args } => {
-            let patch = update::SpecPatch { image, lists: *lists, flags: *spec, args, ..Default::default() };
+        ServiceCommand::Update { reference, image, lists, force, message, spec, wait, args } => {
+            let patch = update::SpecPatch { image, lists: *lists, flags: *spec, args, force, ..Default::default() };
             update::update(context, reference, patch, message, &wait).await
         }
-        ServiceCommand::Restart { reference, wait } => update::restart(context, reference, &wait).await,
+        ServiceCommand::Restart { reference, slot: Some(slot), wait } => {
+            task::restart(context, format!("{reference}.{slot}"), &wait).await
+        }
+        ServiceCommand::Restart { reference, wait, .. } => update::restart(context, reference, &wait).await,
         ServiceCommand::Rollback { reference, to, message, wait } => {
             revisions::roll_back(context, reference, (to, message), &wait).await
         }
@@ -180,6 +184,9 @@ async fn run_node(context: &CommandContext, command: NodeCommand) -> Result<(), 
         NodeCommand::Inspect { reference, read } => node::inspect(context, reference, &read).await,
         NodeCommand::Drain { reference, deadline, wait } => node::drain(context, reference, deadline, &wait).await,
         NodeCommand::Label { reference, labels } => node::label(context, reference, labels).await,
+        NodeCommand::Update { reference, availability, label_add, label_rm } => {
+            node::update(context, reference, availability, label_add, label_rm).await
+        }
         NodeCommand::Pause { reference } => node::pause(context, reference).await,
         NodeCommand::Activate { reference } => node::activate(context, reference).await,
         NodeCommand::Rm { references, force, powered_off } => {
@@ -197,6 +204,9 @@ async fn run_cluster(context: &CommandContext, command: ClusterCommand, file: Op
         ClusterCommand::Client(command) => clients::run(context, command).await,
         ClusterCommand::Leave { name, role, deadline, wait } => {
             cluster::leave(context, name, role, deadline, &wait).await
+        }
+        ClusterCommand::Settings { auto_rebalance } => {
+            cluster::settings(context, goat_proto::v1::Settings { auto_rebalance }).await
         }
         ClusterCommand::Upgrade => cluster::upgrade(context).await,
     }
@@ -235,6 +245,32 @@ fn completion(out: &Output, shell: Shell) -> Result<(), Failure> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "goatctl", &mut script);
     out.bytes(&script)
+}
+
+impl Command {
+    const fn converge_flags(&self) -> Option<&ConvergeFlags> {
+        use ServiceCommand::{Create, Restart, Resume, Rollback, Scale, Update};
+        match self {
+            Self::Run(args) => Some(&args.wait),
+            Self::Apply(args) => Some(&args.wait),
+            Self::Rebalance { wait, .. }
+            | Self::Service(Create { wait, .. } | Update { wait, .. } | Scale { wait, .. })
+            | Self::Service(Restart { wait, .. } | Rollback { wait, .. } | Resume { wait, .. }) => Some(wait),
+            _ => None,
+        }
+    }
+}
+
+impl ConvergeFlags {
+    /// Refuses a wait that cannot succeed, before anything is changed.
+    fn check(&self) -> Result<(), Failure> {
+        if self.wait.detach || self.monitor < self.wait.wait_timeout {
+            return Ok(());
+        }
+        let [monitor, timeout] = [self.monitor, self.wait.wait_timeout].map(humantime::format_duration);
+        Err(Failure::usage(format!("--monitor ({monitor}) must be shorter than --wait-timeout ({timeout})"))
+            .with_hint("raise --wait-timeout, or lower --monitor"))
+    }
 }
 
 impl ReadFlags {

@@ -52,13 +52,13 @@ pub struct SpecFlags {
     pub entrypoint: Option<values::Words>,
     /// Set an environment variable, for a KEY alone to its value here; can be repeated. An update adds to the existing
     /// variables
-    #[arg(short, long, value_name = "KEY=VALUE", value_parser = values::variable)]
+    #[arg(short, long, value_name = "KEY=VALUE", alias = "env-add", value_parser = values::variable)]
     pub env: Vec<(String, String)>,
     /// Set the variables of a file with lines KEY=VALUE; can be repeated. --env takes precedence
     #[arg(long, value_name = "FILE", value_parser = values::env_file)]
     pub env_file: Vec<values::EnvFile>,
     /// Set a label; can be repeated. An update adds to the existing labels
-    #[arg(short, long, value_name = "KEY=VALUE", alias = "container-label", value_parser = values::label)]
+    #[arg(short, long, value_name = "KEY=VALUE", aliases = ["label-add", "container-label", "container-label-add"], value_parser = values::label)]
     pub label: Vec<(String, String)>,
     /// Publish a port on the task's node; can be repeated. An update replaces all ports
     #[arg(short, long, value_name = "HOST:CONTAINER[/udp]", value_parser = values::port)]

@@ -161,6 +161,11 @@ pub fn constraint(text: &str) -> Result<v1::Constraint, String> {
             let value = match (label.as_str(), text[at + 2..].trim()) {
                 // Docker accepts both names of an architecture.
                 ("node.platform.arch", value) => architecture(value),
+                ("node.role", value) if (value == "worker") != equal => {
+                    return Err(
+                        "managers run no tasks, so that all nodes are workers; use a label, or remove it".into()
+                    );
+                }
                 (_, value) => value,
             };
             Ok(v1::Constraint { value: value.into(), label, equal })
@@ -184,8 +189,8 @@ fn node_label(label: &str) -> Result<String, String> {
     }
     match label {
         "node.name" | "node.hostname" => Ok("node.name".into()),
-        "node.id" | "node.platform.os" | "node.platform.arch" => Ok(label.into()),
-        "node.role" => Err("managers run no tasks, so that all nodes are workers; remove it".into()),
+        "node.id" | "node.role" | "node.platform.os" | "node.platform.arch" => Ok(label.into()),
+
         _ if label.starts_with("node.") => Err(format!(
             "{label} is not supported; use node.id, node.name, node.platform.os, node.platform.arch, \
                  node.labels.LABEL, or a label of the workers"

@@ -244,6 +244,10 @@ impl ControlService for Control {
         cluster::freeze(self, request.into_inner()).await.map(Response::new)
     }
 
+    async fn change_settings(&self, request: Request<v1::ChangeSettingsRequest>) -> Reply<v1::Settings> {
+        cluster::change_settings(self, request.into_inner()).await.map(Response::new)
+    }
+
     async fn upgrade_cluster(&self, request: Request<v1::UpgradeClusterRequest>) -> Reply<v1::UpgradeClusterReply> {
         cluster::upgrade(self, request.into_inner()).await.map(Response::new)
     }

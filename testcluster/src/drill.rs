@@ -15,6 +15,7 @@ mod checks;
 mod cloned_worker;
 mod context;
 mod cut;
+mod deploys;
 mod disk;
 mod docker_daemon;
 mod failover;

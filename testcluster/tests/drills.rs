@@ -104,6 +104,16 @@ fn an_update_to_a_program_that_crashes_is_rolled_back_across_a_leader_change() {
 }
 
 #[test]
+fn a_drain_and_an_update_share_one_budget() {
+    passes("update-drain", &["update and drain finished"]);
+}
+
+#[test]
+fn no_request_fails_during_updates_that_start_first() {
+    passes("update-load", &["one update"]);
+}
+
+#[test]
 fn a_rolling_restart_of_all_managers_causes_no_failed_request_or_restarted_task() {
     passes(
         "managers-rolling-restart",

@@ -199,7 +199,8 @@ fn containers_are_adopted_by_a_new_agent_and_replaced_when_killed() {
     });
     assert_eq!(next["attempt"], 2);
 
-    let (code, _, err) = cluster.run(&["run", "--name", "absent", "--wait-timeout", "3s", "goat-no-such-image:1"]);
+    let (code, _, err) =
+        cluster.run(&["run", "--name", "absent", "--monitor=0", "--wait-timeout", "3s", "goat-no-such-image:1"]);
     assert!([4, 6].contains(&code), "{code}: {err}");
     assert!(
         err.contains("registry-unreachable") || err.contains("image-not-found") || err.contains("pull-denied"),

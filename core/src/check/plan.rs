@@ -125,8 +125,8 @@ impl<'a> PlanChecker<'a> {
         )
     }
 
-    fn active_run(&self, service: ServiceId) -> Option<&'a Run> {
-        self.state.runs(service).iter().find(|run| run.state == RunState::Running)
+    fn active_runs(&self, service: ServiceId) -> impl Iterator<Item = &'a Run> + use<'a> {
+        self.state.runs(service).iter().filter(|run| run.state == RunState::Running)
     }
 
     fn start_run(&self, service: ServiceId, due_at_ms: u64) -> CheckResult {
@@ -138,8 +138,7 @@ impl<'a> PlanChecker<'a> {
     }
 
     fn finish_run(&self, service: ServiceId, run: u32) -> CheckResult {
-        let active = self.active_run(service);
-        ensure(active.is_some_and(|active| active.number == run), "ends a run that is not in progress")?;
+        ensure(self.active_runs(service).any(|active| active.number == run), "ends a run that is not in progress")?;
         let row = *self.rows.services.get(&service).ok_or("ends a run of a service that does not exist")?;
         let mut tasks = self.rows.of_service(service).flat_map(|(_, tasks)| tasks);
         ensure(
@@ -182,7 +181,7 @@ impl<'a> PlanChecker<'a> {
             "has a wrong attempt number",
         )?;
         let revisions = self.state.revisions(new.service);
-        let run = self.active_run(new.service);
+        let run = self.active_runs(new.service).find(|run| run.has_slot(new.slot));
         let is_known = |version: Version| match newest {
             _ if row.spec.job.is_some() => run.is_some_and(|run| run.spec_version == version),
             Some(newest) => newest.spec_version == version,
@@ -200,7 +199,7 @@ impl<'a> PlanChecker<'a> {
     /// Checks that a job may have one more task, in addition to those that the plan creates.
     fn check_job(&self, service: &Service) -> CheckResult {
         let Some(job) = &service.spec.job else { return Ok(()) };
-        ensure(self.active_run(service.id).is_some(), "creates a task of a job without a run")?;
+        ensure(self.active_runs(service.id).next().is_some(), "creates a task of a job without a run")?;
         let live =
             self.rows.of_service(service.id).flat_map(|(_, tasks)| tasks).filter(|task| !has_ended(task)).count();
         let created = self.slots.iter().filter(|(other, _)| *other == service.id).count();
@@ -212,6 +211,9 @@ impl<'a> PlanChecker<'a> {
 
     /// Whether the service may have a new task in the slot.
     fn is_slot_of(&self, service: &Service, slot: u32) -> bool {
+        if self.active_runs(service.id).any(|run| run.slots.is_some()) {
+            return self.active_runs(service.id).filter(|run| run.has_slot(slot)).count() == 1;
+        }
         let Mode::Replicated { replicas } = service.spec.mode else {
             let spec = &service.spec;
             let mut nodes = self.rows.nodes.values();

@@ -9,6 +9,8 @@
 //! missed    the cluster could not start the run within the schedule's deadline
 //! ```
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 
 use super::ChangeNote;
@@ -17,6 +19,8 @@ use crate::model::Version;
 
 /// Maximum number of runs that are kept of a job.
 pub const MAX_RUNS: usize = 20;
+/// Maximum number of runs of a job that are in progress at the same time. Further ones are skipped.
+pub const MAX_ACTIVE_RUNS: usize = 10;
 
 /// The settings of a service whose tasks run to completion.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +56,8 @@ pub enum Overlap {
     Forbid,
     /// The last run is stopped.
     Replace,
+    /// Both run, each in slots of its own.
+    Allow,
 }
 
 /// One execution of a job.
@@ -72,6 +78,9 @@ pub struct Run {
     pub spec_version: Version,
     /// The user who started the run, and the reason.
     pub note: ChangeNote,
+    /// The slots of a run that overlaps or has overlapped with another one. `None`: all slots of the service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slots: Option<Range<u32>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,6 +111,10 @@ impl RunState {
 }
 
 impl Run {
+    pub fn has_slot(&self, slot: u32) -> bool {
+        self.slots.as_ref().is_none_or(|slots| slots.contains(&slot))
+    }
+
     /// Whether the run had tasks.
     const fn was_started(&self) -> bool {
         !matches!(self.state, RunState::Skipped | RunState::Missed)

@@ -51,11 +51,13 @@ pub struct Node {
 }
 
 impl Node {
-    /// Returns the value of a label, or of an attribute that every node has: `node.id` or `node.name`.
+    /// Returns the value of a label, or of an attribute that every node has: `node.id`, `node.name` or `node.role`.
     pub fn attribute(&self, name: &str) -> Option<Cow<'_, str>> {
         match name {
             "node.id" => Some(Cow::Owned(self.id.to_string())),
             "node.name" => Some(Cow::Borrowed(&self.name)),
+            // Managers run no tasks.
+            "node.role" => Some(Cow::Borrowed("worker")),
             label => self.labels.get(label).map(|value| Cow::Borrowed(value.as_str())),
         }
     }

@@ -109,6 +109,14 @@ impl ServiceSpec {
         self.job.as_ref().map(|job| job.max_concurrent).filter(|most| *most > 0).unwrap_or(u32::MAX)
     }
 
+    /// Whether several runs of the job may be in progress at the same time.
+    pub fn allows_overlap(&self) -> bool {
+        self.job
+            .as_ref()
+            .and_then(|job| job.schedule.as_ref())
+            .is_some_and(|schedule| schedule.overlap == super::Overlap::Allow)
+    }
+
     /// Returns the number of replicas that have a task at the same time.
     pub fn concurrent_replicas(&self) -> u32 {
         self.replicas().min(self.max_concurrent())
@@ -287,8 +295,9 @@ pub struct Placement {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub spread_over: Vec<String>,
     /// Whether the leader moves tasks to nodes with fewer tasks of the service, one at a time (see [`crate::rebalance`]).
+    /// `None` follows the cluster's setting.
     #[serde(skip_serializing_if = "is_default")]
-    pub auto_rebalance: bool,
+    pub auto_rebalance: Option<bool>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

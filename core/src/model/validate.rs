@@ -188,6 +188,9 @@ fn validate_job(spec: &ServiceSpec) -> Result<(), Invalid> {
     let ends = matches!(spec.restart.condition, RestartCondition::No | RestartCondition::OnFailure);
     ensure(ends, "restart.condition", || "the tasks of a job end; use on-failure or no".into())?;
     let Some(schedule) = &job.schedule else { return Ok(()) };
+    ensure(spec.mode != Mode::Global || !spec.allows_overlap(), "overlap", || {
+        "a global job has one task on each node, so its runs cannot overlap; use forbid or replace".into()
+    })?;
     let too_long = |chars: usize, most: usize| format!("{chars} characters are over the limit of {most}");
     let (cron, zone) = (schedule.cron.chars().count(), schedule.time_zone.chars().count());
     ensure(cron <= MAX_CRON_CHARS, "schedule", || too_long(cron, MAX_CRON_CHARS))?;

@@ -9,19 +9,19 @@ use crate::state::command::Step;
 use crate::state::{Service, State};
 
 /// Returns the spec version that new tasks of a job get, if that is not the current one: all tasks of a run have the same spec.
-pub(super) fn spec_version_of_run(state: &State, service: &Service) -> Option<Version> {
-    let version = state.active_run(service.id)?.spec_version;
+pub(super) fn spec_version_of_run(state: &State, service: &Service, slot: u32) -> Option<Version> {
+    let version = state.run_of_slot(service.id, slot)?.spec_version;
     (version != service.spec_version && state.spec(service.id, version).is_some()).then_some(version)
 }
 
 /// Whether the task belongs to the run in progress.
 pub(super) fn is_of_active_run(state: &State, task: &Task) -> bool {
-    state.active_run(task.service).is_some_and(|run| run.number == task.run)
+    state.run_of_slot(task.service, task.slot).is_some_and(|run| run.number == task.run)
 }
 
 pub(super) fn plan_job(builder: &mut PlanBuilder<'_>, service: &Service) {
     if service.spec.job.is_some() {
-        plan_end_of_run(builder, service);
+        builder.state.active_runs(service.id).for_each(|run| plan_end_of_run(builder, service, run));
         plan_schedule(builder, service);
     }
 }
@@ -41,11 +41,11 @@ fn plan_schedule(builder: &mut PlanBuilder<'_>, service: &Service) {
 }
 
 /// Ends the run in progress if all of its tasks have ended and none is restarted.
-fn plan_end_of_run(builder: &mut PlanBuilder<'_>, service: &Service) {
+fn plan_end_of_run(builder: &mut PlanBuilder<'_>, service: &Service, run: &Run) {
     let state = builder.state;
-    let Some(run) = state.active_run(service.id) else { return };
+
     let mut failed: Option<&Task> = None;
-    for slot in state.required_slots(service, 1) {
+    for slot in state.required_slots(service, 1).filter(|slot| run.has_slot(*slot)) {
         let newest = state.slot(service.id, slot).last().and_then(|id| state.task(*id));
         let Some(task) = newest.filter(|task| has_ended_in(service, run, task)) else { return };
         if task.state != TaskState::Complete {

@@ -157,8 +157,10 @@ fn plan_slot(builder: &mut PlanBuilder<'_>, service: &Service, slot: u32) {
 
 /// Returns what the service needs of a slot. `is_selected` is called only if the answer depends on the [`Selection`].
 pub(super) fn demand(state: &State, service: &Service, slot: u32, is_selected: impl FnOnce() -> bool) -> SlotDemand {
-    if service.spec.job.is_some() && state.active_run(service.id).is_none() {
-        return SlotDemand::Stop;
+    match state.run_of_slot(service.id, slot) {
+        None if service.spec.job.is_some() => return SlotDemand::Stop,
+        Some(run) if run.slots.is_some() => return SlotDemand::Run,
+        _ => {}
     }
     match service.spec.mode {
         Mode::Global => global_demand(state, service, slot),
@@ -309,7 +311,7 @@ fn first_task(state: &State, service: &Service, slot: u32, id: TaskId) -> NewTas
         failures: 0,
         not_before_ms: 0,
         cause,
-        spec_version: spec_version_before_pause(state, service),
+        spec_version: spec_version_before_pause(state, service, slot),
         node: None,
     }
 }

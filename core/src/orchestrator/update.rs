@@ -36,7 +36,7 @@ const WITHOUT_REVISION: UpdatePolicy = UpdatePolicy {
 pub(super) fn kept_spec_version(state: &State, ended: &Task) -> Option<Version> {
     let service = state.service(ended.service)?;
     if service.spec.job.is_some() {
-        return spec_version_of_run(state, service);
+        return spec_version_of_run(state, service, ended.slot);
     }
     let is_paused = state.revisions(ended.service).last().is_some_and(|last| last.state == UpdateState::Paused);
     let is_earlier = service.spec_version != ended.spec_version;
@@ -46,9 +46,9 @@ pub(super) fn kept_spec_version(state: &State, ended: &Task) -> Option<Version> 
 
 /// Returns the spec version of a new slot while an update is paused: the one that the update would have replaced. `None` means
 /// the current one.
-pub(super) fn spec_version_before_pause(state: &State, service: &Service) -> Option<Version> {
+pub(super) fn spec_version_before_pause(state: &State, service: &Service, slot: u32) -> Option<Version> {
     if service.spec.job.is_some() {
-        return spec_version_of_run(state, service);
+        return spec_version_of_run(state, service, slot);
     }
     let paused = state.revisions(service.id).last().filter(|last| last.state == UpdateState::Paused)?;
     let previous = state.previous_revision(service.id).filter(|_| state.format() >= STACKS_FORMAT)?;

@@ -56,6 +56,8 @@ pub(super) fn execute(apply: &mut Apply<'_>, action: &Action) -> ApplyResult {
         Action::IssueClient { name, expires_at_ms } => clients::issue_client(apply, name, *expires_at_ms),
         Action::RevokeClient { name } => clients::revoke_client(apply, name),
         Action::ChangeFiles(change) => files::change_files(apply, change),
+        Action::ChangeSettings(change) => cluster::change_settings(apply, *change),
+        Action::RestartTask { id } => services::restart_task(apply, *id),
         Action::AdvanceRotation { seen_version } => security::advance_rotation(apply, *seen_version),
         #[cfg(feature = "next-format")]
         Action::ProbeFormat { .. } => Ok(super::command::Answer::Nothing),

@@ -26,6 +26,28 @@ pub struct Freeze {
     pub stopped: bool,
 }
 
+/// The policies that operators set for all services.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Settings {
+    /// Applies to services that do not set [`auto_rebalance`](crate::model::Placement::auto_rebalance) themselves.
+    pub auto_rebalance: bool,
+}
+
+/// A change of [`Settings`]. `None` keeps a value.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SettingsChange {
+    pub auto_rebalance: Option<bool>,
+}
+
+pub(super) fn change_settings(apply: &mut Apply<'_>, change: SettingsChange) -> ApplyResult {
+    let settings = &mut apply.state.meta.settings;
+    settings.auto_rebalance = change.auto_rebalance.unwrap_or(settings.auto_rebalance);
+    apply.rows.push(State::meta_row(&apply.state.meta));
+    Ok(Answer::Nothing)
+}
+
 pub(super) fn init_cluster(apply: &mut Apply<'_>, id: ClusterId) -> ApplyResult {
     if let Some(id) = apply.state.meta.cluster {
         return Err(Refusal::ClusterExists { id });

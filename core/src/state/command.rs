@@ -189,6 +189,11 @@ pub enum Action {
 
     /// Changes secrets and configs.
     ChangeFiles(FileChange),
+    ChangeSettings(super::SettingsChange),
+    /// Replaces the newest task of a slot at once, also if it waits after failures, was given up or was stopped by a user.
+    RestartTask {
+        id: TaskId,
+    },
 
     // Proposed by the dispatcher for a worker.
     /// Registers a new node, or a known one that has reconnected. The node is then ready.

@@ -3,7 +3,7 @@
 use super::command::{Action, Command, Outcome, Step};
 use crate::codec::{
     BOUNDED_FORMAT, CONTAINERS_FORMAT, FIRST_FORMAT, IMAGES_FORMAT, JOBS_FORMAT, MODES_FORMAT, REVISIONS_FORMAT,
-    STACKS_FORMAT, Versioned,
+    SETTINGS_FORMAT, STACKS_FORMAT, Versioned,
 };
 use crate::model::{
     Availability, ChangeNote, ContainerOptions, Mode, Node, Placement, PullPolicy, ServiceSpec, Task, UpdateOrder,
@@ -20,11 +20,13 @@ impl Versioned for ServiceSpec {
         let Placement { constraints, spread_over, auto_rebalance, .. } = &self.placement;
         // Older builds look for a label with this name.
         let has_placement =
-            *auto_rebalance || !spread_over.is_empty() || constraints.iter().any(|on| on.label == "node.id");
+            auto_rebalance.is_some() || !spread_over.is_empty() || constraints.iter().any(|on| on.label == "node.id");
         let has_container_options = self.container != ContainerOptions::default()
             || !self.files.is_empty()
             || self.mounts.iter().any(|mount| mount.tmpfs.is_some() || mount.volume.is_some());
         match self {
+            _ if *auto_rebalance == Some(false) || self.allows_overlap() => SETTINGS_FORMAT,
+            _ if constraints.iter().any(|on| on.label == "node.role") => SETTINGS_FORMAT,
             _ if has_container_options => CONTAINERS_FORMAT,
             _ if has_image_options || has_placement => IMAGES_FORMAT,
             _ if self.job.is_some() => JOBS_FORMAT,
@@ -66,6 +68,7 @@ impl Versioned for Command {
         match &self.action {
             #[cfg(feature = "next-format")]
             Action::ProbeFormat { .. } => NEXT_FORMAT,
+            Action::ChangeSettings(_) | Action::RestartTask { .. } => SETTINGS_FORMAT,
             Action::ChangeFiles(_) => CONTAINERS_FORMAT,
             Action::SetAvailability { availability: Availability::Pause, .. } => IMAGES_FORMAT,
             Action::StopTask { is_moved: true, .. } => IMAGES_FORMAT,

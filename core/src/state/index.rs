@@ -52,7 +52,7 @@ impl NodeUse {
         *self.by_service.entry(task.service).or_default() += 1;
     }
 
-    fn remove(&mut self, task: &Task) {
+    pub(crate) fn remove(&mut self, task: &Task) {
         self.reserved = self.reserved.minus(task.reservations);
         for port in &task.ports {
             self.ports.remove(&(port.host_port, port.protocol));

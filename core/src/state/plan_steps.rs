@@ -158,7 +158,7 @@ impl NewTask {
             service: self.service,
             slot: self.slot,
             spec_version,
-            run: state.active_run(self.service).map_or(0, |run| run.number),
+            run: state.run_of_slot(self.service, self.slot).map_or(0, |run| run.number),
             node: None,
             desired: Desired::Running,
             state: TaskState::Pending,

@@ -5,6 +5,7 @@
 //! | mode | slots |
 //! | --- | --- |
 //! | replicated | 1 to the replica count, and further ones while an update starts new tasks first |
+//! | replicated job whose runs overlap | those of each run in progress |
 //! | global | the number of each node that the placement allows, unless the node is down or draining |
 
 use std::sync::Arc;
@@ -13,8 +14,8 @@ use super::revisions::can_keep_tasks;
 use super::{Service, State};
 use crate::codec::REVISIONS_FORMAT;
 use crate::model::{
-    Availability, Mode, Node, NodeId, NodeState, Revision, Run, ServiceId, ServiceSpec, Task, UpdateOrder, UpdateState,
-    Version,
+    Availability, Mode, Node, NodeId, NodeState, Revision, Run, RunState, ServiceId, ServiceSpec, Task, UpdateOrder,
+    UpdateState, Version,
 };
 use crate::schedule::Timetable;
 
@@ -86,7 +87,22 @@ impl State {
         self.runs.get(&service).map_or(&[], |runs| &runs.list)
     }
 
-    /// Returns the run of a job that is in progress.
+    /// Returns the runs of a job that are in progress, oldest first.
+    pub fn active_runs(&self, service: ServiceId) -> impl Iterator<Item = &Run> {
+        self.runs(service).iter().filter(|run| run.state == RunState::Running)
+    }
+
+    /// Returns the run in progress that a slot belongs to.
+    pub fn run_of_slot(&self, service: ServiceId, slot: u32) -> Option<&Run> {
+        self.active_runs(service).find(|run| run.has_slot(slot))
+    }
+
+    /// Returns the highest slot of runs that overlap or have overlapped; `None` if there are no such runs in progress.
+    fn last_slot_of_runs(&self, service: &Service) -> Option<u32> {
+        self.active_runs(service.id).filter_map(|run| Some(run.slots.as_ref()?.end.saturating_sub(1))).max()
+    }
+
+    /// Returns the newest run of a job that is in progress.
     pub fn active_run(&self, service: ServiceId) -> Option<&Run> {
         self.runs.get(&service)?.active()
     }
@@ -113,6 +129,9 @@ impl State {
     /// Whether the service should have a task in the slot. New tasks are only created in such slots.
     pub fn requires_slot(&self, service: &Service, slot: u32) -> bool {
         match service.spec.mode {
+            Mode::Replicated { .. } if self.last_slot_of_runs(service).is_some() => {
+                self.run_of_slot(service.id, slot).is_some()
+            }
             Mode::Replicated { .. } => (1..=self.replicas_during_update(service)).contains(&slot),
             Mode::Global => self.node_by_number(slot).is_some_and(|node| is_required_on(&service.spec, node)),
         }
@@ -127,15 +146,19 @@ impl State {
         let spec = service.spec.clone();
         let on_nodes = numbers.into_iter().flatten();
         let on_nodes = on_nodes.filter(move |(_, id)| self.node(**id).is_some_and(|node| is_required_on(&spec, node)));
-        (from..=self.replicas_during_update(service)).chain(on_nodes.map(|(number, _)| *number))
+        let (id, of_runs) = (service.id, self.last_slot_of_runs(service));
+        let numbered = from..=of_runs.unwrap_or_else(|| self.replicas_during_update(service));
+        numbered
+            .filter(move |slot| of_runs.is_none() || self.run_of_slot(id, *slot).is_some())
+            .chain(on_nodes.map(|(number, _)| *number))
     }
 
     /// Returns the slots that have or had a task and should have none, from the slot `up_to` downwards.
     pub fn surplus_slots(&self, service: &Service, up_to: u32) -> impl Iterator<Item = u32> {
-        let above = self.replicas_during_update(service).saturating_add(1);
+        let has_gaps = service.spec.mode == Mode::Global || self.last_slot_of_runs(service).is_some();
+        let above = if has_gaps { 1 } else { self.replicas_during_update(service).saturating_add(1) };
         let slots = self.slots_in(service.id, above..=up_to).rev().map(|(slot, _)| slot);
-        let is_global = service.spec.mode == Mode::Global;
-        slots.filter(move |slot| !is_global || !self.requires_slot(service, *slot))
+        slots.filter(move |slot| !has_gaps || !self.requires_slot(service, *slot))
     }
 
     /// Returns the number of tasks that a service with this spec should have. Additional tasks of an update do not count.
@@ -149,8 +172,13 @@ impl State {
 
     /// Returns the number of tasks that a service should have now. A job only has tasks during a run.
     pub fn wanted_tasks(&self, service: &Service) -> u32 {
-        let is_idle = service.spec.job.is_some() && self.active_run(service.id).is_none();
-        if is_idle { 0 } else { self.desired_tasks(&service.spec) }
+        let desired = self.desired_tasks(&service.spec);
+        if service.spec.job.is_none() {
+            return desired;
+        }
+        let of_runs =
+            self.active_runs(service.id).map(|run| run.slots.as_ref().map_or(desired, |slots| slots.len() as u32));
+        of_runs.fold(0, u32::saturating_add).min(service.spec.max_concurrent())
     }
 
     /// Returns the number of tasks that an update may run in addition to the replicas, because it starts new tasks first.

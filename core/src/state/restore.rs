@@ -168,7 +168,7 @@ fn task_from_report(apply: &Apply<'_>, node: NodeId, known: &KnownTask, origin: 
         slot: origin.slot,
         // If the task runs another spec, it will be stopped, and its exact spec does not matter.
         spec_version: service.spec_version,
-        run: apply.state.active_run(origin.service).map_or(0, |run| run.number),
+        run: apply.state.run_of_slot(origin.service, origin.slot).map_or(0, |run| run.number),
         node: Some(node),
         desired: Desired::Running,
         state: known.state,

@@ -1,14 +1,17 @@
 //! Starting and ending the runs of jobs.
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 
 use super::Service;
 use super::apply::{Apply, ApplyResult, check_note};
 use super::command::{Answer, Refusal};
 use super::keys::runs_key;
-use crate::codec::{self, JOBS_FORMAT, Versioned};
+use crate::codec::{self, JOBS_FORMAT, SETTINGS_FORMAT, Versioned};
 use crate::model::job::drop_oldest_runs;
-use crate::model::{ChangeNote, Overlap, Run, RunState, ServiceId};
+use crate::model::validate::MAX_REPLICAS;
+use crate::model::{ChangeNote, MAX_ACTIVE_RUNS, Overlap, Run, RunState, ServiceId};
 
 /// The row with a job's runs, oldest first.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -20,7 +23,7 @@ pub(super) struct Runs {
 
 impl Versioned for Runs {
     fn format(&self) -> u8 {
-        JOBS_FORMAT
+        if self.list.iter().any(|run| run.slots.is_some()) { SETTINGS_FORMAT } else { JOBS_FORMAT }
     }
 }
 
@@ -29,10 +32,28 @@ impl Runs {
         self.list.iter().rev().find(|run| run.state == RunState::Running)
     }
 
+    fn all_active(&mut self) -> impl Iterator<Item = &mut Run> {
+        self.list.iter_mut().filter(|run| run.state == RunState::Running)
+    }
+
     fn end_active(&mut self, state: RunState, now_ms: u64) {
-        if let Some(run) = self.list.iter_mut().rev().find(|run| run.state == RunState::Running) {
-            (run.state, run.finished_at_ms) = (state, Some(now_ms));
-        }
+        self.all_active().for_each(|run| (run.state, run.finished_at_ms) = (state, Some(now_ms)));
+    }
+
+    /// Whether a run can begin without ending another one.
+    fn has_room(&self, service: &Service) -> bool {
+        let active = self.list.iter().filter(|run| run.state == RunState::Running).count();
+        let most = MAX_ACTIVE_RUNS.min((MAX_REPLICAS / service.spec.replicas().max(1)) as usize);
+        active == 0 || (service.spec.allows_overlap() && active < most)
+    }
+
+    /// Fixes the slots of the runs in progress, and returns the lowest free ones. `None` if no run is in progress.
+    fn allocate_slots(&mut self, count: u32) -> Option<Range<u32>> {
+        let from = |start: u32| start..start.saturating_add(count);
+        let taken: Vec<_> = self.all_active().map(|run| run.slots.get_or_insert(from(1)).clone()).collect();
+        let is_free =
+            |slots: &Range<u32>| taken.iter().all(|other| slots.end <= other.start || other.end <= slots.start);
+        taken.iter().flat_map(|other| [from(1), from(other.end)]).filter(is_free).min_by_key(|slots| slots.start)
     }
 }
 
@@ -71,16 +92,16 @@ pub(super) fn start_run(apply: &mut Apply<'_>, id: ServiceId, note: &ChangeNote)
     check_note(note)?;
     let service = live_job(apply, id)?;
     let (name, version) = (&service.spec.name, service.version);
-    if let Some(run) = apply.state.active_run(id) {
+    let runs = apply.state.runs.get(&id).cloned().unwrap_or_default();
+    if let Some(run) = runs.active().filter(|_| !runs.has_room(&service)) {
         let what = format!("run {} of job {name:?} is in progress; stop it with `goatctl job stop {name}`", run.number);
         return Err(Refusal::Impossible { what });
     }
-    let runs = apply.state.runs.get(&id).cloned().unwrap_or_default();
     begin_run(apply, &service, runs, None, note.clone());
     Ok(Answer::Service { id, version })
 }
 
-/// Ends the run in progress. The planner stops its tasks.
+/// Ends the runs in progress. The planner stops their tasks.
 pub(super) fn stop_run(apply: &mut Apply<'_>, id: ServiceId) -> ApplyResult {
     let service = live_job(apply, id)?;
     let runs = apply.state.runs.get(&id).filter(|runs| runs.active().is_some()).cloned();
@@ -114,11 +135,13 @@ pub(super) fn start_scheduled_run(apply: &mut Apply<'_>, id: ServiceId, due_at_m
         _ if apply.now_ms > due_at_ms.saturating_add(schedule.start_deadline_ms) => {
             (RunState::Missed, "no manager could start it within its start deadline".to_owned())
         }
-        Some(active) if schedule.overlap == Overlap::Forbid => {
+        Some(active) if schedule.overlap != Overlap::Replace && !runs.has_room(&service) => {
             (RunState::Skipped, format!("run {} was still in progress", active.number))
         }
         _ => {
-            runs.end_active(RunState::Replaced, apply.now_ms);
+            if schedule.overlap == Overlap::Replace {
+                runs.end_active(RunState::Replaced, apply.now_ms);
+            }
             begin_run(apply, &service, runs, Some(due_at_ms), ChangeNote::default());
             return true;
         }
@@ -131,20 +154,18 @@ pub(super) fn start_scheduled_run(apply: &mut Apply<'_>, id: ServiceId, due_at_m
 
 /// Ends a run whose tasks have all ended. Returns `false` if it is not in progress.
 pub(super) fn finish_run(apply: &mut Apply<'_>, id: ServiceId, number: u32, error: Option<&str>) -> bool {
-    let runs = apply.state.runs.get(&id).filter(|runs| runs.active().is_some_and(|run| run.number == number));
-    let Some(mut runs) = runs.cloned() else { return false };
-    let state = if error.is_some() { RunState::Failed } else { RunState::Complete };
-    runs.end_active(state, apply.now_ms);
-    if let Some(run) = runs.list.iter_mut().find(|run| run.number == number) {
-        run.error = error.map(str::to_owned);
-    }
+    let Some(mut runs) = apply.state.runs.get(&id).cloned() else { return false };
+    let Some(run) = runs.all_active().find(|run| run.number == number) else { return false };
+    run.state = if error.is_some() { RunState::Failed } else { RunState::Complete };
+    (run.finished_at_ms, run.error) = (Some(apply.now_ms), error.map(str::to_owned));
     put_runs(apply, id, runs);
     true
 }
 
 fn begin_run(apply: &mut Apply<'_>, service: &Service, mut runs: Runs, due_at_ms: Option<u64>, note: ChangeNote) {
     let run = new_run(apply, service, &runs, due_at_ms);
-    runs.list.push(Run { note, ..run });
+    let slots = runs.allocate_slots(service.spec.replicas());
+    runs.list.push(Run { note, slots, ..run });
     put_runs(apply, service.id, runs);
 }
 
@@ -158,6 +179,7 @@ fn new_run(apply: &Apply<'_>, service: &Service, runs: &Runs, due_at_ms: Option<
         error: None,
         spec_version: service.spec_version,
         note: ChangeNote::default(),
+        slots: None,
     }
 }
 

@@ -7,7 +7,7 @@ use super::command::{Answer, Refusal};
 use super::keys::service_key;
 use super::{Service, files, revisions, runs};
 use crate::model::validate::validate;
-use crate::model::{Cause, ChangeNote, Desired, Mode, ServiceId, ServiceSpec, TaskId, Version};
+use crate::model::{Cause, ChangeNote, Desired, Mode, ServiceId, ServiceSpec, Task, TaskId, TaskState, Version};
 
 pub(super) fn create_service(
     apply: &mut Apply<'_>,
@@ -78,6 +78,22 @@ pub(super) fn stop_task(apply: &mut Apply<'_>, id: TaskId, is_moved: bool) -> Ap
     };
     let version = apply.live_service(service)?.version;
     apply.set_desired(id, Desired::Stopped, if is_moved { Cause::Drain } else { Cause::User });
+    Ok(Answer::Service { id: service, version })
+}
+
+pub(super) fn restart_task(apply: &mut Apply<'_>, id: TaskId) -> ApplyResult {
+    let is_newest = |task: &&Task| {
+        apply.state.slot(task.service, task.slot).last() == Some(&id) && task.desired != Desired::Removed
+    };
+    let Some(task) = apply.state.task(id).filter(is_newest) else {
+        return Err(Refusal::Impossible { what: format!("task {id} was replaced or removed already") });
+    };
+    let (service, version) = (task.service, apply.live_service(task.service)?.version);
+    let mut task = Task { desired: Desired::Stopped, stop_cause: Some(Cause::Update), failures: 0, ..task.clone() };
+    if task.state == TaskState::Pending {
+        (task.state, task.finished_at_ms) = (TaskState::Stopped, Some(apply.now_ms));
+    }
+    apply.put_task(task, Cause::User);
     Ok(Answer::Service { id: service, version })
 }
 

@@ -7,6 +7,7 @@
 mod answer_samples;
 mod file_samples;
 mod job_samples;
+mod later_samples;
 mod samples;
 
 use std::fmt::Write as _;
@@ -147,7 +148,7 @@ fn specs_with_modes() -> [ServiceSpec; 2] {
 
 fn all_actions() -> Vec<Action> {
     let actions = samples::actions().into_iter().chain(job_samples::user_actions());
-    actions.chain(file_samples::actions()).collect()
+    actions.chain(file_samples::actions()).chain(later_samples::actions()).collect()
 }
 
 fn changes() -> String {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use goat_core::model::{
-    ChangeNote, Job, MAX_RUNS, Mode, NodeId, Overlap, RestartCondition, RestartPolicy, RunState, Schedule, ServiceId,
-    ServiceSpec, TaskState, UpdateState,
+    ChangeNote, Job, MAX_ACTIVE_RUNS, MAX_RUNS, Mode, NodeId, Overlap, RestartCondition, RestartPolicy, RunState,
+    Schedule, ServiceId, ServiceSpec, TaskState, UpdateState,
 };
 use goat_core::schedule::Timetable;
 use goat_core::state::command::{Action, Refusal, Step};
@@ -284,4 +284,30 @@ fn a_node_that_is_lost_does_not_end_a_run() {
     leader.run_workers();
     assert_eq!((live(&leader), states(&leader)), (1, vec![RunState::Running]));
     assert_ne!(leader.newest(JOB, 1).node, Some(NodeId::from_bits(node.bits())));
+}
+
+#[test]
+fn overlapping_runs_have_their_own_slots_and_end_separately() {
+    let mut leader =
+        leader_with(ServiceSpec { mode: Mode::Replicated { replicas: 2 }, ..scheduled("0 * * * *", Overlap::Allow) });
+    let next_hour = |leader: &mut Leader| {
+        leader.advance_clock(HOUR_MS);
+        leader.elect();
+        leader.run_workers();
+    };
+    (0..2).for_each(|_| next_hour(&mut leader));
+    assert_eq!([1, 2, 3, 4].map(|slot| leader.newest(JOB, slot).run), [1, 1, 2, 2]);
+    leader.done(Action::ScaleService { id: JOB, replicas: 1 });
+    (1..=2).for_each(|slot| end(&mut leader, slot, TaskState::Complete));
+    assert_eq!((live(&leader), states(&leader)), (2, vec![RunState::Complete, RunState::Running]));
+    next_hour(&mut leader);
+    assert_eq!((live(&leader), leader.newest(JOB, 1).run), (3, 3), "free slots are used again");
+    (0..MAX_ACTIVE_RUNS).for_each(|_| next_hour(&mut leader));
+    assert_eq!(
+        (leader.state.active_runs(JOB).count(), states(&leader).pop()),
+        (MAX_ACTIVE_RUNS, Some(RunState::Skipped))
+    );
+    leader.done(Action::StopRun { id: JOB });
+    leader.run_workers();
+    assert_eq!(live(&leader), 0);
 }

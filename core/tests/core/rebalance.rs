@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use goat_core::model::{NodeId, RestartCondition, ServiceId, ServiceSpec, Strategy, TaskState, UpdateState};
 use goat_core::rebalance::{STABLE_MS, automatic_moves, plan};
+use goat_core::state::SettingsChange;
 use goat_core::state::command::Action;
 
 use crate::support::{Leader, roomy, spec};
@@ -58,7 +59,7 @@ fn a_service_can_rebalance_itself_one_task_at_a_time_once_it_is_stable() {
     let mut leader = Leader::new();
     leader.nodes(1);
     let mut web = spec("web", 5);
-    web.placement.auto_rebalance = true;
+    web.placement.auto_rebalance = Some(true);
     leader.service(1, web);
     leader.service(2, spec("other", 4));
     leader.run_workers();
@@ -147,5 +148,63 @@ fn a_task_that_a_user_stops_is_replaced_unless_its_policy_forbids_it() {
         leader.update(WEB, |spec| spec.image = "registry.example/app:2".into());
         leader.run_workers();
         assert_eq!(leader.newest(WEB, 2).state, TaskState::Running, "an update starts all replicas");
+    }
+}
+
+fn join_zone(leader: &mut Leader, number: u64, zone: &str) {
+    let node = leader.node(number, roomy());
+    leader.done(Action::SetNodeLabels { node, set: [("operator/zone".into(), zone.into())].into(), remove: vec![] });
+}
+
+#[test]
+fn even_zones_take_precedence_over_even_nodes() {
+    let (mut leader, mut web) = (Leader::new(), spec("web", 6));
+    web.placement.spread_over = vec!["operator/zone".into()];
+    (1..=6).for_each(|number| join_zone(&mut leader, number, "a"));
+    leader.service(1, web);
+    leader.run_workers();
+    join_zone(&mut leader, 7, "b");
+    for moved in plan(&leader.state) {
+        leader.done(Action::StopTask { id: moved.task, is_moved: true });
+        leader.run_workers();
+    }
+    assert_eq!(tasks_by_node(&leader), [1, 1, 1, 3]);
+    assert_eq!(plan(&leader.state), [], "a task that leaves zone b would return to it");
+}
+
+#[test]
+fn the_setting_of_the_cluster_applies_unless_the_service_has_its_own() {
+    let mut leader = Leader::new();
+    leader.nodes(1);
+    leader.service(1, spec("web", 2));
+    leader.run_workers();
+    leader.node(2, roomy());
+    let moves = |leader: &Leader| automatic_moves(&leader.reload(), leader.now_ms + STABLE_MS).len();
+    assert_eq!(moves(&leader), 0);
+    leader.done(Action::ChangeSettings(SettingsChange { auto_rebalance: Some(true), ..Default::default() }));
+    assert_eq!(moves(&leader), 1);
+    leader.update(WEB, |web| web.placement.auto_rebalance = Some(false));
+    assert_eq!(moves(&leader), 0);
+}
+
+#[test]
+fn restarting_a_slot_ends_its_delay_and_its_giving_up() {
+    for condition in [RestartCondition::No, RestartCondition::Always] {
+        let (mut leader, mut web) = (Leader::new(), spec("web", 2));
+        web.restart.condition = condition;
+        leader.nodes(1);
+        leader.service(1, web);
+        leader.run_workers();
+        leader.fail(leader.newest(WEB, 1).id, "image-not-found");
+        leader.run_workers();
+        assert_eq!(leader.state.running(WEB), 1);
+        let id = leader.newest(WEB, 1).id;
+        leader.done(Action::RestartTask { id });
+        leader.run_workers();
+        assert_eq!(
+            (leader.state.running(WEB), leader.newest(WEB, 1).failures, leader.newest(WEB, 2).attempt),
+            (2, 0, 1)
+        );
+        leader.refused(Action::RestartTask { id });
     }
 }

@@ -38,6 +38,12 @@ pub enum ClusterCommand {
     /// List and revoke user certificates
     #[command(subcommand)]
     Client(ClientCommand),
+    /// Show the settings for all services, or change them
+    Settings {
+        /// Move tasks to emptier nodes, one at a time, unless their service has --auto-rebalance=false
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        auto_rebalance: Option<bool>,
+    },
     /// Enable the features of a new version, once all managers run it; cannot be undone
     ///
     /// After an upgrade of the managers, the cluster keeps using a data format that the previous version can read, so

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use goat_core::model::NodeState;
+use goat_core::model::{Availability, NodeState};
 
 use super::{ListFlags, ReadFlags, WaitFlags};
 use crate::values;
@@ -26,6 +26,22 @@ pub enum NodeCommand {
         reference: String,
         #[command(flatten)]
         read: ReadFlags,
+    },
+    /// Change the availability and the labels of a node, as `docker node update` does; does not wait
+    #[command(group = clap::ArgGroup::new("changes").required(true).multiple(true))]
+    Update {
+        /// Name or full ID
+        #[arg(value_name = "NODE")]
+        reference: String,
+        /// active, pause or drain
+        #[arg(long, group = "changes", value_parser = values::enum_value::<Availability>)]
+        availability: Option<String>,
+        /// Set the label that constraints call node.labels.KEY; can be repeated
+        #[arg(long, group = "changes", value_name = "KEY=VALUE", value_parser = values::label)]
+        label_add: Vec<(String, String)>,
+        /// Remove such a label; can be repeated
+        #[arg(long, group = "changes", value_name = "KEY")]
+        label_rm: Vec<String>,
     },
     /// Move all tasks off a node, stop placing new ones there, and wait until it is empty
     ///

@@ -44,6 +44,9 @@ pub enum ServiceCommand {
         message: String,
         #[command(flatten)]
         lists: Box<ListChanges>,
+        /// Replace all tasks, even if no change requires it
+        #[arg(long, help_heading = "Service options")]
+        force: bool,
         #[command(flatten)]
         spec: Box<SpecFlags>,
         #[command(flatten)]
@@ -67,10 +70,14 @@ pub enum ServiceCommand {
         wait: ConvergeFlags,
     },
     /// Replace all tasks of a service one by one, without changing it
+    ///
+    /// Replicas that wait after failures, were given up or were stopped start again at once.
     Restart {
         /// Name or full ID
         #[arg(value_name = "SERVICE")]
         reference: String,
+        /// Only replace the task of this slot
+        slot: Option<u32>,
         #[command(flatten)]
         wait: ConvergeFlags,
     },

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use goat_proto::v1;
 use goat_proto::v1::{FreezeRequest, ListNodesRequest, ListPeersRequest, UpgradeClusterRequest};
 use serde_json::json;
 
@@ -101,4 +102,14 @@ async fn role_of(context: &CommandContext, name: &str, role: Option<JoinRole>) -
                 .with_hint("`goatctl node ls` and `goatctl manager ls` list the members"))
         }
     }
+}
+
+/// Changes the given settings, and prints all of them.
+pub async fn settings(context: &CommandContext, given: v1::Settings) -> Result<(), Failure> {
+    let request = v1::ChangeSettingsRequest { request_id: new_request_id(), settings: Some(given) };
+    let now = context.client.unary(request, async |control, request| control.change_settings(request).await).await?;
+    if context.out.is_json() {
+        return context.out.json(&json!({ "auto_rebalance": now.auto_rebalance() }));
+    }
+    context.out.page(&[("auto-rebalance", now.auto_rebalance().to_string())])
 }

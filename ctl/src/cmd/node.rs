@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use goat_core::model::{Inventory, NodeState, Resources};
+use goat_core::model::{Inventory, NodeState, OPERATOR_LABEL_PREFIX, Resources};
 use goat_proto::convert::WireEnum;
 use goat_proto::v1::{
     GetNodeRequest, ListNodesRequest, Node, NodeReply, SetNodeAvailabilityRequest, SetNodeLabelsRequest,
@@ -247,4 +247,26 @@ fn print(context: &CommandContext, node: &Node, state: &str) -> Result<(), Failu
         return context.out.json(&NodeRow::from(node));
     }
     context.out.line(format_args!("{}  {}  {state}  {} tasks", node.id, node.name, node.tasks))
+}
+
+pub async fn update(
+    context: &CommandContext,
+    reference: String,
+    availability: Option<String>,
+    added: Vec<(String, String)>,
+    removed: Vec<String>,
+) -> Result<(), Failure> {
+    let key = |key: String| format!("{OPERATOR_LABEL_PREFIX}{key}");
+    let request = SetNodeLabelsRequest {
+        request_id: new_request_id(),
+        reference: reference.clone(),
+        set: added.into_iter().map(|(name, value)| (key(name), value)).collect(),
+        remove: removed.into_iter().map(key).collect(),
+    };
+    let mut reply =
+        context.client.unary(request, async |control, request| control.set_node_labels(request).await).await?;
+    if let Some(availability) = availability {
+        reply = set_availability(context, &reference, &availability, None).await?;
+    }
+    print(context, &get_node(context, &reply, context.client.timeout()).await?, "updated")
 }

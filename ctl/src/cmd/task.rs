@@ -169,8 +169,15 @@ pub async fn stop_task(context: &CommandContext, reference: String) -> Result<()
     context.out.line(format_args!("{reference} is being stopped"))
 }
 
+/// Replaces the task of one slot, and waits for the new one.
+pub async fn restart(context: &CommandContext, reference: String, flags: &ConvergeFlags) -> Result<(), Failure> {
+    let request = StopTaskRequest { request_id: new_request_id(), reference, moved: true, restart: true };
+    let reply = context.client.unary(request, async |control, request| control.stop_task(request).await).await?;
+    super::service::converge(context, &reply, &reply.name, (ChangeKind::Scale, flags)).await
+}
+
 async fn request_stop(context: &CommandContext, reference: String, moved: bool) -> Result<ServiceReply, Failure> {
-    let request = StopTaskRequest { request_id: new_request_id(), reference, moved };
+    let request = StopTaskRequest { request_id: new_request_id(), reference, moved, restart: false };
     context.client.unary(request, async |control, request| control.stop_task(request).await).await
 }
 

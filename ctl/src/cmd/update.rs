@@ -31,6 +31,8 @@ pub struct SpecPatch {
     pub lists: ListChanges,
     pub flags: SpecFlags,
     pub args: Vec<String>,
+    /// Whether all tasks are replaced, even if the change does not require it.
+    pub force: bool,
 }
 
 impl SpecPatch {
@@ -51,16 +53,7 @@ impl SpecPatch {
 
 /// Replaces all tasks of a service without changing its spec.
 pub async fn restart(context: &CommandContext, reference: String, flags: &ConvergeFlags) -> Result<(), Failure> {
-    let how = Recorded { force: true, message: "restart".into() };
-    let (_, after, reply) = update_with_retries(context, &reference, &SpecPatch::default(), &how).await?;
-    converge(context, &reply, &after.name, (ChangeKind::Update, flags)).await
-}
-
-/// How a change is recorded.
-struct Recorded {
-    /// Whether all tasks are replaced, even if the change does not require it.
-    force: bool,
-    message: String,
+    update(context, reference, SpecPatch { force: true, ..SpecPatch::default() }, "restart".into(), flags).await
 }
 
 pub async fn update(
@@ -80,8 +73,7 @@ pub async fn update(
         patch.image_digest = resolver.digest_of(image).await.unwrap_or_default();
         resolver.report();
     }
-    let (before, after, reply) =
-        update_with_retries(context, &reference, &patch, &Recorded { force: false, message }).await?;
+    let (before, after, reply) = update_with_retries(context, &reference, &patch, &message).await?;
     let name = after.name.clone();
     converge(context, &reply, &name, (ChangeKind::Update, flags)).await?;
     print_delayed_effects(&before, &after);
@@ -94,7 +86,7 @@ async fn update_with_retries(
     context: &CommandContext,
     reference: &str,
     patch: &SpecPatch,
-    how: &Recorded,
+    message: &str,
 ) -> Result<(Service, ServiceSpec, ServiceReply), Failure> {
     let deadline = Instant::now() + context.client.timeout();
     let mut first: Option<(ServiceSpec, ServiceSpec)> = None;
@@ -111,7 +103,7 @@ async fn update_with_retries(
                 Failure::failed(text).with_hint("nothing was changed; check the service, then repeat the command")
             );
         }
-        if let Some(reply) = try_update(context, reference, (before.version, &wanted), how).await? {
+        if let Some(reply) = try_update(context, reference, (before.version, &wanted), patch.force, message).await? {
             return Ok((before, wanted, reply));
         }
         let pause = backoff.next_delay();
@@ -128,7 +120,8 @@ async fn try_update(
     context: &CommandContext,
     reference: &str,
     (seen_version, wanted): (u64, &ServiceSpec),
-    how: &Recorded,
+    force: bool,
+    message: &str,
 ) -> Result<Option<ServiceReply>, Failure> {
     let request = UpdateServiceRequest {
         request_id: new_request_id(),
@@ -137,8 +130,8 @@ async fn try_update(
         // Refuse the update if another client has changed the service since the read.
         seen_version: Some(seen_version),
         spec: Some(wanted.clone()),
-        force: how.force,
-        message: how.message.clone(),
+        force,
+        message: message.to_owned(),
     };
     // Convert ABORTED to a successful reply, since it is an expected answer here.
     let reply = context.client.unary(request, async |control, request| match control.update_service(request).await {
@@ -184,7 +177,7 @@ fn spec_parts(spec: &ServiceSpec) -> BTreeMap<String, String> {
         ("--constraint", format!("{:?}", spec.constraints)),
         ("--strategy", spec.strategy.clone()),
         ("--placement-pref", format!("{:?}", spec.spread_over)),
-        ("--auto-rebalance", spec.auto_rebalance.to_string()),
+        ("--auto-rebalance", format!("{:?}", spec.auto_rebalance)),
         ("--max-per-node", spec.max_per_node.to_string()),
         ("--on-disconnect", spec.on_disconnect.clone()),
         ("--stop-grace", format!("{:?}", spec.stop_grace_ms)),

@@ -179,7 +179,10 @@ fn own_options(spec: &ServiceSpec) -> Yaml<'static> {
         ("driver", optional(spec.driver)),
         ("on_disconnect", text(spec.on_disconnect.map(WireEnum::wire_name).unwrap_or_default())),
         ("strategy", optional(spec.placement.strategy)),
-        ("auto_rebalance", flag(spec.placement.auto_rebalance)),
+        (
+            "auto_rebalance",
+            spec.placement.auto_rebalance.map_or_else(nothing, |is_on| Yaml::Value(Scalar::Boolean(is_on))),
+        ),
         ("disk", if disk_bytes == 0 { nothing() } else { text(disk_bytes.to_string()) }),
         ("job", spec.job.as_ref().map_or_else(nothing, job)),
     ])

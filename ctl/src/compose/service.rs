@@ -156,7 +156,7 @@ fn read_own_options(options: &Field<'_>, spec: &mut v1::ServiceSpec) {
             "disk" => {
                 spec.reservations.get_or_insert_default().disk_bytes = field.parsed(parse_bytes).unwrap_or_default();
             }
-            "auto_rebalance" => spec.auto_rebalance = field.boolean().unwrap_or_default(),
+            "auto_rebalance" => spec.auto_rebalance = field.boolean(),
             "job" => deploy::read_job(&field, spec.job.get_or_insert_default()),
             _ => field.error("expected on_disconnect, driver, strategy, disk, auto_rebalance or job"),
         }

@@ -36,7 +36,10 @@ pub fn spec_page(spec: &ServiceSpec) -> Vec<(&'static str, String)> {
         ("Restart", restart_text(spec)),
         ("Strategy", spec.placement.strategy.wire_name().into()),
         ("Spread over", spec.placement.spread_over.join(", ")),
-        ("Rebalance", if spec.placement.auto_rebalance { "automatic".into() } else { String::new() }),
+        (
+            "Rebalance",
+            spec.placement.auto_rebalance.map_or("", |is_on| if is_on { "automatic" } else { "manual" }).into(),
+        ),
         ("Constraints", constraint_lines(&spec.placement)),
         ("Max per node", unless_zero(spec.placement.max_per_node)),
         ("On disconnect", spec.on_disconnect().wire_name().into()),
@@ -63,6 +66,7 @@ fn pids_limit(spec: &ServiceSpec) -> String {
 fn schedule_text(schedule: &Schedule) -> String {
     let overlap = match schedule.overlap {
         Overlap::Forbid => "skipped while another run is in progress",
+        Overlap::Allow => "runs may overlap",
         Overlap::Replace => "replaces a run in progress",
     };
     let deadline = format_duration(schedule.start_deadline_ms);

@@ -122,8 +122,12 @@ impl ContainerFlags {
         set(&mut options.read_only, self.read_only);
         set(&mut options.stop_signal, self.stop_signal);
         set(&mut options.shm_bytes, self.shm_size);
-        set_list(&mut options.cap_add, self.cap_add);
-        set_list(&mut options.cap_drop, self.cap_drop);
+        // As in docker, these options change single capabilities.
+        for list in [&mut options.cap_add, &mut options.cap_drop] {
+            list.retain(|name| !self.cap_add.contains(name) && !self.cap_drop.contains(name));
+        }
+        options.cap_add.extend(self.cap_add);
+        options.cap_drop.extend(self.cap_drop);
         set_list(&mut options.security_opts, self.security_opt);
         set_list(&mut options.ulimits, self.ulimit);
         set_list(&mut options.devices, self.device);

@@ -21,12 +21,12 @@ pub struct JobFlags {
     /// Time zone of the schedule, as in Europe/Berlin [default: UTC]
     #[arg(long, value_name = "ZONE")]
     pub time_zone: Option<String>,
-    /// If the last run is in progress at a scheduled time, skip the new one (forbid) or stop the last one (replace)
-    /// [default: forbid]
+    /// If the last run is in progress at a scheduled time, skip the new one (forbid), stop the last one (replace) or
+    /// run both (allow) [default: forbid]
     #[arg(long, value_name = "POLICY", value_parser = values::enum_value::<Overlap>)]
     pub overlap: Option<String>,
     /// Maximum delay of a scheduled run, for instance after an outage [default: 1h]
-    #[arg(long, value_name = "DURATION", value_parser = values::duration_or_zero)]
+    #[arg(long, value_name = "DURATION", visible_alias = "deadline", value_parser = values::duration_or_zero)]
     pub start_deadline: Option<Duration>,
 }
 

@@ -17,7 +17,7 @@ pub struct ListChanges {
     #[arg(long, value_name = "KEY")]
     pub env_rm: Vec<String>,
     /// Remove a label; can be repeated
-    #[arg(long, value_name = "KEY")]
+    #[arg(long, value_name = "KEY", alias = "container-label-rm")]
     pub label_rm: Vec<String>,
     /// Publish another port; can be repeated
     #[arg(long, value_name = "HOST:CONTAINER[/udp]", value_parser = values::port, conflicts_with = "publish")]
@@ -48,6 +48,8 @@ pub struct ListChanges {
     pub reset: Vec<String>,
     #[command(flatten)]
     pub files: FileChanges,
+    #[command(flatten)]
+    pub container: ContainerChanges,
 }
 
 impl ListChanges {
@@ -74,9 +76,105 @@ impl ListChanges {
         add_missing(&mut spec.constraints, &self.constraint_add);
         add_missing(&mut spec.spread_over, &self.placement_pref_add);
         self.files.apply(spec)?;
+        if self.container != ContainerChanges::default() {
+            self.container.apply(spec.container.get_or_insert_default())?;
+        }
         for option in &self.reset {
             container::reset(spec.container.get_or_insert_default(), option);
         }
+        Ok(())
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Args)]
+#[command(next_help_heading = "Changes of lists")]
+pub struct ContainerChanges {
+    /// Add a supplementary group; can be repeated
+    #[arg(long, value_name = "GROUP", conflicts_with = "group")]
+    group_add: Vec<String>,
+    /// Remove a supplementary group; can be repeated
+    #[arg(long, value_name = "GROUP", conflicts_with = "group")]
+    group_rm: Vec<String>,
+    /// Add a DNS server; can be repeated
+    #[arg(long, value_name = "IP", conflicts_with = "dns")]
+    dns_add: Vec<String>,
+    /// Remove a DNS server; can be repeated
+    #[arg(long, value_name = "IP", conflicts_with = "dns")]
+    dns_rm: Vec<String>,
+    /// Add a DNS search domain; can be repeated
+    #[arg(long, value_name = "DOMAIN", conflicts_with = "dns_search")]
+    dns_search_add: Vec<String>,
+    /// Remove a DNS search domain; can be repeated
+    #[arg(long, value_name = "DOMAIN", conflicts_with = "dns_search")]
+    dns_search_rm: Vec<String>,
+    /// Add a DNS resolver option; can be repeated
+    #[arg(long, value_name = "OPTION", conflicts_with = "dns_option")]
+    dns_option_add: Vec<String>,
+    /// Remove a DNS resolver option; can be repeated
+    #[arg(long, value_name = "OPTION", conflicts_with = "dns_option")]
+    dns_option_rm: Vec<String>,
+    /// Add a line of /etc/hosts; can be repeated
+    #[arg(long, value_name = "NAME:IP", conflicts_with = "host")]
+    host_add: Vec<String>,
+    /// Remove a line of /etc/hosts; can be repeated
+    #[arg(long, value_name = "NAME:IP", conflicts_with = "host")]
+    host_rm: Vec<String>,
+    /// Add a security option; can be repeated
+    #[arg(long, value_name = "OPTION", conflicts_with = "security_opt")]
+    security_opt_add: Vec<String>,
+    /// Remove a security option; can be repeated
+    #[arg(long, value_name = "OPTION", conflicts_with = "security_opt")]
+    security_opt_rm: Vec<String>,
+    /// Add a kernel parameter; can be repeated
+    #[arg(long, value_name = "NAME=VALUE", value_parser = values::key_value, conflicts_with = "sysctl")]
+    sysctl_add: Vec<(String, String)>,
+    /// Remove a kernel parameter; can be repeated
+    #[arg(long, value_name = "NAME", conflicts_with = "sysctl")]
+    sysctl_rm: Vec<String>,
+    /// Add an option of the logging driver; can be repeated
+    #[arg(long, value_name = "NAME=VALUE", value_parser = values::key_value, conflicts_with = "log_opt")]
+    log_opt_add: Vec<(String, String)>,
+    /// Remove an option of the logging driver; can be repeated
+    #[arg(long, value_name = "NAME", conflicts_with = "log_opt")]
+    log_opt_rm: Vec<String>,
+    /// Add a limit of each process; can be repeated
+    #[arg(long, value_name = "NAME=SOFT[:HARD]", value_parser = container::ulimit, conflicts_with = "ulimit")]
+    ulimit_add: Vec<v1::Ulimit>,
+    /// Remove a limit of each process; can be repeated
+    #[arg(long, value_name = "NAME", conflicts_with = "ulimit")]
+    ulimit_rm: Vec<String>,
+    /// Add a device; can be repeated
+    #[arg(long, value_name = "PATH[:TARGET[:rwm]]", value_parser = container::device, conflicts_with = "device")]
+    device_add: Vec<v1::Device>,
+    /// Remove a device; can be repeated
+    #[arg(long, value_name = "PATH", conflicts_with = "device")]
+    device_rm: Vec<String>,
+}
+
+impl ContainerChanges {
+    fn apply(&self, options: &mut v1::ContainerOptions) -> Result<(), Failure> {
+        let missing =
+            |flag: &str| format!("--{flag}-rm: the service has no such entry; `goatctl service inspect` lists them");
+        for (flag, entries, added, removed) in [
+            ("group", &mut options.groups, &self.group_add, &self.group_rm),
+            ("dns", &mut options.dns, &self.dns_add, &self.dns_rm),
+            ("dns-search", &mut options.dns_search, &self.dns_search_add, &self.dns_search_rm),
+            ("dns-option", &mut options.dns_options, &self.dns_option_add, &self.dns_option_rm),
+            ("host", &mut options.hosts, &self.host_add, &self.host_rm),
+            ("security-opt", &mut options.security_opts, &self.security_opt_add, &self.security_opt_rm),
+        ] {
+            remove(entries, removed, String::eq, &missing(flag))?;
+            add_missing(entries, added);
+        }
+        remove_keys(&mut options.sysctls, &self.sysctl_rm, "--sysctl-rm")?;
+        options.sysctls.extend(self.sysctl_add.iter().cloned());
+        remove_keys(&mut options.log_options, &self.log_opt_rm, "--log-opt-rm")?;
+        options.log_options.extend(self.log_opt_add.iter().cloned());
+        remove(&mut options.ulimits, &self.ulimit_rm, |limit, name| limit.name == *name, &missing("ulimit"))?;
+        options.ulimits.retain(|limit| self.ulimit_add.iter().all(|added| added.name != limit.name));
+        add_missing(&mut options.ulimits, &self.ulimit_add);
+        remove(&mut options.devices, &self.device_rm, |device, path| device.source == *path, &missing("device"))?;
+        add_missing(&mut options.devices, &self.device_add);
         Ok(())
     }
 }

@@ -27,7 +27,7 @@ pub struct PlacementFlags {
     #[arg(long, value_name = "N", alias = "replicas-max-per-node", allow_negative_numbers = true)]
     pub max_per_node: Option<u32>,
     /// Move tasks by itself, one at a time, to nodes with fewer tasks of the service, for example after a node has
-    /// returned
+    /// returned [default: as in `goatctl cluster settings`]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub auto_rebalance: Option<bool>,
 }
@@ -38,7 +38,7 @@ impl PlacementFlags {
         set_list(&mut spec.spread_over, self.placement_pref);
         set(&mut spec.strategy, self.strategy);
         set(&mut spec.max_per_node, self.max_per_node);
-        set(&mut spec.auto_rebalance, self.auto_rebalance);
+        spec.auto_rebalance = self.auto_rebalance.or(spec.auto_rebalance);
     }
 }
 

@@ -73,7 +73,7 @@ async fn a_timeout_ends_the_wait_but_keeps_the_service() {
     let cluster = FakeCluster::new();
     cluster.change(|state| state.behavior = TaskBehavior::Stay("preparing", ""));
     let manager = Manager::start(&cluster);
-    let ended = goatctl(&manager.address, "run --name web --wait-timeout 300ms echo:1").await;
+    let ended = goatctl(&manager.address, "run --name web --monitor 0 --wait-timeout 300ms echo:1").await;
     assert_eq!(ended.code, 4, "{ended:?}");
     assert!(ended.stderr.contains("timed out after 300ms: web has 0 of 1 running, 1 preparing"), "{ended:?}");
     assert_eq!(cluster.state.lock().services.len(), 1);

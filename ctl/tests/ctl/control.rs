@@ -149,6 +149,10 @@ impl Control for FakeControl {
         self.reply(|state| crate::status::of(state, request.get_ref())).await
     }
 
+    async fn change_settings(&self, _: Request<ChangeSettingsRequest>) -> Reply<Settings> {
+        Err(Refusal::unimplemented("ChangeSettings"))
+    }
+
     async fn list_tasks(&self, request: Request<ListTasksRequest>) -> Reply<ListTasksReply> {
         self.reply(|state| Ok(state.list_tasks(&request.into_inner()))).await
     }

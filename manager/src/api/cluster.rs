@@ -7,8 +7,8 @@ use futures::future::join_all;
 use goat_core::codec;
 use goat_core::membership::operator_advice;
 use goat_core::model::{Manager, ManagerRole, RequestId};
-use goat_core::state::State;
 use goat_core::state::command::Action;
+use goat_core::state::{SettingsChange, State};
 use goat_proto::{convert, v1};
 use goat_system::clock;
 use tonic::Status;
@@ -290,4 +290,18 @@ pub(super) async fn transfer_leader(
         .await
         .map_err(|error| error.into_status(&group))?;
     Ok(v1::TransferLeaderReply { leader: leader.name, term: leader.term })
+}
+
+pub(super) async fn change_settings(
+    control: &Control,
+    request: v1::ChangeSettingsRequest,
+) -> Result<v1::Settings, Status> {
+    convert::parse::<RequestId>("request_id", &request.request_id)?;
+    let v1::Settings { auto_rebalance } = request.settings.unwrap_or_default();
+    let change = SettingsChange { auto_rebalance };
+    if change != SettingsChange::default() {
+        control.mutate(&control.group()?, &request.request_id, Action::ChangeSettings(change)).await?;
+    }
+    let settings = control.group_for_read(None).await?.0.view().read().settings();
+    Ok(v1::Settings { auto_rebalance: Some(settings.auto_rebalance) })
 }

@@ -133,10 +133,8 @@ pub(super) async fn stop_task(control: &Control, request: v1::StopTaskRequest) -
             (Err(status), _) => return Err(status),
         }
     };
-    reply(
-        control.mutate(&group, &request.request_id, Action::StopTask { id, is_moved }).await?,
-        name.unwrap_or_default(),
-    )
+    let action = if request.restart { Action::RestartTask { id } } else { Action::StopTask { id, is_moved } };
+    reply(control.mutate(&group, &request.request_id, action).await?, name.unwrap_or_default())
 }
 
 pub(super) async fn plan_rebalance(

@@ -79,6 +79,7 @@ pub const RULES: &[(&str, AllowedCallers)] = &[
     ("/goat.v1.Control/ListServices", AllowedCallers::Roles(CLIENT)),
     ("/goat.v1.Control/GetService", AllowedCallers::Roles(CLIENT)),
     ("/goat.v1.Control/GetServiceStatus", AllowedCallers::Roles(CLIENT)),
+    ("/goat.v1.Control/ChangeSettings", AllowedCallers::Roles(CLIENT)),
     ("/goat.v1.Control/ListTasks", AllowedCallers::Roles(CLIENT)),
     ("/goat.v1.Control/GetTask", AllowedCallers::Roles(CLIENT)),
     ("/goat.v1.Control/TaskLogs", AllowedCallers::Roles(CLIENT)),

@@ -74,6 +74,7 @@ const SIMPLE_CALLS: &[(&str, &str)] = &[
     ("Control/StopTask", "StopTaskRequest"),
     ("Control/PlanRebalance", "PlanRebalanceRequest"),
     ("Control/GetServiceStatus", "GetServiceStatusRequest"),
+    ("Control/ChangeSettings", "ChangeSettingsRequest"),
     ("Control/ListRuns", "ListRunsRequest"),
     ("Control/RemoveNode", "RemoveNodeRequest"),
     ("Control/Freeze", "FreezeRequest"),

@@ -284,7 +284,7 @@ mod tests {
             constraints: vec![Constraint { label: "zone".into(), equal: false, value: "b".into() }],
             max_per_node: 2,
             spread_over: vec!["zone".into()],
-            auto_rebalance: true,
+            auto_rebalance: Some(true),
         }
     }
 

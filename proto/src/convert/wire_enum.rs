@@ -57,7 +57,7 @@ wire_enum!(ModeName {
     GlobalJob = "global-job",
 });
 wire_enum!(FileKind { Secret = "secret", Config = "config" });
-wire_enum!(Overlap { Forbid = "forbid", Replace = "replace" });
+wire_enum!(Overlap { Forbid = "forbid", Replace = "replace", Allow = "allow" });
 wire_enum!(NodeState { Ready = "ready", Disconnected = "disconnected", Down = "down" });
 wire_enum!(Availability { Active = "active", Pause = "pause", Drain = "drain" });
 wire_enum!(UpdateState {

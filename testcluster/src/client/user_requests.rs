@@ -37,11 +37,21 @@ impl Client {
 
     /// Sets the availability of a node: active or drain.
     pub async fn set_availability(&self, node: &str, availability: &str) -> Result<v1::NodeReply, Error> {
+        self.set_availability_within(node, availability, None).await
+    }
+
+    /// Like [`Self::set_availability`]. With a time, a drain is graceful.
+    pub async fn set_availability_within(
+        &self,
+        node: &str,
+        availability: &str,
+        within_ms: Option<u64>,
+    ) -> Result<v1::NodeReply, Error> {
         let request = v1::SetNodeAvailabilityRequest {
             request_id: request_id(),
             reference: node.to_owned(),
             availability: availability.to_owned(),
-            within_ms: None,
+            within_ms,
         };
         let call = self.call("set the node's availability", request, |mut control, request| async move {
             control.set_node_availability(request).await

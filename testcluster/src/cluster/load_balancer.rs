@@ -51,7 +51,7 @@ pub async fn open(at: SocketAddr, client: Client, tasks: &TaskSet) -> Result<(),
     let client = client.with_limits(Duration::from_millis(500), Duration::from_secs(1));
     tasks.spawn("load balancer", async move {
         loop {
-            if let Ok(addresses) = running_replicas(&client).await {
+            if let Ok(addresses) = running_replicas(&client, echo::SERVICE).await {
                 *known.addresses.lock().expect("no panic holds it") = addresses;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -77,13 +77,14 @@ pub async fn open(at: SocketAddr, client: Client, tasks: &TaskSet) -> Result<(),
     Ok(())
 }
 
-async fn running_replicas(client: &Client) -> Result<Vec<SocketAddr>, Error> {
+/// Returns the addresses of the tasks that run and are not being stopped.
+pub async fn running_replicas(client: &Client, service: &str) -> Result<Vec<SocketAddr>, Error> {
     let read = Some(v1::ReadOptions { stale: true });
-    let tasks = v1::ListTasksRequest { read, service: echo::SERVICE.into(), ..Default::default() };
+    let tasks = v1::ListTasksRequest { read, service: service.into(), ..Default::default() };
     let nodes = v1::ListNodesRequest { read, ..Default::default() };
     let (tasks, nodes) = tokio::try_join!(client.list_tasks(tasks), client.list_nodes(nodes))?;
     let addresses: HashMap<_, _> = nodes.into_iter().map(|node| (node.id, node.address)).collect();
-    let running = tasks.iter().filter(|task| task.state == "running");
+    let running = tasks.iter().filter(|task| task.state == "running" && task.desired == "running");
     Ok(running
         .filter_map(|task| Some(SocketAddr::new(addresses.get(&task.node_id)?.parse().ok()?, echo::PORT)))
         .collect())

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::context::DrillContext;
 use super::probes::TIMEOUT;
 use super::report::Measurements;
-use super::{Drill, bad_update, health};
+use super::{Drill, bad_update, deploys, health};
 use crate::Error;
 use crate::observe::witness::{TaskRun, overlaps};
 
@@ -26,7 +26,10 @@ pub(super) async fn run(ctx: &mut DrillContext, drill: Drill) -> Result<Measurem
     match drill {
         Drill::Hang => health::hang(ctx).await,
         Drill::NeverReady => health::never_ready(ctx).await,
-        Drill::BadUpdate => bad_update::run(ctx).await,
+        Drill::BadUpdate | Drill::RollbackCut => bad_update::run(ctx, drill == Drill::RollbackCut).await,
+        Drill::UpdateDrain => deploys::drain_during_update(ctx).await,
+        Drill::UpdateLoad => deploys::update_under_load(ctx).await,
+        Drill::GlobalService => deploys::global_service(ctx).await,
         _ => crash_loop(ctx).await,
     }
 }

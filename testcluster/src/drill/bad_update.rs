@@ -1,7 +1,6 @@
-//! A service is updated to a program that fails, and the leader is killed meanwhile: the update must be rolled back, and
-//! may cost one task.
+//! A service is updated to a program that fails, and the leader is killed or isolated meanwhile: the update must be rolled
+//! back, and may cost one task.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -10,8 +9,8 @@ use rand::RngExt;
 use tokio::time::Instant;
 
 use super::context::DrillContext;
+use super::deploys::{wait_for_revision, wait_until_running};
 use super::health::health_check;
-use super::probes::TIMEOUT;
 use super::report::Measurements;
 use crate::Error;
 use crate::cluster::echo;
@@ -20,7 +19,6 @@ use crate::observe::witness::TaskRun;
 const REPLICAS: usize = 10;
 /// When the leader is killed after the update: before, during or after the new task's failure.
 const KILL_AFTER_MS: Range<u64> = 0..6_000;
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How the new program fails.
 #[derive(Debug, Clone, Copy)]
@@ -43,21 +41,20 @@ impl ProgramFault {
                 spec.args = vec!["--port".into(), echo::PORT.to_string(), "--wait-for".into(), "127.0.0.1:1".into()];
                 spec.health = Some(health_check(1_000, 2));
             }
+            Self::Missing if !spec.image.is_empty() => {
+                (spec.image, spec.pull) = ("goat-missing:1".into(), "never".into())
+            }
             Self::Missing => spec.command = vec!["/missing".into()],
         }
     }
 }
 
-pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
+pub(super) async fn run(ctx: &mut DrillContext, is_cut: bool) -> Result<Measurements, Error> {
     let mut spec = ctx.extra_spec("update", REPLICAS as u32)?;
     spec.update = Some(v1::UpdatePolicy { failure_action: "rollback".into(), ..Default::default() });
     let name = spec.name.clone();
     ctx.client().create_service(spec.clone()).await?;
-    let all_running = |tasks: &[v1::Task]| {
-        let running = tasks.iter().filter(|task| task.state == "running").map(|task| task.id.clone());
-        Some(running.collect::<BTreeSet<_>>()).filter(|running| running.len() == REPLICAS)
-    };
-    let before = ctx.wait_for_tasks(&name, "does not run completely", all_running).await?;
+    let before = wait_until_running(ctx, &name, REPLICAS).await?;
     let fault = ProgramFault::ALL[(ctx.nth as usize).saturating_sub(1) % ProgramFault::ALL.len()];
     fault.apply(&mut spec);
     let updated = ctx.restart_clock();
@@ -65,15 +62,13 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     ctx.timeline.record(format!("updated {name} to a program that fails: {fault:?}"));
     let kill_after_ms = ctx.rng.random_range(KILL_AFTER_MS);
     tokio::time::sleep_until(updated + Duration::from_millis(kill_after_ms)).await;
-    let status = ctx.client().status().await?;
-    let killed = Instant::now();
-    ctx.control().kill(&status.leader, false).await?;
-    ctx.timeline.record(format!("SIGKILL {} (leader)", status.leader));
-    let (_, (_, term)) =
-        tokio::try_join!(ctx.wait_for_accepted_write(killed), ctx.wait_for_new_leader(&status.leader, status.term))?;
-    ctx.term = term;
-    ctx.control().start(&status.leader).await?;
-    wait_for_rollback(ctx, &name).await?;
+    replace_leader(ctx, is_cut).await?;
+    let revision = wait_for_revision(ctx, &name).await?;
+    if revision.restores != Some(1) {
+        return Err(Error::failed(format!("{name} was not rolled back: {revision:?}")));
+    }
+    ctx.timeline.record(format!("{name} was rolled back: {}", revision.message));
+    ctx.control().heal().await?;
     let restored_ms = updated.elapsed().as_secs_f64() * 1e3;
     let task_runs = ctx.extra_task_runs(&name)?;
     let is_lost = |task_run: &&TaskRun| before.contains(&task_run.task) && !task_run.is_alive();
@@ -85,21 +80,16 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     Ok(vec![("update to previous revision restored", restored_ms)])
 }
 
-/// Waits until the previous revision runs again in all slots.
-async fn wait_for_rollback(ctx: &DrillContext, name: &str) -> Result<(), Error> {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let services = ctx.client().services().await?;
-        let service = services.iter().find(|service| service.spec.as_ref().is_some_and(|spec| spec.name == name));
-        let revision = service.and_then(|service| service.revision.clone()).unwrap_or_default();
-        if revision.restores.is_some() && revision.state == "completed" {
-            ctx.timeline.record(format!("{name} was rolled back: {}", revision.message));
-            return Ok(());
-        }
-        if Instant::now() >= deadline {
-            let text = format!("{name} was not rolled back: revision {} is {}", revision.number, revision.state);
-            return Err(Error::failed(text));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+async fn replace_leader(ctx: &mut DrillContext, is_cut: bool) -> Result<(), Error> {
+    let (status, lost) = (ctx.client().status().await?, Instant::now());
+    let leader = std::slice::from_ref(&status.leader);
+    match is_cut {
+        true => drop(ctx.control().cut(leader, &ctx.others(leader), false).await?),
+        false => ctx.control().kill(&status.leader, false).await?,
     }
+    ctx.timeline.record(format!("{} {} (leader)", if is_cut { "isolated" } else { "SIGKILL" }, status.leader));
+    let (_, (_, term)) =
+        tokio::try_join!(ctx.wait_for_accepted_write(lost), ctx.wait_for_new_leader(&status.leader, status.term))?;
+    ctx.term = term;
+    if is_cut { Ok(()) } else { ctx.control().start(&status.leader).await }
 }

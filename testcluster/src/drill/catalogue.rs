@@ -22,6 +22,14 @@ pub enum Drill {
     /// Update a service to a program that fails, and kill the leader meanwhile: one task is lost at most, and the previous
     /// revision is restored
     BadUpdate,
+    /// The same, but the leader is isolated until the others have rolled back the update
+    RollbackCut,
+    /// Drain a worker during an update: both finish, with one replica missing at most
+    UpdateDrain,
+    /// Update a single replica again and again with start-first, under load and without retries: no request fails
+    UpdateLoad,
+    /// Kill, restart, drain and activate a worker: a global service has one task on each available node
+    GlobalService,
     /// A task exceeds its memory limit: it is killed, reported as such, and given up after the allowed attempts
     Oom,
     /// All capacity is reserved: a further task stays pending with a reason, and runs when there is capacity
@@ -162,7 +170,7 @@ impl Drill {
     /// Returns `None` for `list` and `all`.
     pub fn category(self) -> Option<Category> {
         const LAST: [(Drill, Category); 7] = [
-            (Drill::BadUpdate, Category::Application),
+            (Drill::GlobalService, Category::Application),
             (Drill::WorkerDiskFull, Category::Resources),
             (Drill::DockerFreeze, Category::Docker),
             (Drill::AgentUpgrade, Category::Agent),

@@ -3,18 +3,17 @@
 /// Files over the target of 300 lines.
 pub const LONG_FILES: &[(&str, usize)] = &[
     ("core/src/lease/leader/tests.rs", 306),
-    ("core/src/model/spec.rs", 325),
-    ("core/src/model/validate.rs", 319),
-    ("core/src/orchestrator/slots.rs", 325),
-    ("core/src/state.rs", 454),
-    ("core/src/state/command.rs", 406),
+    ("core/src/model/spec.rs", 334),
+    ("core/src/model/validate.rs", 322),
+    ("core/src/orchestrator/slots.rs", 328),
+    ("core/src/state.rs", 460),
+    ("core/src/state/command.rs", 411),
     ("core/src/state/nodes.rs", 326),
     ("core/tests/core/disaster_recovery.rs", 378),
     ("ctl/src/client.rs", 369),
     ("ctl/src/cmd/manager.rs", 303),
-    ("ctl/src/values.rs", 324),
-    ("ctl/src/wait/convergence/tests.rs", 307),
-    ("ctl/tests/ctl/control.rs", 316),
+    ("ctl/src/values.rs", 329),
+    ("ctl/tests/ctl/control.rs", 324),
     ("ctl/tests/ctl/reads.rs", 312),
     ("manager/src/cluster/identity.rs", 367),
     ("manager/src/raft.rs", 404),
@@ -35,6 +34,8 @@ pub const LONG_FILES: &[(&str, usize)] = &[
     ("worker/src/reconciler/actor.rs", 316),
     ("worker/src/reconciler/control_loop.rs", 327),
     ("worker/src/runtime/process.rs", 364),
+    ("core/tests/core/jobs.rs", 313),
+    ("manager/src/api/cluster.rs", 307),
 ];
 
 /// Number of production files under 60 lines, by crate.
@@ -42,20 +43,18 @@ pub const SHORT_FILES: &[(&str, usize)] = &[
     ("core", 7),
     ("ctl", 1),
     ("manager", 12),
-    ("observe", 2),
     ("proto", 2),
-    ("raft-store", 1),
     ("raft-store/librocksdb-sys", 1),
     ("system", 5),
-    ("testcluster", 10),
+    ("testcluster", 4),
     ("tls", 1),
-    ("worker", 8),
+    ("worker", 6),
 ];
 
 /// Functions over the target of 40 lines.
 pub const LONG_FUNCTIONS: &[(&str, usize)] = &[
     ("core/src/orchestrator.rs: place", 49),
-    ("core/src/state/actions.rs: execute", 55),
+    ("core/src/state/actions.rs: execute", 57),
     ("core/tests/core/disaster_recovery.rs: after_a_restore_no_task_runs_twice_and_matching_tasks_keep_running", 46),
     ("core/tests/core/extreme_numbers.rs: action", 53),
     ("core/tests/core/properties/random_commands.rs: some_step", 44),
@@ -92,8 +91,9 @@ pub const LONG_FUNCTIONS: &[(&str, usize)] = &[
     ("tests/tests/goatctl.rs: a_service_is_created_scaled_drained_and_removed", 55),
     ("worker/src/agent.rs: run", 64),
     ("worker/src/session/connect.rs: try_all_managers", 70),
-    ("worker/tests/docker/worker.rs: start_with", 45),
+    ("worker/tests/docker/worker.rs: start_with", 42),
     ("worker/tests/session/worker.rs: start_with", 48),
+    ("ctl/src/describe/spec.rs: spec_page", 43),
 ];
 
 /// Sleeps in tests. Each one polls a condition with a deadline, paces heartbeats, or sets the duration of a fault.

@@ -56,7 +56,7 @@ pub fn spec(image: &str) -> Box<ServiceSpec> {
             constraints: vec![Constraint { label: text("disk"), equal: true, value: text("ssd") }],
             max_per_node: 1,
             spread_over: Vec::new(),
-            auto_rebalance: false,
+            auto_rebalance: None,
         },
         on_disconnect: Some(OnDisconnect::StopIfIsolated),
         health: Some(HealthCheck {
@@ -80,7 +80,7 @@ pub fn optional_fields() -> ServiceSpec {
 
 /// A spec with options that need the seventh format.
 pub fn image_options() -> ServiceSpec {
-    let placement = Placement { spread_over: vec![text("zone")], auto_rebalance: true, ..Placement::default() };
+    let placement = Placement { spread_over: vec![text("zone")], auto_rebalance: Some(true), ..Placement::default() };
     let image_digest = Some(format!("sha256:{}", "0".repeat(64)));
     ServiceSpec { image_digest, pull: PullPolicy::Always, placement, ..ServiceSpec::default() }
 }

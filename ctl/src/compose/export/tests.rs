@@ -16,7 +16,7 @@ fn placement() -> Placement {
         constraints: vec![constraint("operator/zone", true), constraint("disk", false), constraint("node.name", false)],
         max_per_node: 2,
         spread_over: vec![text("zone"), text("node.platform.arch")],
-        auto_rebalance: true,
+        auto_rebalance: Some(true),
     }
 }
 

@@ -218,6 +218,7 @@ pub const BOUNDS: &[(&str, Bound)] = &[
     ("HttpProbe.path", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("CommandProbe.argv", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("GetServiceStatusRequest.reference", Bound::MaxBytes(MAX_REFERENCE_BYTES)),
+    ("ChangeSettingsRequest.request_id", Bound::Grouped("request_id", ID_BYTES)),
     ("ResolveImageRequest.image", Bound::MaxBytes(MAX_IMAGE_REFERENCE_BYTES)),
     ("FindCallerRequest.addresses", Bound::ManagersOnly),
 ];

@@ -55,6 +55,7 @@ fn main() -> ExitCode {
     }
     std::thread::spawn(move || {
         eprintln!("echo: exiting on {}", signals.wait().map_or("a signal", Signal::as_str));
+        std::thread::sleep(Duration::from_millis(options.linger_ms));
         std::process::exit(0);
     });
     match serve(options) {

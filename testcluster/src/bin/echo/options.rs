@@ -14,6 +14,7 @@ Options (each can also be set as an environment variable, e.g. ECHO_WAIT_FOR for
   --crash-after-ms MS    exit with code 1 after MS milliseconds
   --hang-after N         stop answering from the N-th request on (/healthz does not count)
   --eat-memory MIB       allocate this much memory at start and keep it
+  --linger-ms MS         keep serving for MS milliseconds after SIGTERM
   --terminate PID        send SIGTERM to the process PID and exit
   -h, --help             print this help
 
@@ -38,6 +39,7 @@ pub struct Options {
     pub crash_after: Option<u64>,
     pub crash_after_ms: Option<u64>,
     pub hang_after: Option<u64>,
+    pub linger_ms: u64,
     pub allocate_mib: Option<usize>,
     /// A process to terminate instead of serving requests.
     pub terminate: Option<i32>,
@@ -74,13 +76,15 @@ impl Options {
             crash_after: number("crash-after", get("crash-after"))?,
             crash_after_ms: number("crash-after-ms", get("crash-after-ms"))?,
             hang_after: number("hang-after", get("hang-after"))?,
+            linger_ms: number("linger-ms", get("linger-ms"))?.unwrap_or(0),
             allocate_mib: number("eat-memory", get("eat-memory"))?,
             terminate: number("terminate", get("terminate"))?,
         }))
     }
 }
 
-const OPTIONS: [&str; 9] = [
+const OPTIONS: [&str; 10] = [
+    "linger-ms",
     "host",
     "port",
     "wait-for",

@@ -123,11 +123,15 @@ impl JobParameters {
         Self { max_concurrent, has_schedule, replaces_runs: random.once_in(2) }
     }
 
-    fn job(self) -> Job {
+    fn job(self, is_global: bool) -> Job {
         let schedule = Schedule {
             cron: "* * * * *".into(),
             time_zone: "UTC".into(),
-            overlap: if self.replaces_runs { Overlap::Replace } else { Overlap::Forbid },
+            overlap: match (self.replaces_runs, self.max_concurrent) {
+                (true, _) => Overlap::Replace,
+                (false, 0 | 2) if !is_global => Overlap::Allow,
+                (false, _) => Overlap::Forbid,
+            },
             start_deadline_ms: 30_000,
         };
         Job { max_concurrent: self.max_concurrent, schedule: self.has_schedule.then_some(schedule) }
@@ -146,7 +150,7 @@ impl ServiceParameters {
             driver: Driver::Docker,
             image: "registry.example/app:0".into(),
             mode: if self.is_global { Mode::Global } else { Mode::Replicated { replicas: self.replicas } },
-            job: self.job.map(JobParameters::job),
+            job: self.job.map(|job| job.job(self.is_global)),
             reservations: Resources { cpu_millis: self.cpu_millis, ..Resources::ZERO },
             ports: self.port.into_iter().map(port).collect(),
             // Short delays, so that the cluster recovers soon after the last fault.
