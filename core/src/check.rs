@@ -228,6 +228,10 @@ fn check_node(rows: &Rows<'_>, node: NodeId, tasks: &[&Task], found: &mut Vec<Vi
             found.push(Violation::PortConflict { node, port: *host_port });
         }
     }
+    let mut units = BTreeSet::new();
+    for task in tasks.iter().filter(|task| !task.units.iter().all(|unit| units.insert(unit))) {
+        found.push(Violation::Task { task: task.id, problem: "holds a unit that another task holds" });
+    }
     let Some(row) = rows.nodes.get(&node) else {
         return;
     };

@@ -30,7 +30,8 @@ pub const JOBS_FORMAT: u8 = 6;
 pub const IMAGES_FORMAT: u8 = 7;
 /// From this format on, services have settings for their containers, and mounts in memory or with options of a volume.
 pub const CONTAINERS_FORMAT: u8 = 8;
-/// From this format on, the cluster has settings, runs of a job can overlap, and single slots can be restarted.
+/// From this format on, the cluster has settings, runs of a job can overlap, single slots can be restarted, tasks stay
+/// with their volumes, and containers and health checks have further options.
 pub const SETTINGS_FORMAT: u8 = 9;
 /// The newest format that this build writes and reads. The feature `next-format` makes the build behave like a later
 /// version.

@@ -3,11 +3,13 @@
 pub mod container;
 pub mod failure_reason;
 pub mod file;
+pub mod health;
 pub mod id;
 pub mod image;
 pub mod job;
 pub mod manager;
 pub mod node;
+pub mod placement;
 pub mod revision;
 pub mod security;
 pub mod spec;
@@ -15,22 +17,26 @@ pub mod task;
 pub mod template;
 pub mod update;
 pub mod validate;
+pub mod volume;
 
 pub use container::{ContainerOptions, Device, Tmpfs, Ulimit, VolumeOptions};
 pub use failure_reason::FailureReason;
 pub use file::{FileKind, MAX_FILE_BYTES, MAX_FILE_LABELS_BYTES, MAX_FILES, MAX_FILES_BYTES, ServiceFile, StoredFile};
+pub use health::{HealthCheck, HealthProbe, ProbeRequest};
 pub use id::{ClusterId, NodeId, ParseIdError, RequestId, ServiceId, TaskId, Version};
 pub use job::{Job, MAX_ACTIVE_RUNS, MAX_RUNS, Overlap, Run, RunState, Schedule};
 pub use manager::{Manager, ManagerRole};
 pub use node::{
     Availability, ImageInfo, Inventory, MAX_NODE_TASKS, MAX_OPERATOR_LABEL_BYTES, MAX_OPERATOR_LABELS, Node, NodeState,
-    OPERATOR_LABEL_PREFIX, Resources, default_task_limit,
+    OPERATOR_LABEL_PREFIX, ResourceUnit, Resources, default_task_limit,
 };
+pub use placement::{Constraint, Placement, Strategy};
 pub use revision::{ChangeNote, MAX_MESSAGE_BYTES, MAX_REVISION_SPEC_BYTES, MAX_REVISIONS, Revision, UpdateState};
 pub use security::{Authority, JoinRole, JoinSecrets, Secret};
 pub use spec::{
-    Constraint, DEFAULT_PIDS_LIMIT, Driver, HealthCheck, HealthProbe, Mode, Mount, OnDisconnect, Placement, Port,
-    Protocol, PullPolicy, RestartCondition, RestartPolicy, ServiceSpec, Strategy,
+    DEFAULT_PIDS_LIMIT, Driver, Mode, Mount, OnDisconnect, Port, Protocol, PullPolicy, RestartCondition, RestartPolicy,
+    ServiceSpec,
 };
 pub use task::{Cause, Desired, Task, TaskState, reason};
 pub use update::{FailureAction, UpdateOrder, UpdatePolicy};
+pub use volume::Volume;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::codec::IMAGES_FORMAT;
-use crate::model::{Desired, Mode, NodeId, RestartCondition, Strategy, Task, TaskId, TaskState};
+use crate::model::{Desired, Mode, NodeId, RestartCondition, Strategy, Task, TaskId, TaskState, volume};
 use crate::scheduler::Scheduler;
 use crate::state::{Service, State};
 
@@ -22,7 +22,7 @@ pub struct TaskMove {
 }
 
 /// Returns the moves after which the tasks of each service are spread evenly over the nodes that fit them. Services that are
-/// being updated, and those that do not spread their tasks, stay as they are.
+/// being updated, and those that do not spread their tasks or that have local volumes or generic resources, stay as they are.
 pub fn plan(state: &State) -> Vec<TaskMove> {
     let mut scheduler = Scheduler::new(state, 0);
     let mut moves = Vec::new();
@@ -61,7 +61,10 @@ pub fn automatic_moves(state: &State, now_ms: u64) -> Vec<TaskMove> {
 
 fn is_spread(state: &State, service: &Service) -> bool {
     let spec = &service.spec;
-    let has_replicas = matches!(spec.mode, Mode::Replicated { .. }) && spec.job.is_none();
+    let has_replicas = matches!(spec.mode, Mode::Replicated { .. })
+        && spec.job.is_none()
+        && volume::local_mounts(spec).next().is_none()
+        && spec.generic_resources.is_empty();
     // Before this format, a task that is moved counts as stopped by a user.
     let is_replaced = state.format() >= IMAGES_FORMAT || spec.restart.condition != RestartCondition::UnlessStopped;
     has_replicas

@@ -9,9 +9,10 @@ mod score;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use crate::codec::SETTINGS_FORMAT;
 use crate::model::image::canonical_reference;
-use crate::model::{ImageInfo, Mode, Node, NodeId, ServiceId, ServiceSpec, Task, TaskId, Version};
-use crate::state::{NodeUse, State};
+use crate::model::{ImageInfo, Mode, Node, NodeId, PullPolicy, ServiceId, ServiceSpec, Task, TaskId, Version, volume};
+use crate::state::{NodeUse, State, VolumeHome, earlier_nodes};
 use score::TaskCounts;
 
 pub(crate) use filter::truncated;
@@ -33,6 +34,7 @@ pub struct PlacementRequest<'a> {
     /// The task's image, if any node has it.
     pub image: Option<&'a ImageInfo>,
     pub failures: &'a RecentFailures,
+    pub homes: &'a [VolumeHome],
     /// The format in use, by which the plan will be applied.
     pub format: u8,
 }
@@ -44,14 +46,19 @@ pub struct RecentFailures {
     pub weights: BTreeMap<NodeId, u32>,
     /// Whether the slot has failed so often that any node is tried, not the best one: the weights cover only some nodes.
     pub tries_any: bool,
+    /// Whether the last task could not get its image, so that nodes with the image are preferred.
+    pub lacks_image: bool,
 }
 
-/// Identifies tasks that fit on the same nodes: service, spec version and, for a global service, the slot.
+/// Identifies tasks that fit on the same nodes: service, spec version and, for a global service or one with volumes,
+/// the slot.
 pub(crate) type PlacementGroup = (ServiceId, Version, u32);
 
 pub(crate) fn placement_group(state: &State, task: &Task) -> PlacementGroup {
-    let is_global = state.service(task.service).is_some_and(|service| service.spec.mode == Mode::Global);
-    (task.service, task.spec_version, if is_global { task.slot } else { 0 })
+    let is_tied = state
+        .spec_of(task)
+        .is_some_and(|spec| spec.mode == Mode::Global || volume::local_mounts(spec).next().is_some());
+    (task.service, task.spec_version, if is_tied { task.slot } else { 0 })
 }
 
 /// The nodes during the construction of one plan.
@@ -62,6 +69,8 @@ pub struct Scheduler<'a> {
     candidates: Vec<Candidate<'a>>,
     seed: u64,
     format: u8,
+    /// The volumes that the tasks of this plan create.
+    new_volumes: BTreeMap<String, VolumeHome>,
 }
 
 impl<'a> Scheduler<'a> {
@@ -69,7 +78,7 @@ impl<'a> Scheduler<'a> {
     pub fn new(state: &'a State, seed: u64) -> Self {
         let candidates =
             state.nodes().map(|node| Candidate { node, used: Cow::Borrowed(state.node_use(node.id)) }).collect();
-        Self { state, candidates, seed, format: state.format() }
+        Self { state, candidates, seed, format: state.format(), new_volumes: BTreeMap::new() }
     }
 
     /// Selects a node and allocates the task's resources on it. If none fits, returns how many nodes each filter
@@ -80,7 +89,11 @@ impl<'a> Scheduler<'a> {
         spec: &ServiceSpec,
         failures: &RecentFailures,
     ) -> Result<NodeId, Vec<FilterCount>> {
-        let request = PlacementRequest { task, spec, image: self.find_image(spec), failures, format: self.format };
+        let homes = &self.homes(task, spec);
+        // Also a task that may start with empty volumes prefers its data.
+        let with_data = volume::local_mounts(spec).next().and_then(|_| earlier_nodes(self.state, task).next());
+        let request =
+            PlacementRequest { task, spec, image: self.find_image(spec), failures, homes, format: self.format };
         let (nodes, seed) = (self.candidates.len(), self.seed);
         let candidates = match spec.mode {
             Mode::Replicated { .. } => &mut self.candidates[..],
@@ -95,13 +108,44 @@ impl<'a> Scheduler<'a> {
                 let weight = failures.weights.get(&candidate.node.id).copied().unwrap_or(0);
                 let cost =
                     if failures.tries_any { Default::default() } else { score::cost(candidate, &request, nodes) };
-                (weight, counts.of(candidate.node), cost, tie)
+                let must_pull = filter::missing_image_bytes(candidate, &request) > 0;
+                let cannot_pull = must_pull && (spec.pull == PullPolicy::Never || failures.lacks_image);
+                (
+                    weight,
+                    cannot_pull,
+                    with_data != Some(candidate.node.id),
+                    counts.of(candidate.node),
+                    cost,
+                    must_pull,
+                    tie,
+                )
             });
         let Some(best) = best else {
             return Err(filter::count(candidates, &request));
         };
+        let (node, units) = (best.node, best.used.free_units(best.node, spec));
         best.used.to_mut().add(task);
-        Ok(best.node.id)
+        best.used.to_mut().units.extend(units.into_iter().flatten());
+        self.claim_volumes(task, spec, node);
+        Ok(node.id)
+    }
+
+    fn homes(&self, task: &Task, spec: &ServiceSpec) -> Vec<VolumeHome> {
+        let mut homes = self.state.volumes().homes(self.state, task, spec);
+        for name in volume::binding_mounts(spec).map(|mount| volume::name_of(mount, spec, task, None)) {
+            if homes.iter().all(|home| home.volume != name) {
+                homes.extend(self.new_volumes.get(&name).cloned());
+            }
+        }
+        homes
+    }
+
+    fn claim_volumes(&mut self, task: &Task, spec: &ServiceSpec, node: &Node) {
+        for mount in volume::local_mounts(spec).filter(|_| self.format >= SETTINGS_FORMAT) {
+            let volume = volume::name_of(mount, spec, task, Some(node));
+            self.new_volumes
+                .insert(volume.clone(), VolumeHome { volume, nodes: [node.id].into(), node_name: node.name.clone() });
+        }
     }
 
     /// Finds the node that a running task would get if it were replaced. Moves its allocation there if that spreads the service
@@ -110,7 +154,7 @@ impl<'a> Scheduler<'a> {
         let from = self.position(task.node?)?;
         self.candidates[from].used.to_mut().remove(task);
         let failures = &RecentFailures::default();
-        let request = PlacementRequest { task, spec, image: None, failures, format: self.format };
+        let request = PlacementRequest { task, spec, image: None, failures, homes: &[], format: self.format };
         let counts = TaskCounts::new(&self.candidates, &request);
         let to = self.place(task, spec, failures).ok().and_then(|node| self.position(node));
         if let Some(to) = to {

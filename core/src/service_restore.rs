@@ -148,6 +148,9 @@ pub fn changed_fields(now: &ServiceSpec, saved: &ServiceSpec) -> Vec<&'static st
         ("stop-grace", now.stop_grace_ms == saved.stop_grace_ms),
         ("init", now.init == saved.init),
         ("pids-limit", now.pids_limit == saved.pids_limit),
+        ("container", now.container == saved.container),
+        ("secrets and configs", now.files == saved.files),
+        ("generic resources", now.generic_resources == saved.generic_resources),
         ("update", now.update == saved.update),
         ("rollback", now.rollback == saved.rollback),
     ];

@@ -29,6 +29,7 @@ mod runs;
 mod security;
 mod services;
 mod updates;
+mod volumes;
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
@@ -63,6 +64,8 @@ pub use requests::{CACHED_RESPONSE_TTL_MS, MAX_CACHED_RESPONSE_BYTES, MIN_CACHED
 pub use restore::PendingRestore;
 pub use rows::{RowHash, newest_version_in};
 pub use security::{Rotation, Security};
+pub(crate) use volumes::earlier_nodes;
+pub use volumes::{VolumeHome, Volumes, volumes_of};
 
 /// The position of a command in the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -156,6 +159,7 @@ pub struct State {
     /// By name.
     clients: BTreeMap<String, Client>,
     files: Files,
+    volumes: Volumes,
     requests: Requests,
     index: Indexes,
 }
@@ -205,6 +209,10 @@ impl State {
     /// Returns the certificate authorities and join secrets; `None` if the managers run with `--plaintext`.
     pub const fn security(&self) -> Option<&Security> {
         self.security.as_ref()
+    }
+
+    pub const fn volumes(&self) -> &Volumes {
+        &self.volumes
     }
 
     pub const fn settings(&self) -> Settings {

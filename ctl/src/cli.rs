@@ -1,6 +1,7 @@
 //! The command-line arguments and their help texts. `cmd` implements the commands.
 
 mod cluster;
+mod container;
 pub(crate) mod man;
 mod node;
 mod service;
@@ -21,6 +22,7 @@ pub use cluster::{
     CaCommand, ClientCommand, ClusterCommand, ContextCommand, JoinRole, ManagerCommand, OperatorCommand, RaftCommand,
     SnapshotCommand,
 };
+pub use container::{ExecArgs, FileCommand, LogFlags, RegistryCommand, VolumeCommand};
 pub use node::NodeCommand;
 pub use service::{JobCommand, ServiceCommand};
 pub use stack::{ApplyArgs, ResolveImages, StackCommand};
@@ -58,6 +60,27 @@ pub enum Command {
     Task(TaskCommand),
     /// Run a command next to a task, in its container
     Exec(ExecArgs),
+    /// Copy files from or into the container of a task
+    Cp {
+        /// TASK:PATH, or a local path
+        source: String,
+        /// A local path, or TASK:PATH. The source is copied into it if it is a directory
+        destination: String,
+    },
+    /// Show the CPU, memory, disk and network use of running tasks
+    Stats {
+        /// Only tasks of this service
+        service: Option<String>,
+        /// Only tasks on this node
+        #[arg(long)]
+        node: Option<String>,
+    },
+    /// Manage volumes: data that stays on its node
+    #[command(subcommand)]
+    Volume(VolumeCommand),
+    /// Manage the logins with which nodes pull private images
+    #[command(subcommand)]
+    Registry(RegistryCommand),
     /// Manage secrets: passwords, keys and other small files that tasks get in memory
     #[command(subcommand)]
     Secret(FileCommand),
@@ -207,15 +230,8 @@ pub enum TaskCommand {
         /// SERVICE.SLOT, SERVICE if it has a single task, ID, or an ID prefix of at least 6 characters
         #[arg(value_name = "TASK")]
         reference: String,
-        /// Follow the output
-        #[arg(short, long)]
-        follow: bool,
-        /// Number of lines to show from the end
-        #[arg(short = 'n', long, value_name = "N")]
-        tail: Option<u32>,
-        /// Prefix each line with its time
-        #[arg(short, long)]
-        timestamps: bool,
+        #[command(flatten)]
+        flags: LogFlags,
     },
 }
 
@@ -236,62 +252,6 @@ pub struct EventsArgs {
     /// Only events from this log index on
     #[arg(long, value_name = "INDEX", default_value_t = 0, hide_default_value = true)]
     pub since_index: u64,
-}
-
-#[derive(Debug, Args)]
-pub struct ExecArgs {
-    /// Send the standard input to the command
-    #[arg(short, long)]
-    pub interactive: bool,
-    /// Run the command in a terminal
-    #[arg(short, long)]
-    pub tty: bool,
-    /// User of the command [default: as the task]
-    #[arg(short, long, value_name = "USER", default_value = "", hide_default_value = true)]
-    pub user: String,
-    /// Working directory of the command [default: as the task]
-    #[arg(short, long, value_name = "DIR", default_value = "", hide_default_value = true)]
-    pub workdir: String,
-    /// Set an environment variable, in addition to those of the task; may be repeated
-    #[arg(short, long, value_name = "KEY=VALUE")]
-    pub env: Vec<String>,
-    /// SERVICE.SLOT, SERVICE if it has a single task, ID, or an ID prefix of at least 6 characters
-    #[arg(value_name = "TASK")]
-    pub reference: String,
-    /// The command and its arguments
-    #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true, allow_hyphen_values = true)]
-    pub command: Vec<String>,
-}
-
-#[derive(Debug, Subcommand)]
-pub enum FileCommand {
-    /// Create one from a file or from standard input; its content cannot change later
-    Create {
-        name: String,
-        /// File with the content, at most 500 KiB; - reads standard input
-        file: PathBuf,
-        /// Set a label; can be repeated
-        #[arg(short, long, value_name = "KEY=VALUE", value_parser = values::label)]
-        label: Vec<(String, String)>,
-    },
-    /// List names, sizes, and the services that use them
-    #[command(visible_alias = "list")]
-    Ls {
-        /// Only print names
-        #[arg(short, long, conflicts_with = "output")]
-        quiet: bool,
-    },
-    /// Show the details; for a config, also its content
-    Inspect { name: String },
-    /// Remove those that no service uses
-    #[command(visible_alias = "remove")]
-    Rm {
-        #[arg(required = true)]
-        names: Vec<String>,
-        /// Also remove what only earlier revisions of services use; these cannot be restored any more
-        #[arg(long)]
-        force: bool,
-    },
 }
 
 #[cfg(test)]

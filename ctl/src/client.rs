@@ -23,8 +23,8 @@ use goat_proto::v1::exec_client::ExecClient;
 use goat_proto::v1::files_client::FilesClient;
 use goat_proto::v1::identity_client::IdentityClient;
 use goat_proto::v1::{
-    ExecInput, ExecOutput, GetTaskRequest, ListNodesReply, ListNodesRequest, ListServicesReply, ListServicesRequest,
-    ListTasksReply, ListTasksRequest,
+    ExecInput, ExecOutput, ListNodesReply, ListNodesRequest, ListServicesReply, ListServicesRequest, ListTasksReply,
+    ListTasksRequest,
 };
 use goat_system::backoff::Backoff;
 use goat_tls::Transport;
@@ -276,10 +276,8 @@ impl Client {
     }
 
     /// Runs a command. Unlike other requests, this one is not repeated, since the command may have run.
-    pub async fn exec(&self, task: &str, inputs: mpsc::Receiver<ExecInput>) -> Result<Streaming<ExecOutput>, Failure> {
-        // Finds a manager that answers, and checks the reference.
-        let request = GetTaskRequest { reference: task.to_owned(), ..GetTaskRequest::default() };
-        self.unary(request, async |control, request| control.get_task(request).await).await?;
+    /// Uses the manager that has answered the last request.
+    pub async fn exec(&self, inputs: mpsc::Receiver<ExecInput>) -> Result<Streaming<ExecOutput>, Failure> {
         let channel = self.channels.borrow()[self.preferred.get()].clone();
         let channel = channel.ok_or_else(|| Failure::new(Exit::Unreachable, "the connection was lost"))?;
         let mut client = ExecClient::new(channel);

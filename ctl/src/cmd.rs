@@ -6,6 +6,7 @@ pub mod authority;
 pub mod clients;
 pub mod cluster;
 pub mod context;
+mod copy;
 pub mod debug;
 pub mod events;
 mod exec;
@@ -17,6 +18,7 @@ pub mod manager;
 pub mod node;
 mod node_removal;
 pub mod ps;
+mod registry;
 pub mod removal;
 pub mod restore;
 pub mod revisions;
@@ -25,15 +27,18 @@ pub mod service;
 mod service_logs;
 pub mod snapshot;
 pub mod stack;
+mod stats;
 pub mod status;
 pub mod task;
 pub mod update;
+mod volume;
 
 use std::path::{Path, PathBuf};
 
 use clap::CommandFactory;
 use clap_complete::Shell;
 use goat_core::model::FileKind;
+use goat_proto::v1;
 use goat_proto::v1::{ReadInfo, ReadOptions};
 use goat_tls::Role;
 
@@ -95,31 +100,35 @@ async fn run_asking(context: &CommandContext, command: Command, credentials: Opt
         Command::Stack(command) => stack::run(context, command).await,
         Command::Task(command) => run_task(context, command).await,
         Command::Exec(args) => exec::exec(context, args).await,
+        Command::Cp { source, destination } => copy::copy(context, &source, &destination).await,
+        Command::Stats { service, node } => stats::stats(context, service, node).await,
+        Command::Volume(command) => volume::run(context, command).await,
+        Command::Registry(command) => registry::run(context, command).await,
         Command::Secret(command) => file::run(context, FileKind::Secret, command).await,
         Command::Config(command) => file::run(context, FileKind::Config, command).await,
         Command::Rebalance { dry_run, wait } => task::rebalance(context, dry_run, &wait).await,
         Command::Node(command) => run_node(context, command).await,
         Command::Manager(command) => run_manager(context, command, credentials.as_deref()).await,
-        Command::Operator(OperatorCommand::Raft(command)) => match command {
-            RaftCommand::ListPeers { quiet } => manager::list_peers(context, quiet).await,
-            RaftCommand::TransferLeader { to } => manager::transfer_leader(context, to).await,
-        },
-        Command::Operator(OperatorCommand::Snapshot(SnapshotCommand::Save { file })) => {
-            snapshot::save(context, &file).await
-        }
-        Command::Operator(OperatorCommand::Debug { file }) => debug::debug(context, file).await,
-        Command::Operator(OperatorCommand::Snapshot(SnapshotCommand::Restore {
-            file,
-            only,
-            exact,
-            from_other_cluster: is_other_allowed,
-            yes,
-        })) => restore::restore(context, restore::Restore { file, only, exact, is_other_allowed, yes }).await,
+        Command::Operator(command) => run_operator(context, command).await,
         Command::Status(read) => status::status(context, &read).await,
         Command::Events(events) => events::events(context, events).await,
         Command::Version { .. } => status::versions(context).await,
-        Command::Completion { .. } | Command::Man { .. } | Command::Operator(_) => {
+        Command::Completion { .. } | Command::Man { .. } => {
             unreachable!("handled without a manager")
+        }
+    }
+}
+
+async fn run_operator(context: &CommandContext, command: OperatorCommand) -> Result<(), Failure> {
+    use OperatorCommand::{Debug, Raft, Snapshot};
+    match command {
+        Raft(RaftCommand::ListPeers { quiet }) => manager::list_peers(context, quiet).await,
+        Raft(RaftCommand::TransferLeader { to }) => manager::transfer_leader(context, to).await,
+        Debug { file } => debug::debug(context, file).await,
+        Snapshot(SnapshotCommand::Save { file }) => snapshot::save(context, &file).await,
+        Snapshot(SnapshotCommand::Inspect { file }) => snapshot::inspect(&context.out, &file),
+        Snapshot(SnapshotCommand::Restore { file, only, exact, from_other_cluster: is_other_allowed, yes }) => {
+            restore::restore(context, restore::Restore { file, only, exact, is_other_allowed, yes }).await
         }
     }
 }
@@ -153,9 +162,7 @@ async fn run_service(context: &CommandContext, command: ServiceCommand) -> Resul
         }
         ServiceCommand::Ls(list) => service::ls(context, &list).await,
         ServiceCommand::Ps { reference, current, list } => ps::ps(context, reference, current, &list).await,
-        ServiceCommand::Logs { reference, follow, tail, timestamps } => {
-            service_logs::logs(context, reference, service_logs::LogOptions { follow, tail, timestamps }).await
-        }
+        ServiceCommand::Logs { reference, flags } => service_logs::logs(context, reference, flags).await,
         ServiceCommand::Inspect { reference, read } => service::inspect(context, reference, &read).await,
         ServiceCommand::Scale { reference, replicas, wait } => {
             service::scale(context, reference, replicas, &wait).await
@@ -172,9 +179,7 @@ async fn run_task(context: &CommandContext, command: TaskCommand) -> Result<(), 
         }
         TaskCommand::Inspect { reference, read } => task::inspect(context, reference, &read).await,
         TaskCommand::Stop { reference } => task::stop_task(context, reference).await,
-        TaskCommand::Logs { reference, follow, tail, timestamps } => {
-            task::logs(context, goat_proto::v1::TaskLogsRequest { reference, follow, tail, timestamps }).await
-        }
+        TaskCommand::Logs { reference, flags } => task::logs(context, flags.request(reference)).await,
     }
 }
 
@@ -205,8 +210,8 @@ async fn run_cluster(context: &CommandContext, command: ClusterCommand, file: Op
         ClusterCommand::Leave { name, role, deadline, wait } => {
             cluster::leave(context, name, role, deadline, &wait).await
         }
-        ClusterCommand::Settings { auto_rebalance } => {
-            cluster::settings(context, goat_proto::v1::Settings { auto_rebalance }).await
+        ClusterCommand::Settings { auto_rebalance, allow_privileged } => {
+            cluster::settings(context, goat_proto::v1::Settings { auto_rebalance, allow_privileged }).await
         }
         ClusterCommand::Upgrade => cluster::upgrade(context).await,
     }
@@ -270,6 +275,21 @@ impl ConvergeFlags {
         let [monitor, timeout] = [self.monitor, self.wait.wait_timeout].map(humantime::format_duration);
         Err(Failure::usage(format!("--monitor ({monitor}) must be shorter than --wait-timeout ({timeout})"))
             .with_hint("raise --wait-timeout, or lower --monitor"))
+    }
+}
+
+impl crate::cli::LogFlags {
+    fn request(self, reference: String) -> v1::TaskLogsRequest {
+        let Self { follow, tail, timestamps, since, until: until_ms } = self;
+        let from = since.map(|ms| v1::LogPosition { at_ns: ms.saturating_mul(1_000_000), records: 0 });
+        v1::TaskLogsRequest {
+            reference,
+            follow,
+            tail,
+            timestamps,
+            cursor: from.map(|_| v1::LogCursor { stdout: from, stderr: from }),
+            until_ms,
+        }
     }
 }
 

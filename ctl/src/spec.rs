@@ -6,7 +6,9 @@ pub(crate) mod health;
 pub(crate) mod job;
 pub(crate) mod list_changes;
 pub(crate) mod mounts;
+pub(crate) mod ports;
 pub(crate) mod scheduling;
+pub(crate) mod sharing;
 pub(crate) mod update_policy;
 
 use std::time::Duration;
@@ -60,9 +62,10 @@ pub struct SpecFlags {
     /// Set a label; can be repeated. An update adds to the existing labels
     #[arg(short, long, value_name = "KEY=VALUE", aliases = ["label-add", "container-label", "container-label-add"], value_parser = values::label)]
     pub label: Vec<(String, String)>,
-    /// Publish a port on the task's node; can be repeated. An update replaces all ports
-    #[arg(short, long, value_name = "HOST:CONTAINER[/udp]", value_parser = values::port)]
-    pub publish: Vec<v1::Port>,
+    /// Publish a port or a range on the task's node; with an empty HOST, as in :80, the cluster chooses;
+    /// can be repeated. An update replaces all ports
+    #[arg(short, long, value_name = "[IP:]HOST:CONTAINER[/udp]", value_parser = ports::parse)]
+    pub publish: Vec<ports::Ports>,
     /// Mount an absolute path of the node, or a volume; can be repeated. Docker's type=...,source=...,target=... also
     /// allows memory (type=tmpfs) and drivers of volumes. An update replaces all mounts
     #[arg(long, value_name = "SOURCE:TARGET[:ro]", value_parser = mounts::mount)]
@@ -136,7 +139,7 @@ impl SpecFlags {
         spec.env.extend(self.env_file.into_iter().flat_map(|file| file.0));
         spec.env.extend(self.env);
         spec.labels.extend(self.label);
-        set_list(&mut spec.ports, self.publish);
+        set_list(&mut spec.ports, ports::flatten(&self.publish));
         set_list(&mut spec.mounts, self.mount);
         let reservations = spec.reservations.get_or_insert_default();
         set(&mut reservations.cpu_millis, self.cpu);
@@ -156,6 +159,9 @@ impl SpecFlags {
         set(&mut spec.init, self.init);
         spec.pids_limit = self.pids_limit.or(spec.pids_limit);
         self.update.apply(spec);
+        if let Some(is_off) = self.health.no_health {
+            spec.container.get_or_insert_default().no_healthcheck = is_off;
+        }
         self.health.apply(&mut spec.health)
     }
 

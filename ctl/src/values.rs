@@ -33,40 +33,6 @@ pub fn words(text: &str) -> Result<Words, String> {
     shlex::split(text).map(Words).ok_or_else(|| "a closing quote is missing".into())
 }
 
-/// Parses HOST:CONTAINER[/udp], a single number for both ports, or docker's long form.
-pub fn port(text: &str) -> Result<v1::Port, String> {
-    let wrong =
-        || "expected HOST:CONTAINER[/tcp|/udp] with ports from 1 to 65535, as in 8080:80 or 53:53/udp".to_owned();
-    let long = text.contains('=').then(|| long_port(text)).transpose()?;
-    let text = long.as_deref().unwrap_or(text);
-    let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
-    if !matches!(protocol, "tcp" | "udp") {
-        return Err(wrong());
-    }
-    let (host, container) = ports.split_once(':').unwrap_or((ports, ports));
-    let number = |text: &str| text.parse::<u16>().ok().filter(|port| *port > 0).map(u32::from).ok_or_else(wrong);
-    Ok(v1::Port { host_port: number(host)?, container_port: number(container)?, protocol: protocol.into() })
-}
-
-/// Converts `published=8080,target=80,protocol=udp,mode=host` to the short form.
-fn long_port(text: &str) -> Result<String, String> {
-    let (mut published, mut target, mut protocol) = (None, None, "tcp");
-    for part in text.split(',') {
-        match part.split_once('=') {
-            Some(("published", port)) => published = Some(port),
-            Some(("target", port)) => target = Some(port),
-            Some(("protocol", name)) => protocol = name,
-            Some(("mode", "host")) => {}
-            Some(("mode", _)) => {
-                return Err("only mode=host is supported: a port is published on its task's node".into());
-            }
-            _ => return Err(format!("{part:?}: expected published=, target=, protocol= or mode=host")),
-        }
-    }
-    let both = published.zip(target).ok_or("expected published= and target=, as in published=8080,target=80")?;
-    Ok(format!("{}:{}/{protocol}", both.0, both.1))
-}
-
 /// Parses a decimal number of CPUs. Returns thousandths.
 pub fn cpu_millis(text: &str) -> Result<u64, String> {
     let wrong = || "expected a number of CPUs with at most three decimals, as in 0.5 or 2".to_owned();
@@ -262,18 +228,6 @@ mod tests {
         assert!((5_390_000..5_410_000).contains(&ago), "{ago}");
         for text in ["", "5", "yesterday", "2023-11-14"] {
             assert!(since(text).is_err(), "{text}");
-        }
-    }
-
-    #[test]
-    fn ports_are_parsed_with_their_protocol() {
-        let read = |text: &str| port(text).map(|port| (port.host_port, port.container_port, port.protocol));
-        assert_eq!(read("8080:80"), Ok((8080, 80, "tcp".into())));
-        assert_eq!(read("53:53/udp"), Ok((53, 53, "udp".into())));
-        assert_eq!(read("80"), Ok((80, 80, "tcp".into())));
-        assert_eq!(read("published=53,target=5353,protocol=udp,mode=host"), Ok((53, 5_353, "udp".into())));
-        for text in ["", "0:80", "80:0", "70000:80", "1:2:3", "80/sctp", "a:b", "target=80"] {
-            assert!(port(text).is_err(), "{text}");
         }
     }
 

@@ -248,6 +248,14 @@ impl ControlService for Control {
         cluster::change_settings(self, request.into_inner()).await.map(Response::new)
     }
 
+    async fn list_volumes(&self, request: Request<v1::ListVolumesRequest>) -> Reply<v1::ListVolumesReply> {
+        nodes::list_volumes(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn forget_volume(&self, request: Request<v1::ForgetVolumeRequest>) -> Reply<v1::ForgetVolumeReply> {
+        nodes::forget_volume(self, request.into_inner()).await.map(Response::new)
+    }
+
     async fn upgrade_cluster(&self, request: Request<v1::UpgradeClusterRequest>) -> Reply<v1::UpgradeClusterReply> {
         cluster::upgrade(self, request.into_inner()).await.map(Response::new)
     }

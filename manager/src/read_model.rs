@@ -3,7 +3,8 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 
-use goat_core::model::{Node, ServiceId, Task, TaskId, TaskState, Version};
+use goat_core::model::volume::may_be_named;
+use goat_core::model::{Node, ServiceId, ServiceSpec, Task, TaskId, TaskState, Version, Volume};
 use goat_core::orchestrator::status::{Convergence, ServiceStatus};
 use goat_core::state::{Service, State};
 use goat_core::{orchestrator, scheduler};
@@ -107,5 +108,20 @@ pub fn service_status(state: &State, row: &Service, status: &ServiceStatus) -> v
         last_failed: status.last_failed.and_then(|(_, id)| find(id)),
         last_start: status.last_start.0,
         last_change: status.last_change.0,
+    }
+}
+
+/// Returns a volume with the services that may mount it.
+pub fn volume(state: &State, row: &Volume) -> v1::Volume {
+    const MAX_SHOWN_SERVICES: usize = 20;
+    let mounts_it = |spec: &&ServiceSpec| spec.mounts.iter().any(|mount| may_be_named(mount, spec, &row.name));
+    let (node, specs) = (state.node(row.node), state.services().map(|service| &*service.spec));
+    v1::Volume {
+        name: row.name.clone(),
+        node_id: row.node.to_string(),
+        node: node.map_or(&row.node_name, |node| &node.name).clone(),
+        node_state: node.map_or("", |node| node.state.as_str()).into(),
+        created_at_ms: row.created_at_ms,
+        services: specs.filter(mounts_it).take(MAX_SHOWN_SERVICES).map(|spec| spec.name.clone()).collect(),
     }
 }

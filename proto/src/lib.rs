@@ -10,11 +10,20 @@ pub mod logs;
 pub mod v1 {
     #![allow(clippy::all, missing_docs)]
     tonic::include_proto!("goat.v1");
+
+    /// Does not show the password.
+    impl std::fmt::Debug for RegistryLogin {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.debug_struct("RegistryLogin").field("username", &self.username).finish_non_exhaustive()
+        }
+    }
 }
 
 /// Metadata key of an error: the caller was removed from the cluster, and its tasks are no longer needed.
 pub const REMOVED: &str = "goat-removed";
 
+/// Metadata key of an error: the task's worker did not provide its output. Another manager would answer the same.
+pub const WORKER_AWAY: &str = "goat-worker-away";
 /// Metadata key of an error: log index of the state that the error is based on.
 pub const READ_INDEX: &str = "goat-read-index";
 /// Metadata key of an error: log index at which the command was refused.

@@ -34,6 +34,7 @@ mod stream;
 pub mod subject;
 pub mod token;
 pub mod transport;
+pub mod unverified;
 
 pub use accept::{Incoming, Limits, OpenConnections};
 pub use authority::{Authority, Validity};

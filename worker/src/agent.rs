@@ -176,6 +176,10 @@ async fn serve_http(
         inventory: deps.inventory.clone(),
         runtimes: deps.runtimes.iter().map(|runtime| runtime.driver()).collect(),
     };
+    deps.tasks.spawn_duty(
+        "usage",
+        observability::sample_usage(deps.reconciler.clone(), deps.runtimes.clone(), deps.meters.clone()),
+    );
     observability::serve(at, sources, &deps.tasks).await.map_err(|source| Error::ListenHttp { at, source })
 }
 

@@ -110,6 +110,9 @@ pub struct Options {
     /// How long Docker may be down before tasks that have certainly ended count as failed, as in 60s [default: 60s]
     #[arg(long, env = "GOAT_WORKER_RUNTIME_DOWN_AFTER", value_name = "DURATION")]
     pub runtime_down_after: Option<DurationValue>,
+    /// Give up the pull of an image after this time without progress [default: 2m]
+    #[arg(long, env = "GOAT_WORKER_PULL_STALL_AFTER", value_name = "DURATION")]
+    pub pull_stall_after: Option<DurationValue>,
     /// Maximum number of tasks that are started concurrently [default: twice the number of CPUs, at least 4]
     #[arg(long, env = "GOAT_WORKER_MAX_CONCURRENT_STARTS", value_name = "N")]
     pub max_concurrent_starts: Option<usize>,
@@ -150,6 +153,7 @@ pub struct Config {
     /// `None` disables the removal.
     pub prune_images_after: Option<Duration>,
     pub runtime_down_after: Duration,
+    pub pull_stall_after: Option<Duration>,
     pub max_concurrent_starts: usize,
     pub log_level: String,
     pub log_format: LogFormat,
@@ -205,6 +209,7 @@ impl Options {
             disk_pressure_below: self.disk_pressure_below.map(|bytes| bytes.0),
             prune_images_after: self.prune_images_after.unwrap_or(DurationOrNever(Some(PRUNE_IMAGES_AFTER))).0,
             runtime_down_after: self.runtime_down_after.map_or(RUNTIME_DOWN_AFTER, |duration| duration.0),
+            pull_stall_after: self.pull_stall_after.map(|duration| duration.0),
             max_concurrent_starts: checks::concurrent_starts(self.max_concurrent_starts)?,
             log_level: self.log_level.unwrap_or_else(|| "info".into()),
             log_format: self.log_format.unwrap_or_default(),

@@ -5,8 +5,11 @@ pub mod metrics;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::StreamExt;
+use goat_core::model::TaskState;
 use goat_core::state::command::TaskReport;
 use goat_observe::{HttpEndpoints, Readiness, http};
 use goat_proto::convert::WireEnum as _;
@@ -17,6 +20,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::reconciler::Handle;
+use crate::runtime::Runtimes;
 use crate::session::manager_connector::CurrentSession;
 
 /// Starts to listen and serves until `tasks` is stopped.
@@ -74,4 +78,24 @@ async fn status_text(reconciler: &Handle, current_session: &watch::Receiver<Opti
         Some(CurrentSession { manager, term }) => format!("session with {manager} in term {term}, {tasks}"),
         None => format!("no session, looking for a manager, {tasks}"),
     })
+}
+
+/// Measures the running tasks for the metrics, every 15 s.
+pub async fn sample_usage(reconciler: Handle, runtimes: Runtimes, meters: Arc<metrics::Meters>) {
+    /// Older Docker daemons answer once a second.
+    const CONCURRENT_SAMPLES: usize = 16;
+    while let Ok(tasks) = reconciler.task_snapshots().await {
+        let running: Vec<_> = tasks
+            .into_iter()
+            .filter(|task| task.record.state == TaskState::Running)
+            .map(|task| task.record.meta)
+            .collect();
+        let runtimes = &runtimes;
+        let samples = futures::stream::iter(running).map(|meta| async move {
+            let usage = runtimes.get(meta.driver)?.usage(&meta).await.ok()?;
+            Some(([meta.service, meta.slot.to_string(), meta.task.to_string()], usage))
+        });
+        meters.set_usage(samples.buffered(CONCURRENT_SAMPLES).filter_map(std::future::ready).collect().await);
+        tokio::time::sleep(Duration::from_secs(15)).await;
+    }
 }

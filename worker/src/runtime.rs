@@ -17,7 +17,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use goat_core::model::{ClusterId, Driver, FailureReason, ImageInfo, NodeId, ServiceSpec, TaskId};
+use goat_core::model::{ClusterId, Driver, FailureReason, HealthCheck, ImageInfo, NodeId, ServiceSpec, TaskId};
+use goat_proto::v1::RegistryLogin;
 use goat_system::notify;
 use tokio::process::Command;
 use tokio::sync::mpsc;
@@ -167,6 +168,8 @@ pub struct LogOptions {
     pub tail: Option<u32>,
     /// Prefix each line with its time in RFC 3339.
     pub timestamps: bool,
+    /// The runtime may omit the output before this time (Unix ms).
+    pub since_ms: u64,
 }
 
 /// A piece of output. It may end in the middle of a line.
@@ -187,12 +190,17 @@ pub trait Runtime: Access + fmt::Debug + Send + Sync {
     async fn ping(&self) -> Result<(), Error>;
 
     /// Pulls the image as the spec's pull policy says. Needed after `create` has returned `ImageMissing`, and before it for
-    /// the policy `always`.
-    async fn pull_image(&self, spec: &ServiceSpec) -> Result<(), Error>;
+    /// the policy `always`. `login` takes precedence over the node's own credentials.
+    async fn pull_image(&self, spec: &ServiceSpec, login: Option<RegistryLogin>) -> Result<(), Error>;
 
     /// Returns the digest that the tag of an image has in its registry.
-    async fn resolve_image(&self, _image: &str) -> Result<String, Error> {
+    async fn resolve_image(&self, _image: &str, _login: Option<RegistryLogin>) -> Result<String, Error> {
         Err(Error::Unsupported { problem: "this runtime has no images".into() })
+    }
+
+    /// Returns the health check of a task, which may be that of its image. Fails like `create` if the image is missing.
+    async fn health_check(&self, request: &StartRequest) -> Result<Option<HealthCheck>, Error> {
+        Ok(request.meta.health.clone())
     }
 
     /// Prepares everything for `start`, which is then quick. The future may be dropped.

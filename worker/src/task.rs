@@ -2,6 +2,7 @@
 //!
 //! A stop in progress, as the journal keeps it: an agent that restarts continues the stop. Pure data.
 
+mod contents;
 mod exit;
 pub mod files;
 mod start_request;
@@ -48,6 +49,8 @@ pub struct Assignment {
     pub spec: Result<Arc<ServiceSpec>, String>,
     /// The trace that the assignment belongs to.
     pub traceparent: Option<String>,
+    /// The generic resources of the task, as `KIND=ID`.
+    pub units: Vec<String>,
 }
 
 impl Assignment {
@@ -81,7 +84,7 @@ impl Assignment {
             health: spec.as_ref().ok().and_then(|spec| spec.health.clone()),
         };
         let traceparent = Some(wire.traceparent).filter(|header| !header.is_empty());
-        Ok(Self { meta, desired, spec, traceparent })
+        Ok(Self { meta, desired, spec, traceparent, units: wire.units })
     }
 }
 
@@ -267,6 +270,8 @@ pub(crate) mod tests {
             node: "w1".into(),
             address: [127, 0, 0, 9].into(),
             traceparent: None,
+            secret_env: Vec::new(),
+            units: Vec::new(),
         }
     }
 

@@ -152,6 +152,8 @@ async fn a_process_that_an_earlier_agent_signalled_is_not_signalled_again() {
             node: "w1".into(),
             address: [127, 0, 0, 1].into(),
             traceparent: None,
+            secret_env: Vec::new(),
+            units: Vec::new(),
         };
         let started = runtime.start(&request, "").await.expect("started");
         let log = root.path().join(format!("process/{}/log", request.meta.task));

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::is_default;
+
 /// Settings of a service's containers. The defaults leave the decision to the image and the node's Docker daemon.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -43,6 +45,43 @@ pub struct ContainerOptions {
     /// Empty selects files on the node, which are rotated.
     pub log_driver: String,
     pub log_options: BTreeMap<String, String>,
+    /// Whether the container has all capabilities and devices. The cluster must allow it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub privileged: bool,
+    /// The modes of the namespaces `pid`, `ipc`, `uts`, `userns` and `cgroupns`. The cluster must allow `host`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub namespaces: BTreeMap<String, String>,
+    /// The limit of memory and swap together; 0 allows no swap, and -1 any amount.
+    #[serde(skip_serializing_if = "is_default")]
+    pub memory_swap_bytes: i64,
+    /// From 0 to 100.
+    #[serde(skip_serializing_if = "is_default")]
+    pub memory_swappiness: Option<u32>,
+    /// The weight when CPUs are scarce; 0 selects 1024.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cpu_shares: u32,
+    /// Whether the task's units of the kind `gpu` are requested from NVIDIA's container toolkit.
+    #[serde(skip_serializing_if = "is_default")]
+    pub nvidia_gpus: bool,
+    /// Whether the image's `HEALTHCHECK` is ignored.
+    #[serde(skip_serializing_if = "is_default")]
+    pub no_healthcheck: bool,
+}
+
+impl ContainerOptions {
+    /// Whether the container is privileged or shares a namespace with its node.
+    pub fn is_privileged(&self) -> bool {
+        self.privileged || self.namespaces.values().any(|mode| mode == "host")
+    }
+
+    /// Whether builds before [`SETTINGS_FORMAT`](crate::codec::SETTINGS_FORMAT) lack one of the options.
+    pub(crate) fn has_later_options(&self) -> bool {
+        self.privileged
+            || self.nvidia_gpus
+            || self.no_healthcheck
+            || !self.namespaces.is_empty()
+            || !is_default(&(self.memory_swap_bytes, self.memory_swappiness, self.cpu_shares))
+    }
 }
 
 /// A limit of the kernel for each process.

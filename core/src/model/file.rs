@@ -6,6 +6,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::Secret;
+use super::image::ImageReference;
+use crate::codec::is_default;
 
 /// Largest content, as in Docker.
 pub const MAX_FILE_BYTES: usize = 500 << 10;
@@ -25,6 +27,8 @@ pub enum FileKind {
     Secret,
     /// Users can read the content, too.
     Config,
+    /// A login, named after its registry or repository. Nodes get it to pull the image of a task. It can be replaced.
+    Registry,
 }
 
 impl FileKind {
@@ -32,6 +36,7 @@ impl FileKind {
         match self {
             Self::Secret => "secret",
             Self::Config => "config",
+            Self::Registry => "registry login",
         }
     }
 }
@@ -67,6 +72,12 @@ pub struct ServiceFile {
     pub group_id: u32,
     /// Permission bits.
     pub mode: u32,
+    /// Whether `target` is the name of an environment variable instead of a path.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_variable: bool,
+    /// Whether nodes replace the [placeholders](super::template) in the content.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_template: bool,
 }
 
 /// Whether the text can be the name of a secret or config.
@@ -75,4 +86,19 @@ pub fn is_file_name(name: &str) -> bool {
     (1..=MAX_NAME_BYTES).contains(&name.len())
         && name.chars().all(inner)
         && name.starts_with(|c: char| c.is_ascii_alphanumeric())
+}
+
+/// Returns the names of the logins that apply to an image: that of its repository, and else that of its registry.
+pub fn login_names(image: &str) -> [String; 2] {
+    let image = ImageReference::split(image);
+    let repository = match image.host() {
+        Some(_) => image.name.to_owned(),
+        None => format!("{}/{}", image.registry(), image.name),
+    };
+    [repository, image.registry().to_owned()]
+}
+
+/// Whether the text is of the form `HOST[:PORT][/REPOSITORY]`.
+pub fn is_login_name(name: &str) -> bool {
+    name.len() <= 255 && name.split([':', '/']).all(is_file_name)
 }

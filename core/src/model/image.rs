@@ -61,6 +61,11 @@ pub fn is_digest(text: &str) -> bool {
     hex.len() == 64 && hex.chars().all(|c| c.is_ascii_digit() || ('a'..='f').contains(&c))
 }
 
+/// Returns the name under which `docker login` stores the credentials for a registry.
+pub fn docker_login_key(registry: &str) -> &str {
+    if registry == DEFAULT_REGISTRY { "https://index.docker.io/v1/" } else { registry }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -50,7 +50,28 @@ pub struct Node {
     pub version: Version,
 }
 
+/// Maximum number of units of one kind on a node.
+pub const MAX_UNITS: u32 = 64;
+
+/// One unit of a generic resource, such as a GPU. At most one task of its node holds it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ResourceUnit {
+    pub kind: String,
+    pub id: String,
+}
+
 impl Node {
+    /// Returns the node's units of a kind. The label `resources.KIND` has their number, or their ids separated by blanks.
+    pub fn units(&self, kind: &str) -> BTreeSet<ResourceUnit> {
+        let label =
+            [OPERATOR_LABEL_PREFIX, ""].iter().find_map(|prefix| self.labels.get(&format!("{prefix}resources.{kind}")));
+        let (label, unit) = (label.map_or("", String::as_str), |id| ResourceUnit { kind: kind.to_owned(), id });
+        match label.parse::<u32>() {
+            Ok(count) => (0..count.min(MAX_UNITS)).map(|id| unit(id.to_string())).collect(),
+            Err(_) => label.split_whitespace().take(MAX_UNITS as usize).map(|id| unit(id.to_owned())).collect(),
+        }
+    }
+
     /// Returns the value of a label, or of an attribute that every node has: `node.id`, `node.name` or `node.role`.
     pub fn attribute(&self, name: &str) -> Option<Cow<'_, str>> {
         match name {

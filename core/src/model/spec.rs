@@ -1,11 +1,14 @@
 //! Service specs. [`super::validate`] defines their limits; every spec in the state has passed it.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ContainerOptions, Job, Node, Resources, ServiceFile, Tmpfs, UpdatePolicy, VolumeOptions, image};
+use super::health::HealthCheck;
+use super::placement::Placement;
+use super::{ContainerOptions, Job, Resources, ServiceFile, Tmpfs, UpdatePolicy, VolumeOptions, image};
 use crate::codec::is_default;
 
 /// The specification of a service: an image or a command, a replica count, and policies.
@@ -37,12 +40,16 @@ pub struct ServiceSpec {
     pub reservations: Resources,
     /// Resource limits of each task; zero means unlimited. The runtimes do not enforce `disk_bytes`.
     pub limits: Resources,
+    /// The number of [units](super::ResourceUnit) of each kind that a task gets for itself.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub generic_resources: BTreeMap<String, u32>,
     pub ports: Vec<Port>,
     pub mounts: Vec<Mount>,
     pub restart: RestartPolicy,
     pub placement: Placement,
     /// `None` selects a default by replica count (see [`ServiceSpec::on_disconnect`]).
     pub on_disconnect: Option<OnDisconnect>,
+    /// `None` uses the image's `HEALTHCHECK`, unless [`ContainerOptions::no_healthcheck`] is set.
     pub health: Option<HealthCheck>,
     /// Time between the stop signal and the kill.
     pub stop_grace_ms: u64,
@@ -70,10 +77,28 @@ pub struct ServiceSpec {
 /// out of process ids.
 pub const DEFAULT_PIDS_LIMIT: u32 = 4_096;
 
+/// The host ports that the cluster chooses from, as in Swarm and Kubernetes.
+pub const CHOSEN_PORTS: std::ops::Range<u16> = 30_000..32_768;
+
 impl ServiceSpec {
+    /// Chooses the host ports that are 0, and adds them to `taken`. A port stays 0 if none is left.
+    pub fn choose_ports(&mut self, taken: &mut BTreeSet<u16>) {
+        taken.extend(self.ports.iter().map(|port| port.host_port));
+        let mut free = CHOSEN_PORTS.filter(|port| taken.insert(*port));
+        self.ports
+            .iter_mut()
+            .filter(|port| port.host_port == 0)
+            .for_each(|port| port.host_port = free.next().unwrap_or(0));
+    }
+
     /// Stores the defaults that depend on the number of replicas, so that scaling does not change them. A change of the service
     /// keeps the values of its `current` spec.
     pub fn resolve_defaults(&mut self, current: Option<&Self>) {
+        for port in self.ports.iter_mut().filter(|port| port.host_port == 0) {
+            let is_same =
+                |other: &&Port| CHOSEN_PORTS.contains(&other.host_port) && Port { host_port: 0, ..**other } == *port;
+            *port = current.and_then(|current| current.ports.iter().find(is_same)).copied().unwrap_or(*port);
+        }
         // Earlier versions stored no value. Submitting such a spec again must not count as a change.
         let is_same = current
             .is_some_and(|current| current.on_disconnect.is_none() && current.on_disconnect() == self.on_disconnect());
@@ -173,12 +198,15 @@ impl Default for Mode {
 /// A port of a task that is published on its node's address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Port {
-    /// The port on the node. At most one task of a node can hold it.
+    /// The port on the node. At most one task of a node can hold it. In a submitted spec, 0 lets the cluster choose.
     pub host_port: u16,
     /// The port in the container. The `process` driver has no container and binds `host_port`.
     pub container_port: u16,
     #[serde(default)]
     pub protocol: Protocol,
+    /// The address to which the port binds; `None` for the node's.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub host_ip: Option<IpAddr>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -192,7 +220,8 @@ pub enum Protocol {
 /// A path or volume of the node, or memory, that is mounted into the container.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
-    /// Absolute path on the node, or the name of a volume, with [placeholders](super::template); empty for a `tmpfs`.
+    /// Absolute path on the node, or the name of a volume, with [placeholders](super::template); empty for a `tmpfs`, and
+    /// for an anonymous volume, which is removed with its task.
     pub source: String,
     /// Absolute path in the container.
     pub target: String,
@@ -256,79 +285,5 @@ impl OnDisconnect {
     /// Whether the worker must stop the task when its lease has expired.
     pub const fn is_leased(self) -> bool {
         matches!(self, Self::Stop | Self::StopIfIsolated)
-    }
-}
-
-/// A health check. The task is `starting` until a probe has passed, and `running` from then on.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HealthCheck {
-    pub probe: HealthProbe,
-    pub interval_ms: u64,
-    pub timeout_ms: u64,
-    /// Failures within this time after the start do not count. The first successful probe ends the period.
-    pub start_period_ms: u64,
-    /// Number of consecutive failures after which the task is stopped and counts as failed.
-    pub retries: u32,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum HealthProbe {
-    /// Passes if a GET request returns a status from 200 to 399.
-    Http { port: u16, path: String },
-    /// Passes if a connection is accepted.
-    Tcp { port: u16 },
-    /// Passes if the command exits with 0 inside the container.
-    Command { argv: Vec<String> },
-}
-
-/// Rules for the nodes on which the service's tasks may run, and which nodes are preferred.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Placement {
-    pub strategy: Strategy,
-    pub constraints: Vec<Constraint>,
-    /// Maximum number of the service's tasks on one node; zero means unlimited.
-    pub max_per_node: u32,
-    /// Labels or attributes over whose values the tasks are spread evenly, such as a zone. An earlier one takes precedence
-    /// over a later one, and all of them over the strategy.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub spread_over: Vec<String>,
-    /// Whether the leader moves tasks to nodes with fewer tasks of the service, one at a time (see [`crate::rebalance`]).
-    /// `None` follows the cluster's setting.
-    #[serde(skip_serializing_if = "is_default")]
-    pub auto_rebalance: Option<bool>,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Strategy {
-    /// Prefers nodes with the fewest tasks of the service, then nodes with the most free resources.
-    #[default]
-    Spread,
-    /// Prefers nodes with the least free resources.
-    Binpack,
-    /// Prefers the smallest increase in the cost of load: Amir et al., "An Opportunity Cost Approach for Job Assignment
-    /// in a Scalable Computing Cluster" (2000).
-    Epvm,
-}
-
-/// `label == value` or `label != value`. The label can also be an attribute (see [`Node::attribute`]).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Constraint {
-    pub label: String,
-    pub equal: bool,
-    pub value: String,
-}
-
-impl Constraint {
-    /// The operator between label and value, as users write it.
-    pub const fn operator(&self) -> &'static str {
-        if self.equal { "==" } else { "!=" }
-    }
-
-    /// Whether the node satisfies the constraint.
-    pub fn holds_on(&self, node: &Node) -> bool {
-        (node.attribute(&self.label).as_deref() == Some(self.value.as_str())) == self.equal
     }
 }

@@ -60,6 +60,9 @@ pub struct Task {
     /// this row.
     pub reservations: Resources,
     pub ports: Vec<Port>,
+    /// The generic resources that the task got with its node.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub units: Vec<super::node::ResourceUnit>,
     /// The version at which the task was assigned. Increases with each task of a slot.
     pub fencing_token: Version,
     /// Why the task should not run any more; `None` while it should run.

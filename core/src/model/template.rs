@@ -3,6 +3,8 @@
 //! They are those of `docker service create`. Other text in double braces is kept, because programs have templates of
 //! their own.
 
+use super::id::{NodeId, ServiceId, TaskId};
+
 /// A value that differs between the tasks of a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Placeholder {
@@ -26,24 +28,57 @@ impl Placeholder {
         (".Task.Slot", Self::TaskSlot),
     ];
 
-    fn of(name: &str) -> Option<Self> {
+    pub fn of(name: &str) -> Option<Self> {
         Self::ALL.iter().find(|(known, _)| *known == name).map(|(_, placeholder)| *placeholder)
+    }
+}
+
+/// The values of the placeholders for one task.
+#[derive(Debug, Clone, Copy)]
+pub struct Values<'a> {
+    pub service: (ServiceId, &'a str),
+    pub node: (NodeId, &'a str),
+    pub task: TaskId,
+    pub slot: u32,
+}
+
+impl Values<'_> {
+    pub fn of(&self, placeholder: Placeholder) -> String {
+        match placeholder {
+            Placeholder::ServiceId => self.service.0.to_string(),
+            Placeholder::ServiceName => self.service.1.to_owned(),
+            Placeholder::NodeId => self.node.0.to_string(),
+            Placeholder::NodeHostname => self.node.1.to_owned(),
+            Placeholder::TaskId => self.task.to_string(),
+            Placeholder::TaskName => format!("{}.{}", self.service.1, self.slot),
+            Placeholder::TaskSlot => self.slot.to_string(),
+        }
     }
 }
 
 /// Replaces all placeholders of a text.
 pub fn expand(text: &str, value: impl Fn(Placeholder) -> String) -> String {
+    replace(text, |name| Placeholder::of(name).map(&value))
+}
+
+/// Replaces each pair of double braces for whose content `value` returns a text. Inserted texts are not examined.
+pub fn replace(text: &str, mut value: impl FnMut(&str) -> Option<String>) -> String {
     let (mut expanded, mut rest) = (String::with_capacity(text.len()), text);
     while let Some((before, name, after)) = next(rest) {
         expanded.push_str(before);
-        match Placeholder::of(name) {
-            Some(placeholder) => expanded.push_str(&value(placeholder)),
+        match value(name) {
+            Some(value) => expanded.push_str(&value),
             None => expanded.push_str(&rest[before.len()..rest.len() - after.len()]),
         }
         rest = after;
     }
     expanded.push_str(rest);
     expanded
+}
+
+/// Returns the placeholders of a text.
+pub fn placeholders(text: &str) -> impl Iterator<Item = Placeholder> {
+    std::iter::successors(next(text), |(.., after)| next(after)).filter_map(|(_, name, _)| Placeholder::of(name))
 }
 
 /// Returns the first placeholder of a service, node or task that does not exist, such as `.Node.Name`.

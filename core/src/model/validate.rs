@@ -308,7 +308,7 @@ mod tests {
         );
         assert_eq!(
             refused(|spec| {
-                let port = Port { host_port: 80, container_port: 80, protocol: Default::default() };
+                let port = Port { host_port: 80, container_port: 80, protocol: Default::default(), host_ip: None };
                 spec.ports = vec![port, port];
             }),
             "ports: host port 80 is published twice"

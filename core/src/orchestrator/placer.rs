@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use super::restart;
+use super::restart::FailureClass;
 use crate::model::{Cause, NodeId, ServiceId, Task, TaskState};
 use crate::scheduler::{PlacementGroup, RecentFailures, Scheduler, describe_reasons, placement_group};
 use crate::state::State;
@@ -71,9 +71,13 @@ fn recent_failures(state: &State, task: &Task) -> RecentFailures {
     let earlier = state.slot(task.service, task.slot).iter().rev().filter(|id| **id != task.id);
     let tried = earlier.filter_map(|id| state.task(*id)).filter(|task| task.stop_cause != Some(Cause::NodeBack));
     let failed = tried.take_while(|task| matches!(task.state, TaskState::Failed | TaskState::Rejected));
+    let lacks_image = failed
+        .clone()
+        .next()
+        .is_some_and(|task| matches!(FailureClass::of(task), FailureClass::Image | FailureClass::Registry));
     let (mut points, mut last): (BTreeMap<NodeId, u32>, _) = (BTreeMap::new(), None);
     for (node, task) in failed.filter_map(|task| Some((task.node?, task))) {
-        let is_caused_there = restart::FailureClass::of(task).prefers_another_node();
+        let is_caused_there = FailureClass::of(task).prefers_another_node();
         *points.entry(node).or_default() += if is_caused_there { 2 } else { 1 };
         last.get_or_insert(node);
     }
@@ -81,5 +85,5 @@ fn recent_failures(state: &State, task: &Task) -> RecentFailures {
     // Among nodes that failed equally often, the last one is avoided.
     let weight = |(node, points): (NodeId, u32)| (node, points / 2 * 2 + u32::from(last == Some(node)));
     let tries_any = last.is_some() && task.failures > ATTEMPTS_ON_BEST_NODES;
-    RecentFailures { weights: points.into_iter().map(weight).collect(), tries_any }
+    RecentFailures { weights: points.into_iter().map(weight).collect(), tries_any, lacks_image }
 }

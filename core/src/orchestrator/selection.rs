@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use super::restart::is_finished;
-use crate::model::{Desired, NodeId, Task, TaskId, TaskState};
+use crate::model::{Desired, NodeId, Task, TaskId, TaskState, volume};
 use crate::state::{Service, State};
 
 /// If a service has more slots than this, those above the replica count are dropped whatever they hold. The selection
@@ -54,7 +54,7 @@ impl Selection {
     pub(super) fn of(state: &State, service: &Service, now_ms: u64) -> Self {
         let replicas = service.spec.replicas().saturating_add(state.additional_tasks(service));
         let mut selection = Self { replicas, ..Self::default() };
-        if service.spec.job.is_some() {
+        if service.spec.job.is_some() || volume::has_slot_volumes(&service.spec) {
             return selection;
         }
         let above = || state.slots_in(service.id, replicas.saturating_add(1)..);

@@ -6,6 +6,7 @@ use crate::model::{Availability, Constraint, Driver, NodeState, Port, Protocol};
 /// A reason to reject a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Filter {
+    Volume,
     Ready,
     Active,
     Unpaused,
@@ -15,6 +16,7 @@ enum Filter {
     Cpu,
     Memory,
     Disk,
+    Units,
     Port,
     MaxPerNode,
     MaxTasks,
@@ -22,12 +24,13 @@ enum Filter {
 
 /// Maximum length of the reason why a task is pending. Every pending task's row contains one, and a plan up to 500.
 pub const MAX_REASON_BYTES: usize = 1_024;
-/// Maximum length of one filter's text. A reason contains up to twelve.
+/// Maximum length of one filter's text. A reason contains one for each filter.
 const MAX_FILTER_TEXT_BYTES: usize = 240;
 /// Maximum length of a user's text that is quoted in a filter's text.
 const MAX_QUOTED_BYTES: usize = 64;
 
-const FILTERS: [Filter; 12] = [
+const FILTERS: [Filter; 14] = [
+    Filter::Volume,
     Filter::Ready,
     Filter::Active,
     Filter::Unpaused,
@@ -37,6 +40,7 @@ const FILTERS: [Filter; 12] = [
     Filter::Cpu,
     Filter::Memory,
     Filter::Disk,
+    Filter::Units,
     Filter::Port,
     Filter::MaxPerNode,
     Filter::MaxTasks,
@@ -116,6 +120,8 @@ pub(super) fn count(candidates: &[Candidate<'_>], request: &PlacementRequest<'_>
 impl Filter {
     const fn name(self) -> &'static str {
         match self {
+            Self::Volume => "volume",
+            Self::Units => "generic-resource",
             Self::Ready => "ready",
             Self::Active => "active",
             Self::Unpaused => "unpaused",
@@ -136,6 +142,8 @@ impl Filter {
         let free = node.inventory.total.minus(used.reserved);
         let wanted = request.task.reservations;
         match self {
+            Self::Volume => request.homes.iter().all(|home| home.nodes.contains(&node.id)),
+            Self::Units => used.free_units(node, request.spec).is_some(),
             Self::Ready => node.state == NodeState::Ready,
             Self::Active => node.availability != Availability::Drain,
             Self::Unpaused => node.availability != Availability::Pause,
@@ -162,17 +170,14 @@ impl Filter {
     fn explain(self, request: &PlacementRequest<'_>) -> String {
         let wanted = request.task.reservations;
         match self {
+            Self::Volume => missing_volumes(request),
+            Self::Units => missing_units(request),
             Self::Ready => "not ready".into(),
             Self::Active => "draining".into(),
             Self::Unpaused => "paused".into(),
             Self::Condition => "unhealthy (see `goatctl node ls`)".into(),
-            Self::Driver => {
-                let driver = match request.spec.driver {
-                    Driver::Docker => "docker",
-                    Driver::Process => "process",
-                };
-                format!("without the {driver} driver")
-            }
+            Self::Driver if request.spec.driver == Driver::Docker => "without the docker driver".into(),
+            Self::Driver => "without the process driver".into(),
             Self::Constraint => {
                 let texts: Vec<_> = request.spec.placement.constraints.iter().map(quote_constraint).collect();
                 format!("excluded by the constraint {}", texts.join(", "))
@@ -196,6 +201,16 @@ impl Filter {
     }
 }
 
+fn missing_volumes(request: &PlacementRequest<'_>) -> String {
+    let homes: Vec<_> = request.homes.iter().map(|home| format!("{} (on {})", home.volume, home.node_name)).collect();
+    format!("without the volume {}", homes.join(" or "))
+}
+
+fn missing_units(request: &PlacementRequest<'_>) -> String {
+    let wanted: Vec<_> = request.spec.generic_resources.iter().map(|(kind, count)| format!("{kind}={count}")).collect();
+    format!("lack generic resources (need {})", wanted.join(", "))
+}
+
 /// Lists the ports that a task publishes.
 fn ports(request: &PlacementRequest<'_>) -> String {
     let text = |port: &Port| match port.protocol {
@@ -210,7 +225,7 @@ fn quote_constraint(constraint: &Constraint) -> String {
     format!("{}{}{}", quoted(&constraint.label), constraint.operator(), quoted(&constraint.value))
 }
 
-fn missing_image_bytes(candidate: &Candidate<'_>, request: &PlacementRequest<'_>) -> u64 {
+pub(super) fn missing_image_bytes(candidate: &Candidate<'_>, request: &PlacementRequest<'_>) -> u64 {
     let Some(image) = request.image else { return 0 };
     let is_present = candidate.node.inventory.images.iter().any(|other| other.reference == image.reference);
     if is_present { 0 } else { image.size_bytes }

@@ -58,6 +58,7 @@ pub(super) fn execute(apply: &mut Apply<'_>, action: &Action) -> ApplyResult {
         Action::ChangeFiles(change) => files::change_files(apply, change),
         Action::ChangeSettings(change) => cluster::change_settings(apply, *change),
         Action::RestartTask { id } => services::restart_task(apply, *id),
+        Action::RemoveVolume { name, node } => services::remove_volume(apply, name, *node),
         Action::AdvanceRotation { seen_version } => security::advance_rotation(apply, *seen_version),
         #[cfg(feature = "next-format")]
         Action::ProbeFormat { .. } => Ok(super::command::Answer::Nothing),

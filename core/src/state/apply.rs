@@ -4,7 +4,7 @@
 use super::change::{ChangeSet, RowChange, TaskChange};
 use super::command::{Answer, Refusal};
 use super::keys::{old_spec_key, service_key, task_key};
-use super::{Service, State};
+use super::{Service, State, volumes};
 use crate::codec;
 use crate::model::validate::{Invalid, validate_note};
 use crate::model::{Cause, ChangeNote, Desired, Node, NodeId, ServiceId, Task, TaskId, TaskState, Version};
@@ -43,6 +43,11 @@ impl Apply<'_> {
         let before = self.state.tasks.remove(&task.id);
         if let Some(before) = &before {
             self.state.index.remove_task(before);
+        }
+        match (before.as_ref().is_some_and(Task::holds_resources), task.holds_resources()) {
+            (false, true) => volumes::record(self.state, self.rows, &task, task.state == TaskState::Assigned),
+            (true, false) => volumes::release_unused(self.state, self.rows, &task),
+            _ => {}
         }
         self.changes.tasks.push(TaskChange {
             task: task.id,

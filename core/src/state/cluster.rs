@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::apply::{Apply, ApplyResult};
 use super::command::{Answer, Refusal};
 use super::{State, nodes};
-use crate::codec::{MODES_FORMAT, is_default};
+use crate::codec::{MODES_FORMAT, SETTINGS_FORMAT, is_default};
 use crate::model::{ClusterId, Version};
 
 const MAX_FREEZE_MS: u64 = 24 * 3_600_000;
@@ -32,6 +32,8 @@ pub struct Freeze {
 pub struct Settings {
     /// Applies to services that do not set [`auto_rebalance`](crate::model::Placement::auto_rebalance) themselves.
     pub auto_rebalance: bool,
+    /// Whether new and changed services may be [privileged](crate::model::ContainerOptions::is_privileged).
+    pub allow_privileged: bool,
 }
 
 /// A change of [`Settings`]. `None` keeps a value.
@@ -39,11 +41,13 @@ pub struct Settings {
 #[serde(default)]
 pub struct SettingsChange {
     pub auto_rebalance: Option<bool>,
+    pub allow_privileged: Option<bool>,
 }
 
 pub(super) fn change_settings(apply: &mut Apply<'_>, change: SettingsChange) -> ApplyResult {
     let settings = &mut apply.state.meta.settings;
     settings.auto_rebalance = change.auto_rebalance.unwrap_or(settings.auto_rebalance);
+    settings.allow_privileged = change.allow_privileged.unwrap_or(settings.allow_privileged);
     apply.rows.push(State::meta_row(&apply.state.meta));
     Ok(Answer::Nothing)
 }
@@ -66,6 +70,9 @@ pub(super) fn set_format(apply: &mut Apply<'_>, format: u8) -> ApplyResult {
     apply.rows.push(State::meta_row(&apply.state.meta));
     if (found..format).contains(&(MODES_FORMAT - 1)) {
         nodes::number_nodes(apply);
+    }
+    if (found..format).contains(&(SETTINGS_FORMAT - 1)) {
+        super::volumes::record_existing(apply.state, apply.rows);
     }
     Ok(Answer::Nothing)
 }

@@ -194,6 +194,11 @@ pub enum Action {
     RestartTask {
         id: TaskId,
     },
+    /// Deletes the row of a volume that no live task mounts. Does not affect its data.
+    RemoveVolume {
+        name: String,
+        node: NodeId,
+    },
 
     // Proposed by the dispatcher for a worker.
     /// Registers a new node, or a known one that has reconnected. The node is then ready.

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use super::apply::{Apply, ApplyResult};
 use super::command::{Answer, FileChange, Refusal};
 use super::keys::{LoadError, file_key, file_key_key};
-use crate::codec::{self, CONTAINERS_FORMAT, Versioned};
-use crate::model::file::is_file_name;
+use crate::codec::{self, CONTAINERS_FORMAT, SETTINGS_FORMAT, Versioned};
+use crate::model::file::{is_file_name, is_login_name};
 use crate::model::{
     FileKind, MAX_FILE_BYTES, MAX_FILE_LABELS_BYTES, MAX_FILES, MAX_FILES_BYTES, Secret, ServiceSpec, StoredFile,
 };
@@ -53,7 +53,7 @@ impl Versioned for EncryptionKey {
 
 impl Versioned for StoredFile {
     fn format(&self) -> u8 {
-        CONTAINERS_FORMAT
+        if self.kind == FileKind::Registry { SETTINGS_FORMAT } else { CONTAINERS_FORMAT }
     }
 }
 
@@ -76,11 +76,14 @@ fn set_file_key(apply: &mut Apply<'_>, key: &Secret) -> ApplyResult {
     Ok(Answer::Nothing)
 }
 
-fn create_file(apply: &mut Apply<'_>, file: &StoredFile) -> ApplyResult {
-    let (kind, name) = (file.kind, &file.name);
+fn validate_file(file: &StoredFile) -> Result<(), Refusal> {
+    let (is_login, name) = (file.kind == FileKind::Registry, &file.name);
     let invalid = |field: &str, problem: String| Err(Refusal::Invalid { field: field.into(), problem });
-    if !is_file_name(name) {
-        let shown: String = name.chars().take(80).collect();
+    let shown: String = name.chars().take(80).collect();
+    if is_login && !is_login_name(name) {
+        return invalid("name", format!("{shown:?} is not of the form HOST[:PORT][/REPOSITORY]"));
+    }
+    if !is_login && !is_file_name(name) {
         return invalid(
             "name",
             format!("{shown:?} is not 1 to 64 of a-z, A-Z, 0-9, -, _ and ., or does not begin with a letter or digit"),
@@ -93,7 +96,13 @@ fn create_file(apply: &mut Apply<'_>, file: &StoredFile) -> ApplyResult {
     if label_bytes > MAX_FILE_LABELS_BYTES {
         return invalid("labels", format!("{label_bytes} bytes are over the limit of {MAX_FILE_LABELS_BYTES}"));
     }
-    if apply.state.file(kind, name).is_some() {
+    Ok(())
+}
+
+fn create_file(apply: &mut Apply<'_>, file: &StoredFile) -> ApplyResult {
+    validate_file(file)?;
+    let (kind, name) = (file.kind, &file.name);
+    if kind != FileKind::Registry && apply.state.file(kind, name).is_some() {
         let what = format!(
             "a {kind} named {name} exists already, and its content cannot change: create one with another name, and \
              replace it with `goatctl service update --{kind}-rm {name} --{kind}-add ...`"
@@ -137,8 +146,13 @@ fn remove_file(apply: &mut Apply<'_>, kind: FileKind, name: &str, force: bool) -
     Err(Refusal::Impossible { what })
 }
 
-/// Refuses a spec with a file that does not exist.
-pub(super) fn check_files(apply: &Apply<'_>, spec: &ServiceSpec) -> Result<(), Refusal> {
+/// Refuses a spec with a file that does not exist, or with privileges that the cluster does not allow.
+pub(super) fn check_admission(apply: &Apply<'_>, spec: &ServiceSpec) -> Result<(), Refusal> {
+    if spec.container.is_privileged() && !apply.state.settings().allow_privileged {
+        let problem =
+            "privileged containers and namespaces of the host need `goatctl cluster settings --allow-privileged`";
+        return Err(Refusal::Invalid { field: "privileged".into(), problem: problem.into() });
+    }
     let missing = spec.files.iter().find(|file| apply.state.file(file.kind, &file.name).is_none());
     let Some(file) = missing else { return Ok(()) };
     let (kind, name) = (file.kind, &file.name);

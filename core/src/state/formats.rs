@@ -1,13 +1,13 @@
 //! The oldest format that can hold a row or a command.
 
-use super::command::{Action, Command, Outcome, Step};
+use super::command::{Action, Command, FileChange, Outcome, Step};
 use crate::codec::{
     BOUNDED_FORMAT, CONTAINERS_FORMAT, FIRST_FORMAT, IMAGES_FORMAT, JOBS_FORMAT, MODES_FORMAT, REVISIONS_FORMAT,
     SETTINGS_FORMAT, STACKS_FORMAT, Versioned,
 };
 use crate::model::{
-    Availability, ChangeNote, ContainerOptions, Mode, Node, Placement, PullPolicy, ServiceSpec, Task, UpdateOrder,
-    UpdatePolicy,
+    Availability, ChangeNote, ContainerOptions, FileKind, HealthCheck, Mode, Node, Placement, PullPolicy, ServiceSpec,
+    Task, UpdateOrder, UpdatePolicy, Volume, volume,
 };
 
 impl Versioned for ServiceSpec {
@@ -25,8 +25,7 @@ impl Versioned for ServiceSpec {
             || !self.files.is_empty()
             || self.mounts.iter().any(|mount| mount.tmpfs.is_some() || mount.volume.is_some());
         match self {
-            _ if *auto_rebalance == Some(false) || self.allows_overlap() => SETTINGS_FORMAT,
-            _ if constraints.iter().any(|on| on.label == "node.role") => SETTINGS_FORMAT,
+            _ if needs_settings_format(self) => SETTINGS_FORMAT,
             _ if has_container_options => CONTAINERS_FORMAT,
             _ if has_image_options || has_placement => IMAGES_FORMAT,
             _ if self.job.is_some() => JOBS_FORMAT,
@@ -38,9 +37,29 @@ impl Versioned for ServiceSpec {
     }
 }
 
+fn needs_settings_format(spec: &ServiceSpec) -> bool {
+    spec.placement.auto_rebalance == Some(false)
+        || spec.placement.allow_empty_volumes
+        || spec.placement.constraints.iter().any(|on| on.label == "node.role")
+        || spec.allows_overlap()
+        || spec.container.has_later_options()
+        || spec.health.as_ref().is_some_and(HealthCheck::has_later_options)
+        || !spec.generic_resources.is_empty()
+        || spec.ports.iter().any(|port| port.host_ip.is_some())
+        || spec.mounts.iter().any(volume::is_anonymous)
+        || spec.files.iter().any(|file| file.is_variable || file.is_template)
+}
+
+impl Versioned for Volume {
+    fn format(&self) -> u8 {
+        SETTINGS_FORMAT
+    }
+}
+
 impl Versioned for Task {
     fn format(&self) -> u8 {
         match self {
+            _ if !self.units.is_empty() => SETTINGS_FORMAT,
             _ if self.run > 0 => JOBS_FORMAT,
             _ if self.running_since_ms.is_some() => REVISIONS_FORMAT,
             _ => FIRST_FORMAT,
@@ -68,7 +87,9 @@ impl Versioned for Command {
         match &self.action {
             #[cfg(feature = "next-format")]
             Action::ProbeFormat { .. } => NEXT_FORMAT,
-            Action::ChangeSettings(_) | Action::RestartTask { .. } => SETTINGS_FORMAT,
+            Action::ChangeSettings(_) | Action::RestartTask { .. } | Action::RemoveVolume { .. } => SETTINGS_FORMAT,
+            Action::ChangeFiles(FileChange::Create { file }) => file.format(),
+            Action::ChangeFiles(FileChange::Remove { kind: FileKind::Registry, .. }) => SETTINGS_FORMAT,
             Action::ChangeFiles(_) => CONTAINERS_FORMAT,
             Action::SetAvailability { availability: Availability::Pause, .. } => IMAGES_FORMAT,
             Action::StopTask { is_moved: true, .. } => IMAGES_FORMAT,
@@ -80,12 +101,13 @@ impl Versioned for Command {
             | Action::RevokeNode { .. }
             | Action::SetNodeLabels { .. } => BOUNDED_FORMAT,
             Action::CreateService { spec, note, .. } => spec.format().max(note.format()),
-            Action::UpdateService { force: true, .. } => REVISIONS_FORMAT,
+            Action::UpdateService { force: true, spec, .. } => spec.format().max(REVISIONS_FORMAT),
             Action::UpdateService { spec, note, .. } => spec.format().max(note.format()),
-            Action::RestoreServices { note, .. } if !note.is_empty() => STACKS_FORMAT,
-            Action::RestoreServices { changes, .. } => {
+            Action::RestoreServices { changes, note } => {
                 let specs = changes.iter().filter_map(|change| change.spec.as_ref());
-                specs.map(|spec| spec.format()).max().unwrap_or(FIRST_FORMAT)
+                specs
+                    .map(|spec| spec.format())
+                    .fold(if note.is_empty() { FIRST_FORMAT } else { STACKS_FORMAT }, u8::max)
             }
             Action::Plan { steps } => steps.iter().map(Versioned::format).max().unwrap_or(FIRST_FORMAT),
             _ => FIRST_FORMAT,

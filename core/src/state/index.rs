@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::Service;
-use crate::model::{Desired, Mode, Node, NodeId, Protocol, Resources, ServiceId, Task, TaskId, TaskState, Version};
+use crate::model::{
+    Desired, Mode, Node, NodeId, Protocol, ResourceUnit, Resources, ServiceId, ServiceSpec, Task, TaskId, TaskState,
+    Version,
+};
 
 #[derive(Debug, Default)]
 pub(super) struct Indexes {
@@ -37,17 +40,29 @@ pub(super) struct SpecUse {
 pub struct NodeUse {
     pub reserved: Resources,
     pub ports: BTreeMap<(u16, Protocol), TaskId>,
+    pub units: BTreeSet<ResourceUnit>,
     pub tasks: u32,
     pub by_service: BTreeMap<ServiceId, u32>,
 }
 
 impl NodeUse {
+    /// Returns free units of the node for a task with this spec; `None` if there are too few.
+    pub fn free_units(&self, node: &Node, spec: &ServiceSpec) -> Option<Vec<ResourceUnit>> {
+        let mut found = Vec::new();
+        for (kind, count) in &spec.generic_resources {
+            let free: Vec<_> = node.units(kind).difference(&self.units).cloned().collect();
+            found.extend_from_slice(free.get(..*count as usize)?);
+        }
+        Some(found)
+    }
+
     /// Adds a task's resources and ports.
     pub fn add(&mut self, task: &Task) {
         self.reserved = self.reserved.plus(task.reservations);
         for port in &task.ports {
             self.ports.insert((port.host_port, port.protocol), task.id);
         }
+        self.units.extend(task.units.iter().cloned());
         self.tasks += 1;
         *self.by_service.entry(task.service).or_default() += 1;
     }
@@ -57,6 +72,7 @@ impl NodeUse {
         for port in &task.ports {
             self.ports.remove(&(port.host_port, port.protocol));
         }
+        self.units.retain(|unit| !task.units.contains(unit));
         self.tasks -= 1;
         if let Some(count) = self.by_service.get_mut(&task.service) {
             *count -= 1;

@@ -16,6 +16,7 @@
 //! | `0c` service | the job's runs |
 //! | `0d` | the key that encrypts secrets and configs |
 //! | `0e` kind (1 byte), name | a secret or config, encrypted |
+//! | `0f` node, name | a local volume |
 //!
 //! Numbers are big-endian. Values are in [`crate::codec`]'s encoding.
 
@@ -38,6 +39,7 @@ pub(super) const REVISIONS: u8 = 11;
 pub(super) const RUNS: u8 = 12;
 pub(super) const FILE_KEY: u8 = 13;
 pub(super) const FILE: u8 = 14;
+pub(super) const VOLUME: u8 = 15;
 
 /// The table of a row, as far as other modules distinguish them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,9 +58,8 @@ impl Table {
             SERVICE => Some(Self::Service),
             TASK => Some(Self::Task),
             NODE => Some(Self::Node),
-            META | OLD_SPEC | REQUEST | MANAGER | SECURITY | REVOKED | CLIENT | REVISIONS | RUNS | FILE_KEY | FILE => {
-                Some(Self::Other)
-            }
+            META | OLD_SPEC | REQUEST | MANAGER | SECURITY | REVOKED | CLIENT | REVISIONS | RUNS | FILE_KEY | FILE
+            | VOLUME => Some(Self::Other),
             _ => None,
         }
     }
@@ -135,6 +136,10 @@ pub(super) fn file_key_key() -> Vec<u8> {
 
 pub(super) fn file_key(kind: FileKind, name: &str) -> Vec<u8> {
     [&[FILE, kind as u8], name.as_bytes()].concat()
+}
+
+pub(super) fn volume_key(name: &str, node: NodeId) -> Vec<u8> {
+    [&key(VOLUME, node.bits()), name.as_bytes()].concat()
 }
 
 pub(super) fn security_key() -> Vec<u8> {

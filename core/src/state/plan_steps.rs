@@ -4,7 +4,7 @@ use super::apply::Apply;
 use super::command::{Answer, NewTask, Step};
 use super::queries::allows_node;
 use super::{State, runs, services, updates};
-use crate::model::{Availability, Desired, NodeId, NodeState, Task, TaskId, TaskState, Version};
+use crate::model::{Availability, Desired, NodeId, NodeState, ResourceUnit, Task, TaskId, TaskState, Version};
 
 pub(super) fn apply_plan(apply: &mut Apply<'_>, steps: &[Step]) -> Answer {
     let (mut applied, mut stale) = (0, 0);
@@ -109,6 +109,7 @@ fn can_place_tasks(apply: &Apply<'_>) -> bool {
 
 fn assign_to(apply: &Apply<'_>, task: &mut Task, node: NodeId) {
     task.node = Some(node);
+    task.units = free_units(apply.state, node, task).unwrap_or_default();
     task.state = TaskState::Assigned;
     task.error = None;
     task.fencing_token = apply.version;
@@ -131,6 +132,12 @@ fn satisfies_placement(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
         && (most == 0 || here < most)
         && node_use.tasks < node.inventory.task_limit()
         && apply.state.is_slot_of_node(spec, task.slot, id)
+        && node_use.free_units(node, spec).is_some()
+        && apply.state.volumes().homes(apply.state, task, spec).iter().all(|home| home.nodes.contains(&id))
+}
+
+pub(super) fn free_units(state: &State, node: NodeId, task: &Task) -> Option<Vec<ResourceUnit>> {
+    state.node_use(node).free_units(state.node(node)?, state.spec_of(task)?)
 }
 
 /// Whether the node is available and has room. This is checked under every format, so that nothing is allocated
@@ -145,6 +152,7 @@ pub(super) fn has_room(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
     let node_use = apply.state.node_use(id);
     let free = node.inventory.total.minus(node_use.reserved);
     task.reservations.fits_into(free)
+        && task.units.iter().all(|unit| !node_use.units.contains(unit))
         && task.ports.iter().all(|port| !node_use.ports.contains_key(&(port.host_port, port.protocol)))
 }
 
@@ -182,6 +190,7 @@ impl NewTask {
             fenced: false,
             readopted_version: Version(0),
             version: Version(0),
+            units: Vec::new(),
         })
     }
 }

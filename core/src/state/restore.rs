@@ -129,7 +129,9 @@ fn adopt_reported_task(apply: &mut Apply<'_>, node: NodeId, known: &KnownTask, o
         && origin.spec_version == service.spec_version;
     let Some(mut task) = task_from_report(apply, node, known, origin) else { return };
     let (newest, keeper) = (newest_in_slot_of(apply, &task), confirmed_in_slot_of(apply, &task));
-    let keeps = is_as_wanted && keeper.is_none() && plan_steps::has_room(apply, node, &task);
+    // The units that an unknown task holds are unknown, too.
+    let needs_units = apply.state.spec_of(&task).is_some_and(|spec| !spec.generic_resources.is_empty());
+    let keeps = is_as_wanted && !needs_units && keeper.is_none() && plan_steps::has_room(apply, node, &task);
     if let Some(newest) = &newest {
         let Some(attempt) = newest.attempt.checked_add(1) else { return };
         (task.attempt, task.previous) = (attempt.max(task.attempt), Some(newest.id));
@@ -192,6 +194,7 @@ fn task_from_report(apply: &Apply<'_>, node: NodeId, known: &KnownTask, origin: 
         fenced: false,
         readopted_version: apply.version,
         version: Version(0),
+        units: Vec::new(),
     })
 }
 

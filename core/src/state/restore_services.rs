@@ -40,7 +40,7 @@ fn check_change(apply: &Apply<'_>, change: &ServiceChange) -> Result<(), Refusal
         return now.map(drop).ok_or(Refusal::NoSuchService { id: *id });
     };
     check_spec(spec)?;
-    files::check_files(apply, spec)?;
+    files::check_admission(apply, spec)?;
     match now {
         Some(service) => check_permanent_fields(&service.spec, spec),
         None if apply.state.service_by_name(&spec.name).is_some() => {

@@ -70,7 +70,7 @@ pub(super) fn roll_back_service(
     let service = apply.live_service(id)?.clone();
     let target = rollback_target(apply, &service, to)?.clone();
     if let Some(spec) = apply.state.old_specs.get(&(id, target.spec_version)) {
-        files::check_files(apply, spec)?;
+        files::check_admission(apply, spec)?;
     }
     Ok(restore_revision(apply, service, &target, note.clone()))
 }

@@ -8,15 +8,14 @@ use serde::de::DeserializeOwned;
 use super::change::RowChange;
 use super::keys::{
     CLIENT, FILE, FILE_KEY, LoadError, MANAGER, META, NODE, OLD_SPEC, REQUEST, REVISIONS, REVOKED, RUNS, SECURITY,
-    SERVICE, TASK, file_key, file_key_key, manager_key, meta_key, node_key, old_spec_key, request_key, revisions_key,
-    revoked_row, runs_key, service_key, task_key,
+    SERVICE, TASK, VOLUME, file_key, file_key_key, manager_key, meta_key, node_key, old_spec_key, request_key,
+    revisions_key, revoked_row, runs_key, service_key, task_key, volume_key,
 };
 use super::requests::CachedResponse;
 use super::revisions::Revisions;
-use super::runs::Runs;
 use super::{Client, Meta, Service, State, clients, security};
 use crate::codec;
-use crate::model::{Manager, Node, NodeId, RequestId, ServiceId, ServiceSpec, Task, Version};
+use crate::model::{Manager, Node, NodeId, RequestId, ServiceId, ServiceSpec, Task, Version, Volume};
 
 fn parse_u64(bytes: &[u8]) -> Option<u64> {
     bytes.try_into().ok().map(u64::from_be_bytes)
@@ -70,10 +69,10 @@ impl State {
             }
             Some((&RUNS, rest)) => {
                 let id = ServiceId::from_bits(parse_u64(rest).ok_or_else(unknown)?);
-                let runs: Runs = codec::decode("runs row", value)?;
-                self.runs.insert(id, runs);
+                self.runs.insert(id, codec::decode("runs row", value)?);
             }
             Some((&(FILE_KEY | FILE), _)) => self.files.load(key, value)?,
+            Some((&VOLUME, _)) => insert(&mut self.volumes.0, "volume row", value, Volume::key)?,
             Some((&SECURITY, [])) => self.security = Some(security::read(value)?),
             Some((&REQUEST, rest)) => {
                 self.load_request(RequestId::from_bits(parse_u64(rest).ok_or_else(unknown)?), value)?;
@@ -133,6 +132,8 @@ impl State {
         let files = self.files.by_name.iter();
         rows.extend(files.map(|((kind, name), file)| row(file_key(*kind, name), codec::encode(&**file))));
         rows.extend(self.requests.iter().map(|(id, response)| row(request_key(*id), codec::encode(response))));
+        let volumes = self.volumes.0.values();
+        rows.extend(volumes.map(|volume| row(volume_key(&volume.name, volume.node), codec::encode(volume))));
         rows.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         rows
     }

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use super::apply::{Apply, ApplyResult, invalid};
 use super::command::{Answer, Refusal};
 use super::keys::service_key;
-use super::{Service, files, revisions, runs};
+use super::{Service, files, revisions, runs, volumes};
 use crate::model::validate::validate;
-use crate::model::{Cause, ChangeNote, Desired, Mode, ServiceId, ServiceSpec, Task, TaskId, TaskState, Version};
+use crate::model::{
+    Cause, ChangeNote, Desired, Mode, NodeId, ServiceId, ServiceSpec, Task, TaskId, TaskState, Version,
+};
 
 pub(super) fn create_service(
     apply: &mut Apply<'_>,
@@ -16,7 +18,7 @@ pub(super) fn create_service(
     note: &ChangeNote,
 ) -> ApplyResult {
     check_spec(spec)?;
-    files::check_files(apply, spec)?;
+    files::check_admission(apply, spec)?;
     if let Some(holder) = apply.state.service_by_name(&spec.name) {
         let name = spec.name.clone();
         let is_going = holder.removed && apply.state.is_bounded();
@@ -53,7 +55,7 @@ pub(super) fn update_service(
         return Err(Refusal::Stale { seen, found: service.version });
     }
     check_spec(spec)?;
-    files::check_files(apply, spec)?;
+    files::check_admission(apply, spec)?;
     check_permanent_fields(&service.spec, spec)?;
     revisions::set_spec(apply, service, spec, force, note)
 }
@@ -95,6 +97,23 @@ pub(super) fn restart_task(apply: &mut Apply<'_>, id: TaskId) -> ApplyResult {
     }
     apply.put_task(task, Cause::User);
     Ok(Answer::Service { id: service, version })
+}
+
+pub(super) fn remove_volume(apply: &mut Apply<'_>, name: &str, node: NodeId) -> ApplyResult {
+    let mounts_it = |task: &&Task| {
+        task.holds_resources() && volumes::volumes_of(apply.state, task).iter().any(|other| other == name)
+    };
+    if let Some(task) = apply.state.tasks_of_node(node).find(mounts_it) {
+        return Err(Refusal::Impossible {
+            what: format!("task {} mounts the volume {name}; remove its service first", task.id),
+        });
+    }
+    volumes::delete(apply.state, apply.rows, name.to_owned(), node);
+    // Their pending tasks may have waited for the volume.
+    for service in apply.state.services().filter(|service| !service.spec.mounts.is_empty()) {
+        apply.changes.add_service(service.id);
+    }
+    Ok(Answer::Nothing)
 }
 
 pub(super) fn remove_service(apply: &mut Apply<'_>, id: ServiceId) -> ApplyResult {

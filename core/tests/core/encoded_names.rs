@@ -137,6 +137,7 @@ fn actual() -> String {
     section(&mut out, "commands for jobs", job_samples::actions(), command);
     section(&mut out, "rows of a job", job_samples::rows(), row);
     section(&mut out, "rows of a service with a secret", file_samples::rows(), row);
+    section(&mut out, "rows of a service with a volume", later_samples::rows(), row);
     out
 }
 

@@ -41,7 +41,7 @@ fn extreme_spec(a: u64, b: u64, c: u64) -> ServiceSpec {
     }
     some.mode = Mode::Replicated { replicas: c as u32 };
     (some.reservations, some.limits, some.stop_grace_ms) = (resources(b), resources(c), b);
-    some.ports = vec![Port { host_port: b as u16, container_port: c as u16, protocol: Protocol::Udp }];
+    some.ports = vec![Port { host_port: b as u16, container_port: c as u16, protocol: Protocol::Udp, host_ip: None }];
     some.restart = RestartPolicy {
         max_attempts: Some(c as u32),
         delay_ms: b,
@@ -56,6 +56,8 @@ fn extreme_spec(a: u64, b: u64, c: u64) -> ServiceSpec {
         timeout_ms: c,
         start_period_ms: b,
         retries: c as u32,
+        request: Default::default(),
+        start_interval_ms: None,
     });
     some
 }

@@ -30,6 +30,8 @@ fn with_secret(image: &str, name: Option<&str>) -> Box<ServiceSpec> {
         user_id: 0,
         group_id: 0,
         mode: 0o400,
+        is_template: false,
+        is_variable: false,
     };
     let files = name.map(file).into_iter().collect();
     Box::new(ServiceSpec { name: "web".into(), image: image.into(), files, ..ServiceSpec::default() })

@@ -109,3 +109,20 @@ fn revisions_require_a_newer_format() {
     let note = ChangeNote { author: "ann".into(), message: String::new() };
     assert_eq!(command(Action::RestoreServices { changes: Vec::new(), note }).format(), STACKS_FORMAT);
 }
+
+/// An older manager would apply such a command and lose the options that it does not know.
+#[test]
+fn a_command_needs_the_format_of_its_specs_whatever_else_it_contains() {
+    use goat_core::codec::Versioned as _;
+    let (id, mut spec) = (ServiceId::from_bits(1), Box::<ServiceSpec>::default());
+    spec.container.privileged = true;
+    let (format, note) = (spec.format(), ChangeNote { author: "admin".into(), message: String::new() });
+    let changes =
+        vec![goat_core::state::command::ServiceChange { id, seen_version: Version(0), spec: Some(spec.clone()) }];
+    for action in [
+        Action::RestoreServices { changes, note: note.clone() },
+        Action::UpdateService { id, seen_version: None, spec, force: true, note },
+    ] {
+        assert_eq!(Command { now_ms: 0, request: None, action }.format(), format);
+    }
+}

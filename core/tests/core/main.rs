@@ -39,3 +39,4 @@ mod status;
 mod support;
 mod timing;
 mod updates;
+mod volumes;

@@ -41,7 +41,7 @@ pub fn needing(cpu_millis: u64, memory_bytes: u64) -> Resources {
 }
 
 pub const fn tcp(host_port: u16) -> Port {
-    Port { host_port, container_port: 80, protocol: Protocol::Tcp }
+    Port { host_port, container_port: 80, protocol: Protocol::Tcp, host_ip: None }
 }
 
 #[test]

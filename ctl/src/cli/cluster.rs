@@ -43,6 +43,9 @@ pub enum ClusterCommand {
         /// Move tasks to emptier nodes, one at a time, unless their service has --auto-rebalance=false
         #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         auto_rebalance: Option<bool>,
+        /// Accept services with --privileged or with namespaces of the host
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        allow_privileged: Option<bool>,
     },
     /// Enable the features of a new version, once all managers run it; cannot be undone
     ///

@@ -132,20 +132,13 @@ pub enum ServiceCommand {
         #[command(flatten)]
         list: ListFlags,
     },
-    /// Print the output of all tasks of a service
+    /// Print the output of all tasks of a service; --follow includes tasks that start later
     Logs {
         /// Name, ID, or an ID prefix of at least 6 characters
         #[arg(value_name = "SERVICE")]
         reference: String,
-        /// Follow the output, also of tasks that start later
-        #[arg(short, long)]
-        follow: bool,
-        /// Number of lines to show from the end of each task's output
-        #[arg(short = 'n', long, value_name = "N")]
-        tail: Option<u32>,
-        /// Prefix each line with its time
-        #[arg(short, long)]
-        timestamps: bool,
+        #[command(flatten)]
+        flags: super::LogFlags,
     },
     /// Show the details of a service
     Inspect {

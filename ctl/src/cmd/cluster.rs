@@ -109,7 +109,12 @@ pub async fn settings(context: &CommandContext, given: v1::Settings) -> Result<(
     let request = v1::ChangeSettingsRequest { request_id: new_request_id(), settings: Some(given) };
     let now = context.client.unary(request, async |control, request| control.change_settings(request).await).await?;
     if context.out.is_json() {
-        return context.out.json(&json!({ "auto_rebalance": now.auto_rebalance() }));
+        return context
+            .out
+            .json(&json!({ "auto_rebalance": now.auto_rebalance(), "allow_privileged": now.allow_privileged() }));
     }
-    context.out.page(&[("auto-rebalance", now.auto_rebalance().to_string())])
+    context.out.page(&[
+        ("auto-rebalance", now.auto_rebalance().to_string()),
+        ("allow-privileged", now.allow_privileged().to_string()),
+    ])
 }

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal, Read, stdin};
 use goat_proto::EXEC_INPUT_WINDOW;
 use goat_proto::v1::exec_input::Input;
 use goat_proto::v1::exec_output::Output;
-use goat_proto::v1::{EndOfInput, ExecInput, ExecOutput, ExecStart, TerminalSize};
+use goat_proto::v1::{EndOfInput, ExecInput, ExecOutput, ExecStart, GetTaskRequest, Operation, TerminalSize};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
@@ -13,7 +13,8 @@ use tonic::{Status, Streaming};
 
 use super::CommandContext;
 use crate::cli::ExecArgs;
-use crate::exit::Failure;
+use crate::client::Client;
+use crate::exit::{Exit, Failure};
 use crate::output::pipe::Pipe;
 
 /// Messages that may wait to be sent.
@@ -33,16 +34,17 @@ pub async fn exec(context: &CommandContext, args: ExecArgs) -> Result<(), Failur
     let terminal = args.tty.then(size).transpose()?;
     let ExecArgs { reference: task, command, env, user, workdir, .. } = args;
     let (inputs, queued) = mpsc::channel(QUEUE);
-    let start = ExecStart { task: task.clone(), command, env, user, workdir, terminal };
+    let start = ExecStart { task: task.clone(), command, env, user, workdir, terminal, ..Default::default() };
     inputs.try_send(message(Input::Start(start))).expect("the queue is empty");
-    let outputs = context.client.exec(&task, queued).await?;
+    find_task(&context.client, &task).await?;
+    let outputs = context.client.exec(queued).await?;
     let raw = args.tty.then(RawTerminal::enter).transpose()?;
     // Has an element for each message with input that the worker has not acknowledged.
     let (window, unacked) = mpsc::channel(EXEC_INPUT_WINDOW);
     if args.interactive {
         let inputs = inputs.clone();
         // Not a task of the runtime: the program does not wait for a read that never ends.
-        std::thread::spawn(move || send_stdin(&inputs, &window));
+        std::thread::spawn(move || send_input(stdin(), &inputs, &window));
     } else {
         inputs.try_send(message(Input::End(EndOfInput {}))).expect("there is room");
     }
@@ -54,14 +56,48 @@ pub async fn exec(context: &CommandContext, args: ExecArgs) -> Result<(), Failur
     }
 }
 
+/// Checks the reference of a task. This also finds a manager that answers, as [`Client::exec`] needs it.
+pub(super) async fn find_task(client: &Client, reference: &str) -> Result<(), Failure> {
+    let request = GetTaskRequest { reference: reference.to_owned(), ..GetTaskRequest::default() };
+    client.unary(request, async |control, request| control.get_task(request).await).await.map(drop)
+}
+
+/// Runs an operation other than a command on a worker. `input` is sent to it, and its output is written to `sink`.
+pub(super) async fn operate(
+    client: &Client,
+    (operation, task, target): (Operation, &str, &str),
+    input: impl Read + Send + 'static,
+    sink: &mut impl io::Write,
+) -> Result<(), Failure> {
+    let start =
+        ExecStart { operation: operation.into(), task: task.into(), target: target.into(), ..Default::default() };
+    let ((inputs, queued), (window, mut unacked)) = (mpsc::channel(QUEUE), mpsc::channel(EXEC_INPUT_WINDOW));
+    inputs.try_send(message(Input::Start(start))).expect("the queue is empty");
+    // The worker cancels the operation when the last sender is dropped.
+    let (mut outputs, sender) = (client.exec(queued).await?, inputs.clone());
+    std::thread::spawn(move || send_input(input, &sender, &window));
+    loop {
+        match outputs.message().await.ok().flatten().and_then(|output| output.output) {
+            Some(Output::Chunk(chunk)) => sink.write_all(&chunk.data)?,
+            Some(Output::Taken(_) | Output::StreamId(_)) => unacked.try_recv().unwrap_or_default(),
+            Some(Output::ExitCode(_)) => return Ok(()),
+            Some(Output::Error(problem)) => return Err(Failure::failed(problem)),
+            None => {
+                return Err(Failure::new(Exit::Unreachable, "the connection was lost before the end")
+                    .with_hint("repeat the command"));
+            }
+        }
+    }
+}
+
 fn message(input: Input) -> ExecInput {
     ExecInput { input: Some(input) }
 }
 
-fn send_stdin(inputs: &Inputs, window: &mpsc::Sender<()>) {
+fn send_input(mut source: impl Read, inputs: &Inputs, window: &mpsc::Sender<()>) {
     let mut buffer = vec![0; MAX_INPUT_BYTES];
     while window.blocking_send(()).is_ok() {
-        let read = std::io::stdin().lock().read(&mut buffer);
+        let read = source.read(&mut buffer);
         let input = match read {
             Ok(0) | Err(_) => Input::End(EndOfInput {}),
             Ok(bytes) => Input::Data(buffer[..bytes].to_vec().into()),

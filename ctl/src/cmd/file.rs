@@ -56,7 +56,7 @@ fn read(file: &Path) -> std::io::Result<Vec<u8>> {
     Ok(data)
 }
 
-async fn list(context: &CommandContext, kind: FileKind) -> Result<Vec<FileInfo>, Failure> {
+pub(super) async fn list(context: &CommandContext, kind: FileKind) -> Result<Vec<FileInfo>, Failure> {
     let request = ListFilesRequest { kind: kind.wire_name().into() };
     Ok(context.client.files(request, async |files, request| files.list_files(request).await).await?.files)
 }
@@ -89,7 +89,7 @@ async fn inspect(context: &CommandContext, kind: FileKind, name: String) -> Resu
     let found = list(context, kind).await?.into_iter().find(|file| file.name == name);
     let file = found.ok_or_else(|| Failure::failed(format!("there is no {kind} named {name}")))?;
     let content = match kind {
-        FileKind::Secret => None,
+        FileKind::Secret | FileKind::Registry => None,
         FileKind::Config => {
             let request = GetConfigRequest { name };
             let reply = context.client.files(request, async |files, request| files.get_config(request).await).await?;
@@ -111,7 +111,12 @@ async fn inspect(context: &CommandContext, kind: FileKind, name: String) -> Resu
     ])
 }
 
-async fn rm(context: &CommandContext, kind: FileKind, names: Vec<String>, force: bool) -> Result<(), Failure> {
+pub(super) async fn rm(
+    context: &CommandContext,
+    kind: FileKind,
+    names: Vec<String>,
+    force: bool,
+) -> Result<(), Failure> {
     for name in names {
         let (request_id, wire_kind) = (new_request_id(), kind.wire_name().into());
         let request = RemoveFileRequest { request_id, kind: wire_kind, name: name.clone(), force };
@@ -121,7 +126,7 @@ async fn rm(context: &CommandContext, kind: FileKind, names: Vec<String>, force:
     Ok(())
 }
 
-fn report(context: &CommandContext, name: &str, what: &str) -> Result<(), Failure> {
+pub(super) fn report(context: &CommandContext, name: &str, what: &str) -> Result<(), Failure> {
     if context.out.is_json() {
         return context.out.json(&json!({ "name": name, "change": what }));
     }

@@ -115,7 +115,14 @@ async fn print_logs(
         if tasks.len() > 1 {
             print_stderr(&format!("==> {}.{} on {} ({})", task.service, task.slot, task.node, task.state));
         }
-        let request = TaskLogsRequest { reference: task.id.clone(), follow: false, tail: None, timestamps };
+        let request = TaskLogsRequest {
+            reference: task.id.clone(),
+            follow: false,
+            tail: None,
+            timestamps,
+            cursor: None,
+            until_ms: None,
+        };
         task::logs(context, request).await?;
     }
     Ok(())

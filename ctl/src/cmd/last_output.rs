@@ -31,8 +31,14 @@ pub async fn of(client: &Client, task: &Task) -> String {
 
 /// Reads as much as arrives before the deadline.
 async fn read(client: &Client, task: &Task, deadline: Instant) -> Vec<u8> {
-    let request =
-        TaskLogsRequest { reference: task.id.clone(), follow: false, tail: Some(MAX_LINES), timestamps: false };
+    let request = TaskLogsRequest {
+        reference: task.id.clone(),
+        follow: false,
+        tail: Some(MAX_LINES),
+        timestamps: false,
+        cursor: None,
+        until_ms: None,
+    };
     let mut output = Vec::new();
     let opened = client.stream(request, async |control, request| control.task_logs(request).await);
     let Ok(Ok(mut chunks)) = timeout_at(deadline, opened).await else { return output };

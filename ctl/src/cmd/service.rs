@@ -37,8 +37,11 @@ pub async fn create(
     flags: SpecFlags,
     wait: &ConvergeFlags,
 ) -> Result<(), Failure> {
-    let is_pinned = !flags.image.no_resolve_image;
+    let (is_pinned, sends_login) = (!flags.image.no_resolve_image, flags.image.with_registry_auth);
     let mut spec = flags.into_spec(name, words)?;
+    if sends_login {
+        super::registry::copy_docker_login(context, &spec.image).await?;
+    }
     if is_pinned {
         let mut resolver = ImageResolver::new(&context.client);
         spec.image_digest = resolver.digest_of(&spec.image).await.unwrap_or_default();

@@ -1,19 +1,24 @@
 //! `service logs`: the output of all tasks of a service, each line with the name of its task.
 //!
-//! With `--follow`, tasks that start later are included: replacements, moved tasks and new replicas.
+//! With `--follow`, tasks that start later are included: replacements, moved tasks and new replicas. The attempts of a
+//! slot are printed one after the other. After a lost connection, the output continues at the place of the last chunk.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use futures::stream::{LocalBoxStream, SelectAll};
-use goat_proto::v1::{ListTasksRequest, LogChunk, Task, TaskLogsRequest};
-use tokio::time::{Instant, sleep_until};
-use tonic::Status;
+use futures::stream::FuturesUnordered;
+use goat_proto::v1::{ListTasksRequest, Task, TaskLogsRequest};
+use tokio::sync::{Mutex, watch};
+use tokio::time::sleep;
+use tonic::{Code, Response, Status};
 
 use super::CommandContext;
-use crate::describe::task_name;
-use crate::exit::{Failure, print_stderr};
+use super::task::advance;
+use crate::cli::LogFlags;
+use crate::client::Client;
+use crate::describe::{has_ended, task_name};
+use crate::exit::{Exit, Failure, print_stderr};
 use crate::output::pipe::{Piece, Pipe};
 
 /// Interval of checks for new tasks while following.
@@ -23,132 +28,179 @@ const MAX_TASKS: usize = 100;
 /// A longer line is printed in parts.
 const MAX_LINE_BYTES: usize = 64 << 10;
 
-/// Options of the output.
-#[derive(Debug, Clone, Copy)]
-pub struct LogOptions {
-    pub follow: bool,
-    pub tail: Option<u32>,
-    pub timestamps: bool,
-}
-
-/// A part of a task's output, or the end of its stream.
-type Event = (String, Option<Result<LogChunk, Status>>);
-
-pub async fn logs(context: &CommandContext, reference: String, options: LogOptions) -> Result<(), Failure> {
-    if context.out.is_json() {
-        return Err(Failure::usage("the output of tasks cannot be printed as JSON").with_hint("omit -o json"));
-    }
-    let mut reader = Reader { context, options, pipe: Pipe::new(), tasks: BTreeMap::new(), open: SelectAll::new() };
-    let read = reader.run(&reference).await;
-    reader.pipe.finish().await?;
-    read
-}
-
-struct Reader<'a> {
-    context: &'a CommandContext,
-    options: LogOptions,
-    pipe: Pipe,
-    /// All tasks whose output was opened, by id.
-    tasks: BTreeMap<String, TaskOutput>,
-    open: SelectAll<LocalBoxStream<'static, Event>>,
-}
-
 #[derive(Debug, Default)]
 struct TaskOutput {
     /// `web.1 on w2 | `
     prefix: String,
     /// Incomplete lines of standard output and standard error.
     partial: [Vec<u8>; 2],
-    is_open: bool,
+}
+
+pub async fn logs(context: &CommandContext, reference: String, flags: LogFlags) -> Result<(), Failure> {
+    if context.out.is_json() {
+        return Err(Failure::usage("the output of tasks cannot be printed as JSON").with_hint("omit -o json"));
+    }
+    let reader = Reader { client: &context.client, flags, pipe: Mutex::new(Pipe::new()) };
+    let read = reader.run(reference).await;
+    reader.pipe.into_inner().finish().await?;
+    read
+}
+
+struct Reader<'a> {
+    client: &'a Client,
+    flags: LogFlags,
+    pipe: Mutex<Pipe>,
+}
+
+/// A task whose output has not been read to its end.
+struct Source {
+    task: Task,
+    request: TaskLogsRequest,
+    output: TaskOutput,
+    has_warned: bool,
 }
 
 impl Reader<'_> {
-    async fn run(&mut self, reference: &str) -> Result<(), Failure> {
-        self.open_new_tasks(reference, self.options.tail).await?;
-        let mut next_poll = Instant::now() + POLL_INTERVAL;
-        loop {
-            tokio::select! {
-                Some((task, event)) = self.open.next() => self.handle(task, event).await?,
-                () = sleep_until(next_poll), if self.options.follow => {
-                    // A task that has started since the last check has no earlier output to skip.
-                    self.open_new_tasks(reference, None).await?;
-                    next_poll = Instant::now() + POLL_INTERVAL;
+    async fn run(&self, service: String) -> Result<(), Failure> {
+        let request = ListTasksRequest { service, all: true, ..ListTasksRequest::default() };
+        let (tasks, known) = watch::channel(self.client.list_tasks(request.clone()).await?.tasks);
+        let poll = async {
+            loop {
+                sleep(POLL_INTERVAL).await;
+                self.client.expect_interruptions();
+                match self.client.list_tasks(request.clone()).await {
+                    Ok(listed) => drop(tasks.send_replace(listed.tasks)),
+                    Err(failure) if failure.exit == Exit::Unreachable => {}
+                    Err(failure) => return Err(failure),
                 }
+            }
+        };
+        tokio::select! {
+            result = self.read_slots(known) => result,
+            result = poll, if self.flags.follow => result,
+        }
+    }
+
+    async fn read_slots(&self, mut known: watch::Receiver<Vec<Task>>) -> Result<(), Failure> {
+        let (mut slots, mut readers, mut tail) = (BTreeSet::new(), FuturesUnordered::new(), self.flags.tail);
+        loop {
+            let new: Vec<u32> =
+                known.borrow_and_update().iter().map(|task| task.slot).filter(|slot| slots.insert(*slot)).collect();
+            if slots.len() > MAX_TASKS {
+                let problem =
+                    format!("the service has {} tasks, and the output of {MAX_TASKS} can be shown", slots.len());
+                return Err(Failure::usage(problem).with_hint("use `goatctl task logs SERVICE.SLOT`"));
+            }
+            readers.extend(new.into_iter().map(|slot| self.read_slot(slot, known.clone(), tail)));
+            // A task that starts later has no earlier output to skip.
+            tail = None;
+            tokio::select! {
+                Some(result) = readers.next() => result?,
+                Ok(()) = known.changed(), if self.flags.follow => {}
                 else => return Ok(()),
             }
         }
     }
 
-    /// Opens the output of the newest task of each slot, unless it was opened before.
-    async fn open_new_tasks(&mut self, reference: &str, tail: Option<u32>) -> Result<(), Failure> {
-        let request = ListTasksRequest { service: reference.to_owned(), all: true, ..ListTasksRequest::default() };
-        let mut newest: BTreeMap<u32, Task> = BTreeMap::new();
-        for task in self.context.client.list_tasks(request).await?.tasks {
-            let is_newer = newest.get(&task.slot).is_none_or(|other| other.attempt < task.attempt);
-            // A pending task has no output.
-            if is_newer && !task.node.is_empty() && (task.started_at_ms.is_some() || !task.container_id.is_empty()) {
-                newest.insert(task.slot, task);
+    async fn read_slot(
+        &self,
+        slot: u32,
+        mut known: watch::Receiver<Vec<Task>>,
+        mut tail: Option<u32>,
+    ) -> Result<(), Failure> {
+        // By the id of the task; `None` once its output is complete.
+        let mut sources: BTreeMap<String, Option<Source>> = BTreeMap::new();
+        loop {
+            let has_output =
+                |task: &&Task| task.slot == slot && (task.started_at_ms.is_some() || !task.container_id.is_empty());
+            let tasks: Vec<Task> = known.borrow_and_update().iter().filter(has_output).cloned().collect();
+            sources.retain(|id, source| {
+                let is_known = tasks.iter().any(|task| task.id == *id);
+                if let Some(source) = source.as_mut().filter(|_| !is_known) {
+                    source.warn("the task was deleted; its last lines may be missing");
+                }
+                is_known
+            });
+            for task in tasks {
+                let has_ended = has_ended(&task.state);
+                let entry = sources
+                    .entry(task.id.clone())
+                    .or_insert_with(|| Some(Source::new(task, LogFlags { tail, ..self.flags })));
+                let Some(source) = entry else { continue };
+                // A stream also ends when Docker restarts. Only one that began after the task's end is complete.
+                if self.copy(source).await? && (has_ended || !self.flags.follow) {
+                    self.finish(&mut source.output).await?;
+                    *entry = None;
+                }
             }
-        }
-        if newest.len() > MAX_TASKS {
-            let problem = format!("the service has {} tasks, and the output of {MAX_TASKS} can be shown", newest.len());
-            return Err(Failure::usage(problem).with_hint("use `goatctl task logs SERVICE.SLOT`"));
-        }
-        for task in newest.into_values() {
-            let tail = match self.tasks.get(&task.id) {
-                Some(known) if known.is_open => continue,
-                // Its connection was lost: the position in the output is unknown.
-                Some(_) => Some(0),
-                None => tail,
-            };
-            self.open_task(&task, tail).await?;
-        }
-        Ok(())
-    }
-
-    async fn open_task(&mut self, task: &Task, tail: Option<u32>) -> Result<(), Failure> {
-        let LogOptions { follow, timestamps, .. } = self.options;
-        let (id, request) = (task.id.clone(), TaskLogsRequest { reference: task.id.clone(), follow, tail, timestamps });
-        let opened = self.context.client.stream(request, async |control, request| control.task_logs(request).await);
-        let chunks = match opened.await {
-            Ok(chunks) => chunks,
-            // Its container was removed, or its node is away. The others are shown nevertheless.
-            Err(failure) => {
-                print_stderr(&format!("{}: {}", task_name(task), failure.message));
-                self.tasks.insert(id, TaskOutput { is_open: true, ..TaskOutput::default() });
+            tail = None;
+            if !self.flags.follow || known.changed().await.is_err() {
                 return Ok(());
             }
-        };
-        let prefix = format!("{} on {} | ", task_name(task), task.node);
-        self.tasks.insert(id.clone(), TaskOutput { prefix, is_open: true, ..TaskOutput::default() });
-        let end = futures::stream::once(std::future::ready((id.clone(), None)));
-        self.open.push(chunks.map(move |chunk| (id.clone(), Some(chunk))).chain(end).boxed_local());
-        Ok(())
+        }
     }
 
-    async fn handle(&mut self, id: String, event: Option<Result<LogChunk, Status>>) -> Result<(), Failure> {
-        let Some(task) = self.tasks.get_mut(&id) else { return Ok(()) };
-        match event {
-            Some(Ok(chunk)) => {
-                let is_stderr = chunk.stream == "stderr";
-                if let Some(lines) = task.complete_lines(is_stderr, &chunk.data) {
-                    self.pipe.write(Piece::new(is_stderr, lines)).await?;
-                }
+    /// Prints one stream. Returns `false` if another stream may get further.
+    async fn copy(&self, source: &mut Source) -> Result<bool, Failure> {
+        // A worker that is away must not delay the next attempt of the slot, so the client does not retry for it.
+        let opened = self.client.unary(source.request.clone(), async |control, request| {
+            match control.task_logs(request).await {
+                Err(status) if !status.metadata().contains_key(goat_proto::WORKER_AWAY) => Err(status),
+                reply => Ok(Response::new(reply.map(Response::into_inner))),
             }
-            Some(Err(status)) => {
-                print_stderr(&format!("{}{}; some lines may be missing", task.prefix, status.message()));
-                // Opened again with the next check, if the task still exists.
-                task.is_open = !self.options.follow;
+        });
+        let mut chunks = match opened.await {
+            Ok(Ok(chunks)) => chunks,
+            Ok(Err(status)) => return Ok(source.is_final(&status, self.flags.follow)),
+            Err(failure) => {
+                source.warn(&failure.message);
+                return Ok(false);
             }
-            None => {
-                for is_stderr in [false, true] {
-                    if let Some(rest) = task.rest(is_stderr) {
-                        self.pipe.write(Piece::new(is_stderr, rest)).await?;
-                    }
-                }
+        };
+        loop {
+            let chunk = match chunks.message().await {
+                Ok(Some(chunk)) => chunk,
+                Ok(None) => return Ok(true),
+                Err(status) => return Ok(source.is_final(&status, self.flags.follow)),
+            };
+            advance(&mut source.request, &chunk, &source.output.prefix);
+            let is_stderr = chunk.stream == "stderr";
+            if let Some(lines) = source.output.complete_lines(is_stderr, &chunk.data) {
+                self.pipe.lock().await.write(Piece::new(is_stderr, lines)).await?;
+            }
+        }
+    }
+
+    async fn finish(&self, output: &mut TaskOutput) -> Result<(), Failure> {
+        for is_stderr in [false, true] {
+            if let Some(rest) = output.rest(is_stderr) {
+                self.pipe.lock().await.write(Piece::new(is_stderr, rest)).await?;
             }
         }
         Ok(())
+    }
+}
+
+impl Source {
+    fn new(task: Task, flags: LogFlags) -> Self {
+        let output =
+            TaskOutput { prefix: format!("{} on {} | ", task_name(&task), task.node), ..TaskOutput::default() };
+        Self { request: flags.request(task.id.clone()), task, output, has_warned: false }
+    }
+
+    /// Whether an error ends the output. It is printed then.
+    fn is_final(&mut self, status: &Status, is_followed: bool) -> bool {
+        let is_final = !is_followed || status.code() == Code::FailedPrecondition;
+        if is_final {
+            self.warn(status.message());
+        }
+        is_final
+    }
+
+    fn warn(&mut self, problem: &str) {
+        if !std::mem::replace(&mut self.has_warned, true) {
+            print_stderr(&format!("{} (attempt {}): {problem}", task_name(&self.task), self.task.attempt));
+        }
     }
 }
 

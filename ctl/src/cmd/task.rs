@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use goat_proto::v1::{
-    GetTaskRequest, ListTasksRequest, PlanRebalanceRequest, ServiceReply, StopTaskRequest, Task, TaskDetail,
+    GetTaskRequest, ListTasksRequest, LogChunk, PlanRebalanceRequest, ServiceReply, StopTaskRequest, Task, TaskDetail,
     TaskLogsRequest, TaskMove,
 };
 use serde_json::json;
@@ -138,7 +138,10 @@ pub async fn logs(context: &CommandContext, mut request: TaskLogsRequest) -> Res
             client.stream(request.clone(), async |control, request| control.task_logs(request).await).await?;
         let broken = loop {
             match chunks.message().await {
-                Ok(Some(chunk)) => pipe.write(chunk.into()).await?,
+                Ok(Some(chunk)) => {
+                    advance(&mut request, &chunk, "");
+                    pipe.write(chunk.into()).await?
+                }
                 // The task has ended, and its output is complete.
                 Ok(None) => return pipe.finish().await,
                 Err(status) => break status,
@@ -156,12 +159,19 @@ pub async fn logs(context: &CommandContext, mut request: TaskLogsRequest) -> Res
                 Failure::failed("the connection was lost before the end of the output").with_hint("repeat the command")
             );
         }
-        // The position in the output is unknown, and starting again would repeat all of it.
-        print_stderr("connection lost; continuing with new output (some lines may be missing)");
-        request.tail = Some(0);
+
         client.expect_interruptions();
         sleep(REOPEN_DELAY).await;
     }
+}
+
+/// Changes a request so that it continues after a chunk.
+pub(super) fn advance(request: &mut TaskLogsRequest, chunk: &LogChunk, prefix: &str) {
+    if chunk.follows_gap {
+        print_stderr(&format!("{prefix}lines may be missing here: the node has rotated its log files meanwhile"));
+    }
+    // An older worker sends no place, and can only continue with new output.
+    (request.cursor, request.tail) = (chunk.cursor, chunk.cursor.is_none().then_some(0));
 }
 
 pub async fn stop_task(context: &CommandContext, reference: String) -> Result<(), Failure> {

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use goat_core::model::HealthCheck;
 use goat_proto::v1::{Service, ServiceReply, ServiceSpec, UpdateServiceRequest};
 use goat_system::backoff::Backoff;
 use tokio::time::{Instant, sleep};
@@ -68,6 +69,10 @@ pub async fn update(
         return Err(Failure::usage(format!("no changes given for service {reference:?}")).with_hint(hint));
     }
     patch.flags.warn_if_bytes();
+    if patch.flags.image.with_registry_auth {
+        let current = get(context, reference.clone(), &ReadFlags { stale: false }).await?.spec.unwrap_or_default();
+        super::registry::copy_docker_login(context, patch.image.as_ref().unwrap_or(&current.image)).await?;
+    }
     if let Some(image) = patch.image.as_ref().filter(|_| !patch.flags.image.no_resolve_image) {
         let mut resolver = ImageResolver::new(&context.client);
         patch.image_digest = resolver.digest_of(image).await.unwrap_or_default();
@@ -185,7 +190,7 @@ fn spec_parts(spec: &ServiceSpec) -> BTreeMap<String, String> {
         ("--pids-limit", format!("{:?}", spec.pids_limit)),
         ("the --update options", format!("{:?}", spec.update)),
         ("the --rollback options", format!("{:?}", spec.rollback)),
-        ("the health check", format!("{:?}", spec.health)),
+        ("the health check", format!("{:?}", spec.health.clone().map(HealthCheck::try_from))),
     ];
     let env = spec.env.iter().map(|(key, value)| (format!("--env {key}"), value.clone()));
     let labels = spec.labels.iter().map(|(key, value)| (format!("--label {key}"), value.clone()));

@@ -9,8 +9,12 @@ use goat_proto::v1::health_check::Probe;
 use goat_system::size::parse_bytes;
 
 use super::field::Field;
-use crate::spec::container;
+use crate::spec::{container, ports};
 use crate::values::{duration, duration_ms};
+
+/// The keys for namespaces, with their names in a spec.
+pub const NAMESPACES: [(&str, &str); 5] =
+    [("pid", "pid"), ("ipc", "ipc"), ("uts", "uts"), ("userns_mode", "userns"), ("cgroup", "cgroupns")];
 
 /// Reads an entry of a service. Returns `false` if it is not a setting of containers.
 pub fn read(key: &str, field: &Field<'_>, options: &mut v1::ContainerOptions) -> bool {
@@ -41,7 +45,21 @@ pub fn read(key: &str, field: &Field<'_>, options: &mut v1::ContainerOptions) ->
         "dns_opt" => options.dns_options = texts(field),
         "extra_hosts" => options.hosts = hosts(field),
         "logging" => read_logging(field, options),
-        _ => return false,
+        _ => return read_sharing(key, field, options),
+    }
+    true
+}
+
+fn read_sharing(key: &str, field: &Field<'_>, options: &mut v1::ContainerOptions) -> bool {
+    match key {
+        "privileged" => options.privileged = field.boolean().unwrap_or_default(),
+        "memswap_limit" => options.memory_swap_bytes = field.parsed(crate::spec::sharing::swap).unwrap_or_default(),
+        "mem_swappiness" => options.memory_swappiness = field.number(),
+        "cpu_shares" => options.cpu_shares = field.number().unwrap_or_default(),
+        _ => {
+            let Some((_, namespace)) = NAMESPACES.iter().find(|(known, _)| *known == key) else { return false };
+            options.namespaces.extend(field.text().map(|mode| ((*namespace).to_owned(), mode)));
+        }
     }
     true
 }
@@ -103,15 +121,17 @@ pub fn read_health(healthcheck: &Field<'_>) -> Option<v1::HealthCheck> {
             "timeout" => health.timeout_ms = milliseconds(),
             "start_period" => health.start_period_ms = milliseconds(),
             "retries" => health.retries = field.number(),
-            "start_interval" => field.warn("has no effect: the interval also applies in the start period"),
+            "start_interval" => health.start_interval_ms = milliseconds(),
             _ => field.error("is not a key of a health check"),
         }
     }
     if is_disabled {
         return None;
     }
-    if health.probe.is_none() {
-        healthcheck.error("test is missing; the health check of the image cannot be changed");
+    health.probe.get_or_insert(Probe::Image(v1::ImageProbe {}));
+    if health.timeout_ms > Some(health.interval_ms.unwrap_or(10_000)) {
+        healthcheck.warn("the timeout is longer than the interval, which is raised to it");
+        health.interval_ms = health.timeout_ms;
     }
     Some(health)
 }
@@ -134,53 +154,23 @@ fn probe(test: &Field<'_>) -> Option<Vec<String>> {
     }
 }
 
-/// Reads one entry of `ports`, which can be a range.
+/// Reads one entry of `ports`, which can be a range. Without a published port, the cluster chooses one.
 pub fn read_ports(port: &Field<'_>) -> Vec<v1::Port> {
-    let Some((published, target, protocol)) = (if port.is_mapping() { long_port(port) } else { short_port(port) })
-    else {
-        port.error("expected PUBLISHED:TARGET[/udp], as in \"8080:80\"; an address, or a port without a published one, is not supported");
-        return Vec::new();
+    let text = match port.is_mapping() {
+        true => Some(port.entries().iter().filter_map(port_option).collect::<Vec<_>>().join(",")),
+        false => port.text().map(|text| if text.contains(':') { text } else { format!(":{text}") }),
     };
-    match port_range(&published).zip(port_range(&target)) {
-        Some((host, container)) if host.len() == container.len() => {
-            let pair = |(host_port, container_port)| v1::Port { host_port, container_port, protocol: protocol.clone() };
-            host.zip(container).map(pair).collect()
-        }
-        _ => {
-            port.error("expected ports from 1 to 65535, or two ranges of the same length, as in 8000-8005:9000-9005");
-            Vec::new()
-        }
+    text.and_then(|text| ports::parse(&text).map_err(|problem| port.error(problem)).ok())
+        .map_or_else(Vec::new, |ports| ports.0)
+}
+
+fn port_option((key, field): &(&str, Field<'_>)) -> Option<String> {
+    match *key {
+        "published" | "target" | "protocol" | "host_ip" => return Some(format!("{key}={}", field.text()?)),
+        "mode" if field.text().as_deref() == Some("host") => {}
+        "mode" => field.warn("has no effect: a port is published on the nodes that run a task"),
+        "name" | "app_protocol" => {}
+        _ => field.error("is not supported yet"),
     }
-}
-
-/// Returns the published port, the one in the container, and the protocol of `PUBLISHED:TARGET[/PROTOCOL]`.
-fn short_port(port: &Field<'_>) -> Option<(String, String, String)> {
-    let text = port.text()?;
-    let (ports, protocol) = text.split_once('/').unwrap_or((&text, "tcp"));
-    let (published, target) = ports.split_once(':').filter(|(_, target)| !target.contains(':'))?;
-    Some((published.to_owned(), target.to_owned(), protocol.to_owned()))
-}
-
-fn long_port(port: &Field<'_>) -> Option<(String, String, String)> {
-    let (mut published, mut target, mut protocol) = (None, None, None);
-    for (key, field) in port.entries() {
-        match key {
-            "published" => published = field.text(),
-            "target" => target = field.text(),
-            "protocol" => protocol = field.text(),
-            "mode" if field.text().as_deref() == Some("host") => {}
-            "mode" => field.warn("has no effect: a port is published on the nodes that run a task"),
-            "name" | "app_protocol" => {}
-            _ => field.error("is not supported yet"),
-        }
-    }
-    Some((published?, target?, protocol.unwrap_or_else(|| "tcp".into())))
-}
-
-/// Parses `PORT` or `FIRST-LAST`.
-fn port_range(text: &str) -> Option<std::ops::Range<u32>> {
-    let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let number = |text: &str| text.parse::<u16>().ok().filter(|port| *port > 0).map(u32::from);
-    let (first, last) = (number(first)?, number(last)?);
-    (first <= last).then_some(first..last + 1)
+    None
 }

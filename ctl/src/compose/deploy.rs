@@ -54,9 +54,28 @@ fn read_resources(resources: &Field<'_>, spec: &mut v1::ServiceSpec) {
             match key {
                 "cpus" => target.cpu_millis = field.parsed(cpu_millis).unwrap_or_default(),
                 "memory" => target.memory_bytes = field.parsed(parse_bytes).unwrap_or_default(),
+                "generic_resources" if !is_limit => {
+                    spec.generic_resources.extend(field.items().iter().filter_map(generic_resource))
+                }
                 "pids" if is_limit => spec.pids_limit = field.number(),
                 _ => field.error("is not supported yet"),
             }
+        }
+    }
+}
+
+fn generic_resource(item: &Field<'_>) -> Option<(String, u32)> {
+    let entries: Vec<_> = item
+        .entries()
+        .iter()
+        .filter(|(key, _)| *key == "discrete_resource_spec")
+        .flat_map(|(_, spec)| spec.entries())
+        .collect();
+    match &entries[..] {
+        [("kind", kind), ("value", count)] | [("value", count), ("kind", kind)] => kind.text().zip(count.number()),
+        _ => {
+            item.error("expected discrete_resource_spec with kind and value");
+            None
         }
     }
 }

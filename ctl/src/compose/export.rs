@@ -38,12 +38,16 @@ pub fn export(stack: &str, specs: &[ServiceSpec]) -> (String, Vec<String>) {
 
 /// Options of GOAT that have no key in a Compose file.
 fn missing_options(spec: &ServiceSpec) -> Vec<&'static str> {
-    let has_probe =
-        matches!(&spec.health, Some(HealthCheck { probe: HealthProbe::Http { .. } | HealthProbe::Tcp { .. }, .. }));
+    let has_probe = spec
+        .health
+        .as_ref()
+        .is_some_and(|health| !matches!(health.probe, HealthProbe::Command { .. } | HealthProbe::Image));
     let default = RestartPolicy::default();
     let missing = [
         ("a health check with a request or a connection", has_probe),
         ("the maximum restart delay", spec.restart.max_delay_ms != default.max_delay_ms),
+        ("GPUs and generic resources", !spec.generic_resources.is_empty()),
+        ("templates and secrets as variables", spec.files.iter().any(|file| file.is_variable || file.is_template)),
         ("a canary", spec.update.canary > 0 || spec.rollback.canary > 0),
     ];
     missing.into_iter().filter(|(_, is_missing)| *is_missing).map(|(option, _)| option).collect()
@@ -51,7 +55,10 @@ fn missing_options(spec: &ServiceSpec) -> Vec<&'static str> {
 
 fn service(spec: &ServiceSpec) -> Yaml<'static> {
     let labels = spec.labels.iter().filter(|(key, _)| *key != STACK_LABEL);
-    let port = |port: &Port| text(format!("{}:{}/{}", port.host_port, port.container_port, port.protocol.wire_name()));
+    let port = |port: &Port| {
+        let ip = port.host_ip.map(|ip| format!("{ip}:")).unwrap_or_default();
+        text(format!("{ip}{}:{}/{}", port.host_port, port.container_port, port.protocol.wire_name()))
+    };
     let is_unless_stopped = spec.restart.condition == RestartCondition::UnlessStopped;
     let keys = [
         ("image", text(&spec.image)),
@@ -64,7 +71,10 @@ fn service(spec: &ServiceSpec) -> Yaml<'static> {
         ("volumes", list(spec.mounts.iter().map(container::mount))),
         ("secrets", container::files(FileKind::Secret, &spec.files)),
         ("configs", container::files(FileKind::Config, &spec.files)),
-        ("healthcheck", spec.health.as_ref().map_or_else(nothing, health)),
+        (
+            "healthcheck",
+            spec.health.as_ref().map_or_else(|| mapping([("disable", flag(spec.container.no_healthcheck))]), health),
+        ),
         ("restart", text(if is_unless_stopped { "unless-stopped" } else { "" })),
         (
             "stop_grace_period",
@@ -74,13 +84,18 @@ fn service(spec: &ServiceSpec) -> Yaml<'static> {
         ("deploy", deploy(spec)),
         ("x-goat", own_options(spec)),
     ];
-    mapping(keys.into_iter().chain(container::keys(&spec.container)))
+    mapping(keys.into_iter().chain(container::keys(&spec.container)).chain(container::sharing(&spec.container)))
 }
 
 fn health(health: &HealthCheck) -> Yaml<'static> {
-    let HealthProbe::Command { argv } = &health.probe else { return nothing() };
+    let test = match &health.probe {
+        HealthProbe::Command { argv } => list(std::iter::once(text("CMD")).chain(argv.iter().map(text))),
+        HealthProbe::Image => nothing(),
+        _ => return nothing(),
+    };
     mapping([
-        ("test", list(std::iter::once(text("CMD")).chain(argv.iter().map(text)))),
+        ("test", test),
+        ("start_interval", health.start_interval_ms.map_or_else(nothing, duration)),
         ("interval", duration(health.interval_ms)),
         ("timeout", duration(health.timeout_ms)),
         ("start_period", duration(health.start_period_ms)),
@@ -183,6 +198,7 @@ fn own_options(spec: &ServiceSpec) -> Yaml<'static> {
             "auto_rebalance",
             spec.placement.auto_rebalance.map_or_else(nothing, |is_on| Yaml::Value(Scalar::Boolean(is_on))),
         ),
+        ("allow_empty_volumes", flag(spec.placement.allow_empty_volumes)),
         ("disk", if disk_bytes == 0 { nothing() } else { text(disk_bytes.to_string()) }),
         ("job", spec.job.as_ref().map_or_else(nothing, job)),
     ])

@@ -88,8 +88,9 @@ fn effect_on(service: &StackService, now: Option<&CurrentService>) -> (Effect, S
     }
     // A default that is only stored now is not a change to report.
     let before = ServiceSpec { on_disconnect: spec.on_disconnect.and(now.spec.on_disconnect), ..now.spec.clone() };
-    let changes = describe_changes(&before, &spec);
+    let on_disconnect = spec.on_disconnect;
     spec.resolve_defaults(Some(&now.spec));
+    let changes = describe_changes(&before, &ServiceSpec { on_disconnect, ..spec.clone() });
     match spec == now.spec {
         true => (Effect::Unchanged, spec),
         false => (Effect::Updated(changes), spec),

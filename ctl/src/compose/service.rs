@@ -100,13 +100,12 @@ fn read_entry(key: &str, field: &Field<'_>, context: &Context<'_>, spec: &mut v1
         "secrets" => spec.files.extend(context.files.of_service(FileKind::Secret, field)),
         "configs" => spec.files.extend(context.files.of_service(FileKind::Config, field)),
         "tmpfs" => spec.mounts.extend(volumes::read_tmpfs(field)),
-        "healthcheck" => spec.health = container::read_health(field),
-        "depends_on" => other.dependencies = read_dependencies(field, context.names),
-        "restart" => {
-            if let Some((condition, max_attempts)) = field.parsed(values::restart) {
-                spec.restart = Some(v1::RestartPolicy { condition, max_attempts, ..Default::default() });
-            }
+        "healthcheck" => {
+            spec.health = container::read_health(field);
+            spec.container.get_or_insert_default().no_healthcheck = spec.health.is_none();
         }
+        "depends_on" => other.dependencies = read_dependencies(field, context.names),
+        "restart" => spec.restart = field.parsed(values::restart).map(restart_policy),
         "stop_grace_period" => spec.stop_grace_ms = field.parsed(duration).map(duration_ms),
         "init" => spec.init = field.boolean().unwrap_or_default(),
         "pids_limit" => spec.pids_limit = field.number(),
@@ -120,6 +119,10 @@ fn read_entry(key: &str, field: &Field<'_>, context: &Context<'_>, spec: &mut v1
             None => field.error("is not supported yet"),
         },
     }
+}
+
+fn restart_policy((condition, max_attempts): (String, Option<u32>)) -> v1::RestartPolicy {
+    v1::RestartPolicy { condition, max_attempts, ..Default::default() }
 }
 
 fn read_pull_policy(field: &Field<'_>, spec: &mut v1::ServiceSpec) {
@@ -157,8 +160,10 @@ fn read_own_options(options: &Field<'_>, spec: &mut v1::ServiceSpec) {
                 spec.reservations.get_or_insert_default().disk_bytes = field.parsed(parse_bytes).unwrap_or_default();
             }
             "auto_rebalance" => spec.auto_rebalance = field.boolean(),
+            "allow_empty_volumes" => spec.allow_empty_volumes = field.boolean().unwrap_or_default(),
             "job" => deploy::read_job(&field, spec.job.get_or_insert_default()),
-            _ => field.error("expected on_disconnect, driver, strategy, disk, auto_rebalance or job"),
+            _ => field
+                .error("expected on_disconnect, driver, strategy, disk, auto_rebalance, allow_empty_volumes or job"),
         }
     }
 }

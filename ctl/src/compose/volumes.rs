@@ -36,6 +36,13 @@ impl Volumes {
         let text = field.text()?;
         let parts: Vec<&str> = text.split(':').collect();
         let (source, target, mode) = match parts[..] {
+            [target] if target.starts_with('/') => {
+                return Some(v1::Mount {
+                    target: target.to_owned(),
+                    volume: Some(Default::default()),
+                    ..Default::default()
+                });
+            }
             [source, target] => (source, target, ""),
             [source, target, mode] => (source, target, mode),
             _ => {
@@ -70,6 +77,7 @@ impl Volumes {
         let source = source.unwrap_or_default();
         match kind.as_deref() {
             Some("bind") => mount.source = node_path(field, &source, dir)?,
+            Some("volume") if source.is_empty() => mount.volume = Some(Default::default()),
             Some("volume") => {
                 let volume = self.volume(field, &source)?;
                 (mount.source, mount.volume) = (volume.name, volume.options);

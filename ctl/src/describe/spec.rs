@@ -2,7 +2,8 @@
 
 use goat_core::model::{
     Constraint, ContainerOptions, Driver, FailureAction, FileKind, HealthCheck, HealthProbe, Mount, Overlap, Placement,
-    PullPolicy, Resources, RestartCondition, Schedule, ServiceFile, ServiceSpec, UpdateOrder, UpdatePolicy,
+    Port, ProbeRequest, PullPolicy, Resources, RestartCondition, Schedule, ServiceFile, ServiceSpec, UpdateOrder,
+    UpdatePolicy,
 };
 use goat_proto::convert::{WireEnum, image_text, mode_name};
 use goat_proto::v1;
@@ -11,10 +12,7 @@ use crate::output::{format_bytes, format_cpus, format_duration};
 
 /// Returns the entries for a spec, without empty values.
 pub fn spec_page(spec: &ServiceSpec) -> Vec<(&'static str, String)> {
-    let ports = spec
-        .ports
-        .iter()
-        .map(|port| port_text(port.host_port.into(), port.container_port.into(), port.protocol.wire_name()));
+    let ports = spec.ports.iter().map(published_text);
     let mounts = spec.mounts.iter().map(mount_text);
     let entries = [
         ("Mode", mode_name(spec).wire_name().into()),
@@ -36,10 +34,6 @@ pub fn spec_page(spec: &ServiceSpec) -> Vec<(&'static str, String)> {
         ("Restart", restart_text(spec)),
         ("Strategy", spec.placement.strategy.wire_name().into()),
         ("Spread over", spec.placement.spread_over.join(", ")),
-        (
-            "Rebalance",
-            spec.placement.auto_rebalance.map_or("", |is_on| if is_on { "automatic" } else { "manual" }).into(),
-        ),
         ("Constraints", constraint_lines(&spec.placement)),
         ("Max per node", unless_zero(spec.placement.max_per_node)),
         ("On disconnect", spec.on_disconnect().wire_name().into()),
@@ -50,8 +44,33 @@ pub fn spec_page(spec: &ServiceSpec) -> Vec<(&'static str, String)> {
         ("Rollback", if spec.job.is_none() { policy_text(spec.rollback) } else { String::new() }),
         ("Health", spec.health.as_ref().map(health_text).unwrap_or_default()),
     ];
-    let entries = entries.into_iter().chain(container_entries(&spec.container));
+    let entries = entries.into_iter().chain(container_entries(&spec.container)).chain(sharing_entries(spec));
     entries.filter(|(_, value): &(_, String)| !value.is_empty()).collect()
+}
+
+fn published_text(port: &Port) -> String {
+    let ip = port.host_ip.map(|ip| format!("{ip}:")).unwrap_or_default();
+    ip + &port_text(port.host_port.into(), port.container_port.into(), port.protocol.wire_name())
+}
+
+/// Returns how the tasks share nodes.
+fn sharing_entries(
+    ServiceSpec { container, placement, generic_resources, .. }: &ServiceSpec,
+) -> Vec<(&'static str, String)> {
+    let text_if = |is_set: bool, text: &str| if is_set { text.to_owned() } else { String::new() };
+    let units: Vec<_> = generic_resources.iter().map(|(kind, count)| format!("{kind}={count}")).collect();
+    let swap = u64::try_from(container.memory_swap_bytes).map_or_else(|_| "unlimited".into(), format_bytes);
+    vec![
+        ("Rebalance", placement.auto_rebalance.map_or("", |is_on| if is_on { "automatic" } else { "manual" }).into()),
+        ("Empty volumes", text_if(placement.allow_empty_volumes, "allowed")),
+        ("Generic resources", units.join(", ") + &text_if(container.nvidia_gpus, " (NVIDIA)")),
+        ("Privileged", text_if(container.privileged, "yes")),
+        ("Namespaces", key_value_lines(&container.namespaces)),
+        ("Memory and swap", text_if(container.memory_swap_bytes != 0, &swap)),
+        ("Swappiness", container.memory_swappiness.map(|value| value.to_string()).unwrap_or_default()),
+        ("CPU shares", unless_zero(container.cpu_shares)),
+        ("Check of the image", text_if(container.no_healthcheck, "ignored")),
+    ]
 }
 
 /// Empty for tasks without a container.
@@ -131,13 +150,25 @@ fn restart_text(spec: &ServiceSpec) -> String {
 }
 
 fn health_text(health: &HealthCheck) -> String {
+    let ProbeRequest { tls, method, headers } = &health.request;
+    let method = if method.is_empty() { "GET" } else { method };
+    let details: String = tls
+        .then_some("TLS")
+        .into_iter()
+        .chain(headers.keys().map(String::as_str))
+        .map(|what| format!(" +{what}"))
+        .collect();
+    let start =
+        health.start_interval_ms.map(|ms| format!(", start interval {}", format_duration(ms))).unwrap_or_default();
     let probe = match &health.probe {
-        HealthProbe::Http { port, path } => format!("GET {path} on port {port}"),
+        HealthProbe::Image => "the command of the image".into(),
+        HealthProbe::Grpc { port, service } => format!("gRPC {service:?} on port {port}"),
+        HealthProbe::Http { port, path } => format!("{method} {path} on port {port}"),
         HealthProbe::Tcp { port } => format!("connection to port {port}"),
         HealthProbe::Command { argv } => format!("command {}", argv.join(" ")),
     };
     format!(
-        "{probe} every {}, timeout {}, {} retries, start period {}",
+        "{probe}{details} every {}, timeout {}, {} retries, start period {}{start}",
         format_duration(health.interval_ms),
         format_duration(health.timeout_ms),
         health.retries,
@@ -208,7 +239,16 @@ pub fn container_entries(options: &ContainerOptions) -> Vec<(&'static str, Strin
 
 /// Describes the secrets or configs of a service, one per line.
 pub fn file_lines(kind: FileKind, files: &[ServiceFile]) -> String {
-    let line = |file: &ServiceFile| format!("{} -> {} ({:04o})", file.name, file.target, file.mode);
+    let line = |file: &ServiceFile| match file.is_variable {
+        true => format!("{} -> ${}", file.name, file.target),
+        false => format!(
+            "{} -> {} ({:04o}{})",
+            file.name,
+            file.target,
+            file.mode,
+            if file.is_template { ", template" } else { "" }
+        ),
+    };
     files.iter().filter(|file| file.kind == kind).map(line).collect::<Vec<_>>().join("\n")
 }
 

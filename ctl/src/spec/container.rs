@@ -3,11 +3,12 @@
 use clap::Args;
 use goat_proto::v1;
 
+use super::sharing::SharingFlags;
 use crate::spec::{set, set_list};
 use crate::values;
 
 /// The options that `service update --reset` sets back to their defaults.
-const RESETTABLE: [&str; 23] = [
+const RESETTABLE: [&str; 25] = [
     "user",
     "group",
     "workdir",
@@ -31,6 +32,8 @@ const RESETTABLE: [&str; 23] = [
     "host",
     "log-driver",
     "log-opt",
+    "namespaces",
+    "memory-swappiness",
 ];
 
 /// An update replaces the value, or all values of an option that can be repeated.
@@ -100,12 +103,14 @@ pub struct ContainerFlags {
     /// Add a line to /etc/hosts; can be repeated
     #[arg(long, value_name = "NAME:IP", alias = "add-host")]
     pub host: Vec<String>,
-    /// Docker's logging driver [default: files of 5 MiB on the node, of which three are kept]
+    /// Docker's logging driver [default: files of 10 MB on the node, of which three are kept]
     #[arg(long, value_name = "NAME")]
     pub log_driver: Option<String>,
     /// Option of the logging driver, as in max-size=10m; can be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = values::key_value)]
     pub log_opt: Vec<(String, String)>,
+    #[command(flatten)]
+    pub sharing: SharingFlags,
 }
 
 impl ContainerFlags {
@@ -113,6 +118,7 @@ impl ContainerFlags {
         if self == Self::default() {
             return;
         }
+        self.sharing.apply(spec);
         let options = spec.container.get_or_insert_default();
         set(&mut options.user, self.user);
         set_list(&mut options.groups, self.group);
@@ -182,6 +188,8 @@ pub fn reset(options: &mut v1::ContainerOptions, name: &str) {
         "host" => options.hosts.clear(),
         "log-driver" => options.log_driver.clear(),
         "log-opt" => options.log_options.clear(),
+        "namespaces" => options.namespaces.clear(),
+        "memory-swappiness" => options.memory_swappiness = None,
         other => unreachable!("{other} is not in the list"),
     }
 }
@@ -256,6 +264,8 @@ mod tests {
             hosts: vec!["a".into()],
             log_driver: "a".into(),
             log_options: entry(),
+            memory_swappiness: Some(1),
+            ..Default::default()
         };
         for name in RESETTABLE {
             reset(&mut options, &resettable(name).expect("the option exists"));

@@ -16,20 +16,25 @@ pub struct FileFlags {
     /// update replaces all secrets
     #[arg(long, value_name = "NAME", value_parser = secret)]
     pub secret: Vec<v1::ServiceFile>,
-    /// Give tasks a config as the file /NAME, or source=NAME,target=PATH,uid=,gid=,mode=; can be repeated. An update
+    /// Give tasks a config as the file /NAME, or source=NAME,target=PATH,uid=,gid=,mode=,template; can be repeated. An update
     /// replaces all configs
     #[arg(long, value_name = "NAME", value_parser = config)]
     pub config: Vec<v1::ServiceFile>,
+    /// Set a variable to a secret; can be repeated. Docker stores the value on the node's disk, so prefer --secret
+    #[arg(long, value_name = "KEY=NAME", value_parser = variable)]
+    pub env_secret: Vec<v1::ServiceFile>,
 }
 
 impl FileFlags {
     pub fn apply(self, spec: &mut v1::ServiceSpec) {
         for given in [self.secret, self.config] {
             if let Some(first) = given.first() {
-                spec.files.retain(|file| file.kind != first.kind);
+                spec.files.retain(|file| file.kind != first.kind || file.is_variable);
                 spec.files.extend(given);
             }
         }
+        spec.files.retain(|file| self.env_secret.iter().all(|given| given.target != file.target));
+        spec.files.extend(self.env_secret);
     }
 }
 
@@ -72,6 +77,11 @@ fn secret(text: &str) -> Result<v1::ServiceFile, String> {
     parse(FileKind::Secret, text)
 }
 
+fn variable(text: &str) -> Result<v1::ServiceFile, String> {
+    let (key, name) = text.split_once('=').ok_or("expected KEY=NAME, as in DB_PASSWORD=db")?;
+    Ok(v1::ServiceFile { target: key.into(), is_variable: true, ..secret(name)? })
+}
+
 fn config(text: &str) -> Result<v1::ServiceFile, String> {
     parse(FileKind::Config, text)
 }
@@ -86,12 +96,13 @@ pub fn parse(kind: FileKind, text: &str) -> Result<v1::ServiceFile, String> {
             match key {
                 "source" | "src" => file.name = value.into(),
                 "target" => file.target = value.into(),
+                "template" => file.is_template = value != "false",
                 "uid" => file.user_id = number(value)?,
                 "gid" => file.group_id = number(value)?,
                 "mode" => {
                     file.mode = u32::from_str_radix(value, 8).map_err(|_| "expected a mode as in mode=0400")?;
                 }
-                _ => return Err(format!("{key:?}: expected source, target, uid, gid or mode")),
+                _ => return Err(format!("{key:?}: expected source, target, uid, gid, mode or template")),
             }
         }
     } else {
@@ -106,7 +117,7 @@ pub fn parse(kind: FileKind, text: &str) -> Result<v1::ServiceFile, String> {
     if !file.target.starts_with('/') {
         let dir = match kind {
             FileKind::Secret => "/run/secrets/",
-            FileKind::Config => "/",
+            _ => "/",
         };
         file.target.insert_str(0, dir);
     }

@@ -6,7 +6,7 @@ use clap::Args;
 use goat_proto::v1;
 
 use super::files::FileChanges;
-use super::{container, mounts};
+use super::{container, mounts, ports};
 use crate::exit::Failure;
 use crate::values;
 
@@ -20,11 +20,11 @@ pub struct ListChanges {
     #[arg(long, value_name = "KEY", alias = "container-label-rm")]
     pub label_rm: Vec<String>,
     /// Publish another port; can be repeated
-    #[arg(long, value_name = "HOST:CONTAINER[/udp]", value_parser = values::port, conflicts_with = "publish")]
-    pub publish_add: Vec<v1::Port>,
+    #[arg(long, value_name = "HOST:CONTAINER[/udp]", value_parser = ports::parse, conflicts_with = "publish")]
+    pub publish_add: Vec<ports::Ports>,
     /// Stop publishing a port of the node; can be repeated
-    #[arg(long, value_name = "HOST[/udp]", value_parser = values::port, conflicts_with = "publish")]
-    pub publish_rm: Vec<v1::Port>,
+    #[arg(long, value_name = "HOST[/udp]", value_parser = ports::parse, conflicts_with = "publish")]
+    pub publish_rm: Vec<ports::Ports>,
     /// Add a mount, or replace the one with the same target; can be repeated
     #[arg(long, value_name = "SOURCE:TARGET[:ro]", value_parser = mounts::mount, conflicts_with = "mount")]
     pub mount_add: Vec<v1::Mount>,
@@ -60,7 +60,7 @@ impl ListChanges {
         let is_same_port = |a: &v1::Port, b: &v1::Port| (a.host_port, &a.protocol) == (b.host_port, &b.protocol);
         remove(
             &mut spec.ports,
-            &self.publish_rm,
+            &ports::flatten(&self.publish_rm),
             is_same_port,
             "--publish-rm: the service does not publish such a port",
         )?;
@@ -71,7 +71,7 @@ impl ListChanges {
         let no_preference = "--placement-pref-rm: the service has no such preference";
         remove(&mut spec.spread_over, &self.placement_pref_rm, String::eq, no_preference)?;
         spec.mounts.retain(|mount| self.mount_add.iter().all(|added| added.target != mount.target));
-        spec.ports.extend(self.publish_add.iter().cloned());
+        spec.ports.extend(ports::flatten(&self.publish_add));
         spec.mounts.extend(self.mount_add.iter().cloned());
         add_missing(&mut spec.constraints, &self.constraint_add);
         add_missing(&mut spec.spread_over, &self.placement_pref_add);
@@ -220,12 +220,12 @@ mod tests {
 
     #[test]
     fn entries_are_removed_added_and_replaced() {
-        let port = |text| values::port(text).expect("the port is valid");
+        let port = |text| ports::parse(text).expect("the port is valid");
         let mount = |text| mounts::mount(text).expect("the mount is valid");
         let constraint = |text| values::constraint(text).expect("the constraint is valid");
         let mut spec = v1::ServiceSpec {
             env: [("A".to_owned(), "1".to_owned())].into(),
-            ports: vec![port("80:80"), port("53:53/udp")],
+            ports: ports::flatten(&[port("80:80"), port("53:53/udp")]),
             mounts: vec![mount("/a:/data"), mount("/b:/etc")],
             constraints: vec![constraint("zone==a")],
             ..Default::default()
@@ -241,7 +241,7 @@ mod tests {
         };
         changes.apply(&mut spec).expect("all entries exist");
         assert!(spec.env.is_empty());
-        assert_eq!(spec.ports, [port("53:53/udp"), port("80:8080")]);
+        assert_eq!(spec.ports, ports::flatten(&[port("53:53/udp"), port("80:8080")]));
         assert_eq!(spec.mounts, [mount("/c:/data:ro")]);
         assert_eq!(spec.constraints, [constraint("zone==a"), constraint("disk==ssd")]);
         for missing in [

@@ -51,11 +51,12 @@ fn long_mount(text: &str) -> Result<v1::Mount, String> {
     }
     match kind.as_str() {
         "tmpfs" => mount.tmpfs = Some(tmpfs),
+        "volume" if mount.source.is_empty() => mount.volume = Some(volume),
         "volume" => mount.volume = Some(volume).filter(|volume| *volume != v1::VolumeOptions::default()),
         "bind" if mount.source.starts_with('/') => {}
         _ => return Err(format!("type={kind}: expected bind with an absolute path on the node, volume or tmpfs")),
     }
-    if mount.target.is_empty() || (mount.source.is_empty() && mount.tmpfs.is_none()) {
+    if mount.target.is_empty() {
         return Err("expected a source and a target, as in type=volume,source=data,target=/data".into());
     }
     Ok(mount)

@@ -30,12 +30,16 @@ pub struct PlacementFlags {
     /// returned [default: as in `goatctl cluster settings`]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub auto_rebalance: Option<bool>,
+    /// Let tasks start on nodes that do not have the data of their volumes, as for a cache
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub allow_empty_volumes: Option<bool>,
 }
 
 impl PlacementFlags {
     pub fn apply(self, spec: &mut v1::ServiceSpec) {
         set_list(&mut spec.constraints, self.constraint);
         set_list(&mut spec.spread_over, self.placement_pref);
+        set(&mut spec.allow_empty_volumes, self.allow_empty_volumes);
         set(&mut spec.strategy, self.strategy);
         set(&mut spec.max_per_node, self.max_per_node);
         spec.auto_rebalance = self.auto_rebalance.or(spec.auto_rebalance);
@@ -54,6 +58,9 @@ pub struct RestartFlags {
     /// Delay before the second consecutive restart, doubled for each further one [default: 1s]
     #[arg(long, value_name = "DURATION", value_parser = values::duration_or_zero)]
     pub restart_delay: Option<Duration>,
+    /// Upper bound of that delay [default: 1m]
+    #[arg(long, value_name = "DURATION", value_parser = values::duration_or_zero)]
+    pub restart_max_delay: Option<Duration>,
     /// A task that ran for this long was stable: the delay starts again [default: 1m]
     #[arg(long, value_name = "DURATION", value_parser = values::duration_or_zero)]
     pub restart_window: Option<Duration>,
@@ -73,6 +80,7 @@ impl RestartFlags {
             // Raise the previous maximum instead of failing, since it was probably the default.
             restart.max_delay_ms = restart.max_delay_ms.map(|most| most.max(delay_ms));
         }
+        restart.max_delay_ms = self.restart_max_delay.map(duration_ms).or(restart.max_delay_ms);
         restart.stable_after_ms = self.restart_window.map(duration_ms).or(restart.stable_after_ms);
     }
 }
@@ -86,6 +94,9 @@ pub struct ImageFlags {
     /// Do not pin the image to the digest that its tag has now: each node uses what the tag means when it pulls
     #[arg(long)]
     pub no_resolve_image: bool,
+    /// Store your `docker login` for the image's repository in the cluster (see `goatctl registry`)
+    #[arg(long)]
+    pub with_registry_auth: bool,
 }
 
 impl ImageFlags {

@@ -153,6 +153,14 @@ impl Control for FakeControl {
         Err(Refusal::unimplemented("ChangeSettings"))
     }
 
+    async fn list_volumes(&self, _: Request<ListVolumesRequest>) -> Reply<ListVolumesReply> {
+        Err(Refusal::unimplemented("ListVolumes"))
+    }
+
+    async fn forget_volume(&self, _: Request<ForgetVolumeRequest>) -> Reply<ForgetVolumeReply> {
+        Err(Refusal::unimplemented("ForgetVolume"))
+    }
+
     async fn list_tasks(&self, request: Request<ListTasksRequest>) -> Reply<ListTasksReply> {
         self.reply(|state| Ok(state.list_tasks(&request.into_inner()))).await
     }

@@ -297,11 +297,14 @@ pub(super) async fn change_settings(
     request: v1::ChangeSettingsRequest,
 ) -> Result<v1::Settings, Status> {
     convert::parse::<RequestId>("request_id", &request.request_id)?;
-    let v1::Settings { auto_rebalance } = request.settings.unwrap_or_default();
-    let change = SettingsChange { auto_rebalance };
+    let v1::Settings { auto_rebalance, allow_privileged } = request.settings.unwrap_or_default();
+    let change = SettingsChange { auto_rebalance, allow_privileged };
     if change != SettingsChange::default() {
         control.mutate(&control.group()?, &request.request_id, Action::ChangeSettings(change)).await?;
     }
     let settings = control.group_for_read(None).await?.0.view().read().settings();
-    Ok(v1::Settings { auto_rebalance: Some(settings.auto_rebalance) })
+    Ok(v1::Settings {
+        auto_rebalance: Some(settings.auto_rebalance),
+        allow_privileged: Some(settings.allow_privileged),
+    })
 }

@@ -15,10 +15,11 @@ use std::time::Duration;
 use futures::{Stream, StreamExt, stream};
 use goat_core::model::{NodeId, TaskId, TaskState};
 use goat_core::state::State;
+use goat_proto::convert;
 use goat_proto::v1::exec_input::Input;
 use goat_proto::v1::exec_output::Output;
 use goat_proto::v1::exec_server::Exec as ExecService;
-use goat_proto::v1::{ExecInput, ExecOutput, ExecStart, ExecWanted, manager_message};
+use goat_proto::v1::{ExecInput, ExecOutput, ExecStart, ExecWanted, Operation, manager_message};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -30,6 +31,7 @@ use super::{Reply, ReplyStream, author};
 use crate::leader::dispatcher::{SessionManager, until_broken};
 use crate::raft::group_cell::GroupCell;
 use crate::raft::{Group, reads};
+use crate::read_model;
 use crate::server::quota::{Permit, Quota};
 use crate::server::streams::until_stopped;
 
@@ -94,7 +96,7 @@ impl Exec {
         inputs: Streaming<ExecInput>,
     ) -> Result<(Streaming<ExecOutput>, Permit), Status> {
         reads::linearize(group).await.map_err(|error| error.into_status(group))?;
-        let (task, node) = running_task(&group.view().read(), &start.task)?;
+        let (task, node) = target_of(&group.view().read(), &start)?;
         let permit = self.sessions.reserve_stream(node)?;
         let stream_id = format!("{task}-{:016x}", rand::random::<u64>());
         let (outputs, opened) = oneshot::channel();
@@ -112,6 +114,30 @@ impl Exec {
             ))
         })?;
         Ok((opened?, permit))
+    }
+}
+
+fn target_of(state: &State, start: &ExecStart) -> Result<(TaskId, NodeId), Status> {
+    match start.operation() {
+        Operation::RemoveVolume => {
+            let name = &start.target;
+            let row = state
+                .volumes()
+                .get(name, convert::parse("task", &start.task)?)
+                .ok_or_else(|| Status::not_found("there is no such volume"))?;
+            match read_model::volume(state, row).services.first() {
+                None => Ok((TaskId::from_bits(0), row.node)),
+                Some(service) => Err(Status::failed_precondition(format!(
+                    "service {service} mounts the volume {name}; remove the mount or the service first"
+                ))),
+            }
+        }
+        // The files of a task that has ended can still be read.
+        Operation::CopyFrom => {
+            let task = lookup::task_with_output(state, &start.task)?;
+            task.node.map_or_else(|| running_task(state, &start.task), |node| Ok((task.id, node)))
+        }
+        Operation::Command | Operation::CopyTo | Operation::Usage => running_task(state, &start.task),
     }
 }
 
@@ -156,7 +182,7 @@ impl ExecService for Exec {
         let leader = group.leader().ok_or_else(|| Status::unavailable("no manager leads at present; try again"))?;
         let (outputs, of_worker) = if leader.is_self {
             let program = start.command.first().cloned().unwrap_or_default();
-            info!(client, task = start.task, program, "a client runs a command next to a task");
+            info!(client, task = start.task, program, operation = ?start.operation(), path = start.target, "a client runs a command next to a task");
             let (outputs, permit) = self.start(&group, start, inputs).await?;
             (outputs, Some(permit))
         } else {

@@ -12,22 +12,24 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use goat_core::codec::CONTAINERS_FORMAT;
-use goat_core::model::{FileKind, MAX_FILE_BYTES, NodeId, Secret, StoredFile, TaskId};
+use goat_core::model::file::login_names;
+use goat_core::model::{FileKind, MAX_FILE_BYTES, NodeId, Secret, ServiceSpec, StoredFile, TaskId};
 use goat_core::state::State;
 use goat_core::state::command::{Action, FileChange, Outcome};
 use goat_proto::convert;
 use goat_proto::v1::files_server::Files as FilesService;
 use goat_proto::v1::{
     CreateFileReply, CreateFileRequest, FileInfo, GetConfigReply, GetConfigRequest, GetTaskFilesRequest,
-    ListFilesReply, ListFilesRequest, RemoveFileReply, RemoveFileRequest, TaskFile,
+    ListFilesReply, ListFilesRequest, RegistryLogin, RemoveFileReply, RemoveFileRequest, TaskFile, TaskLogin,
 };
 use goat_tls::{Caller, Role, new_sealing_key, open, seal};
+use prost::Message;
 use tonic::{Request, Response, Status, async_trait};
 
 use crate::api::refusal_status;
 use crate::raft::group_cell::GroupCell;
 use crate::raft::{Group, reads};
-use crate::server::quota::Quota;
+use crate::server::quota::{Permit, Quota};
 
 /// Largest request: a content with a name and labels.
 pub const MAX_FILE_REQUEST_BYTES: usize = MAX_FILE_BYTES + (64 << 10);
@@ -48,6 +50,30 @@ pub struct Files {
 impl Files {
     pub fn new(group_cell: GroupCell) -> Self {
         Self { group_cell, quota: Quota::new(usize::MAX, MAX_REQUESTS_PER_NODE) }
+    }
+
+    /// Returns the spec of a task that has not ended, if the caller is its node.
+    async fn spec_of_own_task(
+        &self,
+        request: Request<GetTaskFilesRequest>,
+    ) -> Result<(Group, Arc<ServiceSpec>, Option<Permit>), Status> {
+        // Unknown without encryption.
+        let subject = request.extensions().get::<Caller>().and_then(|caller| caller.subject.clone());
+        let worker = subject.filter(|subject| subject.role == Role::Worker);
+        let permit = worker.as_ref().map(|worker| self.quota.take(&worker.id)).transpose();
+        let permit = permit.map_err(|_| Status::unavailable("too many requests for the files of tasks are open"))?;
+        let task: TaskId = convert::parse("task_id", &request.into_inner().task_id)?;
+        let node: Option<NodeId> = worker.map(|worker| convert::parse("node", &worker.id)).transpose()?;
+        let group = self.group().await?;
+        let spec = {
+            let state = group.view().read();
+            let found = state.task(task).filter(|task| node.is_none_or(|node| task.node == Some(node)));
+            let found = found.filter(|task| !task.state.is_terminal());
+            let spec = found.and_then(|task| state.spec_of(task));
+            let spec = spec.ok_or_else(|| Status::not_found(format!("task {task} does not run on this node")))?;
+            spec.clone()
+        };
+        Ok((group, spec, permit))
     }
 
     /// The group after a linearizable read.
@@ -103,6 +129,16 @@ fn content(group: &Group, kind: FileKind, name: &str) -> Result<Vec<u8>, Status>
     };
     open(key.expose(), &context(kind, name), file.sealed.expose())
         .map_err(|error| Status::data_loss(format!("{kind} {name}: {error}")))
+}
+
+/// Returns the stored login that applies to an image.
+pub(super) fn login_for(group: &Group, image: &str) -> Result<Option<RegistryLogin>, Status> {
+    let is_stored = |name: &String| group.view().read().file(FileKind::Registry, name).is_some();
+    let Some(name) = login_names(image).into_iter().find(is_stored) else { return Ok(None) };
+    let login = RegistryLogin::decode(&content(group, FileKind::Registry, &name)?[..]);
+    login
+        .map(Some)
+        .map_err(|_| Status::data_loss(format!("the login for {name} is invalid; repeat `goatctl registry login`")))
 }
 
 /// Describes the files of a kind.
@@ -167,27 +203,17 @@ impl FilesService for Files {
         Ok(Response::new(RemoveFileReply {}))
     }
 
+    async fn get_task_login(&self, request: Request<GetTaskFilesRequest>) -> Reply<TaskLogin> {
+        let (group, spec, _permit) = self.spec_of_own_task(request).await?;
+        Ok(Response::new(TaskLogin { login: login_for(&group, &spec.image)? }))
+    }
+
     type GetTaskFilesStream = BoxStream<'static, Result<TaskFile, Status>>;
 
     async fn get_task_files(&self, request: Request<GetTaskFilesRequest>) -> Reply<Self::GetTaskFilesStream> {
-        // Unknown without encryption.
-        let subject = request.extensions().get::<Caller>().and_then(|caller| caller.subject.clone());
-        let worker = subject.filter(|subject| subject.role == Role::Worker);
-        let permit = worker.as_ref().map(|worker| self.quota.take(&worker.id)).transpose();
-        let permit = permit.map_err(|_| Status::unavailable("too many requests for the files of tasks are open"))?;
-        let task: TaskId = convert::parse("task_id", &request.into_inner().task_id)?;
-        let node: Option<NodeId> = worker.map(|worker| convert::parse("node", &worker.id)).transpose()?;
-        let group = self.group().await?;
-        let files = {
-            let state = group.view().read();
-            let found = state.task(task).filter(|task| node.is_none_or(|node| task.node == Some(node)));
-            let found = found.filter(|task| !task.state.is_terminal());
-            let spec = found.and_then(|task| state.spec_of(task));
-            let spec = spec.ok_or_else(|| Status::not_found(format!("task {task} does not run on this node")))?;
-            spec.files.clone()
-        };
+        let (group, spec, permit) = self.spec_of_own_task(request).await?;
         // One content at a time is decrypted, when the previous one was sent.
-        let contents = stream::iter(files).map(move |file| {
+        let contents = stream::iter(spec.files.clone()).map(move |file| {
             let _permit = &permit;
             content(&group, file.kind, &file.name).map(|data| TaskFile { data: data.into() })
         });

@@ -58,12 +58,13 @@ pub(super) async fn stream(
         })?;
         (task.id, node)
     };
-    let wanted = v1::LogsWanted {
-        stream_id: format!("{task}-{:016x}", rand::random::<u64>()),
-        task_id: task.to_string(),
-        follow: request.follow,
-        tail: request.tail,
-        timestamps: request.timestamps,
-    };
-    Ok(until_stopped(control.sessions.logs(node, wanted).await?, stopping).boxed())
+    let v1::TaskLogsRequest { follow, tail, timestamps, cursor, until_ms, .. } = request;
+    let stream_id = format!("{task}-{:016x}", rand::random::<u64>());
+    let wanted = v1::LogsWanted { stream_id, task_id: task.to_string(), follow, tail, timestamps, cursor, until_ms };
+    Ok(until_stopped(control.sessions.logs(node, wanted).await.map_err(worker_away)?, stopping).boxed())
+}
+
+fn worker_away(mut status: Status) -> Status {
+    status.metadata_mut().insert(goat_proto::WORKER_AWAY, tonic::metadata::MetadataValue::from_static("true"));
+    status
 }

@@ -1,6 +1,6 @@
-//! Nodes: list, get, drain, activate, label, remove.
+//! Nodes: list, get, drain, activate, label, remove; and their volumes.
 
-use goat_core::model::{Availability, MAX_OPERATOR_LABELS, Node, NodeId, NodeState};
+use goat_core::model::{Availability, MAX_OPERATOR_LABELS, Node, NodeId, NodeState, RequestId};
 use goat_core::state::command::{Action, Answer, Outcome};
 use goat_proto::{convert, v1};
 use tonic::Status;
@@ -92,4 +92,35 @@ pub(super) async fn remove(control: &Control, request: v1::RemoveNodeRequest) ->
         _ => Action::RemoveNode { node },
     };
     reply(control.mutate(&group, &request.request_id, action).await?, name)
+}
+
+pub(super) async fn list_volumes(
+    control: &Control,
+    request: v1::ListVolumesRequest,
+) -> Result<v1::ListVolumesReply, Status> {
+    /// Pairs of a volume and a service that are compared while the state is locked once.
+    const MAX_WORK: usize = 20_000;
+    let after = request.page.split_once('/').and_then(|(node, name)| Some((name.to_owned(), node.parse().ok()?)));
+    if after.is_none() && !request.page.is_empty() {
+        return Err(super::pages::invalid_token(&request.page));
+    }
+    let (group, _) = control.group_for_read(None).await?;
+    let state = group.view().read();
+    let most = (MAX_WORK / state.services().len().max(1)).clamp(1, 500);
+    let volumes: Vec<_> = state.volumes().after(after).take(most).map(|row| read_model::volume(&state, row)).collect();
+    let next = volumes.get(most - 1).map(|last| format!("{}/{}", last.node_id, last.name)).unwrap_or_default();
+    Ok(v1::ListVolumesReply { volumes, next })
+}
+
+pub(super) async fn forget_volume(
+    control: &Control,
+    request: v1::ForgetVolumeRequest,
+) -> Result<v1::ForgetVolumeReply, Status> {
+    convert::parse::<RequestId>("request_id", &request.request_id)?;
+    let (bytes, most) = (request.name.len(), goat_core::model::volume::MAX_NAME_BYTES);
+    if bytes > most {
+        return Err(Status::invalid_argument(format!("name: {bytes} bytes are over the limit of {most}")));
+    }
+    let action = Action::RemoveVolume { name: request.name, node: convert::parse("node_id", &request.node_id)? };
+    control.mutate(&control.group()?, &request.request_id, action).await.map(|_| v1::ForgetVolumeReply {})
 }

@@ -101,7 +101,7 @@ pub(super) fn parse_slot(token: &str) -> Result<(u32, u32), Status> {
     parts.ok_or_else(|| invalid_token(token))
 }
 
-fn invalid_token(token: &str) -> Status {
+pub(super) fn invalid_token(token: &str) -> Status {
     let shown: String = token.chars().take(40).collect();
     Status::invalid_argument(format!(
         "page: {shown:?} is not a valid page token of this list; start again without a token"

@@ -62,10 +62,22 @@ pub(super) async fn create(
     let group = control.group()?;
     let (id, mut spec) = (ServiceId::from_bits(rand::random()), spec_of(request.spec)?);
     spec.resolve_defaults(None);
+    choose_ports(&group, [&mut *spec]);
     check_capacity(control, &group, &request.request_id, &[(id, spec.concurrent_replicas())]).await?;
     let name = spec.name.clone();
     let action = Action::CreateService { id, spec, note: note(&group, author, String::new())? };
     reply(control.mutate(&group, &request.request_id, action).await?, name)
+}
+
+/// Chooses the host ports that specs leave to the cluster. Two concurrent requests may get the same port; the scheduler then keeps
+/// their tasks on different nodes.
+pub(super) fn choose_ports<'a>(group: &Group, specs: impl IntoIterator<Item = &'a mut ServiceSpec>) {
+    let mut taken = None;
+    let published =
+        || group.view().read().services().flat_map(|service| &service.spec.ports).map(|port| port.host_port).collect();
+    for spec in specs.into_iter().filter(|spec| spec.ports.iter().any(|port| port.host_port == 0)) {
+        spec.choose_ports(taken.get_or_insert_with(published));
+    }
 }
 
 /// Refuses a change that makes more tasks than the nodes can hold. `changes`: the services with their new numbers of
@@ -133,6 +145,7 @@ pub(super) async fn update(
     let (group, id, name) = resolve_service(control, &request.request_id, &request.reference).await?;
     let mut spec = spec_of(request.spec)?;
     spec.resolve_defaults(group.view().read().service(id).map(|service| &*service.spec));
+    choose_ports(&group, [&mut *spec]);
     check_capacity(control, &group, &request.request_id, &[(id, spec.concurrent_replicas())]).await?;
     let is_same = |current: &ServiceSpec| !request.force && *current == *spec;
     let is_unchanged = is_unchanged(&group, &request.request_id, id, is_same)?;
@@ -266,7 +279,7 @@ pub(super) async fn resolve_image(
     }
     let leader = group.leader().ok_or_else(|| proposer::Error::NoLeader.into_status(&group))?;
     if leader.is_self {
-        return control.sessions.resolve_image(&request.image).await;
+        return control.sessions.resolve_image(&request.image, super::files::login_for(&group, &request.image)?).await;
     }
     let client = group.peers().control(&leader.address);
     let mut client = client.map_err(|error| Status::unavailable(error.to_string()))?;

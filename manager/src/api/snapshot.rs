@@ -99,7 +99,8 @@ pub(super) async fn restore_services(
     author: String,
 ) -> Result<v1::RestoreServicesReply, Status> {
     let group = control.group()?;
-    let changes: Vec<_> = request.changes.into_iter().map(parse_change).collect::<Result<_, _>>()?;
+    let mut changes: Vec<_> = request.changes.into_iter().map(parse_change).collect::<Result<_, _>>()?;
+    services::choose_ports(&group, changes.iter_mut().filter_map(|change| change.spec.as_deref_mut()));
     let bytes = command_bytes(&changes);
     if bytes > MAX_COMMAND_BYTES {
         return Err(Status::resource_exhausted(format!(

@@ -75,6 +75,8 @@ const SIMPLE_CALLS: &[(&str, &str)] = &[
     ("Control/PlanRebalance", "PlanRebalanceRequest"),
     ("Control/GetServiceStatus", "GetServiceStatusRequest"),
     ("Control/ChangeSettings", "ChangeSettingsRequest"),
+    ("Control/ListVolumes", "ListVolumesRequest"),
+    ("Control/ForgetVolume", "ForgetVolumeRequest"),
     ("Control/ListRuns", "ListRunsRequest"),
     ("Control/RemoveNode", "RemoveNodeRequest"),
     ("Control/Freeze", "FreezeRequest"),

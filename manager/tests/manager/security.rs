@@ -153,7 +153,7 @@ async fn every_role_may_call_what_it_needs_and_nothing_else() {
                 Some("Dispatcher") => role == "manager" || role == "worker",
                 Some("Presence") => role == "manager" || (role == "worker" && method.ends_with("/Ping")),
                 Some("Exec") if method.ends_with("/AttachCommand") => role == "manager" || role == "worker",
-                Some("Files") if method.ends_with("/GetTaskFiles") => role == "manager" || role == "worker",
+                Some("Files") if method.contains("/GetTask") => role == "manager" || role == "worker",
                 Some("Identity") if method.contains("/Join") => true,
                 Some("Identity") if method.ends_with("/Renew") => role != "nobody",
                 Some("Identity" | "Control" | "Files" | "Exec") => role == "manager" || role == "client",

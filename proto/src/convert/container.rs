@@ -10,11 +10,7 @@ use crate::v1;
 impl From<v1::ContainerOptions> for ContainerOptions {
     fn from(wire: v1::ContainerOptions) -> Self {
         let ulimit = |limit: v1::Ulimit| Ulimit { name: limit.name, soft: limit.soft, hard: limit.hard };
-        let device = |device: v1::Device| Device {
-            source: device.source,
-            target: device.target,
-            permissions: device.permissions,
-        };
+        let device = |v1::Device { source, target, permissions }| Device { source, target, permissions };
         Self {
             user: wire.user,
             groups: wire.groups,
@@ -39,6 +35,13 @@ impl From<v1::ContainerOptions> for ContainerOptions {
             hosts: wire.hosts,
             log_driver: wire.log_driver,
             log_options: wire.log_options.into_iter().collect(),
+            privileged: wire.privileged,
+            namespaces: wire.namespaces.into_iter().collect(),
+            memory_swap_bytes: wire.memory_swap_bytes,
+            memory_swappiness: wire.memory_swappiness,
+            cpu_shares: wire.cpu_shares,
+            nvidia_gpus: wire.nvidia_gpus,
+            no_healthcheck: wire.no_healthcheck,
         }
     }
 }
@@ -47,11 +50,7 @@ impl From<&ContainerOptions> for v1::ContainerOptions {
     fn from(core: &ContainerOptions) -> Self {
         let core = core.clone();
         let ulimit = |limit: Ulimit| v1::Ulimit { name: limit.name, soft: limit.soft, hard: limit.hard };
-        let device = |device: Device| v1::Device {
-            source: device.source,
-            target: device.target,
-            permissions: device.permissions,
-        };
+        let device = |Device { source, target, permissions }| v1::Device { source, target, permissions };
         Self {
             user: core.user,
             groups: core.groups,
@@ -76,6 +75,13 @@ impl From<&ContainerOptions> for v1::ContainerOptions {
             hosts: core.hosts,
             log_driver: core.log_driver,
             log_options: core.log_options.into_iter().collect(),
+            privileged: core.privileged,
+            namespaces: core.namespaces.into_iter().collect(),
+            memory_swap_bytes: core.memory_swap_bytes,
+            memory_swappiness: core.memory_swappiness,
+            cpu_shares: core.cpu_shares,
+            nvidia_gpus: core.nvidia_gpus,
+            no_healthcheck: core.no_healthcheck,
         }
     }
 }
@@ -125,6 +131,8 @@ impl TryFrom<v1::ServiceFile> for ServiceFile {
             user_id: wire.user_id,
             group_id: wire.group_id,
             mode: wire.mode,
+            is_variable: wire.is_variable,
+            is_template: wire.is_template,
         })
     }
 }
@@ -138,6 +146,8 @@ impl From<&ServiceFile> for v1::ServiceFile {
             user_id: core.user_id,
             group_id: core.group_id,
             mode: core.mode,
+            is_variable: core.is_variable,
+            is_template: core.is_template,
         }
     }
 }
@@ -178,6 +188,13 @@ pub(super) mod tests {
             hosts: texts("host"),
             log_driver: "journald".into(),
             log_options: [("tag".into(), "a".into())].into(),
+            privileged: false,
+            namespaces: [("ipc".into(), "shareable".into())].into(),
+            memory_swap_bytes: 0,
+            memory_swappiness: Some(10),
+            cpu_shares: 512,
+            nvidia_gpus: false,
+            no_healthcheck: false,
         }
     }
 
@@ -190,6 +207,8 @@ pub(super) mod tests {
             user_id: 1,
             group_id: 2,
             mode: 3,
+            is_template: false,
+            is_variable: false,
         }]
     }
 

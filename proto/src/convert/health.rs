@@ -1,7 +1,7 @@
 //! Health checks. Missing values get their defaults here. An explicit zero is not replaced, so that `validate` can
 //! refuse it.
 
-use goat_core::model::{HealthCheck, HealthProbe};
+use goat_core::model::{HealthCheck, HealthProbe, ProbeRequest};
 
 use super::{Error, port};
 use crate::v1;
@@ -16,11 +16,15 @@ impl TryFrom<v1::HealthCheck> for HealthCheck {
     fn try_from(wire: v1::HealthCheck) -> Result<Self, Error> {
         use v1::health_check::Probe;
         let probe = match wire.probe {
-            None => return Err(Error::new("health.probe", "one of http, tcp or command is required")),
+            None => return Err(Error::new("health.probe", "one of http, tcp, grpc, command or image is required")),
             Some(Probe::Http(http)) => HealthProbe::Http {
                 port: port("health.http.port", http.port)?,
                 path: if http.path.is_empty() { "/".into() } else { http.path },
             },
+            Some(Probe::Image(_)) => HealthProbe::Image,
+            Some(Probe::Grpc(grpc)) => {
+                HealthProbe::Grpc { port: port("health.grpc.port", grpc.port)?, service: grpc.service }
+            }
             Some(Probe::Tcp(tcp)) => HealthProbe::Tcp { port: port("health.tcp.port", tcp.port)? },
             Some(Probe::Command(command)) => HealthProbe::Command { argv: command.argv },
         };
@@ -32,6 +36,8 @@ impl TryFrom<v1::HealthCheck> for HealthCheck {
             timeout_ms: wire.timeout_ms.unwrap_or(DEFAULT_HEALTH_TIMEOUT_MS.min(interval_ms)),
             start_period_ms: wire.start_period_ms.unwrap_or(0),
             retries: wire.retries.unwrap_or(DEFAULT_HEALTH_RETRIES),
+            start_interval_ms: wire.start_interval_ms,
+            request: ProbeRequest { tls: wire.tls, method: wire.method, headers: wire.headers.into_iter().collect() },
         })
     }
 }
@@ -43,6 +49,10 @@ impl From<&HealthCheck> for v1::HealthCheck {
             HealthProbe::Http { port, path } => {
                 Probe::Http(v1::HttpProbe { port: u32::from(*port), path: path.clone() })
             }
+            HealthProbe::Image => Probe::Image(v1::ImageProbe {}),
+            HealthProbe::Grpc { port, service } => {
+                Probe::Grpc(v1::GrpcProbe { port: u32::from(*port), service: service.clone() })
+            }
             HealthProbe::Tcp { port } => Probe::Tcp(v1::TcpProbe { port: u32::from(*port) }),
             HealthProbe::Command { argv } => Probe::Command(v1::CommandProbe { argv: argv.clone() }),
         };
@@ -52,6 +62,10 @@ impl From<&HealthCheck> for v1::HealthCheck {
             timeout_ms: Some(core.timeout_ms),
             start_period_ms: Some(core.start_period_ms),
             retries: Some(core.retries),
+            start_interval_ms: core.start_interval_ms,
+            tls: core.request.tls,
+            method: core.request.method.clone(),
+            headers: core.request.headers.clone().into_iter().collect(),
         }
     }
 }

@@ -114,6 +114,7 @@ pub fn assignment(row: &Task, service: &str, desired: Desired) -> v1::Assignment
         desired: desired.wire_name().into(),
         fencing_token: row.fencing_token.0,
         spec: None,
+        units: row.units.iter().map(|unit| format!("{}={}", unit.kind, unit.id)).collect(),
         spec_version: row.spec_version.0,
     }
 }
@@ -164,6 +165,7 @@ mod tests {
             fenced: false,
             readopted_version: Version(0),
             version: Version(9),
+            units: Vec::new(),
         }
     }
 

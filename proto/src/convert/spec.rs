@@ -18,10 +18,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
     type Error = Error;
 
     fn try_from(mut wire: v1::ServiceSpec) -> Result<Self, Error> {
-        let on_disconnect = match wire.on_disconnect.as_str() {
-            "" => None,
-            text => Some(parse_enum("on_disconnect", text)?),
-        };
+        let on_disconnect = non_empty(std::mem::take(&mut wire.on_disconnect));
         let placement = take_placement(&mut wire)?;
         let (mode, is_job) = read_mode(&wire.mode, wire.replicas)?;
         let mut restart = wire.restart.unwrap_or_default();
@@ -46,10 +43,11 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             mounts: wire.mounts.into_iter().map(Mount::from).collect(),
             restart: restart.try_into()?,
             placement,
-            on_disconnect,
+            on_disconnect: on_disconnect.map(|text| parse_enum("on_disconnect", &text)).transpose()?,
             health: wire.health.map(HealthCheck::try_from).transpose()?,
             stop_grace_ms: wire.stop_grace_ms.unwrap_or(DEFAULT_STOP_GRACE_MS),
             init: wire.init,
+            generic_resources: wire.generic_resources.into_iter().collect(),
             pids_limit: wire.pids_limit,
             files: wire.files.into_iter().map(ServiceFile::try_from).collect::<Result<_, _>>()?,
             container: wire.container.map(ContainerOptions::from).unwrap_or_default(),
@@ -66,6 +64,7 @@ fn take_placement(wire: &mut v1::ServiceSpec) -> Result<Placement, Error> {
         max_per_node: wire.max_per_node,
         spread_over: std::mem::take(&mut wire.spread_over),
         auto_rebalance: wire.auto_rebalance,
+        allow_empty_volumes: wire.allow_empty_volumes,
     })
 }
 
@@ -98,6 +97,8 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
             health: core.health.as_ref().map(v1::HealthCheck::from),
             stop_grace_ms: Some(core.stop_grace_ms),
             init: core.init,
+            generic_resources: core.generic_resources.clone().into_iter().collect(),
+            allow_empty_volumes: core.placement.allow_empty_volumes,
             pids_limit: core.pids_limit,
             files: core.files.iter().map(v1::ServiceFile::from).collect(),
             container: (core.container != ContainerOptions::default()).then(|| (&core.container).into()),
@@ -122,6 +123,7 @@ fn read_port((at, wire): (usize, &v1::Port)) -> Result<Port, Error> {
         host_port: port(format!("ports[{at}].host_port"), wire.host_port)?,
         container_port: port(format!("ports[{at}].container_port"), wire.container_port)?,
         protocol: parse_enum_or(&format!("ports[{at}].protocol"), &wire.protocol, Protocol::default())?,
+        host_ip: wire.host_ip.as_deref().map(|ip| super::parse(&format!("ports[{at}].host_ip"), ip)).transpose()?,
     })
 }
 
@@ -131,6 +133,7 @@ impl From<Port> for v1::Port {
             host_port: core.host_port.into(),
             container_port: core.container_port.into(),
             protocol: core.protocol.wire_name().into(),
+            host_ip: core.host_ip.map(|ip| ip.to_string()),
         }
     }
 }
@@ -256,7 +259,7 @@ mod tests {
             job: None,
             reservations: Resources { cpu_millis: 500, memory_bytes: 1 << 26, disk_bytes: 7 },
             limits: Resources { cpu_millis: 900, memory_bytes: 1 << 27, disk_bytes: 0 },
-            ports: vec![Port { host_port: 8080, container_port: 80, protocol: Protocol::Udp }],
+            ports: vec![Port { host_port: 8080, container_port: 80, protocol: Protocol::Udp, host_ip: None }],
             mounts: container::tests::mounts(),
             restart: RestartPolicy {
                 condition: RestartCondition::OnFailure,
@@ -275,6 +278,7 @@ mod tests {
             files: container::tests::files(),
             update: unusual_policy(),
             rollback: unusual_policy(),
+            generic_resources: Default::default(),
         }
     }
 
@@ -285,6 +289,7 @@ mod tests {
             max_per_node: 2,
             spread_over: vec!["zone".into()],
             auto_rebalance: Some(true),
+            allow_empty_volumes: false,
         }
     }
 
@@ -295,6 +300,8 @@ mod tests {
             timeout_ms: 500,
             start_period_ms: 3_000,
             retries: 2,
+            request: Default::default(),
+            start_interval_ms: None,
         }
     }
 

@@ -56,7 +56,7 @@ wire_enum!(ModeName {
     ReplicatedJob = "replicated-job",
     GlobalJob = "global-job",
 });
-wire_enum!(FileKind { Secret = "secret", Config = "config" });
+wire_enum!(FileKind { Secret = "secret", Config = "config", Registry = "registry" });
 wire_enum!(Overlap { Forbid = "forbid", Replace = "replace", Allow = "allow" });
 wire_enum!(NodeState { Ready = "ready", Disconnected = "disconnected", Down = "down" });
 wire_enum!(Availability { Active = "active", Pause = "pause", Drain = "drain" });

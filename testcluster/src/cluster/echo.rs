@@ -56,7 +56,7 @@ pub fn spec(name: &str, runtime: RuntimeKind, replicas: u32, program: &Path) -> 
 
 /// Returns [`spec`] with a port on the worker's address.
 pub fn spec_with_port(name: &str, runtime: RuntimeKind, replicas: u32, program: &Path) -> v1::ServiceSpec {
-    let port = v1::Port { host_port: PORT.into(), container_port: PORT.into(), protocol: "tcp".into() };
+    let port = v1::Port { host_port: PORT.into(), container_port: PORT.into(), protocol: "tcp".into(), host_ip: None };
     v1::ServiceSpec { ports: vec![port], ..spec(name, runtime, replicas, program) }
 }
 

@@ -20,8 +20,12 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A ready task stops responding. It must be stopped and replaced.
 pub(super) async fn hang(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let mut spec = ctx.extra_spec("hang", 1)?;
-    spec.ports =
-        vec![v1::Port { host_port: echo::PORT.into(), container_port: echo::PORT.into(), protocol: "tcp".into() }];
+    spec.ports = vec![v1::Port {
+        host_port: echo::PORT.into(),
+        container_port: echo::PORT.into(),
+        protocol: "tcp".into(),
+        host_ip: None,
+    }];
     spec.health = Some(health_check(30_000, 3));
     let name = spec.name.clone();
     ctx.restart_clock();
@@ -100,6 +104,7 @@ pub(super) fn health_check(start_period_ms: u64, retries: u32) -> v1::HealthChec
         timeout_ms: Some(INTERVAL_MS),
         start_period_ms: Some(start_period_ms),
         retries: Some(retries),
+        ..Default::default()
     }
 }
 

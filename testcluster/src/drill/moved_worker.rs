@@ -55,7 +55,12 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
 }
 
 fn published_spec(ctx: &DrillContext, replicas: u32) -> Result<v1::ServiceSpec, Error> {
-    let port = v1::Port { host_port: echo::PORT.into(), container_port: echo::PORT.into(), protocol: "tcp".into() };
+    let port = v1::Port {
+        host_port: echo::PORT.into(),
+        container_port: echo::PORT.into(),
+        protocol: "tcp".into(),
+        host_ip: None,
+    };
     let http = v1::HttpProbe { port: echo::PORT.into(), path: "/healthz".into() };
     let health = v1::HealthCheck {
         probe: Some(v1::health_check::Probe::Http(http)),
@@ -63,6 +68,7 @@ fn published_spec(ctx: &DrillContext, replicas: u32) -> Result<v1::ServiceSpec, 
         timeout_ms: Some(PROBE_MS),
         start_period_ms: Some(10_000),
         retries: Some(3),
+        ..Default::default()
     };
     Ok(v1::ServiceSpec { ports: vec![port], health: Some(health), ..ctx.extra_spec("published", replicas)? })
 }

@@ -3,17 +3,15 @@
 /// Files over the target of 300 lines.
 pub const LONG_FILES: &[(&str, usize)] = &[
     ("core/src/lease/leader/tests.rs", 306),
-    ("core/src/model/spec.rs", 334),
-    ("core/src/model/validate.rs", 322),
-    ("core/src/orchestrator/slots.rs", 328),
-    ("core/src/state.rs", 460),
-    ("core/src/state/command.rs", 411),
+    ("core/src/model/validate.rs", 319),
+    ("core/src/orchestrator/slots.rs", 325),
+    ("core/src/state.rs", 454),
+    ("core/src/state/command.rs", 406),
     ("core/src/state/nodes.rs", 326),
     ("core/tests/core/disaster_recovery.rs", 378),
-    ("ctl/src/client.rs", 369),
+    ("ctl/src/client.rs", 367),
     ("ctl/src/cmd/manager.rs", 303),
-    ("ctl/src/values.rs", 329),
-    ("ctl/tests/ctl/control.rs", 324),
+    ("ctl/tests/ctl/control.rs", 316),
     ("ctl/tests/ctl/reads.rs", 312),
     ("manager/src/cluster/identity.rs", 367),
     ("manager/src/raft.rs", 404),
@@ -34,8 +32,6 @@ pub const LONG_FILES: &[(&str, usize)] = &[
     ("worker/src/reconciler/actor.rs", 316),
     ("worker/src/reconciler/control_loop.rs", 327),
     ("worker/src/runtime/process.rs", 364),
-    ("core/tests/core/jobs.rs", 313),
-    ("manager/src/api/cluster.rs", 307),
 ];
 
 /// Number of production files under 60 lines, by crate.
@@ -54,13 +50,13 @@ pub const SHORT_FILES: &[(&str, usize)] = &[
 /// Functions over the target of 40 lines.
 pub const LONG_FUNCTIONS: &[(&str, usize)] = &[
     ("core/src/orchestrator.rs: place", 49),
-    ("core/src/state/actions.rs: execute", 57),
+    ("core/src/state/actions.rs: execute", 55),
     ("core/tests/core/disaster_recovery.rs: after_a_restore_no_task_runs_twice_and_matching_tasks_keep_running", 46),
     ("core/tests/core/extreme_numbers.rs: action", 53),
     ("core/tests/core/properties/random_commands.rs: some_step", 44),
     ("core/tests/core/refusals.rs: refusals_contain_a_remedy", 59),
     ("ctl/src/cmd/events.rs: events", 44),
-    ("manager/src/api/logs.rs: stream", 46),
+    ("manager/src/api/logs.rs: stream", 42),
     ("manager/src/backup/schedule.rs: run", 41),
     ("manager/src/cluster/bootstrap.rs: write_initial_state", 41),
     ("manager/src/leader/dispatcher/leases.rs: run", 48),
@@ -93,7 +89,6 @@ pub const LONG_FUNCTIONS: &[(&str, usize)] = &[
     ("worker/src/session/connect.rs: try_all_managers", 70),
     ("worker/tests/docker/worker.rs: start_with", 42),
     ("worker/tests/session/worker.rs: start_with", 48),
-    ("ctl/src/describe/spec.rs: spec_page", 43),
 ];
 
 /// Sleeps in tests. Each one polls a condition with a deadline, paces heartbeats, or sets the duration of a fault.

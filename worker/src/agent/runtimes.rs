@@ -42,7 +42,8 @@ pub(super) fn runtimes(
         runtimes.push(match driver {
             Driver::Docker => Arc::new(
                 DockerRuntime::new(identity.node_id(), &config.docker_host, identity.root())
-                    .with_docker_config(config.docker_config.clone()),
+                    .with_docker_config(config.docker_config.clone())
+                    .with_pull_stall(config.pull_stall_after),
             ),
             Driver::Process => Arc::new(ProcessRuntime::new(identity.root(), supervisor.clone(), tasks)?),
         });

@@ -1,18 +1,14 @@
 //! Runs one probe of a task: an HTTP request, a TCP connection, or a command next to the task.
 
+mod request;
+
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use goat_core::model::{HealthCheck, HealthProbe};
-use http_body_util::Empty;
-use hyper::header::{CONNECTION, HOST, USER_AGENT};
-use hyper::{Request, StatusCode};
-use hyper_util::rt::TokioIo;
 use nix::errno::Errno;
 
 use super::ProbeOutcome;
@@ -47,17 +43,23 @@ impl ProbeTarget {
             HealthProbe::Command { argv } => {
                 return exec_outcome(self.runtime.exec(&self.meta, argv, limit).await, limit);
             }
-            HealthProbe::Http { port, .. } | HealthProbe::Tcp { port } => *port,
+            // The runtime has replaced it if there is an image with a check.
+            HealthProbe::Image => return ProbeOutcome::Passed,
+            HealthProbe::Grpc { port, .. } | HealthProbe::Http { port, .. } | HealthProbe::Tcp { port } => *port,
         };
         let address = match self.address().await {
             Ok(address) => address,
             Err(outcome) => return outcome,
         };
-        let target = SocketAddr::new(address.ip, port);
+        let (target, options) = (SocketAddr::new(address.ip, port), &check.request);
         let outcome = match &check.probe {
             HealthProbe::Http { path, .. } => {
-                let request = format!("GET http://{target}{path}");
-                with_timeout(limit, &request, get(&address, port, path)).await
+                let request = format!("{} {}://{target}{path}", request::method(options), request::scheme(options));
+                with_timeout(limit, &request, request::http(&address, port, path, options)).await
+            }
+            HealthProbe::Grpc { service, .. } => {
+                with_timeout(limit, &format!("gRPC check of {target}"), request::grpc(&address, port, service, options))
+                    .await
             }
             _ => with_timeout(limit, &format!("connecting to {target}"), connect(&address, port)).await,
         };
@@ -140,30 +142,6 @@ async fn connect(address: &TaskAddress, port: u16) -> Result<(), ProbeFailure> {
     Ok(())
 }
 
-/// Redirects count as passed and are not followed.
-async fn get(address: &TaskAddress, port: u16, path: &str) -> Result<(), ProbeFailure> {
-    let request = Request::get(path)
-        .header(HOST, SocketAddr::new(address.ip, port).to_string())
-        .header(USER_AGENT, concat!("goat-worker/", env!("CARGO_PKG_VERSION")))
-        .header(CONNECTION, "close")
-        .body(Empty::<Bytes>::new())
-        .map_err(|error| ProbeFailure::Task(error.to_string()))?;
-    let opened = address.connect(port).await?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(opened.stream)).await?;
-    let mut answer = pin!(async move { Ok(sender.send_request(request).await?.status()) });
-    let status = tokio::select! {
-        biased;
-        status = &mut answer => status,
-        // The connection has ended; the response may have been received before that.
-        _ = connection => answer.await,
-    };
-    let status: StatusCode = status.map_err(|error: hyper::Error| ProbeFailure::from(error))?;
-    if status.is_success() || status.is_redirection() {
-        return Ok(());
-    }
-    Err(ProbeFailure::Task(format!("status {status}")))
-}
-
 /// Joins the text into one line and truncates it.
 fn truncate_line(text: &str) -> String {
     let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -181,6 +159,10 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+
+    async fn get(address: &TaskAddress, port: u16, path: &str) -> Result<(), ProbeFailure> {
+        request::http(address, port, path, &Default::default()).await
+    }
 
     const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -49,6 +49,7 @@ pub struct HealthTracker {
     is_ready: bool,
     failures: u32,
     eager_ms: u64,
+    start_interval_ms: Option<u64>,
 }
 
 impl HealthTracker {
@@ -60,6 +61,7 @@ impl HealthTracker {
             retries: check.retries,
             is_ready,
             failures: 0,
+            start_interval_ms: check.start_interval_ms,
             eager_ms: FIRST_EAGER_MS.min(check.interval_ms),
         }
     }
@@ -69,7 +71,7 @@ impl HealthTracker {
         if self.is_ready || since_ms >= self.grace_ms {
             return self.interval_ms;
         }
-        let wait_ms = self.eager_ms;
+        let wait_ms = self.start_interval_ms.unwrap_or(self.eager_ms);
         self.eager_ms = (self.eager_ms * 2).min(MAX_EAGER_MS).min(self.interval_ms);
         // The first probe whose failure counts starts on time.
         wait_ms.min(self.grace_ms - since_ms)
@@ -109,7 +111,15 @@ mod tests {
 
     fn check(interval_ms: u64, start_period_ms: u64, retries: u32) -> HealthCheck {
         let probe = HealthProbe::Tcp { port: 80 };
-        HealthCheck { probe, interval_ms, timeout_ms: interval_ms, start_period_ms, retries }
+        HealthCheck {
+            probe,
+            interval_ms,
+            timeout_ms: interval_ms,
+            start_period_ms,
+            retries,
+            request: Default::default(),
+            start_interval_ms: None,
+        }
     }
 
     /// Runs scripted probes (`+` passes, `-` fails, `?` is unknown) and returns the start time and the transition of

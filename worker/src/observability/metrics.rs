@@ -13,6 +13,7 @@ use goat_observe::MetricWriter;
 use goat_observe::metric::{Labels, MetricSource, counters, long_duration_histogram, register};
 use goat_observe::process::ThisProcess;
 use goat_proto::convert::WireEnum as _;
+use goat_proto::v1::TaskUsage;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -36,6 +37,8 @@ pub struct Meters {
     start: Histogram,
     pulls: Family<Labels<1>, Counter>,
     pull: Histogram,
+    /// The last sample of each running task, with its labels.
+    usage: Mutex<Vec<([String; 3], TaskUsage)>>,
 }
 
 impl Default for Meters {
@@ -45,6 +48,7 @@ impl Default for Meters {
             leader: Mutex::default(),
             lease_expiries: AtomicU64::new(0),
             tasks: Mutex::default(),
+            usage: Mutex::default(),
             starts: counters(&names::STARTS, &["started", "failed", "stopped"]),
             start: long_duration_histogram(),
             pulls: counters(&names::PULLS, &["done", "failed"]),
@@ -67,6 +71,25 @@ impl Meters {
     /// The leader's address during a session.
     pub fn leader(&self) -> Option<String> {
         self.leader.lock().clone()
+    }
+
+    pub fn set_usage(&self, usage: Vec<([String; 3], TaskUsage)>) {
+        *self.usage.lock() = usage;
+    }
+
+    fn write_usage(&self, writer: &mut MetricWriter<'_>) -> fmt::Result {
+        let usage = self.usage.lock().clone();
+        let rows =
+            |value: fn(&TaskUsage) -> u64| usage.iter().map(move |(labels, usage)| (labels.each_ref(), value(usage)));
+        writer.write_labeled(
+            &names::TASK_CPU,
+            rows(|usage| usage.cpu_ns).map(|(labels, ns)| (labels, ns as f64 / 1e9)),
+        )?;
+        writer.write_labeled(&names::TASK_MEMORY, rows(|usage| usage.memory_bytes))?;
+        writer.write_labeled(&names::TASK_READ, rows(|usage| usage.read_bytes))?;
+        writer.write_labeled(&names::TASK_WRITTEN, rows(|usage| usage.written_bytes))?;
+        writer.write_labeled(&names::TASK_RECEIVED, rows(|usage| usage.received_bytes))?;
+        writer.write_labeled(&names::TASK_SENT, rows(|usage| usage.sent_bytes))
     }
 
     pub fn lease_expired(&self) {
@@ -141,6 +164,7 @@ impl MetricSource for MetricSources {
         let inventory = self.inventory.borrow().clone();
         let holds = |word: &str| inventory.conditions.contains(word);
         writer.write_labeled(&names::CONDITION, CONDITIONS.map(|condition| ([condition], holds(condition))))?;
+        meters.write_usage(writer)?;
         writer.write(&names::DISK_FREE, inventory.disk_free_bytes)?;
         writer.write(&names::IMAGES, inventory.images.len())
     }

@@ -76,12 +76,12 @@ enum StartAborted {
 impl Actor {
     /// Runs until the task is in its final state, which is then journaled and published.
     pub(super) async fn run(mut self) {
-        if let Some(request) = self.request.take() {
+        if let Some(mut request) = self.request.take() {
             let since = Instant::now();
             let (task, service) = (request.meta.task, request.meta.service.as_str());
             let header = request.traceparent.as_deref();
             let span = goat_observe::remote_span!(header, "task", task_id = %task, service, node = request.node);
-            let is_running = self.start_with_retries(&request).instrument(span).await.is_some();
+            let is_running = self.start_with_retries(&mut request).instrument(span).await.is_some();
             self.meters.start_finished(self.record.state, since.elapsed());
             if !is_running {
                 return self.finish().await;
@@ -106,7 +106,7 @@ impl Actor {
     }
 
     /// Retries until the task runs. `None` if it has ended instead.
-    async fn start_with_retries(&mut self, request: &StartRequest) -> Option<()> {
+    async fn start_with_retries(&mut self, request: &mut StartRequest) -> Option<()> {
         let deadline = Instant::now() + RUNTIME_TIMEOUT;
         let mut backoff = BACKOFF;
         loop {
@@ -135,7 +135,7 @@ impl Actor {
         }
     }
 
-    async fn try_start(&mut self, request: &StartRequest) -> Result<(), StartAborted> {
+    async fn try_start(&mut self, request: &mut StartRequest) -> Result<(), StartAborted> {
         let stages = self.stages.clone();
         for stage in &stages.in_order {
             self.prepare(stage.as_ref(), request).await?;
@@ -153,8 +153,9 @@ impl Actor {
             let created = tokio::select! {
                 biased;
                 stop = wait_for_stop(&mut self.desired_action, u64::MAX) => return Err(self.stop_unstarted(stop).await),
-                created = runtime.create(request).instrument(child_span!("create")) => created,
+                created = create(&*runtime, request).instrument(child_span!("create")) => created,
             };
+            self.record.meta.health.clone_from(&request.meta.health);
             match created {
                 Ok(CreateOutcome::Created { handle }) => return self.start_created(request, &handle).await,
                 Ok(CreateOutcome::Running(started)) => {
@@ -176,7 +177,7 @@ impl Actor {
         }
     }
 
-    async fn prepare(&mut self, stage: &dyn Stage, request: &StartRequest) -> Result<(), StartAborted> {
+    async fn prepare(&mut self, stage: &dyn Stage, request: &mut StartRequest) -> Result<(), StartAborted> {
         if stage.is_slow(request) {
             self.set_state(TaskState::Preparing).await;
         }
@@ -296,6 +297,11 @@ impl Actor {
         // The receiver is gone only while the agent stops.
         let _ = self.updates.send(self.record.clone()).await;
     }
+}
+
+async fn create(runtime: &dyn Runtime, request: &mut StartRequest) -> Result<CreateOutcome, Error> {
+    request.meta.health = runtime.health_check(request).await?;
+    runtime.create(request).await
 }
 
 /// Limits how many tasks start and stop at the same time. Hundreds of programs that start or end together keep the

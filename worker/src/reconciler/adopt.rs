@@ -171,7 +171,15 @@ mod tests {
     #[test]
     fn a_task_with_a_health_check_is_adopted_as_ready_only_if_the_journal_says_so() {
         let probe = goat_core::model::HealthProbe::Tcp { port: 80 };
-        let health = HealthCheck { probe, interval_ms: 1_000, timeout_ms: 500, start_period_ms: 0, retries: 3 };
+        let health = HealthCheck {
+            probe,
+            interval_ms: 1_000,
+            timeout_ms: 500,
+            start_period_ms: 0,
+            retries: 3,
+            request: Default::default(),
+            start_interval_ms: None,
+        };
         let checked = TaskMeta { health: Some(health), ..meta(1) };
         let adopted = |journal: Vec<TaskRecord>| {
             let state = ObservedState::Running { started_at_ms: 9, is_paused: false };

@@ -214,22 +214,7 @@ impl Reconciler {
             Action::Start { task } if self.tombstones.contains(task) => {
                 self.finish_unstarted(task, TaskState::Rejected, "ended-here-before", None);
             }
-            Action::Start { task } => {
-                let Some(assignment) = self.assigned.as_ref().and_then(|tasks| tasks.get(&task)) else { return };
-                let Ok(spec) = &assignment.spec else { return };
-                let request = StartRequest {
-                    meta: assignment.meta.clone(),
-                    spec: spec.clone(),
-                    cluster: self.deps.node.identity.cluster_id(),
-                    node_id: self.deps.node.identity.node_id(),
-                    node: self.deps.node.name.clone(),
-                    address: self.deps.node.address,
-                    traceparent: assignment.traceparent.clone(),
-                };
-                let published_at = adoption::published_at(&request);
-                let record = TaskRecord { published_at, ..TaskRecord::new(request.meta.clone(), clock::now_ms()) };
-                self.spawn_actor(record, Some(request));
-            }
+            Action::Start { task } => self.start_task(task),
             Action::Stop { task, reason, grace_ms } => {
                 if let Some(actor) = self.tracked.get(&task).and_then(|tracked| tracked.actor.as_ref()) {
                     actor.desired_action.send_replace(DesiredAction::Stop { reason, grace_ms });
@@ -247,6 +232,25 @@ impl Reconciler {
             Action::Decline { task } => self.finish_unstarted(task, TaskState::Stopped, "stop-requested", None),
             Action::Remove { task } => self.remove_task(task),
         }
+    }
+
+    fn start_task(&mut self, task: TaskId) {
+        let Some(assignment) = self.assigned.as_ref().and_then(|tasks| tasks.get(&task)) else { return };
+        let Ok(spec) = &assignment.spec else { return };
+        let request = StartRequest {
+            meta: assignment.meta.clone(),
+            spec: spec.clone(),
+            cluster: self.deps.node.identity.cluster_id(),
+            node_id: self.deps.node.identity.node_id(),
+            node: self.deps.node.name.clone(),
+            address: self.deps.node.address,
+            traceparent: assignment.traceparent.clone(),
+            units: assignment.units.clone(),
+            secret_env: Vec::new(),
+        };
+        let published_at = adoption::published_at(&request);
+        let record = TaskRecord { published_at, ..TaskRecord::new(request.meta.clone(), clock::now_ms()) };
+        self.spawn_actor(record, Some(request));
     }
 
     /// Records a task as ended that never started. It is not journaled: if it is assigned again, the result is the

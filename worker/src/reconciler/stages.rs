@@ -29,8 +29,8 @@ pub(super) trait Stage: Send + Sync {
         false
     }
 
-    /// Runs before the container is created. Is dropped if the task must stop.
-    async fn prepare(&self, _request: &StartRequest) -> Result<(), Error> {
+    /// Runs before the container is created, and may complete the request. Is dropped if the task must stop.
+    async fn prepare(&self, _request: &mut StartRequest) -> Result<(), Error> {
         Ok(())
     }
 
@@ -55,7 +55,7 @@ pub(super) struct Stages {
 
 impl Stages {
     pub(super) fn new(runtime: Arc<dyn Runtime>, files: TaskFiles, fencing: Fencing, meters: Arc<Meters>) -> Arc<Self> {
-        let missing_image = ImagePull { runtime, meters, is_missing: true };
+        let missing_image = ImagePull { runtime, meters, files: files.clone(), is_missing: true };
         let image = ImagePull { is_missing: false, ..missing_image.clone() };
         // Fencing is last: nothing may delay the start after the lease was checked.
         Arc::new(Self { in_order: vec![Box::new(files), Box::new(image), Box::new(fencing)], missing_image })
@@ -64,11 +64,11 @@ impl Stages {
 
 #[async_trait]
 impl Stage for TaskFiles {
-    async fn prepare(&self, request: &StartRequest) -> Result<(), Error> {
+    async fn prepare(&self, request: &mut StartRequest) -> Result<(), Error> {
         if request.spec.files.is_empty() {
             return Ok(());
         }
-        self.write(request).await.map_err(|problem| Error::Unreachable { problem })
+        self.write(request).await
     }
 
     fn exited(&self, meta: &TaskMeta) {
@@ -81,6 +81,7 @@ impl Stage for TaskFiles {
 pub(super) struct ImagePull {
     runtime: Arc<dyn Runtime>,
     meters: Arc<Meters>,
+    files: TaskFiles,
     is_missing: bool,
 }
 
@@ -90,12 +91,13 @@ impl Stage for ImagePull {
         self.is_missing || request.spec.pull == PullPolicy::Always
     }
 
-    async fn prepare(&self, request: &StartRequest) -> Result<(), Error> {
+    async fn prepare(&self, request: &mut StartRequest) -> Result<(), Error> {
         if !self.is_slow(request) {
             return Ok(());
         }
+        let login = self.files.registry_login(request.meta.task).await?;
         let (since, span) = (Instant::now(), child_span!("pull", image = request.spec.image));
-        let pulled = self.runtime.pull_image(&request.spec).instrument(span).await;
+        let pulled = self.runtime.pull_image(&request.spec, login).instrument(span).await;
         self.meters.pull_finished(pulled.is_ok(), since.elapsed());
         pulled
     }

@@ -4,7 +4,8 @@ use std::fmt;
 use std::pin::Pin;
 use std::time::Duration;
 
-use tokio::io::AsyncWrite;
+use goat_proto::v1::TaskUsage;
+use tokio::io::{AsyncWrite, DuplexStream};
 
 use super::relay::TaskAddress;
 use super::{Error, LogStream};
@@ -73,8 +74,32 @@ pub trait Access {
     /// than `Unreachable` is caused by the command or its task.
     async fn exec(&self, meta: &TaskMeta, argv: &[String], limit: Duration) -> Result<ExecOutput, Error>;
 
+    /// Returns the resources that a running task uses.
+    async fn usage(&self, _meta: &TaskMeta) -> Result<TaskUsage, Error> {
+        Err(Error::Unsupported { problem: "this runtime measures nothing".into() })
+    }
+
+    /// Returns a tar archive of a path in the task's container.
+    async fn copy_from(&self, _meta: &TaskMeta, _path: &str) -> Result<LogStream, Error> {
+        Err(no_containers())
+    }
+
+    /// Extracts a tar archive into a directory of the task's container.
+    async fn copy_to(&self, _meta: &TaskMeta, _dir: &str, _archive: DuplexStream) -> Result<(), Error> {
+        Err(no_containers())
+    }
+
+    /// Deletes a volume with its data. Succeeds if it does not exist, and fails if a container has it.
+    async fn remove_volume(&self, _name: &str) -> Result<(), Error> {
+        Err(no_containers())
+    }
+
     /// Starts a command of a user.
     async fn attach(&self, _meta: &TaskMeta, _command: &UserCommand) -> Result<AttachedCommand, Error> {
         Err(Error::Unsupported { problem: "this runtime does not run commands".into() })
     }
+}
+
+fn no_containers() -> Error {
+    Error::Unsupported { problem: "the task has no container; use `goatctl exec` with tar".into() }
 }

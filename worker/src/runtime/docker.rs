@@ -9,6 +9,7 @@ mod container;
 mod container_events;
 mod create;
 mod daemon_info;
+mod data;
 mod error;
 mod events;
 mod exec;
@@ -34,7 +35,8 @@ use std::time::Duration;
 
 use bollard::{Docker, query_parameters as query};
 use futures::{StreamExt, TryStreamExt};
-use goat_core::model::{ClusterId, Driver, FailureReason, ImageInfo, NodeId, ServiceSpec, TaskId};
+use goat_core::model::{ClusterId, Driver, FailureReason, HealthCheck, ImageInfo, NodeId, ServiceSpec, TaskId};
+use goat_proto::v1::RegistryLogin;
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, mpsc};
 
@@ -63,6 +65,7 @@ pub struct DockerRuntime {
     pulls: images::Pulls,
     pulled_images: Arc<pulled_images::PulledImages>,
     credentials: RegistryCredentials,
+    pull_stall: Duration,
     outage: outage::Outage,
     unseen_restart: unseen_restart::UnseenRestart,
     /// Containers that were sent their stop signal. It is sent only once, however often a stop is repeated.
@@ -86,6 +89,7 @@ impl DockerRuntime {
             pulls: images::Pulls::default(),
             pulled_images: Arc::new(pulled_images::PulledImages::open(root.join("images.json"))),
             credentials: RegistryCredentials::default(),
+            pull_stall: timeouts::PULL_STALL,
             outage: outage::Outage::new(&socket, root),
             unseen_restart: unseen_restart::UnseenRestart::open(root.join("docker-daemon.json")),
             stop_signalled: Mutex::default(),
@@ -104,6 +108,20 @@ impl DockerRuntime {
     /// Sets the Docker configuration with the credentials for registries.
     pub fn with_docker_config(self, path: Option<PathBuf>) -> Self {
         Self { credentials: RegistryCredentials(path), ..self }
+    }
+
+    /// Sets the time without progress after which a pull is given up; `None` keeps the default.
+    pub fn with_pull_stall(self, limit: Option<Duration>) -> Self {
+        Self { pull_stall: limit.unwrap_or(self.pull_stall), ..self }
+    }
+
+    fn image_source(&self, login: Option<RegistryLogin>) -> Result<images::ImageSource, Error> {
+        Ok(images::ImageSource {
+            client: self.client()?,
+            credentials: self.credentials.clone(),
+            login,
+            stall: self.pull_stall,
+        })
     }
 
     /// Returns a client. It opens a connection per request, so it survives restarts of the daemon.
@@ -151,16 +169,18 @@ impl Runtime for DockerRuntime {
         })
     }
 
-    async fn pull_image(&self, spec: &ServiceSpec) -> Result<(), Error> {
-        let client = self.client()?;
-        let source = images::ImageSource { client, credentials: self.credentials.clone() };
+    async fn pull_image(&self, spec: &ServiceSpec, login: Option<RegistryLogin>) -> Result<(), Error> {
+        let source = self.image_source(login)?;
         let pull = self.pulls.pull(&source, &self.pulled_images, &spec.image, spec.pull);
         self.outage.unless_down(timeouts::PATIENCE, pull).await?
     }
 
-    async fn resolve_image(&self, image: &str) -> Result<String, Error> {
-        let source = images::ImageSource { client: self.client()?, credentials: self.credentials.clone() };
-        images::resolve(&source, image).await
+    async fn resolve_image(&self, image: &str, login: Option<RegistryLogin>) -> Result<String, Error> {
+        images::resolve(&self.image_source(login)?, image).await
+    }
+
+    async fn health_check(&self, request: &StartRequest) -> Result<Option<HealthCheck>, Error> {
+        create::health_check(self, request).await
     }
 
     async fn create(&self, request: &StartRequest) -> Result<CreateOutcome, Error> {
@@ -242,6 +262,7 @@ impl Runtime for DockerRuntime {
             .follow(options.follow)
             .timestamps(options.timestamps)
             .tail(&tail)
+            .since((options.since_ms / 1_000).try_into().unwrap_or(0))
             .build();
         let client = self.client()?;
         let Some(observed) = inspect::find_container(self, meta).await? else {

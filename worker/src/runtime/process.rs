@@ -212,7 +212,7 @@ impl Runtime for ProcessRuntime {
         Ok(())
     }
 
-    async fn pull_image(&self, _spec: &ServiceSpec) -> Result<(), Error> {
+    async fn pull_image(&self, _spec: &ServiceSpec, _: Option<goat_proto::v1::RegistryLogin>) -> Result<(), Error> {
         Ok(())
     }
 

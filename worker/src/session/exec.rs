@@ -2,6 +2,8 @@
 //!
 //! The command is killed if the connection or the user's client ends before it.
 
+mod operations;
+
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -18,8 +20,8 @@ use tonic::Streaming;
 use tracing::{debug, info};
 
 use super::SessionDeps;
-use super::logs::{chunks, find_task};
-use crate::runtime::{AttachedCommand, CommandControl, LogStream, TerminalSize, UserCommand};
+use super::logs::chunks;
+use crate::runtime::{AttachedCommand, CommandControl, LogStream, TerminalSize};
 
 /// Time limit for starting the command; it may run without a limit.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -64,17 +66,15 @@ async fn run_command(
     outputs: &Outputs,
     deps: &SessionDeps,
 ) -> Result<i32, String> {
-    let (meta, runtime) = find_task(task_id, deps).await?;
-    let ExecStart { command: argv, env, user, workdir, terminal, .. } = start;
-    let command = UserCommand { argv, env, user, workdir, terminal: terminal.map(size) };
-    let started = tokio::time::timeout(START_TIMEOUT, runtime.attach(&meta, &command)).await;
-    let started = started.map_err(|_| "the runtime does not answer".to_owned())?;
-    let AttachedCommand { input, output, mut control } = started.map_err(|error| error.to_string())?;
+    let terminal = start.terminal.map(size);
+    let started = tokio::time::timeout(START_TIMEOUT, operations::start(task_id, start, deps)).await;
+    let AttachedCommand { input, output, mut control } =
+        started.map_err(|_| "the runtime does not answer".to_owned())??;
     let (to_command, received) = mpsc::channel(EXEC_INPUT_WINDOW + 1);
     // All at the same time: a command that waits for a reader of its output may not read its input.
     let sent = tokio::select! {
         sent = send_output(output, outputs) => sent,
-        problem = receive_input(inputs, &to_command, (control.as_ref(), command.terminal)) => Err(problem),
+        problem = receive_input(inputs, &to_command, (control.as_ref(), terminal)) => Err(problem),
         () = write_input(received, input, outputs) => Err(DISCONNECTED.into()),
     };
     if let Err(problem) = sent {

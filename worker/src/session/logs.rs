@@ -1,6 +1,8 @@
 //! Streams a task's output to the leader that requested it. Each stream has its own connection, so that a slow reader
 //! blocks neither the session nor other streams.
 
+mod cursor;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +20,7 @@ use tonic::transport::Channel;
 use tracing::debug;
 
 use super::SessionDeps;
-use crate::runtime::{Error, LogChunk, LogOptions, LogStream, Runtime};
+use crate::runtime::{Error, LogChunk, LogStream, Runtime};
 use crate::task::TaskMeta;
 
 /// Time limit for opening the task's output; reading it has no limit.
@@ -29,6 +31,8 @@ const MAX_CHUNK_BYTES: usize = 64 << 10;
 const MAX_MERGED: usize = 256;
 /// Messages that may wait to be sent.
 const QUEUE_LEN: usize = 4;
+
+type Chunks = BoxStream<'static, Result<v1::LogChunk, String>>;
 
 /// Streams the requested output until it ends or the leader cancels the request.
 pub(super) async fn push(wanted: LogsWanted, manager: String, deps: SessionDeps) {
@@ -74,7 +78,7 @@ async fn send(channel: Channel, mut messages: BoxStream<'static, PushLogsMessage
     answer.map(|_| ())
 }
 
-fn boxed_output(wanted: LogsWanted, deps: SessionDeps) -> BoxFuture<'static, Result<LogStream, String>> {
+fn boxed_output(wanted: LogsWanted, deps: SessionDeps) -> BoxFuture<'static, Result<Chunks, String>> {
     open_output(wanted, deps).boxed()
 }
 
@@ -87,22 +91,22 @@ pub(super) async fn find_task(task_id: &str, deps: &SessionDeps) -> Result<(Task
     Ok((meta, runtime.clone()))
 }
 
-async fn open_output(wanted: LogsWanted, deps: SessionDeps) -> Result<LogStream, String> {
+async fn open_output(wanted: LogsWanted, deps: SessionDeps) -> Result<Chunks, String> {
     let (meta, runtime) = find_task(&wanted.task_id, &deps).await?;
-    let options = LogOptions { follow: wanted.follow, tail: wanted.tail, timestamps: wanted.timestamps };
-    runtime.logs(&meta, options).await.map_err(|error| error.to_string())
+    let (reader, options) = cursor::Reader::new(&wanted, goat_system::clock::now_ms());
+    Ok(reader.read(runtime.logs(&meta, options).await.map_err(|error| error.to_string())?))
 }
 
-fn messages(stream_id: String, output: LogStream) -> BoxStream<'static, PushLogsMessage> {
+fn messages(stream_id: String, output: Chunks) -> BoxStream<'static, PushLogsMessage> {
     let message = move |piece: Result<v1::LogChunk, String>| {
         let (chunk, error) = piece.map_or_else(|error| (None, error), |chunk| (Some(chunk), String::new()));
         PushLogsMessage { stream_id: stream_id.clone(), chunk, error }
     };
-    chunks(output).map(message).boxed()
+    output.map(message).boxed()
 }
 
 /// The output in chunks that may wait unread: small ones are merged and padded, large ones are split.
-pub(super) fn chunks(output: LogStream) -> BoxStream<'static, Result<v1::LogChunk, String>> {
+pub(super) fn chunks(output: LogStream) -> Chunks {
     let chunks = output.ready_chunks(MAX_MERGED).flat_map(|pieces| {
         let chunks: Vec<Result<v1::LogChunk, String>> = merge_chunks(pieces)
             .into_iter()

@@ -260,7 +260,7 @@ impl Session<'_> {
 /// Asks the registry with the credentials of the local Docker daemon, and sends the answer.
 pub(super) async fn answer_image_query(query: ImageQuery, runtimes: Runtimes, to_leader: mpsc::Sender<WorkerMessage>) {
     let resolved = match runtimes.get(Driver::Docker) {
-        Some(docker) => docker.resolve_image(&query.image).await.map_err(|error| error.to_string()),
+        Some(docker) => docker.resolve_image(&query.image, query.login).await.map_err(|error| error.to_string()),
         None => Err("the worker has no Docker runtime".into()),
     };
     let mut answer = ImageAnswer { id: query.id, ..ImageAnswer::default() };

@@ -13,13 +13,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use goat_core::model::{NodeId, ServiceFile, TaskId};
-use goat_proto::v1::GetTaskFilesRequest;
+use futures::TryStreamExt;
+use goat_core::model::{FailureReason, NodeId, ServiceFile, TaskId};
 use goat_proto::v1::files_client::FilesClient;
+use goat_proto::v1::{GetTaskFilesRequest, RegistryLogin};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use tokio::sync::{Semaphore, watch};
+use tonic::transport::Channel;
+use tonic::{Code, Status};
 
-use crate::runtime::ObservedTask;
+use crate::runtime::{Error, ObservedTask};
 use crate::session::manager_connector::{CurrentSession, ManagerConnector};
 use crate::task::StartRequest;
 
@@ -77,39 +80,69 @@ impl TaskFiles {
         Self { node, source: None }
     }
 
-    /// Writes the files of a task that is about to start.
+    /// Writes the files of a task that is about to start, and adds its secret variables to the request.
     ///
     /// # Errors
-    /// If no manager answers, or the files cannot be written. The task can be tried again.
-    pub async fn write(&self, request: &StartRequest) -> Result<(), String> {
-        let _turn = match &self.source {
-            Some(source) => source.turns.acquire().await.ok(),
-            None => None,
-        };
-        let fetched = tokio::time::timeout(FETCH_TIMEOUT, self.fetch(request.meta.task)).await;
-        let contents = fetched.unwrap_or_else(|_| Err("no manager has answered in time".into()));
-        let contents = contents.map_err(|error| format!("the secrets and configs are not available: {error}"))?;
+    /// `Unreachable` if no manager answers or the files cannot be written: the task can be tried again.
+    pub async fn write(&self, request: &mut StartRequest) -> Result<(), Error> {
+        let retry = |problem: String| Error::Unreachable { problem };
+        let fetched = self.call(request.meta.task, |mut client, request| async move {
+            client
+                .get_task_files(request)
+                .await?
+                .into_inner()
+                .map_ok(|file| Vec::from(file.data))
+                .try_collect::<Vec<_>>()
+                .await
+        });
+        let contents =
+            fetched.await.map_err(|error| retry(format!("the secrets and configs are not available: {error}")))?;
         let (files, dir) = (request.spec.files.clone(), dir_of(self.node, request.meta.task));
         if contents.len() != files.len() {
-            return Err(format!("received {} secrets and configs instead of {}", contents.len(), files.len()));
+            return Err(retry(format!("received {} secrets and configs instead of {}", contents.len(), files.len())));
         }
+        let contents = super::contents::prepare(request, &contents)
+            .map_err(|problem| Error::failed(FailureReason::CreateFailed, problem))?;
         let written = tokio::task::spawn_blocking(move || write_all(&dir, &files, &contents)).await;
         let written = written.unwrap_or_else(|panic| Err(io::Error::other(panic.to_string())));
-        written.map_err(|error| format!("the secrets and configs cannot be written to {MEMORY}: {error}"))
+        written.map_err(|error| retry(format!("the secrets and configs cannot be written to {MEMORY}: {error}")))
     }
 
-    async fn fetch(&self, task: TaskId) -> Result<Vec<Vec<u8>>, String> {
-        let source = self.source.as_ref().ok_or("this agent has no managers")?;
-        let session = source.session.clone().wait_for(Option::is_some).await.map(|session| session.clone());
-        let manager = session.ok().flatten().ok_or("the agent is stopping")?.manager;
-        let mut client = FilesClient::new(source.connector.open(&manager).await?);
-        let request = GetTaskFilesRequest { task_id: task.to_string() };
-        let stream = client.get_task_files(request).await.map_err(|status| status.message().to_owned())?;
-        let (mut stream, mut contents) = (stream.into_inner(), Vec::new());
-        while let Some(file) = stream.message().await.map_err(|status| status.message().to_owned())? {
-            contents.push(file.data.into());
+    /// Returns the cluster's login for the image of a task, if it has one.
+    pub async fn registry_login(&self, task: TaskId) -> Result<Option<RegistryLogin>, Error> {
+        if self.source.is_none() {
+            return Ok(None);
         }
-        Ok(contents)
+        let fetched = self.call(task, |mut client, request| async move {
+            match client.get_task_login(request).await {
+                // Older managers store no logins.
+                Err(status) if status.code() == Code::Unimplemented => Ok(None),
+                reply => Ok(reply?.into_inner().login),
+            }
+        });
+        fetched
+            .await
+            .map_err(|error| Error::Unreachable { problem: format!("the registry login is not available: {error}") })
+    }
+
+    async fn call<T, F: Future<Output = Result<T, Status>>>(
+        &self,
+        task: TaskId,
+        call: impl FnOnce(FilesClient<Channel>, GetTaskFilesRequest) -> F,
+    ) -> Result<T, String> {
+        let source = self.source.as_ref().ok_or("this agent has no managers")?;
+        let _turn = source.turns.acquire().await;
+        let answer = async {
+            let session = source.session.clone().wait_for(Option::is_some).await.map(|session| session.clone());
+            let manager = session.ok().flatten().ok_or("the agent is stopping")?.manager;
+            let client = FilesClient::new(source.connector.open(&manager).await?);
+            call(client, GetTaskFilesRequest { task_id: task.to_string() })
+                .await
+                .map_err(|status| status.message().to_owned())
+        };
+        tokio::time::timeout(FETCH_TIMEOUT, answer)
+            .await
+            .unwrap_or_else(|_| Err("no manager has answered in time".into()))
     }
 
     /// Removes the files of a task that has ended. Blocks only on memory.
@@ -212,6 +245,8 @@ mod tests {
             user_id: 0,
             group_id: 0,
             mode,
+            is_template: false,
+            is_variable: false,
         };
         for _ in 0..2 {
             write_all(&dir, &[file(0o400), file(0o444)], &[b"one".into(), b"two".into()]).expect("written");

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use goat_core::model::template::{self, Placeholder};
-use goat_core::model::{ClusterId, Driver, NodeId, ServiceSpec};
+use goat_core::model::{ClusterId, Driver, NodeId, Secret, ServiceSpec};
 
 use super::TaskMeta;
 
@@ -22,21 +22,27 @@ pub struct StartRequest {
     pub address: IpAddr,
     /// The trace that the start belongs to.
     pub traceparent: Option<String>,
+    /// The generic resources of the task, as `KIND=ID`.
+    pub units: Vec<String>,
+    /// The variables whose values are secrets. A stage of the start adds them.
+    pub secret_env: Vec<(String, Secret)>,
 }
 
 impl StartRequest {
     /// Replaces the placeholders of a text with this task's values.
     pub fn expand(&self, text: &str) -> String {
-        let meta = &self.meta;
-        template::expand(text, |placeholder| match placeholder {
-            Placeholder::ServiceId => meta.service_id.to_string(),
-            Placeholder::ServiceName => meta.service.clone(),
-            Placeholder::NodeId => self.node_id.to_string(),
-            Placeholder::NodeHostname => self.node.clone(),
-            Placeholder::TaskId => meta.task.to_string(),
-            Placeholder::TaskName => format!("{}.{}", meta.service, meta.slot),
-            Placeholder::TaskSlot => meta.slot.to_string(),
-        })
+        template::expand(text, |placeholder| self.value_of(placeholder))
+    }
+
+    pub fn value_of(&self, placeholder: Placeholder) -> String {
+        let TaskMeta { service_id, ref service, task, slot, .. } = self.meta;
+        template::Values { service: (service_id, service), node: (self.node_id, &self.node), task, slot }
+            .of(placeholder)
+    }
+
+    /// Returns the ids of the task's generic resources of a kind.
+    pub fn units_of(&self, kind: &str) -> Vec<String> {
+        self.units.iter().filter_map(|unit| unit.strip_prefix(kind)?.strip_prefix('=')).map(str::to_owned).collect()
     }
 
     /// The task's environment variables: those of the spec and those that GOAT sets. `GOAT_HOST` and `GOAT_PORT` depend
@@ -49,6 +55,12 @@ impl StartRequest {
         };
         let mut env: BTreeMap<String, String> =
             self.spec.env.iter().map(|(key, value)| (key.clone(), self.expand(value))).collect();
+        env.extend(self.secret_env.iter().map(|(key, value)| (key.clone(), value.expose().to_owned())));
+        // Swarm's names, which NVIDIA's runtime can read.
+        let kinds = self.spec.generic_resources.keys();
+        env.extend(
+            kinds.map(|kind| (format!("DOCKER_RESOURCE_{}", kind.to_uppercase()), self.units_of(kind).join(","))),
+        );
         let mut set = |key: &str, value: String| env.insert(key.to_owned(), value);
         set("GOAT_TASK_ID", self.meta.task.to_string());
         set("GOAT_SERVICE", self.meta.service.clone());
@@ -72,7 +84,7 @@ mod tests {
 
     #[test]
     fn the_environment_says_where_to_listen() {
-        let port = Port { host_port: 8080, container_port: 80, protocol: Default::default() };
+        let port = Port { host_port: 8080, container_port: 80, protocol: Default::default(), host_ip: None };
         let variable = [("ID".to_owned(), "{{.Task.Name}}@{{.Node.Hostname}}".to_owned())].into();
         let mut request = request(1, ServiceSpec { ports: vec![port], env: variable, ..ServiceSpec::default() });
         let env = request.environment();

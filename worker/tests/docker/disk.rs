@@ -98,6 +98,8 @@ fn request(number: u64, script: &str) -> StartRequest {
         node: "w1".into(),
         address: [127, 0, 0, 1].into(),
         traceparent: None,
+        secret_env: Vec::new(),
+        units: Vec::new(),
     }
 }
 

@@ -40,6 +40,8 @@ fn request(spec: ServiceSpec) -> StartRequest {
         node: "w1".into(),
         address: [127, 0, 0, 1].into(),
         traceparent: None,
+        secret_env: Vec::new(),
+        units: Vec::new(),
     }
 }
 
@@ -62,6 +64,9 @@ const FLAGS: &[&str] = &[
     "--oom-score-adj=7",
     "--cpuset-cpus=0",
     "--runtime=runc",
+    "--ipc=shareable",
+    "--memory-swappiness=10",
+    "--cpu-shares=512",
     "--dns=192.0.2.7",
     "--dns-search=a.example",
     "--dns-option=ndots:2",
@@ -102,6 +107,13 @@ fn container() -> ContainerOptions {
         hosts: one("db:192.0.2.8"),
         log_driver: text("local"),
         log_options: [(text("max-size"), text("1m"))].into(),
+        privileged: false,
+        namespaces: [("ipc".into(), "shareable".into())].into(),
+        memory_swap_bytes: 0,
+        memory_swappiness: Some(10),
+        cpu_shares: 512,
+        nvidia_gpus: false,
+        no_healthcheck: false,
     }
 }
 
@@ -145,6 +157,9 @@ fn settings(daemon: &Daemon, container: &str) -> Vec<String> {
         "DnsOptions",
         "ExtraHosts",
         "LogConfig",
+        "IpcMode",
+        "MemorySwappiness",
+        "CpuShares",
     ]
     .map(|key| ("HostConfig", key));
     let mut mounts = container["HostConfig"]["Mounts"].clone();
@@ -191,15 +206,17 @@ async fn a_private_image_is_pulled_with_the_credentials_of_docker_login() {
     let runtime =
         DockerRuntime::new(NodeId::from_bits(1), daemon.socket(), root.path()).with_docker_config(Some(config.clone()));
     let spec = ServiceSpec { image: image.clone(), pull: PullPolicy::Always, ..ServiceSpec::default() };
-    let problem = runtime.pull_image(&spec).await.expect_err("there are no credentials").to_string();
-    assert!(runtime.resolve_image(&image).await.is_err(), "{problem}");
+    let problem = runtime.pull_image(&spec, None).await.expect_err("there are no credentials").to_string();
+    assert!(runtime.resolve_image(&image, None).await.is_err(), "{problem}");
+    let login = goat_proto::v1::RegistryLogin { username: USER.into(), password: PASSWORD.into() };
+    assert_eq!(runtime.pull_image(&spec, Some(login)).await, Ok(()), "the login of the cluster");
 
     let host = format!("unix://{}", daemon.socket());
     let login = ["--host", &host, "login", "--username", USER, "--password", PASSWORD, registry.address()];
     let login = Command::new("docker").args(login).env("DOCKER_CONFIG", root.path()).output().expect("started");
     assert!(login.status.success(), "{}", String::from_utf8_lossy(&login.stderr));
-    assert_eq!(runtime.pull_image(&spec).await, Ok(()));
-    assert!(runtime.resolve_image(&image).await.expect("the registry answers").starts_with("sha256:"));
+    assert_eq!(runtime.pull_image(&spec, None).await, Ok(()));
+    assert!(runtime.resolve_image(&image, None).await.expect("the registry answers").starts_with("sha256:"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -209,7 +226,16 @@ async fn a_task_reads_its_secret_from_memory() {
     let (node, root) = (NodeId::from_bits(rand::random()), tempfile::tempdir().expect("a directory"));
     let runtime = DockerRuntime::new(node, daemon.socket(), root.path());
     let target = text("/run/secrets/db");
-    let file = ServiceFile { kind: FileKind::Secret, name: text("db"), target, user_id: 0, group_id: 0, mode: 0o400 };
+    let file = ServiceFile {
+        kind: FileKind::Secret,
+        name: text("db"),
+        target,
+        user_id: 0,
+        group_id: 0,
+        mode: 0o400,
+        is_template: false,
+        is_variable: false,
+    };
     let spec = ServiceSpec {
         image: text(IMAGE),
         args: vec![text("cat"), text("/run/secrets/db")],

@@ -64,7 +64,7 @@ async fn a_tag_that_has_moved_is_pulled_again_only_with_the_policy_always() {
     daemon.build("built:1", BALLAST).await;
     daemon.push_to(&registry, "built:1", "app", "1").await;
     assert_eq!(worker.fails(pull("never")).await, "image-missing");
-    let before = worker.runtime.resolve_image(&image).await.expect("the registry answers");
+    let before = worker.runtime.resolve_image(&image, None).await.expect("the registry answers");
     let task = worker.run(pull("missing")).await;
     worker.until(&task, "running").await;
     assert!(digest(&daemon, &image).await.ends_with(&before));
@@ -74,7 +74,7 @@ async fn a_tag_that_has_moved_is_pulled_again_only_with_the_policy_always() {
     daemon.push_to(&registry, "built:2", "app", "1").await;
     // Pushing has removed the tag from the first image.
     daemon.tag(first.as_ref().expect("it has an id"), &registry.image("app"), "1").await;
-    assert_ne!(worker.runtime.resolve_image(&image).await, Ok(before));
+    assert_ne!(worker.runtime.resolve_image(&image, None).await, Ok(before));
     for (policy, is_first) in [("missing", true), ("always", false)] {
         let task = worker.run(pull(policy)).await;
         worker.until(&task, "running").await;
@@ -82,7 +82,7 @@ async fn a_tag_that_has_moved_is_pulled_again_only_with_the_policy_always() {
     }
 
     daemon.build("local:1", 1).await;
-    let error = worker.runtime.resolve_image("local:1").await.expect_err("no registry has it");
+    let error = worker.runtime.resolve_image("local:1", None).await.expect_err("no registry has it");
     assert!(error.to_string().contains("built or loaded on a worker"), "{error}");
 }
 

@@ -189,6 +189,7 @@ impl Worker {
                 health: job.health,
                 ..Default::default()
             }),
+            units: Vec::new(),
         });
         self.assign().await;
         id
@@ -268,7 +269,7 @@ impl Worker {
 }
 
 fn published(port: u16) -> v1::Port {
-    v1::Port { host_port: port.into(), container_port: port.into(), protocol: "tcp".into() }
+    v1::Port { host_port: port.into(), container_port: port.into(), protocol: "tcp".into(), host_ip: None }
 }
 
 fn watch_lease(lease: &Arc<Lease>, tasks: &TaskSet) {

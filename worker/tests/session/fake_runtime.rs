@@ -50,7 +50,7 @@ impl Runtime for FakeRuntime {
         Ok(())
     }
 
-    async fn pull_image(&self, _: &ServiceSpec) -> Result<(), Error> {
+    async fn pull_image(&self, _: &ServiceSpec, _: Option<goat_proto::v1::RegistryLogin>) -> Result<(), Error> {
         unavailable()
     }
 

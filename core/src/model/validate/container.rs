@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use super::{Invalid, ensure};
 use crate::model::file::is_file_name;
 use crate::model::template::{Placeholder, find_unknown};
-use crate::model::{ContainerOptions, Driver, ServiceFile, ServiceSpec};
+use crate::model::{ContainerOptions, Driver, FileKind, ServiceFile, ServiceSpec};
 
 const CAPABILITIES: [&str; 42] = [
     "ALL",
@@ -88,9 +88,13 @@ pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Invalid> {
         ensure_placeholders(text)?;
     }
     let options = &spec.container;
-    ensure(spec.driver == Driver::Docker || *options == ContainerOptions::default(), "container", || {
-        "the process driver runs no containers; remove the options for containers, or use the docker driver".into()
+    let (user, workdir, no_healthcheck) = (options.user.clone(), options.workdir.clone(), options.no_healthcheck);
+    let of_processes = ContainerOptions { user, workdir, no_healthcheck, ..ContainerOptions::default() };
+    ensure(spec.driver == Driver::Docker || *options == of_processes, "container", || {
+        "the process driver runs no containers; remove their options except user and workdir, or use the docker driver"
+            .into()
     })?;
+    validate_sharing(spec)?;
     validate_files(spec)?;
     validate_program(options)?;
     validate_privileges(options)?;
@@ -104,9 +108,14 @@ fn validate_files(spec: &ServiceSpec) -> Result<(), Invalid> {
             .into()
     })?;
     let mut targets: BTreeSet<&str> = spec.mounts.iter().map(|mount| mount.target.as_str()).collect();
-    for ServiceFile { kind, name, target, mode, .. } in &spec.files {
-        ensure(is_file_name(name), "files", || format!("{name:?} is not the name of a {kind}"))?;
-        ensure(target.starts_with('/') && !target.ends_with('/') && !target.contains(['\0', ':']), "files", || {
+    for ServiceFile { kind, name, target, mode, is_variable, .. } in &spec.files {
+        ensure(is_file_name(name) && *kind != FileKind::Registry, "files", || {
+            format!("{name:?} is not the name of a {kind}")
+        })?;
+        let is_name = !target.is_empty() && !target.contains(['=', '\0']) && !target.starts_with("GOAT_");
+        ensure(!is_variable || is_name, "files", || format!("{target:?} cannot be the name of a variable"))?;
+        let is_path = target.starts_with('/') && !target.ends_with('/') && !target.contains(['\0', ':']);
+        ensure(*is_variable || is_path, "files", || {
             format!("the target {target:?} of {kind} {name} must be an absolute path without colons")
         })?;
         ensure(targets.insert(target), "files", || format!("the target {target:?} of {kind} {name} is used twice"))?;
@@ -196,6 +205,30 @@ fn validate_kernel(options: &ContainerOptions) -> Result<(), Invalid> {
     ensure(options.cpuset.chars().all(|c| c.is_ascii_digit() || matches!(c, ',' | '-')), "cpuset", || {
         format!("{:?} is not a list of CPUs, as in 0-3,7", options.cpuset)
     })
+}
+
+/// Validates how the container shares the node's namespaces, swap and CPUs.
+fn validate_sharing(ServiceSpec { container: options, limits, .. }: &ServiceSpec) -> Result<(), Invalid> {
+    for (namespace, mode) in &options.namespaces {
+        let modes: &[&str] = match namespace.as_str() {
+            "pid" | "uts" | "userns" => &["host"],
+            "ipc" => &["host", "private", "shareable", "none"],
+            "cgroupns" => &["host", "private"],
+            _ => &[],
+        };
+        ensure(modes.contains(&mode.as_str()), "namespaces", || {
+            format!("{namespace}={mode} is not supported; use one of {modes:?}")
+        })?;
+    }
+    let (swap, memory) = (options.memory_swap_bytes, limits.memory_bytes as i64);
+    ensure(swap == 0 || (memory > 0 && (swap == -1 || swap >= memory)), "memory_swap_bytes", || {
+        format!(
+            "{swap} includes the memory, so it needs a memory limit ({memory}) that is not higher; -1 allows any swap"
+        )
+    })?;
+    let (swappiness, shares) = (options.memory_swappiness.unwrap_or(0), options.cpu_shares);
+    ensure(swappiness <= 100, "memory_swappiness", || format!("{swappiness} is not from 0 to 100"))?;
+    ensure(shares != 1 && shares <= 262_144, "cpu_shares", || format!("{shares} is not from 2 to 262144"))
 }
 
 fn validate_network(options: &ContainerOptions) -> Result<(), Invalid> {

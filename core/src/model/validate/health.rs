@@ -1,7 +1,7 @@
 //! Validation of health checks.
 
 use super::{Invalid, MAX_WAIT_MS, ensure};
-use crate::model::{HealthCheck, HealthProbe};
+use crate::model::{HealthCheck, HealthProbe, ProbeRequest};
 
 pub(super) fn validate(health: Option<&HealthCheck>) -> Result<(), Invalid> {
     let Some(health) = health else { return Ok(()) };
@@ -17,7 +17,11 @@ pub(super) fn validate(health: Option<&HealthCheck>) -> Result<(), Invalid> {
         format!("{start_period_ms} ms is over the limit of one day")
     })?;
     ensure(health.retries > 0, "health.retries", || "must be at least 1".into())?;
+    ensure(health.start_interval_ms != Some(0), "health.start_interval_ms", || "must be above 0".into())?;
+    validate_request(health)?;
     match &health.probe {
+        HealthProbe::Image => Ok(()),
+        HealthProbe::Grpc { port, .. } => ensure(*port > 0, "health.grpc.port", || "port 0 cannot be probed".into()),
         HealthProbe::Http { port, path } => {
             ensure(*port > 0, "health.http.port", || "port 0 cannot be probed".into())?;
             // The path is copied into the request unchanged.
@@ -34,14 +38,35 @@ pub(super) fn validate(health: Option<&HealthCheck>) -> Result<(), Invalid> {
     }
 }
 
+fn validate_request(HealthCheck { probe, request, .. }: &HealthCheck) -> Result<(), Invalid> {
+    let is_request = matches!(probe, HealthProbe::Http { .. } | HealthProbe::Grpc { .. });
+    ensure(is_request || *request == ProbeRequest::default(), "health", || {
+        "only HTTP and gRPC checks have TLS, a method and headers; remove them".into()
+    })?;
+    let is_token = |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
+    ensure(is_token(&request.method), "health.method", || format!("{:?} is not a method, as in HEAD", request.method))?;
+    request.headers.iter().try_for_each(|(name, value)| {
+        ensure(!name.is_empty() && is_token(name) && !value.contains(char::is_control), "health.headers", || {
+            format!("{name:?} is not a valid header: use letters, digits and - in its name, and one line as its value")
+        })
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn refused(change: impl FnOnce(&mut HealthCheck)) -> String {
         let probe = HealthProbe::Http { port: 80, path: "/healthz?full=1".into() };
-        let mut health =
-            HealthCheck { probe, interval_ms: 1_000, timeout_ms: 1_000, start_period_ms: 5_000, retries: 1 };
+        let mut health = HealthCheck {
+            probe,
+            interval_ms: 1_000,
+            timeout_ms: 1_000,
+            start_period_ms: 5_000,
+            retries: 1,
+            request: Default::default(),
+            start_interval_ms: None,
+        };
         assert_eq!(validate(Some(&health)), Ok(()));
         change(&mut health);
         validate(Some(&health)).expect_err("it is wrong").to_string()

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Invalid, ensure};
-use crate::model::{Driver, ServiceSpec, template};
+use crate::model::{Driver, ServiceSpec, template, volume};
 
 pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Invalid> {
     let mut seen = BTreeSet::new();
@@ -12,7 +12,7 @@ pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Invalid> {
             format!("the target {:?} must be an absolute path without colons", mount.target)
         })?;
         let has_source = !mount.source.is_empty() && !mount.source.contains(['\0', ':']);
-        ensure(has_source || mount.tmpfs.is_some(), "mounts", || {
+        ensure(has_source || mount.tmpfs.is_some() || volume::is_anonymous(mount), "mounts", || {
             format!("the source {:?} must be an absolute path or a volume's name, without colons", mount.source)
         })?;
         ensure(seen.insert(&mount.target), "mounts", || format!("the target {:?} is mounted twice", mount.target))?;
@@ -25,6 +25,10 @@ pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Invalid> {
 /// Refuses relative sources, because there is no directory that they could be relative to. Not part of [`validate`]:
 /// see [`super::validate_submitted`].
 pub(super) fn validate_sources(spec: &ServiceSpec) -> Result<(), Invalid> {
+    let (count, most) = (volume::local_mounts(spec).count(), volume::MAX_PER_SERVICE);
+    ensure(count <= most, "mounts", || {
+        format!("{count} local volumes are over the limit of {most}; use directories of one volume")
+    })?;
     for mount in &spec.mounts {
         if mount.tmpfs.is_some() {
             ensure(mount.source.is_empty() && mount.volume.is_none(), "mounts", || {
@@ -38,7 +42,7 @@ pub(super) fn validate_sources(spec: &ServiceSpec) -> Result<(), Invalid> {
         })?;
         // A placeholder becomes a word that volumes may have in their names.
         let name = template::expand(&mount.source, |_| "x".into());
-        ensure(is_path || is_volume_name(&name), "mounts", || {
+        ensure(is_path || is_volume_name(&name) || volume::is_anonymous(mount), "mounts", || {
             format!(
                 "the source {:?} is neither an absolute path on the node nor a volume's name (a letter or digit, then letters, \
                  digits, _ . -); give the whole path, as in /srv/data",
@@ -52,7 +56,9 @@ pub(super) fn validate_sources(spec: &ServiceSpec) -> Result<(), Invalid> {
 /// Whether Docker accepts the text as the name of a local volume.
 fn is_volume_name(text: &str) -> bool {
     let inner = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
-    text.len() >= 2 && text.starts_with(|c: char| c.is_ascii_alphanumeric()) && text.chars().all(inner)
+    (2..=volume::MAX_NAME_BYTES).contains(&text.len())
+        && text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text.chars().all(inner)
 }
 
 #[cfg(test)]

@@ -1,7 +1,11 @@
 //! Validation of specs submitted by clients: the rules for all specs, and rules that were added later.
 
+use std::collections::BTreeSet;
+
 use super::{Invalid, container, ensure, mounts, validate};
-use crate::model::{Driver, ServiceSpec, validate};
+use crate::model::file::is_file_name;
+use crate::model::node::MAX_UNITS;
+use crate::model::{Driver, HealthProbe, ServiceSpec, UpdateOrder, validate, volume};
 
 /// The kernel refuses a quota below 1 ms in Docker's period of 100 ms.
 const MIN_CPU_LIMIT_MILLIS: u64 = 10;
@@ -13,7 +17,10 @@ const MIN_CPU_LIMIT_MILLIS: u64 = 10;
 /// # Errors
 /// [`Invalid`] for the first invalid field.
 pub fn validate_submitted(spec: &ServiceSpec) -> Result<(), Invalid> {
+    let spec = &mut spec.clone();
+    spec.choose_ports(&mut BTreeSet::new());
     validate(spec)?;
+    validate_combinations(spec)?;
     mounts::validate_sources(spec)?;
     validate::validate_schedule(spec)?;
     container::validate(spec)?;
@@ -28,6 +35,26 @@ pub fn validate_submitted(spec: &ServiceSpec) -> Result<(), Invalid> {
     ensure(spec.driver == Driver::Docker || !is_limited, "limits", || {
         "the process driver does not enforce limits; remove them or use the docker driver".into()
     })
+}
+
+fn validate_combinations(spec: &ServiceSpec) -> Result<(), Invalid> {
+    let starts_first = [spec.update, spec.rollback].iter().any(|policy| policy.order == UpdateOrder::StartFirst);
+    ensure(!starts_first || !volume::has_slot_volumes(spec), "update.order", || {
+        "start-first uses other slots, whose volumes would be empty; use stop-first".into()
+    })?;
+    ensure(spec.driver == Driver::Docker || spec.ports.iter().all(|port| port.host_ip.is_none()), "ports", || {
+        "a process binds its ports itself; remove the address".into()
+    })?;
+    let uses_image = spec.health.as_ref().is_some_and(|health| health.probe == HealthProbe::Image);
+    ensure(spec.driver == Driver::Docker || !uses_image, "health", || {
+        "a process has no image with a health check; add a probe".into()
+    })?;
+    for (kind, count) in &spec.generic_resources {
+        ensure(is_file_name(kind) && (1..=MAX_UNITS).contains(count), "generic_resources", || {
+            format!("{kind}={count} is not a name with a number from 1 to {MAX_UNITS}, as in gpu=1")
+        })?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -34,7 +34,16 @@ pub fn rows() -> Vec<(Vec<u8>, Vec<u8>)> {
         leader.done(action);
     }
     let (kind, target) = (FileKind::Secret, text("/run/secrets/db"));
-    let file = ServiceFile { kind, name: text("db"), target, user_id: 1, group_id: 2, mode: 0o400 };
+    let file = ServiceFile {
+        kind,
+        name: text("db"),
+        target,
+        user_id: 1,
+        group_id: 2,
+        mode: 0o400,
+        is_template: false,
+        is_variable: false,
+    };
     leader.done(Action::create_service(SERVICE, Box::new(ServiceSpec { files: vec![file], ..*spec("a:1") })));
     leader.state.rows().into_iter().filter_map(|row| Some((row.key, row.value?))).collect()
 }

@@ -44,7 +44,7 @@ pub fn spec(image: &str) -> Box<ServiceSpec> {
         mode: Mode::Replicated { replicas: 2 },
         reservations: resources(),
         limits: resources(),
-        ports: vec![Port { host_port: 8080, container_port: 80, protocol: Protocol::Udp }],
+        ports: vec![Port { host_port: 8080, container_port: 80, protocol: Protocol::Udp, host_ip: None }],
         mounts: vec![Mount { source: text("/srv"), target: text("/data"), read_only: true, ..Mount::default() }],
         restart: RestartPolicy {
             condition: RestartCondition::OnFailure,
@@ -57,6 +57,7 @@ pub fn spec(image: &str) -> Box<ServiceSpec> {
             max_per_node: 1,
             spread_over: Vec::new(),
             auto_rebalance: None,
+            allow_empty_volumes: false,
         },
         on_disconnect: Some(OnDisconnect::StopIfIsolated),
         health: Some(HealthCheck {
@@ -65,6 +66,8 @@ pub fn spec(image: &str) -> Box<ServiceSpec> {
             timeout_ms: 500,
             start_period_ms: 0,
             retries: 3,
+            request: Default::default(),
+            start_interval_ms: None,
         }),
         stop_grace_ms: 10_000,
         ..ServiceSpec::default()

@@ -6,6 +6,7 @@ use goat_core::model::{ContainerOptions, Device, FileKind, Mount, ServiceFile, S
 use saphyr::Yaml;
 
 use super::{entries, flag, integer, list, mapping, nothing, pairs, text};
+use crate::compose::container::NAMESPACES;
 
 /// The keys of a service that are settings of its containers, some of them with empty values.
 pub fn keys(options: &ContainerOptions) -> Vec<(&'static str, Yaml<'static>)> {
@@ -43,8 +44,24 @@ pub fn keys(options: &ContainerOptions) -> Vec<(&'static str, Yaml<'static>)> {
     ]
 }
 
+/// The keys that say how a container shares the node's namespaces, swap and CPUs.
+pub fn sharing(options: &ContainerOptions) -> impl Iterator<Item = (&'static str, Yaml<'static>)> {
+    let unless_zero = |number: i64| if number == 0 { nothing() } else { integer(number) };
+    let namespaces =
+        NAMESPACES.map(|(key, namespace)| (key, options.namespaces.get(namespace).map_or_else(nothing, text)));
+    namespaces.into_iter().chain([
+        ("privileged", flag(options.privileged)),
+        ("memswap_limit", unless_zero(options.memory_swap_bytes)),
+        ("mem_swappiness", options.memory_swappiness.map_or_else(nothing, super::number)),
+        ("cpu_shares", unless_zero(options.cpu_shares.into())),
+    ])
+}
+
 /// An entry of a service's `volumes`.
 pub fn mount(mount: &Mount) -> Yaml<'static> {
+    if goat_core::model::volume::is_anonymous(mount) {
+        return text(&mount.target);
+    }
     let Some(tmpfs) = mount.tmpfs else {
         return text(format!("{}:{}{}", mount.source, mount.target, if mount.read_only { ":ro" } else { "" }));
     };
@@ -70,7 +87,7 @@ pub fn files(kind: FileKind, files: &[ServiceFile]) -> Yaml<'static> {
             ("mode", text(format!("{:04o}", file.mode))),
         ])
     };
-    list(files.iter().filter(|file| file.kind == kind).map(file))
+    list(files.iter().filter(|file| file.kind == kind && !file.is_variable).map(file))
 }
 
 /// The declarations of the secrets or configs that services use.
@@ -83,7 +100,7 @@ pub fn declared_files(kind: FileKind, specs: &[ServiceSpec]) -> Yaml<'static> {
 /// The declarations of all named volumes. They keep their names, without the stack's as a prefix.
 pub fn volumes(specs: &[ServiceSpec]) -> Yaml<'static> {
     let mounts = specs.iter().flat_map(|spec| &spec.mounts);
-    let named = mounts.filter(|mount| mount.tmpfs.is_none() && !mount.source.starts_with('/'));
+    let named = mounts.filter(|mount| !mount.source.is_empty() && !mount.source.starts_with('/'));
     let declared = named.map(|mount| {
         let options = mount.volume.clone().unwrap_or_default();
         let declaration = mapping([

@@ -17,6 +17,7 @@ fn placement() -> Placement {
         max_per_node: 2,
         spread_over: vec![text("zone"), text("node.platform.arch")],
         auto_rebalance: Some(true),
+        allow_empty_volumes: false,
     }
 }
 
@@ -46,6 +47,13 @@ fn container() -> ContainerOptions {
         hosts: vec![text("db:10.0.0.5")],
         log_driver: text("journald"),
         log_options: [(text("tag"), text("$a"))].into(),
+        privileged: false,
+        namespaces: [("ipc".into(), "shareable".into())].into(),
+        memory_swap_bytes: 0,
+        memory_swappiness: Some(10),
+        cpu_shares: 512,
+        nvidia_gpus: false,
+        no_healthcheck: false,
     }
 }
 
@@ -57,6 +65,8 @@ fn files() -> Vec<ServiceFile> {
         user_id,
         group_id: 0,
         mode,
+        is_template: false,
+        is_variable: false,
     };
     vec![
         file(FileKind::Secret, "db-2", "/run/secrets/db", 33, 0o400),
@@ -90,7 +100,7 @@ fn web() -> ServiceSpec {
         mode: Mode::Replicated { replicas: 3 },
         reservations: Resources { cpu_millis: 250, memory_bytes: 64 << 20, disk_bytes: 7 },
         limits: Resources { cpu_millis: 1_500, memory_bytes: 65 << 20, disk_bytes: 0 },
-        ports: vec![Port { host_port: 53, container_port: 5_353, protocol: Protocol::Udp }],
+        ports: vec![Port { host_port: 53, container_port: 5_353, protocol: Protocol::Udp, host_ip: None }],
         mounts: mounts(),
         container: container(),
         files: files(),
@@ -102,6 +112,8 @@ fn web() -> ServiceSpec {
             timeout_ms: 500,
             start_period_ms: 0,
             retries: 2,
+            request: Default::default(),
+            start_interval_ms: None,
         }),
         stop_grace_ms: 61_000,
         init: true,

@@ -69,13 +69,17 @@ impl ImageQueries {
 }
 
 /// Asks one worker, preferably one that has the image.
-pub(super) async fn resolve_image(active: &LeaderSessions, image: &str) -> Result<v1::ResolveImageReply, Status> {
+pub(super) async fn resolve_image(
+    active: &LeaderSessions,
+    image: &str,
+    login: Option<v1::RegistryLogin>,
+) -> Result<v1::ResolveImageReply, Status> {
     let unresolved = |problem: String| v1::ResolveImageReply { digest: String::new(), problem };
     let Some(session) = worker_for(active, image) else {
         return Ok(unresolved("no worker with Docker is connected".into()));
     };
     let (query, answer) = active.image_queries.begin(session.node)?;
-    let message = v1::ImageQuery { id: query.id, image: image.to_owned() };
+    let message = v1::ImageQuery { id: query.id, image: image.to_owned(), login };
     let message = active.message(manager_message::Message::Image(message));
     let asked = async {
         session.to_worker.send(Ok(message)).await.ok()?;

@@ -102,8 +102,12 @@ impl SessionManager {
     }
 
     /// Returns the digest that the tag of an image has in its registry; this manager must lead.
-    pub async fn resolve_image(&self, image: &str) -> Result<v1::ResolveImageReply, Status> {
-        image_queries::resolve_image(&*self.leading()?, image).await
+    pub async fn resolve_image(
+        &self,
+        image: &str,
+        login: Option<v1::RegistryLogin>,
+    ) -> Result<v1::ResolveImageReply, Status> {
+        image_queries::resolve_image(&*self.leading()?, image, login).await
     }
 
     /// The trust digest that each worker last reported; empty if this manager does not lead.

@@ -46,7 +46,7 @@ fn every_role_may_call_exactly_the_methods_of_its_services() {
             Some("Presence") if method.ends_with("PingFor") => [true, false, false, false],
             Some("Presence") => [true, true, false, false],
             Some("Exec") if method.ends_with("/AttachCommand") => [true, true, false, false],
-            Some("Files") if method.ends_with("/GetTaskFiles") => [true, true, false, false],
+            Some("Files") if method.contains("/GetTask") => [true, true, false, false],
             Some("Identity") if method.contains("/Join") => [true; 4],
             Some("Identity") if method.ends_with("/Renew") => [true, true, true, false],
             Some("Identity" | "Control" | "Files" | "Exec") => [true, false, true, false],

@@ -152,7 +152,7 @@ fn valid_element(message: &str) -> Vec<u8> {
         }
         "TaskOrigin" => TaskOrigin { task_id: task, service_id: service, ..TaskOrigin::default() }.encode_to_vec(),
         "ServiceChange" => ServiceChange { id: service, seen_version: 0, spec: Some(spec()) }.encode_to_vec(),
-        "Port" => Port { host_port: 80, container_port: 80, protocol: String::new() }.encode_to_vec(),
+        "Port" => Port { host_port: 80, container_port: 80, protocol: String::new(), host_ip: None }.encode_to_vec(),
         "Mount" => {
             Mount { source: "data".into(), target: "/data".into(), read_only: true, ..Mount::default() }.encode_to_vec()
         }

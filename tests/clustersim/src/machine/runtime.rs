@@ -58,7 +58,7 @@ impl Runtime for SimulatedRuntime {
         Ok(())
     }
 
-    async fn pull_image(&self, _: &ServiceSpec) -> Result<(), Error> {
+    async fn pull_image(&self, _: &ServiceSpec, _: Option<goat_proto::v1::RegistryLogin>) -> Result<(), Error> {
         Ok(())
     }
 

@@ -20,7 +20,7 @@ pub(super) fn spec() -> ServiceSpec {
         mode: Mode::Replicated { replicas: 3 },
         reservations: Resources { cpu_millis: 250, memory_bytes: 64 << 20, disk_bytes: 0 },
         limits: Resources { cpu_millis: 500, memory_bytes: 128 << 20, disk_bytes: 0 },
-        ports: vec![Port { host_port: 8_080, container_port: 80, protocol: Protocol::Tcp }],
+        ports: vec![Port { host_port: 8_080, container_port: 80, protocol: Protocol::Tcp, host_ip: None }],
         mounts: vec![Mount { source: "data".into(), target: "/data".into(), read_only: true, ..Mount::default() }],
         on_disconnect: Some(OnDisconnect::Stop),
         health: Some(HealthCheck {
@@ -29,6 +29,8 @@ pub(super) fn spec() -> ServiceSpec {
             timeout_ms: 1_000,
             start_period_ms: 10_000,
             retries: 3,
+            request: Default::default(),
+            start_interval_ms: None,
         }),
         stop_grace_ms: 10_000,
         ..ServiceSpec::default()

@@ -144,7 +144,7 @@ impl ServiceParameters {
     }
 
     pub fn spec(&self) -> ServiceSpec {
-        let port = |host_port| Port { host_port, container_port: 80, protocol: Protocol::Tcp };
+        let port = |host_port| Port { host_port, container_port: 80, protocol: Protocol::Tcp, host_ip: None };
         ServiceSpec {
             name: Self::name(self.service),
             driver: Driver::Docker,
@@ -171,6 +171,8 @@ impl ServiceParameters {
                 timeout_ms: 200,
                 start_period_ms: 0,
                 retries: 3,
+                request: Default::default(),
+                start_interval_ms: None,
             }),
             stop_grace_ms: 1_000,
             update: self.update_policy(),

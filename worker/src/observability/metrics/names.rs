@@ -53,6 +53,20 @@ pub const DISK_FREE: Metric = Metric::gauge(
 );
 pub const IMAGES: Metric = Metric::gauge("goat_worker_images", &[], "Images present on this worker");
 
+const OF_TASK: &[&str] = &["service", "slot", "task"];
+pub const TASK_CPU: Metric =
+    Metric::counter("goat_task_cpu_seconds_total", OF_TASK, "Processor time of a running task");
+pub const TASK_MEMORY: Metric =
+    Metric::gauge("goat_task_memory_bytes", OF_TASK, "Memory of a running task, without cached files");
+pub const TASK_READ: Metric =
+    Metric::counter("goat_task_read_bytes_total", OF_TASK, "Bytes that a running task has read from disks");
+pub const TASK_WRITTEN: Metric =
+    Metric::counter("goat_task_written_bytes_total", OF_TASK, "Bytes that a running task has written to disks");
+pub const TASK_RECEIVED: Metric =
+    Metric::counter("goat_task_received_bytes_total", OF_TASK, "Bytes that a running container has received");
+pub const TASK_SENT: Metric =
+    Metric::counter("goat_task_sent_bytes_total", OF_TASK, "Bytes that a running container has sent");
+
 /// All metrics but those of the process, which are in `goat_observe::process::ALL`.
 pub const ALL: &[Metric] = &[
     BUILD,
@@ -71,6 +85,12 @@ pub const ALL: &[Metric] = &[
     CONDITION,
     DISK_FREE,
     IMAGES,
+    TASK_CPU,
+    TASK_MEMORY,
+    TASK_READ,
+    TASK_WRITTEN,
+    TASK_RECEIVED,
+    TASK_SENT,
 ];
 
 #[cfg(test)]

@@ -27,7 +27,15 @@ struct Harness {
 /// Three failures in a row are too many; the first failure that counts comes a second after the start.
 fn meta_with_health_check() -> TaskMeta {
     let probe = HealthProbe::Command { argv: vec!["check".into()] };
-    let health = HealthCheck { probe, interval_ms: 1_000, timeout_ms: 500, start_period_ms: 0, retries: 3 };
+    let health = HealthCheck {
+        probe,
+        interval_ms: 1_000,
+        timeout_ms: 500,
+        start_period_ms: 0,
+        retries: 3,
+        request: Default::default(),
+        start_interval_ms: None,
+    };
     TaskMeta { health: Some(health), ..meta(1) }
 }
 

@@ -42,7 +42,7 @@ pub(super) fn body(request: &StartRequest, node: NodeId, cpus: Option<u64>) -> C
         env: Some(request.environment().iter().map(|(key, value)| format!("{key}={value}")).collect()),
         labels: Some(labels),
         exposed_ports: (!spec.ports.is_empty()).then_some(ports),
-        // Turns off the image's own HEALTHCHECK, which GOAT does not evaluate.
+        // The agent runs the image's HEALTHCHECK, so Docker must not.
         healthcheck: Some(HealthConfig { test: Some(vec!["NONE".into()]), ..HealthConfig::default() }),
         // Used by `docker stop`.
         stop_timeout: Some(request.meta.stop_grace_ms.div_ceil(1_000) as i64),
@@ -65,12 +65,14 @@ fn host_config(request: &StartRequest, cpus: Option<u64>) -> HostConfig {
     let cpu_millis = cpus.map_or(cpu_millis, |cpus| cpu_millis.min(cpus.saturating_mul(1_000)));
     let memory = (memory_bytes > 0).then(|| i64::try_from(memory_bytes).unwrap_or(i64::MAX));
     let files = files::dir_of(request.node_id, request.meta.task);
-    let files = spec.files.iter().enumerate().map(|(at, file)| options::file_mount(&files.join(at.to_string()), file));
+    let mounted = spec.files.iter().enumerate().filter(|(_, file)| !file.is_variable);
+    let files = mounted.map(|(at, file)| options::file_mount(&files.join(at.to_string()), file));
     let mounts = spec.mounts.iter().map(|mount| options::mount(mount, request.expand(&mount.source))).chain(files);
     HostConfig {
         memory,
         // The same value disables swap; the memory limit would otherwise not be effective.
-        memory_swap: memory,
+        memory_swap: Some(spec.container.memory_swap_bytes).filter(|bytes| *bytes != 0).or(memory),
+        device_requests: spec.container.nvidia_gpus.then(|| vec![options::gpus(request.units_of("gpu"))]),
         nano_cpus: (cpu_millis > 0).then(|| i64::try_from(cpu_millis.saturating_mul(1_000_000)).unwrap_or(i64::MAX)),
         port_bindings: (!spec.ports.is_empty()).then(|| port_bindings(request)),
         mounts: Some(mounts.collect::<Vec<_>>()).filter(|mounts| !mounts.is_empty()),
@@ -85,8 +87,10 @@ fn port_bindings(request: &StartRequest) -> PortMap {
     let mut bindings = PortMap::new();
     for port in &request.spec.ports {
         let inside = format!("{}/{}", port.container_port, port.protocol.wire_name());
-        let outside =
-            PortBinding { host_ip: Some(request.address.to_string()), host_port: Some(port.host_port.to_string()) };
+        let outside = PortBinding {
+            host_ip: Some(port.host_ip.unwrap_or(request.address).to_string()),
+            host_port: Some(port.host_port.to_string()),
+        };
         bindings.entry(inside).or_default().get_or_insert_default().push(outside);
     }
     bindings
@@ -150,7 +154,7 @@ mod tests {
             image: "echo:1".into(),
             args: vec!["-v".into()],
             limits: Resources { cpu_millis: 2_500, memory_bytes: 64 << 20, disk_bytes: 0 },
-            ports: vec![Port { host_port: 8080, container_port: 80, protocol: Protocol::Udp }],
+            ports: vec![Port { host_port: 8080, container_port: 80, protocol: Protocol::Udp, host_ip: None }],
             ..ServiceSpec::default()
         };
         let request = request(5, spec);

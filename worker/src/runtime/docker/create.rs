@@ -2,6 +2,7 @@
 //! the files of the image first, which may take minutes on a slow disk.
 
 use bollard::query_parameters as query;
+use goat_core::model::{HealthCheck, HealthProbe, ProbeRequest};
 
 use super::super::{CreateOutcome, Error, ObservedState, ObservedTask, Started};
 use super::error::DockerError;
@@ -46,6 +47,42 @@ async fn create_named(runtime: &DockerRuntime, name: &str, request: &StartReques
     let id = created?.id;
     runtime.container_ids.lock().insert(request.meta.task, id.clone());
     Ok(id)
+}
+
+/// Implements `Runtime::health_check`. The agent runs the image's check itself, with Docker's defaults.
+pub(super) async fn health_check(
+    runtime: &DockerRuntime,
+    request: &StartRequest,
+) -> Result<Option<HealthCheck>, Error> {
+    let own = request.meta.health.clone();
+    if own.as_ref().map_or(request.spec.container.no_healthcheck, |own| own.probe != HealthProbe::Image) {
+        return Ok(own);
+    }
+    let image =
+        match timeouts::with_timeout(timeouts::INSPECT, runtime.client()?.inspect_image(&request.spec.image)).await {
+            Err(error) if error.is_not_found() => return Err(Error::ImageMissing),
+            found => found.map_err(DockerError::into_create_error)?.config.unwrap_or_default(),
+        };
+    let check = image.healthcheck.unwrap_or_default();
+    let argv = match check.test.as_deref().unwrap_or_default() {
+        [form, words @ ..] if form == "CMD" => words.to_vec(),
+        [form, words @ ..] if form == "CMD-SHELL" => {
+            [&image.shell.unwrap_or_else(|| vec!["/bin/sh".into(), "-c".into()]), words].concat()
+        }
+        _ => return Ok(None),
+    };
+    let positive = |value: Option<i64>| value.filter(|value| *value > 0).map(i64::unsigned_abs);
+    let ms = |ns| positive(ns).map(|ns| ns.div_ceil(1_000_000));
+    let of_image = HealthCheck {
+        probe: HealthProbe::Image,
+        interval_ms: ms(check.interval).unwrap_or(30_000),
+        timeout_ms: ms(check.timeout).unwrap_or(30_000),
+        start_period_ms: ms(check.start_period).unwrap_or(0),
+        retries: positive(check.retries).map_or(3, |retries| retries.try_into().unwrap_or(u32::MAX)),
+        start_interval_ms: ms(check.start_interval),
+        request: ProbeRequest::default(),
+    };
+    Ok(Some(HealthCheck { probe: HealthProbe::Command { argv }, ..own.unwrap_or(of_image) }))
 }
 
 #[cfg(test)]

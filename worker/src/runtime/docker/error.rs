@@ -177,6 +177,14 @@ const PULL_REASONS: &[(&[&str], FailureReason)] = &[
     ),
 ];
 
+/// Converts an error: an error response is caused by the command or its container, a missing response says nothing.
+pub(super) fn into_exec_error(error: DockerError) -> Error {
+    match error {
+        DockerError::Response { message, .. } => Error::failed(FailureReason::ExecFailed, message),
+        other => other.into_unreachable(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

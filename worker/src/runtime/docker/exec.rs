@@ -14,15 +14,19 @@ use bollard::exec::{ResizeExecOptions, StartExecOptions, StartExecResults};
 use bollard::models::{ContainerInspectResponse, ExecConfig, ExecInspectResponse};
 use futures::{StreamExt, TryStreamExt};
 use goat_core::model::FailureReason;
+use goat_proto::v1::TaskUsage;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpgid};
+use tokio::io::DuplexStream;
 use tracing::{debug, warn};
 
-use super::error::DockerError;
+use super::error::{DockerError, into_exec_error};
 use super::timeouts::{self, with_timeout};
-use super::{DockerRuntime, daemon_info, inspect, log_chunk};
+use super::{DockerRuntime, daemon_info, data, inspect, log_chunk};
 use crate::runtime::relay::{Relay, TaskAddress};
-use crate::runtime::{Access, AttachedCommand, CommandControl, Error, ExecOutput, TerminalSize, UserCommand};
+use crate::runtime::{
+    Access, AttachedCommand, CommandControl, Error, ExecOutput, LogStream, TerminalSize, UserCommand,
+};
 use crate::task::TaskMeta;
 
 /// Output beyond this size is read and discarded.
@@ -77,13 +81,21 @@ impl Access for DockerRuntime {
     async fn attach(&self, meta: &TaskMeta, command: &UserCommand) -> Result<AttachedCommand, Error> {
         attach(self, meta, command).await
     }
-}
 
-/// Converts an error: an error response is caused by the command or its container, a missing response says nothing.
-pub(super) fn into_exec_error(error: DockerError) -> Error {
-    match error {
-        DockerError::Response { message, .. } => Error::failed(FailureReason::ExecFailed, message),
-        other => other.into_unreachable(),
+    async fn usage(&self, meta: &TaskMeta) -> Result<TaskUsage, Error> {
+        data::usage(self, meta).await
+    }
+
+    async fn copy_from(&self, meta: &TaskMeta, path: &str) -> Result<LogStream, Error> {
+        data::copy_from(self, meta, path)
+    }
+
+    async fn copy_to(&self, meta: &TaskMeta, dir: &str, archive: DuplexStream) -> Result<(), Error> {
+        data::copy_to(self, meta, dir, archive).await
+    }
+
+    async fn remove_volume(&self, name: &str) -> Result<(), Error> {
+        data::remove_volume(self, name).await
     }
 }
 

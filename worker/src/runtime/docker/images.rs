@@ -2,14 +2,17 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bollard::Docker;
+use bollard::auth::DockerCredentials;
 use bollard::query_parameters as query;
 use futures::future::{BoxFuture, Shared, WeakShared};
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use goat_core::model::image::ImageReference;
 use goat_core::model::{FailureReason, ImageInfo, PullPolicy};
+use goat_proto::v1::RegistryLogin;
 use parking_lot::Mutex;
 
 use super::super::Error;
@@ -26,6 +29,22 @@ const MAX_IMAGES: usize = 500;
 pub(super) struct ImageSource {
     pub client: Docker,
     pub credentials: RegistryCredentials,
+    /// The cluster's login, which takes precedence.
+    pub login: Option<RegistryLogin>,
+    /// Maximum time without progress.
+    pub stall: Duration,
+}
+
+impl ImageSource {
+    async fn credentials_for(&self, image: &str) -> Result<Option<DockerCredentials>, Error> {
+        let Some(RegistryLogin { username, password }) = self.login.clone() else {
+            return self.credentials.for_image(image).await;
+        };
+        Ok(Some(match username.is_empty() {
+            true => DockerCredentials { identitytoken: Some(password), ..Default::default() },
+            false => DockerCredentials { username: Some(username), password: Some(password), ..Default::default() },
+        }))
+    }
 }
 
 type Pull = BoxFuture<'static, Result<(), Error>>;
@@ -100,7 +119,7 @@ pub(super) async fn resolve(source: &ImageSource, image: &str) -> Result<String,
         let problem = "it was built or loaded on a worker, not pulled from a registry";
         return Err(Error::failed(FailureReason::ImageNotFound, problem));
     }
-    let credentials = source.credentials.for_image(image).await?;
+    let credentials = source.credentials_for(image).await?;
     let registry = with_timeout(timeouts::REGISTRY, client.inspect_registry_image(image, credentials));
     let found = registry.await.map_err(|error| error.into_pull_error(image))?;
     found
@@ -114,27 +133,28 @@ async fn pull(source: &ImageSource, image: &str) -> Result<(), Error> {
     // Without a tag or digest, the daemon would pull every tag.
     let options =
         query::CreateImageOptionsBuilder::default().from_image(reference.name).tag(reference.version()).build();
-    let credentials = source.credentials.for_image(image).await?;
-    wait_for_pull(source.client.create_image(Some(options), None, credentials).boxed(), image).await
+    let credentials = source.credentials_for(image).await?;
+    wait_for_pull(source.client.create_image(Some(options), None, credentials).boxed(), image, source.stall).await
 }
 
 /// Waits for the end of a pull. There is no limit while it makes progress.
 async fn wait_for_pull<T>(
     mut progress: BoxStream<'_, Result<T, bollard::errors::Error>>,
     image: &str,
+    stall: Duration,
 ) -> Result<(), Error> {
     loop {
-        match tokio::time::timeout(timeouts::PULL_STALL, progress.next()).await {
+        match tokio::time::timeout(stall, progress.next()).await {
             Ok(None) => return Ok(()),
             Ok(Some(Ok(_))) => {}
             Ok(Some(Err(error))) => return Err(DockerError::from(error).into_pull_error(image)),
-            Err(_) => return Err(stalled()),
+            Err(_) => return Err(stalled(stall)),
         }
     }
 }
 
-fn stalled() -> Error {
-    let problem = format!("the pull was given up: no progress for {} s", timeouts::PULL_STALL.as_secs());
+fn stalled(stall: Duration) -> Error {
+    let problem = format!("the pull was given up: no progress for {} s (pull_stall_after)", stall.as_secs());
     Error::failed(FailureReason::RegistryUnreachable, problem)
 }
 
@@ -170,11 +190,11 @@ mod tests {
                 tokio::time::sleep(pause).await;
                 Ok::<(), bollard::errors::Error>(())
             });
-            wait_for_pull(progress.boxed(), "a:1")
+            wait_for_pull(progress.boxed(), "a:1", timeouts::PULL_STALL)
         };
         let short_pause = timeouts::PULL_STALL - Duration::from_secs(1);
         assert_eq!(pull_with_pauses(short_pause, 1_000).await, Ok(()), "33 hours");
-        assert_eq!(pull_with_pauses(timeouts::PULL_STALL * 2, 1).await, Err(stalled()));
+        assert_eq!(pull_with_pauses(timeouts::PULL_STALL * 2, 1).await, Err(stalled(timeouts::PULL_STALL)));
     }
 
     #[tokio::test]

@@ -112,12 +112,20 @@ pub(super) struct Limits {
     memory_bytes: Option<i64>,
     nano_cpus: Option<i64>,
     pids: Option<i64>,
+    /// Memory and swap together, if swap is allowed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    swap_bytes: Option<i64>,
 }
 
 impl Limits {
     pub(super) fn of(config: &HostConfig) -> Self {
         let limit = |value: Option<i64>| value.filter(|value| *value != 0);
-        Self { memory_bytes: limit(config.memory), nano_cpus: limit(config.nano_cpus), pids: limit(config.pids_limit) }
+        Self {
+            memory_bytes: limit(config.memory),
+            nano_cpus: limit(config.nano_cpus),
+            pids: limit(config.pids_limit),
+            swap_bytes: limit(config.memory_swap).filter(|_| config.memory_swap != config.memory),
+        }
     }
 
     /// The change that restores these limits; it is empty if the container still has them.
@@ -127,7 +135,7 @@ impl Limits {
         let memory = changed(self.memory_bytes, current.memory_bytes);
         ContainerUpdateBody {
             memory,
-            memory_swap: memory,
+            memory_swap: memory.and(self.swap_bytes).or(memory),
             nano_cpus: changed(self.nano_cpus, current.nano_cpus),
             pids_limit: changed(self.pids, current.pids),
             ..ContainerUpdateBody::default()
@@ -147,7 +155,15 @@ mod tests {
         let labels = [(TASK.to_owned(), "mine".to_owned()), ("team".to_owned(), "a".to_owned())];
         let spec = ServiceSpec { labels: labels.into(), ..ServiceSpec::default() };
         let probe = HealthProbe::Command { argv: vec!["/check".into(), "a \"b\"".into()] };
-        let health = Some(HealthCheck { probe, interval_ms: 1_000, timeout_ms: 500, start_period_ms: 0, retries: 3 });
+        let health = Some(HealthCheck {
+            probe,
+            interval_ms: 1_000,
+            timeout_ms: 500,
+            start_period_ms: 0,
+            retries: 3,
+            request: Default::default(),
+            start_interval_ms: None,
+        });
         let request = StartRequest {
             meta: TaskMeta { on_disconnect: OnDisconnect::Stop, health, ..meta(5) },
             ..request(5, spec)

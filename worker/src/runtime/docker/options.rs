@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
 use bollard::models::{
-    DeviceMapping, HostConfig, HostConfigLogConfig, Mount, MountTmpfsOptions, MountType, MountVolumeOptions,
-    MountVolumeOptionsDriverConfig, ResourcesUlimits,
+    DeviceMapping, DeviceRequest, HostConfig, HostConfigLogConfig, Mount, MountTmpfsOptions, MountType,
+    MountVolumeOptions, MountVolumeOptionsDriverConfig, ResourcesUlimits,
 };
 use goat_core::model::{self, ContainerOptions, Device, ServiceFile, Ulimit};
 
 /// Log rotation: the maximum size of a log file and the number of files that Docker keeps. With a single file all
 /// earlier output would be lost whenever it is full.
-const DEFAULT_LOG_OPTIONS: [(&str, &str); 2] = [("max-size", "5m"), ("max-file", "3")];
+const DEFAULT_LOG_OPTIONS: [(&str, &str); 2] = [("max-size", "10m"), ("max-file", "3")];
 const DEFAULT_LOG_DRIVER: &str = "json-file";
 const DEFAULT_VOLUME_DRIVER: &str = "local";
 
@@ -57,8 +57,29 @@ pub(super) fn host_config(options: &ContainerOptions) -> HostConfig {
         dns_options: non_empty_list(&options.dns_options),
         extra_hosts: non_empty_list(&options.hosts),
         log_config: Some(log_config(options)),
+        ..sharing(options)
+    }
+}
+
+/// How the container shares the node's namespaces, swap and CPUs.
+fn sharing(options: &ContainerOptions) -> HostConfig {
+    let mode = |namespace: &str| options.namespaces.get(namespace).cloned();
+    HostConfig {
+        privileged: options.privileged.then_some(true),
+        pid_mode: mode("pid"),
+        ipc_mode: mode("ipc"),
+        uts_mode: mode("uts"),
+        userns_mode: mode("userns"),
+        cgroupns_mode: mode("cgroupns").and_then(|mode| mode.parse().ok()),
+        memory_swappiness: options.memory_swappiness.map(i64::from),
+        cpu_shares: (options.cpu_shares > 0).then_some(options.cpu_shares.into()),
         ..HostConfig::default()
     }
+}
+
+/// The request that `docker run --gpus device=IDS` makes.
+pub(super) fn gpus(ids: Vec<String>) -> DeviceRequest {
+    DeviceRequest { device_ids: Some(ids), capabilities: Some(vec![vec!["gpu".into()]]), ..DeviceRequest::default() }
 }
 
 fn log_config(options: &ContainerOptions) -> HostConfigLogConfig {

@@ -9,12 +9,10 @@ use std::time::Duration;
 use bollard::auth::DockerCredentials;
 use docker_credential::{CredentialRetrievalError, DockerCredential, get_credential_from_reader};
 use goat_core::model::FailureReason;
-use goat_core::model::image::{DEFAULT_REGISTRY, ImageReference};
+use goat_core::model::image::{ImageReference, docker_login_key};
 
 use super::super::Error;
 
-/// The name under which `docker login` stores the credentials for Docker Hub.
-const DOCKER_HUB: &str = "https://index.docker.io/v1/";
 /// A credential helper may have to ask a service of a cloud provider.
 const HELPER_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -29,10 +27,7 @@ impl RegistryCredentials {
     /// If the file is invalid or a credential helper fails. The error names the file.
     pub(super) async fn for_image(&self, image: &str) -> Result<Option<DockerCredentials>, Error> {
         let Some(path) = self.0.clone() else { return Ok(None) };
-        let registry = match ImageReference::split(image).registry() {
-            DEFAULT_REGISTRY => DOCKER_HUB.to_owned(),
-            host => host.to_owned(),
-        };
+        let registry = docker_login_key(ImageReference::split(image).registry()).to_owned();
         let failed = {
             let (path, registry) = (path.display().to_string(), registry.clone());
             move |problem: String| {

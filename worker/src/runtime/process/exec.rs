@@ -6,17 +6,19 @@ mod attach;
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use goat_core::model::FailureReason;
+use goat_proto::v1::TaskUsage;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
 
-use super::state::LaunchSpec;
+use super::state::{LaunchSpec, ProcessState};
 use super::supervise::reset_oom_score;
 use super::{ProcessRuntime, read_blocking};
 use crate::persistence::durable;
@@ -46,6 +48,11 @@ impl Access for ProcessRuntime {
         let mut running = RunningCommand::spawn(command).map_err(|error| spawn_error(program, &error))?;
         let code = tokio::time::timeout(limit, running.wait()).await.ok();
         Ok(ExecOutput { code: code.transpose().map_err(into_unreachable)?.flatten(), output: running.output() })
+    }
+
+    async fn usage(&self, meta: &TaskMeta) -> Result<TaskUsage, Error> {
+        let read = |path: &Path| Ok(durable::read::<ProcessState>(path)?.map(|state| state.process.usage()));
+        read_blocking(self.dir(meta.task).join("state.json"), read).await?.ok_or(Error::ContainerMissing)
     }
 
     async fn attach(&self, meta: &TaskMeta, user_command: &UserCommand) -> Result<AttachedCommand, Error> {
@@ -178,7 +185,8 @@ mod tests {
         let dir = runtime.dir(meta(1).task);
         durable::make_dir(&dir.join("work")).expect("created");
         let env = BTreeMap::from([("GOAT_HOST".to_owned(), "127.0.0.9".to_owned()), ("A".into(), "b c".into())]);
-        let launch = LaunchSpec { meta: meta(1), argv: vec!["/bin/true".into()], env };
+        let launch =
+            LaunchSpec { meta: meta(1), argv: vec!["/bin/true".into()], env, ids: None, workdir: String::new() };
         durable::write(&dir.join("spec.json"), &launch).expect("written");
         runtime
     }

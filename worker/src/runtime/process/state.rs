@@ -2,18 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use goat_core::model::FailureReason;
+use goat_proto::v1::TaskUsage;
 use goat_system::clock;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::sys::stat::Mode;
-use nix::unistd::{Pid, Uid, User};
+use nix::unistd::{Gid, Group, Pid, Uid, User};
 use serde::{Deserialize, Serialize};
 
 use crate::persistence::durable;
+use crate::runtime::Error;
 use crate::task::{Exit, StartRequest, TaskMeta};
 
 /// `spec.json`: what to run.
@@ -24,12 +27,18 @@ pub(super) struct LaunchSpec {
     pub argv: Vec<String>,
     /// The environment without `PATH`.
     pub env: BTreeMap<String, String>,
+    /// The ids of user and group; `None` for those of the agent.
+    #[serde(default)]
+    pub ids: Option<(u32, u32)>,
+    /// Empty for the task's own directory.
+    #[serde(default)]
+    pub workdir: String,
 }
 
 impl LaunchSpec {
     /// Creates the task's directory for the supervisor. An existing directory is replaced: nothing ran in it, or the
     /// task would not be launched.
-    pub fn prepare_dir(dir: &Path, request: &StartRequest) -> Result<(), durable::Error> {
+    pub fn prepare_dir(dir: &Path, request: &StartRequest) -> Result<(), Error> {
         let io = |path: PathBuf| move |source| durable::Error::Io { path, source };
         if dir.exists() {
             std::fs::remove_dir_all(dir).map_err(io(dir.to_owned()))?;
@@ -39,20 +48,55 @@ impl LaunchSpec {
         nix::unistd::mkfifo(&alive, Mode::S_IRUSR | Mode::S_IWUSR).map_err(|errno| io(alive)(errno.into()))?;
         let argv = request.spec.command.iter().chain(&request.spec.args).cloned().collect();
         let mut env = default_environment(&dir.join("work"));
+        let (mut ids, mut workdir) = (None, request.spec.container.workdir.clone());
+        if !request.spec.container.user.is_empty() {
+            let user = find_user(&request.spec.container.user)?;
+            env.extend([("USER".to_owned(), user.name), ("HOME".to_owned(), user.dir.display().to_string())]);
+            ids = Some((user.uid.as_raw(), user.gid.as_raw()));
+            // Other users cannot enter the agent's directory.
+            workdir = if workdir.is_empty() { "/".into() } else { workdir };
+        }
+        if !workdir.is_empty() && !Path::new(&workdir).is_dir() {
+            return Err(Error::failed(
+                FailureReason::StartFailed,
+                format!("the working directory {workdir} does not exist on the node"),
+            ));
+        }
         env.extend(request.environment());
-        durable::write(&dir.join("spec.json"), &Self { meta: request.meta.clone(), argv, env })
+        Ok(durable::write(&dir.join("spec.json"), &Self { meta: request.meta.clone(), argv, env, ids, workdir })?)
     }
 
     /// Returns a command with the task's environment and working directory. `dir` is the task's directory.
     pub fn command(&self, dir: &Path, program: &str, args: &[String]) -> Command {
         let mut command = Command::new(program);
-        command.args(args).current_dir(dir.join("work")).env_clear();
+        command.args(args).current_dir(dir.join("work").join(&self.workdir)).env_clear();
+        if let Some((user, group)) = self.ids {
+            command.uid(user).gid(group);
+        }
         if let Some(path) = std::env::var_os("PATH") {
             command.env("PATH", path);
         }
         command.envs(&self.env);
         command
     }
+}
+
+/// Looks up `USER[:GROUP]`, as names or numbers. The user must exist on the node.
+fn find_user(text: &str) -> Result<User, Error> {
+    let (name, group) = text.split_once(':').unwrap_or((text, ""));
+    let find = || {
+        let user =
+            name.parse().map_or_else(|_| User::from_name(name), |id| User::from_uid(Uid::from_raw(id))).ok()??;
+        let gid = match group.parse() {
+            _ if group.is_empty() => user.gid,
+            Ok(id) => Gid::from_raw(id),
+            Err(_) => Group::from_name(group).ok()??.gid,
+        };
+        Some(User { gid, ..user })
+    };
+    find().ok_or_else(|| {
+        Error::failed(FailureReason::StartFailed, format!("the user or group {text} does not exist on the node"))
+    })
 }
 
 /// The variables that programs expect in every environment. The service's own take precedence.
@@ -107,6 +151,29 @@ impl Process {
     /// Identifies a running process by its pid. The process must not have been reaped yet.
     pub(crate) fn from_pid(pid: i32) -> Option<Self> {
         Some(Self { pid, start_ticks: start_ticks(pid)?, boot_id: clock::boot_id() })
+    }
+
+    /// Returns the resources that the process and its descendants use. Blocks.
+    pub(super) fn usage(&self) -> TaskUsage {
+        let (mut usage, mut left) = (TaskUsage::default(), Vec::from_iter(self.exists().then_some(self.pid)));
+        while let Some(pid) = left.pop() {
+            let Ok((stat, process)) =
+                procfs::process::Process::new(pid).and_then(|process| Ok((process.stat()?, process)))
+            else {
+                continue;
+            };
+            let ticks = stat.utime + stat.stime + (stat.cutime + stat.cstime).unsigned_abs();
+            usage.cpu_ns += ticks * (1_000_000_000 / procfs::ticks_per_second());
+            usage.memory_bytes += stat.rss * procfs::page_size();
+            usage.threads += stat.num_threads.unsigned_abs();
+            if let Ok(io) = process.io() {
+                usage.read_bytes += io.read_bytes;
+                usage.written_bytes += io.write_bytes;
+            }
+            let threads = process.tasks().into_iter().flatten().flatten();
+            left.extend(threads.flat_map(|thread| thread.children().unwrap_or_default()).map(|child| child as i32));
+        }
+        usage
     }
 
     /// Whether the process exists, possibly as a zombie.

@@ -70,7 +70,7 @@ impl Runtime for FakeRuntime {
         Ok(())
     }
 
-    async fn pull_image(&self, _: &ServiceSpec) -> Result<(), Error> {
+    async fn pull_image(&self, _: &ServiceSpec, _: Option<goat_proto::v1::RegistryLogin>) -> Result<(), Error> {
         Ok(())
     }
 

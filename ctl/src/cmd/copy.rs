@@ -1,0 +1,80 @@
+//! `cp`: copies files from or into the container of a task, as a tar archive that is kept in a temporary file.
+
+use std::fs::File;
+use std::io::{self, Read, Seek};
+use std::path::Path;
+
+use goat_proto::v1::Operation;
+
+use super::CommandContext;
+use super::exec::{find_task, operate};
+use crate::client::Client;
+use crate::exit::Exit;
+use crate::exit::Failure;
+
+/// The length of the zeros that end a tar archive.
+const EMPTY_ARCHIVE_BYTES: u64 = 1_024;
+
+pub async fn copy(context: &CommandContext, source: &str, destination: &str) -> Result<(), Failure> {
+    match (remote(source), remote(destination)) {
+        (Some((task, path)), None) => download(&context.client, task, path, Path::new(destination)).await,
+        (None, Some((task, path))) => upload(&context.client, Path::new(source), task, path).await,
+        _ => Err(Failure::usage("exactly one of the two paths must be TASK:PATH")
+            .with_hint("as in `goatctl cp web.1:/etc/hosts .`")),
+    }
+}
+
+/// Splits `TASK:PATH`. A local path with a colon can be written as `./a:b`.
+fn remote(text: &str) -> Option<(&str, &str)> {
+    text.split_once(':').filter(|(task, _)| !task.contains('/'))
+}
+
+fn failed(path: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::failed(format!("{}: {error}", path.display()))
+}
+
+async fn download(client: &Client, task: &str, path: &str, to: &Path) -> Result<(), Failure> {
+    find_task(client, task).await?;
+    let name =
+        Path::new(path).file_name().ok_or_else(|| Failure::usage(format!("{path:?} does not end with a name")))?;
+    let to = &std::path::absolute(if to.is_dir() { to.join(name) } else { to.to_owned() }).map_err(failed(to))?;
+    // The node decides what the archive contains, so only the requested name leaves this directory.
+    let staging = tempfile::tempdir_in(to.parent().unwrap_or(to)).map_err(failed(to))?;
+    let mut archive = tempfile::tempfile_in(&staging).map_err(failed(to))?;
+    operate(client, (Operation::CopyFrom, task, path.trim_end_matches("/.")), io::empty(), &mut archive).await?;
+    archive.rewind().and_then(|()| tar::Archive::new(archive).unpack(&staging)).map_err(failed(to))?;
+    move_into_place(&staging.path().join(name), to).map_err(failed(to))
+}
+
+/// Merges directories, and replaces files. Follows no link.
+fn move_into_place(from: &Path, to: &Path) -> io::Result<()> {
+    if ![from, to].iter().all(|path| path.symlink_metadata().is_ok_and(|found| found.is_dir())) {
+        return std::fs::rename(from, to);
+    }
+    from.read_dir()?
+        .try_for_each(|entry| entry.and_then(|entry| move_into_place(&entry.path(), &to.join(entry.file_name()))))
+}
+
+async fn upload(client: &Client, from: &Path, task: &str, path: &str) -> Result<(), Failure> {
+    find_task(client, task).await?;
+    // Extracting nothing shows whether the path is a directory.
+    let probe =
+        operate(client, (Operation::CopyTo, task, path), io::repeat(0).take(EMPTY_ARCHIVE_BYTES), &mut io::sink())
+            .await;
+    let (dir, name) = match (probe, path.rsplit_once('/').unwrap_or(("", path))) {
+        (Ok(()), _) => (path, from.file_name().map_or(Path::new("."), Path::new)),
+        (Err(failure), (_, name)) if name.is_empty() || failure.exit != Exit::Failed => return Err(failure),
+        (Err(_), (dir, name)) => (if dir.is_empty() { "/" } else { dir }, Path::new(name)),
+    };
+    operate(client, (Operation::CopyTo, task, dir), pack(from, name).map_err(failed(from))?, &mut io::sink()).await
+}
+
+fn pack(from: &Path, name: &Path) -> io::Result<File> {
+    let mut builder = tar::Builder::new(tempfile::tempfile()?);
+    builder.follow_symlinks(false);
+    builder.sparse(false);
+    if from.is_dir() { builder.append_dir_all(name, from) } else { builder.append_path_with_name(from, name) }?;
+    let mut archive = builder.into_inner()?;
+    archive.rewind()?;
+    Ok(archive)
+}

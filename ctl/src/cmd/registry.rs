@@ -1,0 +1,81 @@
+//! `registry`: the logins with which nodes pull private images. Managers store them like secrets.
+
+use std::io::{self, IsTerminal};
+
+use docker_credential::DockerCredential;
+use goat_core::model::FileKind;
+use goat_core::model::file::login_names;
+use goat_core::model::image::docker_login_key;
+use goat_proto::convert::WireEnum;
+use goat_proto::v1::{CreateFileRequest, FileInfo, RegistryLogin};
+use prost::Message;
+use serde_json::json;
+
+use super::CommandContext;
+use super::file;
+use crate::cli::RegistryCommand;
+use crate::client::new_request_id;
+use crate::exit::{Failure, print_stderr};
+use crate::output::{age, rfc3339};
+
+const USER_LABEL: &str = "username";
+
+pub async fn run(context: &CommandContext, command: RegistryCommand) -> Result<(), Failure> {
+    match command {
+        RegistryCommand::Login { registry, username, .. } => {
+            store(context, &registry, RegistryLogin { username, password: read_password()? }).await?;
+            file::report(context, &registry, "stored")
+        }
+        RegistryCommand::Ls => ls(context).await,
+        RegistryCommand::Logout { registry } => file::rm(context, FileKind::Registry, vec![registry], false).await,
+    }
+}
+
+fn read_password() -> Result<String, Failure> {
+    let text = if io::stdin().is_terminal() { String::new() } else { io::read_to_string(io::stdin())? };
+    match text.trim_end_matches(['\r', '\n']) {
+        "" => Err(Failure::usage("the password must come from a pipe or a file")
+            .with_hint("as in `goatctl registry login -u USER ghcr.io < token.txt`")),
+        password => Ok(password.to_owned()),
+    }
+}
+
+/// Stores the user's `docker login` for the repository of an image.
+pub async fn copy_docker_login(context: &CommandContext, image: &str) -> Result<(), Failure> {
+    let [repository, registry] = login_names(image);
+    let (username, password) = match docker_credential::get_credential(docker_login_key(&registry)) {
+        Ok(DockerCredential::UsernamePassword(username, password)) => (username, password),
+        Ok(DockerCredential::IdentityToken(token)) => (String::new(), token),
+        // Scripts pass the option for public images, too.
+        Err(error) => {
+            print_stderr(&format!("note: --with-registry-auth: no `docker login` for {registry}: {error}"));
+            return Ok(());
+        }
+    };
+    store(context, &repository, RegistryLogin { username, password }).await
+}
+
+async fn store(context: &CommandContext, name: &str, login: RegistryLogin) -> Result<(), Failure> {
+    let request = CreateFileRequest {
+        request_id: new_request_id(),
+        kind: FileKind::Registry.wire_name().into(),
+        name: name.to_owned(),
+        data: login.encode_to_vec().into(),
+        labels: [(USER_LABEL.to_owned(), login.username)].into(),
+    };
+    context.client.files(request, async |files, request| files.create_file(request).await).await.map(drop)
+}
+
+async fn ls(context: &CommandContext) -> Result<(), Failure> {
+    let logins = file::list(context, FileKind::Registry).await?;
+    let user = |login: &FileInfo| login.labels.get(USER_LABEL).cloned().unwrap_or_default();
+    if context.out.is_json() {
+        let row =
+            |login| json!({ "username": user(login), "name": login.name, "stored_at": rfc3339(login.created_at_ms) });
+        return context.out.json(&logins.iter().map(row).collect::<Vec<_>>());
+    }
+    context.out.table(
+        &["REGISTRY", "USER", "STORED"],
+        logins.iter().map(|login| vec![login.name.clone(), user(login), age(login.created_at_ms)]).collect(),
+    )
+}

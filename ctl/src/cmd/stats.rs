@@ -1,0 +1,72 @@
+//! `stats`: the resources that running tasks use, as their workers measure them now.
+
+use futures::StreamExt;
+use goat_core::model::TaskState;
+use goat_proto::v1::{ListTasksRequest, Operation, Task, TaskUsage};
+use prost::Message;
+use serde_json::json;
+
+use super::CommandContext;
+use super::exec::operate;
+use crate::describe::task_name;
+use crate::exit::{Failure, print_stderr};
+use crate::output::format_bytes;
+
+/// Each measurement takes a second, and is one of the streams that a worker may have.
+const CONCURRENT_TASKS: usize = 16;
+
+pub async fn stats(context: &CommandContext, service: Option<String>, node: Option<String>) -> Result<(), Failure> {
+    let request =
+        ListTasksRequest { service: service.unwrap_or_default(), node: node.unwrap_or_default(), ..Default::default() };
+    let mut tasks = context.client.list_tasks(request).await?.tasks;
+    tasks.retain(|task| task.state() == Some(TaskState::Running));
+    tasks.sort_by(|a, b| (&a.service, a.slot).cmp(&(&b.service, b.slot)));
+    let measured = futures::stream::iter(&tasks).map(|task| measure(context, task)).buffered(CONCURRENT_TASKS);
+    let measured = measured.collect::<Vec<_>>().await.into_iter().flatten();
+    if context.out.is_json() {
+        return context.out.json(&measured.map(json_row).collect::<Vec<_>>());
+    }
+    context.out.table(
+        &["TASK", "NODE", "CPU", "MEMORY", "DISK READ / WRITTEN", "NET IN / OUT", "THREADS"],
+        measured.map(row).collect(),
+    )
+}
+
+/// Prints why a task cannot be measured; the others are shown nevertheless.
+async fn measure<'a>(context: &CommandContext, task: &'a Task) -> Option<(&'a Task, TaskUsage)> {
+    let mut output = Vec::new();
+    let done = operate(&context.client, (Operation::Usage, &task.id, ""), std::io::empty(), &mut output).await;
+    let usage = done
+        .map_err(|failure| failure.message)
+        .and_then(|()| TaskUsage::decode(&output[..]).map_err(|error| error.to_string()));
+    Some((task, usage.map_err(|problem| print_stderr(&format!("{}: {problem}", task_name(task)))).ok()?))
+}
+
+fn row((task, usage): (&Task, TaskUsage)) -> Vec<String> {
+    let pair = |first, second| format!("{} / {}", format_bytes(first), format_bytes(second));
+    vec![
+        task_name(task),
+        task.node.clone(),
+        format!("{:.1}%", usage.cpu_millis as f64 / 10.0),
+        format_bytes(usage.memory_bytes),
+        pair(usage.read_bytes, usage.written_bytes),
+        pair(usage.received_bytes, usage.sent_bytes),
+        usage.threads.to_string(),
+    ]
+}
+
+fn json_row((task, usage): (&Task, TaskUsage)) -> serde_json::Value {
+    json!({
+        "id": task.id,
+        "service": task.service,
+        "slot": task.slot,
+        "node": task.node,
+        "cpu_millis": usage.cpu_millis,
+        "memory_bytes": usage.memory_bytes,
+        "read_bytes": usage.read_bytes,
+        "written_bytes": usage.written_bytes,
+        "received_bytes": usage.received_bytes,
+        "sent_bytes": usage.sent_bytes,
+        "threads": usage.threads,
+    })
+}

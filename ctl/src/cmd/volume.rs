@@ -1,0 +1,113 @@
+//! `volume`: lists and deletes local volumes. No other command deletes the data of a named volume.
+
+use std::io;
+
+use goat_proto::v1::{ForgetVolumeRequest, ListVolumesRequest, Operation, Volume};
+use serde_json::json;
+
+use super::CommandContext;
+use super::exec::operate;
+use super::file::report;
+use crate::cli::VolumeCommand;
+use crate::client::new_request_id;
+use crate::exit::{Failure, print_stderr};
+use crate::output::{age, or_dash, rfc3339};
+
+pub async fn run(context: &CommandContext, command: VolumeCommand) -> Result<(), Failure> {
+    let mut volumes = list(context).await?;
+    match command {
+        VolumeCommand::Ls => print(context, &volumes),
+        VolumeCommand::Inspect { name } => print(context, &named(volumes, &name, None)?),
+        VolumeCommand::Rm { name, node, forget } => match &named(volumes, &name, node)?[..] {
+            [volume] => remove(context, volume, forget).await,
+            several => Err(Failure::usage(format!("{} nodes have a volume {name}", several.len()))
+                .with_hint("choose one with --node")),
+        },
+        VolumeCommand::Prune { force } => {
+            volumes.retain(|volume| volume.services.is_empty());
+            if !force {
+                print_stderr("nothing was deleted; --force deletes these volumes with their data");
+                return print(context, &volumes);
+            }
+            let mut left = 0;
+            for volume in &volumes {
+                if let Err(failure) = remove(context, volume, false).await {
+                    print_stderr(&format!("{} on {}: {}", volume.name, volume.node, failure.message));
+                    left += 1;
+                }
+            }
+            if left == 0 {
+                Ok(())
+            } else {
+                Err(Failure::failed(format!("{left} of {} volumes were not deleted", volumes.len())))
+            }
+        }
+    }
+}
+
+async fn list(context: &CommandContext) -> Result<Vec<Volume>, Failure> {
+    let (mut volumes, mut page) = (Vec::new(), String::new());
+    loop {
+        let reply = context
+            .client
+            .unary(ListVolumesRequest { page }, async |control, request| control.list_volumes(request).await)
+            .await?;
+        volumes.extend(reply.volumes);
+        if reply.next.is_empty() {
+            return Ok(volumes);
+        }
+        page = reply.next;
+    }
+}
+
+fn named(mut volumes: Vec<Volume>, name: &str, node: Option<String>) -> Result<Vec<Volume>, Failure> {
+    volumes.retain(|volume| {
+        volume.name == name && node.as_ref().is_none_or(|node| [&volume.node, &volume.node_id].contains(&node))
+    });
+    if volumes.is_empty() {
+        return Err(Failure::failed(format!("no volume {name:?}"))
+            .with_hint("`goatctl volume ls` lists the volumes with their nodes"));
+    }
+    Ok(volumes)
+}
+
+/// Deletes the data before the record, so that an interrupted removal can be repeated.
+async fn remove(context: &CommandContext, volume: &Volume, keeps_data: bool) -> Result<(), Failure> {
+    let Volume { name, node, node_id, .. } = volume.clone();
+    if !keeps_data {
+        let deleted =
+            operate(&context.client, (Operation::RemoveVolume, &node_id, &name), io::empty(), &mut io::sink()).await;
+        deleted.map_err(|failure| failure.with_hint(format!("if {node} is lost, --forget deletes only the record")))?;
+    }
+    let request = ForgetVolumeRequest { request_id: new_request_id(), name, node_id };
+    context.client.unary(request, async |control, request| control.forget_volume(request).await).await?;
+    report(context, &volume.name, &format!("{} on {node}", if keeps_data { "forgotten" } else { "deleted" }))
+}
+
+fn print(context: &CommandContext, volumes: &[Volume]) -> Result<(), Failure> {
+    let state =
+        |volume: &Volume| if volume.node_state.is_empty() { "removed".to_owned() } else { volume.node_state.clone() };
+    if context.out.is_json() {
+        let row = |volume: &Volume| {
+            json!({
+                "name": volume.name,
+                "node": volume.node,
+                "node_id": volume.node_id,
+                "node_state": state(volume),
+                "created_at": rfc3339(volume.created_at_ms),
+                "services": volume.services,
+            })
+        };
+        return context.out.json(&volumes.iter().map(row).collect::<Vec<_>>());
+    }
+    let row = |volume: &Volume| {
+        vec![
+            volume.name.clone(),
+            volume.node.clone(),
+            state(volume),
+            age(volume.created_at_ms),
+            or_dash(&volume.services.join(", ")),
+        ]
+    };
+    context.out.table(&["NAME", "NODE", "NODE STATE", "CREATED", "SERVICES"], volumes.iter().map(row).collect())
+}

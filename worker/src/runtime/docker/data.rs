@@ -1,0 +1,77 @@
+//! The data of containers for users: their files, their volumes and their use of resources.
+
+use bollard::models::ContainerStatsResponse;
+use bollard::query_parameters as query;
+use futures::{StreamExt, TryStreamExt};
+use goat_proto::v1::TaskUsage;
+use tokio::io::DuplexStream;
+use tokio_util::io::ReaderStream;
+
+use super::error::into_exec_error;
+use super::timeouts::{self, with_timeout};
+use super::{DockerRuntime, inspect};
+use crate::runtime::{Error, LogChunk, LogStream};
+use crate::task::TaskMeta;
+
+pub(super) fn copy_from(runtime: &DockerRuntime, meta: &TaskMeta, path: &str) -> Result<LogStream, Error> {
+    let options = query::DownloadFromContainerOptionsBuilder::default().path(path).build();
+    let archive = runtime.client()?.download_from_container(&inspect::container_of(runtime, meta), Some(options));
+    Ok(archive
+        .map_ok(|data| LogChunk { is_stderr: false, data })
+        .map_err(|error| into_exec_error(error.into()))
+        .boxed())
+}
+
+pub(super) async fn copy_to(
+    runtime: &DockerRuntime,
+    meta: &TaskMeta,
+    dir: &str,
+    archive: DuplexStream,
+) -> Result<(), Error> {
+    let options = query::UploadToContainerOptionsBuilder::default().path(dir).no_overwrite_dir_non_dir("true").build();
+    let (client, container) =
+        (runtime.client()?.with_timeout(timeouts::UNLIMITED), inspect::container_of(runtime, meta));
+    let upload =
+        client.upload_to_container(&container, Some(options), bollard::body_try_stream(ReaderStream::new(archive)));
+    runtime.outage.unless_down(timeouts::PATIENCE, upload).await?.map_err(|error| into_exec_error(error.into()))
+}
+
+pub(super) async fn remove_volume(runtime: &DockerRuntime, name: &str) -> Result<(), Error> {
+    match with_timeout(timeouts::REMOVE, runtime.client()?.remove_volume(name, None::<query::RemoveVolumeOptions>))
+        .await
+    {
+        Err(error) if !error.is_not_found() => Err(into_exec_error(error)),
+        _ => Ok(()),
+    }
+}
+
+pub(super) async fn usage(runtime: &DockerRuntime, meta: &TaskMeta) -> Result<TaskUsage, Error> {
+    let options = query::StatsOptionsBuilder::default().stream(false).one_shot(true).build();
+    let mut samples = runtime.client()?.stats(&inspect::container_of(runtime, meta), Some(options)).boxed();
+    let sample = with_timeout(timeouts::INSPECT, samples.try_next()).await.map_err(into_exec_error)?;
+    sample.map(usage_of).ok_or(Error::ContainerMissing)
+}
+
+fn usage_of(sample: ContainerStatsResponse) -> TaskUsage {
+    let memory = sample.memory_stats.unwrap_or_default();
+    // The names in cgroups v1 and v2.
+    let cached =
+        ["total_inactive_file", "inactive_file"].iter().find_map(|name| memory.stats.as_ref()?.get(*name).copied());
+    let disks = sample.blkio_stats.and_then(|stats| stats.io_service_bytes_recursive).unwrap_or_default();
+    let disk_bytes = |operation: &str| {
+        let entries =
+            disks.iter().filter(|entry| entry.op.as_ref().is_some_and(|op| op.eq_ignore_ascii_case(operation)));
+        entries.filter_map(|entry| entry.value).sum()
+    };
+    let networks = sample.networks.unwrap_or_default();
+    TaskUsage {
+        cpu_ns: sample.cpu_stats.and_then(|stats| stats.cpu_usage?.total_usage).unwrap_or(0),
+        cpu_millis: 0,
+        memory_bytes: memory.usage.unwrap_or(0).saturating_sub(cached.unwrap_or(0)),
+        read_bytes: disk_bytes("read"),
+        written_bytes: disk_bytes("write"),
+        received_bytes: networks.values().filter_map(|network| network.rx_bytes).sum(),
+        sent_bytes: networks.values().filter_map(|network| network.tx_bytes).sum(),
+        threads: sample.pids_stats.and_then(|stats| stats.current).unwrap_or(0),
+    }
+}
