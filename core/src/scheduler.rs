@@ -94,32 +94,23 @@ impl<'a> Scheduler<'a> {
         let with_data = volume::local_mounts(spec).next().and_then(|_| earlier_nodes(self.state, task).next());
         let request =
             PlacementRequest { task, spec, image: self.find_image(spec), failures, homes, format: self.format };
-        let (nodes, seed) = (self.candidates.len(), self.seed);
+        let nodes = self.candidates.len();
+        let seed = self.seed ^ task.id.bits();
         let candidates = match spec.mode {
             Mode::Replicated { .. } => &mut self.candidates[..],
             Mode::Global => self.node_of_slot(task.slot),
         };
         let counts = TaskCounts::new(candidates, &request);
-        let best = candidates
-            .iter_mut()
-            .filter(|candidate| filter::first_refusal(candidate, &request).is_none())
-            .min_by_key(|candidate| {
-                let tie = mix(seed ^ task.id.bits() ^ candidate.node.id.bits());
-                let weight = failures.weights.get(&candidate.node.id).copied().unwrap_or(0);
-                let cost =
-                    if failures.tries_any { Default::default() } else { score::cost(candidate, &request, nodes) };
-                let must_pull = filter::missing_image_bytes(candidate, &request) > 0;
-                let cannot_pull = must_pull && (spec.pull == PullPolicy::Never || failures.lacks_image);
-                (
-                    weight,
-                    cannot_pull,
-                    with_data != Some(candidate.node.id),
-                    counts.of(candidate.node),
-                    cost,
-                    must_pull,
-                    tie,
-                )
-            });
+        let fitting = candidates.iter_mut().filter(|candidate| filter::first_refusal(candidate, &request).is_none());
+        let best = fitting.min_by_key(|candidate| {
+            let (node, must_pull) = (candidate.node, filter::missing_image_bytes(candidate, &request) > 0);
+            let cannot_pull = must_pull && (spec.pull == PullPolicy::Never || failures.lacks_image);
+            let avoided =
+                (failures.weights.get(&node.id).copied().unwrap_or(0), cannot_pull, with_data != Some(node.id));
+            let cost =
+                if failures.tries_any { None } else { Some((score::cost(candidate, &request, nodes), must_pull)) };
+            (avoided, counts.of(node), cost, mix(seed ^ node.id.bits()))
+        });
         let Some(best) = best else {
             return Err(filter::count(candidates, &request));
         };

@@ -47,7 +47,6 @@ use change::{ChangeSet, RowChange};
 use command::{Command, Outcome};
 use files::Files;
 use index::Indexes;
-use managers::SKIPPED_MANAGER_IDS;
 use requests::Requests;
 use revisions::Revisions;
 use runs::Runs;
@@ -353,14 +352,6 @@ impl State {
         self.files.by_name.get(&(kind, name.to_owned()))
     }
 
-    /// Returns the name of a service that uses the file, and whether only an earlier revision or an old task does.
-    fn file_user(&self, kind: FileKind, name: &str) -> Option<(String, bool)> {
-        let uses = |spec: &ServiceSpec| spec.files.iter().any(|file| file.kind == kind && file.name == name);
-        let current = self.services.values().find(|service| uses(&service.spec));
-        let earlier = || self.old_specs.values().find(|spec| uses(spec)).map(|spec| (spec.name.clone(), true));
-        current.map(|service| (service.spec.name.clone(), false)).or_else(earlier)
-    }
-
     /// Returns all managers ordered by id, removed ones included.
     pub fn managers(&self) -> impl Iterator<Item = &Manager> {
         self.managers.values()
@@ -376,22 +367,9 @@ impl State {
         self.meta.next_manager_id
     }
 
-    /// Whether `id` belongs to a removed manager or may have been assigned by a lost one.
-    pub fn is_removed_manager(&self, id: u64) -> bool {
-        // A missing id below the bound was assigned by a lost manager, if at all.
-        let is_unknown = || id < self.meta.next_manager_id;
-        self.managers.get(&id).map_or_else(is_unknown, |manager| !manager.is_member())
-    }
-
     /// Returns the restore in progress, if workers may still run tasks that the state does not contain.
     pub const fn pending_restore(&self) -> Option<PendingRestore> {
         self.meta.pending_restore
-    }
-
-    /// Returns the lowest id that the first manager of a cluster restored from this state may have.
-    pub fn next_free_manager_id(&self) -> u64 {
-        let highest = self.managers.last_key_value().map_or(0, |(id, _)| *id);
-        self.meta.next_manager_id.max(highest.saturating_add(SKIPPED_MANAGER_IDS))
     }
 
     /// Returns the cached response to a request.

@@ -15,6 +15,7 @@ use clap_complete::Shell;
 use goat_core::model::TaskState;
 
 use crate::context::Globals;
+use crate::exit::Failure;
 use crate::spec::SpecFlags;
 use crate::values;
 
@@ -252,6 +253,32 @@ pub struct EventsArgs {
     /// Only events from this log index on
     #[arg(long, value_name = "INDEX", default_value_t = 0, hide_default_value = true)]
     pub since_index: u64,
+}
+
+impl Command {
+    pub const fn converge_flags(&self) -> Option<&ConvergeFlags> {
+        use ServiceCommand::{Create, Restart, Resume, Rollback, Scale, Update};
+        match self {
+            Self::Run(args) => Some(&args.wait),
+            Self::Apply(args) => Some(&args.wait),
+            Self::Rebalance { wait, .. }
+            | Self::Service(Create { wait, .. } | Update { wait, .. } | Scale { wait, .. })
+            | Self::Service(Restart { wait, .. } | Rollback { wait, .. } | Resume { wait, .. }) => Some(wait),
+            _ => None,
+        }
+    }
+}
+
+impl ConvergeFlags {
+    /// Refuses a wait that cannot succeed, before anything is changed.
+    pub fn check(&self) -> Result<(), Failure> {
+        if self.wait.detach || self.monitor < self.wait.wait_timeout {
+            return Ok(());
+        }
+        let [monitor, timeout] = [self.monitor, self.wait.wait_timeout].map(humantime::format_duration);
+        Err(Failure::usage(format!("--monitor ({monitor}) must be shorter than --wait-timeout ({timeout})"))
+            .with_hint("raise --wait-timeout, or lower --monitor"))
+    }
 }
 
 #[cfg(test)]

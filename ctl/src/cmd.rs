@@ -38,7 +38,6 @@ use std::path::{Path, PathBuf};
 use clap::CommandFactory;
 use clap_complete::Shell;
 use goat_core::model::FileKind;
-use goat_proto::v1;
 use goat_proto::v1::{ReadInfo, ReadOptions};
 use goat_tls::Role;
 
@@ -250,47 +249,6 @@ fn completion(out: &Output, shell: Shell) -> Result<(), Failure> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "goatctl", &mut script);
     out.bytes(&script)
-}
-
-impl Command {
-    const fn converge_flags(&self) -> Option<&ConvergeFlags> {
-        use ServiceCommand::{Create, Restart, Resume, Rollback, Scale, Update};
-        match self {
-            Self::Run(args) => Some(&args.wait),
-            Self::Apply(args) => Some(&args.wait),
-            Self::Rebalance { wait, .. }
-            | Self::Service(Create { wait, .. } | Update { wait, .. } | Scale { wait, .. })
-            | Self::Service(Restart { wait, .. } | Rollback { wait, .. } | Resume { wait, .. }) => Some(wait),
-            _ => None,
-        }
-    }
-}
-
-impl ConvergeFlags {
-    /// Refuses a wait that cannot succeed, before anything is changed.
-    fn check(&self) -> Result<(), Failure> {
-        if self.wait.detach || self.monitor < self.wait.wait_timeout {
-            return Ok(());
-        }
-        let [monitor, timeout] = [self.monitor, self.wait.wait_timeout].map(humantime::format_duration);
-        Err(Failure::usage(format!("--monitor ({monitor}) must be shorter than --wait-timeout ({timeout})"))
-            .with_hint("raise --wait-timeout, or lower --monitor"))
-    }
-}
-
-impl crate::cli::LogFlags {
-    fn request(self, reference: String) -> v1::TaskLogsRequest {
-        let Self { follow, tail, timestamps, since, until: until_ms } = self;
-        let from = since.map(|ms| v1::LogPosition { at_ns: ms.saturating_mul(1_000_000), records: 0 });
-        v1::TaskLogsRequest {
-            reference,
-            follow,
-            tail,
-            timestamps,
-            cursor: from.map(|_| v1::LogCursor { stdout: from, stderr: from }),
-            until_ms,
-        }
-    }
 }
 
 impl ReadFlags {

@@ -31,6 +31,8 @@ use field::{Field, Report};
 use files::Files;
 use volumes::Volumes;
 
+use files::Origin;
+pub use files::StackFile;
 pub use interpolation::{Variables, read_file as read_variables};
 
 /// Maximum size of a Compose file.
@@ -73,6 +75,7 @@ pub struct StackService {
 pub struct Stack {
     pub name: String,
     pub services: Vec<StackService>,
+    pub files: Vec<StackFile>,
 }
 
 /// A message about the file, such as `compose.yaml:4:5: services.web.image: ...`.
@@ -151,7 +154,8 @@ fn read_stack(root: &Field<'_>, source: &Source, name: Option<&str>, variables: 
     let volumes = Volumes::read(top.volumes.as_ref(), &stack);
     let entries = services.entries();
     let names: BTreeMap<&str, String> = entries.iter().map(|(key, _)| (*key, service_name(&stack, key))).collect();
-    let files = Files::read(top.secrets.as_ref(), top.configs.as_ref());
+    let files =
+        Files::read(top.secrets.as_ref(), top.configs.as_ref(), &Origin { stack: &stack, dir: &source.dir, variables });
     let context = service::Context {
         stack: &stack,
         names: &names,
@@ -166,7 +170,7 @@ fn read_stack(root: &Field<'_>, source: &Source, name: Option<&str>, variables: 
     }
     check_dependencies(&services, &read);
     read.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
-    Some(Stack { name: stack, services: read })
+    Some(Stack { name: stack, services: read, files: files.contents })
 }
 
 fn check_dependencies(services: &Field<'_>, read: &[StackService]) {

@@ -131,7 +131,7 @@ impl SpecFlags {
     /// Applies the given options to a spec; others keep their value. Adds variables and labels, and replaces all other
     /// lists.
     pub fn apply(self, spec: &mut v1::ServiceSpec) -> Result<(), Failure> {
-        set_mode(spec, self.mode, self.replicas);
+        job::set_mode(spec, self.mode, self.replicas);
         self.job.apply(spec);
         self.image.apply(spec);
         set(&mut spec.driver, self.driver);
@@ -198,14 +198,6 @@ impl SpecFlags {
 /// Whether the number of tasks depends on the nodes.
 pub fn is_global_mode(name: &str) -> bool {
     [ModeName::Global, ModeName::GlobalJob].iter().any(|mode| mode.wire_name() == name)
-}
-
-fn set_mode(spec: &mut v1::ServiceSpec, mode: Option<String>, replicas: Option<u32>) {
-    if mode.as_deref().is_some_and(is_global_mode) {
-        spec.replicas = 0;
-    }
-    set(&mut spec.mode, mode);
-    set(&mut spec.replicas, replicas);
 }
 
 /// Replaces a value if one is given.

@@ -132,6 +132,18 @@ async fn poll_until_done(
     }
 }
 
+/// Polls conditions that are waited for later, so that their monitor times pass meanwhile.
+pub async fn observe(client: &Client, mut conditions: Vec<&mut ConvergenceWait>) -> Infallible {
+    let mut hidden = ProgressDisplay::new(true);
+    loop {
+        sleep(MAX_POLL_INTERVAL).await;
+        for condition in &mut conditions {
+            // The later wait polls again, and reports the result.
+            let _ = condition.poll(client, &mut hidden).await;
+        }
+    }
+}
+
 /// Keeps an event stream open, with any manager. Without a stream, polling continues at the maximum interval.
 async fn wake_on_events(client: &Client, service: &str, since_index: u64, wake: &Notify) -> Infallible {
     let request = WatchEventsRequest { since_index, follow: true, service: service.to_owned(), tail: None };

@@ -12,6 +12,7 @@ mod managers;
 mod node_warnings;
 mod nodes;
 mod pages;
+mod peers;
 pub mod ping;
 mod refusal_status;
 mod services;

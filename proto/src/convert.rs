@@ -7,6 +7,7 @@
 mod container;
 mod health;
 mod job;
+mod policies;
 mod rows;
 mod spec;
 mod wire_enum;

@@ -132,3 +132,26 @@ fn followed_logs_lose_and_repeat_nothing_across_restarts_and_leader_changes() {
     follower.kill().and_then(|()| follower.wait()).expect("it is a child");
     assert_eq!(wrong, None);
 }
+
+#[test]
+fn a_stack_gets_its_files_and_its_services_are_monitored_together() {
+    let cluster = &Cluster::up("process", &["--managers", "1", "--workers", "1"]);
+    let service = |nth| format!("  s{nth}: {{entrypoint: [/bin/sleep, '600'], x-goat: {{driver: process}}}}\n");
+    let services: String = (0..12).map(service).collect();
+    let text = format!(
+        "name: shop\nsecrets: {{key: {{content: a}}}}\nconfigs: {{site: {{file: site}}}}\nservices:\n{services}"
+    );
+    std::fs::write(cluster.path("compose.yaml"), text).expect("written");
+    std::fs::write(cluster.path("site"), "first").expect("written");
+    let file = cluster.path("compose.yaml").display().to_string();
+    assert!(ok(cluster, &format!("apply --dry-run -f {file}")).contains("+ secret shop-key"));
+    assert_eq!(ok(cluster, "secret ls -q"), "");
+
+    let (code, _, err) = cluster.run(&["apply", "-f", &file]);
+    assert!(code == 0 && err.matches("monitoring new tasks").count() < 12, "{err}");
+    assert_eq!(ok(cluster, "secret ls -q"), "shop-key\n");
+    assert_eq!(cluster.json(&["config", "inspect", "shop-site"])["content"], "first");
+    assert!(ok(cluster, &format!("apply -f {file}")).contains("nothing to do"));
+    std::fs::write(cluster.path("site"), "other").expect("written");
+    refused(cluster, &format!("apply -f {file}"), "the config shop-site exists with other content");
+}

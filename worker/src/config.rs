@@ -186,8 +186,7 @@ impl Options {
         }
         managers.iter().try_for_each(|address| checks::check_manager(address))?;
         let labels = self.labels.unwrap_or_default().0;
-        checks::check_labels(&labels)?;
-        checks::check_max_tasks(self.max_tasks)?;
+        checks::check_labels(&labels).and_then(|()| checks::check_max_tasks(self.max_tasks))?;
         let address = self.address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
         let listen = self.listen.unwrap_or(SocketAddr::new(address, DEFAULT_PORT));
         checks::check_plaintext(self.plaintext, listen)?;

@@ -14,8 +14,8 @@
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use super::restart::is_finished;
-use crate::model::{Desired, NodeId, Task, TaskId, TaskState, volume};
-use crate::state::{Service, State};
+use crate::model::{Cause, Desired, Mode, NodeId, Task, TaskId, TaskState, volume};
+use crate::state::{Service, State, allows_node};
 
 /// If a service has more slots than this, those above the replica count are dropped whatever they hold. The selection
 /// examines all slots at once and must leave most of the queue's share of the plan for the resulting steps.
@@ -175,4 +175,42 @@ fn victims(state: &State, slots: &[RankedSlot], count: usize) -> Vec<(u32, SlotP
         }
     }
     victims
+}
+
+/// The demand of a service for a slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SlotDemand {
+    /// A task should run.
+    Run,
+    /// No task is created. One that runs stays until its node is drained.
+    Keep,
+    /// No task should run. Those that have ended stay in the history.
+    Stop,
+    /// No task should be there.
+    Remove(Cause),
+}
+
+/// Returns what the service needs of a slot. `is_selected` is called only if the answer depends on the [`Selection`].
+pub(super) fn demand(state: &State, service: &Service, slot: u32, is_selected: impl FnOnce() -> bool) -> SlotDemand {
+    match state.run_of_slot(service.id, slot) {
+        None if service.spec.job.is_some() => return SlotDemand::Stop,
+        Some(run) if run.slots.is_some() => return SlotDemand::Run,
+        _ => {}
+    }
+    match service.spec.mode {
+        Mode::Global => global_demand(state, service, slot),
+        Mode::Replicated { .. } if is_selected() => SlotDemand::Run,
+        Mode::Replicated { .. } => SlotDemand::Remove(Cause::Scale),
+    }
+}
+
+/// Returns what a global service needs of a slot. A node that is down keeps its tasks in the state: they are readopted when it
+/// returns.
+fn global_demand(state: &State, service: &Service, slot: u32) -> SlotDemand {
+    match state.node_by_number(slot) {
+        None => SlotDemand::Remove(Cause::NodeLost),
+        Some(_) if state.requires_slot(service, slot) => SlotDemand::Run,
+        Some(node) if allows_node(&service.spec, node) => SlotDemand::Keep,
+        Some(_) => SlotDemand::Remove(Cause::Update),
+    }
 }

@@ -9,24 +9,11 @@ use super::job::{self, is_of_active_run};
 use super::plan_builder::{PlanBuilder, SLOTS_PER_EVALUATION};
 use super::queue::SlotQueue;
 use super::restart::{RestartDecision, decide_restart};
-use super::selection::Selection;
+use super::selection::{Selection, SlotDemand, demand};
 use super::update::{self, kept_spec_version, spec_version_before_pause};
-use crate::model::{Cause, Desired, Mode, ServiceId, Task, TaskId, TaskState};
+use crate::model::{Cause, Desired, ServiceId, Task, TaskId, TaskState};
 use crate::state::command::{NewTask, Step};
-use crate::state::{Service, State, allows_node};
-
-/// The demand of a service for a slot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum SlotDemand {
-    /// A task should run.
-    Run,
-    /// No task is created. One that runs stays until its node is drained.
-    Keep,
-    /// No task should run. Those that have ended stay in the history.
-    Stop,
-    /// No task should be there.
-    Remove(Cause),
-}
+use crate::state::{Service, State};
 
 /// The phase of evaluating a service, with the next slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -153,30 +140,6 @@ fn plan_slot(builder: &mut PlanBuilder<'_>, service: &Service, slot: u32) {
     for task in &ended[..ended.len().saturating_sub(kept)] {
         builder.plan.steps.push(Step::DeleteTask { task: task.id, seen_version: task.version });
     }
-}
-
-/// Returns what the service needs of a slot. `is_selected` is called only if the answer depends on the [`Selection`].
-pub(super) fn demand(state: &State, service: &Service, slot: u32, is_selected: impl FnOnce() -> bool) -> SlotDemand {
-    match state.run_of_slot(service.id, slot) {
-        None if service.spec.job.is_some() => return SlotDemand::Stop,
-        Some(run) if run.slots.is_some() => return SlotDemand::Run,
-        _ => {}
-    }
-    match service.spec.mode {
-        Mode::Global => global_demand(state, service, slot),
-        Mode::Replicated { .. } if is_selected() => SlotDemand::Run,
-        Mode::Replicated { .. } => SlotDemand::Remove(Cause::Scale),
-    }
-}
-
-/// Whether the slot should hold a task. The slots of a service are selected together, once per plan.
-fn is_selected(builder: &mut PlanBuilder<'_>, service: &Service, slot: u32) -> bool {
-    if !builder.selections.contains_key(&service.id) {
-        let selection = Selection::of(builder.state, service, builder.now_ms);
-        builder.evaluations += selection.slots_examined / SLOTS_PER_EVALUATION;
-        builder.selections.insert(service.id, selection);
-    }
-    builder.selections.get(&service.id).is_none_or(|selection| selection.contains(slot))
 }
 
 fn remove_tasks(builder: &mut PlanBuilder<'_>, tasks: &[&Task], cause: Cause) {
@@ -316,13 +279,12 @@ fn first_task(state: &State, service: &Service, slot: u32, id: TaskId) -> NewTas
     }
 }
 
-/// Returns what a global service needs of a slot. A node that is down keeps its tasks in the state: they are readopted when it
-/// returns.
-pub(super) fn global_demand(state: &State, service: &Service, slot: u32) -> SlotDemand {
-    match state.node_by_number(slot) {
-        None => SlotDemand::Remove(Cause::NodeLost),
-        Some(_) if state.requires_slot(service, slot) => SlotDemand::Run,
-        Some(node) if allows_node(&service.spec, node) => SlotDemand::Keep,
-        Some(_) => SlotDemand::Remove(Cause::Update),
+/// Whether the slot should hold a task. The slots of a service are selected together, once per plan.
+fn is_selected(builder: &mut PlanBuilder<'_>, service: &Service, slot: u32) -> bool {
+    if !builder.selections.contains_key(&service.id) {
+        let selection = Selection::of(builder.state, service, builder.now_ms);
+        builder.evaluations += selection.slots_examined / SLOTS_PER_EVALUATION;
+        builder.selections.insert(service.id, selection);
     }
+    builder.selections.get(&service.id).is_none_or(|selection| selection.contains(slot))
 }

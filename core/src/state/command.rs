@@ -3,6 +3,7 @@
 
 mod report;
 mod size;
+mod step;
 
 use std::collections::BTreeMap;
 
@@ -10,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::is_default;
 use crate::model::{
-    Authority, Availability, Cause, ChangeNote, ClusterId, Desired, FileKind, Inventory, JoinRole, JoinSecrets,
-    ManagerRole, NodeId, NodeState, RequestId, Secret, ServiceId, ServiceSpec, StoredFile, TaskId, Version,
+    Authority, Availability, ChangeNote, ClusterId, FileKind, Inventory, JoinRole, JoinSecrets, ManagerRole, NodeId,
+    NodeState, RequestId, Secret, ServiceId, ServiceSpec, StoredFile, TaskId, Version,
 };
 
 pub use super::refusal::Refusal;
@@ -22,6 +23,7 @@ pub use size::{
     MAX_BACKGROUND_ITEMS_BYTES, MAX_COMMAND_BYTES, MAX_REQUEST_ITEMS_BYTES, encoded_bytes, split_by_size,
     split_into_parts,
 };
+pub use step::{NewTask, Step};
 
 /// A replicated change.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -343,58 +345,6 @@ impl Action {
     pub fn update_service(id: ServiceId, seen_version: Option<Version>, spec: impl Into<Box<ServiceSpec>>) -> Self {
         Self::UpdateService { id, seen_version, spec: spec.into(), force: false, note: ChangeNote::default() }
     }
-}
-
-/// One decision of a planner.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Step {
-    /// Creates a task in a slot whose earlier tasks have all ended.
-    CreateTask(NewTask),
-    /// Assigns a pending task to a node. Skipped if the node can no longer take it.
-    Assign { task: TaskId, seen_version: Version, node: NodeId },
-    /// Records why a pending task cannot be placed.
-    #[serde(rename = "Explain")]
-    SetPendingReason { task: TaskId, seen_version: Version, error: String },
-    /// Advances the desired state of a task.
-    #[serde(rename = "Desire")]
-    SetDesired { task: TaskId, seen_version: Version, desired: Desired, cause: Cause },
-    /// Deletes a task that has ended.
-    #[serde(rename = "Forget")]
-    DeleteTask { task: TaskId, seen_version: Version },
-    /// Deletes a removed service that has no tasks left.
-    #[serde(rename = "ForgetService")]
-    DeleteService { service: ServiceId, seen_version: Version },
-    /// Ends the update of a revision: all tasks run the current spec and have done so for the monitor time.
-    CompleteUpdate { service: ServiceId, revision: u32 },
-    /// Makes the update of a revision wait after its first slots.
-    PauseUpdate { service: ServiceId, revision: u32 },
-    /// Applies the failure action to the update of a revision: too many slots have failed.
-    FailUpdate { service: ServiceId, revision: u32, error: String },
-    /// Starts the run of a job that is due at a scheduled time (Unix ms).
-    StartRun { service: ServiceId, due_at_ms: u64 },
-    /// Ends a run whose tasks have all ended. It has failed if there is an error.
-    FinishRun { service: ServiceId, run: u32, error: Option<String> },
-}
-
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct NewTask {
-    pub id: TaskId,
-    pub service: ServiceId,
-    /// The version of the service that the plan is based on.
-    pub seen_version: Version,
-    pub slot: u32,
-    /// The newest task of the slot, for compare-and-set; `None` if the slot has never had one.
-    pub previous: Option<TaskId>,
-    pub attempt: u32,
-    pub failures: u32,
-    pub not_before_ms: u64,
-    pub cause: Cause,
-    /// The earlier spec that the task runs because the update of its slot is paused; `None` for the service's current spec.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub spec_version: Option<Version>,
-    /// Assigns the task immediately, which saves a round trip through the log. If the node can no longer take it, the
-    /// task becomes pending.
-    pub node: Option<NodeId>,
 }
 
 /// A change of secrets and configs.

@@ -15,6 +15,7 @@ use crate::model::file::{is_file_name, is_login_name};
 use crate::model::{
     FileKind, MAX_FILE_BYTES, MAX_FILE_LABELS_BYTES, MAX_FILES, MAX_FILES_BYTES, Secret, ServiceSpec, StoredFile,
 };
+use crate::state::State;
 
 /// Largest encrypted content: base64, with the nonce and the tag.
 const MAX_SEALED_BYTES: usize = MAX_FILE_BYTES / 3 * 4 + 64;
@@ -128,7 +129,7 @@ fn remove_file(apply: &mut Apply<'_>, kind: FileKind, name: &str, force: bool) -
     if apply.state.file(kind, name).is_none() {
         return Err(Refusal::Impossible { what: format!("there is no {kind} named {name}") });
     }
-    let what = match apply.state.file_user(kind, name) {
+    let what = match file_user(apply.state, kind, name) {
         Some((service, false)) => format!(
             "{kind} {name} is used by service {service}: remove it there first, with `goatctl service update {service} \
              --{kind}-rm {name}`"
@@ -158,4 +159,12 @@ pub(super) fn check_admission(apply: &Apply<'_>, spec: &ServiceSpec) -> Result<(
     let (kind, name) = (file.kind, &file.name);
     let problem = format!("there is no {kind} named {name}; create it with `goatctl {kind} create {name} FILE`");
     Err(Refusal::Invalid { field: "files".into(), problem })
+}
+
+/// Returns the name of a service that uses the file, and whether only an earlier revision or an old task does.
+fn file_user(state: &State, kind: FileKind, name: &str) -> Option<(String, bool)> {
+    let uses = |spec: &ServiceSpec| spec.files.iter().any(|file| file.kind == kind && file.name == name);
+    let current = state.services.values().find(|service| uses(&service.spec));
+    let earlier = || state.old_specs.values().find(|spec| uses(spec)).map(|spec| (spec.name.clone(), true));
+    current.map(|service| (service.spec.name.clone(), false)).or_else(earlier)
 }

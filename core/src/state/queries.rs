@@ -10,6 +10,7 @@
 
 use std::sync::Arc;
 
+use super::managers::SKIPPED_MANAGER_IDS;
 use super::revisions::can_keep_tasks;
 use super::{Service, State};
 use crate::codec::REVISIONS_FORMAT;
@@ -20,6 +21,19 @@ use crate::model::{
 use crate::schedule::Timetable;
 
 impl State {
+    /// Whether `id` belongs to a removed manager or may have been assigned by a lost one.
+    pub fn is_removed_manager(&self, id: u64) -> bool {
+        // A missing id below the bound was assigned by a lost manager, if at all.
+        let is_unknown = || id < self.meta.next_manager_id;
+        self.managers.get(&id).map_or_else(is_unknown, |manager| !manager.is_member())
+    }
+
+    /// Returns the lowest id that the first manager of a cluster restored from this state may have.
+    pub fn next_free_manager_id(&self) -> u64 {
+        let highest = self.managers.last_key_value().map_or(0, |(id, _)| *id);
+        self.meta.next_manager_id.max(highest.saturating_add(SKIPPED_MANAGER_IDS))
+    }
+
     /// Whether revisions are recorded, which requires [`REVISIONS_FORMAT`].
     pub(crate) fn records_revisions(&self) -> bool {
         self.format() >= REVISIONS_FORMAT

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use goat_proto::v1;
 
 use crate::values;
 
@@ -132,4 +133,19 @@ pub enum VolumeCommand {
         #[arg(short, long)]
         force: bool,
     },
+}
+
+impl LogFlags {
+    pub fn request(self, reference: String) -> v1::TaskLogsRequest {
+        let Self { follow, tail, timestamps, since, until: until_ms } = self;
+        let from = since.map(|ms| v1::LogPosition { at_ns: ms.saturating_mul(1_000_000), records: 0 });
+        v1::TaskLogsRequest {
+            reference,
+            follow,
+            tail,
+            timestamps,
+            cursor: from.map(|_| v1::LogCursor { stdout: from, stderr: from }),
+            until_ms,
+        }
+    }
 }

@@ -1,23 +1,23 @@
 //! `apply`: makes the services of a stack match its Compose file. All changes are one replicated command, so that all or
 //! none of them take effect, unless services must wait for others (`depends_on` with a condition).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use goat_core::model::ServiceId;
-use goat_proto::v1::{ListServicesRequest, ServiceReply};
+use goat_proto::v1::ListServicesRequest;
 use serde_json::json;
 
 use super::CommandContext;
 use super::images::{ImageResolver, pin_stack};
 use super::restore::{current_services, propose_parts};
-use super::service::{converged_text, wait_until_converged};
+use super::service::{converged_text, wait_for_convergence};
 use crate::cli::{ApplyArgs, ConvergeFlags};
 use crate::compose::plan::{Effect, PlannedService, plan, split_by_dependencies};
 use crate::compose::{self, Finding, MAX_FILE_BYTES, Source, Stack, Variables, read_variables};
 use crate::exit::{Failure, print_stderr};
-use crate::wait::{ChangeKind, CompletionWait, RemovalWait, WaitOutcome, wait};
+use crate::wait::{Change, ChangeKind, CompletionWait, ConvergenceWait, RemovalWait, WaitOutcome, observe, wait};
 
 /// The names that a Compose file can have in a directory, in the order in which they are looked for.
 const FILE_NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
@@ -36,6 +36,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     if !args.wait.wait.quiet {
         show(context, &stack, &planned)?;
     }
+    create_files(context, &stack, &args).await?;
     let has_changes = planned.iter().any(|service| service.change.is_some());
     if args.dry_run || !has_changes {
         return finish(context, &stack, &planned, &BTreeSet::new(), args.wait.wait.quiet);
@@ -55,6 +56,20 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     }
     let hint = format!("{} services were changed; repeat the command", applied.len());
     Err(Failure::failed("the services are being changed continuously by other clients").with_hint(hint))
+}
+
+/// Creates the stack's missing secrets and configs, after all of them were checked.
+async fn create_files(context: &CommandContext, stack: &Stack, args: &ApplyArgs) -> Result<(), Failure> {
+    for file in super::file::missing(context, &stack.files).await? {
+        if !args.wait.wait.quiet && !context.out.is_json() {
+            context.out.line(format_args!("  + {} {}", file.kind, file.name))?;
+        }
+        if !args.dry_run {
+            let labels = vec![(compose::STACK_LABEL.to_owned(), stack.name.clone())];
+            super::file::store(context, file.kind, &file.name, (file.data.clone(), labels)).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Compares the stack with the present services, after its images were pinned.
@@ -180,12 +195,21 @@ async fn wait_for_all(
         return Ok(WaitOutcome::Detached);
     }
     let current = context.client.list_services(ListServicesRequest::default()).await?.services;
-    let mut failures = Vec::new();
-    for service in services {
+    let condition = |service: &PlannedService| {
         let id = service.id();
         let version = current.iter().find(|now| now.id == id).map_or(0, |now| now.version);
-        let reply = ServiceReply { id, version, index, name: service.name.clone(), is_unchanged: false };
-        match wait_for(context, service, &reply, flags).await {
+        let kind = if service.effect == Effect::Created { ChangeKind::Create } else { ChangeKind::Update };
+        ConvergenceWait::new(&id, &service.name, Change { index, version, kind, monitor: flags.monitor })
+    };
+    let mut queue: VecDeque<_> = services.iter().map(|service| (service, condition(service))).collect();
+    let mut failures = Vec::new();
+    while let Some((service, condition)) = queue.pop_front() {
+        let later = queue.iter_mut().filter(|(service, _)| service.effect != Effect::Removed);
+        let outcome = tokio::select! {
+            outcome = wait_for(context, service, (condition, index), flags) => outcome,
+            never = observe(&context.client, later.map(|(_, condition)| condition).collect()) => match never {},
+        };
+        match outcome {
             Ok(WaitOutcome::Reached) => {}
             Ok(WaitOutcome::Detached) => return Ok(WaitOutcome::Detached),
             Err(failure) => failures.push(failure),
@@ -200,17 +224,16 @@ async fn wait_for_all(
 async fn wait_for(
     context: &CommandContext,
     service: &PlannedService,
-    reply: &ServiceReply,
+    (convergence, index): (ConvergenceWait, u64),
     flags: &ConvergeFlags,
 ) -> Result<WaitOutcome, Failure> {
     let name = &service.name;
     let (outcome, result) = if service.effect == Effect::Removed {
-        let mut condition = RemovalWait::new(&reply.id, name);
-        let waited = wait(&context.client, &mut condition, flags.wait.wait_timeout, reply.index, flags.wait.quiet);
+        let mut condition = RemovalWait::new(&service.id(), name);
+        let waited = wait(&context.client, &mut condition, flags.wait.wait_timeout, index, flags.wait.quiet);
         (waited.await?, "removed".to_owned())
     } else {
-        let kind = if service.effect == Effect::Created { ChangeKind::Create } else { ChangeKind::Update };
-        let (outcome, seen) = wait_until_converged(context, reply, name, (kind, flags)).await?;
+        let (outcome, seen) = wait_for_convergence(context, convergence, index, flags).await?;
         (outcome, seen.as_ref().map(converged_text).unwrap_or_default())
     };
     if outcome == WaitOutcome::Reached && !context.out.is_json() && !flags.wait.quiet {

@@ -11,8 +11,9 @@ use serde_json::json;
 use super::CommandContext;
 use crate::cli::FileCommand;
 use crate::client::new_request_id;
+use crate::compose::StackFile;
 use crate::describe::key_value_lines;
-use crate::exit::Failure;
+use crate::exit::{Failure, print_stderr};
 use crate::output::{age, format_bytes, local_time, rfc3339};
 
 pub async fn run(context: &CommandContext, kind: FileKind, command: FileCommand) -> Result<(), Failure> {
@@ -35,15 +36,53 @@ async fn create(
         let problem = format!("{} has more than {}", file.display(), format_bytes(MAX_FILE_BYTES as u64));
         return Err(Failure::usage(problem).with_hint("mount a volume for large files"));
     }
+    store(context, kind, &name, (data, labels)).await?;
+    report(context, &name, "created")
+}
+
+pub(super) async fn store(
+    context: &CommandContext,
+    kind: FileKind,
+    name: &str,
+    (data, labels): (Vec<u8>, Vec<(String, String)>),
+) -> Result<(), Failure> {
     let request = CreateFileRequest {
         request_id: new_request_id(),
         kind: kind.wire_name().into(),
-        name: name.clone(),
+        name: name.to_owned(),
         labels: labels.into_iter().collect(),
         data: data.into(),
     };
-    context.client.files(request, async |files, request| files.create_file(request).await).await?;
-    report(context, &name, "created")
+    context.client.files(request, async |files, request| files.create_file(request).await).await.map(drop)
+}
+
+/// Returns the files that do not exist yet. One that exists with other content is an error.
+pub(super) async fn missing<'a>(
+    context: &CommandContext,
+    files: &'a [StackFile],
+) -> Result<Vec<&'a StackFile>, Failure> {
+    let mut missing = Vec::new();
+    for file @ StackFile { kind, name, data } in files {
+        let Some(stored) = list(context, *kind).await?.into_iter().find(|stored| stored.name == *name) else {
+            missing.push(file);
+            continue;
+        };
+        let remedy = "to change it, give it another `name` in the file";
+        if stored.size_bytes != data.len() as u64
+            || (*kind == FileKind::Config && get_config(context, name).await? != *data)
+        {
+            return Err(Failure::failed(format!("the {kind} {name} exists with other content")).with_hint(remedy));
+        }
+        if *kind == FileKind::Secret {
+            print_stderr(&format!("note: the secret {name} exists and keeps its content; {remedy}"));
+        }
+    }
+    Ok(missing)
+}
+
+async fn get_config(context: &CommandContext, name: &str) -> Result<Vec<u8>, Failure> {
+    let request = GetConfigRequest { name: name.to_owned() };
+    Ok(context.client.files(request, async |files, request| files.get_config(request).await).await?.data.to_vec())
 }
 
 /// Reads at most one byte more than the limit.
@@ -90,11 +129,7 @@ async fn inspect(context: &CommandContext, kind: FileKind, name: String) -> Resu
     let file = found.ok_or_else(|| Failure::failed(format!("there is no {kind} named {name}")))?;
     let content = match kind {
         FileKind::Secret | FileKind::Registry => None,
-        FileKind::Config => {
-            let request = GetConfigRequest { name };
-            let reply = context.client.files(request, async |files, request| files.get_config(request).await).await?;
-            Some(String::from_utf8_lossy(&reply.data).into_owned())
-        }
+        FileKind::Config => Some(String::from_utf8_lossy(&get_config(context, &name).await?).into_owned()),
     };
     if context.out.is_json() {
         let mut shown = row(&file);

@@ -114,10 +114,18 @@ pub(super) async fn wait_until_converged(
     name: &str,
     (kind, flags): (ChangeKind, &ConvergeFlags),
 ) -> Result<(WaitOutcome, Option<Service>), Failure> {
-    let ConvergeFlags { wait: flags, monitor } = flags;
-    let change = Change { index: reply.index, version: reply.version, kind, monitor: *monitor };
-    let mut condition = ConvergenceWait::new(&reply.id, name, change);
-    let outcome = wait(&context.client, &mut condition, flags.wait_timeout, reply.index, flags.quiet).await;
+    let change = Change { index: reply.index, version: reply.version, kind, monitor: flags.monitor };
+    wait_for_convergence(context, ConvergenceWait::new(&reply.id, name, change), reply.index, flags).await
+}
+
+/// Waits for a condition that may have been polled before. A failure includes the last output of the failed task.
+pub(super) async fn wait_for_convergence(
+    context: &CommandContext,
+    mut condition: ConvergenceWait,
+    index: u64,
+    flags: &ConvergeFlags,
+) -> Result<(WaitOutcome, Option<Service>), Failure> {
+    let outcome = wait(&context.client, &mut condition, flags.wait.wait_timeout, index, flags.wait.quiet).await;
     match (outcome, condition.failed_task()) {
         (Err(failure), Some(task)) if failure.exit == Exit::TasksFail => {
             Err(failure.with_detail(&last_output::of(&context.client, task).await))

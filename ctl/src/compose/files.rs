@@ -1,27 +1,50 @@
-//! `secrets` and `configs` of a service. Their contents are not part of a stack: `goatctl secret create` and `config
-//! create` make them.
+//! The `secrets` and `configs` of a stack, and their use by services.
 
 use std::collections::BTreeMap;
+use std::io::Read;
+use std::path::Path;
 
 use goat_core::model::FileKind;
+use goat_core::model::MAX_FILE_BYTES;
 use goat_proto::v1;
 
+use super::Variables;
 use super::field::Field;
 use crate::spec::files;
 
+/// A secret or config whose content the Compose file provides.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StackFile {
+    pub kind: FileKind,
+    pub name: String,
+    pub data: Vec<u8>,
+}
+
+/// The sources of names and contents.
+pub struct Origin<'a> {
+    pub stack: &'a str,
+    pub dir: &'a Path,
+    pub variables: &'a Variables,
+}
+
 /// The secrets and configs that the file declares, with their names in the cluster.
 #[derive(Debug, Default)]
-pub struct Files(BTreeMap<(FileKind, String), String>);
+pub struct Files {
+    names: BTreeMap<(FileKind, String), String>,
+    pub contents: Vec<StackFile>,
+}
 
 impl Files {
-    pub fn read(secrets: Option<&Field<'_>>, configs: Option<&Field<'_>>) -> Self {
-        let mut names = BTreeMap::new();
+    pub fn read(secrets: Option<&Field<'_>>, configs: Option<&Field<'_>>, origin: &Origin<'_>) -> Self {
+        let mut files = Self::default();
         for (kind, declared) in [(FileKind::Secret, secrets), (FileKind::Config, configs)] {
             for (key, field) in declared.map(Field::entries).unwrap_or_default() {
-                names.insert((kind, key.to_owned()), read_name(kind, key, &field));
+                let (name, content) = read_declaration(key, &field, origin);
+                files.contents.extend(content.map(|data| StackFile { kind, name: name.clone(), data }));
+                files.names.insert((kind, key.to_owned()), name);
             }
         }
-        Self(names)
+        files
     }
 
     /// Reads the secrets or configs of a service.
@@ -43,7 +66,7 @@ impl Files {
             key = item.text();
         }
         let key = key?;
-        let Some(name) = self.0.get(&(kind, key.clone())) else {
+        let Some(name) = self.names.get(&(kind, key.clone())) else {
             item.error(format!("the {kind} {key:?} is not declared under `{kind}s` at the top level"));
             return None;
         };
@@ -53,20 +76,34 @@ impl Files {
     }
 }
 
-fn read_name(kind: FileKind, key: &str, declared: &Field<'_>) -> String {
-    let (mut name, mut is_external) = (None, false);
+/// Returns the name in the cluster, and the content unless the file is external.
+fn read_declaration(key: &str, declared: &Field<'_>, origin: &Origin<'_>) -> (String, Option<Vec<u8>>) {
+    let (mut name, mut sources) = (None, Vec::new());
+    let variable = |name: &str| origin.variables.get(name).map(Vec::from).ok_or("the variable is not set");
     for (option, field) in declared.entries() {
         match option {
             "name" => name = field.text(),
-            "external" => is_external = field.boolean().unwrap_or_default(),
-            "file" | "environment" | "content" => field.error(format!(
-                "is not supported: create it with `goatctl {kind} create NAME FILE`, and declare it as external"
-            )),
-            _ => field.error("expected external or name"),
+            "external" => sources.extend(field.boolean().unwrap_or_default().then_some(None)),
+            "file" => sources.push(field.parsed(|path| read_content(&origin.dir.join(path)))),
+            "environment" => sources.push(field.parsed(variable)),
+            "content" => sources.push(field.text().map(Vec::from)),
+            _ => field.error("expected file, environment, content, external or name"),
         }
     }
-    if !is_external {
-        declared.error(format!("must be external: create it with `goatctl {kind} create {key} FILE`"));
+    if sources.len() != 1 {
+        declared.error("needs exactly one of file, environment, content and external");
     }
-    name.unwrap_or_else(|| key.to_owned())
+    let content = sources.pop().flatten();
+    if content.as_ref().is_some_and(|data| data.len() > MAX_FILE_BYTES) {
+        declared.error(format!("has more than {} KiB; mount a volume for large files", MAX_FILE_BYTES >> 10));
+    }
+    let default = || if content.is_some() { format!("{}-{key}", origin.stack) } else { key.to_owned() };
+    (name.unwrap_or_else(default), content)
+}
+
+/// Reads at most one byte more than the limit.
+fn read_content(path: &Path) -> std::io::Result<Vec<u8>> {
+    let mut data = Vec::new();
+    std::fs::File::open(path)?.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut data)?;
+    Ok(data)
 }

@@ -90,14 +90,12 @@ fn a_file_becomes_the_specs_of_its_services() {
 
 #[test]
 fn what_is_not_supported_is_an_error_or_a_warning_with_its_position() {
-    assert_eq!(errors("privileged: true"), ["compose.yaml:4:5: services.web.privileged: is not supported yet"]);
+    assert_eq!(errors("isolation: hyperv"), ["compose.yaml:4:5: services.web.isolation: is not supported yet"]);
     for (line, expected) in [
         ("imgae: b:1", "services.web.imgae"),
-        ("ports: [\"127.0.0.1:80:80\"]", "services.web.ports[0]"),
-        ("ports: [\"80\"]", "PUBLISHED:TARGET"),
+        ("ports: [\"localhost:80:80\"]", "services.web.ports[0]"),
         ("ports: [\"80-81:80\"]", "same length"),
         ("volumes: [data:/d]", "not declared"),
-        ("volumes: [/data]", "SOURCE:TARGET"),
         ("deploy: {mode: sometimes}", "replicated-job"),
         ("deploy: {replicas: many}", "\"many\": expected a number"),
         ("depends_on: [db]", "no service \"db\""),
@@ -112,7 +110,7 @@ fn what_is_not_supported_is_an_error_or_a_warning_with_its_position() {
         let found = errors(line);
         assert!(found.len() == 1 && found[0].contains(expected), "{line}: {found:?}");
     }
-    let two = errors("privileged: true\n    ipc: host");
+    let two = errors("isolation: hyperv\n    cpu_count: 1");
     assert_eq!(two.len(), 2, "all errors are reported at once: {two:?}");
     let (_, host) =
         loaded("services:\n  web:\n    image: a:1\n    environment: {DB_HOST: db, ROLE: web}\n  db: {image: b:1}\n");

@@ -1,4 +1,4 @@
-//! The options of jobs.
+//! The options of jobs, and the mode of a service.
 
 use std::time::Duration;
 
@@ -6,6 +6,7 @@ use clap::Args;
 use goat_core::model::Overlap;
 use goat_proto::v1;
 
+use super::{is_global_mode, set};
 use crate::values::{self, duration_ms};
 
 #[derive(Debug, Clone, Default, PartialEq, Args)]
@@ -51,6 +52,14 @@ impl JobFlags {
         schedule.overlap = self.overlap.unwrap_or_else(|| std::mem::take(&mut schedule.overlap));
         schedule.start_deadline_ms = self.start_deadline.map(duration_ms).or(schedule.start_deadline_ms);
     }
+}
+
+pub(super) fn set_mode(spec: &mut v1::ServiceSpec, mode: Option<String>, replicas: Option<u32>) {
+    if mode.as_deref().is_some_and(is_global_mode) {
+        spec.replicas = 0;
+    }
+    set(&mut spec.mode, mode);
+    set(&mut spec.replicas, replicas);
 }
 
 #[cfg(test)]

@@ -32,9 +32,7 @@ fn long_mount(text: &str) -> Result<v1::Mount, String> {
             "target" | "dst" | "destination" => mount.target = value.into(),
             "readonly" | "ro" => mount.read_only = flag()?,
             "tmpfs-size" => tmpfs.size_bytes = parse_bytes(value).map_err(|error| format!("tmpfs-size: {error}"))?,
-            "tmpfs-mode" => {
-                tmpfs.mode = u32::from_str_radix(value, 8).map_err(|_| "tmpfs-mode: expected bits as in 1777")?;
-            }
+            "tmpfs-mode" => tmpfs.mode = u32::from_str_radix(value, 8).map_err(|_| "tmpfs-mode: expected octal")?,
             "volume-driver" => volume.driver = value.into(),
             "volume-opt" => {
                 let (name, value) = value.split_once('=').unwrap_or((value, ""));

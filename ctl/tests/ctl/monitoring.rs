@@ -54,7 +54,7 @@ async fn only_new_tasks_are_monitored() {
     assert!(ended.stderr.contains("web: 1 of 1 running; monitoring new tasks"), "{ended:?}");
 
     // No task is started, so there is nothing to monitor. Otherwise this would exceed the test's deadline.
-    let ended = goatctl(&manager.address, "service scale web 1 --monitor 10m").await;
+    let ended = goatctl(&manager.address, "service scale web 1 --monitor 4m").await;
     assert_eq!(ended.code, 0, "{ended:?}");
     assert!(!ended.stderr.contains("monitoring"), "{ended:?}");
 }

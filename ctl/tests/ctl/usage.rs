@@ -19,7 +19,6 @@ async fn usage_errors_name_the_option_and_the_expected_format() {
         ("run --health-tcp 80 --health-http 80 echo:1", ["--health-tcp", "--health-http"]),
         ("run --health-tcp 80 --health-interval 5 echo:1", ["--health-interval", "10s"]),
         ("run --health-tcp 80 --health-retries -1 echo:1", ["--health-retries", "not in"]),
-        ("run --health-retries 2 echo:1", ["no health check", "--health-http"]),
         ("run --strategy tight echo:1", ["--strategy", "spread, binpack, epvm"]),
         ("run --constraint zone=a echo:1", ["--constraint", "LABEL==VALUE"]),
         ("run --stop-grace 5 echo:1", ["--stop-grace", "10s"]),

@@ -7,7 +7,7 @@ use futures::stream::{self, FuturesUnordered};
 use goat_proto::v1;
 use tonic::Status;
 
-use super::cluster::peers;
+use super::peers::peers;
 use super::{Control, ReplyStream};
 use crate::raft::Group;
 

@@ -6,7 +6,7 @@ use goat_core::state::command::Action;
 use goat_proto::v1;
 use tonic::Status;
 
-use super::cluster::peers;
+use super::peers::peers;
 use super::{Control, lookup};
 use crate::raft::{Group, peers, reads};
 

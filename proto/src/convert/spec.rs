@@ -4,9 +4,10 @@ use std::collections::HashMap;
 
 use goat_core::model::{
     Constraint, ContainerOptions, Driver, HealthCheck, Mode, Mount, Placement, Port, Protocol, PullPolicy,
-    RestartCondition, RestartPolicy, ServiceFile, ServiceSpec, Strategy, UpdatePolicy,
+    RestartCondition, ServiceFile, ServiceSpec, Strategy,
 };
 
+use super::policies::read;
 use super::wire_enum::{ModeName, WireEnum};
 use super::{Error, job, non_empty, parse_enum, parse_enum_or, port};
 use crate::v1;
@@ -175,67 +176,6 @@ pub const fn mode_name(spec: &ServiceSpec) -> ModeName {
     }
 }
 
-impl TryFrom<v1::RestartPolicy> for RestartPolicy {
-    type Error = Error;
-
-    fn try_from(wire: v1::RestartPolicy) -> Result<Self, Error> {
-        let default = Self::default();
-        let delay_ms = wire.delay_ms.unwrap_or(default.delay_ms);
-        Ok(Self {
-            condition: parse_enum_or("restart.condition", &wire.condition, RestartCondition::default())?,
-            max_attempts: wire.max_attempts,
-            delay_ms,
-            // If the first delay is above the default maximum and no maximum is given, use a constant delay.
-            max_delay_ms: wire.max_delay_ms.unwrap_or(default.max_delay_ms.max(delay_ms)),
-            stable_after_ms: wire.stable_after_ms.unwrap_or(default.stable_after_ms),
-        })
-    }
-}
-
-impl From<&RestartPolicy> for v1::RestartPolicy {
-    fn from(core: &RestartPolicy) -> Self {
-        Self {
-            condition: core.condition.wire_name().into(),
-            max_attempts: core.max_attempts,
-            delay_ms: Some(core.delay_ms),
-            max_delay_ms: Some(core.max_delay_ms),
-            stable_after_ms: Some(core.stable_after_ms),
-        }
-    }
-}
-
-/// Reads the policy in a field of a spec.
-pub(super) fn read(field: &str, wire: Option<v1::UpdatePolicy>) -> Result<UpdatePolicy, Error> {
-    let (wire, default) = (wire.unwrap_or_default(), UpdatePolicy::default());
-    Ok(UpdatePolicy {
-        parallelism: wire.parallelism.unwrap_or(default.parallelism),
-        delay_ms: wire.delay_ms,
-        monitor_ms: wire.monitor_ms.unwrap_or(default.monitor_ms),
-        max_failure_permille: wire.max_failure_permille,
-        failure_action: parse_enum_or(
-            &format!("{field}.failure_action"),
-            &wire.failure_action,
-            default.failure_action,
-        )?,
-        order: parse_enum_or(&format!("{field}.order"), &wire.order, default.order)?,
-        canary: wire.canary,
-    })
-}
-
-impl From<UpdatePolicy> for v1::UpdatePolicy {
-    fn from(core: UpdatePolicy) -> Self {
-        Self {
-            parallelism: Some(core.parallelism),
-            delay_ms: core.delay_ms,
-            monitor_ms: Some(core.monitor_ms),
-            max_failure_permille: core.max_failure_permille,
-            failure_action: core.failure_action.wire_name().into(),
-            order: core.order.wire_name().into(),
-            canary: core.canary,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -369,7 +309,7 @@ mod tests {
         );
         assert_eq!(
             refused(|spec| spec.health = Some(v1::HealthCheck::default())),
-            "health.probe: one of http, tcp or command is required"
+            "health.probe: one of http, tcp, grpc, command or image is required"
         );
     }
 

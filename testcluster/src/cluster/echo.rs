@@ -56,8 +56,7 @@ pub fn spec(name: &str, runtime: RuntimeKind, replicas: u32, program: &Path) -> 
 
 /// Returns [`spec`] with a port on the worker's address.
 pub fn spec_with_port(name: &str, runtime: RuntimeKind, replicas: u32, program: &Path) -> v1::ServiceSpec {
-    let port = v1::Port { host_port: PORT.into(), container_port: PORT.into(), protocol: "tcp".into(), host_ip: None };
-    v1::ServiceSpec { ports: vec![port], ..spec(name, runtime, replicas, program) }
+    v1::ServiceSpec { ports: vec![port()], ..spec(name, runtime, replicas, program) }
 }
 
 /// Returns a tar archive of files with their modes, used as the build context of an image.
@@ -209,6 +208,11 @@ fn fingerprint(binary: &[u8]) -> String {
     let mut hasher = std::hash::DefaultHasher::new();
     hasher.write(binary);
     format!("{:016x}", hasher.finish())
+}
+
+/// Returns echo's port, published on the worker's address.
+pub fn port() -> v1::Port {
+    v1::Port { host_port: PORT.into(), container_port: PORT.into(), protocol: "tcp".into(), host_ip: None }
 }
 
 #[cfg(test)]

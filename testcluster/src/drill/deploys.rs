@@ -83,8 +83,7 @@ pub(super) async fn global_service(ctx: &mut DrillContext) -> Result<Measurement
 /// that list reaches the client with a delay.
 pub(super) async fn update_under_load(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let mut spec = ctx.extra_spec("load", 1)?;
-    spec.ports =
-        vec![v1::Port { host_port: echo::PORT.into(), container_port: echo::PORT.into(), ..Default::default() }];
+    spec.ports = vec![echo::port()];
     (spec.args, spec.health) = (vec!["--linger-ms=1000".into()], Some(health_check(10_000, 20)));
     spec.update = Some(v1::UpdatePolicy { order: "start-first".into(), monitor_ms: Some(500), ..Default::default() });
     let name = ctx.client().create_service(spec.clone()).await?.name;

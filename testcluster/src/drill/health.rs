@@ -20,12 +20,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A ready task stops responding. It must be stopped and replaced.
 pub(super) async fn hang(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let mut spec = ctx.extra_spec("hang", 1)?;
-    spec.ports = vec![v1::Port {
-        host_port: echo::PORT.into(),
-        container_port: echo::PORT.into(),
-        protocol: "tcp".into(),
-        host_ip: None,
-    }];
+    spec.ports = vec![echo::port()];
     spec.health = Some(health_check(30_000, 3));
     let name = spec.name.clone();
     ctx.restart_clock();

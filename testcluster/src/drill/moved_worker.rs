@@ -55,12 +55,7 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
 }
 
 fn published_spec(ctx: &DrillContext, replicas: u32) -> Result<v1::ServiceSpec, Error> {
-    let port = v1::Port {
-        host_port: echo::PORT.into(),
-        container_port: echo::PORT.into(),
-        protocol: "tcp".into(),
-        host_ip: None,
-    };
+    let port = echo::port();
     let http = v1::HttpProbe { port: echo::PORT.into(), path: "/healthz".into() };
     let health = v1::HealthCheck {
         probe: Some(v1::health_check::Probe::Http(http)),

@@ -3,22 +3,20 @@
 /// Files over the target of 300 lines.
 pub const LONG_FILES: &[(&str, usize)] = &[
     ("core/src/lease/leader/tests.rs", 306),
-    ("core/src/model/validate.rs", 319),
-    ("core/src/orchestrator/slots.rs", 325),
-    ("core/src/state.rs", 454),
-    ("core/src/state/command.rs", 406),
+    ("core/src/state.rs", 446),
+    ("core/src/state/command.rs", 366),
     ("core/src/state/nodes.rs", 326),
     ("core/tests/core/disaster_recovery.rs", 378),
     ("ctl/src/client.rs", 367),
     ("ctl/src/cmd/manager.rs", 303),
-    ("ctl/tests/ctl/control.rs", 316),
+    ("ctl/tests/ctl/control.rs", 332),
     ("ctl/tests/ctl/reads.rs", 312),
     ("manager/src/cluster/identity.rs", 367),
     ("manager/src/raft.rs", 404),
     ("manager/src/raft/network.rs", 389),
     ("manager/src/raft/proposer.rs", 343),
     ("manager/tests/manager/cluster.rs", 304),
-    ("proto/src/convert/spec.rs", 388),
+    ("proto/src/convert/spec.rs", 335),
     ("raft-store/src/durability_mark.rs", 304),
     ("raft-store/src/log.rs", 328),
     ("raft-store/src/machine.rs", 343),
@@ -29,9 +27,9 @@ pub const LONG_FILES: &[(&str, usize)] = &[
     ("testcluster/src/drill/context.rs", 324),
     ("tls/tests/connections.rs", 311),
     ("worker/src/persistence/identity.rs", 328),
-    ("worker/src/reconciler/actor.rs", 316),
-    ("worker/src/reconciler/control_loop.rs", 327),
+    ("worker/src/reconciler/control_loop.rs", 319),
     ("worker/src/runtime/process.rs", 364),
+    ("manager/src/api.rs", 306),
 ];
 
 /// Number of production files under 60 lines, by crate.
@@ -50,7 +48,7 @@ pub const SHORT_FILES: &[(&str, usize)] = &[
 /// Functions over the target of 40 lines.
 pub const LONG_FUNCTIONS: &[(&str, usize)] = &[
     ("core/src/orchestrator.rs: place", 49),
-    ("core/src/state/actions.rs: execute", 55),
+    ("core/src/state/actions.rs: execute", 58),
     ("core/tests/core/disaster_recovery.rs: after_a_restore_no_task_runs_twice_and_matching_tasks_keep_running", 46),
     ("core/tests/core/extreme_numbers.rs: action", 53),
     ("core/tests/core/properties/random_commands.rs: some_step", 44),

@@ -194,7 +194,8 @@ mod tests {
             let (outcome, request) =
                 probe_with_response(&format!("HTTP/1.1 {status}\r\nlocation: /there\r\n\r\n")).await;
             assert_eq!(outcome, ProbeOutcome::Passed, "{status}");
-            assert!(request.starts_with("GET /healthz?full=1 HTTP/1.1\r\nhost: 127.0.0.1:"), "{request}");
+            assert!(request.starts_with("GET /healthz?full=1 HTTP/1.1\r\n"), "{request}");
+            assert!(request.contains("\r\nhost: 127.0.0.1:"), "{request}");
         }
         let kept_open = "HTTP/1.1 200 OK\r\ncontent-length: 1000000\r\n\r\nthe beginning";
         assert_eq!(

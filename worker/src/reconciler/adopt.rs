@@ -20,6 +20,7 @@ use crate::task::{Exit, TaskRecord};
 
 /// The action for a task that a previous agent left.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "values exist only while the agent starts")]
 pub enum Adoption {
     /// None: the task has ended, and the journal contains its end.
     KeepEnded(TaskRecord),

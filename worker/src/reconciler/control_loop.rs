@@ -13,7 +13,6 @@ use std::time::Instant;
 use goat_core::agent::plan::{self, Action, LeaseStatus, PlanInput, RejectReason};
 use goat_core::lease::STOP_GRACE_MS;
 use goat_core::model::{Driver, FailureReason, TaskId, TaskState};
-use goat_system::backoff::Backoff;
 use goat_system::clock;
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
@@ -24,12 +23,10 @@ use super::desired_action::DesiredAction;
 use super::stages::Stages;
 use super::{Command, ConcurrencyLimits, Handle, Outputs, ReconcilerDeps};
 use crate::runtime::{Event, Runtime};
-use crate::task::{Assignment, StartRequest, TaskMeta, TaskRecord};
+use crate::task::{Assignment, StartRequest, TaskRecord};
 use task_table::TaskTable;
 use tombstones::Tombstones;
 use tracked::{ActorHandle, TrackedTask, to_assigned_task};
-
-const BACKOFF: Backoff = Backoff::new(500, 30_000);
 
 /// The control loop.
 #[derive(Debug)]
@@ -311,21 +308,12 @@ impl Reconciler {
             return;
         };
         self.deps.tasks.spawn("remove-task", async move {
-            remove_with_retries(&*runtime, &meta).await;
+            containers::remove_with_retries(&*runtime, &meta).await;
             // Last: as long as anything is left of the task, the journal must say that it has ended.
             if let Err(error) = journal.bury(meta.task).await {
                 warn!(task_id = %meta.task, %error, "a task could not be removed from the journal");
             }
             let _ = removed_tx.send(meta.task).await;
         });
-    }
-}
-
-/// Retries until the removal succeeds.
-async fn remove_with_retries(runtime: &dyn Runtime, meta: &TaskMeta) {
-    let mut backoff = BACKOFF;
-    while let Err(error) = runtime.remove(meta).await {
-        warn!(task_id = %meta.task, %error, "what is left of a task could not be removed yet");
-        backoff.wait().await;
     }
 }

@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use bollard::{Docker, query_parameters as query};
 use futures::{StreamExt, TryStreamExt};
-use goat_core::model::{ClusterId, Driver, FailureReason, HealthCheck, ImageInfo, NodeId, ServiceSpec, TaskId};
+use goat_core::model::{ClusterId, Driver, HealthCheck, ImageInfo, NodeId, ServiceSpec, TaskId};
 use goat_proto::v1::RegistryLogin;
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, mpsc};
@@ -255,24 +255,7 @@ impl Runtime for DockerRuntime {
     }
 
     async fn logs(&self, meta: &TaskMeta, options: LogOptions) -> Result<LogStream, Error> {
-        let tail = options.tail.map_or_else(|| "all".to_owned(), |lines| lines.to_string());
-        let query = query::LogsOptionsBuilder::default()
-            .stdout(true)
-            .stderr(true)
-            .follow(options.follow)
-            .timestamps(options.timestamps)
-            .tail(&tail)
-            .since((options.since_ms / 1_000).try_into().unwrap_or(0))
-            .build();
-        let client = self.client()?;
-        let Some(observed) = inspect::find_container(self, meta).await? else {
-            let problem = "the task's container was removed, and its output with it: by hand, or by the worker because \
-                           the disk was almost full";
-            return Err(Error::failed(FailureReason::ContainerRemoved, problem));
-        };
-        let name = observed.container_id;
-        let stream = client.logs(&name, Some(query)).map_err(|error| DockerError::from(error).into_unreachable());
-        Ok(stream.map_ok(log_chunk).boxed())
+        data::logs(self, meta, options).await
     }
 
     async fn watch(&self, events: mpsc::Sender<(Driver, Event)>) {

@@ -1,13 +1,11 @@
 //! Validation of the settings of containers, so that a mistake is an error at once instead of a task that each node
 //! refuses.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use super::{Invalid, ensure};
-use crate::model::file::is_file_name;
 use crate::model::template::{Placeholder, find_unknown};
-use crate::model::{ContainerOptions, Driver, FileKind, ServiceFile, ServiceSpec};
+use crate::model::{ContainerOptions, Driver, ServiceSpec};
 
 const CAPABILITIES: [&str; 42] = [
     "ALL",
@@ -95,33 +93,11 @@ pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Invalid> {
             .into()
     })?;
     validate_sharing(spec)?;
-    validate_files(spec)?;
+    super::mounts::validate_files(spec)?;
     validate_program(options)?;
     validate_privileges(options)?;
     validate_kernel(options)?;
     validate_network(options)
-}
-
-fn validate_files(spec: &ServiceSpec) -> Result<(), Invalid> {
-    ensure(spec.files.is_empty() || spec.driver == Driver::Docker, "files", || {
-        "the process driver runs no containers, and tasks get secrets and configs only there; use the docker driver"
-            .into()
-    })?;
-    let mut targets: BTreeSet<&str> = spec.mounts.iter().map(|mount| mount.target.as_str()).collect();
-    for ServiceFile { kind, name, target, mode, is_variable, .. } in &spec.files {
-        ensure(is_file_name(name) && *kind != FileKind::Registry, "files", || {
-            format!("{name:?} is not the name of a {kind}")
-        })?;
-        let is_name = !target.is_empty() && !target.contains(['=', '\0']) && !target.starts_with("GOAT_");
-        ensure(!is_variable || is_name, "files", || format!("{target:?} cannot be the name of a variable"))?;
-        let is_path = target.starts_with('/') && !target.ends_with('/') && !target.contains(['\0', ':']);
-        ensure(*is_variable || is_path, "files", || {
-            format!("the target {target:?} of {kind} {name} must be an absolute path without colons")
-        })?;
-        ensure(targets.insert(target), "files", || format!("the target {target:?} of {kind} {name} is used twice"))?;
-        ensure(*mode <= 0o7777, "files", || format!("{mode:o} is not a file mode, as in 0444"))?;
-    }
-    Ok(())
 }
 
 fn ensure_placeholders(text: &str) -> Result<(), Invalid> {

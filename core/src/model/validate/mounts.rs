@@ -1,9 +1,10 @@
-//! Validation of mounts.
+//! Validation of mounts, secrets and configs.
 
 use std::collections::BTreeSet;
 
 use super::{Invalid, ensure};
-use crate::model::{Driver, ServiceSpec, template, volume};
+use crate::model::file::is_file_name;
+use crate::model::{Driver, FileKind, ServiceFile, ServiceSpec, template, volume};
 
 pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Invalid> {
     let mut seen = BTreeSet::new();
@@ -59,6 +60,28 @@ fn is_volume_name(text: &str) -> bool {
     (2..=volume::MAX_NAME_BYTES).contains(&text.len())
         && text.starts_with(|c: char| c.is_ascii_alphanumeric())
         && text.chars().all(inner)
+}
+
+pub(super) fn validate_files(spec: &ServiceSpec) -> Result<(), Invalid> {
+    ensure(spec.files.is_empty() || spec.driver == Driver::Docker, "files", || {
+        "the process driver runs no containers, and tasks get secrets and configs only there; use the docker driver"
+            .into()
+    })?;
+    let mut targets: BTreeSet<&str> = spec.mounts.iter().map(|mount| mount.target.as_str()).collect();
+    for ServiceFile { kind, name, target, mode, is_variable, .. } in &spec.files {
+        ensure(is_file_name(name) && *kind != FileKind::Registry, "files", || {
+            format!("{name:?} is not the name of a {kind}")
+        })?;
+        let is_name = !target.is_empty() && !target.contains(['=', '\0']) && !target.starts_with("GOAT_");
+        ensure(!is_variable || is_name, "files", || format!("{target:?} cannot be the name of a variable"))?;
+        let is_path = target.starts_with('/') && !target.ends_with('/') && !target.contains(['\0', ':']);
+        ensure(*is_variable || is_path, "files", || {
+            format!("the target {target:?} of {kind} {name} must be an absolute path without colons")
+        })?;
+        ensure(targets.insert(target), "files", || format!("the target {target:?} of {kind} {name} is used twice"))?;
+        ensure(*mode <= 0o7777, "files", || format!("{mode:o} is not a file mode, as in 0444"))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -56,8 +56,7 @@ pub fn spec(image: &str) -> Box<ServiceSpec> {
             constraints: vec![Constraint { label: text("disk"), equal: true, value: text("ssd") }],
             max_per_node: 1,
             spread_over: Vec::new(),
-            auto_rebalance: None,
-            allow_empty_volumes: false,
+            ..Placement::default()
         },
         on_disconnect: Some(OnDisconnect::StopIfIsolated),
         health: Some(HealthCheck {

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use goat_core::model::{ServiceId, TaskId};
+use goat_proto::v1::health_check::Probe;
 use goat_proto::v1::{
-    Constraint, Device, ImageInfo, LabeledContainer, Mount, Port, ServiceChange, ServiceFile, ServiceSpec, TaskOrigin,
-    TaskReport, Ulimit,
+    Constraint, Device, HealthCheck, HttpProbe, ImageInfo, LabeledContainer, Mount, Port, ServiceChange, ServiceFile,
+    ServiceSpec, TaskOrigin, TaskReport, Ulimit,
 };
 use http::uri::PathAndQuery;
 use prost::Message as _;
@@ -110,7 +111,8 @@ impl Schema {
             }
             if self.messages.contains_key(inner) {
                 for (name, bytes) in self.over_bound(inner, bounds) {
-                    let base = if is_repeated(field) { valid_element(inner) } else { Vec::new() };
+                    let base =
+                        if is_repeated(field) || inner == "HealthCheck" { valid_element(inner) } else { Vec::new() };
                     found.push((name, delimited(field.number(), &[base, bytes].concat())));
                 }
             }
@@ -149,6 +151,10 @@ fn valid_element(message: &str) -> Vec<u8> {
     match message {
         "TaskReport" => {
             TaskReport { task_id: task, state: "running".into(), at_ms: 1, ..TaskReport::default() }.encode_to_vec()
+        }
+        "HealthCheck" => {
+            let probe = Some(Probe::Http(HttpProbe { port: 80, ..HttpProbe::default() }));
+            HealthCheck { probe, ..HealthCheck::default() }.encode_to_vec()
         }
         "TaskOrigin" => TaskOrigin { task_id: task, service_id: service, ..TaskOrigin::default() }.encode_to_vec(),
         "ServiceChange" => ServiceChange { id: service, seen_version: 0, spec: Some(spec()) }.encode_to_vec(),

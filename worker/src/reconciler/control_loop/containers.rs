@@ -13,12 +13,13 @@ use std::time::{Duration, Instant};
 
 use goat_core::agent::plan::StopReason;
 use goat_core::model::{Driver, TaskId};
+use goat_system::backoff::Backoff;
 use tracing::{info, warn};
 
 use super::super::desired_action::DesiredAction;
 use super::Reconciler;
 use super::tracked::ActorHandle;
-use crate::runtime::{ObservedState, ObservedTask};
+use crate::runtime::{ObservedState, ObservedTask, Runtime};
 use crate::task::{Exit, TaskMeta};
 
 /// Backups may pause a container for some seconds.
@@ -158,5 +159,16 @@ fn check_pause(actor: &mut ActorHandle, meta: &TaskMeta, is_paused: bool, reques
         actor
             .desired_action
             .send_replace(DesiredAction::Stop { reason: StopReason::Paused, grace_ms: meta.stop_grace_ms });
+    }
+}
+
+const REMOVAL_BACKOFF: Backoff = Backoff::new(500, 30_000);
+
+/// Retries until the removal succeeds.
+pub(super) async fn remove_with_retries(runtime: &dyn Runtime, meta: &TaskMeta) {
+    let mut backoff = REMOVAL_BACKOFF;
+    while let Err(error) = runtime.remove(meta).await {
+        warn!(task_id = %meta.task, %error, "what is left of a task could not be removed yet");
+        backoff.wait().await;
     }
 }

@@ -176,7 +176,7 @@ mod tests {
         let log = host.log_config.and_then(|log| log.config).expect("set");
         assert_eq!(
             (log["max-size"].as_str(), log["max-file"].as_str()),
-            ("5m", "3"),
+            ("10m", "3"),
             "earlier output is kept when a file is full"
         );
         assert_eq!(host.restart_policy.and_then(|policy| policy.name), Some(RestartPolicyNameEnum::NO));

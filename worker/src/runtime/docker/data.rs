@@ -1,16 +1,17 @@
-//! The data of containers for users: their files, their volumes and their use of resources.
+//! The data of containers for users: their output, their files, their volumes and their use of resources.
 
 use bollard::models::ContainerStatsResponse;
 use bollard::query_parameters as query;
 use futures::{StreamExt, TryStreamExt};
+use goat_core::model::FailureReason;
 use goat_proto::v1::TaskUsage;
 use tokio::io::DuplexStream;
 use tokio_util::io::ReaderStream;
 
-use super::error::into_exec_error;
+use super::error::{DockerError, into_exec_error};
 use super::timeouts::{self, with_timeout};
 use super::{DockerRuntime, inspect};
-use crate::runtime::{Error, LogChunk, LogStream};
+use crate::runtime::{Error, LogChunk, LogOptions, LogStream};
 use crate::task::TaskMeta;
 
 pub(super) fn copy_from(runtime: &DockerRuntime, meta: &TaskMeta, path: &str) -> Result<LogStream, Error> {
@@ -74,4 +75,25 @@ fn usage_of(sample: ContainerStatsResponse) -> TaskUsage {
         sent_bytes: networks.values().filter_map(|network| network.tx_bytes).sum(),
         threads: sample.pids_stats.and_then(|stats| stats.current).unwrap_or(0),
     }
+}
+
+pub(super) async fn logs(runtime: &DockerRuntime, meta: &TaskMeta, options: LogOptions) -> Result<LogStream, Error> {
+    let tail = options.tail.map_or_else(|| "all".to_owned(), |lines| lines.to_string());
+    let query = query::LogsOptionsBuilder::default()
+        .stdout(true)
+        .stderr(true)
+        .follow(options.follow)
+        .timestamps(options.timestamps)
+        .tail(&tail)
+        .since((options.since_ms / 1_000).try_into().unwrap_or(0))
+        .build();
+    let client = runtime.client()?;
+    let Some(observed) = inspect::find_container(runtime, meta).await? else {
+        let problem = "the task's container was removed, and its output with it: by hand, or by the worker because \
+                           the disk was almost full";
+        return Err(Error::failed(FailureReason::ContainerRemoved, problem));
+    };
+    let name = observed.container_id;
+    let stream = client.logs(&name, Some(query)).map_err(|error| DockerError::from(error).into_unreachable());
+    Ok(stream.map_ok(super::log_chunk).boxed())
 }

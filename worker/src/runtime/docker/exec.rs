@@ -2,15 +2,14 @@
 //!
 //! Docker has no call that stops a command. A command that exceeds its time limit is killed by its process id, if the
 //! daemon runs on this machine and its processes are visible. Otherwise it ends with its container.
-//!
-//! Commands of users in containers, with their input, output and terminal.
 
-use std::fmt::Debug;
+mod attach;
+
 use std::net::IpAddr;
 use std::time::Duration;
 
 use bollard::Docker;
-use bollard::exec::{ResizeExecOptions, StartExecOptions, StartExecResults};
+use bollard::exec::{StartExecOptions, StartExecResults};
 use bollard::models::{ContainerInspectResponse, ExecConfig, ExecInspectResponse};
 use futures::{StreamExt, TryStreamExt};
 use goat_core::model::FailureReason;
@@ -18,16 +17,15 @@ use goat_proto::v1::TaskUsage;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpgid};
 use tokio::io::DuplexStream;
-use tracing::{debug, warn};
+use tracing::warn;
 
 use super::error::{DockerError, into_exec_error};
 use super::timeouts::{self, with_timeout};
-use super::{DockerRuntime, daemon_info, data, inspect, log_chunk};
+use super::{DockerRuntime, daemon_info, data, inspect};
 use crate::runtime::relay::{Relay, TaskAddress};
-use crate::runtime::{
-    Access, AttachedCommand, CommandControl, Error, ExecOutput, LogStream, TerminalSize, UserCommand,
-};
+use crate::runtime::{Access, AttachedCommand, CommandControl, Error, ExecOutput, LogStream, UserCommand};
 use crate::task::TaskMeta;
+use attach::attach;
 
 /// Output beyond this size is read and discarded.
 const MAX_OUTPUT_BYTES: usize = 4 << 10;
@@ -184,83 +182,6 @@ fn kill_in_container(container: &str, pid: i32) -> bool {
 
 fn text(output: &[u8]) -> String {
     String::from_utf8_lossy(output).into_owned()
-}
-
-pub(super) async fn attach(
-    runtime: &DockerRuntime,
-    meta: &TaskMeta,
-    command: &UserCommand,
-) -> Result<AttachedCommand, Error> {
-    let client = runtime.client()?;
-    let set = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
-    let config = ExecConfig {
-        attach_stdin: Some(true),
-        attach_stdout: Some(true),
-        attach_stderr: Some(true),
-        tty: Some(command.terminal.is_some()),
-        console_size: command.terminal.map(|size| vec![size.rows.into(), size.columns.into()]),
-        env: Some(command.env.clone()),
-        user: set(&command.user),
-        working_dir: set(&command.workdir),
-        cmd: Some(command.argv.clone()),
-        ..ExecConfig::default()
-    };
-    let create = |name: String| {
-        let (client, config) = (&client, config.clone());
-        async move { with_timeout(timeouts::INSPECT, client.create_exec(&name, config)).await }
-    };
-    let id = inspect::request_container(runtime, meta, create).await.map_err(into_exec_error)?.id;
-    let options = StartExecOptions { detach: false, tty: command.terminal.is_some(), output_capacity: None };
-    let started = client.start_exec(&id, Some(options)).await.map_err(|error| into_exec_error(error.into()))?;
-    let StartExecResults::Attached { output, input } = started else {
-        return Err(Error::agent("the daemon did not attach the command"));
-    };
-    let output = output.map_ok(log_chunk).map_err(|error| DockerError::from(error).into_unreachable()).boxed();
-    Ok(AttachedCommand { input, output, control: Box::new(Command { client, id }) })
-}
-
-struct Command {
-    client: Docker,
-    id: String,
-}
-
-/// Repeats a request for a command that may not have started yet.
-async fn repeated<F, T, E>(what: &'static str, request: impl Fn() -> F + Send)
-where
-    F: Future<Output = Result<T, E>> + Send,
-    T: Send,
-    E: Debug + Send,
-{
-    let requests = async {
-        while let Err(error) = request().await {
-            debug!(?error, what, "a command does not accept a request yet");
-            tokio::time::sleep(END_POLL).await;
-        }
-    };
-    if tokio::time::timeout(END_TIMEOUT, requests).await.is_err() {
-        debug!(what, "a command did not accept a request in time");
-    }
-}
-
-#[async_trait::async_trait]
-impl CommandControl for Command {
-    async fn resize(&self, size: TerminalSize) {
-        let resize = || {
-            let options = ResizeExecOptions { height: size.rows, width: size.columns };
-            with_timeout(timeouts::INSPECT, self.client.resize_exec(&self.id, options))
-        };
-        // The daemon refuses this until the command has started.
-        repeated("resize", resize).await;
-    }
-
-    async fn exit_code(&mut self) -> Result<i32, Error> {
-        wait_for_exit_code(&self.client, &self.id).await
-    }
-
-    async fn kill(&mut self) {
-        // The daemon does not know the process before the command has started.
-        repeated("kill", || kill_command(&self.client, &self.id)).await;
-    }
 }
 
 #[cfg(test)]

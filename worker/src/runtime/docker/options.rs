@@ -154,7 +154,7 @@ mod tests {
         let expected = |driver: &str, options: &[&str]| {
             (driver.to_owned(), options.iter().map(|option| (*option).to_owned()).collect::<Vec<_>>())
         };
-        assert_eq!(config("", &[]), expected("json-file", &["max-file=3", "max-size=5m"]));
+        assert_eq!(config("", &[]), expected("json-file", &["max-file=3", "max-size=10m"]));
         assert_eq!(config("", &[("max-size", "1g")]), expected("json-file", &["max-file=3", "max-size=1g"]));
         assert_eq!(config("journald", &[("tag", "a")]), expected("journald", &["tag=a"]));
     }

@@ -1,0 +1,81 @@
+//! Validation of the policies for restarts, runs and updates.
+
+use super::{Invalid, MAX_CRON_CHARS, MAX_REPLICAS, MAX_TIME_ZONE_CHARS, MAX_WAIT_MS, ensure};
+use crate::model::{FailureAction, Mode, OnDisconnect, UpdateOrder, UpdatePolicy};
+use crate::model::{RestartCondition, ServiceSpec};
+
+pub(super) fn validate_restart(spec: &ServiceSpec) -> Result<(), Invalid> {
+    let restart = &spec.restart;
+    ensure(
+        restart.max_attempts.is_none() || restart.condition == RestartCondition::OnFailure,
+        "restart.max_attempts",
+        || "is only valid with the condition on-failure".into(),
+    )?;
+    ensure(restart.max_delay_ms <= MAX_WAIT_MS, "restart.max_delay_ms", || {
+        format!("{} ms is over the limit of one day", restart.max_delay_ms)
+    })?;
+    ensure(restart.delay_ms <= restart.max_delay_ms, "restart.delay_ms", || {
+        format!("{} ms is above restart.max_delay_ms ({} ms)", restart.delay_ms, restart.max_delay_ms)
+    })?;
+    ensure(restart.stable_after_ms <= MAX_WAIT_MS, "restart.stable_after_ms", || {
+        format!("{} ms is over the limit of one day", restart.stable_after_ms)
+    })
+}
+
+pub(super) fn validate_job(spec: &ServiceSpec) -> Result<(), Invalid> {
+    let Some(job) = &spec.job else { return Ok(()) };
+    let ends = matches!(spec.restart.condition, RestartCondition::No | RestartCondition::OnFailure);
+    ensure(ends, "restart.condition", || "the tasks of a job end; use on-failure or no".into())?;
+    let Some(schedule) = &job.schedule else { return Ok(()) };
+    ensure(spec.mode != Mode::Global || !spec.allows_overlap(), "overlap", || {
+        "a global job has one task on each node, so its runs cannot overlap; use forbid or replace".into()
+    })?;
+    let too_long = |chars: usize, most: usize| format!("{chars} characters are over the limit of {most}");
+    let (cron, zone) = (schedule.cron.chars().count(), schedule.time_zone.chars().count());
+    ensure(cron <= MAX_CRON_CHARS, "schedule", || too_long(cron, MAX_CRON_CHARS))?;
+    ensure(zone <= MAX_TIME_ZONE_CHARS, "time_zone", || too_long(zone, MAX_TIME_ZONE_CHARS))?;
+    ensure(schedule.start_deadline_ms <= MAX_WAIT_MS, "start_deadline", || {
+        format!("{} ms is over the limit of one day", schedule.start_deadline_ms)
+    })
+}
+
+pub(super) fn validate_update(spec: &ServiceSpec) -> Result<(), Invalid> {
+    validate_policy(
+        spec.update,
+        ["update.parallelism", "update.delay_ms", "update.monitor_ms", "update.max_failure_ratio"],
+    )?;
+    validate_policy(
+        spec.rollback,
+        ["rollback.parallelism", "rollback.delay_ms", "rollback.monitor_ms", "rollback.max_failure_ratio"],
+    )?;
+    ensure(spec.rollback.failure_action != FailureAction::Rollback, "rollback.failure_action", || {
+        "a rollback that fails cannot be rolled back; use pause or continue".into()
+    })?;
+    ensure(spec.rollback.canary == 0, "rollback.canary", || "a rollback does not wait; remove it".into())?;
+    validate_order(spec, "update.order", spec.update)?;
+    validate_order(spec, "rollback.order", spec.rollback)
+}
+
+fn validate_order(spec: &ServiceSpec, field: &'static str, policy: UpdatePolicy) -> Result<(), Invalid> {
+    let problem = match spec.on_disconnect {
+        _ if policy.order == UpdateOrder::StopFirst => return Ok(()),
+        _ if spec.mode == Mode::Global => "a global service runs once on each node",
+        Some(OnDisconnect::Stop) => "on_disconnect=stop promises that no slot runs twice",
+        _ if policy.canary > 0 => "the first tasks of an update with canaries replace others",
+        _ => return Ok(()),
+    };
+    Err(Invalid { field, problem: format!("start-first is not possible: {problem}; use stop-first") })
+}
+
+fn validate_policy(policy: UpdatePolicy, fields: [&'static str; 4]) -> Result<(), Invalid> {
+    let [parallelism, delay, monitor, share] = fields;
+    ensure(policy.parallelism <= MAX_REPLICAS, parallelism, || {
+        format!("{} is over the limit of {MAX_REPLICAS}; 0 means all tasks", policy.parallelism)
+    })?;
+    for (field, value_ms) in [(delay, policy.delay_ms), (monitor, policy.monitor_ms)] {
+        ensure(value_ms <= MAX_WAIT_MS, field, || format!("{value_ms} ms is over the limit of one day"))?;
+    }
+    ensure(policy.max_failure_permille <= 1_000, share, || {
+        format!("{} is over the limit of 1", f64::from(policy.max_failure_permille) / 1_000.0)
+    })
+}

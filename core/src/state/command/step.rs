@@ -1,0 +1,97 @@
+//! The steps of which plans consist.
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::{Cause, Desired, NodeId, ServiceId, Task, TaskId, TaskState, Version};
+use crate::state::State;
+
+/// One decision of a planner.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum Step {
+    /// Creates a task in a slot whose earlier tasks have all ended.
+    CreateTask(NewTask),
+    /// Assigns a pending task to a node. Skipped if the node can no longer take it.
+    Assign { task: TaskId, seen_version: Version, node: NodeId },
+    /// Records why a pending task cannot be placed.
+    #[serde(rename = "Explain")]
+    SetPendingReason { task: TaskId, seen_version: Version, error: String },
+    /// Advances the desired state of a task.
+    #[serde(rename = "Desire")]
+    SetDesired { task: TaskId, seen_version: Version, desired: Desired, cause: Cause },
+    /// Deletes a task that has ended.
+    #[serde(rename = "Forget")]
+    DeleteTask { task: TaskId, seen_version: Version },
+    /// Deletes a removed service that has no tasks left.
+    #[serde(rename = "ForgetService")]
+    DeleteService { service: ServiceId, seen_version: Version },
+    /// Ends the update of a revision: all tasks run the current spec and have done so for the monitor time.
+    CompleteUpdate { service: ServiceId, revision: u32 },
+    /// Makes the update of a revision wait after its first slots.
+    PauseUpdate { service: ServiceId, revision: u32 },
+    /// Applies the failure action to the update of a revision: too many slots have failed.
+    FailUpdate { service: ServiceId, revision: u32, error: String },
+    /// Starts the run of a job that is due at a scheduled time (Unix ms).
+    StartRun { service: ServiceId, due_at_ms: u64 },
+    /// Ends a run whose tasks have all ended. It has failed if there is an error.
+    FinishRun { service: ServiceId, run: u32, error: Option<String> },
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct NewTask {
+    pub id: TaskId,
+    pub service: ServiceId,
+    /// The version of the service that the plan is based on.
+    pub seen_version: Version,
+    pub slot: u32,
+    /// The newest task of the slot, for compare-and-set; `None` if the slot has never had one.
+    pub previous: Option<TaskId>,
+    pub attempt: u32,
+    pub failures: u32,
+    pub not_before_ms: u64,
+    pub cause: Cause,
+    /// The earlier spec that the task runs because the update of its slot is paused; `None` for the service's current spec.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spec_version: Option<Version>,
+    /// Assigns the task immediately, which saves a round trip through the log. If the node can no longer take it, the
+    /// task becomes pending.
+    pub node: Option<NodeId>,
+}
+
+impl NewTask {
+    /// Returns the row of the new task, before a node is assigned; `None` if its service or spec does not exist.
+    pub fn row(&self, state: &State, created_at_ms: u64) -> Option<Task> {
+        let spec_version = self.spec_version.or_else(|| Some(state.service(self.service)?.spec_version))?;
+        let spec = state.spec(self.service, spec_version)?;
+        Some(Task {
+            id: self.id,
+            service: self.service,
+            slot: self.slot,
+            spec_version,
+            run: state.run_of_slot(self.service, self.slot).map_or(0, |run| run.number),
+            node: None,
+            desired: Desired::Running,
+            state: TaskState::Pending,
+            attempt: self.attempt,
+            failures: self.failures,
+            not_before_ms: self.not_before_ms,
+            cause: self.cause,
+            previous: self.previous,
+            created_at_ms,
+            started_at_ms: None,
+            finished_at_ms: None,
+            running_since_ms: None,
+            exit_code: None,
+            reason: None,
+            error: None,
+            container_id: None,
+            reservations: spec.reservations,
+            ports: spec.ports.clone(),
+            fencing_token: Version(0),
+            stop_cause: None,
+            fenced: false,
+            readopted_version: Version(0),
+            version: Version(0),
+            units: Vec::new(),
+        })
+    }
+}
