@@ -25,7 +25,7 @@ fn receives(receiver: &UnixDatagram, line: &str, silence: Duration) -> bool {
     let mut message = [0; 4_096];
     while let Ok(length) = receiver.recv(&mut message) {
         let text = String::from_utf8_lossy(&message[..length]);
-        if text.lines().any(|told| told == line) {
+        if text.lines().any(|received| received == line) {
             return true;
         }
         assert!(Instant::now() < deadline, "no message contains {line}; last message: {text}");

@@ -140,14 +140,14 @@ fn inconsistent_lease_times_are_refused_with_their_values() {
 #[test]
 fn a_new_leader_gives_each_node_its_full_time() {
     let policy = LeasePolicy::default();
-    let [silent, down, disconnected, heard] = [1, 2, 3, 4].map(NodeId::from_bits);
+    let [silent, down, disconnected, responsive] = [1, 2, 3, 4].map(NodeId::from_bits);
     let known = [(silent, NodeState::Ready), (down, NodeState::Down), (disconnected, NodeState::Disconnected)];
-    let mut leases = LeaderLeases::new(policy, 10_000, known.into_iter().chain([(heard, NodeState::Ready)]));
-    let mut heard_ms = 10_000;
+    let mut leases = LeaderLeases::new(policy, 10_000, known.into_iter().chain([(responsive, NodeState::Ready)]));
+    let mut granted_ms = 10_000;
     let mut due = |leases: &mut LeaderLeases, now_ms: u64| {
-        while heard_ms <= now_ms {
-            leases.record_grant(heard, heard_ms);
-            heard_ms += policy.heartbeat_ms;
+        while granted_ms <= now_ms {
+            leases.record_grant(responsive, granted_ms);
+            granted_ms += policy.heartbeat_ms;
         }
         leases.state_changes(now_ms, |_| true)
     };
@@ -166,7 +166,7 @@ fn a_new_leader_gives_each_node_its_full_time() {
     assert_eq!(due(&mut leases, late_ms), [], "a change is returned only once");
     leases.revert_reported_state(silent, NodeState::Disconnected);
     assert_eq!(due(&mut leases, late_ms), [(silent, NodeState::Down)], "unless it was reverted");
-    for node in [silent, heard] {
+    for node in [silent, responsive] {
         leases.remove_node(node, late_ms);
     }
     assert_eq!(leases.next_deadline_ms(0), None);
@@ -190,16 +190,16 @@ proptest! {
         let lease = WorkerLease { sent_ms: 0, ttl_ms: policy.lease_ttl_ms };
         let worker_stopped_us = lease.deadline_ms() as f64 * 1e3 / rate(worker_share) + policy.kill_ms as f64 * 1e3;
 
-        let (node, heard) = (NodeId::from_bits(1), NodeId::from_bits(2));
+        let (node, responsive) = (NodeId::from_bits(1), NodeId::from_bits(2));
         let leader_ms = |real_us: f64| (real_us * rate(leader_share) / 1e3) as u64;
         let granted_ms = leader_ms(delay_us as f64).max(1);
-        let mut leases = LeaderLeases::new(policy, 0, [node, heard].map(|node| (node, NodeState::Ready)));
+        let mut leases = LeaderLeases::new(policy, 0, [node, responsive].map(|node| (node, NodeState::Ready)));
         leases.record_grant(node, granted_ms);
         // One ms, because the leader rounds down the time of its grant.
         let at_stop_ms = leader_ms(worker_stopped_us).saturating_sub(1);
         let down_ms = granted_ms + policy.manager_wait_ms();
         let beats = (0..down_ms).step_by(policy.disconnected_after_ms as usize - 1);
-        beats.chain([down_ms]).for_each(|at_ms| leases.record_grant(heard, at_ms));
+        beats.chain([down_ms]).for_each(|at_ms| leases.record_grant(responsive, at_ms));
         let changes = leases.state_changes(at_stop_ms, |_| true);
         prop_assert!(!changes.contains(&(node, NodeState::Down)), "down at {at_stop_ms}, granted at {granted_ms}: {policy:?}");
         prop_assert_eq!(leases.state_changes(down_ms, |_| true), [(node, NodeState::Down)]);

@@ -207,8 +207,9 @@ fn a_capacity_change_tries_only_one_pending_task_per_group() {
     leader.node(2, Inventory { drivers: Default::default(), ..roomy() });
     leader.settle();
     let reason = "no node fits: without the docker driver, lack CPU";
-    let told = |task: &goat_core::model::Task| task.error.as_deref().is_some_and(|error| error.starts_with(reason));
-    assert!(leader.state.tasks().all(told));
+    let has_reason =
+        |task: &goat_core::model::Task| task.error.as_deref().is_some_and(|error| error.starts_with(reason));
+    assert!(leader.state.tasks().all(has_reason));
 }
 
 #[test]

@@ -81,8 +81,8 @@ async fn silent_workers_that_others_can_reach_are_not_marked_down() {
     let cluster = Cluster::new(37);
     cluster.wait_until_all_vote().await;
     let leader = wait_for("a leader is known", async || cluster.leader(0).await).await;
-    let heard = open(&cluster, leader, "aaaaaaaaaaaa", String::new()).await;
-    heard.send_heartbeats();
+    let responsive = open(&cluster, leader, "aaaaaaaaaaaa", String::new()).await;
+    responsive.send_heartbeats();
     let (mut sessions, mut asked) = (Vec::new(), Vec::new());
     for number in 0..SILENT_WORKERS {
         let node_id = format!("{number:0>12}");
@@ -101,8 +101,8 @@ async fn a_silent_worker_behind_a_slow_link_is_not_marked_down() {
     let cluster = Cluster::new(61);
     cluster.wait_until_all_vote().await;
     let leader = wait_for("a leader is known", async || cluster.leader(0).await).await;
-    let heard = open(&cluster, leader, "aaaaaaaaaaaa", String::new()).await;
-    heard.send_heartbeats();
+    let responsive = open(&cluster, leader, "aaaaaaaaaaaa", String::new()).await;
+    responsive.send_heartbeats();
     let (address, asked) = serve_agent("bbbbbbbbbbbb", Duration::from_millis(700));
     let _silent = open(&cluster, leader, "bbbbbbbbbbbb", address).await;
     // Two managers ping it at a time, and no longer once it is down.

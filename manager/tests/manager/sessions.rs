@@ -91,7 +91,7 @@ async fn a_worker_receives_its_tasks_and_every_manager_returns_its_reports() {
     let request = RemoveServiceRequest { request_id: request_id(2), reference: "web".into() };
     let mut client = cluster.managers[leader].client().await.expect("the manager runs");
     client.remove_service(request).await.expect("a quorum is available");
-    let last = worker.next_assignment(|told| told.task_id == next.task_id).await;
+    let last = worker.next_assignment(|received| received.task_id == next.task_id).await;
     assert_ne!(last.desired, "running");
 }
 
@@ -129,8 +129,8 @@ async fn a_newer_session_replaces_the_older_one_and_gets_the_full_set() {
         worker::open(&cluster.managers[leader], running(&task)).await.expect("the manager answers");
     let welcome = expect_welcome(answer);
     assert!(!welcome.cluster_id.is_empty() && welcome.lease_ttl_ms > 0);
-    let told: Vec<String> = newer.next_full_set().await.into_iter().map(|task| task.task_id).collect();
-    assert_eq!(told, [task.task_id]);
+    let received: Vec<String> = newer.next_full_set().await.into_iter().map(|task| task.task_id).collect();
+    assert_eq!(received, [task.task_id]);
     assert_eq!(tasks(&cluster, leader).await[0].state, "running", "the hello reported the state");
     loop {
         match older.next().await {
@@ -197,8 +197,8 @@ async fn a_new_leader_takes_over_the_workers_without_losing_a_task() {
     })
     .await;
     assert!(again.term > worker.term);
-    let told = again.next_assignment(|told| told.slot == 2).await;
-    assert_eq!((told.task_id, told.attempt), (task.task_id, 1));
+    let received = again.next_assignment(|received| received.slot == 2).await;
+    assert_eq!((received.task_id, received.attempt), (task.task_id, 1));
     assert_eq!(tasks(&cluster, leader).await.len(), 2);
 }
 
@@ -247,8 +247,8 @@ async fn a_task_that_still_runs_on_a_returning_worker_is_readopted() {
     let (mut back, answer) =
         worker::open(&cluster.managers[leader], running(&task)).await.expect("the manager answers");
     expect_welcome(answer);
-    let told = back.next_assignment(|_| true).await;
-    assert_eq!((&told.task_id, told.desired.as_str(), told.attempt), (&task.task_id, "running", 3));
+    let received = back.next_assignment(|_| true).await;
+    assert_eq!((&received.task_id, received.desired.as_str(), received.attempt), (&task.task_id, "running", 3));
     let states: Vec<String> = tasks(&cluster, leader).await.into_iter().map(|task| task.state).collect();
     assert_eq!(states.iter().filter(|state| *state == "running").count(), 1, "{states:?}");
     assert!(states.iter().all(|state| state == "running" || state == "stopped"), "{states:?}");

@@ -60,10 +60,10 @@ pub fn renewed(age: u8, heartbeat_age: u8) -> u8 {
 /// Whether a leader with this clock rate marks a node as down `ticks` after its last grant or the leader's election,
 /// while another node responds.
 pub fn is_down(policy: &LeasePolicy, ticks: u8, pace: u8) -> bool {
-    let (node, heard) = (NodeId::from_bits(1), NodeId::from_bits(2));
+    let (node, responsive) = (NodeId::from_bits(1), NodeId::from_bits(2));
     let now_ms = u64::from(ticks) * u64::from(pace);
-    let mut leases = LeaderLeases::new(*policy, 0, [node, heard].map(|node| (node, NodeState::Ready)));
-    (0..=now_ms).for_each(|at_ms| leases.record_grant(heard, at_ms));
+    let mut leases = LeaderLeases::new(*policy, 0, [node, responsive].map(|node| (node, NodeState::Ready)));
+    (0..=now_ms).for_each(|at_ms| leases.record_grant(responsive, at_ms));
     leases.state_changes(now_ms, |_| true).contains(&(node, NodeState::Down))
 }
 
