@@ -86,6 +86,9 @@ pub struct LeaderSessions {
     sessions: Mutex<SessionRegistry>,
     /// Counts the workers that have registered.
     registrations: watch::Sender<u64>,
+    /// Set by the router, so that other commands do not wake every session.
+    managers_changed: watch::Sender<()>,
+    security_changed: watch::Sender<()>,
     heartbeats: PendingHeartbeats,
     log_budgets: LogBudgets,
     /// Proposals that the lease tracker has submitted.
@@ -187,7 +190,7 @@ impl DispatcherService for Dispatcher {
         // Lease grants must not wait for assignments.
         let (messages, to_assign) = (ReceiverStream::new(messages), ReceiverStream::new(to_assign));
         let messages = stream::select_with_strategy(messages, to_assign, |(): &mut ()| PollNext::Left);
-        // Tells the worker where the leader is now, after all other messages.
+        // Redirects the worker to the current leader, after all other messages.
         let last = stream::once(async move { Ok(relay::redirect(&group)) });
         Ok(Response::new(messages.chain(last).boxed()))
     }

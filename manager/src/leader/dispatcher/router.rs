@@ -14,6 +14,8 @@ use super::LeaderSessions;
 pub(super) async fn run(active: Arc<LeaderSessions>) {
     let mut changes = active.group.view().changes();
     let mut restored = active.group.view().replacements();
+    // A session may have read the state before this subscription.
+    mark_all_changed(&active);
     loop {
         tokio::select! {
             received = changes.recv() => match received {
@@ -30,12 +32,20 @@ pub(super) async fn run(active: Arc<LeaderSessions>) {
 }
 
 fn mark_all_changed(active: &LeaderSessions) {
+    active.managers_changed.send_replace(());
+    active.security_changed.send_replace(());
     for session in active.sessions() {
         session.mark_all_changed();
     }
 }
 
 fn route(active: &LeaderSessions, change: &ChangeSet) {
+    if !change.managers.is_empty() {
+        active.managers_changed.send_replace(());
+    }
+    if change.security {
+        active.security_changed.send_replace(());
+    }
     let mut touched: HashMap<NodeId, Vec<TaskId>> = HashMap::new();
     for task in &change.tasks {
         if let Some(node) = task.node {

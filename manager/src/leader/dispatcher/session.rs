@@ -28,7 +28,6 @@ use super::registration::{self, Hello, refusal_status};
 use super::session_handle::{Agent, PendingChanges, SessionEnd, SessionHandle};
 use super::{LeaderSessions, ToWorker, leases, limits};
 use crate::raft::confirm;
-use crate::raft::machine::wait_for_change;
 use crate::security::issue::desired_trust_digest;
 use reports::ReportBatch;
 
@@ -267,7 +266,7 @@ impl Session<'_> {
     /// Sends the worker the desired trust digest now and whenever it changes.
     pub(super) async fn send_trust_digest(&self) -> SessionEnd {
         let view = self.active.group.view();
-        let mut changes = view.changes();
+        let mut changes = self.active.security_changed.subscribe();
         loop {
             let security = view.read().security().cloned();
             if let Some(wanted) = security.and_then(|security| desired_trust_digest(&security).ok())
@@ -275,7 +274,7 @@ impl Session<'_> {
             {
                 return end;
             }
-            if wait_for_change(&mut changes, |change| change.security).await.is_none() {
+            if changes.changed().await.is_err() {
                 return SessionEnd::Lost("the state was closed".into());
             }
         }

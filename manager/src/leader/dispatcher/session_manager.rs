@@ -37,6 +37,8 @@ impl SessionManager {
             term,
             policy,
             sessions: Mutex::default(),
+            managers_changed: watch::Sender::default(),
+            security_changed: watch::Sender::default(),
             registrations: watch::Sender::new(0),
             heartbeats: PendingHeartbeats::default(),
             log_budgets: LogBudgets::default(),

@@ -8,7 +8,6 @@ use goat_proto::v1::{self, manager_message};
 
 use super::Session;
 use crate::leader::dispatcher::session_handle::SessionEnd;
-use crate::raft::machine::wait_for_change;
 
 /// Number of other workers that a worker knows.
 const PEER_WORKERS: usize = 5;
@@ -20,7 +19,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// Sends the managers' addresses now and whenever they change: a session may outlive all managers but one.
 pub(super) async fn send_manager_addresses(session: &Session<'_>) -> SessionEnd {
     let view = session.active.group.view();
-    let mut changes = view.changes();
+    let mut changes = session.active.managers_changed.subscribe();
     loop {
         let addresses = {
             let state = view.read();
@@ -31,14 +30,14 @@ pub(super) async fn send_manager_addresses(session: &Session<'_>) -> SessionEnd 
         if let Err(end) = session.send(sent).await {
             return end;
         }
-        if wait_for_change(&mut changes, |change| !change.managers.is_empty()).await.is_none() {
+        if changes.changed().await.is_err() {
             return SessionEnd::Lost("the state was closed".into());
         }
     }
 }
 
-/// Sends a few other workers' addresses now and whenever they change. A newly registered worker is announced at
-/// once, since the managers may be lost at any moment.
+/// Sends a few other workers' addresses now and whenever they change. A worker that knows too few gets a newly
+/// registered one at once, since the managers may be lost at any moment.
 pub(super) async fn send_peer_workers(session: &Session<'_>) -> SessionEnd {
     let mut registrations = session.active.registrations.subscribe();
     let mut sent = None;
@@ -55,6 +54,7 @@ pub(super) async fn send_peer_workers(session: &Session<'_>) -> SessionEnd {
             };
             others.take(PEER_WORKERS).map(worker).collect::<Vec<_>>()
         };
+        let has_enough = workers.len() == PEER_WORKERS;
         if sent.as_ref() != Some(&workers) {
             let peers = v1::Peers { workers: workers.clone() };
             if let Err(end) = session.send(manager_message::Message::Peers(peers)).await {
@@ -62,7 +62,10 @@ pub(super) async fn send_peer_workers(session: &Session<'_>) -> SessionEnd {
             }
             sent = Some(workers);
         }
-        // Checks again after the timeout, even if no worker has registered.
-        let _ = tokio::time::timeout(REFRESH_INTERVAL, registrations.changed()).await;
+        // If each registration woke all sessions, the return of n workers would cost n² steps.
+        tokio::select! {
+            () = tokio::time::sleep(REFRESH_INTERVAL) => {}
+            _ = registrations.changed(), if !has_enough => {}
+        }
     }
 }
