@@ -117,7 +117,10 @@ async fn inspecting_an_invalid_snapshot_explains_the_problem() {
         bytes[at] ^= 1;
         bytes
     };
-    let newer = [&bytes[..8], &999_u32.to_le_bytes()[..], &bytes[12..]].concat();
+    let mut newer = [&bytes[..8], &9_u32.to_le_bytes()[..], &bytes[12..bytes.len() - 4]].concat();
+    let mut checksum = flate2::Crc::new();
+    checksum.update(&newer);
+    newer.extend(checksum.sum().to_le_bytes());
     let cases = [
         (bytes[..bytes.len() / 2].to_vec(), "the snapshot is truncated"),
         (flipped(bytes.len() - 20), "the snapshot is damaged"),

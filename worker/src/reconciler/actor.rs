@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use tracing::{Instrument, warn};
 
 use super::desired_action::DesiredAction;
-use super::stages::{Stage, Stages};
+use super::stages::Stages;
 use crate::lease::Lease;
 use crate::observability::metrics::Meters;
 use crate::persistence::journal::Journal;

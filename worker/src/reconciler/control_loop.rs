@@ -22,7 +22,7 @@ use super::adopt::Adoption;
 use super::desired_action::DesiredAction;
 use super::stages::Stages;
 use super::{Command, ConcurrencyLimits, Handle, Outputs, ReconcilerDeps};
-use crate::runtime::{Event, Runtime};
+use crate::runtime::Event;
 use crate::task::{Assignment, StartRequest, TaskRecord};
 use task_table::TaskTable;
 use tombstones::Tombstones;

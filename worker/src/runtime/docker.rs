@@ -34,7 +34,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::{Docker, query_parameters as query};
-use futures::{StreamExt, TryStreamExt};
 use goat_core::model::{ClusterId, Driver, HealthCheck, ImageInfo, NodeId, ServiceSpec, TaskId};
 use goat_proto::v1::RegistryLogin;
 use parking_lot::Mutex;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bollard::Docker;
 use bollard::exec::{StartExecOptions, StartExecResults};
 use bollard::models::{ContainerInspectResponse, ExecConfig, ExecInspectResponse};
-use futures::{StreamExt, TryStreamExt};
+use futures::StreamExt;
 use goat_core::model::FailureReason;
 use goat_proto::v1::TaskUsage;
 use nix::sys::signal::{Signal, kill, killpg};
@@ -23,7 +23,7 @@ use super::error::{DockerError, into_exec_error};
 use super::timeouts::{self, with_timeout};
 use super::{DockerRuntime, daemon_info, data, inspect};
 use crate::runtime::relay::{Relay, TaskAddress};
-use crate::runtime::{Access, AttachedCommand, CommandControl, Error, ExecOutput, LogStream, UserCommand};
+use crate::runtime::{Access, AttachedCommand, Error, ExecOutput, LogStream, UserCommand};
 use crate::task::TaskMeta;
 use attach::attach;
 
