@@ -20,6 +20,7 @@ use goat_core::model::Resources;
 
 use crate::v1;
 
+pub use health::DEFAULT_HEALTH_INTERVAL_MS;
 pub use job::{DEFAULT_START_DEADLINE_MS, DEFAULT_TIME_ZONE, run};
 pub use rows::{assigned_spec, assignment, image_text, node, revision, service, task};
 pub use spec::{DEFAULT_STOP_GRACE_MS, mode_name};

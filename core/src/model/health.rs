@@ -50,6 +50,13 @@ pub struct ProbeRequest {
     pub headers: BTreeMap<String, String>,
 }
 
+impl ProbeRequest {
+    /// Returns the HTTP method, which is GET by default.
+    pub fn effective_method(&self) -> &str {
+        if self.method.is_empty() { "GET" } else { &self.method }
+    }
+}
+
 impl HealthCheck {
     /// Whether builds before [`SETTINGS_FORMAT`](crate::codec::SETTINGS_FORMAT) lack one of the options.
     pub(crate) fn has_later_options(&self) -> bool {

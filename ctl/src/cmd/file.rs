@@ -1,6 +1,7 @@
 //! `secret` and `config`: creates, lists, shows and removes the files that services get in memory.
 
-use std::io::Read;
+use std::collections::BTreeMap;
+use std::fs::File;
 use std::path::Path;
 
 use goat_core::model::{FileKind, MAX_FILE_BYTES};
@@ -15,6 +16,7 @@ use crate::compose::StackFile;
 use crate::describe::key_value_lines;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, format_bytes, local_time, rfc3339};
+use crate::spec::files::read_content;
 
 pub async fn run(context: &CommandContext, kind: FileKind, command: FileCommand) -> Result<(), Failure> {
     match command {
@@ -31,7 +33,9 @@ async fn create(
     name: String,
     (file, labels): (&Path, Vec<(String, String)>),
 ) -> Result<(), Failure> {
-    let data = read(file).map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
+    let data =
+        if file.as_os_str() == "-" { read_content(std::io::stdin()) } else { File::open(file).and_then(read_content) };
+    let data = data.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
     if data.len() > MAX_FILE_BYTES {
         let problem = format!("{} has more than {}", file.display(), format_bytes(MAX_FILE_BYTES as u64));
         return Err(Failure::usage(problem).with_hint("mount a volume for large files"));
@@ -61,9 +65,12 @@ pub(super) async fn missing<'a>(
     context: &CommandContext,
     files: &'a [StackFile],
 ) -> Result<Vec<&'a StackFile>, Failure> {
-    let mut missing = Vec::new();
+    let (mut missing, mut listed) = (Vec::new(), BTreeMap::new());
     for file @ StackFile { kind, name, data } in files {
-        let Some(stored) = list(context, *kind).await?.into_iter().find(|stored| stored.name == *name) else {
+        if !listed.contains_key(kind) {
+            listed.insert(*kind, list(context, *kind).await?);
+        }
+        let Some(stored) = listed[kind].iter().find(|stored| stored.name == *name) else {
             missing.push(file);
             continue;
         };
@@ -83,16 +90,6 @@ pub(super) async fn missing<'a>(
 async fn get_config(context: &CommandContext, name: &str) -> Result<Vec<u8>, Failure> {
     let request = GetConfigRequest { name: name.to_owned() };
     Ok(context.client.files(request, async |files, request| files.get_config(request).await).await?.data.to_vec())
-}
-
-/// Reads at most one byte more than the limit.
-fn read(file: &Path) -> std::io::Result<Vec<u8>> {
-    let (most, mut data) = (MAX_FILE_BYTES as u64 + 1, Vec::new());
-    match file.as_os_str() == "-" {
-        true => std::io::stdin().take(most).read_to_end(&mut data)?,
-        false => std::fs::File::open(file)?.take(most).read_to_end(&mut data)?,
-    };
-    Ok(data)
 }
 
 pub(super) async fn list(context: &CommandContext, kind: FileKind) -> Result<Vec<FileInfo>, Failure> {

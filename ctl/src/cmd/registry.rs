@@ -6,15 +6,13 @@ use docker_credential::DockerCredential;
 use goat_core::model::FileKind;
 use goat_core::model::file::login_names;
 use goat_core::model::image::docker_login_key;
-use goat_proto::convert::WireEnum;
-use goat_proto::v1::{CreateFileRequest, FileInfo, RegistryLogin};
+use goat_proto::v1::{FileInfo, RegistryLogin};
 use prost::Message;
 use serde_json::json;
 
 use super::CommandContext;
 use super::file;
 use crate::cli::RegistryCommand;
-use crate::client::new_request_id;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, rfc3339};
 
@@ -56,14 +54,8 @@ pub async fn copy_docker_login(context: &CommandContext, image: &str) -> Result<
 }
 
 async fn store(context: &CommandContext, name: &str, login: RegistryLogin) -> Result<(), Failure> {
-    let request = CreateFileRequest {
-        request_id: new_request_id(),
-        kind: FileKind::Registry.wire_name().into(),
-        name: name.to_owned(),
-        data: login.encode_to_vec().into(),
-        labels: [(USER_LABEL.to_owned(), login.username)].into(),
-    };
-    context.client.files(request, async |files, request| files.create_file(request).await).await.map(drop)
+    let content = (login.encode_to_vec(), vec![(USER_LABEL.to_owned(), login.username)]);
+    file::store(context, FileKind::Registry, name, content).await
 }
 
 async fn ls(context: &CommandContext) -> Result<(), Failure> {

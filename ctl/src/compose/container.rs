@@ -4,6 +4,7 @@
 
 use std::collections::HashMap;
 
+use goat_proto::convert::DEFAULT_HEALTH_INTERVAL_MS;
 use goat_proto::v1;
 use goat_proto::v1::health_check::Probe;
 use goat_system::size::parse_bytes;
@@ -129,7 +130,7 @@ pub fn read_health(healthcheck: &Field<'_>) -> Option<v1::HealthCheck> {
         return None;
     }
     health.probe.get_or_insert(Probe::Image(v1::ImageProbe {}));
-    if health.timeout_ms > Some(health.interval_ms.unwrap_or(10_000)) {
+    if health.timeout_ms > Some(health.interval_ms.unwrap_or(DEFAULT_HEALTH_INTERVAL_MS)) {
         healthcheck.warn("the timeout is longer than the interval, which is raised to it");
         health.interval_ms = health.timeout_ms;
     }

@@ -1,11 +1,10 @@
 //! The `secrets` and `configs` of a stack, and their use by services.
 
 use std::collections::BTreeMap;
-use std::io::Read;
+use std::fs::File;
 use std::path::Path;
 
-use goat_core::model::FileKind;
-use goat_core::model::MAX_FILE_BYTES;
+use goat_core::model::{FileKind, MAX_FILE_BYTES};
 use goat_proto::v1;
 
 use super::Variables;
@@ -84,7 +83,9 @@ fn read_declaration(key: &str, declared: &Field<'_>, origin: &Origin<'_>) -> (St
         match option {
             "name" => name = field.text(),
             "external" => sources.extend(field.boolean().unwrap_or_default().then_some(None)),
-            "file" => sources.push(field.parsed(|path| read_content(&origin.dir.join(path)))),
+            "file" => {
+                sources.push(field.parsed(|path| File::open(origin.dir.join(path)).and_then(files::read_content)))
+            }
             "environment" => sources.push(field.parsed(variable)),
             "content" => sources.push(field.text().map(Vec::from)),
             _ => field.error("expected file, environment, content, external or name"),
@@ -99,11 +100,4 @@ fn read_declaration(key: &str, declared: &Field<'_>, origin: &Origin<'_>) -> (St
     }
     let default = || if content.is_some() { format!("{}-{key}", origin.stack) } else { key.to_owned() };
     (name.unwrap_or_else(default), content)
-}
-
-/// Reads at most one byte more than the limit.
-fn read_content(path: &Path) -> std::io::Result<Vec<u8>> {
-    let mut data = Vec::new();
-    std::fs::File::open(path)?.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut data)?;
-    Ok(data)
 }

@@ -150,8 +150,8 @@ fn restart_text(spec: &ServiceSpec) -> String {
 }
 
 fn health_text(health: &HealthCheck) -> String {
-    let ProbeRequest { tls, method, headers } = &health.request;
-    let method = if method.is_empty() { "GET" } else { method };
+    let ProbeRequest { tls, headers, .. } = &health.request;
+    let method = health.request.effective_method();
     let details: String = tls
         .then_some("TLS")
         .into_iter()

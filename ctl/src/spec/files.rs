@@ -1,7 +1,9 @@
 //! The options for the secrets and configs of a service, with docker's names and values.
 
+use std::io::{self, Read};
+
 use clap::Args;
-use goat_core::model::FileKind;
+use goat_core::model::{FileKind, MAX_FILE_BYTES};
 use goat_proto::convert::WireEnum;
 use goat_proto::v1;
 
@@ -122,6 +124,13 @@ pub fn parse(kind: FileKind, text: &str) -> Result<v1::ServiceFile, String> {
         file.target.insert_str(0, dir);
     }
     Ok(file)
+}
+
+/// Reads the content of a secret or config: at most one byte more than the limit.
+pub fn read_content(source: impl Read) -> io::Result<Vec<u8>> {
+    let mut data = Vec::new();
+    source.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut data)?;
+    Ok(data)
 }
 
 #[cfg(test)]

@@ -6,7 +6,8 @@ use goat_core::model::{HealthCheck, HealthProbe, ProbeRequest};
 use super::{Error, port};
 use crate::v1;
 
-const DEFAULT_HEALTH_INTERVAL_MS: u64 = 10_000;
+/// The interval of a health check that sets none.
+pub const DEFAULT_HEALTH_INTERVAL_MS: u64 = 10_000;
 const DEFAULT_HEALTH_TIMEOUT_MS: u64 = 5_000;
 const DEFAULT_HEALTH_RETRIES: u32 = 3;
 

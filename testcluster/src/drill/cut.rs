@@ -78,7 +78,7 @@ pub(super) async fn workers(ctx: &mut DrillContext) -> Result<Measurements, Erro
 pub(super) async fn minority(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let victim = vec![ctx.pick_worker()?];
     ctx.exemptions.lost_nodes.clone_from(&victim);
-    kill_worker_and_leader(ctx, victim, WORKERS_CUT_S).await
+    with_leader(ctx, victim, WORKERS_CUT_S).await
 }
 
 /// Isolates the leader, with `with_workers` together with all workers.
@@ -87,14 +87,10 @@ pub(super) async fn leader(ctx: &mut DrillContext, with_workers: bool) -> Result
     if with_workers {
         ctx.exemptions.may_stop.push(OnDisconnect::Stop);
     }
-    kill_worker_and_leader(ctx, companions, MANAGERS_CUT_S).await
+    with_leader(ctx, companions, MANAGERS_CUT_S).await
 }
 
-async fn kill_worker_and_leader(
-    ctx: &mut DrillContext,
-    companions: Vec<String>,
-    default_s: u64,
-) -> Result<Measurements, Error> {
+async fn with_leader(ctx: &mut DrillContext, companions: Vec<String>, default_s: u64) -> Result<Measurements, Error> {
     let status = ctx.client().status().await?;
     let mut ones = vec![status.leader.clone()];
     ones.extend(companions.iter().cloned());

@@ -54,7 +54,7 @@ impl ProbeTarget {
         let (target, options) = (SocketAddr::new(address.ip, port), &check.request);
         let outcome = match &check.probe {
             HealthProbe::Http { path, .. } => {
-                let request = format!("{} {}://{target}{path}", request::method(options), request::scheme(options));
+                let request = format!("{} {}://{target}{path}", options.effective_method(), request::scheme(options));
                 with_timeout(limit, &request, request::http(&address, port, path, options)).await
             }
             HealthProbe::Grpc { service, .. } => {

@@ -111,11 +111,11 @@ fn adopt_observed(container: ObservedTask, record: Option<TaskRecord>) -> Adopti
 
 #[cfg(test)]
 mod tests {
-    use goat_core::model::{HealthCheck, TaskState};
+    use goat_core::model::TaskState;
 
     use super::*;
     use crate::task::TaskMeta;
-    use crate::task::tests::meta;
+    use crate::task::tests::{health_check, meta};
 
     fn record(task: u64, state: TaskState) -> TaskRecord {
         TaskRecord { state, ..TaskRecord::new(meta(task), 1) }
@@ -172,15 +172,7 @@ mod tests {
     #[test]
     fn a_task_with_a_health_check_is_adopted_as_ready_only_if_the_journal_says_so() {
         let probe = goat_core::model::HealthProbe::Tcp { port: 80 };
-        let health = HealthCheck {
-            probe,
-            interval_ms: 1_000,
-            timeout_ms: 500,
-            start_period_ms: 0,
-            retries: 3,
-            request: Default::default(),
-            start_interval_ms: None,
-        };
+        let health = health_check(probe);
         let checked = TaskMeta { health: Some(health), ..meta(1) };
         let adopted = |journal: Vec<TaskRecord>| {
             let state = ObservedState::Running { started_at_ms: 9, is_paused: false };

@@ -25,10 +25,6 @@ const SERVING: i32 = 1;
 const GRPC_PREFIX_BYTES: usize = 5;
 const MAX_RESPONSE_BYTES: usize = 4 << 10;
 
-pub(super) fn method(options: &ProbeRequest) -> &str {
-    if options.method.is_empty() { "GET" } else { &options.method }
-}
-
 pub(super) const fn scheme(options: &ProbeRequest) -> &'static str {
     if options.tls { "https" } else { "http" }
 }
@@ -41,7 +37,8 @@ pub(super) async fn http(
     options: &ProbeRequest,
 ) -> Result<(), ProbeFailure> {
     let (request, host) = begin(SocketAddr::new(address.ip, port), options)?;
-    let request = request.method(method(options)).uri(path).header(HOST, host.as_str()).header(CONNECTION, "close");
+    let request =
+        request.method(options.effective_method()).uri(path).header(HOST, host.as_str()).header(CONNECTION, "close");
     let request = request.body(Empty::<Bytes>::new()).map_err(failed)?;
     let opened = address.connect(port).await?;
     let (mut sender, connection) =

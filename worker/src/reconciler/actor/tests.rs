@@ -4,14 +4,14 @@ mod fake_runtime;
 mod restarts;
 
 use goat_core::agent::plan::StopReason;
-use goat_core::model::{HealthCheck, HealthProbe, NodeId, ServiceSpec};
+use goat_core::model::{HealthProbe, NodeId, ServiceSpec};
 use parking_lot::Mutex;
 
 use super::*;
 use crate::fence::FenceList;
 use crate::task::TaskMeta;
 use crate::task::files::TaskFiles;
-use crate::task::tests::{meta, request};
+use crate::task::tests::{health_check, meta, request};
 use fake_runtime::{FakeRuntime, STARTED_MS};
 
 /// An actor's surroundings.
@@ -27,15 +27,7 @@ struct Harness {
 /// Three failures in a row are too many; the first failure that counts comes a second after the start.
 fn meta_with_health_check() -> TaskMeta {
     let probe = HealthProbe::Command { argv: vec!["check".into()] };
-    let health = HealthCheck {
-        probe,
-        interval_ms: 1_000,
-        timeout_ms: 500,
-        start_period_ms: 0,
-        retries: 3,
-        request: Default::default(),
-        start_interval_ms: None,
-    };
+    let health = health_check(probe);
     TaskMeta { health: Some(health), ..meta(1) }
 }
 
