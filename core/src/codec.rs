@@ -33,11 +33,13 @@ pub const CONTAINERS_FORMAT: u8 = 8;
 /// From this format on, the cluster has settings, runs of a job can overlap, single slots can be restarted, tasks stay
 /// with their volumes, and containers and health checks have further options.
 pub const SETTINGS_FORMAT: u8 = 9;
+/// From this format on, leases grow with the number of nodes, and followers forward commands in batches.
+pub const SCALE_FORMAT: u8 = 10;
 /// The newest format that this build writes and reads. The feature `next-format` makes the build behave like a later
 /// version.
-pub const FORMAT: u8 = if cfg!(feature = "next-format") { NEXT_FORMAT } else { SETTINGS_FORMAT };
+pub const FORMAT: u8 = if cfg!(feature = "next-format") { NEXT_FORMAT } else { SCALE_FORMAT };
 /// A format that only builds with the feature `next-format` can read.
-pub const NEXT_FORMAT: u8 = SETTINGS_FORMAT + 1;
+pub const NEXT_FORMAT: u8 = SCALE_FORMAT + 1;
 
 /// Fits most tasks and nodes. Applying a command encodes one or more of them.
 const TYPICAL_BYTES: usize = 512;

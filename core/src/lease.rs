@@ -28,6 +28,7 @@
 
 mod leader;
 pub mod proposals;
+pub mod scale;
 pub mod tracker;
 
 pub use leader::LeaderLeases;
@@ -60,8 +61,10 @@ pub struct LeasePolicy {
     /// The same for a node with leased tasks. It is short because those tasks have already stopped, and waiting does
     /// not bring them back.
     pub leased_extension_ms: u64,
-    /// Minimum interval between nodes marked as down during a mass failure.
+    /// During a mass failure, one in a hundred nodes, but at least one, is marked as down in this time.
     pub mass_failure_interval_ms: u64,
+    /// The factor by which [`Self::scaled`] has multiplied the configured times.
+    pub scale: u64,
 }
 
 impl Default for LeasePolicy {
@@ -76,6 +79,7 @@ impl Default for LeasePolicy {
             peer_contact_extension_ms: 15_000,
             leased_extension_ms: 2_000,
             mass_failure_interval_ms: 5_000,
+            scale: 1,
         }
     }
 }

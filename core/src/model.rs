@@ -10,6 +10,7 @@ pub mod job;
 pub mod manager;
 pub mod node;
 pub mod placement;
+mod resources;
 pub mod revision;
 pub mod security;
 pub mod spec;
@@ -28,9 +29,10 @@ pub use job::{Job, MAX_ACTIVE_RUNS, MAX_RUNS, Overlap, Run, RunState, Schedule};
 pub use manager::{Manager, ManagerRole};
 pub use node::{
     Availability, ImageInfo, Inventory, MAX_NODE_TASKS, MAX_OPERATOR_LABEL_BYTES, MAX_OPERATOR_LABELS, Node, NodeState,
-    OPERATOR_LABEL_PREFIX, ResourceUnit, Resources, default_task_limit,
+    OPERATOR_LABEL_PREFIX, ResourceUnit, default_task_limit,
 };
 pub use placement::{Constraint, Placement, Strategy};
+pub use resources::Resources;
 pub use revision::{ChangeNote, MAX_MESSAGE_BYTES, MAX_REVISION_SPEC_BYTES, MAX_REVISIONS, Revision, UpdateState};
 pub use security::{Authority, JoinRole, JoinSecrets, Secret};
 pub use spec::{

@@ -219,7 +219,6 @@ impl Planner {
             now_ms,
             mut stopping,
             mut evaluations,
-            search_cost,
             evictions,
             failed_updates,
             ..
@@ -228,16 +227,12 @@ impl Planner {
             return plan;
         }
         let mut placer = Placer::new(state, seed);
-        for (index, task) in created {
-            if let Step::CreateTask(new) = &mut plan.steps[index] {
-                new.node = placer.node_for(&task).and_then(Result::ok);
-            }
-        }
+        placer.place_created(created, &mut plan.steps, self.policy.max_evaluations / 2);
         let full = Limit::of(self.policy);
         let limit = full.eighths(8 - usize::from(!evictions.is_empty()));
         // At least one pending task is placed, however full the plan is.
-        let limit = limit.max(Limit::ONE.after(plan.steps.len(), evaluations));
-        while !limit.is_reached(plan.steps.len(), evaluations) {
+        let limit = limit.max(Limit::ONE.after(plan.steps.len(), evaluations + placer.evaluations()));
+        while !limit.is_reached(plan.steps.len(), evaluations + placer.evaluations()) {
             let Some((key, id)) = self.pending.next() else { break };
             evaluations += 1;
             let task = state.task(id).filter(|task| task.state == TaskState::Pending && !stopping.contains(&id));
@@ -246,7 +241,7 @@ impl Planner {
                 self.pending.wait_until(task.not_before_ms, id);
                 continue;
             }
-            evaluations += if placer.is_known_unplaceable(task) { 0 } else { search_cost };
+
             if let Some(found) = placer.node_for(task) {
                 match found {
                     Ok(_) => self.pending.mark_in_flight(key, id),
@@ -255,8 +250,8 @@ impl Planner {
                 plan.steps.extend(placement_step(task, found));
             }
         }
-        let limit = full.max(Limit::ONE.after(plan.steps.len(), evaluations));
-        self.plan_evictions(&mut placer, evictions, (limit, evaluations, search_cost), &mut stopping, &mut plan);
+        let limit = full.max(Limit::ONE.after(plan.steps.len(), evaluations + placer.evaluations()));
+        self.plan_evictions(&mut placer, evictions, (limit, evaluations), &mut stopping, &mut plan);
         plan
     }
 
@@ -266,14 +261,15 @@ impl Planner {
         &mut self,
         placer: &mut Placer<'_>,
         evictions: Vec<(TaskId, EvictionReason)>,
-        (limit, mut evaluations, search_cost): (Limit, usize, usize),
+        (limit, mut evaluations): (Limit, usize),
         stopping: &mut HashSet<TaskId>,
         plan: &mut Plan,
     ) {
         let (state, mut unhealthy) = (placer.state, UnhealthySlots::default());
         for (id, reason) in evictions {
             let Some(task) = state.task(id).filter(|task| !stopping.contains(&task.id)) else { continue };
-            if limit.is_reached(plan.steps.len(), evaluations + unhealthy.slots_examined / SLOTS_PER_EVALUATION) {
+            let examined = placer.evaluations() + unhealthy.slots_examined / SLOTS_PER_EVALUATION;
+            if limit.is_reached(plan.steps.len(), evaluations + examined) {
                 self.evictions_due.insert(task.service, task.slot);
                 continue;
             }
@@ -282,9 +278,7 @@ impl Planner {
             let is_job = state.spec_of(task).is_some_and(|spec| spec.job.is_some());
             let must_wait = task.state == TaskState::Running
                 && (is_job || unhealthy.other_unhealthy_slot(state, task, stopping).is_some());
-            if !must_wait && !placer.is_known_unplaceable(task) {
-                evaluations += search_cost;
-            }
+
             if must_wait || !matches!(placer.node_for(task), Some(Ok(_))) {
                 self.evictions_waiting.insert(task.service, task.slot);
                 self.next_deadline_ms = self.next_deadline_ms.into_iter().chain(reason.until_ms()).min();

@@ -34,29 +34,24 @@ pub fn plan(state: &State) -> Vec<TaskMove> {
 
 /// Returns the next move of each service that rebalances itself: one task, while all replicas have run for a while.
 pub fn automatic_moves(state: &State, now_ms: u64) -> Vec<TaskMove> {
+    state.services().filter_map(|service| automatic_move(state, service, now_ms)).collect()
+}
+
+/// Like [`automatic_moves`], for one service.
+pub fn automatic_move(state: &State, service: &Service, now_ms: u64) -> Option<TaskMove> {
     let is_stable =
         |since_ms: Option<u64>| since_ms.is_some_and(|since_ms| now_ms >= since_ms.saturating_add(STABLE_MS));
     let runs = |task: &Task| {
         task.state.is_terminal() || (task.desired == Desired::Running && is_stable(task.running_since_ms))
     };
-    let has_settled = |service: &&Service| {
-        state.running(service.id) == service.spec.replicas() && state.tasks_of_service(service.id).all(runs)
-    };
-    let automatic = |service: &&Service| {
-        service.spec.placement.auto_rebalance.unwrap_or(state.settings().auto_rebalance) && is_spread(state, service)
-    };
-    let mut services = state.services().filter(automatic).filter(has_settled).peekable();
-    if services.peek().is_none() {
-        return Vec::new();
-    }
-    let mut scheduler = Scheduler::new(state, 0);
+    let has_settled =
+        || state.running(service.id) == service.spec.replicas() && state.tasks_of_service(service.id).all(runs);
+    let is_automatic = service.spec.placement.auto_rebalance.unwrap_or(state.settings().auto_rebalance);
     let mut moves = Vec::new();
-    for service in services {
-        let limit = moves.len() + 1;
-        plan_service(state, service, &mut scheduler, (limit, &mut moves));
+    if is_automatic && is_spread(state, service) && has_settled() {
+        plan_service(state, service, &mut Scheduler::new(state, 0), (1, &mut moves));
     }
-    moves.retain(|moved| state.node(moved.to).is_some_and(|node| is_stable(Some(node.state_since_ms))));
-    moves
+    moves.pop().filter(|moved| state.node(moved.to).is_some_and(|node| is_stable(Some(node.state_since_ms))))
 }
 
 fn is_spread(state: &State, service: &Service) -> bool {

@@ -5,25 +5,64 @@
 mod filter;
 pub mod pending;
 mod score;
+mod shortlist;
 
-use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::cell::Cell;
+use std::collections::{BTreeMap, HashMap};
 
 use crate::codec::SETTINGS_FORMAT;
 use crate::model::image::canonical_reference;
 use crate::model::{ImageInfo, Mode, Node, NodeId, PullPolicy, ServiceId, ServiceSpec, Task, TaskId, Version, volume};
 use crate::state::{NodeUse, State, VolumeHome, earlier_nodes};
 use score::TaskCounts;
+use shortlist::Shortlist;
 
 pub(crate) use filter::truncated;
 pub use filter::{FilterCount, MAX_REASON_BYTES, NO_NODE_FITS, describe, describe_reasons};
 pub use pending::pending_by_reason;
 
+/// Up to this number of nodes, each task is compared on all of them. Larger clusters use a [`Shortlist`].
+const MAX_COMPARED_NODES: usize = 100;
+
 /// A node with its current allocations, including those of the plan being made.
 #[derive(Debug, Clone)]
 pub struct Candidate<'a> {
     pub node: &'a Node,
-    pub used: Cow<'a, NodeUse>,
+    pub used: &'a NodeUse,
+}
+
+impl Candidate<'_> {
+    fn tasks_of(&self, service: ServiceId) -> u32 {
+        self.used.by_service.get(&service).copied().unwrap_or(0)
+    }
+}
+
+/// The nodes of the state with the allocations of the plan being made.
+#[derive(Debug)]
+struct Candidates<'a> {
+    state: &'a State,
+    /// The nodes whose allocations the plan has changed.
+    changed: HashMap<NodeId, NodeUse>,
+    /// How often a node was examined.
+    examined: Cell<usize>,
+}
+
+impl<'a> Candidates<'a> {
+    fn get(&self, node: &'a Node) -> Candidate<'_> {
+        self.examined.set(self.examined.get() + 1);
+        Candidate { node, used: self.changed.get(&node.id).unwrap_or_else(|| self.state.node_use(node.id)) }
+    }
+
+    /// Returns all nodes or, for a global service, the one that the slot belongs to.
+    fn for_request(&self, request: &PlacementRequest<'_>) -> impl Iterator<Item = Candidate<'_>> {
+        let is_global = request.spec.mode == Mode::Global;
+        let of_slot = self.state.node_by_number(request.task.slot).filter(|_| is_global);
+        self.state.nodes().take_while(move |_| !is_global).chain(of_slot).map(|node| self.get(node))
+    }
+
+    fn use_mut(&mut self, node: NodeId) -> &mut NodeUse {
+        self.changed.entry(node).or_insert_with(|| self.state.node_use(node).clone())
+    }
 }
 
 /// A task to place.
@@ -52,9 +91,9 @@ pub struct RecentFailures {
 
 /// Identifies tasks that fit on the same nodes: service, spec version and, for a global service or one with volumes,
 /// the slot.
-pub(crate) type PlacementGroup = (ServiceId, Version, u32);
+pub type PlacementGroup = (ServiceId, Version, u32);
 
-pub(crate) fn placement_group(state: &State, task: &Task) -> PlacementGroup {
+pub fn placement_group(state: &State, task: &Task) -> PlacementGroup {
     let is_tied = state
         .spec_of(task)
         .is_some_and(|spec| spec.mode == Mode::Global || volume::local_mounts(spec).next().is_some());
@@ -65,8 +104,8 @@ pub(crate) fn placement_group(state: &State, task: &Task) -> PlacementGroup {
 #[derive(Debug)]
 pub struct Scheduler<'a> {
     state: &'a State,
-    /// Ordered by id.
-    candidates: Vec<Candidate<'a>>,
+    candidates: Candidates<'a>,
+    shortlists: HashMap<PlacementGroup, Shortlist<'a>>,
     seed: u64,
     format: u8,
     /// The volumes that the tasks of this plan create.
@@ -74,11 +113,17 @@ pub struct Scheduler<'a> {
 }
 
 impl<'a> Scheduler<'a> {
-    /// Loads all nodes. `seed` breaks ties.
+    /// `seed` breaks ties.
     pub fn new(state: &'a State, seed: u64) -> Self {
-        let candidates =
-            state.nodes().map(|node| Candidate { node, used: Cow::Borrowed(state.node_use(node.id)) }).collect();
-        Self { state, candidates, seed, format: state.format(), new_volumes: BTreeMap::new() }
+        let candidates = Candidates { state, changed: HashMap::new(), examined: Cell::new(0) };
+        Self {
+            state,
+            candidates,
+            shortlists: HashMap::new(),
+            seed,
+            format: state.format(),
+            new_volumes: BTreeMap::new(),
+        }
     }
 
     /// Selects a node and allocates the task's resources on it. If none fits, returns how many nodes each filter
@@ -90,35 +135,53 @@ impl<'a> Scheduler<'a> {
         failures: &RecentFailures,
     ) -> Result<NodeId, Vec<FilterCount>> {
         let homes = &self.homes(task, spec);
+        let reference = canonical_reference(&spec.image_reference());
+        let image = self.state.image_bytes(&reference).map(|size_bytes| ImageInfo { reference, size_bytes });
+        let request = PlacementRequest { task, spec, image: image.as_ref(), failures, homes, format: self.format };
+        let best = if self.state.nodes().len() > MAX_COMPARED_NODES && Shortlist::supports(&request) {
+            let shortlist = self.shortlists.entry(placement_group(self.state, task));
+            shortlist
+                .or_insert_with(|| Shortlist::new(&self.candidates, &request, self.seed))
+                .take_best(&self.candidates, &request)
+        } else {
+            self.compare_all(&request)
+        };
+        let Some(node) = best.and_then(|best| self.state.node(best)) else {
+            return Err(filter::count(self.candidates.for_request(&request), &request));
+        };
+        let used = self.candidates.use_mut(node.id);
+        let units = used.free_units(node, spec);
+        used.add(task);
+        used.units.extend(units.into_iter().flatten());
+        self.claim_volumes(task, spec, node);
+        Ok(node.id)
+    }
+
+    /// Returns how often a node was examined so far: the measure of the scheduler's work.
+    pub fn nodes_examined(&self) -> usize {
+        self.candidates.examined.get()
+    }
+
+    fn compare_all(&self, request: &PlacementRequest<'_>) -> Option<NodeId> {
+        let PlacementRequest { task, spec, failures, .. } = *request;
         // Also a task that may start with empty volumes prefers its data.
         let with_data = volume::local_mounts(spec).next().and_then(|_| earlier_nodes(self.state, task).next());
-        let request =
-            PlacementRequest { task, spec, image: self.find_image(spec), failures, homes, format: self.format };
-        let nodes = self.candidates.len();
-        let seed = self.seed ^ task.id.bits();
-        let candidates = match spec.mode {
-            Mode::Replicated { .. } => &mut self.candidates[..],
-            Mode::Global => self.node_of_slot(task.slot),
-        };
-        let counts = TaskCounts::new(candidates, &request);
-        let fitting = candidates.iter_mut().filter(|candidate| filter::first_refusal(candidate, &request).is_none());
+        let (nodes, seed) = (self.state.nodes().len(), self.seed ^ task.id.bits());
+        let counts = TaskCounts::new(self.candidates.for_request(request), request);
+        let fitting = self
+            .candidates
+            .for_request(request)
+            .filter(|candidate| filter::first_refusal(candidate, request).is_none());
         let best = fitting.min_by_key(|candidate| {
-            let (node, must_pull) = (candidate.node, filter::missing_image_bytes(candidate, &request) > 0);
+            let (node, must_pull) = (candidate.node, filter::missing_image_bytes(candidate, request) > 0);
             let cannot_pull = must_pull && (spec.pull == PullPolicy::Never || failures.lacks_image);
             let avoided =
                 (failures.weights.get(&node.id).copied().unwrap_or(0), cannot_pull, with_data != Some(node.id));
             let cost =
-                if failures.tries_any { None } else { Some((score::cost(candidate, &request, nodes), must_pull)) };
+                if failures.tries_any { None } else { Some((score::cost(candidate, request, nodes), must_pull)) };
             (avoided, counts.of(node), cost, mix(seed ^ node.id.bits()))
         });
-        let Some(best) = best else {
-            return Err(filter::count(candidates, &request));
-        };
-        let (node, units) = (best.node, best.used.free_units(best.node, spec));
-        best.used.to_mut().add(task);
-        best.used.to_mut().units.extend(units.into_iter().flatten());
-        self.claim_volumes(task, spec, node);
-        Ok(node.id)
+        best.map(|best| best.node.id)
     }
 
     fn homes(&self, task: &Task, spec: &ServiceSpec) -> Vec<VolumeHome> {
@@ -142,39 +205,21 @@ impl<'a> Scheduler<'a> {
     /// Finds the node that a running task would get if it were replaced. Moves its allocation there if that spreads the service
     /// more evenly.
     pub fn relocate(&mut self, task: &Task, spec: &ServiceSpec) -> Option<NodeId> {
-        let from = self.position(task.node?)?;
-        self.candidates[from].used.to_mut().remove(task);
+        let from = self.state.node(task.node?)?;
+        self.candidates.use_mut(from.id).remove(task);
+        // A shortlist assumes that allocations only grow.
+        self.shortlists.clear();
         let failures = &RecentFailures::default();
         let request = PlacementRequest { task, spec, image: None, failures, homes: &[], format: self.format };
-        let counts = TaskCounts::new(&self.candidates, &request);
-        let to = self.place(task, spec, failures).ok().and_then(|node| self.position(node));
+        let counts = TaskCounts::new(self.candidates.for_request(&request), &request);
+        let to = self.place(task, spec, failures).ok().and_then(|node| self.state.node(node));
         if let Some(to) = to {
-            self.candidates[to].used.to_mut().remove(task);
+            self.candidates.use_mut(to.id).remove(task);
         }
-        let load = |at: usize| {
-            (counts.of(self.candidates[at].node), self.candidates[at].used.by_service.get(&task.service).copied())
-        };
+        let load = |node| (counts.of(node), self.candidates.get(node).tasks_of(task.service));
         let better = to.filter(|to| load(*to) < load(from));
-        self.candidates[better.unwrap_or(from)].used.to_mut().add(task);
-        better.map(|to| self.candidates[to].node.id)
-    }
-
-    fn position(&self, node: NodeId) -> Option<usize> {
-        self.candidates.binary_search_by_key(&node, |other| other.node.id).ok()
-    }
-
-    /// Returns the node to which a slot of global services belongs, if it exists.
-    fn node_of_slot(&mut self, slot: u32) -> &mut [Candidate<'a>] {
-        let node = self.state.node_by_number(slot);
-        let at = node.and_then(|node| self.position(node.id));
-        at.map_or(&mut [], |at| &mut self.candidates[at..=at])
-    }
-
-    /// Returns the image of a spec as one of the nodes lists it.
-    fn find_image(&self, spec: &ServiceSpec) -> Option<&'a ImageInfo> {
-        let reference = canonical_reference(&spec.image_reference());
-        let mut images = self.candidates.iter().flat_map(|candidate| &candidate.node.inventory.images);
-        images.find(|image| image.reference == reference)
+        self.candidates.use_mut(better.unwrap_or(from).id).add(task);
+        better.map(|to| to.id)
     }
 }
 

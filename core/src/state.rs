@@ -14,16 +14,18 @@ mod formats;
 mod index;
 mod keys;
 mod managers;
+mod node_index;
 mod nodes;
 mod plan_steps;
 mod queries;
 mod readopt;
-mod refusal;
+
 mod reports;
 mod requests;
 mod restore;
 mod restore_services;
 mod revisions;
+mod revocations;
 mod rows;
 mod runs;
 mod security;
@@ -38,6 +40,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{BOUNDED_FORMAT, FIRST_FORMAT, Versioned, is_default};
+use crate::lease::scale::LeaseScale;
 use crate::model::{
     ClusterId, FileKind, Manager, Node, NodeId, Protocol, RequestId, Resources, Secret, ServiceId, ServiceSpec,
     StoredFile, Task, TaskId, TaskState, Version,
@@ -49,6 +52,7 @@ use files::Files;
 use index::Indexes;
 use requests::Requests;
 use revisions::Revisions;
+use revocations::RevokedNode;
 use runs::Runs;
 
 pub use clients::{Client, MAX_CLIENT_NAME_BYTES, MAX_CLIENTS};
@@ -113,6 +117,8 @@ struct Meta {
     pending_restore: Option<PendingRestore>,
     #[serde(default, skip_serializing_if = "is_default")]
     settings: Settings,
+    #[serde(default, skip_serializing_if = "is_default")]
+    lease_scale: LeaseScale,
 }
 
 impl Versioned for Meta {
@@ -121,17 +127,6 @@ impl Versioned for Meta {
         self.format.unwrap_or(FIRST_FORMAT)
     }
 }
-
-/// A removed node's row.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-struct RevokedNode {
-    at_ms: u64,
-    /// The version at which the node was removed; 0 under the first format.
-    #[serde(default, skip_serializing_if = "is_default")]
-    version: Version,
-}
-
-impl Versioned for RevokedNode {}
 
 impl Versioned for Service {
     fn format(&self) -> u8 {
@@ -148,7 +143,8 @@ pub struct State {
     old_specs: BTreeMap<(ServiceId, Version), Arc<ServiceSpec>>,
     revisions: BTreeMap<ServiceId, Revisions>,
     runs: BTreeMap<ServiceId, Runs>,
-    tasks: BTreeMap<TaskId, Task>,
+    /// Boxed, because the nodes of the tree are often half empty and move their values.
+    tasks: BTreeMap<TaskId, Box<Task>>,
     nodes: BTreeMap<NodeId, Node>,
     managers: BTreeMap<u64, Manager>,
     /// Removed nodes whose certificates may still be valid.
@@ -238,11 +234,11 @@ impl State {
 
     /// Returns all tasks, including ended ones in the history.
     pub fn tasks(&self) -> impl ExactSizeIterator<Item = &Task> {
-        self.tasks.values()
+        self.tasks.values().map(AsRef::as_ref)
     }
 
     pub fn task(&self, id: TaskId) -> Option<&Task> {
-        self.tasks.get(&id)
+        self.tasks.get(&id).map(AsRef::as_ref)
     }
 
     /// Returns the slots of a service that have or had a task, in order, each with its tasks from oldest to newest.
@@ -257,7 +253,7 @@ impl State {
 
     /// Returns the tasks of a service ordered by slot, each slot's from oldest to newest.
     pub fn tasks_of_service(&self, service: ServiceId) -> impl Iterator<Item = &Task> {
-        self.slots(service).flat_map(|(_, tasks)| tasks).filter_map(|id| self.tasks.get(id))
+        self.slots(service).flat_map(|(_, tasks)| tasks).filter_map(|id| self.task(*id))
     }
 
     /// Returns the tasks of a node, including ended ones in the history, ordered by id.
@@ -389,7 +385,7 @@ impl State {
 
     /// Returns the tasks whose ids are within bounds, ordered by id.
     pub fn tasks_in(&self, bounds: impl RangeBounds<TaskId>) -> impl Iterator<Item = &Task> {
-        self.tasks.range(bounds).map(|(_, task)| task)
+        self.tasks.range(bounds).map(|(_, task)| &**task)
     }
 
     /// Returns the tasks of [`State::pending`] whose ids are within bounds.
@@ -413,7 +409,7 @@ impl State {
     pub fn tasks_of_node_in(&self, node: NodeId, bounds: impl RangeBounds<TaskId>) -> impl Iterator<Item = &Task> {
         let bounds = (bounds.start_bound().cloned(), bounds.end_bound().cloned());
         let ids = self.index.by_node.get(&node).into_iter().flat_map(move |tasks| tasks.range(bounds));
-        ids.filter_map(|id| self.tasks.get(id))
+        ids.filter_map(|id| self.task(*id))
     }
 
     /// Returns the nodes whose ids are within bounds, ordered by id.

@@ -57,13 +57,13 @@ pub struct Options {
     /// See --election-timeout-min-ms [default: 450]
     #[arg(long, env = "GOAT_MANAGER_ELECTION_TIMEOUT_MAX_MS", value_name = "MS")]
     pub election_timeout_max_ms: Option<u64>,
-    /// Interval of the workers' heartbeats [default: 500]
+    /// Interval of the workers' heartbeats; it grows above 200 workers [default: 500]
     #[arg(long, env = "GOAT_MANAGER_WORKER_HEARTBEAT_MS", value_name = "MS")]
     pub worker_heartbeat_ms: Option<u64>,
-    /// Duration of a worker's lease on its tasks without a renewal [default: 2500]
+    /// Duration of a worker's lease on its tasks without a renewal; it grows with the interval [default: 2500]
     #[arg(long, env = "GOAT_MANAGER_LEASE_TTL_MS", value_name = "MS")]
     pub lease_ttl_ms: Option<u64>,
-    /// Number of log entries after which a snapshot is taken [default: 20000]
+    /// Number of log entries after which a snapshot is taken, once they are also larger than the last one [default: 20000]
     #[arg(long, env = "GOAT_MANAGER_SNAPSHOT_ENTRIES", value_name = "COUNT")]
     pub snapshot_entries: Option<u64>,
     /// Largest size of the log; a snapshot replaces the older half of it [default: 256]

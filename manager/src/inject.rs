@@ -1,6 +1,6 @@
 //! Fault injection for tests, only in builds with debug assertions. The environment variable `GOAT_MANAGER_INJECT`
 //! contains a fault: `panic:DUTY`, `panic:plan`, `end:DUTY`, `stall:runtime`, `stall:locks`, `stall:state-machine`,
-//! `stall-leases:FILE`, `lock-state:FILE`, `uncommitted:node-states` or `uncommitted:down-and-ready`.
+//! `stall-leases:FILE`, `lock-state:FILE`, `uncommitted:nodes`, `uncommitted:node-states` or `uncommitted:down-and-ready`.
 //!
 //! A simulation runs several managers in one process and interrupts their duties at any time: [`DutyInterrupts`].
 
@@ -51,6 +51,11 @@ pub(crate) fn panic_in_plan() {
 
 /// Whether a proposal of this action must time out, and is then never committed.
 pub(crate) fn is_uncommitted(action: &Action) -> bool {
+    if matches!(action, Action::RegisterNode { .. } | Action::SetNodeState { .. })
+        && is_requested("uncommitted", "nodes")
+    {
+        return true;
+    }
     let Action::SetNodeState { state, .. } = action else { return false };
     is_requested("uncommitted", "node-states")
         || (*state != NodeState::Disconnected && is_requested("uncommitted", "down-and-ready"))

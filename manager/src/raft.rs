@@ -8,6 +8,7 @@
 
 mod background;
 mod batch;
+mod coalescer;
 pub(crate) mod confirm;
 mod diagnostics;
 pub mod directory;
@@ -39,7 +40,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use goat_core::model::ClusterId;
-use goat_proto::v1::RaftMessage;
+
 use goat_raft_store::{
     IncomingSnapshot, LogEnds, LogStore, Member, Options, RowsView, StateMachineStore, Storage, TypeConfig,
 };
@@ -48,7 +49,7 @@ use goat_system::task_set::TaskSet;
 use openraft::alias::WatchReceiverOf;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use openraft::{Instant, RaftMetrics, ServerState};
-use tonic::Status;
+
 use tracing::info;
 
 use crate::cluster::admission::{self, LocalLog};
@@ -128,7 +129,7 @@ struct Inner {
     peers: Peers,
     network: Network,
     acknowledged: Acknowledged,
-    rounds: confirm::Rounds,
+    shared: SharedCalls,
     tasks: TaskSet,
     view: View,
     meters: Meters,
@@ -137,6 +138,15 @@ struct Inner {
     leader_contact_ms: AtomicU64,
 
     worker_problems: WorkerProblems,
+}
+
+/// The calls that concurrent requests share.
+#[derive(Debug, Default)]
+struct SharedCalls {
+    rounds: confirm::Rounds,
+    proposals: Arc<proposer::Batches>,
+    forwarded: Arc<proposer::Batches>,
+    read_indexes: Arc<reads::Batches>,
 }
 
 impl Group {
@@ -183,7 +193,7 @@ impl Group {
             peers,
             network,
             acknowledged: Acknowledged::default(),
-            rounds: confirm::Rounds::default(),
+            shared: SharedCalls::default(),
             tasks,
             view,
             meters,
@@ -244,28 +254,6 @@ impl Group {
         self.view().directory().name(self.inner.id).unwrap_or_default().to_owned()
     }
 
-    /// Refuses a message for another manager, from another cluster, or from a manager that was removed.
-    pub fn check_sender(&self, message: &RaftMessage) -> Result<(), Status> {
-        let own = self.inner.cluster.to_string();
-        if own != message.cluster_id {
-            return Err(Status::failed_precondition(format!(
-                "manager {} belongs to cluster {}, this one to cluster {own}",
-                message.from, message.cluster_id
-            )));
-        }
-        if message.to != self.inner.id {
-            return Err(Status::failed_precondition(format!(
-                "this is manager {}, but manager {} sent a message for manager {}: one of them runs with another \
-                 manager's data directory or address",
-                self.inner.id, message.from, message.to
-            )));
-        }
-        if self.is_removed(message.from) {
-            return Err(Status::failed_precondition(format!("manager {} was removed from the cluster", message.from)));
-        }
-        Ok(())
-    }
-
     /// Raft's metrics, as a watch channel.
     pub fn metrics(&self) -> WatchReceiverOf<TypeConfig, Metrics> {
         self.inner.raft.metrics()
@@ -314,6 +302,8 @@ impl Group {
             if metrics.changed().await.is_err() {
                 return "its task has ended".into();
             }
+            // Metrics change with each entry, and this function runs on the main thread, which is expensive to wake.
+            tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 
 use goat_core::model::volume::may_be_named;
-use goat_core::model::{Node, ServiceId, ServiceSpec, Task, TaskId, TaskState, Version, Volume};
+use goat_core::model::{Node, ServiceSpec, Task, TaskId, TaskState, Volume};
 use goat_core::orchestrator::status::{Convergence, ServiceStatus};
 use goat_core::state::{Service, State};
 use goat_core::{orchestrator, scheduler};
@@ -19,14 +19,14 @@ const MAX_COUNTED_KINDS: usize = 16;
 /// Why nodes refuse pending tasks, with the number of nodes, by service and version of the spec. The rows contain only
 /// the reason.
 #[derive(Debug, Default)]
-pub struct PendingReasons(RefCell<HashMap<(ServiceId, Version), Option<String>>>);
+pub struct PendingReasons(RefCell<HashMap<scheduler::PlacementGroup, Option<String>>>);
 
 impl PendingReasons {
     /// A pending task's reason with counts; `None` if the row already contains everything that is known.
     fn of(&self, state: &State, task: &Task) -> Option<String> {
         let is_refused =
             task.state == TaskState::Pending && task.error.as_deref()?.starts_with(scheduler::NO_NODE_FITS);
-        let (mut kinds, kind) = (self.0.borrow_mut(), (task.service, task.spec_version));
+        let (mut kinds, kind) = (self.0.borrow_mut(), scheduler::placement_group(state, task));
         if !is_refused || (kinds.len() >= MAX_COUNTED_KINDS && !kinds.contains_key(&kind)) {
             return None;
         }

@@ -127,7 +127,7 @@ impl<S: StateMachine> Inner<S> {
         }
         let Some(applied) = machine.applied else { return Ok(()) };
         let mut batch = Batch::default();
-        for (key, value) in rows.iter() {
+        for (key, value) in rows.into_final() {
             match value {
                 Some(value) => batch.put(Family::Rows, key, value),
                 None => batch.delete(Family::Rows, key),

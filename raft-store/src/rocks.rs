@@ -159,9 +159,18 @@ fn family_descriptors(path: &Path) -> Result<[ColumnFamilyDescriptor; 3], Error>
             // Log entries are written once, rarely read back, and soon deleted.
             Family::Log => 8 * MIB,
             Family::Meta => MIB,
-            Family::Rows => 4 * MIB,
+            Family::Rows => 8 * MIB,
         };
-        ColumnFamilyDescriptor::new(family.name(), family_options(&cache, write_buffer_bytes))
+        let mut options = family_options(&cache, write_buffer_bytes);
+        if matches!(family, Family::Rows) {
+            // Rows have random keys, so that each compaction rewrites nearly all of them. They are only ever read in one pass, which
+            // many overlapping files hardly slow down.
+            options.set_level_zero_file_num_compaction_trigger(32);
+            options.set_level_zero_slowdown_writes_trigger(80);
+            options.set_level_zero_stop_writes_trigger(100);
+            options.set_max_bytes_for_level_base(1 << 30);
+        }
+        ColumnFamilyDescriptor::new(family.name(), options)
     }))
 }
 

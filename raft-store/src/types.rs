@@ -136,6 +136,14 @@ impl RowChanges {
         self.changes.push((key.into(), None));
     }
 
+    /// Returns only the last change of each row, in the order of the keys, in which the database inserts them fastest.
+    pub(crate) fn into_final(mut self) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
+        self.changes.reverse();
+        self.changes.sort_by(|a, b| a.0.cmp(&b.0));
+        self.changes.dedup_by(|earlier, later| earlier.0 == later.0);
+        self.changes
+    }
+
     /// The changes so far: key and new value, or `None` if the row is deleted.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
         self.changes.iter().map(|(key, value)| (key.as_slice(), value.as_deref()))

@@ -4,19 +4,24 @@
 //! | part | measurement | baseline |
 //! | --- | --- | --- |
 //! | `idle` | resident memory of an idle manager | – |
-//! | `writes` | accepted control writes of 64 clients, spread over all managers | sequential writes of 512 bytes with fsync |
+//! | `writes` | accepted control writes of 64 and of 500 clients, spread over all managers | etcd |
+//! | `latency` | latency of a write at several rates | one write of 512 bytes with fsync |
 //! | `create` | one container, from `service create` to running | `docker run -d` of the same image |
 //! | `many` | 60 replicas on all workers | create and start through Docker's API with the same concurrency |
 //! | `restart` | from a killed container to its first restart | create and start through Docker's API; the same restart without GOAT |
+//! | `failover` | write gap when the leader is replaced, killed or frozen | – |
+//! | `scale` | many tasks, on hollow workers or with a long log; runs only if it is named, since it takes long | an idle cluster |
 //!
-//! | `scale` | the cost of 100,000 tasks and 1,000,000 log entries; runs only if it is named, since it takes long | an idle cluster |
-//!
-//! Drills measure the duration of failures. `create`, `many` and `restart` require Docker.
+//! Drills measure the duration of other failures. `create`, `many` and `restart` require Docker.
 
 mod baselines;
 mod containers;
 mod control;
+mod etcd;
+mod failover;
+pub mod plot;
 mod scale;
+mod workers;
 mod write_load;
 
 use std::path::PathBuf;
@@ -25,15 +30,15 @@ use std::time::Duration;
 use comfy_table::{Table, presets};
 use serde::Serialize;
 
-use crate::Error;
 use crate::cli::supervisor::SupervisedCluster;
 use crate::cluster::layout::RuntimeKind;
 use crate::cluster::{Options, echo};
+use crate::{Error, Recorder, hollow};
 
 pub use scale::Scale;
 
 /// All parts in the order in which they run.
-pub const PARTS: [&str; 6] = ["idle", "writes", "create", "many", "restart", SCALE];
+pub const PARTS: [&str; 8] = ["idle", "writes", "latency", "create", "many", "restart", "failover", SCALE];
 /// Takes long and runs only if it is named.
 const SCALE: &str = "scale";
 
@@ -44,7 +49,7 @@ pub struct Bench {
     pub runtime: RuntimeKind,
     /// A subset of [`PARTS`]. If empty, all parts that the runtime supports.
     pub parts: Vec<String>,
-    /// Duration of the `writes` part in seconds.
+    /// Duration of one measurement of a rate, in seconds.
     pub seconds: u64,
     /// Number of repetitions of single measurements. The result is their median.
     pub repeat: usize,
@@ -66,6 +71,8 @@ pub struct Figure {
     pub is_met: bool,
     /// The individual measurements if the value is a median.
     pub samples: Vec<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub curve: Option<plot::Curve>,
 }
 
 #[derive(Debug, Clone, Serialize)]
@@ -87,6 +94,7 @@ impl Figure {
             target,
             is_met: bound.is_met(value),
             samples: vec![],
+            curve: None,
         }
     }
 
@@ -98,9 +106,17 @@ impl Figure {
         bound: Bound,
     ) -> Self {
         let ratio = value / baseline.value;
-        let target = bound.text("× the baseline");
-        let is_met = bound.is_met(ratio);
-        Self { part, what, value, unit, baseline: Some(baseline), ratio: Some(ratio), target, is_met, samples: vec![] }
+        Self {
+            value,
+            unit,
+            baseline: Some(baseline),
+            ratio: Some(ratio),
+            ..Self::absolute(part, what, ratio, "× the baseline", bound)
+        }
+    }
+
+    fn with_curve(self, chart: plot::Chart, name: &'static str, points: Vec<(f64, f64)>) -> Self {
+        Self { curve: Some(plot::Curve { chart, name, points }), ..self }
     }
 
     fn with_samples(self, samples: Vec<f64>) -> Self {
@@ -135,6 +151,19 @@ impl Bound {
     }
 }
 
+fn ms(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e3
+}
+
+/// Stops a recorder. Fails if a write has failed or was lost.
+async fn finish(recorder: Recorder) -> Result<(), Error> {
+    let report = recorder.finish().await?;
+    if report.failed == 0 && report.violations.is_empty() {
+        return Ok(());
+    }
+    Err(Error::failed(format!("writes failed or were lost: {:?} {:?}", report.failures, report.violations)))
+}
+
 fn median(samples: &[f64]) -> f64 {
     let mut sorted = samples.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -150,6 +179,7 @@ pub async fn run(bench: Bench) -> Result<Vec<Figure>, Error> {
     if let Some(unknown) = bench.parts.iter().find(|part| !PARTS.contains(&part.as_str())) {
         return Err(Error::usage(format!("unknown part {unknown:?}; choose from {}", PARTS.join(", "))));
     }
+    hollow::raise_file_limit(bench.scale.workers)?;
     let options = Options::new(bench.dir.clone(), bench.runtime)?;
     let binaries = options.binaries.clone();
     // The `scale` part reads the managers' log about their start.
@@ -174,7 +204,7 @@ async fn measure(bench: &Bench, supervised: &SupervisedCluster) -> Result<Vec<Fi
     let client = supervised.wait_for_leader().await?;
     supervised.wait_for_workers(&client).await?;
     containers::make_first_manager_leader(&client).await?;
-    let mut figures = Vec::new();
+    let (mut figures, period) = (Vec::new(), Duration::from_secs(bench.seconds));
     let is_named = |part: &str| bench.parts.iter().any(|wanted| wanted == part);
     let is_wanted = |part: &str| is_named(part) || (bench.parts.is_empty() && part != SCALE);
     for part in PARTS {
@@ -188,9 +218,15 @@ async fn measure(bench: &Bench, supervised: &SupervisedCluster) -> Result<Vec<Fi
         eprintln!("{part} ...");
         figures.extend(match part {
             "idle" => vec![control::idle(supervised).await?],
-            "writes" => vec![control::writes(supervised, Duration::from_secs(bench.seconds)).await?],
+            "writes" => vec![
+                control::writes(supervised, control::CLIENTS, period).await?,
+                control::writes(supervised, 500, period).await?,
+            ],
+            "latency" => control::latency(supervised, period).await?,
+            "failover" => failover::run(supervised, &client, bench.repeat).await?,
             "create" => vec![containers::create(&client, bench.repeat).await?],
             "many" => vec![containers::many(supervised, &client).await?],
+            SCALE if bench.scale.workers > 0 => workers::run(supervised, &client, bench.scale, period).await?,
             SCALE => scale::run(supervised, &client, bench.scale).await?,
             _ => containers::restart(&client, bench.repeat).await?,
         });

@@ -24,7 +24,7 @@ pub use args::UpArgs;
     name = "testcluster",
     version,
     max_term_width = 110,
-    after_help = "Exit codes: 0 success, or the drill passed; 1 failure; 2 invalid usage"
+    after_help = "Exit codes: 0 success, or the drill passed; 1 failure; 2 invalid usage; 3 a benchmark missed a target"
 )]
 pub struct Cli {
     /// Directory of the cluster [default: /tmp/goat-testcluster-UID; each drill uses a new one]
@@ -200,16 +200,23 @@ pub enum Command {
 
 #[derive(Debug, Args)]
 pub struct BenchArgs {
-    /// Benchmarks to run: idle, writes, create, many, restart [default: these]; and scale, which takes about ten
-    /// minutes
+    /// Benchmarks to run: idle, writes, latency, create, many, restart, failover [default: these]; and scale, which takes
+    /// up to ten minutes
     pub parts: Vec<String>,
+    /// Number of hollow workers in the benchmark scale: real sessions that only pretend to run their tasks [default: none, and
+    /// the tasks stay pending]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(2..=16_000))]
+    pub workers: Option<u32>,
     /// Number of tasks in the benchmark scale
     #[arg(long, default_value_t = 100_000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub tasks: u32,
-    /// Number of log entries in the benchmark scale
+    /// Number of log entries in the benchmark scale without workers
     #[arg(long, default_value_t = 1_000_000, value_name = "N")]
     pub entries: u64,
-    /// Duration of the benchmark writes, in seconds
+    /// Write charts as SVG files into this directory
+    #[arg(long, value_name = "DIR", num_args = 0..=1, default_missing_value = ".")]
+    pub plot: Option<PathBuf>,
+    /// Duration of one measurement of a rate, in seconds
     #[arg(long, default_value_t = 10, value_name = "S", value_parser = clap::value_parser!(u64).range(1..=600))]
     pub seconds: u64,
     /// Number of repetitions of benchmarks that measure single operations

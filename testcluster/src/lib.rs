@@ -5,6 +5,7 @@
 //!    ├── NetworkProxy ── carries every connection to a member, and can cut or delay it   (`cluster::network_proxy`)
 //!    ├── load balancer ── 127.0.0.1:7777 to the running replicas of echo   (`cluster::load_balancer`)
 //!    └── control socket ◄── ControlClient ◄── `testcluster kill m1`, drills   (`cli::control`)
+//! HollowWorkers ── thousands of sessions that only pretend to run tasks   (`hollow`)
 //! Witness ── records when task instances ran, as reported by the runtimes   (`observe::witness`)
 //! Recorder ── writes continuously and records what was acknowledged   (`observe::recorder`)
 //! ```
@@ -17,6 +18,7 @@ pub mod cli;
 pub mod client;
 pub mod cluster;
 pub mod drill;
+pub mod hollow;
 pub mod observe;
 
 use std::path::Path;

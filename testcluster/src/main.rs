@@ -16,6 +16,8 @@ use goat_testcluster::cluster::daemons::DaemonOptions;
 use goat_testcluster::cluster::{directory, layout, runtime};
 use goat_testcluster::drill::{self, Output};
 
+/// The exit code of benchmarks that have run without an error, but not reached every target.
+const TARGET_MISSED: u8 = 3;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn main() -> ExitCode {
@@ -68,14 +70,17 @@ async fn bench_it(dir: Option<PathBuf>, args: BenchArgs) -> Result<ExitCode, Err
     eprintln!("runtime   {why}");
     let dir = dir.unwrap_or_else(|| layout::default_dir().with_extension("bench"));
     let repeat = args.repeat.max(1);
-    let scale = Scale { tasks: args.tasks, entries: args.entries };
+    let scale = Scale { workers: args.workers.unwrap_or(0), tasks: args.tasks, entries: args.entries };
     let figures = bench::run(Bench { dir, runtime, parts: args.parts, seconds: args.seconds, repeat, scale }).await?;
     match args.output {
         Output::Json => print_line(&serde_json::to_string_pretty(&figures).expect("the results can be serialized")),
         Output::Text => print_line(&bench::table(&figures)),
     }
+    if let Some(dir) = &args.plot {
+        bench::plot::write(&figures.iter().filter_map(|figure| figure.curve.as_ref()).collect::<Vec<_>>(), dir)?;
+    }
     let are_met = figures.iter().all(|figure| figure.is_met);
-    Ok(if are_met { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if are_met { ExitCode::SUCCESS } else { ExitCode::from(TARGET_MISSED) })
 }
 
 fn up_options(dir: PathBuf, args: &UpArgs) -> UpOptions {

@@ -12,6 +12,10 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Handle;
 use tokio_util::either::Either;
 
+/// Connections that wait in the kernel. With the default of 128, some workers would reach a new leader only with their second
+/// attempt, a second later.
+const BACKLOG: u32 = 1_024;
+
 /// The future type of the object-safe traits below.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
 
@@ -56,7 +60,7 @@ impl Network {
         if let Some(backend) = &self.0 {
             return backend.connect(address).await.map(Either::Right);
         }
-        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+        let socket = socket_for(address)?;
         if let Some(source) = source.filter(|source| source.is_ipv4() == address.is_ipv4()) {
             socket.bind(SocketAddr::new(source, 0))?;
         }
@@ -67,9 +71,18 @@ impl Network {
     pub async fn listen(&self, address: SocketAddr) -> io::Result<Listener> {
         match &self.0 {
             Some(backend) => backend.listen(address).map(Listener::Backend),
-            None => TcpListener::bind(address).await.map(Listener::Tcp),
+            None => {
+                let socket = socket_for(address)?;
+                socket.set_reuseaddr(true)?;
+                socket.bind(address)?;
+                socket.listen(BACKLOG).map(Listener::Tcp)
+            }
         }
     }
+}
+
+fn socket_for(address: SocketAddr) -> io::Result<TcpSocket> {
+    if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }
 }
 
 /// Accepts connections.

@@ -12,10 +12,12 @@ pub mod peers;
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use goat_core::agent::plan::LeaseStatus;
 use goat_core::lease::WorkerLease;
+use goat_core::lease::scale::MAX_FACTOR;
 use goat_core::model::OnDisconnect;
 use goat_system::clock;
 use parking_lot::Mutex;
@@ -56,6 +58,7 @@ pub struct Lease {
     current: Mutex<Current>,
     changed: Notify,
     status: watch::Sender<LeaseStatus>,
+    scale: AtomicU32,
 }
 
 impl Lease {
@@ -77,6 +80,7 @@ impl Lease {
             current: Mutex::new(current),
             changed: Notify::new(),
             status: watch::Sender::new(status),
+            scale: AtomicU32::new(1),
         })
     }
 
@@ -116,10 +120,20 @@ impl Lease {
         }
     }
 
-    /// Time since the last granted heartbeat was sent (ms); `None` if none was granted.
+    /// The factor for intervals and timeouts that a leader sent last ([`goat_core::lease::scale`]).
+    pub fn scale(&self) -> u32 {
+        self.scale.load(Ordering::Relaxed)
+    }
+
+    pub fn set_scale(&self, factor: u32) {
+        self.scale.store(factor.clamp(1, MAX_FACTOR), Ordering::Relaxed);
+    }
+
+    /// Time since the last granted heartbeat was sent (ms); `None` if none was granted. It is divided by the scale, so that
+    /// workers can judge each other's grants whichever scale they know.
     pub fn grant_age_ms(&self) -> Option<u64> {
         let lease = self.current.lock().lease?;
-        Some(clock::boot_ms().saturating_sub(lease.sent_ms))
+        Some(clock::boot_ms().saturating_sub(lease.sent_ms) / u64::from(self.scale()))
     }
 
     /// Remaining time of the lease (ms); 0 if it has expired.
@@ -235,5 +249,16 @@ mod tests {
         assert_eq!(status, LeaseStatus { is_leased: false, is_leased_or_extended: true });
         assert_eq!(lease.current.lock().status(now_ms + 60_000), LeaseStatus::default());
         assert!(!Lease::open(dir.path()).expect("opened again").status().borrow().is_leased_or_extended);
+    }
+
+    #[test]
+    fn the_age_of_a_grant_is_divided_by_the_scale() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let lease = Lease::open(dir.path()).expect("it can be written");
+        lease.record_grant(0, 1);
+        lease.set_scale(25);
+        let (before_ms, age_ms, after_ms) =
+            (clock::boot_ms(), lease.grant_age_ms().expect("granted"), clock::boot_ms());
+        assert!((before_ms / 25..=after_ms / 25).contains(&age_ms));
     }
 }

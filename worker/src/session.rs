@@ -20,12 +20,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use goat_core::model::Inventory;
 use goat_core::model::node::is_unreachable;
-use goat_core::state::command::TaskReport;
-use goat_proto::v1;
+use goat_core::model::{Driver, Inventory};
+use goat_core::state::command::{MAX_REPORT_ERROR_BYTES, TaskReport};
+use goat_proto::convert::truncate;
+use goat_proto::v1::{self, ImageAnswer, ImageQuery, WorkerMessage};
 use goat_system::task_set::TaskSet;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tracing::{info, warn};
 
 use crate::lease::Lease;
@@ -87,13 +88,15 @@ impl SessionDeps {
 /// A session that a leader has accepted.
 struct OpenSession {
     address: String,
-    to_leader: tokio::sync::mpsc::Sender<v1::WorkerMessage>,
+    to_leader: mpsc::Sender<WorkerMessage>,
     from_leader: tonic::Streaming<v1::ManagerMessage>,
     term: u64,
     /// The authorities that were trusted when the connection was opened.
     authorities: Vec<String>,
     heartbeat_interval: Duration,
     lease_ttl_ms: u64,
+    /// Whether the leader understands a message with only the free disk space.
+    accepts_free_disk: bool,
 }
 
 /// Why a session ended.
@@ -135,7 +138,7 @@ pub async fn run(deps: SessionDeps) {
             Err(connect::ConnectError::Stopping) => return,
             Err(connect::ConnectError::Removed) => return evict(&deps).await,
         };
-        let address = opened.address.clone();
+        let (address, heartbeat_interval) = (opened.address.clone(), opened.heartbeat_interval);
         info!(manager = address, raft_term = opened.term, "session with the leader");
         deps.meters.session_began(&address);
         has_warned = has_warned || warn_if_unreachable(&deps);
@@ -158,6 +161,16 @@ pub async fn run(deps: SessionDeps) {
                 warn!(address, error = %end, "the session ended");
             }
         }
+        spread_reconnects(&deps.lease, heartbeat_interval).await;
+    }
+}
+
+/// In a large cluster, waits for a random part of two heartbeat intervals, so that not all workers connect to a new leader at
+/// once. At least half of the lease remains.
+async fn spread_reconnects(lease: &Lease, heartbeat_interval: Duration) {
+    let longest = (2 * (lease.scale() - 1) * heartbeat_interval).min(Duration::from_millis(lease.remaining_ms() / 2));
+    if !longest.is_zero() {
+        tokio::time::sleep(longest.mul_f64(rand::random())).await;
     }
 }
 
@@ -197,4 +210,19 @@ async fn evict(deps: &SessionDeps) {
         }
         tokio::time::sleep(EVICTION_POLL_INTERVAL).await;
     }
+}
+
+/// Asks the registry with the credentials of the local Docker daemon, and sends the answer.
+async fn answer_image_query(query: ImageQuery, runtimes: Runtimes, to_leader: mpsc::Sender<WorkerMessage>) {
+    let resolved = match runtimes.get(Driver::Docker) {
+        Some(docker) => docker.resolve_image(&query.image, query.login).await.map_err(|error| error.to_string()),
+        None => Err("the worker has no Docker runtime".into()),
+    };
+    let mut answer = ImageAnswer { id: query.id, ..ImageAnswer::default() };
+    match resolved {
+        Ok(digest) => answer.digest = digest,
+        Err(error) => answer.error = truncate(error, MAX_REPORT_ERROR_BYTES),
+    }
+    // Without a session, nobody waits for the answer.
+    let _ = to_leader.send(WorkerMessage { message: Some(v1::worker_message::Message::Image(answer)) }).await;
 }

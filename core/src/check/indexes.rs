@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Rows, Violation, has_ended, sum};
 use crate::codec::MODES_FORMAT;
-use crate::model::{Desired, Mode, NodeId, Protocol, ServiceId, Task, TaskId, TaskState};
+use crate::model::{Availability, Desired, Mode, NodeId, NodeState, Protocol, ServiceId, Task, TaskId, TaskState};
 use crate::state::State;
 
 /// Each slot's tasks must already be sorted by attempt.
@@ -12,6 +12,7 @@ pub(super) fn check(state: &State, rows: &Rows<'_>, found: &mut Vec<Violation>) 
     let mut wrong = |problem: String| found.push(Violation::Index { problem });
     check_services(state, rows, &mut wrong);
     check_nodes(state, rows, &mut wrong);
+    check_node_index(state, &mut wrong);
     let pending: BTreeSet<TaskId> = state.tasks().filter(|task| waits_for_a_node(task)).map(|task| task.id).collect();
     if state.pending().len() != pending.len() || !state.pending().all(|id| pending.contains(&id)) {
         wrong("pending tasks".into());
@@ -77,6 +78,26 @@ fn check_nodes(state: &State, rows: &Rows<'_>, wrong: &mut impl FnMut(String)) {
             wrong(format!("tasks of node {id}"));
         }
         check_node_use(state, id, rows.holders.get(&id).map_or(&[], Vec::as_slice), wrong);
+    }
+}
+
+fn check_node_index(state: &State, wrong: &mut impl FnMut(String)) {
+    let (mut by_load, mut images) = (BTreeSet::new(), BTreeMap::new());
+    for node in state.nodes() {
+        let used = state.node_use(node.id);
+        if node.state == NodeState::Ready && node.availability == Availability::Active {
+            by_load.insert((used.reserved.mean_share_of(node.inventory.total), used.tasks, node.id));
+        }
+        for image in &node.inventory.images {
+            let smallest = images.entry(&image.reference).or_insert(u64::MAX);
+            *smallest = image.size_bytes.min(*smallest);
+        }
+    }
+    if !state.nodes_by_load().eq(by_load.into_iter().map(|(.., node)| node)) {
+        wrong("nodes by load".into());
+    }
+    if images.into_iter().any(|(reference, bytes)| state.image_bytes(reference) != Some(bytes)) {
+        wrong("sizes of images".into());
     }
 }
 

@@ -23,6 +23,8 @@ pub struct LeaderLeases {
     lease_ttl_ms: u64,
     nodes: BTreeMap<NodeId, Entry>,
     last_down_ms: Option<u64>,
+    /// Nodes that were marked as down since the last pause of `mass_failure_interval_ms`.
+    recent_downs: usize,
     /// Since when `nodes` is known to be complete: creation of this tracker, or the last removal of a node.
     known_since_ms: u64,
 }
@@ -38,7 +40,26 @@ impl LeaderLeases {
     ) -> Self {
         let entry = |reported_state| Entry::new(leader_since_ms, policy.lease_ttl_ms, reported_state);
         let nodes = nodes.into_iter().map(|(node, reported_state)| (node, entry(reported_state))).collect();
-        Self { policy, lease_ttl_ms: policy.lease_ttl_ms, nodes, last_down_ms: None, known_since_ms: leader_since_ms }
+        Self {
+            policy,
+            lease_ttl_ms: policy.lease_ttl_ms,
+            nodes,
+            last_down_ms: None,
+            recent_downs: 0,
+            known_since_ms: leader_since_ms,
+        }
+    }
+
+    /// Changes the timing. Every node may already hold a lease of the new duration from an earlier leader.
+    pub(super) fn set_policy(&mut self, policy: LeasePolicy) {
+        let extended_ms = self.extended_ttl_ms().unwrap_or(0);
+        self.policy = policy;
+        self.extend(extended_ms);
+    }
+
+    /// Returns the duration of new grants if a freeze makes it longer than the policy's.
+    pub(super) fn extended_ttl_ms(&self) -> Option<u64> {
+        (self.lease_ttl_ms > self.policy.lease_ttl_ms).then_some(self.lease_ttl_ms)
     }
 
     /// Extends grants to `lease_ttl_ms`. Every node may already hold such a grant from an earlier leader.
@@ -93,13 +114,7 @@ impl LeaderLeases {
     pub fn record_registration(&mut self, node: NodeId, now_ms: u64) {
         let ttl_ms = self.lease_ttl_ms;
         let entry = self.nodes.entry(node).or_insert(Entry::new(now_ms, ttl_ms, NodeState::Ready));
-        // The shorter grant may not have arrived, so the remaining time of the longer one counts.
-        let left_ms = entry.ttl_ms.saturating_sub(entry.silent_ms(now_ms));
-        let has_gap = entry.silent_ms(now_ms) >= self.policy.disconnected_after_ms;
-        let heard_since_ms = entry.heard_since_ms.filter(|_| !has_gap);
-        let granted = Entry::new(entry.granted_ms.max(now_ms), ttl_ms.max(left_ms), NodeState::Ready);
-        let (short_since, is_short) = (entry.short_since, entry.is_short);
-        *entry = Entry { heard_since_ms, short_since, is_short, ..granted };
+        entry.renew(now_ms, ttl_ms, &self.policy);
     }
 
     /// Records that a heartbeat was granted at `now_ms`.
@@ -115,7 +130,8 @@ impl LeaderLeases {
     fn peers_heard_since_ms(&self, now_ms: u64) -> Option<u64> {
         let knows_removals = |entry: &Entry| {
             let complete_since_ms = entry.heard_since_ms.map(|at_ms| at_ms.max(self.known_since_ms));
-            complete_since_ms.is_some_and(|at_ms| entry.granted_ms >= at_ms.saturating_add(LONE_NODE_AFTER_MS))
+            complete_since_ms
+                .is_some_and(|at_ms| entry.granted_ms >= at_ms.saturating_add(LONE_NODE_AFTER_MS * self.policy.scale))
         };
         if self.nodes.len() == 1 && self.nodes.values().all(knows_removals) {
             return Some(0);
@@ -161,10 +177,11 @@ impl LeaderLeases {
 
     /// Returns the nodes that peers should probe: silent, but not down.
     pub fn suspects(&self, now_ms: u64) -> Vec<NodeId> {
-        let is_suspect = |entry: &Entry| {
-            entry.reported_state != NodeState::Down && entry.silent_ms(now_ms) >= self.policy.disconnected_after_ms
-        };
-        self.nodes.iter().filter(|(_, entry)| is_suspect(entry)).map(|(node, _)| *node).collect()
+        self.nodes.iter().filter(|(_, entry)| entry.is_suspect(now_ms, &self.policy)).map(|(node, _)| *node).collect()
+    }
+
+    pub(super) fn is_suspect(&self, node: NodeId, now_ms: u64) -> bool {
+        self.nodes.get(&node).is_some_and(|entry| entry.is_suspect(now_ms, &self.policy))
     }
 
     /// Whether at least half of the nodes, and at least two, are missing at once.
@@ -206,13 +223,11 @@ impl LeaderLeases {
     ) -> Vec<(NodeId, NodeState)> {
         let (policy, is_mass_failure) = (self.policy, self.is_mass_failure(now_ms));
         let peers_ms = self.peers_heard_since_ms(now_ms);
-        let mut last_down_ms = self.last_down_ms;
-        let mut changes = Vec::new();
+        let (max_downs, mut changes) = (self.nodes.len().div_ceil(100), Vec::new());
         for (node, entry) in &mut self.nodes {
-            let silent_ms = entry.silent_ms(now_ms);
             let (down_after_ms, extension_ms) = match entry.reported_state {
                 NodeState::Down => continue,
-                _ if silent_ms < policy.disconnected_after_ms => continue,
+                _ if entry.silent_ms(now_ms) < policy.disconnected_after_ms => continue,
                 _ if is_leased(*node) => (policy.manager_wait_for_ms(entry.ttl_ms), policy.leased_extension_ms),
                 _ => (policy.down_after_ms, policy.peer_contact_extension_ms),
             };
@@ -222,20 +237,22 @@ impl LeaderLeases {
             let is_reached =
                 entry.peer_contact_ms.is_some_and(|at_ms| now_ms.saturating_sub(at_ms) < PEER_CONTACT_TTL_MS)
                     && !is_extension_over;
-            let next_ms = last_down_ms.map_or(0, |last_ms| last_ms.saturating_add(policy.mass_failure_interval_ms));
-            let must_wait = is_mass_failure && now_ms < next_ms && entry.claimed_since_ms(now_ms).is_none();
+            let next_ms =
+                self.last_down_ms.map_or(0, |last_ms| last_ms.saturating_add(policy.mass_failure_interval_ms));
+            let downs = if now_ms < next_ms { self.recent_downs } else { 0 };
+            let must_wait = is_mass_failure && downs >= max_downs && entry.claimed_since_ms(now_ms).is_none();
             let is_over = waited_ms >= down_after_ms && !is_reached && !must_wait;
             let is_down = is_over && may_be_down(*node, is_extension_over);
             let state = if is_down { NodeState::Down } else { NodeState::Disconnected };
             if is_down {
-                (last_down_ms, entry.down_ms) = (Some(now_ms), Some(now_ms));
+                (self.last_down_ms, entry.down_ms, self.recent_downs) = (Some(now_ms), Some(now_ms), downs + 1);
             }
             if state != entry.reported_state {
                 entry.reported_state = state;
                 changes.push((*node, state));
             }
         }
-        self.last_down_ms = last_down_ms;
+
         changes
     }
 

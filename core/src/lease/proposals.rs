@@ -96,6 +96,7 @@ pub enum ProposalKey {
     Node(NodeId),
     EndFreeze,
     FinishRestore,
+    SettleLeaseScale,
 }
 
 /// The change that is proposed.
@@ -120,6 +121,7 @@ impl Proposal {
         let Self { seen_version, state, .. } = self;
         match key {
             ProposalKey::Node(node) => Action::SetNodeState { node, seen_version, state },
+            ProposalKey::SettleLeaseScale => Action::SettleLeaseScale { seen_version },
             ProposalKey::EndFreeze => Action::EndFreeze { seen_version },
             ProposalKey::FinishRestore => Action::FinishRestore { seen_version },
         }

@@ -5,9 +5,8 @@
 //! A node may be granted a lease only if no `Down` of it can commit afterwards, other than one that is proposed `L_m`
 //! after this grant. A `Down` takes effect only if the node's row still has the version that the leader saw when it
 //! decided, and:
-//! - Proposals of earlier leaders are decided. A grant needs a session that registered with this leader. The
-//!   registration was committed in this term, so everything before it in the log has been applied, and it has changed
-//!   the row's version.
+//! - Proposals of earlier leaders are decided. A grant needs a session with this leader, which begins only after an
+//!   entry of this term was applied, and with it everything before it in the log.
 //! - For this leader's own proposals, `in_flight` keeps the seen version of each `Down` whose result is unknown. One
 //!   that timed out stays there: it may be in the log.
 //! - If the row has another version, the `Down` has taken effect already (then the row shows it) or never will.
@@ -25,6 +24,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::proposals::{InFlightProposals, Proposal, ProposalKey, ProposalOutcome, ProposalResult, QueuedProposals};
+use super::scale::LeaseScale;
 use super::{LeaderLeases, LeasePolicy};
 use crate::model::{NodeId, NodeState};
 use crate::state::change::NodeChange;
@@ -65,6 +65,8 @@ pub struct LeaseTracker {
     /// The announced outage and its end, timed from when this leader began to lead or learned of the freeze. So no grant of
     /// this leader or an earlier one lasts longer, whatever the managers' clocks say.
     freeze: Option<(Freeze, u64)>,
+    /// The lease scale that `leases` follows, and since when.
+    scale: (LeaseScale, u64),
     in_flight: InFlightProposals,
     /// The last probe of each silent node.
     probes: BTreeMap<NodeId, ProbeResult>,
@@ -74,12 +76,20 @@ impl LeaseTracker {
     /// Creates the tracker of a new leader.
     pub fn new(policy: LeasePolicy, state: &State, now_ms: u64) -> Self {
         let leases = new_leases(policy, state, now_ms);
-        Self { policy, leases, freeze: None, in_flight: InFlightProposals::default(), probes: BTreeMap::new() }
+        Self {
+            policy,
+            leases,
+            freeze: None,
+            scale: (state.lease_scale(), now_ms),
+            in_flight: InFlightProposals::default(),
+            probes: BTreeMap::new(),
+        }
     }
 
     /// Gives every worker its full time from now on, because the leader itself may be the cause of their silence.
     pub fn reset(&mut self, state: &State, now_ms: u64) {
         self.leases = new_leases(self.policy, state, now_ms);
+        self.scale = (state.lease_scale(), now_ms);
         self.probes.clear();
     }
 
@@ -114,9 +124,32 @@ impl LeaseTracker {
         }
     }
 
+    /// Returns the timing of new grants.
+    pub fn granted_policy(&self) -> LeasePolicy {
+        self.policy.scaled(self.scale.0.granted)
+    }
+
+    fn follow_scale(&mut self, state: &State, now_ms: u64) {
+        if self.scale.0 != state.lease_scale() {
+            self.scale = (state.lease_scale(), now_ms);
+            self.leases.set_policy(self.policy.scaled(self.scale.0.awaited));
+        }
+    }
+
+    /// Proposes shorter waits once the leases of a larger scale, and their extensions by peers, have ended.
+    fn settle_scale(&mut self, now_ms: u64, queue: &mut QueuedProposals) {
+        let (scale, since_ms) = self.scale;
+        let have_ended = now_ms.saturating_sub(since_ms) >= self.policy.scaled(scale.awaited).manager_wait_ms();
+        if scale.awaited > scale.granted && have_ended && self.leases.are_all_nodes_accounted_for(now_ms) {
+            self.in_flight.submit(queue, ProposalKey::SettleLeaseScale, Proposal::for_cluster(scale.version));
+        }
+    }
+
     /// Submits the changes that are due: the states of silent nodes, and the end of a restore once every worker has reported
     /// or timed out. Returns the nodes that have to be probed first.
     pub fn submit_due(&mut self, state: &State, now_ms: u64, queue: &mut QueuedProposals) -> BTreeSet<NodeId> {
+        self.follow_scale(state, now_ms);
+        self.settle_scale(now_ms, queue);
         if let Some(restore) = state.pending_restore()
             && self.leases.are_all_nodes_accounted_for(now_ms)
         {
@@ -132,7 +165,12 @@ impl LeaseTracker {
                 false
             }
         };
-        let due = self.leases.state_changes_if(now_ms, |node| is_leased(state, node), may_be_down);
+        // A node without a probe stays up in any case, and the tasks of thousands of silent nodes would take seconds to examine.
+        let due = self.leases.state_changes_if(
+            now_ms,
+            |node| probes.contains_key(&node) && is_leased(state, node),
+            may_be_down,
+        );
         for (id, to) in due {
             match state.node(id) {
                 Some(node) => self.in_flight.submit_node_state(queue, node, to),
@@ -152,6 +190,7 @@ impl LeaseTracker {
         now_ms: u64,
         queue: &mut QueuedProposals,
     ) -> GrantDecision {
+        self.follow_scale(state, now_ms);
         // The next silence needs a probe of its own.
         self.probes.remove(&id);
         let Some(node) = state.node(id).filter(|node| node.state != NodeState::Down) else {
@@ -170,12 +209,12 @@ impl LeaseTracker {
         self.leases.record_grant_confirmed(id, lease_sequence);
         self.leases.record_grant(id, now_ms);
         self.leases.record_grant_sent(id, sequence);
-        GrantDecision::Grant { ttl_ms: self.leases.lease_ttl_ms() }
+        GrantDecision::Grant { ttl_ms: self.leases.extended_ttl_ms().unwrap_or(self.granted_policy().lease_ttl_ms) }
     }
 
     pub fn record_probe(&mut self, probe: ProbeResult, now_ms: u64) {
         // The node may have responded in the meantime.
-        if !self.leases.suspects(now_ms).contains(&probe.node) {
+        if !self.leases.is_suspect(probe.node, now_ms) {
             return;
         }
         if probe.is_reached {
@@ -220,6 +259,7 @@ impl LeaseTracker {
 }
 
 fn new_leases(policy: LeasePolicy, state: &State, now_ms: u64) -> LeaderLeases {
+    let policy = policy.scaled(state.lease_scale().awaited);
     LeaderLeases::new(policy, now_ms, state.nodes().map(|node| (node.id, node.state)))
 }
 

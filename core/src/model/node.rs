@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Driver, NodeId, ServiceSpec};
+use super::{Driver, NodeId, Resources, ServiceSpec};
 use crate::codec::{REVISIONS_FORMAT, is_default};
 use crate::model::Version;
 
@@ -180,6 +180,11 @@ impl Inventory {
         if format < REVISIONS_FORMAT { self.conditions.is_empty() } else { !self.conditions.iter().any(excludes) }
     }
 
+    /// Whether both inventories are equal except for the free disk space.
+    pub fn differs_only_in_free_disk(&self, other: &Self) -> bool {
+        Self { disk_free_bytes: other.disk_free_bytes, ..self.clone() } == *other
+    }
+
     /// Returns the maximum number of tasks that the scheduler places on the node.
     pub fn task_limit(&self) -> u32 {
         match self.max_tasks {
@@ -194,46 +199,6 @@ pub struct ImageInfo {
     /// A reference of the image on the node, tag included.
     pub reference: String,
     pub size_bytes: u64,
-}
-
-/// An amount of each resource: reserved, limited or available.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Resources {
-    /// Thousandths of a CPU.
-    pub cpu_millis: u64,
-    pub memory_bytes: u64,
-    pub disk_bytes: u64,
-}
-
-impl Resources {
-    /// No resources.
-    pub const ZERO: Self = Self { cpu_millis: 0, memory_bytes: 0, disk_bytes: 0 };
-
-    /// Returns the sum of each resource, capped at `u64::MAX`.
-    pub const fn plus(self, other: Self) -> Self {
-        Self {
-            cpu_millis: self.cpu_millis.saturating_add(other.cpu_millis),
-            memory_bytes: self.memory_bytes.saturating_add(other.memory_bytes),
-            disk_bytes: self.disk_bytes.saturating_add(other.disk_bytes),
-        }
-    }
-
-    /// Returns the difference of each resource, or 0 if it would be negative.
-    pub const fn minus(self, other: Self) -> Self {
-        Self {
-            cpu_millis: self.cpu_millis.saturating_sub(other.cpu_millis),
-            memory_bytes: self.memory_bytes.saturating_sub(other.memory_bytes),
-            disk_bytes: self.disk_bytes.saturating_sub(other.disk_bytes),
-        }
-    }
-
-    /// Whether no resource exceeds that of `other`.
-    pub const fn fits_into(self, other: Self) -> bool {
-        self.cpu_millis <= other.cpu_millis
-            && self.memory_bytes <= other.memory_bytes
-            && self.disk_bytes <= other.disk_bytes
-    }
 }
 
 /// Whether the address is a loopback address, which only processes on the same machine can reach.

@@ -8,6 +8,9 @@ use crate::scheduler::{PlacementGroup, RecentFailures, Scheduler, describe_reaso
 use crate::state::State;
 use crate::state::command::Step;
 
+/// Number of nodes that can be searched at the cost of evaluating one slot.
+const NODES_PER_EVALUATION: usize = 40;
+
 /// Returns the step that assigns a pending task or records why it is unplaceable; `None` if that reason is already
 /// recorded.
 pub(super) fn placement_step(task: &Task, found: Result<NodeId, &str>) -> Option<Step> {
@@ -40,9 +43,21 @@ impl<'a> Placer<'a> {
         Self { state, scheduler: Scheduler::new(state, seed), refusals: HashMap::new() }
     }
 
-    /// Whether it is already known, without another search, that no node fits.
-    pub fn is_known_unplaceable(&self, task: &Task) -> bool {
-        self.state.pending_restore().is_some() || self.refusals.contains_key(&placement_group(self.state, task))
+    /// Returns the cost of all searches so far, in evaluations.
+    pub fn evaluations(&self) -> usize {
+        self.scheduler.nodes_examined() / NODES_PER_EVALUATION
+    }
+
+    /// Adds nodes to the steps that create tasks. If searches are expensive, the remaining tasks are created as pending ones, and take
+    /// turns with the others.
+    pub fn place_created(&mut self, created: Vec<(usize, Box<Task>)>, steps: &mut [Step], max_evaluations: usize) {
+        for (index, task) in created {
+            if self.evaluations() <= max_evaluations
+                && let Step::CreateTask(new) = &mut steps[index]
+            {
+                new.node = self.node_for(&task).and_then(Result::ok);
+            }
+        }
     }
 
     /// Returns a node or the reason why none fits; `None` if the task's spec is missing.

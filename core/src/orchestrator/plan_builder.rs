@@ -10,9 +10,6 @@ use crate::scheduler::mix;
 use crate::state::command::{NewTask, Step};
 use crate::state::{Service, State};
 
-/// Number of nodes that can be searched at the cost of evaluating one slot.
-const NODES_PER_EVALUATION: usize = 40;
-
 /// Number of slots whose newest task can be examined at the cost of evaluating one slot.
 pub(super) const SLOTS_PER_EVALUATION: usize = 8;
 
@@ -21,6 +18,8 @@ pub(super) const SLOTS_PER_EVALUATION: usize = 8;
 pub struct Policy {
     /// Number of ended tasks kept in each slot as history.
     pub history_per_slot: usize,
+    /// While the ended tasks of all slots take more memory, a slot that is evaluated keeps only one of them.
+    pub max_history_bytes: usize,
     /// Maximum number of steps in one plan. Further steps follow in the next plan.
     pub max_steps: usize,
     /// Maximum number of slots and pending tasks that one plan evaluates. The rest follows in the next plan. The bound
@@ -30,7 +29,7 @@ pub struct Policy {
 
 impl Default for Policy {
     fn default() -> Self {
-        Self { history_per_slot: 5, max_steps: 500, max_evaluations: 4_000 }
+        Self { history_per_slot: 5, max_history_bytes: 256 << 20, max_steps: 500, max_evaluations: 4_000 }
     }
 }
 
@@ -81,10 +80,9 @@ pub(super) struct PlanBuilder<'a> {
     /// The limit of the share that is being filled.
     pub(super) limit: Limit,
     pub(super) plan: Plan,
-    /// Slots evaluated so far, plus the cost of searching for nodes.
+    /// Slots evaluated so far.
     pub(super) evaluations: usize,
-    /// The cost of searching for one node, in evaluations.
-    pub(super) search_cost: usize,
+
     /// Pending tasks that may need a node.
     pub(super) pending: Vec<TaskId>,
     /// New tasks to place immediately: the index of the step that creates the task, and its row as far as placing needs
@@ -116,10 +114,14 @@ impl<'a> PlanBuilder<'a> {
             now_ms,
             seed,
             limit: Limit::of(policy),
-            history_per_slot: policy.history_per_slot,
+            history_per_slot: if state.history_bytes() > policy.max_history_bytes {
+                1
+            } else {
+                policy.history_per_slot
+            },
             plan: Plan::default(),
             evaluations: 0,
-            search_cost: state.nodes().len() / NODES_PER_EVALUATION,
+
             pending: Vec::new(),
             created: Vec::new(),
             evictions: Vec::new(),
@@ -166,7 +168,6 @@ impl<'a> PlanBuilder<'a> {
         let is_due = new.not_before_ms <= self.now_ms;
         let index = self.plan.steps.len();
         if is_due && let Some(row) = new.row(self.state, self.now_ms) {
-            self.evaluations += self.search_cost;
             self.created.push((index, Box::new(row)));
         }
         self.plan.steps.push(Step::CreateTask(new));

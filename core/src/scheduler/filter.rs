@@ -100,10 +100,13 @@ pub(super) fn first_refusal(candidate: &Candidate<'_>, request: &PlacementReques
     FILTERS.iter().position(|filter| !filter.passes(candidate, request))
 }
 
-pub(super) fn count(candidates: &[Candidate<'_>], request: &PlacementRequest<'_>) -> Vec<FilterCount> {
+pub(super) fn count<'a>(
+    candidates: impl Iterator<Item = Candidate<'a>>,
+    request: &PlacementRequest<'_>,
+) -> Vec<FilterCount> {
     let mut nodes = [0; FILTERS.len()];
     for candidate in candidates {
-        if let Some(filter) = first_refusal(candidate, request) {
+        if let Some(filter) = first_refusal(&candidate, request) {
             nodes[filter] += 1;
         }
     }
@@ -138,7 +141,7 @@ impl Filter {
     }
 
     fn passes(self, candidate: &Candidate<'_>, request: &PlacementRequest<'_>) -> bool {
-        let (node, used) = (candidate.node, &candidate.used);
+        let (node, used) = (candidate.node, candidate.used);
         let free = node.inventory.total.minus(used.reserved);
         let wanted = request.task.reservations;
         match self {
@@ -161,7 +164,7 @@ impl Filter {
             }
             Self::MaxPerNode => {
                 let most = request.spec.placement.max_per_node;
-                most == 0 || used.by_service.get(&request.task.service).copied().unwrap_or(0) < most
+                most == 0 || candidate.tasks_of(request.task.service) < most
             }
             Self::MaxTasks => used.tasks < node.inventory.task_limit(),
         }

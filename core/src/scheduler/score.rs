@@ -7,38 +7,25 @@ use std::collections::HashMap;
 use super::{Candidate, PlacementRequest};
 use crate::model::{Node, Resources, Strategy};
 
-/// The integer that represents 100 %.
-const WHOLE: u64 = 1_000_000;
+const WHOLE: u64 = Resources::WHOLE;
 
-/// Returns the cost. Tuples are compared from left to right.
-pub(super) fn cost(candidate: &Candidate<'_>, request: &PlacementRequest<'_>, nodes: usize) -> (u64, u64, u64) {
+/// Tuples are compared from left to right.
+pub(super) type Cost = (u64, u64, u64);
+
+pub(super) fn cost(candidate: &Candidate<'_>, request: &PlacementRequest<'_>, nodes: usize) -> Cost {
     let total = candidate.node.inventory.total;
     let before = candidate.used.reserved;
     let after = before.plus(request.task.reservations);
     match request.spec.placement.strategy {
         Strategy::Spread => {
-            let of_service = candidate.used.by_service.get(&request.task.service).copied().unwrap_or(0);
-            (of_service.into(), share(after, total), candidate.used.tasks.into())
+            let of_service = candidate.tasks_of(request.task.service);
+            (of_service.into(), after.mean_share_of(total), candidate.used.tasks.into())
         }
-        Strategy::Binpack => (WHOLE.saturating_sub(share(after, total)), u64::from(u32::MAX - candidate.used.tasks), 0),
+        Strategy::Binpack => {
+            (WHOLE.saturating_sub(after.mean_share_of(total)), u64::from(u32::MAX - candidate.used.tasks), 0)
+        }
         Strategy::Epvm => (opportunity(before, after, total, nodes), candidate.used.tasks.into(), 0),
     }
-}
-
-fn shares(used: Resources, total: Resources) -> [u64; 3] {
-    let share = |used: u64, total: u64| {
-        (u128::from(used) * u128::from(WHOLE)).checked_div(u128::from(total)).unwrap_or(0).min(u128::from(WHOLE)) as u64
-    };
-    [
-        share(used.cpu_millis, total.cpu_millis),
-        share(used.memory_bytes, total.memory_bytes),
-        share(used.disk_bytes, total.disk_bytes),
-    ]
-}
-
-/// Returns the mean utilization of all resources.
-fn share(used: Resources, total: Resources) -> u64 {
-    shares(used, total).iter().sum::<u64>() / 3
 }
 
 /// Returns the increase of the sum over resources of n^utilization, where n is the number of nodes: scarce resources
@@ -46,40 +33,49 @@ fn share(used: Resources, total: Resources) -> u64 {
 /// used.
 fn opportunity(before: Resources, after: Resources, total: Resources, nodes: usize) -> u64 {
     let base = nodes.max(2) as f64;
-    let cost = |used| -> f64 { shares(used, total).iter().map(|share| base.powf(*share as f64 / WHOLE as f64)).sum() };
+    let cost = |used: Resources| -> f64 {
+        used.shares_of(total).iter().map(|share| base.powf(*share as f64 / WHOLE as f64)).sum()
+    };
     ((cost(after) - cost(before)).max(0.0) * WHOLE as f64) as u64
 }
 
 /// The tasks of a service on the nodes with the same values of its [`spread_over`](crate::model::Placement::spread_over)
 /// labels.
-pub(super) struct TaskCounts<'a> {
-    labels: &'a [String],
+#[derive(Debug)]
+pub(super) struct TaskCounts {
+    labels: Vec<String>,
     /// By the values of the first label, of the first two, and so on.
     counts: HashMap<Vec<String>, u32>,
 }
 
-impl<'a> TaskCounts<'a> {
-    pub(super) fn new(candidates: &[Candidate<'_>], request: &PlacementRequest<'a>) -> Self {
-        let labels = &request.spec.placement.spread_over[..];
-        let mut counts: HashMap<Vec<String>, u32> = HashMap::new();
-        // Without labels, nothing is compared.
-        for candidate in candidates.iter().filter(|_| !labels.is_empty()) {
-            let tasks = candidate.used.by_service.get(&request.task.service).copied().unwrap_or(0);
-            let values = values_of(candidate.node, labels);
-            (1..=values.len()).for_each(|end| *counts.entry(values[..end].to_vec()).or_default() += tasks);
+impl TaskCounts {
+    pub(super) fn new<'a>(candidates: impl Iterator<Item = Candidate<'a>>, request: &PlacementRequest<'_>) -> Self {
+        let mut counts = Self { labels: request.spec.placement.spread_over.clone(), counts: HashMap::new() };
+        if !counts.labels.is_empty() {
+            candidates.for_each(|candidate| {
+                counts.add(&counts.values_of(candidate.node), candidate.tasks_of(request.task.service))
+            });
         }
-        Self { labels, counts }
+        counts
     }
 
-    /// Returns the number of tasks on the nodes that have the same first value as this one, then on those that have the
-    /// same first two, and so on. A new task belongs where the numbers are lowest.
-    pub(super) fn of(&self, node: &Node) -> Vec<u32> {
-        let values = values_of(node, self.labels);
+    /// Counts tasks on a node with these values.
+    pub(super) fn add(&mut self, values: &[String], tasks: u32) {
+        (1..=values.len()).for_each(|end| *self.counts.entry(values[..end].to_vec()).or_default() += tasks);
+    }
+
+    /// Returns the number of tasks on the nodes that have the same first value, then on those that have the same first two,
+    /// and so on. A new task belongs where the numbers are lowest.
+    pub(super) fn of_values(&self, values: &[String]) -> Vec<u32> {
         (1..=values.len()).map(|end| self.counts.get(&values[..end]).copied().unwrap_or(0)).collect()
     }
-}
 
-/// Nodes without a label belong together, as if it were empty.
-fn values_of(node: &Node, labels: &[String]) -> Vec<String> {
-    labels.iter().map(|label| node.attribute(label).unwrap_or_default().into_owned()).collect()
+    pub(super) fn of(&self, node: &Node) -> Vec<u32> {
+        self.of_values(&self.values_of(node))
+    }
+
+    /// Nodes without a label belong together, as if it were empty.
+    pub(super) fn values_of(&self, node: &Node) -> Vec<String> {
+        self.labels.iter().map(|label| node.attribute(label).unwrap_or_default().into_owned()).collect()
+    }
 }

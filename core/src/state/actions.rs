@@ -42,11 +42,13 @@ pub(super) fn execute(apply: &mut Apply<'_>, action: &Action) -> ApplyResult {
             readopt::register_with_tasks(apply, *node, (name, address, labels, inventory), running)
         }
         Action::UpdateInventory { node, inventory } => nodes::update_inventory(apply, *node, inventory),
+        Action::UpdateFreeDisk { node, bytes } => nodes::update_free_disk(apply, *node, *bytes),
         Action::ReportTasks { node, reports } => Ok(reports::report_tasks(apply, *node, reports)),
         Action::SetNodeState { node, seen_version, state } => {
             nodes::set_node_state(apply, *node, *seen_version, *state)
         }
         Action::Freeze { duration_ms } => cluster::freeze(apply, *duration_ms),
+        Action::SettleLeaseScale { seen_version } => cluster::settle_lease_scale(apply, *seen_version),
         Action::StopFreeze => cluster::stop_freeze(apply),
         Action::EndFreeze { seen_version } => cluster::end_freeze(apply, *seen_version),
         Action::SetFormat { format } => cluster::set_format(apply, *format),

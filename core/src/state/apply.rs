@@ -25,7 +25,7 @@ impl Apply<'_> {
     /// Advances a task's desired state. A pending task, which no worker knows, ends immediately. Returns `false` if the
     /// task is already that far.
     pub(super) fn set_desired(&mut self, id: TaskId, desired: Desired, cause: Cause) -> bool {
-        let Some(task) = self.state.tasks.get(&id).filter(|task| task.desired < desired) else {
+        let Some(task) = self.state.task(id).filter(|task| task.desired < desired) else {
             return false;
         };
         let mut task = task.clone();
@@ -40,30 +40,28 @@ impl Apply<'_> {
 
     pub(super) fn put_task(&mut self, mut task: Task, cause: Cause) {
         task.version = self.version;
+        if let Some(row) = self.state.tasks.get_mut(&task.id)
+            && self.state.index.advance_task(row, &task)
+        {
+            self.changes.tasks.push(task_change(Some(row.state), &task, cause));
+            self.rows.push(RowChange { key: task_key(task.id), value: Some(codec::encode(&task)) });
+            **row = task;
+            return;
+        }
         let before = self.state.tasks.remove(&task.id);
         if let Some(before) = &before {
             self.state.index.remove_task(before);
         }
-        match (before.as_ref().is_some_and(Task::holds_resources), task.holds_resources()) {
+        match (before.as_deref().is_some_and(Task::holds_resources), task.holds_resources()) {
             (false, true) => volumes::record(self.state, self.rows, &task, task.state == TaskState::Assigned),
             (true, false) => volumes::release_unused(self.state, self.rows, &task),
             _ => {}
         }
-        self.changes.tasks.push(TaskChange {
-            task: task.id,
-            service: task.service,
-            slot: task.slot,
-            node: task.node,
-            from: before.map(|before| before.state),
-            to: Some(task.state),
-            desired: task.desired,
-            cause,
-            detail: task.error.clone().or_else(|| task.reason.clone()),
-        });
+        self.changes.tasks.push(task_change(before.map(|before| before.state), &task, cause));
         self.write(task_key(task.id), codec::encode(&task));
         let tasks = &self.state.tasks;
         self.state.index.add_task(&task, |id| tasks.get(&id).map_or(0, |task| task.attempt));
-        self.state.tasks.insert(task.id, task);
+        self.state.tasks.insert(task.id, Box::new(task));
     }
 
     pub(super) fn delete_task(&mut self, id: TaskId) {
@@ -84,6 +82,15 @@ impl Apply<'_> {
             cause: task.stop_cause.unwrap_or(task.cause),
             detail: None,
         });
+    }
+
+    /// Adapts the lease scale to the number of nodes.
+    pub(super) fn scale_leases(&mut self) {
+        let scale = self.state.meta.lease_scale.for_nodes(self.state.nodes.len(), self.version);
+        if scale != self.state.meta.lease_scale && self.state.format() >= codec::SCALE_FORMAT {
+            self.state.meta.lease_scale = scale;
+            self.rows.push(State::meta_row(&self.state.meta));
+        }
     }
 
     pub(super) fn write(&mut self, key: Vec<u8>, value: Vec<u8>) {
@@ -115,6 +122,20 @@ impl Apply<'_> {
 
     pub(super) fn node(&self, id: NodeId) -> Result<&Node, Refusal> {
         self.state.nodes.get(&id).ok_or(Refusal::NoSuchNode { id })
+    }
+}
+
+fn task_change(from: Option<TaskState>, task: &Task, cause: Cause) -> TaskChange {
+    TaskChange {
+        task: task.id,
+        service: task.service,
+        slot: task.slot,
+        node: task.node,
+        from,
+        to: Some(task.state),
+        desired: task.desired,
+        cause,
+        detail: task.error.clone().or_else(|| task.reason.clone()),
     }
 }
 

@@ -74,6 +74,7 @@ pub(super) fn set_format(apply: &mut Apply<'_>, format: u8) -> ApplyResult {
     if (found..format).contains(&(SETTINGS_FORMAT - 1)) {
         super::volumes::record_existing(apply.state, apply.rows);
     }
+    apply.scale_leases();
     Ok(Answer::Nothing)
 }
 
@@ -105,6 +106,16 @@ pub(super) fn end_freeze(apply: &mut Apply<'_>, seen: Version) -> ApplyResult {
 
 fn set_freeze(apply: &mut Apply<'_>, freeze: Option<Freeze>) -> ApplyResult {
     apply.state.meta.freeze = freeze;
+    apply.rows.push(State::meta_row(&apply.state.meta));
+    Ok(Answer::Nothing)
+}
+
+pub(super) fn settle_lease_scale(apply: &mut Apply<'_>, seen: Version) -> ApplyResult {
+    let scale = &mut apply.state.meta.lease_scale;
+    if scale.version != seen {
+        return Err(Refusal::Stale { seen, found: scale.version });
+    }
+    scale.awaited = scale.granted;
     apply.rows.push(State::meta_row(&apply.state.meta));
     Ok(Answer::Nothing)
 }

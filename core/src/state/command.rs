@@ -1,6 +1,7 @@
 //! Commands, the only way to change the state. A command carries its time and the versions it was based on; `apply`
 //! returns a refusal if it is stale or invalid.
 
+mod outcome;
 mod report;
 mod size;
 mod step;
@@ -15,7 +16,7 @@ use crate::model::{
     NodeState, RequestId, Secret, ServiceId, ServiceSpec, StoredFile, TaskId, Version,
 };
 
-pub use super::refusal::Refusal;
+pub use outcome::{Answer, Outcome, Refusal};
 pub use report::{
     KnownTask, MAX_REPORT_AHEAD_MS, MAX_REPORT_ERROR_BYTES, MAX_REPORT_ID_BYTES, ReportCounts, TaskOrigin, TaskReport,
 };
@@ -226,6 +227,11 @@ pub enum Action {
         node: NodeId,
         inventory: Inventory,
     },
+    /// Changes only the free disk space in a node's inventory, without repeating its images.
+    UpdateFreeDisk {
+        node: NodeId,
+        bytes: u64,
+    },
     ReportTasks {
         node: NodeId,
         reports: Vec<TaskReport>,
@@ -264,6 +270,10 @@ pub enum Action {
     EndFreeze {
         seen_version: Version,
     },
+    /// Records that no lease is longer any more than those that are granted now.
+    SettleLeaseScale {
+        seen_version: Version,
+    },
     /// Ends a restore from a snapshot: every node has reported its tasks or has been given the full time to do so. From
     /// now on tasks are placed again.
     #[serde(rename = "SettleRestore")]
@@ -285,39 +295,6 @@ pub enum Action {
     Plan {
         steps: Vec<Step>,
     },
-}
-
-/// The result of a command, the same on every manager.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Outcome {
-    Done(Answer),
-    Refused(Refusal),
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
-    Nothing,
-    Cluster {
-        id: ClusterId,
-    },
-    Service {
-        id: ServiceId,
-        version: Version,
-    },
-    Node {
-        id: NodeId,
-        version: Version,
-    },
-    Manager {
-        id: u64,
-        version: Version,
-    },
-    /// Number of steps that took effect, and of stale steps.
-    Counted {
-        applied: u32,
-        stale: u32,
-    },
-    Reported(ReportCounts),
 }
 
 /// The change of one service in [`Action::RestoreServices`].

@@ -3,7 +3,7 @@
 use super::command::{Action, Command, FileChange, Outcome, Step};
 use crate::codec::{
     BOUNDED_FORMAT, CONTAINERS_FORMAT, FIRST_FORMAT, IMAGES_FORMAT, JOBS_FORMAT, MODES_FORMAT, REVISIONS_FORMAT,
-    SETTINGS_FORMAT, STACKS_FORMAT, Versioned,
+    SCALE_FORMAT, SETTINGS_FORMAT, STACKS_FORMAT, Versioned,
 };
 use crate::model::{
     Availability, ChangeNote, ContainerOptions, FileKind, HealthCheck, Mode, Node, Placement, PullPolicy, ServiceSpec,
@@ -87,6 +87,7 @@ impl Versioned for Command {
         match &self.action {
             #[cfg(feature = "next-format")]
             Action::ProbeFormat { .. } => NEXT_FORMAT,
+            Action::SettleLeaseScale { .. } | Action::UpdateFreeDisk { .. } => SCALE_FORMAT,
             Action::ChangeSettings(_) | Action::RestartTask { .. } | Action::RemoveVolume { .. } => SETTINGS_FORMAT,
             Action::ChangeFiles(FileChange::Create { file }) => file.format(),
             Action::ChangeFiles(FileChange::Remove { kind: FileKind::Registry, .. }) => SETTINGS_FORMAT,

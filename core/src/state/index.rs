@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::Service;
+use super::node_index::NodeIndex;
 use crate::model::{
     Desired, Mode, Node, NodeId, Protocol, ResourceUnit, Resources, ServiceId, ServiceSpec, Task, TaskId, TaskState,
     Version,
@@ -25,6 +26,9 @@ pub(super) struct Indexes {
     pub node_use: HashMap<NodeId, NodeUse>,
     /// States without a task are omitted.
     pub by_state: BTreeMap<TaskState, usize>,
+    pub nodes: NodeIndex,
+    /// The sum of [`history_bytes`].
+    pub history_bytes: usize,
 }
 
 /// The number of tasks that run a spec.
@@ -83,6 +87,12 @@ impl NodeUse {
     }
 }
 
+/// Returns the estimated memory of a task that has ended, with its entries in indexes; 0 for other tasks.
+fn history_bytes(task: &Task) -> usize {
+    let texts = [&task.reason, &task.error, &task.container_id].into_iter().flatten().map(String::len);
+    if task.state.is_terminal() { 512 + texts.sum::<usize>() } else { 0 }
+}
+
 fn is_pending(task: &Task) -> bool {
     task.node.is_none() && task.state == TaskState::Pending && task.desired == Desired::Running
 }
@@ -105,6 +115,10 @@ impl Indexes {
     /// Adds a node whose row was written.
     pub fn add_node(&mut self, node: &Node) {
         self.node_names.insert(node.name.clone(), node.id);
+        self.nodes.add(node);
+        if let Some(node_use) = self.node_use.get(&node.id) {
+            self.nodes.set_load(node.id, node_use.reserved, node_use.tasks);
+        }
         if node.number > 0 {
             self.node_numbers.insert(node.number, node.id);
         }
@@ -113,6 +127,7 @@ impl Indexes {
     /// Removes a node whose row will be replaced or deleted.
     pub fn remove_node(&mut self, node: &Node) {
         self.node_names.remove(&node.name);
+        self.nodes.remove(node);
         self.node_numbers.remove(&node.number);
     }
 
@@ -127,16 +142,39 @@ impl Indexes {
         if let Some(node) = task.node {
             self.by_node.entry(node).or_default().insert(task.id);
             if task.holds_resources() {
-                self.node_use.entry(node).or_default().add(task);
+                let node_use = self.node_use.entry(node).or_default();
+                node_use.add(task);
+                self.nodes.set_load(node, node_use.reserved, node_use.tasks);
             }
         }
         if is_pending(task) {
             self.pending.insert(task.id);
         }
+        self.count_state(task);
+    }
+
+    fn count_state(&mut self, task: &Task) {
+        self.history_bytes += history_bytes(task);
         if task.state == TaskState::Running {
             *self.running.entry(task.service).or_default() += 1;
         }
         *self.by_state.entry(task.state).or_default() += 1;
+    }
+
+    /// Records the change of a task that keeps its place in its slot and on its node, as with most reports. Returns `false`
+    /// and does nothing for any other change.
+    pub fn advance_task(&mut self, before: &Task, after: &Task) -> bool {
+        let place =
+            |task: &Task| (task.service, task.slot, task.attempt, task.spec_version, task.node, task.reservations);
+        let keeps_place = before.holds_resources()
+            && after.holds_resources()
+            && place(before) == place(after)
+            && (&before.ports, &before.units) == (&after.ports, &after.units);
+        if keeps_place {
+            self.count_state(after);
+            self.uncount_state(before);
+        }
+        keeps_place
     }
 
     /// Removes a task whose row will be replaced or deleted.
@@ -163,12 +201,19 @@ impl Indexes {
                 && let Some(node_use) = self.node_use.get_mut(&node)
             {
                 node_use.remove(task);
+                self.nodes.set_load(node, node_use.reserved, node_use.tasks);
                 if node_use.tasks == 0 {
                     self.node_use.remove(&node);
                 }
             }
         }
         self.pending.remove(&task.id);
+        self.uncount_spec(task);
+        self.uncount_state(task);
+    }
+
+    fn uncount_state(&mut self, task: &Task) {
+        self.history_bytes -= history_bytes(task);
         if task.state == TaskState::Running
             && let Some(count) = self.running.get_mut(&task.service)
         {
@@ -178,7 +223,6 @@ impl Indexes {
             }
         }
         self.uncount(task.state);
-        self.uncount_spec(task);
     }
 
     /// Returns the number of tasks with this spec that have not ended.

@@ -20,8 +20,6 @@
 //!
 //! Numbers are big-endian. Values are in [`crate::codec`]'s encoding.
 
-use super::RevokedNode;
-use super::change::RowChange;
 use crate::codec;
 use crate::model::{FileKind, NodeId, RequestId, ServiceId, TaskId, Version};
 
@@ -144,8 +142,4 @@ pub(super) fn volume_key(name: &str, node: NodeId) -> Vec<u8> {
 
 pub(super) fn security_key() -> Vec<u8> {
     vec![SECURITY]
-}
-
-pub(super) fn revoked_row(id: NodeId, revoked: RevokedNode) -> RowChange {
-    RowChange { key: revoked_key(id), value: Some(codec::encode(&revoked)) }
 }

@@ -6,17 +6,16 @@
 //!                 ├─ heartbeats resume ──┘                       │
 //!                 └─ registers again: running tasks of `keep` services may be readopted
 //! ```
-//!
-//! Removed nodes, whose certificates may still be valid.
 
 use std::collections::BTreeMap;
 
+use super::State;
 use super::apply::{Apply, ApplyResult};
 use super::change::NodeChange;
 use super::command::{Answer, Refusal};
-use super::keys::{node_key, revoked_key, revoked_row};
-use super::{RevokedNode, State};
-use crate::codec::{self, BOUNDED_FORMAT, JOBS_FORMAT, MODES_FORMAT};
+use super::keys::node_key;
+use super::revocations::revoke;
+use crate::codec::{self, BOUNDED_FORMAT, MODES_FORMAT};
 use crate::model::validate::validate_name;
 use crate::model::{
     Availability, Cause, Inventory, MAX_OPERATOR_LABEL_BYTES, MAX_OPERATOR_LABELS, Node, NodeId, NodeState,
@@ -27,11 +26,6 @@ use crate::model::{
 pub const MAX_REVOKED_NODES: usize = 100_000;
 
 const MAX_DRAIN_MS: u64 = 30 * 24 * 3_600_000;
-
-/// Longer than a worker's certificate is valid. Under the first format, revocations are deleted after this time.
-const REVOKED_TTL_MS: u64 = 120 * 24 * 3_600_000;
-/// Longer than a manager is expected to be cut off or stopped with the registration of a node that is removed meanwhile.
-const LATE_REGISTRATION_MS: u64 = 3_600_000;
 
 pub(super) fn set_availability(apply: &mut Apply<'_>, id: NodeId, availability: Availability) -> ApplyResult {
     let mut node = apply.node(id)?.clone();
@@ -80,6 +74,7 @@ pub(super) fn remove_node(apply: &mut Apply<'_>, id: NodeId) -> ApplyResult {
     apply.state.nodes.remove(&id);
     apply.state.index.remove_node(&node);
     apply.delete(node_key(id));
+    apply.scale_leases();
     apply.changes.nodes.push(NodeChange { node: id, from: Some(node.state), to: None });
     if is_secured {
         revoke(apply, id);
@@ -196,6 +191,12 @@ pub(super) fn update_inventory(apply: &mut Apply<'_>, id: NodeId, inventory: &In
     Ok(put_node(apply, node))
 }
 
+pub(super) fn update_free_disk(apply: &mut Apply<'_>, id: NodeId, bytes: u64) -> ApplyResult {
+    let mut node = apply.node(id)?.clone();
+    node.inventory.disk_free_bytes = bytes;
+    Ok(put_node(apply, node))
+}
+
 pub(super) fn set_node_state(
     apply: &mut Apply<'_>,
     id: NodeId,
@@ -236,43 +237,6 @@ pub(super) fn mark_reconciled(apply: &mut Apply<'_>, id: NodeId) {
 
 pub(super) fn is_down(apply: &Apply<'_>, id: NodeId) -> bool {
     apply.state.node(id).is_some_and(|node| node.state == NodeState::Down)
-}
-
-/// Revokes the node's certificate until the authority that signed it is no longer trusted. The expiry of the
-/// certificate is not considered, because clocks may be wrong.
-pub(super) fn revoke(apply: &mut Apply<'_>, id: NodeId) {
-    if !apply.state.is_bounded() {
-        prune_expired(apply);
-    }
-    let version = if apply.state.is_bounded() { apply.version } else { Version(0) };
-    let revoked = RevokedNode { at_ms: apply.now_ms, version };
-    apply.state.revoked.insert(id, revoked);
-    apply.rows.push(revoked_row(id, revoked));
-    apply.changes.security = true;
-}
-
-/// Deletes revocations older than `version`. Called at the end of a rotation: certificates signed before the
-/// current authority began to sign are not trusted any more. Recent ones are kept until the next rotation, because a
-/// manager that was stopped or cut off may still propose the registration of a removed node.
-pub(super) fn prune_revoked_before(apply: &mut Apply<'_>, version: Version) {
-    let keeps_recent = apply.state.format() >= JOBS_FORMAT;
-    let is_recent = |row: &RevokedNode| keeps_recent && apply.now_ms.saturating_sub(row.at_ms) < LATE_REGISTRATION_MS;
-    let (before, left) = std::mem::take(&mut apply.state.revoked)
-        .into_iter()
-        .partition(|(_, row)| row.version < version && !is_recent(row));
-    apply.state.revoked = left;
-    let before: BTreeMap<NodeId, RevokedNode> = before;
-    before.into_keys().for_each(|id| apply.delete(revoked_key(id)));
-}
-
-fn prune_expired(apply: &mut Apply<'_>) {
-    let expired_ms = apply.now_ms.saturating_sub(REVOKED_TTL_MS);
-    let expired: Vec<NodeId> =
-        apply.state.revoked.iter().filter(|(_, row)| row.at_ms < expired_ms).map(|(id, _)| *id).collect();
-    for old in expired {
-        apply.state.revoked.remove(&old);
-        apply.delete(revoked_key(old));
-    }
 }
 
 fn check_operator_label(key: &str, value: &str) -> Result<(), Refusal> {
@@ -322,5 +286,6 @@ pub(super) fn put_node(apply: &mut Apply<'_>, mut node: Node) -> Answer {
     let answer = Answer::Node { id: node.id, version: node.version };
     apply.state.index.add_node(&node);
     apply.state.nodes.insert(node.id, node);
+    apply.scale_leases();
     answer
 }

@@ -14,6 +14,7 @@ use super::managers::SKIPPED_MANAGER_IDS;
 use super::revisions::can_keep_tasks;
 use super::{Service, State};
 use crate::codec::REVISIONS_FORMAT;
+use crate::lease::scale::LeaseScale;
 use crate::model::{
     Availability, Mode, Node, NodeId, NodeState, Revision, Run, RunState, ServiceId, ServiceSpec, Task, UpdateOrder,
     UpdateState, Version,
@@ -32,6 +33,25 @@ impl State {
     pub fn next_free_manager_id(&self) -> u64 {
         let highest = self.managers.last_key_value().map_or(0, |(id, _)| *id);
         self.meta.next_manager_id.max(highest.saturating_add(SKIPPED_MANAGER_IDS))
+    }
+
+    pub const fn lease_scale(&self) -> LeaseScale {
+        self.meta.lease_scale
+    }
+
+    /// Returns the nodes that are ready and active, from the least to the most loaded.
+    pub fn nodes_by_load(&self) -> impl DoubleEndedIterator<Item = NodeId> {
+        self.index.nodes.by_load()
+    }
+
+    /// Returns the size of an image as one of the nodes that have it reports it.
+    pub fn image_bytes(&self, reference: &str) -> Option<u64> {
+        self.index.nodes.image_bytes(reference)
+    }
+
+    /// Returns the estimated memory of all tasks that have ended.
+    pub const fn history_bytes(&self) -> usize {
+        self.index.history_bytes
     }
 
     /// Whether revisions are recorded, which requires [`REVISIONS_FORMAT`].
@@ -212,7 +232,7 @@ impl State {
     }
 
     /// Returns the number of a service's tasks that have not ended.
-    pub(super) fn live_tasks(&self, service: &Service) -> u32 {
+    pub(crate) fn live_tasks(&self, service: &Service) -> u32 {
         self.index.live_tasks((service.id, service.spec_version)) + self.outdated_tasks(service.id)
     }
 

@@ -9,13 +9,14 @@ use super::change::RowChange;
 use super::keys::{
     CLIENT, FILE, FILE_KEY, LoadError, MANAGER, META, NODE, OLD_SPEC, REQUEST, REVISIONS, REVOKED, RUNS, SECURITY,
     SERVICE, TASK, VOLUME, file_key, file_key_key, manager_key, meta_key, node_key, old_spec_key, request_key,
-    revisions_key, revoked_row, runs_key, service_key, task_key, volume_key,
+    revisions_key, runs_key, service_key, task_key, volume_key,
 };
 use super::requests::CachedResponse;
 use super::revisions::Revisions;
+use super::revocations::revoked_row;
 use super::{Client, Meta, Service, State, clients, security};
 use crate::codec;
-use crate::model::{Manager, Node, NodeId, RequestId, ServiceId, ServiceSpec, Task, Version, Volume};
+use crate::model::{Manager, Node, NodeId, RequestId, ServiceId, ServiceSpec, Version, Volume};
 
 fn parse_u64(bytes: &[u8]) -> Option<u64> {
     bytes.try_into().ok().map(u64::from_be_bytes)
@@ -52,7 +53,7 @@ impl State {
                 let spec: ServiceSpec = codec::decode("spec row", value)?;
                 self.old_specs.insert((ServiceId::from_bits(service), Version(version)), Arc::new(spec));
             }
-            Some((&TASK, _)) => insert(&mut self.tasks, "task row", value, |task: &Task| task.id)?,
+            Some((&TASK, _)) => insert(&mut self.tasks, "task row", value, |task| task.id)?,
             Some((&NODE, _)) => insert(&mut self.nodes, "node row", value, |node: &Node| node.id)?,
             Some((&MANAGER, _)) => insert(&mut self.managers, "manager row", value, |manager: &Manager| manager.id)?,
             Some((&REVOKED, rest)) => {
@@ -122,7 +123,7 @@ impl State {
         );
         rows.extend(self.revisions.iter().map(|(id, revisions)| row(revisions_key(*id), codec::encode(revisions))));
         rows.extend(self.runs.iter().map(|(id, runs)| row(runs_key(*id), codec::encode(runs))));
-        rows.extend(self.tasks.values().map(|task| row(task_key(task.id), codec::encode(task))));
+        rows.extend(self.tasks.values().map(|task| row(task_key(task.id), codec::encode(&**task))));
         rows.extend(self.nodes.values().map(|node| row(node_key(node.id), codec::encode(node))));
         rows.extend(self.managers.values().map(|manager| row(manager_key(manager.id), codec::encode(manager))));
         rows.extend(self.revoked.iter().map(|(id, revoked)| revoked_row(*id, *revoked)));

@@ -13,7 +13,7 @@ use super::apply::{Apply, ApplyResult};
 use super::change::RowChange;
 use super::command::{Answer, Refusal};
 use super::keys::{LoadError, security_key};
-use super::{clients, nodes};
+use super::{clients, revocations};
 use crate::codec::{self, Versioned, is_default};
 use crate::model::{Authority, JoinRole, JoinSecrets, Secret, Version};
 
@@ -121,7 +121,7 @@ pub(super) fn advance_rotation(apply: &mut Apply<'_>, seen: Version) -> ApplyRes
             security.authorities.drain(..security.signer);
             security.signer = 0;
             // 0 if the rotation began under the first format: the next rotation deletes those revocations.
-            nodes::prune_revoked_before(apply, security.signs_since);
+            revocations::prune_revoked_before(apply, security.signs_since);
             clients::prune_clients_before_signer(apply);
         }
     }

@@ -14,7 +14,8 @@ use crate::support::{Leader, needing, roomy, sized, spec};
 
 const WEB: ServiceId = ServiceId::from_bits(1);
 const SMALL: ServiceId = ServiceId::from_bits(9);
-const POLICY: Policy = Policy { history_per_slot: 5, max_steps: 50, max_evaluations: 200 };
+const POLICY: Policy =
+    Policy { max_history_bytes: usize::MAX, history_per_slot: 5, max_steps: 50, max_evaluations: 200 };
 
 /// A leader without the checker, for thousands of tasks.
 struct Large {
@@ -249,7 +250,7 @@ fn the_planners_queues_do_not_starve_each_other() {
     assert!(replaced.is_some() && begun.is_some() && stopped.is_some(), "{replaced:?} {begun:?} {stopped:?}");
 }
 
-/// The planner searches all nodes for each task to evict.
+/// The planner searches all nodes for each task to evict that needs a node with its image.
 #[test]
 fn searching_for_nodes_counts_towards_a_plans_evaluations() {
     let mut leader = Leader::new();
@@ -257,7 +258,9 @@ fn searching_for_nodes_counts_towards_a_plans_evaluations() {
         leader.node(number, sized(4_000, 0));
     }
     for number in 1..=100 {
-        leader.service(number, ServiceSpec { reservations: needing(1_000, 0), ..spec(&format!("s{number}"), 1) });
+        let mut spec = ServiceSpec { reservations: needing(1_000, 0), ..spec(&format!("s{number}"), 1) };
+        spec.pull = goat_core::model::PullPolicy::Never;
+        leader.service(number, spec);
     }
     leader.run_workers();
     for node in leader.state.nodes().map(|node| node.id).take(200).collect::<Vec<_>>() {

@@ -17,6 +17,8 @@ mod files;
 mod formats;
 mod global_services;
 mod jobs;
+mod large_clusters;
+mod lease_scale;
 mod lifecycle;
 mod managers;
 mod name_claims;

@@ -9,9 +9,16 @@
 //! The call decides which column applies, so that no client can remove a row by a prefix. Ids consist of the same
 //! characters as names: a name that does not exist must not select a row whose id happens to begin with it.
 
-use goat_core::model::{Node, Task, TaskId};
+use std::time::Duration;
+
+use goat_core::model::{Node, ServiceId, Task, TaskId, Version};
 use goat_core::state::{Service, State};
 use tonic::Status;
+
+use crate::raft::Group;
+
+/// Time that a follower gets to apply a version which the client has already seen.
+const APPLY_WAIT: Duration = Duration::from_millis(100);
 
 /// Shortest prefix of an id that is accepted for reads.
 const MIN_PREFIX_CHARS: usize = 6;
@@ -77,6 +84,21 @@ pub(super) fn service<'a>(state: &'a State, reference: &str, access: Access) -> 
             by_prefix("service", reference, access, rows)
         }
     }
+}
+
+/// Returns the id and the name of a service if its row here has the version that the client has seen. A change of it then needs
+/// no read index: the command is refused if the row is outdated.
+pub(super) async fn service_at_version(
+    group: &Group,
+    reference: &str,
+    seen: Option<u64>,
+) -> Option<(ServiceId, String)> {
+    let (seen, mut applied) = (Version(seen?), group.view().applied());
+    let index = seen.0.saturating_sub(group.view().read().version_at(0).0);
+    drop(tokio::time::timeout(APPLY_WAIT, applied.wait_for(|applied| *applied >= index)).await.ok()?);
+    let state = group.view().read();
+    let row = service(&state, reference, Access::Change).ok().filter(|row| row.version == seen)?;
+    Some((row.id, row.spec.name.clone()))
 }
 
 pub(super) fn node<'a>(state: &'a State, reference: &str, access: Access) -> Result<&'a Node, Status> {

@@ -142,7 +142,11 @@ pub(super) async fn update(
     request: v1::UpdateServiceRequest,
     author: String,
 ) -> Result<v1::ServiceReply, Status> {
-    let (group, id, name) = resolve_service(control, &request.request_id, &request.reference).await?;
+    let group = control.group()?;
+    let (group, id, name) = match lookup::service_at_version(&group, &request.reference, request.seen_version).await {
+        Some((id, name)) => (group, id, name),
+        None => resolve_service(control, &request.request_id, &request.reference).await?,
+    };
     let mut spec = spec_of(request.spec)?;
     spec.resolve_defaults(group.view().read().service(id).map(|service| &*service.spec));
     choose_ports(&group, [&mut *spec]);

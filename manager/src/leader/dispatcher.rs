@@ -21,6 +21,7 @@ pub mod limits;
 mod log_budget;
 mod logs;
 mod orphans;
+mod pacer;
 mod proposal_queue;
 mod propose;
 mod registration;
@@ -38,7 +39,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, PollNext};
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, TryStreamExt};
 use goat_core::lease::LeasePolicy;
 use goat_core::model::NodeId;
 use goat_proto::v1::dispatcher_server::Dispatcher as DispatcherService;
@@ -46,7 +47,7 @@ use goat_proto::v1::{self, manager_message, worker_message};
 use goat_system::task_set::TaskSet;
 use goat_tls::Caller;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{OnceCell, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming, async_trait};
@@ -59,6 +60,7 @@ use heartbeats::PendingHeartbeats;
 use image_queries::ImageQueries;
 use limits::{WorkerQuotas, permit};
 use log_budget::LogBudgets;
+use pacer::Pacer;
 use proposal_queue::ProposalQueue;
 use session_handle::SessionHandle;
 
@@ -75,7 +77,8 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 const MESSAGE_QUEUE: usize = 64;
 /// Messages with assignments that are queued for a slow worker.
 const ASSIGNMENT_QUEUE: usize = 2;
-type ToWorker = mpsc::Sender<Result<v1::ManagerMessage, Status>>;
+/// Boxed, because a channel reserves memory for 32 messages at a time.
+type ToWorker = mpsc::Sender<Result<Box<v1::ManagerMessage>, Status>>;
 
 /// The sessions and loops that exist only while this manager leads.
 #[derive(Debug)]
@@ -84,6 +87,8 @@ pub struct LeaderSessions {
     term: u64,
     policy: LeasePolicy,
     sessions: Mutex<SessionRegistry>,
+    /// Set once the state contains all entries of earlier leaders.
+    has_caught_up: OnceCell<()>,
     /// Counts the workers that have registered.
     registrations: watch::Sender<u64>,
     /// Set by the router, so that other commands do not wake every session.
@@ -91,6 +96,8 @@ pub struct LeaderSessions {
     security_changed: watch::Sender<()>,
     heartbeats: PendingHeartbeats,
     log_budgets: LogBudgets,
+    assignment_pacer: Pacer,
+    report_pacer: Pacer,
     /// Proposals that the lease tracker has submitted.
     proposals: ProposalQueue,
     /// Questions since the lease tracker's last turn.
@@ -106,14 +113,16 @@ pub struct LeaderSessions {
 #[derive(Debug, Default)]
 struct SessionRegistry {
     last_number: u64,
+    /// The nodes that have had a session with this leader.
+    seen: HashSet<NodeId>,
     by_node: HashMap<NodeId, Arc<SessionHandle>>,
     /// Held by a node's session for its whole life, so that two sessions of a node never overlap.
     session_locks: HashMap<NodeId, Arc<tokio::sync::Mutex<()>>>,
 }
 
 impl LeaderSessions {
-    fn message(&self, message: manager_message::Message) -> v1::ManagerMessage {
-        v1::ManagerMessage { term: self.term, message: Some(message) }
+    fn message(&self, message: manager_message::Message) -> Box<v1::ManagerMessage> {
+        Box::new(v1::ManagerMessage { term: self.term, message: Some(message) })
     }
 
     fn session_of(&self, node: NodeId) -> Option<Arc<SessionHandle>> {
@@ -122,6 +131,11 @@ impl LeaderSessions {
 
     fn sessions(&self) -> Vec<Arc<SessionHandle>> {
         self.sessions.lock().by_node.values().cloned().collect()
+    }
+
+    /// The factor for the workers' intervals.
+    fn lease_scale(&self) -> u32 {
+        self.policy.scaled(self.group.view().read().lease_scale().granted).scale as u32
     }
 
     fn is_leading(&self) -> bool {
@@ -192,7 +206,7 @@ impl DispatcherService for Dispatcher {
         let messages = stream::select_with_strategy(messages, to_assign, |(): &mut ()| PollNext::Left);
         // Redirects the worker to the current leader, after all other messages.
         let last = stream::once(async move { Ok(relay::redirect(&group)) });
-        Ok(Response::new(messages.chain(last).boxed()))
+        Ok(Response::new(messages.map_ok(|boxed| *boxed).chain(last).boxed()))
     }
 
     async fn push_logs(

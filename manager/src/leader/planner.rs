@@ -1,11 +1,15 @@
 //! Runs core's planner: waits for a change or a timer, plans, and proposes the plan.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use futures::future::try_join_all;
 use goat_core::orchestrator::{Planner, Policy};
-use goat_core::rebalance::automatic_moves;
+use goat_core::rebalance::automatic_move;
+use goat_core::state::change::ChangeSet;
 use goat_core::state::command::{Action, split_by_size};
+use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tracing::{debug, info, warn};
 
@@ -15,6 +19,8 @@ use crate::raft::Group;
 use crate::raft::proposer::Error;
 
 const RETRY_AFTER: Duration = Duration::from_millis(100);
+/// Time after which the planner lets other tasks use its thread.
+const LONG_WORK: Duration = Duration::from_millis(2);
 /// Longest wait without a change. The wall clock may be set during a wait.
 const MAX_WAIT_MS: u64 = 60_000;
 /// Time without a panic after which earlier panics are forgotten.
@@ -59,10 +65,7 @@ async fn plan_repeatedly(group: &Group) {
             PlannerEvent::Closed => return,
             PlannerEvent::Lagged => debug!("fell behind the changes, examining the whole state again"),
             PlannerEvent::NotProposed(error) => {
-                // A newly elected leader cannot propose for a moment.
-                if !matches!(error, Error::NotLeader) {
-                    warn!(%error, "cannot propose a plan, examining the whole state again");
-                }
+                warn!(%error, "cannot propose a plan, examining the whole state again");
                 tokio::time::sleep(RETRY_AFTER).await;
             }
         }
@@ -86,14 +89,15 @@ async fn plan_until_event(group: &Group) -> PlannerEvent {
         let plan = planner.plan(&view.read(), view.now_ms(), rand::random());
         group.meters().record_plan(&plan.steps, since.elapsed());
         let wake_at_ms = plan.wake_at_ms;
-        if !plan.is_empty() {
+        if plan.is_empty() {
+            leave_time_to_others(since).await;
+        } else {
             debug!(steps = plan.steps.len(), "planned");
         }
         // The steps are independent, so a plan that is too large for one command is proposed in parts.
-        for steps in split_by_size(plan.steps) {
-            if let Err(error) = group.propose_locally(Action::Plan { steps }).await {
-                return PlannerEvent::NotProposed(error);
-            }
+        let parts = split_by_size(plan.steps).into_iter().map(|steps| propose(group, Action::Plan { steps }));
+        if let Err(error) = try_join_all(parts).await {
+            return PlannerEvent::NotProposed(error);
         }
         let wait_ms = wake_at_ms.map_or(MAX_WAIT_MS, |at_ms| at_ms.saturating_sub(view.now_ms()).min(MAX_WAIT_MS));
         tokio::select! {
@@ -104,14 +108,48 @@ async fn plan_until_event(group: &Group) -> PlannerEvent {
                 Err(RecvError::Closed) => return PlannerEvent::Closed,
             }
         }
-        // All changes that have arrived in the meantime go into one plan.
-        loop {
-            match changes.try_recv() {
-                Ok(change) => planner.observe(&view.read(), &change),
-                Err(TryRecvError::Empty) => break,
-                Err(TryRecvError::Lagged(_)) => return PlannerEvent::Lagged,
-                Err(TryRecvError::Closed) => return PlannerEvent::Closed,
-            }
+        if let Err(event) = observe_arrived(group, &mut planner, &mut changes).await {
+            return event;
+        }
+    }
+}
+
+/// Observes all changes that have arrived, so that they go into one plan.
+async fn observe_arrived(
+    group: &Group,
+    planner: &mut Planner,
+    changes: &mut Receiver<Arc<ChangeSet>>,
+) -> Result<(), PlannerEvent> {
+    let mut since = Instant::now();
+    loop {
+        match changes.try_recv() {
+            Ok(change) => planner.observe(&group.view().read(), &change),
+            Err(TryRecvError::Empty) => return Ok(()),
+            Err(TryRecvError::Lagged(_)) => return Err(PlannerEvent::Lagged),
+            Err(TryRecvError::Closed) => return Err(PlannerEvent::Closed),
+        }
+        if since.elapsed() > LONG_WORK {
+            tokio::task::yield_now().await;
+            since = Instant::now();
+        }
+    }
+}
+
+/// Pauses after a long plan without steps. A new leader examines all slots just when all workers connect, and their leases are more
+/// urgent.
+async fn leave_time_to_others(since: Instant) {
+    if since.elapsed() > LONG_WORK {
+        tokio::time::sleep((3 * since.elapsed()).min(RETRY_AFTER)).await;
+    }
+}
+
+/// Raft refuses proposals while a new or overloaded leader lacks a recent acknowledgement. Nothing is written then, so the plan can be
+/// repeated, which is far cheaper than a new planner. The duty is cancelled if another manager leads.
+async fn propose(group: &Group, plan: Action) -> Result<(), Error> {
+    loop {
+        match group.propose_locally(plan.clone()).await {
+            Err(Error::NotLeader) => tokio::time::sleep(RETRY_AFTER).await,
+            result => return result.map(drop),
         }
     }
 }
@@ -120,8 +158,15 @@ async fn plan_until_event(group: &Group) -> PlannerEvent {
 pub async fn rebalance(group: Group) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let moves = automatic_moves(&group.view().read(), group.view().now_ms());
-        for moved in moves {
+        let services: Vec<_> = group.view().read().services().map(|service| service.id).collect();
+        for id in services {
+            // Commands are applied between two services.
+            tokio::task::yield_now().await;
+            let moved = {
+                let state = group.view().read();
+                state.service(id).and_then(|service| automatic_move(&state, service, group.view().now_ms()))
+            };
+            let Some(moved) = moved else { continue };
             info!(task_id = %moved.task, from = %moved.from, to = %moved.to, "rebalancing: a task is moved");
             if let Err(error) = group.propose_locally(Action::StopTask { id: moved.task, is_moved: true }).await {
                 warn!(%error, "cannot move a task");

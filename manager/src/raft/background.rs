@@ -14,7 +14,9 @@ use super::{Raft, election, leader_process, open_connections};
 use crate::config::Config;
 use crate::duty::Duty;
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// A smaller snapshot is cheap enough to be taken by the number of entries alone.
+const SMALL_SNAPSHOT_BYTES: u64 = 1 << 20;
 
 /// Starts the duties in `tasks`.
 pub(super) fn spawn(config: &Config, raft: &Raft, network: &Network, store: &LogStore, tasks: &TaskSet) {
@@ -23,7 +25,8 @@ pub(super) fn spawn(config: &Config, raft: &Raft, network: &Network, store: &Log
     let interval = Duration::from_millis(config.heartbeat_interval_ms);
     tasks.spawn_duty(Duty::Heartbeats, send_heartbeats(raft.clone(), interval));
     tasks.spawn_duty(Duty::Connections, open_connections::run(raft.clone(), network.clone()));
-    tasks.spawn_duty(Duty::LogSize, limit_log_size(raft.clone(), store.clone(), config.snapshot_mib << 20));
+    let (entries, max_bytes) = (config.snapshot_entries, config.snapshot_mib << 20);
+    tasks.spawn_duty(Duty::LogSize, limit_log_size(raft.clone(), store.clone(), entries, max_bytes));
 }
 
 /// Sends the leader's heartbeats at a fixed interval, independent of the deadline of the previous heartbeat.
@@ -47,16 +50,30 @@ pub(super) async fn send_heartbeats(raft: Raft, interval: Duration) {
     }
 }
 
-/// Limits the size of the Raft log. openraft takes snapshots and deletes entries by their number, but one entry may take 1
-/// MiB: 40,000 of them would fill a disk.
+/// Whether the log since the last snapshot has `entries` entries and at least the size of that snapshot. A large state is
+/// therefore not rewritten for a few small changes.
+fn is_snapshot_due(raft: &Raft, store: &LogStore, entries: u64) -> bool {
+    let [included, applied] = with_metrics(raft, |metrics| {
+        [metrics.snapshot, metrics.last_applied].map(|log_id| log_id.map_or(0, |log_id| log_id.index))
+    });
+    let is_outgrown = |bytes| {
+        bytes <= SMALL_SNAPSHOT_BYTES || (store.size_bytes() > bytes && store.start_of_last(bytes) > Some(included))
+    };
+    applied.saturating_sub(included) >= entries && is_outgrown(store.stats().snapshot_bytes)
+}
+
+/// Takes snapshots when they are due.
 ///
 /// Keeps the log below `max_bytes` until it is cancelled or Raft stops. The log exceeds the limit only while a snapshot is
 /// being taken.
-pub(super) async fn limit_log_size(raft: Raft, store: LogStore, max_bytes: u64) {
+pub(super) async fn limit_log_size(raft: Raft, store: LogStore, entries: u64, max_bytes: u64) {
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
+        if is_snapshot_due(&raft, &store, entries) && raft.trigger().snapshot().await.is_err() {
+            return;
+        }
         if store.size_bytes() <= max_bytes {
             continue;
         }

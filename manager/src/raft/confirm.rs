@@ -88,10 +88,10 @@ impl Quorums {
 
 /// Returns once a majority has confirmed, after the call began, that this manager leads.
 pub async fn confirm_leadership(group: &Group) -> Result<(), Error> {
-    let mut round = group.inner.rounds.join(|outcome| {
+    let mut round = group.inner.shared.rounds.join(|outcome| {
         let (tasks, group) = (&group.inner.tasks, group.clone());
         tasks.spawn("leadership confirmation", async move {
-            group.inner.rounds.begin().await;
+            group.inner.shared.rounds.begin().await;
             let confirmed = confirm_once(&group).await;
             // The callers may have stopped waiting.
             let _ = outcome.send(Some(confirmed));

@@ -1,5 +1,5 @@
 //! openraft's network over gRPC. Each append is a unary call, so that it has its own deadline and a dead link cannot
-//! block a stream. openraft batches the entries that arrive in the meantime into the next call.
+//! block a stream. [`pipeline`] decides when the next call begins.
 //!
 //! ```text
 //! heartbeats         own connection   deadline 2 s    decide whether a peer is reachable; wait for no fsync
@@ -10,24 +10,26 @@
 //! Calls on the last two connections end early if heartbeats have not been answered for 4 s: the connection may be
 //! dead. [`super::open_connections`] keeps a follower's connections open, since a vote has no time to open one.
 
+mod pipeline;
+
 use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::Stream;
 use futures::future::BoxFuture;
-use futures::stream::{self, BoxStream, StreamExt as _};
+use futures::stream::BoxStream;
 use goat_core::model::ClusterId;
 use goat_proto::v1;
 use goat_proto::v1::raft_client::RaftClient;
 use goat_raft_store::{Member, SnapshotFile, TypeConfig};
 use openraft::alias::{SnapshotOf, VoteOf};
-use openraft::entry::RaftEntry as _;
+
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -79,7 +81,7 @@ impl Network {
 }
 
 /// The connection to one peer.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Link {
     pub network: Network,
     pub target: u64,
@@ -296,11 +298,11 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &'s mut self,
         input: S,
         _: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Appended>, RPCError<TypeConfig>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, pipeline::Appended>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
-        Box::pin(std::future::ready(Ok(send_appends(self, input))))
+        Box::pin(std::future::ready(Ok(pipeline::send_appends(self, input))))
     }
 
     async fn vote(
@@ -343,47 +345,4 @@ impl RaftNetworkV2<TypeConfig> for Link {
     fn backoff(&self) -> Option<Backoff> {
         Some(Backoff::new(std::iter::repeat(RETRY_AFTER)))
     }
-}
-
-/// The remaining stream of appends: the cut-off part of the last request, and the requests to come.
-struct Appends<'s, S> {
-    link: &'s mut Link,
-    rest: Option<AppendEntriesRequest<TypeConfig>>,
-    input: S,
-}
-
-/// The outcome of one batch.
-pub(super) type Appended = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
-
-impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Appends<'_, S> {
-    /// Sends the next batch. The stream ends after an error.
-    async fn next(mut self) -> Option<(Appended, Option<Self>)> {
-        let request = match self.rest.take() {
-            Some(rest) => rest,
-            None => self.input.next().await?,
-        };
-        let (request, rest) = batch::split(request, self.link.batch.bytes());
-        self.rest = rest;
-        let previous = request.prev_log_id;
-        let last = request.entries.last().map(|entry| entry.log_id()).or(previous);
-        let reply = match self.link.append_batch(&request).await {
-            Ok(reply) => reply,
-            Err(error) => return Some((Err(error), None)),
-        };
-        let continues = match &reply {
-            AppendEntriesResponse::Success => true,
-            AppendEntriesResponse::PartialSuccess(upto) => *upto == last,
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => false,
-        };
-        Some((Ok(reply.into_stream_result(previous, last)), continues.then_some(self)))
-    }
-}
-
-/// Sends the requests one after another, and returns the outcome of each batch.
-pub(super) fn send_appends<'s, S>(link: &'s mut Link, input: S) -> BoxStream<'s, Appended>
-where
-    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
-{
-    let appends = Appends { link, rest: None, input };
-    stream::unfold(Some(appends), |appends| async move { appends?.next().await }).boxed()
 }

@@ -1,21 +1,25 @@
 //! Proposes commands from any manager.
-//!
-//! Detects that a majority of the managers no longer answers this leader, so that a write does not wait for it.
+
+pub(super) mod forwarding;
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::StreamExt as _;
 use goat_core::codec::{self, Versioned as _};
 use goat_core::model::RequestId;
 use goat_core::state::command::{Action, Command, MAX_COMMAND_BYTES, Outcome};
-use goat_proto::v1::RaftMessage;
+use serde::{Deserialize, Serialize};
+
 use goat_raft_store::Payload;
 use openraft::Instant as _;
-use openraft::errors::{ClientWriteError, RaftError};
+use openraft::errors::ClientWriteError;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 use tracing::Instrument;
 
+use super::coalescer::Coalescer;
 use super::timing::HEARTBEAT_TIMEOUT;
 use super::{Group, LEADER_WAIT, Leader};
 use crate::inject;
@@ -39,8 +43,22 @@ pub struct Applied {
     pub outcome: Outcome,
 }
 
+impl Applied {
+    fn decode((index, outcome): (u64, Bytes)) -> Result<Self, Error> {
+        Ok(Self {
+            index,
+            outcome: codec::decode("outcome", &outcome).map_err(|error| Error::Stopped(error.to_string()))?,
+        })
+    }
+}
+
+/// The log index and the encoded outcome of a command.
+type Written = Result<(u64, Bytes), Error>;
+/// Concurrent commands share an append, an fsync and a message to each other manager.
+pub(super) type Batches = Coalescer<Bytes, Written>;
+
 /// Why a command or a read failed. After `NoQuorum`, the command may still take effect later.
-#[derive(Debug, Clone, thiserror::Error)]
+#[derive(Debug, Clone, Serialize, Deserialize, thiserror::Error)]
 pub enum Error {
     #[error("this manager does not lead")]
     NotLeader,
@@ -118,6 +136,21 @@ fn encoded(command: &Command) -> Result<Vec<u8>, Error> {
     if bytes.len() > MAX_COMMAND_BYTES { Err(Error::TooLarge { bytes: bytes.len() }) } else { Ok(bytes) }
 }
 
+/// Appends commands in order. Returns fewer results if Raft stops.
+async fn write_batch(group: Group, commands: Vec<Bytes>) -> Vec<Written> {
+    let Ok(results) = group.raft().client_write_many(commands.into_iter().map(Payload)).await else {
+        return Vec::new();
+    };
+    let results = results.map(|result| match result {
+        Ok(Ok(written)) => Ok((written.log_id.index, written.response.0)),
+        Ok(Err(ClientWriteError::ForwardToLeader(_))) => Err(Error::NotLeader),
+        // The entry was in the log, and another leader may or may not have dropped it: a retry is safe only with a request id.
+        Ok(Err(_)) => Err(Error::NoQuorum),
+        Err(fatal) => Err(Error::Stopped(fatal.to_string())),
+    });
+    results.collect().await
+}
+
 impl Group {
     /// Proposes an action at the current leader, which may be another manager. While the leader changes, an action with
     /// a request id is retried; one without is retried only if it certainly did not take effect.
@@ -131,11 +164,7 @@ impl Group {
                 Some(leader) if leader.is_self => {
                     self.propose_locally_within(request, command.action.clone(), COMMIT_TIMEOUT).await
                 }
-                Some(leader) => tokio::select! {
-                    result = self.propose_remotely(&leader, &command) => result,
-                    // The old leader may still commit the command.
-                    () = self.wait_until_replaced(&leader) => Err(Error::NoQuorum),
-                },
+                Some(_) => forwarding::forward(self, &command).await,
             };
             let error = match result {
                 Ok(applied) => return Ok(applied),
@@ -153,7 +182,7 @@ impl Group {
             if !may_repeat || Instant::now() >= deadline {
                 return Err(error);
             }
-            self.wait_for_leader_change().await;
+            self.wait_for_leader_change(deadline - LEADER_WAIT).await;
         }
     }
 
@@ -190,55 +219,25 @@ impl Group {
         let bytes = encoded(&command)?;
         let span = goat_observe::child_span!("commit", manager = self.name());
         let trace = goat_observe::traces::traceparent(&span);
-        let write = self.raft().client_write(Payload(bytes.into())).instrument(span);
+        let group = self.clone();
+        let write = self
+            .inner
+            .shared
+            .proposals
+            .call(&self.inner.tasks, bytes.into(), |commands| write_batch(group, commands))
+            .instrument(span);
         self.await_quorum().await?;
         let written = tokio::select! {
             written = tokio::time::timeout(timeout, write) => written.map_err(|_| Error::NoQuorum)?,
             () = self.quorum_lost() => return Err(Error::NoQuorum),
         };
-        match written {
-            Ok(response) => {
-                let outcome =
-                    codec::decode("outcome", &response.data.0).map_err(|error| Error::Stopped(error.to_string()))?;
-                let index = response.log_id.index;
-                if let Some(trace) = trace {
-                    let version = self.view().read().version_at(index);
-                    self.view().trace_links().record(version, trace);
-                }
-                Ok(Applied { index, outcome })
-            }
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(Error::NotLeader),
-            // The entry was in the log, and another leader may or may not have dropped it: a retry is safe only with a
-            // request id.
-            Err(RaftError::APIError(_)) => Err(Error::NoQuorum),
-            Err(RaftError::Fatal(fatal)) => Err(Error::Stopped(fatal.to_string())),
+        let applied =
+            Applied::decode(written.unwrap_or_else(|| Err(Error::Stopped("this manager is stopping".into())))?)?;
+        if let Some(trace) = trace {
+            let version = self.view().read().version_at(applied.index);
+            self.view().trace_links().record(version, trace);
         }
-    }
-
-    async fn propose_remotely(&self, leader: &Leader, command: &Command) -> Result<Applied, Error> {
-        let bytes = encoded(command)?;
-        let mut client = self.peers().raft(&leader.address).map_err(|_| Error::NoLeader)?;
-        let message = RaftMessage {
-            cluster_id: self.cluster_id().to_string(),
-            to: leader.id,
-            from: self.id(),
-            payload: bytes.into(),
-            handled_us: 0,
-        };
-        let span = goat_observe::child_span!("propose", "otel.kind" = "client", leader = leader.name);
-        let mut request = Request::new(message);
-        span.in_scope(|| goat_observe::traces::inject(request.metadata_mut().as_mut()));
-        let call = tokio::time::timeout(COMMIT_TIMEOUT + FORWARDING_TIME, client.propose(request).instrument(span));
-        match call.await {
-            Err(_) => Err(Error::NoQuorum),
-            Ok(Ok(reply)) => {
-                let reply = reply.into_inner();
-                let outcome =
-                    codec::decode("outcome", &reply.outcome).map_err(|error| Error::Stopped(error.to_string()))?;
-                Ok(Applied { index: reply.index, outcome })
-            }
-            Ok(Err(status)) => Err(Error::from_leader_status(&status)),
-        }
+        Ok(applied)
     }
 
     /// Returns when a newer leader is known, so that callers need not wait for one that is frozen or cut off.
@@ -252,7 +251,8 @@ impl Group {
         }
     }
 
-    pub(super) async fn wait_for_leader_change(&self) {
+    /// `began`: the time of the first attempt. The first waits are short, since a transfer takes only milliseconds.
+    pub(super) async fn wait_for_leader_change(&self, began: Instant) {
         let (mut metrics, before) = (self.metrics(), self.leader());
         let changed = async {
             // A new receiver reports the current value as changed.
@@ -264,7 +264,7 @@ impl Group {
             }
         };
         // The leader may be the right one but not ready yet, so this returns after a short time even without a change.
-        let _ = tokio::time::timeout(RETRY_AFTER, changed).await;
+        let _ = tokio::time::timeout((began.elapsed() / 8).clamp(RETRY_AFTER / 20, RETRY_AFTER), changed).await;
     }
 
     /// Time since a majority, including this manager, last answered; counted from `from` if none has answered since

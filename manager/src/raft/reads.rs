@@ -7,6 +7,7 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::LinearizerOption;
 use tokio::time::Instant;
 
+use super::coalescer::Coalescer;
 use super::proposer::{COMMIT_TIMEOUT, Error, FORWARDING_TIME};
 use super::timing::HEARTBEAT_TIMEOUT;
 use super::{Group, LEADER_WAIT, Leader};
@@ -14,23 +15,21 @@ use super::{Group, LEADER_WAIT, Leader};
 /// A read waits for the heartbeat in flight and for another one.
 const READ_INDEX_TIMEOUT: Duration = HEARTBEAT_TIMEOUT.saturating_add(Duration::from_millis(500));
 
+/// Concurrent reads share a read index.
+pub(super) type Batches = Coalescer<(), Result<u64, Error>>;
+
 /// Returns when this manager's view contains everything that was acknowledged before the call.
 pub async fn linearize(group: &Group) -> Result<(), Error> {
     let deadline = Instant::now() + LEADER_WAIT;
     let index = loop {
-        let result = match group.leader() {
-            None => Err(Error::NoLeader),
-            Some(leader) if leader.is_self => local_read_index(group).await,
-            Some(leader) => tokio::select! {
-                result = remote_read_index(group, &leader) => result,
-                () = group.wait_until_replaced(&leader) => Err(Error::NotLeader),
-            },
-        };
-        match result {
+        let shared = group.clone();
+        let send = |reads: Vec<()>| async move { vec![read_index(&shared).await; reads.len()] };
+        let result = group.inner.shared.read_indexes.call(&group.inner.tasks, (), send).await;
+        match result.unwrap_or_else(|| Err(Error::Stopped("this manager is stopping".into()))) {
             Ok(index) => break index,
             Err(error @ Error::Stopped(_)) => return Err(error),
             Err(error) if Instant::now() >= deadline => return Err(error),
-            Err(_) => group.wait_for_leader_change().await,
+            Err(_) => group.wait_for_leader_change(deadline - LEADER_WAIT).await,
         }
     };
     let mut applied = group.view().applied();
@@ -40,6 +39,17 @@ pub async fn linearize(group: &Group) -> Result<(), Error> {
         Ok(Ok(())) => Ok(()),
         Ok(Err(closed)) => Err(Error::Stopped(closed.to_string())),
         Err(_) => Err(Error::Behind { applied: *applied.borrow(), needed: index }),
+    }
+}
+
+async fn read_index(group: &Group) -> Result<u64, Error> {
+    match group.leader() {
+        None => Err(Error::NoLeader),
+        Some(leader) if leader.is_self => local_read_index(group).await,
+        Some(leader) => tokio::select! {
+            result = remote_read_index(group, &leader) => result,
+            () = group.wait_until_replaced(&leader) => Err(Error::NotLeader),
+        },
     }
 }
 

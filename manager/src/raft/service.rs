@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use super::group_cell::GroupCell;
-use super::proposer::COMMIT_TIMEOUT;
+use super::proposer::{COMMIT_TIMEOUT, forwarding};
 use super::{Group, election, follower, message_codec, own_address, reads};
 
 /// The service. Until this manager belongs to a group, it only reports its progress.
@@ -45,7 +45,7 @@ impl Service {
     ) -> Result<(Group, T), Status> {
         let group = self.group()?;
         check_certificate(caller, message)?;
-        group.check_sender(message)?;
+        check_sender(&group, message)?;
         let body = message_codec::decode(&message.payload)?;
         Ok((group, body))
     }
@@ -65,6 +65,30 @@ fn check_certificate(caller: Option<Caller>, message: &RaftMessage) -> Result<()
         ))),
         _ => Ok(()),
     }
+}
+
+/// Refuses a message for another manager, from another cluster, or from a manager that was removed.
+fn check_sender(group: &Group, message: &RaftMessage) -> Result<(), Status> {
+    let own = group.cluster_id().to_string();
+    if own != message.cluster_id {
+        return Err(Status::failed_precondition(format!(
+            "manager {} belongs to cluster {}, this one to cluster {own}",
+            message.from, message.cluster_id
+        )));
+    }
+    if message.to != group.id() {
+        return Err(Status::failed_precondition(format!(
+            "this is manager {}, but manager {} sent a message for manager {}: one of them runs with another \
+                 manager's data directory or address",
+            group.id(),
+            message.from,
+            message.to
+        )));
+    }
+    if group.is_removed(message.from) {
+        return Err(Status::failed_precondition(format!("manager {} was removed from the cluster", message.from)));
+    }
+    Ok(())
 }
 
 /// Builds the reply. `since`: when the request arrived.
@@ -162,12 +186,20 @@ impl RaftService for Service {
         let (caller, message) = split_request(request);
         let group = self.group()?;
         check_certificate(caller, &message)?;
-        group.check_sender(&message)?;
+        check_sender(&group, &message)?;
         let command: Command =
             codec::decode("command", &message.payload).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let applied = group.propose_locally_within(command.request, command.action, COMMIT_TIMEOUT).await;
         let applied = applied.map_err(|error| error.into_status(&group))?;
         Ok(Response::new(ProposeReply { index: applied.index, outcome: codec::encode(&applied.outcome).into() }))
+    }
+
+    async fn propose_batch(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
+        let since = Instant::now();
+        let (caller, message) = split_request(request);
+        let (group, commands) = self.decode_message::<Vec<bytes::Bytes>>(caller, &message)?;
+        let outcomes = forwarding::propose_batch(&group, &commands).await?;
+        reply_message(&group, message.from, &outcomes, since)
     }
 
     async fn read_index(&self, request: Request<ReadIndexRequest>) -> Result<Response<ReadIndexReply>, Status> {

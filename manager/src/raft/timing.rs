@@ -34,6 +34,10 @@ pub(super) const PEER_LOST_AFTER: Duration = Duration::from_millis(4_000);
 /// The peer must accept a snapshot chunk within this time: 256 KiB at a tenth of 1 Mbit/s take 21 s.
 pub(super) const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Time after which the next batch to a peer no longer waits for the answer to the previous one. On a LAN, waiting makes
+/// batches larger and saves processor time; on a long link, it would add a round trip.
+pub(super) const PIPELINE_AFTER: Duration = Duration::from_millis(30);
+
 /// Longest silence of a leader before a follower starts an election, however irregular the leader's heartbeats were.
 pub(super) const MAX_SILENCE_MS: u64 = 3_000;
 
@@ -87,7 +91,8 @@ pub(super) fn raft_config(config: &Config) -> RaftConfig {
         allow_log_reversion: Some(false),
         max_payload_entries: 512,
         api_batch_capacity: 512,
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_entries),
+        // `super::background` decides when snapshots are taken.
+        snapshot_policy: SnapshotPolicy::Never,
         // A follower that was away for fewer entries gets the end of the log instead of a whole snapshot.
         max_in_snapshot_log_to_keep: config.snapshot_entries,
         replication_lag_threshold: config.snapshot_entries * 2,

@@ -38,6 +38,7 @@ pub const RULES: &[(&str, AllowedCallers)] = &[
     ("/goat.v1.Raft/InstallSnapshot", AllowedCallers::Roles(MANAGER)),
     ("/goat.v1.Raft/TransferLeader", AllowedCallers::Roles(MANAGER)),
     ("/goat.v1.Raft/Propose", AllowedCallers::Roles(MANAGER)),
+    ("/goat.v1.Raft/ProposeBatch", AllowedCallers::Roles(MANAGER)),
     ("/goat.v1.Raft/ReadIndex", AllowedCallers::Roles(MANAGER)),
     ("/goat.v1.Raft/Progress", AllowedCallers::Roles(MANAGER)),
     ("/goat.v1.Raft/FindCaller", AllowedCallers::Roles(MANAGER)),

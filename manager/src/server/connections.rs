@@ -31,7 +31,7 @@ pub const LIMITS: Limits = Limits {
     handshake_min_age: Duration::from_secs(2),
     managers: ConnectionLimit::refusing_new(1_024, 256),
     // A session, the session that replaces it, a renewal, and one connection per log stream.
-    workers: ConnectionLimit::refusing_new(8_192, 40),
+    workers: ConnectionLimit::refusing_new(16_384, 40),
     clients: ConnectionLimit::refusing_new(2_048, 1_024),
     unauthenticated: ConnectionLimit {
         // A request to join needs two round trips of 300 ms after the handshake.
@@ -42,6 +42,8 @@ pub const LIMITS: Limits = Limits {
     plaintext: ConnectionLimit::refusing_new(8_192, 8_192),
 };
 const KEEPALIVE: Duration = Duration::from_secs(5);
+/// A session of one of 10,000 workers needs only one ping between two heartbeats.
+const WORKER_KEEPALIVE: Duration = Duration::from_secs(15);
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -111,7 +113,7 @@ pub async fn serve(
             .initial_stream_window_size(settings.stream_window_bytes)
             .initial_connection_window_size(settings.connection_window_bytes)
             .http2_max_header_list_size(settings.header_bytes)
-            .http2_keepalive_interval(Some(KEEPALIVE))
+            .http2_keepalive_interval(Some(if class == CallerClass::Worker { WORKER_KEEPALIVE } else { KEEPALIVE }))
             .http2_keepalive_timeout(Some(KEEPALIVE));
         if let Some(request) = settings.request {
             server = server.timeout(request);

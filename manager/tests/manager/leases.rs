@@ -106,3 +106,25 @@ async fn stall(file: &Path, duration: Duration) {
     tokio::time::sleep(duration).await;
     std::fs::remove_file(file).expect("the file exists");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_renews_the_lease_of_a_known_worker_without_a_commit() {
+    let mut cluster = cluster_with_fault(111, "uncommitted:node-states");
+    session(&cluster, A, "w1").await;
+    cluster.managers[0].kill();
+    cluster.managers[0].start_with(&[("GOAT_MANAGER_INJECT", "uncommitted:nodes")]);
+    let (mut worker, _) = session(&cluster, A, "w1").await;
+    worker.send_heartbeats();
+    wait_for_grant(&mut worker).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_registers_a_known_worker_that_has_changed() {
+    let mut cluster = cluster_with_fault(112, "uncommitted:node-states");
+    session(&cluster, A, "w1").await;
+    cluster.managers[0].kill();
+    cluster.managers[0].start_with(&[("GOAT_MANAGER_INJECT", "uncommitted:node-states")]);
+    session(&cluster, A, "renamed").await;
+    // Refused if the first worker still had this name.
+    session(&cluster, B, "w1").await;
+}

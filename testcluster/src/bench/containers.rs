@@ -48,7 +48,7 @@ pub(super) async fn create(client: &Client, repeat: usize) -> Result<Figure, Err
     }
     let baseline = Baseline { what: "docker run -d".into(), value: median(&baseline_samples) };
     let what = format!("service create to running (median of {repeat})");
-    Ok(Figure::compared("create", what, (median(&samples), "s"), baseline, Bound::AtMost(1.25)).with_samples(samples))
+    Ok(Figure::compared("create", what, (median(&samples), "s"), baseline, Bound::AtMost(1.05)).with_samples(samples))
 }
 
 /// Measures the start of 60 replicas, compared with the same number of containers created through Docker's API with the
@@ -67,7 +67,7 @@ pub(super) async fn many(supervised: &SupervisedCluster, client: &Client) -> Res
     let what = format!("Docker's API, {concurrency} at a time");
     let baseline = Baseline { what, value: f64::midpoint(before, after) };
     let what = format!("{REPLICAS} replicas on {} workers", supervised.cluster.layout().workers);
-    Ok(Figure::compared("many", what, (rate, "/s"), baseline, Bound::AtLeast(0.9))
+    Ok(Figure::compared("many", what, (rate, "/s"), baseline, Bound::AtLeast(0.98))
         .with_samples(vec![before, rate, after]))
 }
 

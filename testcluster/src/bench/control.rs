@@ -1,13 +1,15 @@
-//! Benchmarks of the managers alone: memory when idle, and accepted writes.
+//! Benchmarks of the managers alone: memory when idle, accepted writes, and their latency.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::plot::Chart;
 use super::write_load::WriteLoad;
-use super::{Baseline, Bound, Figure, baselines, median};
+use super::{Baseline, Bound, Figure, baselines, etcd};
 use crate::Error;
 use crate::cli::supervisor::SupervisedCluster;
+use crate::cluster::programs;
 
 pub(super) const CLIENTS: usize = 64;
 const WARM_UP_TIME: Duration = Duration::from_secs(2);
@@ -37,11 +39,15 @@ fn rss_mib(pid: i32) -> Option<f64> {
     Some(kib / 1024.0)
 }
 
-/// Measures the accepted writes of 64 clients that are spread over the managers.
-pub(super) async fn writes(supervised: &SupervisedCluster, how_long: Duration) -> Result<Figure, Error> {
+/// Measures the accepted writes of clients that are spread over the managers.
+pub(super) async fn writes(
+    supervised: &SupervisedCluster,
+    clients: usize,
+    how_long: Duration,
+) -> Result<Figure, Error> {
     let layout = supervised.cluster.layout();
-    let sync_per_s = baselines::syncs_per_second(&layout.dir)?;
-    let write_load = WriteLoad::start(supervised, CLIENTS, "bench").await?;
+
+    let write_load = WriteLoad::start(supervised, clients, &format!("bench-{clients}")).await?;
     tokio::time::sleep(WARM_UP_TIME).await;
     let observer = supervised.cluster.client()?;
     let term = observer.status().await?.term;
@@ -63,10 +69,42 @@ pub(super) async fn writes(supervised: &SupervisedCluster, how_long: Duration) -
     if failed > 0 {
         return Err(Error::failed(format!("{failed} writes failed although no fault was injected")));
     }
-    let rate = median(&samples);
-    let what = format!("accepted control writes, {CLIENTS} clients, {} managers", layout.managers);
-    let mut figure = Figure::absolute("writes", what, rate, "/s", Bound::AtLeast(3_000.0)).with_samples(samples);
-    figure.ratio = Some(rate / sync_per_s);
-    figure.baseline = Some(Baseline { what: "sequential 512 B writes with fsync".into(), value: sync_per_s });
-    Ok(figure)
+    let rate = samples.iter().sum::<f64>() / samples.len() as f64;
+    let what = format!("accepted control writes, {clients} clients, {} managers", layout.managers);
+    if !programs::is_there("etcd") {
+        eprintln!("writes: no baseline; install etcd-server");
+        return Ok(Figure::absolute("writes", what, rate, "/s", Bound::None).with_samples(samples));
+    }
+    let baseline = Baseline { what: "etcd".into(), value: etcd::writes_per_second(layout, clients, how_long).await? };
+    Ok(Figure::compared("writes", what, (rate, "/s"), baseline, Bound::AtLeast(2.0)).with_samples(samples))
+}
+
+/// Measures the latency of writes at several rates.
+pub(super) async fn latency(supervised: &SupervisedCluster, how_long: Duration) -> Result<Vec<Figure>, Error> {
+    const RATES: [u32; 5] = [100, 300, 1_000, 2_000, 4_000];
+    const REPORTED: usize = 2;
+    let baseline = Baseline { what: "one fsync".into(), value: 1e3 / baselines::syncs_per_second(&supervised.dir())? };
+    let mut measured = Vec::new();
+    for rate in RATES {
+        let interval = Duration::from_secs(CLIENTS as u64) / rate;
+        let load = WriteLoad::start_paced(supervised, CLIENTS, &format!("rate-{rate}"), interval).await?;
+        tokio::time::sleep(WARM_UP_TIME).await;
+        load.counters.take_latencies_us();
+        tokio::time::sleep(how_long).await;
+        measured.push(load.counters.take_latencies_us());
+        load.stop(&supervised.cluster.client()?).await?;
+    }
+    let figure = |(name, quantile, bound)| {
+        let points: Vec<_> = measured
+            .iter()
+            .map(|us| (us.len() as f64 / how_long.as_secs_f64(), us.value_at_quantile(quantile) as f64 / 1e3))
+            .collect();
+        let what = format!("latency of a write at {} /s, {name}", RATES[REPORTED]);
+        Figure::compared("latency", what, (points[REPORTED].1, "ms"), baseline.clone(), bound).with_curve(
+            Chart::LatencyByRate,
+            name,
+            points,
+        )
+    };
+    Ok([("median", 0.5, Bound::None), ("p99", 0.99, Bound::AtMost(3.0))].map(figure).into())
 }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::control::{CLIENTS, largest_rss_mib};
 use super::write_load::WriteLoad;
-use super::{Baseline, Bound, Figure};
+use super::{Baseline, Bound, Figure, ms};
 use crate::Error;
 use crate::cli::supervisor::SupervisedCluster;
 use crate::client::{Client, is_transient};
@@ -35,6 +35,8 @@ const OBSERVATION_TIME: Duration = Duration::from_secs(10);
 /// Size of the cluster.
 #[derive(Debug, Clone, Copy)]
 pub struct Scale {
+    /// Hollow workers. Without any, the tasks stay pending.
+    pub workers: u32,
     pub tasks: u32,
     pub entries: u64,
 }
@@ -45,14 +47,8 @@ pub(super) async fn run(supervised: &SupervisedCluster, client: &Client, scale: 
     figures.push(memory(supervised, format!("manager, resident, with {} tasks (largest)", scale.tasks)).await);
     let recorder = Recorder::start(client, WRITERS, WRITES_PER_S);
     let gaps = gaps(supervised, client, &recorder, scale).await;
-    let record = recorder.finish().await?;
+    super::finish(recorder).await?;
     figures.extend(gaps?);
-    if record.failed > 0 || !record.violations.is_empty() {
-        return Err(Error::failed(format!(
-            "writes failed or were lost: {:?} {:?}",
-            record.failures, record.violations
-        )));
-    }
     figures.extend(grow(supervised, client, scale.entries).await?);
     figures.push(memory(supervised, format!("the same after {} log entries", scale.entries)).await);
     figures.extend(restarts(supervised, client, scale).await?);
@@ -98,10 +94,6 @@ async fn fill(client: &Client, tasks: u32) -> Result<Figure, Error> {
 async fn memory(supervised: &SupervisedCluster, what: String) -> Figure {
     let (largest, samples) = largest_rss_mib(supervised).await;
     Figure::absolute(PART, what, largest, "MiB", Bound::None).with_samples(samples)
-}
-
-fn ms(time: Duration) -> f64 {
-    time.as_secs_f64() * 1e3
 }
 
 /// Measures the write gaps that are caused by operations on a cluster with many tasks.

@@ -1,12 +1,13 @@
-//! Clients that write as fast as they receive responses. Each updates the labels of its own service sequentially over
-//! its own connection. Only counts the results.
+//! Clients that write at an interval, or as fast as they receive responses. Each updates the labels of its own service
+//! sequentially over its own connection.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use goat_proto::v1;
 use goat_system::task_set::TaskSet;
+use hdrhistogram::Histogram;
 use tokio::time::Instant;
 
 use crate::Error;
@@ -24,6 +25,7 @@ pub(super) struct WriteCounters {
     /// Time of the last accepted write since `started`.
     last_us: AtomicU64,
     gap_us: AtomicU64,
+    latencies_us: Mutex<Histogram<u64>>,
 }
 
 impl WriteCounters {
@@ -36,12 +38,22 @@ impl WriteCounters {
         Duration::from_micros(self.gap_us.swap(0, Ordering::Relaxed))
     }
 
-    fn accept(&self) {
+    /// Returns the latencies since the last call.
+    pub(super) fn take_latencies_us(&self) -> Histogram<u64> {
+        std::mem::replace(&mut self.latencies_us.lock().expect("no panic holds it"), histogram())
+    }
+
+    fn accept(&self, latency: Duration) {
+        self.latencies_us.lock().expect("no panic holds it").saturating_record(latency.as_micros() as u64);
         self.accepted.fetch_add(1, Ordering::Relaxed);
         let now_us = self.started.elapsed().as_micros() as u64;
         let before_us = self.last_us.fetch_max(now_us, Ordering::Relaxed);
         self.gap_us.fetch_max(now_us.saturating_sub(before_us), Ordering::Relaxed);
     }
+}
+
+fn histogram() -> Histogram<u64> {
+    Histogram::new_with_max(60_000_000, 3).expect("three digits are allowed")
 }
 
 /// A set of running clients.
@@ -55,25 +67,39 @@ pub(super) struct WriteLoad {
 impl WriteLoad {
     /// Starts clients that are spread over the managers.
     pub(super) async fn start(supervised: &SupervisedCluster, clients: usize, prefix: &str) -> Result<Self, Error> {
+        Self::start_paced(supervised, clients, prefix, Duration::ZERO).await
+    }
+
+    /// Starts clients that each write once per `interval`, one after the other.
+    pub(super) async fn start_paced(
+        supervised: &SupervisedCluster,
+        clients: usize,
+        prefix: &str,
+        interval: Duration,
+    ) -> Result<Self, Error> {
         let counters = Arc::new(WriteCounters {
             started: Instant::now(),
             accepted: AtomicU64::new(0),
             failed: AtomicU64::new(0),
             last_us: AtomicU64::new(0),
             gap_us: AtomicU64::new(0),
+            latencies_us: Mutex::new(histogram()),
         });
-        let mut writers = Vec::new();
+        let (creator, mut writers) = (supervised.cluster.client()?, Vec::new());
         for number in 0..clients {
             let client = supervised.cluster.client()?;
             let spec =
                 v1::ServiceSpec { name: format!("{prefix}-{number}"), image: "none:1".into(), ..Default::default() };
-            let id = client.create_service(spec.clone()).await?.id;
+            let id = creator.create_service(spec.clone()).await?.id;
+            // The connection is opened before the load begins.
+            client.status_of(number).await.map_err(|status| Error::failed(status.message()))?;
             writers.push(Writer { client, at: number, id, spec, counters: counters.clone() });
         }
         let ids = writers.iter().map(|writer| writer.id.clone()).collect();
         let tasks = TaskSet::new("writers");
         for writer in writers {
-            tasks.spawn("write load", writer.run());
+            let first = Instant::now() + interval * writer.at as u32 / clients as u32;
+            tasks.spawn("write load", writer.run(first, interval));
         }
         Ok(Self { counters, ids, tasks })
     }
@@ -97,19 +123,28 @@ struct Writer {
 }
 
 impl Writer {
-    async fn run(mut self) {
-        for number in 0_u64.. {
+    async fn run(mut self, first: Instant, interval: Duration) {
+        // As in goatctl, each update applies only to the version that the client has seen.
+        let mut seen_version = None;
+        for number in 0_u32.. {
+            if !interval.is_zero() {
+                tokio::time::sleep_until(first + interval * number).await;
+            }
+            let began = Instant::now();
             self.spec.labels.insert("number".into(), number.to_string());
             let request = v1::UpdateServiceRequest {
                 request_id: request_id(),
                 reference: self.id.clone(),
-                seen_version: None,
+                seen_version: seen_version.take(),
                 spec: Some(self.spec.clone()),
                 ..Default::default()
             };
             let call = |mut control: Control, request| async move { control.update_service(request).await };
             match self.client.once(self.at, request, call).await {
-                Ok(_) => self.counters.accept(),
+                Ok(reply) => {
+                    seen_version = Some(reply.version);
+                    self.counters.accept(began.elapsed());
+                }
                 Err(status) => {
                     self.counters.failed.fetch_add(1, Ordering::Relaxed);
                     if !is_transient(&status) {

@@ -3,17 +3,16 @@
 /// Files over the target of 300 lines.
 pub const LONG_FILES: &[(&str, usize)] = &[
     ("core/src/lease/leader/tests.rs", 306),
-    ("core/src/state.rs", 446),
-    ("core/src/state/command.rs", 366),
-    ("core/src/state/nodes.rs", 326),
+    ("core/src/state.rs", 442),
+    ("core/src/state/command.rs", 343),
     ("core/tests/core/disaster_recovery.rs", 378),
     ("ctl/src/client.rs", 367),
     ("ctl/src/cmd/manager.rs", 303),
     ("ctl/tests/ctl/control.rs", 332),
     ("ctl/tests/ctl/reads.rs", 312),
     ("manager/src/cluster/identity.rs", 367),
-    ("manager/src/raft.rs", 404),
-    ("manager/src/raft/network.rs", 389),
+    ("manager/src/raft.rs", 394),
+    ("manager/src/raft/network.rs", 348),
     ("manager/src/raft/proposer.rs", 343),
     ("manager/tests/manager/cluster.rs", 304),
     ("proto/src/convert/spec.rs", 335),
@@ -36,19 +35,19 @@ pub const LONG_FILES: &[(&str, usize)] = &[
 pub const SHORT_FILES: &[(&str, usize)] = &[
     ("core", 7),
     ("ctl", 1),
-    ("manager", 12),
+    ("manager", 13),
     ("proto", 2),
     ("raft-store/librocksdb-sys", 1),
     ("system", 5),
     ("testcluster", 4),
     ("tls", 1),
-    ("worker", 6),
+    ("worker", 5),
 ];
 
 /// Functions over the target of 40 lines.
 pub const LONG_FUNCTIONS: &[(&str, usize)] = &[
-    ("core/src/orchestrator.rs: place", 49),
-    ("core/src/state/actions.rs: execute", 58),
+    ("core/src/orchestrator.rs: place", 44),
+    ("core/src/state/actions.rs: execute", 60),
     ("core/tests/core/disaster_recovery.rs: after_a_restore_no_task_runs_twice_and_matching_tasks_keep_running", 46),
     ("core/tests/core/extreme_numbers.rs: action", 53),
     ("core/tests/core/properties/random_commands.rs: some_step", 44),
@@ -91,6 +90,9 @@ pub const LONG_FUNCTIONS: &[(&str, usize)] = &[
 
 /// Sleeps in tests. Each one polls a condition with a deadline, paces heartbeats, or sets the duration of a fault.
 pub const SLEEPS: &[(&str, usize)] = &[
+    // With a paused clock: the delays of a simulated peer.
+    ("manager/src/raft/coalescer.rs", 2),
+    ("manager/src/raft/network/pipeline.rs", 2),
     ("manager/tests/manager/cluster.rs", 1),
     // The delay of an agent behind a slow link.
     ("manager/tests/manager/indirect_probe.rs", 1),

@@ -104,7 +104,7 @@ impl PeerProber {
             // The extension lasts for its whole time, even if managers come back: another worker may reconnect first
             // and then report that managers live, and this worker needs time to reconnect as well.
             if evidence == Evidence::ManagersGone {
-                self.lease.extend_by_peers(started_ms + EVIDENCE_TTL_MS);
+                self.lease.extend_by_peers(started_ms + EVIDENCE_TTL_MS * u64::from(self.lease.scale()));
             }
             self.report(evidence);
             let spent_ms = clock::boot_ms().saturating_sub(started_ms);

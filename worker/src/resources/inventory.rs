@@ -18,8 +18,8 @@ use super::disk::{DiskMonitor, DiskSpace};
 use crate::config::AdvertisedResources;
 use crate::runtime::Runtimes;
 
-/// Free space is rounded to this step and reported again after a change of at least this size, so that the inventory
-/// rarely changes: every change is written to the managers' log, with all images.
+/// Free space is rounded to this step and reported again after a change of at least this size and a sixteenth,
+/// so that the inventory rarely changes: every change is written to the managers' log.
 const DISK_STEP_BYTES: u64 = 64 << 20;
 const DISK_INTERVAL: Duration = Duration::from_secs(10);
 const IMAGES_INTERVAL: Duration = Duration::from_secs(60);
@@ -64,7 +64,8 @@ pub struct Collector {
 
 /// The free space to report, if `reported_bytes` were reported last.
 const fn free_space_to_report(free_bytes: u64, reported_bytes: u64) -> u64 {
-    let has_changed = free_bytes.abs_diff(reported_bytes) >= DISK_STEP_BYTES;
+    let change = free_bytes.abs_diff(reported_bytes);
+    let has_changed = change >= DISK_STEP_BYTES && change >= reported_bytes / 16;
     if has_changed { free_bytes / DISK_STEP_BYTES * DISK_STEP_BYTES } else { reported_bytes }
 }
 

@@ -4,7 +4,7 @@
 //! manager does not answer at all, so that a dead manager costs little time. If other managers name a leader that
 //! cannot be reached from here, the session is relayed through the manager that named it. If no manager leads to a
 //! session, the next attempt follows after a backoff: short while managers answer (an election is going on), up to a
-//! second while none does.
+//! second while none does. All these times grow with the lease scale.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -105,9 +105,14 @@ impl Dialer {
                 Err(RoundEnd::NoneReached(summary)) => {
                     self.report_problem(&summary);
                     self.rounds += 1;
-                    let cap_ms = if summary.has_answer { ELECTION_BACKOFF_MS } else { UNREACHABLE_BACKOFF_MS };
+                    // In a large cluster, quick retries would keep an overloaded leader from ever catching up.
+                    let cap_ms = if summary.has_answer && deps.lease.scale() == 1 {
+                        ELECTION_BACKOFF_MS
+                    } else {
+                        UNREACHABLE_BACKOFF_MS
+                    };
                     let wait_ms = (FIRST_BACKOFF_MS << self.rounds.min(10)).min(cap_ms);
-                    tokio::time::sleep(backoff::jittered(wait_ms)).await;
+                    tokio::time::sleep(backoff::jittered(wait_ms) * deps.lease.scale()).await;
                 }
             }
         }
@@ -171,7 +176,7 @@ impl Dialer {
             let may_give_up = summary.has_answer && queue.is_empty() && relay.is_none();
             let answer = tokio::select! {
                 Some(answer) = attempts.next() => answer,
-                () = tokio::time::sleep(STAGGER), if !queue.is_empty() => {
+                () = tokio::time::sleep(STAGGER * deps.lease.scale()), if !queue.is_empty() => {
                     attempts.extend(queue.pop_front().map(|address| register(address, false, &registering, deps)));
                     continue;
                 }
@@ -183,7 +188,7 @@ impl Dialer {
                     last_answer_at = Instant::now();
                     continue;
                 }
-                () = tokio::time::sleep_until(last_answer_at + ANSWER_TIMEOUT), if may_give_up && !is_registering() => {
+                () = tokio::time::sleep_until(last_answer_at + ANSWER_TIMEOUT * deps.lease.scale()), if may_give_up && !is_registering() => {
                     if is_registering() {
                         continue;
                     }
@@ -208,7 +213,7 @@ impl Dialer {
                         if self.lost_manager.as_ref() == Some(&leader) {
                             relay = Some((Instant::now(), answer.from));
                         } else {
-                            relay = Some((Instant::now() + RELAY_AFTER, answer.from));
+                            relay = Some((Instant::now() + RELAY_AFTER * deps.lease.scale(), answer.from));
                             attempts.push(register(leader, false, &registering, deps));
                         }
                     }

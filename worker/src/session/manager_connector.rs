@@ -28,13 +28,21 @@ impl ManagerConnector {
         self.transport.credentials()
     }
 
-    /// Opens a connection. The error names the address.
+    /// Opens a connection that is closed if the manager does not answer pings. The error names the address.
     pub async fn open(&self, address: &str) -> Result<Channel, String> {
-        let endpoint = Endpoint::from_shared(format!("http://{address}"))
-            .map_err(|error| format!("{address}: {error}"))?
+        let pinged = endpoint(address)?
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_INTERVAL)
             .keep_alive_while_idle(true);
+        self.connect(address, pinged).await
+    }
+
+    /// Opens a connection without pings. A session has heartbeats, whose rate the leader controls.
+    pub async fn open_for_session(&self, address: &str) -> Result<Channel, String> {
+        self.connect(address, endpoint(address)?).await
+    }
+
+    async fn connect(&self, address: &str, endpoint: Endpoint) -> Result<Channel, String> {
         let connector = Connector::new(self.transport.clone(), Role::Manager, self.bind_source, CONNECT_TIMEOUT);
         endpoint.connect_with_connector(connector).await.map_err(|error| root_cause(address, &error))
     }
@@ -45,4 +53,8 @@ impl ManagerConnector {
 pub struct CurrentSession {
     pub manager: String,
     pub term: u64,
+}
+
+fn endpoint(address: &str) -> Result<Endpoint, String> {
+    Endpoint::from_shared(format!("http://{address}")).map_err(|error| format!("{address}: {error}"))
 }

@@ -65,11 +65,11 @@ pub(super) async fn register(
     deps: &SessionDeps,
 ) -> Registration {
     let session = open_session(address.clone(), is_relayed, registering, deps);
-    let result = match tokio::time::timeout(REGISTER_TIMEOUT, session).await {
+    // In a large cluster at least one default heartbeat interval: giving up wastes the work of a busy leader.
+    let timeout = REGISTER_TIMEOUT.max(Duration::from_millis(500) * deps.lease.scale());
+    let result = match tokio::time::timeout(timeout, session).await {
         Ok(answer) => answer,
-        Err(_) => {
-            Err(RegistrationError::Unreachable(format!("{address}: no answer within {} s", REGISTER_TIMEOUT.as_secs())))
-        }
+        Err(_) => Err(RegistrationError::Unreachable(format!("{address}: no answer within {} s", timeout.as_secs()))),
     };
     Registration { from: address, result }
 }
@@ -97,9 +97,9 @@ fn dispatcher(channel: Channel) -> DispatcherClient<Channel> {
 }
 
 async fn open_session(address: String, is_relayed: bool, registering: &AtomicU32, deps: &SessionDeps) -> OpenResult {
-    let unreachable = |problem: String| RegistrationError::Unreachable(format!("{address}: {problem}"));
+    let unreachable = |problem: &str| RegistrationError::Unreachable(format!("{address}: {problem}"));
     let authorities = deps.authorities();
-    let channel = deps.connector.open(&address).await.map_err(RegistrationError::Unreachable)?;
+    let channel = deps.connector.open_for_session(&address).await.map_err(RegistrationError::Unreachable)?;
     let (to_leader, messages) = mpsc::channel(QUEUE_LEN);
     let hello = worker_message::Message::Hello(build_hello(is_relayed, &authorities, deps).await?);
     let _ = to_leader.try_send(v1::WorkerMessage { message: Some(hello) });
@@ -108,8 +108,7 @@ async fn open_session(address: String, is_relayed: bool, registering: &AtomicU32
         dispatcher(channel).session(ReceiverStream::new(messages)).await.map_err(failed)?.into_inner();
     let mut registration = None;
     let first = loop {
-        let message = from_leader.message().await.map_err(failed)?;
-        let message = message.ok_or_else(|| unreachable("it closed the session immediately".into()))?;
+        let message = from_leader.message().await.map_err(failed)?.ok_or_else(|| unreachable("the session ended"))?;
         match message.message {
             Some(manager_message::Message::Registering(_)) => registration = Some(RegisteringGuard::begin(registering)),
             _ => break message,
@@ -131,9 +130,10 @@ async fn open_session(address: String, is_relayed: bool, registering: &AtomicU32
                 authorities,
                 heartbeat_interval: Duration::from_millis(u64::from(welcome.heartbeat_interval_ms.max(1))),
                 lease_ttl_ms: u64::from(welcome.lease_ttl_ms),
+                accepts_free_disk: welcome.lease_scale > 0,
             })
         }
-        _ => Err(unreachable("its first message is neither a welcome nor a redirect".into())),
+        _ => Err(unreachable("its first message is neither a welcome nor a redirect")),
     }
 }
 
@@ -158,6 +158,7 @@ fn accept_welcome(
         warn!(%error, "the place of the data directory could not be saved");
     }
     deps.learn_managers(welcome.managers.clone());
+    deps.lease.set_scale(welcome.lease_scale);
     Ok(())
 }
 

@@ -4,21 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use goat_core::model::{Driver, Inventory};
-use goat_core::state::command::MAX_REPORT_ERROR_BYTES;
-use goat_proto::convert::truncate;
+use goat_core::model::Inventory;
+
 use goat_proto::v1::manager_message::Message;
-use goat_proto::v1::{self, ImageAnswer, ImageQuery, WorkerMessage, worker_message};
+use goat_proto::v1::{self, worker_message};
 use goat_system::clock;
 use goat_system::task_set::TaskSet;
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tracing::{debug, warn};
 
 use super::assignments::AssignmentAssembler;
-use super::{OpenSession, SessionDeps, SessionEnd, exec, logs};
+use super::{OpenSession, SessionDeps, SessionEnd, answer_image_query, exec, logs};
 use crate::persistence::identity::PeerWorker;
-use crate::runtime::Runtimes;
 
 /// Number of unanswered heartbeats after which the session ends and the worker connects again. It must reach a leader,
 /// if necessary through another manager, before the lease expires.
@@ -43,6 +41,8 @@ struct Session<'a> {
     authorities: Vec<String>,
     heartbeat_interval: Duration,
     lease_ttl_ms: u64,
+    /// Notified when the next heartbeat must not wait for the interval.
+    heartbeat_due: Notify,
     /// When each unanswered heartbeat was sent (CLOCK_BOOTTIME, ms).
     sent_heartbeats: Mutex<BTreeMap<u64, u64>>,
     /// Recent maximum delay from a heartbeat to its grant (ms). It decays by an eighth with each faster grant.
@@ -69,6 +69,7 @@ pub(super) async fn run(opened: OpenSession, deps: &SessionDeps) -> SessionEnd {
         authorities: opened.authorities,
         heartbeat_interval: opened.heartbeat_interval,
         lease_ttl_ms: opened.lease_ttl_ms,
+        heartbeat_due: Notify::new(),
         sent_heartbeats: Mutex::default(),
         grant_delay_ms: AtomicU64::new(0),
         granted_heartbeat: AtomicU64::new(0),
@@ -79,7 +80,7 @@ pub(super) async fn run(opened: OpenSession, deps: &SessionDeps) -> SessionEnd {
         end = session.receive(opened.from_leader) => end,
         end = session.send_heartbeats() => end,
         end = session.send_reports() => end,
-        end = session.send_inventory() => end,
+        end = session.send_inventory(opened.accepts_free_disk) => end,
     };
     session.requests.stop(REQUESTS_STOP_TIMEOUT).await;
     end
@@ -92,10 +93,8 @@ impl Session<'_> {
     }
 
     async fn send_heartbeats(&self) -> SessionEnd {
-        let mut due = tokio::time::interval(self.heartbeat_interval);
-        due.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         for sequence in 1.. {
-            due.tick().await;
+            let interval = tokio::time::sleep(self.heartbeat_interval * self.deps.lease.scale());
             if self.is_authority_removed() {
                 return SessionEnd::AuthorityRemoved;
             }
@@ -113,6 +112,10 @@ impl Session<'_> {
             let heartbeat = v1::Heartbeat { sequence, stance, lease_sequence };
             if let Err(end) = self.send(worker_message::Message::Heartbeat(heartbeat)).await {
                 return end;
+            }
+            tokio::select! {
+                () = interval => {}
+                () = self.heartbeat_due.notified() => {}
             }
         }
         SessionEnd::Stopping
@@ -134,14 +137,19 @@ impl Session<'_> {
         }
     }
 
-    async fn send_inventory(&self) -> SessionEnd {
+    async fn send_inventory(&self, accepts_free_disk: bool) -> SessionEnd {
         let mut inventory = self.deps.inventory.clone();
         // The inventory in the hello may be outdated by now, so it is sent again.
         let mut last_sent: Option<Inventory> = None;
         loop {
             let now = inventory.borrow_and_update().clone();
             if last_sent.as_ref() != Some(&now) {
-                if let Err(end) = self.send(worker_message::Message::Inventory((&now).into())).await {
+                let message =
+                    match accepts_free_disk && last_sent.is_some_and(|sent| sent.differs_only_in_free_disk(&now)) {
+                        true => worker_message::Message::DiskFreeBytes(now.disk_free_bytes),
+                        false => worker_message::Message::Inventory((&now).into()),
+                    };
+                if let Err(end) = self.send(message).await {
                     return end;
                 }
                 last_sent = Some(now);
@@ -156,7 +164,8 @@ impl Session<'_> {
     async fn receive(&self, mut from_leader: tonic::Streaming<v1::ManagerMessage>) -> SessionEnd {
         let mut assembler = AssignmentAssembler::default();
         loop {
-            let silence_limit = silence_limit(self.heartbeat_interval, self.grant_delay_ms.load(Ordering::Relaxed));
+            let interval = self.heartbeat_interval * self.deps.lease.scale();
+            let silence_limit = silence_limit(interval, self.grant_delay_ms.load(Ordering::Relaxed));
             let message = match tokio::time::timeout(silence_limit, from_leader.message()).await {
                 Err(_) => return SessionEnd::Timeout(silence_limit.as_millis() as u64),
                 Ok(Err(status)) => return SessionEnd::Lost(status.message().to_owned()),
@@ -217,6 +226,7 @@ impl Session<'_> {
                 self.deps.reconciler.assign_changes(set, removed).await?;
             }
             Message::Lease(grant) => self.handle_grant(&grant),
+            Message::Heartbeat(_) => self.heartbeat_due.notify_one(),
             Message::Ack(ack) => self.deps.outbox.acked(ack.sequence),
             Message::Stance(stance) => self.set_desired_trust_digest(stance.wanted),
             Message::Peers(peers) => self.learn_workers(peers),
@@ -250,26 +260,16 @@ impl Session<'_> {
         let longest_ms = self.grant_delay_ms.load(Ordering::Relaxed);
         self.grant_delay_ms.store(delay_ms.max(longest_ms - longest_ms / 8), Ordering::Relaxed);
         debug!(raft_term = self.term, heartbeat_sequence, "the lease was renewed");
+        // The current interval may be longer than the lease of a smaller scale.
+        if grant.lease_scale < self.deps.lease.scale() && self.deps.lease.scale() > 1 {
+            self.heartbeat_due.notify_one();
+        }
+        self.deps.lease.set_scale(grant.lease_scale);
         let ttl_ms = if grant.ttl_ms == 0 { self.lease_ttl_ms } else { u64::from(grant.ttl_ms) };
         if self.deps.lease.record_grant(sent_ms, ttl_ms) {
             self.granted_heartbeat.store(heartbeat_sequence, Ordering::Release);
         }
     }
-}
-
-/// Asks the registry with the credentials of the local Docker daemon, and sends the answer.
-pub(super) async fn answer_image_query(query: ImageQuery, runtimes: Runtimes, to_leader: mpsc::Sender<WorkerMessage>) {
-    let resolved = match runtimes.get(Driver::Docker) {
-        Some(docker) => docker.resolve_image(&query.image, query.login).await.map_err(|error| error.to_string()),
-        None => Err("the worker has no Docker runtime".into()),
-    };
-    let mut answer = ImageAnswer { id: query.id, ..ImageAnswer::default() };
-    match resolved {
-        Ok(digest) => answer.digest = digest,
-        Err(error) => answer.error = truncate(error, MAX_REPORT_ERROR_BYTES),
-    }
-    // Without a session, nobody waits for the answer.
-    let _ = to_leader.send(WorkerMessage { message: Some(v1::worker_message::Message::Image(answer)) }).await;
 }
 
 #[cfg(test)]

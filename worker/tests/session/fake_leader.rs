@@ -99,13 +99,14 @@ impl Session {
             cluster_id: ClusterId::from_bits(1).to_string(),
             heartbeat_interval_ms: HEARTBEAT_MS as u32,
             lease_ttl_ms: 60_000,
+            lease_scale: 1,
             managers: Vec::new(),
         };
         self.send(term, manager_message::Message::Welcome(welcome)).await;
     }
 
     pub async fn grant(&self, term: u64, heartbeat_sequence: u64) {
-        let grant = v1::LeaseGrant { heartbeat_sequence, ttl_ms: 0 };
+        let grant = v1::LeaseGrant { heartbeat_sequence, ttl_ms: 0, lease_scale: 1 };
         self.send(term, manager_message::Message::Lease(grant)).await;
     }
 

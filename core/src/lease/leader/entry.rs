@@ -51,8 +51,24 @@ impl Entry {
         }
     }
 
+    /// Makes the node ready and gives it its full time again.
+    pub fn renew(&mut self, now_ms: u64, ttl_ms: u64, policy: &LeasePolicy) {
+        // The shorter grant may not have arrived, so the remaining time of the longer one counts.
+        let left_ms = self.ttl_ms.saturating_sub(self.silent_ms(now_ms));
+        let has_gap = self.silent_ms(now_ms) >= policy.disconnected_after_ms;
+        let heard_since_ms = self.heard_since_ms.filter(|_| !has_gap);
+        let granted = Self::new(self.granted_ms.max(now_ms), ttl_ms.max(left_ms), NodeState::Ready);
+        let (short_since, is_short) = (self.short_since, self.is_short);
+        *self = Self { heard_since_ms, short_since, is_short, ..granted };
+    }
+
     pub const fn silent_ms(&self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.granted_ms)
+    }
+
+    /// Whether the node is silent, but not down.
+    pub fn is_suspect(&self, now_ms: u64, policy: &LeasePolicy) -> bool {
+        self.reported_state != NodeState::Down && self.silent_ms(now_ms) >= policy.disconnected_after_ms
     }
 
     /// Returns since when an unknown worker has been claiming the node's name; `None` if the attempts have stopped.

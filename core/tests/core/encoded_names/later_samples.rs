@@ -1,6 +1,8 @@
-//! Samples of the commands and rows of the ninth format.
+//! Samples of the commands and rows from the ninth format on.
 
-use goat_core::model::{ContainerOptions, HealthCheck, HealthProbe, Mount, NodeId, Port, ProbeRequest, TaskId};
+use goat_core::model::{
+    ContainerOptions, HealthCheck, HealthProbe, Mount, NodeId, Port, ProbeRequest, TaskId, Version,
+};
 use goat_core::state::SettingsChange;
 use goat_core::state::command::Action;
 
@@ -11,6 +13,8 @@ pub fn actions() -> Vec<Action> {
         Action::ChangeSettings(SettingsChange::default()),
         Action::RestartTask { id: TaskId::from_bits(1) },
         Action::RemoveVolume { name: "data".into(), node: NodeId::from_bits(1) },
+        Action::UpdateFreeDisk { node: NodeId::from_bits(1), bytes: 2 },
+        Action::SettleLeaseScale { seen_version: Version(1) },
     ]
 }
 

@@ -17,12 +17,14 @@ use std::time::Duration;
 use goat_core::lease::LeaderLeases;
 use goat_core::model::node::is_unreachable;
 use goat_core::model::{NodeId, NodeState};
+use goat_proto::v1;
 use tokio::sync::oneshot;
 use tonic::Status;
 use tracing::warn;
 
 use super::LeaderSessions;
 use super::registration::Hello;
+use super::session_handle::SessionHandle;
 
 /// Heartbeats that the older session must send after the new hello. One of them may have been in flight.
 const REQUIRED_HEARTBEATS: u64 = 2;
@@ -55,11 +57,10 @@ async fn refuse_live_duplicate(active: &LeaderSessions, hello: &Hello) -> Result
         is_known && older.instance != hello.instance
     });
     let Some(older) = older else { return Ok(()) };
-    let mut heartbeats = older.heartbeats.subscribe();
-    let target = *heartbeats.borrow() + REQUIRED_HEARTBEATS;
+
     let timeout = Duration::from_millis(active.policy.heartbeat_ms * REQUIRED_HEARTBEATS + MARGIN_MS);
     let is_alive = tokio::select! {
-        reached = tokio::time::timeout(timeout, heartbeats.wait_for(|count| *count >= target)) => reached.is_ok(),
+        reached = tokio::time::timeout(timeout, await_heartbeats(active, &older)) => reached.is_ok(),
         () = older.end.cancelled() => false,
     };
     if !is_alive {
@@ -78,6 +79,20 @@ async fn refuse_live_duplicate(active: &LeaderSessions, hello: &Hello) -> Result
          this agent, empty its data directory and let it join",
         hello.node, older.address
     )))
+}
+
+/// Returns after [`REQUIRED_HEARTBEATS`]. In a large cluster it asks for them, since their interval is long.
+async fn await_heartbeats(active: &LeaderSessions, session: &SessionHandle) {
+    let mut heartbeats = session.heartbeats.subscribe();
+    let target = *heartbeats.borrow() + REQUIRED_HEARTBEATS;
+    while *heartbeats.borrow_and_update() < target {
+        if active.group.view().read().lease_scale().awaited > 1 {
+            let wanted = active.message(v1::manager_message::Message::Heartbeat(v1::HeartbeatWanted {}));
+            // A worker that does not read its messages counts as silent.
+            let _ = session.to_worker.try_send(Ok(wanted));
+        }
+        heartbeats.changed().await.expect("the session has the sender");
+    }
 }
 
 async fn refuse_possible_copy(active: &LeaderSessions, hello: &Hello) -> Result<(), Status> {

@@ -26,6 +26,8 @@ use crate::api::ping::{MAX_ROUND_TRIP, PING_TIMEOUT, first_request_timeout};
 /// Interval between probes of the silent nodes.
 const PROBE_INTERVAL: Duration = Duration::from_millis(400);
 const PROBING_WORKERS: usize = 2;
+/// Number of workers from which those are drawn.
+const PROBING_CANDIDATES: usize = 16;
 /// Nodes probed at the same time. Further silent nodes are probed after them: none is declared down without a probe.
 const MAX_PROBED_NODES: usize = 16;
 
@@ -52,14 +54,15 @@ pub(super) struct ProbeTargets {
 }
 
 impl ProbeTargets {
-    /// The next nodes to probe, at most [`MAX_PROBED_NODES`]: the urgent ones, then the others in turn, starting after
+    /// The next nodes to probe, at most [`MAX_PROBED_NODES`]: the urgent ones, then the others, both in turn, starting after
     /// `last`.
     fn next(&self, last: Option<NodeId>) -> Vec<NodeId> {
         let is_after = |node: &&NodeId| last.is_none_or(|last| **node > last);
         let is_before = |node: &&NodeId| !is_after(node);
         let in_turn = self.suspects.iter().filter(is_after).chain(self.suspects.iter().filter(is_before));
         let others = in_turn.filter(|node| !self.urgent.contains(node));
-        self.urgent.iter().chain(others).take(MAX_PROBED_NODES).copied().collect()
+        let urgent = self.urgent.iter().filter(is_after).chain(self.urgent.iter().filter(is_before));
+        urgent.chain(others).take(MAX_PROBED_NODES).copied().collect()
     }
 }
 
@@ -133,9 +136,10 @@ fn probing_workers(active: &LeaderSessions, node: NodeId, seed: u64) -> (String,
     let state = active.group.view().read();
     let address = state.node(node).map(|row| row.inventory.agent_address.clone()).unwrap_or_default();
     let mut workers: Vec<_> = state
-        .nodes()
+        .nodes_after(NodeId::from_bits(mix(node.bits() ^ seed)))
         .filter(|other| other.id != node && other.state == NodeState::Ready)
         .filter(|other| !other.inventory.agent_address.is_empty())
+        .take(PROBING_CANDIDATES)
         .map(|other| (mix(other.id.bits() ^ seed), other.inventory.agent_address.clone()))
         .collect();
     workers.sort_unstable();

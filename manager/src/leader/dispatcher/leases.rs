@@ -43,6 +43,10 @@ const CHECK_INTERVAL_MS: u64 = 100;
 /// Heartbeats handled while the state is locked once.
 const GRANTS_PER_LOCK: usize = 256;
 
+/// A pass over all nodes and a quorum check each happen at most once in 1 ms per this number of nodes, so that their share
+/// of the processor does not grow with the cluster.
+const NODES_PER_PAUSE_MS: u64 = 64;
+
 /// A finished quorum check, with the heartbeats that had arrived before it began.
 type CompletedCheck = (Vec<Heartbeat>, Result<(), Error>);
 
@@ -68,7 +72,7 @@ pub(super) async fn run(
     let mut checked_at_ms = 0;
     loop {
         let now_ms = clock::boot_ms();
-        let check_at_ms = if checks.is_empty() { now_ms } else { checked_at_ms + CHECK_INTERVAL_MS };
+        let check_at_ms = checked_at_ms + leases.pause_ms.max(if checks.is_empty() { 0 } else { CHECK_INTERVAL_MS });
         let may_check = checks.len() < MAX_CHECKS && check_at_ms <= now_ms;
         let wakeup = tokio::select! {
             () = active.heartbeats.arrived(), if may_check => Wakeup::Heartbeats,
@@ -117,8 +121,8 @@ pub(super) fn record_name_claim(active: &LeaderSessions, worker: NodeId, refusal
 }
 
 /// A grant that does not fit into the queue is dropped, as on a lossy network.
-fn send_grant(active: &LeaderSessions, heartbeat: &Heartbeat, ttl_ms: u32) {
-    let grant = v1::LeaseGrant { heartbeat_sequence: heartbeat.sequence, ttl_ms };
+fn send_grant(active: &LeaderSessions, heartbeat: &Heartbeat, ttl_ms: u32, lease_scale: u32) {
+    let grant = v1::LeaseGrant { heartbeat_sequence: heartbeat.sequence, ttl_ms, lease_scale };
     let _ = heartbeat.entry.to_worker.try_send(Ok(active.message(manager_message::Message::Lease(grant))));
     active.meters.grants.inc();
 }
@@ -130,18 +134,30 @@ struct LeaseLoop<'a> {
     /// When the current turn began.
     turn_started_ms: u64,
     is_mass_failure: bool,
+    /// See [`NODES_PER_PAUSE_MS`].
+    pause_ms: u64,
+    evaluated_at_ms: u64,
+    /// When the next evaluation is due without another event.
+    due_ms: u64,
 }
 
 impl<'a> LeaseLoop<'a> {
     fn new(active: &'a LeaderSessions) -> Self {
         let tracker = LeaseTracker::new(active.policy, &active.group.view().read(), clock::boot_ms());
-        Self { active, tracker, turn_started_ms: clock::boot_ms(), is_mass_failure: false }
+        Self {
+            active,
+            tracker,
+            turn_started_ms: clock::boot_ms(),
+            is_mass_failure: false,
+            pause_ms: 0,
+            evaluated_at_ms: 0,
+            due_ms: 0,
+        }
     }
 
     fn wait_ms(&self, now_ms: u64, check_at_ms: u64) -> u64 {
-        let due_ms = self.tracker.next_deadline_ms(now_ms).unwrap_or(u64::MAX);
         let check_ms = if check_at_ms > now_ms { check_at_ms } else { u64::MAX };
-        due_ms.min(check_ms).saturating_sub(now_ms).min(MAX_WAIT_MS)
+        self.due_ms.min(check_ms).saturating_sub(now_ms).min(MAX_WAIT_MS)
     }
 
     fn reset(&mut self) {
@@ -162,6 +178,10 @@ impl<'a> LeaseLoop<'a> {
     /// of the next turn, and must not count as silence of the workers.
     fn evaluate(&mut self, probes: &ProbeHandle) {
         let now_ms = self.turn_started_ms;
+        self.due_ms = self.evaluated_at_ms + self.pause_ms;
+        if now_ms < self.due_ms {
+            return;
+        }
         let name_claims = std::mem::take(&mut *self.active.name_claims.lock());
         name_claims.into_iter().for_each(|node| self.tracker.leases.record_name_claim(node, now_ms));
         let queries = std::mem::take(&mut *self.active.lease_queries.lock());
@@ -171,10 +191,12 @@ impl<'a> LeaseLoop<'a> {
             self.tracker.follow_freeze(&state, clock::boot_ms(), queue);
             self.tracker.submit_due(&state, now_ms, queue)
         });
+        self.pause_ms = (state.nodes().len() as u64 / NODES_PER_PAUSE_MS).min(MAX_WAIT_MS);
         drop(state);
+        (self.evaluated_at_ms, self.due_ms) = (now_ms, self.tracker.next_deadline_ms(now_ms).unwrap_or(u64::MAX));
         let is_mass_failure = self.tracker.leases.is_mass_failure(now_ms);
         if is_mass_failure && !self.is_mass_failure {
-            warn!("half of the workers fell silent at once: marking them down one at a time");
+            warn!("half of the workers fell silent at once: marking them down gradually");
         }
         self.is_mass_failure = is_mass_failure;
         let targets = ProbeTargets { urgent, suspects: self.tracker.leases.suspects(now_ms) };
@@ -190,7 +212,9 @@ impl<'a> LeaseLoop<'a> {
                 let (node, sequences) = (heartbeat.entry.node, (heartbeat.sequence, heartbeat.lease_sequence));
                 match active.proposals.update(|queue| self.tracker.decide_grant(&state, node, sequences, now_ms, queue))
                 {
-                    GrantDecision::Grant { ttl_ms } => send_grant(active, heartbeat, ttl_ms as u32),
+                    GrantDecision::Grant { ttl_ms } => {
+                        send_grant(active, heartbeat, ttl_ms as u32, self.tracker.granted_policy().scale as u32)
+                    }
                     GrantDecision::Defer => {}
                     GrantDecision::EndSession => heartbeat.entry.end.cancel(),
                 }
@@ -210,6 +234,7 @@ impl<'a> LeaseLoop<'a> {
                 warn!(node_id = %node, state_to = state.as_str(), "a worker is silent");
                 self.active.meters.silences.get_or_create(&names::SILENCES.label([state.as_str()])).inc();
             }
+            (ProposalKey::SettleLeaseScale, _) => info!("the longer leases of the larger cluster have ended"),
             (ProposalKey::EndFreeze, _) => info!("the freeze has ended"),
             (ProposalKey::FinishRestore, _) => info!("every worker has reported its tasks: the restore is finished"),
         }

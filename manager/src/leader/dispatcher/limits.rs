@@ -67,7 +67,9 @@ pub(super) fn check_message(message: &worker_message::Message) -> Result<(), Sta
             at_most("digest", "bytes", answer.digest.len(), MAX_IMAGE_ANSWER_BYTES)?;
             at_most("error", "bytes", answer.error.len(), MAX_IMAGE_ANSWER_BYTES)
         }
-        worker_message::Message::Hello(_) | worker_message::Message::Inventory(_) => Ok(()),
+        worker_message::Message::Hello(_)
+        | worker_message::Message::Inventory(_)
+        | worker_message::Message::DiskFreeBytes(_) => Ok(()),
     }
 }
 

@@ -36,8 +36,12 @@ impl LogBudgets {
     fn try_spend(&self, node: NodeId, bytes: usize) -> Result<(), Instant> {
         let (now, burst) = (Instant::now(), duration_of(BURST_BYTES));
         let mut complete_at = self.0.lock();
-        complete_at.retain(|_, at| *at > now);
+        // Only before the table grows, so that a command does not cost a pass over all nodes.
+        if complete_at.len() == complete_at.capacity() {
+            complete_at.retain(|_, at| *at > now);
+        }
         let at = complete_at.entry(node).or_insert(now);
+        *at = now.max(*at);
         if at.duration_since(now) > burst {
             return Err(*at - burst);
         }

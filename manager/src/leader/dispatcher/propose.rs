@@ -45,7 +45,8 @@ impl LeaderSessions {
     pub(super) async fn propose_until_decided(&self, worker: NodeId, action: Action) -> Result<Applied, Error> {
         self.log_budgets.spend(worker, encoded_bytes(&action)).await;
         let propose = |timeout| self.group.propose_locally_within(None, action.clone(), timeout);
-        retry_until_decided(propose, || self.is_leading()).await
+        // Boxed, so that idle sessions do not have memory for it.
+        Box::pin(retry_until_decided(propose, || self.is_leading())).await
     }
 }
 

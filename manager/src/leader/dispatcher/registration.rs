@@ -6,7 +6,9 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::IpAddr;
 
-use goat_core::model::{ClusterId, Inventory, NodeId, TaskId, TaskState, Version};
+use goat_core::model::{
+    ClusterId, Inventory, Node, NodeId, NodeState, OPERATOR_LABEL_PREFIX, TaskId, TaskState, Version,
+};
 use goat_core::state::command::{Action, KnownTask, Refusal, TaskOrigin, TaskReport};
 use goat_proto::{convert, v1};
 use goat_tls::{Caller, Role};
@@ -15,6 +17,7 @@ use tracing::info;
 
 use super::session_handle::SessionEnd;
 use super::{LeaderSessions, limits};
+use crate::raft::reads;
 
 /// With up to this many tasks their containers' ids fit into the command; with more they are left out, and come with
 /// the next reports.
@@ -117,6 +120,26 @@ pub(super) fn admit(active: &LeaderSessions, hello: &Hello) -> Result<(), Status
         _ if hello.term > active.term => Err(Status::unavailable("a newer leader was elected")),
         _ => Ok(()),
     }
+}
+
+/// Returns the node's recorded inventory if a registration would change nothing else that matters, as for most workers after
+/// a failover. Their sessions begin without a commit.
+pub(super) async fn find_registration(active: &LeaderSessions, hello: &Hello) -> Result<Option<Inventory>, SessionEnd> {
+    // Proposals of an earlier session with this leader may still change the row.
+    if !active.sessions.lock().seen.insert(hello.node) {
+        return Ok(None);
+    }
+    active.has_caught_up.get_or_try_init(|| reads::linearize(&active.group)).await?;
+    let state = active.group.view().read();
+    let is_unchanged = |node: &&Node| {
+        let declared = node.labels.iter().filter(|(key, _)| !key.starts_with(OPERATOR_LABEL_PREFIX));
+        let inventory = Inventory { images: hello.inventory.images.clone(), ..node.inventory.clone() };
+        (node.state, &node.name, &node.address) == (NodeState::Ready, &hello.name, &hello.address)
+            && declared.eq(&hello.labels)
+            && inventory.differs_only_in_free_disk(&hello.inventory)
+    };
+    let may_resume = state.pending_restore().is_none() && !state.is_revoked(hello.node);
+    Ok(state.node(hello.node).filter(is_unchanged).filter(|_| may_resume).map(|node| node.inventory.clone()))
 }
 
 /// Proposes the worker's tasks if the state was restored and cannot know them.

@@ -53,6 +53,9 @@ fn route(active: &LeaderSessions, change: &ChangeSet) {
         }
     }
     for node in &change.nodes {
+        if node.to.is_none() {
+            active.sessions.lock().seen.remove(&node.node);
+        }
         if active.group.view().read().is_revoked(node.node)
             && let Some(session) = active.session_of(node.node)
         {

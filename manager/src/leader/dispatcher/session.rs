@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! hello ─► lock (the older session has ended) ─► RegisterNode, ReportTasks ─► Welcome, Assignments ─► serve
+//!            └─ the node's row is unchanged ─► Welcome, leases at once; ReportTasks ─► Assignments
 //! serve: read ─ heartbeats ─► leases              until the worker, a newer session, the removal of the node or the
 //!         └──── reports, inventory ─► propose ─► ack                                        loss of leadership ends it
 //!        changed tasks ─► AssignmentChanges
@@ -16,6 +17,7 @@ pub(crate) mod reports;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use goat_core::model::Inventory;
 use goat_core::state::command::{Action, Outcome, TaskReport};
 use goat_proto::v1::{self, manager_message, worker_message};
 use tokio::sync::mpsc;
@@ -28,7 +30,7 @@ use super::registration::{self, Hello, refusal_status};
 use super::session_handle::{Agent, PendingChanges, SessionEnd, SessionHandle};
 use super::{LeaderSessions, ToWorker, leases, limits};
 use crate::raft::confirm;
-use crate::security::issue::desired_trust_digest;
+
 use reports::ReportBatch;
 
 /// Batches of reports that wait to be proposed. When the queue is full, no more messages are read, not even heartbeats.
@@ -117,34 +119,69 @@ impl Session<'_> {
     ) -> SessionEnd {
         let _lock = session_lock.lock().await;
         let name = hello.name.clone();
-        if hello.awaits_registration
-            && let Err(end) = self.announce_registration().await
-        {
-            return end;
-        }
-        if let Err(end) = self.register(hello).await {
-            return end;
-        }
+        let (recorded, unreported) = match Box::pin(self.admit(hello)).await {
+            Ok(admitted) => admitted,
+            Err(end) => return end,
+        };
         info!(node_id = %self.entry.node, name, "a worker's session began");
         self.active.registrations.send_modify(|count| *count += 1);
         self.active.meters.sessions_begun.inc();
         let (batches, queued_batches) = mpsc::channel(REPORT_QUEUE);
         tokio::select! {
             end = self.read(from_worker, batches) => end,
-            end = reports::propose_batches(self, queued_batches) => end,
-            end = inventory::update_inventory(self) => end,
-            end = self.send_assignments() => end,
+            end = self.synchronize_tasks(unreported, queued_batches) => end,
+            end = inventory::update_inventory(self, recorded) => end,
             end = peer_discovery::send_peer_workers(self) => end,
             end = peer_discovery::send_manager_addresses(self) => end,
-            end = self.send_trust_digest() => end,
+            end = peer_discovery::send_trust_digest(self) => end,
+        }
+    }
+
+    /// Registers the worker if necessary, and welcomes it. Returns the inventory in the state, and the reports of the hello that
+    /// have not been proposed.
+    async fn admit(&self, hello: Hello) -> Result<(Inventory, Vec<TaskReport>), SessionEnd> {
+        self.announce_registration(hello.awaits_registration).await?;
+        let admitted = match registration::find_registration(self.active, &hello).await? {
+            Some(recorded) => (recorded, hello.tasks),
+            None => {
+                let inventory = hello.inventory.clone();
+                self.register(hello).await?;
+                (inventory, Vec::new())
+            }
+        };
+        let policy = &self.active.policy;
+        let welcome = v1::Welcome {
+            cluster_id: self.active.group.cluster_id().to_string(),
+            heartbeat_interval_ms: policy.heartbeat_ms as u32,
+            lease_ttl_ms: policy.lease_ttl_ms as u32,
+            lease_scale: self.active.lease_scale(),
+            managers: self.active.group.member_addresses(),
+        };
+        self.send(manager_message::Message::Welcome(welcome)).await?;
+        Ok(admitted)
+    }
+
+    /// Proposes the reports of the hello, so that no task that has ended is assigned again. Then exchanges reports and
+    /// assignments.
+    async fn synchronize_tasks(&self, unreported: Vec<TaskReport>, batches: mpsc::Receiver<ReportBatch>) -> SessionEnd {
+        if let Err(end) = reports::propose_reports(self, unreported, |counts| counts.rejected_count()).await {
+            return end;
+        }
+        tokio::select! {
+            end = reports::propose_batches(self, batches) => end,
+            end = self.send_assignments() => end,
         }
     }
 
     /// Confirms to the worker that it has found the leader, once a majority has confirmed that. Otherwise the worker
     /// tries another manager.
-    async fn announce_registration(&self) -> Result<(), SessionEnd> {
-        confirm::confirm_leadership(&self.active.group).await?;
-        self.send(manager_message::Message::Registering(v1::Registering {})).await
+    async fn announce_registration(&self, is_awaited: bool) -> Result<(), SessionEnd> {
+        // Thousands of workers do not each get a quorum check here. Grants have their own.
+        let is_recent = self.active.group.staleness_ms().is_some_and(|age_ms| age_ms < self.active.policy.heartbeat_ms);
+        if !is_recent || self.active.lease_scale() == 1 {
+            confirm::confirm_leadership(&self.active.group).await?;
+        }
+        if is_awaited { self.send(manager_message::Message::Registering(v1::Registering {})).await } else { Ok(()) }
     }
 
     pub(super) async fn send(&self, message: manager_message::Message) -> Result<(), SessionEnd> {
@@ -172,16 +209,7 @@ impl Session<'_> {
             // counted here.
             reports::propose_reports(self, hello.tasks, |counts| counts.rejected_count()).await?;
         }
-        registration::reconcile_worker(self.active, node, known_tasks).await?;
-        let cluster = self.active.group.cluster_id().to_string();
-        let policy = &self.active.policy;
-        self.send(manager_message::Message::Welcome(v1::Welcome {
-            cluster_id: cluster,
-            heartbeat_interval_ms: policy.heartbeat_ms as u32,
-            lease_ttl_ms: policy.lease_ttl_ms as u32,
-            managers: self.active.group.member_addresses(),
-        }))
-        .await
+        registration::reconcile_worker(self.active, node, known_tasks).await
     }
 
     /// Records a heartbeat. One that is dropped has the same effect as one lost on the network: the next one renews the
@@ -230,6 +258,7 @@ impl Session<'_> {
                 return Ok(Some(ReportBatch { sequence: batch.sequence, reports }));
             }
             worker_message::Message::Inventory(wire) => self.inventory.set(limits::inventory(wire)?),
+            worker_message::Message::DiskFreeBytes(bytes) => self.inventory.set_free_disk(bytes),
             worker_message::Message::Image(answer) => self.active.image_queries.answer(self.entry.node, answer),
             worker_message::Message::Hello(_) => {
                 return Err(Status::invalid_argument("a session has only one hello"));
@@ -244,6 +273,7 @@ impl Session<'_> {
         self.entry.mark_all_changed();
         loop {
             self.entry.has_changes.notified().await;
+            self.active.assignment_pacer.wait().await;
             let PendingChanges { tasks, all } = std::mem::take(&mut *self.entry.pending.lock());
             let mut batch = {
                 let state = self.active.group.view().read();
@@ -259,23 +289,6 @@ impl Session<'_> {
                 if self.entry.assignments.send(Ok(message)).await.is_err() {
                     return SessionEnd::Lost("the worker closed it".into());
                 }
-            }
-        }
-    }
-
-    /// Sends the worker the desired trust digest now and whenever it changes.
-    pub(super) async fn send_trust_digest(&self) -> SessionEnd {
-        let view = self.active.group.view();
-        let mut changes = self.active.security_changed.subscribe();
-        loop {
-            let security = view.read().security().cloned();
-            if let Some(wanted) = security.and_then(|security| desired_trust_digest(&security).ok())
-                && let Err(end) = self.send(manager_message::Message::Stance(v1::Stance { wanted })).await
-            {
-                return end;
-            }
-            if changes.changed().await.is_err() {
-                return SessionEnd::Lost("the state was closed".into());
             }
         }
     }

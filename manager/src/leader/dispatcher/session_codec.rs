@@ -6,7 +6,7 @@
 use goat_proto::v1::{ManagerMessage, WorkerMessage};
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use tonic::Status;
-use tonic::codec::{Codec, DecodeBuf, Decoder};
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::{ProstDecoder, ProstEncoder};
 
 /// Elements of one list in a message. [`super::limits`] has the exact limits, which are lower, and names the fields.
@@ -52,6 +52,11 @@ impl FieldCounts {
     }
 }
 
+/// Each session keeps two buffers, and most of its messages have a few bytes. A buffer grows for larger ones.
+fn small_buffer() -> BufferSettings {
+    BufferSettings::new(256, 4 << 10)
+}
+
 /// The codec of sessions.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct SessionCodec;
@@ -63,7 +68,7 @@ impl Codec for SessionCodec {
     type Decoder = WorkerMessageDecoder;
 
     fn encoder(&mut self) -> Self::Encoder {
-        ProstEncoder::default()
+        ProstEncoder::new(small_buffer())
     }
 
     fn decoder(&mut self) -> Self::Decoder {
@@ -78,6 +83,10 @@ pub(super) struct WorkerMessageDecoder(ProstDecoder<WorkerMessage>);
 impl Decoder for WorkerMessageDecoder {
     type Item = WorkerMessage;
     type Error = Status;
+
+    fn buffer_settings(&self) -> BufferSettings {
+        small_buffer()
+    }
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<WorkerMessage>, Status> {
         // The buffer contains the whole message in one piece.

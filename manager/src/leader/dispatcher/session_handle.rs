@@ -70,8 +70,12 @@ impl SessionHandle {
     }
 
     pub fn mark_changed(&self, tasks: impl IntoIterator<Item = TaskId>) {
-        self.pending.lock().tasks.extend(tasks);
-        self.has_changes.notify_one();
+        let mut pending = self.pending.lock();
+        // A second notification would cost the session another turn, without changes.
+        if pending.tasks.is_empty() {
+            self.has_changes.notify_one();
+        }
+        pending.tasks.extend(tasks);
     }
 
     pub fn mark_all_changed(&self) {

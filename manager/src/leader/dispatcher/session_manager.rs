@@ -9,12 +9,13 @@ use goat_core::model::NodeId;
 use goat_proto::v1::{self, manager_message};
 use goat_system::task_set::TaskSet;
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::watch;
+use tokio::sync::{OnceCell, watch};
 use tonic::Status;
 
 use super::heartbeats::PendingHeartbeats;
 use super::image_queries::{self, ImageQueries};
 use super::log_budget::LogBudgets;
+use super::pacer::Pacer;
 use super::proposal_queue::{self, ProposalQueue};
 use super::{LeaderSessions, LogChunks, indirect_probe, leases, logs, router};
 use crate::duty::Duty;
@@ -37,11 +38,14 @@ impl SessionManager {
             term,
             policy,
             sessions: Mutex::default(),
+            has_caught_up: OnceCell::new(),
             managers_changed: watch::Sender::default(),
             security_changed: watch::Sender::default(),
             registrations: watch::Sender::new(0),
             heartbeats: PendingHeartbeats::default(),
             log_budgets: LogBudgets::default(),
+            assignment_pacer: Pacer::default(),
+            report_pacer: Pacer::default(),
             proposals: ProposalQueue::default(),
             lease_queries: Mutex::default(),
             name_claims: Mutex::default(),

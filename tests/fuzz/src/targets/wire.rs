@@ -63,7 +63,7 @@ pub(super) fn worker_message(bytes: &[u8]) {
             assert_eq!(Inventory::from(v1::Inventory::from(&core)), core);
             return;
         }
-        Kind::Heartbeat(_) | Kind::Image(_) => return,
+        Kind::Heartbeat(_) | Kind::DiskFreeBytes(_) | Kind::Image(_) => return,
     };
     for report in reports {
         if let Ok(core) = TaskReport::try_from(report) {
@@ -92,7 +92,7 @@ pub(super) fn manager_message_samples() -> Vec<Vec<u8>> {
     let removed = vec!["000000000001".to_owned()];
     let changes =
         Kind::Changes(v1::AssignmentChanges { sequence: 2, set: vec![assignment], removed, specs: Vec::new() });
-    let lease = Kind::Lease(v1::LeaseGrant { heartbeat_sequence: 3, ttl_ms: 2_500 });
+    let lease = Kind::Lease(v1::LeaseGrant { heartbeat_sequence: 3, ttl_ms: 2_500, lease_scale: 1 });
     let message = |message| v1::ManagerMessage { term: 2, message: Some(message) }.encode_to_vec();
     [all, changes, lease].map(message).into()
 }

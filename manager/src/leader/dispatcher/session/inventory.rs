@@ -1,7 +1,9 @@
 //! Writes a worker's inventory to the log: only the newest one, and only one entry per node in a few seconds.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use goat_core::codec::SCALE_FORMAT;
 use goat_core::model::Inventory;
 use goat_core::state::command::Action;
 use tokio::sync::watch;
@@ -18,20 +20,23 @@ const URGENT_UPDATE_INTERVAL: Duration = Duration::from_millis(500);
 /// The newest inventory of a session.
 #[derive(Debug)]
 pub(super) struct LatestInventory {
-    registered: Inventory,
-    latest: watch::Sender<Inventory>,
+    latest: watch::Sender<Arc<Inventory>>,
 }
 
 impl LatestInventory {
     /// Starts with the inventory of the hello.
-    pub(super) fn new(registered: Inventory) -> Self {
-        Self { latest: watch::Sender::new(registered.clone()), registered }
+    pub(super) fn new(first: Inventory) -> Self {
+        Self { latest: watch::Sender::new(first.into()) }
     }
 
     /// Replaces the inventory, except the agent's address, which is checked only when a session begins.
     pub(super) fn set(&self, inventory: Inventory) {
-        let agent_address = self.registered.agent_address.clone();
-        self.latest.send_replace(Inventory { agent_address, ..inventory });
+        let agent_address = self.latest.borrow().agent_address.clone();
+        self.latest.send_replace(Inventory { agent_address, ..inventory }.into());
+    }
+
+    pub(super) fn set_free_disk(&self, bytes: u64) {
+        self.latest.send_modify(|latest| Arc::make_mut(latest).disk_free_bytes = bytes);
     }
 }
 
@@ -43,12 +48,15 @@ fn is_urgent(proposed: &Inventory, latest: &Inventory) -> bool {
         || proposed.max_tasks != latest.max_tasks
 }
 
-/// Proposes the worker's inventory whenever it has changed.
-pub(super) async fn update_inventory(session: &Session<'_>) -> SessionEnd {
+/// Proposes the worker's inventory whenever it differs from the `recorded` one.
+pub(super) async fn update_inventory(session: &Session<'_>, recorded: Inventory) -> SessionEnd {
     let mut latest = session.inventory.latest.subscribe();
-    let (mut proposed, mut last) = (session.inventory.registered.clone(), None::<Instant>);
+    let (mut proposed, mut last) = (Arc::new(recorded), None::<Instant>);
     loop {
-        if *latest.borrow_and_update() == proposed {
+        let current = latest.borrow_and_update().clone();
+        if current == proposed {
+            // Keeps one copy.
+            proposed = current;
             if latest.changed().await.is_err() {
                 return SessionEnd::Lost("the worker closed it".into());
             }
@@ -64,8 +72,12 @@ pub(super) async fn update_inventory(session: &Session<'_>) -> SessionEnd {
             }
         }
         let inventory = latest.borrow_and_update().clone();
-        let update = Action::UpdateInventory { node: session.entry.node, inventory: inventory.clone() };
-        if let Err(error) = session.active.propose_until_decided(session.entry.node, update).await {
+        let (node, format) = (session.entry.node, session.active.group.view().directory().format());
+        let update = match format >= SCALE_FORMAT && inventory.differs_only_in_free_disk(&proposed) {
+            true => Action::UpdateFreeDisk { node, bytes: inventory.disk_free_bytes },
+            false => Action::UpdateInventory { node, inventory: (*inventory).clone() },
+        };
+        if let Err(error) = session.active.propose_until_decided(node, update).await {
             return error.into();
         }
         (proposed, last) = (inventory, Some(Instant::now()));

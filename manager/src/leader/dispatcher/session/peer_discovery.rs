@@ -1,5 +1,5 @@
 //! Sends workers the addresses that they may need: the leader, the other managers in case this one is lost, and other
-//! workers in case no manager answers.
+//! workers in case no manager answers. Also sends the digest of the authorities by which they recognise those members.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use goat_proto::v1::{self, manager_message};
 
 use super::Session;
 use crate::leader::dispatcher::session_handle::SessionEnd;
+use crate::security::issue::desired_trust_digest;
 
 /// Number of other workers that a worker knows.
 const PEER_WORKERS: usize = 5;
@@ -64,8 +65,25 @@ pub(super) async fn send_peer_workers(session: &Session<'_>) -> SessionEnd {
         }
         // If each registration woke all sessions, the return of n workers would cost n² steps.
         tokio::select! {
-            () = tokio::time::sleep(REFRESH_INTERVAL) => {}
+            () = tokio::time::sleep(REFRESH_INTERVAL * session.active.lease_scale()) => {}
             _ = registrations.changed(), if !has_enough => {}
+        }
+    }
+}
+
+/// Sends the worker the desired trust digest now and whenever it changes.
+pub(super) async fn send_trust_digest(session: &Session<'_>) -> SessionEnd {
+    let view = session.active.group.view();
+    let mut changes = session.active.security_changed.subscribe();
+    loop {
+        let security = view.read().security().cloned();
+        if let Some(wanted) = security.and_then(|security| desired_trust_digest(&security).ok())
+            && let Err(end) = session.send(manager_message::Message::Stance(v1::Stance { wanted })).await
+        {
+            return end;
+        }
+        if changes.changed().await.is_err() {
+            return SessionEnd::Lost("the state was closed".into());
         }
     }
 }

@@ -73,6 +73,7 @@ pub(super) async fn propose_reports(
 /// they stay in memory while the worker waits for its budget.
 pub(super) async fn propose_batches(session: &Session<'_>, mut batches: mpsc::Receiver<ReportBatch>) -> SessionEnd {
     while let Some(first) = batches.recv().await {
+        session.active.report_pacer.wait().await;
         let (mut all, mut sequence) = (first.reports, first.sequence);
         while all.len() < limits::MAX_REPORTS
             && let Ok(batch) = batches.try_recv()

@@ -1,8 +1,42 @@
-//! Refusals: the reasons why a command changed nothing.
+//! The outcomes of commands: answers and refusals.
 
 use serde::{Deserialize, Serialize};
 
+use super::ReportCounts;
 use crate::model::{ClusterId, NodeId, NodeState, ServiceId, Version};
+
+/// The result of a command, the same on every manager.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum Outcome {
+    Done(Answer),
+    Refused(Refusal),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Answer {
+    Nothing,
+    Cluster {
+        id: ClusterId,
+    },
+    Service {
+        id: ServiceId,
+        version: Version,
+    },
+    Node {
+        id: NodeId,
+        version: Version,
+    },
+    Manager {
+        id: u64,
+        version: Version,
+    },
+    /// Number of steps that took effect, and of stale steps.
+    Counted {
+        applied: u32,
+        stale: u32,
+    },
+    Reported(ReportCounts),
+}
 
 /// The reason why a command changed nothing.
 ///

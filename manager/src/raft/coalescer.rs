@@ -1,0 +1,100 @@
+//! Combines concurrent requests into batches. A request joins the next batch, never one that has begun. That batch begins
+//! when the previous one is answered, or [`PIPELINE_AFTER`] after it, so a single request does not wait.
+
+use std::sync::Arc;
+
+use goat_system::task_set::TaskSet;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::timing::PIPELINE_AFTER;
+
+/// Requests in one batch.
+pub(super) const MAX_REQUESTS: usize = 256;
+
+type Batch<Q, A> = Vec<(Q, oneshot::Sender<A>)>;
+
+/// Collects requests of type `Q` that get answers of type `A`.
+#[derive(Debug)]
+pub(super) struct Coalescer<Q, A> {
+    waiting: Mutex<Batch<Q, A>>,
+    /// Held by the newest batch for as long as it delays the next one.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl<Q, A> Default for Coalescer<Q, A> {
+    fn default() -> Self {
+        Self { waiting: Mutex::default(), turn: tokio::sync::Mutex::default() }
+    }
+}
+
+impl<Q: Send + 'static, A: Send + 'static> Coalescer<Q, A> {
+    /// Returns the answer to a request; `None` if its batch ended without one. The `send` of one of the callers answers the whole
+    /// batch, in order. It runs in `tasks`, so that the others do not depend on this caller.
+    pub async fn call<F>(
+        self: &Arc<Self>,
+        tasks: &TaskSet,
+        request: Q,
+        send: impl FnOnce(Vec<Q>) -> F + Send + 'static,
+    ) -> Option<A>
+    where
+        F: Future<Output = Vec<A>> + Send + 'static,
+    {
+        let (reply, answer) = oneshot::channel();
+        let opens_batch = {
+            let mut waiting = self.waiting.lock();
+            waiting.push((request, reply));
+            waiting.len() % MAX_REQUESTS == 1
+        };
+        if opens_batch {
+            tasks.spawn("batch of requests", self.clone().send_batch(send));
+        }
+        tasks.cancelled().run_until_cancelled(answer).await?.ok()
+    }
+
+    async fn send_batch<F: Future<Output = Vec<A>>>(self: Arc<Self>, send: impl FnOnce(Vec<Q>) -> F) {
+        let turn = self.turn.lock().await;
+        let (requests, replies): (Vec<_>, Vec<_>) = {
+            let mut waiting = self.waiting.lock();
+            let count = waiting.len().min(MAX_REQUESTS);
+            waiting.drain(..count).unzip()
+        };
+        let mut sent = Box::pin(send(requests));
+        let early = tokio::time::timeout(PIPELINE_AFTER, &mut sent).await;
+        drop(turn);
+        let answers = match early {
+            Ok(answers) => answers,
+            Err(_) => sent.await,
+        };
+        for (reply, answer) in replies.into_iter().zip(answers) {
+            // The caller may have stopped waiting.
+            let _ = reply.send(answer);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_join_only_batches_that_have_not_begun() {
+        let (coalescer, tasks) = (Arc::new(Coalescer::default()), TaskSet::new("test"));
+        let call = async |number: usize| {
+            sleep(PIPELINE_AFTER / 2 * u32::from(number > 0)).await;
+            let send = |batch: Vec<usize>| async move {
+                sleep(10 * PIPELINE_AFTER).await;
+                batch.iter().map(|number| (*number, batch.len())).collect()
+            };
+            let (answered, size) = coalescer.call(&tasks, number, send).await.expect("it is answered");
+            assert_eq!(answered, number);
+            size
+        };
+        let mut sizes = join_all((0..MAX_REQUESTS + 3).map(call)).await;
+        sizes.sort_unstable();
+        assert_eq!(sizes[..4], [1, 2, 2, MAX_REQUESTS]);
+    }
+}

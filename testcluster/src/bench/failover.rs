@@ -1,0 +1,88 @@
+//! Benchmarks of a change of leader: the time without an accepted write when it is killed, frozen, or replaced on request.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::plot::Chart;
+use super::{Bound, Figure, median, ms};
+use crate::cli::supervisor::SupervisedCluster;
+use crate::{Client, Error, Recorder};
+
+const WRITERS: usize = 6;
+const WRITES_PER_S: f64 = 250.0;
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for a restarted manager to open its connections.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
+/// Followers adapt their timeout to a leader after 10 s.
+const ADAPTATION_TIME: Duration = Duration::from_secs(11);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Change {
+    Kill,
+    Freeze,
+    Transfer,
+}
+
+/// Freezes the leader `repeat` times. Kills and transfers take less time, and happen more often.
+pub(super) async fn run(supervised: &SupervisedCluster, client: &Client, repeat: usize) -> Result<Vec<Figure>, Error> {
+    let recorder = Recorder::start(client, WRITERS, WRITES_PER_S);
+    let mut figures = Vec::new();
+    for (change, name, count, limit_ms) in [
+        (Change::Transfer, "leadership transferred", 2 * repeat, 20.0),
+        (Change::Kill, "leader killed", 6 * repeat, 150.0),
+        (Change::Freeze, "leader frozen", repeat, 500.0),
+    ] {
+        let mut gaps = Vec::new();
+        for _ in 0..count {
+            gaps.push(ms(change_leader(supervised, client, &recorder, change).await?));
+        }
+        gaps.sort_by(f64::total_cmp);
+        let points = gaps.iter().zip(1..).map(|(gap, rank)| (*gap, f64::from(rank) * 100.0 / count as f64)).collect();
+        let figure = |what, value, bound| {
+            Figure::absolute("failover", format!("{name}: write gap, {what} of {count}"), value, "ms", bound)
+        };
+        figures.push(figure("median", median(&gaps), Bound::AtMost(limit_ms)).with_curve(
+            Chart::Failover,
+            name,
+            points,
+        ));
+        let bound = if change == Change::Kill { Bound::AtMost(400.0) } else { Bound::None };
+        figures.push(figure("longest", gaps[count - 1], bound).with_samples(gaps));
+    }
+    super::finish(recorder).await?;
+    Ok(figures)
+}
+
+/// Returns the longest time without an accepted write, once all managers take part again.
+async fn change_leader(
+    supervised: &SupervisedCluster,
+    client: &Client,
+    recorder: &Recorder,
+    change: Change,
+) -> Result<Duration, Error> {
+    sleep(if change == Change::Freeze { ADAPTATION_TIME } else { SETTLE_TIME }).await;
+    let (cluster, leader, began) = (&supervised.cluster, client.status().await?.leader, Instant::now());
+    match change {
+        Change::Kill => cluster.kill(&leader, false).await?,
+        Change::Freeze => cluster.freeze(&leader).await?,
+        Change::Transfer => drop(client.transfer_leader("").await?),
+    }
+    // A signal takes effect a moment later, so the first write may still be the old leader's.
+    for _ in 0..2 {
+        recorder.first_write_after(Instant::now(), TIMEOUT).await?;
+    }
+    let gap = recorder.longest_gap(began);
+    match change {
+        Change::Kill => cluster.start(&leader).await?,
+        Change::Freeze => cluster.thaw(&leader).await?,
+        Change::Transfer => {}
+    }
+    while !client.peers().await?.iter().all(|peer| peer.reachable) {
+        if began.elapsed() > TIMEOUT {
+            return Err(Error::failed(format!("{leader} has not returned within {} s", TIMEOUT.as_secs())));
+        }
+        sleep(SETTLE_TIME / 10).await;
+    }
+    Ok(gap)
+}

@@ -1,0 +1,243 @@
+//! Benchmarks of a cluster with thousands of hollow workers: it grows, gets its tasks, rests, loses its leader, and loses tasks and
+//! workers.
+
+use std::time::Duration;
+
+use goat_proto::v1;
+use tokio::time::{Instant, sleep};
+
+use super::control::{CLIENTS, largest_rss_mib};
+use super::plot::Chart;
+use super::write_load::WriteLoad;
+use super::{Baseline, Bound, Figure, Scale, ms};
+use crate::cli::supervisor::SupervisedCluster;
+use crate::hollow::{self, Churn, HollowWorkers};
+use crate::{Client, Error, Recorder};
+
+const PART: &str = "scale";
+const PER_SERVICE: u32 = 1_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(600);
+
+struct Run<'a> {
+    supervised: &'a SupervisedCluster,
+    client: &'a Client,
+    hollow: HollowWorkers,
+    scale: Scale,
+    /// Duration of one measurement of processor time.
+    period: Duration,
+    figures: Vec<Figure>,
+}
+
+/// Processor time in seconds.
+#[derive(Debug, Clone, Copy, Default)]
+struct CpuTime {
+    leader: f64,
+    followers: f64,
+    harness: f64,
+}
+
+fn cpu_seconds(pid: i32) -> Result<f64, Error> {
+    let stat = procfs::process::Process::new(pid).and_then(|process| process.stat());
+    let stat =
+        stat.map_err(|error| Error::failed(format!("cannot read the processor time of process {pid}: {error}")))?;
+    Ok((stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64)
+}
+
+fn tasks_in(status: &v1::Status, state: &str) -> u32 {
+    status.tasks.get(state).copied().unwrap_or(0)
+}
+
+pub(super) async fn run(
+    supervised: &SupervisedCluster,
+    client: &Client,
+    scale: Scale,
+    period: Duration,
+) -> Result<Vec<Figure>, Error> {
+    let hollow = HollowWorkers::new(client, supervised.cluster.layout()).await?;
+    let mut run = Run { supervised, client, hollow, scale, period, figures: Vec::new() };
+    let term = client.status().await?.term;
+    run.grow().await?;
+    run.submit().await?;
+    run.rest().await?;
+    run.add("elections without a failure", (client.status().await?.term - term) as f64, "", Bound::AtMost(0.0));
+    run.kill_leader().await?;
+    run.add("leases lost", run.hollow.lost_leases() as f64, "", Bound::AtMost(0.0));
+    run.add("tasks started again", run.hollow.started_tasks() as f64 - f64::from(scale.tasks), "", Bound::AtMost(0.0));
+    run.churn().await?;
+    run.add(
+        "manager, resident, at the end (largest)",
+        largest_rss_mib(supervised).await.0,
+        "MiB",
+        Bound::AtMost(1_536.0),
+    );
+    Ok(run.figures)
+}
+
+impl Run<'_> {
+    fn add(&mut self, what: &str, value: f64, unit: &'static str, bound: Bound) {
+        eprintln!("{what}: {value:.2} {unit}");
+        self.figures.push(Figure::absolute(PART, what.into(), value, unit, bound));
+    }
+
+    /// Returns the processor time since `before`.
+    async fn cpu_time(&self, before: CpuTime) -> Result<CpuTime, Error> {
+        let leader = self.client.status().await?.leader;
+        let harness = cpu_seconds(std::process::id().cast_signed())? - before.harness;
+        let mut time = CpuTime { harness, leader: -before.leader, followers: -before.followers };
+        for member in self.supervised.cluster.status().await.into_iter().filter(|member| member.name.starts_with('m')) {
+            let seconds = member.pid.map_or(Ok(0.0), cpu_seconds)?;
+            *(if member.name == leader { &mut time.leader } else { &mut time.followers }) += seconds;
+        }
+        Ok(time)
+    }
+
+    /// Returns the seconds from `since` until the condition holds.
+    async fn wait(&self, what: &str, since: Instant, holds: impl Fn(&v1::Status) -> bool) -> Result<f64, Error> {
+        let mut printed_at = Instant::now();
+        loop {
+            let status = self.client.status().await?;
+            if holds(&status) {
+                return Ok(since.elapsed().as_secs_f64());
+            }
+            let (sessions, total, running) =
+                (self.hollow.sessions(), tasks_in(&status, "total"), tasks_in(&status, "running"));
+            let progress = format!(
+                "waiting for {what}: term {}, {sessions} sessions, {total} tasks, {running} running",
+                status.term
+            );
+            if since.elapsed() > TIMEOUT {
+                return Err(Error::failed(format!("timed out {progress}")));
+            }
+            if printed_at.elapsed() >= PROGRESS_INTERVAL {
+                eprintln!("{progress}");
+                printed_at = Instant::now();
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn wait_for_sessions(&self, since: Instant, count: u32) -> Result<f64, Error> {
+        self.wait("all sessions", since, |_| self.hollow.sessions() == u64::from(count)).await
+    }
+
+    /// Waits until managers and workers agree that all tasks run, and `started` tasks were started in all.
+    async fn wait_until_running(&self, since: Instant, started: u64) -> Result<f64, Error> {
+        let (hollow, tasks) = (&self.hollow, self.scale.tasks);
+        let all_run = |status: &v1::Status| {
+            hollow.started_tasks() >= started
+                && hollow.running_tasks() == u64::from(tasks)
+                && tasks_in(status, "running") == tasks
+        };
+        self.wait("all tasks to run", since, all_run).await
+    }
+
+    /// Adds workers in powers of ten, and measures the cost of a write at each size.
+    async fn grow(&mut self) -> Result<(), Error> {
+        let workers = self.scale.workers;
+        let mut points = Vec::new();
+        for count in [10, 100, 1_000].into_iter().filter(|count| *count < workers).chain([workers]) {
+            self.hollow.grow_to(count as usize).await?;
+            self.wait_for_sessions(Instant::now(), count).await?;
+            let cost_us = self.cost_of_write_us(count).await?;
+            eprintln!("{count} workers: a write takes {cost_us:.0} µs of the leader's processor time");
+            points.push((f64::from(count), cost_us));
+        }
+        let what = format!("leader's CPU per write, heartbeats included, {workers} workers");
+        let baseline = Baseline { what: format!("{} workers", points[0].0), value: points[0].1 };
+        let figure = Figure::compared(PART, what, (points[points.len() - 1].1, "µs"), baseline, Bound::AtMost(1.2));
+        self.figures.push(figure.with_curve(Chart::CostBySize, "leader", points));
+        Ok(())
+    }
+
+    async fn cost_of_write_us(&self, workers: u32) -> Result<f64, Error> {
+        let load = WriteLoad::start(self.supervised, CLIENTS, &format!("cost-{workers}")).await?;
+        let (before, accepted) = (self.cpu_time(CpuTime::default()).await?, load.counters.accepted());
+        sleep(self.period).await;
+        let cost_us = self.cpu_time(before).await?.leader * 1e6 / (load.counters.accepted() - accepted) as f64;
+        load.stop(self.client).await?;
+        Ok(cost_us)
+    }
+
+    async fn submit(&mut self) -> Result<(), Error> {
+        let (tasks, before, began) = (self.scale.tasks, self.cpu_time(CpuTime::default()).await?, Instant::now());
+        for number in 0..tasks.div_ceil(PER_SERVICE) {
+            self.client.create_service(hollow::spec(number, PER_SERVICE.min(tasks - number * PER_SERVICE))).await?;
+        }
+        let assigned = self
+            .wait("all tasks to be assigned", began, |status| {
+                tasks_in(status, "total") - tasks_in(status, "pending") >= tasks
+            })
+            .await?;
+        self.add(&format!("{tasks} tasks: submitted to all assigned"), assigned, "s", Bound::AtMost(120.0));
+        self.add("submitted to all running", self.wait_until_running(began, 0).await?, "s", Bound::None);
+        let time = self.cpu_time(before).await?;
+        self.add("CPU time until then: leader", time.leader, "s", Bound::None);
+        self.add("CPU time until then: all followers", time.followers, "s", Bound::None);
+        self.add("CPU time until then: hollow workers", time.harness, "s", Bound::None);
+        Ok(())
+    }
+
+    async fn rest(&mut self) -> Result<(), Error> {
+        // Snapshots and compactions of the last changes are still being written.
+        sleep(self.period).await;
+        let (before, began) = (self.cpu_time(CpuTime::default()).await?, Instant::now());
+        sleep(2 * self.period).await;
+        let (time, seconds) = (self.cpu_time(before).await?, began.elapsed().as_secs_f64());
+        self.add("idle: leader", time.leader / seconds, "cores", Bound::AtMost(0.3));
+        self.add("idle: hollow workers", time.harness / seconds, "cores", Bound::None);
+        self.add(
+            "manager, resident (largest)",
+            largest_rss_mib(self.supervised).await.0,
+            "MiB",
+            Bound::AtMost(1_536.0),
+        );
+        Ok(())
+    }
+
+    async fn kill_leader(&mut self) -> Result<(), Error> {
+        let (leader, recorder) = (self.client.status().await?.leader, Recorder::start(self.client, 6, 60.0));
+        let listed = recorder.first_write_after(Instant::now(), TIMEOUT).await?;
+        self.client.tasks(false).await?;
+        self.add("all tasks listed: longest write gap", ms(recorder.longest_gap(listed)), "ms", Bound::None);
+        let killed = Instant::now();
+        self.supervised.cluster.kill(&leader, false).await?;
+        let accepted = recorder.first_write_after(Instant::now(), TIMEOUT).await?;
+        self.add("leader killed: to next accepted write", ms(accepted - killed), "ms", Bound::AtMost(2_000.0));
+        self.add(
+            "leader killed: to all leases renewed",
+            self.wait_for_sessions(killed, self.scale.workers).await?,
+            "s",
+            Bound::None,
+        );
+        self.add("longest write gap until then", ms(recorder.longest_gap(accepted)), "ms", Bound::None);
+        super::finish(recorder).await?;
+        self.supervised.cluster.start(&leader).await
+    }
+
+    async fn churn(&mut self) -> Result<(), Error> {
+        let (workers, lost) = (self.scale.workers, self.scale.workers.div_ceil(100));
+        let (began, started) = (Instant::now(), self.hollow.started_tasks());
+        self.hollow.churn(workers as usize, Churn::FailTask).await;
+        let restarted = self.wait_until_running(began, started + u64::from(workers.min(self.scale.tasks))).await?;
+        self.add("one task fails on each worker: to all running", restarted, "s", Bound::None);
+        let began = Instant::now();
+        self.hollow.churn(lost as usize, Churn::Vanish).await;
+        self.wait("lost workers to be down", began, |status| status.nodes.get("down") == Some(&lost)).await?;
+        self.add(
+            &format!("{lost} workers vanish: to all tasks running"),
+            self.wait_until_running(began, 0).await?,
+            "s",
+            Bound::None,
+        );
+        self.hollow.churn(lost as usize, Churn::Return).await;
+        self.add(
+            "they return: to all leases renewed",
+            self.wait_for_sessions(Instant::now(), workers).await?,
+            "s",
+            Bound::None,
+        );
+        Ok(())
+    }
+}
