@@ -33,9 +33,13 @@ async fn a_leader_that_reaches_no_other_manager_grants_nothing() {
 /// A single manager that runs with this fault.
 fn cluster_with_fault(subnet: u8, fault: &str) -> Cluster {
     let mut cluster = Cluster::of(1, subnet, &[]);
+    restart_with_fault(&mut cluster, fault);
+    cluster
+}
+
+fn restart_with_fault(cluster: &mut Cluster, fault: &str) {
     cluster.managers[0].kill();
     cluster.managers[0].start_with(&[("GOAT_MANAGER_INJECT", fault)]);
-    cluster
 }
 
 async fn wait_for_grant(worker: &mut Session) {
@@ -111,8 +115,7 @@ async fn stall(file: &Path, duration: Duration) {
 async fn a_new_leader_renews_the_lease_of_a_known_worker_without_a_commit() {
     let mut cluster = cluster_with_fault(111, "uncommitted:node-states");
     session(&cluster, A, "w1").await;
-    cluster.managers[0].kill();
-    cluster.managers[0].start_with(&[("GOAT_MANAGER_INJECT", "uncommitted:nodes")]);
+    restart_with_fault(&mut cluster, "uncommitted:nodes");
     let (mut worker, _) = session(&cluster, A, "w1").await;
     worker.send_heartbeats();
     wait_for_grant(&mut worker).await;
@@ -122,8 +125,7 @@ async fn a_new_leader_renews_the_lease_of_a_known_worker_without_a_commit() {
 async fn a_new_leader_registers_a_known_worker_that_has_changed() {
     let mut cluster = cluster_with_fault(112, "uncommitted:node-states");
     session(&cluster, A, "w1").await;
-    cluster.managers[0].kill();
-    cluster.managers[0].start_with(&[("GOAT_MANAGER_INJECT", "uncommitted:node-states")]);
+    restart_with_fault(&mut cluster, "uncommitted:node-states");
     session(&cluster, A, "renamed").await;
     // Refused if the first worker still had this name.
     session(&cluster, B, "w1").await;
