@@ -4,13 +4,15 @@ use std::path::PathBuf;
 
 use prost::Message;
 
-const FILES: [&str; 8] = [
+const FILES: [&str; 10] = [
     "goat/v1/types.proto",
     "goat/v1/control.proto",
     "goat/v1/dispatcher.proto",
+    "goat/v1/docker.proto",
     "goat/v1/exec.proto",
     "goat/v1/files.proto",
     "goat/v1/identity.proto",
+    "goat/v1/networks.proto",
     "goat/v1/presence.proto",
     "goat/v1/raft.proto",
 ];

@@ -202,7 +202,7 @@ fn spec(number: u32, replicas: u32, is_stuck: bool) -> Box<ServiceSpec> {
         ..ServiceSpec::default()
     };
     if is_stuck {
-        spec.placement.constraints.push(Constraint { label: "zone".into(), equal: true, value: "nowhere".into() });
+        spec.placement.constraints.push(Constraint::equality("zone", true, "nowhere"));
     }
     Box::new(spec)
 }

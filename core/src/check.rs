@@ -3,6 +3,7 @@
 //! The checks start from the rows, count everything again and use none of the code that they check. Indexes are only
 //! compared with the counts.
 
+mod addresses;
 mod indexes;
 mod plan;
 mod rows;
@@ -31,6 +32,8 @@ pub enum Violation {
     Revisions { service: ServiceId, problem: String },
     /// Two services or two nodes have the same name.
     DuplicateName { name: String },
+    /// A network, a slice, a virtual IP or the address of a task is inconsistent.
+    Address { address: std::net::Ipv4Addr, problem: &'static str },
     /// An index does not match the rows.
     Index { problem: String },
     /// A step of a plan is invalid in the state that the plan was made on.
@@ -50,6 +53,7 @@ impl fmt::Display for Violation {
             Self::Task { task, problem } => write!(f, "task {task} {problem}"),
             Self::Revisions { service, problem } => write!(f, "service {service} {problem}"),
             Self::DuplicateName { name } => write!(f, "the name {name:?} is used twice"),
+            Self::Address { address, problem } => write!(f, "address {address} {problem}"),
             Self::Index { problem } => write!(f, "index: {problem}"),
             Self::Step { step, problem } => write!(f, "step {step} {problem}"),
         }
@@ -73,6 +77,7 @@ pub fn check_state(state: &State) -> Vec<Violation> {
     }
     check_names(state, &mut found);
     check_revisions(state, &mut found);
+    addresses::check(state, &mut found);
     indexes::check(state, &rows, &mut found);
     found
 }

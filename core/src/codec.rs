@@ -35,11 +35,16 @@ pub const CONTAINERS_FORMAT: u8 = 8;
 pub const SETTINGS_FORMAT: u8 = 9;
 /// From this format on, leases grow with the number of nodes, and followers forward commands in batches.
 pub const SCALE_FORMAT: u8 = 10;
+/// From this format on, the key of secrets can be rotated and locked, containers can join a network of their node, and
+/// placement has affinities and further operators.
+pub const KEY_RING_FORMAT: u8 = 11;
+/// From this format on, the cluster has networks across nodes, and services have ingress ports.
+pub const NETWORKS_FORMAT: u8 = 12;
 /// The newest format that this build writes and reads. The feature `next-format` makes the build behave like a later
 /// version.
-pub const FORMAT: u8 = if cfg!(feature = "next-format") { NEXT_FORMAT } else { SCALE_FORMAT };
+pub const FORMAT: u8 = if cfg!(feature = "next-format") { NEXT_FORMAT } else { NETWORKS_FORMAT };
 /// A format that only builds with the feature `next-format` can read.
-pub const NEXT_FORMAT: u8 = SCALE_FORMAT + 1;
+pub const NEXT_FORMAT: u8 = NETWORKS_FORMAT + 1;
 
 /// Fits most tasks and nodes. Applying a command encodes one or more of them.
 const TYPICAL_BYTES: usize = 512;

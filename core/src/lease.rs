@@ -18,13 +18,14 @@
 //! Gray and Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File Cache Consistency" (1989).
 //! Nodes without leased tasks need no fencing. They are down after `down_after_ms`, which is shorter.
 //!
-//! Three conditions delay marking a silent node as down although its time has expired:
+//! Four conditions delay marking a silent node as down although its time has expired:
 //! 1. A peer reaches the node. Then the fault is between the node and the leader, and moving its tasks would do harm.
 //! 2. At least half of all nodes are silent at once. The leader then suspects its own network and marks nodes as down
 //!    one after the other.
 //! 3. No other node responds. Then there is nowhere to move tasks, and an isolated worker may still have its lease
 //!    extended by peers that see a manager ([`crate::isolation`]). The waiting time therefore restarts when the leader
 //!    first grants a heartbeat of another node.
+//! 4. The cluster has a lease scale above 1, the node has not reached this leader yet, and other nodes are still reconnecting.
 
 mod leader;
 pub mod proposals;
@@ -150,9 +151,13 @@ pub struct WorkerLease {
 }
 
 impl WorkerLease {
-    /// Renews the lease from a granted heartbeat that was sent at `sent_ms`. Late or repeated grants never shorten it.
-    pub fn renew(&mut self, sent_ms: u64) {
-        self.sent_ms = self.sent_ms.max(sent_ms);
+    /// Replaces the lease with the grant for a newer heartbeat. Returns `false` for a late or repeated grant, which changes nothing.
+    pub const fn renew(&mut self, grant: Self) -> bool {
+        let is_newer = grant.sent_ms > self.sent_ms;
+        if is_newer {
+            *self = grant;
+        }
+        is_newer
     }
 
     /// Returns when the lease expires.
@@ -185,8 +190,8 @@ mod tests {
     #[test]
     fn a_late_grant_does_not_shorten_the_workers_lease() {
         let mut lease = WorkerLease { sent_ms: 0, ttl_ms: 3_000 };
-        lease.renew(2_000);
-        lease.renew(500);
+        assert!(lease.renew(WorkerLease { sent_ms: 2_000, ..lease }));
+        assert!(!lease.renew(WorkerLease { sent_ms: 500, ..lease }));
         assert!(!lease.is_expired(4_999));
         assert!(lease.is_expired(5_000));
     }

@@ -11,6 +11,7 @@
 //! schedule         when jobs are due
 //! lease            when a worker's tasks may be moved /
 //! assignments      which assignments the leader sends to a worker
+//! endpoints        which names and addresses a worker knows in its networks
 //! agent            which tasks a worker starts and stops, and which reports it sends
 //! membership       the next change of Raft's membership towards the managers' rows
 //! isolation        whether a worker is isolated or all managers are down
@@ -29,6 +30,7 @@ pub mod assignments;
 pub mod capacity;
 pub mod check;
 pub mod codec;
+pub mod endpoints;
 pub mod isolation;
 pub mod lease;
 pub mod membership;

@@ -8,6 +8,7 @@ pub mod id;
 pub mod image;
 pub mod job;
 pub mod manager;
+pub mod network;
 pub mod node;
 pub mod placement;
 mod resources;
@@ -20,18 +21,21 @@ pub mod update;
 pub mod validate;
 pub mod volume;
 
-pub use container::{ContainerOptions, Device, Tmpfs, Ulimit, VolumeOptions};
+pub use container::{ContainerOptions, Device, NetworkAttachment, Tmpfs, Ulimit, VolumeOptions};
 pub use failure_reason::FailureReason;
-pub use file::{FileKind, MAX_FILE_BYTES, MAX_FILE_LABELS_BYTES, MAX_FILES, MAX_FILES_BYTES, ServiceFile, StoredFile};
+pub use file::{
+    FileKind, KeyRing, MAX_FILE_BYTES, MAX_FILE_LABELS_BYTES, MAX_FILES, MAX_FILES_BYTES, ServiceFile, StoredFile,
+};
 pub use health::{HealthCheck, HealthProbe, ProbeRequest};
 pub use id::{ClusterId, NodeId, ParseIdError, RequestId, ServiceId, TaskId, Version};
 pub use job::{Job, MAX_ACTIVE_RUNS, MAX_RUNS, Overlap, Run, RunState, Schedule};
 pub use manager::{Manager, ManagerRole};
+pub use network::{EndpointMode, Network};
 pub use node::{
-    Availability, ImageInfo, Inventory, MAX_NODE_TASKS, MAX_OPERATOR_LABEL_BYTES, MAX_OPERATOR_LABELS, Node, NodeState,
-    OPERATOR_LABEL_PREFIX, ResourceUnit, default_task_limit,
+    Availability, ImageInfo, Inventory, MANAGER_LABEL, MAX_NODE_TASKS, MAX_OPERATOR_LABEL_BYTES, MAX_OPERATOR_LABELS,
+    Node, NodeState, OPERATOR_LABEL_PREFIX, ResourceUnit, default_task_limit,
 };
-pub use placement::{Constraint, Placement, Strategy};
+pub use placement::{Comparison, Constraint, Placement, Strategy};
 pub use resources::Resources;
 pub use revision::{ChangeNote, MAX_MESSAGE_BYTES, MAX_REVISION_SPEC_BYTES, MAX_REVISIONS, Revision, UpdateState};
 pub use security::{Authority, JoinRole, JoinSecrets, Secret};

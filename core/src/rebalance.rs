@@ -32,12 +32,7 @@ pub fn plan(state: &State) -> Vec<TaskMove> {
     moves
 }
 
-/// Returns the next move of each service that rebalances itself: one task, while all replicas have run for a while.
-pub fn automatic_moves(state: &State, now_ms: u64) -> Vec<TaskMove> {
-    state.services().filter_map(|service| automatic_move(state, service, now_ms)).collect()
-}
-
-/// Like [`automatic_moves`], for one service.
+/// Returns the next move of a service that rebalances itself: one task, while all replicas have run for a while.
 pub fn automatic_move(state: &State, service: &Service, now_ms: u64) -> Option<TaskMove> {
     let is_stable =
         |since_ms: Option<u64>| since_ms.is_some_and(|since_ms| now_ms >= since_ms.saturating_add(STABLE_MS));

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, HashMap};
 use crate::codec::SETTINGS_FORMAT;
 use crate::model::image::canonical_reference;
 use crate::model::{ImageInfo, Mode, Node, NodeId, PullPolicy, ServiceId, ServiceSpec, Task, TaskId, Version, volume};
-use crate::state::{NodeUse, State, VolumeHome, earlier_nodes};
+use crate::state::{AddressClaims, NodeUse, State, VolumeHome, earlier_nodes};
 use score::TaskCounts;
 use shortlist::Shortlist;
 
@@ -74,8 +74,9 @@ pub struct PlacementRequest<'a> {
     pub image: Option<&'a ImageInfo>,
     pub failures: &'a RecentFailures,
     pub homes: &'a [VolumeHome],
-    /// The format in use, by which the plan will be applied.
-    pub format: u8,
+    /// The state to which the plan will be applied.
+    pub state: &'a State,
+    pub addresses: &'a AddressClaims,
 }
 
 /// The failures of a slot's last tasks, which decide where the next one is tried.
@@ -110,6 +111,7 @@ pub struct Scheduler<'a> {
     format: u8,
     /// The volumes that the tasks of this plan create.
     new_volumes: BTreeMap<String, VolumeHome>,
+    addresses: AddressClaims,
 }
 
 impl<'a> Scheduler<'a> {
@@ -123,6 +125,7 @@ impl<'a> Scheduler<'a> {
             seed,
             format: state.format(),
             new_volumes: BTreeMap::new(),
+            addresses: AddressClaims::default(),
         }
     }
 
@@ -137,7 +140,15 @@ impl<'a> Scheduler<'a> {
         let homes = &self.homes(task, spec);
         let reference = canonical_reference(&spec.image_reference());
         let image = self.state.image_bytes(&reference).map(|size_bytes| ImageInfo { reference, size_bytes });
-        let request = PlacementRequest { task, spec, image: image.as_ref(), failures, homes, format: self.format };
+        let request = PlacementRequest {
+            task,
+            spec,
+            image: image.as_ref(),
+            failures,
+            homes,
+            state: self.state,
+            addresses: &self.addresses,
+        };
         let best = if self.state.nodes().len() > MAX_COMPARED_NODES && Shortlist::supports(&request) {
             let shortlist = self.shortlists.entry(placement_group(self.state, task));
             shortlist
@@ -154,6 +165,7 @@ impl<'a> Scheduler<'a> {
         used.add(task);
         used.units.extend(units.into_iter().flatten());
         self.claim_volumes(task, spec, node);
+        self.addresses.add(node.id, spec);
         Ok(node.id)
     }
 
@@ -179,7 +191,8 @@ impl<'a> Scheduler<'a> {
                 (failures.weights.get(&node.id).copied().unwrap_or(0), cannot_pull, with_data != Some(node.id));
             let cost =
                 if failures.tries_any { None } else { Some((score::cost(candidate, request, nodes), must_pull)) };
-            (avoided, counts.of(node), cost, mix(seed ^ node.id.bits()))
+            let unmet = spec.placement.affinities.iter().filter(|affinity| !affinity.holds_on(node)).count();
+            (avoided, unmet, counts.of(node), cost, mix(seed ^ node.id.bits()))
         });
         best.map(|best| best.node.id)
     }
@@ -210,7 +223,15 @@ impl<'a> Scheduler<'a> {
         // A shortlist assumes that allocations only grow.
         self.shortlists.clear();
         let failures = &RecentFailures::default();
-        let request = PlacementRequest { task, spec, image: None, failures, homes: &[], format: self.format };
+        let request = PlacementRequest {
+            task,
+            spec,
+            image: None,
+            failures,
+            homes: &[],
+            state: self.state,
+            addresses: &self.addresses,
+        };
         let counts = TaskCounts::new(self.candidates.for_request(&request), &request);
         let to = self.place(task, spec, failures).ok().and_then(|node| self.state.node(node));
         if let Some(to) = to {

@@ -4,6 +4,8 @@
 //! every manager, and a stale or invalid command returns a refusal.
 
 mod actions;
+mod address_plan;
+mod addresses;
 mod apply;
 pub mod change;
 mod clients;
@@ -14,12 +16,12 @@ mod formats;
 mod index;
 mod keys;
 mod managers;
+mod networks;
 mod node_index;
 mod nodes;
 mod plan_steps;
 mod queries;
 mod readopt;
-
 mod reports;
 mod requests;
 mod restore;
@@ -42,8 +44,8 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{BOUNDED_FORMAT, FIRST_FORMAT, Versioned, is_default};
 use crate::lease::scale::LeaseScale;
 use crate::model::{
-    ClusterId, FileKind, Manager, Node, NodeId, Protocol, RequestId, Resources, Secret, ServiceId, ServiceSpec,
-    StoredFile, Task, TaskId, TaskState, Version,
+    ClusterId, FileKind, KeyRing, Manager, Node, NodeId, RequestId, Resources, ServiceId, ServiceSpec, StoredFile,
+    Task, TaskId, TaskState, Version,
 };
 use apply::Apply;
 use change::{ChangeSet, RowChange};
@@ -55,6 +57,8 @@ use revisions::Revisions;
 use revocations::RevokedNode;
 use runs::Runs;
 
+pub use address_plan::{AddressPlan, AddressRow};
+pub use addresses::AddressClaims;
 pub use clients::{Client, MAX_CLIENT_NAME_BYTES, MAX_CLIENTS};
 pub use cluster::{Freeze, Settings, SettingsChange};
 pub use index::NodeUse;
@@ -155,6 +159,7 @@ pub struct State {
     clients: BTreeMap<String, Client>,
     files: Files,
     volumes: Volumes,
+    address_plan: AddressPlan,
     requests: Requests,
     index: Indexes,
 }
@@ -300,11 +305,6 @@ impl State {
         self.node_use(node).reserved
     }
 
-    /// Returns the task that holds a host port of a node.
-    pub fn port_holder(&self, node: NodeId, port: u16, protocol: Protocol) -> Option<TaskId> {
-        self.node_use(node).ports.get(&(port, protocol)).copied()
-    }
-
     /// Returns the number of tasks in each state, including ended ones in the history. States without a task are
     /// omitted.
     pub const fn tasks_by_state(&self) -> &BTreeMap<TaskState, usize> {
@@ -330,9 +330,9 @@ impl State {
         self.clients.get(name).is_some_and(|client| client.revoked_at_ms.is_some())
     }
 
-    /// Returns the key that encrypts secrets and configs; `None` before the first one.
-    pub fn file_encryption_key(&self) -> Option<&Secret> {
-        self.files.key.as_ref().map(|row| &row.key)
+    /// Returns the keys that encrypt secrets and configs; `None` before the first one.
+    pub const fn key_ring(&self) -> Option<&KeyRing> {
+        self.files.key.as_ref()
     }
 
     /// Returns the files of a kind, ordered by name.

@@ -3,6 +3,7 @@
 mod cluster;
 mod container;
 pub(crate) mod man;
+mod network;
 mod node;
 mod service;
 mod stack;
@@ -23,10 +24,11 @@ pub use cluster::{
     CaCommand, ClientCommand, ClusterCommand, ContextCommand, JoinRole, ManagerCommand, OperatorCommand, RaftCommand,
     SnapshotCommand,
 };
-pub use container::{ExecArgs, FileCommand, LogFlags, RegistryCommand, VolumeCommand};
+pub use container::{AutolockCommand, ExecArgs, FileCommand, KeyCommand, LogFlags, RegistryCommand, VolumeCommand};
+pub use network::{CreateNetworkArgs, NetworkCommand};
 pub use node::NodeCommand;
 pub use service::{JobCommand, ServiceCommand};
-pub use stack::{ApplyArgs, ResolveImages, StackCommand};
+pub use stack::{ApplyArgs, ExportDockerArgs, ImportCommand, ImportSwarmArgs, ResolveImages, StackCommand};
 
 const EXIT_CODES: &str = "Exit codes: 0 success, 1 failure, 2 invalid usage, 3 no node fits, 4 timed out, 5 no leader or \
                           no manager reachable, 6 tasks keep failing";
@@ -56,6 +58,9 @@ pub enum Command {
     /// Manage stacks: services that were deployed together
     #[command(subcommand)]
     Stack(StackCommand),
+    /// Copy the services of another orchestrator
+    #[command(subcommand)]
+    Import(ImportCommand),
     /// Inspect tasks and read their output
     #[command(subcommand)]
     Task(TaskCommand),
@@ -79,6 +84,9 @@ pub enum Command {
     /// Manage volumes: data that stays on its node
     #[command(subcommand)]
     Volume(VolumeCommand),
+    /// Manage networks: services reach each other by name, on any node
+    #[command(subcommand, visible_alias = "net")]
+    Network(NetworkCommand),
     /// Manage the logins with which nodes pull private images
     #[command(subcommand)]
     Registry(RegistryCommand),
@@ -152,7 +160,13 @@ pub struct RunArgs {
 #[command(next_help_heading = "Wait options")]
 pub struct WaitFlags {
     /// Exit as soon as the change is accepted, without waiting for it to take effect
-    #[arg(short, long)]
+    #[arg(short, long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, value_name = "BOOL")]
+    #[arg(
+        default_value_t = false,
+        default_missing_value = "true",
+        hide_default_value = true,
+        hide_possible_values = true
+    )]
     pub detach: bool,
     /// Maximum time to wait
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = values::timeout)]

@@ -8,13 +8,18 @@ pub mod cluster;
 pub mod context;
 mod copy;
 pub mod debug;
+mod docker_context;
+mod docker_socket;
 pub mod events;
 mod exec;
 pub mod file;
 mod images;
+mod import;
 pub mod job;
+mod keys;
 mod last_output;
 pub mod manager;
+mod network;
 pub mod node;
 mod node_removal;
 pub mod ps;
@@ -42,8 +47,8 @@ use goat_proto::v1::{ReadInfo, ReadOptions};
 use goat_tls::Role;
 
 use crate::cli::{
-    Cli, ClusterCommand, Command, ContextCommand, ConvergeFlags, ManagerCommand, NodeCommand, OperatorCommand,
-    RaftCommand, ReadFlags, ServiceCommand, SnapshotCommand, TaskCommand,
+    Cli, ClusterCommand, Command, ContextCommand, ConvergeFlags, ImportCommand, ManagerCommand, NodeCommand,
+    OperatorCommand, RaftCommand, ReadFlags, ServiceCommand, SnapshotCommand, TaskCommand,
 };
 use crate::client::{Client, expiry};
 use crate::context::{ResolvedTarget, resolve};
@@ -66,8 +71,12 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Operator(OperatorCommand::Snapshot(SnapshotCommand::Inspect { file })) => {
             return snapshot::inspect(&out, &file);
         }
+        Command::Import(ImportCommand::Swarm(args)) => return import::swarm(&args, &out),
         Command::Version { client: true } => return status::client_version(&out),
-        Command::Context(command) if !matches!(command, ContextCommand::Renew) => {
+        Command::Context(ContextCommand::ExportDocker(args)) => {
+            return docker_context::export(args, &cli.globals, &out);
+        }
+        Command::Context(command) if !matches!(command, ContextCommand::Renew | ContextCommand::ServeDocker { .. }) => {
             let file = cli.globals.credentials.clone();
             return context::run(with_file(command, file), cli.globals.address, cli.globals.plaintext, &out);
         }
@@ -90,6 +99,9 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
 /// Runs a command that needs a manager.
 async fn run_asking(context: &CommandContext, command: Command, credentials: Option<PathBuf>) -> Result<(), Failure> {
     match command {
+        Command::Context(ContextCommand::ServeDocker { socket }) => {
+            docker_socket::serve(context, &socket, credentials.as_deref()).await
+        }
         Command::Context(_) => context::renew(context, credentials).await,
         Command::Cluster(command) => run_cluster(context, command, credentials.as_deref()).await,
         Command::Run(run) => service::run(context, run).await,
@@ -101,6 +113,7 @@ async fn run_asking(context: &CommandContext, command: Command, credentials: Opt
         Command::Exec(args) => exec::exec(context, args).await,
         Command::Cp { source, destination } => copy::copy(context, &source, &destination).await,
         Command::Stats { service, node } => stats::stats(context, service, node).await,
+        Command::Network(command) => network::run(context, command).await,
         Command::Volume(command) => volume::run(context, command).await,
         Command::Registry(command) => registry::run(context, command).await,
         Command::Secret(command) => file::run(context, FileKind::Secret, command).await,
@@ -112,7 +125,7 @@ async fn run_asking(context: &CommandContext, command: Command, credentials: Opt
         Command::Status(read) => status::status(context, &read).await,
         Command::Events(events) => events::events(context, events).await,
         Command::Version { .. } => status::versions(context).await,
-        Command::Completion { .. } | Command::Man { .. } => {
+        Command::Completion { .. } | Command::Man { .. } | Command::Import(_) => {
             unreachable!("handled without a manager")
         }
     }
@@ -212,6 +225,7 @@ async fn run_cluster(context: &CommandContext, command: ClusterCommand, file: Op
         ClusterCommand::Settings { auto_rebalance, allow_privileged } => {
             cluster::settings(context, goat_proto::v1::Settings { auto_rebalance, allow_privileged }).await
         }
+        ClusterCommand::Keys(command) => keys::run(context, command).await,
         ClusterCommand::Upgrade => cluster::upgrade(context).await,
     }
 }

@@ -13,6 +13,7 @@ pub mod export;
 mod field;
 mod files;
 mod interpolation;
+mod networks;
 pub mod plan;
 mod service;
 #[cfg(test)]
@@ -29,6 +30,7 @@ use goat_core::model::{RestartCondition, ServiceSpec};
 use document::{Position, parse};
 use field::{Field, Report};
 use files::Files;
+use networks::Networks;
 use volumes::Volumes;
 
 use files::Origin;
@@ -76,6 +78,8 @@ pub struct Stack {
     pub name: String,
     pub services: Vec<StackService>,
     pub files: Vec<StackFile>,
+    /// The networks that its services use, except external ones.
+    pub networks: Vec<goat_proto::v1::CreateNetworkRequest>,
 }
 
 /// A message about the file, such as `compose.yaml:4:5: services.web.image: ...`.
@@ -115,6 +119,7 @@ struct TopLevel<'a> {
     name: Option<String>,
     services: Option<Field<'a>>,
     volumes: Option<Field<'a>>,
+    networks: Option<Field<'a>>,
     secrets: Option<Field<'a>>,
     configs: Option<Field<'a>>,
 }
@@ -128,7 +133,7 @@ fn read_top_level<'a>(root: &Field<'a>) -> TopLevel<'a> {
             "volumes" => top.volumes = Some(field),
             // Obsolete: every version has the same meaning.
             "version" => {}
-            "networks" => field.warn("there are no networks between services yet; only published ports are reachable"),
+            "networks" => top.networks = Some(field),
             // An error only if a service uses them.
             "secrets" => top.secrets = Some(field),
             "configs" => top.configs = Some(field),
@@ -156,11 +161,13 @@ fn read_stack(root: &Field<'_>, source: &Source, name: Option<&str>, variables: 
     let names: BTreeMap<&str, String> = entries.iter().map(|(key, _)| (*key, service_name(&stack, key))).collect();
     let files =
         Files::read(top.secrets.as_ref(), top.configs.as_ref(), &Origin { stack: &stack, dir: &source.dir, variables });
+    let networks = Networks::read(top.networks.as_ref(), &entries, &stack);
     let context = service::Context {
         stack: &stack,
         names: &names,
         volumes: &volumes,
         files: &files,
+        networks: &networks,
         dir: &source.dir,
         variables,
     };
@@ -170,7 +177,9 @@ fn read_stack(root: &Field<'_>, source: &Source, name: Option<&str>, variables: 
     }
     check_dependencies(&services, &read);
     read.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
-    Some(Stack { name: stack, services: read, files: files.contents })
+    let networks =
+        networks.into_used(|name| read.iter().flat_map(|one| one.spec.attachments()).any(|to| to.name == name));
+    Some(Stack { name: stack, services: read, files: files.contents, networks })
 }
 
 fn check_dependencies(services: &Field<'_>, read: &[StackService]) {

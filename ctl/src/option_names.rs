@@ -65,6 +65,8 @@ const OPTIONS: &[(&str, &str)] = &[
     ("constraints", "--constraint"),
     ("mounts", "--mount"),
     ("ports", "--publish"),
+    ("networks", "--network"),
+    ("endpoint_mode", "--endpoint-mode"),
     ("env", "--env"),
     ("name", "--name"),
     ("replicas", "--replicas"),

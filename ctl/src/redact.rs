@@ -27,6 +27,7 @@ impl Redactor {
         for value in spec.env.values_mut() {
             self.redact(value);
         }
+        spec.annotations.values_mut().for_each(|value| REDACTED.clone_into(value));
         let words = spec.command.iter_mut().skip(1).chain(&mut spec.args);
         words.for_each(|word| self.redact(word));
         match spec.health.as_mut().and_then(|health| health.probe.as_mut()) {

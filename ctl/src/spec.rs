@@ -63,7 +63,7 @@ pub struct SpecFlags {
     #[arg(short, long, value_name = "KEY=VALUE", aliases = ["label-add", "container-label", "container-label-add"], value_parser = values::label)]
     pub label: Vec<(String, String)>,
     /// Publish a port or a range on the task's node; with an empty HOST, as in :80, the cluster chooses;
-    /// can be repeated. An update replaces all ports
+    /// published=80,target=8080,mode=ingress answers on every node; can be repeated. An update replaces all ports
     #[arg(short, long, value_name = "[IP:]HOST:CONTAINER[/udp]", value_parser = ports::parse)]
     pub publish: Vec<ports::Ports>,
     /// Mount an absolute path of the node, or a volume; can be repeated. Docker's type=...,source=...,target=... also
@@ -97,7 +97,7 @@ pub struct SpecFlags {
     /// Run an init process in the container that forwards signals and reaps orphaned processes
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub init: Option<bool>,
-    /// Maximum number of processes and threads in a container; 0 for no limit [default: 4096]
+    /// Maximum number of processes and threads of a task; 0 for no limit [default: 4096 in a container]
     #[arg(long, value_name = "N", alias = "limit-pids", allow_negative_numbers = true)]
     pub pids_limit: Option<u32>,
     #[command(flatten)]

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use goat_core::model::image::architecture;
+use goat_core::model::{Comparison, Constraint};
 use goat_core::model::{OPERATOR_LABEL_PREFIX, RestartCondition};
 use goat_proto::convert::{WireEnum, parse_enum};
 use goat_proto::v1;
@@ -116,27 +117,23 @@ pub fn restart(text: &str) -> Result<(String, Option<u32>), String> {
     }
 }
 
-/// Parses LABEL==VALUE or LABEL!=VALUE. Accepts the labels of `docker service create --constraint`.
+/// Parses LABEL==VALUE, or the same with another operator. Accepts the labels of `docker service create --constraint`.
 pub fn constraint(text: &str) -> Result<v1::Constraint, String> {
-    let equal = text.find("==").map(|at| (at, true));
-    let unequal = text.find("!=").map(|at| (at, false));
-    let found = [equal, unequal].into_iter().flatten().min();
-    match found {
-        Some((at, equal)) if at > 0 => {
+    let found = Comparison::OPERATORS.into_iter().filter_map(|operator| Some((text.find(operator.0)?, operator)));
+    match found.min_by_key(|(at, _)| *at) {
+        Some((at, (operator, comparison, equal))) if at > 0 => {
             let label = node_label(text[..at].trim())?;
-            let value = match (label.as_str(), text[at + 2..].trim()) {
+            let value = match (label.as_str(), text[at + operator.len()..].trim()) {
                 // Docker accepts both names of an architecture.
                 ("node.platform.arch", value) => architecture(value),
-                ("node.role", value) if (value == "worker") != equal => {
-                    return Err(
-                        "managers run no tasks, so that all nodes are workers; use a label, or remove it".into()
-                    );
-                }
                 (_, value) => value,
             };
-            Ok(v1::Constraint { value: value.into(), label, equal })
+            Ok((&Constraint { value: value.into(), label, equal, comparison }).into())
         }
-        _ => Err("expected LABEL==VALUE or LABEL!=VALUE, as in zone==a or node.name!=w1".into()),
+        _ => {
+            Err("expected LABEL==VALUE or LABEL!=VALUE, as in zone==a or node.name!=w1; also <, <=, >, >=, ~=, !~"
+                .into())
+        }
     }
 }
 
@@ -245,7 +242,7 @@ mod tests {
         let docker = ["node.hostname==w1", "node.labels.zone == a", "engine.labels.disk!=hdd"];
         let labels = docker.map(|text| read(text).expect("docker accepts it").0);
         assert_eq!(labels, ["node.name", "operator/zone", "disk"]);
-        assert!(read("node.role==manager").is_err_and(|text| text.contains("managers run no tasks")));
+        assert_eq!(read("node.role==manager"), Ok(("node.role".into(), true, "manager".into())));
         assert!(read("node.ip==1.2.3.4").is_err_and(|text| text.contains("node.labels.LABEL")));
         let arch = read("node.platform.arch==x86_64").expect("docker's own name");
         assert_eq!((arch.0.as_str(), arch.2.as_str()), ("node.platform.arch", "amd64"));

@@ -7,8 +7,9 @@ mod events;
 pub mod exec;
 pub mod files;
 mod logs;
-mod lookup;
+pub(crate) mod lookup;
 mod managers;
+pub mod networks;
 mod node_warnings;
 mod nodes;
 mod pages;
@@ -46,9 +47,8 @@ pub(crate) use refusal_status::refusal_status;
 
 /// Largest request. A command is smaller than half of it, and a spec much smaller.
 pub const MAX_REQUEST_BYTES: usize = 2 << 20;
-
-type Reply<T> = Result<Response<T>, Status>;
-type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+pub(crate) type Reply<T> = Result<Response<T>, Status>;
+pub(crate) type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// The gRPC control service of this manager.
 #[derive(Debug, Clone)]
@@ -84,10 +84,7 @@ impl Control {
     }
 
     fn group(&self) -> Result<Group, Status> {
-        self.group_cell
-            .group()
-            .filter(Group::has_members)
-            .ok_or_else(|| Status::unavailable("this manager has not received a message from a leader yet"))
+        self.group_cell.joined()
     }
 
     /// The group, with a view that is as new as the options require.

@@ -251,6 +251,7 @@ fn read_config(file: Option<PathBuf>, options: Options) -> Result<Config, crate:
 }
 
 fn run(config: Config) -> anyhow::Result<()> {
+    goat_tls::exclude_memory_from_core_dumps();
     panics::abort_on_panic(PlannerPanics::new(&config.data_dir));
     let watchdog = stall::Watchdog::start()?;
     let log = LogBuffer::default();

@@ -37,6 +37,15 @@ pub struct Options {
     /// Address of the pages /healthz, /readyz and /metrics, over plain HTTP: they contain no secrets [default: none]
     #[arg(long, env = "GOAT_MANAGER_HTTP_LISTEN", value_name = "IP:PORT")]
     pub http_listen: Option<SocketAddr>,
+    /// Address of the Docker Engine API, for clients with a certificate of the cluster; Docker's port is 2376 [default: none]
+    #[arg(long, env = "GOAT_MANAGER_DOCKER_LISTEN", value_name = "IP:PORT")]
+    pub docker_listen: Option<SocketAddr>,
+    /// Further host names or IP addresses under which clients reach the Docker Engine API, separated by commas
+    #[arg(long, env = "GOAT_MANAGER_DOCKER_NAMES", value_name = "HOST", value_delimiter = ',')]
+    pub docker_names: Option<Vec<String>>,
+    /// Unix socket of the Docker Engine API, for root and the manager's own user [default: none]
+    #[arg(long, env = "GOAT_MANAGER_DOCKER_SOCKET", value_name = "PATH")]
+    pub docker_socket: Option<PathBuf>,
     /// Directory for the log and the state; only this manager may use it
     #[arg(long, env = "GOAT_MANAGER_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
@@ -94,6 +103,9 @@ pub struct Options {
 pub struct Config {
     pub listen: SocketAddr,
     pub http_listen: Option<SocketAddr>,
+    pub docker_listen: Option<SocketAddr>,
+    pub docker_names: Vec<String>,
+    pub docker_socket: Option<PathBuf>,
     pub data_dir: PathBuf,
     pub plaintext: bool,
     pub bind_source: Option<IpAddr>,
@@ -117,6 +129,9 @@ impl Options {
         let config = Config {
             listen: self.listen.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 7700))),
             http_listen: self.http_listen,
+            docker_listen: self.docker_listen,
+            docker_names: self.docker_names.unwrap_or_default(),
+            docker_socket: self.docker_socket,
             data_dir: self.data_dir.ok_or(Error::Missing { key: "data_dir" })?,
             plaintext: self.plaintext,
             bind_source: self.bind_source,
@@ -133,6 +148,7 @@ impl Options {
             otlp_endpoint: self.otlp_endpoint,
         };
         config.check_plaintext()?;
+        config.check_docker()?;
         config.check_times()?;
         Ok(config)
     }
@@ -171,6 +187,19 @@ impl Config {
         let problem =
             format!("{} can be reached from other machines; without encryption only loopback is allowed", self.listen);
         Err(Error::Invalid { key: "plaintext", problem })
+    }
+
+    fn check_docker(&self) -> Result<(), Error> {
+        if self.plaintext && self.docker_listen.is_some() {
+            let problem = "a cluster without certificates cannot identify clients; use docker_socket".into();
+            return Err(Error::Invalid { key: "docker_listen", problem });
+        }
+        let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || "-.*".contains(c));
+        let is_host = |name: &str| name.parse::<IpAddr>().is_ok() || ((1..=253).contains(&name.len()) && is_name(name));
+        self.docker_names.iter().find(|name| !is_host(name)).map_or(Ok(()), |name| {
+            let problem = format!("{name:?} is neither a host name nor an IP address; leave out a scheme and a port");
+            Err(Error::Invalid { key: "docker_names", problem })
+        })
     }
 
     fn check_times(&self) -> Result<(), Error> {

@@ -33,6 +33,8 @@ pub enum Duty {
     Notify,
     /// Serves metrics and health pages.
     Http,
+    /// Serves the Docker Engine API.
+    DockerApi,
     /// Starts an election when the leader is silent.
     Elections,
     /// On followers: notices the end of the leader's process.
@@ -48,7 +50,7 @@ pub enum Duty {
 }
 
 impl Duty {
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::Leadership,
         Self::Members,
         Self::Planner,
@@ -63,6 +65,7 @@ impl Duty {
         Self::LeaderEvents,
         Self::Notify,
         Self::Http,
+        Self::DockerApi,
         Self::Elections,
         Self::LeaderProcess,
         Self::Heartbeats,
@@ -88,6 +91,7 @@ impl Duty {
             Self::LeaderEvents => "leader events",
             Self::Notify => "notify",
             Self::Http => "http",
+            Self::DockerApi => "docker api",
             Self::Elections => "elections",
             Self::LeaderProcess => "leader process",
             Self::Heartbeats => "heartbeats",

@@ -8,6 +8,7 @@
 //! raft           the Raft group: transport, membership, proposals, reads, the applied state
 //! leader         loops that run only while this manager leads; `dispatcher`: workers' sessions, leases, assignments
 //! api            the API for goatctl
+//! docker_api     the Docker Engine API, translated to `api`
 //! security       access control, certificate signing and renewal
 //! backup         the state as a file, also at intervals
 //! offline        operations on a data directory while no manager runs on it
@@ -19,10 +20,12 @@
 #![forbid(unsafe_code)]
 
 pub mod api;
+pub mod autolock;
 pub mod backup;
 pub mod cli;
 pub mod cluster;
 pub mod config;
+pub mod docker_api;
 pub mod duty;
 pub mod inject;
 pub mod leader;

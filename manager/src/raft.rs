@@ -34,7 +34,7 @@ pub mod service;
 mod snapshot_transfer;
 mod timing;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -336,16 +336,16 @@ impl Group {
         self.with_metrics(|metrics| metrics.membership_config.membership().get_node(&id).is_some())
     }
 
-    /// All members, voters and learners.
+    /// All members. During a joint configuration, the voters are the old ones: the cluster cannot lose more than before.
     pub fn members(&self) -> Vec<PeerInfo> {
         self.with_metrics(|metrics| {
             let membership = metrics.membership_config.membership();
-            let voters: BTreeSet<u64> = membership.voter_ids().collect();
+            let voters = membership.get_joint_config().first();
             let members = membership.nodes().map(|(id, member)| PeerInfo {
                 id: *id,
                 name: member.name.clone(),
                 address: member.address.clone(),
-                is_voter: voters.contains(id),
+                is_voter: voters.is_some_and(|voters| voters.contains(id)),
             });
             members.collect()
         })

@@ -11,9 +11,11 @@ use anyhow::Context;
 use goat_observe::LogBuffer;
 use goat_proto::MAX_MESSAGE_BYTES;
 use goat_proto::v1::control_server::ControlServer;
+use goat_proto::v1::docker_server::DockerServer;
 use goat_proto::v1::exec_server::ExecServer;
 use goat_proto::v1::files_server::FilesServer;
 use goat_proto::v1::identity_server::IdentityServer;
+use goat_proto::v1::networks_server::NetworksServer;
 use goat_proto::v1::presence_server::PresenceServer;
 use goat_proto::v1::raft_server::RaftServer;
 use goat_raft_store::Storage;
@@ -29,11 +31,12 @@ use tracing::{info, warn};
 
 use crate::api::exec::{Exec, MAX_EXEC_MESSAGE_BYTES};
 use crate::api::files::{Files, MAX_FILE_REQUEST_BYTES};
-use crate::api::ping::Presence;
+use crate::api::networks::{MAX_NETWORK_REQUEST_BYTES, Networks};
+use crate::api::ping::PingService;
 use crate::api::{Control, MAX_REQUEST_BYTES};
-use crate::backup::schedule::BackupStatusCell;
 use crate::cluster::identity::Identity;
 use crate::config::Config;
+use crate::docker_api::tunnel::{MAX_TUNNEL_MESSAGE_BYTES, Tunnels};
 use crate::duty::Duty;
 use crate::leader::dispatcher::{Dispatcher, DispatcherServers, SessionManager};
 use crate::leader::panics::PlannerPanics;
@@ -47,7 +50,7 @@ use crate::raft::peers::Peers;
 use crate::raft::service::Service;
 use crate::raft::{Error, Group, ManagerIdentity, leader_transfer, membership};
 use crate::security::gate::GateLayer;
-use crate::{backup, inject, leader, security};
+use crate::{backup, docker_api, inject, leader, security};
 
 /// The request, the vote and the first commit of the new leader: three round trips of up to 300 ms and fsyncs of up to
 /// 200 ms.
@@ -61,10 +64,20 @@ pub const MAX_PING_BYTES: usize = 4 << 10;
 /// Shared by the gRPC services and the leader's loops.
 #[derive(Debug, Clone)]
 struct Services {
+    group_cell: GroupCell,
     sessions: SessionManager,
     events: Events,
     rpcs: RpcMetrics,
     debug: DebugReporter,
+}
+
+impl Services {
+    fn for_docker(&self, tasks: &TaskSet) -> docker_api::Backend {
+        let Self { group_cell, sessions, events, debug, .. } = self.clone();
+        let identity = Identity::new(group_cell.clone(), sessions.clone());
+        let control = Control::new(group_cell.clone(), sessions, events, debug, tasks.cancelled());
+        docker_api::Backend::new(group_cell, control, identity, tasks.clone())
+    }
 }
 
 /// The manager's environment. The default is the machine's TCP and RocksDB.
@@ -97,11 +110,9 @@ pub async fn run(
     let dir = config.data_dir.display().to_string();
     let identity = ManagerIdentity::of(&config.data_dir)?.ok_or(Error::Empty(dir))?;
     let transport = security::transport(&config.data_dir, config.plaintext)?.with_network(environment.network);
-    let listener = transport.network().listen(config.listen).await.with_context(|| {
-        format!(
-            "cannot listen on {}: is another manager running there? Change `listen`, or stop the other one",
-            config.listen
-        )
+    let at = config.listen;
+    let listener = transport.network().listen(at).await.with_context(|| {
+        format!("cannot listen on {at}: is another manager running there? Change `listen`, or stop the other one")
     })?;
     let interrupts = environment.interrupts.unwrap_or_else(inject::duty_interrupts);
     let (group_cell, tasks) = (GroupCell::default(), TaskSet::new("manager").with_interrupts(interrupts));
@@ -109,18 +120,19 @@ pub async fn run(
     let (sessions, rpcs, server_stop) = (SessionManager::default(), RpcMetrics::default(), CancellationToken::new());
     let registry = Arc::new(metrics::registry(group_cell.clone(), sessions.clone(), rpcs.clone()));
     let debug = DebugReporter::new(config.clone(), registry.clone(), log);
-    let services = Services { sessions, events: Events::default(), rpcs, debug };
+    let services = Services { group_cell: group_cell.clone(), sessions, events: Events::default(), rpcs, debug };
     if let Some(at) = config.http_listen {
         http::serve(at, group_cell.clone(), registry, &tasks).await?;
     }
-    let mut server =
-        tokio::spawn(serve(listener, transport.clone(), group_cell.clone(), services.clone(), server_stop.clone()));
+    let docker = services.for_docker(&tasks);
+    docker_api::start(&config, docker.clone()).await?;
+    let mut server = tokio::spawn(serve(listener, transport.clone(), services.clone(), docker, server_stop.clone()));
     info!(manager_id = identity.id, cluster_id = %identity.cluster, listen = %config.listen, "listening");
 
     let start = StartupContext { identity, transport, storage: environment.storage, watchdog: environment.watchdog };
     let outcome = tokio::select! {
         () = stop.cancelled() => Ok(()),
-        outcome = run_in_group(&config, start, &group_cell, &services, &tasks) => outcome,
+        outcome = run_in_group(&config, start, &services, &tasks) => outcome,
         failure = tasks.failed() => {
             Err(anyhow::anyhow!("{failure}: this manager exits, so that another one can lead; start it again"))
         },
@@ -159,7 +171,6 @@ struct StartupContext {
 async fn run_in_group(
     config: &Config,
     start: StartupContext,
-    group_cell: &GroupCell,
     services: &Services,
     tasks: &TaskSet,
 ) -> anyhow::Result<()> {
@@ -169,7 +180,7 @@ async fn run_in_group(
     let StartupContext { identity, transport, storage, watchdog } = start;
     let peers = Peers::new(transport.clone(), config.bind_source);
     let group = Group::start(config, identity, peers, view, storage, tasks).await?;
-    group_cell.set(group.clone());
+    services.group_cell.set(group.clone());
     if let Some(watchdog) = &watchdog {
         let beat = watchdog.watch("the disk or the state machine of this leader");
         tasks.spawn_duty(Duty::Watchdog, leader::watch_responses(group.clone(), beat));
@@ -185,20 +196,15 @@ async fn run_in_group(
     tasks.spawn_duty(Duty::Certificate, security::renew_own_certificate(group.clone(), transport, credentials));
     let dir = config.data_dir.display().to_string();
     tokio::select! {
-        outcome = run_duties(config, services, tasks, &group, group_cell.backups.clone()) => outcome,
+        outcome = run_duties(config, services, tasks, &group) => outcome,
         error = membership::wait_for_removal(&group, &dir) => Err(error.into()),
     }
 }
 
-async fn run_duties(
-    config: &Config,
-    services: &Services,
-    tasks: &TaskSet,
-    group: &Group,
-    backups: BackupStatusCell,
-) -> anyhow::Result<()> {
+async fn run_duties(config: &Config, services: &Services, tasks: &TaskSet, group: &Group) -> anyhow::Result<()> {
     group.wait_for_members().await?;
     if let Some(schedule) = config.backup.clone() {
+        let backups = services.group_cell.backups.clone();
         tasks.spawn_duty(Duty::Backups, backup::schedule::run(group.clone(), schedule, backups));
     }
     tasks.spawn_duty(Duty::LeaderEvents, events::run_leaders(services.events.clone(), group.clone()));
@@ -229,19 +235,28 @@ async fn stop_group(group: &Group, sessions: &SessionManager, tasks: &TaskSet) {
 async fn serve(
     listener: Listener,
     transport: Transport,
-    group_cell: GroupCell,
     services: Services,
+    docker: docker_api::Backend,
     stop: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {
+    let group_cell = services.group_cell.clone();
+    let layer = Stack::new(GateLayer::new(group_cell.clone()), services.rpcs.clone());
+    connections::serve(listener, transport, routes(services, docker, &stop), layer, group_cell, stop).await
+}
+
+fn routes(services: Services, docker: docker_api::Backend, stop: &CancellationToken) -> Routes {
+    let group_cell = services.group_cell;
     let raft = RaftServer::new(Service { group_cell: group_cell.clone(), stop: stop.clone() })
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let dispatcher =
         DispatcherServers::new(Dispatcher::new(group_cell.clone(), services.sessions.clone(), stop.clone()));
-    let presence = PresenceServer::new(Presence::new(group_cell.clone())).max_decoding_message_size(MAX_PING_BYTES);
+    let presence = PresenceServer::new(PingService::new(group_cell.clone())).max_decoding_message_size(MAX_PING_BYTES);
     let identity = IdentityServer::new(Identity::new(group_cell.clone(), services.sessions.clone()))
         .max_decoding_message_size(MAX_JOIN_BYTES);
     let files = FilesServer::new(Files::new(group_cell.clone())).max_decoding_message_size(MAX_FILE_REQUEST_BYTES);
+    let networks =
+        NetworksServer::new(Networks::new(group_cell.clone())).max_decoding_message_size(MAX_NETWORK_REQUEST_BYTES);
     let exec = ExecServer::new(Exec::new(group_cell.clone(), services.sessions.clone(), stop.clone()))
         .max_decoding_message_size(MAX_EXEC_MESSAGE_BYTES);
     let control = ControlServer::new(Control::new(
@@ -253,13 +268,13 @@ async fn serve(
     ))
     .max_decoding_message_size(MAX_REQUEST_BYTES)
     .max_encoding_message_size(MAX_MESSAGE_BYTES);
-    let routes = Routes::new(raft)
+    Routes::new(raft)
         .add_service(dispatcher)
         .add_service(presence)
         .add_service(identity)
         .add_service(files)
+        .add_service(networks)
         .add_service(exec)
-        .add_service(control);
-    let layer = Stack::new(GateLayer::new(group_cell.clone()), services.rpcs);
-    connections::serve(listener, transport, routes, layer, group_cell, stop).await
+        .add_service(DockerServer::new(Tunnels::new(docker)).max_decoding_message_size(MAX_TUNNEL_MESSAGE_BYTES))
+        .add_service(control)
 }

@@ -7,6 +7,7 @@
 mod container;
 mod health;
 mod job;
+mod network;
 mod policies;
 mod rows;
 mod spec;
@@ -22,6 +23,7 @@ use crate::v1;
 
 pub use health::DEFAULT_HEALTH_INTERVAL_MS;
 pub use job::{DEFAULT_START_DEADLINE_MS, DEFAULT_TIME_ZONE, run};
+pub use network::{INGRESS_MODE, address_entry, read_address_entry};
 pub use rows::{assigned_spec, assignment, image_text, node, revision, service, task};
 pub use spec::{DEFAULT_STOP_GRACE_MS, mode_name};
 pub use wire_enum::{ModeName, WireEnum};

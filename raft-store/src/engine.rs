@@ -111,8 +111,8 @@ pub type ViewTask = Box<dyn FnOnce(&dyn Read) + Send>;
 
 /// A database. Every method that does not return a future blocks.
 pub trait Engine: Read + Debug + Send + Sync + 'static {
-    /// Applies the changes. If `is_synced`, they and all earlier writes are durable when this method returns.
-    fn write(&self, batch: Batch, is_synced: bool) -> Result<(), Error>;
+    /// Applies the changes. If `needs_sync`, they and all earlier writes are durable when this method returns.
+    fn write(&self, batch: Batch, needs_sync: bool) -> Result<(), Error>;
 
     /// Calls `show` with a view of the current state. Later writes do not change the view.
     fn view(&self, show: &mut dyn FnMut(&dyn Read));
@@ -128,8 +128,8 @@ pub trait Engine: Read + Debug + Send + Sync + 'static {
     }
 
     /// Like [`Self::write`], but called only by the log writer.
-    fn commit(&self, batch: Batch, is_synced: bool) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(future::ready(self.write(batch, is_synced)))
+    fn commit(&self, batch: Batch, needs_sync: bool) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(future::ready(self.write(batch, needs_sync)))
     }
 
     /// Takes a view, signals `taken`, and runs `work` on the view when `go` is signalled. If `go` is dropped, `work`

@@ -83,7 +83,7 @@ impl Read for RocksEngine {
 }
 
 impl Engine for RocksEngine {
-    fn write(&self, batch: Batch, is_synced: bool) -> Result<(), Error> {
+    fn write(&self, batch: Batch, needs_sync: bool) -> Result<(), Error> {
         let mut all = WriteBatch::default();
         for change in batch.changes() {
             match change {
@@ -95,7 +95,7 @@ impl Engine for RocksEngine {
         // A write that RocksDB itself syncs blocks all other writes until its sync ends. On a slow disk, a leader then applies
         // entries more slowly than they are committed.
         self.db.write(all).map_err(|error| self.error(error))?;
-        if is_synced { self.db.flush_wal(true).map_err(|error| self.error(error)) } else { Ok(()) }
+        if needs_sync { self.db.flush_wal(true).map_err(|error| self.error(error)) } else { Ok(()) }
     }
 
     fn property(&self, family: Family, name: &CStr) -> Option<u64> {
@@ -267,11 +267,11 @@ mod tests {
         let lock = DirLock::take(dir.path()).expect("the directory is not locked");
         let rocks = RocksEngine::open_with(&options, &dir.path().join("db"), lock).expect("an empty directory opens");
         let before = syncs(&options);
-        for (count, is_synced) in [(1, true), (1, false), (2, true), (2, false)] {
+        for (count, needs_sync) in [(1, true), (1, false), (2, true), (2, false)] {
             let mut batch = Batch::default();
             batch.put(Family::Log, *b"key", *b"value");
-            rocks.write(batch, is_synced).expect("a healthy disk");
-            assert_eq!(syncs(&options) - before, count, "is_synced: {is_synced}");
+            rocks.write(batch, needs_sync).expect("a healthy disk");
+            assert_eq!(syncs(&options) - before, count, "needs_sync: {needs_sync}");
         }
     }
 }

@@ -1,16 +1,17 @@
 //! Integration of our programs with the operating system on which they are installed:
 //!
 //! ```text
-//! atomic_file  writes files so that a crash leaves the old contents or the new ones
-//! task_set     spawns, cancels and joins background tasks
-//! backoff      delays between retries
-//! clock        the wall clock, and the monotonic clock for leases
-//! error_chain  formats an error with its causes, for the final message of a program
-//! notify       reports readiness, status and liveness to systemd
-//! stall        aborts a process if one of its components stops making progress
-//! man          man pages, generated from the same definitions as the help texts
-//! config_file  reads config files, and checks the annotated default files in tests
-//! size         parses amounts of bytes in options and config files
+//! atomic_file     writes files so that a crash leaves the old contents or the new ones
+//! task_set        spawns, cancels and joins background tasks
+//! backoff         delays between retries
+//! clock           the wall clock, and the monotonic clock for leases
+//! error_chain     formats an error with its causes, for the final message of a program
+//! notify          reports readiness, status and liveness to systemd
+//! stall           aborts a process if one of its components stops making progress
+//! man             man pages, generated from the same definitions as the help texts
+//! config_file     reads config files, and checks the annotated default files in tests
+//! private_socket  a Unix socket for root and the program's own user
+//! size            parses amounts of bytes in options and config files
 //! ```
 #![forbid(unsafe_code)]
 
@@ -21,6 +22,7 @@ pub mod config_file;
 pub mod error_chain;
 pub mod man;
 pub mod notify;
+pub mod private_socket;
 pub mod size;
 pub mod stall;
 pub mod task_set;

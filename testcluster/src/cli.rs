@@ -104,7 +104,11 @@ pub enum Command {
         tail: u32,
     },
     /// Print the environment for goatctl: eval "$(testcluster env)"
-    Env,
+    Env {
+        /// Print the environment for `docker service`, `docker stack` and so on instead, with this manager [default: m1]
+        #[arg(long, value_name = "MANAGER", num_args = 0..=1, default_missing_value = "m1")]
+        docker: Option<String>,
+    },
     /// Kill a member with SIGKILL
     Kill {
         /// m1, w1, ..., or: leader, follower, worker, random

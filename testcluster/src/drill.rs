@@ -28,6 +28,7 @@ mod managers;
 pub mod manual_docker;
 mod membership;
 mod moved_worker;
+mod networks;
 mod probes;
 mod quorum_recover;
 mod reinstalled;
@@ -152,6 +153,7 @@ async fn run_drill(ctx: &mut DrillContext, drill: Drill) -> Result<Measurements,
         drill if drill.category() == Some(Category::Docker) => docker_daemon::run(ctx, drill).await,
         drill if drill.category() == Some(Category::Bounds) => bounds::run(ctx, drill).await,
         drill if drill.category() == Some(Category::Agent) => agent::run(ctx, drill).await,
+        drill if drill.category() == Some(Category::Networks) => networks::run(ctx, drill).await,
         Drill::WorkerKill => failover::kill_worker(ctx).await,
         drill @ (Drill::WorkerCut | Drill::WorkerCutOutbound | Drill::WorkerCutInbound | Drill::RandomCuts) => {
             cut::worker(ctx, drill).await

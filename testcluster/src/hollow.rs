@@ -16,6 +16,7 @@ use goat_tls::{Connector, JoinToken, Role, Transport};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::client::{Client, request_id};
@@ -31,6 +32,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Managers close a connection without a certificate after 20 s.
 const JOINS_PER_CONNECTION: usize = 100;
 const CONCURRENT_JOINS: usize = 4;
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Something that happens to a hollow worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,7 +91,7 @@ pub fn spec(number: u32, replicas: u32) -> v1::ServiceSpec {
         image: image(number),
         replicas,
         reservations: Some(v1::Resources { cpu_millis: 10, memory_bytes: 32 << 20, disk_bytes: 0 }),
-        constraints: vec![v1::Constraint { label: LABEL.into(), equal: true, value: "true".into() }],
+        constraints: vec![v1::Constraint::equality(LABEL, true, "true")],
         ..Default::default()
     }
 }
@@ -114,6 +117,7 @@ impl HollowWorkers {
         let endpoint =
             Endpoint::from_shared(format!("http://{}", self.managers[0])).map_err(failed)?.timeout(JOIN_TIMEOUT);
         while self.workers.len() < count {
+            self.wait_for_first_sessions().await?;
             let channel = connector.channel(&endpoint);
             let joins =
                 stream::iter(self.workers.len()..count).take(JOINS_PER_CONNECTION).map(|_| self.join(channel.clone()));
@@ -127,6 +131,18 @@ impl HollowWorkers {
                     .expect("it exists until the drop")
                     .spawn(worker.run(self.managers.clone(), churn));
             }
+        }
+        Ok(())
+    }
+
+    /// Waits until the workers have caught up with the joins. With a longer backlog, managers would close handshakes.
+    async fn wait_for_first_sessions(&self) -> Result<(), Error> {
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        while self.sessions() as usize + JOINS_PER_CONNECTION < self.workers.len() {
+            if Instant::now() > deadline {
+                return Err(failed(format!("only {} of {} have a session", self.sessions(), self.workers.len())));
+            }
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -201,7 +201,7 @@ fn a_compose_file_is_deployed_in_order_changed_and_left_alone() {
     let (code, out, err) =
         apply(&cluster, &COMPOSE_FILE.replace("on-failure", "on-failure\n    isolation: hyperv"), &[]);
     assert_eq!((code, out.as_str()), (2, ""), "{err}");
-    assert!(err.contains("shop.yaml:6:5: services.migrate.isolation: is not supported yet"), "{err}");
+    assert!(err.contains("shop.yaml:6:5: services.migrate.isolation: is unknown, or not supported yet"), "{err}");
     assert_eq!(rows(&cluster.json(&["service", "ls"])).len(), 0, "nothing was deployed");
 
     let (code, out, err) = apply(&cluster, COMPOSE_FILE, &["--message", "first"]);

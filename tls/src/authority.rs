@@ -114,12 +114,23 @@ impl Authority {
     /// Signs a request for `subject`. Only the public key of the request is used; its name is ignored. Returns the
     /// certificate, followed by the authority's certificate (PEM).
     pub fn sign(&self, request: &[u8], subject: &Subject, validity: Validity) -> Result<String, Error> {
+        self.sign_for_hosts(request, subject, validity, &[])
+    }
+
+    /// Like [`Authority::sign`], for a server whose clients verify one of these host names or IP addresses.
+    pub fn sign_for_hosts(
+        &self,
+        request: &[u8],
+        subject: &Subject,
+        validity: Validity,
+        hosts: &[String],
+    ) -> Result<String, Error> {
         if request.len() > MAX_REQUEST_BYTES {
             return Err(Error::malformed("the certificate request", format!("it has {} bytes", request.len())));
         }
         let mut request = CertificateSigningRequestParams::from_der(&request.into())
             .map_err(|error| Error::malformed("the certificate request", error))?;
-        let mut params = CertificateParams::new(vec![subject.role.host_name().to_owned()])?;
+        let mut params = CertificateParams::new([&[subject.role.host_name().to_owned()], hosts].concat())?;
         params.distinguished_name = subject.name();
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = match subject.role {

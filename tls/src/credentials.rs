@@ -104,6 +104,12 @@ impl Credentials {
         text + &self.authorities_pem()
     }
 
+    /// Returns the names and contents of the files that Docker's clients read from `DOCKER_CERT_PATH`.
+    pub fn docker_files(&self) -> [(&'static str, String); 3] {
+        let key = encode_pem("PRIVATE KEY", self.key.secret_der());
+        [("ca.pem", self.authorities_pem()), ("cert.pem", pem(&self.certificate)), ("key.pem", key)]
+    }
+
     /// The certificates of the authorities (PEM).
     pub fn authorities_pem(&self) -> String {
         self.authorities.iter().map(pem).collect()

@@ -43,7 +43,7 @@ pub use connect::Connector;
 pub use connection_limit::{ConnectionLimit, Overflow, source_network};
 pub use credentials::Credentials;
 pub use network::{Listener, Network};
-pub use sealing::{new_sealing_key, open, seal};
+pub use sealing::{exclude_memory_from_core_dumps, new_sealing_key, open, seal};
 pub use subject::{Role, Subject};
 pub use token::JoinToken;
 pub use transport::Transport;

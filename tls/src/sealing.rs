@@ -40,6 +40,12 @@ pub fn open(key: &str, context: &str, sealed: &str) -> Result<Vec<u8>, SealingEr
     Ok(data)
 }
 
+/// Keeps the memory of this process and its children out of core dumps, since it may contain keys and decrypted data.
+pub fn exclude_memory_from_core_dumps() {
+    // A kernel that writes no core dumps lacks the file.
+    let _ = std::fs::write("/proc/self/coredump_filter", "0");
+}
+
 fn cipher(key: &str) -> Result<LessSafeKey, SealingError> {
     let key = BASE64.decode(key.as_bytes()).map_err(|_| SealingError)?;
     UnboundKey::new(&AES_256_GCM, &key).map(LessSafeKey::new).map_err(|_| SealingError)

@@ -19,6 +19,7 @@ use crate::network::Network;
 use crate::subject::Subject;
 
 const ALPN: &[u8] = b"h2";
+const HTTP1_ALPN: &[u8] = b"http/1.1";
 
 /// The TLS settings and the network of this process. Cheap to clone; all clones see the credentials set by
 /// [`Transport::replace`].
@@ -32,6 +33,8 @@ pub struct Transport {
 #[derive(Debug, Clone)]
 struct CurrentConfig {
     credentials: Arc<Credentials>,
+    /// The application protocol of incoming connections.
+    served: &'static [u8],
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
 }
@@ -43,7 +46,16 @@ impl Transport {
     }
 
     pub fn new(credentials: Credentials) -> Result<Self, Error> {
-        let current = RwLock::new(CurrentConfig::new(credentials)?);
+        Self::serving(credentials, ALPN)
+    }
+
+    /// Returns the settings of a server that speaks HTTP/1.1 instead of gRPC.
+    pub fn for_http1(credentials: Credentials) -> Result<Self, Error> {
+        Self::serving(credentials, HTTP1_ALPN)
+    }
+
+    fn serving(credentials: Credentials, protocol: &'static [u8]) -> Result<Self, Error> {
+        let current = RwLock::new(CurrentConfig::new(credentials, protocol)?);
         Ok(Self { tls: Some(Arc::new(current)), network: Network::TCP })
     }
 
@@ -61,7 +73,8 @@ impl Transport {
     /// Uses the given credentials for new connections. If they are invalid, the current ones stay in use.
     pub fn replace(&self, credentials: Credentials) -> Result<(), Error> {
         if let Some(current) = &self.tls {
-            *current.write() = CurrentConfig::new(credentials)?;
+            let served = current.read().served;
+            *current.write() = CurrentConfig::new(credentials, served)?;
         }
         Ok(())
     }
@@ -94,7 +107,7 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 }
 
 impl CurrentConfig {
-    fn new(credentials: Credentials) -> Result<Self, Error> {
+    fn new(credentials: Credentials, served: &'static [u8]) -> Result<Self, Error> {
         let mut roots = RootCertStore::empty();
         for authority in credentials.authorities() {
             roots.add(authority.clone())?;
@@ -123,10 +136,10 @@ impl CurrentConfig {
             .with_client_cert_verifier(Arc::new(ExpiredClientVerifier(verifier)))
             .with_single_cert(credentials.chain(), credentials.key())
             .map_err(mismatch)?;
-        server.alpn_protocols = vec![ALPN.into()];
+        server.alpn_protocols = vec![served.into()];
         server.send_tls13_tickets = 0;
         server.session_storage = Arc::new(NoServerSessionStorage {});
-        Ok(Self { credentials: Arc::new(credentials), client: Arc::new(client), server: Arc::new(server) })
+        Ok(Self { credentials: Arc::new(credentials), served, client: Arc::new(client), server: Arc::new(server) })
     }
 }
 

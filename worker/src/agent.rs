@@ -4,14 +4,11 @@
 
 mod runtimes;
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use goat_core::model::image::architecture;
-use goat_core::model::validate::node::MAX_LABELS;
 use goat_core::model::{Driver, Inventory};
 use goat_system::task_set::TaskSet;
 use goat_tls::Transport;
@@ -24,6 +21,7 @@ use crate::config::Config;
 use crate::credentials;
 use crate::fence::{FenceList, WatchdogSupervisor};
 use crate::lease::{Lease, peers};
+use crate::network;
 use crate::observability;
 use crate::observability::metrics::{Meters, MetricSources};
 use crate::persistence::durable;
@@ -90,21 +88,20 @@ pub async fn run(config: Config, supervisor: PathBuf, stop: CancellationToken) -
     runtimes::check_runtimes(&config, &records)?;
     let (lease, tasks) = (Arc::new(Lease::open(identity.root())?), TaskSet::new("agent"));
     let watchdog = WatchdogSupervisor::new(&identity, &config, supervisor.clone(), &tasks);
-    let runtimes = runtimes::runtimes(&config, &identity, supervisor, &tasks)?;
+    let runtimes = runtimes::runtimes(&config, &identity, supervisor.clone(), &tasks)?;
     info!(%node_id, name = config.name, version = env!("CARGO_PKG_VERSION"), "goat-worker is starting");
     let (health, health_rx) = watch::channel(NodeHealth::default());
     let observed = runtimes::list_existing_tasks(&runtimes, &health).await?;
+    let networks = network::duty::start(&identity, &config.docker_host, &runtimes, supervisor, &health, &tasks);
     let (outbox, meters, current_session) = <(Arc<Outbox>, Arc<Meters>, watch::Sender<_>)>::default();
     let connector = manager_connector::ManagerConnector::new(transport.clone(), config.bind_source);
     let deps = reconciler::ReconcilerDeps {
-        files: TaskFiles::new(node_id, connector.clone(), current_session.subscribe()).retain(observed.as_deref()),
+        files: TaskFiles::new(&identity, connector.clone(), current_session.subscribe()).retain(observed.as_deref()),
         node: reconciler::LocalNode { name: config.name.clone(), address: config.address, identity: identity.clone() },
         runtimes: runtimes.clone(),
         journal,
-        limits: reconciler::Limits {
-            max_concurrent_starts: config.max_concurrent_starts,
-            runtime_down_after: config.runtime_down_after,
-        },
+        limits: runtimes::limits(&config),
+        networks: networks.clone(),
         fencing: reconciler::Fencing {
             lease: lease.clone(),
             has_watchdog: watchdog.is_alive(),
@@ -124,8 +121,9 @@ pub async fn run(config: Config, supervisor: PathBuf, stop: CancellationToken) -
             desired_trust_digest: start_certificate_renewal(&config, &identity, &transport, &tasks),
             node_removed: node_removed.clone(),
             current_session,
+            networks,
         },
-        labels: with_platform(config.labels),
+        labels: runtimes::with_platform(&config, &identity).await,
         managers: config.managers,
         connector,
         node: reconciler::LocalNode { name: config.name, address: config.address, identity },
@@ -174,6 +172,7 @@ async fn serve_http(
         outbox: deps.outbox.clone(),
         health,
         inventory: deps.inventory.clone(),
+        networks: deps.signals.networks.clone(),
         runtimes: deps.runtimes.iter().map(|runtime| runtime.driver()).collect(),
     };
     deps.tasks.spawn_duty(
@@ -239,17 +238,6 @@ fn start_peer_service(
     tasks.spawn_duty("ask-workers", prober.run());
     let lease = lease.clone();
     tasks.spawn_duty("lease", async move { lease.watch_expiry().await });
-}
-
-/// Adds labels for the machine's platform, with Docker's names for it.
-fn with_platform(mut labels: BTreeMap<String, String>) -> BTreeMap<String, String> {
-    let arch = architecture(std::env::consts::ARCH);
-    let platform = [("node.platform.os", std::env::consts::OS), ("node.platform.arch", arch)];
-    // Managers refuse a node with too many labels.
-    if labels.len() + platform.len() <= MAX_LABELS {
-        labels.extend(platform.map(|(label, value)| (label.to_owned(), value.to_owned())));
-    }
-    labels
 }
 
 /// Starts the renewal of the certificate: before it expires, and when the leader sends another trust digest through the

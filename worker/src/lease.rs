@@ -68,6 +68,7 @@ impl Lease {
         let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);
         let file = file.map_err(|source| Error::Io { path, source })?;
         let stored = LeaseFile::read(root)?;
+        let scale = stored.as_ref().map_or(1, |stored| stored.scale.clamp(1, MAX_FACTOR));
         let current = stored.map_or_else(Current::default, |stored| Current {
             lease: Some(stored.lease()),
             // The extension was the previous agent's; this agent asks the other workers again.
@@ -80,7 +81,7 @@ impl Lease {
             current: Mutex::new(current),
             changed: Notify::new(),
             status: watch::Sender::new(status),
-            scale: AtomicU32::new(1),
+            scale: AtomicU32::new(scale),
         })
     }
 
@@ -102,11 +103,15 @@ impl Lease {
     /// Records that the heartbeat sent at `sent_ms` (CLOCK_BOOTTIME) was granted for `ttl_ms`. Late or repeated grants
     /// change nothing. Returns whether the lease now counts from this heartbeat, also for the watchdog.
     pub fn record_grant(&self, sent_ms: u64, ttl_ms: u64) -> bool {
-        let mut current = self.current.lock();
-        if current.lease.is_some_and(|lease| lease.sent_ms >= sent_ms) {
-            return false;
+        let (mut current, grant) = (self.current.lock(), WorkerLease { sent_ms, ttl_ms });
+        match &mut current.lease {
+            Some(lease) => {
+                if !lease.renew(grant) {
+                    return false;
+                }
+            }
+            None => current.lease = Some(grant),
         }
-        current.lease = Some(WorkerLease { sent_ms, ttl_ms });
         self.write(&current)
     }
 
@@ -147,6 +152,7 @@ impl Lease {
     fn write(&self, current: &Current) -> bool {
         let lease = current.lease.unwrap_or(WorkerLease { sent_ms: 0, ttl_ms: 0 });
         let file = LeaseFile {
+            scale: self.scale(),
             boot_id: self.boot_id.clone(),
             sent_ms: lease.sent_ms,
             ttl_ms: lease.ttl_ms,
@@ -255,8 +261,9 @@ mod tests {
     fn the_age_of_a_grant_is_divided_by_the_scale() {
         let dir = tempfile::tempdir().expect("a directory");
         let lease = Lease::open(dir.path()).expect("it can be written");
-        lease.record_grant(0, 1);
         lease.set_scale(25);
+        lease.record_grant(0, 1);
+        let lease = Lease::open(dir.path()).expect("the next agent opens it");
         let (before_ms, age_ms, after_ms) =
             (clock::boot_ms(), lease.grant_age_ms().expect("granted"), clock::boot_ms());
         assert!((before_ms / 25..=after_ms / 25).contains(&age_ms));

@@ -8,6 +8,7 @@
 //! session        the session with the leader: register, receive assignments, send reports and heartbeats
 //! reconciler     starts, supervises and stops tasks according to the assignments and the lease
 //! runtime        runs tasks as Docker containers or as processes
+//! network        networks across nodes: bridges, tunnel, rules, DNS
 //! health         health checks of tasks
 //! task           a task's assignment, state, secrets and configs
 //! lease          the lease, which tasks may run without a leader, and pings between workers
@@ -26,6 +27,7 @@ pub mod credentials;
 pub mod fence;
 pub mod health;
 pub mod lease;
+pub mod network;
 pub mod observability;
 pub mod persistence;
 pub mod reconciler;

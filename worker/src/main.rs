@@ -2,7 +2,7 @@
 //! tasks.
 #![forbid(unsafe_code)]
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use goat_system::{error_chain, notify};
 use goat_tls::{JoinToken, token};
 use goat_worker::config::{Config, Options, man};
 use goat_worker::fence::{DockerDaemon, watchdog};
+use goat_worker::network::standby;
 use goat_worker::runtime::relay;
 use goat_worker::{agent, credentials};
 use tokio::signal::unix::{SignalKind, signal};
@@ -72,6 +73,9 @@ enum Command {
     /// Connect standard input to an address in the network namespace of a process
     #[command(hide = true)]
     Relay { pid: u32, address: SocketAddr },
+    /// Answer DNS queries on these gateways when the agent that started this process has ended
+    #[command(hide = true)]
+    DnsStandby { dir: PathBuf, node: NodeId, gateways: Vec<Ipv4Addr> },
     /// Kill leased tasks when the lease of this data directory's agent has expired
     #[command(hide = true)]
     Watchdog {
@@ -133,6 +137,9 @@ fn main() -> ExitCode {
             watchdog(&dir, node, &DockerDaemon { socket: docker_host, is_used: !docker_unused })
         }
         Command::Relay { pid, address } => exit_code(relay::run(pid, address).map_err(anyhow::Error::from)),
+        Command::DnsStandby { dir, node, gateways } => {
+            exit_code(standby::run(&dir, node, &gateways).map_err(anyhow::Error::from))
+        }
         Command::Join { managers, data_dir, token, bind_source } => {
             exit_code(join(&managers, &data_dir, &token, bind_source))
         }
@@ -172,6 +179,7 @@ fn run(file: Option<PathBuf>, options: Options) -> ExitCode {
         }
     };
     abort_on_panic();
+    goat_tls::exclude_memory_from_core_dumps();
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let builder = builder.enable_all().max_blocking_threads(MAX_BLOCKING_THREADS);
     let started = Watchdog::start().and_then(|watchdog| Ok((watchdog, builder.build()?)));

@@ -27,6 +27,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::fence::FenceList;
 use crate::lease::Lease;
+use crate::network::Networks;
 use crate::observability::metrics::Meters;
 use crate::persistence::identity::Identity;
 use crate::persistence::journal::Journal;
@@ -142,6 +143,7 @@ pub struct ReconcilerDeps {
     pub node: LocalNode,
     pub runtimes: Runtimes,
     pub files: TaskFiles,
+    pub networks: Networks,
     pub journal: Journal,
     pub fencing: Fencing,
     pub outputs: Outputs,

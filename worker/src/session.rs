@@ -30,6 +30,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tracing::{info, warn};
 
 use crate::lease::Lease;
+use crate::network::Networks;
 use crate::observability::metrics::Meters;
 use crate::persistence::outbox::Outbox;
 use crate::reconciler::{Handle, LocalNode, ReconcilerClosed};
@@ -70,6 +71,8 @@ pub struct SessionSignals {
     pub node_removed: Arc<Notify>,
     /// The current session; `None` while there is none.
     pub current_session: watch::Sender<Option<CurrentSession>>,
+    /// Receives the endpoint table.
+    pub networks: Networks,
 }
 
 impl SessionDeps {
@@ -202,6 +205,9 @@ async fn evict(deps: &SessionDeps) {
             |task: &v1::TaskReport| TaskReport::try_from(task.clone()).is_ok_and(|task| task.state.is_terminal());
         let running = tasks.iter().filter(|task| !has_ended(task)).count();
         if running == 0 {
+            if !deps.signals.networks.remove_all().await {
+                warn!("the networks of this node could not be removed");
+            }
             return deps.signals.node_removed.notify_one();
         }
         if tokio::time::Instant::now() >= warn_at {

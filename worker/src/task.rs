@@ -10,6 +10,7 @@ mod start_request;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use goat_core::model::network::TaskAddress;
 use goat_core::model::{
     Desired, Driver, FailureReason, HealthCheck, OnDisconnect, ServiceId, ServiceSpec, TaskId, TaskState,
 };
@@ -36,8 +37,20 @@ pub struct TaskMeta {
     pub driver: Driver,
     pub on_disconnect: OnDisconnect,
     pub stop_grace_ms: u64,
+    #[serde(default)]
+    pub stop_delay_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<HealthCheck>,
+}
+
+/// Time for which a task with an endpoint keeps serving after the request to stop it. The command that requests the stop
+/// also takes the endpoint out of all tables.
+const DRAIN_MS: u64 = 2_000;
+
+fn stop_delay_ms(spec: &ServiceSpec) -> u64 {
+    // An expired lease ends the delay only if it shortens the grace period.
+    let drains = spec.uses_cluster_networks() && spec.stop_grace_ms > goat_core::lease::STOP_GRACE_MS;
+    spec.container.stop_delay_ms.max(if drains { DRAIN_MS } else { 0 })
 }
 
 /// A task that the managers have assigned to this worker.
@@ -51,6 +64,8 @@ pub struct Assignment {
     pub traceparent: Option<String>,
     /// The generic resources of the task, as `KIND=ID`.
     pub units: Vec<String>,
+    /// The task's address in each network of the cluster.
+    pub addresses: Vec<TaskAddress>,
 }
 
 impl Assignment {
@@ -81,10 +96,18 @@ impl Assignment {
             driver: spec.as_ref().map(|spec| spec.driver).unwrap_or_default(),
             on_disconnect: spec.as_ref().map_or(OnDisconnect::Keep, |spec| spec.on_disconnect()),
             stop_grace_ms: spec.as_ref().map_or(convert::DEFAULT_STOP_GRACE_MS, |spec| spec.stop_grace_ms),
+            stop_delay_ms: spec.as_ref().map_or(0, |spec| stop_delay_ms(spec)),
             health: spec.as_ref().ok().and_then(|spec| spec.health.clone()),
         };
         let traceparent = Some(wire.traceparent).filter(|header| !header.is_empty());
-        Ok(Self { meta, desired, spec, traceparent, units: wire.units })
+        Ok(Self {
+            meta,
+            desired,
+            spec,
+            traceparent,
+            units: wire.units,
+            addresses: wire.addresses.into_iter().map(Into::into).collect(),
+        })
     }
 }
 

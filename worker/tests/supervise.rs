@@ -25,7 +25,23 @@ fn meta() -> TaskMeta {
         driver: Driver::Process,
         on_disconnect: OnDisconnect::Keep,
         stop_grace_ms: 1_000,
+        stop_delay_ms: 0,
         health: None,
+    }
+}
+
+fn request(task: u64, spec: ServiceSpec) -> StartRequest {
+    StartRequest {
+        meta: TaskMeta { task: TaskId::from_bits(task), ..meta() },
+        spec: Arc::new(spec),
+        cluster: None,
+        node_id: NodeId::from_bits(1),
+        node: "w1".into(),
+        address: [127, 0, 0, 1].into(),
+        traceparent: None,
+        addresses: Vec::new(),
+        secret_env: Vec::new(),
+        units: Vec::new(),
     }
 }
 
@@ -144,17 +160,7 @@ async fn a_process_that_an_earlier_agent_signalled_is_not_signalled_again() {
     for (is_signalled, code) in [(false, 0), (true, 137)] {
         let runtime =
             ProcessRuntime::new(root.path(), env!("CARGO_BIN_EXE_goat-worker").into(), &tasks).expect("opened");
-        let request = StartRequest {
-            meta: TaskMeta { task: TaskId::from_bits(code as u64 + 1), ..meta() },
-            spec: Arc::new(spec.clone()),
-            cluster: None,
-            node_id: NodeId::from_bits(1),
-            node: "w1".into(),
-            address: [127, 0, 0, 1].into(),
-            traceparent: None,
-            secret_env: Vec::new(),
-            units: Vec::new(),
-        };
+        let request = request(code as u64 + 1, spec.clone());
         let started = runtime.start(&request, "").await.expect("started");
         let log = root.path().join(format!("process/{}/log", request.meta.task));
         let read = || std::fs::read_to_string(&log).unwrap_or_default();
@@ -168,4 +174,27 @@ async fn a_process_that_an_earlier_agent_signalled_is_not_signalled_again() {
         let was_signalled = read().lines().any(|line| line == "TERM");
         assert_eq!((exit.code, was_signalled), (Some(code), !is_signalled));
     }
+}
+
+#[tokio::test]
+async fn a_memory_limit_is_enforced_or_refused() {
+    let (root, tasks) = (tempfile::tempdir().expect("a directory"), TaskSet::new("test"));
+    let runtime = ProcessRuntime::new(root.path(), env!("CARGO_BIN_EXE_goat-worker").into(), &tasks).expect("opened");
+    let command = ["dd", "if=/dev/zero", "of=/dev/null", "bs=128M", "count=1"].map(str::to_owned).into();
+    let mut spec = ServiceSpec { command, ..ServiceSpec::default() };
+    spec.limits.memory_bytes = 32 << 20;
+    // All processes of the machine share the names of cgroups.
+    let request = request(std::process::id().into(), spec);
+    if let Err(error) = runtime.start(&request, "").await {
+        let is_forbidden = ["Permission denied", "Read-only"].iter().any(|cause| error.to_string().contains(cause));
+        return assert!(is_forbidden && error.to_string().contains("cgroup"), "{error}");
+    }
+    let read = |name: &str| {
+        let bytes = std::fs::read(root.path().join(format!("process/{}/{name}", request.meta.task))).expect("there");
+        serde_json::from_slice::<serde_json::Value>(&bytes).expect("JSON")
+    };
+    wait_for("the exit", || read("state.json")["exit"].is_object().then_some(()));
+    let exit = runtime.stop(&request.meta, TIMEOUT).await.expect("stopped").expect("it ran");
+    assert_eq!((exit.code, exit.is_oom), (Some(137), true));
+    assert!(!Path::new(read("spec.json")["cgroup"][0]["dir"].as_str().expect("a path")).exists());
 }

@@ -192,7 +192,7 @@ impl<'a> PlanChecker<'a> {
         let spec = spec.ok_or("creates a task with a spec that does not exist")?;
         match new.node {
             None => Ok(()),
-            Some(node) => self.allocate(node, (new.service, new.slot), spec, (spec.reservations, &spec.ports)),
+            Some(node) => self.allocate(node, (new.service, new.slot), spec, (spec.reservations, &spec.host_ports())),
         }
     }
 

@@ -4,7 +4,7 @@ mod entry;
 
 use std::collections::BTreeMap;
 
-use entry::Entry;
+use entry::{Entry, Reconnects};
 
 use super::LeasePolicy;
 use crate::model::{NodeId, NodeState};
@@ -27,6 +27,7 @@ pub struct LeaderLeases {
     recent_downs: usize,
     /// Since when `nodes` is known to be complete: creation of this tracker, or the last removal of a node.
     known_since_ms: u64,
+    reconnects: Reconnects,
 }
 
 impl LeaderLeases {
@@ -39,10 +40,11 @@ impl LeaderLeases {
         nodes: impl IntoIterator<Item = (NodeId, NodeState)>,
     ) -> Self {
         let entry = |reported_state| Entry::new(leader_since_ms, policy.lease_ttl_ms, reported_state);
-        let nodes = nodes.into_iter().map(|(node, reported_state)| (node, entry(reported_state))).collect();
+        let nodes: BTreeMap<_, _> = nodes.into_iter().map(|(node, state)| (node, entry(state))).collect();
         Self {
             policy,
             lease_ttl_ms: policy.lease_ttl_ms,
+            reconnects: Reconnects::new(nodes.keys().copied()),
             nodes,
             last_down_ms: None,
             recent_downs: 0,
@@ -105,11 +107,6 @@ impl LeaderLeases {
         self.lease_ttl_ms = self.policy.lease_ttl_ms;
     }
 
-    /// Returns the duration of new grants.
-    pub const fn lease_ttl_ms(&self) -> u64 {
-        self.lease_ttl_ms
-    }
-
     /// Records a registration with this leader or an earlier one. The node is ready and has its full time again.
     pub fn record_registration(&mut self, node: NodeId, now_ms: u64) {
         let ttl_ms = self.lease_ttl_ms;
@@ -120,16 +117,17 @@ impl LeaderLeases {
     /// Records that a heartbeat was granted at `now_ms`.
     pub fn record_grant(&mut self, node: NodeId, now_ms: u64) {
         self.record_registration(node, now_ms);
+        self.reconnects.record(node, now_ms);
         if let Some(entry) = self.nodes.get_mut(&node) {
-            entry.heard_since_ms = entry.heard_since_ms.or(Some(now_ms));
+            entry.responsive_since_ms = entry.responsive_since_ms.or(Some(now_ms));
         }
     }
 
-    /// Like `heard_since_ms`, but a worker that claims the name of a silent node counts too. A single remaining node
+    /// Like `responsive_since_ms`, but a worker that claims the name of a silent node counts too. A single remaining node
     /// needs no peer, unless a node removed recently may still answer it, since that node may be isolated as well.
-    fn peers_heard_since_ms(&self, now_ms: u64) -> Option<u64> {
+    fn peers_responsive_since_ms(&self, now_ms: u64) -> Option<u64> {
         let knows_removals = |entry: &Entry| {
-            let complete_since_ms = entry.heard_since_ms.map(|at_ms| at_ms.max(self.known_since_ms));
+            let complete_since_ms = entry.responsive_since_ms.map(|at_ms| at_ms.max(self.known_since_ms));
             complete_since_ms
                 .is_some_and(|at_ms| entry.granted_ms >= at_ms.saturating_add(LONE_NODE_AFTER_MS * self.policy.scale))
         };
@@ -137,7 +135,7 @@ impl LeaderLeases {
             return Some(0);
         }
         let claims = self.nodes.values().filter_map(|entry| entry.claimed_since_ms(now_ms));
-        claims.chain(self.heard_since_ms(now_ms)).min()
+        claims.chain(self.responsive_since_ms(now_ms)).min()
     }
 
     /// Records that an unknown worker tried to register under the node's name at `now_ms`. It is refused until the node
@@ -152,18 +150,18 @@ impl LeaderLeases {
     }
 
     /// Returns since when at least one node has responded without a gap; `None` if no node responds.
-    fn heard_since_ms(&self, now_ms: u64) -> Option<u64> {
-        let is_heard = |entry: &&Entry| entry.silent_ms(now_ms) < self.policy.disconnected_after_ms;
-        self.nodes.values().filter(is_heard).filter_map(|entry| entry.heard_since_ms).min()
+    fn responsive_since_ms(&self, now_ms: u64) -> Option<u64> {
+        let is_responsive = |entry: &&Entry| entry.silent_ms(now_ms) < self.policy.disconnected_after_ms;
+        self.nodes.values().filter(is_responsive).filter_map(|entry| entry.responsive_since_ms).min()
     }
 
     /// Whether this leader knows all leased tasks that can still run: every known node has responded or is down, and
     /// any unknown node has had its full time since managers are reachable again.
     pub fn are_all_nodes_accounted_for(&self, now_ms: u64) -> bool {
         let is_accounted_for =
-            |entry: &Entry| entry.reported_state == NodeState::Down || entry.heard_since_ms.is_some();
+            |entry: &Entry| entry.reported_state == NodeState::Down || entry.responsive_since_ms.is_some();
         let wait_ms = self.policy.manager_wait_for_ms(self.lease_ttl_ms);
-        let since_ms = self.heard_since_ms(now_ms);
+        let since_ms = self.responsive_since_ms(now_ms);
         self.nodes.values().all(is_accounted_for)
             && since_ms.is_some_and(|at_ms| now_ms.saturating_sub(at_ms) >= wait_ms)
     }
@@ -222,12 +220,13 @@ impl LeaderLeases {
         mut may_be_down: impl FnMut(NodeId, bool) -> bool,
     ) -> Vec<(NodeId, NodeState)> {
         let (policy, is_mass_failure) = (self.policy, self.is_mass_failure(now_ms));
-        let peers_ms = self.peers_heard_since_ms(now_ms);
+        let peers_ms = self.peers_responsive_since_ms(now_ms);
         let (max_downs, mut changes) = (self.nodes.len().div_ceil(100), Vec::new());
         for (node, entry) in &mut self.nodes {
             let (down_after_ms, extension_ms) = match entry.reported_state {
                 NodeState::Down => continue,
                 _ if entry.silent_ms(now_ms) < policy.disconnected_after_ms => continue,
+                _ if policy.scale > 1 && self.reconnects.is_awaited(*node, now_ms) => continue,
                 _ if is_leased(*node) => (policy.manager_wait_for_ms(entry.ttl_ms), policy.leased_extension_ms),
                 _ => (policy.down_after_ms, policy.peer_contact_extension_ms),
             };
@@ -252,7 +251,6 @@ impl LeaderLeases {
                 changes.push((*node, state));
             }
         }
-
         changes
     }
 
@@ -279,7 +277,7 @@ impl LeaderLeases {
             true => None,
             false => self.last_down_ms.map(|last_ms| last_ms.saturating_add(policy.mass_failure_interval_ms)),
         };
-        let peers_ms = self.peers_heard_since_ms(now_ms).unwrap_or_default();
+        let peers_ms = self.peers_responsive_since_ms(now_ms).unwrap_or_default();
         let deadlines =
             self.nodes.values().filter(|entry| entry.reported_state != NodeState::Down).flat_map(move |entry| {
                 let wait_ms = policy.manager_wait_for_ms(entry.ttl_ms);

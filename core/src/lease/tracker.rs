@@ -202,7 +202,7 @@ impl LeaseTracker {
         }
         // The proposal of `Ready` may have replaced the one of `Down`.
         if self.in_flight.may_still_go_down(node) {
-            // The worker's silence until then must have no consequences.
+            // Restarts the node's timeout while the grant is deferred.
             self.leases.record_registration(id, now_ms);
             return GrantDecision::Defer;
         }

@@ -66,6 +66,40 @@ pub struct ContainerOptions {
     /// Whether the image's `HEALTHCHECK` is ignored.
     #[serde(skip_serializing_if = "is_default")]
     pub no_healthcheck: bool,
+    /// Whether the program's standard input stays open.
+    #[serde(skip_serializing_if = "is_default")]
+    pub stdin_open: bool,
+    /// Networks of the cluster, or one network of the node. Empty selects Docker's default bridge.
+    #[serde(skip_serializing_if = "is_default")]
+    pub networks: Vec<NetworkAttachment>,
+    /// Options of the storage driver, such as the `size` of the writable layer.
+    #[serde(skip_serializing_if = "is_default")]
+    pub storage_options: BTreeMap<String, String>,
+    /// Time from the managers' request to stop a task until its stop signal.
+    #[serde(skip_serializing_if = "is_default")]
+    pub stop_delay_ms: u64,
+}
+
+/// The connection of a container to a network. Docker chooses the addresses that are empty.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NetworkAttachment {
+    /// A network of the cluster; otherwise `host`, `none`, or a Docker network that exists on the node.
+    pub name: String,
+    /// Names under which other containers of the network reach this one.
+    pub aliases: Vec<String>,
+    pub ip: String,
+    pub mac_address: String,
+    /// Whether `name` is a [network of the cluster](super::Network).
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_cluster_wide: bool,
+}
+
+impl NetworkAttachment {
+    /// Whether anything but the name is set.
+    pub fn has_options(&self) -> bool {
+        !(self.aliases.is_empty() && self.ip.is_empty() && self.mac_address.is_empty())
+    }
 }
 
 impl ContainerOptions {
@@ -122,4 +156,6 @@ pub struct VolumeOptions {
     pub options: BTreeMap<String, String>,
     /// Whether the new volume stays empty instead of getting the image's files at the target.
     pub no_copy: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub labels: BTreeMap<String, String>,
 }

@@ -59,6 +59,8 @@ failure_reasons! {
     DiskFull = "disk-full",
     /// The runtime does not answer, or it has stopped the task.
     RuntimeDown = "runtime-down",
+    /// The node could not set up a network of the task.
+    NetworkUnavailable = "network-unavailable",
     RuntimeUnsupported = "runtime-unsupported",
     AgentError = "agent-error",
     /// The process that observed the task was killed.

@@ -59,6 +59,59 @@ pub struct StoredFile {
     pub size_bytes: u64,
     /// The encrypted content, in base64.
     pub sealed: Secret,
+    /// The generation of the data key that has encrypted the content.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub key_generation: u32,
+}
+
+/// The data keys, which encrypt the contents of files.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyRing {
+    /// The key for new contents.
+    pub key: Secret,
+    /// The number of rotations so far.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub generation: u32,
+    /// Earlier keys that files still need, with their generations.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub previous: Vec<(u32, Secret)>,
+    /// Whether the keys are encrypted with an unlock key, which is stored nowhere in the cluster.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub autolock: bool,
+}
+
+impl KeyRing {
+    /// Returns the key of a generation.
+    pub fn get(&self, generation: u32) -> Option<&Secret> {
+        let previous = || self.previous.iter().find(|(other, _)| *other == generation).map(|(_, key)| key);
+        (generation == self.generation).then_some(&self.key).or_else(previous)
+    }
+}
+
+/// A change of secrets and configs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FileChange {
+    /// Sets the first data key. Refused if there is one.
+    SetKey {
+        key: Secret,
+    },
+    Create {
+        file: Box<StoredFile>,
+    },
+    Remove {
+        kind: FileKind,
+        name: String,
+        /// Removes the file although an earlier revision uses it.
+        force: bool,
+    },
+    /// Replaces the key ring with one of the next generation.
+    RotateKey {
+        keys: KeyRing,
+    },
+    /// Replaces the content of a file that has an earlier key with the same content under the current key.
+    Reencrypt {
+        file: Box<StoredFile>,
+    },
 }
 
 /// A secret or config that the tasks of a service get as a file.

@@ -12,10 +12,14 @@ use crate::model::Version;
 
 /// Prefix of the label keys that only an operator can set. A worker cannot declare such labels.
 pub const OPERATOR_LABEL_PREFIX: &str = "operator/";
+/// The label with the name of the manager on whose machine a worker runs. Only an operator can give a worker this role.
+pub const MANAGER_LABEL: &str = "operator/goat.manager";
 /// Condition of a node whose Docker daemon does not answer. The process driver needs no daemon.
 pub const RUNTIME_DOWN: &str = "runtime-down";
 /// Condition of a node without a watchdog. It cannot start leased tasks.
 pub const WATCHDOG_DOWN: &str = "watchdog-down";
+/// Condition of a node that cannot set up one of its networks. It cannot start tasks that use networks.
+pub const NETWORK_UNAVAILABLE: &str = "network-unavailable";
 /// Maximum number of operator labels on one node.
 pub const MAX_OPERATOR_LABELS: usize = 32;
 /// Maximum length of an operator label's key, and of its value.
@@ -77,8 +81,7 @@ impl Node {
         match name {
             "node.id" => Some(Cow::Owned(self.id.to_string())),
             "node.name" => Some(Cow::Borrowed(&self.name)),
-            // Managers run no tasks.
-            "node.role" => Some(Cow::Borrowed("worker")),
+            "node.role" => Some(if self.labels.contains_key(MANAGER_LABEL) { "manager" } else { "worker" }.into()),
             label => self.labels.get(label).map(|value| Cow::Borrowed(value.as_str())),
         }
     }
@@ -175,6 +178,7 @@ impl Inventory {
         let excludes = |condition: &String| match condition.as_str() {
             RUNTIME_DOWN => spec.driver == Driver::Docker,
             WATCHDOG_DOWN => spec.on_disconnect().is_leased(),
+            NETWORK_UNAVAILABLE => spec.uses_cluster_networks(),
             _ => true,
         };
         if format < REVISIONS_FORMAT { self.conditions.is_empty() } else { !self.conditions.iter().any(excludes) }

@@ -44,6 +44,8 @@ pub struct ServiceSpec {
     #[serde(default, skip_serializing_if = "is_default")]
     pub generic_resources: BTreeMap<String, u32>,
     pub ports: Vec<Port>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub routing: super::network::Routing,
     pub mounts: Vec<Mount>,
     pub restart: RestartPolicy,
     pub placement: Placement,
@@ -71,6 +73,9 @@ pub struct ServiceSpec {
     /// How tasks are replaced after a rollback. Its failure action is not `rollback`.
     #[serde(skip_serializing_if = "UpdatePolicy::is_default")]
     pub rollback: UpdatePolicy,
+    /// Data that clients keep with the service. It has no effect on tasks, and workers do not receive it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub annotations: BTreeMap<String, String>,
 }
 
 /// Enough for programs with thousands of threads. A container that leaks processes reaches it before the machine runs
@@ -83,10 +88,9 @@ pub const CHOSEN_PORTS: std::ops::Range<u16> = 30_000..32_768;
 impl ServiceSpec {
     /// Chooses the host ports that are 0, and adds them to `taken`. A port stays 0 if none is left.
     pub fn choose_ports(&mut self, taken: &mut BTreeSet<u16>) {
-        taken.extend(self.ports.iter().map(|port| port.host_port));
+        taken.extend(self.published_ports().map(|port| port.host_port));
         let mut free = CHOSEN_PORTS.filter(|port| taken.insert(*port));
-        self.ports
-            .iter_mut()
+        self.published_ports_mut()
             .filter(|port| port.host_port == 0)
             .for_each(|port| port.host_port = free.next().unwrap_or(0));
     }
@@ -94,10 +98,10 @@ impl ServiceSpec {
     /// Stores the defaults that depend on the number of replicas, so that scaling does not change them. A change of the service
     /// keeps the values of its `current` spec.
     pub fn resolve_defaults(&mut self, current: Option<&Self>) {
-        for port in self.ports.iter_mut().filter(|port| port.host_port == 0) {
+        for port in self.published_ports_mut().filter(|port| port.host_port == 0) {
             let is_same =
                 |other: &&Port| CHOSEN_PORTS.contains(&other.host_port) && Port { host_port: 0, ..**other } == *port;
-            *port = current.and_then(|current| current.ports.iter().find(is_same)).copied().unwrap_or(*port);
+            *port = current.and_then(|current| current.published_ports().find(is_same)).copied().unwrap_or(*port);
         }
         // Earlier versions stored no value. Submitting such a spec again must not count as a change.
         let is_same = current
@@ -215,6 +219,7 @@ pub enum Protocol {
     #[default]
     Tcp,
     Udp,
+    Sctp,
 }
 
 /// A path or volume of the node, or memory, that is mounted into the container.
@@ -232,6 +237,9 @@ pub struct Mount {
     /// Only for volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<VolumeOptions>,
+    /// Whether later mounts below a path are visible on the other side, as in `rslave`. Empty selects `rprivate`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub propagation: String,
 }
 
 /// Whether and when a task that has ended is replaced by another in its slot.

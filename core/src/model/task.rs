@@ -63,6 +63,9 @@ pub struct Task {
     /// The generic resources that the task got with its node.
     #[serde(default, skip_serializing_if = "is_default")]
     pub units: Vec<super::node::ResourceUnit>,
+    /// The task's address in each of its networks. The task got them with its node.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub addresses: Vec<std::net::Ipv4Addr>,
     /// The version at which the task was assigned. Increases with each task of a slot.
     pub fencing_token: Version,
     /// Why the task should not run any more; `None` while it should run.
@@ -83,6 +86,11 @@ impl Task {
     /// Whether the task holds its node's resources and ports: it is assigned and has not ended.
     pub fn holds_resources(&self) -> bool {
         self.node.is_some() && !self.state.is_terminal()
+    }
+
+    /// Whether the task may get new connections. A task with a health check is `running` only after the check has passed.
+    pub fn is_ready(&self) -> bool {
+        self.state == TaskState::Running && self.desired == Desired::Running
     }
 
     /// Returns the reason if it is one that workers report and this version knows.

@@ -4,12 +4,15 @@ mod container;
 mod health;
 mod image;
 mod mounts;
+mod network;
 pub mod node;
 mod policies;
+pub mod routing;
 mod submitted;
 
 use std::collections::BTreeSet;
 
+use super::placement::{Comparison, parse_version};
 use super::{Driver, PullPolicy, Resources, ServiceSpec};
 use crate::codec;
 use crate::model::{ChangeNote, MAX_MESSAGE_BYTES, Mode};
@@ -67,6 +70,7 @@ pub fn validate(spec: &ServiceSpec) -> Result<(), Invalid> {
     validate_limits(spec)?;
     validate_env(spec)?;
     validate_ports(spec)?;
+    routing::validate(spec)?;
     mounts::validate(spec)?;
     validate_restart(spec)?;
     validate_job(spec)?;
@@ -139,9 +143,7 @@ fn validate_limits(spec: &ServiceSpec) -> Result<(), Invalid> {
 fn validate_processes(spec: &ServiceSpec) -> Result<(), Invalid> {
     let is_container = spec.driver == Driver::Docker;
     ensure(!spec.init || is_container, "init", || "the process driver runs no containers; remove it".into())?;
-    ensure(spec.pids_limit.is_none() || is_container, "pids_limit", || {
-        "the process driver does not limit processes; remove it".into()
-    })?;
+
     let limit = spec.pids_limit();
     ensure(limit <= MAX_PIDS, "pids_limit", || format!("{limit} is over the limit of {MAX_PIDS}; 0 means unlimited"))
 }
@@ -158,7 +160,7 @@ fn validate_env(spec: &ServiceSpec) -> Result<(), Invalid> {
 
 fn validate_ports(spec: &ServiceSpec) -> Result<(), Invalid> {
     let mut seen = BTreeSet::new();
-    for port in &spec.ports {
+    for port in spec.published_ports() {
         ensure(port.host_port != 0 && port.container_port != 0, "ports", || "port 0 cannot be published".into())?;
         ensure(seen.insert((port.host_port, port.protocol)), "ports", || {
             format!("host port {} is published twice", port.host_port)
@@ -181,7 +183,15 @@ fn validate_placement(spec: &ServiceSpec) -> Result<(), Invalid> {
     ensure(spec.mode != Mode::Global || placement.max_per_node == 0, "max_per_node", || {
         "a global service runs once on each node; remove it".into()
     })?;
-    for constraint in &placement.constraints {
+    for constraint in placement.constraints.iter().chain(&placement.affinities) {
+        let is_ordered = matches!(constraint.comparison, Comparison::Less | Comparison::Greater);
+        ensure(!is_ordered || parse_version(&constraint.value).is_some(), "constraints", || {
+            format!(
+                "{} needs a whole number or a version, as in 8 or 6.1, not \"{:.80}\"",
+                constraint.operator(),
+                constraint.value
+            )
+        })?;
         ensure(!constraint.label.is_empty(), "constraints", || {
             "a constraint needs a label: LABEL==VALUE or LABEL!=VALUE".into()
         })?;

@@ -18,6 +18,8 @@ use super::template::{self, Placeholder};
 pub const MAX_NAME_BYTES: usize = 255;
 /// Maximum number of local volumes that one service mounts. Each one is a row when a task is assigned.
 pub const MAX_PER_SERVICE: usize = 32;
+/// The values of [`Mount::propagation`].
+pub const PROPAGATIONS: [&str; 6] = ["rprivate", "private", "rshared", "shared", "rslave", "slave"];
 /// Values of the local driver's option `type` that keep no data on the node.
 const SHARED_FILE_SYSTEMS: [&str; 7] = ["nfs", "nfs4", "cifs", "smb3", "ceph", "9p", "tmpfs"];
 

@@ -5,7 +5,7 @@
 //! | caused by | reasons | reaction |
 //! | --- | --- | --- |
 //! | task | all others | the restart policy; another node after two failures on the same one |
-//! | node | `disk-full`, `runtime-down` | another node immediately, regardless of the restart policy |
+//! | node | `disk-full`, `runtime-down`, `network-unavailable` | another node immediately, regardless of the restart policy |
 //! | registry | `registry-unreachable`, `image-pull-failed` | another node after a delay, regardless of the restart policy |
 //! | platform | `wrong-platform`, `image-missing` | another node, which may have the architecture or the image; the restart policy |
 //! | image | `image-not-found`, `pull-denied` | the restart policy with long delays, until a user corrects the name or the credentials |
@@ -104,7 +104,9 @@ impl FailureClass {
             return Self::Own;
         }
         match ended.failure_reason() {
-            Some(FailureReason::DiskFull | FailureReason::RuntimeDown) => Self::Node,
+            Some(FailureReason::DiskFull | FailureReason::RuntimeDown | FailureReason::NetworkUnavailable) => {
+                Self::Node
+            }
             Some(FailureReason::RegistryUnreachable | FailureReason::ImagePullFailed) => Self::Registry,
             Some(FailureReason::WrongPlatform | FailureReason::ImageMissing) => Self::Platform,
             Some(FailureReason::ImageNotFound | FailureReason::PullDenied) => Self::Image,

@@ -127,12 +127,12 @@ fn plan_slot(builder: &mut PlanBuilder<'_>, service: &Service, slot: u32) {
         return;
     }
     match tasks.last() {
-        Some(newest) if !newest.state.is_terminal() => plan_live(builder, service, newest, demand),
+        Some(newest) if !newest.state.is_terminal() => plan_live_task(builder, service, newest, demand),
         // The task that stood in for a readopted one may not have ended yet.
         Some(_) if tasks.iter().any(|task| !task.state.is_terminal()) => {}
         _ if matches!(demand, SlotDemand::Keep | SlotDemand::Stop) || !builder.may_create_task(service) => {}
         None => builder.create(first_task(state, service, slot, builder.task_id(service.id, slot, 1))),
-        Some(newest) => plan_ended(builder, service, newest),
+        Some(newest) => plan_replacement(builder, service, newest),
     }
     let ended: Vec<&&Task> = tasks.iter().filter(|task| task.state.is_terminal()).collect();
     // The newest task is kept: it shows that the slot was used and why it gets no new task.
@@ -152,8 +152,8 @@ fn remove_tasks(builder: &mut PlanBuilder<'_>, tasks: &[&Task], cause: Cause) {
     }
 }
 
-fn plan_ended(builder: &mut PlanBuilder<'_>, service: &Service, newest: &Task) {
-    // Only a false attempt number from a worker, accepted under the first format, can be this high.
+fn plan_replacement(builder: &mut PlanBuilder<'_>, service: &Service, newest: &Task) {
+    // An overflow needs an invalid attempt number from a worker, which only format 1 accepted.
     let Some(attempt) = newest.attempt.checked_add(1) else { return };
     let id = builder.task_id(service.id, newest.slot, attempt);
     let kept_spec_version = kept_spec_version(builder.state, newest);
@@ -183,7 +183,7 @@ fn plan_ended(builder: &mut PlanBuilder<'_>, service: &Service, newest: &Task) {
     });
 }
 
-fn plan_live(builder: &mut PlanBuilder<'_>, service: &Service, task: &Task, demand: SlotDemand) {
+fn plan_live_task(builder: &mut PlanBuilder<'_>, service: &Service, task: &Task, demand: SlotDemand) {
     if task.desired != Desired::Running {
         return;
     }

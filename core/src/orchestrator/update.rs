@@ -20,6 +20,9 @@ use crate::scheduler::{MAX_REASON_BYTES, truncated};
 use crate::state::command::Step;
 use crate::state::{Service, State};
 
+/// Consecutive failures of a slot after which a registry counts as misspelled or gone. They are tried on different nodes.
+const REGISTRY_ATTEMPTS: u32 = 3;
+
 /// Applies to updates that began before revisions were recorded.
 const WITHOUT_REVISION: UpdatePolicy = UpdatePolicy {
     parallelism: 1,
@@ -179,11 +182,11 @@ impl Progress<'_> {
     fn add_running(&mut self, state: &State, task: &Task, monitor_ms: u64, now_ms: u64) {
         let since_ms = task.running_since_ms.or(task.started_at_ms).unwrap_or(now_ms);
         let updated_ms = since_ms.saturating_add(monitor_ms);
-        let is_heard = task.node.and_then(|id| state.node(id)).is_some_and(|node| node.state == NodeState::Ready);
+        let is_responsive = task.node.and_then(|id| state.node(id)).is_some_and(|node| node.state == NodeState::Ready);
         if updated_ms > now_ms {
             self.next_updated_ms = Some(self.next_updated_ms.map_or(updated_ms, |earlier| earlier.min(updated_ms)));
         }
-        if updated_ms > now_ms || !is_heard {
+        if updated_ms > now_ms || !is_responsive {
             self.missing += 1;
         } else {
             self.updated += 1;
@@ -193,7 +196,7 @@ impl Progress<'_> {
 }
 
 /// Whether the task's slot has failed in the update: a new task ended by itself before it had run for the monitor time.
-/// Failures that the node or the registry caused do not count.
+/// Failures that the node caused do not count, and those of the registry only if they repeat.
 fn has_failed_update(service: &Service, revision: &Revision, policy: UpdatePolicy, task: &Task) -> bool {
     let is_new = task.spec_version == service.spec_version && task.created_at_ms >= revision.started_at_ms;
     if !is_new || task.desired != Desired::Running {
@@ -204,7 +207,8 @@ fn has_failed_update(service: &Service, revision: &Revision, policy: UpdatePolic
             FailureClass::Own | FailureClass::Image => true,
             // Another node may have the image's architecture.
             FailureClass::Platform => task.failures > 0,
-            FailureClass::Node | FailureClass::Registry => false,
+            FailureClass::Registry => task.failures >= REGISTRY_ATTEMPTS - 1,
+            FailureClass::Node => false,
         },
         TaskState::Complete => !is_finished(service, task),
         _ => false,

@@ -18,6 +18,7 @@ enum Filter {
     Disk,
     Units,
     Port,
+    Network,
     MaxPerNode,
     MaxTasks,
 }
@@ -29,7 +30,7 @@ const MAX_FILTER_TEXT_BYTES: usize = 240;
 /// Maximum length of a user's text that is quoted in a filter's text.
 const MAX_QUOTED_BYTES: usize = 64;
 
-const FILTERS: [Filter; 14] = [
+const FILTERS: [Filter; 15] = [
     Filter::Volume,
     Filter::Ready,
     Filter::Active,
@@ -42,6 +43,7 @@ const FILTERS: [Filter; 14] = [
     Filter::Disk,
     Filter::Units,
     Filter::Port,
+    Filter::Network,
     Filter::MaxPerNode,
     Filter::MaxTasks,
 ];
@@ -135,6 +137,7 @@ impl Filter {
             Self::Memory => "memory",
             Self::Disk => "disk",
             Self::Port => "port",
+            Self::Network => "network",
             Self::MaxPerNode => "max-per-node",
             Self::MaxTasks => "max-tasks",
         }
@@ -150,7 +153,7 @@ impl Filter {
             Self::Ready => node.state == NodeState::Ready,
             Self::Active => node.availability != Availability::Drain,
             Self::Unpaused => node.availability != Availability::Pause,
-            Self::Condition => node.inventory.can_start(request.spec, request.format),
+            Self::Condition => node.inventory.can_start(request.spec, request.state.format()),
             Self::Driver => node.inventory.drivers.contains(&request.spec.driver),
             Self::Constraint => request.spec.placement.constraints.iter().all(|constraint| constraint.holds_on(node)),
             Self::Cpu => wanted.cpu_millis <= free.cpu_millis,
@@ -162,6 +165,7 @@ impl Filter {
             Self::Port => {
                 request.task.ports.iter().all(|port| !used.ports.contains_key(&(port.host_port, port.protocol)))
             }
+            Self::Network => request.addresses.allow(request.state, node, request.spec),
             Self::MaxPerNode => {
                 let most = request.spec.placement.max_per_node;
                 most == 0 || candidate.tasks_of(request.task.service) < most
@@ -196,6 +200,7 @@ impl Filter {
                 )
             }
             Self::Port => format!("have port {} taken", ports(request)),
+            Self::Network => missing_addresses(request),
             Self::MaxPerNode => {
                 format!("at the limit of {} tasks of the service", request.spec.placement.max_per_node)
             }
@@ -209,6 +214,20 @@ fn missing_volumes(request: &PlacementRequest<'_>) -> String {
     format!("without the volume {}", homes.join(" or "))
 }
 
+fn missing_addresses(request: &PlacementRequest<'_>) -> String {
+    let names: Vec<_> = request.spec.cluster_networks().collect();
+    let routing = &request.spec.routing;
+    let is_encrypted = |name: &&str| request.state.address_plan().network(name).is_some_and(|found| found.is_encrypted);
+    let feature = match routing.ingress_ports.iter().find(|port| port.protocol != Protocol::Tcp) {
+        _ if names.iter().any(is_encrypted) => "encrypted networks (install wireguard-tools, and restart the agent)",
+        _ if routing.is_traffic_local => "external-traffic=local",
+        Some(port) if port.protocol == Protocol::Udp => "UDP ingress ports",
+        Some(_) => "SCTP ingress ports",
+        None => "networks",
+    };
+    format!("without support for {feature}, or without a free address in {}", names.join(" or "))
+}
+
 fn missing_units(request: &PlacementRequest<'_>) -> String {
     let wanted: Vec<_> = request.spec.generic_resources.iter().map(|(kind, count)| format!("{kind}={count}")).collect();
     format!("lack generic resources (need {})", wanted.join(", "))
@@ -218,6 +237,7 @@ fn missing_units(request: &PlacementRequest<'_>) -> String {
 fn ports(request: &PlacementRequest<'_>) -> String {
     let text = |port: &Port| match port.protocol {
         Protocol::Tcp => port.host_port.to_string(),
+        Protocol::Sctp => format!("{}/sctp", port.host_port),
         Protocol::Udp => format!("{}/udp", port.host_port),
     };
     request.task.ports.iter().map(text).collect::<Vec<_>>().join(" or ")

@@ -47,6 +47,7 @@ impl<'a> Shortlist<'a> {
         let avoids_nodes = !failures.weights.is_empty() || failures.tries_any || failures.lacks_image;
         !avoids_nodes
             && spec.mode != Mode::Global
+            && spec.placement.affinities.is_empty()
             && spec.pull != PullPolicy::Never
             && volume::local_mounts(spec).next().is_none()
     }

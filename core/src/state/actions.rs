@@ -3,8 +3,8 @@
 use super::apply::{Apply, ApplyResult};
 use super::command::Action;
 use super::{
-    clients, cluster, files, managers, nodes, plan_steps, readopt, reports, restore, restore_services, revisions, runs,
-    security, services, updates,
+    clients, cluster, files, managers, networks, nodes, plan_steps, readopt, reports, restore, restore_services,
+    revisions, runs, security, services, updates,
 };
 
 pub(super) fn execute(apply: &mut Apply<'_>, action: &Action) -> ApplyResult {
@@ -58,6 +58,7 @@ pub(super) fn execute(apply: &mut Apply<'_>, action: &Action) -> ApplyResult {
         Action::IssueClient { name, expires_at_ms } => clients::issue_client(apply, name, *expires_at_ms),
         Action::RevokeClient { name } => clients::revoke_client(apply, name),
         Action::ChangeFiles(change) => files::change_files(apply, change),
+        Action::ChangeNetworks(change) => networks::change_networks(apply, change),
         Action::ChangeSettings(change) => cluster::change_settings(apply, *change),
         Action::RestartTask { id } => services::restart_task(apply, *id),
         Action::RemoveVolume { name, node } => services::remove_volume(apply, name, *node),

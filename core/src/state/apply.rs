@@ -40,6 +40,10 @@ impl Apply<'_> {
 
     pub(super) fn put_task(&mut self, mut task: Task, cause: Cause) {
         task.version = self.version;
+        let endpoint = |task: &Task| (task.holds_resources(), task.is_ready());
+        if !task.addresses.is_empty() && self.state.task(task.id).map(endpoint) != Some(endpoint(&task)) {
+            self.changes.addresses.extend(&task.addresses);
+        }
         if let Some(row) = self.state.tasks.get_mut(&task.id)
             && self.state.index.advance_task(row, &task)
         {

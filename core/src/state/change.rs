@@ -15,9 +15,14 @@ pub struct ChangeSet {
     pub services: Vec<ServiceId>,
     pub tasks: Vec<TaskChange>,
     pub nodes: Vec<NodeChange>,
+    /// Addresses whose [entries](crate::endpoints) may have changed.
+    pub addresses: Vec<std::net::Ipv4Addr>,
+    /// Nodes that got or lost a slice of a network.
+    pub slice_owners: Vec<NodeId>,
+    pub objects: Vec<ObjectChange>,
     /// Managers whose rows changed.
     pub managers: Vec<u64>,
-    /// Whether certificate authorities, join secrets or revocations changed.
+    /// Whether certificate authorities, join secrets, data keys or revocations changed.
     pub security: bool,
     /// Whether a restore from a snapshot has finished, so that tasks can be placed again.
     pub restore_finished: bool,
@@ -37,6 +42,8 @@ impl ChangeSet {
             && self.tasks.is_empty()
             && self.nodes.is_empty()
             && self.managers.is_empty()
+            && self.objects.is_empty()
+            && self.addresses.is_empty()
             && !self.security
             && !self.restore_finished
     }
@@ -67,6 +74,16 @@ pub struct NodeChange {
     pub from: Option<NodeState>,
     /// `None` if the row was deleted.
     pub to: Option<NodeState>,
+}
+
+/// The creation or removal of a secret, a config, a registry login or a network. These objects never change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ObjectChange {
+    pub kind: &'static str,
+    pub name: String,
+    /// Distinguishes objects that had the same name (Unix ms).
+    pub created_at_ms: u64,
+    pub is_removed: bool,
 }
 
 /// A row to write (`Some`) or delete (`None`). Every manager makes the same row changes.

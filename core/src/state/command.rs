@@ -12,10 +12,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::is_default;
 use crate::model::{
-    Authority, Availability, ChangeNote, ClusterId, FileKind, Inventory, JoinRole, JoinSecrets, ManagerRole, NodeId,
-    NodeState, RequestId, Secret, ServiceId, ServiceSpec, StoredFile, TaskId, Version,
+    Authority, Availability, ChangeNote, ClusterId, Inventory, JoinRole, JoinSecrets, ManagerRole, NodeId, NodeState,
+    RequestId, Secret, ServiceId, ServiceSpec, TaskId, Version,
 };
 
+pub use crate::model::file::FileChange;
 pub use outcome::{Answer, Outcome, Refusal};
 pub use report::{
     KnownTask, MAX_REPORT_AHEAD_MS, MAX_REPORT_ERROR_BYTES, MAX_REPORT_ID_BYTES, ReportCounts, TaskOrigin, TaskReport,
@@ -192,6 +193,7 @@ pub enum Action {
 
     /// Changes secrets and configs.
     ChangeFiles(FileChange),
+    ChangeNetworks(crate::model::network::NetworkChange),
     ChangeSettings(super::SettingsChange),
     /// Replaces the newest task of a slot at once, also if it waits after failures, was given up or was stopped by a user.
     RestartTask {
@@ -322,22 +324,4 @@ impl Action {
     pub fn update_service(id: ServiceId, seen_version: Option<Version>, spec: impl Into<Box<ServiceSpec>>) -> Self {
         Self::UpdateService { id, seen_version, spec: spec.into(), force: false, note: ChangeNote::default() }
     }
-}
-
-/// A change of secrets and configs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FileChange {
-    /// Sets the key that encrypts them. Refused if there is one.
-    SetKey {
-        key: Secret,
-    },
-    Create {
-        file: Box<StoredFile>,
-    },
-    Remove {
-        kind: FileKind,
-        name: String,
-        /// Removes the file although an earlier revision uses it.
-        force: bool,
-    },
 }

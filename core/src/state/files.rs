@@ -5,15 +5,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use super::apply::{Apply, ApplyResult};
+use super::change::ObjectChange;
 use super::command::{Answer, FileChange, Refusal};
 use super::keys::{LoadError, file_key, file_key_key};
-use crate::codec::{self, CONTAINERS_FORMAT, SETTINGS_FORMAT, Versioned};
+use crate::codec::{self, CONTAINERS_FORMAT, KEY_RING_FORMAT, SETTINGS_FORMAT, Versioned};
 use crate::model::file::{is_file_name, is_login_name};
 use crate::model::{
-    FileKind, MAX_FILE_BYTES, MAX_FILE_LABELS_BYTES, MAX_FILES, MAX_FILES_BYTES, Secret, ServiceSpec, StoredFile,
+    FileKind, KeyRing, MAX_FILE_BYTES, MAX_FILE_LABELS_BYTES, MAX_FILES, MAX_FILES_BYTES, Secret, ServiceSpec,
+    StoredFile,
 };
 use crate::state::State;
 
@@ -23,7 +23,7 @@ const MAX_SEALED_BYTES: usize = MAX_FILE_BYTES / 3 * 4 + 64;
 /// The tables.
 #[derive(Debug, Default)]
 pub(super) struct Files {
-    pub key: Option<EncryptionKey>,
+    pub key: Option<KeyRing>,
     pub by_name: BTreeMap<(FileKind, String), Arc<StoredFile>>,
 }
 
@@ -40,30 +40,32 @@ impl Files {
     }
 }
 
-/// The key's row.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct EncryptionKey {
-    pub key: Secret,
-}
-
-impl Versioned for EncryptionKey {
+impl Versioned for KeyRing {
     fn format(&self) -> u8 {
-        CONTAINERS_FORMAT
+        if self.generation > 0 { KEY_RING_FORMAT } else { CONTAINERS_FORMAT }
     }
 }
 
 impl Versioned for StoredFile {
     fn format(&self) -> u8 {
-        if self.kind == FileKind::Registry { SETTINGS_FORMAT } else { CONTAINERS_FORMAT }
+        match self.kind {
+            _ if self.key_generation > 0 => KEY_RING_FORMAT,
+            FileKind::Registry => SETTINGS_FORMAT,
+            FileKind::Secret | FileKind::Config => CONTAINERS_FORMAT,
+        }
     }
 }
 
 pub(super) fn change_files(apply: &mut Apply<'_>, change: &FileChange) -> ApplyResult {
-    match change {
+    let answer = match change {
         FileChange::SetKey { key } => set_file_key(apply, key),
         FileChange::Create { file } => create_file(apply, file),
         FileChange::Remove { kind, name, force } => remove_file(apply, *kind, name, *force),
-    }
+        FileChange::RotateKey { keys } => rotate_key(apply, keys),
+        FileChange::Reencrypt { file } => reencrypt_file(apply, file),
+    }?;
+    prune_keys(apply);
+    Ok(answer)
 }
 
 /// Sets the key if there is none. A second one is refused, since the files of the first could not be read.
@@ -71,10 +73,56 @@ fn set_file_key(apply: &mut Apply<'_>, key: &Secret) -> ApplyResult {
     if apply.state.files.key.is_some() {
         return Err(Refusal::Impossible { what: "secrets and configs have an encryption key already".into() });
     }
-    let row = EncryptionKey { key: key.clone() };
-    apply.write(file_key_key(), codec::encode(&row));
-    apply.state.files.key = Some(row);
+    put_keys(apply, KeyRing { key: key.clone(), generation: 0, previous: Vec::new(), autolock: false });
     Ok(Answer::Nothing)
+}
+
+fn put_keys(apply: &mut Apply<'_>, keys: KeyRing) {
+    apply.write(file_key_key(), codec::encode(&keys));
+    apply.state.files.key = Some(keys);
+    apply.changes.security = true;
+}
+
+fn put_file(apply: &mut Apply<'_>, file: StoredFile) {
+    apply.write(file_key(file.kind, &file.name), codec::encode(&file));
+    apply.state.files.by_name.insert((file.kind, file.name.clone()), Arc::new(file));
+}
+
+/// Refuses a command that was prepared with another key than the current one.
+fn check_generation(apply: &Apply<'_>, generation: u32) -> Result<(), Refusal> {
+    if apply.state.key_ring().map_or(0, |keys| keys.generation) == generation {
+        return Ok(());
+    }
+    Err(Refusal::Impossible { what: "the key of secrets was rotated in the meantime; repeat the command".into() })
+}
+
+fn rotate_key(apply: &mut Apply<'_>, keys: &KeyRing) -> ApplyResult {
+    check_generation(apply, keys.generation.wrapping_sub(1))?;
+    if let Some(file) = apply.state.all_files().find(|file| keys.get(file.key_generation).is_none()) {
+        let what = format!("{} {} was created in the meantime; repeat the command", file.kind, file.name);
+        return Err(Refusal::Impossible { what });
+    }
+    put_keys(apply, keys.clone());
+    Ok(Answer::Nothing)
+}
+
+/// Does nothing if the file was removed or replaced since the proposer has read it: a replacement has the current key.
+fn reencrypt_file(apply: &mut Apply<'_>, file: &StoredFile) -> ApplyResult {
+    validate_file(file)?;
+    check_generation(apply, file.key_generation)?;
+    if apply.state.file(file.kind, &file.name).is_some_and(|stored| stored.key_generation < file.key_generation) {
+        put_file(apply, file.clone());
+    }
+    Ok(Answer::Nothing)
+}
+
+/// Deletes the earlier keys that no file needs.
+fn prune_keys(apply: &mut Apply<'_>) {
+    let Some(mut keys) = apply.state.key_ring().cloned() else { return };
+    keys.previous.retain(|(generation, _)| apply.state.all_files().any(|file| file.key_generation == *generation));
+    if apply.state.key_ring() != Some(&keys) {
+        put_keys(apply, keys);
+    }
 }
 
 fn validate_file(file: &StoredFile) -> Result<(), Refusal> {
@@ -102,6 +150,7 @@ fn validate_file(file: &StoredFile) -> Result<(), Refusal> {
 
 fn create_file(apply: &mut Apply<'_>, file: &StoredFile) -> ApplyResult {
     validate_file(file)?;
+    check_generation(apply, file.key_generation)?;
     let (kind, name) = (file.kind, &file.name);
     if kind != FileKind::Registry && apply.state.file(kind, name).is_some() {
         let what = format!(
@@ -119,9 +168,13 @@ fn create_file(apply: &mut Apply<'_>, file: &StoredFile) -> ApplyResult {
         return Err(Refusal::Impossible { what });
     }
     let file = StoredFile { created_at_ms: apply.now_ms, ..file.clone() };
-    apply.write(file_key(kind, name), codec::encode(&file));
-    apply.state.files.by_name.insert((kind, name.clone()), Arc::new(file));
+    apply.changes.objects.push(change_of(&file, false));
+    put_file(apply, file);
     Ok(Answer::Nothing)
+}
+
+fn change_of(file: &StoredFile, is_removed: bool) -> ObjectChange {
+    ObjectChange { kind: file.kind.as_str(), name: file.name.clone(), created_at_ms: file.created_at_ms, is_removed }
 }
 
 /// Removes a file that no service uses. `force` also removes one that only earlier revisions use.
@@ -140,20 +193,22 @@ fn remove_file(apply: &mut Apply<'_>, kind: FileKind, name: &str, force: bool) -
         ),
         _ => {
             apply.delete(file_key(kind, name));
-            apply.state.files.by_name.remove(&(kind, name.to_owned()));
+            let removed = apply.state.files.by_name.remove(&(kind, name.to_owned()));
+            apply.changes.objects.extend(removed.map(|file| change_of(&file, true)));
             return Ok(Answer::Nothing);
         }
     };
     Err(Refusal::Impossible { what })
 }
 
-/// Refuses a spec with a file that does not exist, or with privileges that the cluster does not allow.
+/// Refuses a spec with a file or a network that does not exist, or with privileges that the cluster does not allow.
 pub(super) fn check_admission(apply: &Apply<'_>, spec: &ServiceSpec) -> Result<(), Refusal> {
     if spec.container.is_privileged() && !apply.state.settings().allow_privileged {
         let problem =
             "privileged containers and namespaces of the host need `goatctl cluster settings --allow-privileged`";
         return Err(Refusal::Invalid { field: "privileged".into(), problem: problem.into() });
     }
+    super::networks::check_admission(apply.state, &[spec])?;
     let missing = spec.files.iter().find(|file| apply.state.file(file.kind, &file.name).is_none());
     let Some(file) = missing else { return Ok(()) };
     let (kind, name) = (file.kind, &file.name);

@@ -2,12 +2,12 @@
 
 use super::command::{Action, Command, FileChange, Outcome, Step};
 use crate::codec::{
-    BOUNDED_FORMAT, CONTAINERS_FORMAT, FIRST_FORMAT, IMAGES_FORMAT, JOBS_FORMAT, MODES_FORMAT, REVISIONS_FORMAT,
-    SCALE_FORMAT, SETTINGS_FORMAT, STACKS_FORMAT, Versioned,
+    BOUNDED_FORMAT, CONTAINERS_FORMAT, FIRST_FORMAT, IMAGES_FORMAT, JOBS_FORMAT, KEY_RING_FORMAT, MODES_FORMAT,
+    NETWORKS_FORMAT, REVISIONS_FORMAT, SCALE_FORMAT, SETTINGS_FORMAT, STACKS_FORMAT, Versioned,
 };
 use crate::model::{
-    Availability, ChangeNote, ContainerOptions, FileKind, HealthCheck, Mode, Node, Placement, PullPolicy, ServiceSpec,
-    Task, UpdateOrder, UpdatePolicy, Volume, volume,
+    Availability, ChangeNote, Comparison, ContainerOptions, Driver, FileKind, HealthCheck, Mode, Node, Placement,
+    Protocol, PullPolicy, ServiceSpec, Task, UpdateOrder, UpdatePolicy, Volume, volume,
 };
 
 impl Versioned for ServiceSpec {
@@ -25,6 +25,8 @@ impl Versioned for ServiceSpec {
             || !self.files.is_empty()
             || self.mounts.iter().any(|mount| mount.tmpfs.is_some() || mount.volume.is_some());
         match self {
+            _ if self.uses_cluster_networks() || self.routing != Default::default() => NETWORKS_FORMAT,
+            _ if needs_key_ring_format(self) => KEY_RING_FORMAT,
             _ if needs_settings_format(self) => SETTINGS_FORMAT,
             _ if has_container_options => CONTAINERS_FORMAT,
             _ if has_image_options || has_placement => IMAGES_FORMAT,
@@ -35,6 +37,21 @@ impl Versioned for ServiceSpec {
             _ => FIRST_FORMAT,
         }
     }
+}
+
+fn needs_key_ring_format(spec: &ServiceSpec) -> bool {
+    let options = &spec.container;
+    options.stdin_open
+        || options.stop_delay_ms > 0
+        || !options.networks.is_empty()
+        || !options.storage_options.is_empty()
+        || !spec.placement.affinities.is_empty()
+        || !spec.annotations.is_empty()
+        || spec.placement.constraints.iter().any(|on| on.comparison != Comparison::Equal)
+        || spec.ports.iter().any(|port| port.protocol == Protocol::Sctp)
+        || spec.mounts.iter().any(|mount| !mount.propagation.is_empty())
+        || spec.mounts.iter().flat_map(|mount| &mount.volume).any(|volume| !volume.labels.is_empty())
+        || (spec.driver == Driver::Process && spec.pids_limit.is_some())
 }
 
 fn needs_settings_format(spec: &ServiceSpec) -> bool {
@@ -59,6 +76,7 @@ impl Versioned for Volume {
 impl Versioned for Task {
     fn format(&self) -> u8 {
         match self {
+            _ if !self.addresses.is_empty() => NETWORKS_FORMAT,
             _ if !self.units.is_empty() => SETTINGS_FORMAT,
             _ if self.run > 0 => JOBS_FORMAT,
             _ if self.running_since_ms.is_some() => REVISIONS_FORMAT,
@@ -87,10 +105,12 @@ impl Versioned for Command {
         match &self.action {
             #[cfg(feature = "next-format")]
             Action::ProbeFormat { .. } => NEXT_FORMAT,
+            Action::ChangeNetworks(_) => NETWORKS_FORMAT,
             Action::SettleLeaseScale { .. } | Action::UpdateFreeDisk { .. } => SCALE_FORMAT,
             Action::ChangeSettings(_) | Action::RestartTask { .. } | Action::RemoveVolume { .. } => SETTINGS_FORMAT,
             Action::ChangeFiles(FileChange::Create { file }) => file.format(),
             Action::ChangeFiles(FileChange::Remove { kind: FileKind::Registry, .. }) => SETTINGS_FORMAT,
+            Action::ChangeFiles(FileChange::RotateKey { .. } | FileChange::Reencrypt { .. }) => KEY_RING_FORMAT,
             Action::ChangeFiles(_) => CONTAINERS_FORMAT,
             Action::SetAvailability { availability: Availability::Pause, .. } => IMAGES_FORMAT,
             Action::StopTask { is_moved: true, .. } => IMAGES_FORMAT,

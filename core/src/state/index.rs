@@ -27,6 +27,8 @@ pub(super) struct Indexes {
     /// States without a task are omitted.
     pub by_state: BTreeMap<TaskState, usize>,
     pub nodes: NodeIndex,
+    /// The addresses of the tasks that hold resources.
+    pub addresses: BTreeMap<std::net::Ipv4Addr, TaskId>,
     /// The sum of [`history_bytes`].
     pub history_bytes: usize,
 }
@@ -142,6 +144,7 @@ impl Indexes {
         if let Some(node) = task.node {
             self.by_node.entry(node).or_default().insert(task.id);
             if task.holds_resources() {
+                self.addresses.extend(task.addresses.iter().map(|address| (*address, task.id)));
                 let node_use = self.node_use.entry(node).or_default();
                 node_use.add(task);
                 self.nodes.set_load(node, node_use.reserved, node_use.tasks);
@@ -169,7 +172,7 @@ impl Indexes {
         let keeps_place = before.holds_resources()
             && after.holds_resources()
             && place(before) == place(after)
-            && (&before.ports, &before.units) == (&after.ports, &after.units);
+            && (&before.ports, &before.units, &before.addresses) == (&after.ports, &after.units, &after.addresses);
         if keeps_place {
             self.count_state(after);
             self.uncount_state(before);
@@ -200,6 +203,7 @@ impl Indexes {
             if task.holds_resources()
                 && let Some(node_use) = self.node_use.get_mut(&node)
             {
+                task.addresses.iter().for_each(|address| _ = self.addresses.remove(address));
                 node_use.remove(task);
                 self.nodes.set_load(node, node_use.reserved, node_use.tasks);
                 if node_use.tasks == 0 {

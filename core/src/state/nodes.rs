@@ -9,12 +9,12 @@
 
 use std::collections::BTreeMap;
 
-use super::State;
 use super::apply::{Apply, ApplyResult};
 use super::change::NodeChange;
 use super::command::{Answer, Refusal};
 use super::keys::node_key;
 use super::revocations::revoke;
+use super::{State, addresses};
 use crate::codec::{self, BOUNDED_FORMAT, MODES_FORMAT};
 use crate::model::validate::validate_name;
 use crate::model::{
@@ -74,6 +74,7 @@ pub(super) fn remove_node(apply: &mut Apply<'_>, id: NodeId) -> ApplyResult {
     apply.state.nodes.remove(&id);
     apply.state.index.remove_node(&node);
     apply.delete(node_key(id));
+    addresses::on_node_deleted(apply, id);
     apply.scale_leases();
     apply.changes.nodes.push(NodeChange { node: id, from: Some(node.state), to: None });
     if is_secured {
@@ -213,12 +214,12 @@ pub(super) fn set_node_state(
     }
     let answer = put_node(apply, node);
     if state == NodeState::Down {
-        lose_tasks_of(apply, id);
+        mark_tasks_lost(apply, id);
     }
     Ok(answer)
 }
 
-fn lose_tasks_of(apply: &mut Apply<'_>, node: NodeId) {
+fn mark_tasks_lost(apply: &mut Apply<'_>, node: NodeId) {
     let lost: Vec<Task> = apply.state.tasks_of_node(node).filter(|task| !task.state.is_terminal()).cloned().collect();
     for mut task in lost {
         task.fenced = apply.state.spec_of(&task).is_some_and(|spec| spec.on_disconnect().is_leased());
@@ -276,6 +277,7 @@ pub(super) fn number_node(apply: &mut Apply<'_>, node: &mut Node) {
 pub(super) fn put_node(apply: &mut Apply<'_>, mut node: Node) -> Answer {
     node.version = apply.version;
     number_node(apply, &mut node);
+    addresses::on_node_written(apply, &node);
     let before = apply.state.nodes.get(&node.id);
     if let Some(before) = before {
         apply.state.index.remove_node(before);

@@ -3,7 +3,7 @@
 use super::apply::Apply;
 use super::command::{Answer, NewTask, Step};
 use super::queries::allows_node;
-use super::{State, runs, services, updates};
+use super::{State, addresses, runs, services, updates};
 use crate::model::{Availability, Desired, NodeId, NodeState, ResourceUnit, Task, TaskId, TaskState, Version};
 
 pub(super) fn apply_plan(apply: &mut Apply<'_>, steps: &[Step]) -> Answer {
@@ -107,7 +107,8 @@ fn can_place_tasks(apply: &Apply<'_>) -> bool {
     apply.state.pending_restore().is_none()
 }
 
-fn assign_to(apply: &Apply<'_>, task: &mut Task, node: NodeId) {
+fn assign_to(apply: &mut Apply<'_>, task: &mut Task, node: NodeId) {
+    addresses::assign_addresses(apply, task, node);
     task.node = Some(node);
     task.units = free_units(apply.state, node, task).unwrap_or_default();
     task.state = TaskState::Assigned;
@@ -133,6 +134,7 @@ fn satisfies_placement(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
         && node_use.tasks < node.inventory.task_limit()
         && apply.state.is_slot_of_node(spec, task.slot, id)
         && node_use.free_units(node, spec).is_some()
+        && addresses::AddressClaims::default().allow(apply.state, node, spec)
         && apply.state.volumes().homes(apply.state, task, spec).iter().all(|home| home.nodes.contains(&id))
 }
 
@@ -152,6 +154,7 @@ pub(super) fn has_room(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
     let node_use = apply.state.node_use(id);
     let free = node.inventory.total.minus(node_use.reserved);
     task.reservations.fits_into(free)
+        && addresses::can_keep_addresses(apply.state, task)
         && task.units.iter().all(|unit| !node_use.units.contains(unit))
         && task.ports.iter().all(|port| !node_use.ports.contains_key(&(port.host_port, port.protocol)))
 }

@@ -8,6 +8,8 @@
 //! | replicated job whose runs overlap | those of each run in progress |
 //! | global | the number of each node that the placement allows, unless the node is down or draining |
 
+use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::managers::SKIPPED_MANAGER_IDS;
@@ -16,12 +18,32 @@ use super::{Service, State};
 use crate::codec::REVISIONS_FORMAT;
 use crate::lease::scale::LeaseScale;
 use crate::model::{
-    Availability, Mode, Node, NodeId, NodeState, Revision, Run, RunState, ServiceId, ServiceSpec, Task, UpdateOrder,
-    UpdateState, Version,
+    Availability, Mode, Node, NodeId, NodeState, Protocol, Revision, Run, RunState, ServiceId, ServiceSpec, StoredFile,
+    Task, TaskId, UpdateOrder, UpdateState, Version,
 };
 use crate::schedule::Timetable;
 
 impl State {
+    /// Returns the secrets, configs and logins.
+    pub fn all_files(&self) -> impl Iterator<Item = &Arc<StoredFile>> {
+        self.files.by_name.values()
+    }
+
+    /// Returns the task that holds a host port of a node.
+    pub fn port_holder(&self, node: NodeId, port: u16, protocol: Protocol) -> Option<TaskId> {
+        self.node_use(node).ports.get(&(port, protocol)).copied()
+    }
+
+    /// Returns the networks with their slices and virtual IPs.
+    pub const fn address_plan(&self) -> &super::AddressPlan {
+        &self.address_plan
+    }
+
+    /// Returns the addresses in a range that tasks hold.
+    pub fn address_holders(&self, addresses: RangeInclusive<Ipv4Addr>) -> impl Iterator<Item = (Ipv4Addr, TaskId)> {
+        self.index.addresses.range(addresses).map(|(address, task)| (*address, *task))
+    }
+
     /// Whether `id` belongs to a removed manager or may have been assigned by a lost one.
     pub fn is_removed_manager(&self, id: u64) -> bool {
         // A missing id below the bound was assigned by a lost manager, if at all.

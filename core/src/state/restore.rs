@@ -129,9 +129,7 @@ fn adopt_reported_task(apply: &mut Apply<'_>, node: NodeId, known: &KnownTask, o
         && origin.spec_version == service.spec_version;
     let Some(mut task) = task_from_report(apply, node, known, origin) else { return };
     let (newest, keeper) = (newest_in_slot_of(apply, &task), confirmed_in_slot_of(apply, &task));
-    // The units that an unknown task holds are unknown, too.
-    let needs_units = apply.state.spec_of(&task).is_some_and(|spec| !spec.generic_resources.is_empty());
-    let keeps = is_as_wanted && !needs_units && keeper.is_none() && plan_steps::has_room(apply, node, &task);
+    let keeps = is_as_wanted && keeper.is_none() && can_keep(apply, node, &task);
     if let Some(newest) = &newest {
         let Some(attempt) = newest.attempt.checked_add(1) else { return };
         (task.attempt, task.previous) = (attempt.max(task.attempt), Some(newest.id));
@@ -161,6 +159,13 @@ fn adopt_reported_task(apply: &mut Apply<'_>, node: NodeId, known: &KnownTask, o
     }
 }
 
+/// The units and addresses that an unknown task holds are unknown, too. Such a task cannot be kept.
+fn can_keep(apply: &Apply<'_>, node: NodeId, task: &Task) -> bool {
+    let spec = apply.state.spec_of(task);
+    let holds_unknown = spec.is_some_and(|spec| !spec.generic_resources.is_empty() || spec.uses_cluster_networks());
+    !holds_unknown && plan_steps::has_room(apply, node, task)
+}
+
 fn task_from_report(apply: &Apply<'_>, node: NodeId, known: &KnownTask, origin: TaskOrigin) -> Option<Task> {
     let service = apply.state.service(origin.service)?;
     let running = (known.state == TaskState::Running).then_some(known.at_ms.min(apply.now_ms));
@@ -188,13 +193,14 @@ fn task_from_report(apply: &Apply<'_>, node: NodeId, known: &KnownTask, origin: 
         error: None,
         container_id: known.container_id.clone(),
         reservations: service.spec.reservations,
-        ports: service.spec.ports.clone(),
+        ports: service.spec.host_ports(),
         fencing_token: origin.fencing_token,
         stop_cause: None,
         fenced: false,
         readopted_version: apply.version,
         version: Version(0),
         units: Vec::new(),
+        addresses: Vec::new(),
     })
 }
 
@@ -212,7 +218,7 @@ fn newest_in_slot_of(apply: &Apply<'_>, task: &Task) -> Option<Task> {
 fn confirmed_in_slot_of(apply: &Apply<'_>, task: &Task) -> Option<TaskId> {
     let others = apply.state.slot(task.service, task.slot).iter().filter_map(|id| apply.state.task(*id));
     let since = apply.state.meta.pending_restore.map_or(Version(0), |restored| restored.version);
-    let is_heard = |node: NodeId| apply.state.node(node).is_some_and(|node| node.reconciled_version > since);
+    let is_responsive = |node: NodeId| apply.state.node(node).is_some_and(|node| node.reconciled_version > since);
     let mut alive = others.filter(|other| !other.state.is_terminal() && other.desired == Desired::Running);
-    alive.find(|other| other.node.is_some_and(is_heard)).map(|other| other.id)
+    alive.find(|other| other.node.is_some_and(is_responsive)).map(|other| other.id)
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::apply::{Apply, ApplyResult, check_note};
 use super::command::{Answer, Refusal, ServiceChange};
 use super::services::{self, check_permanent_fields, check_spec};
-use super::{Service, files, revisions};
+use super::{Service, files, networks, revisions};
 use crate::model::{ChangeNote, ServiceId, ServiceSpec, Version};
 
 pub(super) fn restore_services(apply: &mut Apply<'_>, changes: &[ServiceChange], note: &ChangeNote) -> ApplyResult {
@@ -19,6 +19,8 @@ pub(super) fn restore_services(apply: &mut Apply<'_>, changes: &[ServiceChange],
             return Err(Refusal::Impossible { what });
         }
     }
+    let specs: Vec<&ServiceSpec> = changes.iter().filter_map(|change| change.spec.as_deref()).collect();
+    networks::check_admission(apply.state, &specs)?;
     for ServiceChange { id, spec, .. } in changes {
         match spec {
             Some(spec) if apply.state.service(*id).is_some() => revert_service(apply, *id, spec, note)?,

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::apply::{Apply, ApplyResult, check_note, delete_old_spec, delete_unused_spec, is_spec_used};
 use super::command::{Answer, Refusal};
 use super::keys::{old_spec_key, revisions_key};
-use super::{Service, files, runs};
+use super::{Service, files, networks, runs};
 use crate::codec::{self, REVISIONS_FORMAT, Versioned};
 use crate::model::revision::drop_oldest_revisions;
 use crate::model::{ChangeNote, Mode, Revision, ServiceId, ServiceSpec, UpdateState};
@@ -57,6 +57,7 @@ pub(super) fn set_spec(
     }
     service.spec = Arc::new(spec.clone());
     runs::record_job_change(apply, &before, &service, needs_new_tasks, note);
+    networks::on_service_written(apply, &service);
     Ok(apply.put_service(service))
 }
 
@@ -114,6 +115,7 @@ pub(super) fn restore_revision(
     service.spec_version = target.spec_version;
     service.spec = Arc::new(spec);
     runs::record_job_change(apply, &before, &service, true, &note);
+    networks::on_service_written(apply, &service);
     apply.put_service(service)
 }
 
@@ -176,6 +178,7 @@ pub(super) fn can_keep_tasks(a: &ServiceSpec, b: &ServiceSpec) -> bool {
         job: None,
         pull: Default::default(),
         labels: BTreeMap::new(),
+        annotations: BTreeMap::new(),
         restart: Default::default(),
         placement: Default::default(),
         on_disconnect: None,

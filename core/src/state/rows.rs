@@ -7,12 +7,11 @@ use serde::de::DeserializeOwned;
 
 use super::change::RowChange;
 use super::keys::{
-    CLIENT, FILE, FILE_KEY, LoadError, MANAGER, META, NODE, OLD_SPEC, REQUEST, REVISIONS, REVOKED, RUNS, SECURITY,
-    SERVICE, TASK, VOLUME, file_key, file_key_key, manager_key, meta_key, node_key, old_spec_key, request_key,
-    revisions_key, runs_key, service_key, task_key, volume_key,
+    ADDRESS, CLIENT, FILE, FILE_KEY, LoadError, MANAGER, META, NODE, OLD_SPEC, REQUEST, REVISIONS, REVOKED, RUNS,
+    SECURITY, SERVICE, TASK, VOLUME, address_key, file_key, file_key_key, manager_key, meta_key, node_key,
+    old_spec_key, request_key, revisions_key, runs_key, service_key, task_key, volume_key,
 };
 use super::requests::CachedResponse;
-use super::revisions::Revisions;
 use super::revocations::revoked_row;
 use super::{Client, Meta, Service, State, clients, security};
 use crate::codec;
@@ -65,8 +64,7 @@ impl State {
             }
             Some((&REVISIONS, rest)) => {
                 let id = ServiceId::from_bits(parse_u64(rest).ok_or_else(unknown)?);
-                let revisions: Revisions = codec::decode("revisions row", value)?;
-                self.revisions.insert(id, revisions);
+                self.revisions.insert(id, codec::decode("revisions row", value)?);
             }
             Some((&RUNS, rest)) => {
                 let id = ServiceId::from_bits(parse_u64(rest).ok_or_else(unknown)?);
@@ -74,12 +72,18 @@ impl State {
             }
             Some((&(FILE_KEY | FILE), _)) => self.files.load(key, value)?,
             Some((&VOLUME, _)) => insert(&mut self.volumes.0, "volume row", value, Volume::key)?,
+            Some((&ADDRESS, &[a, b, c, d])) => self.load_address([a, b, c, d], value)?,
             Some((&SECURITY, [])) => self.security = Some(security::read(value)?),
             Some((&REQUEST, rest)) => {
                 self.load_request(RequestId::from_bits(parse_u64(rest).ok_or_else(unknown)?), value)?;
             }
             _ => return Err(unknown()),
         }
+        Ok(())
+    }
+
+    fn load_address(&mut self, address: [u8; 4], value: &[u8]) -> Result<(), LoadError> {
+        self.address_plan.insert(address.into(), codec::decode("address row", value)?);
         Ok(())
     }
 
@@ -135,6 +139,7 @@ impl State {
         rows.extend(self.requests.iter().map(|(id, response)| row(request_key(*id), codec::encode(response))));
         let volumes = self.volumes.0.values();
         rows.extend(volumes.map(|volume| row(volume_key(&volume.name, volume.node), codec::encode(volume))));
+        rows.extend(self.address_plan.rows().map(|(address, value)| row(address_key(address), codec::encode(value))));
         rows.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         rows
     }

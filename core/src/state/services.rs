@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::apply::{Apply, ApplyResult, invalid};
 use super::command::{Answer, Refusal};
 use super::keys::service_key;
-use super::{Service, files, revisions, runs, volumes};
+use super::{Service, addresses, files, networks, revisions, runs, volumes};
 use crate::model::validate::validate;
 use crate::model::{
     Cause, ChangeNote, Desired, Mode, NodeId, ServiceId, ServiceSpec, Task, TaskId, TaskState, Version,
@@ -38,6 +38,7 @@ pub(super) fn create_service(
     };
     revisions::record_creation(apply, &service, note);
     runs::record_job_creation(apply, &service, note);
+    networks::on_service_written(apply, &service);
     Ok(apply.put_service(service))
 }
 
@@ -122,6 +123,7 @@ pub(super) fn remove_service(apply: &mut Apply<'_>, id: ServiceId) -> ApplyResul
         return Ok(Answer::Service { id, version: service.version });
     }
     service.removed = true;
+    addresses::on_service_written(apply, &service);
     let answer = apply.put_service(service);
     if apply.state.is_bounded() {
         // The planner stops and deletes the tasks in bounded plans, so that this command does not block later ones.
@@ -140,6 +142,7 @@ pub(super) fn delete_service(apply: &mut Apply<'_>, id: ServiceId) {
         apply.delete(service_key(id));
         revisions::delete_revisions(apply, id);
         runs::delete_runs(apply, id);
+        addresses::on_service_deleted(apply, id);
         apply.changes.add_service(id);
     }
 }

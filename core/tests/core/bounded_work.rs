@@ -142,7 +142,7 @@ fn a_cancelled_removal_keeps_the_tasks_that_were_not_stopped() {
 fn placement_is_checked_again_when_a_plan_is_applied() {
     let mut leader = Leader::new();
     let node = leader.nodes(1)[0];
-    let constraint = Constraint { label: "zone".into(), equal: true, value: "a".into() };
+    let constraint = Constraint::equality("zone", true, "a");
     let in_zone = |inventory, zone: &str| Action::RegisterNode {
         node,
         name: "w1".into(),
@@ -187,7 +187,7 @@ fn a_large_drain_does_not_delay_other_services() {
     let mut leader = Leader::with(Policy { max_evaluations: 4, ..Policy::default() });
     let nodes: Vec<NodeId> = (1..=2).map(|number| leader.node(number, sized(4_000, 0))).collect();
     let on = |node: &str| {
-        let constraint = Constraint { label: "node.name".into(), equal: true, value: node.into() };
+        let constraint = Constraint::equality("node.name", true, node);
         Placement { constraints: vec![constraint], ..Placement::default() }
     };
     leader.service(1, ServiceSpec { placement: on("w1"), ..spec("web", 5) });

@@ -116,8 +116,7 @@ fn actual() -> String {
         ("availability", variants::<Availability>()),
     ];
     section(&mut out, "variants", enums, |(name, variants)| format!("{name}: {variants}"));
-    let request = Some(RequestId::from_bits(1));
-    let command = |action| encoded(&Command { now_ms: 7, request, action });
+    let command = |action| encoded(&Command { now_ms: 7, request: Some(RequestId::from_bits(1)), action });
     section(&mut out, "commands", all_actions(), command);
     section(&mut out, "commands with optional fields", samples::optional_actions(), command);
     section(&mut out, "spec with optional fields", [samples::optional_fields()], |spec| encoded(&spec));
@@ -138,6 +137,8 @@ fn actual() -> String {
     section(&mut out, "rows of a job", job_samples::rows(), row);
     section(&mut out, "rows of a service with a secret", file_samples::rows(), row);
     section(&mut out, "rows of a service with a volume", later_samples::rows(), row);
+    section(&mut out, "a service with a network", later_samples::specs_with_networks(), command);
+    section(&mut out, "rows of a service with networks of the cluster", later_samples::network_rows(), row);
     out
 }
 

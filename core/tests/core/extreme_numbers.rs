@@ -184,14 +184,14 @@ fn apply(state: &mut State, planner: &mut Planner, now_ms: u64, action: Action) 
 }
 
 /// Returns a state restored from a snapshot, to which workers report their tasks.
-fn restored(leader: &Leader, leap: u64) -> State {
+fn restored(leader: &Leader, skipped: u64) -> State {
     let mut state = leader.reload();
     let id = state.next_free_manager_id();
     let action = Action::BootstrapFromSnapshot {
         id,
         name: "new".into(),
         address: "10.0.0.200:7700".into(),
-        skip_versions: leap,
+        skip_versions: skipped,
     };
     let outcome = apply(&mut state, &mut Planner::default(), leader.now_ms, action);
     assert!(matches!(outcome, Outcome::Done(_)), "{outcome:?}");
@@ -204,7 +204,7 @@ proptest! {
     #[test]
     fn extreme_numbers_in_commands_never_cause_a_panic(
         commands in prop::collection::vec((any::<u8>(), number(), number(), number(), number()), 1..60),
-        leap in prop_oneof![Just(1_000_000_u64), number()],
+        skipped in prop_oneof![Just(1_000_000_u64), number()],
         clocks in prop::collection::vec(number(), 1..4),
         is_first in prop::bool::weighted(0.2),
     ) {
@@ -213,7 +213,7 @@ proptest! {
         leader.nodes(2);
         leader.service(1, spec("s1", 2));
         leader.run_workers();
-        let mut state = restored(&leader, leap);
+        let mut state = restored(&leader, skipped);
         let mut planner = Planner::new(&state, policy);
         for (at, numbers) in commands.into_iter().enumerate() {
             let made = action(&state, numbers);

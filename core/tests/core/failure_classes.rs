@@ -191,7 +191,7 @@ fn attempts_until_the_last_node(nodes: u64, reason: &str) -> u32 {
     let mut leader = Leader::new();
     leader.nodes(nodes);
     let last = NodeId::from_bits(nodes);
-    let constraints = vec![Constraint { label: "node.name".into(), equal: true, value: format!("w{nodes}") }];
+    let constraints = vec![Constraint::equality("node.name", true, format!("w{nodes}"))];
     let placement = Placement { constraints, ..Placement::default() };
     leader.service(2, ServiceSpec { placement, reservations: needing(3_000, 0), ..spec("other", 1) });
     leader.settle();

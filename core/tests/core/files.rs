@@ -1,8 +1,8 @@
 //! Tests of secrets and configs.
 
 use goat_core::model::{
-    FileKind, MAX_FILE_BYTES, MAX_FILE_LABELS_BYTES, MAX_FILES_BYTES, Secret, ServiceFile, ServiceId, ServiceSpec,
-    StoredFile,
+    FileKind, KeyRing, MAX_FILE_BYTES, MAX_FILE_LABELS_BYTES, MAX_FILES_BYTES, Secret, ServiceFile, ServiceId,
+    ServiceSpec, StoredFile,
 };
 use goat_core::state::State;
 use goat_core::state::command::{Action, FileChange, Refusal};
@@ -14,7 +14,15 @@ const WEB: ServiceId = ServiceId::from_bits(1);
 fn create(name: &str, size_bytes: u64) -> Action {
     let sealed = Secret::new("sealed".into());
     let labels = Default::default();
-    let file = StoredFile { kind: FileKind::Secret, name: name.into(), labels, created_at_ms: 0, size_bytes, sealed };
+    let file = StoredFile {
+        kind: FileKind::Secret,
+        name: name.into(),
+        labels,
+        created_at_ms: 0,
+        size_bytes,
+        sealed,
+        key_generation: 0,
+    };
     Action::ChangeFiles(FileChange::Create { file: Box::new(file) })
 }
 
@@ -87,7 +95,34 @@ fn the_encryption_key_is_set_once_and_all_rows_are_loaded_again() {
     leader.done(create("db", 9));
     let rows = leader.state.rows().into_iter().filter_map(|row| Some((row.key, row.value?)));
     let loaded = State::from_rows(rows).expect("the rows are valid");
-    assert_eq!(loaded.file_encryption_key().map(Secret::expose), Some("first"));
+    assert_eq!(loaded.key_ring().map(|keys| keys.key.expose()), Some("first"));
     assert_eq!(loaded.files(FileKind::Secret).map(|file| file.name.as_str()).collect::<Vec<_>>(), ["db"]);
     assert_eq!(loaded.files(FileKind::Config).count(), 0);
+}
+
+#[test]
+fn a_rotation_keeps_each_key_until_no_file_needs_it() {
+    let (mut leader, secret) = (Leader::new(), |text: &str| Secret::new(text.into()));
+    let rotate = |previous| {
+        Action::ChangeFiles(FileChange::RotateKey {
+            keys: KeyRing { key: secret("new"), generation: 1, previous, autolock: false },
+        })
+    };
+    leader.done(Action::ChangeFiles(FileChange::SetKey { key: secret("old") }));
+    leader.done(create("a", 1));
+    leader.done(create("b", 1));
+    leader.refused(rotate(Vec::new()));
+    leader.done(rotate(vec![(0, secret("old"))]));
+    leader.refused(rotate(vec![(0, secret("old"))]));
+    leader.refused(create("late", 1));
+
+    let files: Vec<_> =
+        leader.state.all_files().map(|file| StoredFile { key_generation: 1, ..(**file).clone() }).collect();
+    leader.done(remove("a", false));
+    for file in files {
+        assert!(leader.state.key_ring().and_then(|keys| keys.get(0)).is_some());
+        leader.done(Action::ChangeFiles(FileChange::Reencrypt { file: Box::new(file) }));
+    }
+    assert_eq!(leader.state.key_ring().and_then(|keys| keys.get(0)), None);
+    assert_eq!(leader.state.all_files().count(), 1, "a removed file does not return");
 }

@@ -48,7 +48,7 @@ fn constraints_and_drivers_decide_which_nodes_take_part() {
     leader.run_workers();
     assert_eq!(leader.picture(AGENT).len(), 3);
     leader.update(AGENT, |spec| {
-        spec.placement.constraints = vec![Constraint { label: "node.name".into(), equal: false, value: "w2".into() }];
+        spec.placement.constraints = vec![Constraint::equality("node.name", false, "w2")];
     });
     leader.run_workers();
     assert_eq!(leader.picture(AGENT), ["1 running w1", "3 running w3"]);

@@ -114,3 +114,18 @@ fn a_long_configured_interval_grows_only_as_far_as_necessary() {
     let policy = LeasePolicy { heartbeat_ms: 5_000, ..LeasePolicy::default() };
     assert_eq!([1, 10, 25].map(|factor| policy.scaled(factor).heartbeat_ms), [5_000, 5_000, 15_000]);
 }
+
+#[test]
+fn a_new_leader_waits_for_a_silent_worker_while_others_are_still_reconnecting() {
+    let leader = cluster(LAST);
+    let mut tracker = tracker(&leader);
+    // Two workers per second reach the leader, which takes far longer than a lease. The last one never does.
+    for number in 1..LAST + 10 {
+        let now_ms = number * 500;
+        for connected in 1..=number.min(LAST - 1) {
+            grant(&mut tracker, &leader, NodeId::from_bits(connected), now_ms);
+        }
+        let expected = (number == LAST + 9).then_some((NodeId::from_bits(LAST), NodeState::Down));
+        assert_eq!(tracker.leases.state_changes(now_ms, |_| true), Vec::from_iter(expected), "at {now_ms} ms");
+    }
+}

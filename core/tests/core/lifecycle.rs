@@ -202,7 +202,7 @@ fn after_two_failures_on_one_node_another_is_tried() {
     let bad = leader.newest(WEB, 1).node;
     let other = leader.state.nodes().map(|node| node.id).find(|id| Some(*id) != bad).expect("there are two");
     let name = leader.state.node(other).expect("it is there").name.clone();
-    let constraint = goat_core::model::Constraint { label: "node.name".into(), equal: true, value: name };
+    let constraint = goat_core::model::Constraint::equality("node.name", true, name);
     let mut ballast = spec("ballast", 1);
     ballast.placement.constraints = vec![constraint];
     ballast.reservations = needing(2_000, 0);

@@ -22,6 +22,7 @@ mod lease_scale;
 mod lifecycle;
 mod managers;
 mod name_claims;
+mod networks;
 mod orphans;
 mod pending;
 mod placement;

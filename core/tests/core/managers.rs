@@ -91,8 +91,8 @@ fn a_removed_manager_cannot_return_and_removing_it_is_idempotent() {
     assert!(matches!(leader.refused(set(9, ManagerRole::Voter)), Refusal::NoSuchManager { id: 9 }));
 }
 
-fn recover(survivor: u64, leap: u64) -> Action {
-    Action::Recover { survivor, address: Some("new.example:1".into()), skip_versions: leap }
+fn recover(survivor: u64, skipped: u64) -> Action {
+    Action::Recover { survivor, address: Some("new.example:1".into()), skip_versions: skipped }
 }
 
 #[test]
@@ -124,8 +124,8 @@ fn a_removed_or_unknown_manager_cannot_recover_the_cluster() {
     leader.done(set(3, ManagerRole::Removed));
     assert!(matches!(leader.refused(recover(3, 1)), Refusal::ManagerRemoved { .. }));
     assert!(matches!(leader.refused(recover(9, 1)), Refusal::NoSuchManager { id: 9 }));
-    let absurd = Action::Recover { survivor: 1, address: Some("nowhere".into()), skip_versions: 1 };
-    assert!(matches!(leader.refused(absurd), Refusal::Invalid { .. }));
+    let invalid = Action::Recover { survivor: 1, address: Some("nowhere".into()), skip_versions: 1 };
+    assert!(matches!(leader.refused(invalid), Refusal::Invalid { .. }));
     assert_eq!(numbers(&leader), [1, 2]);
     // An extreme value must not cause a panic.
     leader.done(recover(1, u64::MAX));

@@ -13,7 +13,7 @@ use crate::support::{Leader, roomy, spec};
 const WEB: ServiceId = ServiceId::from_bits(1);
 
 fn only_on(label: &str, value: &str) -> Constraint {
-    Constraint { label: label.into(), equal: true, value: value.into() }
+    Constraint::equality(label, true, value)
 }
 
 fn leaving(leader: &Leader) -> Vec<&Task> {
@@ -160,4 +160,17 @@ fn a_change_of_labels_moves_only_the_tasks_that_they_exclude() {
     leader.assert_settled();
     assert_eq!(leader.nodes_of(WEB), [second].into());
     assert_eq!((leader.nodes_of(other), leader.newest(other, 1).attempt), ([first].into(), 1));
+}
+
+#[test]
+fn an_affinity_is_followed_until_its_nodes_are_full() {
+    let mut leader = Leader::new();
+    for (number, zone) in [(1, "a"), (2, "a"), (3, "b")] {
+        register(&mut leader, number, zone);
+    }
+    let mut web = spec("web", 4);
+    (web.placement.affinities, web.placement.max_per_node) = (vec![only_on("zone", "b")], 3);
+    leader.service(1, web);
+    leader.run_workers();
+    assert_eq!((leader.state.tasks_of_node(NodeId::from_bits(3)).count(), leader.nodes_of(WEB).len()), (3, 2));
 }

@@ -3,13 +3,17 @@
 use std::collections::BTreeMap;
 
 use goat_core::model::{NodeId, RestartCondition, ServiceId, ServiceSpec, Strategy, TaskState, UpdateState};
-use goat_core::rebalance::{STABLE_MS, automatic_moves, plan};
-use goat_core::state::SettingsChange;
+use goat_core::rebalance::{STABLE_MS, TaskMove, automatic_move, plan};
 use goat_core::state::command::Action;
+use goat_core::state::{SettingsChange, State};
 
 use crate::support::{Leader, roomy, spec};
 
 const WEB: ServiceId = ServiceId::from_bits(1);
+
+fn automatic_moves(state: &State, now_ms: u64) -> Vec<TaskMove> {
+    state.services().filter_map(|service| automatic_move(state, service, now_ms)).collect()
+}
 
 fn tasks_by_node(leader: &Leader) -> Vec<usize> {
     let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();

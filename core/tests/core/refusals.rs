@@ -58,7 +58,7 @@ fn constraints_and_drivers_are_named() {
     let mut leader = Leader::new();
     leader.nodes(2);
     let mut wanted = spec("web", 1);
-    let constraint = |label: &str, equal, value: &str| Constraint { label: label.into(), equal, value: value.into() };
+    let constraint = |label: &str, equal, value: &str| Constraint::equality(label, equal, value);
     wanted.placement.constraints = vec![constraint("zone", true, "a"), constraint("node.name", false, "w1")];
     assert_eq!(why(&mut leader, wanted), "no node fits: 2 excluded by the constraint zone==a, node.name!=w1");
 }
@@ -186,7 +186,7 @@ fn a_node_at_its_task_limit_gets_no_more_tasks() {
 /// Every pending task's row contains a reason, and a command up to 500.
 #[test]
 fn a_reason_truncates_long_texts_of_users() {
-    let constraint = |label: String, value: String| Constraint { label, equal: true, value };
+    let constraint = |label: String, value: String| Constraint::equality(label, true, value);
     let mut wanted = spec("web", 1);
     wanted.placement.constraints = vec![constraint("x".into(), "ä".repeat(10_000))];
     let mut leader = Leader::new();

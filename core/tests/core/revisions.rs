@@ -103,6 +103,22 @@ fn failures_of_nodes_do_not_end_an_update() {
 }
 
 #[test]
+fn an_update_fails_when_its_registry_is_unreachable_for_the_third_time() {
+    let mut leader = leader_with(2, policy(FailureAction::Rollback));
+    set_image(&mut leader, 2);
+    leader.settle();
+    leader.report(leader.newest(WEB, 1).id, TaskState::Stopped);
+    for expected in [UpdateState::Updating, UpdateState::Updating, UpdateState::Failed] {
+        leader.settle();
+        leader.advance_clock(MONITOR_MS);
+        leader.settle();
+        leader.fail(leader.newest(WEB, 1).id, "registry-unreachable");
+        leader.settle();
+        assert_eq!(states(&leader)[1], (2, expected));
+    }
+}
+
+#[test]
 fn an_update_waits_while_the_node_of_a_new_task_is_silent() {
     let mut leader = leader_with(2, policy(FailureAction::Pause));
     set_image(&mut leader, 2);

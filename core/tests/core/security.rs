@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use goat_core::model::{Authority, JoinRole, JoinSecrets, MAX_OPERATOR_LABELS, NodeId, NodeState, Secret, Version};
+use goat_core::model::{
+    Authority, JoinRole, JoinSecrets, MANAGER_LABEL, MAX_OPERATOR_LABELS, NodeId, NodeState, Secret, Version,
+};
 use goat_core::state::command::{Action, Refusal};
 use goat_core::state::{MAX_CLIENT_NAME_BYTES, MAX_CLIENTS, Rotation, Security, State};
 
@@ -209,6 +211,18 @@ fn a_worker_cannot_declare_operator_labels() {
         assert!(matches!(refused, Refusal::Invalid { .. }), "{refused:?}");
     }
     assert_eq!(leader.state.node(node).expect("known").labels, kept);
+}
+
+#[test]
+fn only_an_operator_gives_a_worker_the_role_of_a_manager() {
+    let (mut leader, node) = (initialized(), NodeId::from_bits(1));
+    let claims = [MANAGER_LABEL, "goat.manager", "node.role"].map(|key| (key.to_owned(), "manager".to_owned()));
+    let has_role =
+        |leader: &Leader, role| leader.state.node(node).expect("known").attribute("node.role").as_deref() == Some(role);
+    leader.done(hello(1, "m1", claims.into()));
+    assert!(has_role(&leader, "worker"));
+    leader.done(Action::SetNodeLabels { node, set: [(MANAGER_LABEL.into(), "m1".into())].into(), remove: Vec::new() });
+    assert!(has_role(&leader, "manager"));
 }
 
 #[test]

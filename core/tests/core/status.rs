@@ -110,7 +110,7 @@ fn unplaceable_tasks_block_once_nothing_else_changes() {
 fn misplaced_tasks_block_only_if_no_node_has_room() {
     for (node, expected) in [("w1", InProgress), ("w9", Blocked(SlotStatus::Misplaced))] {
         let mut leader = running(2, |_| {});
-        let constraint = Constraint { label: "node.name".into(), equal: true, value: node.into() };
+        let constraint = Constraint::equality("node.name", true, node);
         leader.update(WEB, |web| web.placement.constraints.push(constraint));
         assert_eq!(convergence(&leader), expected);
     }

@@ -106,7 +106,7 @@ fn a_relaxed_constraint_places_pending_tasks() {
     let mut leader = Leader::new();
     leader.nodes(1);
     let mut strict = spec("web", 1);
-    strict.placement.constraints = vec![Constraint { label: "zone".into(), equal: true, value: "a".into() }];
+    strict.placement.constraints = vec![Constraint::equality("zone", true, "a")];
     leader.service(1, strict);
     leader.run_workers();
     assert_eq!(leader.newest(WEB, 1).state, TaskState::Pending);

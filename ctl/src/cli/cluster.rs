@@ -38,6 +38,8 @@ pub enum ClusterCommand {
     /// List and revoke user certificates
     #[command(subcommand)]
     Client(ClientCommand),
+    #[command(flatten)]
+    Keys(super::KeyCommand),
     /// Show the settings for all services, or change them
     Settings {
         /// Move tasks to emptier nodes, one at a time, unless their service has --auto-rebalance=false
@@ -152,6 +154,13 @@ pub enum ContextCommand {
     Rm { name: String },
     /// Renew the certificate in the current credentials; it is valid for one year
     Renew,
+    /// Make the current credentials usable for `docker` and other clients of a manager's Docker Engine API
+    ExportDocker(super::ExportDockerArgs),
+    /// Serve the cluster's Docker Engine API on a local socket, through whichever manager is available
+    ServeDocker {
+        /// Path of the Unix socket. Root and the current user can use it, with the rights of the current credentials
+        socket: PathBuf,
+    },
 }
 
 #[derive(Debug, Subcommand)]
@@ -226,8 +235,8 @@ pub enum OperatorCommand {
     /// Collect the information for a bug report in a .tar.gz file
     ///
     /// Contains the version, options, metrics, recent log lines and directory sizes of every manager, and the status,
-    /// nodes, services, tasks and events of the cluster. Values of environment variables, arguments, tokens and keys
-    /// are removed. Managers that do not answer are listed in the file and in the output.
+    /// nodes, services, tasks and events of the cluster, and the networks of up to 100 nodes. Values of environment
+    /// variables, arguments, tokens and keys are removed. Members that do not answer are listed in the file and the output.
     Debug {
         /// New file to write [default: goat-debug-TIME.tar.gz]
         #[arg(short, long)]

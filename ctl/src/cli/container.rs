@@ -149,3 +149,30 @@ impl LogFlags {
         }
     }
 }
+
+#[derive(Debug, Subcommand)]
+pub enum KeyCommand {
+    /// Protect secrets with an unlock key, which managers need after each restart
+    #[command(subcommand)]
+    Autolock(AutolockCommand),
+    /// Give the unlock key to all managers
+    Unlock {
+        /// File with the key; - for standard input
+        #[arg(value_name = "FILE")]
+        key_file: PathBuf,
+    },
+    /// Encrypt all secrets, configs and logins with a new data key
+    RotateKey,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum AutolockCommand {
+    /// Switch autolock on, or replace the unlock key
+    On {
+        /// New file for the key. Keep it away from managers and backups; without it, all secrets are lost
+        #[arg(value_name = "FILE")]
+        key_file: PathBuf,
+    },
+    /// Store the data key unencrypted again
+    Off,
+}

@@ -77,3 +77,38 @@ pub enum StackCommand {
         wait: WaitFlags,
     },
 }
+
+#[derive(Debug, Args)]
+pub struct ExportDockerArgs {
+    /// Name of the docker context to create
+    #[arg(required_unless_present = "dir")]
+    pub name: Option<String>,
+    /// Address that a manager serves with --docker-listen [default: the first manager, port 2376]
+    #[arg(long, value_name = "HOST:PORT")]
+    pub docker_address: Option<String>,
+    /// Write ca.pem, cert.pem and key.pem to this directory, and print the environment for Docker's clients
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ImportCommand {
+    /// Copy the networks, configs, secrets, node labels and services of a Docker Swarm, which is only read
+    Swarm(ImportSwarmArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct ImportSwarmArgs {
+    /// The docker context of one of the Swarm's managers
+    #[arg(long, value_name = "CONTEXT", default_value = "default")]
+    pub from: String,
+    /// The docker context of this cluster, from `context export-docker`
+    #[arg(long, value_name = "CONTEXT")]
+    pub to: String,
+    /// Directory with one file for each secret, named like the secret
+    #[arg(long, value_name = "DIR")]
+    pub secrets: Option<PathBuf>,
+    /// Only list the objects that would be copied
+    #[arg(long)]
+    pub dry_run: bool,
+}

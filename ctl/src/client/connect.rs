@@ -9,12 +9,20 @@ use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
+use futures::{StreamExt, stream};
+use goat_proto::v1::TunnelData;
+use goat_proto::v1::docker_client::DockerClient;
+use goat_proto::v1::networks_client::NetworksClient;
 use goat_tls::{Connector, Role, Transport};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::{Request, Response, Status, Streaming};
 
-use super::format_seconds;
 use super::retry::root_cause;
+use super::{Client, build_request, format_seconds};
+use crate::exit::Failure;
 
 /// Time after which the next manager is tried as well.
 pub const NEXT_MANAGER_AFTER: Duration = Duration::from_secs(1);
@@ -88,6 +96,33 @@ pub async fn open_channel(address: Uri, transport: Transport, within: Duration) 
         Ok(Ok(channel)) => Ok(channel),
         Ok(Err(error)) => Err(root_cause(&error).unwrap_or_else(silent)),
         Err(_) => Err(silent()),
+    }
+}
+
+impl Client {
+    /// Like [`Client::unary`], for the service that manages networks.
+    pub async fn networks<R, T, F>(&self, request: R, call: F) -> Result<T, Failure>
+    where
+        R: Clone,
+        F: AsyncFn(&mut NetworksClient<Channel>, Request<R>) -> Result<Response<T>, Status>,
+    {
+        self.try_managers(self.timeout, async |channel, left| {
+            call(&mut NetworksClient::new(channel), build_request(request.clone(), Some(left))).await
+        })
+        .await
+    }
+
+    /// Opens a tunnel to the Docker API of a manager. Each one has its own connection, so that a client that does not read
+    /// stops no other.
+    pub async fn open_tunnel(&self) -> Result<(mpsc::Sender<TunnelData>, Streaming<TunnelData>), Failure> {
+        let opened = self.try_managers(self.timeout, async |channel, _| {
+            let (sender, queued) = mpsc::channel(1);
+            let inputs = stream::iter([TunnelData::default()]).chain(ReceiverStream::new(queued));
+            Ok(DockerClient::new(channel).open_tunnel(inputs).await?.map(|outputs| (sender, outputs)))
+        });
+        let opened = opened.await;
+        self.channels.borrow_mut().fill(None);
+        opened
     }
 }
 

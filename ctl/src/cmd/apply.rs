@@ -36,6 +36,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     if !args.wait.wait.quiet {
         show(context, &stack, &planned)?;
     }
+    create_networks(context, &stack, &args).await?;
     create_files(context, &stack, &args).await?;
     let has_changes = planned.iter().any(|service| service.change.is_some());
     if args.dry_run || !has_changes {
@@ -56,6 +57,19 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     }
     let hint = format!("{} services were changed; repeat the command", applied.len());
     Err(Failure::failed("the services are being changed continuously by other clients").with_hint(hint))
+}
+
+/// Creates the stack's missing networks, after all of them were checked.
+async fn create_networks(context: &CommandContext, stack: &Stack, args: &ApplyArgs) -> Result<(), Failure> {
+    for network in super::network::missing(context, &stack.networks).await? {
+        if !args.wait.wait.quiet && !context.out.is_json() {
+            context.out.line(format_args!("  + network {}", network.name))?;
+        }
+        if !args.dry_run {
+            super::network::create(context, network).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Creates the stack's missing secrets and configs, after all of them were checked.

@@ -42,7 +42,9 @@ pub fn run(command: ContextCommand, address: Option<Addresses>, plaintext: bool,
             out.line(format_args!("{name}  deleted"))
         }
         ContextCommand::Ls => list(&contexts, out),
-        ContextCommand::Renew => Err(Failure::failed("renewing needs a manager")),
+        ContextCommand::Renew | ContextCommand::ExportDocker(_) | ContextCommand::ServeDocker { .. } => {
+            Err(Failure::failed("this needs the current credentials"))
+        }
     }
 }
 

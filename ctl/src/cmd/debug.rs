@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use futures::StreamExt;
+use goat_core::model::ServiceSpec as CoreSpec;
 use goat_proto::v1::*;
 use jiff::Timestamp;
 use serde::Serialize;
@@ -14,6 +16,7 @@ use tar::{Builder, Header};
 use tonic::Streaming;
 
 use super::CommandContext;
+use super::exec::operate;
 use super::snapshot::{io_failure, temp_file_for};
 use crate::exit::{Failure, print_stderr};
 use crate::output::{format_bytes, rfc3339};
@@ -22,6 +25,9 @@ use crate::rows::{EventRow, NodePage, PeerRow, ServicePage, StatusRow, TaskRow};
 
 /// Maximum number of past events in the archive.
 const EVENTS: u32 = 2_000;
+/// Maximum number of nodes whose networks are in the archive, and the number that are asked at the same time.
+const NETWORK_NODES: usize = 100;
+const CONCURRENT_NODES: usize = 16;
 
 /// The contents of the archive.
 #[derive(Debug, Default)]
@@ -89,6 +95,8 @@ impl DebugBundle {
         let (client, read) = (&context.client, Some(ReadOptions { stale: true }));
         let request = ListServicesRequest { read, ..Default::default() };
         let services = client.list_services(request).await;
+        let mut specs = services.iter().flat_map(|reply| &reply.services).filter_map(|service| service.spec.clone());
+        let has_networks = specs.any(|spec| CoreSpec::try_from(spec).is_ok_and(|spec| spec.uses_cluster_networks()));
         let services = services.and_then(|reply| {
             let mut services = reply.services;
             services.iter_mut().flat_map(|service| &mut service.spec).for_each(|spec| self.redactor.spec(spec));
@@ -102,6 +110,9 @@ impl DebugBundle {
         self.add_json("peers", peers.map(|reply| reply.peers.iter().map(PeerRow::from).collect::<Vec<_>>()));
         let request = ListNodesRequest { read, ..Default::default() };
         let nodes = client.list_nodes(request).await;
+        if let Some(reply) = nodes.as_ref().ok().filter(|_| has_networks) {
+            self.networks(context, &reply.nodes).await;
+        }
         self.add_json("nodes", nodes.map(|reply| reply.nodes.iter().map(NodePage::from).collect::<Vec<_>>()));
         let request = ListTasksRequest { read, all: true, ..Default::default() };
         let tasks = client.list_tasks(request).await;
@@ -113,6 +124,27 @@ impl DebugBundle {
             Err(failure) => return self.add_json("events", Err::<(), _>(failure)),
         };
         self.add_json("events", Ok(events.iter().map(EventRow::from).collect::<Vec<_>>()));
+    }
+
+    /// Adds the state of networks on the ready nodes, beginning with those that report a condition. Needs a leader.
+    async fn networks(&mut self, context: &CommandContext, nodes: &[Node]) {
+        let mut ready: Vec<_> = nodes.iter().filter(|node| node.state == "ready").collect();
+        ready.sort_by_key(|node| node.inventory.as_ref().is_none_or(|inventory| inventory.conditions.is_empty()));
+        if ready.len() > NETWORK_NODES {
+            self.missing
+                .push(format!("networks of {} nodes: over the limit of {NETWORK_NODES}", ready.len() - NETWORK_NODES));
+            ready.truncate(NETWORK_NODES);
+        }
+        let answers = futures::stream::iter(ready).map(|node| network_state(context, node));
+        let mut answers = answers.buffer_unordered(CONCURRENT_NODES);
+        while let Some((name, answer)) = answers.next().await {
+            match answer {
+                Ok(text) => self.add(format!("nodes/{name}/networks.txt"), &String::from_utf8_lossy(&text)),
+                Err(failure) => {
+                    self.missing.push(format!("networks of {name}: {}", self.redactor.text(&failure.message)))
+                }
+            }
+        }
     }
 
     fn manager(&mut self, report: DebugReport) {
@@ -188,6 +220,12 @@ impl DebugBundle {
             format_bytes(bytes)
         ))
     }
+}
+
+async fn network_state<'a>(context: &CommandContext, node: &'a Node) -> (&'a str, Result<Vec<u8>, Failure>) {
+    let mut text = Vec::new();
+    let done = operate(&context.client, (Operation::NetworkState, &node.id, ""), std::io::empty(), &mut text).await;
+    (&node.name, done.map(|()| text))
 }
 
 /// Reads a stream to its end. Returns all items, and the error if the stream broke.

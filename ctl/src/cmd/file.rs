@@ -6,8 +6,11 @@ use std::path::Path;
 
 use goat_core::model::{FileKind, MAX_FILE_BYTES};
 use goat_proto::convert::WireEnum;
-use goat_proto::v1::{CreateFileRequest, FileInfo, GetConfigRequest, ListFilesRequest, RemoveFileRequest};
+use goat_proto::v1::{
+    CompareFileReply, CreateFileRequest, FileInfo, GetConfigRequest, ListFilesRequest, RemoveFileRequest,
+};
 use serde_json::json;
+use tonic::{Code, Response};
 
 use super::CommandContext;
 use crate::cli::FileCommand;
@@ -27,17 +30,22 @@ pub async fn run(context: &CommandContext, kind: FileKind, command: FileCommand)
     }
 }
 
+/// Reads a file, or the standard input for `-`.
+pub(super) fn read(file: &Path) -> Result<Vec<u8>, Failure> {
+    let data =
+        if file.as_os_str() == "-" { read_content(std::io::stdin()) } else { File::open(file).and_then(read_content) };
+    data.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))
+}
+
 async fn create(
     context: &CommandContext,
     kind: FileKind,
     name: String,
     (file, labels): (&Path, Vec<(String, String)>),
 ) -> Result<(), Failure> {
-    let data =
-        if file.as_os_str() == "-" { read_content(std::io::stdin()) } else { File::open(file).and_then(read_content) };
-    let data = data.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
+    let data = read(file)?;
     if data.len() > MAX_FILE_BYTES {
-        let problem = format!("{} has more than {}", file.display(), format_bytes(MAX_FILE_BYTES as u64));
+        let problem = format!("the content of {kind} {name} has more than {}", format_bytes(MAX_FILE_BYTES as u64));
         return Err(Failure::usage(problem).with_hint("mount a volume for large files"));
     }
     store(context, kind, &name, (data, labels)).await?;
@@ -75,16 +83,31 @@ pub(super) async fn missing<'a>(
             continue;
         };
         let remedy = "to change it, give it another `name` in the file";
-        if stored.size_bytes != data.len() as u64
-            || (*kind == FileKind::Config && get_config(context, name).await? != *data)
-        {
+        if stored.size_bytes != data.len() as u64 || !has_content(context, file).await? {
             return Err(Failure::failed(format!("the {kind} {name} exists with other content")).with_hint(remedy));
-        }
-        if *kind == FileKind::Secret {
-            print_stderr(&format!("note: the secret {name} exists and keeps its content; {remedy}"));
         }
     }
     Ok(missing)
+}
+
+async fn has_content(context: &CommandContext, StackFile { kind, name, data }: &StackFile) -> Result<bool, Failure> {
+    if *kind == FileKind::Config {
+        return Ok(get_config(context, name).await? == *data);
+    }
+    let request = CreateFileRequest {
+        kind: kind.wire_name().into(),
+        name: name.clone(),
+        data: data.clone().into(),
+        ..Default::default()
+    };
+    let reply = context.client.files(request, async |files, request| match files.compare_file(request).await {
+        Err(status) if status.code() == Code::Unimplemented => {
+            print_stderr(&format!("note: the secret {name} keeps its content, which these managers cannot compare"));
+            Ok(Response::new(CompareFileReply { is_equal: true }))
+        }
+        reply => reply,
+    });
+    Ok(reply.await?.is_equal)
 }
 
 async fn get_config(context: &CommandContext, name: &str) -> Result<Vec<u8>, Failure> {

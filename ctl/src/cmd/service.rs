@@ -194,8 +194,11 @@ pub(super) fn print_services(context: &CommandContext, mut services: Vec<Service
     let row = |service: &Service| {
         let spec = service.spec.clone().unwrap_or_default();
         let what = if spec.image.is_empty() { spec.command.join(" ") } else { spec.image };
-        let ports: Vec<String> =
-            spec.ports.iter().map(|port| port_text(port.host_port, port.container_port, &port.protocol)).collect();
+        let everywhere = |mode: &str| if mode == goat_proto::convert::INGRESS_MODE { "*:" } else { "" }.to_owned();
+        let ports = spec.ports.iter();
+        let ports: Vec<String> = ports
+            .map(|port| everywhere(&port.mode) + &port_text(port.host_port, port.container_port, &port.protocol))
+            .collect();
         vec![
             service.id.clone(),
             spec.name,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use goat_proto::v1::{ListServicesRequest, ListTasksRequest, Service};
 use serde_json::json;
 
-use super::{CommandContext, removal, service, task};
+use super::{CommandContext, network, removal, service, task};
 use crate::cli::{ListFlags, ReadFlags, StackCommand, WaitFlags};
 use crate::compose::{self, STACK_LABEL};
 use crate::exit::{Failure, print_stderr};
@@ -91,9 +91,12 @@ async fn export(context: &CommandContext, stack: &str, read: &ReadFlags) -> Resu
 
 async fn rm(context: &CommandContext, stacks: Vec<String>, flags: &WaitFlags) -> Result<(), Failure> {
     let services = context.client.list_services(ListServicesRequest::default()).await?.services;
-    let mut ids = Vec::new();
-    for stack in stacks {
-        ids.extend(select(services.clone(), &stack)?.into_iter().map(|service| service.id));
+    let mut removed = Vec::new();
+    for stack in &stacks {
+        removed.extend(select(services.clone(), stack)?);
     }
-    removal::rm(context, ids, flags).await
+    let has_networks =
+        removed.iter().any(|service| spec_of(service.spec.as_ref()).is_ok_and(|spec| spec.uses_cluster_networks()));
+    removal::rm(context, removed.into_iter().map(|service| service.id).collect(), flags).await?;
+    if has_networks { network::remove_of_stacks(context, &stacks).await } else { Ok(()) }
 }

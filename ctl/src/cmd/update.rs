@@ -171,6 +171,7 @@ fn spec_parts(spec: &ServiceSpec) -> BTreeMap<String, String> {
         ("--mode", spec.mode.clone()),
         ("--replicas", spec.replicas.to_string()),
         ("--publish", format!("{:?}", spec.ports)),
+        ("--endpoint-mode", spec.endpoint_mode.clone()),
         ("--mount", format!("{:?}", spec.mounts)),
         ("--cpu", reservations.cpu_millis.to_string()),
         ("--memory", reservations.memory_bytes.to_string()),
@@ -180,6 +181,7 @@ fn spec_parts(spec: &ServiceSpec) -> BTreeMap<String, String> {
         ("--restart", format!("{} {:?}", restart.condition, restart.max_attempts)),
         ("--restart-delay", format!("{:?}", restart.delay_ms)),
         ("--constraint", format!("{:?}", spec.constraints)),
+        ("--affinity", format!("{:?}", spec.affinities)),
         ("--strategy", spec.strategy.clone()),
         ("--placement-pref", format!("{:?}", spec.spread_over)),
         ("--auto-rebalance", format!("{:?}", spec.auto_rebalance)),
@@ -215,6 +217,7 @@ fn print_delayed_effects(before: &Service, after: &ServiceSpec) {
                 "--restart-delay",
                 "--constraint",
                 "--strategy",
+                "--affinity",
                 "--max-per-node",
                 "--on-disconnect",
             ]

@@ -55,6 +55,12 @@ fn read_sharing(key: &str, field: &Field<'_>, options: &mut v1::ContainerOptions
     match key {
         "privileged" => options.privileged = field.boolean().unwrap_or_default(),
         "memswap_limit" => options.memory_swap_bytes = field.parsed(crate::spec::sharing::swap).unwrap_or_default(),
+        "network_mode" => {
+            let local = |name| v1::NetworkAttachment { name, is_local: true, ..Default::default() };
+            options.networks.extend(field.text().map(local));
+        }
+        "stdin_open" => options.stdin_open = field.boolean().unwrap_or_default(),
+        "storage_opt" => options.storage_options = field.labels().collect(),
         "mem_swappiness" => options.memory_swappiness = field.number(),
         "cpu_shares" => options.cpu_shares = field.number().unwrap_or_default(),
         _ => {
@@ -167,11 +173,11 @@ pub fn read_ports(port: &Field<'_>) -> Vec<v1::Port> {
 
 fn port_option((key, field): &(&str, Field<'_>)) -> Option<String> {
     match *key {
-        "published" | "target" | "protocol" | "host_ip" => return Some(format!("{key}={}", field.text()?)),
-        "mode" if field.text().as_deref() == Some("host") => {}
-        "mode" => field.warn("has no effect: a port is published on the nodes that run a task"),
+        "published" | "target" | "protocol" | "host_ip" | "mode" | "x-external-traffic" => {
+            return Some(format!("{key}={}", field.text()?));
+        }
         "name" | "app_protocol" => {}
-        _ => field.error("is not supported yet"),
+        _ => field.error("is unknown, or not supported yet"),
     }
     None
 }

@@ -31,7 +31,7 @@ pub fn read(deploy: &Field<'_>, spec: &mut v1::ServiceSpec) -> bool {
             "placement" => read_placement(&field, spec),
             "update_config" => read_update_policy(&field, spec.update.get_or_insert_default()),
             "rollback_config" => read_update_policy(&field, spec.rollback.get_or_insert_default()),
-            "endpoint_mode" => field.warn("has no effect: there are no virtual addresses yet"),
+            "endpoint_mode" => spec.endpoint_mode = field.text().unwrap_or_default(),
             _ => field.error("is not a key of deploy"),
         }
     }
@@ -58,7 +58,7 @@ fn read_resources(resources: &Field<'_>, spec: &mut v1::ServiceSpec) {
                     spec.generic_resources.extend(field.items().iter().filter_map(generic_resource))
                 }
                 "pids" if is_limit => spec.pids_limit = field.number(),
-                _ => field.error("is not supported yet"),
+                _ => field.error("is unknown, or not supported yet"),
             }
         }
     }
@@ -117,10 +117,9 @@ fn read_placement(placement: &Field<'_>, spec: &mut v1::ServiceSpec) {
     }
 }
 
-/// Whether every node meets the constraint: all of them are workers that run Linux.
+/// Whether every node meets the constraint: all of them run Linux.
 fn is_always_met(constraint: &Field<'_>) -> bool {
-    let text = constraint.text().unwrap_or_default().replace(' ', "");
-    ["node.role==worker", "node.role!=manager", "node.platform.os==linux"].contains(&text.as_str())
+    constraint.text().unwrap_or_default().replace(' ', "") == "node.platform.os==linux"
 }
 
 fn read_update_policy(config: &Field<'_>, policy: &mut v1::UpdatePolicy) {

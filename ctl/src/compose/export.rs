@@ -27,6 +27,7 @@ pub fn export(stack: &str, specs: &[ServiceSpec]) -> (String, Vec<String>) {
         ("name", text(stack)),
         ("services", entries(services)),
         ("volumes", container::volumes(specs)),
+        ("networks", container::declared_networks(specs)),
         ("secrets", container::declared_files(FileKind::Secret, specs)),
         ("configs", container::declared_files(FileKind::Config, specs)),
     ]);
@@ -48,6 +49,10 @@ fn missing_options(spec: &ServiceSpec) -> Vec<&'static str> {
         ("the maximum restart delay", spec.restart.max_delay_ms != default.max_delay_ms),
         ("GPUs and generic resources", !spec.generic_resources.is_empty()),
         ("templates and secrets as variables", spec.files.iter().any(|file| file.is_variable || file.is_template)),
+        (
+            "aliases and fixed addresses",
+            spec.container.networks.iter().any(|network| !network.is_cluster_wide && network.has_options()),
+        ),
         ("a canary", spec.update.canary > 0 || spec.rollback.canary > 0),
     ];
     missing.into_iter().filter(|(_, is_missing)| *is_missing).map(|(option, _)| option).collect()
@@ -59,6 +64,7 @@ fn service(spec: &ServiceSpec) -> Yaml<'static> {
         let ip = port.host_ip.map(|ip| format!("{ip}:")).unwrap_or_default();
         text(format!("{ip}{}:{}/{}", port.host_port, port.container_port, port.protocol.wire_name()))
     };
+    let ingress_port = |port| container::ingress_port(port, spec.routing.is_traffic_local);
     let is_unless_stopped = spec.restart.condition == RestartCondition::UnlessStopped;
     let keys = [
         ("image", text(&spec.image)),
@@ -67,7 +73,8 @@ fn service(spec: &ServiceSpec) -> Yaml<'static> {
         ("command", list(spec.args.iter().map(text))),
         ("environment", pairs(&spec.env)),
         ("labels", pairs(labels)),
-        ("ports", list(spec.ports.iter().map(port))),
+        ("ports", list(spec.ports.iter().map(port).chain(spec.routing.ingress_ports.iter().map(ingress_port)))),
+        ("networks", container::networks(spec)),
         ("volumes", list(spec.mounts.iter().map(container::mount))),
         ("secrets", container::files(FileKind::Secret, &spec.files)),
         ("configs", container::files(FileKind::Config, &spec.files)),
@@ -117,6 +124,7 @@ fn deploy(spec: &ServiceSpec) -> Yaml<'static> {
     mapping([
         ("mode", optional::<ModeName>(mode_name(spec))),
         ("replicas", replicas),
+        ("endpoint_mode", optional(spec.routing.endpoint_mode)),
         ("resources", resources),
         ("restart_policy", restart_policy(&spec.restart)),
         ("placement", placement(&spec.placement)),
@@ -153,8 +161,11 @@ fn restart_policy(restart: &RestartPolicy) -> Yaml<'static> {
     ])
 }
 
+fn constraint(on: &Constraint) -> Yaml<'static> {
+    text(format!("{}{}{}", docker_label(&on.label), on.operator(), on.value))
+}
+
 fn placement(placement: &Placement) -> Yaml<'static> {
-    let constraint = |on: &Constraint| text(format!("{}{}{}", docker_label(&on.label), on.operator(), on.value));
     let preference = |label: &String| mapping([("spread", text(docker_label(label)))]);
     let most = placement.max_per_node;
     mapping([
@@ -200,6 +211,8 @@ fn own_options(spec: &ServiceSpec) -> Yaml<'static> {
         ),
         ("allow_empty_volumes", flag(spec.placement.allow_empty_volumes)),
         ("disk", if disk_bytes == 0 { nothing() } else { text(disk_bytes.to_string()) }),
+        ("affinities", list(spec.placement.affinities.iter().map(constraint))),
+        ("stop_delay", Some(spec.container.stop_delay_ms).filter(|ms| *ms > 0).map_or_else(nothing, duration)),
         ("job", spec.job.as_ref().map_or_else(nothing, job)),
     ])
 }

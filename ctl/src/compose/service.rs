@@ -11,22 +11,20 @@ use goat_system::size::parse_bytes;
 use super::field::Field;
 use super::files::Files;
 use super::interpolation::Variables;
+use super::networks::Networks;
 use super::volumes::{self, Volumes};
 use super::{DependencyCondition, STACK_LABEL, StackService, container, deploy};
 use crate::values::{self, cpu_millis, duration, duration_ms};
 
 /// Keys that a service works without, and what applies instead.
-const WITHOUT_EFFECT: [(&str, &str); 10] = [
+const WITHOUT_EFFECT: [(&str, &str); 7] = [
     ("attach", "use `goatctl task logs`"),
     ("container_name", "containers are named after their tasks"),
     ("develop", "it is for development"),
-    ("expose", "only published ports are reachable"),
-    ("links", "services cannot reach each other by name yet; use published ports"),
-    ("networks", "there are no networks between services yet; only published ports are reachable"),
+    ("expose", "all ports are reachable within a network, and only published ones from outside"),
+    ("links", "services reach each other by name if they share a network"),
     ("platform", "only nodes that can run the image keep its tasks"),
-    ("stdin_open", "tasks have no input"),
     ("annotations", "containers have labels only"),
-    ("storage_opt", "the node's Docker daemon decides"),
 ];
 
 /// The parts of a file that all its services use.
@@ -37,6 +35,7 @@ pub struct Context<'a> {
     pub names: &'a BTreeMap<&'a str, String>,
     pub volumes: &'a Volumes,
     pub files: &'a Files,
+    pub networks: &'a Networks,
     pub dir: &'a Path,
     pub variables: &'a Variables,
 }
@@ -59,9 +58,11 @@ pub fn read(key: &str, service: &Field<'_>, context: &Context<'_>) -> Option<Sta
     let mut other = Other::default();
     // `deploy` comes last, since it takes precedence over the older keys.
     let (deploy, entries): (Vec<_>, Vec<_>) = service.entries().into_iter().partition(|(key, _)| *key == "deploy");
+    let (networks, entries): (Vec<_>, Vec<_>) = entries.into_iter().partition(|(key, _)| *key == "networks");
     for (key, field) in entries {
         read_entry(key, &field, context, &mut spec, &mut other);
     }
+    context.networks.attach(key, networks.first().map(|(_, field)| field), &mut spec);
     for (_, field) in deploy {
         other.has_replicas |= deploy::read(&field, &mut spec);
     }
@@ -116,7 +117,7 @@ fn read_entry(key: &str, field: &Field<'_>, context: &Context<'_>, spec: &mut v1
         key if container::read(key, field, spec.container.get_or_insert_default()) => {}
         key => match WITHOUT_EFFECT.iter().find(|(ignored, _)| *ignored == key) {
             Some((_, instead)) => field.warn(format!("has no effect: {instead}")),
-            None => field.error("is not supported yet"),
+            None => field.error("is unknown, or not supported yet"),
         },
     }
 }
@@ -161,9 +162,17 @@ fn read_own_options(options: &Field<'_>, spec: &mut v1::ServiceSpec) {
             }
             "auto_rebalance" => spec.auto_rebalance = field.boolean(),
             "allow_empty_volumes" => spec.allow_empty_volumes = field.boolean().unwrap_or_default(),
+            "affinities" => {
+                spec.affinities = field.items().iter().filter_map(|item| item.parsed(values::constraint)).collect()
+            }
+            "stop_delay" => {
+                spec.container.get_or_insert_default().stop_delay_ms = field.parsed(duration).map_or(0, duration_ms)
+            }
             "job" => deploy::read_job(&field, spec.job.get_or_insert_default()),
-            _ => field
-                .error("expected on_disconnect, driver, strategy, disk, auto_rebalance, allow_empty_volumes or job"),
+            _ => field.error(
+                "expected on_disconnect, driver, strategy, disk, auto_rebalance, allow_empty_volumes, affinities, \
+                 stop_delay or job",
+            ),
         }
     }
 }
@@ -235,15 +244,18 @@ fn read_dependencies(field: &Field<'_>, names: &BTreeMap<&str, String>) -> BTree
     found
 }
 
-/// Warns if a variable or argument refers to another service by its name, which does not resolve yet.
+/// Warns if a variable or argument refers to another service by its name, which resolves only in a network.
 fn warn_about_names(service: &Field<'_>, spec: &v1::ServiceSpec, context: &Context<'_>) {
+    if spec.container.iter().flat_map(|options| &options.networks).any(|network| !network.is_local) {
+        return;
+    }
     let texts: Vec<&String> = spec.env.values().chain(&spec.args).chain(&spec.command).collect();
     let is_host = |key: &str| ["HOST", "SERVER", "ADDR"].iter().any(|part| key.to_ascii_uppercase().contains(part));
     for name in context.names.keys() {
         let is_variable = spec.env.iter().any(|(key, value)| value == name && is_host(key));
         if is_variable || texts.iter().any(|text| contains_host(text, name)) {
             service.warn(format!(
-                "refers to the service {name} by name, which does not resolve yet; use the address of a node and a published port"
+                "refers to the service {name} by name, which resolves only in a network; add `networks: {{default: {{}}}}` at the top level"
             ));
         }
     }

@@ -81,7 +81,10 @@ fn a_file_becomes_the_specs_of_its_services() {
     assert_eq!(probe, Some((&HealthProbe::Command { argv }, 2_000, 2_000)));
     assert_eq!((spec.limits.cpu_millis, spec.limits.memory_bytes), (500, 64 << 20));
     assert_eq!((spec.restart.max_attempts, spec.placement.max_per_node), (Some(3), 1));
-    assert_eq!(spec.placement.constraints.iter().map(|it| it.label.as_str()).collect::<Vec<_>>(), ["operator/zone"]);
+    assert_eq!(
+        spec.placement.constraints.iter().map(|it| it.label.as_str()).collect::<Vec<_>>(),
+        ["node.role", "operator/zone"]
+    );
     assert_eq!((spec.update.parallelism, spec.update.monitor_ms, spec.update.max_failure_permille), (2, 10_000, 100));
     assert_eq!(spec.labels.get(STACK_LABEL).map(String::as_str), Some("my-shop"));
     assert_eq!(web.dependencies, BTreeMap::from([("my-shop-my-db".into(), DependencyCondition::Running)]));
@@ -90,7 +93,10 @@ fn a_file_becomes_the_specs_of_its_services() {
 
 #[test]
 fn what_is_not_supported_is_an_error_or_a_warning_with_its_position() {
-    assert_eq!(errors("isolation: hyperv"), ["compose.yaml:4:5: services.web.isolation: is not supported yet"]);
+    assert_eq!(
+        errors("isolation: hyperv"),
+        ["compose.yaml:4:5: services.web.isolation: is unknown, or not supported yet"]
+    );
     for (line, expected) in [
         ("imgae: b:1", "services.web.imgae"),
         ("ports: [\"localhost:80:80\"]", "services.web.ports[0]"),
@@ -191,4 +197,47 @@ fn a_service_waits_for_the_changes_of_those_that_must_run_first() {
     let endless = "services:\n  a: {image: a:1}\n  b:\n    image: b:1\n    depends_on: {a: {condition: service_completed_successfully}}\n";
     let errors = load_text(endless).expect_err("a never completes");
     assert!(errors[0].to_string().contains("restarts always"), "{errors:?}");
+}
+
+#[test]
+fn services_join_the_networks_of_a_file_that_mentions_networks() {
+    assert_eq!(loaded("services: {web: {image: 'a:1'}}").0.networks, []);
+    let (stack, warnings) = loaded(
+        "networks: {back: {internal: true}, unused: {}, proxy: {external: true}}
+services:
+  db: {image: 'a:1', networks: {back: {aliases: [sql]}}}
+  my_web: {image: 'a:1', environment: [DB_HOST=db], networks: [back, proxy]}
+  other: {image: 'a:1'}",
+    );
+    let networks: Vec<_> = stack.networks.iter().map(|network| (network.name.as_str(), network.internal)).collect();
+    assert_eq!((networks, warnings), (vec![("my-shop-back", true), ("my-shop-default", false)], vec![]));
+    let attachments = stack.services.iter().flat_map(|service| service.spec.attachments());
+    let attachments: Vec<_> = attachments.map(|one| format!("{} {}", one.name, one.aliases.join(" "))).collect();
+    assert_eq!(attachments, ["my-shop-back db sql", "my-shop-back my_web", "proxy my_web", "my-shop-default other"]);
+}
+
+#[test]
+fn a_network_can_be_encrypted_attachable_and_dual_stack() {
+    let (stack, _) = loaded(
+        "services: {web: {image: 'a:1'}}
+networks:
+  default: {driver_opts: {encrypted: ''}, attachable: true, enable_ipv6: true, ipam: {config: [{subnet: 'fd00:9::/64'}]}}",
+    );
+    let new = goat_core::model::network::NewNetwork::try_from(stack.networks[0].clone()).expect("valid");
+    assert!(new.is_encrypted && new.is_attachable && new.has_ipv6);
+    assert_eq!((new.subnet, new.ipv6_subnet), (None, "fd00:9::/64".parse().ok()));
+}
+
+#[test]
+fn unsupported_options_of_networks_are_errors() {
+    assert!(errors("networks: [lan]")[0].contains("\"lan\" is not declared"));
+    assert!(errors("networks: {default: {ipv4_address: 10.0.0.5}}")[0].contains("ipv4_address: is not supported"));
+    for (option, expected) in [
+        ("driver_opts: {encrypted: maybe}", "options.encrypted"),
+        ("ipam: {config: [{subnet: 'fd00:9::/64'}]}", "IPv6, which the network does not enable"),
+        ("ipam: {config: [{subnet: 10.8.0.0/16}, {subnet: 10.9.0.0/16}]}", "is one too many"),
+    ] {
+        let found = errors(&format!("init: true\nnetworks: {{default: {{{option}}}}}"));
+        assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
+    }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use goat_core::model::volume::PROPAGATIONS;
 use goat_proto::v1;
 use goat_system::size::parse_bytes;
 
@@ -53,7 +54,8 @@ impl Volumes {
         // The other options are about SELinux, and about how Docker copies and synchronizes.
         let read_only = mode.split(',').any(|option| option == "ro");
         let is_path = source.starts_with(['/', '.', '~']);
-        let mount = v1::Mount { target: target.to_owned(), read_only, ..v1::Mount::default() };
+        let propagation = mode.split(',').find(|option| PROPAGATIONS.contains(option)).unwrap_or_default().into();
+        let mount = v1::Mount { target: target.to_owned(), read_only, propagation, ..v1::Mount::default() };
         if is_path {
             return Some(v1::Mount { source: node_path(field, source, dir)?, ..mount });
         }
@@ -70,8 +72,16 @@ impl Volumes {
                 "target" => mount.target = value.text()?,
                 "read_only" => mount.read_only = value.boolean()?,
                 "tmpfs" => mount.tmpfs = Some(read_tmpfs_options(&value)),
-                "bind" | "volume" => value.warn("has no effect"),
-                _ => value.error("is not supported yet"),
+                "bind" => {
+                    for (key, option) in value.entries() {
+                        match key {
+                            "propagation" => mount.propagation = option.text()?,
+                            _ => option.warn("has no effect"),
+                        }
+                    }
+                }
+                "volume" => value.warn("has no effect"),
+                _ => value.error("is unknown, or not supported yet"),
             }
         }
         let source = source.unwrap_or_default();
@@ -145,8 +155,8 @@ fn read_volume(key: &str, volume: &Field<'_>, stack: &str) -> Volume {
             "driver" if field.text().as_deref() == Some("local") => {}
             "driver" => options.driver = field.text().unwrap_or_default(),
             "driver_opts" => options.options = field.labels().collect(),
-            "labels" => field.warn("has no effect"),
-            _ => field.error("is not supported yet"),
+            "labels" => options.labels = field.labels().collect(),
+            _ => field.error("is unknown, or not supported yet"),
         }
     }
     let name = name.unwrap_or_else(|| if is_external { key.to_owned() } else { format!("{stack}_{key}") });

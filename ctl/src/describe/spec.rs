@@ -1,9 +1,9 @@
 //! Describes service specs.
 
 use goat_core::model::{
-    Constraint, ContainerOptions, Driver, FailureAction, FileKind, HealthCheck, HealthProbe, Mount, Overlap, Placement,
-    Port, ProbeRequest, PullPolicy, Resources, RestartCondition, Schedule, ServiceFile, ServiceSpec, UpdateOrder,
-    UpdatePolicy,
+    Constraint, ContainerOptions, Driver, FailureAction, FileKind, HealthCheck, HealthProbe, Mount, NetworkAttachment,
+    Overlap, Port, ProbeRequest, PullPolicy, Resources, RestartCondition, Schedule, ServiceFile, ServiceSpec,
+    UpdateOrder, UpdatePolicy,
 };
 use goat_proto::convert::{WireEnum, image_text, mode_name};
 use goat_proto::v1;
@@ -12,7 +12,9 @@ use crate::output::{format_bytes, format_cpus, format_duration};
 
 /// Returns the entries for a spec, without empty values.
 pub fn spec_page(spec: &ServiceSpec) -> Vec<(&'static str, String)> {
-    let ports = spec.ports.iter().map(published_text);
+    let nodes = if spec.routing.is_traffic_local { " on nodes with a ready task" } else { " on every node" };
+    let ingress = spec.routing.ingress_ports.iter().map(|port| published_text(port) + nodes);
+    let ports = spec.ports.iter().map(published_text).chain(ingress);
     let mounts = spec.mounts.iter().map(mount_text);
     let entries = [
         ("Mode", mode_name(spec).wire_name().into()),
@@ -34,7 +36,7 @@ pub fn spec_page(spec: &ServiceSpec) -> Vec<(&'static str, String)> {
         ("Restart", restart_text(spec)),
         ("Strategy", spec.placement.strategy.wire_name().into()),
         ("Spread over", spec.placement.spread_over.join(", ")),
-        ("Constraints", constraint_lines(&spec.placement)),
+        ("Constraints", constraint_lines(&spec.placement.constraints)),
         ("Max per node", unless_zero(spec.placement.max_per_node)),
         ("On disconnect", spec.on_disconnect().wire_name().into()),
         ("Stop grace", format_duration(spec.stop_grace_ms)),
@@ -55,7 +57,7 @@ fn published_text(port: &Port) -> String {
 
 /// Returns how the tasks share nodes.
 fn sharing_entries(
-    ServiceSpec { container, placement, generic_resources, .. }: &ServiceSpec,
+    ServiceSpec { container, placement, generic_resources, routing, .. }: &ServiceSpec,
 ) -> Vec<(&'static str, String)> {
     let text_if = |is_set: bool, text: &str| if is_set { text.to_owned() } else { String::new() };
     let units: Vec<_> = generic_resources.iter().map(|(kind, count)| format!("{kind}={count}")).collect();
@@ -64,6 +66,12 @@ fn sharing_entries(
         ("Rebalance", placement.auto_rebalance.map_or("", |is_on| if is_on { "automatic" } else { "manual" }).into()),
         ("Empty volumes", text_if(placement.allow_empty_volumes, "allowed")),
         ("Generic resources", units.join(", ") + &text_if(container.nvidia_gpus, " (NVIDIA)")),
+        ("Affinities", constraint_lines(&placement.affinities)),
+        ("Network", container.networks.iter().map(network_text).collect::<Vec<_>>().join("\n")),
+        ("Endpoint mode", text_if(routing.endpoint_mode != Default::default(), routing.endpoint_mode.wire_name())),
+        ("Storage options", key_value_lines(&container.storage_options)),
+        ("Standard input", text_if(container.stdin_open, "open")),
+        ("Stop delay", text_if(container.stop_delay_ms > 0, &format_duration(container.stop_delay_ms))),
         ("Privileged", text_if(container.privileged, "yes")),
         ("Namespaces", key_value_lines(&container.namespaces)),
         ("Memory and swap", text_if(container.memory_swap_bytes != 0, &swap)),
@@ -73,10 +81,15 @@ fn sharing_entries(
     ]
 }
 
-/// Empty for tasks without a container.
+fn network_text(NetworkAttachment { name, aliases, ip, mac_address, .. }: &NetworkAttachment) -> String {
+    let addresses = [name, ip, mac_address].into_iter().filter(|text| !text.is_empty()).cloned();
+    addresses.chain(aliases.iter().map(|alias| format!("alias {alias}"))).collect::<Vec<_>>().join(", ")
+}
+
+/// Tasks without a container have no default.
 fn pids_limit(spec: &ServiceSpec) -> String {
     match (spec.driver, spec.pids_limit()) {
-        (Driver::Process, _) => String::new(),
+        (Driver::Process, _) => unless_zero(spec.pids_limit.unwrap_or(0)),
         (Driver::Docker, 0) => "none".into(),
         (Driver::Docker, limit) => limit.to_string(),
     }
@@ -96,9 +109,9 @@ fn unless_zero(number: u32) -> String {
     if number == 0 { String::new() } else { number.to_string() }
 }
 
-fn constraint_lines(placement: &Placement) -> String {
+fn constraint_lines(constraints: &[Constraint]) -> String {
     let line = |on: &Constraint| format!("{} {} {}", on.label, on.operator(), on.value);
-    placement.constraints.iter().map(line).collect::<Vec<_>>().join("\n")
+    constraints.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
 fn policy_text(policy: UpdatePolicy) -> String {
@@ -264,6 +277,9 @@ pub fn mount_text(mount: &Mount) -> String {
             let driver = if volume.driver.is_empty() { "local" } else { &volume.driver };
             let options: Vec<_> = volume.options.iter().map(|(key, value)| format!(", {key}={value}")).collect();
             format!("{} (driver {driver}{}) -> {}{read_only}", mount.source, options.concat(), mount.target)
+        }
+        (None, None) if !mount.propagation.is_empty() => {
+            format!("{} -> {}{read_only} ({})", mount.source, mount.target, mount.propagation)
         }
         (None, None) => format!("{} -> {}{read_only}", mount.source, mount.target),
     }

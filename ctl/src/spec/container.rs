@@ -8,7 +8,7 @@ use crate::spec::{set, set_list};
 use crate::values;
 
 /// The options that `service update --reset` sets back to their defaults.
-const RESETTABLE: [&str; 25] = [
+const RESETTABLE: [&str; 26] = [
     "user",
     "group",
     "workdir",
@@ -34,6 +34,7 @@ const RESETTABLE: [&str; 25] = [
     "log-opt",
     "namespaces",
     "memory-swappiness",
+    "storage-opt",
 ];
 
 /// An update replaces the value, or all values of an option that can be repeated.
@@ -190,6 +191,7 @@ pub fn reset(options: &mut v1::ContainerOptions, name: &str) {
         "log-opt" => options.log_options.clear(),
         "namespaces" => options.namespaces.clear(),
         "memory-swappiness" => options.memory_swappiness = None,
+        "storage-opt" => options.storage_options.clear(),
         other => unreachable!("{other} is not in the list"),
     }
 }

@@ -6,7 +6,7 @@ use clap::Args;
 use goat_proto::v1;
 
 use super::files::FileChanges;
-use super::{container, mounts, ports};
+use super::{container, mounts, ports, sharing};
 use crate::exit::Failure;
 use crate::values;
 
@@ -37,6 +37,12 @@ pub struct ListChanges {
     /// Remove a constraint; can be repeated
     #[arg(long, value_name = "LABEL==VALUE", value_parser = values::constraint, conflicts_with = "constraint")]
     pub constraint_rm: Vec<v1::Constraint>,
+    /// Add an affinity; can be repeated
+    #[arg(long, value_name = "LABEL==VALUE", value_parser = values::constraint, conflicts_with = "affinity")]
+    pub affinity_add: Vec<v1::Constraint>,
+    /// Remove an affinity; can be repeated
+    #[arg(long, value_name = "LABEL==VALUE", value_parser = values::constraint, conflicts_with = "affinity")]
+    pub affinity_rm: Vec<v1::Constraint>,
     /// Add a placement preference; can be repeated
     #[arg(long, value_name = "spread=LABEL", value_parser = values::placement_pref, conflicts_with = "placement_pref")]
     pub placement_pref_add: Vec<String>,
@@ -73,6 +79,13 @@ impl ListChanges {
         spec.mounts.retain(|mount| self.mount_add.iter().all(|added| added.target != mount.target));
         spec.ports.extend(ports::flatten(&self.publish_add));
         spec.mounts.extend(self.mount_add.iter().cloned());
+        remove(
+            &mut spec.affinities,
+            &self.affinity_rm,
+            v1::Constraint::eq,
+            "--affinity-rm: there is no such affinity",
+        )?;
+        add_missing(&mut spec.affinities, &self.affinity_add);
         add_missing(&mut spec.constraints, &self.constraint_add);
         add_missing(&mut spec.spread_over, &self.placement_pref_add);
         self.files.apply(spec)?;
@@ -149,6 +162,12 @@ pub struct ContainerChanges {
     /// Remove a device; can be repeated
     #[arg(long, value_name = "PATH", conflicts_with = "device")]
     device_rm: Vec<String>,
+    /// Join a network
+    #[arg(long, value_name = "NETWORK", value_parser = sharing::network, conflicts_with = "network")]
+    pub network_add: Vec<v1::NetworkAttachment>,
+    /// Leave a network
+    #[arg(long, value_name = "NAME", conflicts_with = "network")]
+    pub network_rm: Vec<String>,
 }
 
 impl ContainerChanges {
@@ -175,6 +194,8 @@ impl ContainerChanges {
         add_missing(&mut options.ulimits, &self.ulimit_add);
         remove(&mut options.devices, &self.device_rm, |device, path| device.source == *path, &missing("device"))?;
         add_missing(&mut options.devices, &self.device_add);
+        remove(&mut options.networks, &self.network_rm, |network, name| network.name == *name, &missing("network"))?;
+        add_missing(&mut options.networks, &self.network_add);
         Ok(())
     }
 }

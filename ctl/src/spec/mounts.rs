@@ -26,6 +26,7 @@ fn long_mount(text: &str) -> Result<v1::Mount, String> {
     for part in split_fields(text)? {
         let (key, value) = part.split_once('=').unwrap_or((&part, "true"));
         let flag = || value.parse::<bool>().map_err(|_| format!("{key}: expected true or false"));
+        let pair = || value.split_once('=').map_or((value.into(), String::new()), |(a, b)| (a.into(), b.into()));
         match key {
             "type" => value.clone_into(&mut kind),
             "source" | "src" => mount.source = value.into(),
@@ -34,15 +35,14 @@ fn long_mount(text: &str) -> Result<v1::Mount, String> {
             "tmpfs-size" => tmpfs.size_bytes = parse_bytes(value).map_err(|error| format!("tmpfs-size: {error}"))?,
             "tmpfs-mode" => tmpfs.mode = u32::from_str_radix(value, 8).map_err(|_| "tmpfs-mode: expected octal")?,
             "volume-driver" => volume.driver = value.into(),
-            "volume-opt" => {
-                let (name, value) = value.split_once('=').unwrap_or((value, ""));
-                volume.options.insert(name.into(), value.into());
-            }
+            "volume-opt" => volume.options.extend([pair()]),
+            "volume-label" => volume.labels.extend([pair()]),
+            "bind-propagation" => mount.propagation = value.into(),
             "volume-nocopy" => volume.no_copy = flag()?,
             _ => {
                 return Err(format!(
                     "{key} is not supported; expected type, source, target, readonly, tmpfs-size, tmpfs-mode, \
-                     volume-driver, volume-opt or volume-nocopy"
+                     bind-propagation, volume-driver, volume-opt, volume-label or volume-nocopy"
                 ));
             }
         }

@@ -12,10 +12,13 @@ use crate::values::{self, duration_ms};
 #[derive(Debug, Clone, Default, PartialEq, Args)]
 #[command(next_help_heading = "Placement options")]
 pub struct PlacementFlags {
-    /// Only run on nodes with (==) or without (!=) this label value; the label node.name is the node's name; can be
-    /// repeated. An update replaces all constraints
+    /// Only run on nodes with (==) or without (!=) this label value; the label node.name is the node's name. <, <=, > and >=
+    /// compare numbers and versions, ~= and !~ patterns such as 'eu-*|us-1'; can be repeated. An update replaces all constraints
     #[arg(long, value_name = "LABEL==VALUE", value_parser = values::constraint)]
     pub constraint: Vec<v1::Constraint>,
+    /// Prefer nodes that meet this constraint; can be repeated. An update replaces all affinities
+    #[arg(long, value_name = "LABEL==VALUE", value_parser = values::constraint)]
+    pub affinity: Vec<v1::Constraint>,
     /// Placement strategy: spread, binpack or epvm [default: spread]
     #[arg(long, value_name = "STRATEGY", value_parser = values::enum_value::<Strategy>)]
     pub strategy: Option<String>,
@@ -38,6 +41,7 @@ pub struct PlacementFlags {
 impl PlacementFlags {
     pub fn apply(self, spec: &mut v1::ServiceSpec) {
         set_list(&mut spec.constraints, self.constraint);
+        set_list(&mut spec.affinities, self.affinity);
         set_list(&mut spec.spread_over, self.placement_pref);
         set(&mut spec.allow_empty_volumes, self.allow_empty_volumes);
         set(&mut spec.strategy, self.strategy);

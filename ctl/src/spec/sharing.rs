@@ -1,9 +1,11 @@
-//! The options that say how a task shares its node: privileges, namespaces, swap, CPU weight and generic resources.
+//! The options that say how a task shares its node: network, storage, privileges, namespaces, swap, CPU weight and generic resources.
+
+use std::time::Duration;
 
 use clap::Args;
 use goat_proto::v1;
 
-use super::set;
+use super::{set, set_list};
 use crate::values;
 
 #[derive(Debug, Clone, Default, PartialEq, Args)]
@@ -42,6 +44,22 @@ pub struct SharingFlags {
     /// Reserve units of the resource gpu, and request them from NVIDIA's container toolkit
     #[arg(long, value_name = "N")]
     gpus: Option<u32>,
+    /// Join a network of the cluster, as NAME[,alias=NAME]; can be repeated. Or one network of the node: host, none, or
+    /// NAME,scope=local[,alias=NAME][,ip=IP][,mac-address=MAC] [default: bridge]
+    #[arg(long, value_name = "NETWORK", value_parser = network)]
+    network: Vec<v1::NetworkAttachment>,
+    /// Addresses to which the service's name resolves: one virtual IP, or those of all ready tasks [default: vip]
+    #[arg(long, value_name = "MODE", value_parser = ["vip", "dnsrr"])]
+    endpoint_mode: Option<String>,
+    /// Option of the storage driver, as in size=10g for the writable layer; can be repeated. An update adds to the existing ones
+    #[arg(long, value_name = "NAME=VALUE", value_parser = values::key_value)]
+    storage_opt: Vec<(String, String)>,
+    /// Keep the program's standard input open
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    interactive: Option<bool>,
+    /// Time for which a task keeps serving before its stop signal, so that load balancers can remove it [default: 0s]
+    #[arg(long, value_name = "DURATION", value_parser = values::duration_or_zero)]
+    stop_delay: Option<Duration>,
 }
 
 impl SharingFlags {
@@ -49,9 +67,14 @@ impl SharingFlags {
         spec.generic_resources
             .extend(self.generic_resource.into_iter().chain(self.gpus.map(|count| ("gpu".into(), count))));
         spec.generic_resources.retain(|_, count| *count > 0);
+        set(&mut spec.endpoint_mode, self.endpoint_mode);
         let options = spec.container.get_or_insert_default();
         options.nvidia_gpus =
             (options.nvidia_gpus || self.gpus.is_some()) && spec.generic_resources.contains_key("gpu");
+        set_list(&mut options.networks, self.network);
+        options.storage_options.extend(self.storage_opt);
+        set(&mut options.stdin_open, self.interactive);
+        set(&mut options.stop_delay_ms, self.stop_delay.map(values::duration_ms));
         set(&mut options.privileged, self.privileged);
         set(&mut options.memory_swap_bytes, self.memory_swap);
         set(&mut options.memory_swappiness, self.memory_swappiness.map(Some));
@@ -66,6 +89,26 @@ impl SharingFlags {
             options.namespaces.extend(mode.map(|mode| (namespace.to_owned(), mode)));
         }
     }
+}
+
+/// Parses the name of a network, with docker's options.
+pub fn network(text: &str) -> Result<v1::NetworkAttachment, String> {
+    let mut network = v1::NetworkAttachment::default();
+    for part in text.split(',') {
+        match part.split_once('=').unwrap_or(("name", part)) {
+            ("name", name) if network.name.is_empty() => network.name = name.into(),
+            ("alias", alias) => network.aliases.push(alias.into()),
+            ("ip" | "ip6", ip) if network.ip.is_empty() => network.ip = ip.into(),
+            ("scope", "local") => network.is_local = true,
+            ("mac-address", address) => network.mac_address = address.into(),
+            _ => {
+                return Err(format!(
+                    "{part:?}: expected name=NAME[,alias=NAME][,scope=local][,ip=IP][,mac-address=MAC]"
+                ));
+            }
+        }
+    }
+    Ok(network)
 }
 
 /// Parses a size, or -1.

@@ -66,6 +66,7 @@ impl ConvergenceTracker {
             PollResult::Reached if is_run_in_progress(service) => PollResult::Pending(STABLE_AFTER),
             result => result,
         };
+        progress.is_monitored &= !is_run_in_progress(service);
         (progress, run_result(service, self.change).or_else(|| update_result(service, self.change)).unwrap_or(of_tasks))
     }
 

@@ -77,13 +77,16 @@ impl ServiceProgress {
     /// For example `2 of 3 running, 1 pending`. Running tasks that will be replaced or moved count as running.
     pub fn summary(&self) -> String {
         let done = self.count(SlotStatus::Completed);
-        let word = if done > 0 && done == self.converged_slots() { "complete" } else { "running" };
         let serving =
             [SlotStatus::Running, SlotStatus::Outdated, SlotStatus::Misplaced].map(|status| self.count(status));
-        let mut text = format!("{} of {} {word}", serving.iter().sum::<u32>() + done, self.desired);
+        let mut text = match done {
+            0 => format!("{} of {} running", serving.iter().sum::<u32>(), self.desired),
+            _ => format!("{done} of {} complete", self.desired),
+        };
         let mut others: BTreeMap<&str, u32> = BTreeMap::new();
         for count in &self.counts {
             let state = match count.status() {
+                SlotStatus::Running if done > 0 => "running",
                 SlotStatus::Running | SlotStatus::Completed => continue,
                 SlotStatus::Outdated => "to be replaced",
                 SlotStatus::Misplaced => "to be moved",

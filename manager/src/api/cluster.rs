@@ -48,6 +48,7 @@ pub(super) async fn status(control: &Control, request: v1::GetStatusRequest) -> 
     warnings.extend(slow_managers(&peers));
     warnings.extend(version_warning(&peers, group.view().read().format()));
     warnings.extend(membership_warnings(&peers));
+    warnings.extend(super::files::keys::lock_warning(&peers));
     warnings.extend(replicated_clock::warning(group.view().now_ms(), clock::now_ms()));
     let unsaved = peers.iter().filter(|peer| !peer.backup_problem.is_empty());
     warnings.extend(unsaved.map(|peer| format!("{} cannot save backups: {}", peer.name, peer.backup_problem)));

@@ -82,11 +82,6 @@ impl Exec {
         Self { group_cell, sessions, stopping, quota, waiting: WaitingClients::default() }
     }
 
-    fn group(&self) -> Result<Group, Status> {
-        let group = self.group_cell.group().filter(Group::has_members);
-        group.ok_or_else(|| Status::unavailable("this manager has not joined its group yet"))
-    }
-
     /// Asks the task's worker to run the command. Returns the worker's stream; this manager must lead. The permit is held
     /// while the stream is read.
     async fn start(
@@ -137,7 +132,12 @@ fn target_of(state: &State, start: &ExecStart) -> Result<(TaskId, NodeId), Statu
             let task = lookup::task_with_output(state, &start.task)?;
             task.node.map_or_else(|| running_task(state, &start.task), |node| Ok((task.id, node)))
         }
-        Operation::Command | Operation::CopyTo | Operation::Usage => running_task(state, &start.task),
+        Operation::TraceIngress | Operation::NetworkState => {
+            Ok((TaskId::from_bits(0), lookup::node(state, &start.task, Access::Read)?.id))
+        }
+        Operation::Command | Operation::CopyTo | Operation::Usage | Operation::ListProcesses | Operation::Trace => {
+            running_task(state, &start.task)
+        }
     }
 }
 
@@ -154,7 +154,7 @@ fn running_task(state: &State, reference: &str) -> Result<(TaskId, NodeId), Stat
     })
 }
 
-async fn first_message<T>(messages: &mut Streaming<T>) -> Result<T, Status> {
+pub(crate) async fn first_message<T>(messages: &mut Streaming<T>) -> Result<T, Status> {
     let first = tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, messages.message()).await;
     let first = first.map_err(|_| Status::deadline_exceeded("the first message did not arrive in time"))??;
     first.ok_or_else(|| Status::invalid_argument("the stream is empty"))
@@ -178,11 +178,14 @@ impl ExecService for Exec {
         let Some(Input::Start(start)) = first_message(&mut inputs).await?.input else {
             return Err(Status::invalid_argument("the first message must be the start of a command"));
         };
-        let group = self.group()?;
+        let group = self.group_cell.joined()?;
         let leader = group.leader().ok_or_else(|| Status::unavailable("no manager leads at present; try again"))?;
         let (outputs, of_worker) = if leader.is_self {
             let program = start.command.first().cloned().unwrap_or_default();
-            info!(client, task = start.task, program, operation = ?start.operation(), path = start.target, "a client runs a command next to a task");
+            // `docker stats` measures each task every second.
+            if start.operation() != Operation::Usage {
+                info!(client, task = start.task, program, operation = ?start.operation(), path = start.target, "a client runs a command next to a task");
+            }
             let (outputs, permit) = self.start(&group, start, inputs).await?;
             (outputs, Some(permit))
         } else {
@@ -209,7 +212,7 @@ impl ExecService for Exec {
             client.outputs.send(outputs).map_err(|_| gone())?;
             return Ok(Response::new(client.inputs.boxed()));
         }
-        let group = self.group()?;
+        let group = self.group_cell.joined()?;
         let leader = group.leader().filter(|leader| !leader.is_self).ok_or_else(gone)?;
         let peer = group.peers().exec_for_stream(&leader.address);
         let mut peer = peer.map_err(|error| Status::unavailable(error.to_string()))?;

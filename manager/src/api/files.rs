@@ -6,29 +6,30 @@
 //! worker  ─ task id ─► GetTaskFiles ◄─ open ─ rows                    (only for the node of the task)
 //! ```
 
+pub(super) mod keys;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
-use goat_core::codec::CONTAINERS_FORMAT;
 use goat_core::model::file::login_names;
 use goat_core::model::{FileKind, MAX_FILE_BYTES, NodeId, Secret, ServiceSpec, StoredFile, TaskId};
 use goat_core::state::State;
-use goat_core::state::command::{Action, FileChange, Outcome};
+use goat_core::state::command::FileChange;
 use goat_proto::convert;
 use goat_proto::v1::files_server::Files as FilesService;
 use goat_proto::v1::{
-    CreateFileReply, CreateFileRequest, FileInfo, GetConfigReply, GetConfigRequest, GetTaskFilesRequest,
-    ListFilesReply, ListFilesRequest, RegistryLogin, RemoveFileReply, RemoveFileRequest, TaskFile, TaskLogin,
+    CompareFileReply, CreateFileReply, CreateFileRequest, FileInfo, GetConfigReply, GetConfigRequest,
+    GetTaskFilesRequest, ListFilesReply, ListFilesRequest, LockStatus, RegistryLogin, RemoveFileReply,
+    RemoveFileRequest, RotateKeyRequest, TaskFile, TaskLogin, UnlockRequest,
 };
-use goat_tls::{Caller, Role, new_sealing_key, open, seal};
+use goat_tls::{Caller, Role};
 use prost::Message;
 use tonic::{Request, Response, Status, async_trait};
 
-use crate::api::refusal_status;
+use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
-use crate::raft::{Group, reads};
 use crate::server::quota::{Permit, Quota};
 
 /// Largest request: a content with a name and labels.
@@ -64,7 +65,7 @@ impl Files {
         let permit = permit.map_err(|_| Status::unavailable("too many requests for the files of tasks are open"))?;
         let task: TaskId = convert::parse("task_id", &request.into_inner().task_id)?;
         let node: Option<NodeId> = worker.map(|worker| convert::parse("node", &worker.id)).transpose()?;
-        let group = self.group().await?;
+        let group = self.group_cell.linearized().await?;
         let spec = {
             let state = group.view().read();
             let found = state.task(task).filter(|task| node.is_none_or(|node| task.node == Some(node)));
@@ -75,47 +76,6 @@ impl Files {
         };
         Ok((group, spec, permit))
     }
-
-    /// The group after a linearizable read.
-    async fn group(&self) -> Result<Group, Status> {
-        let group = self.group_cell.group().filter(Group::has_members);
-        let group =
-            group.ok_or_else(|| Status::unavailable("this manager has not received a message from a leader yet"))?;
-        reads::linearize(&group).await.map_err(|error| error.into_status(&group))?;
-        Ok(group)
-    }
-}
-
-async fn propose(group: &Group, request_id: &str, action: Action) -> Result<(), Status> {
-    let request = convert::parse("request_id", request_id)?;
-    let applied = group.propose(Some(request), action).await.map_err(|error| error.into_status(group))?;
-    match applied.outcome {
-        Outcome::Done(_) => Ok(()),
-        Outcome::Refused(refusal) => Err(refusal_status(&refusal)),
-    }
-}
-
-/// Returns the key that encrypts all contents. The first request creates it.
-async fn encryption_key(group: &Group) -> Result<Secret, Status> {
-    let known = |group: &Group| group.view().read().file_encryption_key().cloned();
-    if let Some(key) = known(group) {
-        return Ok(key);
-    }
-    if group.view().read().format() < CONTAINERS_FORMAT {
-        let problem = "secrets and configs need a newer data format: run `goatctl cluster upgrade`";
-        return Err(Status::failed_precondition(problem));
-    }
-    let key = new_sealing_key().map_err(|error| Status::internal(error.to_string()))?;
-    // Refused if another manager has created one in the meantime.
-    let action = Action::ChangeFiles(FileChange::SetKey { key: Secret::new(key) });
-    group.propose(None, action).await.map_err(|error| error.into_status(group))?;
-    reads::linearize(group).await.map_err(|error| error.into_status(group))?;
-    known(group).ok_or_else(|| Status::unavailable("the encryption key is not replicated yet; try again"))
-}
-
-/// Names a sealed content, so that it cannot stand for another one.
-fn context(kind: FileKind, name: &str) -> String {
-    format!("{kind} {name}")
 }
 
 /// Returns the content of a file. Decrypts it without a lock on the state.
@@ -124,11 +84,10 @@ fn content(group: &Group, kind: FileKind, name: &str) -> Result<Vec<u8>, Status>
         let state = group.view().read();
         let file = state.file(kind, name).cloned();
         let file = file.ok_or_else(|| Status::not_found(format!("there is no {kind} named {name}")))?;
-        let key = state.file_encryption_key().cloned();
+        let key = state.key_ring().cloned();
         (file, key.ok_or_else(|| Status::data_loss("the encryption key is missing"))?)
     };
-    open(key.expose(), &context(kind, name), file.sealed.expose())
-        .map_err(|error| Status::data_loss(format!("{kind} {name}: {error}")))
+    keys::decrypt(group, &key, &file)
 }
 
 /// Returns the stored login that applies to an image.
@@ -171,26 +130,37 @@ impl FilesService for Files {
             let problem = format!("data: {} bytes are over the limit of {MAX_FILE_BYTES}", data.len());
             return Err(Status::invalid_argument(problem));
         }
-        let group = self.group().await?;
-        let key = encryption_key(&group).await?;
-        let sealed = seal(key.expose(), &context(kind, &name), &data);
-        let sealed = Secret::new(sealed.map_err(|error| Status::internal(error.to_string()))?);
-        let labels = labels.into_iter().collect();
-        let size_bytes = data.len() as u64;
-        let file = Box::new(StoredFile { kind, name, labels, created_at_ms: 0, size_bytes, sealed });
-        propose(&group, &request_id, Action::ChangeFiles(FileChange::Create { file })).await?;
+        let group = self.group_cell.linearized().await?;
+        let (labels, sealed) = (labels.into_iter().collect(), Secret::new(String::new()));
+        let empty = StoredFile { kind, name, labels, created_at_ms: 0, size_bytes: 0, sealed, key_generation: 0 };
+        let file = keys::encrypt(&group, &keys::key_ring(&group).await?, empty, &data)?;
+        keys::propose(&group, Some(convert::parse("request_id", &request_id)?), FileChange::Create { file }).await?;
         Ok(Response::new(CreateFileReply {}))
+    }
+
+    async fn compare_file(&self, request: Request<CreateFileRequest>) -> Reply<CompareFileReply> {
+        let CreateFileRequest { kind, name, data, .. } = request.into_inner();
+        let stored = content(&self.group_cell.linearized().await?, convert::parse_enum("kind", &kind)?, &name)?;
+        Ok(Response::new(CompareFileReply { is_equal: stored == data }))
+    }
+
+    async fn rotate_key(&self, request: Request<RotateKeyRequest>) -> Reply<LockStatus> {
+        keys::rotate(&self.group_cell.linearized().await?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn unlock(&self, request: Request<UnlockRequest>) -> Reply<LockStatus> {
+        keys::unlock(&self.group_cell.linearized().await?, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_files(&self, request: Request<ListFilesRequest>) -> Reply<ListFilesReply> {
         let kind = convert::parse_enum("kind", &request.into_inner().kind)?;
-        let group = self.group().await?;
+        let group = self.group_cell.linearized().await?;
         let files = describe(&group.view().read(), kind);
         Ok(Response::new(ListFilesReply { files }))
     }
 
     async fn get_config(&self, request: Request<GetConfigRequest>) -> Reply<GetConfigReply> {
-        let group = self.group().await?;
+        let group = self.group_cell.linearized().await?;
         let data = content(&group, FileKind::Config, &request.into_inner().name)?;
         Ok(Response::new(GetConfigReply { data: data.into() }))
     }
@@ -199,7 +169,8 @@ impl FilesService for Files {
         let RemoveFileRequest { request_id, kind, name, force } = request.into_inner();
         let kind = convert::parse_enum("kind", &kind)?;
         let change = FileChange::Remove { kind, name, force };
-        propose(&self.group().await?, &request_id, Action::ChangeFiles(change)).await?;
+        keys::propose(&self.group_cell.linearized().await?, Some(convert::parse("request_id", &request_id)?), change)
+            .await?;
         Ok(Response::new(RemoveFileReply {}))
     }
 

@@ -28,7 +28,7 @@ pub const MAX_REFERENCE_BYTES: usize = 256;
 
 /// The purpose for which a call looks up a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Access {
+pub(crate) enum Access {
     Read,
     Change,
 }
@@ -74,7 +74,7 @@ fn by_prefix<'a, T>(
     }
 }
 
-pub(super) fn service<'a>(state: &'a State, reference: &str, access: Access) -> Result<&'a Service, Status> {
+pub(crate) fn service<'a>(state: &'a State, reference: &str, access: Access) -> Result<&'a Service, Status> {
     check_length("reference of a service", reference)?;
     let by_id = reference.parse().ok().and_then(|id| state.service(id));
     match by_id.or_else(|| state.service_by_name(reference)) {
@@ -101,7 +101,7 @@ pub(super) async fn service_at_version(
     Some((row.id, row.spec.name.clone()))
 }
 
-pub(super) fn node<'a>(state: &'a State, reference: &str, access: Access) -> Result<&'a Node, Status> {
+pub(crate) fn node<'a>(state: &'a State, reference: &str, access: Access) -> Result<&'a Node, Status> {
     check_length("reference of a node", reference)?;
     let by_id = reference.parse().ok().and_then(|id| state.node(id));
     match by_id.or_else(|| state.node_by_name(reference)) {
@@ -114,7 +114,7 @@ pub(super) fn node<'a>(state: &'a State, reference: &str, access: Access) -> Res
 }
 
 /// The task that a reference names.
-pub(super) fn task<'a>(state: &'a State, reference: &str, access: Access) -> Result<&'a Task, Status> {
+pub(crate) fn task<'a>(state: &'a State, reference: &str, access: Access) -> Result<&'a Task, Status> {
     if let Some(task) = reference.parse().ok().and_then(|id| state.task(id)) {
         return Ok(task);
     }

@@ -93,6 +93,7 @@ impl PeerView<'_> {
             silence_limit_ms: progress.silence_limit_ms,
             problem: problem.unwrap_or_default(),
             worker_problems: progress.worker_problems,
+            is_locked: progress.is_locked,
         }
     }
 }

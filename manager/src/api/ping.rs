@@ -23,18 +23,18 @@ pub const fn first_request_timeout(round_trip: Duration) -> Duration {
 
 /// The ping service.
 #[derive(Debug, Clone)]
-pub struct Presence {
+pub struct PingService {
     group_cell: GroupCell,
 }
 
-impl Presence {
+impl PingService {
     pub fn new(group_cell: GroupCell) -> Self {
         Self { group_cell }
     }
 }
 
 #[async_trait]
-impl PresenceService for Presence {
+impl PresenceService for PingService {
     async fn ping(&self, request: Request<v1::PingRequest>) -> Result<Response<v1::PingReply>, Status> {
         if !request.get_ref().node_id.is_empty() {
             return Err(Status::not_found("this is a manager"));

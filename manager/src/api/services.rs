@@ -73,9 +73,9 @@ pub(super) async fn create(
 /// their tasks on different nodes.
 pub(super) fn choose_ports<'a>(group: &Group, specs: impl IntoIterator<Item = &'a mut ServiceSpec>) {
     let mut taken = None;
-    let published =
-        || group.view().read().services().flat_map(|service| &service.spec.ports).map(|port| port.host_port).collect();
-    for spec in specs.into_iter().filter(|spec| spec.ports.iter().any(|port| port.host_port == 0)) {
+    let numbers = |service: &Service| service.spec.published_ports().map(|port| port.host_port).collect::<Vec<_>>();
+    let published = || group.view().read().services().flat_map(numbers).collect();
+    for spec in specs.into_iter().filter(|spec| spec.published_ports().any(|port| port.host_port == 0)) {
         spec.choose_ports(taken.get_or_insert_with(published));
     }
 }
@@ -283,7 +283,10 @@ pub(super) async fn resolve_image(
     }
     let leader = group.leader().ok_or_else(|| proposer::Error::NoLeader.into_status(&group))?;
     if leader.is_self {
-        return control.sessions.resolve_image(&request.image, super::files::login_for(&group, &request.image)?).await;
+        return match super::files::login_for(&group, &request.image) {
+            Ok(login) => control.sessions.resolve_image(&request.image, login).await,
+            Err(status) => Ok(v1::ResolveImageReply { digest: String::new(), problem: status.message().into() }),
+        };
     }
     let client = group.peers().control(&leader.address);
     let mut client = client.map_err(|error| Status::unavailable(error.to_string()))?;

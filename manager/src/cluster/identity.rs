@@ -15,8 +15,8 @@ use tracing::info;
 
 use crate::api::refusal_status;
 use crate::leader::dispatcher::SessionManager;
+use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
-use crate::raft::{Group, reads};
 use crate::security::issue::{self, SignedCertificate, sign};
 use crate::security::join_rate_limit::JoinRateLimiter;
 use crate::security::rotation::members_behind;
@@ -39,15 +39,9 @@ impl Identity {
         Self { group_cell, sessions, join_limiter: JoinRateLimiter::default() }
     }
 
-    fn group(&self) -> Result<Group, Status> {
-        let group = self.group_cell.group().filter(Group::has_members);
-        group.ok_or_else(|| Status::unavailable("this manager has not received a message from a leader yet"))
-    }
-
     /// The group and its security configuration after a linearizable read; `None` if the cluster is not encrypted.
     async fn read_security(&self) -> Result<(Group, Option<Security>), Status> {
-        let group = self.group()?;
-        reads::linearize(&group).await.map_err(|error| error.into_status(&group))?;
+        let group = self.group_cell.linearized().await?;
         let security = group.view().read().security().cloned();
         Ok((group, security))
     }
@@ -60,7 +54,7 @@ impl Identity {
         role: JoinRole,
         secret: &str,
     ) -> Result<(Group, Option<Security>), Status> {
-        let is_known = check_secret(self.group()?.view().read().security(), role, secret).is_ok();
+        let is_known = check_secret(self.group_cell.joined()?.view().read().security(), role, secret).is_ok();
         if !is_known {
             self.join_limiter.record_failure(caller, role_name(role))?;
         }

@@ -97,6 +97,7 @@ pub struct LeaderSessions {
     heartbeats: PendingHeartbeats,
     log_budgets: LogBudgets,
     assignment_pacer: Pacer,
+    endpoint_pacer: Pacer,
     report_pacer: Pacer,
     /// Proposals that the lease tracker has submitted.
     proposals: ProposalQueue,
@@ -157,13 +158,6 @@ impl Dispatcher {
     pub fn new(group_cell: GroupCell, sessions: SessionManager, stopping: CancellationToken) -> Self {
         Self { group_cell, sessions, stopping, quotas: WorkerQuotas::default() }
     }
-
-    fn group(&self) -> Result<Group, Status> {
-        self.group_cell
-            .group()
-            .filter(Group::has_members)
-            .ok_or_else(|| Status::unavailable("this manager has not joined its group yet"))
-    }
 }
 
 type Messages = Pin<Box<dyn Stream<Item = Result<v1::ManagerMessage, Status>> + Send>>;
@@ -173,7 +167,7 @@ impl DispatcherService for Dispatcher {
     type SessionStream = Messages;
 
     async fn session(&self, request: Request<Streaming<v1::WorkerMessage>>) -> Result<Response<Messages>, Status> {
-        let group = self.group()?;
+        let group = self.group_cell.joined()?;
         // Held until the session is registered, refused or relayed: a hello may have 8 MiB.
         let _permit = permit(&self.quotas.unregistered, request.extensions(), "unregistered sessions")?;
         let caller = request.extensions().get::<Caller>().cloned();
@@ -215,7 +209,7 @@ impl DispatcherService for Dispatcher {
     ) -> Result<Response<v1::PushLogsReply>, Status> {
         let _permit = permit(&self.quotas.log_streams, request.extensions(), "log streams")?;
         let Some(active) = self.sessions.active() else {
-            let group = self.group()?;
+            let group = self.group_cell.joined()?;
             let leader = group.leader().filter(|leader| !leader.is_self);
             let leader = leader.ok_or_else(|| Status::unavailable("this manager does not lead any more"))?;
             return relay::relay_logs(&group, &leader.address, request.into_inner()).await;
@@ -228,6 +222,6 @@ impl DispatcherService for Dispatcher {
         &self,
         request: Request<v1::FindOrphansRequest>,
     ) -> Result<Response<v1::FindOrphansReply>, Status> {
-        orphans::find(&self.group()?, request).await.map(Response::new)
+        orphans::find(&self.group_cell.joined()?, request).await.map(Response::new)
     }
 }

@@ -111,9 +111,9 @@ mod tests {
         for (name, text) in [("identity.pem", "secret"), ("db/1", "12345"), ("db/2", "678"), ("db/deep/3", "9")] {
             std::fs::write(dir.path().join(name), text).expect("the directory is writable");
         }
-        let mut told: Vec<_> = sizes(dir.path()).into_iter().map(|size| (size.path, size.files, size.bytes)).collect();
-        told.sort();
+        let mut found: Vec<_> = sizes(dir.path()).into_iter().map(|size| (size.path, size.files, size.bytes)).collect();
+        found.sort();
         let path = |name: &str| dir.path().join(name).display().to_string();
-        assert_eq!(told, [(dir.path().display().to_string(), 1, 6), (path("db"), 2, 8), (path("db/deep"), 1, 1)]);
+        assert_eq!(found, [(dir.path().display().to_string(), 1, 6), (path("db"), 2, 8), (path("db/deep"), 1, 1)]);
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use goat_core::model::{NodeId, ServiceId};
 use goat_core::state::State;
-use goat_core::state::change::ChangeSet;
+use goat_core::state::change::{ChangeSet, ObjectChange};
 use goat_proto::convert::WireEnum;
 use goat_proto::v1;
 use goat_system::clock;
@@ -157,13 +157,21 @@ pub async fn run_leaders(events: Events, group: Group) {
     }
 }
 
+fn of_object(object: &ObjectChange, base: &v1::Event) -> v1::Event {
+    v1::Event {
+        kind: object.kind.into(),
+        id: object.created_at_ms.to_string(),
+        name: object.name.clone(),
+        to: if object.is_removed { "removed" } else { "created" }.into(),
+        ..base.clone()
+    }
+}
+
 impl Ring {
     fn describe(&mut self, state: &State, change: &ChangeSet) -> Vec<v1::Event> {
         let base = v1::Event { index: change.index, at_ms: change.at_ms, ..v1::Event::default() };
-        let mut events = Vec::new();
-        for id in &change.services {
-            events.extend(self.of_service(state, *id, change, &base));
-        }
+        let mut events: Vec<_> = change.objects.iter().map(|object| of_object(object, &base)).collect();
+        events.extend(change.services.iter().filter_map(|id| self.of_service(state, *id, change, &base)));
         for node in &change.nodes {
             if let Some(row) = state.node(node.node) {
                 self.nodes.insert(node.node, row.name.clone());

@@ -167,13 +167,13 @@ fn write_store(
     let now_ms = clock::now_ms();
     // The term grows with the wall clock, so that a later restore from the same file gets a higher one.
     let term = applied.term.saturating_add(TERMS_SKIPPED).max(now_ms);
-    let leap = now_ms.saturating_mul(1_000).saturating_sub(state.newest_version().0).max(INDEXES_SKIPPED);
+    let skipped = now_ms.saturating_mul(1_000).saturating_sub(state.newest_version().0).max(INDEXES_SKIPPED);
     let (name, address) = (manager.name.clone(), manager.address.clone());
     let action = Action::BootstrapFromSnapshot {
         id: identity.id,
         name: name.clone(),
         address: address.clone(),
-        skip_versions: leap,
+        skip_versions: skipped,
     };
     let command = Command { now_ms, request: None, action };
     // Applied to a copy first, since an entry in the log cannot be undone.

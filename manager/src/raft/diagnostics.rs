@@ -132,6 +132,7 @@ impl Group {
             links: self.links(),
             silence_limit_ms: self.silence_limit().map_or(0, |limit| limit.as_millis() as u64),
             worker_problems: self.worker_problems().current(),
+            is_locked: self.view().unlock_key().is_missing(self.view().directory().key_ring()),
             ..of_raft
         }
     }

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use goat_core::model::NodeId;
+use goat_core::model::{KeyRing, NodeId};
 use goat_core::state::State;
 use goat_core::state::change::ChangeSet;
 
@@ -21,6 +21,7 @@ pub struct Directory {
     revoked: HashSet<NodeId>,
     revoked_clients: HashSet<String>,
     format: u8,
+    key_ring: Option<KeyRing>,
 }
 
 #[derive(Debug)]
@@ -44,6 +45,7 @@ impl Directory {
             revoked: state.revoked_nodes().collect(),
             revoked_clients: revoked_clients.map(|client| client.name.clone()).collect(),
             format: state.format(),
+            key_ring: state.key_ring().cloned(),
         }
     }
 
@@ -78,6 +80,11 @@ impl Directory {
     /// A manager's address; `None` if the state does not know the manager.
     pub fn address(&self, id: u64) -> Option<&str> {
         self.managers.get(&id).map(|known| known.address.as_str())
+    }
+
+    /// The data keys, so that a manager can report with its progress whether it is locked.
+    pub const fn key_ring(&self) -> Option<&KeyRing> {
+        self.key_ring.as_ref()
     }
 
     /// The newest format that commands and rows may have.

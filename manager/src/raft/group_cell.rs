@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use goat_proto::v1::ProgressReply;
 use parking_lot::RwLock;
+use tonic::Status;
 
-use super::Group;
 use super::diagnostics::build_info;
+use super::{Group, reads};
 use crate::backup::schedule::BackupStatusCell;
 
 const STARTING: &str = "starting";
@@ -28,6 +29,19 @@ impl GroupCell {
     /// The group, once Raft runs.
     pub fn group(&self) -> Option<Group> {
         self.group.read().clone()
+    }
+
+    /// Returns the group once this manager knows its members. Its state may be outdated.
+    pub fn joined(&self) -> Result<Group, Status> {
+        let group = self.group().filter(Group::has_members);
+        group.ok_or_else(|| Status::unavailable("this manager has not received a message from a leader yet"))
+    }
+
+    /// Returns the group after a linearizable read.
+    pub async fn linearized(&self) -> Result<Group, Status> {
+        let group = self.joined()?;
+        reads::linearize(&group).await.map_err(|error| error.into_status(&group))?;
+        Ok(group)
     }
 
     /// This manager's progress for another manager. `asker`: the id of the manager that asks; 0 if the caller has none.

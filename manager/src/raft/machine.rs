@@ -21,6 +21,7 @@ use tokio::sync::{broadcast, watch};
 
 use super::directory::Directory;
 use super::replicated_clock::ReplicatedClock;
+use crate::autolock::UnlockKey;
 use crate::locks::HeldLock;
 use crate::observability::trace_links::TraceLinks;
 
@@ -74,6 +75,7 @@ struct Inner {
     directory: RwLock<Arc<Directory>>,
     clock: ReplicatedClock,
     trace_links: TraceLinks,
+    unlock_key: UnlockKey,
     changes: broadcast::Sender<Arc<ChangeSet>>,
     applied: watch::Sender<u64>,
     /// Counts how often the whole state was replaced (at the start, or by a Raft snapshot).
@@ -91,6 +93,7 @@ impl View {
                 directory: RwLock::new(directory),
                 clock: ReplicatedClock::default(),
                 trace_links: TraceLinks::default(),
+                unlock_key: UnlockKey::default(),
                 changes: broadcast::Sender::new(CHANGE_QUEUE),
                 applied: watch::Sender::new(0),
                 replacements: watch::Sender::new(0),
@@ -147,6 +150,11 @@ impl View {
             let new = Arc::new(Directory::of(&self.read()));
             *self.inner.directory.write() = new;
         }
+    }
+
+    /// The key with which this manager reads the secrets in the state.
+    pub fn unlock_key(&self) -> &UnlockKey {
+        &self.inner.unlock_key
     }
 
     /// The traces of applied commands that this manager proposed recently.

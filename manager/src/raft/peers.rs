@@ -11,6 +11,7 @@ use goat_proto::MAX_MESSAGE_BYTES;
 use goat_proto::v1::control_client::ControlClient;
 use goat_proto::v1::dispatcher_client::DispatcherClient;
 use goat_proto::v1::exec_client::ExecClient;
+use goat_proto::v1::files_client::FilesClient;
 use goat_proto::v1::identity_client::IdentityClient;
 use goat_proto::v1::presence_client::PresenceClient;
 use goat_proto::v1::raft_client::RaftClient;
@@ -200,6 +201,11 @@ impl Peers {
         if channels.by_key.get(&key).is_some_and(|(id, _)| *id == failed) {
             channels.by_key.remove(&key);
         }
+    }
+
+    /// The peer's service for secrets.
+    pub fn files(&self, address: &str) -> Result<FilesClient<Channel>, Error> {
+        Ok(FilesClient::new(self.channel(address)?))
     }
 
     /// The peer's service for certificates and join tokens.

@@ -46,14 +46,22 @@ pub const RULES: &[(&str, AllowedCallers)] = &[
     ("/goat.v1.Dispatcher/Session", AllowedCallers::Roles(WORKER)),
     ("/goat.v1.Dispatcher/PushLogs", AllowedCallers::Roles(WORKER)),
     ("/goat.v1.Dispatcher/FindOrphans", AllowedCallers::Roles(WORKER)),
+    ("/goat.v1.Docker/OpenTunnel", AllowedCallers::Roles(CLIENT)),
     ("/goat.v1.Exec/RunCommand", AllowedCallers::Roles(CLIENT)),
     ("/goat.v1.Exec/AttachCommand", AllowedCallers::Roles(WORKER)),
     ("/goat.v1.Files/CreateFile", AllowedCallers::Roles(CLIENT)),
     ("/goat.v1.Files/ListFiles", AllowedCallers::Roles(CLIENT)),
     ("/goat.v1.Files/GetConfig", AllowedCallers::Roles(CLIENT)),
     ("/goat.v1.Files/RemoveFile", AllowedCallers::Roles(CLIENT)),
+    ("/goat.v1.Files/CompareFile", AllowedCallers::Roles(CLIENT)),
+    ("/goat.v1.Files/RotateKey", AllowedCallers::Roles(CLIENT)),
+    ("/goat.v1.Files/Unlock", AllowedCallers::Roles(CLIENT)),
     ("/goat.v1.Files/GetTaskFiles", AllowedCallers::Roles(WORKER)),
     ("/goat.v1.Files/GetTaskLogin", AllowedCallers::Roles(WORKER)),
+    ("/goat.v1.Networks/CreateNetwork", AllowedCallers::Roles(CLIENT)),
+    ("/goat.v1.Networks/ListNetworks", AllowedCallers::Roles(CLIENT)),
+    ("/goat.v1.Networks/GetNetwork", AllowedCallers::Roles(CLIENT)),
+    ("/goat.v1.Networks/RemoveNetwork", AllowedCallers::Roles(CLIENT)),
     ("/goat.v1.Presence/Ping", AllowedCallers::Roles(MEMBER)),
     ("/goat.v1.Presence/PingFor", AllowedCallers::Roles(MANAGER)),
     ("/goat.v1.Identity/JoinManager", AllowedCallers::Anyone),
@@ -148,7 +156,7 @@ where
     }
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
-        match self.admit(&request) {
+        match self.authorize(&request) {
             Ok(()) => {
                 let header = goat_observe::traces::extract(request.headers());
                 let method = request.uri().path();
@@ -161,27 +169,32 @@ where
 }
 
 impl<S> Gate<S> {
-    fn admit<B>(&self, request: &http::Request<B>) -> Result<(), Status> {
+    fn authorize<B>(&self, request: &http::Request<B>) -> Result<(), Status> {
         let path = request.uri().path();
         let caller = request.extensions().get::<Caller>();
         let caller = caller.ok_or_else(|| Status::internal("the caller's identity is missing"))?;
-        if let (Some(subject), Some(group)) = (caller.certificate_subject(), self.group_cell.group()) {
-            check_member(path, subject, &group)?;
-        }
-        check(path, caller)
+        authorize(path, caller, &self.group_cell)
     }
+}
+
+/// Checks that the caller is a member of the cluster whose role allows the method.
+pub(crate) fn authorize(path: &str, caller: &Caller, group_cell: &GroupCell) -> Result<(), Status> {
+    if let (Some(subject), Some(group)) = (caller.certificate_subject(), group_cell.group()) {
+        check_member(path, subject, &group)?;
+    }
+    check(path, caller)
 }
 
 /// Checks that the caller belongs to this cluster and was neither removed nor revoked.
 fn check_member(path: &str, subject: &Subject, group: &Group) -> Result<(), Status> {
     let own = group.cluster_id().to_string();
     if subject.cluster != own {
-        let text = format!("this is cluster {own}, and the certificate is one of cluster {}", subject.cluster);
+        let text = format!("this is cluster {own}, and the certificate belongs to cluster {}", subject.cluster);
         return Err(Status::permission_denied(text));
     }
     // A removed manager may still ask for the progress, whose reply reports the removal.
-    let asks_why = subject.role == Role::Manager && path == "/goat.v1.Raft/Progress";
-    if asks_why || !is_revoked(subject.role, &subject.id, group) {
+    let is_progress_request = subject.role == Role::Manager && path == "/goat.v1.Raft/Progress";
+    if is_progress_request || !is_revoked(subject.role, &subject.id, group) {
         return Ok(());
     }
     Err(match subject.role {

@@ -54,6 +54,21 @@ pub fn issue(security: &Security, cluster: ClusterId, role: Role, id: &str) -> R
     request.into_credentials(&issued.certificate, &issued.authorities)
 }
 
+/// Creates credentials for a manager's server whose clients verify one of these host names or IP addresses.
+pub fn issue_for_hosts(
+    security: &Security,
+    cluster: ClusterId,
+    id: u64,
+    hosts: &[String],
+) -> Result<Credentials, Error> {
+    let (request, signer) = (CertificateRequest::new()?, security.signer());
+    let authority = Authority::from_pem(&signer.certificate, signer.key.expose())?;
+    let subject = Subject { role: Role::Manager, id: id.to_string(), cluster: cluster.to_string() };
+    let validity = Validity::for_duration(SystemTime::now(), lifetime(Role::Manager));
+    let certificate = authority.sign_for_hosts(request.as_bytes(), &subject, validity, hosts)?;
+    request.into_credentials(&certificate, &security.trusted_certificates())
+}
+
 /// The digest of the trust configuration that members should have now.
 pub fn desired_trust_digest(security: &Security) -> Result<String, Error> {
     goat_tls::credentials::trust_digest_of(&security.signer().certificate, &security.trusted_certificates())

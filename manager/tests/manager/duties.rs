@@ -19,7 +19,8 @@ fn exits_with_fault(kind: &str, subnet: u8) -> Vec<(Duty, Option<i32>, String)> 
     // The socket must be read, or its writer would block.
     std::thread::spawn(move || while systemd.recv(&mut [0; 4_096]).is_ok() {});
     let http = format!("127.84.{subnet}.1:0");
-    let more = ["--backup-dir", &backups, "--backup-every", "1h", "--http-listen", &http];
+    let docker = path("docker.sock");
+    let more = ["--backup-dir", &backups, "--backup-every", "1h", "--http-listen", &http, "--docker-socket", &docker];
     let mut cluster = Cluster::of(1, subnet, &more);
     let manager = &mut cluster.managers[0];
     let mut ends = Vec::new();

@@ -5,7 +5,8 @@ use std::path::Path;
 use goat_proto::v1::control_client::ControlClient;
 use goat_proto::v1::files_client::FilesClient;
 use goat_proto::v1::{
-    CreateFileRequest, CreateServiceRequest, GetTaskFilesRequest, ListTasksRequest, ServiceFile, ServiceSpec,
+    CreateFileRequest, CreateServiceRequest, GetTaskFilesRequest, ListTasksRequest, RotateKeyRequest, ServiceFile,
+    ServiceSpec, UnlockRequest,
 };
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -99,4 +100,38 @@ async fn a_worker_gets_only_the_secrets_of_its_own_tasks() {
         let refused = contents(&mut FilesClient::new(channel(role)), &task).await.expect_err("only workers may ask");
         assert!(matches!(refused.code(), Code::PermissionDenied | Code::Unauthenticated), "{role}: {refused}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_autolock_a_restarted_manager_reads_secrets_only_after_it_is_unlocked() {
+    let mut cluster = Cluster::new(131);
+    cluster.wait_until_all_vote().await;
+    let new_key = || goat_tls::new_sealing_key().expect("there are random numbers");
+    let (old, key, mut first) = (new_key(), new_key(), files(&cluster.managers[0]).await);
+    first.create_file(create("secret")).await.expect("a quorum is available");
+    // The third request repeats the second, and the fourth keeps the unlock key.
+    for (id, unlock_key, generation) in [(2, Some(&old), 1), (3, Some(&key), 2), (3, Some(&key), 2), (4, None, 3)] {
+        let request = RotateKeyRequest { request_id: request_id(id), unlock_key: unlock_key.cloned() };
+        let status = first.rotate_key(request).await.expect("it is unlocked").into_inner();
+        assert_eq!((status.autolock, status.key_generation), (true, generation));
+    }
+    cluster.managers[2].kill();
+    cluster.managers[2].start();
+    wait_for("the manager answers", async || cluster.names(2).await.ok()).await;
+    let mut restarted = files(&cluster.managers[2]).await;
+    let unlock = |key: &str| UnlockRequest { unlock_key: key.into(), is_forwarded: false };
+    assert_eq!(restarted.unlock(unlock(&old)).await.expect_err("it was replaced").code(), Code::FailedPrecondition);
+    assert!(restarted.compare_file(create("secret")).await.expect_err("it is locked").message().contains("locked"));
+
+    wait_for("the others reach the manager", async || {
+        first.unlock(unlock(&key)).await.ok().filter(|status| status.get_ref().unconfirmed_managers.is_empty())
+    })
+    .await;
+    for (data, is_equal) in [(CONTENT.to_vec(), true), (CONTENT.to_ascii_uppercase(), false)] {
+        let reply = restarted.compare_file(CreateFileRequest { data: data.into(), ..create("secret") }).await;
+        assert_eq!(reply.expect("it is unlocked").into_inner().is_equal, is_equal);
+    }
+    cluster.managers.iter_mut().for_each(Manager::kill);
+    let dir = cluster.managers[0].data_dir.parent().expect("all managers have a common directory");
+    assert_eq!(files_with(dir, key.as_bytes()), Vec::<String>::new());
 }

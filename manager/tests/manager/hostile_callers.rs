@@ -26,7 +26,7 @@ const CONNECTIONS: usize = 100;
 const REQUESTS: usize = 50;
 /// Announced size of a request to join, whose last byte is never sent.
 const ANNOUNCED_BYTES: usize = 32 << 10;
-/// Limit for all unauthenticated callers together (issue 20).
+/// Limit for all unauthenticated callers together.
 const MAX_HELD_BYTES: u64 = 64 << 20;
 
 /// A connection with requests that are never completed.

@@ -108,7 +108,8 @@ async fn a_revoked_worker_loses_its_session_and_cannot_reconnect() {
     let request =
         RemoveNodeRequest { request_id: request_id(13), reference: "w1".into(), force: true, ..Default::default() };
     control.remove_node(request).await.expect("the revocation succeeds");
-    let ended = async { while let Ok(Some(_)) = session.message().await {} };
+    // Its connection is closed later in any case, which would be an error here.
+    let ended = async { while session.message().await.expect("the leader ends the session itself").is_some() {} };
     tokio::time::timeout(DEADLINE, ended).await.expect("the worker's session ends");
     let refused = refusal(&worker, "/goat.v1.Dispatcher/Session").await;
     assert!(refused.metadata().contains_key(goat_proto::REMOVED), "an honest worker stops its tasks: {refused}");

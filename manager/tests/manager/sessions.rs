@@ -273,5 +273,5 @@ async fn implausible_reports_are_ignored_and_logged_once_per_worker() {
     let log = cluster.managers[leader].log();
     let warnings: Vec<&str> = log.lines().filter(|line| line.contains("ignored implausible reports")).collect();
     assert_eq!(warnings.len(), 2, "one warning per worker: {warnings:#?}");
-    assert!(warnings[0].contains("foreign=1") && warnings[1].contains("backwards=1"), "{warnings:#?}");
+    assert!(warnings[0].contains("wrong_node=1") && warnings[1].contains("backwards=1"), "{warnings:#?}");
 }

@@ -1,6 +1,7 @@
 //! Settings of containers and their mounts.
 
-use goat_core::model::{ContainerOptions, Device, Mount, ServiceFile, Tmpfs, Ulimit, VolumeOptions};
+use goat_core::model::network::BUILT_IN_NETWORKS;
+use goat_core::model::{ContainerOptions, Device, Mount, NetworkAttachment, ServiceFile, Tmpfs, Ulimit, VolumeOptions};
 
 use super::spec::cloned;
 use super::wire_enum::WireEnum;
@@ -10,7 +11,6 @@ use crate::v1;
 impl From<v1::ContainerOptions> for ContainerOptions {
     fn from(wire: v1::ContainerOptions) -> Self {
         let ulimit = |limit: v1::Ulimit| Ulimit { name: limit.name, soft: limit.soft, hard: limit.hard };
-        let device = |v1::Device { source, target, permissions }| Device { source, target, permissions };
         Self {
             user: wire.user,
             groups: wire.groups,
@@ -25,7 +25,7 @@ impl From<v1::ContainerOptions> for ContainerOptions {
             security_opts: wire.security_opts,
             sysctls: wire.sysctls.into_iter().collect(),
             ulimits: wire.ulimits.into_iter().map(ulimit).collect(),
-            devices: wire.devices.into_iter().map(device).collect(),
+            devices: wire.devices.into_iter().map(Into::into).collect(),
             oom_score_adj: wire.oom_score_adj,
             cpuset: wire.cpuset,
             runtime: wire.runtime,
@@ -42,6 +42,10 @@ impl From<v1::ContainerOptions> for ContainerOptions {
             cpu_shares: wire.cpu_shares,
             nvidia_gpus: wire.nvidia_gpus,
             no_healthcheck: wire.no_healthcheck,
+            stdin_open: wire.stdin_open,
+            networks: wire.networks.into_iter().map(Into::into).collect(),
+            storage_options: wire.storage_options.into_iter().collect(),
+            stop_delay_ms: wire.stop_delay_ms,
         }
     }
 }
@@ -49,8 +53,6 @@ impl From<v1::ContainerOptions> for ContainerOptions {
 impl From<&ContainerOptions> for v1::ContainerOptions {
     fn from(core: &ContainerOptions) -> Self {
         let core = core.clone();
-        let ulimit = |limit: Ulimit| v1::Ulimit { name: limit.name, soft: limit.soft, hard: limit.hard };
-        let device = |Device { source, target, permissions }| v1::Device { source, target, permissions };
         Self {
             user: core.user,
             groups: core.groups,
@@ -64,8 +66,8 @@ impl From<&ContainerOptions> for v1::ContainerOptions {
             cap_drop: core.cap_drop,
             security_opts: core.security_opts,
             sysctls: core.sysctls.into_iter().collect(),
-            ulimits: core.ulimits.into_iter().map(ulimit).collect(),
-            devices: core.devices.into_iter().map(device).collect(),
+            ulimits: core.ulimits.into_iter().map(Into::into).collect(),
+            devices: core.devices.into_iter().map(Into::into).collect(),
             oom_score_adj: core.oom_score_adj,
             cpuset: core.cpuset,
             runtime: core.runtime,
@@ -82,7 +84,43 @@ impl From<&ContainerOptions> for v1::ContainerOptions {
             cpu_shares: core.cpu_shares,
             nvidia_gpus: core.nvidia_gpus,
             no_healthcheck: core.no_healthcheck,
+            stdin_open: core.stdin_open,
+            networks: core.networks.into_iter().map(Into::into).collect(),
+            storage_options: core.storage_options.into_iter().collect(),
+            stop_delay_ms: core.stop_delay_ms,
         }
+    }
+}
+
+impl From<Ulimit> for v1::Ulimit {
+    fn from(Ulimit { name, soft, hard }: Ulimit) -> Self {
+        Self { name, soft, hard }
+    }
+}
+
+impl From<v1::Device> for Device {
+    fn from(v1::Device { source, target, permissions }: v1::Device) -> Self {
+        Self { source, target, permissions }
+    }
+}
+
+impl From<Device> for v1::Device {
+    fn from(Device { source, target, permissions }: Device) -> Self {
+        Self { source, target, permissions }
+    }
+}
+
+impl From<v1::NetworkAttachment> for NetworkAttachment {
+    fn from(v1::NetworkAttachment { name, aliases, ip, mac_address, is_local }: v1::NetworkAttachment) -> Self {
+        let is_cluster_wide = !is_local && !BUILT_IN_NETWORKS.contains(&name.as_str());
+        Self { name, aliases, ip, mac_address, is_cluster_wide }
+    }
+}
+
+impl From<NetworkAttachment> for v1::NetworkAttachment {
+    fn from(NetworkAttachment { name, aliases, ip, mac_address, is_cluster_wide }: NetworkAttachment) -> Self {
+        let is_local = !is_cluster_wide && !BUILT_IN_NETWORKS.contains(&name.as_str());
+        Self { name, aliases, ip, mac_address, is_local }
     }
 }
 
@@ -91,6 +129,7 @@ impl From<v1::Mount> for Mount {
         let volume = |volume: v1::VolumeOptions| VolumeOptions {
             driver: volume.driver,
             options: volume.options.into_iter().collect(),
+            labels: volume.labels.into_iter().collect(),
             no_copy: volume.no_copy,
         };
         Self {
@@ -99,6 +138,7 @@ impl From<v1::Mount> for Mount {
             read_only: wire.read_only,
             tmpfs: wire.tmpfs.map(|tmpfs| Tmpfs { size_bytes: tmpfs.size_bytes, mode: tmpfs.mode }),
             volume: wire.volume.map(volume),
+            propagation: wire.propagation,
         }
     }
 }
@@ -108,6 +148,7 @@ impl From<&Mount> for v1::Mount {
         let volume = |volume: &VolumeOptions| v1::VolumeOptions {
             driver: volume.driver.clone(),
             options: cloned(&volume.options),
+            labels: cloned(&volume.labels),
             no_copy: volume.no_copy,
         };
         Self {
@@ -116,6 +157,7 @@ impl From<&Mount> for v1::Mount {
             read_only: core.read_only,
             tmpfs: core.tmpfs.map(|tmpfs| v1::Tmpfs { size_bytes: tmpfs.size_bytes, mode: tmpfs.mode }),
             volume: core.volume.as_ref().map(volume),
+            propagation: core.propagation.clone(),
         }
     }
 }
@@ -195,6 +237,10 @@ pub(super) mod tests {
             cpu_shares: 512,
             nvidia_gpus: false,
             no_healthcheck: false,
+            stdin_open: true,
+            networks: vec![NetworkAttachment { name: "lan".into(), aliases: texts("db"), ..Default::default() }],
+            storage_options: [("size".into(), "1g".into())].into(),
+            stop_delay_ms: 7,
         }
     }
 
@@ -214,7 +260,8 @@ pub(super) mod tests {
 
     pub fn mounts() -> Vec<Mount> {
         let options = [("type".to_owned(), "nfs".to_owned())].into();
-        let volume = VolumeOptions { driver: "local".into(), options, no_copy: true };
+        let volume =
+            VolumeOptions { driver: "local".into(), options, no_copy: true, labels: [("a".into(), "b".into())].into() };
         vec![
             Mount { source: "/a".into(), target: "/b".into(), read_only: true, ..Mount::default() },
             Mount { target: "/tmp".into(), tmpfs: Some(Tmpfs { size_bytes: 5, mode: 7 }), ..Mount::default() },

@@ -114,6 +114,7 @@ pub fn assignment(row: &Task, service: &str, desired: Desired) -> v1::Assignment
         desired: desired.wire_name().into(),
         fencing_token: row.fencing_token.0,
         spec: None,
+        addresses: Vec::new(),
         units: row.units.iter().map(|unit| format!("{}={}", unit.kind, unit.id)).collect(),
         spec_version: row.spec_version.0,
     }
@@ -124,7 +125,8 @@ pub fn assignment(row: &Task, service: &str, desired: Desired) -> v1::Assignment
 pub fn assigned_spec(spec: &ServiceSpec) -> v1::ServiceSpec {
     let on_disconnect = spec.on_disconnect().wire_name().into();
     let image = spec.image_reference().into_owned();
-    v1::ServiceSpec { on_disconnect, image, image_digest: String::new(), mode: String::new(), job: None, ..spec.into() }
+    let spec = v1::ServiceSpec { annotations: Default::default(), ..spec.into() };
+    v1::ServiceSpec { on_disconnect, image, image_digest: String::new(), mode: String::new(), job: None, ..spec }
 }
 
 #[cfg(test)]
@@ -166,6 +168,7 @@ mod tests {
             readopted_version: Version(0),
             version: Version(9),
             units: Vec::new(),
+            addresses: Vec::new(),
         }
     }
 

@@ -3,13 +3,13 @@
 use std::collections::HashMap;
 
 use goat_core::model::{
-    Constraint, ContainerOptions, Driver, HealthCheck, Mode, Mount, Placement, Port, Protocol, PullPolicy,
-    RestartCondition, ServiceFile, ServiceSpec, Strategy,
+    Constraint, ContainerOptions, Driver, HealthCheck, Mode, Mount, Placement, PullPolicy, RestartCondition,
+    ServiceFile, ServiceSpec, Strategy,
 };
 
 use super::policies::read;
 use super::wire_enum::{ModeName, WireEnum};
-use super::{Error, job, non_empty, parse_enum, parse_enum_or, port};
+use super::{Error, job, network, non_empty, parse_enum, parse_enum_or};
 use crate::v1;
 
 /// Default time between the stop signal and the kill signal.
@@ -19,7 +19,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
     type Error = Error;
 
     fn try_from(mut wire: v1::ServiceSpec) -> Result<Self, Error> {
-        let on_disconnect = non_empty(std::mem::take(&mut wire.on_disconnect));
+        let (ports, routing) = network::read_ports(&wire)?;
         let placement = take_placement(&mut wire)?;
         let (mode, is_job) = read_mode(&wire.mode, wire.replicas)?;
         let mut restart = wire.restart.unwrap_or_default();
@@ -36,15 +36,17 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             args: wire.args,
             env: wire.env.into_iter().collect(),
             labels: wire.labels.into_iter().collect(),
+            annotations: wire.annotations.into_iter().collect(),
             mode,
             job: job::read(is_job, wire.job)?,
             reservations: wire.reservations.unwrap_or_default().into(),
             limits: wire.limits.unwrap_or_default().into(),
-            ports: wire.ports.iter().enumerate().map(read_port).collect::<Result<_, _>>()?,
+            ports,
+            routing,
             mounts: wire.mounts.into_iter().map(Mount::from).collect(),
             restart: restart.try_into()?,
             placement,
-            on_disconnect: on_disconnect.map(|text| parse_enum("on_disconnect", &text)).transpose()?,
+            on_disconnect: non_empty(wire.on_disconnect).map(|text| parse_enum("on_disconnect", &text)).transpose()?,
             health: wire.health.map(HealthCheck::try_from).transpose()?,
             stop_grace_ms: wire.stop_grace_ms.unwrap_or(DEFAULT_STOP_GRACE_MS),
             init: wire.init,
@@ -61,7 +63,11 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
 fn take_placement(wire: &mut v1::ServiceSpec) -> Result<Placement, Error> {
     Ok(Placement {
         strategy: parse_enum_or("strategy", &wire.strategy, Strategy::default())?,
-        constraints: std::mem::take(&mut wire.constraints).into_iter().map(Constraint::from).collect(),
+        constraints: std::mem::take(&mut wire.constraints)
+            .into_iter()
+            .map(Constraint::try_from)
+            .collect::<Result<_, _>>()?,
+        affinities: wire.affinities.drain(..).map(Constraint::try_from).collect::<Result<_, _>>()?,
         max_per_node: wire.max_per_node,
         spread_over: std::mem::take(&mut wire.spread_over),
         auto_rebalance: wire.auto_rebalance,
@@ -81,17 +87,20 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
             args: core.args.clone(),
             env: cloned(&core.env),
             labels: cloned(&core.labels),
+            annotations: cloned(&core.annotations),
             replicas: core.replicas(),
             mode: mode_name(core).wire_name().into(),
             job: core.job.as_ref().map(v1::Job::from),
             reservations: Some(core.reservations.into()),
             limits: Some(core.limits.into()),
-            ports: core.ports.iter().copied().map(v1::Port::from).collect(),
+            ports: network::ports(core),
+            endpoint_mode: network::endpoint_mode(core),
             mounts: core.mounts.iter().map(v1::Mount::from).collect(),
             restart: Some((&core.restart).into()),
             strategy: core.placement.strategy.wire_name().into(),
             constraints: core.placement.constraints.iter().map(v1::Constraint::from).collect(),
             max_per_node: core.placement.max_per_node,
+            affinities: core.placement.affinities.iter().map(v1::Constraint::from).collect(),
             spread_over: core.placement.spread_over.clone(),
             auto_rebalance: core.placement.auto_rebalance,
             on_disconnect: core.on_disconnect.map(WireEnum::wire_name).unwrap_or_default().into(),
@@ -117,38 +126,6 @@ impl From<ServiceSpec> for v1::ServiceSpec {
 
 pub(super) fn cloned<'a>(map: impl IntoIterator<Item = (&'a String, &'a String)>) -> HashMap<String, String> {
     map.into_iter().map(|(key, value)| (key.clone(), value.clone())).collect()
-}
-
-fn read_port((at, wire): (usize, &v1::Port)) -> Result<Port, Error> {
-    Ok(Port {
-        host_port: port(format!("ports[{at}].host_port"), wire.host_port)?,
-        container_port: port(format!("ports[{at}].container_port"), wire.container_port)?,
-        protocol: parse_enum_or(&format!("ports[{at}].protocol"), &wire.protocol, Protocol::default())?,
-        host_ip: wire.host_ip.as_deref().map(|ip| super::parse(&format!("ports[{at}].host_ip"), ip)).transpose()?,
-    })
-}
-
-impl From<Port> for v1::Port {
-    fn from(core: Port) -> Self {
-        Self {
-            host_port: core.host_port.into(),
-            container_port: core.container_port.into(),
-            protocol: core.protocol.wire_name().into(),
-            host_ip: core.host_ip.map(|ip| ip.to_string()),
-        }
-    }
-}
-
-impl From<v1::Constraint> for Constraint {
-    fn from(wire: v1::Constraint) -> Self {
-        Self { label: wire.label, equal: wire.equal, value: wire.value }
-    }
-}
-
-impl From<&Constraint> for v1::Constraint {
-    fn from(core: &Constraint) -> Self {
-        Self { label: core.label.clone(), equal: core.equal, value: core.value.clone() }
-    }
 }
 
 /// Returns the mode, and whether the service is a job.
@@ -179,7 +156,7 @@ pub const fn mode_name(spec: &ServiceSpec) -> ModeName {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use goat_core::model::{FailureAction, UpdateOrder, UpdatePolicy};
+    use goat_core::model::{FailureAction, Port, Protocol, UpdateOrder, UpdatePolicy};
     use goat_core::model::{HealthProbe, Mode, OnDisconnect, Resources, RestartPolicy, validate};
 
     use crate::convert::container;
@@ -195,11 +172,13 @@ mod tests {
             args: vec!["--port".into(), "80".into()],
             env: [("A".into(), "1".into())].into(),
             labels: [("tier".into(), "front".into())].into(),
+            annotations: [("owner".into(), "shop".into())].into(),
             mode: Mode::Replicated { replicas: 3 },
             job: None,
             reservations: Resources { cpu_millis: 500, memory_bytes: 1 << 26, disk_bytes: 7 },
             limits: Resources { cpu_millis: 900, memory_bytes: 1 << 27, disk_bytes: 0 },
             ports: vec![Port { host_port: 8080, container_port: 80, protocol: Protocol::Udp, host_ip: None }],
+            routing: Default::default(),
             mounts: container::tests::mounts(),
             restart: RestartPolicy {
                 condition: RestartCondition::OnFailure,
@@ -225,9 +204,10 @@ mod tests {
     fn placement() -> Placement {
         Placement {
             strategy: Strategy::Epvm,
-            constraints: vec![Constraint { label: "zone".into(), equal: false, value: "b".into() }],
+            constraints: vec![Constraint::equality("zone", false, "b")],
             max_per_node: 2,
             spread_over: vec!["zone".into()],
+            affinities: vec![Constraint::equality("disk", true, "ssd")],
             auto_rebalance: Some(true),
             allow_empty_volumes: false,
         }
@@ -251,8 +231,7 @@ mod tests {
 
     #[test]
     fn a_spec_is_unchanged_after_a_round_trip() {
-        let spec = full();
-        assert_eq!(through_the_wire(&spec), Ok(spec));
+        assert_eq!(through_the_wire(&full()), Ok(full()));
         for probe in [HealthProbe::Tcp { port: 1 }, HealthProbe::Command { argv: vec!["true".into()] }] {
             let mut spec = full();
             spec.health.as_mut().expect("the spec has a health check").probe = probe;
@@ -320,7 +299,6 @@ mod tests {
         assert_eq!((restart.delay_ms, restart.max_delay_ms), (300_000, 300_000));
     }
 
-    /// Returns a policy without default values.
     pub fn unusual_policy() -> UpdatePolicy {
         UpdatePolicy {
             parallelism: 0,

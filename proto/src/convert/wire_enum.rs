@@ -1,8 +1,8 @@
 //! The names of enum values on the wire, in output and on the command line.
 
 use goat_core::model::{
-    Availability, Cause, Desired, Driver, FailureAction, FileKind, NodeState, OnDisconnect, Overlap, Protocol,
-    PullPolicy, RestartCondition, RunState, Strategy, TaskState, UpdateOrder, UpdateState,
+    Availability, Cause, Desired, Driver, EndpointMode, FailureAction, FileKind, NodeState, OnDisconnect, Overlap,
+    Protocol, PullPolicy, RestartCondition, RunState, Strategy, TaskState, UpdateOrder, UpdateState,
 };
 use goat_core::orchestrator::status::SlotStatus;
 
@@ -44,7 +44,8 @@ macro_rules! wire_enum {
 
 wire_enum!(Driver { Docker = "docker", Process = "process" });
 wire_enum!(PullPolicy { Missing = "missing", Always = "always", Never = "never" });
-wire_enum!(Protocol { Tcp = "tcp", Udp = "udp" });
+wire_enum!(EndpointMode { Vip = "vip", Dnsrr = "dnsrr" });
+wire_enum!(Protocol { Tcp = "tcp", Udp = "udp", Sctp = "sctp" });
 wire_enum!(RestartCondition { No = "no", OnFailure = "on-failure", Always = "always", UnlessStopped = "unless-stopped" });
 wire_enum!(Strategy { Spread = "spread", Binpack = "binpack", Epvm = "epvm" });
 wire_enum!(OnDisconnect { Keep = "keep", Stop = "stop", StopIfIsolated = "stop-if-isolated" });

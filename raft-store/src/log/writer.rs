@@ -74,10 +74,10 @@ enum Completion {
 
 struct GroupCommit {
     batch: Batch,
-    is_synced: bool,
+    needs_sync: bool,
     committed: Option<LogId>,
     /// The end (exclusive) of the log on disk after this group commit, if it changes.
-    mark_written: Option<u64>,
+    written_end: Option<u64>,
     /// The acknowledged position after this group commit: the term of a vote, the last entry.
     term: Option<u64>,
     last: Option<EntryId>,
@@ -104,7 +104,7 @@ pub(super) async fn run(
             let Ok(request) = requests.try_recv() else { break };
             group.add(request);
         }
-        let is_synced = group.is_synced;
+        let needs_sync = group.needs_sync;
         sync_time.begin();
         if let Some(mark) = mark.as_mut().filter(|_| failed.is_none())
             && let Err(error) = group.write(&db, mark).await
@@ -112,9 +112,9 @@ pub(super) async fn run(
             error!(%error, "cannot write the Raft log");
             failed = Some(Arc::new(error));
         }
-        sync_time.end(is_synced && failed.is_none());
+        sync_time.end(needs_sync && failed.is_none());
         if failed.is_none()
-            && let Some(index) = group.mark_written
+            && let Some(index) = group.written_end
         {
             tail.lock().mark_written(index);
         }
@@ -128,9 +128,9 @@ impl GroupCommit {
     fn new() -> Self {
         Self {
             batch: Batch::default(),
-            is_synced: false,
+            needs_sync: false,
             committed: None,
-            mark_written: None,
+            written_end: None,
             term: None,
             last: None,
             truncated_to: None,
@@ -145,23 +145,23 @@ impl GroupCommit {
                     self.batch.put(Family::Log, disk::key(entry.log_id.index()), db::encode(entry));
                 }
                 if let Some(last) = entries.last() {
-                    self.mark_written = Some(last.log_id.index() + 1);
+                    self.written_end = Some(last.log_id.index() + 1);
                     self.last = Some(EntryId::of(&last.log_id));
                 }
-                self.is_synced = true;
+                self.needs_sync = true;
                 self.completions.push(Completion::Flushed(flushed, budget));
             }
             WriteRequest::Vote { vote, done } => {
                 db::put_meta(&mut self.batch, db::VOTE, &vote);
                 self.term = self.term.max(Some(vote.leader_id.term));
-                self.is_synced = true;
+                self.needs_sync = true;
                 self.completions.push(Completion::Done(done));
             }
             WriteRequest::Truncate { from, end, last, done } => {
                 self.delete(from, end);
                 self.last = last.as_ref().map(EntryId::of);
                 self.truncated_to = Some(self.truncated_to.map_or(self.last, |lowest| lowest.min(self.last)));
-                self.mark_written = Some(from);
+                self.written_end = Some(from);
                 self.completions.push(Completion::Done(done));
             }
             WriteRequest::Purge { from, upto, done } => {
@@ -188,9 +188,9 @@ impl GroupCommit {
         if let Some(committed) = self.committed {
             db::put_meta(&mut self.batch, db::COMMITTED, &committed);
         }
-        db.engine().commit(std::mem::take(&mut self.batch), self.is_synced).await?;
+        db.engine().commit(std::mem::take(&mut self.batch), self.needs_sync).await?;
         // The mark only records synced data. A truncation lowers the mark before the write, and must not raise it.
-        if self.is_synced { mark.raise(db, self.term, self.last) } else { Ok(()) }
+        if self.needs_sync { mark.raise(db, self.term, self.last) } else { Ok(()) }
     }
 }
 

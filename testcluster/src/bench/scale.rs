@@ -65,7 +65,7 @@ async fn fill(client: &Client, tasks: u32) -> Result<Figure, Error> {
             name: format!("scale-{number}"),
             image: "none:1".into(),
             replicas: PER_SERVICE.min(tasks - number * PER_SERVICE),
-            constraints: vec![v1::Constraint { label: "scale".into(), equal: true, value: "nowhere".into() }],
+            constraints: vec![v1::Constraint::equality("scale", true, "nowhere")],
             ..Default::default()
         };
         client.create_service(spec).await?;

@@ -10,7 +10,7 @@ use super::detach;
 use super::view::print_line;
 use crate::Error;
 use crate::cli::Command;
-use crate::cluster::{Condition, directory, layout};
+use crate::cluster::{Condition, directory, launch, layout};
 
 /// Refresh interval of `status -w`.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -19,7 +19,10 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 pub async fn run(control: &ControlClient, command: Command) -> Result<(), Error> {
     match command {
         Command::Status { json, watch } => show_status(control, json, watch).await?,
-        Command::Env => print_line(&super::view::environment(control.layout())),
+        Command::Env { docker: None } => print_line(&super::view::environment(control.layout())),
+        Command::Env { docker: Some(name) } => {
+            print_line(launch::docker_environment(control.layout(), &name).await?.trim())
+        }
         Command::Logs { name, follow, tail } => logs(control, name, follow, tail).await?,
         Command::Down { keep } => {
             control.ask(&ControlRequest::Down { keep }).await?;

@@ -161,6 +161,7 @@ pub fn hints(layout: &Layout, binaries: &Path) -> String {
         ("goatctl service ps echo".to_owned(), "tasks of echo"),
         ("goatctl service scale echo 3".to_owned(), "add a replica"),
         (format!("curl {}/readyz", layout.http(Member::Manager(1))), "readiness of m1; also /healthz, /metrics"),
+        (format!("testcluster{dir} env --docker"), "the environment for `docker service ls`"),
         (format!("testcluster{dir} kill leader"), "another manager becomes the leader"),
         (format!("testcluster{dir} kill w1 --with-tasks"), "as if its machine failed: its tasks move"),
         (format!("testcluster{dir} start w1"), "start it again"),

@@ -5,8 +5,12 @@
 //! its namespace. Its directories are below the cluster's directory, and it uses its own namespaces in containerd, in
 //! case the machine runs one. A daemon that is killed with SIGKILL leaves its containers and their shims running, as on
 //! a real machine; [`kill_all_leftovers`] ends those.
+//!
+//! One more namespace has the switch that connects the daemons' namespaces. It has no link to the machine's network.
 
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -46,7 +50,7 @@ pub fn missing_requirement() -> Option<&'static str> {
 }
 
 /// The name of the network namespace and of the daemon's containerd namespace.
-fn namespace(layout: &Layout, n: u8) -> String {
+pub fn namespace(layout: &Layout, n: u8) -> String {
     format!("goat-{}-d{n}", layout.subnet)
 }
 
@@ -62,7 +66,53 @@ pub async fn prepare(layout: &Layout, options: DaemonOptions, n: u8) -> Result<(
     std::fs::write(&config, "{}").map_err(Error::io("write", &config))?;
     let name = namespace(layout, n);
     ip(&["netns", "add", &name]).await?;
-    ip(&["-n", &name, "link", "set", "lo", "up"]).await
+    ip(&["-n", &name, "link", "set", "lo", "up"]).await?;
+    connect_to_switch(layout, n).await
+}
+
+/// Returns the address of a daemon's namespace, from a range for documentation (RFC 5737).
+pub const fn address(n: u8) -> Ipv4Addr {
+    Ipv4Addr::new(192, 0, 2, n)
+}
+
+/// The same for IPv6 (RFC 3849).
+pub const fn ipv6_address(n: u8) -> Ipv6Addr {
+    Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, n as u16)
+}
+
+/// The name of the switch's namespace. Clients there reach all daemons.
+pub fn switch_namespace(layout: &Layout) -> String {
+    format!("goat-{}-switch", layout.subnet)
+}
+
+async fn connect_to_switch(layout: &Layout, n: u8) -> Result<(), Error> {
+    let (switch, name, mut lines) = (switch_namespace(layout), namespace(layout, n), Vec::new());
+    if n == 1 {
+        lines.push(format!("netns add {switch}"));
+        lines.push(format!("-n {switch} link add switch up type bridge"));
+        lines.push(format!("-n {switch} address add {}/24 dev switch", address(254)));
+    }
+    lines.push(format!("-n {switch} link add d{n} up master switch type veth peer name eth0 netns {name}"));
+    lines.push(format!("-n {name} address add {}/24 dev eth0", address(n)));
+    lines.push(format!("-n {name} link set eth0 up"));
+    for line in lines {
+        ip(&line.split(' ').collect::<Vec<_>>()).await?;
+    }
+    Ok(())
+}
+
+/// Gives the daemons' namespaces and the switch their IPv6 addresses. Only some machines have IPv6.
+pub async fn add_ipv6_addresses(layout: &Layout) -> Result<(), Error> {
+    let daemons = (1..=layout.workers).map(|n| (namespace(layout, n), n, "eth0"));
+    for (name, n, interface) in daemons.chain([(switch_namespace(layout), 254, "switch")]) {
+        ip(&["-n", &name, "address", "replace", &format!("{}/64", ipv6_address(n)), "dev", interface, "nodad"]).await?;
+    }
+    Ok(())
+}
+
+/// Plugs in or pulls the cable of a daemon's namespace. Its agent keeps its links to managers.
+pub async fn set_link(layout: &Layout, n: u8, is_up: bool) -> Result<(), Error> {
+    ip(&["-n", &switch_namespace(layout), "link", "set", &format!("d{n}"), if is_up { "up" } else { "down" }]).await
 }
 
 /// The directory of the daemon's images and containers.
@@ -150,6 +200,7 @@ pub async fn kill_all_leftovers(layout: &Layout) {
         // It may never have been created, or was already deleted.
         let _ = ip(&["netns", "delete", &namespace(layout, n)]).await;
     }
+    let _ = ip(&["netns", "delete", &switch_namespace(layout)]).await;
 }
 
 /// Kills everything that a dead daemon had started, including containers that were just starting, as a power failure of
@@ -159,6 +210,7 @@ pub async fn power_off(layout: &Layout, n: u8) {
 }
 
 async fn kill_leftovers(layout: &Layout, daemons: RangeInclusive<u8>) {
+    daemons.clone().for_each(|n| kill_tunnel(layout, n));
     let deadline = Instant::now() + EXIT_TIMEOUT;
     while Instant::now() < deadline {
         let left: Vec<_> = daemons.clone().flat_map(|n| leftover_processes(layout, n)).collect();
@@ -167,6 +219,21 @@ async fn kill_leftovers(layout: &Layout, daemons: RangeInclusive<u8>) {
         }
         left.iter().for_each(|process| process.signal(Signal::SIGKILL));
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Kills the `wireguard-go` that an agent has started in a daemon's namespace, and removes its socket.
+fn kill_tunnel(layout: &Layout, n: u8) {
+    let inode = |path: String| std::fs::metadata(path).ok().map(|found| found.ino());
+    let Some(own) = inode(format!("/run/netns/{}", namespace(layout, n))) else { return };
+    for (pid, args) in command_lines() {
+        if let [program, interface] = &args[..]
+            && program.ends_with("wireguard-go")
+            && inode(format!("/proc/{pid}/ns/net")) == Some(own)
+        {
+            ProcessId::of(pid).inspect(|process| process.signal(Signal::SIGKILL));
+            let _ = std::fs::remove_file(format!("/run/wireguard/{interface}.sock"));
+        }
     }
 }
 

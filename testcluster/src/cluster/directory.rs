@@ -168,13 +168,13 @@ fn remove_files(dir: &Path) -> Result<(), Error> {
         let (path, name) = (entry.path(), entry.file_name());
         let name = name.to_string_lossy();
         let is_member = name.starts_with(['m', 'w', 'd']) && name[1..].parse::<u8>().is_ok();
-        let is_image = name.strip_suffix(".img").is_some_and(|name| name.starts_with('m'));
+        let is_of_manager = name.starts_with('m') && (name.ends_with(".img") || name.ends_with(".sock"));
         let removed = match &*name {
-            "logs" | "upgrade" | "load" | "backups" | "registry" | super::slow_disk::DIR => {
+            "logs" | "upgrade" | "load" | "backups" | "registry" | "docker" | super::slow_disk::DIR => {
                 std::fs::remove_dir_all(&path)
             }
             _ if is_member => std::fs::remove_dir_all(&path),
-            _ if is_image => std::fs::remove_file(&path),
+            _ if is_of_manager => std::fs::remove_file(&path),
             "cluster.json" | "processes.json" | "processes.new" | "control.sock" | CREDENTIALS => {
                 std::fs::remove_file(&path)
             }

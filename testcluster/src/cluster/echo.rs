@@ -212,7 +212,7 @@ fn fingerprint(binary: &[u8]) -> String {
 
 /// Returns echo's port, published on the worker's address.
 pub fn port() -> v1::Port {
-    v1::Port { host_port: PORT.into(), container_port: PORT.into(), protocol: "tcp".into(), host_ip: None }
+    v1::Port { host_port: PORT.into(), container_port: PORT.into(), protocol: "tcp".into(), ..v1::Port::default() }
 }
 
 #[cfg(test)]

@@ -7,12 +7,16 @@ use std::time::Duration;
 
 use tokio::process::Command;
 
+use super::daemons;
 use super::layout::{Layout, Member};
 use crate::Error;
 use crate::cluster::Options;
 
 /// Timeout of a command that exits by itself.
 const GOATCTL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The port of each manager's Docker Engine API. It bypasses the proxy. A Docker daemon may use 2376 on all addresses.
+const DOCKER_PORT: u16 = 7776;
 
 /// The command that initializes a cluster in the first manager's directory.
 pub fn init(layout: &Layout, binaries: &Path, member: Member) -> (PathBuf, Vec<String>) {
@@ -93,14 +97,10 @@ pub fn command(layout: &Layout, options: &Options, launch: Launch<'_>, member: M
     }
     match member {
         Member::Manager(_) => {
-            if options.is_backed_up {
-                let dir = layout.backups().display().to_string();
-                args.extend(["--backup-dir", &dir, "--backup-every", "1s", "--backup-keep", "5"].map(str::to_owned));
-            }
-            args.extend(options.manager_args.iter().cloned());
+            args.extend(manager_args(layout, options, member));
             (binaries.join("goat-manager"), args)
         }
-        Member::Worker(_) => {
+        Member::Worker(n) => {
             add("name", member.name());
             add("advertise", advertised.to_string());
             add("address", ip);
@@ -111,12 +111,41 @@ pub fn command(layout: &Layout, options: &Options, launch: Launch<'_>, member: M
             add("cpu-millis", options.cpu_millis.to_string());
             add("memory", "8GiB".to_owned());
             options.max_tasks.into_iter().for_each(|max_tasks| add("max-tasks", max_tasks.to_string()));
-            if let Some(socket) = layout.docker_socket(member) {
-                add("docker-host", socket.display().to_string());
-            }
+            args.extend(docker_args(layout, n));
             (binaries.join("goat-worker"), args)
         }
     }
+}
+
+/// The options for a worker's Docker daemon, and for the address of that daemon's namespace.
+fn docker_args(layout: &Layout, n: u8) -> Vec<String> {
+    let socket = layout.docker_socket(Member::Worker(n)).map(|socket| ("--docker-host", socket.display().to_string()));
+    let tunnel = layout.has_daemons.then(|| ("--labels", format!("network.address={}", daemons::address(n))));
+    socket.into_iter().chain(tunnel).flat_map(|(flag, value)| [flag.to_owned(), value]).collect()
+}
+
+fn manager_args(layout: &Layout, options: &Options, member: Member) -> Vec<String> {
+    let socket = layout.dir.join(format!("{}.sock", member.name())).display().to_string();
+    let mut args = vec!["--docker-listen".into(), docker_address(layout, member), "--docker-socket".into(), socket];
+    if options.is_backed_up {
+        let dir = layout.backups().display().to_string();
+        args.extend(["--backup-dir", &dir, "--backup-every", "1s", "--backup-keep", "5"].map(str::to_owned));
+    }
+    args.extend(options.manager_args.iter().cloned());
+    args
+}
+
+fn docker_address(layout: &Layout, manager: Member) -> String {
+    format!("{}:{DOCKER_PORT}", layout.member_ip(manager))
+}
+
+/// Returns the shell command that points Docker's clients at a manager. Writes their credentials to the cluster's directory.
+pub async fn docker_environment(layout: &Layout, name: &str) -> Result<String, Error> {
+    let manager @ Member::Manager(_) = layout.find(name)? else {
+        return Err(Error::usage(format!("{name} is a worker; only managers serve the Docker API")));
+    };
+    let (address, dir) = (docker_address(layout, manager), layout.dir.join("docker").display().to_string());
+    goatctl(layout, &["context", "export-docker", "--docker-address", &address, "--dir", &dir]).await
 }
 
 /// Returns a goatctl command with the cluster's addresses and credentials. The process is killed when its handle is

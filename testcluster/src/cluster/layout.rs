@@ -5,7 +5,7 @@
 //! | `lock` | locked by the supervisor while the cluster runs |
 //! | `cluster.json` | this layout |
 //! | `processes.json` | the started processes (`pid_file`) |
-//! | `control.sock` | the supervisor's control socket (`control`) |
+//! | `control.sock` | the supervisor's control socket (`control`); `m1.sock ...` and `docker/` are for the Docker API |
 //! | `m1/ w1/ ...` | data directories |
 //! | `m1.img ...` | file systems for the managers' data, if a drill simulates power loss |
 //! | `disks/m1 ...` | disk delays of the managers (`slow_disk`) |

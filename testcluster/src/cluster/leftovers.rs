@@ -26,6 +26,8 @@ const REQUIRED_EMPTY_CHECKS: u32 = 4;
 /// Interval between checks. Creating a container takes less than [`REQUIRED_EMPTY_CHECKS`] intervals.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The file with the ids that reinstalled workers had before, one in each line. Their ended containers stay.
+pub const FORMER_NODES: &str = "former-nodes";
 
 /// A task that is running according to its runtime.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -99,7 +101,10 @@ async fn remove_containers(layout: &Layout, workers: &[Member]) -> Result<usize,
 
 async fn remove_containers_of(layout: &Layout, worker: Member) -> Result<usize, Error> {
     let client = docker_of(layout, worker)?;
-    let containers = containers_of(layout, worker, true).await?;
+    let mut containers = containers_of(layout, worker, true).await?;
+    for node in std::fs::read_to_string(layout.dir.join(FORMER_NODES)).unwrap_or_default().lines() {
+        containers.extend(containers_of_node(layout, worker, node, true).await?);
+    }
     let options = query::RemoveContainerOptionsBuilder::default().force(true).v(true).build();
     let removals = containers.iter().map(|(id, _)| client.remove_container(id, Some(options.clone())));
     for result in join_all(removals).await {
@@ -122,12 +127,19 @@ pub type Labels = HashMap<String, String>;
 /// Returns the id and labels of the worker's containers, with `all` also of those that have exited. A daemon whose disk
 /// was full when a container started keeps listing it as created, so the daemon's own state filter cannot be used.
 pub async fn containers_of(layout: &Layout, worker: Member, all: bool) -> Result<Vec<(String, Labels)>, Error> {
-    let Some(node) = node_id(&layout.data_dir(worker)) else {
-        return Ok(Vec::new());
-    };
+    let Some(node) = node_id(&layout.data_dir(worker)) else { return Ok(Vec::new()) };
+    containers_of_node(layout, worker, &node, all).await
+}
+
+async fn containers_of_node(
+    layout: &Layout,
+    at: Member,
+    node: &str,
+    all: bool,
+) -> Result<Vec<(String, Labels)>, Error> {
     let filters = HashMap::from([("label", vec![format!("io.goat.node={node}")])]);
     let options = query::ListContainersOptionsBuilder::default().all(true).filters(&filters).build();
-    let listed = docker_of(layout, worker)?.list_containers(Some(options)).await;
+    let listed = docker_of(layout, at)?.list_containers(Some(options)).await;
     let listed = listed.map_err(Error::docker("list containers"))?;
     let has_ended = |found: &ContainerSummary| {
         matches!(found.state, Some(ContainerSummaryStateEnum::EXITED | ContainerSummaryStateEnum::DEAD))
@@ -256,7 +268,7 @@ fn live_processes(layout: &Layout, member: Member) -> Vec<LiveTask> {
 /// recorded in their files.
 fn kill_helpers(data_dir: &Path) {
     let is_helper = |args: &[String]| {
-        args.get(1).is_some_and(|verb| verb == "supervise" || verb == "watchdog")
+        args.get(1).is_some_and(|verb| ["supervise", "watchdog", "dns-standby"].contains(&verb.as_str()))
             && args.iter().skip(2).any(|arg| Path::new(arg).starts_with(data_dir))
     };
     // A helper that was just started may not be recognizable at the first check.

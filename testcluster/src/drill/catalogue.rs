@@ -149,6 +149,29 @@ pub enum Drill {
     HostileWorker,
     /// A reader of a long log pauses for 25 s: it receives every line, and no session breaks
     StoppedReader,
+    /// Names, virtual IPs and an ingress port work on every node, and nothing passes between networks
+    NetworkNames,
+    /// Update a service with start-first under 1,000 requests per second through an ingress port: none fails
+    NetworkUpdate,
+    /// Kill the leader, then all managers and an agent: no lookup and no request fails
+    NetworkManagersGone,
+    /// A machine is lost: the other nodes stop sending connections to its tasks
+    NetworkWorkerKill,
+    /// Isolate a machine for 10 to 30 s while a service's tasks are replaced: its names and ports are right after the
+    /// healing. With --seconds, one cut follows the other for that time
+    NetworkCut,
+    /// A task becomes unhealthy; then, without managers, a machine is lost and a task ends: all nodes avoid them
+    NetworkDeadEndpoints,
+    /// SRV records, `network trace`, `network connect` and external-traffic=local agree with real connections
+    NetworkOptions,
+    /// An encrypted network shows no payload between machines, and survives the loss of its agent and its tunnel
+    NetworkEncrypted,
+    /// Names, virtual IPs, isolation and an ingress port work over IPv6
+    NetworkIpv6,
+    /// A container of `docker run` joins an attachable network, and reaches services by name
+    NetworkAttachable,
+    /// Delete bridges, the tunnel and rules by hand, and restart Docker: the agent repairs them
+    NetworkRepair,
     /// List all drills
     List,
     /// Run all drills and print a table of the results
@@ -169,7 +192,7 @@ impl Drill {
 
     /// Returns `None` for `list` and `all`.
     pub fn category(self) -> Option<Category> {
-        const LAST: [(Drill, Category); 7] = [
+        const LAST: [(Drill, Category); 8] = [
             (Drill::GlobalService, Category::Application),
             (Drill::WorkerDiskFull, Category::Resources),
             (Drill::DockerFreeze, Category::Docker),
@@ -177,13 +200,24 @@ impl Drill {
             (Drill::Load, Category::Machine),
             (Drill::ManagerFsyncFails, Category::Managers),
             (Drill::StoppedReader, Category::Bounds),
+            (Drill::NetworkRepair, Category::Networks),
         ];
         // Drills are declared in the order of their categories; these are the last of each.
         LAST.into_iter().find(|(last, _)| self as u8 <= *last as u8).map(|(_, category)| category)
     }
 
-    pub const fn requirements(self) -> &'static [Requirement] {
+    pub fn requirements(self) -> &'static [Requirement] {
         match self {
+            Self::NetworkEncrypted => &[
+                Requirement::Root,
+                Requirement::Docker,
+                Requirement::Daemons,
+                Requirement::Program("wg"),
+                Requirement::Program("tcpdump"),
+            ],
+            _ if self.category() == Some(Category::Networks) => {
+                &[Requirement::Root, Requirement::Docker, Requirement::Daemons, Requirement::Program("nft")]
+            }
             Self::Oom | Self::DockerByHand | Self::PurgedWorker | Self::ReimagedWorkers => &[Requirement::Docker],
             Self::RegistryDown | Self::WorkerDiskFull => {
                 &[Requirement::Root, Requirement::Docker, Requirement::Daemons, Requirement::Program("docker-registry")]
@@ -221,6 +255,9 @@ impl Drill {
             Self::RegistryDown | Self::DockerKill | Self::DockerRestart | Self::DockerFreeze | Self::ClonedWorker => {
                 ClusterSpec { daemons: Some(DaemonOptions::default()), ..ClusterSpec::default() }
             }
+            _ if self.category() == Some(Category::Networks) => {
+                ClusterSpec { daemons: Some(DaemonOptions::default()), ..ClusterSpec::default() }
+            }
             Self::DockerKillLive | Self::DockerRestartLive => {
                 let daemons = DaemonOptions { is_live_restore: true, ..DaemonOptions::default() };
                 ClusterSpec { daemons: Some(daemons), ..ClusterSpec::default() }
@@ -230,6 +267,8 @@ impl Drill {
                 ClusterSpec { daemons: Some(daemons), ..ClusterSpec::default() }
             }
             Self::SlowDisks => ClusterSpec { slow_disks: true, ..ClusterSpec::default() },
+            // The workers share one daemon, whose bridge has at most 1,023 containers.
+            Self::ManyTasks => ClusterSpec { max_tasks: Some(64), ..ClusterSpec::default() },
             // Capacity for 105,000 tasks.
             Self::BusyLeader => ClusterSpec { workers: 21, max_tasks: Some(5_000), ..ClusterSpec::default() },
             Self::ManagerDiskFull => ClusterSpec { manager_disk_mib: Some(SMALL_DISK_MIB), ..ClusterSpec::default() },
@@ -246,6 +285,7 @@ impl Drill {
             (Self::ManagersGrowShrink | Self::ManagerReplace, "longest write gap") => Some(1_000.0),
             (Self::ThinLinks, "write gap") => Some(2_000.0),
             (Self::BusyLeader, measure) if measure.starts_with("write gap") => Some(200.0),
+            (Self::NetworkCut, measure) if measure.starts_with("healed") => Some(2_000.0),
             (_, "API reports missing quorum") => Some(2_000.0),
             _ => None,
         }

@@ -162,8 +162,11 @@ pub(super) async fn remove_old_nodes(ctx: &DrillContext, workers: &[String]) -> 
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     };
+    let path = ctx.control().layout().dir.join(leftovers::FORMER_NODES);
+    let mut former = std::fs::read_to_string(&path).unwrap_or_default();
     for node in down {
         ctx.client().remove_node(&node.id).await?;
+        former += &format!("{}\n", node.id);
     }
-    Ok(())
+    std::fs::write(&path, former).map_err(Error::io("write", &path))
 }

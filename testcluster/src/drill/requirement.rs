@@ -14,11 +14,20 @@ pub enum Category {
     Machine,
     Managers,
     Bounds,
+    Networks,
 }
 
 impl Category {
-    pub const ALL: [Self; 7] =
-        [Self::Application, Self::Resources, Self::Docker, Self::Agent, Self::Machine, Self::Managers, Self::Bounds];
+    pub const ALL: [Self; 8] = [
+        Self::Application,
+        Self::Resources,
+        Self::Docker,
+        Self::Agent,
+        Self::Machine,
+        Self::Managers,
+        Self::Bounds,
+        Self::Networks,
+    ];
 
     pub const fn title(self) -> &'static str {
         match self {
@@ -29,6 +38,7 @@ impl Category {
             Self::Machine => "machine and partitions",
             Self::Managers => "managers",
             Self::Bounds => "bounds",
+            Self::Networks => "networks",
         }
     }
 }

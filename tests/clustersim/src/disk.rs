@@ -191,9 +191,9 @@ impl Read for Handle {
 }
 
 impl Engine for Handle {
-    fn write(&self, batch: Batch, is_synced: bool) -> Result<(), Error> {
+    fn write(&self, batch: Batch, needs_sync: bool) -> Result<(), Error> {
         let upto = self.apply(batch)?;
-        if is_synced { self.sync(upto) } else { Ok(()) }
+        if needs_sync { self.sync(upto) } else { Ok(()) }
     }
 
     fn view(&self, show: &mut dyn FnMut(&dyn Read)) {
@@ -201,10 +201,10 @@ impl Engine for Handle {
         show(&tables);
     }
 
-    fn commit(&self, batch: Batch, is_synced: bool) -> BoxFuture<'_, Result<(), Error>> {
+    fn commit(&self, batch: Batch, needs_sync: bool) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let upto = self.apply(batch)?;
-            if !is_synced {
+            if !needs_sync {
                 return Ok(());
             }
             let delay_ms = self.with(|inner| {

@@ -81,6 +81,7 @@ pub async fn run(options: AgentOptions) -> anyhow::Result<()> {
         managers: agent.options.managers,
         connector: manager_connector::ManagerConnector::new(agent.transport, None),
         signals: session::SessionSignals {
+            networks: Default::default(),
             desired_trust_digest: Arc::new(watch::channel(String::new()).0),
             node_removed: Arc::new(Notify::new()),
             current_session: watch::Sender::default(),
@@ -107,6 +108,7 @@ impl Agent {
         // The watchdog runs while the machine is on.
         let (watched, has_watchdog) = watch::channel(true);
         let deps = reconciler::ReconcilerDeps {
+            networks: Default::default(),
             node: reconciler::LocalNode {
                 name: name(self.options.host),
                 address: IpAddr::from(net::ip(self.options.host)),

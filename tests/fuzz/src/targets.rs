@@ -1,6 +1,7 @@
 //! All fuzzing targets, one file for each kind of input.
 
 mod commands;
+mod docker;
 mod files;
 mod rows;
 mod samples;
@@ -17,6 +18,8 @@ pub const ALL: &[Target] = &[
     Target { name: "command", samples: rows::commands, run: rows::command },
     Target { name: "control-requests", samples: wire::control_samples, run: wire::control },
     Target { name: "credentials", samples: secrets::credentials_samples, run: secrets::credentials },
+    Target { name: "docker-request", samples: docker::line_samples, run: docker::line },
+    Target { name: "docker-spec", samples: docker::spec_samples, run: docker::spec },
     Target { name: "id", samples: rows::ids, run: rows::id },
     Target { name: "join-token", samples: secrets::token_samples, run: secrets::token },
     Target { name: "journal", samples: files::journal_samples, run: files::journal },

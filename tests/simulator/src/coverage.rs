@@ -12,6 +12,7 @@ pub struct Coverage {
 /// Counters that a few hundred seeds raise many times over. If one of them stays at zero, the simulator or the
 /// simulated code has lost a behaviour.
 pub const EXPECTED: &[&str] = &[
+    "addresses reused",
     "agents restarted",
     "assignment gaps detected",
     "assignments sent in full",
@@ -21,6 +22,8 @@ pub const EXPECTED: &[&str] = &[
     "commands",
     "deposed leaders that continued",
     "elections",
+    "endpoints of fenced tasks removed",
+    "endpoints of readopted tasks restored",
     "false reports",
     "freezes ended",
     "freezes stopped",
@@ -43,6 +46,7 @@ pub const EXPECTED: &[&str] = &[
     "runs finished",
     "scheduled runs started",
     "sessions",
+    "slices released",
     "tasks adopted",
     "tasks created",
     "tasks drained",

@@ -1,6 +1,7 @@
 //! Faults and user requests as values, and their generation from a seed. `world` applies them.
 
 mod host;
+mod networks;
 mod users;
 
 use serde::{Deserialize, Serialize};
@@ -109,6 +110,7 @@ pub fn generate(parameters: &Parameters) -> Vec<ScheduledAction> {
     generator.add_clock_changes();
     generator.add_false_reports();
     let mut actions = generator.actions;
+    networks::add_networks(parameters, &mut actions);
     actions.retain(|action| action.at_ms < parameters.heal_at_ms);
     actions.sort_by_key(|action| action.at_ms);
     actions

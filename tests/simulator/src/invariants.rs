@@ -3,6 +3,7 @@
 //! The checker applies the committed log to a state of its own. It also records what no state keeps: every fencing
 //! token, the last state of each task, the first response to each request, and every process that was started.
 
+mod endpoints;
 pub(crate) mod recovery;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -38,6 +39,7 @@ pub(crate) struct InvariantChecker {
     last_states: HashMap<TaskId, (TaskState, Desired)>,
     /// All tasks whose process was ever started.
     started: BTreeSet<TaskId>,
+    endpoints: endpoints::EndpointHistory,
     /// All state changes of tasks, for the text of a failure.
     transitions: Vec<(u64, TaskId, Option<TaskState>, Cause)>,
 }
@@ -56,6 +58,7 @@ impl InvariantChecker {
             fencing_tokens: HashMap::new(),
             last_states: HashMap::new(),
             started: BTreeSet::new(),
+            endpoints: Default::default(),
             transitions: Vec::new(),
         }
     }
@@ -71,6 +74,7 @@ pub(crate) fn on_committed(world: &mut World, entry: &CommittedEntry) {
         world.checker.consecutive_plans = 0;
     }
     let problem = check_request(world, entry, &outcome, &changes).or_else(|| check_changes(world, &changes));
+    let problem = problem.or_else(|| endpoints::check(world, &changes));
     world.checker.outcomes.insert(entry.index, outcome);
     let problem = problem.or_else(|| {
         let is_full_check = world.random.once_in(COMMANDS_PER_FULL_CHECK);

@@ -4,18 +4,18 @@
 pub const LONG_FILES: &[(&str, usize)] = &[
     ("core/src/lease/leader/tests.rs", 306),
     ("core/src/state.rs", 442),
-    ("core/src/state/command.rs", 343),
+    ("core/src/state/command.rs", 327),
     ("core/tests/core/disaster_recovery.rs", 378),
     ("ctl/src/client.rs", 367),
     ("ctl/src/cmd/manager.rs", 303),
     ("ctl/tests/ctl/control.rs", 332),
     ("ctl/tests/ctl/reads.rs", 312),
-    ("manager/src/cluster/identity.rs", 367),
+    ("manager/src/cluster/identity.rs", 361),
     ("manager/src/raft.rs", 394),
     ("manager/src/raft/network.rs", 348),
     ("manager/src/raft/proposer.rs", 343),
     ("manager/tests/manager/cluster.rs", 304),
-    ("proto/src/convert/spec.rs", 335),
+    ("proto/src/convert/spec.rs", 313),
     ("raft-store/src/durability_mark.rs", 304),
     ("raft-store/src/log.rs", 328),
     ("raft-store/src/machine.rs", 343),
@@ -26,9 +26,9 @@ pub const LONG_FILES: &[(&str, usize)] = &[
     ("testcluster/src/drill/context.rs", 324),
     ("tls/tests/connections.rs", 311),
     ("worker/src/persistence/identity.rs", 328),
-    ("worker/src/reconciler/control_loop.rs", 319),
-    ("worker/src/runtime/process.rs", 364),
-    ("manager/src/api.rs", 306),
+    ("worker/src/reconciler/control_loop.rs", 318),
+    ("worker/src/runtime/process.rs", 362),
+    ("manager/src/api.rs", 303),
 ];
 
 /// Number of production files under 60 lines, by crate.
@@ -47,7 +47,7 @@ pub const SHORT_FILES: &[(&str, usize)] = &[
 /// Functions over the target of 40 lines.
 pub const LONG_FUNCTIONS: &[(&str, usize)] = &[
     ("core/src/orchestrator.rs: place", 44),
-    ("core/src/state/actions.rs: execute", 60),
+    ("core/src/state/actions.rs: execute", 61),
     ("core/tests/core/disaster_recovery.rs: after_a_restore_no_task_runs_twice_and_matching_tasks_keep_running", 46),
     ("core/tests/core/extreme_numbers.rs: action", 53),
     ("core/tests/core/properties/random_commands.rs: some_step", 44),
@@ -57,12 +57,11 @@ pub const LONG_FUNCTIONS: &[(&str, usize)] = &[
     ("manager/src/backup/schedule.rs: run", 41),
     ("manager/src/cluster/bootstrap.rs: write_initial_state", 41),
     ("manager/src/leader/dispatcher/leases.rs: run", 48),
-    ("manager/src/observability/events.rs: describe", 42),
     ("manager/src/observability/metrics.rs: show_raft", 44),
     ("manager/src/offline/recover.rs: plan", 42),
     ("manager/src/raft.rs: start", 52),
     ("manager/src/raft/snapshot_transfer.rs: send_snapshot", 44),
-    ("manager/src/server.rs: run", 49),
+    ("manager/src/server.rs: run", 48),
     ("manager/tests/manager/restore.rs: managers_save_periodic_backups_and_keep_the_newest", 46),
     ("manager/tests/manager/restore.rs: the_cluster_is_restored_from_a_file_after_the_loss_of_all_managers", 48),
     (
@@ -72,8 +71,7 @@ pub const LONG_FUNCTIONS: &[(&str, usize)] = &[
     ("raft-store/tests/store/crash.rs: child", 41),
     ("testcluster/src/bin/echo/http.rs: read", 59),
     ("testcluster/src/cli/detach.rs: up", 42),
-    ("testcluster/src/cluster/launch.rs: command", 45),
-    ("testcluster/src/drill.rs: run_drill", 42),
+    ("testcluster/src/drill.rs: run_drill", 43),
     ("testcluster/tests/commands.rs: a_cluster_survives_all_faults_and_leaves_nothing_behind", 52),
     ("tests/proving/src/chaos/recovery_checks.rs: run", 44),
     ("tests/proving/src/chaos/round.rs: run_on", 45),
@@ -84,8 +82,7 @@ pub const LONG_FUNCTIONS: &[(&str, usize)] = &[
     ("tests/tests/goatctl.rs: a_service_is_created_scaled_drained_and_removed", 55),
     ("worker/src/agent.rs: run", 64),
     ("worker/src/session/connect.rs: try_all_managers", 70),
-    ("worker/tests/docker/worker.rs: start_with", 42),
-    ("worker/tests/session/worker.rs: start_with", 48),
+    ("worker/tests/session/worker.rs: start_with", 44),
 ];
 
 /// Sleeps in tests. Each one polls a condition with a deadline, paces heartbeats, or sets the duration of a fault.

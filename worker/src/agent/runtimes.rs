@@ -1,17 +1,25 @@
 //! The runtimes at the start of the agent, and the tasks that they run already.
 
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use goat_core::model::Driver;
+use goat_core::model::image::architecture;
+use goat_core::model::network::{NETWORKS_LABEL, PROXY_ONLY, USED_SUBNETS_LABEL, WIREGUARD_KEY_LABEL};
+use goat_core::model::validate::node::MAX_LABELS;
 use goat_system::task_set::TaskSet;
 use tokio::sync::watch;
 use tracing::warn;
 
 use super::Error;
 use crate::config::Config;
+use crate::network::machine;
+use crate::network::wireguard::KeyPair;
 use crate::persistence::identity::Identity;
+use crate::reconciler::Limits;
 use crate::resources::inventory::NodeHealth;
 use crate::runtime::docker::DockerRuntime;
 use crate::runtime::process::ProcessRuntime;
@@ -75,4 +83,35 @@ pub(super) async fn list_existing_tasks(
         }
     }
     Ok(all)
+}
+
+/// Adds labels for the machine's platform, with Docker's names for it, and for the agent's support of networks.
+pub(super) async fn with_platform(config: &Config, identity: &Identity) -> BTreeMap<String, String> {
+    let (mut labels, arch) = (config.labels.clone(), architecture(std::env::consts::ARCH));
+    let (networks, key) = match can_configure_kernel(config) {
+        true => ("vxlan", KeyPair::load_or_generate(identity).await),
+        false => (PROXY_ONLY, None),
+    };
+    let platform =
+        [("node.platform.os", std::env::consts::OS), ("node.platform.arch", arch), (NETWORKS_LABEL, networks)];
+    // Managers refuse a node with too many labels.
+    if labels.len() + platform.len() <= MAX_LABELS {
+        labels.extend(platform.map(|(label, value)| (label.to_owned(), value.to_owned())));
+    }
+    for (label, value) in
+        [(WIREGUARD_KEY_LABEL, key.map(|key| key.public)), (USED_SUBNETS_LABEL, machine::used_subnets().await)]
+    {
+        labels.extend(value.filter(|_| labels.len() < MAX_LABELS).map(|value| (label.to_owned(), value)));
+    }
+    labels
+}
+
+/// Whether the agent and its Docker daemon run as root. The socket of a rootless daemon belongs to its user.
+fn can_configure_kernel(config: &Config) -> bool {
+    let is_rootless = std::fs::metadata(&config.docker_host).is_ok_and(|socket| socket.uid() != 0);
+    config.runtimes.contains(&Driver::Docker) && nix::unistd::geteuid().is_root() && !is_rootless
+}
+
+pub(super) const fn limits(config: &Config) -> Limits {
+    Limits { max_concurrent_starts: config.max_concurrent_starts, runtime_down_after: config.runtime_down_after }
 }

@@ -27,6 +27,9 @@ pub struct LeaseFile {
     pub(super) ttl_ms: u64,
     #[serde(rename = "sheltered_until_ms")]
     pub(super) extended_until_ms: u64,
+    /// The lease scale of the grant; 0 from earlier versions.
+    #[serde(default)]
+    pub(super) scale: u32,
 }
 
 impl LeaseFile {

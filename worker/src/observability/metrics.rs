@@ -22,6 +22,7 @@ use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 
 use crate::lease::Lease;
+use crate::network::Networks;
 use crate::persistence::outbox::Outbox;
 use crate::resources::inventory::{CONDITIONS, NodeHealth};
 
@@ -128,6 +129,7 @@ pub struct MetricSources {
     pub outbox: Arc<Outbox>,
     pub health: watch::Receiver<NodeHealth>,
     pub inventory: watch::Receiver<Inventory>,
+    pub networks: Networks,
     /// The enabled runtimes.
     pub runtimes: Vec<Driver>,
 }
@@ -135,6 +137,7 @@ pub struct MetricSources {
 /// Returns a registry with all metrics of a worker.
 pub fn registry(sources: MetricSources) -> Registry {
     let mut registry = Registry::default();
+    register(&mut registry, sources.networks.clone());
     register(&mut registry, sources);
     register(&mut registry, ThisProcess);
     registry

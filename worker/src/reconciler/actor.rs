@@ -116,6 +116,10 @@ impl Actor {
         self.exit_stages();
     }
 
+    fn prestop_stages(&self) {
+        self.stages.in_order.iter().for_each(|stage| stage.prestop(&self.record.meta));
+    }
+
     fn exit_stages(&self) {
         self.stages.in_order.iter().rev().for_each(|stage| stage.exited(&self.record.meta));
     }

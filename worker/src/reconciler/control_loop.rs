@@ -243,6 +243,7 @@ impl Reconciler {
             address: self.deps.node.address,
             traceparent: assignment.traceparent.clone(),
             units: assignment.units.clone(),
+            addresses: assignment.addresses.clone(),
             secret_env: Vec::new(),
         };
         let published_at = adoption::published_at(&request);
@@ -253,9 +254,7 @@ impl Reconciler {
     /// Records a task as ended that never started. It is not journaled: if it is assigned again, the result is the
     /// same.
     fn finish_unstarted(&mut self, task: TaskId, state: TaskState, reason: &str, error: Option<String>) {
-        let Some(assignment) = self.assigned.as_ref().and_then(|assigned| assigned.get(&task)) else {
-            return;
-        };
+        let Some(assignment) = self.assigned.as_ref().and_then(|tasks| tasks.get(&task)) else { return };
         let mut record = TaskRecord::new(assignment.meta.clone(), clock::now_ms());
         record.state = state;
         record.reason = Some(reason.to_owned());
@@ -272,12 +271,12 @@ impl Reconciler {
         };
         let (desired_action, exit) = (watch::Sender::new(DesiredAction::Run), watch::Sender::new(None));
         let is_running = record.was_started();
-        let ReconcilerDeps { files, fencing, outputs: Outputs { meters, .. }, .. } = &self.deps;
+        let ReconcilerDeps { files, networks, fencing, outputs: Outputs { meters, .. }, .. } = &self.deps;
         let actor = Actor {
             record: record.clone(),
             may_be_oom_killed: request.as_ref().is_none_or(|request| request.spec.limits.memory_bytes > 0),
             request,
-            stages: Stages::new(runtime.clone(), files.clone(), fencing.clone(), meters.clone()),
+            stages: Stages::new(runtime.clone(), files.clone(), networks.clone(), fencing.clone(), meters.clone()),
             runtime,
             concurrency: self.concurrency.clone(),
             journal: self.deps.journal.clone(),

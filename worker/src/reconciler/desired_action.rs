@@ -1,5 +1,7 @@
 //! The action that the control loop wants from an actor, and how the actor waits for it or for the task's exit.
 
+use std::time::Duration;
+
 use goat_core::agent::plan::StopReason;
 use goat_core::model::TaskState;
 use tokio::sync::watch;
@@ -58,5 +60,42 @@ pub(super) async fn wait_for_exit(exit: &mut watch::Receiver<Option<Exit>>) -> E
     match seen {
         Some(exit) => exit,
         None => std::future::pending().await,
+    }
+}
+
+/// Waits for the stop delay if the managers have requested the stop. A more urgent request ends the wait, and is returned.
+pub(super) async fn delay_stop(
+    stop: StopRequest,
+    delay_ms: u64,
+    desired_action: &mut watch::Receiver<DesiredAction>,
+    exit: &mut watch::Receiver<Option<Exit>>,
+) -> StopRequest {
+    if stop.reason != StopReason::Requested || delay_ms == 0 {
+        return stop;
+    }
+    tokio::select! {
+        urgent = wait_for_stop(desired_action, stop.grace_ms) => urgent,
+        _ = wait_for_exit(exit) => stop,
+        () = tokio::time::sleep(Duration::from_millis(delay_ms)) => stop,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_expired_lease_ends_the_stop_delay() {
+        let stop = StopRequest { reason: StopReason::Requested, grace_ms: 1_000 };
+        let ((desired, mut action), (_exited, mut exit)) = (watch::channel(DesiredAction::Run), watch::channel(None));
+        let mut delayed = Box::pin(delay_stop(stop, 60_000, &mut action, &mut exit));
+        assert!((&mut delayed).now_or_never().is_none());
+        desired.send_replace(DesiredAction::Stop {
+            reason: StopReason::LeaseExpired,
+            grace_ms: goat_core::lease::STOP_GRACE_MS,
+        });
+        assert_eq!(delayed.now_or_never().map(|stop| stop.reason), Some(StopReason::LeaseExpired));
     }
 }

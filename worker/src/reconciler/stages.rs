@@ -2,7 +2,7 @@
 //! implements [`Stage`] and gets a place in [`Stages::new`]. The actor handles retries and requests to stop for all of them.
 //!
 //! ```text
-//! prepare ─► create ─► prestart ─► start ─► poststart ─► run, check health ─► exited (in reverse order)
+//! prepare ─► create ─► prestart ─► start ─► poststart ─► run, check health ─► prestop ─► exited (in reverse order)
 //! ```
 //! Each call may be repeated. A task that a new agent adopts begins at `poststart`. `exited` is also called for a task that
 //! never started.
@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use tracing::{Instrument, warn};
 
 use super::Fencing;
+use crate::network::Networks;
 use crate::observability::metrics::Meters;
 use crate::runtime::{Error, Runtime};
 use crate::task::files::TaskFiles;
@@ -42,6 +43,9 @@ pub(super) trait Stage: Send + Sync {
     /// Runs once the task is known to run.
     fn poststart(&self, _meta: &TaskMeta, _handle: &str) {}
 
+    /// Runs when the agent begins to stop a running task, before any delay.
+    fn prestop(&self, _meta: &TaskMeta) {}
+
     /// Runs after the task's final state was journaled.
     fn exited(&self, _meta: &TaskMeta) {}
 }
@@ -54,11 +58,20 @@ pub(super) struct Stages {
 }
 
 impl Stages {
-    pub(super) fn new(runtime: Arc<dyn Runtime>, files: TaskFiles, fencing: Fencing, meters: Arc<Meters>) -> Arc<Self> {
+    pub(super) fn new(
+        runtime: Arc<dyn Runtime>,
+        files: TaskFiles,
+        networks: Networks,
+        fencing: Fencing,
+        meters: Arc<Meters>,
+    ) -> Arc<Self> {
         let missing_image = ImagePull { runtime, meters, files: files.clone(), is_missing: true };
         let image = ImagePull { is_missing: false, ..missing_image.clone() };
         // Fencing is last: nothing may delay the start after the lease was checked.
-        Arc::new(Self { in_order: vec![Box::new(files), Box::new(image), Box::new(fencing)], missing_image })
+        Arc::new(Self {
+            in_order: vec![Box::new(files), Box::new(image), Box::new(networks), Box::new(fencing)],
+            missing_image,
+        })
     }
 }
 
@@ -73,6 +86,28 @@ impl Stage for TaskFiles {
 
     fn exited(&self, meta: &TaskMeta) {
         self.remove(meta.task);
+    }
+}
+
+#[async_trait]
+impl Stage for Networks {
+    async fn prepare(&self, request: &mut StartRequest) -> Result<(), Error> {
+        if request.addresses.is_empty() {
+            return Ok(());
+        }
+        self.wait_until_ready(request.meta.task, &request.addresses).await
+    }
+
+    fn poststart(&self, meta: &TaskMeta, _handle: &str) {
+        self.add_task(meta);
+    }
+
+    fn prestop(&self, meta: &TaskMeta) {
+        self.withdraw_task(meta.task);
+    }
+
+    fn exited(&self, meta: &TaskMeta) {
+        self.remove_task(meta.task);
     }
 }
 

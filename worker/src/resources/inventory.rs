@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use goat_core::model::node::{RUNTIME_DOWN, WATCHDOG_DOWN};
+use goat_core::model::node::{NETWORK_UNAVAILABLE, RUNTIME_DOWN, WATCHDOG_DOWN};
 use goat_core::model::validate::node::largest_images;
 use goat_core::model::{Driver, ImageInfo, Inventory, Resources, default_task_limit};
 use procfs::Current;
@@ -30,7 +30,8 @@ pub const DISK_PRESSURE: &str = "disk-pressure";
 /// Condition of a node that has lost the address of published ports: it gets no new tasks.
 const ADDRESS_MISSING: &str = "address-missing";
 /// All conditions.
-pub(crate) const CONDITIONS: [&str; 4] = [RUNTIME_DOWN, WATCHDOG_DOWN, DISK_PRESSURE, ADDRESS_MISSING];
+pub(crate) const CONDITIONS: [&str; 5] =
+    [RUNTIME_DOWN, WATCHDOG_DOWN, DISK_PRESSURE, ADDRESS_MISSING, NETWORK_UNAVAILABLE];
 
 /// The part of the worker's health that the inventory depends on; the reconciler keeps it up to date.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -38,6 +39,8 @@ pub struct NodeHealth {
     pub runtimes_down: BTreeSet<Driver>,
     /// Whether no watchdog is running.
     pub is_watchdog_down: bool,
+    /// Whether one of the node's networks cannot be set up.
+    pub is_network_unavailable: bool,
     /// Incremented when images may have changed.
     pub images_version: u64,
     /// Number of tasks that have failed because the disk was full.
@@ -220,6 +223,7 @@ impl Collector {
             (is_watchdog_down, WATCHDOG_DOWN),
             (is_under_pressure, DISK_PRESSURE),
             (is_address_missing, ADDRESS_MISSING),
+            (self.health.borrow().is_network_unavailable, NETWORK_UNAVAILABLE),
         ];
         conditions.into_iter().filter(|(holds, _)| *holds).map(|(_, word)| word.to_owned()).collect()
     }

@@ -79,6 +79,11 @@ pub trait Access {
         Err(Error::Unsupported { problem: "this runtime measures nothing".into() })
     }
 
+    /// Returns the output of ps with these arguments for the task's container, in the JSON of Docker's API.
+    async fn list_processes(&self, _meta: &TaskMeta, _arguments: &str) -> Result<Vec<u8>, Error> {
+        Err(no_containers())
+    }
+
     /// Returns a tar archive of a path in the task's container.
     async fn copy_from(&self, _meta: &TaskMeta, _path: &str) -> Result<LogStream, Error> {
         Err(no_containers())

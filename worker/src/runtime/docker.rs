@@ -18,6 +18,7 @@ mod foreign;
 mod images;
 mod inspect;
 mod labels;
+pub(crate) mod networks;
 mod options;
 mod outage;
 mod proc_scan;

@@ -1,4 +1,4 @@
-//! Runs tasks as plain processes: without isolation, image or limits. Disabled by default.
+//! Runs tasks as plain processes: without isolation or image. Disabled by default.
 //!
 //! Each task has a supervisor (`supervise`): a process with its own session that starts the task's program, stores its
 //! output and records its exit. So tasks outlive the agent, and a new agent also learns about exits that it has missed.
@@ -15,6 +15,7 @@
 //! failed.
 
 pub mod blocked_child;
+mod cgroup;
 mod exec;
 mod fence;
 mod logs;
@@ -284,10 +285,7 @@ impl Runtime for ProcessRuntime {
         let lock = self.lock_for(meta.task);
         let _guard = lock.lock().await;
         let dir = self.dir(meta.task);
-        let removed = tokio::task::spawn_blocking(move || match std::fs::remove_dir_all(&dir) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        });
+        let removed = tokio::task::spawn_blocking(move || LaunchSpec::remove_dir(&dir));
         join_blocking(removed).await.map_err(|error| Error::Unreachable { problem: error.to_string() })?;
         self.exit_receivers.lock().remove(&meta.task);
         self.stop_signalled.lock().remove(&meta.task);

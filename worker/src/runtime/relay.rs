@@ -10,7 +10,7 @@
 
 use std::fs::File;
 use std::io::{self, Write};
-use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
+use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream, UdpSocket};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -56,16 +56,19 @@ impl From<IpAddr> for TaskAddress {
     }
 }
 
+impl From<tokio::net::TcpStream> for TaskConnection {
+    fn from(stream: tokio::net::TcpStream) -> Self {
+        Self { stream: Either::Left(stream), _relay: None }
+    }
+}
+
 impl TaskAddress {
     /// Connects to a port of the task. The future may be dropped.
     pub async fn connect(&self, port: u16) -> io::Result<TaskConnection> {
         let address = SocketAddr::new(self.ip, port);
         match &self.relay {
             Some(relay) => relay.connect(address).await,
-            None => {
-                let stream = Either::Left(tokio::net::TcpStream::connect(address).await?);
-                Ok(TaskConnection { stream, _relay: None })
-            }
+            None => Ok(tokio::net::TcpStream::connect(address).await?.into()),
         }
     }
 }
@@ -104,7 +107,11 @@ pub fn run(pid: u32, address: SocketAddr) -> io::Result<()> {
     };
     agent.write_all(&[CONNECTED])?;
     let (mut from_agent, mut to_task) = (agent.try_clone()?, task.try_clone()?);
-    std::thread::spawn(move || io::copy(&mut from_agent, &mut to_task));
+    task.set_nodelay(true)?;
+    std::thread::spawn(move || {
+        let _ = io::copy(&mut from_agent, &mut to_task);
+        to_task.shutdown(Shutdown::Write)
+    });
     io::copy(&mut task, &mut agent).map(drop)
 }
 

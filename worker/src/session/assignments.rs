@@ -17,6 +17,8 @@ type ParsedSpec = Result<Arc<ServiceSpec>, String>;
 /// The assignments received in one session.
 #[derive(Debug, Default)]
 pub(super) struct AssignmentAssembler {
+    /// The entries of an update of the endpoint table whose last part has not arrived.
+    pub endpoints: Vec<v1::AddressEntry>,
     /// Sequence number of the last message with assignments; `None` before the first one.
     sequence: Option<u64>,
     /// A full set whose last message has not been received yet.

@@ -178,7 +178,6 @@ async fn build_hello(
     };
     let stopping =
         snapshots.iter().filter(|snapshot| !is_running(snapshot)).map(|snapshot| snapshot.record.meta.task.to_string());
-    let inventory = (&*deps.inventory.borrow()).into();
     let mut tasks: Vec<v1::TaskReport> = snapshots.iter().map(|snapshot| snapshot.record.report()).collect();
     truncate_errors(&mut tasks);
     Ok(v1::Hello {
@@ -187,7 +186,7 @@ async fn build_hello(
         address: deps.node.address.to_string(),
         answers_image_queries: true,
         labels: deps.labels.iter().map(|(key, value)| (key.clone(), value.clone())).collect(),
-        inventory: Some(inventory),
+        inventory: Some((&*deps.inventory.borrow()).into()),
         stopping: stopping.collect(),
         tasks,
         origins: snapshots.iter().map(|snapshot| snapshot.record.origin()).collect(),
@@ -196,6 +195,7 @@ async fn build_hello(
         relay: is_relayed,
         awaits_registration: true,
         chunked_assignments: true,
+        has_endpoints: deps.signals.networks.has_endpoints(),
         instance_id: INSTANCE.clone(),
         may_be_copy: deps.node.identity.may_be_copy(),
         // Managers determine it.

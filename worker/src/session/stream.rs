@@ -225,6 +225,10 @@ impl Session<'_> {
                 let (set, removed) = assembler.add_changes(changes)?;
                 self.deps.reconciler.assign_changes(set, removed).await?;
             }
+            Message::Endpoints(update) => {
+                let received = self.deps.signals.networks.receive(update, &mut assembler.endpoints);
+                received.map_err(|error| SessionEnd::ProtocolError(error.to_string()))?;
+            }
             Message::Lease(grant) => self.handle_grant(&grant),
             Message::Heartbeat(_) => self.heartbeat_due.notify_one(),
             Message::Ack(ack) => self.deps.outbox.acked(ack.sequence),

@@ -22,6 +22,7 @@ use tokio::sync::{Semaphore, watch};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use crate::persistence::identity::Identity;
 use crate::runtime::{Error, ObservedTask};
 use crate::session::manager_connector::{CurrentSession, ManagerConnector};
 use crate::task::StartRequest;
@@ -65,14 +66,27 @@ pub struct TaskFiles {
 struct Source {
     /// Managers limit the connections of a worker.
     turns: Arc<Semaphore>,
+    identity: Arc<Identity>,
     connector: ManagerConnector,
     session: watch::Receiver<Option<CurrentSession>>,
 }
 
 impl TaskFiles {
-    /// Gets the files from the manager of the current session.
-    pub fn new(node: NodeId, connector: ManagerConnector, session: watch::Receiver<Option<CurrentSession>>) -> Self {
-        Self { node, source: Some(Source { turns: Arc::new(Semaphore::new(MAX_FETCHES)), connector, session }) }
+    /// Gets the files from the manager of the current session. If that one is locked, the others are asked.
+    pub fn new(
+        identity: &Arc<Identity>,
+        connector: ManagerConnector,
+        session: watch::Receiver<Option<CurrentSession>>,
+    ) -> Self {
+        Self {
+            node: identity.node_id(),
+            source: Some(Source {
+                turns: Arc::new(Semaphore::new(MAX_FETCHES)),
+                identity: identity.clone(),
+                connector,
+                session,
+            }),
+        }
     }
 
     /// Gets no files, because there are no managers.
@@ -128,17 +142,31 @@ impl TaskFiles {
     async fn call<T, F: Future<Output = Result<T, Status>>>(
         &self,
         task: TaskId,
-        call: impl FnOnce(FilesClient<Channel>, GetTaskFilesRequest) -> F,
+        call: impl Fn(FilesClient<Channel>, GetTaskFilesRequest) -> F,
     ) -> Result<T, String> {
         let source = self.source.as_ref().ok_or("this agent has no managers")?;
         let _turn = source.turns.acquire().await;
+        let ask = |manager: String| {
+            let call = &call;
+            async move {
+                let channel = source.connector.open(&manager).await.map_err(Status::unavailable)?;
+                call(FilesClient::new(channel), GetTaskFilesRequest { task_id: task.to_string() }).await
+            }
+        };
         let answer = async {
             let session = source.session.clone().wait_for(Option::is_some).await.map(|session| session.clone());
             let manager = session.ok().flatten().ok_or("the agent is stopping")?.manager;
-            let client = FilesClient::new(source.connector.open(&manager).await?);
-            call(client, GetTaskFilesRequest { task_id: task.to_string() })
-                .await
-                .map_err(|status| status.message().to_owned())
+            let status = match ask(manager.clone()).await {
+                Ok(answer) => return Ok(answer),
+                Err(status) => status,
+            };
+            let others = source.identity.managers().into_iter().filter(|other| *other != manager);
+            for other in others.filter(|_| status.code() == Code::Unavailable) {
+                if let Ok(answer) = ask(other).await {
+                    return Ok(answer);
+                }
+            }
+            Err(status.message().to_owned())
         };
         tokio::time::timeout(FETCH_TIMEOUT, answer)
             .await

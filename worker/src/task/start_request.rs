@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use goat_core::model::network::TaskAddress;
 use goat_core::model::template::{self, Placeholder};
 use goat_core::model::{ClusterId, Driver, NodeId, Secret, ServiceSpec};
 
@@ -24,6 +25,8 @@ pub struct StartRequest {
     pub traceparent: Option<String>,
     /// The generic resources of the task, as `KIND=ID`.
     pub units: Vec<String>,
+    /// The task's address in each network of the cluster.
+    pub addresses: Vec<TaskAddress>,
     /// The variables whose values are secrets. A stage of the start adds them.
     pub secret_env: Vec<(String, Secret)>,
 }
@@ -48,10 +51,11 @@ impl StartRequest {
     /// The task's environment variables: those of the spec and those that GOAT sets. `GOAT_HOST` and `GOAT_PORT` depend
     /// on whether the task has a network of its own.
     pub fn environment(&self) -> BTreeMap<String, String> {
-        let port = self.spec.ports.first();
         let (host, port) = match self.meta.driver {
-            Driver::Docker => ("0.0.0.0".to_owned(), port.map(|port| port.container_port)),
-            Driver::Process => (self.address.to_string(), port.map(|port| port.host_port)),
+            Driver::Docker => {
+                ("0.0.0.0".to_owned(), self.spec.published_ports().next().map(|port| port.container_port))
+            }
+            Driver::Process => (self.address.to_string(), self.spec.host_ports().first().map(|port| port.host_port)),
         };
         let mut env: BTreeMap<String, String> =
             self.spec.env.iter().map(|(key, value)| (key.clone(), self.expand(value))).collect();

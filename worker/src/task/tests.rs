@@ -27,6 +27,7 @@ pub(crate) fn meta(task: u64) -> TaskMeta {
         driver: Driver::Docker,
         on_disconnect: OnDisconnect::Keep,
         stop_grace_ms: 10_000,
+        stop_delay_ms: 0,
         health: None,
     }
 }
@@ -41,6 +42,7 @@ pub(crate) fn request(task: u64, spec: ServiceSpec) -> StartRequest {
         node: "w1".into(),
         address: [127, 0, 0, 9].into(),
         traceparent: None,
+        addresses: Vec::new(),
         secret_env: Vec::new(),
         units: Vec::new(),
     }

@@ -86,6 +86,7 @@ fn request(number: u64, script: &str) -> StartRequest {
             driver: Driver::Docker,
             on_disconnect: OnDisconnect::Keep,
             stop_grace_ms: 0,
+            stop_delay_ms: 0,
             health: None,
         },
         spec: Arc::new(ServiceSpec {
@@ -98,6 +99,7 @@ fn request(number: u64, script: &str) -> StartRequest {
         node: "w1".into(),
         address: [127, 0, 0, 1].into(),
         traceparent: None,
+        addresses: Vec::new(),
         secret_env: Vec::new(),
         units: Vec::new(),
     }

@@ -8,6 +8,7 @@ mod agent_restarts;
 mod child_processes;
 mod daemon;
 mod disk;
+mod events;
 mod health;
 mod machines;
 mod manual_changes;

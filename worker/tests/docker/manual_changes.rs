@@ -90,6 +90,7 @@ async fn a_manually_started_container_of_an_ended_task_is_stopped() {
     worker.until(&id, "failed").await;
     let ended = async || (!is_running(&client, &container).await).then_some(());
     eventually("the restarted container is stopped", ended).await;
+    worker.listings.withhold();
     start(&client, &container).await.expect("started");
     eventually("the started container is stopped", ended).await;
     // Start it while no agent is running.

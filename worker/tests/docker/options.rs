@@ -5,8 +5,8 @@ use std::process::Command;
 use std::sync::Arc;
 
 use goat_core::model::{
-    ContainerOptions, Device, Driver, FileKind, Mount, NodeId, OnDisconnect, PullPolicy, ServiceFile, ServiceId,
-    ServiceSpec, TaskId, Tmpfs, Ulimit, VolumeOptions,
+    ContainerOptions, Device, Driver, FileKind, Mount, NetworkAttachment, NodeId, OnDisconnect, PullPolicy,
+    ServiceFile, ServiceId, ServiceSpec, TaskId, Tmpfs, Ulimit, VolumeOptions,
 };
 use goat_worker::runtime::docker::DockerRuntime;
 use goat_worker::runtime::{CreateOutcome, Runtime};
@@ -32,6 +32,7 @@ fn request(spec: ServiceSpec) -> StartRequest {
             driver: Driver::Docker,
             on_disconnect: OnDisconnect::Keep,
             stop_grace_ms: 0,
+            stop_delay_ms: 0,
             health: None,
         },
         spec: Arc::new(spec),
@@ -40,6 +41,7 @@ fn request(spec: ServiceSpec) -> StartRequest {
         node: "w1".into(),
         address: [127, 0, 0, 1].into(),
         traceparent: None,
+        addresses: Vec::new(),
         secret_env: Vec::new(),
         units: Vec::new(),
     }
@@ -52,6 +54,8 @@ const FLAGS: &[&str] = &[
     "--workdir=/bin",
     "--hostname=web-3",
     "--tty",
+    "--interactive",
+    "--network=none",
     "--read-only",
     "--stop-signal=SIGUSR1",
     "--shm-size=32m",
@@ -74,7 +78,8 @@ const FLAGS: &[&str] = &[
     "--log-driver=local",
     "--log-opt=max-size=1m",
     "--mount=type=tmpfs,target=/run,tmpfs-size=1m,tmpfs-mode=1770",
-    "--mount=type=volume,source=data-3,target=/d,volume-opt=type=tmpfs,volume-opt=device=tmpfs",
+    "--mount=type=volume,source=data-3,target=/d,volume-opt=type=tmpfs,volume-opt=device=tmpfs,volume-label=a=b",
+    "--mount=type=bind,source=/etc,target=/e,bind-propagation=private",
 ];
 
 fn text(text: &str) -> String {
@@ -112,18 +117,24 @@ fn container() -> ContainerOptions {
         memory_swap_bytes: 0,
         memory_swappiness: Some(10),
         cpu_shares: 512,
-        nvidia_gpus: false,
-        no_healthcheck: false,
+        stdin_open: true,
+        networks: vec![NetworkAttachment { name: text("none"), ..Default::default() }],
+        ..Default::default()
     }
 }
 
 fn mounts() -> Vec<Mount> {
     let tmpfs = Some(Tmpfs { size_bytes: 1 << 20, mode: 0o1770 });
     let options = [("type", "tmpfs"), ("device", "tmpfs")].map(|(key, value)| (text(key), text(value)));
-    let volume = Some(VolumeOptions { options: options.into(), ..VolumeOptions::default() });
+    let volume = Some(VolumeOptions {
+        options: options.into(),
+        labels: [(text("a"), text("b"))].into(),
+        ..VolumeOptions::default()
+    });
     vec![
         Mount { target: text("/run"), tmpfs, ..Mount::default() },
         Mount { source: text("data-{{.Task.Slot}}"), target: text("/d"), volume, ..Mount::default() },
+        Mount { source: text("/etc"), target: text("/e"), propagation: text("private"), ..Mount::default() },
     ]
 }
 
@@ -138,30 +149,10 @@ fn docker(daemon: &Daemon, args: &[&str]) -> String {
 fn settings(daemon: &Daemon, container: &str) -> Vec<String> {
     let inspected: Value = serde_json::from_str(&docker(daemon, &["inspect", container])).expect("it is JSON");
     let container = &inspected[0];
-    let config = ["User", "WorkingDir", "Hostname", "Tty", "StopSignal"].map(|key| ("Config", key));
-    let host = [
-        "GroupAdd",
-        "ReadonlyRootfs",
-        "ShmSize",
-        "CapAdd",
-        "CapDrop",
-        "SecurityOpt",
-        "Sysctls",
-        "Ulimits",
-        "Devices",
-        "OomScoreAdj",
-        "CpusetCpus",
-        "Runtime",
-        "Dns",
-        "DnsSearch",
-        "DnsOptions",
-        "ExtraHosts",
-        "LogConfig",
-        "IpcMode",
-        "MemorySwappiness",
-        "CpuShares",
-    ]
-    .map(|key| ("HostConfig", key));
+    let config = ["User", "WorkingDir", "Hostname", "Tty", "OpenStdin", "StopSignal"].map(|key| ("Config", key));
+    let host = "GroupAdd ReadonlyRootfs ShmSize CapAdd CapDrop SecurityOpt Sysctls Ulimits Devices OomScoreAdj CpusetCpus \
+                Runtime Dns DnsSearch DnsOptions ExtraHosts LogConfig IpcMode MemorySwappiness CpuShares NetworkMode";
+    let host: Vec<_> = host.split(' ').map(|key| ("HostConfig", key)).collect();
     let mut mounts = container["HostConfig"]["Mounts"].clone();
     for mount in mounts.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
         // The client leaves out a value that the API returns as it was sent.

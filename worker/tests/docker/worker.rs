@@ -21,9 +21,10 @@ use goat_worker::runtime::docker::DockerRuntime;
 use goat_worker::runtime::{LogOptions, ObservedTask, Runtime, Runtimes};
 use goat_worker::task::files::TaskFiles;
 use goat_worker::task::{Assignment, TaskMeta};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
 use crate::daemon::Daemon;
+use crate::events::{Listings, forward_events};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_goat-worker");
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -35,6 +36,7 @@ const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 pub struct Worker {
     pub runtime: Arc<DockerRuntime>,
     pub inventory: watch::Receiver<Inventory>,
+    pub listings: Listings,
     lease: Arc<Lease>,
     reconciler: reconciler::Handle,
     assigned: Vec<v1::Assignment>,
@@ -114,6 +116,7 @@ impl Worker {
         let observed: Option<Vec<ObservedTask>> = runtime.list().await.ok();
         let lease = Arc::new(Lease::open(root).expect("opened"));
         let deps = reconciler::ReconcilerDeps {
+            networks: Default::default(),
             files: TaskFiles::without_managers(identity.node_id()),
             node: reconciler::LocalNode { name: "w1".into(), address, identity },
             runtimes: runtimes.clone(),
@@ -129,17 +132,13 @@ impl Worker {
         };
         watch_lease(&lease, &tasks);
         let (control_loop, reconciler) = reconciler::Reconciler::new(deps, adopt::adopt(records, observed), tombstones);
-        let (events, to_reconciler) = mpsc::channel(1_024);
-        tasks.spawn("reconciler", control_loop.run(to_reconciler));
-        tasks.spawn("watch", {
-            let runtime = runtime.clone();
-            async move { runtime.watch(events).await }
-        });
+        let (events, listings) = forward_events(runtime.clone(), &tasks);
+        tasks.spawn("reconciler", control_loop.run(events));
         let disk_monitor = DiskMonitor::new(Some(pressure_below));
         let mut collector = Collector::new(runtimes, Default::default(), String::new(), disk_monitor, health_rx, root);
         let (inventory, inventory_rx) = watch::channel(collector.collect().await);
         tasks.spawn("inventory", collector.run(inventory));
-        Self { runtime, inventory: inventory_rx, lease, reconciler, assigned: Vec::new(), next: 1, tasks }
+        Self { runtime, inventory: inventory_rx, listings, lease, reconciler, assigned: Vec::new(), next: 1, tasks }
     }
 
     /// Stops the agent. Containers keep running. Returns the assignments.
@@ -190,6 +189,7 @@ impl Worker {
                 ..Default::default()
             }),
             units: Vec::new(),
+            addresses: Vec::new(),
         });
         self.assign().await;
         id
@@ -269,7 +269,7 @@ impl Worker {
 }
 
 fn published(port: u16) -> v1::Port {
-    v1::Port { host_port: port.into(), container_port: port.into(), protocol: "tcp".into(), host_ip: None }
+    v1::Port { host_port: port.into(), container_port: port.into(), protocol: "tcp".into(), ..v1::Port::default() }
 }
 
 fn watch_lease(lease: &Arc<Lease>, tasks: &TaskSet) {

@@ -105,6 +105,7 @@ fn meta() -> TaskMeta {
         driver: Driver::Docker,
         on_disconnect: OnDisconnect::Keep,
         stop_grace_ms: 0,
+        stop_delay_ms: 0,
         health: None,
     }
 }

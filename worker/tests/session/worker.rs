@@ -113,11 +113,7 @@ impl Worker {
             labels: BTreeMap::new(),
             managers: vec![manager],
             connector: ManagerConnector::new(members.worker, None),
-            signals: session::SessionSignals {
-                desired_trust_digest: Arc::new(watch::channel(String::new()).0),
-                node_removed: node_removed.clone(),
-                current_session: watch::Sender::default(),
-            },
+            signals: session::SessionSignals { node_removed: node_removed.clone(), ..Default::default() },
             node: reconciler::LocalNode { name: "w".into(), address: IpAddr::from(Ipv4Addr::LOCALHOST), identity },
             reconciler,
             outbox,
@@ -163,6 +159,7 @@ fn reconciler_deps(
     tasks: &TaskSet,
 ) -> reconciler::ReconcilerDeps {
     reconciler::ReconcilerDeps {
+        networks: Default::default(),
         node: reconciler::LocalNode {
             name: "w".into(),
             address: IpAddr::from(Ipv4Addr::LOCALHOST),

@@ -1,7 +1,12 @@
 //! The leader's knowledge of one node's lease. All times are in ms by the leader's monotonic clock.
 
+use std::collections::BTreeSet;
+
 use super::super::{LeasePolicy, MASS_FAILURE_WINDOW_MS};
-use crate::model::NodeState;
+use crate::model::{NodeId, NodeState};
+
+/// Workers count as still reconnecting for this long after the last one has reached a new leader: the time limit of a handshake.
+const RECONNECT_GAP_MS: u64 = 5_000;
 
 /// The longest pause between two registration attempts under a silent node's name that still belong to one claim. A
 /// refused worker tries again about twice a second; one attempt takes up to 10 s on a slow link.
@@ -23,14 +28,14 @@ pub(super) struct Entry {
     pub ttl_ms: u64,
     pub reported_state: NodeState,
     /// Start of the current period of granted heartbeats without a gap; `None` before this leader's first grant.
-    pub heard_since_ms: Option<u64>,
+    pub responsive_since_ms: Option<u64>,
     /// When a peer last reached the node.
     pub peer_contact_ms: Option<u64>,
     /// When this leader marked the node as down.
     pub down_ms: Option<u64>,
     /// The current claim to the node's name by an unknown worker. Cleared when the node responds.
     pub name_claim: Option<NameClaim>,
-    /// The first heartbeat from which on all grants had the policy's duration. Cleared by longer grants.
+    /// The number of the first heartbeat that got a grant of the policy's duration after the last longer one.
     pub short_since: Option<u64>,
     /// Whether the worker has confirmed that its lease is based on such a heartbeat, so that no longer grant is in use.
     pub is_short: bool,
@@ -42,7 +47,7 @@ impl Entry {
             granted_ms,
             ttl_ms,
             reported_state,
-            heard_since_ms: None,
+            responsive_since_ms: None,
             peer_contact_ms: None,
             down_ms: None,
             name_claim: None,
@@ -51,15 +56,15 @@ impl Entry {
         }
     }
 
-    /// Makes the node ready and gives it its full time again.
+    /// Makes the node ready and restarts its timeout.
     pub fn renew(&mut self, now_ms: u64, ttl_ms: u64, policy: &LeasePolicy) {
         // The shorter grant may not have arrived, so the remaining time of the longer one counts.
         let left_ms = self.ttl_ms.saturating_sub(self.silent_ms(now_ms));
         let has_gap = self.silent_ms(now_ms) >= policy.disconnected_after_ms;
-        let heard_since_ms = self.heard_since_ms.filter(|_| !has_gap);
+        let responsive_since_ms = self.responsive_since_ms.filter(|_| !has_gap);
         let granted = Self::new(self.granted_ms.max(now_ms), ttl_ms.max(left_ms), NodeState::Ready);
         let (short_since, is_short) = (self.short_since, self.is_short);
-        *self = Self { heard_since_ms, short_since, is_short, ..granted };
+        *self = Self { responsive_since_ms, short_since, is_short, ..granted };
     }
 
     pub const fn silent_ms(&self, now_ms: u64) -> u64 {
@@ -90,5 +95,32 @@ impl Entry {
             }
             _ => self.silent_ms(now_ms) >= policy.disconnected_after_ms,
         }
+    }
+}
+
+/// The workers that have not reached a new leader yet. A leader that is busy with the others may be the cause of their silence,
+/// and moving their tasks would make it busier. Each worker reconnects once, so the wait for them ends.
+#[derive(Debug, Clone)]
+pub(super) struct Reconnects {
+    missing: BTreeSet<NodeId>,
+    last_ms: Option<u64>,
+}
+
+impl Reconnects {
+    pub fn new(nodes: impl Iterator<Item = NodeId>) -> Self {
+        Self { missing: nodes.collect(), last_ms: None }
+    }
+
+    /// Records a grant. Only a node's first one counts.
+    pub fn record(&mut self, node: NodeId, now_ms: u64) {
+        if self.missing.remove(&node) {
+            self.last_ms = Some(now_ms);
+        }
+    }
+
+    /// Whether the node has not reconnected, and other nodes still do.
+    pub fn is_awaited(&self, node: NodeId, now_ms: u64) -> bool {
+        self.last_ms.is_some_and(|at_ms| now_ms.saturating_sub(at_ms) < RECONNECT_GAP_MS)
+            && self.missing.contains(&node)
     }
 }

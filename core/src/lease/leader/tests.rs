@@ -75,12 +75,12 @@ fn when_half_of_the_nodes_fail_at_once_they_go_down_one_by_one() {
     let nodes = [1, 2, 3, 4].map(NodeId::from_bits);
     let mut leases = LeaderLeases::new(policy, 0, nodes.map(|node| (node, NodeState::Ready)));
     let at_ms = policy.down_after_ms;
-    let mut heard_ms = 0;
+    let mut granted_ms = 0;
     let mut downs = |leases: &mut LeaderLeases, now_ms: u64| {
-        while heard_ms <= now_ms {
-            leases.record_grant(nodes[2], heard_ms);
-            leases.record_grant(nodes[3], heard_ms);
-            heard_ms += policy.heartbeat_ms;
+        while granted_ms <= now_ms {
+            leases.record_grant(nodes[2], granted_ms);
+            leases.record_grant(nodes[3], granted_ms);
+            granted_ms += policy.heartbeat_ms;
         }
         leases.state_changes(now_ms, |_| false).into_iter().filter(|(_, state)| *state == NodeState::Down).count()
     };
@@ -129,7 +129,7 @@ fn a_leased_node_has_its_full_time_after_another_responds_again() {
 #[test]
 fn the_last_node_does_not_go_down_before_it_knows_that_the_others_were_removed() {
     let policy = LeasePolicy::default();
-    for heard_for_ms in [0, LONE_NODE_AFTER_MS - 1, LONE_NODE_AFTER_MS] {
+    for granted_for_ms in [0, LONE_NODE_AFTER_MS - 1, LONE_NODE_AFTER_MS] {
         let known = [(NODE, NodeState::Ready), (OTHER, NodeState::Ready)];
         let mut removing = LeaderLeases::new(policy, 0, known);
         grant_heartbeats(&mut removing, NODE, 0, 60_000);
@@ -137,10 +137,10 @@ fn the_last_node_does_not_go_down_before_it_knows_that_the_others_were_removed()
         // A leader elected after the removal does not know about it.
         let later = LeaderLeases::new(policy, 60_000, [(NODE, NodeState::Ready)]);
         for mut leases in [removing, later] {
-            grant_heartbeats(&mut leases, NODE, 60_000, 60_000 + heard_for_ms);
+            grant_heartbeats(&mut leases, NODE, 60_000, 60_000 + granted_for_ms);
             let due = leases.state_changes(3_600_000, |_| true);
-            let wanted = if heard_for_ms < LONE_NODE_AFTER_MS { NodeState::Disconnected } else { NodeState::Down };
-            assert_eq!(due, [(NODE, wanted)], "granted for {heard_for_ms} ms since");
+            let wanted = if granted_for_ms < LONE_NODE_AFTER_MS { NodeState::Disconnected } else { NodeState::Down };
+            assert_eq!(due, [(NODE, wanted)], "granted for {granted_for_ms} ms since");
         }
     }
 }

@@ -1,9 +1,7 @@
 //! Validation of the settings of containers, so that a mistake is an error at once instead of a task that each node
 //! refuses.
 
-use std::net::IpAddr;
-
-use super::{Invalid, ensure};
+use super::{Invalid, MAX_GRACE_MS, ensure};
 use crate::model::template::{Placeholder, find_unknown};
 use crate::model::{ContainerOptions, Driver, ServiceSpec};
 
@@ -87,7 +85,13 @@ pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Invalid> {
     }
     let options = &spec.container;
     let (user, workdir, no_healthcheck) = (options.user.clone(), options.workdir.clone(), options.no_healthcheck);
-    let of_processes = ContainerOptions { user, workdir, no_healthcheck, ..ContainerOptions::default() };
+    let of_processes = ContainerOptions {
+        user,
+        workdir,
+        no_healthcheck,
+        stop_delay_ms: options.stop_delay_ms,
+        ..ContainerOptions::default()
+    };
     ensure(spec.driver == Driver::Docker || *options == of_processes, "container", || {
         "the process driver runs no containers; remove their options except user and workdir, or use the docker driver"
             .into()
@@ -97,7 +101,17 @@ pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Invalid> {
     validate_program(options)?;
     validate_privileges(options)?;
     validate_kernel(options)?;
-    validate_network(options)
+    validate_stop_delay(spec)?;
+    super::network::validate(spec)
+}
+
+/// An expired lease ends the delay with a request whose grace period must be shorter than the task's own.
+fn validate_stop_delay(spec: &ServiceSpec) -> Result<(), Invalid> {
+    let delay_ms = spec.container.stop_delay_ms;
+    ensure(delay_ms <= MAX_GRACE_MS, "stop_delay_ms", || format!("{delay_ms} ms is over the limit of one hour"))?;
+    ensure(delay_ms == 0 || spec.stop_grace_ms >= 1_000, "stop_delay_ms", || {
+        "needs a stop grace of at least 1 s".into()
+    })
 }
 
 fn ensure_placeholders(text: &str) -> Result<(), Invalid> {
@@ -205,20 +219,6 @@ fn validate_sharing(ServiceSpec { container: options, limits, .. }: &ServiceSpec
     let (swappiness, shares) = (options.memory_swappiness.unwrap_or(0), options.cpu_shares);
     ensure(swappiness <= 100, "memory_swappiness", || format!("{swappiness} is not from 0 to 100"))?;
     ensure(shares != 1 && shares <= 262_144, "cpu_shares", || format!("{shares} is not from 2 to 262144"))
-}
-
-fn validate_network(options: &ContainerOptions) -> Result<(), Invalid> {
-    for server in &options.dns {
-        ensure(server.parse::<IpAddr>().is_ok(), "dns", || format!("{server:?} is not an IP address"))?;
-    }
-    for host in &options.hosts {
-        let address = host.split_once(':').filter(|(name, _)| !name.is_empty()).map(|(_, address)| address);
-        let is_address = |address: &str| address == "host-gateway" || address.parse::<IpAddr>().is_ok();
-        ensure(address.is_some_and(is_address), "hosts", || {
-            format!("{host:?} is not of the form NAME:IP, as in db:10.0.0.5")
-        })?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{Invalid, ensure};
 use crate::model::file::is_file_name;
+use crate::model::volume::PROPAGATIONS;
 use crate::model::{Driver, FileKind, ServiceFile, ServiceSpec, template, volume};
 
 pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Invalid> {
@@ -31,6 +32,13 @@ pub(super) fn validate_sources(spec: &ServiceSpec) -> Result<(), Invalid> {
         format!("{count} local volumes are over the limit of {most}; use directories of one volume")
     })?;
     for mount in &spec.mounts {
+        let is_known = PROPAGATIONS.contains(&mount.propagation.as_str()) && mount.source.starts_with('/');
+        ensure(mount.propagation.is_empty() || is_known, "mounts", || {
+            format!(
+                "the propagation \"{:.20}\" needs a path as source, and must be one of {PROPAGATIONS:?}",
+                mount.propagation
+            )
+        })?;
         if mount.tmpfs.is_some() {
             ensure(mount.source.is_empty() && mount.volume.is_none(), "mounts", || {
                 format!("the tmpfs at {:?} must have neither a source nor options of a volume", mount.target)

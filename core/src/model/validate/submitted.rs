@@ -30,10 +30,6 @@ pub fn validate_submitted(spec: &ServiceSpec) -> Result<(), Invalid> {
             "{} is below {MIN_CPU_LIMIT_MILLIS} (0.01 CPUs), the least that a container can start with",
             limits.cpu_millis
         )
-    })?;
-    let is_limited = limits.cpu_millis != 0 || limits.memory_bytes != 0;
-    ensure(spec.driver == Driver::Docker || !is_limited, "limits", || {
-        "the process driver does not enforce limits; remove them or use the docker driver".into()
     })
 }
 
@@ -82,14 +78,7 @@ mod tests {
             submitted(|spec| spec.limits.cpu_millis = 9).expect_err("refused"),
             "limits.cpu_millis: 9 is below 10 (0.01 CPUs), the least that a container can start with"
         );
-        assert_eq!(
-            submitted(|spec| {
-                process(spec);
-                spec.limits.memory_bytes = 64 << 20;
-            })
-            .expect_err("refused"),
-            "limits: the process driver does not enforce limits; remove them or use the docker driver"
-        );
+
         assert_eq!(submitted(process), Ok(()));
     }
 }

@@ -85,13 +85,14 @@ impl NewTask {
             error: None,
             container_id: None,
             reservations: spec.reservations,
-            ports: spec.ports.clone(),
+            ports: spec.host_ports(),
             fencing_token: Version(0),
             stop_cause: None,
             fenced: false,
             readopted_version: Version(0),
             version: Version(0),
             units: Vec::new(),
+            addresses: Vec::new(),
         })
     }
 }

@@ -1,7 +1,7 @@
 //! Samples of commands and rows that concern secrets and configs.
 
 use goat_core::codec::CONTAINERS_FORMAT;
-use goat_core::model::{FileKind, Secret, ServiceFile, ServiceSpec, StoredFile};
+use goat_core::model::{FileKind, KeyRing, Secret, ServiceFile, ServiceSpec, StoredFile};
 use goat_core::orchestrator::Policy;
 use goat_core::state::command::{Action, FileChange};
 
@@ -9,19 +9,29 @@ use super::samples::{SERVICE, spec, text};
 use crate::support::Leader;
 
 /// One sample of each action that users request for secrets and configs.
-pub fn actions() -> [Action; 3] {
+pub fn actions() -> [Action; 5] {
     let file = StoredFile {
         kind: FileKind::Secret,
         name: text("db"),
         labels: [(text("team"), text("a"))].into(),
         created_at_ms: 0,
         size_bytes: 9,
+        key_generation: 0,
         sealed: Secret::new(text("sealed")),
     };
     [
         FileChange::SetKey { key: Secret::new(text("key")) },
-        FileChange::Create { file: Box::new(file) },
+        FileChange::Create { file: Box::new(file.clone()) },
         FileChange::Remove { kind: FileKind::Secret, name: text("db"), force: false },
+        FileChange::RotateKey {
+            keys: KeyRing {
+                key: Secret::new(text("new")),
+                generation: 1,
+                previous: vec![(0, Secret::new(text("old")))],
+                autolock: true,
+            },
+        },
+        FileChange::Reencrypt { file: Box::new(StoredFile { key_generation: 1, ..file }) },
     ]
     .map(Action::ChangeFiles)
 }

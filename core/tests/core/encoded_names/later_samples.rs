@@ -1,11 +1,15 @@
 //! Samples of the commands and rows from the ninth format on.
 
+use goat_core::model::network::{NetworkChange, NewNetwork};
 use goat_core::model::{
-    ContainerOptions, HealthCheck, HealthProbe, Mount, NodeId, Port, ProbeRequest, TaskId, Version,
+    Comparison, Constraint, ContainerOptions, HealthCheck, HealthProbe, Mount, NetworkAttachment, NodeId, Port,
+    ProbeRequest, TaskId, Version,
 };
 use goat_core::state::SettingsChange;
 use goat_core::state::command::Action;
 
+use super::samples::{SERVICE, spec, text};
+use crate::networks;
 use crate::support::{Leader, plain_spec, tcp};
 
 pub fn actions() -> Vec<Action> {
@@ -15,7 +19,15 @@ pub fn actions() -> Vec<Action> {
         Action::RemoveVolume { name: "data".into(), node: NodeId::from_bits(1) },
         Action::UpdateFreeDisk { node: NodeId::from_bits(1), bytes: 2 },
         Action::SettleLeaseScale { seen_version: Version(1) },
+        network_with_all_options(),
     ]
+}
+
+fn network_with_all_options() -> Action {
+    let (name, ipv6_subnet) = (text("all"), "fd00:9::/64".parse().ok());
+    let new =
+        NewNetwork { name, is_encrypted: true, is_attachable: true, has_ipv6: true, ipv6_subnet, ..Default::default() };
+    Action::ChangeNetworks(NetworkChange::Create(new))
 }
 
 /// The rows of a running service with all options of this format.
@@ -49,6 +61,45 @@ pub fn rows() -> Vec<(Vec<u8>, Vec<u8>)> {
         start_interval_ms: Some(1),
         request: ProbeRequest { tls: true, ..ProbeRequest::default() },
     });
+    leader.service(1, spec);
+    leader.run_workers();
+    leader.rows.into_iter().collect()
+}
+
+pub fn specs_with_networks() -> [Action; 2] {
+    [spec_with_network(), spec_with_local_traffic()]
+}
+
+/// A spec with the options of format 11.
+fn spec_with_network() -> Action {
+    let mut spec = spec("a:1");
+    let options = &mut spec.container;
+    options.networks = vec![NetworkAttachment { name: text("lan"), ..Default::default() }];
+    (options.stdin_open, options.stop_delay_ms) = (true, 1);
+    options.storage_options.insert(text("size"), text("1g"));
+    let affinity = |comparison| Constraint { comparison, ..Constraint::equality("a", true, "1") };
+    spec.placement.affinities = [Comparison::Less, Comparison::Greater, Comparison::Matches].map(affinity).into();
+    spec.mounts[0].propagation = text("rslave");
+    spec.mounts[0].volume.get_or_insert_default().labels.insert(text("a"), text("b"));
+    Action::create_service(SERVICE, spec)
+}
+
+/// A spec with external-traffic=local.
+fn spec_with_local_traffic() -> Action {
+    let mut spec = spec("a:1");
+    (spec.routing.ingress_ports, spec.routing.is_traffic_local) = (vec![tcp(80)], true);
+    Action::create_service(SERVICE, spec)
+}
+
+/// The rows of a running service with a network of the cluster and an ingress port.
+pub fn network_rows() -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut leader = Leader::of_the_first_format(Default::default());
+    leader.done(Action::SetFormat { format: goat_core::codec::NETWORKS_FORMAT });
+    networks::add_node(&mut leader, 1, Vec::new());
+    leader.done(networks::create("lan", "10.9.0.0/24"));
+    leader.done(network_with_all_options());
+    let mut spec = networks::attached("db", 1, &["lan"]);
+    (spec.routing.endpoint_mode, spec.routing.ingress_ports) = (goat_core::model::EndpointMode::Dnsrr, vec![tcp(80)]);
     leader.service(1, spec);
     leader.run_workers();
     leader.rows.into_iter().collect()

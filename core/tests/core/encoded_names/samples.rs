@@ -53,7 +53,7 @@ pub fn spec(image: &str) -> Box<ServiceSpec> {
         },
         placement: Placement {
             strategy: Strategy::Binpack,
-            constraints: vec![Constraint { label: text("disk"), equal: true, value: text("ssd") }],
+            constraints: vec![Constraint::equality(text("disk"), true, text("ssd"))],
             max_per_node: 1,
             spread_over: Vec::new(),
             ..Placement::default()

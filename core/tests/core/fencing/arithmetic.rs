@@ -53,7 +53,7 @@ pub fn is_expired(policy: &LeasePolicy, ticks: u8, pace: u8) -> bool {
 /// Returns the age of a lease after a heartbeat with age `heartbeat_age` was granted.
 pub fn renewed(age: u8, heartbeat_age: u8) -> u8 {
     let mut lease = WorkerLease { sent_ms: u64::from(u8::MAX - age), ttl_ms: 0 };
-    lease.renew(u64::from(u8::MAX - heartbeat_age));
+    lease.renew(WorkerLease { sent_ms: u64::from(u8::MAX - heartbeat_age), ..lease });
     u8::MAX - u8::try_from(lease.sent_ms).expect("the age is a u8")
 }
 

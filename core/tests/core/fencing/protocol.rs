@@ -83,13 +83,13 @@ impl Protocol {
             (_, Defect::NeverMarksDown) => false,
             // The real leader also waits for the other worker. Leaving this out only makes the leader faster.
             (Scenario::Stop, _) | (_, Defect::WaitsFromElection) => true,
-            (Scenario::StopIfIsolated { .. }, _) => self.is_heard(world, 1 - w),
+            (Scenario::StopIfIsolated { .. }, _) => self.is_responsive(world, 1 - w),
         };
         may && pace.is_some_and(|pace| world.silent[w] >= self.down_at[&pace])
     }
 
     /// Whether the leader has granted the worker's heartbeats without a gap.
-    fn is_heard(&self, world: &World, w: usize) -> bool {
+    fn is_responsive(&self, world: &World, w: usize) -> bool {
         let pace = world.leader.map(|leader| world.managers_pace[usize::from(leader)]);
         world.found[w] && pace.is_some_and(|pace| !is_silent(world.silent[w], pace))
     }
@@ -157,7 +157,7 @@ impl Protocol {
         let Message::Heartbeat { age } = world.workers[at].message else { return };
         let mut mine = None;
         if is_leader {
-            let is_news = !self.is_heard(world, at);
+            let is_news = !self.is_responsive(world, at);
             (world.silent[at], world.down[at]) = (0, false);
             if self.scenario != Scenario::Stop {
                 world.found[at] = true;

@@ -97,3 +97,13 @@ fn replicas_that_are_added_while_an_update_is_paused_run_the_previous_spec() {
     assert_eq!(tags(&leader), ["2 running", "1 running", "1 running", "1 running"]);
     leader.assert_settled();
 }
+
+#[test]
+fn annotations_need_a_newer_format_and_replace_no_task() {
+    let mut leader = leader_with(1, policy(FailureAction::Pause));
+    leader.update(WEB, |spec| drop(spec.annotations.insert("a".into(), "b".into())));
+    assert_eq!(states(&leader), [(1, UpdateState::Completed)]);
+    let encoded = goat_core::codec::encode(&*leader.state.service(WEB).expect("it exists").spec);
+    assert_eq!(encoded[0], goat_core::codec::KEY_RING_FORMAT);
+    assert!(encoded.ends_with(b"annotations\x81\xa1a\xa1b"), "the encoded name must not change");
+}

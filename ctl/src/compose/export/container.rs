@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use goat_core::model::{ContainerOptions, Device, FileKind, Mount, ServiceFile, ServiceSpec, Ulimit};
+use goat_core::model::{ContainerOptions, Device, FileKind, Mount, Port, ServiceFile, ServiceSpec, Ulimit};
+use goat_proto::convert::{INGRESS_MODE, WireEnum};
 use saphyr::Yaml;
 
 use super::{entries, flag, integer, list, mapping, nothing, pairs, text};
@@ -50,6 +51,16 @@ pub fn sharing(options: &ContainerOptions) -> impl Iterator<Item = (&'static str
     let namespaces =
         NAMESPACES.map(|(key, namespace)| (key, options.namespaces.get(namespace).map_or_else(nothing, text)));
     namespaces.into_iter().chain([
+        (
+            "network_mode",
+            options
+                .networks
+                .iter()
+                .find(|network| !network.is_cluster_wide)
+                .map_or_else(nothing, |network| text(&network.name)),
+        ),
+        ("stdin_open", flag(options.stdin_open)),
+        ("storage_opt", pairs(&options.storage_options)),
         ("privileged", flag(options.privileged)),
         ("memswap_limit", unless_zero(options.memory_swap_bytes)),
         ("mem_swappiness", options.memory_swappiness.map_or_else(nothing, super::number)),
@@ -63,7 +74,8 @@ pub fn mount(mount: &Mount) -> Yaml<'static> {
         return text(&mount.target);
     }
     let Some(tmpfs) = mount.tmpfs else {
-        return text(format!("{}:{}{}", mount.source, mount.target, if mount.read_only { ":ro" } else { "" }));
+        let mode = format!("{},{}", if mount.read_only { "ro" } else { "" }, mount.propagation);
+        return text(format!("{}:{}:{}", mount.source, mount.target, mode.trim_matches(',')).trim_end_matches(':'));
     };
     let size = if tmpfs.size_bytes == 0 { nothing() } else { integer(tmpfs.size_bytes as i64) };
     let mode = if tmpfs.mode == 0 { nothing() } else { text(format!("{:o}", tmpfs.mode)) };
@@ -107,8 +119,32 @@ pub fn volumes(specs: &[ServiceSpec]) -> Yaml<'static> {
             ("name", text(&mount.source)),
             ("driver", text(&options.driver)),
             ("driver_opts", pairs(&options.options)),
+            ("labels", pairs(&options.labels)),
         ]);
         (mount.source.clone(), declaration)
     });
     entries(declared.collect::<BTreeMap<_, _>>())
+}
+
+/// The networks of the cluster that a service joins, with its aliases.
+pub fn networks(spec: &ServiceSpec) -> Yaml<'static> {
+    let aliases = |aliases: &[String]| mapping([("aliases", list(aliases.iter().map(text)))]);
+    entries(spec.attachments().map(|attachment| (attachment.name.clone(), aliases(&attachment.aliases))))
+}
+
+/// Declares the networks as external: they exist already.
+pub fn declared_networks(specs: &[ServiceSpec]) -> Yaml<'static> {
+    let names: BTreeSet<_> =
+        specs.iter().flat_map(ServiceSpec::attachments).map(|attachment| &attachment.name).collect();
+    entries(names.into_iter().map(|name| (name.clone(), mapping([("external", flag(true))]))))
+}
+
+pub fn ingress_port(port: &Port, is_local: bool) -> Yaml<'static> {
+    mapping([
+        ("published", integer(port.host_port.into())),
+        ("target", integer(port.container_port.into())),
+        ("protocol", text(port.protocol.wire_name())),
+        ("mode", text(INGRESS_MODE)),
+        ("x-external-traffic", text(if is_local { "local" } else { "" })),
+    ])
 }

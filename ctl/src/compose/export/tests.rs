@@ -1,8 +1,8 @@
 //! Exported files are read again.
 
 use goat_core::model::{
-    ContainerOptions, Device, FailureAction, Mount, Protocol, PullPolicy, ServiceFile, Strategy, Tmpfs, Ulimit,
-    VolumeOptions,
+    Comparison, ContainerOptions, Device, FailureAction, Mount, NetworkAttachment, Protocol, PullPolicy, ServiceFile,
+    Strategy, Tmpfs, Ulimit, VolumeOptions,
 };
 
 use super::*;
@@ -10,7 +10,7 @@ use crate::compose::{Source, Variables, load};
 
 fn placement() -> Placement {
     let text = |text: &str| text.to_owned();
-    let constraint = |label: &str, equal| Constraint { label: text(label), equal, value: text("a b") };
+    let constraint = |label: &str, equal| Constraint::equality(text(label), equal, text("a b"));
     Placement {
         strategy: Strategy::Binpack,
         constraints: vec![constraint("operator/zone", true), constraint("disk", false), constraint("node.name", false)],
@@ -18,6 +18,7 @@ fn placement() -> Placement {
         spread_over: vec![text("zone"), text("node.platform.arch")],
         auto_rebalance: Some(true),
         allow_empty_volumes: false,
+        affinities: vec![Constraint { comparison: Comparison::Less, ..Constraint::equality("kernel", false, "6.1") }],
     }
 }
 
@@ -54,6 +55,10 @@ fn container() -> ContainerOptions {
         cpu_shares: 512,
         nvidia_gpus: false,
         no_healthcheck: false,
+        stdin_open: true,
+        networks: vec![NetworkAttachment { name: text("lan"), ..Default::default() }],
+        storage_options: [(text("size"), text("1g"))].into(),
+        stop_delay_ms: 2_000,
     }
 }
 
@@ -80,7 +85,7 @@ fn mounts() -> Vec<Mount> {
     let volume = VolumeOptions { options: [(text("type"), text("nfs"))].into(), ..VolumeOptions::default() };
     vec![
         Mount { source: text("shop_data"), target: text("/data"), read_only: true, ..Mount::default() },
-        Mount { source: text("/srv"), target: text("/srv"), ..Mount::default() },
+        Mount { source: text("/srv"), target: text("/srv"), propagation: text("rslave"), ..Mount::default() },
         Mount { target: text("/run"), tmpfs, ..Mount::default() },
         Mount { source: text("shop_nfs"), target: text("/nfs"), volume: Some(volume), ..Mount::default() },
     ]
@@ -152,6 +157,23 @@ fn an_exported_file_describes_the_same_services() {
     let (file, warnings) = export("shop", &specs);
     assert_eq!(warnings, [""; 0]);
     assert_eq!(read_again(file), specs);
+}
+
+#[test]
+fn networks_and_ingress_ports_are_exported() {
+    let mut spec = web();
+    let attachment = |name: &str| NetworkAttachment {
+        name: name.into(),
+        aliases: vec!["web".into()],
+        is_cluster_wide: true,
+        ..Default::default()
+    };
+    spec.container.networks = vec![attachment("shop-front"), attachment("back")];
+    spec.routing.ingress_ports = vec![Port { host_port: 80, ..spec.ports[0] }];
+    spec.routing.is_traffic_local = true;
+    spec.routing.endpoint_mode = goat_core::model::EndpointMode::Dnsrr;
+    let (file, warnings) = export("shop", std::slice::from_ref(&spec));
+    assert_eq!((read_again(file), warnings), (vec![spec], Vec::new()));
 }
 
 #[test]

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::vec;
 
 use goat_core::assignments::{NodeTask, SentAssignments};
+use goat_core::endpoints::addresses_of;
 use goat_core::model::{NodeId, ServiceSpec, TaskId};
 use goat_core::state::State;
 use goat_proto::v1::{self, manager_message};
@@ -81,7 +82,7 @@ impl AssignmentTracker {
 
     /// The full set: the first batch of a session, and the next one whenever changes were missed.
     pub(super) fn full(&mut self, state: &State, trace_links: &TraceLinks) -> Batch {
-        Batch::new(true, items(self.sent.full(state), trace_links), Vec::new())
+        Batch::new(true, items(state, self.sent.full(state), trace_links), Vec::new())
     }
 
     /// The changes of these tasks; may be empty.
@@ -92,7 +93,7 @@ impl AssignmentTracker {
         trace_links: &TraceLinks,
     ) -> Batch {
         let (set, removed) = self.sent.changes(state, dirty);
-        Batch::new(false, items(set, trace_links), removed)
+        Batch::new(false, items(state, set, trace_links), removed)
     }
 
     /// The next message of a batch; `None` after the last.
@@ -166,9 +167,10 @@ fn with_spec(item: Item) -> v1::Assignment {
     v1::Assignment { spec: Some(convert::assigned_spec(&item.spec)), ..item.assignment }
 }
 
-fn items(tasks: Vec<NodeTask<'_>>, trace_links: &TraceLinks) -> Vec<Item> {
+fn items(state: &State, tasks: Vec<NodeTask<'_>>, trace_links: &TraceLinks) -> Vec<Item> {
     let item = |NodeTask { task, service, spec, desired }| {
         let mut assignment = convert::assignment(task, &service.spec.name, desired);
+        assignment.addresses = addresses_of(state, task).into_iter().map(Into::into).collect();
         if let Some(version) = trace_links::causing_version(task, service) {
             assignment.traceparent = trace_links.assignment_header(version, &assignment.task_id).unwrap_or_default();
         }

@@ -168,15 +168,14 @@ mod tests {
         suspects.sort_unstable();
         let urgent = BTreeSet::from([suspects[97], suspects[98]]);
         let targets = ProbeTargets { urgent: urgent.clone(), suspects: suspects.clone() };
-        let (mut asked, mut last, mut rounds) = (BTreeSet::new(), None, 0);
-        while asked.len() < suspects.len() {
+        let (mut asked, mut last) = (BTreeSet::new(), None);
+        for _ in 0..98_usize.div_ceil(MAX_PROBED_NODES - urgent.len()) {
             let nodes = targets.next(last);
             assert!(nodes.len() <= MAX_PROBED_NODES);
             assert!(urgent.iter().all(|node| nodes.contains(node)));
             last = nodes.last().copied();
             asked.extend(nodes);
-            rounds += 1;
         }
-        assert_eq!(rounds, 98_usize.div_ceil(MAX_PROBED_NODES - urgent.len()));
+        assert_eq!(asked.len(), suspects.len());
     }
 }

@@ -47,6 +47,8 @@ pub(super) struct Hello {
     /// Whether the worker supports full sets of assignments in several messages.
     pub is_chunked: bool,
     pub answers_image_queries: bool,
+    /// Whether the worker has an endpoint table from an earlier session.
+    pub has_endpoints: bool,
 }
 
 fn origin(wire: &v1::TaskOrigin) -> Result<(TaskId, TaskOrigin), Status> {
@@ -70,6 +72,7 @@ impl Hello {
         };
         Ok(Self {
             node: convert::parse("node_id", &wire.node_id)?,
+            has_endpoints: wire.has_endpoints,
             awaits_registration: wire.awaits_registration,
             cluster,
             term: wire.term,

@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use goat_core::endpoints;
 use goat_core::model::{NodeId, TaskId};
 use goat_core::state::change::ChangeSet;
 use tokio::sync::broadcast::error::RecvError;
@@ -36,6 +37,23 @@ fn mark_all_changed(active: &LeaderSessions) {
     active.security_changed.send_replace(());
     for session in active.sessions() {
         session.mark_all_changed();
+        session.endpoints.mark_all_changed();
+    }
+}
+
+/// Notifies the sessions of the nodes that have a slice in a network whose entries have changed.
+fn route_endpoints(active: &LeaderSessions, change: &ChangeSet) {
+    if change.addresses.is_empty() {
+        return;
+    }
+    for session in change.slice_owners.iter().filter_map(|node| active.session_of(*node)) {
+        session.endpoints.mark_all_changed();
+    }
+    let groups = endpoints::receivers(&active.group.view().read(), &change.addresses);
+    for (nodes, addresses) in groups {
+        for session in nodes.into_iter().filter_map(|node| active.session_of(node)) {
+            session.endpoints.mark_changed(&addresses);
+        }
     }
 }
 
@@ -46,6 +64,7 @@ fn route(active: &LeaderSessions, change: &ChangeSet) {
     if change.security {
         active.security_changed.send_replace(());
     }
+    route_endpoints(active, change);
     let mut touched: HashMap<NodeId, Vec<TaskId>> = HashMap::new();
     for task in &change.tasks {
         if let Some(node) = task.node {

@@ -10,6 +10,7 @@
 //! No message of a node's older session takes effect after a newer session has begun: the newer one waits for the older
 //! one's end, and what the older one had proposed by then comes first in the log.
 
+mod endpoints;
 pub(crate) mod inventory;
 pub(crate) mod peer_discovery;
 pub(crate) mod reports;
@@ -118,7 +119,7 @@ impl Session<'_> {
         session_lock: Arc<tokio::sync::Mutex<()>>,
     ) -> SessionEnd {
         let _lock = session_lock.lock().await;
-        let name = hello.name.clone();
+        let (name, has_endpoints) = (hello.name.clone(), hello.has_endpoints);
         let (recorded, unreported) = match Box::pin(self.admit(hello)).await {
             Ok(admitted) => admitted,
             Err(end) => return end,
@@ -130,6 +131,7 @@ impl Session<'_> {
         tokio::select! {
             end = self.read(from_worker, batches) => end,
             end = self.synchronize_tasks(unreported, queued_batches) => end,
+            end = endpoints::send_endpoints(self, has_endpoints) => end,
             end = inventory::update_inventory(self, recorded) => end,
             end = peer_discovery::send_peer_workers(self) => end,
             end = peer_discovery::send_manager_addresses(self) => end,

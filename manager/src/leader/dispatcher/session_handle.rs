@@ -1,6 +1,7 @@
 //! The handle of a worker's session, for the other parts of the dispatcher.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
+use std::net::Ipv4Addr;
 
 use goat_core::model::{NodeId, TaskId};
 use parking_lot::Mutex;
@@ -29,16 +30,47 @@ pub(super) struct PendingChanges {
     pub all: bool,
 }
 
+/// The entries of the worker's endpoint table that a session has to send again.
+#[derive(Debug, Default)]
+pub(super) struct PendingEndpoints {
+    pub addresses: BTreeSet<Ipv4Addr>,
+    /// Set if changes were missed, or if the node got or lost a network.
+    pub all: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct EndpointChanges {
+    pending: Mutex<PendingEndpoints>,
+    pub has_changes: Notify,
+}
+
+impl EndpointChanges {
+    pub fn mark_changed(&self, addresses: &[Ipv4Addr]) {
+        self.pending.lock().addresses.extend(addresses);
+        self.has_changes.notify_one();
+    }
+
+    pub fn mark_all_changed(&self) {
+        self.pending.lock().all = true;
+        self.has_changes.notify_one();
+    }
+
+    pub fn take(&self) -> PendingEndpoints {
+        std::mem::take(&mut *self.pending.lock())
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct SessionHandle {
     /// Increases with each session; the newest session of a node counts.
     pub number: u64,
     pub node: NodeId,
     pub to_worker: ToWorker,
-    /// Only for assignments, which may be many: all other messages are sent first.
+    /// Only for assignments and endpoints, which may be many: all other messages are sent first.
     pub assignments: ToWorker,
     pub pending: Mutex<PendingChanges>,
     pub has_changes: Notify,
+    pub endpoints: EndpointChanges,
     pub end: CancellationToken,
     /// The trust digest that the worker last reported for its certificate.
     pub stance: Mutex<String>,
@@ -64,6 +96,7 @@ impl SessionHandle {
             assignments,
             pending: Mutex::default(),
             has_changes: Notify::new(),
+            endpoints: EndpointChanges::default(),
             end: CancellationToken::new(),
             stance: Mutex::default(),
         }

@@ -45,6 +45,7 @@ impl SessionManager {
             heartbeats: PendingHeartbeats::default(),
             log_budgets: LogBudgets::default(),
             assignment_pacer: Pacer::default(),
+            endpoint_pacer: Pacer::default(),
             report_pacer: Pacer::default(),
             proposals: ProposalQueue::default(),
             lease_queries: Mutex::default(),

@@ -72,8 +72,11 @@ impl<L: AppendLink, S: Stream<Item = Request> + Unpin> Pipeline<'_, L, S> {
     async fn next(mut self) -> Option<(Appended, Option<Self>)> {
         let (request, reply) = loop {
             let (link, reply) = self.send_until_reply().await?;
-            *self.link = link;
             let (request, is_pipelined) = self.sent.pop_front()?;
+            // The copy of a pipelined call lacks what its predecessors have learned, so it must not raise the batch size.
+            if !is_pipelined || link.batch_bytes() <= self.link.batch_bytes() {
+                *self.link = link;
+            }
             let next = self.sent.front().map(|(next, _)| next).or(self.unsent.front());
             match reply {
                 Ok(AppendEntriesResponse::Success) if next.is_some_and(|next| next.entries.is_empty()) => continue,

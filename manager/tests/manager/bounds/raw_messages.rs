@@ -158,7 +158,7 @@ fn valid_element(message: &str) -> Vec<u8> {
         }
         "TaskOrigin" => TaskOrigin { task_id: task, service_id: service, ..TaskOrigin::default() }.encode_to_vec(),
         "ServiceChange" => ServiceChange { id: service, seen_version: 0, spec: Some(spec()) }.encode_to_vec(),
-        "Port" => Port { host_port: 80, container_port: 80, protocol: String::new(), host_ip: None }.encode_to_vec(),
+        "Port" => Port { host_port: 80, container_port: 80, ..Port::default() }.encode_to_vec(),
         "Mount" => {
             Mount { source: "data".into(), target: "/data".into(), read_only: true, ..Mount::default() }.encode_to_vec()
         }
@@ -167,7 +167,8 @@ fn valid_element(message: &str) -> Vec<u8> {
         "Device" => {
             Device { source: "/dev/a".into(), target: "/dev/a".into(), permissions: "r".into() }.encode_to_vec()
         }
-        "Constraint" => Constraint { label: "a".into(), equal: true, value: "b".into() }.encode_to_vec(),
+        "NetworkAttachment" => delimited(1, b"host"),
+        "Constraint" => Constraint::equality("a", true, "b").encode_to_vec(),
         "LabeledContainer" => {
             LabeledContainer { node_id: task.clone(), task_id: task, ..LabeledContainer::default() }.encode_to_vec()
         }

@@ -9,7 +9,9 @@ use goat_core::model::{MAX_MESSAGE_BYTES, MAX_OPERATOR_LABELS};
 use goat_core::state::command::{MAX_REPORT_ERROR_BYTES, MAX_REPORT_ID_BYTES};
 use goat_manager::api::exec::MAX_EXEC_MESSAGE_BYTES;
 use goat_manager::api::files::MAX_FILE_REQUEST_BYTES;
+use goat_manager::api::networks::MAX_NETWORK_REQUEST_BYTES;
 use goat_manager::api::{MAX_REFERENCE_BYTES, MAX_REQUEST_BYTES};
+use goat_manager::docker_api::tunnel::MAX_TUNNEL_MESSAGE_BYTES;
 use goat_manager::leader::dispatcher::limits::{
     MAX_HELLO_TASKS, MAX_IMAGE_ANSWER_BYTES, MAX_NAME_BYTES, MAX_REPORTS, MAX_STANCE_BYTES,
 };
@@ -118,6 +120,7 @@ pub const BOUNDS: &[(&str, Bound)] = &[
     ("ServiceSpec.command", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("ServiceSpec.args", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("ServiceSpec.env", Bound::Grouped("spec", MAX_SPEC_BYTES)),
+    ("ServiceSpec.annotations", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("ServiceSpec.labels", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("ServiceSpec.ports", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("ServiceSpec.mounts", Bound::Grouped("spec", MAX_SPEC_BYTES)),
@@ -148,13 +151,35 @@ pub const BOUNDS: &[(&str, Bound)] = &[
     ("LogChunk.data", Bound::Logs),
     ("LogChunk.padding", Bound::Logs),
     ("LogChunk.stream", Bound::Logs),
+    ("Port.mode", Bound::Grouped("spec", MAX_SPEC_BYTES)),
+    ("ServiceSpec.endpoint_mode", Bound::Grouped("spec", MAX_SPEC_BYTES)),
+    ("CreateNetworkRequest.request_id", Bound::MessageSize(MAX_NETWORK_REQUEST_BYTES)),
+    ("CreateNetworkRequest.name", Bound::MessageSize(MAX_NETWORK_REQUEST_BYTES)),
+    ("CreateNetworkRequest.subnet", Bound::MessageSize(MAX_NETWORK_REQUEST_BYTES)),
+    ("CreateNetworkRequest.ipv6_subnet", Bound::MessageSize(MAX_NETWORK_REQUEST_BYTES)),
+    ("CreateNetworkRequest.labels", Bound::MessageSize(MAX_NETWORK_REQUEST_BYTES)),
+    ("CreateNetworkRequest.options", Bound::MessageSize(MAX_NETWORK_REQUEST_BYTES)),
+    ("GetNetworkRequest.name", Bound::MessageSize(MAX_NETWORK_REQUEST_BYTES)),
+    ("GetNetworkRequest.page", Bound::MessageSize(MAX_NETWORK_REQUEST_BYTES)),
+    ("RemoveNetworkRequest.request_id", Bound::MessageSize(MAX_NETWORK_REQUEST_BYTES)),
+    ("RemoveNetworkRequest.name", Bound::MessageSize(MAX_NETWORK_REQUEST_BYTES)),
     ("Port.protocol", Bound::Grouped("spec", MAX_SPEC_BYTES)),
+    ("Mount.propagation", Bound::Grouped("spec", MAX_SPEC_BYTES)),
+    ("VolumeOptions.labels", Bound::Grouped("spec", MAX_SPEC_BYTES)),
+    ("ContainerOptions.networks", Bound::Grouped("spec", MAX_SPEC_BYTES)),
+    ("ContainerOptions.storage_options", Bound::Grouped("spec", MAX_SPEC_BYTES)),
+    ("NetworkAttachment.name", Bound::Grouped("spec", MAX_SPEC_BYTES)),
+    ("NetworkAttachment.aliases", Bound::Grouped("spec", MAX_SPEC_BYTES)),
+    ("NetworkAttachment.ip", Bound::Grouped("spec", MAX_SPEC_BYTES)),
+    ("NetworkAttachment.mac_address", Bound::Grouped("spec", MAX_SPEC_BYTES)),
+    ("ServiceSpec.affinities", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("Mount.source", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("Mount.target", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("ServiceSpec.files", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("ServiceFile.kind", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("ServiceFile.name", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("ServiceFile.target", Bound::Grouped("spec", MAX_SPEC_BYTES)),
+    ("TunnelData.data", Bound::MessageSize(MAX_TUNNEL_MESSAGE_BYTES)),
     ("ExecInput.data", Bound::MessageSize(MAX_EXEC_MESSAGE_BYTES)),
     ("ExecStart.task", Bound::MessageSize(MAX_EXEC_MESSAGE_BYTES)),
     ("ExecStart.command", Bound::MessageSize(MAX_EXEC_MESSAGE_BYTES)),
@@ -168,6 +193,9 @@ pub const BOUNDS: &[(&str, Bound)] = &[
     ("CreateFileRequest.name", Bound::MessageSize(MAX_FILE_REQUEST_BYTES)),
     ("CreateFileRequest.labels", Bound::MessageSize(MAX_FILE_REQUEST_BYTES)),
     ("CreateFileRequest.data", Bound::MessageSize(MAX_FILE_REQUEST_BYTES)),
+    ("RotateKeyRequest.request_id", Bound::MessageSize(MAX_FILE_REQUEST_BYTES)),
+    ("RotateKeyRequest.unlock_key", Bound::MessageSize(MAX_FILE_REQUEST_BYTES)),
+    ("UnlockRequest.unlock_key", Bound::MessageSize(MAX_FILE_REQUEST_BYTES)),
     ("ListFilesRequest.kind", Bound::MessageSize(MAX_FILE_REQUEST_BYTES)),
     ("GetConfigRequest.name", Bound::MessageSize(MAX_FILE_REQUEST_BYTES)),
     ("RemoveFileRequest.request_id", Bound::MessageSize(MAX_FILE_REQUEST_BYTES)),

@@ -88,10 +88,10 @@ impl Read for MemoryDisk {
 }
 
 impl Engine for MemoryDisk {
-    fn write(&self, batch: Batch, is_synced: bool) -> Result<(), Error> {
+    fn write(&self, batch: Batch, needs_sync: bool) -> Result<(), Error> {
         let mut now = self.current.lock();
         now.apply(&batch);
-        if is_synced {
+        if needs_sync {
             *self.synced.lock() = now.clone();
         }
         Ok(())
@@ -101,11 +101,11 @@ impl Engine for MemoryDisk {
         show(&self.current.lock().clone());
     }
 
-    fn commit(&self, batch: Batch, is_synced: bool) -> BoxFuture<'_, Result<(), Error>> {
+    fn commit(&self, batch: Batch, needs_sync: bool) -> BoxFuture<'_, Result<(), Error>> {
         self.commits_started.add_permits(1);
         Box::pin(async move {
             self.commit_permits.acquire().await.expect("the semaphore is never closed").forget();
-            self.write(batch, is_synced)
+            self.write(batch, needs_sync)
         })
     }
 }

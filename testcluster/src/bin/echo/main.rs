@@ -156,7 +156,7 @@ fn wait_for(echo: &Echo) {
 /// Allocates memory and writes to every page, so that it is resident.
 fn allocate(mib: usize) {
     if mib > 0 {
-        let bytes: Vec<u8> = (0..mib << 20).map(|at| at as u8).collect();
+        let bytes = std::hint::black_box(vec![1_u8; mib << 20]);
         eprintln!("echo: allocated {mib} MiB");
         std::mem::forget(bytes);
     }
@@ -174,7 +174,7 @@ fn serve_connection(echo: &Echo, stream: &TcpStream) -> io::Result<()> {
             // The end of this request is unknown, so the connection cannot be used again.
             Some(Err(response)) => return respond(&mut &*stream, &response, false),
         };
-        let response = echo.response(&request);
+        let response = echo.response(&request, stream);
         if echo.is_hanging.load(Ordering::SeqCst) {
             loop {
                 std::thread::park();
@@ -188,7 +188,7 @@ fn serve_connection(echo: &Echo, stream: &TcpStream) -> io::Result<()> {
 }
 
 impl Echo {
-    fn response(&self, request: &Request) -> Response {
+    fn response(&self, request: &Request, stream: &TcpStream) -> Response {
         let is_waiting = self.is_waiting.load(Ordering::SeqCst);
         if request.path == "/healthz" {
             return if is_waiting { Response::text(503, "waiting\n") } else { Response::text(200, "ok\n") };
@@ -208,7 +208,9 @@ impl Echo {
         match (method.as_str(), path.as_str()) {
             ("POST", "/") => Response { status: 200, content_type: content_type.clone(), body: body.clone() },
             ("GET", "/") => Response::text(200, "POST a body here to get it back; echo --help lists the other paths\n"),
-            ("GET", "/whoami") => Response { status: 200, content_type: "application/json".into(), body: whoami() },
+            ("GET", "/whoami") => {
+                Response { status: 200, content_type: "application/json".into(), body: whoami(stream) }
+            }
             ("POST", path) => self.simulate_fault(path, &request.query),
             (_, "/" | "/whoami" | "/exit" | "/crash" | "/hang" | "/eat") => Response::text(405, "method not allowed\n"),
             _ => Response::text(404, "unknown path; echo --help lists all paths\n"),
@@ -245,13 +247,14 @@ impl Echo {
     }
 }
 
-fn whoami() -> Vec<u8> {
+fn whoami(stream: &TcpStream) -> Vec<u8> {
     let get = |name: &str| {
         let value = std::env::var(name).unwrap_or_default();
         value.replace(['"', '\\'], "_").replace(char::is_control, "_")
     };
     let (task, service, slot, node) = (get("GOAT_TASK_ID"), get("GOAT_SERVICE"), get("GOAT_SLOT"), get("GOAT_NODE"));
     let pid = std::process::id();
-    format!("{{\"task\":\"{task}\",\"service\":\"{service}\",\"slot\":\"{slot}\",\"node\":\"{node}\",\"pid\":{pid}}}\n")
-        .into_bytes()
+    let client = stream.peer_addr().map(|address| address.ip().to_string()).unwrap_or_default();
+    let task = format!("\"task\":\"{task}\",\"service\":\"{service}\",\"slot\":\"{slot}\",\"node\":\"{node}\"");
+    format!("{{{task},\"client\":\"{client}\",\"pid\":{pid}}}\n").into_bytes()
 }

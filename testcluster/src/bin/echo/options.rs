@@ -21,7 +21,7 @@ Options (each can also be set as an environment variable, e.g. ECHO_WAIT_FOR for
 Requests:
   POST /                 200, the same body and content type
   GET  /healthz          200; 503 while waiting
-  GET  /whoami           200, JSON: task, slot, node, service, pid
+  GET  /whoami           200, JSON: task, slot, node, service, client, pid
   POST /exit?code=N      exit with code N
   POST /crash            abort with SIGABRT
   POST /hang             stop answering on all paths

@@ -26,7 +26,7 @@ const STOP_GRACE: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let mut spec = ctx.extra_spec("waiting", TASKS)?;
-    spec.constraints.push(v1::Constraint { label: "node.name".into(), equal: true, value: "nowhere".into() });
+    spec.constraints.push(v1::Constraint::equality("node.name", true, "nowhere"));
     let name = spec.name.clone();
     let others = tasks(ctx).await?;
     let began = Instant::now();

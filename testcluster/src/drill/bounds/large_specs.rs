@@ -27,12 +27,12 @@ const ENV_LETTERS: usize = 60_000;
 pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let mut measured = Vec::new();
     let mut pending = ctx.extra_spec("constraint", PENDING_REPLICAS)?;
-    pending.constraints.push(v1::Constraint { label: "x".into(), equal: true, value: "a".repeat(CONSTRAINT_LETTERS) });
+    pending.constraints.push(v1::Constraint::equality("x", true, "a".repeat(CONSTRAINT_LETTERS)));
     let what = format!("{PENDING_REPLICAS} replicas with a constraint of {CONSTRAINT_LETTERS} letters");
     measured.push(("write gap, long constraint", try_spec(ctx, &what, pending, false).await?));
     let mut large = ctx.extra_spec("env", RUNNING_REPLICAS)?;
     large.env.insert("LARGE".into(), "a".repeat(ENV_LETTERS));
-    large.constraints.push(v1::Constraint { label: "node.name".into(), equal: true, value: "w1".into() });
+    large.constraints.push(v1::Constraint::equality("node.name", true, "w1"));
     let what = format!("{RUNNING_REPLICAS} replicas with {ENV_LETTERS} letters of environment on one worker");
     measured.push(("write gap, large environment", try_spec(ctx, &what, large, true).await?));
     Ok(measured)

@@ -22,7 +22,7 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let period = Period::begin(ctx, "many tasks").await?;
     // The service fits on no node, so that a cluster without a limit does not overload the machine.
     let mut nowhere = ctx.extra_spec("nowhere", 1)?;
-    nowhere.constraints.push(v1::Constraint { label: "node.name".into(), equal: true, value: "nowhere".into() });
+    nowhere.constraints.push(v1::Constraint::equality("node.name", true, "nowhere"));
     let name = nowhere.name.clone();
     ctx.client().create_service(nowhere).await?;
     let limit = match ctx.client().scale_service(&name, BEYOND).await {

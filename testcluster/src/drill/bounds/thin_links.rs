@@ -67,7 +67,7 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
 /// Creates many tasks that no node can take. The managers record a long reason for each of them, many in one log entry.
 async fn write_large_entries(ctx: &mut DrillContext) -> Result<f64, Error> {
     let mut pending = ctx.extra_spec("pending", PENDING_REPLICAS)?;
-    let constraint = |number: usize| v1::Constraint { label: format!("x{number}"), equal: true, value: "a".repeat(60) };
+    let constraint = |number: usize| v1::Constraint::equality(format!("x{number}"), true, "a".repeat(60));
     pending.constraints.extend((0..CONSTRAINTS).map(constraint));
     large_specs::try_spec(ctx, &format!("{PENDING_REPLICAS} pending tasks on thin links"), pending, false).await
 }

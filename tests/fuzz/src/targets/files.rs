@@ -48,6 +48,7 @@ fn meta() -> TaskMeta {
         fencing_token: 9,
         driver: Driver::Process,
         on_disconnect: OnDisconnect::Stop,
+        stop_delay_ms: 0,
         stop_grace_ms: 10_000,
         spec_version: 4,
         health: None,

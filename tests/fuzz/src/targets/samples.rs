@@ -37,7 +37,7 @@ pub(super) fn spec() -> ServiceSpec {
     };
     spec.restart.condition = RestartCondition::OnFailure;
     spec.restart.max_attempts = Some(5);
-    spec.placement.constraints = vec![Constraint { label: "zone".into(), equal: true, value: "a".into() }];
+    spec.placement.constraints = vec![Constraint::equality("zone", true, "a")];
     spec
 }
 

@@ -87,6 +87,7 @@ pub(super) fn manager_message_samples() -> Vec<Vec<u8>> {
         spec_version: 4,
         traceparent: "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01".into(),
         units: Vec::new(),
+        addresses: Vec::new(),
     };
     let all = Kind::Assignments(v1::Assignments { sequence: 1, tasks: vec![assignment.clone()], ..Default::default() });
     let removed = vec!["000000000001".to_owned()];

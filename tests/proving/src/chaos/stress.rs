@@ -145,7 +145,7 @@ fn slow_disks(env: &Environment<'_>, delay: Duration) -> anyhow::Result<()> {
 fn large_spec(env: &Environment<'_>) -> v1::ServiceSpec {
     let mut spec = env.users.spec(LARGE, LARGE_REPLICAS);
     let value = "a".repeat(CONSTRAINT_BYTES);
-    spec.constraints.push(v1::Constraint { label: "x".into(), equal: true, value });
+    spec.constraints.push(v1::Constraint::equality("x", true, value));
     spec.env.insert("LARGE".into(), "a".repeat(ENV_BYTES));
     spec
 }

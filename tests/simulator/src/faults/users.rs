@@ -9,6 +9,7 @@ use goat_core::state::command::Action;
 use serde::{Deserialize, Serialize};
 
 use super::MAX_MANAGERS;
+use super::networks::{self, Membership};
 use crate::random::Random;
 use crate::script::Parameters;
 
@@ -79,6 +80,12 @@ pub enum UserRequest {
     RotateSecret,
     RotateAuthority,
     RaiseFormat,
+    CreateNetwork {
+        network: u8,
+    },
+    RemoveNetwork {
+        network: u8,
+    },
 }
 
 /// The properties of a service that vary between runs.
@@ -106,6 +113,8 @@ pub struct ServiceParameters {
     /// `None` if the tasks run for ever.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<JobParameters>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub membership: Option<Membership>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,7 +154,7 @@ impl ServiceParameters {
 
     pub fn spec(&self) -> ServiceSpec {
         let port = |host_port| Port { host_port, container_port: 80, protocol: Protocol::Tcp, host_ip: None };
-        ServiceSpec {
+        let mut spec = ServiceSpec {
             name: Self::name(self.service),
             driver: Driver::Docker,
             image: "registry.example/app:0".into(),
@@ -177,7 +186,9 @@ impl ServiceParameters {
             stop_grace_ms: 1_000,
             update: self.update_policy(),
             ..ServiceSpec::default()
-        }
+        };
+        self.membership.inspect(|membership| membership.apply(&mut spec));
+        spec
     }
 
     fn update_policy(&self) -> UpdatePolicy {
@@ -218,6 +229,7 @@ impl UserRequest {
             starts_first,
             canary: if starts_first { 0 } else { [0, 0, 1][random.below(3) as usize] },
             job,
+            membership: None,
         }))
     }
 
@@ -266,6 +278,8 @@ impl UserRequest {
                 Action::AnnounceAuthority { authority }
             }
             Self::RaiseFormat => Action::SetFormat { format: goat_core::codec::FORMAT },
+            Self::CreateNetwork { network } => networks::create(*network),
+            Self::RemoveNetwork { network } => networks::remove(*network),
             _ => return None,
         })
     }

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use goat_core::model::network::NETWORKS_LABEL;
 use goat_core::model::{Driver, Inventory, NodeId, Resources, TaskId, TaskState};
 use goat_core::state::change::ChangeSet;
 use goat_core::state::command::{Action, Outcome, Refusal, TaskReport};
@@ -103,7 +104,7 @@ fn register(world: &mut World, manager: usize, connection: u32, hello: Hello) {
         node,
         name: format!("w{name}"),
         address: format!("10.0.1.{name}"),
-        labels: BTreeMap::new(),
+        labels: [(NETWORKS_LABEL.into(), "vxlan".into())].into(),
         inventory: inventory(),
         running,
     };

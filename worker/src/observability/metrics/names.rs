@@ -3,6 +3,8 @@
 
 use goat_observe::Metric;
 
+use crate::network::metrics as network;
+
 pub const BUILD: Metric =
     Metric::gauge("goat_build_info", &["program", "version"], "Always 1; the labels describe the build");
 
@@ -85,6 +87,14 @@ pub const ALL: &[Metric] = &[
     CONDITION,
     DISK_FREE,
     IMAGES,
+    network::NETWORKS,
+    network::ENDPOINTS,
+    network::UNREACHABLE_NODES,
+    network::UNAVAILABLE_PORTS,
+    network::APPLY_SECONDS,
+    network::APPLY_FAILURES,
+    network::DNS_QUERIES,
+    network::PROXY_CONNECTIONS,
     TASK_CPU,
     TASK_MEMORY,
     TASK_READ,

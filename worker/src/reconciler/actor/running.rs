@@ -11,7 +11,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::super::desired_action::{StopRequest, wait_for_exit, wait_for_stop};
+use super::super::desired_action::{StopRequest, delay_stop, wait_for_exit, wait_for_stop};
 use super::{Actor, BACKOFF, RUNTIME_TIMEOUT};
 use crate::health::{HealthProber, HealthTransition};
 use crate::runtime::{ObservedState, SealResult, Started};
@@ -122,6 +122,8 @@ impl Actor {
             grace_ms = stop.grace_ms,
             "stopping a task",
         );
+        self.prestop_stages();
+        let stop = delay_stop(stop, self.record.meta.stop_delay_ms, &mut self.desired_action, &mut self.exit).await;
         self.stop_and_record(stop.outcome(), stop.grace_ms).await;
     }
 
@@ -145,6 +147,7 @@ impl Actor {
 
     /// Stops the task and records the outcome, or that of a request to stop sooner that came in the meantime.
     async fn stop_and_record(&mut self, outcome: StopOutcome, grace_ms: u64) {
+        self.prestop_stages();
         let (overriding_stop, exit) = self.stop_until_ended(&outcome, grace_ms).await;
         let StopOutcome { state, reason, error } = overriding_stop.map_or(outcome, StopRequest::outcome);
         self.record.exit_code = exit.as_ref().and_then(|exit| exit.code);

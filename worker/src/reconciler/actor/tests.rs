@@ -54,7 +54,7 @@ fn harness(adopted: Option<TaskState>, probes: &str, stops_within_ms: u64) -> (H
         record,
         request: adopted.is_none().then_some(request),
         runtime: runtime.clone(),
-        stages: Stages::new(runtime.clone(), files, fencing, Arc::default()),
+        stages: Stages::new(runtime.clone(), files, Default::default(), fencing, Arc::default()),
         concurrency: ConcurrencyLimits::new(1),
         journal: journal.clone(),
         lease,

@@ -77,7 +77,7 @@ pub(super) fn replace_unreachable(reconciler: &mut Reconciler) {
 /// ports, and its health check connects there.
 pub(super) fn published_at(request: &StartRequest) -> Option<IpAddr> {
     let is_probed_there = request.meta.driver == Driver::Process && request.meta.health.is_some();
-    (!request.spec.ports.is_empty() || is_probed_there).then_some(request.address)
+    (!request.spec.host_ports().is_empty() || is_probed_there).then_some(request.address)
 }
 
 /// Compares a listing with the tracked tasks, since events may have been missed.

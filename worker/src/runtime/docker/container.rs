@@ -35,6 +35,8 @@ pub(super) fn body(request: &StartRequest, node: NodeId, cpus: Option<u64>) -> C
         working_dir: non_empty(&options.workdir),
         hostname: non_empty(&request.expand(&options.hostname)),
         tty: options.tty.then_some(true),
+        open_stdin: options.stdin_open.then_some(true),
+        networking_config: options::networking_config(options),
         stop_signal: non_empty(&options.stop_signal),
         image: Some(spec.image.clone()),
         entrypoint: words(&spec.command),

@@ -6,7 +6,7 @@ use goat_core::model::{HealthCheck, HealthProbe, ProbeRequest};
 
 use super::super::{CreateOutcome, Error, ObservedState, ObservedTask, Started};
 use super::error::DockerError;
-use super::{DockerRuntime, container, inspect, timeouts};
+use super::{DockerRuntime, container, inspect, networks, timeouts};
 use crate::task::{Exit, StartRequest};
 
 /// Implements `Runtime::create`.
@@ -42,10 +42,12 @@ async fn create_named(runtime: &DockerRuntime, name: &str, request: &StartReques
     let cpus = container::daemon_cpus_for(runtime, request).await.map_err(DockerError::Classified)?;
     let client = runtime.client().map_err(DockerError::Classified)?.with_timeout(timeouts::UNLIMITED);
     let options = query::CreateContainerOptionsBuilder::default().name(name).build();
-    let create = client.create_container(Some(options), container::body(request, runtime.node, cpus));
+    let body = networks::with_first_network(container::body(request, runtime.node, cpus), request);
+    let create = client.create_container(Some(options), body);
     let created = runtime.outage.unless_down(timeouts::PATIENCE, create).await.map_err(DockerError::Classified)?;
     let id = created?.id;
     runtime.container_ids.lock().insert(request.meta.task, id.clone());
+    networks::connect_others(&client, request, &id).await?;
     Ok(id)
 }
 

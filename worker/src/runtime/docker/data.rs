@@ -46,6 +46,17 @@ pub(super) async fn remove_volume(runtime: &DockerRuntime, name: &str) -> Result
     }
 }
 
+pub(super) async fn list_processes(
+    runtime: &DockerRuntime,
+    meta: &TaskMeta,
+    arguments: &str,
+) -> Result<Vec<u8>, Error> {
+    let options = (!arguments.is_empty()).then(|| query::TopOptionsBuilder::default().ps_args(arguments).build());
+    let (client, container) = (runtime.client()?, inspect::container_of(runtime, meta));
+    let list = with_timeout(timeouts::INSPECT, client.top_processes(&container, options)).await;
+    Ok(serde_json::to_vec(&list.map_err(into_exec_error)?).expect("lists of texts are valid JSON"))
+}
+
 pub(super) async fn usage(runtime: &DockerRuntime, meta: &TaskMeta) -> Result<TaskUsage, Error> {
     let options = query::StatsOptionsBuilder::default().stream(false).one_shot(true).build();
     let mut samples = runtime.client()?.stats(&inspect::container_of(runtime, meta), Some(options)).boxed();

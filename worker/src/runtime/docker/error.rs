@@ -137,7 +137,7 @@ const START_REASONS: &[(&[&str], FailureReason)] = &[
     (&["port is already allocated", "address already in use"], FailureReason::PortTaken),
     (&["cannot assign requested address"], FailureReason::AddressNotHere),
     (&["executable file not found", "no command specified"], FailureReason::CommandNotFound),
-    (&["bind source path does not exist", "invalid mount config"], FailureReason::MountMissing),
+    (&["bind source path does not exist", "invalid mount config", "adding custom device"], FailureReason::MountMissing),
     (&["permission denied"], FailureReason::PermissionDenied),
     (&["no such file or directory"], FailureReason::CommandNotFound),
 ];
@@ -212,6 +212,7 @@ mod tests {
                 "port-taken",
             ),
             ("Error starting userland proxy: listen tcp4 127.0.0.1:80: bind: address already in use", "port-taken"),
+            ("while adding custom device \"/dev/x\": no such file or directory", "mount-missing"),
             (
                 "OCI runtime create failed: exec: \"/nope\": stat /nope: no such file or directory: unknown",
                 "command-not-found",

@@ -5,7 +5,7 @@
 
 mod attach;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use bollard::Docker;
@@ -22,6 +22,7 @@ use tracing::warn;
 use super::error::{DockerError, into_exec_error};
 use super::timeouts::{self, with_timeout};
 use super::{DockerRuntime, daemon_info, data, inspect};
+use crate::network::host::Host;
 use crate::runtime::relay::{Relay, TaskAddress};
 use crate::runtime::{Access, AttachedCommand, Error, ExecOutput, LogStream, UserCommand};
 use crate::task::TaskMeta;
@@ -36,7 +37,7 @@ pub(super) const END_TIMEOUT: Duration = Duration::from_secs(5);
 #[async_trait::async_trait]
 impl Access for DockerRuntime {
     /// The container's own address, so that its ports need not be published. The host does not reach it if the daemon
-    /// is rootless.
+    /// is rootless, or has another network namespace.
     async fn address_of(&self, meta: &TaskMeta) -> Result<TaskAddress, Error> {
         let client = self.client()?;
         let inspect = |name: String| {
@@ -47,8 +48,10 @@ impl Access for DockerRuntime {
         let pid = inspected.state.as_ref().and_then(|state| state.pid).and_then(|pid| u32::try_from(pid).ok());
         let no_address = || Error::failed(FailureReason::NoAddress, "its container has no address on any network");
         let ip = address(inspected).ok_or_else(no_address)?;
-        let is_rootless = daemon_info::daemon_info(self).await?.is_rootless;
-        let relay = pid.filter(|_| is_rootless).map(|pid| Relay { program: self.program.clone(), pid });
+        let is_elsewhere =
+            !ip.is_loopback() && Host::of_daemon(&self.socket).await.is_ok_and(|host| host.is_elsewhere());
+        let needs_relay = is_elsewhere || daemon_info::daemon_info(self).await?.is_rootless;
+        let relay = pid.filter(|_| needs_relay).map(|pid| Relay { program: self.program.clone(), pid });
         Ok(TaskAddress { ip, relay })
     }
 
@@ -84,6 +87,10 @@ impl Access for DockerRuntime {
         data::usage(self, meta).await
     }
 
+    async fn list_processes(&self, meta: &TaskMeta, arguments: &str) -> Result<Vec<u8>, Error> {
+        data::list_processes(self, meta, arguments).await
+    }
+
     async fn copy_from(&self, meta: &TaskMeta, path: &str) -> Result<LogStream, Error> {
         data::copy_from(self, meta, path)
     }
@@ -99,6 +106,9 @@ impl Access for DockerRuntime {
 
 fn address(inspected: ContainerInspectResponse) -> Option<IpAddr> {
     let networks = inspected.network_settings?.networks?;
+    if networks.contains_key("host") {
+        return Some(Ipv4Addr::LOCALHOST.into());
+    }
     let mut addresses: Vec<(String, IpAddr)> = networks
         .into_iter()
         .filter_map(|(network, endpoint)| {

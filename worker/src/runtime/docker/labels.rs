@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::task::{StartRequest, TaskMeta};
 
 const PREFIX: &str = "io.goat.";
-const NODE: &str = "io.goat.node";
+pub(super) const NODE: &str = "io.goat.node";
 const TASK: &str = "io.goat.task";
 const SERVICE: &str = "io.goat.service";
 const SERVICE_ID: &str = "io.goat.service-id";
@@ -21,6 +21,7 @@ const FENCING_TOKEN: &str = "io.goat.fencing-token";
 const SPEC_VERSION: &str = "io.goat.spec-version";
 const ON_DISCONNECT: &str = "io.goat.on-disconnect";
 const STOP_GRACE_MS: &str = "io.goat.stop-grace-ms";
+const STOP_DELAY_MS: &str = "io.goat.stop-delay-ms";
 /// JSON; only present if the task has a health check.
 const HEALTH: &str = "io.goat.health";
 /// JSON. Earlier versions did not write this label.
@@ -58,6 +59,7 @@ pub(super) fn write(request: &StartRequest, node: NodeId) -> HashMap<String, Str
     set(SPEC_VERSION, meta.spec_version.to_string());
     set(ON_DISCONNECT, meta.on_disconnect.wire_name().to_owned());
     set(STOP_GRACE_MS, meta.stop_grace_ms.to_string());
+    set(STOP_DELAY_MS, meta.stop_delay_ms.to_string());
     if let Some(health) = &meta.health {
         set(HEALTH, serde_json::to_string(health).expect("a health check is valid JSON"));
     }
@@ -91,6 +93,7 @@ pub(super) fn read(labels: &HashMap<String, String>) -> Option<TaskMeta> {
         driver: Driver::Docker,
         on_disconnect: convert::parse_enum::<OnDisconnect>(ON_DISCONNECT, get(ON_DISCONNECT)?).ok()?,
         stop_grace_ms: get(STOP_GRACE_MS)?.parse().ok()?,
+        stop_delay_ms: get(STOP_DELAY_MS).and_then(|text| text.parse().ok()).unwrap_or(0),
         // An unreadable health check of a later version must not make the container unknown.
         health: get(HEALTH).and_then(|text| serde_json::from_str(text).ok()),
     })

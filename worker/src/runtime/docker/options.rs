@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
 use bollard::models::{
-    DeviceMapping, DeviceRequest, HostConfig, HostConfigLogConfig, Mount, MountTmpfsOptions, MountType,
-    MountVolumeOptions, MountVolumeOptionsDriverConfig, ResourcesUlimits,
+    DeviceMapping, DeviceRequest, EndpointIpamConfig, EndpointSettings, HostConfig, HostConfigLogConfig, Mount,
+    MountBindOptions, MountTmpfsOptions, MountType, MountVolumeOptions, MountVolumeOptionsDriverConfig,
+    NetworkingConfig, ResourcesUlimits,
 };
 use goat_core::model::{self, ContainerOptions, Device, ServiceFile, Ulimit};
 
@@ -57,6 +58,8 @@ pub(super) fn host_config(options: &ContainerOptions) -> HostConfig {
         dns_options: non_empty_list(&options.dns_options),
         extra_hosts: non_empty_list(&options.hosts),
         log_config: Some(log_config(options)),
+        network_mode: options.networks.first().map(|network| network.name.clone()),
+        storage_opt: (!options.storage_options.is_empty()).then(|| hash_map(&options.storage_options)),
         ..sharing(options)
     }
 }
@@ -75,6 +78,23 @@ fn sharing(options: &ContainerOptions) -> HostConfig {
         cpu_shares: (options.cpu_shares > 0).then_some(options.cpu_shares.into()),
         ..HostConfig::default()
     }
+}
+
+/// The aliases and fixed addresses of the container.
+pub(super) fn networking_config(options: &ContainerOptions) -> Option<NetworkingConfig> {
+    let network = options.networks.first().filter(|network| network.has_options())?;
+    let address = |is_v6| non_empty(&network.ip).filter(|ip| ip.contains(':') == is_v6);
+    let endpoint = EndpointSettings {
+        aliases: non_empty_list(&network.aliases),
+        mac_address: non_empty(&network.mac_address),
+        ipam_config: Some(EndpointIpamConfig {
+            ipv4_address: address(false),
+            ipv6_address: address(true),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    Some(NetworkingConfig { endpoints_config: Some([(network.name.clone(), endpoint)].into()) })
 }
 
 /// The request that `docker run --gpus device=IDS` makes.
@@ -102,6 +122,7 @@ pub(super) fn mount(mount: &model::Mount, source: String) -> Mount {
     };
     let volume = mount.volume.as_ref().map(|volume| MountVolumeOptions {
         no_copy: volume.no_copy.then_some(true),
+        labels: (!volume.labels.is_empty()).then(|| hash_map(&volume.labels)),
         driver_config: Some(MountVolumeOptionsDriverConfig {
             name: Some(non_empty(&volume.driver).unwrap_or_else(|| DEFAULT_VOLUME_DRIVER.into())),
             options: Some(hash_map(&volume.options)),
@@ -120,6 +141,8 @@ pub(super) fn mount(mount: &model::Mount, source: String) -> Mount {
         read_only: Some(mount.read_only),
         tmpfs_options: tmpfs,
         volume_options: volume,
+        bind_options: non_empty(&mount.propagation)
+            .map(|mode| MountBindOptions { propagation: mode.parse().ok(), ..Default::default() }),
         ..Mount::default()
     }
 }

@@ -185,8 +185,14 @@ mod tests {
         let dir = runtime.dir(meta(1).task);
         durable::make_dir(&dir.join("work")).expect("created");
         let env = BTreeMap::from([("GOAT_HOST".to_owned(), "127.0.0.9".to_owned()), ("A".into(), "b c".into())]);
-        let launch =
-            LaunchSpec { meta: meta(1), argv: vec!["/bin/true".into()], env, ids: None, workdir: String::new() };
+        let launch = LaunchSpec {
+            meta: meta(1),
+            argv: vec!["/bin/true".into()],
+            env,
+            ids: None,
+            cgroup: Default::default(),
+            workdir: String::new(),
+        };
         durable::write(&dir.join("spec.json"), &launch).expect("written");
         runtime
     }

@@ -15,6 +15,7 @@ use nix::sys::stat::Mode;
 use nix::unistd::{Gid, Group, Pid, Uid, User};
 use serde::{Deserialize, Serialize};
 
+use super::cgroup::Cgroup;
 use crate::persistence::durable;
 use crate::runtime::Error;
 use crate::task::{Exit, StartRequest, TaskMeta};
@@ -33,6 +34,8 @@ pub(super) struct LaunchSpec {
     /// Empty for the task's own directory.
     #[serde(default)]
     pub workdir: String,
+    #[serde(default)]
+    pub cgroup: Cgroup,
 }
 
 impl LaunchSpec {
@@ -40,9 +43,7 @@ impl LaunchSpec {
     /// task would not be launched.
     pub fn prepare_dir(dir: &Path, request: &StartRequest) -> Result<(), Error> {
         let io = |path: PathBuf| move |source| durable::Error::Io { path, source };
-        if dir.exists() {
-            std::fs::remove_dir_all(dir).map_err(io(dir.to_owned()))?;
-        }
+        Self::remove_dir(dir).map_err(io(dir.to_owned()))?;
         durable::make_dir(&dir.join("work"))?;
         let alive = dir.join("alive");
         nix::unistd::mkfifo(&alive, Mode::S_IRUSR | Mode::S_IWUSR).map_err(|errno| io(alive)(errno.into()))?;
@@ -63,7 +64,19 @@ impl LaunchSpec {
             ));
         }
         env.extend(request.environment());
-        Ok(durable::write(&dir.join("spec.json"), &Self { meta: request.meta.clone(), argv, env, ids, workdir })?)
+        let (meta, cgroup) = (request.meta.clone(), Cgroup::new(request.meta.task, &request.spec));
+        Ok(durable::write(&dir.join("spec.json"), &Self { meta, argv, env, ids, workdir, cgroup })?)
+    }
+
+    /// Removes the task's directory, and the cgroup that a killed supervisor has left. Blocks.
+    pub fn remove_dir(dir: &Path) -> std::io::Result<()> {
+        if let Ok(Some(launch)) = durable::read::<Self>(&dir.join("spec.json")) {
+            launch.cgroup.remove();
+        }
+        match std::fs::remove_dir_all(dir) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Returns a command with the task's environment and working directory. `dir` is the task's directory.
@@ -177,7 +190,7 @@ impl Process {
     }
 
     /// Whether the process exists, possibly as a zombie.
-    pub(super) fn exists(&self) -> bool {
+    pub(crate) fn exists(&self) -> bool {
         self.boot_id == clock::boot_id() && start_ticks(self.pid) == Some(self.start_ticks)
     }
 

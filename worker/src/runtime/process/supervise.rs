@@ -26,6 +26,7 @@ use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::{Pid, setpgid, setsid};
 
 use super::blocked_child::BlockedChild;
+use super::cgroup::Cgroup;
 use super::logs::{LogWriter, OutputStream};
 use super::state::{LaunchSpec, Process, ProcessState, StartupMessage, send_message};
 use crate::lease::LeaseFile;
@@ -71,6 +72,8 @@ fn io_error(what: &'static str) -> impl FnOnce(io::Error) -> Error {
 pub fn run(dir: &Path) -> i32 {
     detach();
     reset_oom_score("self");
+    // The kernel's default. The agent keeps its own memory out of core dumps.
+    let _ = std::fs::write("/proc/self/coredump_filter", "0x33");
     match start(dir) {
         Ok(running) => {
             send_message(&mut io::stdout(), &StartupMessage::Started(running.state.clone()));
@@ -107,6 +110,7 @@ struct SupervisedTask {
     state_path: PathBuf,
     state: ProcessState,
     child: Child,
+    cgroup: Cgroup,
     /// Receives a message when each of the two pipes has been read to its end.
     output: mpsc::Receiver<()>,
     _alive: File,
@@ -142,13 +146,15 @@ fn start(dir: &Path) -> Result<SupervisedTask, Error> {
     forward_signals(blocked_child.child.id());
     let output = copy_output(&mut blocked_child.child, log);
     let state_path = dir.join("state.json");
-    match record_and_release(&mut blocked_child, started_at_ms, &state_path) {
+    match record_and_release(&mut blocked_child, &launch.cgroup, started_at_ms, &state_path) {
         Ok(state) => {
-            Ok(SupervisedTask { state_path, state, child: blocked_child.child, output, _alive: alive, _lock: lock })
+            let (child, cgroup) = (blocked_child.child, launch.cgroup);
+            Ok(SupervisedTask { state_path, state, child, cgroup, output, _alive: alive, _lock: lock })
         }
         Err(error) => {
             let _ = killpg(Pid::from_raw(blocked_child.child.id() as i32), Signal::SIGKILL);
             let _ = blocked_child.child.wait();
+            launch.cgroup.remove();
             // The recorded process never ran the task's program.
             let _ = durable::remove(&state_path);
             Err(error)
@@ -159,9 +165,12 @@ fn start(dir: &Path) -> Result<SupervisedTask, Error> {
 /// Records the child's pid, so that it can be found whatever happens, and releases it.
 fn record_and_release(
     blocked_child: &mut BlockedChild,
+    cgroup: &Cgroup,
     started_at_ms: u64,
     state_path: &Path,
 ) -> Result<ProcessState, Error> {
+    let problem = "the limits need a cgroup; remove them, or run the agent as root";
+    cgroup.create(blocked_child.child.id()).map_err(io_error(problem))?;
     let process = Process::from_pid(blocked_child.child.id() as i32);
     let process = process.ok_or_else(|| io_error("/proc")(io::ErrorKind::NotFound.into()))?;
     let state = ProcessState { process, started_at_ms, exit: None };
@@ -212,11 +221,13 @@ impl SupervisedTask {
         let at_ms = clock::now_ms();
         let _ = killpg(pid, Signal::SIGKILL);
         let status = self.child.wait();
+        let has_oom_kill = self.cgroup.has_oom_kill();
+        self.cgroup.remove();
         for _ in 0..2 {
             let _ = self.output.recv_timeout(OUTPUT_TIMEOUT);
         }
         let code = status.ok().and_then(exit_code);
-        self.state.exit = Some(Exit { code, at_ms, ..Exit::default() });
+        self.state.exit = Some(Exit { code, at_ms, is_oom: has_oom_kill && code != Some(0), ..Exit::default() });
         // Not synced: after a reboot the exit does not count. Retried, since a full disk may have space again later; without
         // the record the exit counts as unknown.
         for _ in 0..50 {

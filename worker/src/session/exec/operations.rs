@@ -9,6 +9,7 @@ use goat_proto::v1::{ExecStart, Operation, TaskUsage};
 use prost::Message;
 use tokio::time::Instant;
 
+use crate::network::{diagnostics, trace};
 use crate::runtime::{AttachedCommand, CommandControl, Error, LogChunk, LogStream, Runtime, TerminalSize, UserCommand};
 use crate::session::SessionDeps;
 use crate::session::logs::find_task;
@@ -21,6 +22,7 @@ const SAMPLE_TIME: Duration = Duration::from_secs(1);
 pub(super) async fn start(task_id: &str, start: ExecStart, deps: &SessionDeps) -> Result<AttachedCommand, String> {
     let ExecStart { command: argv, env, user, workdir, terminal, operation, target, .. } = start;
     let ((input, archive), task) = (tokio::io::duplex(INPUT_BUFFER_BYTES), find_task(task_id, deps).await);
+    let networks = &deps.signals.networks;
     let output =
         match Operation::try_from(operation).map_err(|_| "the worker is too old for this operation; upgrade it")? {
             Operation::Command => {
@@ -36,20 +38,31 @@ pub(super) async fn start(task_id: &str, start: ExecStart, deps: &SessionDeps) -
             }
             Operation::CopyTo => {
                 let (meta, runtime) = task?;
-                output_of(async move { runtime.copy_to(&meta, &target, archive).await })
+                output_of(async move { runtime.copy_to(&meta, &target, archive).await.map(|()| Vec::new()) })
             }
-            Operation::Usage => output_of(measure(task?)),
+            Operation::Usage => output_of(measure(task?).map_ok(|usage| usage.encode_to_vec())),
+            Operation::ListProcesses => {
+                let (meta, runtime) = task?;
+                output_of(async move { runtime.list_processes(&meta, &target).await })
+            }
             Operation::RemoveVolume => {
                 let runtime = deps.runtimes.get(Driver::Docker).ok_or("the worker has no Docker runtime")?.clone();
-                output_of(async move { runtime.remove_volume(&target).await })
+                output_of(async move { runtime.remove_volume(&target).await.map(|()| Vec::new()) })
             }
+            Operation::Trace => once(trace::from_task(networks, task?.0.task, &target).await?.encode_to_vec()),
+            Operation::TraceIngress => once(trace::from_outside(networks, &target).await?.encode_to_vec()),
+            Operation::NetworkState => once(diagnostics::describe(networks).await.into_bytes()),
         };
     Ok(AttachedCommand { input: Box::pin(input), output, control: Box::new(EndsWithOutput) })
 }
 
-/// The encoded result of an operation, which runs while the output is read.
-fn output_of(operation: impl Future<Output = Result<impl Message + 'static, Error>> + Send + 'static) -> LogStream {
-    operation.map_ok(|result| LogChunk { is_stderr: false, data: result.encode_to_vec().into() }).into_stream().boxed()
+/// The result of an operation, which runs while the output is read.
+fn output_of(operation: impl Future<Output = Result<Vec<u8>, Error>> + Send + 'static) -> LogStream {
+    operation.map_ok(|result| LogChunk { is_stderr: false, data: result.into() }).into_stream().boxed()
+}
+
+fn once(data: Vec<u8>) -> LogStream {
+    futures::stream::iter([Ok(LogChunk { is_stderr: false, data: data.into() })]).boxed()
 }
 
 async fn measure((meta, runtime): (TaskMeta, Arc<dyn Runtime>)) -> Result<TaskUsage, Error> {

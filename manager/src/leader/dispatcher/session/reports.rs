@@ -63,8 +63,8 @@ pub(super) async fn propose_reports(
         }
     }
     if count_rejected(&counts) > 0 && !session.has_warned.swap(true, Ordering::Relaxed) {
-        let ReportCounts { wrong_node: foreign, backwards, malformed: absurd, unknown, .. } = counts;
-        warn!(node_id = %node, foreign, backwards, absurd, unknown, "ignored implausible reports of a worker");
+        let ReportCounts { wrong_node, backwards, malformed, unknown, .. } = counts;
+        warn!(node_id = %node, wrong_node, backwards, malformed, unknown, "ignored implausible reports of a worker");
     }
     Ok(())
 }

@@ -1,0 +1,140 @@
+//! The table of networks, slices and virtual IPs. Subnets never overlap, so an address is the key of each row.
+//!
+//! | address | row |
+//! | --- | --- |
+//! | the first of a subnet | the network |
+//! | in the network's virtual range | the service that has this virtual IP |
+//! | the gateway of a slice | the node that has the slice |
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+
+use crate::codec::{NETWORKS_FORMAT, Versioned};
+use crate::model::{Network, NodeId, ServiceId};
+
+/// The use of an address.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AddressRow {
+    Network(Network),
+    /// Stays with the service until the service or the network is removed.
+    VirtualIp {
+        service: ServiceId,
+    },
+    /// Stays with the node until the node or the network is removed.
+    Slice {
+        node: NodeId,
+        /// The address that was given to a task last. Addresses are given in turn, so that they are reused late.
+        last_address: Ipv4Addr,
+    },
+}
+
+impl Versioned for AddressRow {
+    fn format(&self) -> u8 {
+        NETWORKS_FORMAT
+    }
+}
+
+/// The rows and their indexes.
+#[derive(Debug, Default)]
+pub struct AddressPlan {
+    rows: BTreeMap<Ipv4Addr, AddressRow>,
+    subnets: BTreeSet<Ipv4Addr>,
+    by_name: BTreeMap<String, Ipv4Addr>,
+    by_node: BTreeSet<(NodeId, Ipv4Addr)>,
+    by_service: BTreeSet<(ServiceId, Ipv4Addr)>,
+}
+
+impl AddressPlan {
+    /// Returns all rows, ordered by address.
+    pub fn rows(&self) -> impl Iterator<Item = (Ipv4Addr, &AddressRow)> {
+        self.rows_in(Ipv4Addr::UNSPECIFIED..=Ipv4Addr::BROADCAST)
+    }
+
+    pub fn rows_in(&self, addresses: RangeInclusive<Ipv4Addr>) -> impl Iterator<Item = (Ipv4Addr, &AddressRow)> {
+        self.rows.range(addresses).map(|(address, row)| (*address, row))
+    }
+
+    pub fn row(&self, address: Ipv4Addr) -> Option<&AddressRow> {
+        self.rows.get(&address)
+    }
+
+    /// Returns all networks, ordered by name.
+    pub fn networks(&self) -> impl Iterator<Item = &Network> {
+        self.by_name.values().filter_map(|address| self.network_of(*address))
+    }
+
+    pub fn network(&self, name: &str) -> Option<&Network> {
+        self.network_of(*self.by_name.get(name)?)
+    }
+
+    /// Returns the network whose subnet contains the address.
+    pub fn network_of(&self, address: Ipv4Addr) -> Option<&Network> {
+        match self.rows.get(self.subnets.range(..=address).next_back()?)? {
+            AddressRow::Network(network) if network.subnet.contains(&address) => Some(network),
+            _ => None,
+        }
+    }
+
+    /// Returns the gateway and the node of each slice of a network.
+    pub fn slices(&self, network: &Network) -> impl Iterator<Item = (Ipv4Addr, NodeId)> {
+        let addresses = network.virtual_range().broadcast()..=network.subnet.broadcast();
+        self.rows_in(addresses).filter_map(|(address, row)| match row {
+            AddressRow::Slice { node, .. } => Some((address, *node)),
+            _ => None,
+        })
+    }
+
+    /// Returns the virtual IPs of a network with their services.
+    pub fn services(&self, network: &Network) -> impl Iterator<Item = (Ipv4Addr, ServiceId)> {
+        let addresses = network.subnet.network()..=network.virtual_range().broadcast();
+        self.rows_in(addresses).filter_map(|(address, row)| match row {
+            AddressRow::VirtualIp { service } => Some((address, *service)),
+            _ => None,
+        })
+    }
+
+    /// Returns the gateways of a node's slices.
+    pub fn gateways_of(&self, node: NodeId) -> impl Iterator<Item = Ipv4Addr> {
+        self.by_node.range((node, Ipv4Addr::UNSPECIFIED)..=(node, Ipv4Addr::BROADCAST)).map(|(_, address)| *address)
+    }
+
+    /// Returns the gateway of a node's slice of a network.
+    pub fn gateway(&self, network: &Network, node: NodeId) -> Option<Ipv4Addr> {
+        let mut slices = self.by_node.range((node, network.subnet.network())..=(node, network.subnet.broadcast()));
+        slices.next().map(|(_, address)| *address)
+    }
+
+    pub fn virtual_ips_of(&self, service: ServiceId) -> impl Iterator<Item = Ipv4Addr> {
+        let all = (service, Ipv4Addr::UNSPECIFIED)..=(service, Ipv4Addr::BROADCAST);
+        self.by_service.range(all).map(|(_, address)| *address)
+    }
+
+    pub(super) fn insert(&mut self, address: Ipv4Addr, row: AddressRow) {
+        self.remove(address);
+        match &row {
+            AddressRow::Network(network) => {
+                self.subnets.insert(address);
+                self.by_name.insert(network.name.clone(), address);
+            }
+            AddressRow::VirtualIp { service } => _ = self.by_service.insert((*service, address)),
+            AddressRow::Slice { node, .. } => _ = self.by_node.insert((*node, address)),
+        }
+        self.rows.insert(address, row);
+    }
+
+    pub(super) fn remove(&mut self, address: Ipv4Addr) -> Option<AddressRow> {
+        let row = self.rows.remove(&address)?;
+        match &row {
+            AddressRow::Network(network) => {
+                self.subnets.remove(&address);
+                self.by_name.remove(&network.name);
+            }
+            AddressRow::VirtualIp { service } => _ = self.by_service.remove(&(*service, address)),
+            AddressRow::Slice { node, .. } => _ = self.by_node.remove(&(*node, address)),
+        }
+        Some(row)
+    }
+}

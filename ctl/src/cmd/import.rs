@@ -1,0 +1,179 @@
+//! `import swarm`: copies the networks, configs, secrets, node labels and services of a Swarm (see docs/from-swarm.md).
+//!
+//! Both sides are docker contexts, so that the managers' Docker Engine API translates the specs. The Swarm is only read. Objects
+//! that the cluster already has are left as they are, so that an import can be repeated.
+
+mod engine;
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use crate::cli::ImportSwarmArgs;
+use crate::exit::Failure;
+use crate::output::Output;
+use engine::Engine;
+
+/// An import in progress.
+struct Import<'a> {
+    args: &'a ImportSwarmArgs,
+    swarm: Engine<'a>,
+    goat: Engine<'a>,
+    /// The kind, the name and the result of each object.
+    rows: Vec<Vec<String>>,
+    failures: usize,
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+fn name_of(object: &Value) -> &str {
+    object["Name"].as_str().unwrap_or_else(|| text(&object["Spec"]["Name"]))
+}
+
+pub fn swarm(args: &ImportSwarmArgs, out: &Output) -> Result<(), Failure> {
+    let (swarm, goat) = (Engine(&args.from), Engine(&args.to));
+    if goat.get("/version")?["Platform"]["Name"] != "GOAT" {
+        let hint = "create one with `goatctl context export-docker NAME`";
+        return Err(Failure::usage(format!("--to: the context {} is not a GOAT cluster", args.to)).with_hint(hint));
+    }
+    let mut import = Import { args, swarm, goat, rows: Vec::new(), failures: 0 };
+    let networks = import.swarm.list("/networks")?;
+    let names = networks.iter().map(|network| (text(&network["Id"]), name_of(network))).collect();
+    import.copy("network", &networks, network_request)?;
+    import.copy("config", &import.swarm.list("/configs")?, |config| Ok(config["Spec"].clone()))?;
+    import.copy("secret", &import.swarm.list("/secrets")?, |secret| secret_request(secret, args))?;
+    import.copy_node_labels()?;
+    import.copy("service", &import.swarm.list("/services")?, |service| service_request(service, &names))?;
+    if out.is_json() {
+        let rows = import.rows.iter().map(|row| json!({ "kind": row[0], "name": row[1], "result": row[2] }));
+        out.json(&rows.collect::<Vec<_>>())?;
+    } else {
+        out.table(&["KIND", "NAME", "RESULT"], import.rows)?;
+    }
+    match import.failures {
+        0 => Ok(()),
+        count => Err(Failure::failed(format!("{count} objects need attention"))
+            .with_hint("correct them, and repeat the command")),
+    }
+}
+
+/// Why an object is not created.
+enum Omission {
+    /// It is not part of the Swarm's configuration.
+    BuiltIn,
+    Skipped(&'static str),
+    Failed(String),
+}
+
+impl Import<'_> {
+    fn copy(
+        &mut self,
+        kind: &str,
+        objects: &[Value],
+        request: impl Fn(&Value) -> Result<Value, Omission>,
+    ) -> Result<(), Failure> {
+        let existing = self.goat.list(&format!("/{kind}s"))?;
+        for object in objects {
+            let result = match request(object) {
+                Err(Omission::BuiltIn) => continue,
+                _ if existing.iter().any(|other| name_of(other) == name_of(object)) => Ok("exists".into()),
+                Err(Omission::Skipped(reason)) => Ok(format!("skipped: {reason}")),
+                Err(Omission::Failed(problem)) => Err(problem),
+                Ok(body) => self.send(&format!("/{kind}s/create"), &body).map(|result| result + volume_note(&body)),
+            };
+            self.record(kind, name_of(object), result);
+        }
+        Ok(())
+    }
+
+    fn send(&self, path: &str, body: &Value) -> Result<String, String> {
+        if self.args.dry_run {
+            return Ok("to be copied".into());
+        }
+        let reply = self.goat.post(path, body)?;
+        let warnings = reply["Warnings"].as_array().into_iter().flatten().chain([&reply["Warning"]]).map(text);
+        Ok(Vec::from_iter(["copied"].into_iter().chain(warnings.filter(|warning| !warning.is_empty()))).join("; "))
+    }
+
+    fn record(&mut self, kind: &str, name: &str, result: Result<String, String>) {
+        self.failures += usize::from(result.is_err());
+        self.rows.push(vec![kind.into(), name.into(), result.unwrap_or_else(|problem| format!("failed: {problem}"))]);
+    }
+
+    /// Adds the labels of each node to the worker with the same name.
+    fn copy_node_labels(&mut self) -> Result<(), Failure> {
+        let workers = self.goat.list("/nodes")?;
+        for node in self.swarm.list("/nodes")? {
+            let Some(labels) = node["Spec"]["Labels"].as_object().filter(|labels| !labels.is_empty()) else { continue };
+            // Workers are named after the first part of their host name.
+            let name = text(&node["Description"]["Hostname"]).split('.').next().unwrap_or_default().to_lowercase();
+            // Workers are listed after managers, which may have the same names.
+            let worker = workers.iter().rfind(|worker| worker["Description"]["Hostname"] == name);
+            let result = worker.map_or(Ok("skipped: no worker has this name yet".into()), |worker| {
+                let mut spec = worker["Spec"].clone();
+                for (key, value) in labels.iter().filter(|(key, _)| worker["Spec"]["Labels"][key].is_null()) {
+                    spec["Labels"][key] = value.clone();
+                }
+                let path = format!("/nodes/{}/update?version={}", text(&worker["ID"]), worker["Version"]["Index"]);
+                if spec == worker["Spec"] { Ok("exists".into()) } else { self.send(&path, &spec) }
+            });
+            self.record("node labels", &name, result);
+        }
+        Ok(())
+    }
+}
+
+/// Leaves the subnet to the cluster: Swarm's are too small to be divided among nodes, and are in use on the same machines.
+fn network_request(network: &Value) -> Result<Value, Omission> {
+    if network["Scope"] != "swarm" || network["Ingress"] == true {
+        return Err(Omission::BuiltIn);
+    }
+    let mut request = json!({ "Options": {} });
+    for key in ["Name", "Driver", "Internal", "Attachable", "EnableIPv6", "Labels"] {
+        request[key] = network[key].clone();
+    }
+    for (key, value) in
+        network["Options"].as_object().into_iter().flatten().filter(|(key, _)| !key.ends_with(".vxlanid_list"))
+    {
+        request["Options"][key] = value.clone();
+    }
+    Ok(request)
+}
+
+/// Swarm does not return the content of a secret.
+fn secret_request(secret: &Value, args: &ImportSwarmArgs) -> Result<Value, Omission> {
+    let name = name_of(secret);
+    let dir = args.secrets.as_ref().filter(|_| goat_core::model::file::is_file_name(name));
+    let dir = dir.ok_or_else(|| Omission::Failed(format!("put its content into DIR/{name}, and use --secrets DIR")))?;
+    let path = dir.join(name);
+    let content = std::fs::read(&path).map_err(|error| Omission::Failed(format!("{}: {error}", path.display())))?;
+    let mut spec = secret["Spec"].clone();
+    spec["Data"] = data_encoding::BASE64.encode(&content).into();
+    Ok(spec)
+}
+
+/// Replaces the ids of the Swarm's networks with their names, and keeps the ports that the Swarm has chosen.
+fn service_request(service: &Value, networks: &BTreeMap<&str, &str>) -> Result<Value, Omission> {
+    let mut spec = service["Spec"].clone();
+    if !service["JobStatus"].is_null() {
+        return Err(Omission::Skipped("a job would run again; create it when it is needed"));
+    }
+    for path in ["/TaskTemplate/Networks", "/Networks"] {
+        for attachment in spec.pointer_mut(path).and_then(Value::as_array_mut).into_iter().flatten() {
+            if let Some(name) = networks.get(text(&attachment["Target"])) {
+                attachment["Target"] = (*name).into();
+            }
+        }
+    }
+    if let Some((ports, chosen)) = spec.pointer_mut("/EndpointSpec/Ports").zip(service.pointer("/Endpoint/Ports")) {
+        ports.clone_from(chosen);
+    }
+    Ok(spec)
+}
+
+fn volume_note(spec: &Value) -> &'static str {
+    let mut mounts = spec["TaskTemplate"]["ContainerSpec"]["Mounts"].as_array().into_iter().flatten();
+    if mounts.any(|mount| mount["Type"] == "volume") { "; the data of its volumes is not copied" } else { "" }
+}

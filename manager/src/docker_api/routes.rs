@@ -1,0 +1,193 @@
+//! The endpoints, the versions of the API, and the permissions. Each endpoint needs the role of the RPC that does the same.
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use goat_tls::Caller;
+use http::HeaderValue;
+use hyper::body::Incoming;
+use tonic::Status;
+
+use super::request::Call;
+use super::response::{self, Reply, Response};
+use super::{
+    Backend, containers, events, exec, files, keys, logs, networks, nodes, services, swarm, tasks, usage, volumes,
+};
+use crate::security::gate;
+use goat_core::model::FileKind::{Config, Secret};
+
+type Handler = fn(Call) -> BoxFuture<'static, Reply>;
+
+/// Method and path, the RPC whose roles apply, and the handler. `*` stands for a name or an id.
+pub struct Route(pub &'static str, pub &'static str, Handler);
+
+impl std::fmt::Debug for Route {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.0)
+    }
+}
+
+/// The first match applies.
+pub const ROUTES: &[Route] = &[
+    Route("GET /_ping", "Control/GetStatus", |call| swarm::ping(call).boxed()),
+    Route("HEAD /_ping", "Control/GetStatus", |call| swarm::ping(call).boxed()),
+    Route("GET /version", "Control/GetStatus", |call| swarm::version(call).boxed()),
+    Route("GET /info", "Control/GetStatus", |call| swarm::info(call).boxed()),
+    Route("GET /events", "Control/WatchEvents", |call| events::watch(call).boxed()),
+    Route("GET /swarm", "Identity/GetJoinToken", |call| swarm::inspect(call).boxed()),
+    Route("POST /swarm/update", "Identity/GetJoinToken", |call| swarm::update(call).boxed()),
+    Route("GET /swarm/unlockkey", "Files/RotateKey", |call| keys::read(call).boxed()),
+    Route("POST /swarm/unlock", "Files/Unlock", |call| keys::unlock(call).boxed()),
+    Route("GET /system/df", "Control/ListVolumes", |call| volumes::disk_usage(call).boxed()),
+    Route("GET /nodes", "Control/ListNodes", |call| nodes::list(call).boxed()),
+    Route("GET /nodes/*", "Control/GetNode", |call| nodes::inspect(call).boxed()),
+    Route("POST /nodes/*/update", "Control/SetNodeAvailability", |call| nodes::update(call).boxed()),
+    Route("DELETE /nodes/*", "Control/RemoveNode", |call| nodes::remove(call).boxed()),
+    Route("GET /services", "Control/ListServices", |call| services::list(call).boxed()),
+    Route("POST /services/create", "Control/CreateService", |call| services::create(call).boxed()),
+    Route("GET /services/*/logs", "Control/TaskLogs", |call| logs::of_service(call).boxed()),
+    Route("GET /services/*", "Control/GetService", |call| services::inspect(call).boxed()),
+    Route("POST /services/*/update", "Control/UpdateService", |call| services::update(call).boxed()),
+    Route("DELETE /services/*", "Control/RemoveService", |call| services::remove(call).boxed()),
+    Route("GET /distribution/*/json", "Control/ResolveImage", |call| services::resolve_image(call).boxed()),
+    Route("GET /tasks", "Control/ListTasks", |call| tasks::list(call).boxed()),
+    Route("GET /tasks/*/logs", "Control/TaskLogs", |call| logs::of_task(call).boxed()),
+    Route("GET /tasks/*", "Control/GetTask", |call| tasks::inspect(call).boxed()),
+    Route("GET /secrets", "Files/ListFiles", |call| files::list(call, Secret).boxed()),
+    Route("POST /secrets/create", "Files/CreateFile", |call| files::create(call, Secret).boxed()),
+    Route("GET /secrets/*", "Files/ListFiles", |call| files::inspect(call, Secret).boxed()),
+    Route("POST /secrets/*/update", "Files/CompareFile", |call| files::update(call, Secret).boxed()),
+    Route("DELETE /secrets/*", "Files/RemoveFile", |call| files::remove(call, Secret).boxed()),
+    Route("GET /configs", "Files/GetConfig", |call| files::list(call, Config).boxed()),
+    Route("POST /configs/create", "Files/CreateFile", |call| files::create(call, Config).boxed()),
+    Route("GET /configs/*", "Files/GetConfig", |call| files::inspect(call, Config).boxed()),
+    Route("POST /configs/*/update", "Files/CompareFile", |call| files::update(call, Config).boxed()),
+    Route("DELETE /configs/*", "Files/RemoveFile", |call| files::remove(call, Config).boxed()),
+    Route("GET /networks", "Networks/ListNetworks", |call| networks::list(call).boxed()),
+    Route("POST /networks/create", "Networks/CreateNetwork", |call| networks::create(call).boxed()),
+    Route("GET /networks/*", "Networks/GetNetwork", |call| networks::inspect(call).boxed()),
+    Route("DELETE /networks/*", "Networks/RemoveNetwork", |call| networks::remove(call).boxed()),
+    Route("GET /volumes", "Control/ListVolumes", |call| volumes::list(call).boxed()),
+    Route("GET /volumes/*", "Control/ListVolumes", |call| volumes::inspect(call).boxed()),
+    Route("GET /containers/json", "Control/ListTasks", |call| containers::list(call).boxed()),
+    Route("GET /containers/*/json", "Control/GetTask", |call| containers::inspect(call).boxed()),
+    Route("GET /containers/*/logs", "Control/TaskLogs", |call| logs::of_container(call).boxed()),
+    Route("GET /containers/*/stats", "Exec/RunCommand", |call| usage::stats(call).boxed()),
+    Route("GET /containers/*/top", "Exec/RunCommand", |call| usage::top(call).boxed()),
+    Route("POST /containers/*/exec", "Exec/RunCommand", |call| exec::create(call).boxed()),
+    Route("POST /exec/*/start", "Exec/RunCommand", |call| exec::start(call).boxed()),
+    Route("POST /exec/*/resize", "Exec/RunCommand", |call| exec::resize(call).boxed()),
+    Route("GET /exec/*/json", "Exec/RunCommand", |call| exec::inspect(call).boxed()),
+];
+
+/// Endpoints that GOAT does not have, by the beginning of their paths, with the remedy.
+const UNSUPPORTED: &[(&str, &str)] = &[
+    ("/swarm/leave", "use `goatctl cluster leave` for a worker, and `goatctl manager rm` for a manager"),
+    ("/containers", "containers belong to tasks; use `docker service`, `goatctl task` or `goatctl cp`"),
+    ("/images", "images are on the workers; use a registry"),
+    ("/build", "images are on the workers; use a registry"),
+    ("/volumes", "nodes create the volumes that services mount, and `goatctl volume rm` removes them"),
+    ("/networks", "only services join networks"),
+    ("/auth", "log in with a Docker daemon and use --with-registry-auth, or use `goatctl registry login`"),
+    ("/plugins", "plugins belong to the Docker daemon of each worker"),
+];
+
+/// Splits `/v1.41/services` into the minor version and the rest.
+pub fn split_version(path: &str) -> Result<(u32, &str), Status> {
+    let (min, max) = (*swarm::API_VERSIONS.start(), *swarm::API_VERSIONS.end());
+    let is_version = |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_digit() || c == '.');
+    let parts = path.strip_prefix("/v").and_then(|rest| rest.find('/').map(|at| rest.split_at(at)));
+    let Some((version, rest)) = parts.filter(|(version, _)| is_version(version)) else { return Ok((max, path)) };
+    let mut numbers = version.split('.').map(|number| number.parse().unwrap_or(u32::MAX));
+    match (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) {
+        (1, minor) if (min..=max).contains(&minor) => Ok((minor, rest)),
+        older if older < (1, min) => Err(Status::invalid_argument(format!(
+            "client version {version:.20} is too old. Minimum supported API version is 1.{min}, please upgrade your \
+             client to a newer version"
+        ))),
+        _ => Err(Status::invalid_argument(format!(
+            "client version {version:.20} is too new. Maximum supported API version is 1.{max}"
+        ))),
+    }
+}
+
+/// Returns the route of a request, and the text that its `*` stands for.
+pub fn find(method: &str, path: &str) -> Result<(&'static Route, String), Status> {
+    let line = format!("{method} {}", percent_encoding::percent_decode_str(path).decode_utf8_lossy());
+    let reference = |route: &Route| match route.0.split_once('*') {
+        Some((start, end)) => line.strip_prefix(start)?.strip_suffix(end).filter(|text| !text.is_empty()),
+        None => (route.0 == line).then_some(""),
+    };
+    ROUTES.iter().find_map(|route| Some((route, reference(route)?.to_owned()))).ok_or_else(|| unsupported(method, path))
+}
+
+fn unsupported(method: &str, path: &str) -> Status {
+    if matches!(path, "/swarm/init" | "/swarm/join") {
+        // Scripts recognize the first sentence.
+        return Status::unavailable(
+            "This node is already part of a swarm. It is a manager of GOAT: `goat-manager init` creates a cluster, and \
+             `goatctl cluster join-token` shows how a machine joins this one",
+        );
+    }
+    match UNSUPPORTED.iter().find(|(start, _)| path.starts_with(start)) {
+        // `docker inspect` tries each kind of object until one is found.
+        Some((start @ ("/images" | "/plugins"), remedy)) if method == "GET" && path.matches('/').count() > 2 => {
+            Status::not_found(format!("not found in {start}: {remedy}"))
+        }
+        Some((_, remedy)) => Status::unimplemented(format!("{method} {path:.200} is not supported by GOAT: {remedy}")),
+        None => Status::not_found("page not found"),
+    }
+}
+
+pub(super) async fn answer(backend: Backend, caller: Caller, request: http::Request<Incoming>) -> Response {
+    let mut response = dispatch(backend, caller, request).await.unwrap_or_else(|status| response::error(&status));
+    let version =
+        HeaderValue::try_from(format!("1.{}", swarm::API_VERSIONS.end())).expect("digits are valid in headers");
+    let headers = response.headers_mut();
+    headers.insert("api-version", version);
+    headers.insert("ostype", HeaderValue::from_static("linux"));
+    headers.insert("docker-experimental", HeaderValue::from_static("false"));
+    headers.insert("server", HeaderValue::from_static(concat!("GOAT/", env!("CARGO_PKG_VERSION"), " (linux)")));
+    response
+}
+
+async fn dispatch(backend: Backend, caller: Caller, request: http::Request<Incoming>) -> Reply {
+    let (version, path) = split_version(request.uri().path())?;
+    let (Route(_, rpc, handler), reference) = find(request.method().as_str(), path)?;
+    gate::authorize(&format!("/goat.v1.{rpc}"), &caller, &backend.group_cell)?;
+    handler(Call::read(backend, caller, (version, reference), request).await?).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_outside_the_range_are_refused_with_the_words_of_docker() {
+        let split = |path| split_version(path).map_err(|status| status.message().to_owned());
+        assert_eq!(split("/v1.24/nodes"), Ok((24, "/nodes")));
+        assert_eq!(split("/volumes/a"), Ok((53, "/volumes/a")));
+        assert!(split("/v1.23/nodes").is_err_and(|text| text.starts_with("client version 1.23 is too old")));
+        for path in ["/v1.54/nodes", "/v2/nodes", "/v1.99999999999999999999/nodes"] {
+            assert!(split(path).is_err_and(|text| text.ends_with("Maximum supported API version is 1.53")), "{path}");
+        }
+    }
+
+    #[test]
+    fn each_endpoint_has_the_roles_of_clients() {
+        for Route(line, rpc, _) in ROUTES {
+            let rule = gate::RULES.iter().find(|(path, _)| path.strip_prefix("/goat.v1.") == Some(*rpc));
+            let clients = gate::AllowedCallers::Roles(&[goat_tls::Role::Client, goat_tls::Role::Manager]);
+            assert_eq!(rule.map(|(_, allowed)| *allowed), Some(clients), "{line}");
+        }
+    }
+
+    #[test]
+    fn no_route_hides_another() {
+        for route in ROUTES {
+            let line = route.0.replace('*', "a%2Fb");
+            let (method, path) = line.split_once(' ').expect("a method and a path");
+            let (found, reference) = find(method, path).expect(&line);
+            assert_eq!((found.0, reference.as_str()), (route.0, if route.0.contains('*') { "a/b" } else { "" }));
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Requests to echo from inside a network namespace, each on a new connection and without a retry. A name is looked up for
+//! each request, through the resolver that Docker gives the container.
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use nix::sched::{CloneFlags, setns};
+use simple_dns::rdata::RData;
+use simple_dns::{CLASS, Name, Packet, Question, RCODE, TYPE};
+use tokio::task::{JoinHandle, spawn_blocking};
+
+use crate::Error;
+
+/// TCP repeats a lost SYN after a second, so a request that takes longer counts as failed.
+const TIMEOUT: Duration = Duration::from_millis(950);
+const DOCKER_RESOLVER: (Ipv4Addr, u16) = (Ipv4Addr::new(127, 0, 0, 11), 53);
+/// Requests per second of one thread.
+const THREAD_RATE: u32 = 125;
+
+/// The origin and the destination of requests.
+#[derive(Debug, Clone)]
+pub struct Route {
+    pub namespace: PathBuf,
+    /// A name or an address.
+    pub host: String,
+    pub port: u16,
+}
+
+/// One request.
+#[derive(Debug, Clone)]
+pub struct Request {
+    pub began: Instant,
+    /// The answer to `/whoami`.
+    pub answer: Result<serde_json::Value, String>,
+}
+
+/// Calls a function on a new thread in a network namespace.
+fn in_namespace<T: Send + 'static>(
+    path: &Path,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<io::Result<T>> {
+    let path = path.to_owned();
+    let enter = move || {
+        setns(File::open(path)?, CloneFlags::CLONE_NEWNET)?;
+        Ok(work())
+    };
+    spawn_blocking(move || std::thread::spawn(enter).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+}
+
+async fn join<T>(thread: JoinHandle<io::Result<T>>) -> Result<T, Error> {
+    let result = thread.await.map_err(io::Error::other).and_then(|result| result);
+    result.map_err(|source| Error::Io { what: "cannot send requests from a network namespace".into(), source })
+}
+
+/// Returns the code of the reply, and the data of its records.
+fn query(name: &str, kind: TYPE) -> io::Result<(RCODE, Vec<RData<'static>>)> {
+    let mut query = Packet::new_query(rand::random());
+    query.questions.push(Question::new(Name::new_unchecked(name), kind.into(), CLASS::IN.into(), false));
+    let (socket, mut buffer) = (UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?, [0; 1_500]);
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    socket.send_to(&query.build_bytes_vec().map_err(io::Error::other)?, DOCKER_RESOLVER)?;
+    let length = socket.recv(&mut buffer)?;
+    let reply = Packet::parse(&buffer[..length]).map_err(io::Error::other)?;
+    Ok((reply.rcode(), reply.answers.into_iter().map(|record| record.rdata.into_owned()).collect()))
+}
+
+fn look_up(name: &str) -> io::Result<Vec<Ipv4Addr>> {
+    let records = query(name, TYPE::A)?.1.into_iter();
+    Ok(records.filter_map(|data| if let RData::A(a) = data { Some(a.address.into()) } else { None }).collect())
+}
+
+impl Route {
+    fn request(&self) -> io::Result<serde_json::Value> {
+        let address: IpAddr = match self.host.parse() {
+            Ok(address) => address,
+            Err(_) => look_up(&self.host)?
+                .into_iter()
+                .next()
+                .ok_or_else(|| io::Error::other("the name has no address"))?
+                .into(),
+        };
+        let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, self.port)), TIMEOUT)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.write_all(b"GET /whoami HTTP/1.1\r\nconnection: close\r\n\r\n")?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        Ok(serde_json::from_str(response.split_once("\r\n\r\n").unwrap_or_default().1)?)
+    }
+
+    fn timed_request(&self) -> Request {
+        Request { began: Instant::now(), answer: self.request().map_err(|error| error.to_string()) }
+    }
+
+    /// Sends requests one after the other.
+    pub async fn send(&self, count: usize) -> Result<Vec<Request>, Error> {
+        let route = self.clone();
+        join(in_namespace(&self.namespace, move || (0..count).map(|_| route.timed_request()).collect())).await
+    }
+
+    /// Sends one empty datagram to an address.
+    pub async fn send_datagram(&self) -> Result<(), Error> {
+        let to = (self.host.clone(), self.port);
+        let sent =
+            join(in_namespace(&self.namespace, || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?.send_to(&[], to)))
+                .await?;
+        sent.map(drop).map_err(|source| Error::Io { what: format!("cannot send to {}", self.host), source })
+    }
+
+    /// Returns the code of the reply to a query for the host, and the data of its records.
+    pub async fn records(&self, kind: TYPE) -> Result<(RCODE, Vec<RData<'static>>), Error> {
+        let name = self.host.clone();
+        let reply = join(in_namespace(&self.namespace, move || query(&name, kind))).await?;
+        reply.map_err(|source| Error::Io { what: format!("cannot look up {}", self.host), source })
+    }
+
+    /// Returns the addresses of the host; none if the lookup fails.
+    pub async fn addresses(&self) -> Result<Vec<Ipv4Addr>, Error> {
+        let name = self.host.clone();
+        join(in_namespace(&self.namespace, move || look_up(&name).unwrap_or_default())).await
+    }
+}
+
+/// Requests at a steady rate, until the value is finished or dropped.
+#[derive(Debug)]
+pub struct Traffic {
+    pub route: Route,
+    is_stopped: Arc<AtomicBool>,
+    threads: Vec<JoinHandle<io::Result<Vec<Request>>>>,
+}
+
+impl Traffic {
+    pub fn start(route: Route, per_second: u32) -> Self {
+        let (is_stopped, count) = (Arc::new(AtomicBool::new(false)), per_second.div_ceil(THREAD_RATE));
+        let interval = Duration::from_secs(count.into()) / per_second;
+        let thread = |number| {
+            let (own, is_stopped) = (route.clone(), is_stopped.clone());
+            in_namespace(&route.namespace, move || {
+                let (mut requests, mut due) = (Vec::new(), Instant::now() + interval * number / count);
+                while !is_stopped.load(Ordering::Relaxed) {
+                    std::thread::sleep(due.saturating_duration_since(Instant::now()));
+                    requests.push(own.timed_request());
+                    // A thread that is late catches up, but not on a whole outage.
+                    due = (due + interval).max(Instant::now() - interval * 10);
+                }
+                requests
+            })
+        };
+        Self { threads: (0..count).map(thread).collect(), route, is_stopped }
+    }
+
+    pub async fn finish(&mut self) -> Result<Vec<Request>, Error> {
+        self.is_stopped.store(true, Ordering::Relaxed);
+        Ok(futures::future::try_join_all(self.threads.drain(..).map(join)).await?.concat())
+    }
+}
+
+impl Drop for Traffic {
+    fn drop(&mut self) {
+        self.is_stopped.store(true, Ordering::Relaxed);
+    }
+}

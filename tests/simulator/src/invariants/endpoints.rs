@@ -1,0 +1,104 @@
+//! The endpoint tables that nodes get by following change sets, as the leader's sessions send them.
+//!
+//! Invariants:
+//! - A task gets no address that a live task holds, or with which a process may still run on another node.
+//! - No table has an endpoint of a task that has ended, and therefore none of a fenced task.
+//! - Each table equals the one that a new session would send.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use goat_core::endpoints::{EndpointTable, Entry, entry_at, receivers, table_of};
+use goat_core::model::{NodeId, Task, TaskId, TaskState};
+use goat_core::state::State;
+use goat_core::state::change::ChangeSet;
+
+use crate::coverage::Coverage;
+use crate::world::World;
+
+#[derive(Debug, Default)]
+pub(super) struct EndpointHistory {
+    tables: BTreeMap<NodeId, EndpointTable>,
+    /// The last task that got each address, with its node and the creation time of the network.
+    holders: BTreeMap<Ipv4Addr, (TaskId, NodeId, u64)>,
+}
+
+/// Follows the changes of a command, and returns the first violation.
+pub(super) fn check(world: &mut World, changes: &ChangeSet) -> Option<String> {
+    let (history, state) = (&mut world.checker.endpoints, &world.checker.committed_state);
+    if history.tables.is_empty() && changes.slice_owners.is_empty() {
+        return None;
+    }
+    history.follow(state, changes, &mut world.coverage);
+    for change in &changes.tasks {
+        let Some(task) = state.task(change.task).filter(|task| !task.addresses.is_empty()) else { continue };
+        let was_lost = change.from == Some(TaskState::Lost);
+        world.coverage.add("endpoints of fenced tasks removed", u64::from(task.fenced && !was_lost));
+        world.coverage.add("endpoints of readopted tasks restored", u64::from(task.holds_resources() && was_lost));
+        if let Some(problem) = history.record_holder(state, task, &mut world.coverage) {
+            return Some(problem);
+        }
+    }
+    history.tables.iter().find_map(|(node, table)| check_table(state, *node, table))
+}
+
+impl EndpointHistory {
+    fn follow(&mut self, state: &State, changes: &ChangeSet, coverage: &mut Coverage) {
+        for (nodes, addresses) in receivers(state, &changes.addresses) {
+            for node in nodes {
+                let table = self.tables.entry(node).or_default();
+                for address in &addresses {
+                    table.remove(address);
+                    table.extend(entry_at(state, *address).map(|entry| (*address, entry)));
+                }
+            }
+        }
+        for node in &changes.slice_owners {
+            let table = table_of(state, *node);
+            let has_shrunk = self.tables.get(node).is_some_and(|before| before.len() > table.len());
+            coverage.add("slices released", u64::from(has_shrunk));
+            self.tables.insert(*node, table);
+        }
+    }
+
+    fn record_holder(&mut self, state: &State, task: &Task, coverage: &mut Coverage) -> Option<String> {
+        let node = task.node.filter(|_| task.holds_resources())?;
+        for address in &task.addresses {
+            let Some(network) = state.address_plan().network_of(*address) else {
+                return Some(format!("task {} has {address}, which is in no network", task.id));
+            };
+            let before = self.holders.insert(*address, (task.id, node, network.created_at_ms));
+            let Some((other, other_node, created_at_ms)) = before.filter(|(other, ..)| *other != task.id) else {
+                continue;
+            };
+            coverage.count("addresses reused");
+            // A node keeps its slice until it is removed. Ingress slices are also released with the last ingress port.
+            let is_same_network = created_at_ms == network.created_at_ms && !network.is_ingress();
+            let may_run_elsewhere = |other: &Task| {
+                other.state == TaskState::Lost
+                    && other_node != node
+                    && is_same_network
+                    && state.node(other_node).is_some()
+            };
+            if state.task(other).is_some_and(|other| other.holds_resources() || may_run_elsewhere(other)) {
+                return Some(format!("task {} got {address}, which {other} on {other_node} still has", task.id));
+            }
+        }
+        None
+    }
+}
+
+fn check_table(state: &State, node: NodeId, table: &EndpointTable) -> Option<String> {
+    for (address, entry) in table {
+        let Entry::Endpoint(endpoint) = entry else { continue };
+        if state.task(endpoint.task).is_none_or(|task| task.fenced || task.state.is_terminal()) {
+            return Some(format!(
+                "{node} has the endpoint {address} of {}, which has ended or is fenced",
+                endpoint.task
+            ));
+        }
+    }
+    let wanted = table_of(state, node);
+    let differing = wanted.keys().chain(table.keys()).find(|address| wanted.get(address) != table.get(address))?;
+    Some(format!("{node} has {:?} at {differing} instead of {:?}", table.get(differing), wanted.get(differing)))
+}

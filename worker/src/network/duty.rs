@@ -1,0 +1,294 @@
+//! Keeps this machine's networks as the endpoint table describes them. The loops for the kernel, for Docker and for the
+//! disk do not wait for each other, so a daemon that hangs does not delay a change of endpoints.
+//!
+//! The table's file is written before the first change of the machine and deleted after the last one was undone. An agent
+//! that finds the file continues from it, also without managers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{FutureExt, OptionFuture};
+use goat_core::endpoints::EndpointTable;
+use goat_system::task_set::TaskSet;
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, sleep, sleep_until};
+use tracing::{info, warn};
+
+use super::host::Host;
+use super::kernel::{Kernel, move_udp_flows};
+use super::liveness::Liveness;
+use super::observed::network_mtu;
+use super::standby::StandbySupervisor;
+use super::view::{LocalNetwork, Naming, View};
+use super::wireguard::KeyPair;
+use super::{
+    AUDIT_INTERVAL, Networks, OwnNode, Progress, SavedTable, Status, TABLE_FILE, changed, dns, load_table, peer_server,
+    peers, proxy,
+};
+use crate::persistence::durable;
+use crate::persistence::identity::Identity;
+use crate::resources::inventory::NodeHealth;
+use crate::runtime::Runtimes;
+use crate::runtime::docker::networks::{Bridge, DockerNetworks, Reconciled};
+
+/// Minimum time between two writes of the table's file.
+const SAVE_INTERVAL: Duration = Duration::from_millis(250);
+
+struct Duty {
+    networks: Networks,
+    identity: Arc<Identity>,
+    socket: String,
+    path: PathBuf,
+    /// Held during a write of the file, which continues if its future is dropped.
+    writing: Arc<Mutex<()>>,
+    runtimes: Runtimes,
+    standby: StandbySupervisor,
+}
+
+/// Starts to keep the networks. `socket` is the Docker daemon's, and `program` is `goat-worker`.
+pub fn start(
+    identity: &Arc<Identity>,
+    socket: &str,
+    runtimes: &Runtimes,
+    program: PathBuf,
+    health: &watch::Sender<NodeHealth>,
+    tasks: &TaskSet,
+) -> Networks {
+    let (networks, path) = (Networks::default(), identity.root().join(TABLE_FILE));
+    let SavedTable { entries, liveness } = load_table(&path);
+    networks.table.send_replace(entries);
+    // A task whose stop this agent continues is withdrawn again.
+    networks.liveness.send_replace(Liveness { withdrawn: BTreeSet::new(), ..liveness });
+    let standby = StandbySupervisor { dir: identity.root().to_owned(), program, node: identity.node_id() };
+    let (identity, runtimes, writing) = (identity.clone(), runtimes.clone(), Arc::default());
+    let duty = Duty { networks: networks.clone(), identity, socket: socket.into(), path, writing, runtimes, standby };
+    tasks.spawn_duty("network-condition", report_problems(networks.status.subscribe(), health.clone()));
+    tasks.spawn_duty("networks", duty.run());
+    networks
+}
+
+async fn report_problems(mut status: watch::Receiver<Status>, health: watch::Sender<NodeHealth>) {
+    let mut known = None;
+    while let Ok(problem) =
+        status.wait_for(|now| now.problem() != known.as_deref()).await.map(|now| now.problem().map(str::to_owned))
+    {
+        match &problem {
+            Some(error) => warn!(error, "a network is unavailable on this node"),
+            None => info!("all networks of this node are available"),
+        }
+        health.send_modify(|health| health.is_network_unavailable = problem.is_some());
+        known = problem;
+    }
+}
+
+impl Duty {
+    async fn run(self) {
+        let (mut table, status) = (self.networks.table.subscribe(), &self.networks.status);
+        loop {
+            if !self.path.exists() {
+                let _ = table.wait_for(|table| !table.is_empty()).await;
+            }
+            let mut liveness = self.networks.liveness.subscribe();
+            let view = self.view_of(&mut table, &mut liveness);
+            status.send_replace(Status { view, is_active: true, ..Status::default() });
+            self.save().await;
+            let keep_all = async {
+                let views = self.build_views(&mut table, &mut liveness);
+                tokio::join!(views, self.save_changes(), self.keep_machine().boxed(), self.keep_peers().boxed())
+            };
+            tokio::select! {
+                () = changed(status, &false, Status::is_clean) => {}
+                _ = keep_all => {}
+            }
+            status.send_replace(Status::default());
+            drop(self.writing.lock().await);
+            if let Err(error) = durable::remove(&self.path).and_then(|()| self.standby.dismiss()) {
+                warn!(%error, "the endpoint table's file could not be removed");
+            }
+            if !self.networks.has_endpoints() {
+                let _ = table.wait_for(|table| !table.is_empty()).await;
+            } else if View::of(&table.borrow_and_update(), self.identity.node_id()).is_empty() {
+                let _ = table.changed().await;
+            }
+        }
+    }
+
+    fn view_of(
+        &self,
+        table: &mut watch::Receiver<EndpointTable>,
+        liveness: &mut watch::Receiver<Liveness>,
+    ) -> Arc<View> {
+        // An ended task leaves the table before it stops being withdrawn, so the table is read last.
+        let liveness = liveness.borrow_and_update().clone();
+        Arc::new(View::with_liveness(&table.borrow_and_update(), self.identity.node_id(), &liveness))
+    }
+
+    async fn build_views(&self, table: &mut watch::Receiver<EndpointTable>, liveness: &mut watch::Receiver<Liveness>) {
+        loop {
+            either_changed(table, liveness).await;
+            let view = self.view_of(table, liveness);
+            self.networks.status.send_modify(|status| status.view = view);
+        }
+    }
+
+    async fn save(&self) {
+        let (path, liveness) = (self.path.clone(), self.networks.liveness.borrow().clone());
+        let saved = SavedTable { entries: self.networks.table.borrow().clone(), liveness };
+        let writing = self.writing.clone().lock_owned().await;
+        let write = move || {
+            let _writing = writing;
+            durable::write(&path, &saved)
+        };
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
+            warn!(%error, "the endpoint table could not be saved");
+        }
+    }
+
+    async fn save_changes(&self) {
+        let (mut table, mut liveness) = (self.networks.table.subscribe(), self.networks.liveness.subscribe());
+        loop {
+            self.save().await;
+            sleep(SAVE_INTERVAL).await;
+            either_changed(&mut table, &mut liveness).await;
+        }
+    }
+
+    /// Watches other nodes, answers them, and runs the proxy. Begins again if the node's address changes.
+    async fn keep_peers(&self) {
+        let (networks, status) = (&self.networks, &self.networks.status);
+        let own_address = |status: &Status| status.view.all().next().map(|local| local.tunnel_address);
+        loop {
+            let known = own_address(&status.borrow());
+            let serve = async |address| {
+                let (id, host, runtimes) =
+                    (self.identity.node_id(), self.host_of(address).await, self.runtimes.clone());
+                let own = Arc::new(OwnNode { id, address, host, runtimes });
+                status.send_modify(|status| {
+                    (status.own_node, status.port_problems) = (Some(own.clone()), BTreeMap::new())
+                });
+                let (watching, proxy) =
+                    (peers::watch_all(networks, &own).boxed(), proxy::serve(networks, &own).boxed());
+                tokio::join!(watching, proxy, peer_server::serve(networks, &own).boxed());
+            };
+            tokio::select! {
+                () = changed(status, &known, own_address) => {}
+                Some(()) = OptionFuture::from(known.map(serve)) => {}
+            }
+        }
+    }
+
+    /// Returns the namespace with the node's address: the Docker daemon's if the tunnel is there, else the agent's own.
+    async fn host_of(&self, address: Ipv4Addr) -> Host {
+        while !address.is_loopback() && self.networks.view().proxied.is_none() {
+            match Host::of_daemon(&self.socket).await {
+                Ok(host) => return host,
+                Err(_) => sleep(AUDIT_INTERVAL).await,
+            }
+        }
+        Host::OWN
+    }
+
+    async fn keep_machine(&self) {
+        let (status, view) = (&self.networks.status, self.networks.view());
+        // The proxy needs neither root nor Docker.
+        if view.networks.is_empty() && view.proxied.is_some() {
+            status.send_modify(|status| (status.kernel.is_clean, status.docker.is_clean) = (true, true));
+            changed(status, &true, |now| now.view.networks.is_empty()).await;
+            status.send_modify(|status| (status.kernel.is_clean, status.docker.is_clean) = (false, false));
+        }
+        let (host, naming) = loop {
+            match (Host::of_daemon(&self.socket).await, self.identity.cluster_id()) {
+                (Ok(host), Some(cluster)) => break (host, Naming::new(cluster, self.identity.node_id())),
+                (Err(error), _) if error.kind() == ErrorKind::PermissionDenied => {
+                    let problem =
+                        format!("the Docker daemon's network cannot be entered ({error}); run the agent as root");
+                    status.send_modify(|status| status.kernel.problem = Some(problem));
+                }
+                // The node has the condition `runtime-down`.
+                _ => {}
+            }
+            sleep(AUDIT_INTERVAL).await;
+        };
+        let bridges = watch::Sender::new(None);
+        let kernel = self.keep_kernel(&host, &naming, &bridges).boxed();
+        let names = dns::serve_all(&self.networks, &host, self.standby.inherit_sockets()).boxed();
+        let docker = self.keep_docker(bridges.subscribe()).boxed();
+        let standby = self.standby.run(&host, &self.networks).boxed();
+        tokio::join!(kernel, names, standby, docker, move_udp_flows(&self.networks, &host).boxed());
+    }
+
+    /// `bridges` gets the bridges that exist after each successful pass.
+    async fn keep_kernel(&self, host: &Host, naming: &Naming, bridges: &watch::Sender<Option<Vec<Bridge>>>) {
+        let (mut kernel, mut audit_at, status) = (Kernel::new(host, naming), Instant::now(), &self.networks.status);
+        loop {
+            // The agent may still be generating the key.
+            kernel.key = kernel.key.take().or_else(|| KeyPair::load(&self.identity));
+            status.send_if_modified(|now| std::mem::take(&mut now.kernel.is_clean));
+            let (view, began) = (self.networks.view(), Instant::now());
+            let is_audit = began >= audit_at;
+            let result = match kernel.apply(&view, is_audit).await {
+                // Another program may have changed the kernel since it was read.
+                Err(_) => kernel.apply(&view, true).await,
+                applied => applied,
+            };
+            self.networks.meters.apply_finished(result.is_ok(), (!is_audit).then(|| began.elapsed()));
+            if is_audit {
+                audit_at = Instant::now() + AUDIT_INTERVAL;
+            }
+            if let Ok(progress) = &result {
+                let ready = view.networks.iter().filter(|local| progress.ready.contains(&local.gateway));
+                let now = Some(ready.map(|local| bridge(local, naming, kernel.interface_mtu)).collect());
+                bridges.send_if_modified(|known| std::mem::replace(known, now) != *known);
+            }
+            status.send_modify(|status| {
+                match result {
+                    Ok(progress) => status.kernel = progress,
+                    Err(problem) => status.kernel.problem = Some(problem),
+                }
+                status.applied = view.clone();
+            });
+            tokio::select! {
+                () = self.networks.view_changed(&view) => {}
+                () = sleep_until(audit_at) => {}
+            }
+        }
+    }
+
+    async fn keep_docker(&self, mut bridges: watch::Receiver<Option<Vec<Bridge>>>) {
+        let (docker, status) = (DockerNetworks::new(self.identity.node_id(), &self.socket), &self.networks.status);
+        loop {
+            let wanted = bridges.borrow_and_update().clone();
+            if let Some(wanted) = wanted {
+                status.send_if_modified(|now| std::mem::take(&mut now.docker.is_clean));
+                // The node has the condition `runtime-down` if the daemon does not answer.
+                if let Ok(Reconciled { ready, problem, remaining }) = docker.reconcile(&wanted).await {
+                    let is_clean = wanted.is_empty() && remaining.is_empty();
+                    status.send_modify(|status| status.docker = Progress { ready, problem, is_clean });
+                }
+            }
+            let _ = tokio::time::timeout(AUDIT_INTERVAL, bridges.changed()).await;
+        }
+    }
+}
+
+async fn either_changed(table: &mut watch::Receiver<EndpointTable>, liveness: &mut watch::Receiver<Liveness>) {
+    // The duty has the senders, so the channels stay open.
+    tokio::select! {
+        _ = table.changed() => {}
+        _ = liveness.changed() => {}
+    }
+}
+
+fn bridge(local: &LocalNetwork, naming: &Naming, interface_mtu: u32) -> Bridge {
+    Bridge {
+        network: local.network.clone(),
+        name: naming.bridge(local),
+        tunnel: naming.tunnel_of(local),
+        gateway: local.gateway,
+        mtu: network_mtu(&local.network, interface_mtu),
+    }
+}

@@ -1,0 +1,154 @@
+//! Encrypted, attachable and dual-stack networks. Two namespaces stand for two machines.
+
+use goat_core::model::network::{WIREGUARD_PORT, WireGuardPeer};
+use simple_dns::rdata::RData;
+use tokio::net::UdpSocket;
+
+use super::super::wireguard::KeyPair;
+use super::*;
+
+const CANARY: &[u8] = b"canary";
+const PACKET_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Gives the first network all options.
+fn table_with(keys: &[KeyPair]) -> EndpointTable {
+    let mut table = table();
+    if let Some(Entry::Network(network)) = table.get_mut(&address(1, 0, 0)) {
+        (network.is_encrypted, network.is_attachable) = (!keys.is_empty(), true);
+        network.ipv6_subnet = "fd00:1::/64".parse().ok();
+    }
+    for (number, key) in (16..).zip(keys) {
+        if let Some(Entry::Slice(slice)) = table.get_mut(&address(1, number, 1)) {
+            slice.wireguard = Some(WireGuardPeer { public_key: key.public.clone(), port: WIREGUARD_PORT });
+        }
+    }
+    table
+}
+
+#[test]
+fn names_have_ipv6_addresses_only_in_networks_with_ipv6() {
+    let view = View::of(&table_with(&[]), NODE);
+    let ipv6_addresses = |name| {
+        let mut query = Packet::new_query(7);
+        query.questions.push(Question::new(Name::new_unchecked(name), TYPE::AAAA.into(), CLASS::IN.into(), false));
+        let reaction = react(&view, BOTH_CLIENT, &query.build_bytes_vec().expect("valid"), true);
+        let Some(Reaction::Reply(bytes)) = reaction else { panic!("no reply") };
+        let answers = Packet::parse(&bytes).expect("valid").answers.into_iter();
+        answers
+            .filter_map(|record| if let RData::AAAA(data) = record.rdata { Some(data.address) } else { None })
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(ipv6_addresses("web"), [0xfd00_0001_0000_0000_0000_0000_0a01_0001]);
+    assert_eq!(ipv6_addresses("db"), [0; 0]);
+    let pointer = |digits: &str| {
+        let name: String = digits.chars().rev().flat_map(|digit| [digit, '.']).collect();
+        look_up(&view, BOTH_CLIENT, &(name + "ip6.arpa"))
+    };
+    assert_eq!(pointer("fd00000100000000000000000a011102"), Lookup::Pointer("1.web".into()));
+    assert_eq!(pointer("fd00000200000000000000000a011102"), Lookup::External);
+}
+
+#[test]
+fn an_attached_container_resolves_the_names_of_its_network_only() {
+    let view = View::of(&table_with(&[]), NODE);
+    assert_eq!(look_up(&view, address(1, 16, 192), "web"), Lookup::Addresses(vec![address(1, 0, 1)]));
+    assert_eq!(look_up(&view, address(1, 16, 192), "db"), Lookup::External);
+    for stranger in [address(1, 16, 191), address(1, 17, 192), address(2, 16, 192)] {
+        assert_eq!(look_up(&view, stranger, "web"), Lookup::Refused);
+    }
+}
+
+#[tokio::test]
+async fn without_a_key_an_encrypted_network_is_left_out_and_the_others_work() {
+    let (Some(host), naming, mut table) = (new_host().await, naming(), table()) else { return };
+    if let Some(Entry::Network(network)) = table.get_mut(&address(1, 0, 0)) {
+        network.is_encrypted = true;
+    }
+    let progress = Kernel::new(&host, &naming).apply(&View::of(&table, NODE), true).await.expect("applied");
+    assert_eq!(progress.ready, [address(2, 16, 1)].into());
+    assert!(progress.problem.expect("a problem").contains("install wireguard-tools"));
+}
+
+/// Returns the process of a new namespace, which is connected to the bridge of `host` and has this address.
+async fn connect_namespace(host: &Host, bridge: &str, addresses: &[&str]) -> (Host, tokio::process::Child) {
+    let (other, mut command) = (new_namespace().expect("root"), tokio::process::Command::new("sleep"));
+    let process = other.enter(|| command.arg("600").kill_on_drop(true).spawn()).expect("started");
+    let pid = process.id().expect("it runs");
+    host.run(&format!("ip link add v{pid} up master {bridge} type veth peer eth0 netns {pid}"), "")
+        .await
+        .expect("added");
+    let lines = addresses
+        .iter()
+        .map(|address| format!("address add {address} dev eth0{}", if address.contains(':') { " nodad" } else { "" }));
+    other.batch("ip", &lines.chain(["link set eth0 up".to_owned()]).collect::<Vec<_>>()).await.expect("configured");
+    (other, process)
+}
+
+/// Sends datagrams until one arrives; WireGuard drops those before its handshake. Returns its source.
+async fn send_canary(from: &Host, to: &Host, address: &str) -> String {
+    let bind = |host: &Host| {
+        let socket = host.enter(|| std::net::UdpSocket::bind("[::]:7")).expect("bound");
+        socket.set_nonblocking(true).and_then(|()| UdpSocket::from_std(socket)).expect("registered")
+    };
+    let (sender, receiver, mut buffer) = (bind(from), bind(to), [0; 16]);
+    let send = async {
+        let mut interval = tokio::time::interval(Duration::from_millis(50));
+        loop {
+            let _ = sender.send_to(CANARY, (address, 7)).await;
+            interval.tick().await;
+        }
+    };
+    tokio::select! {
+        received = receiver.recv_from(&mut buffer) => received.expect("received").1.ip().to_canonical().to_string(),
+        _ = tokio::time::timeout(PACKET_TIMEOUT, send) => format!("nothing arrived at {address}"),
+    }
+}
+
+/// Sets up the network on two machines, and sends packets of both versions from a task to a virtual IP. Returns whether any
+/// of them used VXLAN.
+async fn uses_vxlan(first: &Host, keys: &[KeyPair]) -> bool {
+    let (second, _process) = connect_namespace(first, "eth0", &["192.0.2.2/24"]).await;
+    let mut table = table_with(keys);
+    table.remove(&address(1, 18, 2));
+    // The sockets of wireguard-go have the names of their interfaces, and all namespaces share their directory.
+    let namings = [1, 2].map(|_| Naming::new(ClusterId::from_bits(7), NodeId::from_bits(rand::random())));
+    let (mut kernels, mut tasks) = (Vec::new(), Vec::new());
+    for (at, host) in [first, &second].into_iter().enumerate() {
+        let (view, mut kernel) = (View::of(&table, NodeId::from_bits(at as u64 + 1)), Kernel::new(host, &namings[at]));
+        kernel.key = keys.get(at).cloned();
+        host.run("sysctl -w net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1", "").await.expect("as Docker does");
+        assert_eq!(kernel.apply(&view, true).await.expect("applied").problem, None);
+        let own = [format!("10.1.{}.2/16", 16 + at), format!("fd00:1::10.1.{}.2/112", 16 + at)];
+        tasks.push(connect_namespace(host, &namings[at].bridge(&view.networks[0]), &[&own[0], &own[1]]).await);
+        // An audit finds everything as it should be.
+        assert_eq!(kernel.apply(&view, true).await.expect("audited").problem, None);
+        kernels.push(kernel);
+    }
+    let counter = "table ip count { chain input { type filter hook input priority -9; udp dport 4789 counter; }; }";
+    second.run("nft -f -", counter).await.expect("added");
+    let mut sources = Vec::new();
+    for virtual_ip in ["::ffff:10.1.0.1", "fd00:1::10.1.0.1"] {
+        sources.push(send_canary(&tasks[0].0, &tasks[1].0, virtual_ip).await);
+    }
+    let count = second.run("nft list table ip count", "").await.expect("listed");
+    for (mut kernel, host) in kernels.into_iter().zip([first, &second]) {
+        assert!(kernel.apply(&View::default(), false).await.expect("removed").is_clean);
+        let left = listing(host, false).await + &host.run("ip link", "").await.expect("listed");
+        assert!(!left.contains("goat_") && !left.contains(" gt"), "{left}");
+    }
+    assert_eq!(sources, ["10.1.16.2", "fd00:1::a01:1002"]);
+    !count.contains("packets 0 ")
+}
+
+#[tokio::test]
+async fn packets_of_both_versions_reach_another_node_through_vxlan() {
+    let Some(host) = new_host().await else { return };
+    assert!(uses_vxlan(&host, &[]).await);
+}
+
+#[tokio::test]
+async fn packets_of_an_encrypted_network_reach_another_node_without_vxlan() {
+    let Some(host) = new_host().await else { return };
+    let keys = tokio::try_join!(KeyPair::generate(NODE), KeyPair::generate(NODE)).expect("tests/deps installs wg");
+    assert!(!uses_vxlan(&host, &<[KeyPair; 2]>::from(keys)).await);
+}

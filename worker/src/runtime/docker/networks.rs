@@ -1,0 +1,205 @@
+//! The Docker networks through which containers join networks of the cluster. Each one uses a bridge that the agent has
+//! created. Docker only connects containers to it, with the addresses that the managers chose.
+
+use std::collections::{BTreeSet, HashMap};
+use std::net::Ipv4Addr;
+
+use bollard::models::{
+    ContainerCreateBody, EndpointIpamConfig, EndpointSettings, Ipam, IpamConfig, NetworkConnectRequest,
+    NetworkCreateRequest, NetworkingConfig,
+};
+use bollard::{Docker, query_parameters as query};
+use goat_core::model::network::{INGRESS, TaskAddress};
+use goat_core::model::{Network, NodeId};
+
+use super::api_version::NegotiatedVersion;
+use super::error::DockerError;
+use super::timeouts::{self, with_timeout};
+use super::{REQUEST_TIMEOUT_S, labels};
+use crate::runtime::Error;
+use crate::task::StartRequest;
+
+/// The label with the settings that a Docker network cannot change.
+const SETTINGS_LABEL: &str = "io.goat.network";
+
+/// This node's part of a network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Bridge {
+    pub network: Network,
+    /// The names of the bridge and of the tunnel.
+    pub name: String,
+    pub tunnel: String,
+    pub gateway: Ipv4Addr,
+    pub mtu: u32,
+}
+
+impl Bridge {
+    fn settings(&self) -> String {
+        format!("{} {} {} {}", self.network.name, self.network.subnet, self.network.created_at_ms, self.gateway)
+    }
+
+    fn docker_name(&self, node: NodeId) -> String {
+        network_name(node, &self.network.name, self.network.is_attachable)
+    }
+
+    /// Returns the subnets, each with the range in which Docker may choose addresses itself.
+    fn addresses(&self) -> Vec<IpamConfig> {
+        let (network, gateway) = (&self.network, self.gateway);
+        let range = network.attached_range(gateway).unwrap_or(network.slice_of(gateway));
+        let config = |texts: [String; 3]| {
+            let [subnet, ip_range, gateway] = texts.map(Some);
+            IpamConfig { subnet, ip_range, gateway, auxiliary_addresses: None }
+        };
+        let ipv6 = || {
+            let [subnet, range] = [network.subnet, range].map(|range| network.ipv6_range_of(range));
+            Some([subnet?.to_string(), range?.to_string(), network.ipv6_of(gateway)?.to_string()])
+        };
+        let ipv4 = [network.subnet.to_string(), range.to_string(), gateway.to_string()];
+        [ipv4].into_iter().chain(ipv6()).map(config).collect()
+    }
+
+    fn request(&self, node: NodeId) -> NetworkCreateRequest {
+        let options = [
+            ("bridge.name", self.name.clone()),
+            ("driver.mtu", self.mtu.to_string()),
+            // Docker would also masquerade packets for other nodes.
+            ("bridge.enable_ip_masquerade", false.to_string()),
+            ("bridge.enable_icc", (!self.network.is_ingress()).to_string()),
+            // From version 28 on, Docker drops packets for containers that arrive on other interfaces.
+            ("bridge.trusted_host_interfaces", self.tunnel.clone()),
+        ];
+        NetworkCreateRequest {
+            name: self.docker_name(node),
+            enable_ipv6: Some(self.network.ipv6_subnet.is_some()),
+            driver: Some("bridge".into()),
+            internal: Some(self.network.is_internal),
+            ipam: Some(Ipam { config: Some(self.addresses()), ..Ipam::default() }),
+            options: Some(options.map(|(key, value)| (format!("com.docker.network.{key}"), value)).into()),
+            labels: Some([(labels::NODE.into(), node.to_string()), (SETTINGS_LABEL.into(), self.settings())].into()),
+            ..NetworkCreateRequest::default()
+        }
+    }
+}
+
+/// Returns Docker's name for a node's part of a network. People type that of an attachable one.
+pub fn network_name(node: NodeId, network: &str, is_attachable: bool) -> String {
+    if is_attachable { network.to_owned() } else { format!("goat-{network}-{node}") }
+}
+
+/// The state of a node's Docker networks.
+#[derive(Debug, Default)]
+pub struct Reconciled {
+    /// The gateways of the wanted networks that exist.
+    pub ready: BTreeSet<Ipv4Addr>,
+    /// The reason why one of the others does not.
+    pub problem: Option<String>,
+    /// The names of networks that could not be removed yet.
+    pub remaining: Vec<String>,
+}
+
+/// The Docker networks of one node.
+#[derive(Debug)]
+pub struct DockerNetworks {
+    node: NodeId,
+    socket: String,
+}
+
+impl DockerNetworks {
+    pub fn new(node: NodeId, socket: &str) -> Self {
+        Self { node, socket: socket.into() }
+    }
+
+    /// Creates and removes networks. Fails only if the daemon does not answer.
+    pub async fn reconcile(&self, wanted: &[Bridge]) -> Result<Reconciled, Error> {
+        let ((client, present), mut result) = (self.list().await?, Reconciled::default());
+        let settings: BTreeSet<String> = wanted.iter().map(Bridge::settings).collect();
+        let obsolete: Vec<_> = present.iter().filter(|(_, other)| !settings.contains(other)).collect();
+        for (id, settings) in obsolete {
+            let removed = with_timeout(timeouts::REMOVE, client.remove_network(id)).await;
+            // Docker may still be disconnecting the last container.
+            if refusal(removed)?.is_some() {
+                result.remaining.extend(settings.split(' ').next().map(str::to_owned));
+            }
+        }
+        for bridge in wanted {
+            let name = &bridge.network.name;
+            let refused = if present.iter().any(|(_, other)| *other == bridge.settings()) {
+                None
+            } else if result.remaining.contains(name) {
+                Some("an earlier network with this name still has containers".to_owned())
+            } else if is_taken(&client, &bridge.docker_name(self.node)).await? {
+                Some("the daemon has another network with this name; remove that one".to_owned())
+            } else {
+                refusal(with_timeout(timeouts::REMOVE, client.create_network(bridge.request(self.node))).await)?
+            };
+            match refused {
+                None => _ = result.ready.insert(bridge.gateway),
+                Some(message) => result.problem = Some(format!("Docker cannot create the network {name}: {message}")),
+            }
+        }
+        Ok(result)
+    }
+
+    /// Returns a client, and the id and the settings of each network of this node.
+    async fn list(&self) -> Result<(Docker, Vec<(String, String)>), Error> {
+        let client = NegotiatedVersion::default().client(&self.socket, REQUEST_TIMEOUT_S);
+        let client = client.map_err(|error| Error::Unreachable { problem: error.to_string() })?;
+        let filters = HashMap::from([("label", vec![labels::node_filter(self.node)])]);
+        let options = query::ListNetworksOptionsBuilder::default().filters(&filters).build();
+        let listed = with_timeout(timeouts::LIST, client.list_networks(Some(options))).await;
+        let listed = listed.map_err(DockerError::into_unreachable)?.into_iter();
+        Ok((client, listed.filter_map(|found| Some((found.id?, found.labels?.remove(SETTINGS_LABEL)?))).collect()))
+    }
+}
+
+/// Before API version 1.44, Docker would create a second network with the name, and then find neither by it.
+async fn is_taken(client: &Docker, name: &str) -> Result<bool, Error> {
+    let listed = with_timeout(timeouts::LIST, client.list_networks(None::<query::ListNetworksOptions>)).await;
+    Ok(listed.map_err(DockerError::into_unreachable)?.iter().any(|other| other.name.as_deref() == Some(name)))
+}
+
+/// Returns the daemon's message if it has refused a call.
+fn refusal<T>(result: Result<T, DockerError>) -> Result<Option<String>, Error> {
+    match result {
+        Ok(_) => Ok(None),
+        Err(DockerError::Response { message, .. }) => Ok(Some(message)),
+        Err(other) => Err(other.into_unreachable()),
+    }
+}
+
+fn endpoint(address: &TaskAddress) -> EndpointSettings {
+    let (ipv4_address, ipv6_address) =
+        (Some(address.address.to_string()), address.ipv6_address.map(|ip| ip.to_string()));
+    let fixed = EndpointIpamConfig { ipv4_address, ipv6_address, ..EndpointIpamConfig::default() };
+    EndpointSettings { ipam_config: Some(fixed), ..EndpointSettings::default() }
+}
+
+/// Puts a container into its first network of the cluster, and lets it ask the DNS server there before its own.
+pub(super) fn with_first_network(mut body: ContainerCreateBody, request: &StartRequest) -> ContainerCreateBody {
+    let Some(first) = request.addresses.first() else { return body };
+    let (name, host) =
+        (network_name(request.node_id, &first.network, first.is_attachable), body.host_config.get_or_insert_default());
+    host.network_mode = Some(name.clone());
+    if first.network != INGRESS {
+        host.dns.get_or_insert_default().insert(0, first.gateway.to_string());
+    }
+    body.networking_config = Some(NetworkingConfig { endpoints_config: Some([(name, endpoint(first))].into()) });
+    body
+}
+
+/// Connects a created container to its other networks. Before API version 1.44, it can be created with only one.
+pub(super) async fn connect_others(
+    client: &Docker,
+    request: &StartRequest,
+    container: &str,
+) -> Result<(), DockerError> {
+    for address in request.addresses.iter().skip(1) {
+        let connection =
+            NetworkConnectRequest { container: container.into(), endpoint_config: Some(endpoint(address)) };
+        let name = network_name(request.node_id, &address.network, address.is_attachable);
+        // Somebody may have removed the network, which the agent then creates again.
+        let connected = with_timeout(timeouts::INSPECT, client.connect_network(&name, connection)).await;
+        connected.map_err(|error| DockerError::Classified(error.into_unreachable()))?;
+    }
+    Ok(())
+}
