@@ -226,7 +226,9 @@ mod tests {
         let limit = Duration::from_millis(50);
         let silent = with_timeout(limit, "there", get(&address, port, "/")).await;
         assert_eq!(silent, ProbeOutcome::Failed("there: no answer within 50 ms".into()));
-        drop(listener);
+        // A process that another test is starting may have a copy of the socket.
+        let socket = std::os::fd::OwnedFd::from(listener.into_std().expect("it is open"));
+        std::net::TcpStream::from(socket).shutdown(std::net::Shutdown::Both).expect("it listens");
         assert!(matches!(with_timeout(LONG_TIMEOUT, "there", connect(&address, port)).await, ProbeOutcome::Failed(_)));
     }
 

@@ -62,7 +62,9 @@ async fn a_relay_passes_data_on_or_reports_why_it_cannot_connect() {
     near.read_exact(&mut received).await.expect("received");
     assert_eq!(&received, b"pong");
 
-    drop(listener);
+    // A process that another test is starting may have a copy of the socket.
+    let socket = std::os::fd::OwnedFd::from(listener.into_std().expect("it is open"));
+    std::net::TcpStream::from(socket).shutdown(std::net::Shutdown::Both).expect("it listens");
     let refused = address.connect(port).await.expect_err("nothing listens").to_string();
     assert!(refused.contains("refused"), "{refused}");
     let foreign = at(Ipv4Addr::new(192, 0, 2, 1)).connect(port).await.expect_err("an address elsewhere").to_string();

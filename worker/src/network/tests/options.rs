@@ -85,16 +85,19 @@ async fn connect_namespace(host: &Host, bridge: &str, addresses: &[&str]) -> (Ho
 }
 
 /// Sends datagrams until one arrives; WireGuard drops those before its handshake. Returns its source.
-async fn send_canary(from: &Host, to: &Host, address: &str) -> String {
+///
+/// Each call needs another port. Datagrams may arrive late, and a process that another test starts has a copy of each
+/// socket until it has loaded its program.
+async fn send_canary(from: &Host, to: &Host, address: &str, port: u16) -> String {
     let bind = |host: &Host| {
-        let socket = host.enter(|| std::net::UdpSocket::bind("[::]:7")).expect("bound");
+        let socket = host.enter(|| std::net::UdpSocket::bind(("::", port))).expect("bound");
         socket.set_nonblocking(true).and_then(|()| UdpSocket::from_std(socket)).expect("registered")
     };
     let (sender, receiver, mut buffer) = (bind(from), bind(to), [0; 16]);
     let send = async {
         let mut interval = tokio::time::interval(Duration::from_millis(50));
         loop {
-            let _ = sender.send_to(CANARY, (address, 7)).await;
+            let _ = sender.send_to(CANARY, (address, port)).await;
             interval.tick().await;
         }
     };
@@ -127,8 +130,8 @@ async fn uses_vxlan(first: &Host, keys: &[KeyPair]) -> bool {
     let counter = "table ip count { chain input { type filter hook input priority -9; udp dport 4789 counter; }; }";
     second.run("nft -f -", counter).await.expect("added");
     let mut sources = Vec::new();
-    for virtual_ip in ["::ffff:10.1.0.1", "fd00:1::10.1.0.1"] {
-        sources.push(send_canary(&tasks[0].0, &tasks[1].0, virtual_ip).await);
+    for (virtual_ip, port) in [("::ffff:10.1.0.1", 7), ("fd00:1::10.1.0.1", 9)] {
+        sources.push(send_canary(&tasks[0].0, &tasks[1].0, virtual_ip, port).await);
     }
     let count = second.run("nft list table ip count", "").await.expect("listed");
     for (mut kernel, host) in kernels.into_iter().zip([first, &second]) {

@@ -149,7 +149,9 @@ mod tests {
         outage.set_connected(false);
         let listener = std::os::unix::net::UnixListener::bind(&socket).expect("bound");
         assert!(!outage.is_dead().await, "the connection is queued until somebody accepts");
-        drop(listener);
+        // A process that another test is starting may have a copy of the socket.
+        let socket = std::os::unix::net::UnixStream::from(std::os::fd::OwnedFd::from(listener));
+        socket.shutdown(std::net::Shutdown::Both).expect("it listens");
         assert!(outage.is_dead().await);
     }
 }
