@@ -6,6 +6,7 @@
 use std::net::Ipv4Addr;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
+use std::path::Path;
 
 use super::layout::{ADVERTISED_PORT, LISTEN_PORT};
 use crate::Error;
@@ -30,7 +31,9 @@ pub fn take_subnet() -> Result<SubnetLock, Error> {
             let of_members = port == ADVERTISED_PORT || port == LISTEN_PORT;
             ip.octets()[..2] == [127, subnet] || (of_members && ip.is_unspecified())
         });
-        (!is_used).then_some(SubnetLock { subnet, _socket: socket })
+        // Named network namespaces belong to the whole machine, also to clusters in other network namespaces.
+        let has_daemons = Path::new(&format!("/run/netns/goat-{subnet}-d1")).exists();
+        (!is_used && !has_daemons).then_some(SubnetLock { subnet, _socket: socket })
     });
     found.ok_or_else(|| {
         Error::failed("all 100 subnets for test clusters are in use; stop a cluster with `testcluster down`")
