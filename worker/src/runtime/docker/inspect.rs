@@ -14,7 +14,7 @@ use std::mem::discriminant;
 
 use bollard::query_parameters as query;
 use goat_core::model::TaskId;
-use tracing::warn;
+use tracing::info;
 
 use super::super::{Error, ObservedTask};
 use super::error::DockerError;
@@ -109,12 +109,12 @@ pub(super) async fn list_verified(runtime: &DockerRuntime) -> Result<Vec<Observe
         }
         let Some(inspected) = inspect_by_name(runtime, &found.container_id).await? else { continue };
         if discriminant(&inspected.state) != discriminant(&found.state) {
-            warn!(
+            info!(
                 task_id = %found.meta.task,
                 container_id = found.container_id,
                 listed = ?found.state,
                 is = ?inspected.state,
-                "the Docker daemon lists a wrong state of a container: its disk may have been full"
+                "a container's state differs from Docker's list: it has just changed, or Docker's disk was full"
             );
         }
         checked.push(inspected);

@@ -59,19 +59,20 @@ impl ProcVisibility {
         if running.is_empty() || self.is_confirmed.load(Ordering::Relaxed) {
             return;
         }
-        let path = self.path.clone();
-        let confirmed = blocking(move || {
+        let visible = blocking(move || {
             let seen = containers_with_process(Path::new("/proc"))
                 .is_some_and(|seen| running.iter().any(|id| seen.contains(id)));
-            let namespace = PidNamespace::current().filter(|_| seen)?;
-            if let Err(error) = durable::write(&path, &namespace) {
+            PidNamespace::current().filter(|_| seen)
+        });
+        // Of concurrent callers, only one writes the file.
+        if let Some(namespace) = visible.await
+            && !self.is_confirmed.swap(true, Ordering::Relaxed)
+        {
+            debug!("processes of containers are visible");
+            let path = self.path.clone();
+            if let Err(error) = blocking(move || durable::write(&path, &namespace)).await {
                 warn!(%error, "the visibility of containers' processes could not be saved");
             }
-            Some(namespace)
-        });
-        if confirmed.await.is_some() {
-            debug!("processes of containers are visible");
-            self.is_confirmed.store(true, Ordering::Relaxed);
         }
     }
 
