@@ -36,6 +36,7 @@ use volumes::Volumes;
 use files::Origin;
 pub use files::StackFile;
 pub use interpolation::{Variables, read_file as read_variables};
+pub use networks::{ImplicitNetwork, default_network};
 
 /// Maximum size of a Compose file.
 pub const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -97,11 +98,16 @@ impl fmt::Display for Finding {
 }
 
 /// Reads a stack. `name` replaces the name in the file. Returns the warnings as well, or all errors.
-pub fn load(source: &Source, name: Option<&str>, variables: &Variables) -> Result<(Stack, Vec<Finding>), Vec<Finding>> {
+pub fn load(
+    source: &Source,
+    name: Option<&str>,
+    variables: &Variables,
+    implicit: ImplicitNetwork,
+) -> Result<(Stack, Vec<Finding>), Vec<Finding>> {
     let finding = |(position, text)| Finding { position, file: source.name.clone(), text };
     let root = parse(&source.text, variables).map_err(|error| vec![finding(error)])?;
     let report = Report::default();
-    let stack = read_stack(&Field::root(&root, &report), source, name, variables);
+    let stack = read_stack(&Field::root(&root, &report), source, name, variables, implicit);
     let missing = variables.missing().into_iter();
     missing
         .for_each(|name| report.warn(Position::START, format!("the variable {name} is not set: its value is empty")));
@@ -145,7 +151,13 @@ fn read_top_level<'a>(root: &Field<'a>) -> TopLevel<'a> {
     top
 }
 
-fn read_stack(root: &Field<'_>, source: &Source, name: Option<&str>, variables: &Variables) -> Option<Stack> {
+fn read_stack(
+    root: &Field<'_>,
+    source: &Source,
+    name: Option<&str>,
+    variables: &Variables,
+    implicit: ImplicitNetwork,
+) -> Option<Stack> {
     let top = read_top_level(root);
     let Some(services) = top.services else {
         root.error("the file has no services");
@@ -161,7 +173,7 @@ fn read_stack(root: &Field<'_>, source: &Source, name: Option<&str>, variables: 
     let names: BTreeMap<&str, String> = entries.iter().map(|(key, _)| (*key, service_name(&stack, key))).collect();
     let files =
         Files::read(top.secrets.as_ref(), top.configs.as_ref(), &Origin { stack: &stack, dir: &source.dir, variables });
-    let networks = Networks::read(top.networks.as_ref(), &entries, &stack);
+    let networks = Networks::read(top.networks.as_ref(), &entries, &stack, implicit);
     let context = service::Context {
         stack: &stack,
         names: &names,

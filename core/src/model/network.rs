@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::{Driver, NetworkAttachment, Port, ServiceSpec};
 use crate::codec::is_default;
 
-pub use node::WireGuardPeer;
+pub use node::{WireGuardPeer, tunnel_address_of};
 
 /// The network through which ingress ports reach their tasks. It is created with the first such port.
 pub const INGRESS: &str = "ingress";

@@ -1,6 +1,8 @@
 //! `apply`: makes the services of a stack match its Compose file. All changes are one replicated command, so that all or
 //! none of them take effect, unless services must wait for others (`depends_on` with a condition).
 
+mod default_network;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -27,8 +29,11 @@ const ATTEMPTS: usize = 5;
 pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Failure> {
     let source = read_source(&args.file)?;
     let variables = load_variables(&source, args.env_file.as_deref())?;
-    let (stack, warnings) =
-        compose::load(&source, args.stack.as_deref(), &variables).map_err(|errors| invalid_file(&source, &errors))?;
+    let load = |implicit| {
+        compose::load(&source, args.stack.as_deref(), &variables, implicit)
+            .map_err(|errors| invalid_file(&source, &errors))
+    };
+    let (stack, warnings) = default_network::load_stack(context, load).await?;
     warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
     let mut resolver = ImageResolver::new(&context.client);
     let planned = make_plan(context, &stack, &args, &mut resolver).await?;

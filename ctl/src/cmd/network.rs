@@ -79,7 +79,7 @@ async fn remove(context: &CommandContext, name: &str) -> Result<(), Failure> {
     context.client.networks(request, async |networks, request| networks.remove_network(request).await).await.map(drop)
 }
 
-async fn list(context: &CommandContext) -> Result<Vec<(v1::Network, NetworkSummary)>, Failure> {
+pub(super) async fn list(context: &CommandContext) -> Result<Vec<(v1::Network, NetworkSummary)>, Failure> {
     let listing = context
         .client
         .networks(ListNetworksRequest {}, async |networks, request| networks.list_networks(request).await);

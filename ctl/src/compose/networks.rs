@@ -1,6 +1,6 @@
 //! The `networks` of a stack, and their use by services.
 //!
-//! A file that does not mention networks gets none. In one that does, a service without `networks` joins `default`.
+//! A service without `networks` joins `default`. For a file that does not mention networks, the caller decides that.
 
 use std::collections::BTreeMap;
 
@@ -13,21 +13,41 @@ use super::{STACK_LABEL, dns_label};
 
 const DEFAULT: &str = "default";
 
+/// Whether a file that does not mention networks gets `default`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ImplicitNetwork {
+    Default,
+    None,
+}
+
+/// Returns the name of a stack's network `default` in the cluster.
+pub fn default_network(stack: &str) -> String {
+    new_request(DEFAULT, stack).name
+}
+
 /// The networks that the file declares.
 #[derive(Debug, Default)]
 pub struct Networks {
-    /// The names in the cluster, by their keys in the file. Empty if the file does not mention networks.
+    /// The names in the cluster, by their keys in the file. Empty if the stack has no networks.
     names: BTreeMap<String, String>,
     /// Those that are not external.
     own: Vec<CreateNetworkRequest>,
 }
 
 impl Networks {
-    pub fn read(declared: Option<&Field<'_>>, services: &[(&str, Field<'_>)], stack: &str) -> Self {
+    pub fn read(
+        declared: Option<&Field<'_>>,
+        services: &[(&str, Field<'_>)],
+        stack: &str,
+        implicit: ImplicitNetwork,
+    ) -> Self {
         let mut networks = Self::default();
         let has_key =
             |service: &Field<'_>| service.is_mapping() && service.entries().iter().any(|(key, _)| *key == "networks");
-        if declared.is_none() && !services.iter().any(|(_, service)| has_key(service)) {
+        if implicit == ImplicitNetwork::None
+            && declared.is_none()
+            && !services.iter().any(|(_, service)| has_key(service))
+        {
             return networks;
         }
         for (key, field) in declared.map(Field::entries).unwrap_or_default() {

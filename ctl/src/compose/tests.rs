@@ -12,7 +12,7 @@ fn variables() -> Variables {
 
 fn load_text(text: &str) -> Result<(Stack, Vec<Finding>), Vec<Finding>> {
     let source = Source { name: "compose.yaml".into(), text: text.into(), dir: PathBuf::from("/srv/My_Shop") };
-    load(&source, None, &variables())
+    load(&source, None, &variables(), ImplicitNetwork::None)
 }
 
 fn loaded(text: &str) -> (Stack, Vec<String>) {

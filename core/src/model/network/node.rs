@@ -1,5 +1,6 @@
 //! The support of a node for networks, from its address and its labels.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
@@ -26,15 +27,21 @@ fn is_wireguard_key(text: &str) -> bool {
     digits.len() == 42 && digits.iter().all(is_digit) && b"AEIMQUYcgkosw048".contains(last)
 }
 
-impl Node {
-    /// Returns the address at which the node receives tunneled packets; `None` if it is not an IPv4 address.
-    pub fn tunnel_address(&self) -> Option<Ipv4Addr> {
-        self.network_label(TUNNEL_ADDRESS_LABEL).unwrap_or(&self.address).parse().ok()
-    }
+/// An operator's label takes precedence over the agent's.
+fn network_label<'a>(labels: &'a BTreeMap<String, String>, name: &str) -> Option<&'a str> {
+    [OPERATOR_LABEL_PREFIX, ""].iter().find_map(|prefix| labels.get(&format!("{prefix}{name}"))).map(String::as_str)
+}
 
-    /// An operator's label takes precedence over the agent's.
-    fn network_label(&self, name: &str) -> Option<&String> {
-        [OPERATOR_LABEL_PREFIX, ""].iter().find_map(|prefix| self.labels.get(&format!("{prefix}{name}")))
+/// Returns the address at which a node with this address and these labels receives tunneled packets; `None` if it is not
+/// an IPv4 address.
+pub fn tunnel_address_of(address: &str, labels: &BTreeMap<String, String>) -> Option<Ipv4Addr> {
+    network_label(labels, TUNNEL_ADDRESS_LABEL).unwrap_or(address).parse().ok()
+}
+
+impl Node {
+    /// See [`tunnel_address_of`].
+    pub fn tunnel_address(&self) -> Option<Ipv4Addr> {
+        tunnel_address_of(&self.address, &self.labels)
     }
 
     pub fn used_subnets(&self) -> impl Iterator<Item = Ipv4Net> {
@@ -48,7 +55,7 @@ impl Node {
     /// Returns `None` unless the agent has declared a valid key.
     pub fn wireguard_peer(&self) -> Option<WireGuardPeer> {
         let public_key = self.labels.get(WIREGUARD_KEY_LABEL).filter(|key| is_wireguard_key(key))?.clone();
-        let port = self.network_label(WIREGUARD_PORT_LABEL).map_or(Ok(WIREGUARD_PORT), |port| port.parse());
+        let port = network_label(&self.labels, WIREGUARD_PORT_LABEL).map_or(Ok(WIREGUARD_PORT), str::parse);
         Some(WireGuardPeer { public_key, port: port.ok().filter(|port| *port > 0)? })
     }
 

@@ -6,7 +6,7 @@ use goat_core::model::{
 };
 
 use super::*;
-use crate::compose::{Source, Variables, load};
+use crate::compose::{ImplicitNetwork, Source, Variables, load};
 
 fn placement() -> Placement {
     let text = |text: &str| text.to_owned();
@@ -131,7 +131,8 @@ fn web() -> ServiceSpec {
 fn read_again(file: String) -> Vec<ServiceSpec> {
     let source = Source { name: "export".into(), text: file, dir: "/".into() };
     let variables = Variables::new(Default::default(), Default::default());
-    let (stack, _) = load(&source, None, &variables).unwrap_or_else(|errors| panic!("{errors:?}\n{}", source.text));
+    let (stack, _) = load(&source, None, &variables, ImplicitNetwork::None)
+        .unwrap_or_else(|errors| panic!("{errors:?}\n{}", source.text));
     stack.services.into_iter().map(|service| service.spec).collect()
 }
 

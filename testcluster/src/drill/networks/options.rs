@@ -1,4 +1,4 @@
-//! SRV records, traces, changes of a service's networks, and ingress ports that keep the client's address.
+//! SRV records, traces, stacks, changes of a service's networks, and ingress ports that keep the client's address.
 
 use std::collections::BTreeSet;
 
@@ -20,6 +20,7 @@ pub async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     records(ctx).await?;
     traces(ctx).await?;
     local_traffic(ctx).await?;
+    stack(ctx).await?;
     goatctl(ctx, "network connect back client --alias visitor --monitor 1s").await?;
     expect_answers(ctx, from_task(ctx, "client", Some(1), "db").await?, "db", 2).await?;
     expect_answers(ctx, from_task(ctx, "db", None, "visitor").await?, "client", 3).await?;
@@ -27,6 +28,23 @@ pub async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     expect_no_answer(ctx, from_task(ctx, "client", Some(1), "db").await?, "the client has left its network").await?;
     ctx.timeline.record("checked network connect and disconnect");
     Ok(Vec::new())
+}
+
+/// A Compose file that does not mention networks. Its key `web` must not lead to the service of that name.
+async fn stack(ctx: &mut DrillContext) -> Result<(), Error> {
+    let service = format!("{{image: '{}', environment: [ECHO_PORT={}]}}", echo::image(), echo::PORT);
+    let file = ctx.control().layout().dir.join("compose.yaml");
+    let written = std::fs::write(&file, format!("name: shop\nservices: {{web: {service}, db: {service}}}"));
+    written.map_err(|source| Error::Io { what: format!("cannot write {}", file.display()), source })?;
+    let apply = format!("apply --monitor 1s --file {}", file.display());
+    goatctl(ctx, &apply).await?;
+    expect_answers(ctx, from_task(ctx, "shop-web", None, "db").await?, "shop-db", 1).await?;
+    expect_answers(ctx, from_task(ctx, "shop-db", None, "web").await?, "shop-web", 1).await?;
+    let again = goatctl(ctx, &apply).await?;
+    ctx.violations.extend((!again.contains("nothing to do")).then(|| format!("the same file has effects: {again}")));
+    goatctl(ctx, "stack rm shop").await?;
+    ctx.timeline.record("checked the names in a stack");
+    Ok(())
 }
 
 async fn records(ctx: &mut DrillContext) -> Result<(), Error> {
