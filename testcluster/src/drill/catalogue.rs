@@ -170,6 +170,8 @@ pub enum Drill {
     NetworkIpv6,
     /// A container of `docker run` joins an attachable network, and reaches services by name
     NetworkAttachable,
+    /// 125 tasks in eight networks: from each node, the names of all 1,000 endpoints lead to the right tasks
+    NetworkMany,
     /// Delete bridges, the tunnel and rules by hand, and restart Docker: the agent repairs them
     NetworkRepair,
     /// List all drills
@@ -215,9 +217,13 @@ impl Drill {
                 Requirement::Program("wg"),
                 Requirement::Program("tcpdump"),
             ],
-            _ if self.category() == Some(Category::Networks) => {
-                &[Requirement::Root, Requirement::Docker, Requirement::Daemons, Requirement::Program("nft")]
-            }
+            _ if self.category() == Some(Category::Networks) => &[
+                Requirement::Root,
+                Requirement::Docker,
+                Requirement::Daemons,
+                Requirement::Program("nft"),
+                Requirement::Program("conntrack"),
+            ],
             Self::Oom | Self::DockerByHand | Self::PurgedWorker | Self::ReimagedWorkers => &[Requirement::Docker],
             Self::RegistryDown | Self::WorkerDiskFull => {
                 &[Requirement::Root, Requirement::Docker, Requirement::Daemons, Requirement::Program("docker-registry")]

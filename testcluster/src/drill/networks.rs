@@ -2,6 +2,7 @@
 //! begins on machines without a trace of networks, and must leave them so.
 
 mod faults;
+mod many;
 mod options;
 mod setup;
 mod traffic;
@@ -48,6 +49,7 @@ pub(super) async fn run(ctx: &mut DrillContext, drill: Drill) -> Result<Measurem
         Drill::NetworkEncrypted => variants::encrypted(ctx).await,
         Drill::NetworkIpv6 => variants::ipv6(ctx).await,
         Drill::NetworkAttachable => variants::attachable(ctx).await,
+        Drill::NetworkMany => many::run(ctx).await,
         _ => faults::repairs(ctx).await,
     }?;
     measured.push(("network rm to no trace left", setup::remove(ctx).await?));

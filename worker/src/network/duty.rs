@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{info, warn};
 
 use super::host::Host;
-use super::kernel::{Kernel, move_udp_flows};
+use super::kernel::{Kernel, move_flows};
 use super::liveness::Liveness;
 use super::observed::network_mtu;
 use super::standby::StandbySupervisor;
@@ -218,7 +218,7 @@ impl Duty {
         let names = dns::serve_all(&self.networks, &host, self.standby.inherit_sockets()).boxed();
         let docker = self.keep_docker(bridges.subscribe()).boxed();
         let standby = self.standby.run(&host, &self.networks).boxed();
-        tokio::join!(kernel, names, standby, docker, move_udp_flows(&self.networks, &host).boxed());
+        tokio::join!(kernel, names, standby, docker, move_flows(&self.networks, &host).boxed());
     }
 
     /// `bridges` gets the bridges that exist after each successful pass.

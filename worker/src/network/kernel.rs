@@ -200,16 +200,17 @@ fn enable_proxy_arp(bridge: &str) -> io::Result<()> {
     std::fs::write(format!("/proc/sys/net/ipv4/neigh/{bridge}/proxy_delay"), "0")
 }
 
-/// Deletes the kernel's record of UDP flows that the rules would now send elsewhere. Such a flow has no end, and would
-/// stay with an endpoint that is gone for as long as its client sends.
-pub(super) async fn move_udp_flows(networks: &Networks, host: &Host) {
+/// Deletes the kernel's record of flows that the rules would now send elsewhere. A UDP flow has no end, and would stay
+/// with an endpoint that is gone for as long as its client sends. So would an unanswered TCP handshake, and for two minutes
+/// each new connection from the same port.
+pub(super) async fn move_flows(networks: &Networks, host: &Host) {
     let (status, mut before) = (&networks.status, Arc::<View>::default());
     loop {
         let view = status.borrow().applied.clone();
         for filter in stale_flows(&before, &view) {
             // The exit code is 1 if there was no such flow.
-            if let Err(error) = host.output(&format!("conntrack -D -p udp {filter}"), "").await {
-                warn!(%error, "`conntrack` failed: UDP flows may stay with endpoints that are gone");
+            if let Err(error) = host.output(&format!("conntrack -D {filter}"), "").await {
+                warn!(%error, "`conntrack` failed: UDP flows and TCP handshakes may stay with endpoints that are gone");
                 if error.kind() == io::ErrorKind::NotFound {
                     return;
                 }
@@ -220,7 +221,7 @@ pub(super) async fn move_udp_flows(networks: &Networks, host: &Host) {
     }
 }
 
-/// Returns the filters for flows to endpoints that have left, and to ingress ports that had no endpoint before.
+/// Returns the filters for flows to endpoints that have left, and to UDP ingress ports that had no endpoint before.
 fn stale_flows(before: &View, now: &View) -> Vec<String> {
     let backends = |view: &View| {
         let of_network = |local| {
@@ -238,11 +239,15 @@ fn stale_flows(before: &View, now: &View) -> Vec<String> {
     // At the start of the agent, the ports are not new.
     let new = if before.networks.is_empty() { BTreeSet::new() } else { &ports(now) - &ports(before) };
     let family = |is_ipv6| if is_ipv6 { "--family ipv6" } else { "--family ipv4" };
-    let gone = gone.into_iter().map(|address| format!("{} --dst-nat --reply-src {address}", family(address.is_ipv6())));
+    let gone = ["-p udp", "-p tcp --state SYN_SENT"].into_iter().flat_map(|kind| {
+        gone.iter().map(move |address| format!("{} {kind} --dst-nat --reply-src {address}", family(address.is_ipv6())))
+    });
     let has_ipv6 = now.ingress().is_some_and(|local| local.network.ipv6_subnet.is_some());
     let new = new
         .into_iter()
         .flat_map(|port| BTreeSet::from([false, has_ipv6]).into_iter().map(move |is_ipv6| (port, is_ipv6)));
-    gone.chain(new.map(|(port, is_ipv6)| format!("{} --orig-port-dst {port} --reply-port-src {port}", family(is_ipv6))))
-        .collect()
+    gone.chain(
+        new.map(|(port, is_ipv6)| format!("{} -p udp --orig-port-dst {port} --reply-port-src {port}", family(is_ipv6))),
+    )
+    .collect()
 }

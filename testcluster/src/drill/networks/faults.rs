@@ -175,6 +175,11 @@ pub async fn worker_lost(ctx: &mut DrillContext) -> Result<Measurements, Error> 
         daemons::set_link(&layout, victim, false),
         try_join_all(avoided)
     )?;
+    for n in WORKERS.into_iter().filter(|n| *n != victim) {
+        // A new connection from the port of such a handshake would still go to the lost endpoint.
+        let handshakes = async || on_machine(&layout, n, "conntrack -L -p tcp --state SYN_SENT --dst-nat").await;
+        wait_until("no handshake is left", lost, async || Ok(handshakes().await?.is_empty())).await?;
+    }
     let avoided = Instant::now();
     ctx.timeline.record(format!("no node sends connections to {name}"));
     wait_until("web has two endpoints", lost, async || Ok(endpoints(ctx, "front", "web").await?.len() == 2)).await?;
