@@ -170,7 +170,7 @@ fn read_stack(
     }
     let volumes = Volumes::read(top.volumes.as_ref(), &stack);
     let entries = services.entries();
-    let names: BTreeMap<&str, String> = entries.iter().map(|(key, _)| (*key, service_name(&stack, key))).collect();
+    let names = service_names(&services, &entries, &stack);
     let files =
         Files::read(top.secrets.as_ref(), top.configs.as_ref(), &Origin { stack: &stack, dir: &source.dir, variables });
     let networks = Networks::read(top.networks.as_ref(), &entries, &stack, implicit);
@@ -184,14 +184,20 @@ fn read_stack(
         variables,
     };
     let mut read: Vec<_> = entries.iter().filter_map(|(key, field)| service::read(key, field, &context)).collect();
-    if names.values().collect::<BTreeSet<_>>().len() < names.len() {
-        services.error("two services have the same name, since _ and . are replaced by -");
-    }
     check_dependencies(&services, &read);
     read.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
     let networks =
         networks.into_used(|name| read.iter().flat_map(|one| one.spec.attachments()).any(|to| to.name == name));
     Some(Stack { name: stack, services: read, files: files.contents, networks })
+}
+
+/// Returns the names in the cluster, by the keys in the file.
+fn service_names<'a>(services: &Field<'_>, entries: &[(&'a str, Field<'_>)], stack: &str) -> BTreeMap<&'a str, String> {
+    let names: BTreeMap<&str, String> = entries.iter().map(|(key, _)| (*key, service_name(stack, key))).collect();
+    if names.values().collect::<BTreeSet<_>>().len() < names.len() {
+        services.error("two services have the same name, since _ and . are replaced by -");
+    }
+    names
 }
 
 fn check_dependencies(services: &Field<'_>, read: &[StackService]) {

@@ -6,6 +6,7 @@
 //! | is new | yes, unless that would keep its tasks off a node with Docker |
 
 use goat_core::model::network::{MAX_NETWORKS, NETWORKS_LABEL, PROXY_ONLY, tunnel_address_of};
+use goat_core::model::validate::validate_name;
 use goat_core::model::{Driver, ServiceSpec};
 use goat_proto::convert::WireEnum;
 use goat_proto::v1::{ListNodesRequest, Node};
@@ -23,26 +24,27 @@ pub async fn load_stack(
     context: &CommandContext,
     load: impl Fn(ImplicitNetwork) -> Result<(Stack, Vec<Finding>), Failure>,
 ) -> Result<(Stack, Vec<Finding>), Failure> {
-    let (without, with) = (load(ImplicitNetwork::None)?, load(ImplicitNetwork::Default)?);
-    let name = &with.0.name;
-    if without.0.networks == with.0.networks {
+    let (without, with) = (load(ImplicitNetwork::None)?, load(ImplicitNetwork::Default));
+    if with.as_ref().is_ok_and(|with| with.0.networks == without.0.networks) {
         return Ok(without);
     }
-    let current = current_services(context).await?;
+    let (current, name) = (current_services(context).await?, &without.0.name);
     let specs = current.iter().filter(|service| !service.removed).map(|service| &service.spec);
     if let Some(has_network) = has_default_network(specs, name) {
-        return Ok(if has_network { with } else { without });
+        return if has_network { with } else { Ok(without) };
     }
     let nodes = context.client.list_nodes(ListNodesRequest::default()).await?.nodes;
-    let obstacle = match find_obstacle(&nodes) {
+    let obstacle = match (with, validate_name(&default_network(name)), find_obstacle(&nodes)) {
+        (_, _, Some(obstacle)) => obstacle,
+        (Err(failure), ..) => failure.message,
+        (_, Err(invalid), _) => format!("its name {}", invalid.problem),
         // One is kept for `ingress`.
-        None if network::list(context).await?.len() + 1 >= MAX_NETWORKS => {
+        _ if network::list(context).await?.len() + 1 >= MAX_NETWORKS => {
             format!("the cluster is at its limit of {MAX_NETWORKS} networks")
         }
-        None => return Ok(with),
-        Some(obstacle) => obstacle,
+        (Ok(with), ..) => return Ok(with),
     };
-    if with.0.services.len() > 1 {
+    if without.0.services.len() > 1 {
         print_stderr(&format!("warning: the stack gets no network, so its services have no names: {obstacle}"));
     }
     Ok(without)
