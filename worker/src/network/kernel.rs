@@ -88,7 +88,7 @@ impl<'a> Kernel<'a> {
         let is_known = known.is_some();
         let (rules, mut progress) = match known {
             Some(Applied { rules, progress, .. }) => (self.apply_rules(&usable(&progress), &rules).await?, progress),
-            None => self.apply_all(view).await?,
+            None => self.apply_all(view, wireguard.as_ref()).await?,
         };
         self.applied = Some(Applied { rules, links, wireguard, local_backends, progress: progress.clone() });
         // A machine without IPv6 keeps IPv4.
@@ -98,17 +98,18 @@ impl<'a> Kernel<'a> {
         Ok(progress)
     }
 
-    async fn apply_all(&mut self, view: &View) -> Result<(Fingerprints, Progress), String> {
+    async fn apply_all(
+        &mut self,
+        view: &View,
+        wireguard: Option<&WireGuard>,
+    ) -> Result<(Fingerprints, Progress), String> {
         let firewall = self.firewall;
         let (mut observed, present_rules) = tokio::try_join!(self.observe_links(), firewall.observe())?;
-        self.resolvers = machine::ipv4_dns_servers().await;
-        if self.host.is_own_namespace() {
-            observed.resolvers.extend(self.resolvers.iter().copied().map(IpAddr::V4));
-        }
+        self.observe_resolvers(&mut observed).await;
         if let Some(local) = view.networks.first() {
             self.interface_mtu = observed.interface_mtu(local.tunnel_address)?;
         }
-        let unencrypted = self.apply_wireguard(view, &mut observed).await.err();
+        let unencrypted = self.apply_wireguard(wireguard, &mut observed).await.err();
         let (mut usable, mut problem) = (Vec::new(), None);
         for local in &view.networks {
             let conflict = observed.find_conflict(local, self.naming, self.interface_mtu);
@@ -120,7 +121,7 @@ impl<'a> Kernel<'a> {
             problem = problem.or(conflict);
         }
         let mut links = Links::of(&usable, self.naming);
-        links.has_encrypted_tunnel = view.networks.iter().any(|local| local.network.is_encrypted);
+        links.has_encrypted_tunnel = wireguard.is_some();
         // Bridges and routes never exist without the rules that isolate them.
         let rules = if usable.is_empty() {
             self.apply_links(&links, &observed).await?;
@@ -137,8 +138,8 @@ impl<'a> Kernel<'a> {
     }
 
     /// Creates the encrypted tunnel if a network needs it, and sets its peers.
-    async fn apply_wireguard(&self, view: &View, observed: &mut Observed) -> Result<(), String> {
-        let (Some(wanted), name) = (WireGuard::of(view), self.naming.encrypted_tunnel()) else { return Ok(()) };
+    async fn apply_wireguard(&self, wanted: Option<&WireGuard>, observed: &mut Observed) -> Result<(), String> {
+        let (Some(wanted), name) = (wanted, self.naming.encrypted_tunnel()) else { return Ok(()) };
         let key = self
             .key
             .as_ref()
@@ -148,6 +149,13 @@ impl<'a> Kernel<'a> {
             observed.interfaces.push(Interface::named(&name));
         }
         wanted.apply(self.host, &name, key).await
+    }
+
+    async fn observe_resolvers(&mut self, observed: &mut Observed) {
+        self.resolvers = machine::ipv4_dns_servers().await;
+        if self.host.is_own_namespace() {
+            observed.resolvers.extend(self.resolvers.iter().copied().map(IpAddr::V4));
+        }
     }
 
     async fn observe_links(&self) -> Result<Observed, String> {

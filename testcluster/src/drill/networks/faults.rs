@@ -166,7 +166,7 @@ pub async fn worker_lost(ctx: &mut DrillContext) -> Result<Measurements, Error> 
     let (layout, others) = (ctx.control().layout().clone(), WORKERS.into_iter().filter(|n| *n != victim));
     let mut traffic = start_traffic(ctx, others.clone()).await?;
     let lost = ctx.restart_clock();
-    let avoided = others.map(|n| {
+    let avoided = others.clone().map(|n| {
         let ctx = &*ctx;
         wait_until("the lost endpoint is avoided", lost, async move || Ok(!backends(ctx, n).await?.contains(&address)))
     });
@@ -175,7 +175,7 @@ pub async fn worker_lost(ctx: &mut DrillContext) -> Result<Measurements, Error> 
         daemons::set_link(&layout, victim, false),
         try_join_all(avoided)
     )?;
-    for n in WORKERS.into_iter().filter(|n| *n != victim) {
+    for n in others {
         // A new connection from the port of such a handshake would still go to the lost endpoint.
         let handshakes = async || on_machine(&layout, n, "conntrack -L -p tcp --state SYN_SENT --dst-nat").await;
         wait_until("no handshake is left", lost, async || Ok(handshakes().await?.is_empty())).await?;
