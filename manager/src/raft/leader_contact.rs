@@ -142,6 +142,7 @@ impl LeaderContact {
         contact.at_ms = Some(now_ms);
         contact.vote = Some(vote);
         contact.attempts = 0;
+        contact.has_shorter_log = false;
         // Messages that an ended process had sent may still be handled afterwards.
         if contact.ended.is_some_and(|ended| ended.vote != vote) {
             contact.ended = None;

@@ -90,6 +90,15 @@ fn a_manager_with_a_shorter_log_lets_others_start_the_next_election() {
     assert_eq!(patience(&contact, 0.0), 350);
 }
 
+/// A frozen leader answers a request for its vote when it continues, long after that election.
+#[test]
+fn a_message_of_a_leader_ends_the_wait_for_a_longer_log() {
+    let contact = contact();
+    contact.record_longer_log();
+    receives(&contact, 2, 1_000, 100, 1);
+    assert_eq!(patience(&contact, 0.0), 700 + HANDLING_MARGIN_MS);
+}
+
 #[test]
 fn candidates_take_turns_after_the_leaders_process_has_ended() {
     let contact = contact();
