@@ -36,7 +36,7 @@ pub fn is_orphaned(state: &State, container: &LabeledContainer, now_ms: u64) -> 
         TaskState::Lost if !task.fenced => {
             container.is_unattended && is_abandoned(node, now_ms) && !is_needed(state, task)
         }
-        TaskState::Running => task.container_id.as_ref().is_some_and(|own_id| *own_id != container.container_id),
+        TaskState::Running => task.container_id.as_deref().is_some_and(|own_id| own_id != container.container_id),
         other => other.is_terminal(),
     }
 }

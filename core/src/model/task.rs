@@ -55,17 +55,17 @@ pub struct Task {
     pub reason: Option<String>,
     /// The runtime's error message, or the reason why the task cannot be placed.
     pub error: Option<String>,
-    pub container_id: Option<String>,
+    pub container_id: Option<Box<str>>,
     /// Resources reserved on the node until the task has ended. Copied from the spec, so that accounting needs only
     /// this row.
     pub reservations: Resources,
-    pub ports: Vec<Port>,
+    pub ports: Box<[Port]>,
     /// The generic resources that the task got with its node.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub units: Vec<super::node::ResourceUnit>,
+    pub units: Box<[super::node::ResourceUnit]>,
     /// The task's address in each of its networks. The task got them with its node.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub addresses: Vec<std::net::Ipv4Addr>,
+    pub addresses: Box<[std::net::Ipv4Addr]>,
     /// The version at which the task was assigned. Increases with each task of a slot.
     pub fencing_token: Version,
     /// Why the task should not run any more; `None` while it should run.
@@ -81,6 +81,9 @@ pub struct Task {
     /// The version of the last change. A command that is based on another version is refused.
     pub version: Version,
 }
+
+// A manager has up to a million tasks in memory, and its allocator's next size is 384 bytes.
+const _: () = assert!(size_of::<Task>() <= 320);
 
 impl Task {
     /// Whether the task holds its node's resources and ports: it is assigned and has not ended.

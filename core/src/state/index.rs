@@ -91,8 +91,8 @@ impl NodeUse {
 
 /// Returns the estimated memory of a task that has ended, with its entries in indexes; 0 for other tasks.
 fn history_bytes(task: &Task) -> usize {
-    let texts = [&task.reason, &task.error, &task.container_id].into_iter().flatten().map(String::len);
-    if task.state.is_terminal() { 512 + texts.sum::<usize>() } else { 0 }
+    let texts = [task.reason.as_deref(), task.error.as_deref(), task.container_id.as_deref()];
+    if task.state.is_terminal() { 512 + texts.into_iter().flatten().map(str::len).sum::<usize>() } else { 0 }
 }
 
 fn is_pending(task: &Task) -> bool {
@@ -137,6 +137,8 @@ impl Indexes {
     pub fn add_task(&mut self, task: &Task, attempt_of: impl Fn(TaskId) -> u32) {
         let slot = self.slots.entry(task.service).or_default().entry(task.slot).or_default();
         let at = slot.partition_point(|id| attempt_of(*id) < task.attempt);
+        // Most slots have one task, and a `Vec` would reserve space for four.
+        slot.reserve_exact(1);
         slot.insert(at, task.id);
         let spec_use = self.spec_use.entry((task.service, task.spec_version)).or_default();
         spec_use.tasks += 1;

@@ -110,7 +110,7 @@ fn can_place_tasks(apply: &Apply<'_>) -> bool {
 fn assign_to(apply: &mut Apply<'_>, task: &mut Task, node: NodeId) {
     addresses::assign_addresses(apply, task, node);
     task.node = Some(node);
-    task.units = free_units(apply.state, node, task).unwrap_or_default();
+    task.units = free_units(apply.state, node, task).unwrap_or_default().into();
     task.state = TaskState::Assigned;
     task.error = None;
     task.fencing_token = apply.version;

@@ -25,7 +25,8 @@ impl ReportChecker<'_> {
         if is_implausible(report, self.now_ms) {
             return ReportCheck::Malformed;
         }
-        let is_other_container = report.container_id.is_some() && report.container_id != task.container_id;
+        let is_other_container =
+            report.container_id.is_some() && report.container_id.as_deref() != task.container_id.as_deref();
         match report.state {
             TaskState::Pending | TaskState::Lost => ReportCheck::Backwards,
             _ if task.state.is_terminal() => ReportCheck::Stale,
@@ -55,7 +56,7 @@ fn apply_report(apply: &mut Apply<'_>, mut task: Box<Task>, report: &TaskReport)
     let at_ms = report.at_ms.min(apply.now_ms);
     task.state = report.state;
     if report.container_id.is_some() {
-        task.container_id.clone_from(&report.container_id);
+        task.container_id = report.container_id.as_deref().map(Into::into);
     }
     task.reason.clone_from(&report.reason);
     task.error.clone_from(&report.error);

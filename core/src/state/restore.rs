@@ -136,7 +136,7 @@ fn adopt_reported_task(apply: &mut Apply<'_>, node: NodeId, known: &KnownTask, o
     }
     if !keeps {
         // The reservations of a stopping task are not counted: they may exceed what the node has.
-        (task.reservations, task.ports) = (Resources::default(), Vec::new());
+        (task.reservations, task.ports) = (Resources::default(), Box::default());
         let (desired, cause) = match (is_removed, is_as_wanted) {
             (true, _) => (Desired::Removed, Cause::User),
             (false, true) => (Desired::Stopped, Cause::NodeBack),
@@ -191,16 +191,16 @@ fn task_from_report(apply: &Apply<'_>, node: NodeId, known: &KnownTask, origin: 
         exit_code: None,
         reason: None,
         error: None,
-        container_id: known.container_id.clone(),
+        container_id: known.container_id.as_deref().map(Into::into),
         reservations: service.spec.reservations,
-        ports: service.spec.host_ports(),
+        ports: service.spec.host_ports().into(),
         fencing_token: origin.fencing_token,
         stop_cause: None,
         fenced: false,
         readopted_version: apply.version,
         version: Version(0),
-        units: Vec::new(),
-        addresses: Vec::new(),
+        units: Box::default(),
+        addresses: Box::default(),
     })
 }
 

@@ -28,7 +28,7 @@ use tracing::info;
 
 use super::lookup::{self, Access};
 use super::{Reply, ReplyStream, author};
-use crate::leader::dispatcher::{SessionManager, until_broken};
+use crate::leader::dispatcher::SessionManager;
 use crate::raft::group_cell::GroupCell;
 use crate::raft::{Group, reads};
 use crate::read_model;
@@ -160,9 +160,9 @@ pub(crate) async fn first_message<T>(messages: &mut Streaming<T>) -> Result<T, S
     first.ok_or_else(|| Status::invalid_argument("the stream is empty"))
 }
 
-/// The messages of a stream whose first one was already read, for the leader.
+/// The messages of a stream whose first one was already read, for the leader. They end if the connection breaks.
 fn relayed<T: Send + 'static>(first: T, rest: Streaming<T>) -> impl Stream<Item = T> + Send {
-    stream::iter([first]).chain(until_broken(rest))
+    stream::iter([first]).chain(tokio_stream::StreamExt::map_while(rest, Result::ok))
 }
 
 #[async_trait]

@@ -114,7 +114,7 @@ pub(super) async fn create(call: Call) -> Reply {
     }
     let attached = [config.attach_stdin, config.attach_stdout, config.attach_stderr].map(Option::unwrap_or_default);
     let (client, container, progress) =
-        (call.client().into(), task.container_id.unwrap_or_default(), Progress::Created.into());
+        (call.client().into(), task.container_id.unwrap_or_default().into(), Progress::Created.into());
     let command =
         Command { client, created_at: Instant::now(), container, start, attached, size: Default::default(), progress };
     let id = new_request_id() + &new_request_id();

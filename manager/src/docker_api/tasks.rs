@@ -78,8 +78,8 @@ fn status(task: &Task) -> docker::TaskStatus {
         (None | Some("exit"), Some(code)) => Some(format!("task: non-zero exit ({code})")),
         (reason, _) => reason.map(|reason| format!("task: {reason}")),
     };
-    let container = |id: &String| docker::ContainerStatus {
-        container_id: Some(id.clone()),
+    let container = |id: &str| docker::ContainerStatus {
+        container_id: Some(id.into()),
         pid: Some(0),
         exit_code: Some(task.exit_code.unwrap_or(0).into()),
     };
@@ -89,7 +89,7 @@ fn status(task: &Task) -> docker::TaskStatus {
         state: Some(state),
         message: Some(message.into()),
         err: task.error.clone().or(failure),
-        container_status: task.container_id.as_ref().map(container),
+        container_status: task.container_id.as_deref().map(container),
         port_status: Some(docker::PortStatus { ports: (!task.ports.is_empty()).then(|| ports.collect()) }),
     }
 }

@@ -34,12 +34,11 @@ mod session_handle;
 mod session_manager;
 
 use std::collections::{HashMap, HashSet};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, PollNext};
-use futures::{Stream, StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt};
 use goat_core::lease::LeasePolicy;
 use goat_core::model::NodeId;
 use goat_proto::v1::dispatcher_server::Dispatcher as DispatcherService;
@@ -62,14 +61,13 @@ use limits::{WorkerQuotas, permit};
 use log_budget::LogBudgets;
 use pacer::Pacer;
 use proposal_queue::ProposalQueue;
+use session_codec::{FromWorker, Messages};
 use session_handle::SessionHandle;
 
 pub use logs::{LogChunks, MESSAGE_BYTES};
 pub use orphans::{MAX_CONTAINERS, MAX_REQUEST_BYTES as MAX_ORPHANS_REQUEST_BYTES};
 pub use servers::DispatcherServers;
 pub use session_manager::SessionManager;
-
-pub(crate) use relay::until_broken;
 
 /// Timeout of a worker's first message.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -158,15 +156,8 @@ impl Dispatcher {
     pub fn new(group_cell: GroupCell, sessions: SessionManager, stopping: CancellationToken) -> Self {
         Self { group_cell, sessions, stopping, quotas: WorkerQuotas::default() }
     }
-}
 
-type Messages = Pin<Box<dyn Stream<Item = Result<v1::ManagerMessage, Status>> + Send>>;
-
-#[async_trait]
-impl DispatcherService for Dispatcher {
-    type SessionStream = Messages;
-
-    async fn session(&self, request: Request<Streaming<v1::WorkerMessage>>) -> Result<Response<Messages>, Status> {
+    async fn open_session(&self, request: Request<FromWorker>) -> Result<Messages, Status> {
         let group = self.group_cell.joined()?;
         // Held until the session is registered, refused or relayed: a hello may have 8 MiB.
         let _permit = permit(&self.quotas.unregistered, request.extensions(), "unregistered sessions")?;
@@ -184,7 +175,7 @@ impl DispatcherService for Dispatcher {
         let Some(active) = self.sessions.active() else {
             return match group.leader().filter(|leader| hello.relay && !leader.is_self) {
                 Some(leader) => relay::relay_session(&group, &leader.address, hello, from_worker, &self.stopping).await,
-                None => Ok(Response::new(stream::iter([Ok(relay::redirect(&group))]).boxed())),
+                None => Ok(stream::iter([Ok(relay::redirect(&group))]).boxed()),
             };
         };
         let mut hello = registration::Hello::read(hello)?;
@@ -194,13 +185,23 @@ impl DispatcherService for Dispatcher {
         let (to_worker, messages) = mpsc::channel(MESSAGE_QUEUE);
         let (assignments, to_assign) = mpsc::channel(ASSIGNMENT_QUEUE);
         let tasks = active.tasks.clone();
-        tasks.spawn("session", session::run(active, hello, from_worker, (to_worker, assignments)));
+        tasks.spawn("session", session::run(active, Box::new(hello), from_worker, (to_worker, assignments)));
         // Lease grants must not wait for assignments.
         let (messages, to_assign) = (ReceiverStream::new(messages), ReceiverStream::new(to_assign));
         let messages = stream::select_with_strategy(messages, to_assign, |(): &mut ()| PollNext::Left);
         // Redirects the worker to the current leader, after all other messages.
         let last = stream::once(async move { Ok(relay::redirect(&group)) });
-        Ok(Response::new(messages.map_ok(|boxed| *boxed).chain(last).boxed()))
+        Ok(messages.map_ok(|boxed| *boxed).chain(last).boxed())
+    }
+}
+
+#[async_trait]
+impl DispatcherService for Dispatcher {
+    type SessionStream = Messages;
+
+    /// Not called: [`DispatcherServers`] passes sessions to [`Self::open_session`].
+    async fn session(&self, _: Request<Streaming<v1::WorkerMessage>>) -> Result<Response<Messages>, Status> {
+        Err(Status::internal("a session has reached the wrong server"))
     }
 
     async fn push_logs(

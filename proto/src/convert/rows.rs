@@ -69,7 +69,7 @@ pub fn task(row: &Task, service: &str, node: &str) -> v1::Task {
         created_at_ms: row.created_at_ms,
         started_at_ms: row.started_at_ms,
         finished_at_ms: row.finished_at_ms,
-        container_id: row.container_id.clone().unwrap_or_default(),
+        container_id: row.container_id.as_deref().unwrap_or_default().into(),
         cause: row.cause.wire_name().into(),
         not_before_ms: row.not_before_ms,
         fencing_token: row.fencing_token.0,
@@ -161,14 +161,14 @@ mod tests {
             error: None,
             container_id: None,
             reservations: Resources::ZERO,
-            ports: vec![],
+            ports: [].into(),
             fencing_token: Version(8),
             stop_cause: None,
             fenced: false,
             readopted_version: Version(0),
             version: Version(9),
-            units: Vec::new(),
-            addresses: Vec::new(),
+            units: Box::default(),
+            addresses: Box::default(),
         }
     }
 

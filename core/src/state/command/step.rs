@@ -85,14 +85,14 @@ impl NewTask {
             error: None,
             container_id: None,
             reservations: spec.reservations,
-            ports: spec.host_ports(),
+            ports: spec.host_ports().into(),
             fencing_token: Version(0),
             stop_cause: None,
             fenced: false,
             readopted_version: Version(0),
             version: Version(0),
-            units: Vec::new(),
-            addresses: Vec::new(),
+            units: Box::default(),
+            addresses: Box::default(),
         })
     }
 }

@@ -10,7 +10,7 @@ use goat_proto::v1::{self, manager_message, worker_message};
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status, Streaming};
 
-use super::Messages;
+use super::session_codec::{FromWorker, Messages};
 use crate::raft::Group;
 
 /// Timeout of the leader's first reply. A new connection takes three round trips of up to 300 ms, the leader's check for a
@@ -22,23 +22,18 @@ pub(super) async fn relay_session(
     group: &Group,
     leader: &str,
     hello: v1::Hello,
-    from_worker: Streaming<v1::WorkerMessage>,
+    from_worker: FromWorker,
     stopping: &CancellationToken,
-) -> Result<Response<Messages>, Status> {
+) -> Result<Messages, Status> {
     // A session is relayed only once: the leader may have changed, and two managers must not relay it to each other.
     let hello = worker_message::Message::Hello(v1::Hello { relay: false, ..hello });
     let first = v1::WorkerMessage { message: Some(hello) };
-    let messages = stream::once(async { first }).chain(until_broken(from_worker));
+    let next = |mut from_worker: FromWorker| async move { Some((from_worker.message().await.ok()??, from_worker)) };
+    let messages = stream::once(async { first }).chain(stream::unfold(from_worker, next));
     let mut client = group.peers().dispatcher(leader).map_err(|error| Status::unavailable(error.to_string()))?;
     let opened = tokio::time::timeout(OPEN_TIMEOUT, client.session(messages)).await;
     let from_leader = opened.map_err(|_| Status::unavailable("the leader does not answer"))??.into_inner();
-    Ok(Response::new(from_leader.take_until(stopping.clone().cancelled_owned()).boxed()))
-}
-
-/// The sender's messages, until it ends the stream or its connection breaks.
-pub fn until_broken<T: Send + 'static>(messages: Streaming<T>) -> impl Stream<Item = T> + Send {
-    let unbroken = messages.take_while(|message| std::future::ready(message.is_ok()));
-    unbroken.filter_map(|message| std::future::ready(message.ok()))
+    Ok(from_leader.take_until(stopping.clone().cancelled_owned()).boxed())
 }
 
 /// Relays a log stream until its end, on a separate connection, so that a client that stops reading blocks nothing

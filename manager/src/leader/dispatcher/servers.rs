@@ -1,22 +1,20 @@
 //! The dispatcher's tonic servers, one for each method, because their messages have different limits. Messages of
-//! sessions are also checked before they are decoded ([`super::session_codec`]).
+//! sessions have their own codec ([`super::session_codec`]).
 
 use std::convert::Infallible;
 use std::task::{Context, Poll};
 
-use goat_proto::MAX_MESSAGE_BYTES;
-use goat_proto::v1::dispatcher_server::{Dispatcher as DispatcherService, DispatcherServer};
-use goat_proto::v1::{ManagerMessage, WorkerMessage};
+use goat_proto::v1::dispatcher_server::DispatcherServer;
 use tonic::body::Body;
 use tonic::codegen::BoxFuture;
-use tonic::server::{Grpc, NamedService, StreamingService};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::server::NamedService;
+use tonic::{Request, Status};
 use tower_service::Service;
 
 use super::limits::permit;
 use super::orphans::{self, REQUEST_TIMEOUT};
-use super::session_codec::SessionCodec;
-use super::{Dispatcher, Messages, logs};
+use super::session_codec::{self, FromWorker};
+use super::{Dispatcher, logs};
 
 const SESSION: &str = "/goat.v1.Dispatcher/Session";
 const FIND_ORPHANS: &str = "/goat.v1.Dispatcher/FindOrphans";
@@ -24,7 +22,7 @@ const FIND_ORPHANS: &str = "/goat.v1.Dispatcher/FindOrphans";
 /// The servers of the dispatcher.
 #[derive(Debug, Clone)]
 pub struct DispatcherServers {
-    sessions: SessionMethod,
+    dispatcher: Dispatcher,
     orphans: DispatcherServer<Dispatcher>,
     logs: DispatcherServer<Dispatcher>,
 }
@@ -33,20 +31,19 @@ impl DispatcherServers {
     pub fn new(dispatcher: Dispatcher) -> Self {
         let with_limit = |bytes| DispatcherServer::new(dispatcher.clone()).max_decoding_message_size(bytes);
         let (orphans, logs) = (with_limit(orphans::MAX_REQUEST_BYTES), with_limit(logs::MESSAGE_BYTES));
-        Self { sessions: SessionMethod(dispatcher), orphans, logs }
+        Self { dispatcher, orphans, logs }
     }
 
     /// Opens a session.
     async fn session(self, request: http::Request<Body>) -> http::Response<Body> {
-        let limit = Some(MAX_MESSAGE_BYTES);
-        let mut server = Grpc::new(SessionCodec).apply_max_message_size_config(limit, limit);
-        server.streaming(self.sessions, request).await
+        let opened = self.dispatcher.open_session(Request::from_http(request).map(FromWorker::new)).await;
+        opened.map_or_else(Status::into_http, session_codec::encode)
     }
 
     /// Answers a request about orphans. The server reads the whole message before it calls the method, so the quota and
     /// the timeout apply here: otherwise a worker could make the manager keep many incomplete messages.
     async fn find_orphans(mut self, request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
-        let quota = &self.sessions.0.quotas.orphan_requests;
+        let quota = &self.dispatcher.quotas.orphan_requests;
         let _permit = permit(quota, request.extensions(), "requests for orphaned containers")?;
         let answer = tokio::time::timeout(REQUEST_TIMEOUT, self.orphans.call(request)).await;
         let answer = answer.map_err(|_| Status::deadline_exceeded("the request was not complete in time"))?;
@@ -76,20 +73,5 @@ impl Service<http::Request<Body>> for DispatcherServers {
             }
             _ => self.logs.call(request),
         }
-    }
-}
-
-/// The call that opens a session.
-#[derive(Debug, Clone)]
-struct SessionMethod(Dispatcher);
-
-impl StreamingService<WorkerMessage> for SessionMethod {
-    type Response = ManagerMessage;
-    type ResponseStream = Messages;
-    type Future = BoxFuture<Response<Messages>, Status>;
-
-    fn call(&mut self, request: Request<Streaming<WorkerMessage>>) -> Self::Future {
-        let dispatcher = self.0.clone();
-        Box::pin(async move { dispatcher.session(request).await })
     }
 }

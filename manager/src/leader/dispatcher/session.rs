@@ -18,16 +18,18 @@ pub(crate) mod reports;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use futures::TryFutureExt as _;
 use goat_core::model::Inventory;
 use goat_core::state::command::{Action, Outcome, TaskReport};
 use goat_proto::v1::{self, manager_message, worker_message};
 use tokio::sync::mpsc;
-use tonic::{Status, Streaming};
+use tonic::Status;
 use tracing::{info, warn};
 
 use super::assignment_tracker::AssignmentTracker;
 use super::heartbeats::Heartbeat;
 use super::registration::{self, Hello, refusal_status};
+use super::session_codec::FromWorker;
 use super::session_handle::{Agent, PendingChanges, SessionEnd, SessionHandle};
 use super::{LeaderSessions, ToWorker, leases, limits};
 use crate::raft::confirm;
@@ -65,8 +67,8 @@ fn remove_session(active: &LeaderSessions, entry: &SessionHandle) {
 /// Runs a session until the worker closes it, a newer session replaces it, or this manager stops leading.
 pub(super) async fn run(
     active: Arc<LeaderSessions>,
-    hello: Hello,
-    from_worker: Streaming<v1::WorkerMessage>,
+    hello: Box<Hello>,
+    from_worker: FromWorker,
     (to_worker, assignments): (ToWorker, ToWorker),
 ) {
     let agent = Agent {
@@ -114,13 +116,13 @@ pub(super) struct Session<'a> {
 impl Session<'_> {
     async fn serve(
         &self,
-        hello: Hello,
-        from_worker: Streaming<v1::WorkerMessage>,
+        hello: Box<Hello>,
+        from_worker: FromWorker,
         session_lock: Arc<tokio::sync::Mutex<()>>,
     ) -> SessionEnd {
         let _lock = session_lock.lock().await;
         let (name, has_endpoints) = (hello.name.clone(), hello.has_endpoints);
-        let (recorded, unreported) = match Box::pin(self.admit(hello)).await {
+        let (recorded, unreported) = match Box::pin(self.admit(*hello)).await {
             Ok(admitted) => admitted,
             Err(end) => return end,
         };
@@ -166,7 +168,7 @@ impl Session<'_> {
     /// Proposes the reports of the hello, so that no task that has ended is assigned again. Then exchanges reports and
     /// assignments.
     async fn synchronize_tasks(&self, unreported: Vec<TaskReport>, batches: mpsc::Receiver<ReportBatch>) -> SessionEnd {
-        if let Err(end) = reports::propose_reports(self, unreported, |counts| counts.rejected_count()).await {
+        if let Err(end) = Box::pin(reports::propose_reports(self, unreported, |counts| counts.rejected_count())).await {
             return end;
         }
         tokio::select! {
@@ -186,9 +188,10 @@ impl Session<'_> {
         if is_awaited { self.send(manager_message::Message::Registering(v1::Registering {})).await } else { Ok(()) }
     }
 
-    pub(super) async fn send(&self, message: manager_message::Message) -> Result<(), SessionEnd> {
-        let message = self.active.message(message);
-        self.entry.to_worker.send(Ok(message)).await.map_err(|_| SessionEnd::Lost("the worker closed it".into()))
+    /// Not `async`, so that the future contains only the boxed message. A leader has up to 10,000 sessions.
+    pub(super) fn send(&self, message: manager_message::Message) -> impl Future<Output = Result<(), SessionEnd>> {
+        let sent = self.entry.to_worker.send(Ok(self.active.message(message)));
+        sent.map_err(|_| SessionEnd::Lost("the worker closed it".into()))
     }
 
     async fn register(&self, hello: Hello) -> Result<(), SessionEnd> {
@@ -226,11 +229,7 @@ impl Session<'_> {
         }
     }
 
-    async fn read(
-        &self,
-        mut from_worker: Streaming<v1::WorkerMessage>,
-        batches: mpsc::Sender<ReportBatch>,
-    ) -> SessionEnd {
+    async fn read(&self, mut from_worker: FromWorker, batches: mpsc::Sender<ReportBatch>) -> SessionEnd {
         loop {
             let message = match from_worker.message().await {
                 Ok(Some(message)) => message.message,

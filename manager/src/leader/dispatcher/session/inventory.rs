@@ -77,7 +77,7 @@ pub(super) async fn update_inventory(session: &Session<'_>, recorded: Inventory)
             true => Action::UpdateFreeDisk { node, bytes: inventory.disk_free_bytes },
             false => Action::UpdateInventory { node, inventory: (*inventory).clone() },
         };
-        if let Err(error) = session.active.propose_until_decided(node, update).await {
+        if let Err(error) = Box::pin(session.active.propose_until_decided(node, update)).await {
             return error.into();
         }
         (proposed, last) = (inventory, Some(Instant::now()));

@@ -85,7 +85,7 @@ pub(super) async fn propose_batches(session: &Session<'_>, mut batches: mpsc::Re
             propose_reports(session, all, |counts| counts.rejected_count() + counts.unknown).await?;
             session.send(manager_message::Message::Ack(v1::ReportsAck { sequence })).await
         };
-        if let Err(end) = written.await {
+        if let Err(end) = Box::pin(written).await {
             return end;
         }
     }
