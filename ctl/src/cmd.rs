@@ -23,6 +23,7 @@ mod network;
 pub mod node;
 mod node_removal;
 pub mod ps;
+mod raft;
 mod registry;
 pub mod removal;
 pub mod restore;
@@ -134,8 +135,8 @@ async fn run_asking(context: &CommandContext, command: Command, credentials: Opt
 async fn run_operator(context: &CommandContext, command: OperatorCommand) -> Result<(), Failure> {
     use OperatorCommand::{Debug, Raft, Snapshot};
     match command {
-        Raft(RaftCommand::ListPeers { quiet }) => manager::list_peers(context, quiet).await,
-        Raft(RaftCommand::TransferLeader { to }) => manager::transfer_leader(context, to).await,
+        Raft(RaftCommand::ListPeers { quiet }) => raft::list_peers(context, quiet).await,
+        Raft(RaftCommand::TransferLeader { to }) => raft::transfer_leader(context, to).await,
         Debug { file } => debug::debug(context, file).await,
         Snapshot(SnapshotCommand::Save { file }) => snapshot::save(context, &file).await,
         Snapshot(SnapshotCommand::Inspect { file }) => snapshot::inspect(&context.out, &file),

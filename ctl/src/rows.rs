@@ -76,6 +76,8 @@ pub struct PeerRow {
     pub fsync_us: Option<u64>,
     /// Silence of the leader after which it counts as lost (ms).
     pub silence_limit_ms: Option<u64>,
+    /// Timeout of the leader's appends to it (ms).
+    pub append_timeout_ms: Option<u64>,
     /// Why it answers but does not take part in the cluster.
     pub problem: Option<String>,
 }
@@ -97,6 +99,7 @@ impl From<&v1::Peer> for PeerRow {
             round_trip_us: (peer.round_trip_us > 0).then_some(peer.round_trip_us),
             fsync_us: (peer.fsync_us > 0).then_some(peer.fsync_us),
             silence_limit_ms: (peer.silence_limit_ms > 0).then_some(peer.silence_limit_ms),
+            append_timeout_ms: (peer.append_timeout_ms > 0).then_some(peer.append_timeout_ms),
             problem: (!peer.problem.is_empty()).then(|| peer.problem.clone()),
         }
     }

@@ -3,15 +3,13 @@
 //! `manager rm --compromised`: removes a manager and invalidates all credentials on its disk: the manager's
 //! certificate, the key of the certificate authority and both join tokens. The disk also contains the environment
 //! variables of all services. The manager is removed before new secrets are generated, so that it never receives them.
-//!
-//! `operator raft`: shows the Raft group and transfers leadership.
 
 use std::path::Path;
 use std::time::Duration;
 
 use goat_proto::v1::{
     GetJoinTokenRequest, ListPeersRequest, ListServicesRequest, Peer, SetManagerAddressRequest, SetManagerReply,
-    SetManagerRequest, TransferLeaderRequest,
+    SetManagerRequest,
 };
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -249,55 +247,4 @@ pub async fn rm(
     }
     print_stderr("the credentials of other users are now invalid; create new ones with `goatctl cluster issue-client`");
     Ok(())
-}
-
-pub async fn list_peers(context: &CommandContext, quiet: bool) -> Result<(), Failure> {
-    let (client, out) = (&context.client, context.out);
-    let reply = client.unary(ListPeersRequest {}, async |control, request| control.list_peers(request).await).await?;
-    if quiet {
-        return out.names(reply.peers.iter().map(|peer| &peer.name));
-    }
-    if out.is_json() {
-        return out.json(&reply.peers.iter().map(PeerRow::from).collect::<Vec<_>>());
-    }
-    let row = |peer: &Peer| {
-        let or_unknown = |text: String| if peer.reachable { text } else { "-".into() };
-        vec![
-            peer.id.to_string(),
-            peer.name.clone(),
-            peer.address.clone(),
-            peer.role.clone(),
-            if peer.reachable { "yes".into() } else { "no".into() },
-            or_unknown(peer.term.to_string()),
-            or_unknown(peer.last_log_index.to_string()),
-            or_unknown(peer.applied_index.to_string()),
-            if peer.silence_limit_ms == 0 { "-".into() } else { format!("{} ms", peer.silence_limit_ms) },
-            or_unknown(peer.version.clone()),
-            or_unknown(peer.format.to_string()),
-        ]
-    };
-    let header = [
-        "ID",
-        "NAME",
-        "ADDRESS",
-        "ROLE",
-        "REACHABLE",
-        "TERM",
-        "LAST LOG INDEX",
-        "APPLIED INDEX",
-        "LEADER LOST AFTER",
-        "VERSION",
-        "FORMAT",
-    ];
-    out.table(&header, reply.peers.iter().map(row).collect())
-}
-
-pub async fn transfer_leader(context: &CommandContext, to: String) -> Result<(), Failure> {
-    let (client, out) = (&context.client, context.out);
-    let request = TransferLeaderRequest { to };
-    let reply = client.unary(request, async |control, request| control.transfer_leader(request).await).await?;
-    if out.is_json() {
-        return out.json(&json!({ "leader": reply.leader, "term": reply.term }));
-    }
-    out.line(format_args!("{} is the leader, term {}", reply.leader, reply.term))
 }

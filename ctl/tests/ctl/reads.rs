@@ -34,7 +34,7 @@ async fn json_lists_have_exactly_the_documented_fields() {
         ("service ls", "id name replicas_desired replicas_running image revision update_state update_error"),
         (
             "operator raft list-peers",
-            "id name address role standing reachable term last_log_index applied_index version format round_trip_us fsync_us silence_limit_ms problem",
+            "id name address role standing reachable term last_log_index applied_index version format round_trip_us fsync_us silence_limit_ms append_timeout_ms problem",
         ),
     ];
     for (line, names) in expected {
@@ -215,8 +215,8 @@ async fn tables_have_a_header_and_one_row_per_item() {
         ("node ls", "ID NAME STATE AVAILABILITY ADDRESS TASKS CPU MEMORY SINCE PROBLEM", vec!["node0000000w1", "w1"]),
         (
             "operator raft list-peers",
-            "ID|NAME|ADDRESS|ROLE|REACHABLE|TERM|LAST LOG INDEX|APPLIED INDEX|LEADER LOST AFTER|VERSION|FORMAT",
-            vec!["1", "m1", "127.0.0.1:1", "leader", "yes", "3", "9", "8", "-", "0.1.0", "1"],
+            "ID|NAME|ADDRESS|ROLE|REACHABLE|TERM|LAST LOG INDEX|APPLIED INDEX|LEADER LOST AFTER|APPEND TIMEOUT|VERSION|FORMAT",
+            vec!["1", "m1", "127.0.0.1:1", "leader", "yes", "3", "9", "8", "-", "-", "0.1.0", "1"],
         ),
     ] {
         let ended = goatctl(&manager.address, line).await;
@@ -227,7 +227,7 @@ async fn tables_have_a_header_and_one_row_per_item() {
     let ended = goatctl(&manager.address, "operator raft list-peers").await;
     assert_eq!(
         cells(&ended)[2][4..],
-        ["no", "-", "-", "-", "-", "-", "-"],
+        ["no", "-", "-", "-", "-", "-", "-", "-"],
         "nothing is known of a manager that is not reached"
     );
 }

@@ -89,6 +89,7 @@ impl PeerView<'_> {
             standing: standing.map_or("", ManagerRole::as_str).to_owned(),
             backup_problem: progress.backup_problem,
             round_trip_us: link.map_or(0, |link| link.round_trip_us),
+            append_timeout_ms: link.map_or(0, |link| link.append_timeout_ms),
             fsync_us: progress.fsync_us,
             silence_limit_ms: progress.silence_limit_ms,
             problem: problem.unwrap_or_default(),

@@ -101,13 +101,13 @@ fn show_raft(group: &Group, writer: &mut MetricWriter<'_>) -> fmt::Result {
     writer.encode(&names::RAFT_PROPOSALS, &meters.proposals)?;
     writer.encode(&names::RAFT_COMMIT_SECONDS, &meters.commit)?;
 
-    let reached = members.iter().map(|member| (member, group.link_stats(member.id)));
-    let reached = reached.filter(|(member, link)| member.id != group.id() && link.is_reached);
-    let round_trips = reached.map(|(member, link)| ([member.name.clone()], link.round_trip_us as f64 / 1e6));
-    writer.write_labeled(
-        &names::RAFT_PEER_ROUND_TRIP,
-        round_trips.filter(|_| leader.as_ref().is_some_and(|leader| leader.is_self)),
-    )?;
+    let is_leader = leader.as_ref().is_some_and(|leader| leader.is_self);
+    let links = members.iter().map(|member| ([member.name.clone()], group.link_stats(member.id)));
+    let reached = links.filter(|(_, link)| is_leader && link.is_reached);
+    let round_trips = reached.clone().map(|(name, link)| (name, link.round_trip_us as f64 / 1e6));
+    writer.write_labeled(&names::RAFT_PEER_ROUND_TRIP, round_trips)?;
+    let timeouts = reached.map(|(name, link)| (name, link.append_timeout_ms as f64 / 1e3));
+    writer.write_labeled(&names::RAFT_PEER_APPEND_TIMEOUT, timeouts)?;
     writer.write(&names::RAFT_FSYNC, group.store().sync_time().as_secs_f64())?;
     let metrics = group.with_metrics(Clone::clone);
     let index = |id: &Option<_>| id.as_ref().map_or(0, openraft::LogId::index);

@@ -150,6 +150,7 @@ impl Group {
                 is_reached: stats.is_reached,
                 silent_ms: stats.silent_ms.unwrap_or(0),
                 round_trip_us: stats.round_trip_us,
+                append_timeout_ms: stats.append_timeout_ms,
                 matched_index,
             }
         };

@@ -4,7 +4,7 @@
 //! ```text
 //! heartbeats         own connection   deadline 2 s    decide whether a peer is reachable; wait for no fsync
 //! votes              the same one     0.7 s           decide the same; wait for the fsync of the vote
-//! entries            own connection   10 s and more   cut into batches that the link transmits in 0.2 s
+//! entries            own connection   2.5 s and more  cut into batches that the link transmits in 0.2 s
 //! snapshots          own connection   30 s per chunk
 //! ```
 //! Calls on the last two connections end early if heartbeats have not been answered for 4 s: the connection may be
@@ -36,13 +36,12 @@ use serde::de::DeserializeOwned;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-use super::batch::{self, BatchSize};
+use super::batch::BatchSize;
 use super::leader_contact::LeaderContact;
 use super::machine::View;
 use super::message_codec;
 use super::peers::{Peers, Purpose};
 use super::reachability::PeerReachability;
-use super::timing::{HEARTBEAT_TIMEOUT, append_timeout};
 
 /// openraft drops a call at its hard limit without an error. The call ends itself shortly before, so that the failure
 /// is recorded.
@@ -155,29 +154,6 @@ impl Link {
             }
             Err(error) => {
                 reachability.record_failure(self.target, &self.address, &error);
-                self.look_up_address();
-                Err(error)
-            }
-        }
-    }
-
-    pub(super) async fn append_batch(
-        &mut self,
-        request: &AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        if request.entries.is_empty() {
-            return self.call(Call::Heartbeat, request, HEARTBEAT_TIMEOUT - BEFORE_HARD_LIMIT).await;
-        }
-        let bytes = batch::request_bytes(request);
-        match self.call_peer(Call::Append, request, append_timeout(bytes)).await {
-            Ok(answer) => {
-                let shortest = self.network.reachability.shortest_round_trip(self.target);
-                let transmission = answer.network_time().saturating_sub(shortest);
-                self.batch.record_success(bytes, transmission);
-                Ok(answer.body)
-            }
-            Err(error) => {
-                self.batch.record_failure();
                 self.look_up_address();
                 Err(error)
             }

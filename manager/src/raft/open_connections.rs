@@ -119,6 +119,21 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_silent_connection_to_a_fast_peer_is_replaced_before_a_commit_times_out() {
+        let (_listener, member) = distant_manager();
+        let mut link = network().new_client(2, &member).await;
+        link.network.reachability.record_append(2, Duration::from_millis(3));
+        let connection = |link: &Link| link.network.peers.raft_for(Purpose::Log, &link.address).expect("it is valid").0;
+        let (silent, began) = (connection(&link), Instant::now());
+        let entries = vec![openraft::entry::RaftEntry::new_blank(openraft::testing::log_id::<TypeConfig>(1, 1, 0))];
+        let vote = VoteOf::<TypeConfig>::new_committed(1, 1);
+        let append = AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: None };
+        link.append_batch(&append).await.expect_err("the peer does not answer");
+        assert_eq!(began.elapsed().as_secs(), OPEN_CONNECTION_TIMEOUT.as_secs());
+        assert_ne!(connection(&link), silent);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_vote_that_times_out_does_not_drop_a_connection_that_is_being_opened() {
         let (_listener, member) = distant_manager();
         let mut link = network().new_client(2, &member).await;

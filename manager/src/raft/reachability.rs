@@ -14,10 +14,10 @@ use tokio::sync::Notify;
 use tonic::Status;
 use tracing::{info, warn};
 
-use super::timing::PEER_LOST_AFTER;
+use super::timing::{PEER_LOST_AFTER, append_timeout};
 
-/// Round trips are compared with the shortest one in this time: a longer one includes waiting behind other traffic.
-const ROUND_TRIP_WINDOW_MS: u64 = 30_000;
+/// Length of a window of remembered times.
+const WINDOW_MS: u64 = 30_000;
 
 /// The state of the links to all peers. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -30,7 +30,10 @@ struct Peer {
     /// Why the peer refuses this manager's messages.
     refusal: Option<String>,
     round_trip_us: MovingAverage,
-    shortest: WindowedMinimum,
+    /// Only the shortest round trip describes the link: a longer one includes waiting behind other traffic.
+    round_trips: RecentTimes,
+    /// The durations of appends, with the peer's fsync.
+    appends: RecentTimes,
     /// Notifies calls in flight when the peer is lost.
     lost: Arc<Notify>,
 }
@@ -45,25 +48,29 @@ impl MovingAverage {
     }
 }
 
-/// The minimum over the current and the previous window.
+/// The shortest and the longest time in the current and the previous window.
 #[derive(Debug, Default)]
-struct WindowedMinimum {
+struct RecentTimes {
     since_ms: u64,
-    now_us: Option<u64>,
-    before_us: Option<u64>,
+    now: Option<(Duration, Duration)>,
+    before: Option<(Duration, Duration)>,
 }
 
-impl WindowedMinimum {
-    fn add(&mut self, now_ms: u64, value_us: u64) {
-        if now_ms.saturating_sub(self.since_ms) > ROUND_TRIP_WINDOW_MS {
-            self.before_us = self.now_us.take();
+impl RecentTimes {
+    fn add(&mut self, now_ms: u64, time: Duration) {
+        if now_ms.saturating_sub(self.since_ms) > WINDOW_MS {
+            self.before = self.now.take();
             self.since_ms = now_ms;
         }
-        self.now_us = Some(self.now_us.map_or(value_us, |least| least.min(value_us)));
+        self.now = Some(self.now.map_or((time, time), |(shortest, longest)| (shortest.min(time), longest.max(time))));
     }
 
-    fn get(&self) -> Option<u64> {
-        self.now_us.into_iter().chain(self.before_us).min()
+    fn shortest(&self) -> Option<Duration> {
+        self.now.into_iter().chain(self.before).map(|(shortest, _)| shortest).min()
+    }
+
+    fn longest(&self) -> Option<Duration> {
+        self.now.into_iter().chain(self.before).map(|(_, longest)| longest).max()
     }
 }
 
@@ -75,6 +82,8 @@ pub struct LinkStats {
     pub silent_ms: Option<u64>,
     /// Average round trip of a heartbeat; 0 if none was answered yet.
     pub round_trip_us: u64,
+    /// Timeout of an append, without the time for its bytes; 0 if nothing was sent to the peer yet.
+    pub append_timeout_ms: u64,
 }
 
 impl PeerReachability {
@@ -91,24 +100,35 @@ impl PeerReachability {
             is_reached: peer.failing_since_ms.is_none() && peer.answered_at_ms.is_some(),
             silent_ms: peer.answered_at_ms.map(|at_ms| clock::boot_ms().saturating_sub(at_ms)),
             round_trip_us: peer.round_trip_us.0.unwrap_or(0),
+            append_timeout_ms: append_timeout(peer.appends.longest()).as_millis() as u64,
         }
     }
 
     /// The shortest recent round trip to a peer.
     pub(super) fn shortest_round_trip(&self, peer: u64) -> Duration {
         let peers = self.0.lock();
-        Duration::from_micros(peers.get(&peer).and_then(|peer| peer.shortest.get()).unwrap_or(0))
+        peers.get(&peer).and_then(|peer| peer.round_trips.shortest()).unwrap_or_default()
     }
 
     /// The longest of all peers' shortest recent round trips.
     pub(super) fn longest_round_trip(&self) -> Duration {
         let peers = self.0.lock();
-        Duration::from_micros(peers.values().filter_map(|peer| peer.shortest.get()).max().unwrap_or(0))
+        peers.values().filter_map(|peer| peer.round_trips.shortest()).max().unwrap_or_default()
     }
 
     /// Records the round trip of a call that does not decide whether the peer is reachable.
     pub(super) fn record_round_trip(&self, peer: u64, round_trip: Duration) {
-        self.0.lock().entry(peer).or_default().shortest.add(clock::boot_ms(), round_trip.as_micros() as u64);
+        self.0.lock().entry(peer).or_default().round_trips.add(clock::boot_ms(), round_trip);
+    }
+
+    /// Timeout of the next append to a peer, without the time for its bytes.
+    pub(super) fn append_timeout(&self, peer: u64) -> Duration {
+        append_timeout(self.0.lock().get(&peer).and_then(|peer| peer.appends.longest()))
+    }
+
+    /// Records the duration of an append. A failed one counts as well, so that a peer that has become slow gets more time.
+    pub(super) fn record_append(&self, peer: u64, elapsed: Duration) {
+        self.0.lock().entry(peer).or_default().appends.add(clock::boot_ms(), elapsed);
     }
 
     /// Records that a reachable peer refuses this manager's messages, which an operator has to fix.
@@ -125,11 +145,10 @@ impl PeerReachability {
         let was_failing = {
             let mut peers = self.0.lock();
             let peer = peers.entry(peer).or_default();
-            let round_trip_us = round_trip.as_micros() as u64;
             peer.answered_at_ms = Some(now_ms);
             peer.refusal = None;
-            peer.round_trip_us.add(round_trip_us);
-            peer.shortest.add(now_ms, round_trip_us);
+            peer.round_trip_us.add(round_trip.as_micros() as u64);
+            peer.round_trips.add(now_ms, round_trip);
             peer.failing_since_ms.take().is_some()
         };
         if was_failing {
@@ -202,14 +221,21 @@ mod tests {
     }
 
     #[test]
-    fn the_shortest_round_trip_covers_the_last_two_windows() {
-        let mut shortest = WindowedMinimum::default();
-        shortest.add(1_000, 300);
-        shortest.add(2_000, 900);
-        assert_eq!(shortest.get(), Some(300));
-        shortest.add(40_000, 800);
-        assert_eq!(shortest.get(), Some(300));
-        shortest.add(80_000, 850);
-        assert_eq!(shortest.get(), Some(800));
+    fn recent_times_cover_the_last_two_windows() {
+        let mut times = RecentTimes::default();
+        for (now_ms, time, shortest, longest) in [(1, 3, 3, 3), (2, 9, 3, 9), (40_000, 7, 3, 9), (80_000, 8, 7, 8)] {
+            times.add(now_ms, Duration::from_secs(time));
+            assert_eq!([times.shortest(), times.longest()], [shortest, longest].map(Duration::from_secs).map(Some));
+        }
+    }
+
+    #[test]
+    fn the_timeout_of_an_append_follows_the_slowest_recent_one() {
+        let reachability = PeerReachability::default();
+        assert_eq!(reachability.append_timeout(2), Duration::from_secs(10));
+        for (elapsed_ms, timeout_ms) in [(3, 2_500), (900, 3_600), (3, 3_600), (3_600, 10_000)] {
+            reachability.record_append(2, Duration::from_millis(elapsed_ms));
+            assert_eq!(reachability.append_timeout(2), Duration::from_millis(timeout_ms));
+        }
     }
 }

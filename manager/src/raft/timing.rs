@@ -5,6 +5,7 @@
 //! deadlines are chosen first, and openraft gets intervals that result in them. The actual heartbeat interval
 //! ([`super::background`]) and the election timer ([`super::election`]) are not openraft's.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use openraft::{Config as RaftConfig, SnapshotPolicy};
@@ -19,10 +20,13 @@ pub(super) const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(2_000);
 /// more, and the kernel repeats a lost SYN after 1 s.
 pub(super) const OPEN_CONNECTION_TIMEOUT: Duration = Duration::from_millis(2_500);
 
-/// Time for an append in addition to the transmission of its bytes: the follower may have to finish one fsync and do
-/// another one (200 ms each), on a link that loses segments. A follower that does not answer heartbeats is given up
-/// earlier.
-const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
+/// Limits of the time for an append in addition to the transmission of its bytes. An append may have to open its connection.
+/// At worst, the follower finishes one fsync and does another one (200 ms each), on a link that loses segments. A follower
+/// that does not answer heartbeats is given up earlier.
+const APPEND_TIMEOUT: RangeInclusive<Duration> = OPEN_CONNECTION_TIMEOUT..=Duration::from_secs(10);
+
+/// An append may take this many times as long as the slowest recent one.
+const APPEND_MARGIN: u32 = 4;
 
 /// Slowest link that a command of the largest size (1 MiB) must get through, in bytes per second: a tenth of 1 Mbit/s,
 /// since other traffic shares the link.
@@ -101,7 +105,13 @@ pub(super) fn raft_config(config: &Config) -> RaftConfig {
     }
 }
 
-/// The timeout of an append of `bytes`.
-pub(super) fn append_timeout(bytes: u64) -> Duration {
-    APPEND_TIMEOUT + Duration::from_millis(bytes * 1_000 / MIN_BYTES_PER_SECOND)
+/// The timeout of an append without bytes. `slowest`: the longest recent append to the same peer, if there was one.
+pub(super) fn append_timeout(slowest: Option<Duration>) -> Duration {
+    let (shortest, longest) = APPEND_TIMEOUT.into_inner();
+    slowest.map_or(longest, |slowest| (APPEND_MARGIN * slowest).clamp(shortest, longest))
+}
+
+/// The time for `bytes` on the slowest link.
+pub(super) const fn max_transmission_time(bytes: u64) -> Duration {
+    Duration::from_millis(bytes * 1_000 / MIN_BYTES_PER_SECOND)
 }

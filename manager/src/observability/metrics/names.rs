@@ -36,6 +36,11 @@ pub const RAFT_PEER_ROUND_TRIP: Metric = Metric::gauge(
     &["peer"],
     "Recent average round trip of a heartbeat to another manager; only on the leader",
 );
+pub const RAFT_PEER_APPEND_TIMEOUT: Metric = Metric::gauge(
+    "goat_raft_peer_append_timeout_seconds",
+    &["peer"],
+    "Timeout of an append to another manager, without the time for its bytes; only on the leader",
+);
 pub const RAFT_FSYNC: Metric =
     Metric::gauge("goat_raft_fsync_seconds", &[], "Recent average time until a write to this manager's log is durable");
 pub const RAFT_SILENCE_LIMIT: Metric = Metric::gauge(
@@ -167,6 +172,7 @@ pub const ALL: &[Metric] = &[
     RAFT_APPLY_LAG,
     RAFT_PEER_LAG,
     RAFT_PEER_ROUND_TRIP,
+    RAFT_PEER_APPEND_TIMEOUT,
     RAFT_FSYNC,
     RAFT_SILENCE_LIMIT,
     RAFT_MEMBERS,

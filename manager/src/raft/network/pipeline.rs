@@ -23,9 +23,9 @@ use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Call, Link};
+use super::{Answer, BEFORE_HARD_LIMIT, Call, Link};
 use crate::raft::batch;
-use crate::raft::timing::{PIPELINE_AFTER, append_timeout};
+use crate::raft::timing::{HEARTBEAT_TIMEOUT, PIPELINE_AFTER, max_transmission_time};
 
 /// A failure drops the calls in flight, and an HTTP/2 server closes a connection with more than 20 unread resets.
 const MAX_IN_FLIGHT: usize = 16;
@@ -42,6 +42,41 @@ pub(super) trait AppendLink: Clone + Send + 'static {
     fn append(&mut self, request: &Request, is_pipelined: bool) -> impl Future<Output = Reply> + Send;
 }
 
+impl Link {
+    /// Sends a heartbeat, or entries.
+    pub(in crate::raft) async fn append_batch(&mut self, request: &Request) -> Reply {
+        if request.entries.is_empty() {
+            return self.call(Call::Heartbeat, request, HEARTBEAT_TIMEOUT - BEFORE_HARD_LIMIT).await;
+        }
+        let bytes = batch::request_bytes(request);
+        match self.call_append(request).await {
+            Ok(answer) => {
+                let shortest = self.network.reachability.shortest_round_trip(self.target);
+                let transmission = answer.network_time().saturating_sub(shortest);
+                self.batch.record_success(bytes, transmission);
+                Ok(answer.body)
+            }
+            Err(error) => {
+                self.batch.record_failure();
+                self.look_up_address();
+                Err(error)
+            }
+        }
+    }
+
+    /// Sends an append on the connection for entries.
+    async fn call_append(
+        &self,
+        request: &Request,
+    ) -> Result<Answer<AppendEntriesResponse<TypeConfig>>, RPCError<TypeConfig>> {
+        let (reachability, since) = (&self.network.reachability, Instant::now());
+        let timeout = reachability.append_timeout(self.target) + max_transmission_time(batch::request_bytes(request));
+        let answer = self.call_peer(Call::Append, request, timeout).await;
+        reachability.record_append(self.target, since.elapsed());
+        answer
+    }
+}
+
 impl AppendLink for Link {
     fn batch_bytes(&self) -> u64 {
         self.batch.bytes()
@@ -50,7 +85,7 @@ impl AppendLink for Link {
     async fn append(&mut self, request: &Request, is_pipelined: bool) -> Reply {
         if is_pipelined && request.entries.is_empty() {
             // On the connection of heartbeats, it would overtake the entries.
-            return Ok(self.call_peer(Call::Append, request, append_timeout(0)).await?.body);
+            return Ok(self.call_append(request).await?.body);
         }
         self.append_batch(request).await
     }
