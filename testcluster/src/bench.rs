@@ -218,10 +218,10 @@ async fn measure(bench: &Bench, supervised: &SupervisedCluster) -> Result<Vec<Fi
         eprintln!("{part} ...");
         figures.extend(match part {
             "idle" => vec![control::idle(supervised).await?],
-            "writes" => vec![
-                control::writes(supervised, control::CLIENTS, period).await?,
-                control::writes(supervised, 500, period).await?,
-            ],
+            "writes" => {
+                let few = control::writes(supervised, control::CLIENTS, period).await?;
+                few.into_iter().chain(control::writes(supervised, 500, period).await?).collect()
+            }
             "latency" => control::latency(supervised, period).await?,
             "failover" => failover::run(supervised, &client, bench.repeat).await?,
             "create" => vec![containers::create(&client, bench.repeat).await?],

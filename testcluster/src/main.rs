@@ -16,6 +16,10 @@ use goat_testcluster::cluster::daemons::DaemonOptions;
 use goat_testcluster::cluster::{directory, layout, runtime};
 use goat_testcluster::drill::{self, Output};
 
+/// Hollow workers and the clients of benchmarks share the processor with the managers that they measure.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// The exit code of benchmarks that have run without an error, but not reached every target.
 const TARGET_MISSED: u8 = 3;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);

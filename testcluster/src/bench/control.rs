@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use hdrhistogram::Histogram;
 use tokio::time::Instant;
 
 use super::plot::Chart;
-use super::write_load::WriteLoad;
+use super::write_load::{Call, WriteLoad};
 use super::{Baseline, Bound, Figure, baselines, etcd};
 use crate::Error;
 use crate::cli::supervisor::SupervisedCluster;
@@ -39,15 +40,15 @@ fn rss_mib(pid: i32) -> Option<f64> {
     Some(kib / 1024.0)
 }
 
-/// Measures the accepted writes of clients that are spread over the managers.
-pub(super) async fn writes(
+/// Returns the calls in each second of clients that are spread over the managers.
+async fn rates(
     supervised: &SupervisedCluster,
     clients: usize,
+    call: Call,
     how_long: Duration,
-) -> Result<Figure, Error> {
-    let layout = supervised.cluster.layout();
-
-    let write_load = WriteLoad::start(supervised, clients, &format!("bench-{clients}")).await?;
+) -> Result<Vec<f64>, Error> {
+    let prefix = format!("bench-{clients}-{}", call as u8);
+    let write_load = WriteLoad::start_paced(supervised, clients, &prefix, call, Duration::ZERO).await?;
     tokio::time::sleep(WARM_UP_TIME).await;
     let observer = supervised.cluster.client()?;
     let term = observer.status().await?.term;
@@ -65,18 +66,57 @@ pub(super) async fn writes(
             "unexpected election under load: the term changed from {term} to {term_after}"
         )));
     }
-    let failed = stopped?;
-    if failed > 0 {
-        return Err(Error::failed(format!("{failed} writes failed although no fault was injected")));
+    match stopped? {
+        0 => Ok(samples),
+        failed => Err(Error::failed(format!("{failed} calls failed although no fault was injected"))),
     }
-    let rate = samples.iter().sum::<f64>() / samples.len() as f64;
-    let what = format!("accepted control writes, {clients} clients, {} managers", layout.managers);
-    if !programs::is_there("etcd") {
+}
+
+/// Measures the accepted writes, and the rate that the calls alone would allow.
+pub(super) async fn writes(
+    supervised: &SupervisedCluster,
+    clients: usize,
+    how_long: Duration,
+) -> Result<[Figure; 2], Error> {
+    let layout = supervised.cluster.layout();
+    let reads = rates(supervised, clients, Call::StaleRead, how_long).await?;
+    let writes = rates(supervised, clients, Call::Update, how_long).await?;
+    let baseline = if programs::is_there("etcd") {
+        Some(Baseline {
+            what: "etcd's writes".into(),
+            value: etcd::writes_per_second(layout, clients, how_long).await?,
+        })
+    } else {
         eprintln!("writes: no baseline; install etcd-server");
-        return Ok(Figure::absolute("writes", what, rate, "/s", Bound::None).with_samples(samples));
-    }
-    let baseline = Baseline { what: "etcd".into(), value: etcd::writes_per_second(layout, clients, how_long).await? };
-    Ok(Figure::compared("writes", what, (rate, "/s"), baseline, Bound::AtLeast(2.0)).with_samples(samples))
+        None
+    };
+    let figure = |(what, samples, bound): (&str, Vec<f64>, Bound)| {
+        let what = format!("{what}, {clients} clients, {} managers", layout.managers);
+        let rate = samples.iter().sum::<f64>() / samples.len() as f64;
+        match baseline.clone() {
+            Some(baseline) => Figure::compared("writes", what, (rate, "/s"), baseline, bound),
+            None => Figure::absolute("writes", what, rate, "/s", Bound::None),
+        }
+        .with_samples(samples)
+    };
+    Ok([("accepted control writes", writes, Bound::AtLeast(2.0)), ("stale reads", reads, Bound::None)].map(figure))
+}
+
+/// Returns the latencies of `rate` calls per second.
+async fn latencies_us(
+    supervised: &SupervisedCluster,
+    call: Call,
+    rate: u32,
+    how_long: Duration,
+) -> Result<Histogram<u64>, Error> {
+    let (prefix, interval) = (format!("rate-{rate}-{}", call as u8), Duration::from_secs(CLIENTS as u64) / rate);
+    let load = WriteLoad::start_paced(supervised, CLIENTS, &prefix, call, interval).await?;
+    tokio::time::sleep(WARM_UP_TIME).await;
+    load.counters.take_latencies_us();
+    tokio::time::sleep(how_long).await;
+    let latencies_us = load.counters.take_latencies_us();
+    load.stop(&supervised.cluster.client()?).await?;
+    Ok(latencies_us)
 }
 
 /// Measures the latency of writes at several rates.
@@ -86,14 +126,12 @@ pub(super) async fn latency(supervised: &SupervisedCluster, how_long: Duration) 
     let baseline = Baseline { what: "one fsync".into(), value: 1e3 / baselines::syncs_per_second(&supervised.dir())? };
     let mut measured = Vec::new();
     for rate in RATES {
-        let interval = Duration::from_secs(CLIENTS as u64) / rate;
-        let load = WriteLoad::start_paced(supervised, CLIENTS, &format!("rate-{rate}"), interval).await?;
-        tokio::time::sleep(WARM_UP_TIME).await;
-        load.counters.take_latencies_us();
-        tokio::time::sleep(how_long).await;
-        measured.push(load.counters.take_latencies_us());
-        load.stop(&supervised.cluster.client()?).await?;
+        measured.push(latencies_us(supervised, Call::Update, rate, how_long).await?);
     }
+    let reads_us = latencies_us(supervised, Call::StaleRead, RATES[REPORTED], how_long).await?;
+    let what = format!("latency of a stale read at {} /s, p99", RATES[REPORTED]);
+    let read_ms = reads_us.value_at_quantile(0.99) as f64 / 1e3;
+    let reads = Figure::compared("latency", what, (read_ms, "ms"), baseline.clone(), Bound::None);
     let figure = |(name, quantile, bound)| {
         let points: Vec<_> = measured
             .iter()
@@ -106,5 +144,5 @@ pub(super) async fn latency(supervised: &SupervisedCluster, how_long: Duration) 
             points,
         )
     };
-    Ok([("median", 0.5, Bound::None), ("p99", 0.99, Bound::AtMost(3.0))].map(figure).into())
+    Ok(vec![figure(("median", 0.5, Bound::None)), figure(("p99", 0.99, Bound::AtMost(3.0))), reads])
 }

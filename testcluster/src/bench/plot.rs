@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use plotters::prelude::{
-    ChartBuilder, Color, IntoDrawingArea, IntoLogRange, LineSeries, PathElement, RGBColor, SVGBackend,
+    BindKeyPoints, ChartBuilder, Color, IntoDrawingArea, IntoLogRange, LineSeries, PathElement, RGBColor, SVGBackend,
     SeriesLabelPosition, WHITE,
 };
 use serde::Serialize;
@@ -56,11 +56,13 @@ fn draw(path: &Path, [x_label, y_label]: [&str; 2], curves: &[&Curve]) -> Result
         points.fold((f64::MAX, 1.0, 1.0), |(left, right, top), (x, y)| (x.min(left), x.max(right), y.max(top)));
     let area = SVGBackend::new(path, (720, 360)).into_drawing_area();
     area.fill(&WHITE)?;
-    let x_range = (left.max(1.0) * 0.8..right * 1.25).log_scale();
+    let (left, right) = (left.max(1.0) * 0.8, right * 1.25);
+    let ticks = (0..6).flat_map(|power| [1.0, 2.0, 5.0].map(|digit| digit * 10_f64.powi(power)));
+    let x_range = (left..right).log_scale().with_key_points(ticks.filter(|x| (left..right).contains(x)).collect());
     let mut chart = ChartBuilder::on(&area)
         .margin(15)
         .set_left_and_bottom_label_area_size(55)
-        .build_cartesian_2d(x_range, 0.0..top * 1.3)?;
+        .build_cartesian_2d(x_range, 0.0..top * 1.5)?;
     chart
         .configure_mesh()
         .x_desc(x_label)
@@ -68,6 +70,8 @@ fn draw(path: &Path, [x_label, y_label]: [&str; 2], curves: &[&Curve]) -> Result
         .label_style(FONT)
         .y_max_light_lines(0)
         .x_label_formatter(&|x| format!("{x:.0}"))
+        // The space above the curves is for the legend.
+        .y_label_formatter(&|y| if *y <= top * 1.1 { format!("{y:.0}") } else { String::new() })
         .draw()?;
     for (curve, color) in curves.iter().zip(COLORS) {
         let style = color.stroke_width(2);

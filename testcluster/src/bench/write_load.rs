@@ -1,5 +1,5 @@
 //! Clients that write at an interval, or as fast as they receive responses. Each updates the labels of its own service
-//! sequentially over its own connection.
+//! sequentially over its own connection. As a baseline, they can read that service instead.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -9,12 +9,21 @@ use goat_proto::v1;
 use goat_system::task_set::TaskSet;
 use hdrhistogram::Histogram;
 use tokio::time::Instant;
+use tonic::Status;
 
 use crate::Error;
 use crate::cli::supervisor::SupervisedCluster;
 use crate::client::{Client, Control, is_transient, request_id};
 
 const STOP_GRACE: Duration = Duration::from_secs(5);
+
+/// The call that clients repeat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Call {
+    Update,
+    /// Costs as much gRPC and TLS as an update, but involves neither a disk nor another manager.
+    StaleRead,
+}
 
 /// Counters shared by all clients.
 #[derive(Debug)]
@@ -67,7 +76,7 @@ pub(super) struct WriteLoad {
 impl WriteLoad {
     /// Starts clients that are spread over the managers.
     pub(super) async fn start(supervised: &SupervisedCluster, clients: usize, prefix: &str) -> Result<Self, Error> {
-        Self::start_paced(supervised, clients, prefix, Duration::ZERO).await
+        Self::start_paced(supervised, clients, prefix, Call::Update, Duration::ZERO).await
     }
 
     /// Starts clients that each write once per `interval`, one after the other.
@@ -75,6 +84,7 @@ impl WriteLoad {
         supervised: &SupervisedCluster,
         clients: usize,
         prefix: &str,
+        call: Call,
         interval: Duration,
     ) -> Result<Self, Error> {
         let counters = Arc::new(WriteCounters {
@@ -99,7 +109,7 @@ impl WriteLoad {
         let tasks = TaskSet::new("writers");
         for writer in writers {
             let first = Instant::now() + interval * writer.at as u32 / clients as u32;
-            tasks.spawn("write load", writer.run(first, interval));
+            tasks.spawn("write load", writer.run(call, first, interval));
         }
         Ok(Self { counters, ids, tasks })
     }
@@ -123,7 +133,7 @@ struct Writer {
 }
 
 impl Writer {
-    async fn run(mut self, first: Instant, interval: Duration) {
+    async fn run(mut self, call: Call, first: Instant, interval: Duration) {
         // As in goatctl, each update applies only to the version that the client has seen.
         let mut seen_version = None;
         for number in 0_u32.. {
@@ -131,28 +141,44 @@ impl Writer {
                 tokio::time::sleep_until(first + interval * number).await;
             }
             let began = Instant::now();
-            self.spec.labels.insert("number".into(), number.to_string());
-            let request = v1::UpdateServiceRequest {
-                request_id: request_id(),
-                reference: self.id.clone(),
-                seen_version: seen_version.take(),
-                spec: Some(self.spec.clone()),
-                ..Default::default()
+            let version = match call {
+                Call::Update => self.update(number, seen_version.take()).await,
+                Call::StaleRead => self.read().await,
             };
-            let call = |mut control: Control, request| async move { control.update_service(request).await };
-            match self.client.once(self.at, request, call).await {
-                Ok(reply) => {
-                    seen_version = Some(reply.version);
+            match version {
+                Ok(version) => {
+                    seen_version = Some(version);
                     self.counters.accept(began.elapsed());
                 }
                 Err(status) => {
                     self.counters.failed.fetch_add(1, Ordering::Relaxed);
                     if !is_transient(&status) {
-                        eprintln!("a write was refused: {}", status.message());
+                        eprintln!("a call was refused: {}", status.message());
                         return;
                     }
                 }
             }
         }
+    }
+
+    /// Returns the service's new version.
+    async fn update(&mut self, number: u32, seen_version: Option<u64>) -> Result<u64, Status> {
+        self.spec.labels.insert("number".into(), number.to_string());
+        let request = v1::UpdateServiceRequest {
+            request_id: request_id(),
+            reference: self.id.clone(),
+            seen_version,
+            spec: Some(self.spec.clone()),
+            ..Default::default()
+        };
+        let call = |mut control: Control, request| async move { control.update_service(request).await };
+        Ok(self.client.once(self.at, request, call).await?.version)
+    }
+
+    /// Returns the service's version.
+    async fn read(&self) -> Result<u64, Status> {
+        let request = v1::GetServiceRequest { read: Some(v1::ReadOptions { stale: true }), reference: self.id.clone() };
+        let call = |mut control: Control, request| async move { control.get_service(request).await };
+        Ok(self.client.once(self.at, request, call).await?.version)
     }
 }

@@ -56,7 +56,7 @@ async fn expect_each_endpoint(ctx: &mut DrillContext, client: &Route, networks: 
     for (network, slot) in networks.iter().flat_map(|network| (1..=TASKS).map(move |slot| (network, slot))) {
         let route = Route { host: format!("{slot}.in-{network}"), ..client.clone() };
         let answer = route.send(1).await?.remove(0).answer;
-        if !answer.as_ref().is_ok_and(|answer| answer["service"] == "many" && answer["slot"] == slot.to_string()) {
+        if !answer.as_ref().is_ok_and(|answer| answer["service"] == "many" && answer["slot"] == *slot.to_string()) {
             wrong.push(format!("{}: {answer:?}", route.host));
         }
     }

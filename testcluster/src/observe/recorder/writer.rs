@@ -7,7 +7,7 @@ use std::time::Duration;
 use goat_proto::v1;
 use hdrhistogram::Histogram;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tonic::Code;
 
 use crate::client::{Client, is_transient, request_id};
@@ -74,9 +74,14 @@ impl Writer {
         let mut own = std::collections::VecDeque::new();
         let (mut next, mut index) = (0_u64, 0);
         // The writers' intervals are staggered to avoid bursts.
-        let mut due = Instant::now() + self.interval.unwrap_or_default().mul_f64(self.phase);
+        let mut ticks =
+            self.interval.map(|interval| interval_at(Instant::now() + interval.mul_f64(self.phase), interval));
+        // Missed writes are not made up for. The offset stays, or all writers would be in step after a failover.
+        ticks.iter_mut().for_each(|ticks| ticks.set_missed_tick_behavior(MissedTickBehavior::Skip));
         while !*self.stop.borrow() {
-            tokio::time::sleep_until(due).await;
+            if let Some(ticks) = &mut ticks {
+                ticks.tick().await;
+            }
             let name = format!("{}-{next}", self.prefix);
             next += 1;
             if let Some(acknowledged) = self.create(&name).await {
@@ -94,8 +99,6 @@ impl Writer {
                     self.write_log().removed.insert(oldest);
                 }
             }
-            // Missed writes are not made up for, since that would cause a burst.
-            due = (due + self.interval.unwrap_or_default()).max(Instant::now());
         }
     }
 
