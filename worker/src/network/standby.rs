@@ -119,7 +119,7 @@ impl StandbySupervisor {
             gateways = networks.status.borrow().names.ready.clone();
             let earlier = current_standby(&self.dir);
             let started = if gateways.is_empty() { Ok(None) } else { self.start(host, &gateways).await.map(Some) };
-            earlier.inspect(|earlier| _ = earlier.signal(Signal::SIGTERM));
+            earlier.inspect(|earlier| earlier.signal(Signal::SIGTERM));
             running = started.unwrap_or_else(|error| {
                 if !std::mem::replace(&mut has_warned, true) {
                     warn!(%error, "no standby DNS server runs: names will not resolve while this agent restarts");
