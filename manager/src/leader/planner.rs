@@ -9,6 +9,7 @@ use goat_core::orchestrator::{Planner, Policy};
 use goat_core::rebalance::automatic_move;
 use goat_core::state::change::ChangeSet;
 use goat_core::state::command::{Action, split_by_size};
+use goat_system::backoff::Backoff;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tracing::{debug, info, warn};
@@ -19,6 +20,8 @@ use crate::raft::Group;
 use crate::raft::proposer::Error;
 
 const RETRY_AFTER: Duration = Duration::from_millis(100);
+/// A new leader on a LAN accepts proposals after a few milliseconds.
+const REFUSAL_BACKOFF: Backoff = Backoff::new(4, 100);
 /// Time after which the planner lets other tasks use its thread.
 const LONG_WORK: Duration = Duration::from_millis(2);
 /// Longest wait without a change. The wall clock may be set during a wait.
@@ -146,9 +149,10 @@ async fn leave_time_to_others(since: Instant) {
 /// Raft refuses proposals while a new or overloaded leader lacks a recent acknowledgement. Nothing is written then, so the plan can be
 /// repeated, which is far cheaper than a new planner. The duty is cancelled if another manager leads.
 async fn propose(group: &Group, plan: Action) -> Result<(), Error> {
+    let mut backoff = REFUSAL_BACKOFF;
     loop {
         match group.propose_locally(plan.clone()).await {
-            Err(Error::NotLeader) => tokio::time::sleep(RETRY_AFTER).await,
+            Err(Error::NotLeader) => backoff.wait().await,
             result => return result.map(drop),
         }
     }

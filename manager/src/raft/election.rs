@@ -73,7 +73,7 @@ pub(super) async fn run(raft: Raft, network: Network, store: LogStore) {
     let mut metrics = raft.server_metrics();
     // Start of the silence: this function's start, the end of this manager's own term as leader, or its last attempt.
     let mut since_ms = clock::boot_ms();
-    let mut random = rand::rng().random::<f64>();
+    let (mut random, mut previous_role) = (rand::rng().random::<f64>(), Role::None);
     loop {
         let vote_lock = contact.lock_vote().await;
         let role = {
@@ -82,7 +82,8 @@ pub(super) async fn run(raft: Raft, network: Network, store: LogStore) {
             Role::of(network.id, leader, metrics.state, metrics.membership_config.membership().voter_ids())
         };
         let now_ms = clock::boot_ms();
-        if role == Role::None {
+        // A leader sleeps here for most of its term, so the end of that term counts as well.
+        if std::mem::replace(&mut previous_role, role) == Role::None || role == Role::None {
             since_ms = now_ms;
             contact.reset_attempts();
         }
