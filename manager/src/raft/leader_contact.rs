@@ -17,10 +17,9 @@ use goat_raft_store::TypeConfig;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::reachability::RecentTimes;
 use super::timing::{ElectionTiming, MAX_SILENCE_MS};
 
-/// Length of a window of remembered gaps between messages.
-const GAP_WINDOW_MS: u64 = 30_000;
 /// Length of the period of regular messages after which a leader's silence is judged by them.
 const KNOWN_AFTER_MS: u64 = 10_000;
 /// The limit for a silence is a multiple of this, so that managers with similar gaps agree on it.
@@ -50,7 +49,7 @@ struct Contact {
     vote: Option<LeaderVote>,
     /// When this leader's first message arrived.
     since_ms: u64,
-    gaps: Gaps,
+    gaps: RecentTimes,
     /// Elections that this manager started since the last message.
     attempts: u32,
     /// Whether a voter has a longer log than this candidate, which then lets other managers start the next election.
@@ -81,34 +80,15 @@ impl Turn {
     pub const SINGLE: Self = Self { position: 0, candidates: 1, election_ms: 0 };
 }
 
-/// The longest gap in the current and in the previous window.
-#[derive(Debug, Default)]
-struct Gaps {
-    since_ms: u64,
-    longest_ms: u64,
-    earlier_ms: u64,
-}
-
-impl Gaps {
-    fn record(&mut self, now_ms: u64, gap_ms: u64) {
-        if now_ms.saturating_sub(self.since_ms) > GAP_WINDOW_MS {
-            self.earlier_ms = self.longest_ms;
-            self.longest_ms = 0;
-            self.since_ms = now_ms;
-        }
-        self.longest_ms = self.longest_ms.max(gap_ms);
-    }
-
-    fn longest_ms(&self) -> u64 {
-        self.longest_ms.max(self.earlier_ms)
-    }
-}
-
 impl Contact {
+    fn longest_gap_ms(&self) -> u64 {
+        self.gaps.longest().unwrap_or_default().as_millis() as u64
+    }
+
     /// The silence after which the leader counts as lost. It is shorter than the lease only if this leader's messages
     /// have arrived for [`KNOWN_AFTER_MS`].
     fn silence_limit_ms(&self, timing: ElectionTiming) -> u64 {
-        let gap_ms = self.gaps.longest_ms();
+        let gap_ms = self.longest_gap_ms();
         let is_known = self.at_ms.unwrap_or(0).saturating_sub(self.since_ms) >= KNOWN_AFTER_MS;
         let regular_ms = match is_known {
             true => (3 * gap_ms).next_multiple_of(LIMIT_STEP_MS).clamp(timing.shortest_ms, timing.lease_ms),
@@ -137,7 +117,7 @@ impl LeaderContact {
             && contact.attempts == 0
         {
             // A gap that was ended by an election or by another leader does not describe the link.
-            contact.gaps.record(now_ms, now_ms.saturating_sub(at_ms));
+            contact.gaps.add(now_ms, Duration::from_millis(now_ms.saturating_sub(at_ms)));
         }
         contact.at_ms = Some(now_ms);
         contact.vote = Some(vote);
@@ -202,7 +182,7 @@ impl LeaderContact {
 
     /// The longest recent gap between two messages of the leader (ms).
     pub(super) fn longest_gap_ms(&self) -> u64 {
-        self.inner.lock().gaps.longest_ms()
+        self.inner.lock().longest_gap_ms()
     }
 
     /// The number of elections that this manager has started since the leader's last message.

@@ -50,14 +50,14 @@ impl MovingAverage {
 
 /// The shortest and the longest time in the current and the previous window.
 #[derive(Debug, Default)]
-struct RecentTimes {
+pub(super) struct RecentTimes {
     since_ms: u64,
     now: Option<(Duration, Duration)>,
     before: Option<(Duration, Duration)>,
 }
 
 impl RecentTimes {
-    fn add(&mut self, now_ms: u64, time: Duration) {
+    pub(super) fn add(&mut self, now_ms: u64, time: Duration) {
         if now_ms.saturating_sub(self.since_ms) > WINDOW_MS {
             self.before = self.now.take();
             self.since_ms = now_ms;
@@ -69,7 +69,7 @@ impl RecentTimes {
         self.now.into_iter().chain(self.before).map(|(shortest, _)| shortest).min()
     }
 
-    fn longest(&self) -> Option<Duration> {
+    pub(super) fn longest(&self) -> Option<Duration> {
         self.now.into_iter().chain(self.before).map(|(_, longest)| longest).max()
     }
 }

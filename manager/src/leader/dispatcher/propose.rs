@@ -41,12 +41,12 @@ impl LeaderSessions {
     /// twice: reports move a task only forward, and the last inventory or registration counts. One session has few
     /// proposals without an outcome in the log: one per [`MIN_COMMIT_TIMEOUT`], and fewer over time.
     ///
-    /// Waits first if the worker has filled the log too fast.
+    /// Waits first if the worker has filled the log too fast. The future is large: callers box it, or a future that contains it, so
+    /// that idle sessions do not have memory for it.
     pub(super) async fn propose_until_decided(&self, worker: NodeId, action: Action) -> Result<Applied, Error> {
         self.log_budgets.spend(worker, encoded_bytes(&action)).await;
         let propose = |timeout| self.group.propose_locally_within(None, action.clone(), timeout);
-        // Boxed, so that idle sessions do not have memory for it.
-        Box::pin(retry_until_decided(propose, || self.is_leading())).await
+        retry_until_decided(propose, || self.is_leading()).await
     }
 }
 

@@ -49,7 +49,7 @@ impl Link {
             return self.call(Call::Heartbeat, request, HEARTBEAT_TIMEOUT - BEFORE_HARD_LIMIT).await;
         }
         let bytes = batch::request_bytes(request);
-        match self.call_append(request).await {
+        match self.call_append(request, bytes).await {
             Ok(answer) => {
                 let shortest = self.network.reachability.shortest_round_trip(self.target);
                 let transmission = answer.network_time().saturating_sub(shortest);
@@ -64,13 +64,14 @@ impl Link {
         }
     }
 
-    /// Sends an append on the connection for entries.
+    /// Sends an append of `bytes` on the connection for entries.
     async fn call_append(
         &self,
         request: &Request,
+        bytes: u64,
     ) -> Result<Answer<AppendEntriesResponse<TypeConfig>>, RPCError<TypeConfig>> {
         let (reachability, since) = (&self.network.reachability, Instant::now());
-        let timeout = reachability.append_timeout(self.target) + max_transmission_time(batch::request_bytes(request));
+        let timeout = reachability.append_timeout(self.target) + max_transmission_time(bytes);
         let answer = self.call_peer(Call::Append, request, timeout).await;
         reachability.record_append(self.target, since.elapsed());
         answer
@@ -85,7 +86,7 @@ impl AppendLink for Link {
     async fn append(&mut self, request: &Request, is_pipelined: bool) -> Reply {
         if is_pipelined && request.entries.is_empty() {
             // On the connection of heartbeats, it would overtake the entries.
-            return Ok(self.call_append(request).await?.body);
+            return Ok(self.call_append(request, 0).await?.body);
         }
         self.append_batch(request).await
     }
