@@ -2,10 +2,7 @@
 
 # Runs all checks; changes only build output
 verify:
-    cargo fmt --all --check
-    # Checks of the source tree take seconds, so they run before the checks that take minutes
-    cargo test --locked -p goat-tests --lib --test tidy
-    cargo clippy --workspace --all-targets --locked -- -D warnings
+    tests/lint
     # The end-to-end tests need these programs, and cargo test does not build all of them
     testcluster/build
     cargo test --workspace --locked
@@ -36,7 +33,7 @@ fresh *args:
 sim seed="1":
     cargo run --locked --profile sim -p goat-simulator -- --seed {{ trim_start_match(seed, "seed=") }}
 
-# Applies a mutation and shows which test layer detects it: just mutate fsync-skipped
+# Plants bugs, which their layers of tests must detect: just mutate fsync-skipped
 mutate *names:
     tests/mutate {{ names }}
 

@@ -24,6 +24,45 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(FILES, ["."])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
+    std::fs::write(out.join("spec_messages.rs"), spec_messages()?)?;
+    std::fs::write(out.join("container_fields.rs"), container_fields()?)?;
     tonic_prost_build::configure().bytes(".").skip_debug([".goat.v1.RegistryLogin"]).compile_fds(descriptors)?;
     Ok(())
+}
+
+/// Returns the source of a table with the fields of `ServiceSpec` and of all messages in it, for `known_fields`.
+fn spec_messages() -> Result<String, protox::Error> {
+    let mut compiler = protox::Compiler::new(["."])?;
+    let pool = compiler.open_files(FILES)?.descriptor_pool();
+    let mut messages = Vec::from_iter(pool.get_message_by_name("goat.v1.ServiceSpec"));
+    let mut source = String::new();
+    let mut next = 0;
+    while let Some(message) = messages.get(next).cloned() {
+        source += &format!("({:?}, &[\n", message.name());
+        for field in message.fields() {
+            let inner = field.kind().as_message().filter(|_| !field.is_map()).cloned();
+            source += &format!(
+                "Field {{ number: {}, is_repeated: {}, message: {:?} }},\n",
+                field.number(),
+                field.is_list(),
+                inner.as_ref().map(|inner| inner.name())
+            );
+            messages.extend(inner.filter(|inner| !messages.contains(inner)));
+        }
+        source += "]),\n";
+        next += 1;
+    }
+    Ok(format!("&[{source}]"))
+}
+
+/// Returns a call of `convert_container_options!` with the fields of `ContainerOptions`.
+fn container_fields() -> Result<String, Box<dyn std::error::Error>> {
+    let pool = protox::Compiler::new(["."])?.open_files(FILES)?.descriptor_pool();
+    let message = pool.get_message_by_name("goat.v1.ContainerOptions").ok_or("ContainerOptions is missing")?;
+    let (mut values, mut collections) = (Vec::new(), Vec::new());
+    for field in message.fields() {
+        let names = if field.is_list() || field.is_map() { &mut collections } else { &mut values };
+        names.push(field.name().to_owned());
+    }
+    Ok(format!("convert_container_options!({}; {});", values.join(", "), collections.join(", ")))
 }

@@ -139,6 +139,7 @@ impl World {
             labels: BTreeMap::new(),
             inventory,
             running: vec![],
+            unverified: Vec::new(),
         });
     }
 

@@ -2,3 +2,4 @@
 
 pub mod outbox;
 pub mod plan;
+pub mod task_lease;

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::model::{Desired, NodeId, OnDisconnect, ServiceSpec, Task, TaskId, TaskState};
+use crate::codec::SAFETY_FORMAT;
+use crate::model::{Desired, NodeId, NodeState, OnDisconnect, ServiceSpec, Task, TaskId, TaskState, Version};
 use crate::state::{Service, State};
 
 /// A task of a node, with its rows in the state.
@@ -15,18 +16,42 @@ pub struct NodeTask<'a> {
     /// The desired state for the worker. A task that has ended must not start again, whatever its row's desired state is:
     /// its worker only keeps what is left of it, for its logs.
     pub desired: Desired,
+    pub lease: AssignedLease,
+}
+
+/// The [lease](crate::model::task_lease) of a task, as its worker learns it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct AssignedLease {
+    /// Replaces the policy of the spec. `None` before [`SAFETY_FORMAT`].
+    pub policy: Option<OnDisconnect>,
+    /// The version that the worker's confirmation must name; `None` if no confirmation is needed.
+    pub unconfirmed_version: Option<Version>,
+}
+
+impl AssignedLease {
+    fn of(state: &State, task: &Task) -> Self {
+        Self {
+            policy: (state.format() >= SAFETY_FORMAT).then_some(task.lease.policy),
+            unconfirmed_version: (task.holds_resources() && task.lease.is_unconfirmed()).then_some(task.version),
+        }
+    }
 }
 
 impl<'a> NodeTask<'a> {
     /// `None` if the task does not belong to the node (any more).
     fn of(state: &'a State, task: &'a Task, node: NodeId) -> Option<Self> {
-        if task.node != Some(node) || task.state == TaskState::Lost {
+        if task.node != Some(node) {
             return None;
         }
         let spec = state.spec_of(task)?;
         let service = state.service(task.service)?;
-        let desired = if task.state.is_terminal() { task.desired.max(Desired::Stopped) } else { task.desired };
-        Some(Self { task, service, spec, desired })
+        // A session may outlive the `down` of its node, and must not stop a task that can be readopted. The node's next
+        // registration readopts the task or fences it.
+        let is_down = || state.node(node).is_some_and(|node| node.state == NodeState::Down);
+        let may_return = task.state == TaskState::Lost && !task.fenced && is_down();
+        let has_ended = task.state.is_terminal() && !may_return;
+        let desired = if has_ended { task.desired.max(Desired::Stopped) } else { task.desired };
+        Some(Self { task, service, spec, desired, lease: AssignedLease::of(state, task) })
     }
 }
 
@@ -34,8 +59,8 @@ impl<'a> NodeTask<'a> {
 #[derive(Debug)]
 pub struct SentAssignments {
     node: NodeId,
-    /// The parts of each assignment that may change later.
-    sent: BTreeMap<TaskId, (Desired, OnDisconnect)>,
+    /// The parts of each assignment that may change later. The last one is whether the task is held.
+    sent: BTreeMap<TaskId, (Desired, OnDisconnect, AssignedLease, bool)>,
 }
 
 impl SentAssignments {
@@ -59,7 +84,8 @@ impl SentAssignments {
         for id in changed {
             match state.task(id).and_then(|task| NodeTask::of(state, task, self.node)) {
                 Some(node_task) => {
-                    let sent = (node_task.desired, node_task.spec.on_disconnect());
+                    let sent =
+                        (node_task.desired, node_task.spec.on_disconnect(), node_task.lease, node_task.task.is_held());
                     if self.sent.insert(id, sent) != Some(sent) {
                         set.push(node_task);
                     }

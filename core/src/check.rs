@@ -4,9 +4,13 @@
 //! compared with the counts.
 
 mod addresses;
+mod handovers;
 mod indexes;
+mod leases;
 mod plan;
 mod rows;
+mod runs;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -66,7 +70,12 @@ pub fn check_state(state: &State) -> Vec<Violation> {
     let mut found = Vec::new();
     let mut rows = Rows::new(state);
     for task in state.tasks() {
-        let problems = [row_problem(task), relation_problem(state, &rows, task), version_problem(state, task)];
+        let problems = [
+            row_problem(task),
+            relation_problem(state, &rows, task),
+            version_problem(state, task),
+            leases::lease_problem(state, task),
+        ];
         found.extend(problems.into_iter().flatten().map(|problem| Violation::Task { task: task.id, problem }));
     }
     for ((service, slot), tasks) in &mut rows.by_slot {
@@ -75,6 +84,7 @@ pub fn check_state(state: &State) -> Vec<Violation> {
     for (node, tasks) in &rows.holders {
         check_node(&rows, *node, tasks, &mut found);
     }
+    volumes::check(state, &mut found);
     check_names(state, &mut found);
     check_revisions(state, &mut found);
     addresses::check(state, &mut found);
@@ -119,6 +129,12 @@ impl<'a> Rows<'a> {
     }
 }
 
+type CheckResult = Result<(), &'static str>;
+
+fn ensure(holds: bool, problem: &'static str) -> CheckResult {
+    if holds { Ok(()) } else { Err(problem) }
+}
+
 /// Lists the states again instead of using the model's `is_terminal`.
 fn has_ended(task: &Task) -> bool {
     use TaskState::{Complete, Failed, Lost, Rejected, Stopped};
@@ -126,19 +142,22 @@ fn has_ended(task: &Task) -> bool {
 }
 
 /// Checks that the tasks of a slot follow one another: only the newest may run, and fencing tokens increase. A
-/// readopted task becomes the newest again, while its replacement may still be stopping.
+/// readopted task becomes the newest again, while its replacement may still be stopping. A successor is newer than the task
+/// that may run.
 fn check_slot(service: ServiceId, slot: u32, tasks: &mut [&Task], found: &mut Vec<Violation>) {
     tasks.sort_by_key(|task| task.attempt);
-    let is_returned = tasks.last().is_some_and(|task| task.readopted_version > Version(0));
+    let incumbent = tasks.iter().rposition(|task| task.handover.is_none());
+    let is_returned = incumbent.is_some_and(|at| tasks[at].readopted_version > Version(0));
     let may_run = |task: &&&Task| !has_ended(task) && (!is_returned || task.desired == Desired::Running);
-    let side_by_side: Vec<TaskId> = tasks.iter().filter(may_run).map(|task| task.id).collect();
+    let side_by_side: Vec<TaskId> =
+        tasks.iter().filter(may_run).filter(|task| task.handover.is_none()).map(|task| task.id).collect();
     if side_by_side.len() > 1 {
         found.push(Violation::DuplicateSlot { service, slot, tasks: side_by_side });
     }
     let mut last = Version(0);
     for (at, task) in tasks.iter().enumerate() {
         let mut wrong = |problem| found.push(Violation::Task { task: task.id, problem });
-        if at + 1 < tasks.len() && may_run(&task) {
+        if at + 1 < tasks.len() && Some(at) != incumbent && may_run(&task) {
             wrong("may run although its slot has a newer one");
         }
         if at > 0 && tasks[at - 1].attempt == task.attempt {
@@ -152,7 +171,7 @@ fn check_slot(service: ServiceId, slot: u32, tasks: &mut [&Task], found: &mut Ve
             wrong("does not follow the task before it");
         }
         let held_since = task.fencing_token.max(task.readopted_version);
-        if held_since > Version(0) {
+        if held_since > Version(0) && (task.handover.is_none() || !has_ended(task)) {
             if held_since <= last {
                 wrong("has a fencing token that is not greater than the previous one");
             }

@@ -5,46 +5,29 @@
 //! written in the oldest format that can hold it. The format in use is part of the state. A command
 //! (`Action::SetFormat`) raises it once every manager can read the new one; until then nothing newer is proposed.
 
+use std::ops::Range;
+
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The format of the first version.
+/// The format of the first release, commit 16b8116.
 pub const FIRST_FORMAT: u8 = 1;
-/// From this format on, commands are applied in bounded pieces, placements are checked again when they are applied, and
-/// retries and revocations do not depend on a count or a clock. All managers apply a command by the format in use, so
-/// an entry that was written before the format was raised keeps its original effect.
-pub const BOUNDED_FORMAT: u8 = 2;
-/// From this format on, the revisions of services are recorded, an update that fails is paused or rolled back, and a
-/// node's condition excludes only the tasks that it affects.
-pub const REVISIONS_FORMAT: u8 = 3;
-/// From this format on, a change of several services records its author, and a slot keeps its earlier spec while the
-/// update that would replace it is paused.
-pub const STACKS_FORMAT: u8 = 4;
-/// From this format on, nodes are numbered and services can run on all of them, and an update can start new tasks first or
-/// wait after its first tasks.
-pub const MODES_FORMAT: u8 = 5;
-/// From this format on, services can be jobs.
-pub const JOBS_FORMAT: u8 = 6;
-/// From this format on, a service can pin the image that its tag stands for and set when nodes pull it, tasks can be
-/// spread over the values of a label, and nodes can be paused.
-pub const IMAGES_FORMAT: u8 = 7;
-/// From this format on, services have settings for their containers, and mounts in memory or with options of a volume.
-pub const CONTAINERS_FORMAT: u8 = 8;
-/// From this format on, the cluster has settings, runs of a job can overlap, single slots can be restarted, tasks stay
-/// with their volumes, and containers and health checks have further options.
-pub const SETTINGS_FORMAT: u8 = 9;
-/// From this format on, leases grow with the number of nodes, and followers forward commands in batches.
-pub const SCALE_FORMAT: u8 = 10;
-/// From this format on, the key of secrets can be rotated and locked, containers can join a network of their node, and
-/// placement has affinities and further operators.
-pub const KEY_RING_FORMAT: u8 = 11;
-/// From this format on, the cluster has networks across nodes, and services have ingress ports.
-pub const NETWORKS_FORMAT: u8 = 12;
+/// The format of the second release, commit 6d4cfd95. It adds revisions, global services, jobs, secrets, volumes, networks
+/// and most options of services, and commands are applied in bounded pieces. All managers apply a command by the format
+/// in use, so an entry that was written before the format was raised keeps its original effect.
+pub const SECOND_RELEASE_FORMAT: u8 = 12;
+/// From this format on, successors are prepared before a task stops, workers report volumes, tasks without a possible rival
+/// are not fenced, and runs of jobs have fixed nodes.
+pub const SAFETY_FORMAT: u8 = 13;
 /// The newest format that this build writes and reads. The feature `next-format` makes the build behave like a later
 /// version.
-pub const FORMAT: u8 = if cfg!(feature = "next-format") { NEXT_FORMAT } else { NETWORKS_FORMAT };
+pub const FORMAT: u8 = if cfg!(feature = "next-format") { NEXT_FORMAT } else { SAFETY_FORMAT };
 /// A format that only builds with the feature `next-format` can read.
-pub const NEXT_FORMAT: u8 = NETWORKS_FORMAT + 1;
+pub const NEXT_FORMAT: u8 = SAFETY_FORMAT + 1;
+
+/// Formats that no released build has put in use, and whose rules this build does not have. The second release writes them
+/// as version bytes of values, where they mean [`SECOND_RELEASE_FORMAT`].
+pub const UNRELEASED_FORMATS: Range<u8> = FIRST_FORMAT + 1..SECOND_RELEASE_FORMAT;
 
 /// Fits most tasks and nodes. Applying a command encodes one or more of them.
 const TYPICAL_BYTES: usize = 512;
@@ -69,6 +52,12 @@ pub enum Error {
     Empty { what: &'static str },
     #[error("{what}: format {found} is newer than {FORMAT}, the newest this build reads; upgrade this manager")]
     Newer { what: &'static str, found: u8 },
+    #[error(
+        "the data uses format {found}, which was never released and which this build cannot apply; open it with the \
+         goat-manager of commit 6d4cfd95, and run `goatctl cluster upgrade` until that manager uses format \
+         {SECOND_RELEASE_FORMAT}"
+    )]
+    Unreleased { found: u8 },
     #[error("{what}: invalid encoding")]
     Decode { what: &'static str, source: rmp_serde::decode::Error },
 }
@@ -81,12 +70,17 @@ pub fn encode<T: Serialize + Versioned>(value: &T) -> Vec<u8> {
     out
 }
 
-/// Like [`decode`], but also rejects a value that itself requires a newer format than its first byte states.
+/// Rejects the format in use if it is one of [`UNRELEASED_FORMATS`].
+pub fn check_released(found: u8) -> Result<(), Error> {
+    if UNRELEASED_FORMATS.contains(&found) { Err(Error::Unreleased { found }) } else { Ok(()) }
+}
+
+/// Like [`decode`], but also rejects a value that itself requires a newer or an unreleased format.
 pub fn decode_checked<T: DeserializeOwned + Versioned>(what: &'static str, bytes: &[u8]) -> Result<T, Error> {
     let value: T = decode(what, bytes)?;
     match value.format() {
         found if found > FORMAT => Err(Error::Newer { what, found }),
-        _ => Ok(value),
+        found => check_released(found).map(|()| value),
     }
 }
 

@@ -20,6 +20,7 @@
 //! rebalance        which tasks should move to emptier nodes
 //! archive          the cluster's state as one file
 //! service_restore  how services return to the state in such a file
+//! spec_diff        how two specs differ, and how the changes of one are applied to another
 //! check            the invariants, checked independently of the code above
 //! ```
 #![forbid(unsafe_code)]
@@ -35,6 +36,7 @@ pub mod isolation;
 pub mod lease;
 pub mod membership;
 pub mod model;
+pub mod node_data;
 pub mod orchestrator;
 pub mod orphans;
 pub mod plan;
@@ -42,4 +44,5 @@ pub mod rebalance;
 pub mod schedule;
 pub mod scheduler;
 pub mod service_restore;
+pub mod spec_diff;
 pub mod state;

@@ -3,6 +3,7 @@
 pub mod container;
 pub mod failure_reason;
 pub mod file;
+pub mod handover;
 pub mod health;
 pub mod id;
 pub mod image;
@@ -14,8 +15,10 @@ pub mod placement;
 mod resources;
 pub mod revision;
 pub mod security;
+pub mod setting;
 pub mod spec;
 pub mod task;
+pub mod task_lease;
 pub mod template;
 pub mod update;
 pub mod validate;
@@ -26,6 +29,7 @@ pub use failure_reason::FailureReason;
 pub use file::{
     FileKind, KeyRing, MAX_FILE_BYTES, MAX_FILE_LABELS_BYTES, MAX_FILES, MAX_FILES_BYTES, ServiceFile, StoredFile,
 };
+pub use handover::Handover;
 pub use health::{HealthCheck, HealthProbe, ProbeRequest};
 pub use id::{ClusterId, NodeId, ParseIdError, RequestId, ServiceId, TaskId, Version};
 pub use job::{Job, MAX_ACTIVE_RUNS, MAX_RUNS, Overlap, Run, RunState, Schedule};
@@ -39,10 +43,12 @@ pub use placement::{Comparison, Constraint, Placement, Strategy};
 pub use resources::Resources;
 pub use revision::{ChangeNote, MAX_MESSAGE_BYTES, MAX_REVISION_SPEC_BYTES, MAX_REVISIONS, Revision, UpdateState};
 pub use security::{Authority, JoinRole, JoinSecrets, Secret};
+pub use setting::Setting;
 pub use spec::{
     DEFAULT_PIDS_LIMIT, Driver, Mode, Mount, OnDisconnect, Port, Protocol, PullPolicy, RestartCondition, RestartPolicy,
     ServiceSpec,
 };
 pub use task::{Cause, Desired, Task, TaskState, reason};
+pub use task_lease::{TASK_LEASES_LABEL, TaskLease};
 pub use update::{FailureAction, UpdateOrder, UpdatePolicy};
 pub use volume::Volume;

@@ -5,35 +5,42 @@
 //!
 //! | queue | filled by | emptied by |
 //! | --- | --- | --- |
-//! | `services` | new planner, changes of a service | evaluating all of its slots, in several plans if it is large |
+//! | `services` | new planner or format, changes of a service | evaluating all of its slots, in several plans if it is large |
 //! | `slots` | changes of a task or its node | evaluating the slot |
 //! | `pending` | evaluating a slot whose task has no node | placing the task |
-//! | `evictions_waiting` | tasks that cannot move yet | moving to `evictions_due` after any change or at a deadline |
+//! | `evictions_waiting` | slots that wait for others or for a successor, or whose new task was refused | moving to `evictions_due` after any change or at a deadline |
 //! | `service_wakes` | evaluating a service with monitored tasks or a schedule | moving to `services` at that time |
 //! | `evictions_due` | `evictions_waiting` | evaluating the slot |
+//! | `leases` | changes of a service or of possible rivals | comparing the leases of the service's tasks |
 
 mod drain;
+mod eviction;
+mod handover;
 mod job;
+mod leases;
 mod observe;
 mod pending;
 mod placer;
 mod plan_builder;
 mod queue;
 mod restart;
+mod run_slots;
 mod selection;
 mod slots;
 pub mod status;
 mod update;
+mod update_failure;
+pub mod warnings;
 
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Bound;
 
-use crate::model::{Desired, ServiceId, TaskId, TaskState};
+use crate::model::{ServiceId, Task, TaskId, TaskState};
 use crate::plan::Plan;
 use crate::scheduler::placement_group;
 use crate::state::State;
 use crate::state::command::Step;
-use drain::{EvictionReason, UnhealthySlots};
+use eviction::Evictions;
 use pending::Pending;
 use placer::{Placer, can_place, placement_step};
 use plan_builder::{Limit, PlanBuilder, SLOTS_PER_EVALUATION};
@@ -41,51 +48,78 @@ use queue::SlotQueue;
 use slots::ServiceCursor;
 
 pub use drain::{drain_blocker, is_misplaced};
+pub use job::LOST_TASK_WAIT_MS;
 pub use plan_builder::Policy;
 pub use restart::{RestartDecision, decide_restart};
+
+/// Returns what a task that is being replaced, or that replaces another, is waiting for; `None` for other tasks.
+pub fn replacement_blocker(state: &State, task: &Task) -> Option<String> {
+    handover::blocker(state, task).or_else(|| drain::drain_blocker(state, task))
+}
 
 /// The leader's queues of what to evaluate next.
 #[derive(Debug, Default)]
 pub struct Planner {
     policy: Policy,
+    /// The format of the state. A new one has other rules, so that all services are evaluated again.
+    format: u8,
     services: BTreeMap<ServiceId, ServiceCursor>,
     /// The service that was evaluated last.
     last_service: Option<ServiceId>,
     /// Slots that changed.
     slots: SlotQueue,
     pending: Pending,
-    /// Slots with a task that should move to another node and cannot yet. Any change may make it possible.
+    leases: leases::LeaseQueue,
+    /// Slots with a task that should move and cannot yet, or that wait for a task of another slot. Any change may end that.
     evictions_waiting: SlotQueue,
     /// The slots of `evictions_waiting` that are evaluated again because something has changed.
     evictions_due: SlotQueue,
     has_changed: bool,
+    /// The tasks that the last plan created, with their slots. A change of another slot may have made such a step stale.
+    last_created: Vec<(TaskId, ServiceId, u32)>,
     /// When to evaluate services again whose update continues, or whose next run is due, at that time (Unix ms, by the
     /// replicated clock).
     service_wakes: BTreeMap<ServiceId, u64>,
-    /// The earliest deadline of a draining node (Unix ms).
+    /// The earliest time at which a slot of `evictions_waiting` may continue (Unix ms).
     next_deadline_ms: Option<u64>,
+    /// The time of the first plan (Unix ms, by the replicated clock).
+    since_ms: Option<u64>,
     /// Largest observed lead of the replicated clock over this leader's clock. Waiting tasks carry deadlines in
     /// replicated time, which may be ahead because an earlier leader's clock was, or because this one's was set back.
     /// Adding the lead keeps those deadlines from being delayed. It never decreases, so planning time advances at the
     /// rate of the leader's clock.
     clock_lead_ms: u64,
+    /// See [`Planner::set_wall_clock_lag`].
+    wall_clock_lag_ms: u64,
 }
 
 impl Planner {
     /// Creates a planner that evaluates all services.
     pub fn new(state: &State, policy: Policy) -> Self {
         let services = state.services().map(|service| (service.id, ServiceCursor::default())).collect();
-        Self { policy, services, ..Self::default() }
+        Self { policy, format: state.format(), services, leases: leases::LeaseQueue::new(state), ..Self::default() }
     }
 
     /// Whether a plan made now could contain steps.
     pub fn has_work(&self, now_ms: u64) -> bool {
         !self.services.is_empty()
             || !self.slots.is_empty()
+            || self.leases.has_work()
             || self.pending.has_work(self.replicated_time_ms(now_ms))
             || self.service_wakes.values().any(|at_ms| *at_ms <= self.replicated_time_ms(now_ms))
             || !self.evictions_due.is_empty()
+            || (self.has_changed && !self.last_created.is_empty())
             || (!self.evictions_waiting.is_empty() && self.should_retry_evictions(self.replicated_time_ms(now_ms)))
+    }
+
+    /// Sets how far the leader's wall clock is behind the times that are passed to the planner. Schedules follow the wall clock.
+    pub fn set_wall_clock_lag(&mut self, lag_ms: u64) {
+        /// The times at which schedules are evaluated are computed again after a change of this size.
+        const PRECISION_MS: u64 = 1_000;
+        if lag_ms.abs_diff(self.wall_clock_lag_ms) >= PRECISION_MS {
+            self.wall_clock_lag_ms = lag_ms;
+            self.service_wakes.values_mut().for_each(|at_ms| *at_ms = 0);
+        }
     }
 
     /// Whether waiting evictions should be evaluated again.
@@ -101,14 +135,34 @@ impl Planner {
     /// Makes the next plan. It must be applied before another plan is made; if that fails, continue with a new planner.
     /// `now_ms` is the leader's clock, which may be behind the replicated clock and may be set at any time.
     pub fn plan(&mut self, state: &State, now_ms: u64, seed: u64) -> Plan {
-        self.clock_lead_ms = self.clock_lead_ms.max(state.clock_ms().saturating_sub(now_ms));
+        let lead_ms = state.clock_ms().saturating_sub(now_ms);
+        if lead_ms > self.clock_lead_ms {
+            self.clock_lead_ms = lead_ms;
+            // Schedules follow the leader's clock, so their times have moved.
+            self.service_wakes.values_mut().for_each(|at_ms| *at_ms = 0);
+        }
         let at_ms = self.replicated_time_ms(now_ms);
         let mut plan = Plan { at_ms, ..self.plan_at_replicated_time(state, at_ms, seed) };
+        self.plan_leases(state, &mut plan);
         plan.wake_at_ms = plan.wake_at_ms.map(|at_ms| at_ms.saturating_sub(self.clock_lead_ms));
         plan
     }
 
+    fn plan_leases(&mut self, state: &State, plan: &mut Plan) {
+        let waiting = self.leases.plan(state, self.policy, &mut plan.steps);
+        if self.leases.has_work() || !waiting.is_empty() {
+            plan.wake_at(plan.at_ms);
+        }
+        for service in waiting {
+            self.enqueue_service(service);
+            self.pending.on_service_changed(service);
+        }
+    }
+
     fn plan_at_replicated_time(&mut self, state: &State, now_ms: u64, seed: u64) -> Plan {
+        for (_, service, slot) in self.last_created.drain(..).filter(|(task, ..)| state.task(*task).is_none()) {
+            self.evictions_waiting.insert(service, slot);
+        }
         if self.should_retry_evictions(now_ms) {
             self.evictions_due.append(&mut self.evictions_waiting);
             (self.has_changed, self.next_deadline_ms) = (false, None);
@@ -122,6 +176,8 @@ impl Planner {
             !is_due
         });
         let mut builder = PlanBuilder::new(state, self.policy, now_ms, seed);
+        builder.planner_since_ms = *self.since_ms.get_or_insert(now_ms);
+        builder.wall_ms = now_ms.saturating_sub(self.clock_lead_ms).saturating_sub(self.wall_clock_lag_ms);
         self.orchestrate(&mut builder);
         let woken = self.pending.take_expired_waits(now_ms);
         for id in builder.pending.drain(..).chain(woken) {
@@ -130,7 +186,18 @@ impl Planner {
             }
         }
         self.pending.retry_one_per_group();
-        let mut plan = self.place(builder);
+        self.place(&mut builder);
+        for (service, slot, until_ms) in builder.waits {
+            self.evictions_waiting.insert(service, slot);
+            self.next_deadline_ms =
+                self.next_deadline_ms.into_iter().chain(until_ms.filter(|at_ms| *at_ms < u64::MAX)).min();
+        }
+        let mut plan = builder.plan;
+        for step in &plan.steps {
+            if let Step::CreateTask(new) = step {
+                self.last_created.push((new.id, new.service, new.slot));
+            }
+        }
         let deadlines = self.pending.next_wake_ms().into_iter().chain(self.next_deadline_ms);
         deadlines.chain(self.service_wakes.values().copied()).for_each(|at_ms| plan.wake_at(at_ms));
         let is_left = !self.services.is_empty()
@@ -210,84 +277,72 @@ impl Planner {
         self.services.remove_entry(&service)
     }
 
-    fn place(&mut self, builder: PlanBuilder<'_>) -> Plan {
-        let PlanBuilder {
-            state,
-            seed,
-            mut plan,
-            created,
-            now_ms,
-            mut stopping,
-            mut evaluations,
-            evictions,
-            failed_updates,
-            ..
-        } = builder;
-        if created.is_empty() && evictions.is_empty() && !self.pending.has_due() {
-            return plan;
+    fn place(&mut self, builder: &mut PlanBuilder<'_>) {
+        if builder.created.is_empty() && builder.evictions.is_empty() && !self.pending.has_due() {
+            return;
         }
-        let mut placer = Placer::new(state, seed);
-        placer.place_created(created, &mut plan.steps, self.policy.max_evaluations / 2);
+        let mut placer = Placer::new(builder.state, builder.seed);
+        let created = std::mem::take(&mut builder.created);
+        placer.place_created(created, &mut builder.plan.steps, self.policy.max_evaluations / 2);
         let full = Limit::of(self.policy);
-        let limit = full.eighths(8 - usize::from(!evictions.is_empty()));
-        // At least one pending task is placed, however full the plan is.
-        let limit = limit.max(Limit::ONE.after(plan.steps.len(), evaluations + placer.evaluations()));
-        while !limit.is_reached(plan.steps.len(), evaluations + placer.evaluations()) {
+        let at_least_one = |limit: Limit, builder: &PlanBuilder<'_>, placer: &Placer<'_>| {
+            limit.max(Limit::ONE.after(builder.plan.steps.len(), builder.evaluations + placer.evaluations()))
+        };
+        let limit = at_least_one(full.eighths(8 - usize::from(!builder.evictions.is_empty())), builder, &placer);
+        self.place_pending(builder, &mut placer, limit);
+        let limit = at_least_one(full, builder, &placer);
+        self.plan_evictions(Evictions { builder, placer: &mut placer, unhealthy: Default::default() }, limit);
+    }
+
+    fn place_pending(&mut self, builder: &mut PlanBuilder<'_>, placer: &mut Placer<'_>, limit: Limit) {
+        let state = builder.state;
+        // An incumbent and its successor get their nodes in different plans: each placement depends on the other.
+        let mut placed_slots = HashSet::new();
+        while !limit.is_reached(builder.plan.steps.len(), builder.evaluations + placer.evaluations()) {
             let Some((key, id)) = self.pending.next() else { break };
-            evaluations += 1;
-            let task = state.task(id).filter(|task| task.state == TaskState::Pending && !stopping.contains(&id));
-            let Some(task) = task.filter(|task| can_place(state, &failed_updates, task)) else { continue };
-            if task.not_before_ms > now_ms {
+            builder.evaluations += 1;
+            let task =
+                state.task(id).filter(|task| task.state == TaskState::Pending && !builder.stopping.contains(&id));
+            let task = task.filter(|task| placement_group(state, task) == key && !state.waits_for_successor(task));
+            let Some(task) = task.filter(|task| can_place(state, &builder.failed_updates, task)) else { continue };
+            if task.not_before_ms > builder.now_ms {
                 self.pending.wait_until(task.not_before_ms, id);
                 continue;
             }
-
+            if builder.has_new_successor(task) || placed_slots.contains(&(task.service, task.slot)) {
+                builder.wait(task, None);
+                continue;
+            }
+            // The task leaves the queue: the others of its group may fit. The end of the wait evaluates its service.
+            if let Some(reason) = state.rival_wait_reason(task) {
+                builder.plan.steps.extend(placement_step(task, Err(&reason)));
+                continue;
+            }
             if let Some(found) = placer.node_for(task) {
                 match found {
-                    Ok(_) => self.pending.mark_in_flight(key, id),
+                    Ok(_) => {
+                        placed_slots.insert((task.service, task.slot));
+                        self.pending.mark_in_flight(key, id);
+                    }
                     Err(reason) => self.pending.mark_unplaceable(key, id, reason),
                 }
-                plan.steps.extend(placement_step(task, found));
+                builder.plan.steps.extend(placement_step(task, found));
             }
         }
-        let limit = full.max(Limit::ONE.after(plan.steps.len(), evaluations + placer.evaluations()));
-        self.plan_evictions(&mut placer, evictions, (limit, evaluations), &mut stopping, &mut plan);
-        plan
     }
 
-    /// Evicts tasks for which another node has room, one per service at a time. Those beyond the plan's limit follow in
-    /// the next plan.
-    fn plan_evictions(
-        &mut self,
-        placer: &mut Placer<'_>,
-        evictions: Vec<(TaskId, EvictionReason)>,
-        (limit, mut evaluations): (Limit, usize),
-        stopping: &mut HashSet<TaskId>,
-        plan: &mut Plan,
-    ) {
-        let (state, mut unhealthy) = (placer.state, UnhealthySlots::default());
-        for (id, reason) in evictions {
-            let Some(task) = state.task(id).filter(|task| !stopping.contains(&task.id)) else { continue };
-            let examined = placer.evaluations() + unhealthy.slots_examined / SLOTS_PER_EVALUATION;
-            if limit.is_reached(plan.steps.len(), evaluations + examined) {
+    /// Plans the evictions up to the plan's limit. The others follow in the next plan.
+    fn plan_evictions(&mut self, mut evictions: Evictions<'_, '_>, limit: Limit) {
+        let state = evictions.builder.state;
+        for (id, reason) in std::mem::take(&mut evictions.builder.evictions) {
+            let Some(task) = state.task(id).filter(|_| !evictions.builder.stopping.contains(&id)) else { continue };
+            let examined = evictions.placer.evaluations() + evictions.unhealthy.slots_examined / SLOTS_PER_EVALUATION;
+            if limit.is_reached(evictions.builder.plan.steps.len(), evictions.builder.evaluations + examined) {
                 self.evictions_due.insert(task.service, task.slot);
                 continue;
             }
-            evaluations += 1;
-            // A job would lose what the task has done so far.
-            let is_job = state.spec_of(task).is_some_and(|spec| spec.job.is_some());
-            let must_wait = task.state == TaskState::Running
-                && (is_job || unhealthy.other_unhealthy_slot(state, task, stopping).is_some());
-
-            if must_wait || !matches!(placer.node_for(task), Some(Ok(_))) {
-                self.evictions_waiting.insert(task.service, task.slot);
-                self.next_deadline_ms = self.next_deadline_ms.into_iter().chain(reason.until_ms()).min();
-                continue;
-            }
-            stopping.insert(id);
-            unhealthy.mark_stopping(task);
-            let (desired, cause) = (Desired::Stopped, reason.cause());
-            plan.steps.push(Step::SetDesired { task: id, seen_version: task.version, desired, cause });
+            evictions.builder.evaluations += 1;
+            evictions.plan(task, reason);
         }
     }
 }

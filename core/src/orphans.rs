@@ -5,8 +5,10 @@
 //! | --- | --- |
 //! | restored from a snapshot, and not all workers have reported yet | kept: the task may be newer than the snapshot |
 //! | its node was removed | orphan |
+//! | it has a volume, and a worker on its machine has replaced its node | orphan: that worker takes over the volume |
 //! | its task is unknown, has ended, or was fenced | orphan |
 //! | its task runs in another container | orphan: it is a copy |
+//! | its task was lost without a lease that its service promised | orphan if another worker has taken the node's name |
 //! | its task was lost with its node and can be readopted | orphan if the node will not return and the slot does not need it |
 //! | its task is live | kept |
 
@@ -33,6 +35,7 @@ pub fn is_orphaned(state: &State, container: &LabeledContainer, now_ms: u64) -> 
     }
     let (Some(node), Some(task)) = (state.node(container.node), state.task(container.task)) else { return true };
     match task.state {
+        TaskState::Lost if task.lease.is_awaited && node.has_lost_its_name() => true,
         TaskState::Lost if !task.fenced => {
             container.is_unattended && is_abandoned(node, now_ms) && !is_needed(state, task)
         }
@@ -44,16 +47,24 @@ pub fn is_orphaned(state: &State, container: &LabeledContainer, now_ms: u64) -> 
 /// Whether a node without a process on its machine will not return: another worker has registered under its name, or it
 /// has been down for a long time.
 fn is_abandoned(node: &Node, now_ms: u64) -> bool {
-    // A node that has lost its name to another worker is named after its id.
-    let has_lost_its_name = node.name.starts_with(&node.id.to_string());
     let down_for_ms = now_ms.saturating_sub(node.state_since_ms);
-    node.state == NodeState::Down && (has_lost_its_name || down_for_ms >= ABANDONED_AFTER_MS)
+    node.state == NodeState::Down && (node.has_lost_its_name() || down_for_ms >= ABANDONED_AFTER_MS)
 }
 
 /// Whether the task's slot is part of its service and no other task fills it.
 fn is_needed(state: &State, task: &Task) -> bool {
+    if blocks_volume(state, task) {
+        return false;
+    }
     let service = state.service(task.service).filter(|service| !service.removed);
     let is_wanted = service.is_some_and(|service| state.requires_slot(service, task.slot));
     let mut others = state.slot(task.service, task.slot).iter().filter_map(|id| state.task(*id));
     is_wanted && !others.any(|other| matches!(other.state, TaskState::Running | TaskState::Complete))
+}
+
+/// Whether the task keeps the worker that has replaced its node from taking over a volume.
+fn blocks_volume(state: &State, task: &Task) -> bool {
+    state.format() >= crate::codec::SAFETY_FORMAT
+        && task.node.is_some_and(|node| state.is_node_gone(node))
+        && !crate::state::volumes_of(state, task).is_empty()
 }

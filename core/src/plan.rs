@@ -70,12 +70,16 @@ impl fmt::Display for Step {
             Self::SetDesired { task, desired, cause, .. } => {
                 write!(f, "set {task} to {desired:?} ({})", cause.as_str())
             }
+            Self::SetLease { task, policy } => write!(f, "set the policy of {task} to {policy:?}"),
+            Self::StopIncumbent { task, successor, .. } => write!(f, "stop {task} for its successor {successor}"),
             Self::DeleteTask { task, .. } => write!(f, "delete {task}"),
             Self::DeleteService { service, .. } => write!(f, "delete service {service}"),
             Self::CompleteUpdate { service, revision } => write!(f, "complete update {revision} of {service}"),
             Self::PauseUpdate { service, revision } => write!(f, "pause update {revision} of {service}"),
             Self::FailUpdate { service, revision, error } => write!(f, "fail update {revision} of {service}: {error}"),
             Self::StartRun { service, due_at_ms } => write!(f, "start the run of {service} for {due_at_ms}"),
+            Self::FollowSchedule { service, due_at_ms, .. } => write!(f, "start the run of {service} for {due_at_ms}"),
+            Self::RewindSchedule { service, to_ms, .. } => write!(f, "follow the schedule of {service} from {to_ms}"),
             Self::FinishRun { service, run, error: None } => write!(f, "complete run {run} of {service}"),
             Self::FinishRun { service, run, error: Some(error) } => write!(f, "fail run {run} of {service}: {error}"),
         }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::codec::IMAGES_FORMAT;
 use crate::model::{Desired, Mode, NodeId, RestartCondition, Strategy, Task, TaskId, TaskState, volume};
 use crate::scheduler::Scheduler;
 use crate::state::{Service, State};
@@ -22,7 +21,7 @@ pub struct TaskMove {
 }
 
 /// Returns the moves after which the tasks of each service are spread evenly over the nodes that fit them. Services that are
-/// being updated, and those that do not spread their tasks or that have local volumes or generic resources, stay as they are.
+/// being updated, and those that do not spread their tasks or that have data on their nodes or generic resources, stay as they are.
 pub fn plan(state: &State) -> Vec<TaskMove> {
     let mut scheduler = Scheduler::new(state, 0);
     let mut moves = Vec::new();
@@ -53,10 +52,10 @@ fn is_spread(state: &State, service: &Service) -> bool {
     let spec = &service.spec;
     let has_replicas = matches!(spec.mode, Mode::Replicated { .. })
         && spec.job.is_none()
-        && volume::local_mounts(spec).next().is_none()
+        && !volume::has_node_data(spec)
         && spec.generic_resources.is_empty();
-    // Before this format, a task that is moved counts as stopped by a user.
-    let is_replaced = state.format() >= IMAGES_FORMAT || spec.restart.condition != RestartCondition::UnlessStopped;
+    // Under the first format, a task that is moved counts as stopped by a user.
+    let is_replaced = !state.has_first_format() || spec.restart.condition != RestartCondition::UnlessStopped;
     has_replicas
         && is_replaced
         && !service.removed

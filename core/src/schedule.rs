@@ -1,6 +1,6 @@
 //! Computing when a schedule is due.
 //!
-//! Only the leader computes due times. Commands carry them, so managers with different time zone data still apply the same
+//! Only the leader computes due times, by its wall clock. Commands carry them, so managers with different time zone data still apply the same
 //! changes. Clock changes for daylight saving time:
 //!
 //! | schedule | repeated hour | missing hour |

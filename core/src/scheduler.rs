@@ -8,15 +8,18 @@ mod score;
 mod shortlist;
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
-use crate::codec::SETTINGS_FORMAT;
+use crate::codec::SECOND_RELEASE_FORMAT;
 use crate::model::image::canonical_reference;
-use crate::model::{ImageInfo, Mode, Node, NodeId, PullPolicy, ServiceId, ServiceSpec, Task, TaskId, Version, volume};
-use crate::state::{AddressClaims, NodeUse, State, VolumeHome, earlier_nodes};
+use crate::model::{
+    ImageInfo, Mode, Node, NodeId, PullPolicy, ResourceUnit, ServiceId, ServiceSpec, Task, TaskId, Version, volume,
+};
+use crate::state::{AddressClaims, NodeUse, State, VolumeHome, borrow_from, earlier_nodes};
 use score::TaskCounts;
 use shortlist::Shortlist;
 
+pub use crate::model::id::mix;
 pub(crate) use filter::truncated;
 pub use filter::{FilterCount, MAX_REASON_BYTES, NO_NODE_FITS, describe, describe_reasons};
 pub use pending::pending_by_reason;
@@ -90,16 +93,19 @@ pub struct RecentFailures {
     pub lacks_image: bool,
 }
 
-/// Identifies tasks that fit on the same nodes: service, spec version and, for a global service or one with volumes,
-/// the slot.
+/// Identifies tasks that fit on the same nodes: service, spec version and, for a global service, one with volumes or a
+/// successor, the slot.
 pub type PlacementGroup = (ServiceId, Version, u32);
 
 pub fn placement_group(state: &State, task: &Task) -> PlacementGroup {
     let is_tied = state
         .spec_of(task)
         .is_some_and(|spec| spec.mode == Mode::Global || volume::local_mounts(spec).next().is_some());
-    (task.service, task.spec_version, if is_tied { task.slot } else { 0 })
+    (task.service, task.spec_version, if is_tied || task.handover.is_some() { task.slot } else { 0 })
 }
+
+/// A node with the units that a task gets there, or the number of nodes that each filter rejected.
+type Found<'a> = Result<(&'a Node, Vec<ResourceUnit>), Vec<FilterCount>>;
 
 /// The nodes during the construction of one plan.
 #[derive(Debug)]
@@ -112,6 +118,8 @@ pub struct Scheduler<'a> {
     /// The volumes that the tasks of this plan create.
     new_volumes: BTreeMap<String, VolumeHome>,
     addresses: AddressClaims,
+    /// The services whose leaving incumbents are no longer counted on their nodes.
+    discounted: HashSet<ServiceId>,
 }
 
 impl<'a> Scheduler<'a> {
@@ -126,6 +134,7 @@ impl<'a> Scheduler<'a> {
             format: state.format(),
             new_volumes: BTreeMap::new(),
             addresses: AddressClaims::default(),
+            discounted: HashSet::new(),
         }
     }
 
@@ -137,6 +146,63 @@ impl<'a> Scheduler<'a> {
         spec: &ServiceSpec,
         failures: &RecentFailures,
     ) -> Result<NodeId, Vec<FilterCount>> {
+        let state = self.state;
+        let incumbent = state.predecessor_of(task).and_then(|incumbent| Some((incumbent, incumbent.node?)));
+        let (node, units) = match incumbent {
+            Some((incumbent, own)) => self.find_for_successor(task, spec, failures, incumbent, own)?,
+            None => self.find(task, spec, failures)?,
+        };
+        let used = self.candidates.use_mut(node.id);
+        match state.lender(task, node.id) {
+            Some(lender) => {
+                let mut row = Task { units: units.into(), ..task.clone() };
+                borrow_from(&mut row, lender);
+                used.add(&row);
+            }
+            None => {
+                used.add(task);
+                used.units.extend(units);
+            }
+        }
+        self.claim_volumes(task, spec, node);
+        self.addresses.add(node.id, spec);
+        Ok(node.id)
+    }
+
+    /// Finds a node as if the incumbent on the node `own` had ended, as far as the successor's order allows. From then on the
+    /// incumbent does not count as a task of its service, so that the successors are spread like their incumbents.
+    fn find_for_successor(
+        &mut self,
+        task: &Task,
+        spec: &ServiceSpec,
+        failures: &RecentFailures,
+        incumbent: &Task,
+        own: NodeId,
+    ) -> Found<'a> {
+        let state = self.state;
+        if self.discounted.insert(task.service) {
+            let placed = state.successors(task.service).filter(|other| other.node.is_some() && other.id != task.id);
+            for node in placed.filter_map(|other| state.predecessor_of(other)?.node) {
+                self.candidates.use_mut(node).discount(task.service);
+            }
+        }
+        let used = self.candidates.use_mut(own);
+        let before = used.clone();
+        if task.is_held() {
+            used.remove(incumbent)
+        } else {
+            used.discount(task.service)
+        }
+        let found = self.find(task, spec, failures);
+        let used = self.candidates.use_mut(own);
+        *used = before;
+        if found.is_ok() {
+            used.discount(task.service);
+        }
+        found
+    }
+
+    fn find(&mut self, task: &Task, spec: &ServiceSpec, failures: &RecentFailures) -> Found<'a> {
         let homes = &self.homes(task, spec);
         let reference = canonical_reference(&spec.image_reference());
         let image = self.state.image_bytes(&reference).map(|size_bytes| ImageInfo { reference, size_bytes });
@@ -149,7 +215,10 @@ impl<'a> Scheduler<'a> {
             state: self.state,
             addresses: &self.addresses,
         };
-        let best = if self.state.nodes().len() > MAX_COMPARED_NODES && Shortlist::supports(&request) {
+        let is_large = self.state.nodes().len() > MAX_COMPARED_NODES && Shortlist::supports(&request);
+        let best = if is_large && task.handover.is_some() {
+            self.node_of_outdated_incumbent(&request).or_else(|| self.compare_all(&request))
+        } else if is_large {
             let shortlist = self.shortlists.entry(placement_group(self.state, task));
             shortlist
                 .or_insert_with(|| Shortlist::new(&self.candidates, &request, self.seed))
@@ -160,13 +229,14 @@ impl<'a> Scheduler<'a> {
         let Some(node) = best.and_then(|best| self.state.node(best)) else {
             return Err(filter::count(self.candidates.for_request(&request), &request));
         };
-        let used = self.candidates.use_mut(node.id);
-        let units = used.free_units(node, spec);
-        used.add(task);
-        used.units.extend(units.into_iter().flatten());
-        self.claim_volumes(task, spec, node);
-        self.addresses.add(node.id, spec);
-        Ok(node.id)
+        Ok((node, self.candidates.get(node).used.free_units(node, spec).unwrap_or_default()))
+    }
+
+    /// Returns the node of the task that an update replaces, if the successor fits there. That saves a search.
+    fn node_of_outdated_incumbent(&self, request: &PlacementRequest<'_>) -> Option<NodeId> {
+        let incumbent = self.state.predecessor_of(request.task)?;
+        let node = self.state.node(incumbent.node.filter(|_| incumbent.spec_version != request.task.spec_version)?)?;
+        filter::first_refusal(&self.candidates.get(node), request).is_none().then_some(node.id)
     }
 
     /// Returns how often a node was examined so far: the measure of the scheduler's work.
@@ -176,8 +246,10 @@ impl<'a> Scheduler<'a> {
 
     fn compare_all(&self, request: &PlacementRequest<'_>) -> Option<NodeId> {
         let PlacementRequest { task, spec, failures, .. } = *request;
+        let mut with_data = self.state.volumes().nodes_with_paths(self.state, task, spec);
         // Also a task that may start with empty volumes prefers its data.
-        let with_data = volume::local_mounts(spec).next().and_then(|_| earlier_nodes(self.state, task).next());
+        let mut kept = volume::local_mounts(spec).chain(volume::path_mounts(spec).filter(|mount| !mount.is_shared));
+        with_data.extend(kept.next().and_then(|_| earlier_nodes(self.state, task).next()));
         let (nodes, seed) = (self.state.nodes().len(), self.seed ^ task.id.bits());
         let counts = TaskCounts::new(self.candidates.for_request(request), request);
         let fitting = self
@@ -187,8 +259,11 @@ impl<'a> Scheduler<'a> {
         let best = fitting.min_by_key(|candidate| {
             let (node, must_pull) = (candidate.node, filter::missing_image_bytes(candidate, request) > 0);
             let cannot_pull = must_pull && (spec.pull == PullPolicy::Never || failures.lacks_image);
-            let avoided =
-                (failures.weights.get(&node.id).copied().unwrap_or(0), cannot_pull, with_data != Some(node.id));
+            let avoided = (
+                failures.weights.get(&node.id).copied().unwrap_or(0),
+                cannot_pull,
+                with_data.iter().position(|id| *id == node.id).unwrap_or(usize::MAX),
+            );
             let cost =
                 if failures.tries_any { None } else { Some((score::cost(candidate, request, nodes), must_pull)) };
             let unmet = spec.placement.affinities.iter().filter(|affinity| !affinity.holds_on(node)).count();
@@ -208,7 +283,7 @@ impl<'a> Scheduler<'a> {
     }
 
     fn claim_volumes(&mut self, task: &Task, spec: &ServiceSpec, node: &Node) {
-        for mount in volume::local_mounts(spec).filter(|_| self.format >= SETTINGS_FORMAT) {
+        for mount in volume::local_mounts(spec).filter(|_| self.format >= SECOND_RELEASE_FORMAT) {
             let volume = volume::name_of(mount, spec, task, Some(node));
             self.new_volumes
                 .insert(volume.clone(), VolumeHome { volume, nodes: [node.id].into(), node_name: node.name.clone() });
@@ -253,12 +328,4 @@ pub fn explain(state: &State, task: TaskId) -> Vec<FilterCount> {
         return Vec::new();
     };
     Scheduler::new(state, 0).place(task, spec, &RecentFailures::default()).err().unwrap_or_default()
-}
-
-/// One round of splitmix64 (Steele et al., "Fast Splittable Pseudorandom Number Generators", 2014).
-pub const fn mix(value: u64) -> u64 {
-    let z = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
 }

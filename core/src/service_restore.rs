@@ -7,6 +7,7 @@ use std::fmt;
 
 use crate::codec;
 use crate::model::{ServiceId, ServiceSpec, Version};
+use crate::spec_diff::changed_fields;
 use crate::state::State;
 use crate::state::command::{Action, Command, ServiceChange};
 
@@ -119,45 +120,12 @@ fn restore_service(id: ServiceId, saved: &ServiceSpec, now: Option<&CurrentServi
     let (outcome, change) = match now {
         None => (RestoreOutcome::Recreated, change(id, Version(0))),
         Some(now) if now.removed => (RestoreOutcome::Undeleted, change(now.id, now.version)),
-        Some(now) if now.spec == *saved => (RestoreOutcome::Unchanged, None),
-        Some(now) => (RestoreOutcome::Reverted(changed_fields(&now.spec, saved)), change(now.id, now.version)),
+        Some(now) => match changed_fields(&now.spec, saved) {
+            fields if fields.is_empty() => (RestoreOutcome::Unchanged, None),
+            fields => (RestoreOutcome::Reverted(fields), change(now.id, now.version)),
+        },
     };
     ServiceRestore { name: saved.name.clone(), outcome, change }
-}
-
-/// Returns the names of the fields in which two specs differ.
-pub fn changed_fields(now: &ServiceSpec, saved: &ServiceSpec) -> Vec<&'static str> {
-    let pairs = [
-        ("driver", now.driver == saved.driver),
-        ("image", (&now.image, &now.image_digest) == (&saved.image, &saved.image_digest)),
-        ("pull", now.pull == saved.pull),
-        ("command", now.command == saved.command),
-        ("args", now.args == saved.args),
-        ("env", now.env == saved.env),
-        ("labels", now.labels == saved.labels),
-        ("annotations", now.annotations == saved.annotations),
-        ("replicas", now.mode == saved.mode),
-        ("job", now.job == saved.job),
-        ("reservations", now.reservations == saved.reservations),
-        ("limits", now.limits == saved.limits),
-        ("ports", now.ports == saved.ports && now.routing.ingress_ports == saved.routing.ingress_ports),
-        ("external-traffic", now.routing.is_traffic_local == saved.routing.is_traffic_local),
-        ("endpoint-mode", now.routing.endpoint_mode == saved.routing.endpoint_mode),
-        ("mounts", now.mounts == saved.mounts),
-        ("restart", now.restart == saved.restart),
-        ("placement", now.placement == saved.placement),
-        ("on-disconnect", now.on_disconnect == saved.on_disconnect),
-        ("health", now.health == saved.health),
-        ("stop-grace", now.stop_grace_ms == saved.stop_grace_ms),
-        ("init", now.init == saved.init),
-        ("pids-limit", now.pids_limit == saved.pids_limit),
-        ("container", now.container == saved.container),
-        ("secrets and configs", now.files == saved.files),
-        ("generic resources", now.generic_resources == saved.generic_resources),
-        ("update", now.update == saved.update),
-        ("rollback", now.rollback == saved.rollback),
-    ];
-    pairs.into_iter().filter(|(_, is_same)| !is_same).map(|(field, _)| field).collect()
 }
 
 /// Returns the encoded size of the command that makes these changes.

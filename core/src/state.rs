@@ -13,6 +13,7 @@ mod cluster;
 pub mod command;
 mod files;
 mod formats;
+mod handovers;
 mod index;
 mod keys;
 mod managers;
@@ -28,11 +29,14 @@ mod restore;
 mod restore_services;
 mod revisions;
 mod revocations;
+mod rivals;
 mod rows;
 mod runs;
 mod security;
 mod services;
+mod task_leases;
 mod updates;
+mod volume_reports;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -41,7 +45,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{BOUNDED_FORMAT, FIRST_FORMAT, Versioned, is_default};
+use crate::codec::{FIRST_FORMAT, SECOND_RELEASE_FORMAT, Versioned, is_default};
 use crate::lease::scale::LeaseScale;
 use crate::model::{
     ClusterId, FileKind, KeyRing, Manager, Node, NodeId, RequestId, Resources, ServiceId, ServiceSpec, StoredFile,
@@ -61,6 +65,7 @@ pub use address_plan::{AddressPlan, AddressRow};
 pub use addresses::AddressClaims;
 pub use clients::{Client, MAX_CLIENT_NAME_BYTES, MAX_CLIENTS};
 pub use cluster::{Freeze, Settings, SettingsChange};
+pub(crate) use handovers::{CRASH_LOOP_FAILURES, borrow_from, has_wanted_spec};
 pub use index::NodeUse;
 pub use keys::{LoadError, Table};
 pub use managers::MAX_MANAGERS;
@@ -69,9 +74,13 @@ pub(crate) use queries::allows_node;
 pub use reports::is_new_report;
 pub use requests::{CACHED_RESPONSE_TTL_MS, MAX_CACHED_RESPONSE_BYTES, MIN_CACHED_RESPONSES};
 pub use restore::PendingRestore;
+pub use revisions::can_keep_tasks;
 pub use rows::{RowHash, newest_version_in};
 pub use security::{Rotation, Security};
+pub use task_leases::confirmed_task;
+pub use volume_reports::is_new_volume;
 pub(crate) use volumes::earlier_nodes;
+pub use volumes::required_data;
 pub use volumes::{VolumeHome, Volumes, volumes_of};
 
 /// The position of a command in the Raft log.
@@ -123,6 +132,9 @@ struct Meta {
     settings: Settings,
     #[serde(default, skip_serializing_if = "is_default")]
     lease_scale: LeaseScale,
+    /// Services that were created before this time (Unix ms) are older than [`crate::codec::SAFETY_FORMAT`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    data_guarded_since_ms: u64,
 }
 
 impl Versioned for Meta {
@@ -201,9 +213,9 @@ impl State {
         Versioned::format(&self.meta)
     }
 
-    /// Whether commands are applied according to [`BOUNDED_FORMAT`].
-    pub(crate) fn is_bounded(&self) -> bool {
-        self.format() >= BOUNDED_FORMAT
+    /// Whether commands are still applied by the rules of the first release.
+    pub fn has_first_format(&self) -> bool {
+        self.format() < SECOND_RELEASE_FORMAT
     }
 
     /// Returns the certificate authorities and join secrets; `None` if the managers run with `--plaintext`.
@@ -434,6 +446,7 @@ impl State {
             Ok(answer) => Outcome::Done(answer),
             Err(refusal) => Outcome::Refused(refusal),
         };
+        runs::follow_command(&mut apply, command, &outcome);
         if let Some(request) = command.request {
             requests::cache_response(&mut apply, request, outcome.clone());
         }

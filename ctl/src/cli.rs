@@ -22,7 +22,7 @@ use crate::values;
 
 pub use cluster::{
     CaCommand, ClientCommand, ClusterCommand, ContextCommand, JoinRole, ManagerCommand, OperatorCommand, RaftCommand,
-    SnapshotCommand,
+    RestoreSafety, SnapshotCommand,
 };
 pub use container::{AutolockCommand, ExecArgs, FileCommand, KeyCommand, LogFlags, RegistryCommand, VolumeCommand};
 pub use network::{CreateNetworkArgs, NetworkCommand};

@@ -1,5 +1,5 @@
-//! The commands, one file per resource. They send requests and print the results; all decisions are made by the
-//! managers.
+//! The commands, one file per resource. They send requests and print the results. They also plan stacks, order
+//! dependencies and merge concurrent updates; the managers decide everything else.
 
 pub mod apply;
 pub mod authority;
@@ -140,8 +140,8 @@ async fn run_operator(context: &CommandContext, command: OperatorCommand) -> Res
         Debug { file } => debug::debug(context, file).await,
         Snapshot(SnapshotCommand::Save { file }) => snapshot::save(context, &file).await,
         Snapshot(SnapshotCommand::Inspect { file }) => snapshot::inspect(&context.out, &file),
-        Snapshot(SnapshotCommand::Restore { file, only, exact, from_other_cluster: is_other_allowed, yes }) => {
-            restore::restore(context, restore::Restore { file, only, exact, is_other_allowed, yes }).await
+        Snapshot(SnapshotCommand::Restore { file, only, exact, from_other_cluster: is_other_allowed, yes, safety }) => {
+            restore::restore(context, restore::Restore { file, only, exact, is_other_allowed, yes, safety }).await
         }
     }
 }
@@ -200,7 +200,9 @@ async fn run_node(context: &CommandContext, command: NodeCommand) -> Result<(), 
     match command {
         NodeCommand::Ls { state, list } => node::ls(context, state, &list).await,
         NodeCommand::Inspect { reference, read } => node::inspect(context, reference, &read).await,
-        NodeCommand::Drain { reference, deadline, wait } => node::drain(context, reference, deadline, &wait).await,
+        NodeCommand::Drain { reference, deadline, force, wait } => {
+            node::drain(context, reference, node::Drain { deadline, force, is_leaving: false }, &wait).await
+        }
         NodeCommand::Label { reference, labels } => node::label(context, reference, labels).await,
         NodeCommand::Update { reference, availability, label_add, label_rm } => {
             node::update(context, reference, availability, label_add, label_rm).await
@@ -208,7 +210,12 @@ async fn run_node(context: &CommandContext, command: NodeCommand) -> Result<(), 
         NodeCommand::Pause { reference } => node::pause(context, reference).await,
         NodeCommand::Activate { reference } => node::activate(context, reference).await,
         NodeCommand::Rm { references, force, powered_off } => {
-            node_removal::rm(context, references, node_removal::RemovalOptions { force, powered_off }).await
+            node_removal::rm(
+                context,
+                references,
+                node_removal::RemovalOptions { force, powered_off, abandons_volumes: force },
+            )
+            .await
         }
     }
 }
@@ -220,8 +227,8 @@ async fn run_cluster(context: &CommandContext, command: ClusterCommand, file: Op
         ClusterCommand::IssueClient { name, file } => authority::issue_client(context, name, file).await,
         ClusterCommand::Freeze { length, .. } => cluster::freeze(context, length).await,
         ClusterCommand::Client(command) => clients::run(context, command).await,
-        ClusterCommand::Leave { name, role, deadline, wait } => {
-            cluster::leave(context, name, role, deadline, &wait).await
+        ClusterCommand::Leave { name, role, deadline, force, wait } => {
+            cluster::leave(context, name, role, node::Drain { deadline, force, is_leaving: true }, &wait).await
         }
         ClusterCommand::Settings { auto_rebalance, allow_privileged } => {
             cluster::settings(context, goat_proto::v1::Settings { auto_rebalance, allow_privileged }).await

@@ -163,12 +163,12 @@ fn read_stack(
         root.error("the file has no services");
         return None;
     };
-    let stack = name.map(str::to_owned).or(top.name).unwrap_or_else(|| stack_name(&source.dir));
+    let stack = name.map(str::to_owned).or(top.name.clone()).unwrap_or_else(|| stack_name(&source.dir));
     if let Err(problem) = check_stack_name(&stack) {
         root.error(format!("{problem}; set `name` in the file, or use --stack"));
         return None;
     }
-    let volumes = Volumes::read(top.volumes.as_ref(), &stack);
+    let volumes = Volumes::read(top.volumes.as_ref(), &stack, &project_name(top.name.as_deref(), &source.dir, &stack));
     let entries = services.entries();
     let names = service_names(&services, &entries, &stack);
     let files =
@@ -265,6 +265,18 @@ fn find_cycle(services: &[StackService]) -> Option<Vec<String>> {
 /// Returns the name of a stack from the directory of its file.
 pub fn stack_name(dir: &Path) -> String {
     dir.file_name().map(|name| dns_label(&name.to_string_lossy())).unwrap_or_default()
+}
+
+/// Returns the name that Docker Compose gives the project: it keeps `_` and `-`, and omits other punctuation. Returns
+/// `stack` if the user has chosen an unrelated name.
+fn project_name(name: Option<&str>, dir: &Path, stack: &str) -> String {
+    let name = name.map_or_else(|| dir.file_name().unwrap_or_default().to_string_lossy(), Into::into).to_lowercase();
+    if dns_label(&name) != stack {
+        return stack.to_owned();
+    }
+    name.replace(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '_' | '-'), "")
+        .trim_start_matches(['_', '-'])
+        .into()
 }
 
 /// Returns the name of a service in the cluster: `STACK-SERVICE`.

@@ -8,10 +8,10 @@ use goat_proto::v1::Task;
 
 pub use spec::{key_value_lines, port_text, revision_text, spec_page};
 
-/// Why a task has to leave its node and what it is waiting for; empty if it stays.
+/// The wait of a task that is being replaced, or that replaces another; empty for other tasks.
 pub fn leaving_reason(task: &Task) -> String {
-    let why = if task.misplaced { "the placement excludes its node" } else { "its node is draining" };
-    if task.waits_for.is_empty() { String::new() } else { format!("{why}: waits for {}", task.waits_for) }
+    let why = if task.misplaced { "the placement excludes its node: " } else { "" };
+    if task.waits_for.is_empty() { String::new() } else { format!("{why}waits for {}", task.waits_for) }
 }
 
 /// When the task ended, or else was started, or else was created.

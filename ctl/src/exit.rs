@@ -8,6 +8,8 @@ use std::process::ExitCode;
 
 use tonic::{Code, Status};
 
+use crate::terminal::printable;
+
 /// The meaning of an exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
@@ -116,9 +118,9 @@ impl From<std::io::Error> for Failure {
     }
 }
 
-/// Prints a line to standard error. Ignores errors, since there is nowhere to report them.
+/// Prints a line to standard error, with its control characters escaped. Ignores errors, since there is nowhere to report them.
 pub fn print_stderr(line: &str) {
-    let _ = writeln!(std::io::stderr().lock(), "{line}");
+    let _ = writeln!(std::io::stderr().lock(), "{}", printable(line));
 }
 
 #[cfg(test)]

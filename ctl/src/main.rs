@@ -16,6 +16,7 @@ mod output;
 mod redact;
 mod rows;
 mod spec;
+mod terminal;
 mod values;
 mod wait;
 

@@ -1,8 +1,10 @@
 //! Translates spec fields in the managers' error messages to the command-line options that set them.
 
+use goat_core::model::container::ContainerOption;
+
 use crate::exit::{Exit, Failure};
 
-/// Fields and their options. If one field is a prefix of another, the longer one comes first.
+/// Fields outside of the table of container options, and their options. If one field is a prefix of another, the longer one comes first.
 const OPTIONS: &[(&str, &str)] = &[
     ("limits.memory_bytes", "--limit-memory"),
     ("limits.cpu_millis", "--limit-cpu"),
@@ -24,26 +26,13 @@ const OPTIONS: &[(&str, &str)] = &[
     ("pids_limit", "--pids-limit"),
     ("files", "--secret, --config"),
     ("template", "--env, --hostname, --mount"),
-    ("cap_add", "--cap-add"),
-    ("cap_drop", "--cap-drop"),
-    ("security_opts", "--security-opt"),
-    ("sysctls", "--sysctl"),
-    ("ulimits", "--ulimit"),
-    ("devices", "--device"),
-    ("oom_score_adj", "--oom-score-adj"),
-    ("cpuset", "--cpuset-cpus"),
-    ("groups", "--group"),
-    ("stop_signal", "--stop-signal"),
-    ("hostname", "--hostname"),
-    ("workdir", "--workdir"),
-    ("hosts", "--host"),
-    ("user", "--user"),
-    ("dns", "--dns"),
     ("update.parallelism", "--update-parallelism"),
     ("update.delay_ms", "--update-delay"),
     ("update.monitor_ms", "--update-monitor"),
     ("update.max_failure_ratio", "--update-max-failure-ratio"),
     ("update.order", "--update-order"),
+    ("update.progress_deadline_ms", "--update-progress-deadline"),
+    ("rollback.progress_deadline_ms", "--rollback-progress-deadline"),
     ("update.canary", "--canary"),
     ("rollback.parallelism", "--rollback-parallelism"),
     ("rollback.delay_ms", "--rollback-delay"),
@@ -55,6 +44,7 @@ const OPTIONS: &[(&str, &str)] = &[
     ("schedule", "--schedule"),
     ("time_zone", "--time-zone"),
     ("start_deadline", "--start-deadline"),
+    ("time_limit", "--time-limit"),
     ("overlap", "--overlap"),
     ("job", "--max-concurrent, --schedule"),
     ("max_per_node", "--max-per-node"),
@@ -65,13 +55,23 @@ const OPTIONS: &[(&str, &str)] = &[
     ("constraints", "--constraint"),
     ("mounts", "--mount"),
     ("ports", "--publish"),
-    ("networks", "--network"),
     ("endpoint_mode", "--endpoint-mode"),
     ("env", "--env"),
     ("name", "--name"),
     ("replicas", "--replicas"),
     ("command", "--command"),
 ];
+
+/// Returns all fields with their options.
+fn options() -> impl Iterator<Item = (&'static str, String)> {
+    let declared = ContainerOption::with_flags().map(|option| (option.field, format!("--{}", option.flag.name)));
+    OPTIONS.iter().map(|(field, flag)| (*field, (*flag).to_owned())).chain(declared)
+}
+
+/// Returns the option that sets a field.
+pub fn option_of(field: &str) -> Option<String> {
+    options().find(|(known, _)| *known == field).map(|(_, flag)| flag)
+}
 
 /// Replaces field names with options in a failure to create or update a service.
 pub fn with_option_names(mut failure: Failure) -> Failure {
@@ -84,11 +84,11 @@ pub fn with_option_names(mut failure: Failure) -> Failure {
 /// The error message with the option that the user has typed instead of the field name.
 fn replace_field_name(refusal: &str) -> String {
     let Some((field, problem)) = refusal.split_once(": ") else { return refusal.to_owned() };
-    let Some((_, flag)) = OPTIONS.iter().find(|(known, _)| *known == field) else { return refusal.to_owned() };
+    let Some(flag) = option_of(field) else { return refusal.to_owned() };
     // The message may refer to a second field.
     let mut problem = problem.to_owned();
-    for (other, flag) in OPTIONS.iter().filter(|(other, _)| other.contains(['.', '_'])) {
-        problem = problem.replace(other, flag);
+    for (other, flag) in options().filter(|(other, _)| other.contains(['.', '_'])) {
+        problem = problem.replace(other, &flag);
     }
     format!("{flag}: {problem}")
 }

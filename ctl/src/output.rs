@@ -14,6 +14,7 @@ use jiff::tz::TimeZone;
 use serde::Serialize;
 
 use crate::exit::Failure;
+use crate::terminal::{printable, printable_line};
 
 /// Maximum length of the last column on a terminal; `inspect` shows the full text.
 const MAX_PROBLEM_CHARS: usize = 72;
@@ -49,8 +50,9 @@ impl Output {
         self.format == Format::Json
     }
 
+    /// Prints a line, with its control characters escaped.
     pub fn line(&self, line: impl Display) -> Result<(), Failure> {
-        Ok(writeln!(std::io::stdout().lock(), "{line}")?)
+        Ok(writeln!(std::io::stdout().lock(), "{}", printable(&line.to_string()))?)
     }
 
     /// Writes bytes unchanged and flushes them.
@@ -91,7 +93,7 @@ impl Output {
                 }
                 let color = color(&text).filter(|_| self.is_coloured && state.is_none());
                 state = state.or(color);
-                let cell = Cell::new_owned(text);
+                let cell = Cell::new_owned(printable_line(&text));
                 if let Some(color) = color { cell.fg(color) } else { cell }
             });
             table.add_row(cells.collect::<Vec<_>>());
@@ -99,7 +101,8 @@ impl Output {
         for column in table.column_iter_mut() {
             column.set_padding((0, 3));
         }
-        self.line(table.trim_fmt())
+        // The cells are escaped already, and the colors must not be.
+        self.bytes(format!("{}\n", table.trim_fmt()).as_bytes())
     }
 
     /// Prints keys and values. Further lines of a value are indented below the first.
@@ -117,7 +120,7 @@ impl Output {
     }
 
     fn shortened(&self, text: &str) -> String {
-        let line = text.replace(['\n', '\r', '\t'], " ");
+        let line = printable_line(text);
         if !self.is_terminal || line.chars().count() <= MAX_PROBLEM_CHARS {
             return line;
         }

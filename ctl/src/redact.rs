@@ -1,15 +1,23 @@
 //! Removes secrets from the debug bundle. Does no I/O.
 //!
-//! Values that may contain secrets are replaced completely: environment variables, arguments, and the query of a health
-//! check's path. They are then replaced wherever else they occur. Private keys, join tokens and passwords in URLs are
-//! replaced in any text.
+//! In structured data, only the texts in [`harmless`] are shown. All others are replaced, and then replaced wherever a
+//! message or a log quotes them. Private keys, join tokens and passwords are replaced in any text.
 
-use goat_proto::v1::{ServiceSpec, health_check};
+mod harmless;
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use harmless::{MANAGER_OPTIONS, Visibility, visibility};
 
 /// Replacement for secrets.
 pub const REDACTED: &str = "(redacted)";
 /// Shorter values may be ordinary words, so they are not searched for in other texts.
 const MIN_CHARS: usize = 6;
+/// Names after which `=` introduces a secret, as in the options of a mount that Docker quotes.
+const SECRET_NAMES: [&str; 4] = ["password=", "passwd=", "secret=", "-token="];
 const TOKEN: &str = "goat1-";
 const KEY_BEGIN: &str = "-----BEGIN ";
 const KEY_END: &str = "-----END ";
@@ -18,56 +26,90 @@ const KEY_END: &str = "-----END ";
 #[derive(Debug, Default)]
 pub struct Redactor {
     /// Longest first, since one secret may contain another.
-    secrets: Vec<String>,
+    secrets: BTreeSet<(Reverse<usize>, String)>,
 }
 
 impl Redactor {
-    /// Removes the secrets from a spec and remembers them.
-    pub fn spec(&mut self, spec: &mut ServiceSpec) {
-        for value in spec.env.values_mut() {
-            self.redact(value);
-        }
-        spec.annotations.values_mut().for_each(|value| REDACTED.clone_into(value));
-        let words = spec.command.iter_mut().skip(1).chain(&mut spec.args);
-        words.for_each(|word| self.redact(word));
-        match spec.health.as_mut().and_then(|health| health.probe.as_mut()) {
-            Some(health_check::Probe::Command(probe)) => {
-                probe.argv.iter_mut().skip(1).for_each(|word| self.redact(word))
-            }
-            Some(health_check::Probe::Http(probe)) => {
-                if let Some(at) = probe.path.find('?') {
-                    let mut query = probe.path.split_off(at + 1);
-                    self.redact(&mut query);
-                    probe.path.push_str(&query);
-                }
-            }
+    /// Replaces and remembers the texts of a file's data that are not listed as harmless.
+    pub fn hide_fields(&mut self, file: &str, data: &mut Value) {
+        visit(data, &mut vec![file], &mut |path, text| match visibility(path) {
+            // These repeat the errors of tasks, which would vanish from all files if they were remembered.
+            None if path == ["events", "detail"] => REDACTED.clone_into(text),
+            None if !text.is_empty() => self.hide(text),
             _ => {}
-        }
+        });
     }
 
-    fn redact(&mut self, value: &mut String) {
+    /// Removes the remembered secrets from the messages in a file's data.
+    pub fn clean_messages(&self, file: &str, data: &mut Value) {
+        visit(data, &mut vec![file], &mut |path, text| match visibility(path) {
+            Some(Visibility::Message) => *text = self.text(text),
+            _ => *text = without_credentials(text),
+        });
+    }
+
+    /// Replaces a text, and remembers it with its parts: a message may quote only the password in `user=a,password=b`.
+    pub fn hide(&mut self, value: &mut String) {
         let secret = std::mem::replace(value, REDACTED.to_owned());
-        if secret.chars().count() < MIN_CHARS || secret == REDACTED {
-            return;
-        }
-        // Also remember the escaped form, as in JSON and debug output.
-        let quoted = serde_json::to_string(&secret).unwrap_or_default();
-        let inner = quoted.trim_matches('"').to_owned();
-        for form in [secret, inner] {
-            if !self.secrets.contains(&form) {
-                self.secrets.push(form);
+        let values = secret.split([',', '&', ';', ' ']).filter_map(|part| Some(part.split_once('=')?.1));
+        let credentials = ["Bearer ", "Basic "].into_iter().filter_map(|scheme| secret.strip_prefix(scheme));
+        for part in values.chain(credentials).chain([secret.as_str()]) {
+            if part.chars().count() < MIN_CHARS || part == REDACTED {
+                continue;
             }
+            // Also remember the escaped form, as in JSON and debug output.
+            let quoted = Value::from(part).to_string();
+            let forms = [part, &quoted[1..quoted.len() - 1]];
+            self.secrets.extend(forms.map(|form| (Reverse(form.len()), form.to_owned())));
         }
-        self.secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
     }
 
     /// Returns the text without secrets.
     pub fn text(&self, text: &str) -> String {
-        let mut text = self.secrets.iter().fold(text.to_owned(), |text, secret| text.replace(secret, REDACTED));
-        text = without_keys(&text);
-        text = without_words(&text, TOKEN, |c| c.is_ascii_alphanumeric() || c == '-');
-        without_passwords(&text)
+        let replace = |text: String, (_, secret): &(_, String)| match text.contains(secret) {
+            true => text.replace(secret, REDACTED),
+            false => text,
+        };
+        without_credentials(&self.secrets.iter().fold(text.to_owned(), replace))
     }
+}
+
+/// Calls `visit_text` with each text and its path.
+fn visit<'a>(value: &'a mut Value, path: &mut Vec<&'a str>, visit_text: &mut impl FnMut(&[&str], &mut String)) {
+    match value {
+        Value::String(text) => visit_text(path, text),
+        Value::Array(items) => items.iter_mut().for_each(|item| visit(item, path, visit_text)),
+        Value::Object(fields) => {
+            for (name, field) in fields {
+                path.push(name);
+                visit(field, path, visit_text);
+                path.pop();
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Hides the values of the options that are not listed as harmless. `text` is a struct in Rust's indented debug format.
+pub fn manager_options(text: &str) -> String {
+    let mut is_shown = true;
+    let line = |line: &str| {
+        let option =
+            line.strip_prefix("    ").filter(|rest| !rest.starts_with(' ')).and_then(|rest| rest.split_once(": "));
+        let Some((name, value)) = option else {
+            return (is_shown || line == "}").then(|| format!("{line}\n"));
+        };
+        is_shown = value == "None," || MANAGER_OPTIONS.split_whitespace().any(|listed| listed == name);
+        Some(if is_shown { format!("{line}\n") } else { format!("    {name}: {REDACTED},\n") })
+    };
+    text.lines().filter_map(line).collect()
+}
+
+/// Removes the secrets that can be recognized by their form.
+fn without_credentials(text: &str) -> String {
+    let text = without_words(&without_keys(text), TOKEN, |c| c.is_ascii_alphanumeric() || c == '-');
+    let is_part = |c: char| !c.is_whitespace() && !",\"".contains(c);
+    without_passwords(&SECRET_NAMES.iter().fold(text, |text, name| without_words(&text, name, is_part)))
 }
 
 /// Removes PEM private keys, complete or truncated.
@@ -119,43 +161,32 @@ fn without_passwords(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use goat_proto::v1::{CommandProbe, HealthCheck, HttpProbe};
+    use serde_json::json;
 
     use super::*;
 
     #[test]
-    fn secrets_are_removed_from_a_spec_and_from_other_texts() {
+    fn a_text_that_is_not_listed_is_removed_from_its_field_and_from_other_texts() {
         let mut redactor = Redactor::default();
-        let mut spec = ServiceSpec {
-            name: "web".into(),
-            image: "registry.example/web:1".into(),
-            command: vec!["/bin/web".into(), "--password".into(), "hunter2-and-more".into()],
-            args: vec!["9".into()],
-            env: [("DB".to_owned(), "pa\"ss\nword".to_owned()), ("N".to_owned(), "1".to_owned())].into(),
-            ..Default::default()
-        };
-        let probe = health_check::Probe::Http(HttpProbe { port: 1, path: "/health?key=abcdefgh".into() });
-        spec.health = Some(HealthCheck { probe: Some(probe), ..Default::default() });
-        redactor.spec(&mut spec);
-        assert_eq!(spec.command, ["/bin/web", REDACTED, REDACTED]);
-        assert_eq!((spec.args.as_slice(), spec.env["DB"].as_str()), ([REDACTED.to_owned()].as_slice(), REDACTED));
-        let text = format!("{:?}", spec.health);
-        assert!(text.contains("/health?(redacted)") && !text.contains("abcdefgh"), "{text}");
+        let spec = |env: &str, later: &str| json!([{ "spec": { "name": "web", "init": true, "env": { "DB": env }, "later": [later] } }]);
+        let mut services = spec("pa\"ss\nword", "user=me,key=hunter2-and-more");
+        redactor.hide_fields("services", &mut services);
+        assert_eq!(services, spec(REDACTED, REDACTED));
         let logs = "cannot start: pa\"ss\nword; {\"detail\":\"pa\\\"ss\\nword\"} and hunter2-and-more, try 1 of 9";
         let clean = "cannot start: (redacted); {\"detail\":\"(redacted)\"} and (redacted), try 1 of 9";
         assert_eq!(redactor.text(logs), clean);
         assert_eq!(redactor.text(clean), clean, "once more changes nothing");
+        assert_eq!(redactor.text("data: addr=a,password=b,ro"), "data: addr=a,(redacted),ro");
     }
 
     #[test]
-    fn the_arguments_of_a_probe_command_are_removed() {
-        let mut redactor = Redactor::default();
-        let probe = health_check::Probe::Command(CommandProbe { argv: vec!["check".into(), "--token=abc123".into()] });
-        let health = Some(HealthCheck { probe: Some(probe), ..Default::default() });
-        let mut spec = ServiceSpec { health, ..Default::default() };
-        redactor.spec(&mut spec);
-        let text = format!("{spec:?}");
-        assert!(text.contains("\"check\", \"(redacted)\"") && !text.contains("abc123"), "{text}");
+    fn only_listed_options_of_a_manager_are_shown() {
+        let options =
+            "Config {\n    plaintext: true,\n    later: Some(\n        \"key\",\n    ),\n    other: None,\n}\n";
+        assert_eq!(
+            manager_options(options),
+            "Config {\n    plaintext: true,\n    later: (redacted),\n    other: None,\n}\n"
+        );
     }
 
     #[test]

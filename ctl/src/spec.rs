@@ -8,7 +8,6 @@ pub(crate) mod list_changes;
 pub(crate) mod mounts;
 pub(crate) mod ports;
 pub(crate) mod scheduling;
-pub(crate) mod sharing;
 pub(crate) mod update_policy;
 
 use std::time::Duration;
@@ -35,6 +34,15 @@ const MAX_STEM_CHARS: usize = 40;
 
 #[derive(Debug, Clone, Default, PartialEq, Args)]
 #[command(next_help_heading = "Service options")]
+// `-h` shows only the most common of the command's options up to here; `--help` shows all.
+#[command(mut_args(|arg| {
+    let common = [
+        "name", "image", "message", "replicas", "env", "publish", "mount", "constraint", "network", "secret",
+        "update_order", "health_http",
+    ];
+    let is_shown = arg.is_positional() || common.contains(&arg.get_id().as_str());
+    arg.hide_short_help(!is_shown)
+}))]
 pub struct SpecFlags {
     /// Run a number of tasks (replicated), or one on each node that fits (global). The tasks of a replicated-job or a
     /// global-job run to completion [default: replicated]
@@ -67,7 +75,8 @@ pub struct SpecFlags {
     #[arg(short, long, value_name = "[IP:]HOST:CONTAINER[/udp]", value_parser = ports::parse)]
     pub publish: Vec<ports::Ports>,
     /// Mount an absolute path of the node, or a volume; can be repeated. Docker's type=...,source=...,target=... also
-    /// allows memory (type=tmpfs) and drivers of volumes. An update replaces all mounts
+    /// allows memory (type=tmpfs) and drivers of volumes, and consistency=shared lets several tasks write
+    /// the same data. An update replaces all mounts
     #[arg(long, value_name = "SOURCE:TARGET[:ro]", value_parser = mounts::mount)]
     pub mount: Vec<v1::Mount>,
     /// CPUs to reserve for each task
@@ -90,15 +99,19 @@ pub struct SpecFlags {
     /// Policy for tasks whose node loses contact with the managers: keep, stop or stop-if-isolated
     /// [default: stop-if-isolated if created with at most one replica, otherwise keep]
     #[arg(long, value_name = "POLICY", value_parser = values::enum_value::<OnDisconnect>)]
+    #[arg(help_heading = "Service options")]
     pub on_disconnect: Option<String>,
     /// Time between the stop signal and the kill signal [default: 10s]
     #[arg(long, value_name = "DURATION", alias = "stop-grace-period", value_parser = values::duration)]
+    #[arg(help_heading = "Container options")]
     pub stop_grace: Option<Duration>,
     /// Run an init process in the container that forwards signals and reaps orphaned processes
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(help_heading = "Container options")]
     pub init: Option<bool>,
     /// Maximum number of processes and threads of a task; 0 for no limit [default: 4096 in a container]
     #[arg(long, value_name = "N", alias = "limit-pids", allow_negative_numbers = true)]
+    #[arg(help_heading = "Container options")]
     pub pids_limit: Option<u32>,
     #[command(flatten)]
     pub container: ContainerFlags,

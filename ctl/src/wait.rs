@@ -6,6 +6,7 @@
 mod convergence;
 mod display;
 mod drain;
+mod earlier_change;
 mod job;
 mod progress;
 mod removal;

@@ -2,6 +2,7 @@
 //! are proposed at the leader. One file per resource.
 
 mod cluster;
+pub mod connections;
 mod debug;
 mod events;
 pub mod exec;
@@ -19,6 +20,7 @@ mod refusal_status;
 mod services;
 mod snapshot;
 mod tasks;
+mod unknown_fields;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -40,7 +42,7 @@ use crate::observability::debug::DebugReporter;
 use crate::observability::events::Events as EventLog;
 use crate::raft::group_cell::GroupCell;
 use crate::raft::{Group, reads};
-use crate::server::quota::Quota;
+use crate::rpc::quota::Quota;
 
 pub use lookup::MAX_REFERENCE_BYTES;
 pub(crate) use refusal_status::refusal_status;
@@ -143,7 +145,7 @@ impl ControlService for Control {
 
     async fn update_service(&self, request: Request<v1::UpdateServiceRequest>) -> Reply<v1::ServiceReply> {
         let author = author(&request);
-        services::update(self, request.into_inner(), author).await.map(Response::new)
+        services::update(self, unknown_fields::keep_in_update(self, request).await?, author).await.map(Response::new)
     }
 
     async fn scale_service(&self, request: Request<v1::ScaleServiceRequest>) -> Reply<v1::ServiceReply> {
@@ -282,7 +284,8 @@ impl ControlService for Control {
 
     async fn restore_services(&self, request: Request<v1::RestoreServicesRequest>) -> Reply<v1::RestoreServicesReply> {
         let author = author(&request);
-        snapshot::restore_services(self, request.into_inner(), author).await.map(Response::new)
+        let request = unknown_fields::keep_in_changes(self, request).await?;
+        snapshot::restore_services(self, request, author).await.map(Response::new)
     }
 
     async fn list_peers(&self, _: Request<v1::ListPeersRequest>) -> Reply<v1::ListPeersReply> {

@@ -51,15 +51,11 @@ impl UnlockKey {
 /// Returns a data key as it is replicated: encrypted, if there is an unlock key.
 pub fn wrap_key(unlock_key: Option<&Secret>, generation: u32, key: Secret) -> Result<Secret, Status> {
     let Some(unlock_key) = unlock_key else { return Ok(key) };
-    let sealed = seal(unlock_key.expose(), &context(generation), key.expose().as_bytes());
+    let sealed = seal(unlock_key.expose(), &KeyRing::sealing_context(generation), key.expose().as_bytes());
     sealed.map(Secret::new).map_err(|_| Status::invalid_argument("unlock_key: expected 32 bytes in base64"))
 }
 
 fn unwrap_key(unlock_key: &Secret, generation: u32, key: &Secret) -> Option<Secret> {
-    let key = open(unlock_key.expose(), &context(generation), key.expose()).ok()?;
+    let key = open(unlock_key.expose(), &KeyRing::sealing_context(generation), key.expose()).ok()?;
     String::from_utf8(key).ok().map(Secret::new)
-}
-
-fn context(generation: u32) -> String {
-    format!("data key {generation}")
 }

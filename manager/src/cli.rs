@@ -13,10 +13,11 @@ use goat_tls::{JoinToken, token};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
+use crate::cluster::bootstrap;
 use crate::cluster::join::{self, NewManager, NewManagerArgs};
-use crate::cluster::{admission, bootstrap};
 use crate::config::{Config, Options};
 use crate::leader::panics::{self, PlannerPanics};
+use crate::raft::admission;
 use crate::server::{self, Environment};
 use crate::{offline, raft};
 

@@ -4,10 +4,8 @@
 //! bootstrap   `init`: creates a cluster of one manager
 //! join        `join`: the steps of a manager before it is a member
 //! identity    the API that admits members: join tokens and certificates
-//! admission   refuses a manager that was removed, or that runs on an old disk
 //! ```
 
-pub mod admission;
 pub mod bootstrap;
 pub mod identity;
 pub mod join;

@@ -59,8 +59,8 @@ pub struct Options {
     /// Interval of the leader's heartbeats to the followers [default: 100]
     #[arg(long, env = "GOAT_MANAGER_HEARTBEAT_INTERVAL_MS", value_name = "MS")]
     pub heartbeat_interval_ms: Option<u64>,
-    /// A follower that receives nothing for the maximum, and then for a random time from minimum to maximum, starts an
-    /// election [default: 250]
+    /// Shortest silence after which a follower counts the leader as lost; on a steady link, the longest is the sum of
+    /// minimum and maximum [default: 250]
     #[arg(long, env = "GOAT_MANAGER_ELECTION_TIMEOUT_MIN_MS", value_name = "MS")]
     pub election_timeout_min_ms: Option<u64>,
     /// See --election-timeout-min-ms [default: 450]

@@ -12,6 +12,7 @@ mod events;
 mod exec;
 mod files;
 pub mod filters;
+mod job_status;
 pub mod json;
 mod keys;
 mod listener;
@@ -42,7 +43,7 @@ use crate::api::files::Files;
 use crate::cluster::identity::Identity;
 use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
-use crate::server::quota::{Permit, Quota};
+use crate::rpc::quota::{Permit, Quota};
 
 pub use listener::start;
 

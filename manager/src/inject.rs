@@ -10,25 +10,22 @@ use std::time::Duration;
 
 use goat_core::model::NodeState;
 use goat_core::state::command::Action;
-use goat_raft_store::{StateMachineStore, TypeConfig};
-use goat_system::task_set::{DutyInterrupts, TaskSet};
-
-use crate::raft::machine::{Machine, View};
+use goat_system::task_set::DutyInterrupts;
 
 /// The target of the requested fault, if the fault is of this kind.
 #[cfg(debug_assertions)]
-fn target(kind: &str) -> Option<String> {
+pub(crate) fn target(kind: &str) -> Option<String> {
     let fault = std::env::var("GOAT_MANAGER_INJECT").ok()?;
     fault.split_once(':').filter(|(requested, _)| *requested == kind).map(|(_, target)| target.to_owned())
 }
 
 #[cfg(not(debug_assertions))]
-const fn target(_kind: &str) -> Option<String> {
+pub(crate) const fn target(_kind: &str) -> Option<String> {
     None
 }
 
 /// Whether this fault was requested.
-fn is_requested(kind: &str, name: &str) -> bool {
+pub(crate) fn is_requested(kind: &str, name: &str) -> bool {
     target(kind).is_some_and(|target| target == name)
 }
 
@@ -68,48 +65,9 @@ pub(crate) fn stall_leases() {
     }
 }
 
-/// Once the file exists, locks the state until the file is removed. The file then contains `locked`.
-fn lock_state(view: &View, file: &Path) {
-    wait_while(|| !file.exists());
-    view.write_locked(|| {
-        std::fs::write(file, "locked").expect("the file of the test is writable");
-        wait_while(|| file.exists());
-    });
-}
-
 /// Blocks this thread.
-fn wait_while(condition: impl Fn() -> bool) {
+pub(crate) fn wait_while(condition: impl Fn() -> bool) {
     while condition() {
         std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
-/// Blocks all threads of the runtime, the state machine, or holds the state's lock, if that fault was requested.
-pub(crate) fn stall(view: &View, raft: &openraft::Raft<TypeConfig, StateMachineStore<Machine>>) {
-    if let Some(file) = target("lock-state") {
-        let view = view.clone();
-        std::thread::spawn(move || lock_state(&view, Path::new(&file)));
-    }
-    if is_requested("stall", "locks") {
-        let view = view.clone();
-        std::thread::spawn(move || view.write_locked(park_forever));
-    }
-    if is_requested("stall", "runtime") {
-        let threads = tokio::runtime::Handle::current().metrics().num_workers();
-        let tasks = TaskSet::new("stall");
-        for _ in 0..threads {
-            tasks.spawn("stall", async { park_forever() });
-        }
-    }
-    if is_requested("stall", "state-machine") {
-        let raft = raft.clone();
-        let stalled = async move { drop(raft.with_state_machine(|_| Box::pin(pending::<()>())).await) };
-        TaskSet::new("stall").spawn("stall", stalled);
-    }
-}
-
-fn park_forever() {
-    loop {
-        std::thread::park();
     }
 }

@@ -10,8 +10,10 @@ pub mod dispatcher;
 #[cfg(feature = "next-format")]
 mod format_probe;
 mod members;
+pub mod meters;
 pub mod panics;
 mod planner;
+pub mod rotation;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -28,7 +30,6 @@ use tracing::info;
 
 use crate::duty::Duty;
 use crate::raft::Group;
-use crate::security::rotation;
 
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
@@ -79,7 +80,7 @@ fn start(
     duties.spawn_duty(Duty::Rotation, rotation::run(group.clone(), sessions.clone()));
     duties.spawn_duty(Duty::Members, members::adjust_members(group.clone()));
     duties.spawn("own address", members::correct_own_address(group.clone(), listen));
-    duties.spawn_duty(Duty::Planner, planner::run(group.clone(), panics.clone()));
+    duties.spawn_duty(Duty::Planner, planner::run(group.clone(), panics.clone(), sessions.meters().clone()));
     duties.spawn("rebalancer", planner::rebalance(group.clone()));
     #[cfg(feature = "next-format")]
     duties.spawn("rehearsal", format_probe::run(group.clone()));

@@ -49,6 +49,7 @@ pub fn replay(store: &OfflineStore) -> anyhow::Result<OfflineState> {
             Ok(command) if id.index >= applied => {
                 state.apply(LogPosition { index: id.index, term: id.term }, &command, &mut Vec::new());
                 replayed += 1;
+                unreadable = codec::check_released(state.format()).err().map(anyhow::Error::new);
             }
             Ok(_) => {}
             Err(error) => unreadable = Some(anyhow::Error::new(error).context(format!("log entry {id}"))),

@@ -6,33 +6,22 @@
 //!                                                       command has a request id or may safely take effect twice.
 //! ```
 
-mod background;
-mod batch;
+pub mod admission;
 mod coalescer;
-pub(crate) mod confirm;
 mod diagnostics;
-pub mod directory;
-mod election;
-mod follower;
+pub(crate) mod failover;
 pub mod group_cell;
-mod leader_contact;
-mod leader_process;
-pub(crate) mod leader_transfer;
 pub mod machine;
-pub(crate) mod manager_identity;
+mod manager_identity;
 pub(crate) mod membership;
-pub mod message_codec;
-pub mod network;
-mod open_connections;
+pub mod meters;
+pub(crate) mod overrides;
 pub mod own_address;
-pub mod peers;
 pub mod proposer;
-mod reachability;
 pub(crate) mod reads;
-pub mod replicated_clock;
 pub mod service;
-mod snapshot_transfer;
 mod timing;
+pub mod transport;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,22 +41,24 @@ use openraft::{Instant, RaftMetrics, ServerState};
 
 use tracing::info;
 
-use crate::cluster::admission::{self, LocalLog};
 use crate::config::Config;
-use crate::observability::metrics::meters::Meters;
-use crate::observability::worker_problems::WorkerProblems;
-use follower::Acknowledged;
-use leader_contact::LeaderContact;
+use crate::duty::Duty;
+use admission::LocalLog;
+use failover::{leader_process, open_connections};
 use machine::{Machine, View};
 use manager_identity::KnownPeers;
-use network::Network;
-use peers::Peers;
-use reachability::PeerReachability;
+use meters::RaftMeters;
+use overrides::follower::Acknowledged;
+use overrides::network::Network;
+use overrides::{confirm, election, triggers};
 use timing::ElectionTiming;
+use transport::leader_contact::LeaderContact;
+use transport::peers::Peers;
+use transport::reachability::PeerReachability;
 
 pub use manager_identity::ManagerIdentity;
 
-pub use reachability::LinkStats;
+pub use transport::reachability::LinkStats;
 
 pub type Raft = openraft::Raft<TypeConfig, StateMachineStore<Machine>>;
 pub type Metrics = RaftMetrics<TypeConfig>;
@@ -132,12 +123,10 @@ struct Inner {
     shared: SharedCalls,
     tasks: TaskSet,
     view: View,
-    meters: Meters,
+    meters: RaftMeters,
     cluster: ClusterId,
     /// When a leader last sent entries or a heartbeat (CLOCK_BOOTTIME, ms); 0 if it never did.
     leader_contact_ms: AtomicU64,
-
-    worker_problems: WorkerProblems,
 }
 
 /// The calls that concurrent requests share.
@@ -180,12 +169,12 @@ impl Group {
             view: view.clone(),
             contact: Arc::new(LeaderContact::new(ElectionTiming::new(config))),
         };
-        let raft = Raft::new(id, Arc::new(timing::raft_config(config)), network.clone(), store.clone(), machine)
+        let raft = Raft::new(id, Arc::new(overrides::raft_config(config)), network.clone(), store.clone(), machine)
             .await
             .map_err(|error| Error::Raft(error.to_string()))?;
         let tasks = tasks.child("raft");
-        background::spawn(config, &raft, &network, &store, &tasks);
-        let meters = Meters::new(diagnostics::with_metrics(&raft, |metrics| metrics.current_term));
+        spawn_duties(config, &raft, &network, &store, &tasks);
+        let meters = RaftMeters::new(diagnostics::with_metrics(&raft, |metrics| metrics.current_term));
         let inner = Inner {
             id,
             raft,
@@ -199,8 +188,6 @@ impl Group {
             meters,
             cluster,
             leader_contact_ms: AtomicU64::new(0),
-
-            worker_problems: WorkerProblems::default(),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -228,6 +215,33 @@ impl Group {
 
     pub(crate) fn raft(&self) -> &Raft {
         &self.inner.raft
+    }
+
+    fn network(&self) -> &Network {
+        &self.inner.network
+    }
+
+    fn acknowledged(&self) -> &Acknowledged {
+        &self.inner.acknowledged
+    }
+
+    fn shared_calls(&self) -> &SharedCalls {
+        &self.inner.shared
+    }
+
+    /// Raft's own tasks, which end with it.
+    fn tasks(&self) -> &TaskSet {
+        &self.inner.tasks
+    }
+
+    /// The metrics of elections and proposals.
+    pub fn meters(&self) -> &RaftMeters {
+        &self.inner.meters
+    }
+
+    /// The Raft log and its database, for diagnostics.
+    pub fn store(&self) -> &LogStore {
+        &self.inner.store
     }
 
     /// The applied state.
@@ -350,6 +364,17 @@ impl Group {
             members.collect()
         })
     }
+}
+
+/// Starts the background tasks of a Raft node in `tasks`.
+fn spawn_duties(config: &Config, raft: &Raft, network: &Network, store: &LogStore, tasks: &TaskSet) {
+    tasks.spawn_duty(Duty::Elections, election::run(raft.clone(), network.clone(), store.clone()));
+    tasks.spawn_duty(Duty::LeaderProcess, leader_process::run(raft.clone(), network.clone()));
+    let interval = Duration::from_millis(config.heartbeat_interval_ms);
+    tasks.spawn_duty(Duty::Heartbeats, triggers::send_heartbeats(raft.clone(), interval));
+    tasks.spawn_duty(Duty::Connections, open_connections::run(raft.clone(), network.clone()));
+    let (entries, max_bytes) = (config.snapshot_entries, config.snapshot_mib << 20);
+    tasks.spawn_duty(Duty::LogSize, triggers::limit_log_size(raft.clone(), store.clone(), entries, max_bytes));
 }
 
 fn has_members(metrics: &Metrics) -> bool {

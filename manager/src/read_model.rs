@@ -3,8 +3,7 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 
-use goat_core::model::volume::may_be_named;
-use goat_core::model::{Node, ServiceSpec, Task, TaskId, TaskState, Volume};
+use goat_core::model::{Node, Task, TaskId, TaskState, Volume};
 use goat_core::orchestrator::status::{Convergence, ServiceStatus};
 use goat_core::state::{Service, State};
 use goat_core::{orchestrator, scheduler};
@@ -39,7 +38,7 @@ impl PendingReasons {
 pub fn task(state: &State, task: &Task, reasons: &PendingReasons) -> v1::Task {
     let service = state.service(task.service).map_or("", |service| &service.spec.name);
     let node = task.node.and_then(|node| state.node(node)).map_or("", |node| &node.name);
-    let waits_for = orchestrator::drain_blocker(state, task).unwrap_or_default();
+    let waits_for = orchestrator::replacement_blocker(state, task).unwrap_or_default();
     let misplaced = orchestrator::is_misplaced(state, task);
     let image = state.spec_of(task).map(|spec| convert::image_text(spec)).unwrap_or_default();
     let mut wire = v1::Task { waits_for, misplaced, image, ..convert::task(task, service, node) };
@@ -108,20 +107,24 @@ pub fn service_status(state: &State, row: &Service, status: &ServiceStatus) -> v
         last_failed: status.last_failed.and_then(|(_, id)| find(id)),
         last_start: status.last_start.0,
         last_change: status.last_change.0,
+        requested_run: status.requested_run(state, row).map(convert::run),
     }
 }
 
 /// Returns a volume with the services that may mount it.
 pub fn volume(state: &State, row: &Volume) -> v1::Volume {
     const MAX_SHOWN_SERVICES: usize = 20;
-    let mounts_it = |spec: &&ServiceSpec| spec.mounts.iter().any(|mount| may_be_named(mount, spec, &row.name));
-    let (node, specs) = (state.node(row.node), state.services().map(|service| &*service.spec));
+    let node = state.node(row.node);
     v1::Volume {
         name: row.name.clone(),
         node_id: row.node.to_string(),
         node: node.map_or(&row.node_name, |node| &node.name).clone(),
         node_state: node.map_or("", |node| node.state.as_str()).into(),
         created_at_ms: row.created_at_ms,
-        services: specs.filter(mounts_it).take(MAX_SHOWN_SERVICES).map(|spec| spec.name.clone()).collect(),
+        services: state
+            .services_mounting(&row.name)
+            .take(MAX_SHOWN_SERVICES)
+            .map(|service| service.spec.name.clone())
+            .collect(),
     }
 }

@@ -12,7 +12,6 @@
 pub mod gate;
 pub mod issue;
 pub mod join_rate_limit;
-pub mod rotation;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -1,8 +1,6 @@
 //! The life of a manager: open the store, form or rejoin the group, serve, transfer leadership, stop.
 
-pub mod connections;
-pub mod quota;
-pub mod streams;
+mod stall;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +31,7 @@ use crate::api::exec::{Exec, MAX_EXEC_MESSAGE_BYTES};
 use crate::api::files::{Files, MAX_FILE_REQUEST_BYTES};
 use crate::api::networks::{MAX_NETWORK_REQUEST_BYTES, Networks};
 use crate::api::ping::PingService;
-use crate::api::{Control, MAX_REQUEST_BYTES};
+use crate::api::{Control, MAX_REQUEST_BYTES, connections};
 use crate::cluster::identity::Identity;
 use crate::config::Config;
 use crate::docker_api::tunnel::{MAX_TUNNEL_MESSAGE_BYTES, Tunnels};
@@ -44,11 +42,12 @@ use crate::observability::debug::DebugReporter;
 use crate::observability::events::{self, Events};
 use crate::observability::metrics::rpc::RpcMetrics;
 use crate::observability::{http, metrics, notify};
+use crate::raft::failover::leader_transfer;
 use crate::raft::group_cell::GroupCell;
 use crate::raft::machine::View;
-use crate::raft::peers::Peers;
 use crate::raft::service::Service;
-use crate::raft::{Error, Group, ManagerIdentity, leader_transfer, membership};
+use crate::raft::transport::peers::Peers;
+use crate::raft::{Error, Group, ManagerIdentity, membership};
 use crate::security::gate::GateLayer;
 use crate::{backup, docker_api, inject, leader, security};
 
@@ -188,7 +187,7 @@ async fn run_in_group(
     let probe =
         || watchdog.map(|watchdog| watchdog.probe("a lock of the state or of Raft's metrics", group.lock_probe()));
     let _probe = probe().transpose()?;
-    inject::stall(group.view(), group.raft());
+    stall::inject(group.view(), group.raft());
     if systemd::is_enabled() {
         tasks.spawn_duty(Duty::Notify, notify::run(group.clone()));
     }
@@ -204,8 +203,8 @@ async fn run_in_group(
 async fn run_duties(config: &Config, services: &Services, tasks: &TaskSet, group: &Group) -> anyhow::Result<()> {
     group.wait_for_members().await?;
     if let Some(schedule) = config.backup.clone() {
-        let backups = services.group_cell.backups.clone();
-        tasks.spawn_duty(Duty::Backups, backup::schedule::run(group.clone(), schedule, backups));
+        let problems = services.group_cell.problems.clone();
+        tasks.spawn_duty(Duty::Backups, backup::schedule::run(group.clone(), schedule, problems));
     }
     tasks.spawn_duty(Duty::LeaderEvents, events::run_leaders(services.events.clone(), group.clone()));
     let (sessions, policy) = (services.sessions.clone(), config.lease_policy());

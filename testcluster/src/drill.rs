@@ -134,6 +134,15 @@ async fn run_repeats(options: &DrillOptions) -> Result<Report, Error> {
 }
 
 async fn run_once(ctx: &mut DrillContext, options: &DrillOptions, nth: u32) -> Result<Outcome, Error> {
+    let outcome = attempt(ctx, options, nth).await?;
+    if !context::is_election_by_stall(&outcome) {
+        return Ok(outcome);
+    }
+    ctx.timeline.record("the stall explains the election; the repetition is run once more");
+    attempt(ctx, options, nth).await
+}
+
+async fn attempt(ctx: &mut DrillContext, options: &DrillOptions, nth: u32) -> Result<Outcome, Error> {
     ctx.begin(nth).await?;
     let measured = run_drill(ctx, options.drill).await;
     if measured.is_err() {

@@ -1,6 +1,7 @@
 //! Finds import cycles between the modules of a crate, from the text of their files.
 //!
-//! A module may use its ancestors: a folder shares the types of its root file. All other imports must form no cycle.
+//! A module may use its ancestors: a folder shares the types of its root file. All other imports must form no cycle. The
+//! top-level modules form none either if each counts as one with all modules in its folder.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,11 +42,30 @@ fn target<'a>(modules: &BTreeMap<&'a str, &str>, from: &str, path: &[String]) ->
     (!format!("{from}/").starts_with(&format!("{name}/"))).then_some(name)
 }
 
-/// Returns the imports that are part of a cycle. `modules` maps names such as `raft/network` to their code.
-pub fn cyclic_imports<'a>(modules: &BTreeMap<&'a str, &str>) -> Vec<(&'a str, &'a str)> {
+/// The modules that each module imports.
+type Imports<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
+
+fn imports<'a>(modules: &BTreeMap<&'a str, &str>) -> Imports<'a> {
     let imports_of = |from, code| paths(code).iter().filter_map(|path| target(modules, from, path)).collect();
-    let imports: BTreeMap<&str, BTreeSet<&str>> =
-        modules.iter().map(|(from, code)| (*from, imports_of(from, code))).collect();
+    modules.iter().map(|(from, code)| (*from, imports_of(from, code))).collect()
+}
+
+/// Returns the imports that are part of a cycle. `modules` maps names such as `raft/reads` to their code.
+pub fn cyclic_imports<'a>(modules: &BTreeMap<&'a str, &str>) -> Vec<(&'a str, &'a str)> {
+    cyclic(&imports(modules))
+}
+
+/// Returns the imports between top-level modules that are part of a cycle, if each module includes its folder.
+pub fn cyclic_folder_imports<'a>(modules: &BTreeMap<&'a str, &str>) -> Vec<(&'a str, &'a str)> {
+    let top = |module: &'a str| module.split_once('/').map_or(module, |(top, _)| top);
+    let mut folders = Imports::new();
+    for (from, all) in imports(modules) {
+        folders.entry(top(from)).or_default().extend(all.into_iter().map(top).filter(|to| *to != top(from)));
+    }
+    cyclic(&folders)
+}
+
+fn cyclic<'a>(imports: &Imports<'a>) -> Vec<(&'a str, &'a str)> {
     let leads_back = |&(from, to): &(&str, &str)| {
         let (mut reached, mut next) = (BTreeSet::new(), vec![to]);
         while let Some(module) = next.pop() {
@@ -73,5 +93,14 @@ mod tests {
         assert_eq!(cyclic_imports(&modules), []);
         modules.insert("b", "use crate::a::A;");
         assert_eq!(cyclic_imports(&modules), [("a", "a/x"), ("a/x", "a/y"), ("a/y", "b"), ("b", "a")]);
+    }
+
+    #[test]
+    fn folders_can_form_a_cycle_although_their_files_do_not() {
+        let mut modules = BTreeMap::from([("a", "use x::X;"), ("a/x", ""), ("a/y", "use crate::b::B;"), ("b", "")]);
+        assert_eq!(cyclic_folder_imports(&modules), []);
+        modules.insert("b", "use crate::a::x::X;");
+        assert_eq!(cyclic_imports(&modules), []);
+        assert_eq!(cyclic_folder_imports(&modules), [("a", "b"), ("b", "a")]);
     }
 }

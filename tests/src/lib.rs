@@ -1,5 +1,6 @@
-//! Helpers for the tests of the source tree. These tests and the end-to-end tests are in `tests/`.
+//! Support for the end-to-end tests and for the tests of the source tree, which are in `tests/`.
 
+pub mod cluster;
 pub mod functions;
 pub mod imports;
 pub mod manifest;

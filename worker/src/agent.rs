@@ -18,12 +18,10 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::config::Config;
-use crate::credentials;
 use crate::fence::{FenceList, WatchdogSupervisor};
 use crate::lease::{Lease, peers};
-use crate::network;
-use crate::observability;
-use crate::observability::metrics::{Meters, MetricSources};
+use crate::meters::Meters;
+use crate::observability::metrics::MetricSources;
 use crate::persistence::durable;
 use crate::persistence::identity::{self, Identity};
 use crate::persistence::journal::Journal;
@@ -33,8 +31,8 @@ use crate::resources::disk::DiskMonitor;
 use crate::resources::gc;
 use crate::resources::inventory::{Collector, NodeHealth};
 use crate::runtime::{self, Runtimes};
-use crate::session::{self, manager_connector};
-use crate::task::files::TaskFiles;
+use crate::task_files::TaskFiles;
+use crate::{credentials, manager_connector, network, observability, session};
 
 /// How long the agent's background tasks may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -87,6 +85,9 @@ pub async fn run(config: Config, supervisor: PathBuf, stop: CancellationToken) -
     let (records, tombstones) = (journal.load()?, journal.tombstones()?);
     runtimes::check_runtimes(&config, &records)?;
     let (lease, tasks) = (Arc::new(Lease::open(identity.root())?), TaskSet::new("agent"));
+    // First, because an extension of the previous agent ends within a second or two.
+    start_peer_service(&config, listener, &identity, &lease, &transport, &tasks);
+    let fence = open_fence_list(&identity)?;
     let watchdog = WatchdogSupervisor::new(&identity, &config, supervisor.clone(), &tasks);
     let runtimes = runtimes::runtimes(&config, &identity, supervisor.clone(), &tasks)?;
     info!(%node_id, name = config.name, version = env!("CARGO_PKG_VERSION"), "goat-worker is starting");
@@ -102,18 +103,13 @@ pub async fn run(config: Config, supervisor: PathBuf, stop: CancellationToken) -
         journal,
         limits: runtimes::limits(&config),
         networks: networks.clone(),
-        fencing: reconciler::Fencing {
-            lease: lease.clone(),
-            has_watchdog: watchdog.is_alive(),
-            fence: FenceList::open(identity.root())?,
-        },
+        fencing: reconciler::Fencing { lease: lease.clone(), has_watchdog: watchdog.is_alive(), fence: fence.clone() },
         outputs: reconciler::Outputs { outbox: outbox.clone(), health, meters: meters.clone() },
         tasks: tasks.child("tasks"),
     };
     let (control_loop, reconciler) = reconciler::Reconciler::new(deps, adopt::adopt(records, observed), tombstones);
     start_reconciler(control_loop, &runtimes, &tasks);
     start_watchdog(watchdog, health_rx.clone(), &tasks).await;
-    start_peer_service(&config, listener, &identity, &lease, &transport, &tasks);
     let node_removed = Arc::new(Notify::new());
     let deps = session::SessionDeps {
         inventory: start_inventory(&config, &runtimes, health_rx.clone(), &tasks).await,
@@ -140,7 +136,19 @@ pub async fn run(config: Config, supervisor: PathBuf, stop: CancellationToken) -
     let outcome = wait_for_end(&stop, (&node_removed, removed), &tasks).await;
     info!("goat-worker is stopping; its tasks keep running");
     tasks.stop(STOP_TIMEOUT).await;
+    if matches!(outcome, Err(Error::Removed { .. })) {
+        fence.end_exemptions();
+    }
     outcome
+}
+
+/// Opens the list of leased tasks. Those of an earlier identity lose their exemptions: no manager will ever stop them.
+fn open_fence_list(identity: &Identity) -> Result<FenceList, Error> {
+    let fence = FenceList::open(identity.root())?;
+    if identity.cluster_id().is_none() {
+        fence.end_exemptions();
+    }
+    Ok(fence)
 }
 
 /// Waits until the agent must end: because it was stopped, because its node was removed, or because it has lost a part

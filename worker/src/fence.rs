@@ -10,6 +10,9 @@
 //! moment later and kills (`goat_core::lease` has the times). Leased tasks are only started while a watchdog is
 //! running. `docs/fencing.md` explains what the guarantee depends on.
 //!
+//! The leader may change the policy of a running task (`goat_core::model::task_lease`). The entry then has that policy. A
+//! task that it exempts from its lease has `fence/TASK.exempt` instead, which the watchdog does not read.
+//!
 //! When the agent has ended and its directory is removed, the watchdog stops all tasks, leased or not.
 
 mod directory;
@@ -18,10 +21,13 @@ pub mod watchdog;
 mod watchdog_lock;
 mod watchdog_supervisor;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use goat_core::model::{Driver, OnDisconnect, TaskId};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::persistence::durable;
@@ -45,23 +51,42 @@ impl FencedTask {
     }
 }
 
+/// The extensions of the files of leased and of exempt tasks.
+const LEASED: &str = "json";
+const EXEMPT: &str = "exempt";
+
 /// The list of leased tasks, one file per task. Not synced, since no task survives a crash of its machine.
 #[derive(Debug, Clone)]
 pub struct FenceList {
     dir: PathBuf,
+    /// The lock also keeps the writes of a task's actor and of the control loop in order.
+    entries: Arc<Mutex<BTreeMap<TaskId, Entry>>>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    policy: OnDisconnect,
+    /// `None` until the task is about to start.
+    container_id: Option<String>,
 }
 
 impl FenceList {
     /// Opens or creates the list. `root` is the data directory.
     pub fn open(root: &Path) -> Result<Self, durable::Error> {
-        let dir = root.join("fence");
-        durable::make_dir(&dir)?;
-        Ok(Self { dir })
+        let list = Self::open_existing(root);
+        durable::make_dir(&list.dir)?;
+        // An agent that ended during a change may have left both files. The lease counts then.
+        let exempt = list.read(EXEMPT).into_iter().map(|task| (OnDisconnect::Keep, task));
+        let leased = list.all().into_iter().map(|task| (task.meta.on_disconnect, task));
+        for (policy, task) in exempt.chain(leased) {
+            list.entries.lock().insert(task.meta.task, Entry { policy, container_id: Some(task.container_id) });
+        }
+        Ok(list)
     }
 
     /// The list in a directory that may be gone: nothing is created.
     fn open_existing(root: &Path) -> Self {
-        Self { dir: root.join("fence") }
+        Self { dir: root.join("fence"), entries: Arc::default() }
     }
 
     /// When an entry was last added or removed.
@@ -69,38 +94,89 @@ impl FenceList {
         std::fs::metadata(&self.dir).and_then(|metadata| metadata.modified()).ok()
     }
 
-    fn path(&self, task: TaskId) -> PathBuf {
-        self.dir.join(format!("{task}.json"))
+    fn path(&self, task: TaskId, extension: &str) -> PathBuf {
+        self.dir.join(format!("{task}.{extension}"))
     }
 
-    /// Adds a task before it is started, or after it was found running. Does nothing for tasks without a lease.
+    /// Returns the policy that a task follows now.
+    pub fn policy_of(&self, meta: &TaskMeta) -> OnDisconnect {
+        self.entries.lock().get(&meta.task).map_or(meta.on_disconnect, |entry| entry.policy)
+    }
+
+    /// Adds a task before it is started, or after it was found running. Writes nothing for tasks that never had a lease.
     pub fn add(&self, meta: &TaskMeta, container_id: &str) -> Result<(), durable::Error> {
-        if !meta.on_disconnect.is_leased() {
+        let mut entries = self.entries.lock();
+        let policy = entries.get(&meta.task).map_or(meta.on_disconnect, |entry| entry.policy);
+        if policy.is_leased() || meta.on_disconnect.is_leased() {
+            self.write(meta, policy, container_id)?;
+        }
+        entries.insert(meta.task, Entry { policy, container_id: Some(container_id.into()) });
+        Ok(())
+    }
+
+    /// Changes the policy of a task, also for the watchdog and the next agent. `container_id` is given if the task has started.
+    pub fn set_policy(
+        &self,
+        meta: &TaskMeta,
+        policy: OnDisconnect,
+        container_id: Option<&str>,
+    ) -> Result<(), durable::Error> {
+        let mut entries = self.entries.lock();
+        let entry = entries.get(&meta.task);
+        if entry.map_or(meta.on_disconnect, |entry| entry.policy) == policy {
             return Ok(());
         }
+        let container_id = entry.and_then(|entry| entry.container_id.as_deref()).or(container_id).map(str::to_owned);
+        if let Some(container_id) = &container_id {
+            self.write(meta, policy, container_id)?;
+            self.remove_file(meta.task, if policy.is_leased() { EXEMPT } else { LEASED });
+        }
+        entries.insert(meta.task, Entry { policy, container_id });
+        Ok(())
+    }
+
+    fn write(&self, meta: &TaskMeta, policy: OnDisconnect, container_id: &str) -> Result<(), durable::Error> {
         let container_id = if meta.driver == Driver::Docker { container_id } else { "" };
-        durable::write_unsynced(
-            &self.path(meta.task),
-            &FencedTask { meta: meta.clone(), container_id: container_id.into() },
-        )
+        let mut task = FencedTask { meta: meta.clone(), container_id: container_id.into() };
+        if policy.is_leased() {
+            task.meta.on_disconnect = policy;
+        }
+        durable::write_unsynced(&self.path(meta.task, if policy.is_leased() { LEASED } else { EXEMPT }), &task)
+    }
+
+    /// Lists all exempt tasks as leased, for the watchdog of a node that managers have given up.
+    pub fn end_exemptions(&self) {
+        for FencedTask { meta, .. } in self.read(EXEMPT).into_iter().filter(|task| task.meta.on_disconnect.is_leased())
+        {
+            if let Err(error) = std::fs::rename(self.path(meta.task, EXEMPT), self.path(meta.task, LEASED)) {
+                tracing::warn!(task_id = %meta.task, %error, "a task could not be added to the watchdog's fence list");
+            }
+            self.entries.lock().remove(&meta.task);
+        }
     }
 
     /// Removes a task that does not run any more. Succeeds if it is not listed.
     pub fn remove(&self, task: TaskId) {
-        let path = self.path(task);
-        if let Err(error) = std::fs::remove_file(&path)
+        let mut entries = self.entries.lock();
+        entries.remove(&task);
+        self.remove_file(task, LEASED);
+        self.remove_file(task, EXEMPT);
+    }
+
+    fn remove_file(&self, task: TaskId, extension: &str) {
+        if let Err(error) = std::fs::remove_file(self.path(task, extension))
             && error.kind() != std::io::ErrorKind::NotFound
         {
-            tracing::warn!(
-                task_id = %task,
-                %error,
-                "an ended task could not be removed from the watchdog's fence list",
-            );
+            tracing::warn!(task_id = %task, %error, "a task could not be removed from the watchdog's fence list");
         }
     }
 
-    /// All listed tasks. Unreadable entries are logged and skipped.
+    /// All leased tasks. Unreadable entries are logged and skipped.
     pub fn all(&self) -> Vec<FencedTask> {
+        self.read(LEASED)
+    }
+
+    fn read(&self, extension: &str) -> Vec<FencedTask> {
         let Ok(entries) = std::fs::read_dir(&self.dir) else {
             return Vec::new();
         };
@@ -112,7 +188,7 @@ impl FenceList {
                 None
             }
         };
-        paths.filter(|path| path.extension().is_some_and(|extension| extension == "json")).filter_map(read).collect()
+        paths.filter(|path| path.extension().is_some_and(|found| found == extension)).filter_map(read).collect()
     }
 }
 
@@ -132,5 +208,33 @@ mod tests {
         list.remove(leased.task);
         list.remove(leased.task);
         assert_eq!(list.all(), []);
+    }
+
+    #[test]
+    fn a_changed_policy_reaches_the_watchdog_and_the_next_agent() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let open = || FenceList::open(dir.path()).expect("opened");
+        let listed = || open().all().iter().map(|task| task.meta.on_disconnect).collect::<Vec<_>>();
+        let single = TaskMeta { on_disconnect: OnDisconnect::StopIfIsolated, ..meta(1) };
+        let list = open();
+        list.set_policy(&single, OnDisconnect::Keep, None).expect("nothing is written before the start");
+        list.add(&single, "abc").expect("written");
+        assert_eq!((listed(), open().policy_of(&single)), (vec![], OnDisconnect::Keep));
+        open().set_policy(&single, OnDisconnect::Stop, None).expect("written");
+        assert_eq!((listed(), open().policy_of(&single)), (vec![OnDisconnect::Stop], OnDisconnect::Stop));
+        open().set_policy(&single, OnDisconnect::Keep, None).expect("written");
+        assert_eq!(listed(), []);
+        open().end_exemptions();
+        assert_eq!(open().all(), [FencedTask { meta: single, container_id: "abc".into() }]);
+    }
+
+    #[test]
+    fn a_task_that_is_being_started_is_listed_when_it_gets_a_lease() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let list = FenceList::open(dir.path()).expect("opened");
+        list.add(&meta(1), "abc").expect("tasks without a lease are skipped");
+        list.set_policy(&meta(1), OnDisconnect::Stop, None).expect("written");
+        let leased = TaskMeta { on_disconnect: OnDisconnect::Stop, ..meta(1) };
+        assert_eq!(list.all(), [FencedTask { meta: leased, container_id: "abc".into() }]);
     }
 }

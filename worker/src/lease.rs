@@ -71,8 +71,7 @@ impl Lease {
         let scale = stored.as_ref().map_or(1, |stored| stored.scale.clamp(1, MAX_FACTOR));
         let current = stored.map_or_else(Current::default, |stored| Current {
             lease: Some(stored.lease()),
-            // The extension was the previous agent's; this agent asks the other workers again.
-            extended_until_ms: 0,
+            extended_until_ms: stored.extended_until_ms,
         });
         let status = current.status(clock::boot_ms());
         Ok(Self {
@@ -244,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn an_extension_lasts_until_its_deadline_and_not_beyond_a_restart() {
+    fn an_extension_lasts_until_its_deadline_also_after_a_restart() {
         let dir = tempfile::tempdir().expect("a directory");
         let lease = Lease::open(dir.path()).expect("opened");
         let now_ms = clock::boot_ms();
@@ -254,7 +253,7 @@ mod tests {
         let status = lease.current.lock().status(now_ms);
         assert_eq!(status, LeaseStatus { is_leased: false, is_leased_or_extended: true });
         assert_eq!(lease.current.lock().status(now_ms + 60_000), LeaseStatus::default());
-        assert!(!Lease::open(dir.path()).expect("opened again").status().borrow().is_leased_or_extended);
+        assert_eq!(*Lease::open(dir.path()).expect("opened again").status().borrow(), status);
     }
 
     #[test]

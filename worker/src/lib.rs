@@ -1,23 +1,29 @@
 //! The worker agent: keeps a session with the leader and reconciles the tasks on this machine with its assignments.
 //!
 //! The agent makes no decisions about the cluster. Losing all managers only affects tasks with a lease.
-//! `docs/worker.md` describes the whole design.
+//! `docs/worker.md` describes its behaviour.
+//!
+//! A module uses only those below it.
 //!
 //! ```text
-//! agent          the life of the agent: starts everything below
-//! session        the session with the leader: register, receive assignments, send reports and heartbeats
-//! reconciler     starts, supervises and stops tasks according to the assignments and the lease
-//! runtime        runs tasks as Docker containers or as processes
-//! network        networks across nodes: bridges, tunnel, rules, DNS
-//! health         health checks of tasks
-//! task           a task's assignment, state, secrets and configs
-//! lease          the lease, which tasks may run without a leader, and pings between workers
-//! fence          the watchdog, a process that kills leased tasks when the lease expires
-//! persistence    the data directory, the journal, unacknowledged reports
-//! credentials    the worker's certificate
-//! resources      inventory, disk pressure, garbage collection
-//! config         options from file, environment and flags
-//! observability  metrics, health endpoints, status for systemd
+//! agent              the life of the agent: starts everything below
+//! observability      metrics, health endpoints, status for systemd
+//! session            the session with the leader: register, receive assignments, send reports and heartbeats
+//! reconciler         starts, supervises and stops tasks according to the assignments and the lease
+//! network            networks across nodes: bridges, tunnel, rules, DNS
+//! task_files         a task's secrets and configs
+//! health             health checks of tasks
+//! fence              the watchdog, a process that kills leased tasks when the lease expires
+//! resources          inventory, disk pressure, garbage collection
+//! runtime            runs tasks as Docker containers or as processes
+//! lease              the lease, which tasks may run without a leader, and pings between workers
+//! credentials        the worker's certificate
+//! config             options from file, environment and flags
+//! persistence        the data directory, the journal, unacknowledged reports
+//! task               a task's assignment and state
+//! manager_connector  connections to managers
+//! meters             counters for the metrics
+//! metric_names       the names of all metrics
 //! ```
 #![forbid(unsafe_code)]
 
@@ -27,6 +33,9 @@ pub mod credentials;
 pub mod fence;
 pub mod health;
 pub mod lease;
+pub mod manager_connector;
+pub mod meters;
+pub mod metric_names;
 pub mod network;
 pub mod observability;
 pub mod persistence;
@@ -35,3 +44,4 @@ pub mod resources;
 pub mod runtime;
 pub mod session;
 pub mod task;
+pub mod task_files;

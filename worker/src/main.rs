@@ -16,7 +16,7 @@ use goat_system::{error_chain, notify};
 use goat_tls::{JoinToken, token};
 use goat_worker::config::{Config, Options, man};
 use goat_worker::fence::{DockerDaemon, watchdog};
-use goat_worker::network::standby;
+use goat_worker::network::dns::standby;
 use goat_worker::runtime::relay;
 use goat_worker::{agent, credentials};
 use tokio::signal::unix::{SignalKind, signal};

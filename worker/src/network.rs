@@ -8,33 +8,20 @@
 //!              │       │    ├─► Docker networks            one for each bridge
 //!              ▼       │    ├─► names ─► dns, standby      on the gateway of each bridge
 //!    networks.json     │    ├─► proxy                      ingress ports in user space
-//!                      │    └─► peer_server                reports the own tasks to other nodes
+//!                      │    └─► peers::server              reports the own tasks to other nodes
 //!   other nodes ─► peers
 //! ```
 
 pub(crate) mod diagnostics;
-mod dns;
+pub mod dns;
 pub mod duty;
-mod firewall;
-pub(crate) mod host;
-mod ipv6;
-mod kernel;
-mod links;
-mod liveness;
+pub(crate) mod kernel;
 pub(crate) mod machine;
-pub mod metrics;
-mod names;
-mod observed;
-mod peer_server;
+mod metrics;
 mod peers;
-mod proxy;
-mod rules;
-pub mod standby;
+mod plan;
 #[cfg(test)]
 mod tests;
-pub(crate) mod trace;
-mod view;
-pub(crate) mod wireguard;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -52,12 +39,13 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use crate::persistence::durable;
+use crate::runtime::docker::networks::Bridge;
+use crate::runtime::host::Host;
 use crate::runtime::relay::TaskAddress as RuntimeAddress;
 use crate::runtime::{Error, Runtimes};
 use crate::task::TaskMeta;
-use host::Host;
-use liveness::Liveness;
-use view::{LocalNetwork, View};
+use plan::liveness::Liveness;
+use plan::view::{LocalNetwork, View};
 
 /// Time for which a task waits for its networks. It then fails, and is tried on another node.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -114,19 +102,29 @@ struct Progress {
     is_clean: bool,
 }
 
-#[derive(Debug, Clone, Default)]
-struct Status {
-    view: Arc<View>,
+/// The output of the kernel's loop.
+#[derive(Debug, Default)]
+struct KernelStatus {
     /// The view of the last attempt to change the kernel.
     applied: Arc<View>,
+    progress: Progress,
+    /// The bridges that existed after the last successful attempt; `None` before the first one.
+    bridges: Option<Vec<Bridge>>,
+    /// Whether only the proxy has been needed, so that the kernel and Docker are untouched.
+    is_unused: bool,
+}
+
+/// A copy of the outputs of all loops.
+#[derive(Debug)]
+struct Status {
+    view: Arc<View>,
+    applied: Arc<View>,
     kernel: Progress,
+    is_kernel_unused: bool,
     docker: Progress,
     names: Progress,
     own_node: Option<Arc<OwnNode>>,
-    /// The reason for each TCP port on which the agent cannot listen.
     port_problems: BTreeMap<u16, String>,
-    /// Whether the machine may have something that belongs to a network.
-    is_active: bool,
 }
 
 impl Status {
@@ -136,7 +134,7 @@ impl Status {
     }
 
     fn is_clean(&self) -> bool {
-        self.view.is_empty() && self.kernel.is_clean && self.docker.is_clean
+        self.view.is_empty() && (self.is_kernel_unused || (self.kernel.is_clean && self.docker.is_clean))
     }
 
     /// Whether the kernel, Docker and the DNS server have a network.
@@ -151,18 +149,10 @@ impl Status {
     }
 }
 
-/// Waits until `part` of the status differs from `known`.
-async fn changed<T: PartialEq>(status: &watch::Sender<Status>, known: &T, part: fn(&Status) -> T) {
+/// Waits until the value of a channel meets a condition.
+async fn wait_for<T>(channel: &watch::Sender<T>, condition: impl FnMut(&T) -> bool) {
     // The sender is borrowed, so the channel stays open.
-    let mut receiver = status.subscribe();
-    while part(&receiver.borrow_and_update()) == *known {
-        let _ = receiver.changed().await;
-    }
-}
-
-/// Identifies a view that the caller keeps alive.
-fn view_id(view: &Arc<View>) -> usize {
-    Arc::as_ptr(view).addr()
+    let _ = channel.subscribe().wait_for(condition).await;
 }
 
 /// The agent's handle to its networks. Cheap to clone. Without [`duty::start`], no network ever becomes ready.
@@ -170,32 +160,64 @@ fn view_id(view: &Arc<View>) -> usize {
 pub struct Networks {
     table: watch::Sender<EndpointTable>,
     liveness: watch::Sender<Liveness>,
-    status: watch::Sender<Status>,
+    // The outputs of the loops, which `duty` lists.
+    /// Whether the machine may have something that belongs to a network.
+    is_active: watch::Sender<bool>,
+    view: watch::Sender<Arc<View>>,
+    kernel: watch::Sender<KernelStatus>,
+    docker: watch::Sender<Progress>,
+    names: watch::Sender<Progress>,
+    own_node: watch::Sender<Option<Arc<OwnNode>>>,
+    /// The reason for each TCP port on which the agent cannot listen.
+    port_problems: Arc<Mutex<BTreeMap<u16, String>>>,
     running: Arc<Mutex<BTreeMap<TaskId, RunningTask>>>,
     meters: Arc<metrics::Meters>,
 }
 
 impl Networks {
     fn view(&self) -> Arc<View> {
-        self.status.borrow().view.clone()
+        self.view.borrow().clone()
     }
 
-    async fn view_changed(&self, known: &Arc<View>) {
-        changed(&self.status, &view_id(known), |now| view_id(&now.view)).await;
+    fn status(&self) -> Status {
+        let view = self.view();
+        let docker = self.docker.borrow().clone();
+        let names = self.names.borrow().clone();
+        let own_node = self.own_node.borrow().clone();
+        let port_problems = self.port_problems.lock().clone();
+        let KernelStatus { applied, progress, is_unused, .. } = &*self.kernel.borrow();
+        let (applied, kernel) = (applied.clone(), progress.clone());
+        Status { view, applied, kernel, is_kernel_unused: *is_unused, docker, names, own_node, port_problems }
+    }
+
+    /// Returns the first status that meets a condition about the view, the kernel, Docker and the DNS servers.
+    async fn wait_for_status(&self, condition: impl Fn(&Status) -> bool) -> Status {
+        let (mut view, mut kernel) = (self.view.subscribe(), self.kernel.subscribe());
+        let (mut docker, mut names) = (self.docker.subscribe(), self.names.subscribe());
+        loop {
+            let status = self.status();
+            if condition(&status) {
+                return status;
+            }
+            tokio::select! {
+                _ = view.changed() => {}
+                _ = kernel.changed() => {}
+                _ = docker.changed() => {}
+                _ = names.changed() => {}
+            }
+        }
     }
 
     /// Records whether the agent can listen on a TCP port, and logs a new problem.
     fn set_port_problem(&self, port: u16, problem: Option<String>) {
-        self.status.send_if_modified(|status| {
-            let before = status.port_problems.remove(&port);
-            if let Some(error) = problem {
-                if before.is_none() {
-                    warn!(port, error, "a port of this node's networks is unavailable");
-                }
-                status.port_problems.insert(port, error);
+        let mut problems = self.port_problems.lock();
+        let before = problems.remove(&port);
+        if let Some(error) = problem {
+            if before.is_none() {
+                warn!(port, error, "a port of this node's networks is unavailable");
             }
-            false
-        });
+            problems.insert(port, error);
+        }
     }
 
     pub fn has_endpoints(&self) -> bool {
@@ -226,13 +248,12 @@ impl Networks {
 
     /// Waits until a container can join the task's networks, and the DNS server knows the task.
     pub(crate) async fn wait_until_ready(&self, task: TaskId, addresses: &[TaskAddress]) -> Result<(), Error> {
-        let mut status = self.status.subscribe();
         let is_ready = |status: &Status| addresses.iter().all(|address| status.is_ready(task, address));
-        if tokio::time::timeout(SETUP_TIMEOUT, status.wait_for(is_ready)).await.is_ok() {
+        if tokio::time::timeout(SETUP_TIMEOUT, self.wait_for_status(is_ready)).await.is_ok() {
             return Ok(());
         }
         let late = || format!("its networks were not set up within {} s", SETUP_TIMEOUT.as_secs());
-        let problem = self.status.borrow().problem().map_or_else(late, str::to_owned);
+        let problem = self.status().problem().map_or_else(late, str::to_owned);
         Err(Error::failed(FailureReason::NetworkUnavailable, problem))
     }
 
@@ -262,8 +283,7 @@ impl Networks {
     /// Removes all networks from this machine. Returns `false` if that takes too long.
     pub(crate) async fn remove_all(&self) -> bool {
         self.table.send_replace(EndpointTable::new());
-        let mut status = self.status.subscribe();
-        tokio::time::timeout(REMOVAL_TIMEOUT, status.wait_for(|status| !status.is_active)).await.is_ok()
+        tokio::time::timeout(REMOVAL_TIMEOUT, wait_for(&self.is_active, |is_active| !is_active)).await.is_ok()
     }
 }
 

@@ -19,9 +19,10 @@ use metrics::{MetricSources, registry};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+use crate::manager_connector::CurrentSession;
+use crate::meters::Meters;
 use crate::reconciler::Handle;
 use crate::runtime::Runtimes;
-use crate::session::manager_connector::CurrentSession;
 
 /// Starts to listen and serves until `tasks` is stopped.
 pub async fn serve(at: SocketAddr, sources: MetricSources, tasks: &TaskSet) -> io::Result<()> {
@@ -81,7 +82,7 @@ async fn status_text(reconciler: &Handle, current_session: &watch::Receiver<Opti
 }
 
 /// Measures the running tasks for the metrics, every 15 s.
-pub async fn sample_usage(reconciler: Handle, runtimes: Runtimes, meters: Arc<metrics::Meters>) {
+pub async fn sample_usage(reconciler: Handle, runtimes: Runtimes, meters: Arc<Meters>) {
     /// Older Docker daemons answer once a second.
     const CONCURRENT_SAMPLES: usize = 16;
     while let Ok(tasks) = reconciler.task_snapshots().await {

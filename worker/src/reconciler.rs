@@ -27,15 +27,15 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::fence::FenceList;
 use crate::lease::Lease;
+use crate::meters::Meters;
 use crate::network::Networks;
-use crate::observability::metrics::Meters;
 use crate::persistence::identity::Identity;
 use crate::persistence::journal::Journal;
 use crate::persistence::outbox::Outbox;
 use crate::resources::inventory::NodeHealth;
 use crate::runtime::Runtimes;
-use crate::task::files::TaskFiles;
 use crate::task::{Assignment, TaskMeta, TaskRecord};
+use crate::task_files::TaskFiles;
 use actor::ConcurrencyLimits;
 
 pub use control_loop::Reconciler;
@@ -119,6 +119,13 @@ pub struct Fencing {
     /// Whether a watchdog is running.
     pub has_watchdog: watch::Receiver<bool>,
     pub fence: FenceList,
+}
+
+impl Fencing {
+    /// Whether the lease allows the task to run at this moment.
+    fn allows(&self, meta: &TaskMeta) -> bool {
+        self.lease.allows(self.fence.policy_of(meta))
+    }
 }
 
 /// The receivers of the reconciler's results.

@@ -6,6 +6,7 @@
 
 mod access;
 pub mod docker;
+pub(crate) mod host;
 pub mod process;
 pub mod relay;
 
@@ -51,6 +52,11 @@ pub enum Error {
 impl Error {
     pub fn failed(reason: FailureReason, problem: impl Into<String>) -> Self {
         Self::Failed { reason, problem: problem.into() }
+    }
+
+    /// The reason why an image that is on this node has no digest.
+    pub fn local_image() -> Self {
+        Self::failed(FailureReason::ImageNotFound, "it was built or loaded on a worker, not pulled from a registry")
     }
 
     /// An error of the agent itself.

@@ -11,17 +11,17 @@ mod assignments;
 mod connect;
 mod exec;
 mod logs;
-pub mod manager_connector;
 pub mod orphans;
 mod register;
 mod stream;
+mod volumes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use goat_core::model::node::is_unreachable;
-use goat_core::model::{Driver, Inventory};
+use goat_core::model::{Driver, FailureReason, Inventory};
 use goat_core::state::command::{MAX_REPORT_ERROR_BYTES, TaskReport};
 use goat_proto::convert::truncate;
 use goat_proto::v1::{self, ImageAnswer, ImageQuery, WorkerMessage};
@@ -30,14 +30,14 @@ use tokio::sync::{Notify, mpsc, watch};
 use tracing::{info, warn};
 
 use crate::lease::Lease;
+use crate::manager_connector::CurrentSession;
+use crate::meters::Meters;
 use crate::network::Networks;
-use crate::observability::metrics::Meters;
 use crate::persistence::outbox::Outbox;
 use crate::reconciler::{Handle, LocalNode, ReconcilerClosed};
-use crate::runtime::Runtimes;
-use manager_connector::CurrentSession;
+use crate::runtime::{self, Runtimes};
 
-use manager_connector::ManagerConnector;
+use crate::manager_connector::ManagerConnector;
 
 /// Interval of warnings while tasks of a removed node are still running.
 const EVICTION_WARN_INTERVAL: Duration = Duration::from_secs(60);
@@ -221,13 +221,18 @@ async fn evict(deps: &SessionDeps) {
 /// Asks the registry with the credentials of the local Docker daemon, and sends the answer.
 async fn answer_image_query(query: ImageQuery, runtimes: Runtimes, to_leader: mpsc::Sender<WorkerMessage>) {
     let resolved = match runtimes.get(Driver::Docker) {
-        Some(docker) => docker.resolve_image(&query.image, query.login).await.map_err(|error| error.to_string()),
-        None => Err("the worker has no Docker runtime".into()),
+        Some(docker) => docker.resolve_image(&query.image, query.login).await,
+        None => Err(runtime::Error::Unsupported { problem: "the worker has no Docker runtime".into() }),
     };
     let mut answer = ImageAnswer { id: query.id, ..ImageAnswer::default() };
     match resolved {
         Ok(digest) => answer.digest = digest,
-        Err(error) => answer.error = truncate(error, MAX_REPORT_ERROR_BYTES),
+        Err(error) => {
+            answer.is_local = error == runtime::Error::local_image();
+            answer.is_missing = !answer.is_local
+                && matches!(error, runtime::Error::Failed { reason: FailureReason::ImageNotFound, .. });
+            answer.error = truncate(error.to_string(), MAX_REPORT_ERROR_BYTES);
+        }
     }
     // Without a session, nobody waits for the answer.
     let _ = to_leader.send(WorkerMessage { message: Some(v1::worker_message::Message::Image(answer)) }).await;

@@ -2,7 +2,6 @@
 //!
 //! A stop in progress, as the journal keeps it: an agent that restarts continues the stop. Pure data.
 
-mod contents;
 mod exit;
 pub mod files;
 mod start_request;
@@ -58,12 +57,20 @@ fn stop_delay_ms(spec: &ServiceSpec) -> u64 {
 pub struct Assignment {
     pub meta: TaskMeta,
     pub desired: Desired,
+    /// Whether the task may be prepared, but must not start: the task that it replaces has not ended.
+    pub is_held: bool,
+    /// Replaces the policy in `meta`. `None` from older managers.
+    pub lease_policy: Option<OnDisconnect>,
+    /// The version with which the policy must be confirmed, until that is done.
+    pub unconfirmed_version: Option<u64>,
     /// The service's spec, or why it cannot be used; the task is then rejected.
     pub spec: Result<Arc<ServiceSpec>, String>,
     /// The trace that the assignment belongs to.
     pub traceparent: Option<String>,
     /// The generic resources of the task, as `KIND=ID`.
     pub units: Vec<String>,
+    /// The volumes and paths without which the task must not start.
+    pub required_data: Vec<v1::RequiredData>,
     /// The task's address in each network of the cluster.
     pub addresses: Vec<TaskAddress>,
 }
@@ -103,9 +110,13 @@ impl Assignment {
         Ok(Self {
             meta,
             desired,
+            is_held: wire.is_held,
+            lease_policy: convert::parse_enum("lease_policy", &wire.lease_policy).ok(),
+            unconfirmed_version: Some(wire.unconfirmed_version).filter(|version| *version > 0),
             spec,
             traceparent,
             units: wire.units,
+            required_data: wire.required_data,
             addresses: wire.addresses.into_iter().map(Into::into).collect(),
         })
     }
@@ -199,6 +210,7 @@ impl TaskRecord {
             error: convert::truncate(self.error.clone().unwrap_or_default(), MAX_REPORT_ERROR_BYTES),
             container_id: self.container_id.clone().unwrap_or_default(),
             at_ms: self.at_ms,
+            confirmed_version: 0,
         }
     }
 

@@ -40,6 +40,7 @@ fn request(task: u64, spec: ServiceSpec) -> StartRequest {
         address: [127, 0, 0, 1].into(),
         traceparent: None,
         addresses: Vec::new(),
+        required_data: Vec::new(),
         secret_env: Vec::new(),
         units: Vec::new(),
     }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Rows, Violation, has_ended, sum};
-use crate::codec::MODES_FORMAT;
 use crate::model::{Availability, Desired, Mode, NodeId, NodeState, Protocol, ServiceId, Task, TaskId, TaskState};
 use crate::state::State;
 
@@ -52,6 +51,10 @@ fn check_services(state: &State, rows: &Rows<'_>, wrong: &mut impl FnMut(String)
         if state.running(id) as usize != running {
             wrong(format!("running tasks of service {id}"));
         }
+        let successors = tasks().filter(|task| task.handover.is_some() && !has_ended(task)).map(|task| task.id);
+        if !state.successors(id).map(|task| task.id).eq(successors.collect::<BTreeSet<_>>()) {
+            wrong(format!("the successors of service {id}"));
+        }
         let is_updating = tasks().any(|task| !has_ended(task) && task.spec_version != service.spec_version);
         if state.is_updating(id) != is_updating {
             wrong(format!("whether service {id} is updating"));
@@ -65,7 +68,7 @@ fn check_nodes(state: &State, rows: &Rows<'_>, wrong: &mut impl FnMut(String)) {
             wrong(format!("the name of node {}", node.id));
         }
         let has_number = node.number > 0;
-        if has_number != (state.format() >= MODES_FORMAT)
+        if has_number == state.has_first_format()
             || state.node_by_number(node.number).map(|found| found.id) != Some(node.id).filter(|_| has_number)
         {
             wrong(format!("the number of node {}", node.id));

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{AMOUNTS, Rows, Violation, has_ended, sum};
+use super::{AMOUNTS, CheckResult, Rows, Violation, ensure, handovers, has_ended, sum};
 use crate::model::{
     Availability, Desired, Mode, Node, NodeId, NodeState, Port, Protocol, Resources, Run, RunState, ServiceId,
     ServiceSpec, Task, TaskId, TaskState, UpdateOrder, UpdateState, Version,
@@ -15,9 +15,12 @@ use crate::state::{Service, State};
 /// allocated twice. O((rows + steps) log rows).
 pub fn check_plan(state: &State, plan: &Plan) -> Vec<Violation> {
     let tasks = state.tasks().map(|task| (task.id, task)).collect();
+    let rows = Rows::new(state);
     let mut checker = PlanChecker {
         state,
-        rows: Rows::new(state),
+        leaving: handovers::leaving_incumbents(&rows),
+        created: BTreeMap::new(),
+        rows,
         tasks,
         touched: BTreeSet::new(),
         slots: BTreeSet::new(),
@@ -38,6 +41,10 @@ struct PlanChecker<'a> {
     slots: BTreeSet<(ServiceId, u32)>,
     /// Services that may get another spec by an earlier step.
     failed_updates: BTreeSet<ServiceId>,
+    /// The number of tasks that the plan creates, by service and by whether they are successors.
+    created: BTreeMap<(ServiceId, bool), usize>,
+    /// Incumbents whose successors have a node.
+    leaving: BTreeSet<TaskId>,
     /// The allocations on each node, including those of this plan so far.
     allocated: BTreeMap<NodeId, Allocated>,
 }
@@ -57,14 +64,9 @@ impl Allocated {
     }
 }
 
-type CheckResult = Result<(), &'static str>;
-
-fn ensure(holds: bool, problem: &'static str) -> CheckResult {
-    if holds { Ok(()) } else { Err(problem) }
-}
-
 impl<'a> PlanChecker<'a> {
     fn step(&mut self, step: &Step) -> CheckResult {
+        super::runs::step_problem(self.state, &self.rows, step).map_or(Ok(()), Err)?;
         match step {
             Step::CreateTask(new) => self.create(new),
             Step::Assign { task, seen_version, node } => {
@@ -74,21 +76,30 @@ impl<'a> PlanChecker<'a> {
                     "assigns a task that is not pending",
                 )?;
                 let spec = self.state.spec_of(task).ok_or("assigns a task without a spec")?;
-                self.allocate(*node, (task.service, task.slot), spec, (task.reservations, &task.ports))
+                self.allocate(*node, task, spec)
             }
             Step::SetPendingReason { task, seen_version, error } => {
                 let task = self.task(*task, *seen_version)?;
                 ensure(task.state == TaskState::Pending, "sets a pending reason on a task that is not pending")?;
                 ensure(task.error.as_ref() != Some(error), "repeats the recorded reason")
             }
-            Step::SetDesired { task, seen_version, desired, .. } => {
+            Step::StopIncumbent { task, seen_version, successor } => {
                 let task = self.task(*task, *seen_version)?;
+                handovers::check_takeover(&self.rows, task, *successor)
+            }
+            Step::SetDesired { task, seen_version, desired, cause } => {
+                let task = self.task(*task, *seen_version)?;
+                handovers::check_stop(self.state, &self.rows, task, *desired, *cause)?;
                 ensure(task.desired < *desired, "does not advance the desired state")?;
                 ensure(!has_ended(task), "changes the desired state of a task that has ended")
             }
             Step::DeleteTask { task, seen_version } => {
                 let task = self.task(*task, *seen_version)?;
                 ensure(has_ended(task), "deletes a task that may run")
+            }
+            Step::SetLease { task, policy } => {
+                let task = self.tasks.get(task).ok_or("refers to a task that does not exist")?;
+                super::leases::policy_problem(self.state, &self.rows, task, *policy).map_or(Ok(()), Err)
             }
             Step::DeleteService { service, seen_version } => self.delete_service(*service, *seen_version),
             Step::CompleteUpdate { service, revision } => self.complete_update(*service, *revision),
@@ -98,6 +109,16 @@ impl<'a> PlanChecker<'a> {
                 self.update(*service, *revision)
             }
             Step::StartRun { service, due_at_ms } => self.start_run(*service, *due_at_ms),
+            Step::FollowSchedule { service, due_at_ms, .. } => self.start_run(*service, *due_at_ms),
+            Step::RewindSchedule { service, from_ms, to_ms } => {
+                let is_current = self.state.scheduled_until_ms(*service) == *from_ms;
+                ensure(is_current && to_ms < from_ms, "does not set the schedule back from its current time")
+            }
+            Step::FinishRun { service, run, error: Some(_) }
+                if super::runs::may_fail_early(self.state, &self.rows, *service, *run) =>
+            {
+                Ok(())
+            }
             Step::FinishRun { service, run, .. } => self.finish_run(*service, *run),
         }
     }
@@ -167,13 +188,19 @@ impl<'a> PlanChecker<'a> {
         ensure(!row.removed, "creates a task for a removed service")?;
         ensure(!self.failed_updates.contains(&new.service), "creates a task after the service may have changed")?;
         ensure(row.version == new.seen_version, "is based on another version")?;
-        ensure(self.is_slot_of(row, new.slot), "creates a task in a slot that the service does not have")?;
+        let is_stand_in = handovers::is_stand_in(self.state, &self.rows, row, new.slot);
+        ensure(
+            self.is_slot_of(row, new.slot) || is_stand_in,
+            "creates a task in a slot that the service does not have",
+        )?;
         ensure(self.slots.insert((new.service, new.slot)), "creates two tasks in a slot")?;
         self.check_job(row)?;
         let is_taken = self.tasks.contains_key(&new.id) || !self.touched.insert(new.id);
         ensure(!is_taken, "creates a task with an id that is in use")?;
         let of_slot = || self.rows.by_slot.get(&(new.service, new.slot)).into_iter().flatten().copied();
-        ensure(of_slot().all(has_ended), "creates a task although another of its slot may run")?;
+        let created = self.created.entry((new.service, new.handover.is_some())).or_default();
+        *created += 1;
+        handovers::check_creation(self.state, &self.rows, row, new, *created)?;
         let newest = of_slot().max_by_key(|task| task.attempt);
         ensure(newest.map(|task| task.id) == new.previous, "does not follow the newest task of its slot")?;
         ensure(
@@ -182,7 +209,8 @@ impl<'a> PlanChecker<'a> {
         )?;
         let revisions = self.state.revisions(new.service);
         let run = self.active_runs(new.service).find(|run| run.has_slot(new.slot));
-        let is_known = |version: Version| match newest {
+        let incumbent = of_slot().filter(|task| task.handover.is_none()).max_by_key(|task| task.attempt);
+        let is_known = |version: Version| match incumbent.or(newest) {
             _ if row.spec.job.is_some() => run.is_some_and(|run| run.spec_version == version),
             Some(newest) => newest.spec_version == version,
             None => revisions.iter().any(|revision| revision.spec_version == version),
@@ -192,7 +220,7 @@ impl<'a> PlanChecker<'a> {
         let spec = spec.ok_or("creates a task with a spec that does not exist")?;
         match new.node {
             None => Ok(()),
-            Some(node) => self.allocate(node, (new.service, new.slot), spec, (spec.reservations, &spec.host_ports())),
+            Some(node) => self.allocate(node, &new.row(self.state, 0).ok_or("creates a task without a row")?, spec),
         }
     }
 
@@ -229,7 +257,7 @@ impl<'a> PlanChecker<'a> {
         let policy = policy.map(|current| current.policy(&service.spec));
         let is_outdated = |task: &&&Task| !has_ended(task) && task.spec_version != service.spec_version;
         let additional = match policy {
-            Some(policy) if policy.order == UpdateOrder::StartFirst => {
+            Some(policy) if policy.order == UpdateOrder::StartFirst && !self.state.has_handovers() => {
                 let outdated =
                     self.rows.of_service(service.id).flat_map(|(_, tasks)| tasks).filter(is_outdated).count();
                 if policy.parallelism == 0 { outdated } else { outdated.min(policy.parallelism as usize) }
@@ -239,14 +267,21 @@ impl<'a> PlanChecker<'a> {
         slot > 0 && slot as usize <= replicas as usize + additional
     }
 
-    fn allocate(
-        &mut self,
-        id: NodeId,
-        (service, slot): (ServiceId, u32),
-        spec: &ServiceSpec,
-        (wanted, ports): (Resources, &[Port]),
-    ) -> CheckResult {
+    fn allocate(&mut self, id: NodeId, task: &Task, spec: &ServiceSpec) -> CheckResult {
+        let service = task.service;
+        let slot = task.slot;
+        let incumbent = task.handover.and_then(|_| handovers::live_incumbent(&self.rows, service, slot));
+        let lender = incumbent.filter(|incumbent| task.is_held() && incumbent.node == Some(id));
+        let wanted = task.reservations.minus(lender.map_or(Resources::ZERO, |lender| lender.reservations));
+        let is_lent = |port: &Port| {
+            let mut lent = lender.into_iter().flat_map(|lender| &lender.ports);
+            lent.any(|lent| (lent.host_port, lent.protocol) == (port.host_port, port.protocol))
+        };
+        let ports: &Vec<Port> = &task.ports.iter().filter(|port| !is_lent(port)).copied().collect();
+        self.leaving.extend(incumbent.map(|incumbent| incumbent.id));
         ensure(self.state.pending_restore().is_none(), "assigns a task while a restore is pending")?;
+        let is_rival = super::leases::may_still_run(self.state, &self.rows, service, slot);
+        ensure(!is_rival, "starts a rival of a lost task that no lease has stopped")?;
         let node = *self.rows.nodes.get(&id).ok_or("assigns to a node that does not exist")?;
         ensure(node.state == NodeState::Ready, "assigns to a node that is not ready")?;
         ensure(node.availability == Availability::Active, "assigns to a node that is draining or paused")?;
@@ -267,9 +302,10 @@ impl<'a> PlanChecker<'a> {
             !ports.iter().any(|port| allocated.ports.contains(&(port.host_port, port.protocol))),
             "allocates a port twice",
         )?;
-        let most = row.spec.placement.max_per_node;
+        let most = spec.placement.max_per_node;
         let here = allocated.of_service.get(&service).copied().unwrap_or(0);
-        ensure(most == 0 || here < most, "assigns too many tasks of a service to a node")?;
+        let leaving = holders.iter().filter(|task| task.service == service && self.leaving.contains(&task.id)).count();
+        ensure(most == 0 || here - (leaving as u32) < most, "assigns too many tasks of a service to a node")?;
         allocated.add(service, wanted, ports);
         Ok(())
     }

@@ -1,7 +1,6 @@
 //! Checking single rows of tasks and revisions against the rows that they refer to.
 
 use super::{Rows, has_ended};
-use crate::codec::{BOUNDED_FORMAT, REVISIONS_FORMAT};
 use crate::model::{Desired, MAX_REVISIONS, Mode, NodeState, Revision, Task, TaskState, UpdateState, Version};
 use crate::state::{Service, State};
 
@@ -37,15 +36,15 @@ pub(super) fn relation_problem(state: &State, rows: &Rows<'_>, task: &Task) -> O
     let Some(service) = rows.services.get(&task.service) else {
         return Some("has no service row");
     };
-    // From `BOUNDED_FORMAT` on, the planner stops these tasks in bounded plans.
-    if service.removed && task.desired == Desired::Running && state.format() < BOUNDED_FORMAT {
+    // After the first format, the planner stops these tasks in bounded plans.
+    if service.removed && task.desired == Desired::Running && state.has_first_format() {
         return Some("should run although its service was removed");
     }
     if state.spec_of(task).is_none() {
         return Some("has a spec that does not exist");
     }
     // A rollback restores an earlier spec with its version.
-    if task.spec_version > service.spec_version && state.format() < REVISIONS_FORMAT {
+    if task.spec_version > service.spec_version && state.has_first_format() {
         return Some("runs a spec newer than its service's");
     }
     let id = task.node.filter(|_| !has_ended(task))?;

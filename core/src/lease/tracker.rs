@@ -173,6 +173,8 @@ impl LeaseTracker {
         );
         for (id, to) in due {
             match state.node(id) {
+                // An earlier proposal has taken effect. Only a registration, which readopts tasks, ends this state.
+                Some(node) if node.state == NodeState::Down => self.leases.revert_reported_state(id, node.state),
                 Some(node) => self.in_flight.submit_node_state(queue, node, to),
                 None => self.leases.remove_node(id, now_ms),
             }
@@ -265,8 +267,7 @@ fn new_leases(policy: LeasePolicy, state: &State, now_ms: u64) -> LeaderLeases {
 
 /// Whether the node has a task that must be fenced before its slot may be given to another node.
 fn is_leased(state: &State, node: NodeId) -> bool {
-    state
-        .tasks_of_node(node)
-        .filter(|task| !task.state.is_terminal())
-        .any(|task| state.spec_of(task).is_some_and(|spec| spec.on_disconnect().is_leased()))
+    state.tasks_of_node(node).filter(|task| !task.state.is_terminal()).any(|task| {
+        task.lease.policy.is_leased() || state.spec_of(task).is_some_and(|spec| spec.on_disconnect().is_leased())
+    })
 }

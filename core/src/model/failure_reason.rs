@@ -38,6 +38,10 @@ failure_reasons! {
     CommandNotFound = "command-not-found",
     PermissionDenied = "permission-denied",
     MountMissing = "mount-missing",
+    /// The cluster does not have a secret or config of the task any more.
+    SecretMissing = "secret-missing",
+    /// A volume that existed is gone, or a path is empty that has data on another node.
+    VolumeMissing = "volume-missing",
     PortTaken = "port-taken",
     AddressNotHere = "address-not-here",
     /// Another container has the name of the task's container.

@@ -64,6 +64,13 @@ pub struct StoredFile {
     pub key_generation: u32,
 }
 
+impl StoredFile {
+    /// Names the encrypted content, so that it cannot stand for another one.
+    pub fn sealing_context(&self) -> String {
+        format!("{} {}", self.kind, self.name)
+    }
+}
+
 /// The data keys, which encrypt the contents of files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyRing {
@@ -81,6 +88,11 @@ pub struct KeyRing {
 }
 
 impl KeyRing {
+    /// Names a data key that the unlock key encrypts.
+    pub fn sealing_context(generation: u32) -> String {
+        format!("data key {generation}")
+    }
+
     /// Returns the key of a generation.
     pub fn get(&self, generation: u32) -> Option<&Secret> {
         let previous = || self.previous.iter().find(|(other, _)| *other == generation).map(|(_, key)| key);

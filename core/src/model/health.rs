@@ -58,7 +58,7 @@ impl ProbeRequest {
 }
 
 impl HealthCheck {
-    /// Whether builds before [`SETTINGS_FORMAT`](crate::codec::SETTINGS_FORMAT) lack one of the options.
+    /// Whether the first format lacks one of the options.
     pub(crate) fn has_later_options(&self) -> bool {
         self.start_interval_ms.is_some()
             || !is_default(&self.request)

@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
 use super::{Driver, NodeId, Resources, ServiceSpec};
-use crate::codec::{REVISIONS_FORMAT, is_default};
+use crate::codec::{SECOND_RELEASE_FORMAT, is_default};
 use crate::model::Version;
 
 /// Prefix of the label keys that only an operator can set. A worker cannot declare such labels.
@@ -47,7 +47,7 @@ pub struct Node {
     #[serde(rename = "stocked", default, skip_serializing_if = "is_default")]
     pub reconciled_version: Version,
     /// Identifies the node's slot in global services. Counts the nodes of the cluster from 1, removed ones included. 0
-    /// before the cluster uses [`MODES_FORMAT`](crate::codec::MODES_FORMAT).
+    /// under the first format.
     #[serde(default, skip_serializing_if = "is_default")]
     pub number: u32,
     /// The version of the last change.
@@ -172,8 +172,8 @@ pub fn default_task_limit(total: Resources) -> u32 {
 }
 
 impl Inventory {
-    /// Whether the node's conditions allow new tasks with this spec. Before [`REVISIONS_FORMAT`], every condition
-    /// excluded all tasks.
+    /// Whether the node's conditions allow new tasks with this spec. Under the first format, every condition
+    /// excludes all tasks.
     pub fn can_start(&self, spec: &ServiceSpec, format: u8) -> bool {
         let excludes = |condition: &String| match condition.as_str() {
             RUNTIME_DOWN => spec.driver == Driver::Docker,
@@ -181,7 +181,7 @@ impl Inventory {
             NETWORK_UNAVAILABLE => spec.uses_cluster_networks(),
             _ => true,
         };
-        if format < REVISIONS_FORMAT { self.conditions.is_empty() } else { !self.conditions.iter().any(excludes) }
+        if format < SECOND_RELEASE_FORMAT { self.conditions.is_empty() } else { !self.conditions.iter().any(excludes) }
     }
 
     /// Whether both inventories are equal except for the free disk space.

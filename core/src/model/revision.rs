@@ -9,9 +9,11 @@
 //!           └─► superseded               replaced by the next revision
 //! ```
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
-use super::{ServiceSpec, UpdatePolicy};
+use super::{ServiceSpec, Setting, UpdatePolicy};
 use crate::codec;
 use crate::model::Version;
 
@@ -90,6 +92,10 @@ pub struct Revision {
     /// Whether the update has waited after its first slots (see [`UpdatePolicy::canary`]).
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub has_passed_canary: bool,
+    /// The settings that this revision changed, without those that were changed again on their own. Only these are taken
+    /// back with it. `None` if that was not recorded, which means all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changed_settings: Option<BTreeSet<Setting>>,
 }
 
 impl Revision {
@@ -108,6 +114,7 @@ impl Revision {
             finished_at_ms: None,
             error: None,
             has_passed_canary: false,
+            changed_settings: None,
         }
     }
 
@@ -120,6 +127,19 @@ impl Revision {
     /// Returns the policy for replacing tasks. `spec` is the service's current spec.
     pub const fn policy(&self, spec: &ServiceSpec) -> UpdatePolicy {
         if self.restores.is_some() { spec.rollback } else { spec.update }
+    }
+
+    /// Returns the settings that are taken back with this revision.
+    pub fn settings_to_revert(&self) -> BTreeSet<Setting> {
+        self.changed_settings.clone().unwrap_or_else(|| Setting::ALL.iter().copied().collect())
+    }
+
+    /// Whether an automatic rollback may restore this revision in a cluster with this format.
+    pub fn has_worked(&self, format: u8) -> bool {
+        match format >= codec::SAFETY_FORMAT {
+            true => self.state == UpdateState::Completed,
+            false => self.state != UpdateState::Failed,
+        }
     }
 
     /// Ends the update because another revision follows.
@@ -136,7 +156,7 @@ impl Revision {
 
 /// Drops the oldest revisions beyond the limits. Keeps the last one and the one that an automatic rollback restores.
 /// Returns the spec versions of the dropped revisions.
-pub fn drop_oldest_revisions(revisions: &mut Vec<Revision>) -> Vec<Version> {
+pub fn drop_oldest_revisions(revisions: &mut Vec<Revision>, format: u8) -> Vec<Version> {
     let mut dropped = Vec::new();
     while revisions.len() > 2 {
         let bytes = revisions.iter().fold(0_u32, |bytes, revision| bytes.saturating_add(revision.spec_bytes));
@@ -144,9 +164,14 @@ pub fn drop_oldest_revisions(revisions: &mut Vec<Revision>) -> Vec<Version> {
             break;
         }
         let earlier = &revisions[..revisions.len() - 1];
-        let kept = earlier.iter().rposition(|revision| revision.state != UpdateState::Failed);
+        let kept = earlier.iter().rposition(|revision| revision.has_worked(format));
         let oldest = usize::from(kept == Some(0));
-        dropped.push(revisions.remove(oldest).spec_version);
+        let revision = revisions.remove(oldest);
+        // A rollback to the kept revision also takes back the dropped one.
+        if let Some(settings) = revisions[oldest].changed_settings.as_mut().filter(|_| oldest > 0) {
+            settings.extend(revision.settings_to_revert());
+        }
+        dropped.push(revision.spec_version);
     }
     dropped
 }

@@ -103,6 +103,11 @@ impl ServiceSpec {
                 |other: &&Port| CHOSEN_PORTS.contains(&other.host_port) && Port { host_port: 0, ..**other } == *port;
             *port = current.and_then(|current| current.published_ports().find(is_same)).copied().unwrap_or(*port);
         }
+        if self.job.is_some() {
+            super::job::limit_restarts(&mut self.restart, current.map(|current| &current.restart));
+            // A task of a job does its work once, so it must not run next to its replacement.
+            self.on_disconnect = self.on_disconnect.or(current.is_none().then_some(OnDisconnect::StopIfIsolated));
+        }
         // Earlier versions stored no value. Submitting such a spec again must not count as a change.
         let is_same = current
             .is_some_and(|current| current.on_disconnect.is_none() && current.on_disconnect() == self.on_disconnect());
@@ -240,6 +245,9 @@ pub struct Mount {
     /// Whether later mounts below a path are visible on the other side, as in `rslave`. Empty selects `rprivate`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub propagation: String,
+    /// Whether several tasks of the service may write the data at the same time.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_shared: bool,
 }
 
 /// Whether and when a task that has ended is replaced by another in its slot.

@@ -10,7 +10,8 @@
 //! There is one exception. A task of a `keep` service is not fenced when its node goes down, so it may still be running
 //! although it is `lost`. If the same node registers again and still runs the task, the task is readopted: it changes
 //! from `lost` to `running`, and its replacement is stopped. It is then the newest attempt of its slot again and keeps
-//! its old fencing token. Leased tasks stay lost.
+//! its old fencing token. A task that nothing has replaced also returns with its node if its slot waits for it or for its
+//! result. Other leased tasks stay lost.
 
 use serde::{Deserialize, Serialize};
 
@@ -71,10 +72,16 @@ pub struct Task {
     /// Why the task should not run any more; `None` while it should run.
     #[serde(default)]
     pub stop_cause: Option<Cause>,
-    /// Whether the task is lost permanently: it was leased, so it had stopped when it was marked as lost, or it was not
+    /// Whether the lost task cannot run on: it was leased, so it had stopped when it was marked as lost, or it was not
     /// readopted when its node returned, which then stops it. Later reports do not change this.
     #[serde(default)]
     pub fenced: bool,
+    /// The policy that the task's worker follows while it reaches no manager.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub lease: super::TaskLease,
+    /// Set while the task is the successor of another one, and permanently if it ends as such.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handover: Option<super::Handover>,
     /// The version at which the task was last readopted; 0 for never.
     #[serde(rename = "returned", default)]
     pub readopted_version: Version,

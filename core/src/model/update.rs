@@ -2,7 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::ServiceSpec;
 use crate::codec::is_default;
+
+/// The progress deadline of a policy that sets none, as in Kubernetes and Nomad.
+pub const DEFAULT_PROGRESS_DEADLINE_MS: u64 = 600_000;
 
 /// How tasks are replaced after a change of the spec, and what follows if the new ones fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +28,10 @@ pub struct UpdatePolicy {
     /// Number of slots that are updated first. The update then waits until a user continues it. 0 means no wait.
     #[serde(skip_serializing_if = "is_default")]
     pub canary: u32,
+    /// The update fails if it updates no slot for this long, in addition to the waits that the spec asks for. 0 means no
+    /// deadline; `None` selects [`DEFAULT_PROGRESS_DEADLINE_MS`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub progress_deadline_ms: Option<u64>,
 }
 
 impl Default for UpdatePolicy {
@@ -36,6 +44,7 @@ impl Default for UpdatePolicy {
             failure_action: FailureAction::Pause,
             order: UpdateOrder::StopFirst,
             canary: 0,
+            progress_deadline_ms: None,
         }
     }
 }
@@ -44,6 +53,25 @@ impl UpdatePolicy {
     /// Returns the maximum number of slots that are updated at the same time.
     pub const fn max_parallel(&self) -> u32 {
         if self.parallelism == 0 { u32::MAX } else { self.parallelism }
+    }
+
+    /// Returns the progress deadline; 0 if there is none.
+    pub fn progress_deadline_ms(&self) -> u64 {
+        self.progress_deadline_ms.unwrap_or(DEFAULT_PROGRESS_DEADLINE_MS)
+    }
+
+    /// Returns how long the replacement of one task may take: the progress deadline and the waits that the spec asks for.
+    /// `u64::MAX` if there is no deadline.
+    pub fn max_stall_ms(&self, spec: &ServiceSpec) -> u64 {
+        if self.progress_deadline_ms() == 0 {
+            return u64::MAX;
+        }
+        let health_ms = spec.health.as_ref().map_or(0, |health| {
+            let checks_ms = health.interval_ms.saturating_add(health.timeout_ms).saturating_mul(health.retries.into());
+            health.start_period_ms.saturating_add(checks_ms)
+        });
+        let waits_ms = [self.delay_ms, self.monitor_ms, spec.container.stop_delay_ms, spec.stop_grace_ms, health_ms];
+        waits_ms.into_iter().fold(self.progress_deadline_ms(), u64::saturating_add)
     }
 
     /// Whether this is the default. Older builds know only specs without a policy.
@@ -70,8 +98,8 @@ pub enum UpdateOrder {
     /// The service has fewer running tasks during the update.
     #[default]
     StopFirst,
-    /// The service has more running tasks during the update, in further slots. Old tasks stop after as many new ones have run
-    /// for the monitor time.
+    /// The service has more running tasks during the update. An old task stops after its successor has run for the monitor
+    /// time.
     StartFirst,
 }
 

@@ -9,6 +9,7 @@ pub mod node;
 mod policies;
 pub mod routing;
 mod submitted;
+mod writers;
 
 use std::collections::BTreeSet;
 
@@ -20,6 +21,7 @@ use crate::schedule::{self, Error};
 use policies::{validate_job, validate_restart, validate_update};
 
 pub use submitted::validate_submitted;
+pub use writers::{data_warnings, validate_writers};
 
 /// Maximum size of an encoded spec.
 pub const MAX_SPEC_BYTES: usize = 64 << 10;

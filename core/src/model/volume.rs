@@ -5,7 +5,10 @@
 //! | named volume of the driver `local` | yes |
 //! | the same with the node or the task's id in its name, or in a global service | no: no other node could have it |
 //! | volume of another driver, or on a network file system or in memory | no |
-//! | path, tmpfs, anonymous volume | no |
+//! | writable path | no, since it may be on a server; but the task prefers its node, and refuses an empty path on another |
+//! | tmpfs, anonymous volume | no |
+
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
@@ -14,18 +17,30 @@ use super::node::Node;
 use super::spec::{Mode, Mount, ServiceSpec};
 use super::task::Task;
 use super::template::{self, Placeholder};
+use crate::codec::is_default;
 
 pub const MAX_NAME_BYTES: usize = 255;
 /// Maximum number of local volumes that one service mounts. Each one is a row when a task is assigned.
 pub const MAX_PER_SERVICE: usize = 32;
+/// Maximum number of volumes, and of paths, that one node reports or has recorded by its reports.
+pub const MAX_REPORTED: usize = 2_048;
+/// Maximum length of a [`path_record`] in a report.
+pub const MAX_PATH_RECORD_BYTES: usize = 512;
 /// The values of [`Mount::propagation`].
 pub const PROPAGATIONS: [&str; 6] = ["rprivate", "private", "rshared", "shared", "rslave", "slave"];
 /// Values of the local driver's option `type` that keep no data on the node.
 const SHARED_FILE_SYSTEMS: [&str; 7] = ["nfs", "nfs4", "cifs", "smb3", "ceph", "9p", "tmpfs"];
 
+/// The value of a mount's `consistency` that sets [`Mount::is_shared`]. Docker's clients and Compose pass any value on.
+pub const SHARED_CONSISTENCY: &str = "shared";
+/// Paths of a node that contain devices, sockets and the kernel's interfaces instead of data.
+const SYSTEM_PATHS: [&str; 9] =
+    ["/dev", "/proc", "/sys", "/run", "/var/run", "/var/lock", "/tmp/.X11-unix", "/etc/localtime", "/etc/timezone"];
+
 /// A volume on a node. The row outlives its service and its node, until a user removes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
+    /// The name of a volume, or a [`path_record`].
     pub name: String,
     pub node: NodeId,
     /// The node's name at the volume's creation.
@@ -33,6 +48,43 @@ pub struct Volume {
     pub created_at_ms: u64,
     /// The first task, as long as it is the only one. If it ends without a container, the volume was never created.
     pub claimed_by: Option<TaskId>,
+    /// Whether nothing has shown yet that the node has created the volume. Otherwise a task must find it there.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_unconfirmed: bool,
+    /// Whether the node reported this copy when another node had the volume. Tasks use it only if no other copy is left.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_spare: bool,
+}
+
+/// A volume or a path that a worker has found on its machine.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct FoundVolume {
+    /// The name of a volume, or a [`path_record`].
+    pub name: String,
+    /// The node of this cluster that the volume's labels name. `None` for a path, and for a volume that an earlier version or
+    /// a user has created.
+    pub creator: Option<NodeId>,
+    /// Whether a path contains nothing. Always `false` for a volume.
+    pub is_empty: bool,
+}
+
+/// Data that a task must find on its node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RequiredData {
+    /// A volume that must exist, or a path that must not be empty.
+    pub source: String,
+    /// The name of the node on which the data was seen.
+    pub node_name: String,
+}
+
+/// Returns the name under which a path with data of a service is recorded. Two services may use one path on different nodes.
+pub fn path_record(path: &str, service: &str) -> String {
+    format!("{path}:{service}")
+}
+
+/// Returns the path and the service of a [`path_record`]; `None` for the name of a volume.
+pub fn split_path_record(name: &str) -> Option<(&str, &str)> {
+    name.rsplit_once(':').filter(|_| name.starts_with('/'))
 }
 
 impl Volume {
@@ -41,36 +93,124 @@ impl Volume {
     }
 }
 
+/// Whether Docker accepts the text as the name of a local volume.
+pub fn is_volume_name(text: &str) -> bool {
+    let inner = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
+    (2..=MAX_NAME_BYTES).contains(&text.len())
+        && text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text.chars().all(inner)
+}
+
 /// Whether the mount is a volume without a name.
 pub fn is_anonymous(mount: &Mount) -> bool {
     mount.source.is_empty() && mount.volume.is_some()
 }
 
+/// Whether a task can write data through the mount that a later task of its service would find.
+fn holds_data(mount: &Mount) -> bool {
+    let is_memory =
+        mount.volume.as_ref().and_then(|volume| volume.options.get("type")).is_some_and(|kind| kind == "tmpfs");
+    !(mount.read_only || mount.source.is_empty() || is_memory || is_system_path(&mount.source) || is_of_one_task(mount))
+}
+
+/// Whether the mount has another source for each task.
+pub fn is_of_one_task(mount: &Mount) -> bool {
+    depends_on(mount, &[Placeholder::TaskId])
+}
+
+fn is_system_path(source: &str) -> bool {
+    let path = Path::new(source);
+    let is_socket = path.extension().is_some_and(|extension| extension == "sock" || extension == "socket");
+    // Desktops mount removable disks below /run.
+    let is_below_system = SYSTEM_PATHS.iter().any(|system| path.starts_with(system)) && !path.starts_with("/run/media");
+    path.is_absolute() && (is_socket || is_below_system)
+}
+
+/// Returns the mounts whose data only one task may write at a time.
+pub fn exclusive_mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
+    spec.mounts.iter().filter(|mount| holds_data(mount) && !mount.is_shared)
+}
+
+/// Whether a task and its successor could write the same data, although the spec does not declare that as shared.
+pub fn has_exclusive_data(spec: &ServiceSpec) -> bool {
+    exclusive_mounts(spec).next().is_some()
+}
+
+/// Returns an exclusive mount that tasks of different slots could write at the same time.
+pub fn contended_mount(spec: &ServiceSpec) -> Option<&Mount> {
+    let is_global = spec.mode == Mode::Global;
+    let has_several = is_global || spec.concurrent_replicas() > 1 || spec.allows_overlap();
+    let may_share_node = !is_global && spec.placement.max_per_node != 1;
+    let is_on_server = |mount: &Mount| !is_local(mount) && !is_of_one_node(mount);
+    exclusive_mounts(spec)
+        .find(|mount| has_several && !is_of_one_slot(mount) && (may_share_node || is_on_server(mount)))
+}
+
+/// Returns the writable anonymous volumes of a service whose tasks are not meant to start empty.
+pub fn anonymous_data(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
+    let is_dispensable = spec.job.is_some() || spec.placement.allow_empty_volumes;
+    spec.mounts
+        .iter()
+        .filter(move |mount| !is_dispensable && is_anonymous(mount) && !mount.read_only && is_local(mount))
+}
+
+/// Returns the writable paths whose data a task would not find on another node, unless they are on a server.
+pub fn path_mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
+    let can_move = spec.mode != Mode::Global && !spec.placement.allow_empty_volumes;
+    let is_data_path = |mount: &Mount| mount.source.starts_with('/') && holds_data(mount) && !is_of_one_node(mount);
+    spec.mounts.iter().filter(move |mount| can_move && is_data_path(mount))
+}
+
+/// Whether no other slot of the service has the same source for this mount.
+pub fn has_one_writer(mount: &Mount, spec: &ServiceSpec) -> bool {
+    spec.replicas() <= 1 || is_of_one_slot(mount)
+}
+
+/// Returns the local volumes whose loss the spec does not accept.
+pub fn lasting_mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
+    local_mounts(spec).filter(|mount| !spec.placement.allow_empty_volumes && !depends_on(mount, &[Placeholder::NodeId]))
+}
+
+/// Whether a task may have data that it would leave behind on its node.
+pub fn has_node_data(spec: &ServiceSpec) -> bool {
+    local_mounts(spec)
+        .chain(path_mounts(spec).filter(|mount| !mount.is_shared))
+        .chain(anonymous_data(spec))
+        .next()
+        .is_some()
+}
+
+fn is_local(mount: &Mount) -> bool {
+    mount.volume.as_ref().is_none_or(|volume| {
+        let is_shared = volume.options.get("type").is_some_and(|kind| SHARED_FILE_SYSTEMS.contains(&kind.as_str()));
+        matches!(volume.driver.as_str(), "" | "local") && !is_shared
+    })
+}
+
+fn is_of_one_slot(mount: &Mount) -> bool {
+    depends_on(mount, &[Placeholder::TaskSlot, Placeholder::TaskName])
+}
+
+fn is_of_one_node(mount: &Mount) -> bool {
+    depends_on(mount, &[Placeholder::NodeId, Placeholder::NodeHostname])
+}
+
 /// Returns the mounts of local volumes that outlive a task.
 pub fn local_mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
     spec.mounts.iter().filter(|mount| {
-        let is_local = mount.volume.as_ref().is_none_or(|volume| {
-            let is_shared = volume.options.get("type").is_some_and(|kind| SHARED_FILE_SYSTEMS.contains(&kind.as_str()));
-            matches!(volume.driver.as_str(), "" | "local") && !is_shared
-        });
-        is_local
-            && !mount.source.is_empty()
-            && !mount.source.starts_with('/')
-            && !depends_on(mount, &[Placeholder::TaskId])
+        is_local(mount) && !mount.source.is_empty() && !mount.source.starts_with('/') && !is_of_one_task(mount)
     })
 }
 
 /// Returns the mounts that tie a task to a node.
 pub fn binding_mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
     let binds = spec.mode != Mode::Global && !spec.placement.allow_empty_volumes;
-    local_mounts(spec)
-        .filter(move |mount| binds && !depends_on(mount, &[Placeholder::NodeId, Placeholder::NodeHostname]))
+    local_mounts(spec).filter(move |mount| binds && !is_of_one_node(mount))
 }
 
 /// Whether slots have data of their own, here or on a server, so that one slot cannot stand in for another.
 pub fn has_slot_volumes(spec: &ServiceSpec) -> bool {
-    !spec.placement.allow_empty_volumes
-        && spec.mounts.iter().any(|mount| depends_on(mount, &[Placeholder::TaskSlot, Placeholder::TaskName]))
+    !spec.placement.allow_empty_volumes && spec.mounts.iter().any(is_of_one_slot)
 }
 
 fn depends_on(mount: &Mount, placeholders: &[Placeholder]) -> bool {

@@ -1,8 +1,9 @@
 //! Moving tasks off a node that is draining, or that the placement of their service excludes since they were placed.
 //!
-//! A drain without a deadline stops the tasks immediately. Otherwise tasks are evicted gracefully: one per service at a
-//! time, while all other slots of the service are healthy, and only if another node has room. When the drain's deadline
-//! has passed, the remaining tasks are stopped. A misplaced task has no deadline and keeps running until there is room.
+//! A drain without a deadline moves all tasks at once, and stops those for which no node has room. Otherwise tasks are evicted
+//! gracefully: one per service at a time, while all other slots of the service are healthy, and only if another node has
+//! room. When the drain's deadline has passed, the remaining tasks are stopped. A misplaced task has no deadline and keeps
+//! running until there is room.
 
 use std::collections::{HashMap, HashSet};
 
@@ -20,10 +21,14 @@ pub(super) enum DrainMode {
     Graceful(u64),
 }
 
-/// The reason for a graceful eviction.
+/// The reason for an eviction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EvictionReason {
-    Drained { until_ms: u64 },
+    Drained {
+        until_ms: u64,
+    },
+    /// The drain has no deadline, or the deadline has passed.
+    DrainedAtOnce,
     Misplaced,
 }
 
@@ -32,13 +37,13 @@ impl EvictionReason {
     pub(super) const fn until_ms(self) -> Option<u64> {
         match self {
             Self::Drained { until_ms } => Some(until_ms),
-            Self::Misplaced => None,
+            Self::DrainedAtOnce | Self::Misplaced => None,
         }
     }
 
     pub(super) const fn cause(self) -> Cause {
         match self {
-            Self::Drained { .. } => Cause::Drain,
+            Self::Drained { .. } | Self::DrainedAtOnce => Cause::Drain,
             // The placement of the service has changed, or the node's labels have.
             Self::Misplaced => Cause::Update,
         }
@@ -53,13 +58,33 @@ pub fn is_misplaced(state: &State, task: &Task) -> bool {
         return false;
     };
     let is_wanted = task.desired == Desired::Running && !task.state.is_terminal() && !service.removed;
-    if !is_wanted || task.spec_version != service.spec_version {
+    // A job would lose what the task has done so far.
+    if !is_wanted || task.spec_version != service.spec_version || service.spec.job.is_some() {
         return false;
     }
     let placement = &service.spec.placement;
     let here = || state.node_use(node.id).by_service.get(&service.id).copied().unwrap_or(0);
+    let is_staying = |other: &&Task| other.service == service.id && other.is_wanted() && other.handover.is_none();
+    let staying = || state.tasks_of_node(node.id).filter(is_staying).count() as u32;
+    let most = placement.max_per_node;
     placement.constraints.iter().any(|constraint| !constraint.holds_on(node))
-        || (placement.max_per_node > 0 && here() > placement.max_per_node)
+        || (most > 0 && task.handover.is_none() && here() > most && staying() > most)
+}
+
+/// Returns why a task has to leave its node, if it has to.
+pub(super) fn eviction_reason(state: &State, service: &Service, task: &Task, now_ms: u64) -> Option<EvictionReason> {
+    match drain_mode_of(state, service, task, now_ms) {
+        None => is_misplaced(state, task).then_some(EvictionReason::Misplaced),
+        Some(DrainMode::Immediate) => Some(EvictionReason::DrainedAtOnce),
+        Some(DrainMode::Graceful(until_ms)) => Some(EvictionReason::Drained { until_ms }),
+    }
+}
+
+/// Whether a task that is drained at once gets a successor first: it serves, it can move, and no deadline has passed.
+pub(super) fn is_handed_over(state: &State, service: &Service, task: &Task) -> bool {
+    let has_deadline = task.node.and_then(|node| state.node(node)).is_some_and(|node| node.drain_until_ms.is_some());
+    let can_move = service.spec.mode != Mode::Global && service.spec.job.is_none();
+    state.has_handovers() && task.state == TaskState::Running && can_move && !has_deadline
 }
 
 /// Returns how the node is drained, or `None` if it is not. `now_ms` is the leader's clock; the replicated clock is
@@ -75,9 +100,10 @@ pub(super) fn drain_mode(state: &State, node: NodeId, now_ms: u64) -> Option<Dra
 
 /// Like [`drain_mode`], for the node of a task. No other node can take a task of a global service, so it stays until the
 /// others have left or the deadline has passed.
-pub(super) fn drain_mode_of(state: &State, service: &Service, task: &Task, now_ms: u64) -> Option<DrainMode> {
+fn drain_mode_of(state: &State, service: &Service, task: &Task, now_ms: u64) -> Option<DrainMode> {
     let node = state.node(task.node?)?;
-    let is_last = || service.spec.mode == Mode::Global && has_only_global_tasks(state, node);
+    let is_last =
+        || service.spec.mode == Mode::Global && service.spec.job.is_none() && has_only_global_tasks(state, node);
     match drain_mode(state, node.id, now_ms)? {
         DrainMode::Graceful(_) if is_last() => Some(DrainMode::Immediate),
         mode => Some(mode),
@@ -119,8 +145,7 @@ impl UnhealthySlots {
 /// Returns up to two unhealthy slots: for any given slot, one of them is another slot.
 fn unhealthy_slots(state: &State, service: ServiceId, selection: &Selection, stopping: &HashSet<TaskId>) -> Vec<u32> {
     let is_healthy = |slot: &u32| {
-        let newest = state.slot(service, *slot).last().and_then(|id| state.task(*id));
-        newest.is_some_and(|task| {
+        state.incumbent(service, *slot).is_some_and(|task| {
             let runs = task.state == TaskState::Running && task.desired == Desired::Running;
             // These tasks do not have to run again.
             let stays_stopped = state.spec_of(task).is_some_and(|spec| was_stopped_by_user(&spec.restart, task));
@@ -142,13 +167,16 @@ pub fn drain_blocker(state: &State, task: &Task) -> Option<String> {
         _ => {}
     }
     let spec = state.spec_of(task)?;
-    if spec.mode == Mode::Global {
+    if spec.mode == Mode::Global && spec.job.is_none() {
         return Some("the other tasks of the node to leave".into());
     }
     if spec.job.is_some() && task.state == TaskState::Running {
         return Some("the task to complete".into());
     }
     let unhealthy = UnhealthySlots::default().other_unhealthy_slot(state, task, &HashSet::new());
+    if let Some(successor) = state.successors(task.service).find(|successor| successor.slot != task.slot) {
+        return Some(format!("{}.{} to be replaced", spec.name, successor.slot));
+    }
     if let Some(slot) = unhealthy.filter(|_| task.state == TaskState::Running) {
         return Some(format!("{}.{slot} to run", spec.name));
     }

@@ -10,6 +10,7 @@ impl Planner {
     /// Queues everything that a change set may affect.
     pub fn observe(&mut self, state: &State, changes: &ChangeSet) {
         self.has_changed |= !changes.is_empty();
+        self.leases.observe(state, changes);
         for id in &changes.services {
             self.enqueue_service(*id);
             self.pending.on_service_changed(*id);
@@ -17,7 +18,8 @@ impl Planner {
         for change in &changes.tasks {
             self.observe_task(state, change);
         }
-        if changes.restore_finished {
+        let has_new_format = std::mem::replace(&mut self.format, state.format()) != state.format();
+        if changes.restore_finished || has_new_format {
             self.pending.on_capacity_changed();
             state.services().for_each(|service| self.enqueue_service(service.id));
         }
@@ -81,7 +83,7 @@ impl Planner {
         }
     }
 
-    fn enqueue_service(&mut self, service: ServiceId) {
+    pub(super) fn enqueue_service(&mut self, service: ServiceId) {
         let cursor = self.services.entry(service).or_default();
         cursor.has_changed = cursor.phase != Default::default();
     }

@@ -53,6 +53,7 @@ impl<'a> Placer<'a> {
     pub fn place_created(&mut self, created: Vec<(usize, Box<Task>)>, steps: &mut [Step], max_evaluations: usize) {
         for (index, task) in created {
             if self.evaluations() <= max_evaluations
+                && self.state.awaited_before(&task).is_none()
                 && let Step::CreateTask(new) = &mut steps[index]
             {
                 new.node = self.node_for(&task).and_then(Result::ok);

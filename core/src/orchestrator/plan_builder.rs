@@ -76,6 +76,8 @@ impl Limit {
 pub(super) struct PlanBuilder<'a> {
     pub(super) state: &'a State,
     pub(super) now_ms: u64,
+    /// The leader's wall clock, which the replicated time `now_ms` may be ahead of.
+    pub(super) wall_ms: u64,
     pub(super) seed: u64,
     /// The limit of the share that is being filled.
     pub(super) limit: Limit,
@@ -97,8 +99,15 @@ pub(super) struct PlanBuilder<'a> {
     pub(super) history_per_slot: usize,
     /// Slots evaluated in this plan. A slot can be in several queues, but a second step for it would be stale.
     planned_slots: HashSet<(ServiceId, u32)>,
-    /// The number of tasks that this plan creates for each job.
-    job_tasks: HashMap<ServiceId, u32>,
+    /// The number of tasks that this plan creates for each service, without successors.
+    new_tasks: HashMap<ServiceId, u32>,
+    /// The slots in which this plan creates a successor, by service.
+    new_successors: HashMap<ServiceId, HashSet<u32>>,
+    /// Slots to evaluate again after any change, or at a time (Unix ms).
+    pub(super) waits: Vec<(ServiceId, u32, Option<u64>)>,
+    /// The time of the planner's first plan (Unix ms).
+    pub(super) planner_since_ms: u64,
+    pub(super) max_steps: usize,
     /// Services that this plan deletes.
     pub(super) deleted_services: HashSet<ServiceId>,
     /// Services whose update has failed by this plan.
@@ -112,6 +121,7 @@ impl<'a> PlanBuilder<'a> {
         Self {
             state,
             now_ms,
+            wall_ms: now_ms,
             seed,
             limit: Limit::of(policy),
             history_per_slot: if state.history_bytes() > policy.max_history_bytes {
@@ -128,7 +138,11 @@ impl<'a> PlanBuilder<'a> {
             selections: HashMap::new(),
             stopping: HashSet::new(),
             planned_slots: HashSet::new(),
-            job_tasks: HashMap::new(),
+            new_tasks: HashMap::new(),
+            new_successors: HashMap::new(),
+            waits: Vec::new(),
+            planner_since_ms: now_ms,
+            max_steps: policy.max_steps,
             deleted_services: HashSet::new(),
             failed_updates: HashSet::new(),
             service_wake_ms: None,
@@ -159,12 +173,36 @@ impl<'a> PlanBuilder<'a> {
 
     /// Whether a service may get another task in this plan.
     pub(super) fn may_create_task(&self, service: &Service) -> bool {
-        let created = self.job_tasks.get(&service.id).copied().unwrap_or(0);
-        self.state.may_create_tasks(service, created + 1)
+        self.state.may_create_tasks(service, self.new_tasks_of(service) + 1)
+    }
+
+    pub(super) fn new_tasks_of(&self, service: &Service) -> u32 {
+        self.new_tasks.get(&service.id).copied().unwrap_or(0)
+    }
+
+    pub(super) fn new_successors_of(&self, service: &Service) -> u32 {
+        self.new_successors.get(&service.id).map_or(0, |slots| slots.len() as u32)
+    }
+
+    /// Whether this plan creates a successor in the task's slot.
+    pub(super) fn has_new_successor(&self, task: &Task) -> bool {
+        self.new_successors.get(&task.service).is_some_and(|slots| slots.contains(&task.slot))
+    }
+
+    /// Evaluates the task's slot again after any change, or at `until_ms`.
+    pub(super) fn wait(&mut self, task: &Task, until_ms: Option<u64>) {
+        self.waits.push((task.service, task.slot, until_ms));
+    }
+
+    pub(super) fn count_new_task(&mut self, new: &NewTask) {
+        match new.handover {
+            Some(_) => drop(self.new_successors.entry(new.service).or_default().insert(new.slot)),
+            None => *self.new_tasks.entry(new.service).or_default() += 1,
+        }
     }
 
     pub(super) fn create(&mut self, new: NewTask) {
-        *self.job_tasks.entry(new.service).or_default() += 1;
+        self.count_new_task(&new);
         let is_due = new.not_before_ms <= self.now_ms;
         let index = self.plan.steps.len();
         if is_due && let Some(row) = new.row(self.state, self.now_ms) {
@@ -175,6 +213,14 @@ impl<'a> PlanBuilder<'a> {
 }
 
 impl PlanBuilder<'_> {
+    pub(super) fn stop_incumbent(&mut self, incumbent: &Task, successor: &Task) {
+        if !self.stopping.contains(&successor.id) && self.stopping.insert(incumbent.id) {
+            let step =
+                Step::StopIncumbent { task: incumbent.id, seen_version: incumbent.version, successor: successor.id };
+            self.plan.steps.push(step);
+        }
+    }
+
     pub(super) fn set_desired(&mut self, task: &Task, desired: Desired, cause: Cause) {
         if task.desired < desired && self.stopping.insert(task.id) {
             self.plan.steps.push(Step::SetDesired { task: task.id, seen_version: task.version, desired, cause });

@@ -6,8 +6,9 @@
 //! | --- | --- | --- |
 //! | task | all others | the restart policy; another node after two failures on the same one |
 //! | node | `disk-full`, `runtime-down`, `network-unavailable` | another node immediately, regardless of the restart policy |
+//! | conflict | `port-taken`, `address-not-here` | another node; the first attempts regardless of the restart policy |
 //! | registry | `registry-unreachable`, `image-pull-failed` | another node after a delay, regardless of the restart policy |
-//! | platform | `wrong-platform`, `image-missing` | another node, which may have the architecture or the image; the restart policy |
+//! | platform | `wrong-platform`, `image-missing`, `volume-missing` | another node, which may have the architecture, the image or the data; the restart policy |
 //! | image | `image-not-found`, `pull-denied` | the restart policy with long delays, until a user corrects the name or the credentials |
 
 use crate::model::{Cause, Desired, FailureReason, RestartCondition, RestartPolicy, Task, TaskState};
@@ -16,6 +17,8 @@ use crate::state::{Service, State};
 /// Delay after the first failure to find the image, doubled with each further one.
 const IMAGE_DELAY_MS: u64 = 30_000;
 const IMAGE_MAX_DELAY_MS: u64 = 600_000;
+/// Consecutive failures up to which a conflict on a node is taken as a reason to try another, not as a failure of the service.
+const CONFLICT_ATTEMPTS: u32 = 5;
 
 /// The decision for a slot whose task has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,7 +49,8 @@ pub fn decide_restart(policy: &RestartPolicy, ended: &Task, random: u64) -> Rest
     let has_failed = ended.state != TaskState::Complete;
     let class = FailureClass::of(ended);
     // The task was never tried or did not cause the failure. It is retried regardless of the policy, but with a delay.
-    let must_retry = ended.state == TaskState::Rejected || class.retries_regardless();
+    let is_early_conflict = class == FailureClass::Conflict && ended.failures < CONFLICT_ATTEMPTS;
+    let must_retry = ended.state == TaskState::Rejected || class.retries_regardless() || is_early_conflict;
     let should_restart = match policy.condition {
         _ if must_retry => true,
         RestartCondition::No => false,
@@ -92,6 +96,7 @@ pub fn backoff_ms(policy: &RestartPolicy, failures: u32, random: u64) -> u64 {
 pub(super) enum FailureClass {
     Own,
     Node,
+    Conflict,
     Registry,
     Platform,
     Image,
@@ -107,16 +112,21 @@ impl FailureClass {
             Some(FailureReason::DiskFull | FailureReason::RuntimeDown | FailureReason::NetworkUnavailable) => {
                 Self::Node
             }
+            Some(FailureReason::PortTaken | FailureReason::AddressNotHere) => Self::Conflict,
             Some(FailureReason::RegistryUnreachable | FailureReason::ImagePullFailed) => Self::Registry,
-            Some(FailureReason::WrongPlatform | FailureReason::ImageMissing) => Self::Platform,
-            Some(FailureReason::ImageNotFound | FailureReason::PullDenied) => Self::Image,
+            Some(FailureReason::ImageNotFound | FailureReason::PullDenied | FailureReason::SecretMissing) => {
+                Self::Image
+            }
+            Some(FailureReason::WrongPlatform | FailureReason::ImageMissing | FailureReason::VolumeMissing) => {
+                Self::Platform
+            }
             _ => Self::Own,
         }
     }
 
     /// Whether another node is preferred after a single failure.
     pub(super) const fn prefers_another_node(self) -> bool {
-        matches!(self, Self::Node | Self::Registry | Self::Platform)
+        matches!(self, Self::Node | Self::Conflict | Self::Registry | Self::Platform)
     }
 
     /// Whether the slot gets another attempt even if the restart policy forbids it.
@@ -127,7 +137,7 @@ impl FailureClass {
     /// Returns the delay before the n-th consecutive attempt.
     pub(super) fn wait_ms(self, policy: &RestartPolicy, failures: u32, random: u64) -> u64 {
         match self {
-            Self::Own | Self::Node | Self::Platform => backoff_ms(policy, failures, random),
+            Self::Own | Self::Node | Self::Conflict | Self::Platform => backoff_ms(policy, failures, random),
             // An immediate first restart helps after an accidental failure, but not if the registry is unreachable.
             Self::Registry => backoff_ms(policy, failures.saturating_add(1), random),
             Self::Image => {
@@ -138,6 +148,16 @@ impl FailureClass {
             }
         }
     }
+}
+
+/// Whether a task has failed because of another program on its node, and its slot had not tried that node before.
+pub(super) fn is_first_conflict_on_node(state: &State, task: &Task) -> bool {
+    let is_conflict = |task: &Task| FailureClass::of(task) == FailureClass::Conflict;
+    let newest_first = state.slot(task.service, task.slot).iter().rev().filter_map(|id| state.task(*id));
+    let mut earlier = newest_first.filter(|other| other.attempt < task.attempt).take(task.failures as usize);
+    is_conflict(task)
+        && task.failures < CONFLICT_ATTEMPTS
+        && !earlier.any(|other| other.node == task.node && is_conflict(other))
 }
 
 /// Whether a task has ended and will not be followed by another.

@@ -2,8 +2,8 @@
 //!
 //! A service with n replicas uses the slots 1 to n. After it was scaled down, slots above n may have running tasks
 //! while some below have none. Then the n slots with the highest priority are selected and the others dropped: their
-//! tasks are removed, or not created. A selected slot above n stands in for an empty one below. New tasks are only
-//! created in the slots 1 to n (`apply` refuses others), so this ends with the task that stands in.
+//! tasks are removed, or not created. A selected slot above n stands in for an empty one below. That ends with
+//! its task, unless a successor takes over, or an update is open that has not reached the slot.
 //!
 //! While a restore from a snapshot is pending, workers may run tasks that the state does not contain. Until it has
 //! finished, only empty slots are dropped.
@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use super::restart::is_finished;
-use crate::model::{Cause, Desired, Mode, NodeId, Task, TaskId, TaskState, volume};
+use crate::model::{Cause, Desired, Mode, NodeId, Task, TaskState, volume};
 use crate::state::{Service, State, allows_node};
 
 /// If a service has more slots than this, those above the replica count are dropped whatever they hold. The selection
@@ -32,6 +32,8 @@ enum SlotPriority {
     Starting,
     /// Has a task that completed and will not run again.
     Done,
+    /// Has a task that an update is still monitoring, or that a rollback will replace.
+    Unproven,
     /// Has a task that was restarted after failures and has not run long enough to be stable.
     Unstable,
     Stable,
@@ -64,7 +66,7 @@ impl Selection {
         }
         let now_ms = now_ms.max(state.clock_ms());
         let mut slots: Vec<RankedSlot> =
-            above().filter_map(|(slot, ids)| surplus_slot(state, service, slot, ids, now_ms)).collect();
+            above().filter_map(|(slot, _)| surplus_slot(state, service, slot, now_ms)).collect();
         let surplus = slots.len();
         selection.kept = slots.iter().map(|slot| slot.slot).collect();
         slots.extend((1..=replicas).map(|slot| required_slot(state, service, slot, now_ms)));
@@ -100,18 +102,25 @@ struct RankedSlot {
 }
 
 /// Ranks a slot above the replica count. Returns `None` if its task cannot stand in for another slot.
-fn surplus_slot(state: &State, service: &Service, slot: u32, ids: &[TaskId], now_ms: u64) -> Option<RankedSlot> {
-    let newest = state.task(*ids.last()?)?;
-    let is_finished = newest.state.is_terminal() && is_finished(service, newest);
-    let can_stay = newest.desired == Desired::Running && (is_finished || !newest.state.is_terminal());
-    can_stay.then(|| rank_task(service, slot, newest, now_ms))
+fn surplus_slot(state: &State, service: &Service, slot: u32, now_ms: u64) -> Option<RankedSlot> {
+    let task = state.incumbent(service.id, slot)?;
+    let has_ended = task.state.is_terminal();
+    let can_stay = match state.has_handovers() {
+        // Only its own slot remembers the spec that the task must keep during an update.
+        true if task.spec_version != service.spec_version && state.open_revision(service.id).is_some() => {
+            task.desired != Desired::Removed
+        }
+        true => task.desired != Desired::Removed && (!has_ended || is_finished(service, task)),
+        false => task.desired == Desired::Running && (!has_ended || is_finished(service, task)),
+    };
+    can_stay.then(|| rank_task(state, service, slot, task, now_ms))
 }
 
 /// Ranks a slot up to the replica count.
 fn required_slot(state: &State, service: &Service, slot: u32, now_ms: u64) -> RankedSlot {
     let tasks = || state.slot(service.id, slot).iter().filter_map(|id| state.task(*id));
     let is_stopping = || tasks().any(|task| !task.state.is_terminal());
-    match tasks().next_back() {
+    match state.incumbent(service.id, slot) {
         None => RankedSlot { slot, priority: SlotPriority::Empty, node: None },
         Some(newest) if newest.desired == Desired::Removed => {
             RankedSlot { slot, priority: SlotPriority::Empty, node: None }
@@ -119,11 +128,21 @@ fn required_slot(state: &State, service: &Service, slot: u32, now_ms: u64) -> Ra
         Some(newest) if newest.state.is_terminal() && is_stopping() => {
             RankedSlot { slot, priority: SlotPriority::Starting, node: newest.node }
         }
-        Some(newest) => rank_task(service, slot, newest, now_ms),
+        Some(newest) => rank_task(state, service, slot, newest, now_ms),
     }
 }
 
-fn rank_task(service: &Service, slot: u32, task: &Task, now_ms: u64) -> RankedSlot {
+fn is_unproven(state: &State, service: &Service, task: &Task, now_ms: u64) -> bool {
+    let Some(revision) = state.open_revision(service.id) else { return false };
+    let is_current = task.spec_version == service.spec_version;
+    if revision.restores.is_some() {
+        return !is_current;
+    }
+    let ran_ms = task.running_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
+    is_current && ran_ms < revision.policy(&service.spec).monitor_ms
+}
+
+fn rank_task(state: &State, service: &Service, slot: u32, task: &Task, now_ms: u64) -> RankedSlot {
     let restart = &service.spec.restart;
     let is_stable = || {
         let ran_ms = task.started_at_ms.map_or(0, |started_ms| now_ms.saturating_sub(started_ms));
@@ -131,6 +150,7 @@ fn rank_task(service: &Service, slot: u32, task: &Task, now_ms: u64) -> RankedSl
     };
     let priority = match task.state {
         TaskState::Running if task.desired != Desired::Running => SlotPriority::Starting,
+        TaskState::Running if is_unproven(state, service, task, now_ms) => SlotPriority::Unproven,
         TaskState::Running if is_stable() => SlotPriority::Stable,
         TaskState::Running => SlotPriority::Unstable,
         TaskState::Assigned | TaskState::Preparing | TaskState::Starting => SlotPriority::Starting,
@@ -193,8 +213,14 @@ pub(super) enum SlotDemand {
 /// Returns what the service needs of a slot. `is_selected` is called only if the answer depends on the [`Selection`].
 pub(super) fn demand(state: &State, service: &Service, slot: u32, is_selected: impl FnOnce() -> bool) -> SlotDemand {
     match state.run_of_slot(service.id, slot) {
+        None if service.spec.job.is_some() && is_left_over(state, service, slot) => {
+            return SlotDemand::Remove(Cause::Scale);
+        }
         None if service.spec.job.is_some() => return SlotDemand::Stop,
+        Some(run) if run.is_restored => return SlotDemand::Keep,
         Some(run) if run.slots.is_some() => return SlotDemand::Run,
+        // The tasks record the work that was done on the node.
+        Some(run) if run.nodes.is_some() && !state.requires_slot(service, slot) => return SlotDemand::Keep,
         _ => {}
     }
     match service.spec.mode {
@@ -202,6 +228,15 @@ pub(super) fn demand(state: &State, service: &Service, slot: u32, is_selected: i
         Mode::Replicated { .. } if is_selected() => SlotDemand::Run,
         Mode::Replicated { .. } => SlotDemand::Remove(Cause::Scale),
     }
+}
+
+/// Whether a job's slot has only tasks of earlier runs, and no later run will use it.
+fn is_left_over(state: &State, service: &Service, slot: u32) -> bool {
+    let is_unused = match service.spec.mode {
+        Mode::Replicated { replicas } => slot > replicas && !service.spec.allows_overlap(),
+        Mode::Global => state.node_by_number(slot).is_none_or(|node| !allows_node(&service.spec, node)),
+    };
+    is_unused && state.active_run(service.id).is_some()
 }
 
 /// Returns what a global service needs of a slot. A node that is down keeps its tasks in the state: they are readopted when it

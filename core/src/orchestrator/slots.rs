@@ -4,13 +4,15 @@
 //!
 //! Removing services: their tasks are stopped and deleted, then the service.
 
-use super::drain::{self, DrainMode, EvictionReason};
-use super::job::{self, is_of_active_run};
+use super::drain::{self, EvictionReason};
+use super::job;
 use super::plan_builder::{PlanBuilder, SLOTS_PER_EVALUATION};
 use super::queue::SlotQueue;
 use super::restart::{RestartDecision, decide_restart};
+use super::run_slots::{decide_in_job, is_of_active_run};
 use super::selection::{Selection, SlotDemand, demand};
 use super::update::{self, kept_spec_version, spec_version_before_pause};
+use super::{handover, update_failure};
 use crate::model::{Cause, Desired, ServiceId, Task, TaskId, TaskState};
 use crate::state::command::{NewTask, Step};
 use crate::state::{Service, State};
@@ -62,7 +64,7 @@ pub(super) fn plan_service(
     let state = builder.state;
     let service = state.service(id)?;
     let mut at = at.checked_for(service);
-    if at == ServicePhase::default() && update::plan_failed_update(builder, service) {
+    if at == ServicePhase::default() && update_failure::plan_failed_update(builder, service) {
         return None;
     }
     if let ServicePhase::Required(from) = at {
@@ -121,24 +123,55 @@ fn plan_slot(builder: &mut PlanBuilder<'_>, service: &Service, slot: u32) {
     }
     let state = builder.state;
     let tasks: Vec<&Task> = state.slot(service.id, slot).iter().filter_map(|id| state.task(*id)).collect();
+    // The row of an awaited task keeps its rivals from starting.
+    let is_deletable = |task: &&Task| !state.is_awaited(task);
     let demand = demand(state, service, slot, || is_selected(builder, service, slot));
     if let SlotDemand::Remove(cause) = demand {
-        remove_tasks(builder, &tasks, cause);
+        remove_tasks(builder, &tasks.into_iter().filter(is_deletable).collect::<Vec<_>>(), cause);
         return;
     }
-    match tasks.last() {
-        Some(newest) if !newest.state.is_terminal() => plan_live_task(builder, service, newest, demand),
-        // The task that stood in for a readopted one may not have ended yet.
+    let incumbent = state.incumbent(service.id, slot);
+    if let Some(incumbent) = incumbent {
+        handover::plan_successor(builder, service, incumbent, demand);
+    }
+    match incumbent {
+        // Its own incumbent was deleted while the slot was being dropped.
+        Some(task) if task.handover.is_some() && !task.state.is_terminal() => {
+            builder.set_desired(task, Desired::Stopped, task.cause)
+        }
+        Some(task) if !task.state.is_terminal() => plan_live_task(builder, service, task, demand),
+        // A cancelled successor, or the task that stood in for a readopted one, may not have ended yet.
         Some(_) if tasks.iter().any(|task| !task.state.is_terminal()) => {}
         _ if matches!(demand, SlotDemand::Keep | SlotDemand::Stop) || !builder.may_create_task(service) => {}
-        None => builder.create(first_task(state, service, slot, builder.task_id(service.id, slot, 1))),
-        Some(newest) => plan_replacement(builder, service, newest),
+        None => {
+            let new = first_task(state, service, slot, builder.task_id(service.id, slot, 1));
+            create_within_replicas(builder, service, new)
+        }
+        Some(ended) => plan_replacement(builder, service, ended),
     }
-    let ended: Vec<&&Task> = tasks.iter().filter(|task| task.state.is_terminal()).collect();
-    // The newest task is kept: it shows that the slot was used and why it gets no new task.
+    trim_history(builder, tasks.into_iter().filter(|task| task.state.is_terminal() && is_deletable(task)).collect());
+}
+
+/// Deletes the oldest of a slot's ended tasks.
+fn trim_history(builder: &mut PlanBuilder<'_>, ended: Vec<&Task>) {
+    // The newest task that was an incumbent is kept: it shows that the slot was used and why it gets no new task.
+    let last_incumbent = ended.iter().rfind(|task| task.handover.is_none());
+    // So is the record that its run's work is done, which a task that was readopted and then failed does not replace.
+    let run = last_incumbent.map(|task| task.run).filter(|run| *run > 0);
+    let last_complete = ended.iter().rfind(|task| task.state == TaskState::Complete && Some(task.run) == run);
+    let is_record = |task: &Task| [last_incumbent, last_complete].into_iter().flatten().any(|kept| kept.id == task.id);
     let kept = builder.history_per_slot.max(1);
-    for task in &ended[..ended.len().saturating_sub(kept)] {
+    for task in ended[..ended.len().saturating_sub(kept)].iter().filter(|task| !is_record(task)) {
         builder.plan.steps.push(Step::DeleteTask { task: task.id, seen_version: task.version });
+    }
+}
+
+/// Creates a task, unless tasks of other slots that are still stopping hold its place.
+fn create_within_replicas(builder: &mut PlanBuilder<'_>, service: &Service, new: NewTask) {
+    if builder.state.has_free_replicas(service, builder.new_tasks_of(service) + 1) {
+        builder.create(new);
+    } else {
+        builder.waits.push((service.id, new.slot, None));
     }
 }
 
@@ -153,12 +186,13 @@ fn remove_tasks(builder: &mut PlanBuilder<'_>, tasks: &[&Task], cause: Cause) {
 }
 
 fn plan_replacement(builder: &mut PlanBuilder<'_>, service: &Service, newest: &Task) {
+    let previous = builder.state.successor_of(newest).unwrap_or(newest);
     // An overflow needs an invalid attempt number from a worker, which only format 1 accepted.
-    let Some(attempt) = newest.attempt.checked_add(1) else { return };
+    let Some(attempt) = previous.attempt.checked_add(1) else { return };
     let id = builder.task_id(service.id, newest.slot, attempt);
     let kept_spec_version = kept_spec_version(builder.state, newest);
     let decision = match service.spec.job {
-        Some(_) if !is_of_active_run(builder.state, newest) => FIRST_OF_RUN,
+        Some(_) => decide_in_job(builder.state, service, newest, id.bits()),
         // A failure under another spec does not count for the current one.
         None if newest.spec_version != service.spec_version && kept_spec_version.is_none() => {
             RestartDecision::Restart { wait_ms: 0, failures: 0, cause: Cause::Update }
@@ -168,19 +202,21 @@ fn plan_replacement(builder: &mut PlanBuilder<'_>, service: &Service, newest: &T
     let RestartDecision::Restart { wait_ms, failures, cause } = decision else {
         return;
     };
-    builder.create(NewTask {
+    let new = NewTask {
         id,
         service: service.id,
         seen_version: service.version,
         slot: newest.slot,
-        previous: Some(newest.id),
+        previous: Some(previous.id),
         attempt,
         failures,
         not_before_ms: if wait_ms == 0 { 0 } else { builder.now_ms.saturating_add(wait_ms) },
         cause,
         spec_version: kept_spec_version,
+        handover: None,
         node: None,
-    });
+    };
+    create_within_replicas(builder, service, new);
 }
 
 fn plan_live_task(builder: &mut PlanBuilder<'_>, service: &Service, task: &Task, demand: SlotDemand) {
@@ -204,13 +240,12 @@ fn plan_live_task(builder: &mut PlanBuilder<'_>, service: &Service, task: &Task,
         }
         return;
     }
-    match drain::drain_mode_of(builder.state, service, task, builder.now_ms) {
-        None if drain::is_misplaced(builder.state, task) => {
-            builder.evictions.push((task.id, EvictionReason::Misplaced))
-        }
+    match drain::eviction_reason(builder.state, service, task, builder.now_ms) {
         None => {}
-        Some(DrainMode::Immediate) => builder.set_desired(task, Desired::Stopped, Cause::Drain),
-        Some(DrainMode::Graceful(until_ms)) => builder.evictions.push((task.id, EvictionReason::Drained { until_ms })),
+        Some(EvictionReason::DrainedAtOnce) if !drain::is_handed_over(builder.state, service, task) => {
+            builder.set_desired(task, Desired::Stopped, Cause::Drain)
+        }
+        Some(reason) => builder.evictions.push((task.id, reason)),
     }
 }
 
@@ -258,9 +293,6 @@ pub(super) fn delete_service(builder: &mut PlanBuilder<'_>, service: &Service) {
     }
 }
 
-/// A job's slot gets a new task in each run.
-const FIRST_OF_RUN: RestartDecision = RestartDecision::Restart { wait_ms: 0, failures: 0, cause: Cause::User };
-
 fn first_task(state: &State, service: &Service, slot: u32, id: TaskId) -> NewTask {
     // Scaling changes the service's version but not the spec's.
     let cause = if service.version == service.spec_version { Cause::User } else { Cause::Scale };
@@ -275,6 +307,7 @@ fn first_task(state: &State, service: &Service, slot: u32, id: TaskId) -> NewTas
         not_before_ms: 0,
         cause,
         spec_version: spec_version_before_pause(state, service, slot),
+        handover: None,
         node: None,
     }
 }

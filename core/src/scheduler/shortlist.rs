@@ -50,6 +50,7 @@ impl<'a> Shortlist<'a> {
             && spec.placement.affinities.is_empty()
             && spec.pull != PullPolicy::Never
             && volume::local_mounts(spec).next().is_none()
+            && !volume::path_mounts(spec).any(|mount| volume::has_one_writer(mount, spec))
     }
 
     pub fn new(candidates: &Candidates<'a>, request: &PlacementRequest<'_>, seed: u64) -> Self {

@@ -38,12 +38,14 @@ pub(super) fn execute(apply: &mut Apply<'_>, action: &Action) -> ApplyResult {
         Action::ReconcileWorker { node, known } => restore::reconcile_worker(apply, *node, known),
         Action::SetManagerAddress { id, address } => managers::set_manager_address(apply, *id, address),
         Action::SetManager { id, role } => managers::set_manager(apply, *id, *role),
-        Action::RegisterNode { node, name, address, labels, inventory, running } => {
-            readopt::register_with_tasks(apply, *node, (name, address, labels, inventory), running)
+        Action::RegisterNode { node, name, address, labels, inventory, running, unverified } => {
+            readopt::register_with_tasks(apply, *node, (name, address, labels, inventory), running, unverified)
         }
+        Action::ReportVolumes { node, found } => super::volume_reports::report_volumes(apply, *node, found),
         Action::UpdateInventory { node, inventory } => nodes::update_inventory(apply, *node, inventory),
         Action::UpdateFreeDisk { node, bytes } => nodes::update_free_disk(apply, *node, *bytes),
         Action::ReportTasks { node, reports } => Ok(reports::report_tasks(apply, *node, reports)),
+        Action::ConfirmLeases { node, confirmations } => super::task_leases::confirm(apply, *node, confirmations),
         Action::SetNodeState { node, seen_version, state } => {
             nodes::set_node_state(apply, *node, *seen_version, *state)
         }

@@ -12,7 +12,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{NETWORKS_FORMAT, Versioned};
+use crate::codec::{SECOND_RELEASE_FORMAT, Versioned};
 use crate::model::{Network, NodeId, ServiceId};
 
 /// The use of an address.
@@ -33,7 +33,7 @@ pub enum AddressRow {
 
 impl Versioned for AddressRow {
     fn format(&self) -> u8 {
-        NETWORKS_FORMAT
+        SECOND_RELEASE_FORMAT
     }
 }
 

@@ -61,11 +61,17 @@ impl Apply<'_> {
             (true, false) => volumes::release_unused(self.state, self.rows, &task),
             _ => {}
         }
+        let has_ended = task.state.is_terminal() && before.as_ref().is_some_and(|before| !before.state.is_terminal());
         self.changes.tasks.push(task_change(before.map(|before| before.state), &task, cause));
         self.write(task_key(task.id), codec::encode(&task));
         let tasks = &self.state.tasks;
         self.state.index.add_task(&task, |id| tasks.get(&id).map_or(0, |task| task.attempt));
-        self.state.tasks.insert(task.id, Box::new(task));
+        let id = task.id;
+        self.state.tasks.insert(id, Box::new(task));
+        if has_ended && let Some(successor) = self.state.promoted_successor(id) {
+            let cause = successor.cause;
+            self.put_task(successor, cause);
+        }
     }
 
     pub(super) fn delete_task(&mut self, id: TaskId) {
@@ -91,7 +97,7 @@ impl Apply<'_> {
     /// Adapts the lease scale to the number of nodes.
     pub(super) fn scale_leases(&mut self) {
         let scale = self.state.meta.lease_scale.for_nodes(self.state.nodes.len(), self.version);
-        if scale != self.state.meta.lease_scale && self.state.format() >= codec::SCALE_FORMAT {
+        if scale != self.state.meta.lease_scale && !self.state.has_first_format() {
             self.state.meta.lease_scale = scale;
             self.rows.push(State::meta_row(&self.state.meta));
         }

@@ -9,7 +9,7 @@ use super::apply::{Apply, ApplyResult};
 use super::change::RowChange;
 use super::command::{Answer, Refusal};
 use super::keys::client_key;
-use crate::codec::{self, BOUNDED_FORMAT, Versioned};
+use crate::codec::{self, SECOND_RELEASE_FORMAT, Versioned};
 
 /// Maximum number of client names in the table.
 pub const MAX_CLIENTS: usize = 10_000;
@@ -34,7 +34,7 @@ pub struct Client {
 
 impl Versioned for Client {
     fn format(&self) -> u8 {
-        BOUNDED_FORMAT
+        SECOND_RELEASE_FORMAT
     }
 }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::apply::{Apply, ApplyResult};
 use super::command::{Answer, Refusal};
 use super::{State, nodes};
-use crate::codec::{MODES_FORMAT, SETTINGS_FORMAT, is_default};
+use crate::codec::{SAFETY_FORMAT, SECOND_RELEASE_FORMAT, is_default};
 use crate::model::{ClusterId, Version};
 
 const MAX_FREEZE_MS: u64 = 24 * 3_600_000;
@@ -67,12 +67,18 @@ pub(super) fn set_format(apply: &mut Apply<'_>, format: u8) -> ApplyResult {
         return Err(Refusal::Impossible { what: format!("the cluster uses format {found} already") });
     }
     apply.state.meta.format = Some(format);
-    apply.rows.push(State::meta_row(&apply.state.meta));
-    if (found..format).contains(&(MODES_FORMAT - 1)) {
-        nodes::number_nodes(apply);
+    let reaches = |step: u8| found < step && step <= format;
+    if reaches(SAFETY_FORMAT) && !apply.state.services.is_empty() {
+        apply.state.meta.data_guarded_since_ms = apply.now_ms.saturating_add(1);
     }
-    if (found..format).contains(&(SETTINGS_FORMAT - 1)) {
+    apply.rows.push(State::meta_row(&apply.state.meta));
+    if reaches(SECOND_RELEASE_FORMAT) {
+        nodes::number_nodes(apply);
         super::volumes::record_existing(apply.state, apply.rows);
+    }
+    if reaches(SAFETY_FORMAT) {
+        super::task_leases::record_existing(apply);
+        super::runs::fix_slots_of_active(apply);
     }
     apply.scale_leases();
     Ok(Answer::Nothing)

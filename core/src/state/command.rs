@@ -19,7 +19,8 @@ use crate::model::{
 pub use crate::model::file::FileChange;
 pub use outcome::{Answer, Outcome, Refusal};
 pub use report::{
-    KnownTask, MAX_REPORT_AHEAD_MS, MAX_REPORT_ERROR_BYTES, MAX_REPORT_ID_BYTES, ReportCounts, TaskOrigin, TaskReport,
+    KnownTask, LeaseConfirmation, MAX_REPORT_AHEAD_MS, MAX_REPORT_ERROR_BYTES, MAX_REPORT_ID_BYTES, ReportCounts,
+    TaskOrigin, TaskReport,
 };
 pub use size::{
     MAX_BACKGROUND_ITEMS_BYTES, MAX_COMMAND_BYTES, MAX_REQUEST_ITEMS_BYTES, encoded_bytes, split_by_size,
@@ -217,6 +218,10 @@ pub enum Action {
         /// in the same command, so that no plan can give their resources away in between.
         #[serde(default)]
         running: Vec<TaskId>,
+        /// Tasks that ran when the worker last saw them, and whose runtime has not answered since. They are resumed if nothing
+        /// has replaced them.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        unverified: Vec<TaskId>,
     },
     /// Reports all tasks that the node knows, ended ones included. Sent at each registration while a restore is
     /// pending.
@@ -224,6 +229,11 @@ pub enum Action {
     ReconcileWorker {
         node: NodeId,
         known: Vec<KnownTask>,
+    },
+    /// Records volumes and paths that a worker has found, and moves those of its former identity to it.
+    ReportVolumes {
+        node: NodeId,
+        found: Vec<crate::model::volume::FoundVolume>,
     },
     UpdateInventory {
         node: NodeId,
@@ -237,6 +247,11 @@ pub enum Action {
     ReportTasks {
         node: NodeId,
         reports: Vec<TaskReport>,
+    },
+    /// Records that the worker follows the policies of these assignments. A confirmation of a changed row is skipped.
+    ConfirmLeases {
+        node: NodeId,
+        confirmations: Vec<LeaseConfirmation>,
     },
 
     // Proposed by the leader.

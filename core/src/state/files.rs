@@ -2,20 +2,22 @@
 //!
 //! A file never changes, and cannot be removed while a service uses it. So all tasks of a revision get the same content.
 
+mod removal;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::State;
 use super::apply::{Apply, ApplyResult};
 use super::change::ObjectChange;
 use super::command::{Answer, FileChange, Refusal};
 use super::keys::{LoadError, file_key, file_key_key};
-use crate::codec::{self, CONTAINERS_FORMAT, KEY_RING_FORMAT, SETTINGS_FORMAT, Versioned};
+use crate::codec::{self, SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned};
 use crate::model::file::{is_file_name, is_login_name};
 use crate::model::{
-    FileKind, KeyRing, MAX_FILE_BYTES, MAX_FILE_LABELS_BYTES, MAX_FILES, MAX_FILES_BYTES, Secret, ServiceSpec,
-    StoredFile,
+    FileKind, KeyRing, MAX_FILE_BYTES, MAX_FILE_LABELS_BYTES, MAX_FILES, MAX_FILES_BYTES, Revision, Secret, ServiceId,
+    ServiceSpec, StoredFile,
 };
-use crate::state::State;
 
 /// Largest encrypted content: base64, with the nonce and the tag.
 const MAX_SEALED_BYTES: usize = MAX_FILE_BYTES / 3 * 4 + 64;
@@ -42,17 +44,13 @@ impl Files {
 
 impl Versioned for KeyRing {
     fn format(&self) -> u8 {
-        if self.generation > 0 { KEY_RING_FORMAT } else { CONTAINERS_FORMAT }
+        SECOND_RELEASE_FORMAT
     }
 }
 
 impl Versioned for StoredFile {
     fn format(&self) -> u8 {
-        match self.kind {
-            _ if self.key_generation > 0 => KEY_RING_FORMAT,
-            FileKind::Registry => SETTINGS_FORMAT,
-            FileKind::Secret | FileKind::Config => CONTAINERS_FORMAT,
-        }
+        SECOND_RELEASE_FORMAT
     }
 }
 
@@ -177,28 +175,22 @@ fn change_of(file: &StoredFile, is_removed: bool) -> ObjectChange {
     ObjectChange { kind: file.kind.as_str(), name: file.name.clone(), created_at_ms: file.created_at_ms, is_removed }
 }
 
-/// Removes a file that no service uses. `force` also removes one that only earlier revisions use.
+/// Removes a file that no service needs.
 fn remove_file(apply: &mut Apply<'_>, kind: FileKind, name: &str, force: bool) -> ApplyResult {
     if apply.state.file(kind, name).is_none() {
         return Err(Refusal::Impossible { what: format!("there is no {kind} named {name}") });
     }
-    let what = match file_user(apply.state, kind, name) {
-        Some((service, false)) => format!(
-            "{kind} {name} is used by service {service}: remove it there first, with `goatctl service update {service} \
-             --{kind}-rm {name}`"
-        ),
-        Some((service, true)) if !force => format!(
-            "{kind} {name} is used by an earlier revision of service {service}, which a rollback may restore; --force \
-             removes it nevertheless"
-        ),
-        _ => {
-            apply.delete(file_key(kind, name));
-            let removed = apply.state.files.by_name.remove(&(kind, name.to_owned()));
-            apply.changes.objects.extend(removed.map(|file| change_of(&file, true)));
-            return Ok(Answer::Nothing);
-        }
+    let obstacle = match apply.state.format() >= SAFETY_FORMAT {
+        true => removal::obstacle(apply.state, kind, name, force),
+        false => removal::obstacle_in_earlier_formats(apply.state, kind, name, force),
     };
-    Err(Refusal::Impossible { what })
+    if let Some(what) = obstacle {
+        return Err(Refusal::Impossible { what });
+    }
+    apply.delete(file_key(kind, name));
+    let removed = apply.state.files.by_name.remove(&(kind, name.to_owned()));
+    apply.changes.objects.extend(removed.map(|file| change_of(&file, true)));
+    Ok(Answer::Nothing)
 }
 
 /// Refuses a spec with a file or a network that does not exist, or with privileges that the cluster does not allow.
@@ -216,10 +208,8 @@ pub(super) fn check_admission(apply: &Apply<'_>, spec: &ServiceSpec) -> Result<(
     Err(Refusal::Invalid { field: "files".into(), problem })
 }
 
-/// Returns the name of a service that uses the file, and whether only an earlier revision or an old task does.
-fn file_user(state: &State, kind: FileKind, name: &str) -> Option<(String, bool)> {
-    let uses = |spec: &ServiceSpec| spec.files.iter().any(|file| file.kind == kind && file.name == name);
-    let current = state.services.values().find(|service| uses(&service.spec));
-    let earlier = || state.old_specs.values().find(|spec| uses(spec)).map(|spec| (spec.name.clone(), true));
-    current.map(|service| (service.spec.name.clone(), false)).or_else(earlier)
+/// Whether a secret or config of a revision is gone, so that an automatic rollback must not restore it.
+pub(super) fn lacks_files(state: &State, service: ServiceId, revision: &Revision) -> bool {
+    let mut files = state.spec(service, revision.spec_version).into_iter().flat_map(|spec| &spec.files);
+    state.format() >= SAFETY_FORMAT && files.any(|file| state.file(file.kind, &file.name).is_none())
 }

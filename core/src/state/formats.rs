@@ -1,85 +1,74 @@
 //! The oldest format that can hold a row or a command.
 
-use super::command::{Action, Command, FileChange, Outcome, Step};
-use crate::codec::{
-    BOUNDED_FORMAT, CONTAINERS_FORMAT, FIRST_FORMAT, IMAGES_FORMAT, JOBS_FORMAT, KEY_RING_FORMAT, MODES_FORMAT,
-    NETWORKS_FORMAT, REVISIONS_FORMAT, SCALE_FORMAT, SETTINGS_FORMAT, STACKS_FORMAT, Versioned,
-};
+use super::command::{Action, Command, Outcome, Step};
+use crate::codec::{FIRST_FORMAT, SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned};
 use crate::model::{
-    Availability, ChangeNote, Comparison, ContainerOptions, Driver, FileKind, HealthCheck, Mode, Node, Placement,
+    Availability, ChangeNote, Comparison, Constraint, ContainerOptions, HealthCheck, Mode, Mount, Node, Placement,
     Protocol, PullPolicy, ServiceSpec, Task, UpdateOrder, UpdatePolicy, Volume, volume,
 };
 
 impl Versioned for ServiceSpec {
     /// Older builds would lose options that they do not know.
     fn format(&self) -> u8 {
-        let policies = [self.update, self.rollback];
-        let has_policy = policies.iter().any(|policy| *policy != UpdatePolicy::default());
-        let has_order = policies.iter().any(|policy| policy.order != UpdateOrder::StopFirst || policy.canary > 0);
-        let has_image_options = self.image_digest.is_some() || self.pull != PullPolicy::default();
-        let Placement { constraints, spread_over, auto_rebalance, .. } = &self.placement;
-        // Older builds look for a label with this name.
-        let has_placement =
-            auto_rebalance.is_some() || !spread_over.is_empty() || constraints.iter().any(|on| on.label == "node.id");
-        let has_container_options = self.container != ContainerOptions::default()
-            || !self.files.is_empty()
-            || self.mounts.iter().any(|mount| mount.tmpfs.is_some() || mount.volume.is_some());
         match self {
-            _ if self.uses_cluster_networks() || self.routing != Default::default() => NETWORKS_FORMAT,
-            _ if needs_key_ring_format(self) => KEY_RING_FORMAT,
-            _ if needs_settings_format(self) => SETTINGS_FORMAT,
-            _ if has_container_options => CONTAINERS_FORMAT,
-            _ if has_image_options || has_placement => IMAGES_FORMAT,
-            _ if self.job.is_some() => JOBS_FORMAT,
-            _ if self.mode == Mode::Global || has_order => MODES_FORMAT,
-            _ if has_policy => REVISIONS_FORMAT,
-            _ if self.init || self.pids_limit.is_some() => BOUNDED_FORMAT,
+            _ if self.container.format() >= SAFETY_FORMAT => self.container.format(),
+            _ if self.mounts.iter().any(|mount| mount.is_shared) => SAFETY_FORMAT,
+            _ if [self.update, self.rollback].iter().any(|policy| needs_handovers(self, policy)) => SAFETY_FORMAT,
+            _ if self.job.as_ref().is_some_and(|job| job.time_limit_ms > 0) => SAFETY_FORMAT,
+            _ if exceeds_first_format(self) => SECOND_RELEASE_FORMAT,
             _ => FIRST_FORMAT,
         }
     }
 }
 
-fn needs_key_ring_format(spec: &ServiceSpec) -> bool {
-    let options = &spec.container;
-    options.stdin_open
-        || options.stop_delay_ms > 0
-        || !options.networks.is_empty()
-        || !options.storage_options.is_empty()
-        || !spec.placement.affinities.is_empty()
-        || !spec.annotations.is_empty()
-        || spec.placement.constraints.iter().any(|on| on.comparison != Comparison::Equal)
-        || spec.ports.iter().any(|port| port.protocol == Protocol::Sctp)
-        || spec.mounts.iter().any(|mount| !mount.propagation.is_empty())
-        || spec.mounts.iter().flat_map(|mount| &mount.volume).any(|volume| !volume.labels.is_empty())
-        || (spec.driver == Driver::Process && spec.pids_limit.is_some())
+fn needs_handovers(spec: &ServiceSpec, policy: &UpdatePolicy) -> bool {
+    policy.progress_deadline_ms.is_some() || (spec.mode == Mode::Global && policy.order == UpdateOrder::StartFirst)
 }
 
-fn needs_settings_format(spec: &ServiceSpec) -> bool {
-    spec.placement.auto_rebalance == Some(false)
-        || spec.placement.allow_empty_volumes
-        || spec.placement.constraints.iter().any(|on| on.label == "node.role")
-        || spec.allows_overlap()
-        || spec.container.has_later_options()
+fn exceeds_first_format(spec: &ServiceSpec) -> bool {
+    let Placement { constraints, spread_over, auto_rebalance, affinities, allow_empty_volumes, .. } = &spec.placement;
+    // The first release looks for labels with these names.
+    let is_later_constraint =
+        |on: &Constraint| on.comparison != Comparison::Equal || matches!(on.label.as_str(), "node.id" | "node.role");
+    let is_later_mount =
+        |mount: &Mount| mount.tmpfs.is_some() || mount.volume.is_some() || !mount.propagation.is_empty();
+    spec.mode == Mode::Global
+        || spec.job.is_some()
+        || spec.update != UpdatePolicy::default()
+        || spec.rollback != UpdatePolicy::default()
+        || spec.image_digest.is_some()
+        || spec.pull != PullPolicy::default()
+        || spec.init
+        || spec.pids_limit.is_some()
+        || spec.container != ContainerOptions::default()
         || spec.health.as_ref().is_some_and(HealthCheck::has_later_options)
+        || !spec.files.is_empty()
+        || !spec.annotations.is_empty()
         || !spec.generic_resources.is_empty()
-        || spec.ports.iter().any(|port| port.host_ip.is_some())
-        || spec.mounts.iter().any(volume::is_anonymous)
-        || spec.files.iter().any(|file| file.is_variable || file.is_template)
+        || spec.mounts.iter().any(is_later_mount)
+        || spec.ports.iter().any(|port| port.host_ip.is_some() || port.protocol == Protocol::Sctp)
+        || spec.uses_cluster_networks()
+        || spec.routing != Default::default()
+        || constraints.iter().any(is_later_constraint)
+        || !spread_over.is_empty()
+        || !affinities.is_empty()
+        || auto_rebalance.is_some()
+        || *allow_empty_volumes
 }
 
 impl Versioned for Volume {
     fn format(&self) -> u8 {
-        SETTINGS_FORMAT
+        let is_path = volume::split_path_record(&self.name).is_some();
+        if self.is_unconfirmed || self.is_spare || is_path { SAFETY_FORMAT } else { SECOND_RELEASE_FORMAT }
     }
 }
 
 impl Versioned for Task {
     fn format(&self) -> u8 {
         match self {
-            _ if !self.addresses.is_empty() => NETWORKS_FORMAT,
-            _ if !self.units.is_empty() => SETTINGS_FORMAT,
-            _ if self.run > 0 => JOBS_FORMAT,
-            _ if self.running_since_ms.is_some() => REVISIONS_FORMAT,
+            _ if self.lease != Default::default() || self.handover.is_some() => SAFETY_FORMAT,
+            _ if !self.addresses.is_empty() || !self.units.is_empty() => SECOND_RELEASE_FORMAT,
+            _ if self.run > 0 || self.running_since_ms.is_some() => SECOND_RELEASE_FORMAT,
             _ => FIRST_FORMAT,
         }
     }
@@ -87,11 +76,7 @@ impl Versioned for Task {
 
 impl Versioned for Node {
     fn format(&self) -> u8 {
-        match self {
-            _ if self.availability == Availability::Pause => IMAGES_FORMAT,
-            _ if self.number > 0 => MODES_FORMAT,
-            _ => FIRST_FORMAT,
-        }
+        if self.availability == Availability::Pause || self.number > 0 { SECOND_RELEASE_FORMAT } else { FIRST_FORMAT }
     }
 }
 
@@ -105,30 +90,32 @@ impl Versioned for Command {
         match &self.action {
             #[cfg(feature = "next-format")]
             Action::ProbeFormat { .. } => NEXT_FORMAT,
-            Action::ChangeNetworks(_) => NETWORKS_FORMAT,
-            Action::SettleLeaseScale { .. } | Action::UpdateFreeDisk { .. } => SCALE_FORMAT,
-            Action::ChangeSettings(_) | Action::RestartTask { .. } | Action::RemoveVolume { .. } => SETTINGS_FORMAT,
-            Action::ChangeFiles(FileChange::Create { file }) => file.format(),
-            Action::ChangeFiles(FileChange::Remove { kind: FileKind::Registry, .. }) => SETTINGS_FORMAT,
-            Action::ChangeFiles(FileChange::RotateKey { .. } | FileChange::Reencrypt { .. }) => KEY_RING_FORMAT,
-            Action::ChangeFiles(_) => CONTAINERS_FORMAT,
-            Action::SetAvailability { availability: Availability::Pause, .. } => IMAGES_FORMAT,
-            Action::StopTask { is_moved: true, .. } => IMAGES_FORMAT,
-            Action::StartRun { .. } | Action::StopRun { .. } | Action::StopTask { .. } => JOBS_FORMAT,
-            Action::RollBackService { .. } | Action::SetUpdatePaused { .. } => REVISIONS_FORMAT,
-            Action::StopFreeze
+            Action::ReportVolumes { .. } | Action::ConfirmLeases { .. } => SAFETY_FORMAT,
+            Action::ChangeNetworks(_)
+            | Action::ChangeSettings(_)
+            | Action::ChangeFiles(_)
+            | Action::SettleLeaseScale { .. }
+            | Action::UpdateFreeDisk { .. }
+            | Action::RemoveVolume { .. }
+            | Action::SetAvailability { availability: Availability::Pause, .. }
+            | Action::StartRun { .. }
+            | Action::StopRun { .. }
+            | Action::StopTask { .. }
+            | Action::RestartTask { .. }
+            | Action::RollBackService { .. }
+            | Action::SetUpdatePaused { .. }
+            | Action::StopFreeze
             | Action::IssueClient { .. }
             | Action::RevokeClient { .. }
             | Action::RevokeNode { .. }
-            | Action::SetNodeLabels { .. } => BOUNDED_FORMAT,
-            Action::CreateService { spec, note, .. } => spec.format().max(note.format()),
-            Action::UpdateService { force: true, spec, .. } => spec.format().max(REVISIONS_FORMAT),
-            Action::UpdateService { spec, note, .. } => spec.format().max(note.format()),
+            | Action::SetNodeLabels { .. } => SECOND_RELEASE_FORMAT,
+            Action::UpdateService { force: true, spec, .. } => spec.format().max(SECOND_RELEASE_FORMAT),
+            Action::CreateService { spec, note, .. } | Action::UpdateService { spec, note, .. } => {
+                spec.format().max(note.format())
+            }
             Action::RestoreServices { changes, note } => {
                 let specs = changes.iter().filter_map(|change| change.spec.as_ref());
-                specs
-                    .map(|spec| spec.format())
-                    .fold(if note.is_empty() { FIRST_FORMAT } else { STACKS_FORMAT }, u8::max)
+                specs.map(|spec| spec.format()).fold(note.format(), u8::max)
             }
             Action::Plan { steps } => steps.iter().map(Versioned::format).max().unwrap_or(FIRST_FORMAT),
             _ => FIRST_FORMAT,
@@ -139,10 +126,12 @@ impl Versioned for Command {
 impl Versioned for Step {
     fn format(&self) -> u8 {
         match self {
-            Self::CreateTask(new) if new.spec_version.is_some() => STACKS_FORMAT,
-            Self::StartRun { .. } | Self::FinishRun { .. } => JOBS_FORMAT,
-            Self::PauseUpdate { .. } => MODES_FORMAT,
-            Self::CompleteUpdate { .. } | Self::FailUpdate { .. } => REVISIONS_FORMAT,
+            Self::CreateTask(new) if new.handover.is_some() => SAFETY_FORMAT,
+            Self::FollowSchedule { .. } | Self::RewindSchedule { .. } => SAFETY_FORMAT,
+            Self::SetLease { .. } | Self::StopIncumbent { .. } => SAFETY_FORMAT,
+            Self::CreateTask(new) if new.spec_version.is_some() => SECOND_RELEASE_FORMAT,
+            Self::StartRun { .. } | Self::FinishRun { .. } => SECOND_RELEASE_FORMAT,
+            Self::PauseUpdate { .. } | Self::CompleteUpdate { .. } | Self::FailUpdate { .. } => SECOND_RELEASE_FORMAT,
             _ => FIRST_FORMAT,
         }
     }
@@ -150,6 +139,6 @@ impl Versioned for Step {
 
 impl Versioned for ChangeNote {
     fn format(&self) -> u8 {
-        if self.is_empty() { FIRST_FORMAT } else { REVISIONS_FORMAT }
+        if self.is_empty() { FIRST_FORMAT } else { SECOND_RELEASE_FORMAT }
     }
 }

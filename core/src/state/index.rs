@@ -22,6 +22,8 @@ pub(super) struct Indexes {
     pub spec_use: HashMap<(ServiceId, Version), SpecUse>,
     pub by_node: HashMap<NodeId, BTreeSet<TaskId>>,
     pub pending: BTreeSet<TaskId>,
+    /// The successors that have not ended. Services without any are omitted.
+    pub successors: HashMap<ServiceId, BTreeSet<TaskId>>,
     pub running: HashMap<ServiceId, u32>,
     pub node_use: HashMap<NodeId, NodeUse>,
     /// States without a task are omitted.
@@ -80,10 +82,15 @@ impl NodeUse {
         }
         self.units.retain(|unit| !task.units.contains(unit));
         self.tasks -= 1;
-        if let Some(count) = self.by_service.get_mut(&task.service) {
+        self.discount(task.service);
+    }
+
+    /// Counts one task less of a service, but keeps what the task holds.
+    pub(crate) fn discount(&mut self, service: ServiceId) {
+        if let Some(count) = self.by_service.get_mut(&service) {
             *count -= 1;
             if *count == 0 {
-                self.by_service.remove(&task.service);
+                self.by_service.remove(&service);
             }
         }
     }
@@ -155,6 +162,9 @@ impl Indexes {
         if is_pending(task) {
             self.pending.insert(task.id);
         }
+        if task.handover.is_some() && !task.state.is_terminal() {
+            self.successors.entry(task.service).or_default().insert(task.id);
+        }
         self.count_state(task);
     }
 
@@ -174,6 +184,7 @@ impl Indexes {
         let keeps_place = before.holds_resources()
             && after.holds_resources()
             && place(before) == place(after)
+            && before.handover == after.handover
             && (&before.ports, &before.units, &before.addresses) == (&after.ports, &after.units, &after.addresses);
         if keeps_place {
             self.count_state(after);
@@ -214,6 +225,12 @@ impl Indexes {
             }
         }
         self.pending.remove(&task.id);
+        if let Some(successors) = task.handover.and_then(|_| self.successors.get_mut(&task.service)) {
+            successors.remove(&task.id);
+            if successors.is_empty() {
+                self.successors.remove(&task.service);
+            }
+        }
         self.uncount_spec(task);
         self.uncount_state(task);
     }

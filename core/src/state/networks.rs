@@ -151,9 +151,9 @@ fn remove_network(apply: &mut Apply<'_>, name: &str) -> ApplyResult {
 
 /// Returns the specs that tasks of a service run, or may run without a further request: the current one, earlier ones with
 /// live tasks, and the one that the failure of an unfinished update would restore.
-fn active_specs<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = &'a ServiceSpec> {
+pub(super) fn active_specs<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = &'a ServiceSpec> {
     let id = service.id;
-    let is_unfinished = state.revisions(id).last().is_some_and(|current| current.finished_at_ms.is_none());
+    let is_unfinished = state.open_revision(id).is_some();
     let fallback = state.previous_revision(id).filter(|_| is_unfinished).map(|revision| revision.spec_version);
     let earlier = state.old_specs.range((id, Version(0))..=(id, Version(u64::MAX)));
     let earlier = earlier.filter(move |(key, _)| Some(key.1) == fallback || state.index.live_tasks(**key) > 0);

@@ -15,7 +15,7 @@ use super::command::{Answer, Refusal};
 use super::keys::node_key;
 use super::revocations::revoke;
 use super::{State, addresses};
-use crate::codec::{self, BOUNDED_FORMAT, MODES_FORMAT};
+use crate::codec::{self, SAFETY_FORMAT};
 use crate::model::validate::validate_name;
 use crate::model::{
     Availability, Cause, Inventory, MAX_OPERATOR_LABEL_BYTES, MAX_OPERATOR_LABELS, Node, NodeId, NodeState,
@@ -62,7 +62,7 @@ pub(super) fn remove_node(apply: &mut Apply<'_>, id: NodeId) -> ApplyResult {
         return Err(Refusal::NodeNotDown { name: node.name.clone(), state: node.state });
     }
     let is_secured = apply.state.security.is_some();
-    if is_secured && apply.state.is_bounded() && apply.state.revoked.len() >= MAX_REVOKED_NODES {
+    if is_secured && !apply.state.has_first_format() && apply.state.revoked.len() >= MAX_REVOKED_NODES {
         return Err(Refusal::Impossible {
             what: format!(
                 "{MAX_REVOKED_NODES} removed nodes are remembered, the most there may be, since their certificates may be \
@@ -95,7 +95,7 @@ pub(super) fn register_node(
     if apply.state.is_revoked(id) {
         return Err(Refusal::NodeRemoved { id });
     }
-    let is_name_kept = apply.state.format() >= BOUNDED_FORMAT && apply.state.nodes.contains_key(&id);
+    let is_name_kept = !apply.state.has_first_format() && apply.state.nodes.contains_key(&id);
     release_node_name(apply, id, name, is_name_kept)?;
     let labels = labels_of(apply, id, labels);
     let known = apply.state.nodes.get(&id);
@@ -151,7 +151,7 @@ fn release_node_name(apply: &mut Apply<'_>, id: NodeId, name: &str, is_kept: boo
 
 /// Returns the labels of a registering node: those that it declares, and those that operators have set.
 fn labels_of(apply: &Apply<'_>, id: NodeId, declared: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-    if apply.state.format() < BOUNDED_FORMAT {
+    if apply.state.has_first_format() {
         return declared.clone();
     }
     let is_operators = |key: &String| key.starts_with(OPERATOR_LABEL_PREFIX);
@@ -222,11 +222,26 @@ pub(super) fn set_node_state(
 fn mark_tasks_lost(apply: &mut Apply<'_>, node: NodeId) {
     let lost: Vec<Task> = apply.state.tasks_of_node(node).filter(|task| !task.state.is_terminal()).cloned().collect();
     for mut task in lost {
-        task.fenced = apply.state.spec_of(&task).is_some_and(|spec| spec.on_disconnect().is_leased());
+        judge_lost_task(apply.state, &mut task);
         task.state = TaskState::Lost;
         task.reason = Some(reason::NODE_LOST.into());
         task.finished_at_ms = Some(apply.now_ms);
         apply.put_task(task, Cause::NodeLost);
+    }
+}
+
+/// Records whether a task whose node is down has certainly ended, and otherwise whether its slot must wait for it.
+fn judge_lost_task(state: &State, task: &mut Task) {
+    if state.format() < SAFETY_FORMAT {
+        task.fenced = state.spec_of(task).is_some_and(|spec| spec.on_disconnect().is_leased());
+        return;
+    }
+    let promised = state.promised_policy(task);
+    // A successor has not started, or was allowed to run next to another task.
+    task.lease.is_awaited = task.handover.is_none() && promised.is_stricter_than(task.lease.confirmed);
+    task.fenced = promised.is_leased() && !task.lease.is_awaited;
+    if task.lease.is_awaited {
+        task.error = Some("its node does not respond, and it may still run there".into());
     }
 }
 
@@ -236,8 +251,9 @@ pub(super) fn mark_reconciled(apply: &mut Apply<'_>, id: NodeId) {
     }
 }
 
-pub(super) fn is_down(apply: &Apply<'_>, id: NodeId) -> bool {
-    apply.state.node(id).is_some_and(|node| node.state == NodeState::Down)
+/// Returns since when the node is down (Unix ms); `None` if it is not.
+pub(super) fn down_since_ms(apply: &Apply<'_>, id: NodeId) -> Option<u64> {
+    apply.state.node(id).filter(|node| node.state == NodeState::Down).map(|node| node.state_since_ms)
 }
 
 fn check_operator_label(key: &str, value: &str) -> Result<(), Refusal> {
@@ -254,7 +270,7 @@ fn check_operator_label(key: &str, value: &str) -> Result<(), Refusal> {
     Err(Refusal::Invalid { field: "labels".into(), problem })
 }
 
-/// Gives all nodes a number that registered before the cluster used [`MODES_FORMAT`].
+/// Gives all nodes a number that registered under the first format.
 pub(super) fn number_nodes(apply: &mut Apply<'_>) {
     let mut nodes: Vec<Node> = apply.state.nodes().filter(|node| node.number == 0).cloned().collect();
     nodes.sort_by_key(|node| (node.registered_at_ms, node.id));
@@ -265,7 +281,7 @@ pub(super) fn number_nodes(apply: &mut Apply<'_>) {
 
 /// Gives a node the next number if it has none.
 pub(super) fn number_node(apply: &mut Apply<'_>, node: &mut Node) {
-    if node.number == 0 && apply.state.format() >= MODES_FORMAT {
+    if node.number == 0 && !apply.state.has_first_format() {
         // Not reused: a removed node's slots may still have tasks.
         let last = &mut apply.state.meta.last_node_number;
         *last = last.saturating_add(1);

@@ -3,7 +3,7 @@
 use super::apply::Apply;
 use super::command::{Answer, NewTask, Step};
 use super::queries::allows_node;
-use super::{State, addresses, runs, services, updates};
+use super::{State, addresses, handovers, runs, services, updates};
 use crate::model::{Availability, Desired, NodeId, NodeState, ResourceUnit, Task, TaskId, TaskState, Version};
 
 pub(super) fn apply_plan(apply: &mut Apply<'_>, steps: &[Step]) -> Answer {
@@ -21,6 +21,10 @@ fn apply_step(apply: &mut Apply<'_>, step: &Step) -> bool {
         Step::SetPendingReason { task, seen_version, error } => set_pending_reason(apply, *task, *seen_version, error),
         Step::SetDesired { task, seen_version, desired, cause } => {
             unchanged_task(apply, *task, *seen_version).is_some() && apply.set_desired(*task, *desired, *cause)
+        }
+        Step::SetLease { task, policy } => super::task_leases::set_policy(apply, *task, *policy),
+        Step::StopIncumbent { task, seen_version, successor } => {
+            handovers::stop_incumbent(apply, *task, *seen_version, *successor)
         }
         Step::DeleteTask { task, seen_version } => {
             let ended = unchanged_task(apply, *task, *seen_version).is_some_and(|task| task.state.is_terminal());
@@ -42,7 +46,11 @@ fn apply_step(apply: &mut Apply<'_>, step: &Step) -> bool {
         Step::CompleteUpdate { service, revision } => updates::complete_update(apply, *service, *revision),
         Step::PauseUpdate { service, revision } => updates::pause_after_canary(apply, *service, *revision),
         Step::FailUpdate { service, revision, error } => updates::fail_update(apply, *service, *revision, error),
-        Step::StartRun { service, due_at_ms } => runs::start_scheduled_run(apply, *service, *due_at_ms),
+        Step::StartRun { service, due_at_ms } => runs::start_scheduled_run(apply, *service, *due_at_ms, None),
+        Step::FollowSchedule { service, due_at_ms, timing } => {
+            runs::start_scheduled_run(apply, *service, *due_at_ms, Some(*timing))
+        }
+        Step::RewindSchedule { service, from_ms, to_ms } => runs::rewind_schedule(apply, *service, *from_ms, *to_ms),
         Step::FinishRun { service, run, error } => runs::finish_run(apply, *service, *run, error.as_deref()),
     }
 }
@@ -63,17 +71,23 @@ fn unchanged_task<'a>(apply: &'a Apply<'_>, task: TaskId, seen_version: Version)
     apply.state.task(task).filter(|task| task.version == seen_version)
 }
 
-/// Creates a task if all earlier tasks of its slot have ended.
+/// Creates a task if all earlier tasks of its slot have ended, or a successor of the only one that has not.
 fn create_task(apply: &mut Apply<'_>, new: &NewTask) -> bool {
     let Some(service) = apply.state.service(new.service) else {
         return false;
     };
     let is_wanted =
-        !service.removed && service.version == new.seen_version && apply.state.requires_slot(service, new.slot);
+        !service.removed && service.version == new.seen_version && apply.state.can_have_tasks(service, new.slot);
     let is_wanted = is_wanted && apply.state.may_create_tasks(service, 1);
     let earlier = apply.state.slot(new.service, new.slot);
-    let is_free = earlier.last().copied() == new.previous
-        && earlier.iter().filter_map(|id| apply.state.task(*id)).all(|task| task.state.is_terminal());
+    let is_possible = match new.handover {
+        Some(handover) => handovers::can_create_successor(apply.state, service, new.slot, handover),
+        None => {
+            earlier.iter().filter_map(|id| apply.state.task(*id)).all(|task| task.state.is_terminal())
+                && (!apply.state.has_handovers() || apply.state.has_free_replicas(service, 1))
+        }
+    };
+    let is_free = earlier.last().copied() == new.previous && is_possible;
     let previous = new.previous.and_then(|id| apply.state.task(id));
     let is_next = previous.map_or(0, |previous| previous.attempt).checked_add(1) == Some(new.attempt);
     if !is_wanted || !is_free || !is_next || apply.state.task(new.id).is_some() {
@@ -110,7 +124,11 @@ fn can_place_tasks(apply: &Apply<'_>) -> bool {
 fn assign_to(apply: &mut Apply<'_>, task: &mut Task, node: NodeId) {
     addresses::assign_addresses(apply, task, node);
     task.node = Some(node);
+    task.lease = super::task_leases::first_lease(apply.state, task);
     task.units = free_units(apply.state, node, task).unwrap_or_default().into();
+    if let Some(lender) = apply.state.lender(task, node) {
+        handovers::borrow_from(task, lender);
+    }
     task.state = TaskState::Assigned;
     task.error = None;
     task.fencing_token = apply.version;
@@ -118,19 +136,19 @@ fn assign_to(apply: &mut Apply<'_>, task: &mut Task, node: NodeId) {
 
 /// Whether the node can start the task now. The service's placement may have changed since the plan was made.
 fn can_start_on(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
-    fits_on(apply, id, task) && (!apply.state.is_bounded() || satisfies_placement(apply, id, task))
+    fits_on(apply, id, task) && (apply.state.has_first_format() || satisfies_placement(apply, id, task))
 }
 
 fn satisfies_placement(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
     let is_wanted = apply.state.service(task.service).is_some_and(|service| !service.removed);
     let (Some(node), Some(spec)) = (apply.state.node(id), apply.state.spec_of(task)) else { return false };
-    let node_use = apply.state.node_use(id);
-    let here = node_use.by_service.get(&task.service).copied().unwrap_or(0);
-    let most = spec.placement.max_per_node;
+    let node_use = apply.state.node_use_for(task, id);
     is_wanted
+        && apply.state.awaited_before(task).is_none()
         && node.inventory.can_start(spec, apply.state.format())
         && allows_node(spec, node)
-        && (most == 0 || here < most)
+        && !apply.state.waits_for_successor(task)
+        && apply.state.is_below_limit_per_node(task, id, spec.placement.max_per_node)
         && node_use.tasks < node.inventory.task_limit()
         && apply.state.is_slot_of_node(spec, task.slot, id)
         && node_use.free_units(node, spec).is_some()
@@ -139,7 +157,7 @@ fn satisfies_placement(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
 }
 
 pub(super) fn free_units(state: &State, node: NodeId, task: &Task) -> Option<Vec<ResourceUnit>> {
-    state.node_use(node).free_units(state.node(node)?, state.spec_of(task)?)
+    state.node_use_for(task, node).free_units(state.node(node)?, state.spec_of(task)?)
 }
 
 /// Whether the node is available and has room. This is checked under every format, so that nothing is allocated
@@ -151,7 +169,7 @@ pub(super) fn fits_on(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
 
 pub(super) fn has_room(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
     let Some(node) = apply.state.node(id) else { return false };
-    let node_use = apply.state.node_use(id);
+    let node_use = apply.state.node_use_for(task, id);
     let free = node.inventory.total.minus(node_use.reserved);
     task.reservations.fits_into(free)
         && addresses::can_keep_addresses(apply.state, task)

@@ -4,8 +4,8 @@
 //!
 //! | mode | slots |
 //! | --- | --- |
-//! | replicated | 1 to the replica count, and further ones while an update starts new tasks first |
-//! | replicated job whose runs overlap | those of each run in progress |
+//! | replicated | 1 to the replica count, and before format 13 further ones while an update starts new tasks first |
+//! | replicated job | those of each run in progress |
 //! | global | the number of each node that the placement allows, unless the node is down or draining |
 
 use std::net::Ipv4Addr;
@@ -15,13 +15,11 @@ use std::sync::Arc;
 use super::managers::SKIPPED_MANAGER_IDS;
 use super::revisions::can_keep_tasks;
 use super::{Service, State};
-use crate::codec::REVISIONS_FORMAT;
 use crate::lease::scale::LeaseScale;
 use crate::model::{
     Availability, Mode, Node, NodeId, NodeState, Protocol, Revision, Run, RunState, ServiceId, ServiceSpec, StoredFile,
     Task, TaskId, UpdateOrder, UpdateState, Version,
 };
-use crate::schedule::Timetable;
 
 impl State {
     /// Returns the secrets, configs and logins.
@@ -76,11 +74,6 @@ impl State {
         self.index.history_bytes
     }
 
-    /// Whether revisions are recorded, which requires [`REVISIONS_FORMAT`].
-    pub(crate) fn records_revisions(&self) -> bool {
-        self.format() >= REVISIONS_FORMAT
-    }
-
     /// Returns the spec that a task runs.
     pub fn spec_of(&self, task: &Task) -> Option<&Arc<ServiceSpec>> {
         self.spec(task.service, task.spec_version)
@@ -115,6 +108,11 @@ impl State {
         self.revisions(service).last().filter(|current| current.state == UpdateState::Updating)
     }
 
+    /// Returns the service's newest revision if it is being rolled out, or is paused.
+    pub(crate) fn open_revision(&self, service: ServiceId) -> Option<&Revision> {
+        self.revisions(service).last().filter(|current| current.finished_at_ms.is_none())
+    }
+
     /// Whether tasks of the service are being replaced or judged.
     pub fn is_update_active(&self, service: ServiceId) -> bool {
         if self.service(service).is_some_and(|service| service.spec.job.is_some()) {
@@ -127,9 +125,9 @@ impl State {
         }
     }
 
-    /// Returns the newest earlier revision that did not fail: the one that an automatic rollback restores.
+    /// Returns the newest earlier revision that has worked: the one that an automatic rollback restores.
     pub(crate) fn previous_revision(&self, service: ServiceId) -> Option<&Revision> {
-        self.revisions(service).iter().rev().skip(1).find(|revision| revision.state != UpdateState::Failed)
+        self.revisions(service).iter().rev().skip(1).find(|revision| revision.has_worked(self.format()))
     }
 
     /// Whether the tasks of a revision would run the same as those of the current one.
@@ -168,13 +166,6 @@ impl State {
         self.runs.get(&service).map_or(0, |runs| runs.scheduled_until_ms)
     }
 
-    /// Returns when the schedule of a job is due next (Unix ms).
-    pub fn next_run_ms(&self, service: &Service) -> Option<u64> {
-        let schedule = service.spec.job.as_ref()?.schedule.as_ref().filter(|_| !service.removed)?;
-        let after_ms = self.scheduled_until_ms(service.id).max(self.clock_ms());
-        Timetable::new(schedule).ok()?.next_after(after_ms)
-    }
-
     /// Whether a service may get `count` further tasks. A job only gets tasks during a run, and may have a limit.
     pub(crate) fn may_create_tasks(&self, service: &Service, count: u32) -> bool {
         service.spec.job.is_none()
@@ -189,6 +180,7 @@ impl State {
                 self.run_of_slot(service.id, slot).is_some()
             }
             Mode::Replicated { .. } => (1..=self.replicas_during_update(service)).contains(&slot),
+            Mode::Global if self.active_run(service.id).is_some_and(|run| !run.has_slot(slot)) => false,
             Mode::Global => self.node_by_number(slot).is_some_and(|node| is_required_on(&service.spec, node)),
         }
     }
@@ -233,13 +225,14 @@ impl State {
             return desired;
         }
         let of_runs =
-            self.active_runs(service.id).map(|run| run.slots.as_ref().map_or(desired, |slots| slots.len() as u32));
+            self.active_runs(service.id).map(|run| run.fixed_slots().map_or(desired, |slots| slots.count() as u32));
         of_runs.fold(0, u32::saturating_add).min(service.spec.max_concurrent())
     }
 
-    /// Returns the number of tasks that an update may run in addition to the replicas, because it starts new tasks first.
+    /// Returns the number of tasks that an update may run in addition to the replicas, because it starts new tasks first in
+    /// further slots. 0 in a cluster with handovers.
     pub fn additional_tasks(&self, service: &Service) -> u32 {
-        let Some(revision) = self.current_update(service.id) else { return 0 };
+        let Some(revision) = self.current_update(service.id).filter(|_| !self.has_handovers()) else { return 0 };
         let policy = revision.policy(&service.spec);
         match (service.spec.mode, policy.order) {
             (Mode::Replicated { .. }, UpdateOrder::StartFirst) => {

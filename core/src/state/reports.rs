@@ -62,12 +62,13 @@ fn apply_report(apply: &mut Apply<'_>, mut task: Box<Task>, report: &TaskReport)
     task.error.clone_from(&report.error);
     if task.state == TaskState::Running && task.started_at_ms.is_none() {
         task.started_at_ms = Some(at_ms);
-        task.running_since_ms = apply.state.records_revisions().then_some(apply.now_ms);
+        task.running_since_ms = (!apply.state.has_first_format()).then_some(apply.now_ms);
     }
     if task.state.is_terminal() {
         task.exit_code = report.exit_code;
         task.finished_at_ms = Some(at_ms.max(task.started_at_ms.unwrap_or(0)));
     }
+    super::volumes::confirm(apply.state, apply.rows, &task);
     let cause = cause_of(&task);
     apply.put_task(*task, cause);
 }

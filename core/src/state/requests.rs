@@ -95,7 +95,7 @@ impl Requests {
 }
 
 pub(super) fn cache_response(apply: &mut Apply<'_>, request: RequestId, outcome: Outcome) {
-    let is_by_time = apply.state.is_bounded();
+    let is_by_time = !apply.state.has_first_format();
     let at_ms = if is_by_time { apply.now_ms } else { 0 };
     let response = CachedResponse { index: apply.version.0, outcome, at_ms };
     let row = codec::encode(&response);

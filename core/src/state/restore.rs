@@ -124,7 +124,7 @@ fn adopt_reported_task(apply: &mut Apply<'_>, node: NodeId, known: &KnownTask, o
     let Some(service) = apply.state.service(origin.service) else { return };
     let is_removed = service.removed;
     let is_as_wanted = !is_removed
-        && apply.state.requires_slot(service, origin.slot)
+        && apply.state.can_have_tasks(service, origin.slot)
         && apply.state.is_slot_of_node(&service.spec, origin.slot, node)
         && origin.spec_version == service.spec_version;
     let Some(mut task) = task_from_report(apply, node, known, origin) else { return };
@@ -187,7 +187,7 @@ fn task_from_report(apply: &Apply<'_>, node: NodeId, known: &KnownTask, origin: 
         created_at_ms: apply.now_ms,
         started_at_ms: running,
         finished_at_ms: None,
-        running_since_ms: running.filter(|_| apply.state.records_revisions()).map(|_| apply.now_ms),
+        running_since_ms: running.filter(|_| !apply.state.has_first_format()).map(|_| apply.now_ms),
         exit_code: None,
         reason: None,
         error: None,
@@ -197,6 +197,8 @@ fn task_from_report(apply: &Apply<'_>, node: NodeId, known: &KnownTask, origin: 
         fencing_token: origin.fencing_token,
         stop_cause: None,
         fenced: false,
+        lease: Default::default(),
+        handover: None,
         readopted_version: apply.version,
         version: Version(0),
         units: Box::default(),
@@ -206,7 +208,7 @@ fn task_from_report(apply: &Apply<'_>, node: NodeId, known: &KnownTask, origin: 
 
 /// Limits a reported attempt to a number that can still be incremented.
 fn plausible_attempt(apply: &Apply<'_>, attempt: u32) -> u32 {
-    let most = if apply.state.is_bounded() { MAX_ATTEMPT } else { u32::MAX };
+    let most = if apply.state.has_first_format() { u32::MAX } else { MAX_ATTEMPT };
     attempt.clamp(1, most)
 }
 
@@ -219,6 +221,6 @@ fn confirmed_in_slot_of(apply: &Apply<'_>, task: &Task) -> Option<TaskId> {
     let others = apply.state.slot(task.service, task.slot).iter().filter_map(|id| apply.state.task(*id));
     let since = apply.state.meta.pending_restore.map_or(Version(0), |restored| restored.version);
     let is_responsive = |node: NodeId| apply.state.node(node).is_some_and(|node| node.reconciled_version > since);
-    let mut alive = others.filter(|other| !other.state.is_terminal() && other.desired == Desired::Running);
+    let mut alive = others.filter(|other| other.is_wanted() && other.handover.is_none());
     alive.find(|other| other.node.is_some_and(is_responsive)).map(|other| other.id)
 }

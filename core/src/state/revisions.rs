@@ -11,10 +11,14 @@ use serde::{Deserialize, Serialize};
 use super::apply::{Apply, ApplyResult, check_note, delete_old_spec, delete_unused_spec, is_spec_used};
 use super::command::{Answer, Refusal};
 use super::keys::{old_spec_key, revisions_key};
-use super::{Service, files, networks, runs};
-use crate::codec::{self, REVISIONS_FORMAT, Versioned};
+use super::{Service, State, files, networks, runs};
+use crate::codec::{self, SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned};
 use crate::model::revision::drop_oldest_revisions;
-use crate::model::{ChangeNote, Mode, Revision, ServiceId, ServiceSpec, UpdateState};
+use crate::model::validate::validate;
+use crate::model::{ChangeNote, Mode, Revision, ServiceId, ServiceSpec, Setting, Task, TaskState, UpdateState};
+
+/// Slots that are examined to find out whether the first revision of a service has ever run.
+const MAX_EXAMINED_SLOTS: usize = 100;
 
 /// The row with a service's revisions, oldest first.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -24,13 +28,17 @@ pub(super) struct Revisions {
 
 impl Versioned for Revisions {
     fn format(&self) -> u8 {
-        REVISIONS_FORMAT
+        if self.list.iter().any(|revision| revision.changed_settings.is_some()) {
+            SAFETY_FORMAT
+        } else {
+            SECOND_RELEASE_FORMAT
+        }
     }
 }
 
 /// Records the first revision of a new service.
 pub(super) fn record_creation(apply: &mut Apply<'_>, service: &Service, note: &ChangeNote) {
-    if apply.state.records_revisions() {
+    if !apply.state.has_first_format() {
         let first = Revision {
             note: note.clone(),
             ..Revision::first(service.spec_version, &service.spec, service.created_at_ms)
@@ -51,14 +59,33 @@ pub(super) fn set_spec(
     let (before, needs_new_tasks) = (service.clone(), force || !can_keep_tasks(spec, &service.spec));
     if needs_new_tasks {
         let revision = Revision { note: note.clone(), ..Revision::new(apply.version, spec, apply.now_ms) };
-        add_revision(apply, &service, revision);
+        add_revision(apply, &service, spec, revision);
         archive_spec(apply, &service);
         service.spec_version = apply.version;
+    } else {
+        record_settings(apply, &service, spec);
     }
     service.spec = Arc::new(spec.clone());
     runs::record_job_change(apply, &before, &service, needs_new_tasks, note);
     networks::on_service_written(apply, &service);
     Ok(apply.put_service(service))
+}
+
+/// Records that settings were changed on their own, so that no rollback takes them back.
+fn record_settings(apply: &mut Apply<'_>, service: &Service, spec: &ServiceSpec) {
+    if apply.state.format() < SAFETY_FORMAT {
+        return;
+    }
+    let changed = Setting::changed(&service.spec, spec);
+    let mut revisions = apply.state.revisions(service.id).to_vec();
+    // The oldest revision is never taken back.
+    for revision in revisions.iter_mut().skip(1).filter(|revision| !revision.settings_to_revert().is_disjoint(&changed))
+    {
+        revision.changed_settings = Some(&revision.settings_to_revert() - &changed);
+    }
+    if revisions != apply.state.revisions(service.id) {
+        put_revisions(apply, service.id, revisions);
+    }
 }
 
 pub(super) fn roll_back_service(
@@ -78,11 +105,12 @@ pub(super) fn roll_back_service(
 
 fn rollback_target<'a>(apply: &'a Apply<'_>, service: &Service, to: Option<u32>) -> Result<&'a Revision, Refusal> {
     let (name, revisions) = (&service.spec.name, apply.state.revisions(service.id));
-    let mut earlier = revisions.iter().rev().skip(1);
+    let others = || revisions.iter().rev().skip(1).filter(|earlier| !apply.state.is_same_as_current(service, earlier));
     let target = match to {
         Some(number) => revisions.iter().find(|revision| revision.number == number),
-        None => earlier
-            .find(|earlier| earlier.state != UpdateState::Failed && !apply.state.is_same_as_current(service, earlier)),
+        None => others()
+            .find(|earlier| earlier.has_worked(apply.state.format()))
+            .or_else(|| others().find(|earlier| earlier.state != UpdateState::Failed)),
     };
     let what = match (target, to) {
         (Some(target), _) if target.spec_version != service.spec_version => return Ok(target),
@@ -93,7 +121,8 @@ fn rollback_target<'a>(apply: &'a Apply<'_>, service: &Service, to: Option<u32>)
     Err(Refusal::Impossible { what: format!("{what}; see `goatctl service history {name}`") })
 }
 
-/// Starts a revision with the spec of an earlier one. The replica count stays as it is.
+/// Starts a revision with the spec of an earlier one. The replica count stays as it is, and so do settings that were changed
+/// on their own.
 pub(super) fn restore_revision(
     apply: &mut Apply<'_>,
     mut service: Service,
@@ -103,13 +132,13 @@ pub(super) fn restore_revision(
     let before = service.clone();
     let key = (service.id, target.spec_version);
     let restored = apply.state.old_specs.get(&key).cloned().unwrap_or_else(|| service.spec.clone());
-    let spec = ServiceSpec { mode: service.spec.mode, ..(*restored).clone() };
+    let spec = spec_after_rollback(apply.state, &service, target, &restored);
     let revision = Revision {
         note: note.clone(),
         restores: Some(target.number),
         ..Revision::new(target.spec_version, &spec, apply.now_ms)
     };
-    add_revision(apply, &service, revision);
+    add_revision(apply, &service, &spec, revision);
     archive_spec(apply, &service);
     delete_old_spec(apply, key);
     service.spec_version = target.spec_version;
@@ -119,27 +148,66 @@ pub(super) fn restore_revision(
     apply.put_service(service)
 }
 
-/// Adds a revision after the current one of `service`, which still has the previous spec.
-fn add_revision(apply: &mut Apply<'_>, service: &Service, revision: Revision) {
-    if !apply.state.records_revisions() {
+fn spec_after_rollback(state: &State, service: &Service, target: &Revision, restored: &ServiceSpec) -> ServiceSpec {
+    let whole = ServiceSpec { mode: service.spec.mode, ..restored.clone() };
+    if state.format() < SAFETY_FORMAT {
+        return whole;
+    }
+    let later = state.revisions(service.id).iter().filter(|revision| revision.number > target.number);
+    let reverted: Vec<Setting> = later.flat_map(Revision::settings_to_revert).collect();
+    let reverting = |reverted: &[Setting]| {
+        let mut spec = whole.clone();
+        for setting in Setting::ALL.iter().filter(|setting| !reverted.contains(setting)) {
+            setting.copy(&service.spec, &mut spec);
+        }
+        Some(spec).filter(|spec| validate(spec).is_ok())
+    };
+    // Settings of different times may contradict each other. The newer ones then win.
+    reverting(&reverted).or_else(|| reverting(&[])).unwrap_or(whole)
+}
+
+/// Whether the history shows all tasks that a service has had, and none of them has worked.
+fn has_never_run(state: &State, service: &Service) -> bool {
+    let has_worked = |task: &Task| {
+        let ran_ms = task.started_at_ms.zip(task.finished_at_ms).map(|(from_ms, to_ms)| to_ms.saturating_sub(from_ms));
+        matches!(task.state, TaskState::Running | TaskState::Complete)
+            || ran_ms.is_some_and(|ran_ms| task.state != TaskState::Failed || ran_ms >= service.spec.update.monitor_ms)
+    };
+    let mut slots = state.slots(service.id).take(MAX_EXAMINED_SLOTS).peekable();
+    slots.peek().is_some()
+        && slots.all(|(_, ids)| {
+            let mut tasks = ids.iter().filter_map(|id| state.task(*id)).peekable();
+            tasks.peek().is_some_and(|oldest| oldest.attempt == 1) && !tasks.any(has_worked)
+        })
+}
+
+/// Adds a revision with `spec` after the current one of `service`, which still has the previous spec.
+fn add_revision(apply: &mut Apply<'_>, service: &Service, spec: &ServiceSpec, revision: Revision) {
+    if apply.state.has_first_format() {
         return;
     }
     let mut revisions = apply.state.revisions(service.id).to_vec();
     if revisions.is_empty() {
         revisions.push(Revision::first(service.spec_version, &service.spec, service.created_at_ms));
     }
+    let is_safe = apply.state.format() >= SAFETY_FORMAT;
     let mut number = 1;
     if let Some(current) = revisions.last_mut() {
         current.supersede(apply.now_ms);
+        // The first revision replaces no tasks, so it is completed from the start.
+        if is_safe && current.number == 1 && service.spec.job.is_none() && has_never_run(apply.state, service) {
+            current.state = UpdateState::Superseded;
+        }
         number = current.number.saturating_add(1);
     }
-    let mut revision = Revision { number, version: apply.version, ..revision };
+    let changed_settings = is_safe.then(|| Setting::changed(&service.spec, spec));
+    let mut revision = Revision { number, version: apply.version, changed_settings, ..revision };
     if service.spec.job.is_some() {
         // Runs in progress keep their spec, so there are no tasks to replace.
         (revision.state, revision.finished_at_ms) = (UpdateState::Completed, Some(apply.now_ms));
     }
     revisions.push(revision);
-    let dropped = drop_oldest_revisions(&mut revisions);
+    let dropped = drop_oldest_revisions(&mut revisions, apply.state.format());
     put_revisions(apply, service.id, revisions);
     for spec_version in dropped {
         delete_unused_spec(apply, service.id, spec_version);
@@ -172,7 +240,7 @@ pub(super) fn delete_revisions(apply: &mut Apply<'_>, id: ServiceId) {
 }
 
 /// Whether tasks that run one spec can be kept when the service gets the other.
-pub(super) fn can_keep_tasks(a: &ServiceSpec, b: &ServiceSpec) -> bool {
+pub fn can_keep_tasks(a: &ServiceSpec, b: &ServiceSpec) -> bool {
     let relevant = |spec: &ServiceSpec| ServiceSpec {
         mode: Mode::default(),
         job: None,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::apply::Apply;
 use super::change::RowChange;
 use super::keys::revoked_key;
-use crate::codec::{self, JOBS_FORMAT, Versioned, is_default};
+use crate::codec::{self, Versioned, is_default};
 use crate::model::{NodeId, Version};
 
 /// Longer than a worker's certificate is valid. Under the first format, revocations are deleted after this time.
@@ -30,10 +30,10 @@ impl Versioned for RevokedNode {}
 /// Revokes the node's certificate until the authority that signed it is no longer trusted. The expiry of the
 /// certificate is not considered, because clocks may be wrong.
 pub(super) fn revoke(apply: &mut Apply<'_>, id: NodeId) {
-    if !apply.state.is_bounded() {
+    if apply.state.has_first_format() {
         prune_expired(apply);
     }
-    let version = if apply.state.is_bounded() { apply.version } else { Version(0) };
+    let version = if apply.state.has_first_format() { Version(0) } else { apply.version };
     let revoked = RevokedNode { at_ms: apply.now_ms, version };
     apply.state.revoked.insert(id, revoked);
     apply.rows.push(revoked_row(id, revoked));
@@ -44,7 +44,7 @@ pub(super) fn revoke(apply: &mut Apply<'_>, id: NodeId) {
 /// current authority began to sign are not trusted any more. Recent ones are kept until the next rotation, because a
 /// manager that was stopped or cut off may still propose the registration of a removed node.
 pub(super) fn prune_revoked_before(apply: &mut Apply<'_>, version: Version) {
-    let keeps_recent = apply.state.format() >= JOBS_FORMAT;
+    let keeps_recent = !apply.state.has_first_format();
     let is_recent = |row: &RevokedNode| keeps_recent && apply.now_ms.saturating_sub(row.at_ms) < LATE_REGISTRATION_MS;
     let (before, left) = std::mem::take(&mut apply.state.revoked)
         .into_iter()

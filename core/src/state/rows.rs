@@ -181,9 +181,16 @@ impl Default for RowHash {
 }
 
 impl RowHash {
-    /// Adds the next row.
+    /// Adds the next row. Version bytes with the same meaning count as equal, because a row on disk keeps the byte of
+    /// the build that wrote it.
     pub fn add(&mut self, key: &[u8], value: &[u8]) {
-        for byte in key.iter().chain(value) {
+        let (version, body) = match value {
+            [version, body @ ..] if codec::UNRELEASED_FORMATS.contains(version) => {
+                (Some(codec::SECOND_RELEASE_FORMAT), body)
+            }
+            _ => (None, value),
+        };
+        for byte in key.iter().chain(&version).chain(body) {
             self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
         }
     }

@@ -114,7 +114,7 @@ pub(super) fn advance_rotation(apply: &mut Apply<'_>, seen: Version) -> ApplyRes
         }
         Rotation::Announced => {
             security.signer = security.authorities.len() - 1;
-            security.signs_since = if apply.state.is_bounded() { apply.version } else { Version(0) };
+            security.signs_since = if apply.state.has_first_format() { Version(0) } else { apply.version };
             clients::mark_clients_before_signer(apply);
         }
         Rotation::Signing => {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::apply::{Apply, ApplyResult, invalid};
 use super::command::{Answer, Refusal};
 use super::keys::service_key;
-use super::{Service, addresses, files, networks, revisions, runs, volumes};
+use super::{Service, addresses, files, handovers, networks, revisions, runs, volumes};
 use crate::model::validate::validate;
 use crate::model::{
     Cause, ChangeNote, Desired, Mode, NodeId, ServiceId, ServiceSpec, Task, TaskId, TaskState, Version,
@@ -21,7 +21,7 @@ pub(super) fn create_service(
     files::check_admission(apply, spec)?;
     if let Some(holder) = apply.state.service_by_name(&spec.name) {
         let name = spec.name.clone();
-        let is_going = holder.removed && apply.state.is_bounded();
+        let is_going = holder.removed && !apply.state.has_first_format();
         return Err(if is_going { Refusal::NameInRemoval { name } } else { Refusal::NameTaken { name } });
     }
     if apply.state.services.contains_key(&id) {
@@ -80,19 +80,24 @@ pub(super) fn stop_task(apply: &mut Apply<'_>, id: TaskId, is_moved: bool) -> Ap
         return Err(Refusal::Impossible { what: format!("task {id} does not run, or is being stopped already") });
     };
     let version = apply.live_service(service)?.version;
-    apply.set_desired(id, Desired::Stopped, if is_moved { Cause::Drain } else { Cause::User });
+    if !(is_moved && handovers::request_successor(apply, id, Cause::Drain)) {
+        apply.set_desired(id, Desired::Stopped, if is_moved { Cause::Drain } else { Cause::User });
+    }
     Ok(Answer::Service { id: service, version })
 }
 
 pub(super) fn restart_task(apply: &mut Apply<'_>, id: TaskId) -> ApplyResult {
     let is_newest = |task: &&Task| {
-        apply.state.slot(task.service, task.slot).last() == Some(&id) && task.desired != Desired::Removed
+        apply.state.incumbent(task.service, task.slot).is_some_and(|it| it.id == id) && task.desired != Desired::Removed
     };
     let Some(task) = apply.state.task(id).filter(is_newest) else {
         return Err(Refusal::Impossible { what: format!("task {id} was replaced or removed already") });
     };
     let (service, version) = (task.service, apply.live_service(task.service)?.version);
     let mut task = Task { desired: Desired::Stopped, stop_cause: Some(Cause::Update), failures: 0, ..task.clone() };
+    if handovers::request_successor(apply, id, Cause::Update) {
+        return Ok(Answer::Service { id: service, version });
+    }
     if task.state == TaskState::Pending {
         (task.state, task.finished_at_ms) = (TaskState::Stopped, Some(apply.now_ms));
     }
@@ -125,7 +130,8 @@ pub(super) fn remove_service(apply: &mut Apply<'_>, id: ServiceId) -> ApplyResul
     service.removed = true;
     addresses::on_service_written(apply, &service);
     let answer = apply.put_service(service);
-    if apply.state.is_bounded() {
+    runs::record_job_removal(apply, id);
+    if !apply.state.has_first_format() {
         // The planner stops and deletes the tasks in bounded plans, so that this command does not block later ones.
         return Ok(answer);
     }

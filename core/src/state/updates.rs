@@ -2,7 +2,7 @@
 
 use super::apply::{Apply, ApplyResult};
 use super::command::{Answer, Refusal};
-use super::revisions;
+use super::{files, revisions};
 use crate::model::{ChangeNote, FailureAction, Revision, ServiceId, UpdateState};
 
 /// Pauses an update or continues it.
@@ -55,6 +55,8 @@ pub(super) fn fail_update(apply: &mut Apply<'_>, id: ServiceId, number: u32, err
     let Some(current) = revisions.last_mut() else { return false };
     let previous = apply.state.previous_revision(id);
     let previous = previous.filter(|previous| !apply.state.is_same_as_current(&service, previous)).cloned();
+    // Earlier formats let users remove the secrets of this revision.
+    let previous = previous.filter(|previous| !files::lacks_files(apply.state, id, previous));
     current.error = Some(error.to_owned());
     let target = previous.filter(|_| current.policy(&service.spec).failure_action == FailureAction::Rollback);
     current.state = if target.is_some() { UpdateState::Failed } else { UpdateState::Paused };

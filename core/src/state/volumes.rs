@@ -1,13 +1,18 @@
-//! The table of local volumes. A row is written when a task that mounts the volume is assigned to a node.
+//! The table of local volumes. A row is written when a task that mounts the volume is assigned to a node, or when a
+//! worker [reports](super::volume_reports) the volume. The table also has the paths in which workers have seen data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use super::State;
 use super::change::RowChange;
 use super::keys::volume_key;
-use crate::codec::{self, SETTINGS_FORMAT};
-use crate::model::{NodeId, ServiceSpec, Task, TaskState, Volume, volume};
+use super::{Service, State};
+use crate::codec::{self, SAFETY_FORMAT};
+use crate::model::volume::RequiredData;
+use crate::model::{Availability, Mount, NodeId, NodeState, ServiceSpec, Task, TaskState, Version, Volume, volume};
+
+/// Maximum number of nodes that are examined for the data of one path.
+const MAX_PATH_COPIES: usize = 100;
 
 /// All local volumes, by name and node.
 #[derive(Debug, Default)]
@@ -18,14 +23,44 @@ pub struct Volumes(pub(super) BTreeMap<(String, NodeId), Volume>);
 pub struct VolumeHome {
     pub volume: String,
     pub nodes: BTreeSet<NodeId>,
-    /// The name of one of the nodes, for messages.
+    /// The name of one of the nodes, for messages, with the remedy if that node cannot return.
     pub node_name: String,
 }
 
 impl Volumes {
     /// Returns the volumes after a key, in order; all for `None`.
     pub fn after(&self, key: Option<(String, NodeId)>) -> impl Iterator<Item = &Volume> {
-        self.0.range((key.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).map(|(_, row)| row)
+        let rows = self.0.range((key.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        rows.map(|(_, row)| row).filter(|row| volume::split_path_record(&row.name).is_none())
+    }
+
+    /// Returns the rows of a volume or a path on all nodes.
+    pub(super) fn copies(&self, name: String) -> impl Iterator<Item = &Volume> {
+        self.0.range((name.clone(), NodeId::from_bits(0))..).map(|(_, row)| row).take_while(move |row| row.name == name)
+    }
+
+    /// Returns the volumes and the paths of a node. Examines all rows.
+    pub fn of_node(&self, node: NodeId) -> impl Iterator<Item = &Volume> {
+        self.0.values().filter(move |row| row.node == node)
+    }
+
+    /// Returns the nodes that have reported data in the paths of a task, the best first.
+    pub fn nodes_with_paths(&self, state: &State, task: &Task, spec: &ServiceSpec) -> Vec<NodeId> {
+        let left = volume::path_mounts(spec).flat_map(|mount| self.unused_paths(state, task, spec, mount));
+        let left: Vec<NodeId> = left.map(|row| row.node).collect();
+        let newest_copy = earlier_nodes(state, task).find(|node| left.contains(node));
+        newest_copy.into_iter().chain(left).collect()
+    }
+
+    /// Returns the nodes' copies of a path that no other replica is using.
+    fn unused_paths(&self, state: &State, task: &Task, spec: &ServiceSpec, mount: &Mount) -> Vec<&Volume> {
+        let is_served = |node: NodeId| {
+            state.node(node).is_some_and(|node| node.availability != Availability::Drain)
+                && state.node_use(node).by_service.get(&task.service).is_some_and(|tasks| *tasks > 0)
+        };
+        let record = volume::path_record(&volume::name_of(mount, spec, task, None), &spec.name);
+        let copies = self.copies(record).take(MAX_PATH_COPIES);
+        copies.filter(|row| volume::has_one_writer(mount, spec) || !is_served(row.node)).collect()
     }
 
     pub fn get(&self, name: &str, node: NodeId) -> Option<&Volume> {
@@ -35,15 +70,14 @@ impl Volumes {
     /// Returns the homes of those volumes of a task that exist. If several nodes have a volume, the slot keeps the one that it had.
     pub fn homes(&self, state: &State, task: &Task, spec: &ServiceSpec) -> Vec<VolumeHome> {
         let home = |name: String| {
-            let own = earlier_nodes(state, task).find_map(|node| self.get(&name, node));
-            let all = self
-                .0
-                .range((name.clone(), NodeId::from_bits(0))..)
-                .map(|(_, row)| row)
-                .take_while(|row| row.name == name);
-            let rows = own.map_or_else(|| all.collect(), |own| vec![own]);
+            let mut all: Vec<&Volume> = self.copies(name.clone()).collect();
+            if all.iter().any(|row| !row.is_spare) {
+                all.retain(|row| !row.is_spare);
+            }
+            let own = earlier_nodes(state, task).find_map(|node| all.iter().copied().find(|row| row.node == node));
+            let rows = own.map_or(all, |own| vec![own]);
             Some(VolumeHome {
-                node_name: rows.first()?.node_name.clone(),
+                node_name: location(state, rows.first()?),
                 nodes: rows.iter().map(|row| row.node).collect(),
                 volume: name,
             })
@@ -52,9 +86,74 @@ impl Volumes {
     }
 }
 
-/// Returns the nodes of the tasks of a task's slot, newest first.
+impl State {
+    /// Whether a node was removed, or has lost its name to a worker with a new identity.
+    pub(crate) fn is_node_gone(&self, id: NodeId) -> bool {
+        self.node(id).is_none_or(|node| node.state == NodeState::Down && node.has_lost_its_name())
+    }
+
+    /// Returns the services that mount a volume, would with more replicas, or will if their update fails.
+    pub fn services_mounting(&self, name: &str) -> impl Iterator<Item = &Service> {
+        let mounts_it =
+            move |spec: &ServiceSpec| spec.mounts.iter().any(|mount| volume::may_be_named(mount, spec, name));
+        self.services().filter(move |service| {
+            let is_unfinished = self.open_revision(service.id).is_some();
+            let mut earlier = self.old_specs.range((service.id, Version(0))..=(service.id, Version(u64::MAX)));
+            mounts_it(&service.spec) || (is_unfinished && earlier.any(|(_, spec)| mounts_it(spec)))
+        })
+    }
+
+    /// Whether the paths and anonymous volumes of a service can hold up its tasks and a drain. Services from before
+    /// [`SAFETY_FORMAT`] move as they always did.
+    pub(crate) fn guards_data_of(&self, service: &Service) -> bool {
+        self.format() >= SAFETY_FORMAT && service.created_at_ms >= self.meta.data_guarded_since_ms
+    }
+}
+
+fn location(state: &State, row: &Volume) -> String {
+    if state.format() >= SAFETY_FORMAT && state.is_node_gone(row.node) {
+        format!(
+            "the former node {}; join a worker that has its data, or start empty with `goatctl volume rm --forget`",
+            row.node_name
+        )
+    } else {
+        row.node_name.clone()
+    }
+}
+
+/// Returns the data that must be on the node of a task before the task starts there.
+pub fn required_data(state: &State, task: &Task) -> Vec<RequiredData> {
+    let (Some(spec), Some(service)) = (state.spec_of(task), state.service(task.service)) else { return Vec::new() };
+    // The placement can change without a new task.
+    let is_checked = state.format() >= SAFETY_FORMAT && !service.spec.placement.allow_empty_volumes;
+    let Some(node) = task.node.and_then(|id| state.node(id)).filter(|_| is_checked && task.state < TaskState::Running)
+    else {
+        return Vec::new();
+    };
+    let volumes = volume::lasting_mounts(spec).filter_map(|mount| {
+        let row = state.volumes.get(&volume::name_of(mount, spec, task, Some(node)), node.id)?;
+        let has_existed = !row.is_unconfirmed && row.claimed_by != Some(task.id);
+        has_existed.then(|| RequiredData { source: row.name.clone(), node_name: node.name.clone() })
+    });
+    let paths = volume::path_mounts(spec).filter(|_| state.guards_data_of(service)).filter_map(|mount| {
+        let source = volume::name_of(mount, spec, task, None);
+        // A program may empty its own directory.
+        if state.volumes.get(&volume::path_record(&source, &spec.name), node.id).is_some() {
+            return None;
+        }
+        let node_name = state.volumes.unused_paths(state, task, spec, mount).first()?.node_name.clone();
+        Some(RequiredData { source, node_name })
+    });
+    volumes.chain(paths).collect()
+}
+
+/// Returns the nodes of the tasks of a task's slot, newest first. Successors do not count.
 pub(crate) fn earlier_nodes(state: &State, task: &Task) -> impl Iterator<Item = NodeId> {
-    state.slot(task.service, task.slot).iter().rev().filter_map(|id| state.task(*id)?.node)
+    state
+        .slot(task.service, task.slot)
+        .iter()
+        .rev()
+        .filter_map(|id| state.task(*id).filter(|task| task.handover.is_none())?.node)
 }
 
 /// Returns the names of the local volumes of a task that has a node.
@@ -67,25 +166,42 @@ pub fn volumes_of(state: &State, task: &Task) -> Vec<String> {
 
 /// Records the volumes of a task on its node. `is_new`: the node has not begun to start the task.
 pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, is_new: bool) {
-    if state.format() < SETTINGS_FORMAT {
+    if state.has_first_format() {
         return;
     }
     for name in volumes_of(state, task) {
         let Some(node) = task.node.and_then(|id| state.node(id)) else { return };
         let row = match state.volumes.get(&name, node.id) {
-            Some(row) if row.claimed_by.is_none() => continue,
-            Some(row) => Volume { claimed_by: None, ..row.clone() },
+            Some(row) if row.claimed_by.is_none() && !row.is_spare => continue,
+            Some(row) => Volume { claimed_by: None, is_spare: false, ..row.clone() },
             None => Volume {
                 name,
                 node: node.id,
                 node_name: node.name.clone(),
                 created_at_ms: state.clock_ms(),
                 claimed_by: is_new.then_some(task.id),
+                is_unconfirmed: is_new && state.format() >= SAFETY_FORMAT,
+                is_spare: false,
             },
         };
-        rows.push(RowChange { key: volume_key(&row.name, row.node), value: Some(codec::encode(&row)) });
-        state.volumes.0.insert(row.key(), row);
+        put(state, rows, row);
     }
+}
+
+/// Records that the volumes of a task exist, once the task has a container.
+pub(super) fn confirm(state: &mut State, rows: &mut Vec<RowChange>, task: &Task) {
+    let has_container = task.container_id.is_some() || task.started_at_ms.is_some() || task.exit_code.is_some();
+    let Some(node) = task.node.filter(|_| has_container) else { return };
+    for name in volumes_of(state, task) {
+        if let Some(row) = state.volumes.get(&name, node).filter(|row| row.is_unconfirmed).cloned() {
+            put(state, rows, Volume { claimed_by: None, is_unconfirmed: false, ..row });
+        }
+    }
+}
+
+pub(super) fn put(state: &mut State, rows: &mut Vec<RowChange>, row: Volume) {
+    rows.push(RowChange { key: volume_key(&row.name, row.node), value: Some(codec::encode(&row)) });
+    state.volumes.0.insert(row.key(), row);
 }
 
 /// Deletes the rows of volumes that an ended task has certainly not created, so that its slot can try another node.

@@ -150,6 +150,7 @@ fn placement_is_checked_again_when_a_plan_is_applied() {
         labels: [("zone".to_owned(), zone.to_owned())].into(),
         inventory,
         running: vec![],
+        unverified: Vec::new(),
     };
     let placement = Placement { constraints: vec![constraint], max_per_node: 1, ..Placement::default() };
     let full = Inventory { conditions: ["disk-pressure".into()].into(), ..roomy() };
@@ -277,7 +278,7 @@ fn searching_for_nodes_counts_towards_a_plans_evaluations() {
     let plan = planner.plan(&leader.state, leader.now_ms, 1);
     // A search costs 10 evaluations here, and a plan has 200.
     assert!(plan.steps.len() <= 20 && planner.has_work(leader.now_ms), "{} searches in one plan", plan.steps.len());
-    leader.settle();
+    leader.prepare_successors();
     assert_eq!(draining(&leader), 0);
 }
 

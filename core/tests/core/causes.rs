@@ -77,12 +77,13 @@ fn a_requested_stop_has_the_cause_of_the_request() {
     for (done, cause, next) in cases {
         let mut leader = running();
         done(&mut leader);
-        leader.settle();
+        leader.prepare_successors();
         let stopping = leader.state.tasks().filter(|task| task.stop_cause.is_some());
         let task = stopping.max_by_key(|task| task.slot).expect("one is to stop").id;
         assert_eq!(report(&mut leader, task, TaskState::Stopped, None), [format!("running stopped {cause}")]);
-        let made: Vec<String> = next.iter().map(|next| format!("- assigned {next}")).collect();
-        assert_eq!(planned(&mut leader), made, "{cause}");
+        let replacement = leader.state.tasks().find(|other| other.previous == Some(task));
+        assert_eq!(replacement.map(|task| task.cause.as_str()), next, "{cause}");
+        assert_eq!(planned(&mut leader), [""; 0], "{cause}");
     }
 }
 
@@ -124,6 +125,7 @@ fn the_loss_and_return_of_a_node_are_causes() {
         labels: Default::default(),
         inventory: roomy(),
         running: vec![task.id],
+        unverified: Vec::new(),
     };
     assert_eq!(described(&changes(&mut leader, register)), ["lost running node-back"]);
     assert_eq!(report(&mut leader, other, TaskState::Stopped, None), ["running stopped node-back"]);

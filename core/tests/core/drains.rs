@@ -29,7 +29,7 @@ fn stop_one(leader: &mut Leader) {
 
 fn start_all(leader: &mut Leader) {
     let starting =
-        |task: &&goat_core::model::Task| task.state == TaskState::Assigned && task.desired == Desired::Running;
+        |task: &&goat_core::model::Task| task.state == TaskState::Starting && task.desired == Desired::Running;
     let ids: Vec<_> = leader.state.tasks().filter(starting).map(|task| task.id).collect();
     for id in ids {
         leader.report(id, TaskState::Running);
@@ -48,6 +48,8 @@ fn a_graceful_drain_moves_one_task_at_a_time_and_waits_for_its_replacement() {
     leader.done(Action::DrainNode { node: first, within_ms: WITHIN_MS });
     leader.settle();
     for left in [2, 1, 0] {
+        assert_eq!(wanted_on(&leader, first), left + 1, "its successor is not prepared yet");
+        leader.prepare_successors();
         assert_eq!(wanted_on(&leader, first), left);
         leader.assert_settled();
         stop_one(&mut leader);
@@ -115,7 +117,7 @@ fn a_drain_continues_when_another_node_has_room() {
     leader.settle();
     assert_eq!(wanted_on(&leader, first), 1);
     leader.nodes(2);
-    leader.settle();
+    leader.prepare_successors();
     assert_eq!(wanted_on(&leader, first), 0);
 }
 
@@ -180,7 +182,7 @@ fn a_drain_moves_one_task_of_each_service_and_its_deadline_is_limited() {
     leader.run_workers();
     leader.nodes(3);
     leader.done(Action::DrainNode { node: first, within_ms: WITHIN_MS });
-    leader.settle();
+    leader.prepare_successors();
     assert_eq!((wanted_on(&leader, first), live_on(&leader, first)), (2, 4), "one of each");
     for within_ms in [0, u64::MAX] {
         let refused = leader.refused(Action::DrainNode { node: first, within_ms });

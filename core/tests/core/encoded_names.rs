@@ -1,11 +1,12 @@
 //! Pins the encoded form of commands, answers and rows, names and their order included.
 //!
-//! Managers of several versions replicate to each other and compare hashes of their rows, so a type or field can be
+//! Managers of several versions replicate to each other and must compute the same rows, so a type or field can be
 //! renamed in the code only if `#[serde(rename = "...")]` keeps its encoded name. `encoded_names.txt` holds the form
 //! that earlier versions write. Lines may be added to it; a line that changes or disappears breaks the format.
 
 mod answer_samples;
 mod file_samples;
+mod handover_samples;
 mod job_samples;
 mod later_samples;
 mod samples;
@@ -139,10 +140,14 @@ fn actual() -> String {
     section(&mut out, "rows of a service with a volume", later_samples::rows(), row);
     section(&mut out, "a service with a network", later_samples::specs_with_networks(), command);
     section(&mut out, "rows of a service with networks of the cluster", later_samples::network_rows(), row);
+    section(&mut out, "commands for handovers", handover_samples::actions(), command);
+    section(&mut out, "rows of a handover", handover_samples::rows(), row);
+    section(&mut out, "commands for schedules", job_samples::schedule_actions(), command);
+    section(&mut out, "runs with fixed nodes after a restore", job_samples::restored_runs(), row);
     out
 }
 
-/// Specs with options that need the fifth format.
+/// Specs of a global service, and of one whose updates start first.
 fn specs_with_modes() -> [ServiceSpec; 2] {
     let update = UpdatePolicy { order: UpdateOrder::StartFirst, canary: 1, ..UpdatePolicy::default() };
     [ServiceSpec { mode: Mode::Global, ..ServiceSpec::default() }, ServiceSpec { update, ..ServiceSpec::default() }]

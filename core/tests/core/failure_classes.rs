@@ -1,6 +1,6 @@
 //! Reactions to failures that the task did not cause: failures of its node, the registry or the image.
 
-use goat_core::codec::{BOUNDED_FORMAT, REVISIONS_FORMAT};
+use goat_core::codec::{FIRST_FORMAT, SECOND_RELEASE_FORMAT};
 use goat_core::model::{
     Constraint, Driver, ImageInfo, Inventory, NodeId, OnDisconnect, Placement, RestartCondition, RestartPolicy,
     ServiceId, ServiceSpec, Task, TaskState,
@@ -88,7 +88,9 @@ fn a_node_with_a_failed_runtime_keeps_its_tasks_and_gets_no_new_ones() {
 /// Returns which of three services are placed if the only node has this condition.
 fn placed_under(condition: &str, format: u8) -> Vec<String> {
     let mut leader = Leader::of_the_first_format(Policy::default());
-    leader.done(Action::SetFormat { format });
+    if format > FIRST_FORMAT {
+        leader.done(Action::SetFormat { format });
+    }
     leader.node(1, Inventory { conditions: [condition.into()].into(), ..roomy() });
     let leased = ServiceSpec { on_disconnect: Some(OnDisconnect::Stop), ..spec("leased", 1) };
     let kept = ServiceSpec { on_disconnect: Some(OnDisconnect::Keep), ..spec("kept", 1) };
@@ -104,13 +106,13 @@ fn placed_under(condition: &str, format: u8) -> Vec<String> {
 
 #[test]
 fn a_condition_excludes_only_the_tasks_that_it_affects() {
-    assert_eq!(placed_under("runtime-down", REVISIONS_FORMAT), ["process"]);
-    assert_eq!(placed_under("watchdog-down", REVISIONS_FORMAT), ["kept"]);
+    assert_eq!(placed_under("runtime-down", SECOND_RELEASE_FORMAT), ["process"]);
+    assert_eq!(placed_under("watchdog-down", SECOND_RELEASE_FORMAT), ["kept"]);
     for condition in ["disk-pressure", "unknown-to-this-version"] {
-        assert!(placed_under(condition, REVISIONS_FORMAT).is_empty(), "{condition}");
+        assert!(placed_under(condition, SECOND_RELEASE_FORMAT).is_empty(), "{condition}");
     }
     // Managers of an older version apply the same entries.
-    assert!(placed_under("runtime-down", BOUNDED_FORMAT).is_empty());
+    assert!(placed_under("runtime-down", FIRST_FORMAT).is_empty());
 }
 
 #[test]

@@ -4,12 +4,13 @@
 //! managers freeze and are replaced at any time, and clock rates are as wrong as the policy allows. There must never be
 //! two running instances, and after the loss of a worker the slot must not get stuck. `world` defines the states and
 //! explains why they suffice, `model` the possible actions, `protocol` the rules. `arithmetic` takes all times from
-//! `goat_core::lease`.
+//! `goat_core::lease`. `exemption` adds tasks that are not leased while no rival is possible.
 //!
 //! The check is also run with each rule of the protocol left out. It must then find two running instances; otherwise it
 //! would prove nothing.
 
 mod arithmetic;
+mod exemption;
 mod model;
 mod protocol;
 mod world;
@@ -26,7 +27,12 @@ use world::Action;
 
 /// Checks all reachable states. There must be at least `at_least`; fewer mean that the model does not do anything.
 fn assert_holds(scenario: Scenario, at_least: usize) {
-    let checker = Protocol::new(scenario, Defect::None).checker().threads(1).spawn_bfs().join();
+    assert_protocol_holds(Protocol::new(scenario, Defect::None), at_least);
+}
+
+fn assert_protocol_holds(protocol: Protocol, at_least: usize) {
+    let scenario = protocol.scenario;
+    let checker = protocol.checker().threads(1).spawn_bfs().join();
     let (states, depth) = (checker.unique_state_count(), checker.max_depth());
     println!("{scenario:?}: {states} states, {depth} steps deep");
     checker.assert_properties();
@@ -35,12 +41,13 @@ fn assert_holds(scenario: Scenario, at_least: usize) {
 
 /// Returns the shortest sequence of actions that leads to two running instances.
 fn find_two_instances(scenario: Scenario, defect: Defect) -> Vec<Action> {
-    find_violation(NEVER_TWICE, scenario, defect)
+    find_violation(NEVER_TWICE, Protocol::new(scenario, defect))
 }
 
-fn find_violation(property: &'static str, scenario: Scenario, defect: Defect) -> Vec<Action> {
+fn find_violation(property: &'static str, protocol: Protocol) -> Vec<Action> {
+    let Protocol { scenario, defect, .. } = protocol;
     let wanted = HasDiscoveries::AnyOf(BTreeSet::from([property]));
-    let checker = Protocol::new(scenario, defect).checker().threads(1).finish_when(wanted).spawn_bfs().join();
+    let checker = protocol.checker().threads(1).finish_when(wanted).spawn_bfs().join();
     let found = checker.discovery(property).unwrap_or_else(|| panic!("{scenario:?}, {defect:?}: no violation found"));
     let steps = found.into_actions();
     println!("{scenario:?}, {defect:?}, {} states: {steps:?}", checker.unique_state_count());
@@ -83,7 +90,7 @@ fn the_model_detects_a_leader_that_waits_too_short() {
 
 #[test]
 fn the_model_detects_a_leader_that_never_marks_a_node_as_down() {
-    find_violation(NEVER_STUCK, Scenario::Stop, Defect::NeverMarksDown);
+    find_violation(NEVER_STUCK, Protocol::new(Scenario::Stop, Defect::NeverMarksDown));
 }
 
 /// A leader waits for four ticks. One of them is for evidence of other workers and one for killing tasks.
@@ -125,5 +132,26 @@ fn stop_if_isolated_needs_the_same_rules_as_stop() {
     use Defect::{CountsFromReceipt, IgnoresClockErrors, IgnoresKillTime, NoWatchdog};
     for defect in [CountsFromReceipt, NoWatchdog, IgnoresKillTime, IgnoresClockErrors] {
         find_two_instances(Scenario::StopIfIsolated { finds_within: MAX_FIND_TICKS }, defect);
+    }
+}
+
+#[test]
+fn a_rival_that_becomes_possible_while_the_worker_is_cut_off_never_runs_next_to_its_task() {
+    assert_protocol_holds(Protocol::with_exemptions(Defect::None), 50_000);
+}
+
+#[test]
+fn the_model_detects_each_missing_rule_of_exemptions() {
+    let defects = [
+        Defect::DoesNotAwait,
+        Defect::NeedsNoConfirmation,
+        Defect::AcceptsOldConfirmations,
+        Defect::ConfirmsWithoutALease,
+        Defect::ExemptionIsNotReplicated,
+    ];
+    for defect in defects {
+        let steps = find_violation(NEVER_TWICE, Protocol::with_exemptions(defect));
+        let toggles = steps.iter().filter(|step| **step == Action::Exemption(exemption::ExemptionAction::ToggleRival));
+        assert!(toggles.count() >= 2, "a rival became impossible, then possible: {steps:?}");
     }
 }

@@ -1,11 +1,12 @@
 //! Tests of secrets and configs.
 
+use goat_core::codec::{FORMAT, SECOND_RELEASE_FORMAT};
 use goat_core::model::{
-    FileKind, KeyRing, MAX_FILE_BYTES, MAX_FILE_LABELS_BYTES, MAX_FILES_BYTES, Secret, ServiceFile, ServiceId,
-    ServiceSpec, StoredFile,
+    FailureAction, FileKind, Job, KeyRing, MAX_FILE_BYTES, MAX_FILE_LABELS_BYTES, MAX_FILES_BYTES, RestartCondition,
+    Schedule, Secret, ServiceFile, ServiceId, ServiceSpec, StoredFile, UpdateState,
 };
 use goat_core::state::State;
-use goat_core::state::command::{Action, FileChange, Refusal};
+use goat_core::state::command::{Action, FileChange, Refusal, Step};
 
 use crate::support::Leader;
 
@@ -49,6 +50,14 @@ fn problem(leader: &mut Leader, action: Action) -> String {
     leader.refused(action).to_string()
 }
 
+fn finish_update(leader: &mut Leader) {
+    leader.nodes(1);
+    leader.run_workers();
+    leader.advance_clock(10_000);
+    leader.run_workers();
+    assert_eq!(leader.state.revisions(WEB).last().map(|last| last.state), Some(UpdateState::Completed));
+}
+
 #[test]
 fn a_secret_stays_as_long_as_a_service_or_its_revisions_use_it() {
     let mut leader = Leader::new();
@@ -59,11 +68,78 @@ fn a_secret_stays_as_long_as_a_service_or_its_revisions_use_it() {
     assert!(problem(&mut leader, remove("db", true)).contains("used by service web"));
 
     leader.done(Action::update_service(WEB, None, with_secret("a:2", None)));
-    assert!(problem(&mut leader, remove("db", false)).contains("earlier revision of service web"));
+    assert!(problem(&mut leader, remove("db", true)).contains("still needed by service web"));
+    finish_update(&mut leader);
+    assert!(problem(&mut leader, remove("db", false)).contains("earlier revision of service web (revision 1)"));
     leader.done(remove("db", true));
     let gone = problem(&mut leader, Action::RollBackService { id: WEB, to: Some(1), note: Default::default() });
     assert!(gone.contains("no secret named db"), "{gone}");
     assert!(problem(&mut leader, remove("db", false)).contains("there is no secret named db"));
+}
+
+#[test]
+fn force_does_not_remove_the_secret_of_a_rollback_target_without_tasks() {
+    let mut leader = Leader::new();
+    leader.nodes(1);
+    leader.done(create("db", 9));
+    leader.done(Action::create_service(WEB, with_secret("a:1", Some("db"))));
+    leader.run_workers();
+    leader.done(Action::update_service(WEB, None, with_secret("a:2", None)));
+    leader.run_workers();
+    let mut live = leader.state.tasks().filter(|task| !task.state.is_terminal());
+    assert!(live.all(|task| leader.state.spec_of(task).is_some_and(|spec| spec.files.is_empty())));
+    drop(live);
+    assert!(problem(&mut leader, remove("db", true)).contains("still needed by service web"));
+}
+
+#[test]
+fn force_does_not_remove_the_secret_of_a_run_in_progress() {
+    let mut leader = Leader::new();
+    leader.done(create("db", 9));
+    let cron = "0 3 1 1 *".into();
+    let schedule =
+        Some(Schedule { cron, time_zone: "UTC".into(), overlap: Default::default(), start_deadline_ms: 60_000 });
+    let mut spec = ServiceSpec { job: Some(Job { schedule, ..Job::default() }), ..*with_secret("a:1", Some("db")) };
+    spec.restart.condition = RestartCondition::No;
+    leader.service(1, spec);
+    leader.done(Action::StartRun { id: WEB, note: Default::default() });
+    leader.update(WEB, |spec| spec.files.clear());
+    assert!(problem(&mut leader, remove("db", true)).contains("still needed by service web"));
+}
+
+#[test]
+fn a_login_in_use_needs_force_and_stays_during_an_update() {
+    let mut leader = Leader::new();
+    let Action::ChangeFiles(FileChange::Create { mut file }) = create("docker.io", 9) else {
+        unreachable!("a creation")
+    };
+    file.kind = FileKind::Registry;
+    leader.done(Action::ChangeFiles(FileChange::Create { file }));
+    let logout =
+        |force| Action::ChangeFiles(FileChange::Remove { kind: FileKind::Registry, name: "docker.io".into(), force });
+    leader.done(Action::create_service(WEB, with_secret("a:1", None)));
+    leader.done(Action::update_service(WEB, None, with_secret("other.example/a:2", None)));
+    assert!(problem(&mut leader, logout(true)).contains("unfinished update of service web"));
+    leader.done(Action::update_service(WEB, None, with_secret("a:3", None)));
+    finish_update(&mut leader);
+    assert!(problem(&mut leader, logout(false)).contains("used by service web"));
+    leader.done(logout(true));
+}
+
+#[test]
+fn no_automatic_rollback_restores_a_secret_that_an_earlier_format_has_removed() {
+    let mut leader = Leader::of_the_first_format(Default::default());
+    leader.done(Action::SetFormat { format: SECOND_RELEASE_FORMAT });
+    leader.done(create("db", 9));
+    leader.done(Action::create_service(WEB, with_secret("a:1", Some("db"))));
+    let mut spec = with_secret("a:2", None);
+    spec.update.failure_action = FailureAction::Rollback;
+    leader.done(Action::update_service(WEB, None, spec));
+    leader.done(remove("db", true));
+    leader.done(Action::SetFormat { format: FORMAT });
+    leader.done(Action::Plan { steps: vec![Step::FailUpdate { service: WEB, revision: 2, error: "failed".into() }] });
+    let last = leader.state.revisions(WEB).last().expect("there are revisions");
+    assert_eq!((last.number, last.state), (2, UpdateState::Paused));
 }
 
 #[test]

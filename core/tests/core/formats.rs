@@ -1,10 +1,10 @@
 //! Encoded values of several format versions: which format is written, and which builds can read it.
 
-use goat_core::codec::{self, BOUNDED_FORMAT, FIRST_FORMAT, FORMAT, REVISIONS_FORMAT, STACKS_FORMAT, Versioned as _};
+use goat_core::codec::{self, FIRST_FORMAT, FORMAT, SECOND_RELEASE_FORMAT, Versioned as _};
 use goat_core::model::{ChangeNote, ClusterId, ServiceId, ServiceSpec, UpdatePolicy, Version};
 use goat_core::orchestrator::Policy;
 use goat_core::state::command::{Action, Command, Outcome, Refusal, ServiceChange, Step};
-use goat_core::state::{Freeze, State};
+use goat_core::state::{Freeze, LogPosition, State};
 
 use crate::support::{Leader, plain_spec};
 
@@ -32,8 +32,8 @@ fn a_format_can_be_raised_but_not_lowered() {
         let refused = leader.refused(Action::SetFormat { format });
         assert!(matches!(refused, Refusal::Impossible { .. }), "{refused:?}");
     }
-    leader.done(Action::SetFormat { format: FIRST_FORMAT + 1 });
-    assert_eq!(leader.state.format(), FIRST_FORMAT + 1);
+    leader.done(Action::SetFormat { format: SECOND_RELEASE_FORMAT });
+    assert_eq!(leader.state.format(), SECOND_RELEASE_FORMAT);
     leader.refused(Action::SetFormat { format: FIRST_FORMAT });
 }
 
@@ -47,6 +47,16 @@ fn rows_of_a_newer_format_are_refused_with_a_remedy() {
 }
 
 #[test]
+fn rows_of_an_unreleased_format_are_refused_with_a_remedy() {
+    for format in 2..=11 {
+        let mut leader = Leader::of_the_first_format(Policy::default());
+        leader.state.apply(LogPosition { index: 9, term: 1 }, &command(Action::SetFormat { format }), &mut Vec::new());
+        let error = State::from_rows(rows_of(&leader)).expect_err("the format was never released").to_string();
+        assert!(error.contains(&format!("format {format},")) && error.contains("commit 6d4cfd95"), "{error}");
+    }
+}
+
+#[test]
 fn an_outcome_of_a_newer_format_is_refused() {
     let mut bytes = codec::encode(&Outcome::Refused(Refusal::Impossible { what: String::new() }));
     bytes[0] = FORMAT + 1;
@@ -55,8 +65,8 @@ fn an_outcome_of_a_newer_format_is_refused() {
 
 #[test]
 fn a_command_unknown_to_older_versions_requires_a_newer_format() {
-    assert_eq!(codec::encode(&command(Action::StopFreeze)).first(), Some(&BOUNDED_FORMAT));
-    assert_eq!(command(Action::StopFreeze).format(), BOUNDED_FORMAT);
+    assert_eq!(codec::encode(&command(Action::StopFreeze)).first(), Some(&SECOND_RELEASE_FORMAT));
+    assert_eq!(command(Action::StopFreeze).format(), SECOND_RELEASE_FORMAT);
     assert_eq!(command(Action::Freeze { duration_ms: 1 }).format(), FIRST_FORMAT);
 }
 
@@ -72,7 +82,7 @@ fn a_service_with_options_unknown_to_older_versions_requires_a_newer_format() {
     };
     for action in [&create as &dyn Fn(&ServiceSpec) -> Action, &restore] {
         assert_eq!(command(action(&plain)).format(), FIRST_FORMAT);
-        assert_eq!(command(action(&with_init)).format(), BOUNDED_FORMAT);
+        assert_eq!(command(action(&with_init)).format(), SECOND_RELEASE_FORMAT);
     }
 }
 
@@ -104,10 +114,10 @@ fn revisions_require_a_newer_format() {
         Action::create_service(id, ServiceSpec { update: policy, ..plain_spec("web", 1) }),
     ];
     for action in actions {
-        assert_eq!(command(action.clone()).format(), REVISIONS_FORMAT, "{action:?}");
+        assert_eq!(command(action.clone()).format(), SECOND_RELEASE_FORMAT, "{action:?}");
     }
     let note = ChangeNote { author: "ann".into(), message: String::new() };
-    assert_eq!(command(Action::RestoreServices { changes: Vec::new(), note }).format(), STACKS_FORMAT);
+    assert_eq!(command(Action::RestoreServices { changes: Vec::new(), note }).format(), SECOND_RELEASE_FORMAT);
 }
 
 /// An older manager would apply such a command and lose the options that it does not know.

@@ -1,6 +1,6 @@
 //! Global services: one task on each node that the placement allows.
 
-use goat_core::codec::{BOUNDED_FORMAT, FORMAT, STACKS_FORMAT};
+use goat_core::codec::FORMAT;
 use goat_core::model::{
     Availability, Constraint, Desired, FailureAction, Inventory, Mode, NodeId, NodeState, ServiceId, ServiceSpec,
     TaskState, UpdateState,
@@ -149,7 +149,7 @@ fn an_update_goes_from_node_to_node_without_those_that_are_down() {
     leader.set_state(NodeId::from_bits(2), NodeState::Down);
     leader.run_workers();
     leader.update(AGENT, |spec| spec.image = "registry.example/app:2".into());
-    leader.settle();
+    leader.prepare_successors();
     let leaving = leader.state.tasks().filter(|task| task.desired != Desired::Running).count();
     assert_eq!(leaving, 1);
     for _ in 0..3 {
@@ -224,10 +224,7 @@ fn a_global_service_cannot_be_scaled_or_become_replicated() {
 #[test]
 fn nodes_are_numbered_when_the_format_is_raised() {
     let mut leader = Leader::of_the_first_format(Policy::default());
-    leader.nodes(2);
-    leader.done(Action::SetFormat { format: BOUNDED_FORMAT });
-    leader.done(Action::SetFormat { format: STACKS_FORMAT });
-    leader.node(3, roomy());
+    leader.nodes(3);
     let numbers = |leader: &Leader| leader.state.nodes().map(|node| node.number).collect::<Vec<_>>();
     assert_eq!(numbers(&leader), [0, 0, 0]);
     leader.done(Action::SetFormat { format: FORMAT });

@@ -1,6 +1,9 @@
 //! Jobs: tasks that run to completion, in runs that users or a schedule start.
 
+mod clocks;
+mod restores;
 mod schedules;
+mod verdicts;
 
 use std::collections::BTreeMap;
 
@@ -9,7 +12,7 @@ use goat_core::model::{
     Schedule, ServiceId, ServiceSpec, TaskState, UpdateState,
 };
 use goat_core::schedule::Timetable;
-use goat_core::state::command::{Action, Refusal, Step};
+use goat_core::state::command::{Action, Refusal, ServiceChange, Step};
 
 use crate::support::{Leader, Random, plain_spec, roomy};
 
@@ -61,6 +64,21 @@ fn a_run_ends_when_all_of_its_tasks_have_completed() {
     start(&mut leader);
     assert_eq!((live(&leader), states(&leader)), (2, vec![RunState::Complete, RunState::Running]));
     assert_eq!((leader.newest(JOB, 1).run, leader.newest(JOB, 1).attempt), (2, 2));
+}
+
+#[test]
+fn a_cancelled_removal_repeats_no_work_of_the_run_that_was_in_progress() {
+    let mut leader = leader_with(job(2, Job::default()));
+    end(&mut leader, 1, TaskState::Complete);
+    leader.done(Action::RemoveService { id: JOB });
+    leader.settle();
+    let service = leader.state.service(JOB).expect("a task is still stopping");
+    let change =
+        ServiceChange { id: JOB, seen_version: service.version, spec: Some(Box::new((*service.spec).clone())) };
+    leader.done(Action::restore_services(vec![change]));
+    leader.run_workers();
+    assert_eq!((live(&leader), states(&leader)), (0, vec![RunState::Stopped]));
+    leader.assert_settled();
 }
 
 #[test]

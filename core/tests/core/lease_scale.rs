@@ -1,6 +1,6 @@
 //! Leases grow with the cluster, and no leader waits less than any leader has granted.
 
-use goat_core::codec::{SCALE_FORMAT, SETTINGS_FORMAT};
+use goat_core::codec::SECOND_RELEASE_FORMAT;
 use goat_core::isolation::{EVIDENCE_TTL_MS, PROBE_TIMEOUT_MS};
 use goat_core::lease::LeasePolicy;
 use goat_core::lease::proposals::{ProposalKey, QueuedProposals};
@@ -94,10 +94,9 @@ fn a_late_proposal_does_not_shorten_the_wait_for_newer_leases() {
 #[test]
 fn leases_grow_only_when_all_managers_know_the_scale() {
     let mut leader = Leader::of_the_first_format(Default::default());
-    leader.done(Action::SetFormat { format: SETTINGS_FORMAT });
     leader.nodes(LAST);
     assert_eq!(leader.state.lease_scale().granted, 1);
-    leader.done(Action::SetFormat { format: SCALE_FORMAT });
+    leader.done(Action::SetFormat { format: SECOND_RELEASE_FORMAT });
     assert_eq!(leader.reload().lease_scale().granted, 2);
 }
 
@@ -128,4 +127,13 @@ fn a_new_leader_waits_for_a_silent_worker_while_others_are_still_reconnecting() 
         let expected = (number == LAST + 9).then_some((NodeId::from_bits(LAST), NodeState::Down));
         assert_eq!(tracker.leases.state_changes(now_ms, |_| true), Vec::from_iter(expected), "at {now_ms} ms");
     }
+}
+
+#[test]
+fn a_node_that_is_down_by_an_earlier_proposal_does_not_become_disconnected() {
+    let mut leader = cluster(2);
+    let (mut tracker, mut queue) = (tracker(&leader), QueuedProposals::new());
+    leader.set_state(FIRST, NodeState::Down);
+    tracker.submit_due(&leader.state, LeasePolicy::default().disconnected_after_ms, &mut queue);
+    assert_eq!(queue.into_keys().collect::<Vec<_>>(), [ProposalKey::Node(NodeId::from_bits(2))]);
 }

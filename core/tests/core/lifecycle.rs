@@ -59,10 +59,14 @@ fn a_draining_node_stops_each_task_before_its_replacement_starts() {
     leader.service(1, spec("web", 4));
     leader.run_workers();
     leader.done(Action::SetAvailability { node: nodes[0], availability: Availability::Drain });
-    leader.settle();
+    leader.prepare_successors();
     let leaving: Vec<_> = leader.state.tasks_of_node(nodes[0]).map(|task| (task.desired, task.state)).collect();
     assert_eq!(leaving, [(Desired::Stopped, TaskState::Running); 2]);
-    assert_eq!(leader.state.tasks().count(), 4, "no replacement while the old one may run");
+    assert_eq!(
+        leader.state.tasks().filter(|task| !task.is_held()).count(),
+        4,
+        "no replacement starts while the old one may run"
+    );
     leader.run_workers();
     assert_eq!(leader.nodes_of(WEB), [nodes[1]].into());
     assert_eq!(leader.state.running(WEB), 4);
@@ -285,6 +289,7 @@ fn a_new_worker_can_only_take_the_name_of_one_that_is_down() {
         labels: Default::default(),
         inventory: roomy(),
         running: vec![],
+        unverified: Vec::new(),
     };
     assert_eq!(
         leader.refused(register(new, "w1")).to_string(),

@@ -4,7 +4,7 @@ mod endpoint_tables;
 mod options;
 mod proxies;
 
-use goat_core::codec::{NETWORKS_FORMAT, Versioned};
+use goat_core::codec::{SECOND_RELEASE_FORMAT, Versioned};
 use goat_core::model::network::{NETWORKS_LABEL, NetworkChange, NewNetwork};
 use goat_core::model::node::NETWORK_UNAVAILABLE;
 use goat_core::model::{
@@ -19,7 +19,7 @@ const WEB: ServiceId = ServiceId::from_bits(1);
 fn register(number: u64, running: Vec<TaskId>) -> Action {
     let (node, name, address) = (NodeId::from_bits(number), format!("w{number}"), format!("192.0.2.{number}"));
     let labels = [(NETWORKS_LABEL.into(), "vxlan".into())].into();
-    Action::RegisterNode { node, name, address, labels, inventory: roomy(), running }
+    Action::RegisterNode { node, name, address, labels, inventory: roomy(), running, unverified: Vec::new() }
 }
 
 pub fn add_node(leader: &mut Leader, number: u64, running: Vec<TaskId>) -> NodeId {
@@ -215,6 +215,6 @@ fn networks_and_ingress_ports_need_their_format() {
     let specs = [attached("a", 1, &["lan"]), with_ingress(plain_spec("a", 1), 80)];
     for action in specs.map(|spec| Action::create_service(WEB, spec)).into_iter().chain([create("a", ""), remove("a")])
     {
-        assert_eq!(Command { now_ms: 0, request: None, action }.format(), NETWORKS_FORMAT);
+        assert_eq!(Command { now_ms: 0, request: None, action }.format(), SECOND_RELEASE_FORMAT);
     }
 }

@@ -73,7 +73,15 @@ fn containers_of_a_node_are_orphans_once_another_worker_has_its_name() {
     let (labels, running) = (Default::default(), Vec::new());
     let node = NodeId::from_bits(77);
     let (name, address) = ("w1".to_owned(), "127.0.0.1".to_owned());
-    leader.done(Action::RegisterNode { node, name, address, labels, inventory: roomy(), running });
+    leader.done(Action::RegisterNode {
+        node,
+        name,
+        address,
+        labels,
+        inventory: roomy(),
+        running,
+        unverified: Vec::new(),
+    });
     assert!(orphaned(&leader, &container(task)), "its machine was reinstalled");
 }
 

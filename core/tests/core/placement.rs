@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use goat_core::codec::IMAGES_FORMAT;
+use goat_core::codec::SECOND_RELEASE_FORMAT;
 use goat_core::model::{Availability, Cause, Constraint, Desired, NodeId, ServiceId, Task, TaskState};
 use goat_core::orchestrator::{drain_blocker, is_misplaced};
 use goat_core::state::command::Action;
@@ -35,7 +35,7 @@ fn a_changed_constraint_moves_tasks_one_at_a_time() {
     let mut leader = spread();
     leader.update(WEB, |spec| spec.placement.constraints = vec![only_on("node.name", "w2")]);
     for left in [2, 1, 0] {
-        leader.settle();
+        leader.prepare_successors();
         leader.assert_settled();
         let misplaced = leader.state.tasks().filter(|task| is_misplaced(&leader.state, task)).count();
         let stopping = leaving(&leader);
@@ -45,7 +45,7 @@ fn a_changed_constraint_moves_tasks_one_at_a_time() {
         leader.report(id.0, TaskState::Stopped);
         leader.settle();
         assert_eq!(leaving(&leader).len(), 0, "its replacement does not run yet");
-        let next = leader.state.tasks().find(|task| task.state == TaskState::Assigned).expect("one is made").id;
+        let next = leader.state.tasks().find(|task| task.state == TaskState::Starting).expect("one is made").id;
         leader.report(next, TaskState::Running);
     }
     assert_eq!(leader.nodes_of(WEB), [NodeId::from_bits(2)].into());
@@ -95,6 +95,7 @@ fn register(leader: &mut Leader, number: u64, zone: &str) -> NodeId {
         labels: BTreeMap::from([("zone".to_owned(), zone.to_owned())]),
         inventory: roomy(),
         running,
+        unverified: Vec::new(),
     });
     node
 }
@@ -142,7 +143,7 @@ fn a_constraint_on_the_id_of_a_node_needs_a_newer_format() {
     leader.run_workers();
     assert_eq!(leader.nodes_of(WEB), [node].into());
     let spec = &leader.state.service(WEB).expect("it exists").spec;
-    assert_eq!(goat_core::codec::encode(&**spec)[0], IMAGES_FORMAT);
+    assert_eq!(goat_core::codec::encode(&**spec)[0], SECOND_RELEASE_FORMAT);
 }
 
 #[test]

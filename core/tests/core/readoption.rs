@@ -156,7 +156,13 @@ const MEANWHILE: [(&str, Meanwhile); 8] = [
     ("the service is removed", |leader, _| {
         leader.done(Action::RemoveService { id: WEB });
     }),
-    ("the service was updated", |leader, _| leader.update(WEB, |spec| spec.image = "app:2".into())),
+    ("an update has reached the slot", |leader, _| {
+        leader.update(WEB, |spec| spec.image = "app:2".into());
+        for _ in 0..4 {
+            leader.run_workers();
+            leader.advance_clock(10_000);
+        }
+    }),
     ("the slot was scaled away", |leader, _| {
         leader.done(Action::ScaleService { id: WEB, replicas: 0 });
     }),
@@ -200,6 +206,32 @@ fn a_task_its_slot_no_longer_needs_stays_lost() {
         leader.run_workers();
         let state = leader.state.task(task).map(|task| task.state);
         assert!(matches!(state, None | Some(TaskState::Lost)), "{what}: {state:?}");
+        leader.assert_settled();
+    }
+}
+
+#[test]
+fn a_task_returns_with_its_node_during_an_update_that_fits_nowhere() {
+    let (mut leader, task) = after_node_loss(one_per_node(2));
+    leader.update(WEB, |spec| spec.reservations = needing(1, 900 * GIB));
+    leader.run_workers();
+    leader.node_with(1, roomy(), vec![task]);
+    leader.run_workers();
+    let back = row(&leader, task);
+    assert_eq!((back.state, back.desired), (TaskState::Running, Desired::Running));
+    assert_eq!(leader.state.running(WEB), 2);
+    leader.assert_settled();
+}
+
+#[test]
+fn a_worker_whose_daemon_does_not_answer_keeps_a_task_unless_it_was_replaced() {
+    for (wanted, expected) in [(one_per_node(2), TaskState::Assigned), (spec("web", 2), TaskState::Lost)] {
+        let (mut leader, task) = after_node_loss(wanted);
+        leader.run_workers();
+        leader.node_with_unverified(1, vec![task]);
+        assert_eq!((row(&leader, task).state, row(&leader, task).desired), (expected, Desired::Running));
+        leader.run_workers();
+        assert_eq!(leader.state.running(WEB), 2);
         leader.assert_settled();
     }
 }

@@ -3,7 +3,7 @@
 mod helpers;
 mod order;
 
-use goat_core::codec::{BOUNDED_FORMAT, REVISIONS_FORMAT};
+use goat_core::codec::SECOND_RELEASE_FORMAT;
 use goat_core::model::{
     ChangeNote, FailureAction, MAX_REVISIONS, NodeState, ServiceId, TaskState, UpdatePolicy, UpdateState,
 };
@@ -277,16 +277,15 @@ fn a_long_message_is_refused() {
 #[test]
 fn no_revision_is_recorded_before_all_managers_can_read_it() {
     let mut leader = Leader::of_the_first_format(Policy::default());
-    leader.done(Action::SetFormat { format: BOUNDED_FORMAT });
     leader.node(1, crate::support::roomy());
     leader.service(1, plain_spec("web", 2));
     leader.run_workers();
     set_image(&mut leader, 2);
     leader.run_workers();
     assert_eq!(tags(&leader), ["2 running", "2 running"]);
-    assert!(leader.rows.values().all(|row| row.first() < Some(&REVISIONS_FORMAT)));
+    assert!(leader.rows.values().all(|row| row.first() < Some(&SECOND_RELEASE_FORMAT)));
     // The first update afterwards also records what it replaces.
-    leader.done(Action::SetFormat { format: REVISIONS_FORMAT });
+    leader.done(Action::SetFormat { format: SECOND_RELEASE_FORMAT });
     set_image(&mut leader, 3);
     assert_eq!(states(&leader), [(1, UpdateState::Completed), (2, UpdateState::Updating)]);
     leader.done(roll_back(None));

@@ -23,7 +23,15 @@ fn remove(leader: &mut Leader, number: u64) -> NodeId {
 
 fn registers(node: NodeId) -> Action {
     let (name, address) = ("w1".into(), "127.0.0.1".into());
-    Action::RegisterNode { node, name, address, labels: BTreeMap::new(), inventory: roomy(), running: Vec::new() }
+    Action::RegisterNode {
+        node,
+        name,
+        address,
+        labels: BTreeMap::new(),
+        inventory: roomy(),
+        running: Vec::new(),
+        unverified: Vec::new(),
+    }
 }
 
 #[test]

@@ -90,7 +90,7 @@ fn a_new_leader_makes_the_same_selection() {
 }
 
 #[test]
-fn an_update_moves_tasks_into_the_slots_of_the_replica_count() {
+fn an_update_replaces_a_task_above_the_replica_count_in_its_slot() {
     let mut leader = one_of_three_is_pending();
     scale(&mut leader, 2);
     leader.run_workers();
@@ -98,7 +98,7 @@ fn an_update_moves_tasks_into_the_slots_of_the_replica_count() {
     leader.run_workers();
     leader.assert_settled();
     assert!(!leader.state.is_updating(WEB));
-    assert_eq!(leader.state.slots(WEB).map(|(slot, _)| slot).collect::<Vec<_>>(), [1, 2]);
+    assert_eq!(leader.state.slots(WEB).map(|(slot, _)| slot).collect::<Vec<_>>(), [2, 3]);
     assert_eq!(leader.state.running(WEB), 2);
 }
 
@@ -192,7 +192,7 @@ fn random_world(seed: u64) -> (Leader, u32) {
     let restarted: Vec<TaskId> = leader
         .state
         .tasks()
-        .filter(|task| task.state == TaskState::Assigned && task.attempt > 1)
+        .filter(|task| task.state == TaskState::Assigned && task.attempt > 1 && !task.is_held())
         .map(|task| task.id)
         .collect();
     for id in restarted.into_iter().filter(|_| random.once_in(2)) {

@@ -17,7 +17,15 @@ fn labels<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> 
 fn hello(number: u64, name: &str, declared: BTreeMap<String, String>) -> Action {
     let (address, inventory) = ("127.0.0.1".to_owned(), roomy());
     let node = NodeId::from_bits(number);
-    Action::RegisterNode { node, name: name.into(), address, labels: declared, inventory, running: Vec::new() }
+    Action::RegisterNode {
+        node,
+        name: name.into(),
+        address,
+        labels: declared,
+        inventory,
+        running: Vec::new(),
+        unverified: Vec::new(),
+    }
 }
 
 pub fn secret(text: &str) -> Secret {

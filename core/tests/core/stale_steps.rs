@@ -1,11 +1,11 @@
 //! Stale steps: a step that is based on an older version of its task or service has no effect, whatever the current row
 //! looks like.
 
-use goat_core::model::{Cause, Desired, ServiceId, TaskState, Version};
+use goat_core::model::{Cause, Desired, NodeId, NodeState, ServiceId, TaskState, Version};
 use goat_core::state::command::{Action, Answer, Command, NewTask, Outcome, Step};
 use goat_core::state::{LogPosition, State};
 
-use crate::support::{Leader, needing, spec};
+use crate::support::{Leader, needing, roomy, spec};
 
 const WEB: ServiceId = ServiceId::from_bits(1);
 const LARGE: ServiceId = ServiceId::from_bits(2);
@@ -94,6 +94,7 @@ fn a_stale_step_neither_creates_a_task_nor_deletes_a_service() {
         failures: 0,
         not_before_ms: 0,
         cause: Cause::User,
+        handover: None,
         spec_version: None,
         node: None,
     };
@@ -121,4 +122,25 @@ fn steps_for_another_revision_have_no_effect() {
     }
     let step = Step::FailUpdate { service: WEB, revision: 2, error: error() };
     assert_eq!(leader.done(Action::Plan { steps: vec![step] }), CARRIED_OUT);
+}
+
+#[test]
+fn a_task_whose_creation_was_made_stale_by_another_slot_is_planned_again() {
+    let mut leader = Leader::new();
+    leader.nodes(2);
+    leader.service(1, spec("web", 2));
+    leader.run_workers();
+    let task_on = |node| leader.state.tasks_of_node(NodeId::from_bits(node)).next().expect("each node has a task").id;
+    let lost = task_on(1);
+    let failed = task_on(2);
+    leader.set_state(NodeId::from_bits(1), NodeState::Down);
+    leader.run_workers();
+    leader.fail(failed, "exit");
+    let replacement = leader.plan();
+    // The readopted task and the one that stood in for it now take both places of the service.
+    leader.node_with(1, roomy(), vec![lost]);
+    assert_eq!(leader.carry_out(replacement), NOT_CARRIED_OUT);
+    leader.run_workers();
+    assert_eq!(leader.state.running(WEB), 2);
+    leader.assert_settled();
 }

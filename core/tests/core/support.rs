@@ -178,8 +178,29 @@ impl Leader {
     pub fn node_with(&mut self, number: u64, inventory: Inventory, running: Vec<TaskId>) -> NodeId {
         let node = NodeId::from_bits(number);
         let (name, address) = (format!("w{number}"), format!("127.0.0.{number}"));
-        self.done(Action::RegisterNode { node, name, address, labels: BTreeMap::new(), inventory, running });
+        self.done(Action::RegisterNode {
+            node,
+            name,
+            address,
+            labels: BTreeMap::new(),
+            inventory,
+            running,
+            unverified: Vec::new(),
+        });
         node
+    }
+
+    /// Registers a node whose runtime did not say whether the `unverified` tasks still run.
+    pub fn node_with_unverified(&mut self, number: u64, unverified: Vec<TaskId>) {
+        self.done(Action::RegisterNode {
+            node: NodeId::from_bits(number),
+            name: format!("w{number}"),
+            address: format!("127.0.0.{number}"),
+            labels: BTreeMap::new(),
+            inventory: roomy(),
+            running: Vec::new(),
+            unverified,
+        });
     }
 
     pub fn nodes(&mut self, count: u64) -> Vec<NodeId> {
@@ -216,6 +237,16 @@ impl Leader {
         self.done(Action::ReportTasks { node, reports: vec![report] });
     }
 
+    /// Plans, lets the workers prepare all held successors, and plans again.
+    pub fn prepare_successors(&mut self) {
+        self.settle();
+        let held = self.state.tasks().filter(|task| task.is_held() && task.state == TaskState::Assigned);
+        for task in held.map(|task| task.id).collect::<Vec<_>>() {
+            self.report(task, TaskState::Starting);
+        }
+        self.settle();
+    }
+
     /// Lets workers on ready nodes do immediately what managers want, until nothing changes any more.
     pub fn run_workers(&mut self) {
         for _ in 0..MAX_PLANS {
@@ -227,6 +258,8 @@ impl Leader {
             let next = self.state.tasks().filter(ready).find_map(|task| match (task.desired, task.state) {
                 (_, state) if state.is_terminal() => None,
                 (goat_core::model::Desired::Running, TaskState::Running) => None,
+                (goat_core::model::Desired::Running, TaskState::Starting) if task.is_held() => None,
+                (goat_core::model::Desired::Running, _) if task.is_held() => Some((task.id, TaskState::Starting)),
                 (goat_core::model::Desired::Running, _) => Some((task.id, TaskState::Running)),
                 _ => Some((task.id, TaskState::Stopped)),
             });

@@ -17,7 +17,7 @@ fn an_update_replaces_one_task_at_a_time() {
     leader.service(1, spec("web", 3));
     leader.run_workers();
     leader.update(WEB, |spec| spec.image = "registry.example/app:2".into());
-    leader.settle();
+    leader.prepare_successors();
     let leaving = leader.state.tasks().filter(|task| task.desired != goat_core::model::Desired::Running).count();
     assert_eq!(leaving, 1);
     leader.run_workers();
@@ -32,16 +32,17 @@ fn an_update_replaces_one_task_at_a_time() {
 }
 
 #[test]
-fn an_update_stops_after_one_task_that_does_not_run() {
+fn an_update_that_fits_nowhere_stops_no_task() {
     let mut leader = Leader::new();
     leader.nodes(1);
     leader.service(1, spec("web", 3));
     leader.run_workers();
     leader.update(WEB, |spec| spec.reservations = needing(99_000, 0));
     leader.run_workers();
-    assert_eq!(leader.state.running(WEB), 2);
+    assert_eq!(leader.state.running(WEB), 3);
     leader.update(WEB, |spec| spec.reservations = needing(100, 0));
     leader.run_workers();
+    assert!(!leader.state.is_updating(WEB));
     assert_eq!(leader.state.running(WEB), 3, "the next update gets through");
     leader.assert_settled();
 }
@@ -89,8 +90,8 @@ fn a_slot_that_completes_with_the_new_spec_does_not_block_the_update() {
     leader.service(1, job);
     leader.run_workers();
     leader.update(WEB, |spec| spec.image = "registry.example/app:2".into());
-    leader.settle();
     let leaving = leader.newest(WEB, 1).id;
+    leader.prepare_successors();
     leader.report(leaving, TaskState::Stopped);
     leader.settle();
     let updated = leader.newest(WEB, 1).id;

@@ -1,6 +1,8 @@
 //! Tasks stay with their volumes, and share no unit of a generic resource.
 
-use goat_core::codec::{CONTAINERS_FORMAT, FORMAT};
+mod node_data;
+
+use goat_core::codec::FORMAT;
 use goat_core::model::{Mount, NodeId, NodeState, ServiceId, ServiceSpec, TaskState, VolumeOptions};
 use goat_core::state::command::{Action, Answer, Step};
 
@@ -115,7 +117,6 @@ fn a_failed_start_frees_the_slot_only_if_no_task_has_used_the_volume() {
 #[test]
 fn after_an_upgrade_each_replica_keeps_the_copy_that_it_had() {
     let mut leader = Leader::of_the_first_format(Default::default());
-    leader.done(Action::SetFormat { format: CONTAINERS_FORMAT });
     leader.nodes(3);
     leader.service(1, mounting("data", 3));
     leader.run_workers();

@@ -67,6 +67,9 @@ pub enum ClusterCommand {
         /// For a worker: drain gracefully within this time (see `node drain`)
         #[arg(long, value_name = "DURATION", value_parser = values::timeout)]
         deadline: Option<Duration>,
+        /// For a worker: leave although it has the data of volumes
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         wait: WaitFlags,
     },
@@ -258,6 +261,7 @@ pub enum SnapshotCommand {
     Inspect { file: PathBuf },
     /// Restore services from a snapshot
     ///
+    /// Missing secrets, configs, logins and networks that they need are restored, too.
     /// Shows the changes and asks for confirmation. Tasks of services that are the same as in the snapshot are not
     /// touched. Nodes, managers, certificates and tokens do not change. If all managers are lost, use `goat-manager
     /// init --from-snapshot` instead.
@@ -275,7 +279,19 @@ pub enum SnapshotCommand {
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
+        #[command(flatten)]
+        safety: RestoreSafety,
     },
+}
+
+#[derive(Debug, clap::Args)]
+pub struct RestoreSafety {
+    /// Restore although a job would run again or be stopped, or a service would lose data or start without it
+    #[arg(long)]
+    pub force: bool,
+    /// The unlock key from the time of the snapshot, to restore secrets that were saved with autolock
+    #[arg(long, value_name = "FILE")]
+    pub unlock_key_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]

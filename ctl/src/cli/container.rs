@@ -102,6 +102,9 @@ pub enum RegistryCommand {
     Logout {
         /// As `registry ls` shows it
         registry: String,
+        /// Also remove a login that services use; their tasks may not start on nodes without the image
+        #[arg(long)]
+        force: bool,
     },
 }
 

@@ -56,6 +56,9 @@ pub enum NodeCommand {
         /// Drain gracefully within this time, up to 30 days
         #[arg(long, value_name = "DURATION", value_parser = values::timeout)]
         deadline: Option<Duration>,
+        /// Drain the node although its tasks lose the data of their anonymous volumes
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         wait: WaitFlags,
     },
@@ -90,12 +93,12 @@ pub enum NodeCommand {
         #[arg(value_name = "NODE", required = true)]
         references: Vec<String>,
         /// Also remove a running node, for example a compromised one: revoke its certificate, wait until its lease has
-        /// expired, and move its tasks
+        /// expired, and move its tasks. Also remove a node that has volumes
         #[arg(long)]
         force: bool,
         /// Confirm that the machine of a disconnected node is off: its tasks are replaced at once instead of after its
         /// lease. If it still runs, so do its tasks, and a single instance runs twice
-        #[arg(long, conflicts_with = "force")]
+        #[arg(long)]
         powered_off: bool,
     },
 }

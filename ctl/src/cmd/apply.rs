@@ -2,24 +2,23 @@
 //! none of them take effect, unless services must wait for others (`depends_on` with a condition).
 
 mod default_network;
+mod rollout;
+mod writers;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use goat_core::model::ServiceId;
-use goat_proto::v1::ListServicesRequest;
 use serde_json::json;
 
 use super::CommandContext;
 use super::images::{ImageResolver, pin_stack};
-use super::restore::{current_services, propose_parts};
-use super::service::{converged_text, wait_for_convergence};
-use crate::cli::{ApplyArgs, ConvergeFlags};
-use crate::compose::plan::{Effect, PlannedService, plan, split_by_dependencies};
+use super::restore::current_services;
+use crate::cli::ApplyArgs;
+use crate::compose::plan::{Effect, PlannedService, plan};
 use crate::compose::{self, Finding, MAX_FILE_BYTES, Source, Stack, Variables, read_variables};
 use crate::exit::{Failure, print_stderr};
-use crate::wait::{Change, ChangeKind, CompletionWait, ConvergenceWait, RemovalWait, WaitOutcome, observe, wait};
 
 /// The names that a Compose file can have in a directory, in the order in which they are looked for.
 const FILE_NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
@@ -43,22 +42,17 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     }
     create_networks(context, &stack, &args).await?;
     create_files(context, &stack, &args).await?;
-    let has_changes = planned.iter().any(|service| service.change.is_some());
-    if args.dry_run || !has_changes {
-        return finish(context, &stack, &planned, &BTreeSet::new(), args.wait.wait.quiet);
-    }
-    let mut changes: Vec<_> = planned.iter().filter(|service| service.change.is_some()).cloned().collect();
     let mut applied = BTreeSet::new();
+    if args.dry_run {
+        return finish(context, &stack, &planned, &applied, args.wait.wait.quiet);
+    }
+    let mut remaining = planned.clone();
     for _ in 0..ATTEMPTS {
-        if apply_changes(context, changes, &args, &mut applied).await? {
+        if rollout::roll_out(context, &remaining, &args, &mut applied).await? {
             return finish(context, &stack, &planned, &applied, args.wait.wait.quiet);
         }
         // Services that are applied already are unchanged now.
-        changes = make_plan(context, &stack, &args, &mut resolver)
-            .await?
-            .into_iter()
-            .filter(|service| service.change.is_some())
-            .collect();
+        remaining = make_plan(context, &stack, &args, &mut resolver).await?;
     }
     let hint = format!("{} services were changed; repeat the command", applied.len());
     Err(Failure::failed("the services are being changed continuously by other clients").with_hint(hint))
@@ -99,10 +93,13 @@ async fn make_plan(
     resolver: &mut ImageResolver<'_>,
 ) -> Result<Vec<PlannedService>, Failure> {
     let (mut stack, current) = (stack.clone(), current_services(context).await?);
-    pin_stack(resolver, &mut stack, &current, args.resolve_image).await;
+    pin_stack(resolver, &mut stack, &current, args.resolve_image).await?;
     let new_id = || ServiceId::from_bits(rand::random());
     let hint = "remove it with `goatctl service rm`, or give the stack another name with --stack";
-    plan(&stack, &current, args.prune, new_id).map_err(|problem| Failure::failed(problem).with_hint(hint))
+    let planned =
+        plan(&stack, &current, args.prune, new_id).map_err(|problem| Failure::failed(problem).with_hint(hint))?;
+    writers::check(&planned, &current)?;
+    Ok(planned)
 }
 
 fn read_source(file: &Path) -> Result<Source, Failure> {
@@ -160,115 +157,6 @@ fn show(context: &CommandContext, stack: &Stack, planned: &[PlannedService]) -> 
     }
     context.out.line(format_args!("stack {}", stack.name))?;
     planned.iter().try_for_each(|service| context.out.line(format_args!("  {service}")))
-}
-
-/// Makes the changes, and waits until they have taken effect. Returns `false` if a service has been changed by another
-/// client since it was read.
-async fn apply_changes(
-    context: &CommandContext,
-    mut changes: Vec<PlannedService>,
-    args: &ApplyArgs,
-    applied: &mut BTreeSet<String>,
-) -> Result<bool, Failure> {
-    while !changes.is_empty() {
-        let (ready, waiting) = split_by_dependencies(changes);
-        if args.wait.wait.detach && !waiting.is_empty() {
-            let names: Vec<&str> = waiting.iter().map(|service| service.name.as_str()).collect();
-            let message = format!("{} must wait for other services (depends_on)", names.join(", "));
-            return Err(Failure::usage(message).with_hint("use the command without --detach"));
-        }
-        let commands = ready.iter().filter_map(|service| Some((service.name.clone(), service.change.clone()?)));
-        let Some(index) = propose_parts(context, commands.collect(), applied, &args.message).await? else {
-            return Ok(false);
-        };
-        if args.wait.wait.quiet {
-            context.out.names(ready.iter().map(PlannedService::id))?;
-        }
-        let mut result = wait_for_all(context, &ready, index, &args.wait).await;
-        for service in &ready {
-            let is_awaited = waiting.iter().any(|other| other.requires_completion_of(&service.name));
-            if is_awaited && matches!(result, Ok(WaitOutcome::Reached)) {
-                result = wait_until_completed(context, service, index, &args.wait).await;
-            }
-        }
-        if !waiting.is_empty() && !matches!(result, Ok(WaitOutcome::Reached)) {
-            let names: Vec<&str> = waiting.iter().map(|service| service.name.as_str()).collect();
-            print_stderr(&format!("not applied, since they depend on these services: {}", names.join(", ")));
-        }
-        if result? == WaitOutcome::Detached {
-            return Ok(true);
-        }
-        changes = waiting;
-    }
-    Ok(true)
-}
-
-/// Waits for the services one after the other; they converge at the same time. Reports all failures.
-async fn wait_for_all(
-    context: &CommandContext,
-    services: &[PlannedService],
-    index: u64,
-    flags: &ConvergeFlags,
-) -> Result<WaitOutcome, Failure> {
-    if flags.wait.detach {
-        return Ok(WaitOutcome::Detached);
-    }
-    let current = context.client.list_services(ListServicesRequest::default()).await?.services;
-    let condition = |service: &PlannedService| {
-        let id = service.id();
-        let version = current.iter().find(|now| now.id == id).map_or(0, |now| now.version);
-        let kind = if service.effect == Effect::Created { ChangeKind::Create } else { ChangeKind::Update };
-        ConvergenceWait::new(&id, &service.name, Change { index, version, kind, monitor: flags.monitor })
-    };
-    let mut queue: VecDeque<_> = services.iter().map(|service| (service, condition(service))).collect();
-    let mut failures = Vec::new();
-    while let Some((service, condition)) = queue.pop_front() {
-        let later = queue.iter_mut().filter(|(service, _)| service.effect != Effect::Removed);
-        let outcome = tokio::select! {
-            outcome = wait_for(context, service, (condition, index), flags) => outcome,
-            never = observe(&context.client, later.map(|(_, condition)| condition).collect()) => match never {},
-        };
-        match outcome {
-            Ok(WaitOutcome::Reached) => {}
-            Ok(WaitOutcome::Detached) => return Ok(WaitOutcome::Detached),
-            Err(failure) => failures.push(failure),
-        }
-    }
-    let Some(last) = failures.pop() else { return Ok(WaitOutcome::Reached) };
-    failures.iter().for_each(|failure| print_stderr(&failure.to_string()));
-    Err(last)
-}
-
-/// Waits until the change of one service has taken effect, and prints the result.
-async fn wait_for(
-    context: &CommandContext,
-    service: &PlannedService,
-    (convergence, index): (ConvergenceWait, u64),
-    flags: &ConvergeFlags,
-) -> Result<WaitOutcome, Failure> {
-    let name = &service.name;
-    let (outcome, result) = if service.effect == Effect::Removed {
-        let mut condition = RemovalWait::new(&service.id(), name);
-        let waited = wait(&context.client, &mut condition, flags.wait.wait_timeout, index, flags.wait.quiet);
-        (waited.await?, "removed".to_owned())
-    } else {
-        let (outcome, seen) = wait_for_convergence(context, convergence, index, flags).await?;
-        (outcome, seen.as_ref().map(converged_text).unwrap_or_default())
-    };
-    if outcome == WaitOutcome::Reached && !context.out.is_json() && !flags.wait.quiet {
-        context.out.line(format_args!("{name}  {result}"))?;
-    }
-    Ok(outcome)
-}
-
-async fn wait_until_completed(
-    context: &CommandContext,
-    service: &PlannedService,
-    index: u64,
-    flags: &ConvergeFlags,
-) -> Result<WaitOutcome, Failure> {
-    let mut condition = CompletionWait::new(&service.id(), &service.name);
-    wait(&context.client, &mut condition, flags.wait.wait_timeout, index, flags.wait.quiet).await
 }
 
 fn finish(

@@ -64,18 +64,19 @@ pub async fn leave(
     context: &CommandContext,
     name: String,
     role: Option<JoinRole>,
-    deadline: Option<Duration>,
+    drain: node::Drain,
     wait: &WaitFlags,
 ) -> Result<(), Failure> {
     match role_of(context, &name, role).await? {
-        JoinRole::Manager if deadline.is_some() => {
+        JoinRole::Manager if drain.deadline.is_some() => {
             Err(Failure::new(Exit::Usage, format!("{name} is a manager and has no tasks: omit --deadline")))
         }
         JoinRole::Manager => manager::set_role(context, name, ManagerRole::Removed, false, wait).await,
         JoinRole::Worker => {
-            let is_empty = node::drain_until_empty(context, &name, deadline, wait).await?;
+            let is_empty = node::drain_until_empty(context, &name, drain, wait).await?;
             if is_empty {
-                node_removal::rm(context, vec![name], node_removal::RemovalOptions::default()).await
+                let options = node_removal::RemovalOptions { abandons_volumes: drain.force, ..Default::default() };
+                node_removal::rm(context, vec![name], options).await
             } else {
                 node::print_still_draining(context, &name)
             }

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures::StreamExt;
-use goat_core::model::ServiceSpec as CoreSpec;
+use goat_core::model::{FailureReason, ServiceSpec as CoreSpec};
 use goat_proto::v1::*;
 use jiff::Timestamp;
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use tar::{Builder, Header};
 use tonic::Streaming;
 
@@ -20,8 +20,8 @@ use super::exec::operate;
 use super::snapshot::{io_failure, temp_file_for};
 use crate::exit::{Failure, print_stderr};
 use crate::output::{format_bytes, rfc3339};
-use crate::redact::Redactor;
-use crate::rows::{EventRow, NodePage, PeerRow, ServicePage, StatusRow, TaskRow};
+use crate::redact::{Redactor, manager_options};
+use crate::rows::{EventRow, NodePage, PeerRow, ServicePage, StatusRow, TaskRow, spec_of};
 
 /// Maximum number of past events in the archive.
 const EVENTS: u32 = 2_000;
@@ -33,6 +33,9 @@ const CONCURRENT_NODES: usize = 16;
 #[derive(Debug, Default)]
 struct DebugBundle {
     redactor: Redactor,
+    /// The state of the cluster by file, without the fields that are hidden.
+    data: Vec<(&'static str, Value)>,
+    /// Texts as they were received. Secrets are removed when all of them are known.
     files: Vec<(String, String)>,
     managers: Vec<ManagerEntry>,
     /// Parts of the cluster state that are missing, and why.
@@ -60,7 +63,6 @@ pub async fn debug(context: &CommandContext, file: Option<PathBuf>) -> Result<()
     let reports = context.client.stream(request, async |control, request| control.get_debug(request).await).await?;
     let (reports, error) = collect(reports).await;
     let mut bundle = DebugBundle::default();
-    // Services first, so that the secrets in their specs are removed from all other files.
     bundle.cluster(context).await;
     reports.into_iter().for_each(|report| bundle.manager(report));
     bundle.missing.extend(error.map(|error| format!("some managers: connection lost: {error}")));
@@ -73,21 +75,54 @@ pub async fn debug(context: &CommandContext, file: Option<PathBuf>) -> Result<()
 
 impl DebugBundle {
     fn add(&mut self, name: impl Into<String>, text: &str) {
-        let text = self.redactor.text(text);
-        self.files.push((name.into(), text));
+        self.files.push((name.into(), text.to_owned()));
     }
 
     /// Adds a JSON file, or lists it as missing.
-    fn add_json<T: Serialize>(&mut self, name: &str, found: Result<T, Failure>) {
-        let found = found
-            .and_then(|value| serde_json::to_string_pretty(&value).map_err(|error| Failure::failed(error.to_string())));
-        match found {
-            Ok(text) => self.add(format!("cluster/{name}.json"), &text),
+    fn add_json<T: Serialize>(&mut self, name: &'static str, found: Result<T, Failure>) {
+        match found.and_then(|value| serde_json::to_value(&value).map_err(|error| Failure::failed(error.to_string()))) {
+            Ok(mut data) => {
+                self.redactor.hide_fields(name, &mut data);
+                self.data.push((name, data));
+            }
             Err(failure) => {
                 let problem = self.redactor.text(&failure.message);
                 self.missing.push(format!("{name}: {problem}"));
             }
         }
+    }
+
+    /// Remembers the secrets of earlier revisions, which the errors of their tasks may quote. Returns whether all were read.
+    async fn learn_revisions(&mut self, context: &CommandContext, services: &[Service]) -> bool {
+        let revised = services.iter().filter(|service| service.revision.as_ref().is_some_and(|last| last.number > 1));
+        let replies = futures::stream::iter(revised).map(|service| {
+            let request =
+                ListRevisionsRequest { read: Some(ReadOptions { stale: true }), reference: service.id.clone() };
+            context.client.unary(request, async |control, request| control.list_revisions(request).await)
+        });
+        let mut replies = replies.buffer_unordered(CONCURRENT_NODES);
+        while let Some(reply) = replies.next().await {
+            let Ok(reply) = reply else { return false };
+            for revision in reply.revisions {
+                let Ok(spec) = spec_of(revision.spec.as_ref()) else { return false };
+                self.redactor.hide_fields("services", &mut json!({ "spec": spec }));
+            }
+        }
+        true
+    }
+
+    /// Adds the tasks. An error is hidden if it may quote a spec that is not known here, or the output of a health check.
+    fn tasks(&mut self, tasks: Result<Vec<Task>, Failure>, knows_specs: bool) {
+        let rows = tasks.map(|mut tasks| {
+            for task in tasks.iter_mut().filter(|task| !task.error.is_empty()) {
+                let reason = FailureReason::parse(&task.reason);
+                if !knows_specs || matches!(reason, Some(FailureReason::NeverReady | FailureReason::Unhealthy)) {
+                    self.redactor.hide(&mut task.error);
+                }
+            }
+            tasks.iter().map(TaskRow::from).collect::<Vec<_>>()
+        });
+        self.add_json("tasks", rows);
     }
 
     /// Adds the cluster state as known to one manager, which works without a leader.
@@ -97,11 +132,13 @@ impl DebugBundle {
         let services = client.list_services(request).await;
         let mut specs = services.iter().flat_map(|reply| &reply.services).filter_map(|service| service.spec.clone());
         let has_networks = specs.any(|spec| CoreSpec::try_from(spec).is_ok_and(|spec| spec.uses_cluster_networks()));
-        let services = services.and_then(|reply| {
-            let mut services = reply.services;
-            services.iter_mut().flat_map(|service| &mut service.spec).for_each(|spec| self.redactor.spec(spec));
-            services.iter().map(ServicePage::new).collect::<Result<Vec<_>, _>>()
-        });
+        let knows_revisions = match &services {
+            Ok(reply) => self.learn_revisions(context, &reply.services).await,
+            Err(_) => false,
+        };
+        let services =
+            services.and_then(|reply| reply.services.iter().map(ServicePage::new).collect::<Result<Vec<_>, _>>());
+        let knows_specs = knows_revisions && services.is_ok();
         self.add_json("services", services);
         let request = GetStatusRequest { read };
         let status = client.unary(request, async |control, request| control.get_status(request).await).await;
@@ -116,7 +153,7 @@ impl DebugBundle {
         self.add_json("nodes", nodes.map(|reply| reply.nodes.iter().map(NodePage::from).collect::<Vec<_>>()));
         let request = ListTasksRequest { read, all: true, ..Default::default() };
         let tasks = client.list_tasks(request).await;
-        self.add_json("tasks", tasks.map(|reply| reply.tasks.iter().map(TaskRow::from).collect::<Vec<_>>()));
+        self.tasks(tasks.map(|reply| reply.tasks), knows_specs);
         let request = WatchEventsRequest { tail: Some(EVENTS), ..Default::default() };
         let events = client.stream(request, async |control, request| control.watch_events(request).await).await;
         let events = match events {
@@ -165,7 +202,7 @@ impl DebugBundle {
         let log: String = report.log_lines.iter().map(|line| format!("{line}\n")).collect();
         for (file, text) in [
             ("about.txt", about.as_str()),
-            ("options.txt", &report.options),
+            ("options.txt", &manager_options(&report.options)),
             ("metrics.txt", &report.metrics),
             ("raft.json", &report.raft),
             ("log.txt", &log),
@@ -177,7 +214,8 @@ impl DebugBundle {
 
     fn summary(&self) -> String {
         let mut text = format!("goatctl {} {}\n", env!("CARGO_PKG_VERSION"), Timestamp::now());
-        text += "Values of environment variables, arguments, tokens and keys have been removed.\n\n";
+        text +=
+            "Only fields that are known to be harmless are shown. Other values, tokens and keys have been removed.\n\n";
         for ManagerEntry { name, address, error } in &self.managers {
             let what = error.as_ref().map_or("included".to_owned(), |error| format!("missing: {error}"));
             text += &format!("manager {name} ({address}): {what}\n");
@@ -191,7 +229,13 @@ impl DebugBundle {
     fn write(&self, out: impl Write) -> std::io::Result<()> {
         let mut archive = Builder::new(GzEncoder::new(out, Compression::default()));
         let summary = ("summary.txt".to_owned(), self.summary());
-        for (name, text) in std::iter::once(&summary).chain(&self.files) {
+        let data = self.data.iter().map(|(name, data)| {
+            let mut data = data.clone();
+            self.redactor.clean_messages(name, &mut data);
+            (format!("cluster/{name}.json"), format!("{data:#}"))
+        });
+        let texts = self.files.iter().map(|(name, text)| (name.clone(), self.redactor.text(text)));
+        for (name, text) in std::iter::once(summary).chain(data).chain(texts) {
             let mut header = Header::new_gnu();
             header.set_size(text.len() as u64);
             header.set_mode(0o600);

@@ -11,6 +11,7 @@ use crate::exit::Failure;
 use crate::output::pipe::{Piece, Pipe};
 use crate::output::{json_text, local_time};
 use crate::rows::EventRow;
+use crate::terminal::printable_line;
 
 /// Delay before the stream is opened again, in case a manager ends every stream immediately.
 const REOPEN_DELAY: Duration = Duration::from_millis(300);
@@ -87,12 +88,11 @@ impl LastPrinted {
 }
 
 fn line(context: &CommandContext, event: &Event) -> Result<String, Failure> {
-    let mut line = match context.out.is_json() {
+    let line = match context.out.is_json() {
         true => json_text(&EventRow::from(event))?,
         false => text(event),
     };
-    line.push('\n');
-    Ok(line)
+    Ok(printable_line(&line) + "\n")
 }
 
 fn text(event: &Event) -> String {
@@ -109,7 +109,7 @@ fn text(event: &Event) -> String {
         text.push_str(&format!("  ({})", event.cause));
     }
     if !event.detail.is_empty() {
-        text.push_str(&format!("  {}", event.detail.replace('\n', " ")));
+        text.push_str(&format!("  {}", event.detail));
     }
     text
 }

@@ -1,10 +1,13 @@
 //! Pinning images: their tags are resolved to digests, so that all tasks of a service run the same image, also after the
 //! tag has moved.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use goat_core::model::ServiceSpec;
+use goat_core::model::image::canonical_reference;
 use goat_core::service_restore::CurrentService;
+use goat_proto::convert::image_text;
 use goat_proto::v1::{ResolveImageReply, ResolveImageRequest};
 use tokio::time::Instant;
 use tonic::{Code, Response};
@@ -12,7 +15,7 @@ use tonic::{Code, Response};
 use crate::cli::ResolveImages;
 use crate::client::Client;
 use crate::compose::Stack;
-use crate::exit::print_stderr;
+use crate::exit::{Failure, print_stderr};
 
 /// Timeout of one image. The managers answer within 10 s, also if the registry does not.
 const TIMEOUT: Duration = Duration::from_secs(12);
@@ -23,15 +26,15 @@ const MAX_FAILURE_TIME: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct ImageResolver<'a> {
     client: &'a Client,
-    digests: BTreeMap<String, Option<String>>,
-    /// The images without a digest, by reason.
-    problems: BTreeMap<String, Vec<String>>,
+    replies: BTreeMap<String, ResolveImageReply>,
+    /// The images that keep the digest which their service has.
+    kept: BTreeSet<String>,
     is_unreachable: bool,
 }
 
 impl<'a> ImageResolver<'a> {
     pub const fn new(client: &'a Client) -> Self {
-        Self { client, digests: BTreeMap::new(), problems: BTreeMap::new(), is_unreachable: false }
+        Self { client, replies: BTreeMap::new(), kept: BTreeSet::new(), is_unreachable: false }
     }
 
     /// Returns the digest that the tag of an image has now; `None` if it is unknown, or if the reference has a digest.
@@ -39,20 +42,42 @@ impl<'a> ImageResolver<'a> {
         if image.is_empty() || image.contains('@') {
             return None;
         }
-        if let Some(known) = self.digests.get(image) {
-            return known.clone();
+        if !self.replies.contains_key(image) {
+            let reply = if self.is_unreachable { Err("not tried".to_owned()) } else { self.resolve(image).await };
+            let reply = reply.unwrap_or_else(|problem| ResolveImageReply { problem, ..Default::default() });
+            self.replies.insert(image.to_owned(), reply);
         }
-        let found = if self.is_unreachable { Err("not tried".to_owned()) } else { self.resolve(image).await };
-        let digest = found.unwrap_or_else(|problem| {
-            self.problems.entry(problem).or_default().push(image.to_owned());
-            None
-        });
-        self.digests.insert(image.to_owned(), digest.clone());
-        digest
+        Some(self.replies[image].digest.clone()).filter(|digest| !digest.is_empty())
     }
 
-    /// Returns `None` if the managers are of a version that resolves no images.
-    async fn resolve(&mut self, image: &str) -> Result<Option<String>, String> {
+    /// Whether [`Self::digest_of`] has failed for the image.
+    pub fn has_failed(&self, image: &str) -> bool {
+        self.replies.get(image).is_some_and(|reply| !reply.problem.is_empty())
+    }
+
+    /// Returns the digest for a service that runs `current`, after [`Self::digest_of`] has found none for `image`. The same
+    /// tag keeps its digest, unless it was built or loaded on a worker since.
+    ///
+    /// # Errors
+    /// The service would get an image that does not exist.
+    pub fn fall_back(&mut self, image: &str, current: &ServiceSpec) -> Result<Option<String>, Failure> {
+        let Some(reply) = self.replies.get(image).filter(|reply| !reply.problem.is_empty()) else { return Ok(None) };
+        if canonical_reference(image) == canonical_reference(&current.image) {
+            let digest = current.image_digest.clone().filter(|_| !reply.is_local);
+            self.kept.extend(digest.as_ref().map(|_| image.to_owned()));
+            return Ok(digest);
+        }
+        if reply.is_missing {
+            let message = format!("the image {image} for {} does not exist: {}", current.name, reply.problem);
+            let hint = "nothing was changed; correct the tag or push the image. To skip this check, use --no-resolve-image, \
+                        or `apply --resolve-image never`";
+            return Err(Failure::failed(message).with_hint(hint));
+        }
+        Ok(None)
+    }
+
+    /// Returns an empty reply if the managers are of a version that resolves no images.
+    async fn resolve(&mut self, image: &str) -> Result<ResolveImageReply, String> {
         let (started, request) = (Instant::now(), ResolveImageRequest { image: image.to_owned() });
         let timeout = self.client.timeout().min(TIMEOUT);
         let reply = self.client.unary_with_timeout(timeout, request, async |control, request| {
@@ -62,19 +87,23 @@ impl<'a> ImageResolver<'a> {
             }
         });
         let reply = reply.await.map_err(|failure| failure.message);
-        let digest = reply.and_then(|reply| match reply.problem.is_empty() {
-            true => Ok(Some(reply.digest).filter(|digest| !digest.is_empty())),
-            false => Err(reply.problem),
-        });
-        self.is_unreachable = digest.is_err() && started.elapsed() > MAX_FAILURE_TIME;
-        digest
+        let is_answered = reply.as_ref().is_ok_and(|reply| reply.problem.is_empty() || reply.is_missing);
+        self.is_unreachable = !is_answered && started.elapsed() > MAX_FAILURE_TIME;
+        reply
     }
 
-    /// Prints which images have no digest, and why.
+    /// Prints which images were not resolved, and why.
     pub fn report(&self) {
-        for (problem, images) in &self.problems {
-            let images = images.join(", ");
-            print_stderr(&format!("note: {images} is not pinned, so nodes may run different images: {problem}"));
+        let mut groups: BTreeMap<(&str, bool), Vec<&str>> = BTreeMap::new();
+        for (image, reply) in self.replies.iter().filter(|(_, reply)| !reply.problem.is_empty()) {
+            groups.entry((&reply.problem, self.kept.contains(image))).or_default().push(image);
+        }
+        for ((problem, is_kept), images) in groups {
+            let effect = match is_kept {
+                true => "keeps the digest that it had, since its tag cannot be resolved",
+                false => "is not pinned, so nodes may run different images",
+            };
+            print_stderr(&format!("note: {} {effect}: {problem}", images.join(", ")));
         }
     }
 }
@@ -86,14 +115,23 @@ pub async fn pin_stack(
     stack: &mut Stack,
     current: &[CurrentService],
     resolve: ResolveImages,
-) {
+) -> Result<(), Failure> {
     for spec in stack.services.iter_mut().map(|service| &mut service.spec) {
-        let now = current.iter().find(|now| now.spec.name == spec.name && !now.removed);
-        let same = now.filter(|now| now.spec.image == spec.image);
-        spec.image_digest = match (resolve, same) {
-            (ResolveImages::Changed | ResolveImages::Never, Some(now)) => now.spec.image_digest.clone(),
+        let now = current.iter().find(|now| now.spec.name == spec.name && !now.removed).map(|now| &now.spec);
+        // An exported file has the digest in the reference.
+        if let Some(now) = now.filter(|now| now.image_digest.is_some() && image_text(now) == spec.image) {
+            spec.image.clone_from(&now.image);
+            spec.image_digest.clone_from(&now.image_digest);
+            continue;
+        }
+        spec.image_digest = match (resolve, now.filter(|now| now.image == spec.image)) {
+            (ResolveImages::Changed | ResolveImages::Never, Some(same)) => same.image_digest.clone(),
             (ResolveImages::Never, None) => None,
-            _ => resolver.digest_of(&spec.image).await,
+            _ => match (resolver.digest_of(&spec.image).await, now) {
+                (None, Some(now)) => resolver.fall_back(&spec.image, now)?,
+                (digest, _) => digest,
+            },
         };
     }
+    Ok(())
 }

@@ -19,7 +19,7 @@ use crate::client::new_request_id;
 use crate::compose::STACK_LABEL;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, rfc3339};
-use crate::spec::sharing;
+use crate::spec::container;
 
 pub async fn run(context: &CommandContext, command: NetworkCommand) -> Result<(), Failure> {
     match command {
@@ -33,7 +33,7 @@ pub async fn run(context: &CommandContext, command: NetworkCommand) -> Result<()
         NetworkCommand::Connect { network, service, alias, wait } => {
             wait.check()?;
             let (mut patch, message) = (SpecPatch::default(), format!("connect to {network}"));
-            let attachment = sharing::network(&network).map_err(Failure::usage)?;
+            let attachment = container::network(&network).map_err(Failure::usage)?;
             patch.lists.container.network_add.push(v1::NetworkAttachment { aliases: alias, ..attachment });
             update(context, service, patch, message, &wait).await
         }

@@ -14,7 +14,7 @@ use super::service::name_or_reference;
 use crate::cli::{ListFlags, ReadFlags, WaitFlags};
 use crate::client::new_request_id;
 use crate::describe::key_value_lines;
-use crate::exit::Failure;
+use crate::exit::{Failure, print_stderr};
 use crate::output::{age, format_bytes, format_cpus, local_time, time_until};
 use crate::rows::{NodePage, NodeRow};
 use crate::values::duration_ms;
@@ -129,21 +129,31 @@ pub async fn inspect(context: &CommandContext, reference: String, read: &ReadFla
     context.out.page(&page)
 }
 
+/// The options of a drain.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Drain {
+    pub deadline: Option<Duration>,
+    /// Whether the user accepts the loss of data.
+    pub force: bool,
+    /// Whether the node is removed afterwards.
+    pub is_leaving: bool,
+}
+
 pub async fn drain(
     context: &CommandContext,
     reference: String,
-    deadline: Option<Duration>,
+    drain: Drain,
     flags: &WaitFlags,
 ) -> Result<(), Failure> {
     let (client, out) = (&context.client, context.out);
-    let reply = set_availability(context, &reference, "drain", deadline).await?;
+    let reply = set_availability(context, &reference, "drain", drain).await?;
     if flags.quiet {
         out.line(&reply.id)?;
     }
     let (mut seen, mut waited, mut within) = (None, WaitOutcome::Detached, client.timeout());
     if !flags.detach {
         let mut condition = DrainWait::new(&reply.id, name_or_reference(&reply.name, &reference));
-        waited = wait(client, &mut condition, total_timeout(deadline, flags), reply.index, flags.quiet).await?;
+        waited = wait(client, &mut condition, total_timeout(drain.deadline, flags), reply.index, flags.quiet).await?;
         (seen, within) = (condition.node, client.final_read_timeout());
     }
     if flags.quiet {
@@ -165,16 +175,16 @@ fn total_timeout(deadline: Option<Duration>, flags: &WaitFlags) -> Duration {
 pub(super) async fn drain_until_empty(
     context: &CommandContext,
     reference: &str,
-    deadline: Option<Duration>,
+    drain: Drain,
     flags: &WaitFlags,
 ) -> Result<bool, Failure> {
-    let reply = set_availability(context, reference, "drain", deadline).await?;
+    let reply = set_availability(context, reference, "drain", drain).await?;
     if flags.detach {
         return Ok(false);
     }
     let mut condition = DrainWait::new(&reply.id, name_or_reference(&reply.name, reference));
     let waited =
-        wait(&context.client, &mut condition, total_timeout(deadline, flags), reply.index, flags.quiet).await?;
+        wait(&context.client, &mut condition, total_timeout(drain.deadline, flags), reply.index, flags.quiet).await?;
     Ok(waited == WaitOutcome::Reached)
 }
 
@@ -189,12 +199,12 @@ pub(super) fn print_still_draining(context: &CommandContext, reference: &str) ->
 }
 
 pub async fn pause(context: &CommandContext, reference: String) -> Result<(), Failure> {
-    let reply = set_availability(context, &reference, "pause", None).await?;
+    let reply = set_availability(context, &reference, "pause", Drain::default()).await?;
     print(context, &get_node(context, &reply, context.client.timeout()).await?, "paused")
 }
 
 pub async fn activate(context: &CommandContext, reference: String) -> Result<(), Failure> {
-    let reply = set_availability(context, &reference, "active", None).await?;
+    let reply = set_availability(context, &reference, "active", Drain::default()).await?;
     print(context, &get_node(context, &reply, context.client.timeout()).await?, "active")
 }
 
@@ -223,15 +233,20 @@ async fn set_availability(
     context: &CommandContext,
     reference: &str,
     availability: &str,
-    within: Option<Duration>,
+    drain: Drain,
 ) -> Result<NodeReply, Failure> {
     let request = SetNodeAvailabilityRequest {
         request_id: new_request_id(),
         reference: reference.to_owned(),
         availability: availability.into(),
-        within_ms: within.map(duration_ms),
+        within_ms: drain.deadline.map(duration_ms),
+        force: drain.force,
+        is_leaving: drain.is_leaving,
     };
-    context.client.unary(request, async |control, request| control.set_node_availability(request).await).await
+    let reply =
+        context.client.unary(request, async |control, request| control.set_node_availability(request).await).await?;
+    reply.warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
+    Ok(reply)
 }
 
 /// Reads the node after an accepted change.
@@ -266,7 +281,7 @@ pub async fn update(
     let mut reply =
         context.client.unary(request, async |control, request| control.set_node_labels(request).await).await?;
     if let Some(availability) = availability {
-        reply = set_availability(context, &reference, &availability, None).await?;
+        reply = set_availability(context, &reference, &availability, Drain::default()).await?;
     }
     print(context, &get_node(context, &reply, context.client.timeout()).await?, "updated")
 }

@@ -22,6 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub struct RemovalOptions {
     pub force: bool,
     pub powered_off: bool,
+    /// Whether the node may have volumes.
+    pub abandons_volumes: bool,
 }
 
 /// Removes nodes. Continues after a failure and reports all failures at the end.
@@ -53,21 +55,22 @@ pub async fn rm(context: &CommandContext, references: Vec<String>, options: Remo
 
 async fn remove_one(context: &CommandContext, reference: &str, options: RemovalOptions) -> Result<NodeReply, Failure> {
     let reply = remove(context, reference, options).await?;
-    if options != RemovalOptions::default() {
-        removed_when_down(context, &reply.id).await?;
+    reply.warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
+    if options.force || options.powered_off {
+        removed_when_down(context, &reply.id, options.abandons_volumes).await?;
     }
     Ok(reply)
 }
 
 async fn remove(context: &CommandContext, reference: &str, options: RemovalOptions) -> Result<NodeReply, Failure> {
-    let RemovalOptions { force, powered_off } = options;
+    let RemovalOptions { force, powered_off, abandons_volumes } = options;
     let (request_id, reference) = (new_request_id(), reference.to_owned());
-    let request = RemoveNodeRequest { request_id, reference, force, powered_off };
+    let request = RemoveNodeRequest { request_id, reference, force, powered_off, abandons_volumes };
     context.client.unary(request, async |control, request| control.remove_node(request).await).await
 }
 
 /// Waits until a node with a revoked certificate is down, then removes it.
-async fn removed_when_down(context: &CommandContext, id: &str) -> Result<(), Failure> {
+async fn removed_when_down(context: &CommandContext, id: &str, abandons_volumes: bool) -> Result<(), Failure> {
     let deadline = Instant::now() + DOWN_WITHIN;
     loop {
         let request = GetNodeRequest { read: None, reference: id.to_owned() };
@@ -75,7 +78,7 @@ async fn removed_when_down(context: &CommandContext, id: &str) -> Result<(), Fai
         match found {
             None => return Ok(()),
             Some(node) if node.state() == Some(NodeState::Down) => {
-                return remove(context, id, RemovalOptions::default()).await.map(drop);
+                return remove(context, id, RemovalOptions { abandons_volumes, ..Default::default() }).await.map(drop);
             }
             Some(node) if Instant::now() >= deadline => {
                 let message = format!("the removal of {} has begun, but the node is still {}", node.name, node.state);

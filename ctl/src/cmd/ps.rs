@@ -89,7 +89,7 @@ fn detail(task: &Task) -> String {
     let stops = (task.desired() != Some(Desired::Running) && !has_ended(&task.state)).then(|| "stopping".to_owned());
     // For exits, the columns already show the reason and the exit code.
     let error = Some(task.error.clone()).filter(|error| !error.is_empty() && task.reason != "exit");
-    let leaves = Some(leaving_reason(task)).filter(|text| task.misplaced && !text.is_empty());
+    let leaves = Some(leaving_reason(task)).filter(|text| (task.misplaced || task.is_successor) && !text.is_empty());
     [waits, stops, leaves, error].into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 

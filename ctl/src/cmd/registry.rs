@@ -25,7 +25,9 @@ pub async fn run(context: &CommandContext, command: RegistryCommand) -> Result<(
             file::report(context, &registry, "stored")
         }
         RegistryCommand::Ls => ls(context).await,
-        RegistryCommand::Logout { registry } => file::rm(context, FileKind::Registry, vec![registry], false).await,
+        RegistryCommand::Logout { registry, force } => {
+            file::rm(context, FileKind::Registry, vec![registry], force).await
+        }
     }
 }
 

@@ -1,15 +1,19 @@
 //! `operator snapshot restore`: restores services from a snapshot. `goat_core` plans the changes; this module shows
 //! them, asks for confirmation and requests them.
 
+mod dependencies;
+mod risks;
+
 use std::collections::BTreeSet;
 use std::io::{BufRead, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use goat_core::archive::SnapshotHeader;
-use goat_core::model::{ServiceSpec, Version};
+use goat_core::model::{RunState, ServiceSpec, Version};
 use goat_core::service_restore::{CurrentService, RestoreOptions, RestoreOutcome, RestorePlan, ServiceRestore, plan};
 use goat_core::state::command::{MAX_REQUEST_ITEMS_BYTES, ServiceChange as Change, split_into_parts};
 use goat_proto::convert;
+use goat_proto::known_fields::declare;
 use goat_proto::v1::{
     GetStatusRequest, ListServicesRequest, RestoreServicesRequest, Service, ServiceChange, ServiceSpec as WireSpec,
 };
@@ -18,9 +22,13 @@ use tonic::{Code, Response};
 
 use super::CommandContext;
 use super::snapshot::load;
+use crate::cli::RestoreSafety;
 use crate::client::new_request_id;
 use crate::exit::{Failure, print_stderr};
 use crate::output::local_time;
+use crate::rows::name_of;
+use dependencies::Dependencies;
+use risks::{ClusterView, risks, volume_names};
 
 const ATTEMPTS: usize = 5;
 
@@ -32,33 +40,66 @@ pub struct Restore {
     pub exact: bool,
     pub is_other_allowed: bool,
     pub yes: bool,
+    pub safety: RestoreSafety,
 }
 
 pub async fn restore(context: &CommandContext, restore: Restore) -> Result<(), Failure> {
     let (head, _, saved) = load(&restore.file)?;
     check_cluster(context, &restore, &head).await?;
     let wish = RestoreOptions { delete_extra: restore.exact, names: restore.only };
-    let look = async || {
-        plan(&saved, &current_services(context).await?, &wish).map_err(|unknown| Failure::failed(unknown.to_string()))
+    let plan_for = |current: &[CurrentService]| {
+        plan(&saved, current, &wish).map_err(|unknown| Failure::failed(unknown.to_string()))
     };
-    let undo = look().await?;
+    let saved_volumes = volume_names(&saved);
+    let cluster = view_cluster(context, !saved_volumes.is_empty()).await?;
+    let undo = plan_for(&cluster.services)?;
     let changes = undo.changes();
+    let specs: Vec<_> = changes.iter().filter_map(|change| change.spec.as_deref()).collect();
+    let dependencies = Dependencies::find(context, &saved, &specs, restore.safety.unlock_key_file.as_deref()).await?;
+    let proposal = Proposal { risks: risks(&undo, &saved_volumes, &cluster), undo, dependencies };
     if !context.out.is_json() {
-        show(context, &restore.file, &head, &undo)?;
+        show(context, &restore.file, &head, &proposal)?;
     }
     if changes.is_empty() {
-        return finish(context, &undo, None);
+        return finish(context, &proposal, None);
     }
-    if !restore.yes
-        && let Err(refused) = confirm(changes.len())
-    {
+    let consent = accept_risks(&proposal.risks, restore.safety.force)
+        .and_then(|()| if restore.yes { Ok(()) } else { confirm(changes.len()) });
+    if let Err(refused) = consent {
         if context.out.is_json() {
-            finish(context, &undo, None)?;
+            finish(context, &proposal, None)?;
         }
         return Err(refused);
     }
-    let index = apply_plan(context, &undo, look).await?;
-    finish(context, &undo, Some(index))
+    proposal.dependencies.create(context).await?;
+    let index = apply_plan(context, &proposal.undo, async || plan_for(&current_services(context).await?)).await?;
+    finish(context, &proposal, Some(index))
+}
+
+/// All that a restore would do.
+struct Proposal {
+    undo: RestorePlan,
+    dependencies: Dependencies,
+    risks: Vec<String>,
+}
+
+async fn view_cluster(context: &CommandContext, with_volumes: bool) -> Result<ClusterView, Failure> {
+    let services = context.client.list_services(ListServicesRequest::default()).await?.services;
+    let is_running =
+        |service: &&Service| service.run.as_ref().is_some_and(|run| run.state() == Some(RunState::Running));
+    let running_jobs = services.iter().filter(is_running).map(|service| name_of(service).to_owned()).collect();
+    let volumes = if with_volumes { super::volume::list(context).await? } else { Vec::new() };
+    let volumes = volumes.into_iter().map(|volume| volume.name).collect();
+    Ok(ClusterView { services: read_services(services)?, running_jobs, volumes })
+}
+
+fn accept_risks(risks: &[String], force: bool) -> Result<(), Failure> {
+    if risks.is_empty() || force {
+        risks.iter().for_each(|risk| print_stderr(&format!("warning: {risk}")));
+        return Ok(());
+    }
+    let message = format!("nothing was changed, since data or work is at stake:\n  {}", risks.join("\n  "));
+    Err(Failure::failed(message).with_hint("name only the other services, or accept this with --force"))
 }
 
 /// Requests the confirmed changes, in parts that each fit into one command and are applied atomically. If a service has
@@ -152,7 +193,10 @@ async fn check_cluster(context: &CommandContext, restore: &Restore, head: &Snaps
 }
 
 pub(super) async fn current_services(context: &CommandContext) -> Result<Vec<CurrentService>, Failure> {
-    let reply = context.client.list_services(ListServicesRequest::default()).await?;
+    read_services(context.client.list_services(ListServicesRequest::default()).await?.services)
+}
+
+fn read_services(services: Vec<Service>) -> Result<Vec<CurrentService>, Failure> {
     let read = |service: Service| -> Result<CurrentService, convert::Error> {
         let spec = service.spec.unwrap_or_default();
         Ok(CurrentService {
@@ -162,17 +206,21 @@ pub(super) async fn current_services(context: &CommandContext) -> Result<Vec<Cur
             version: Version(service.version),
         })
     };
-    let present: Result<Vec<_>, _> = reply.services.into_iter().map(read).collect();
+    let present: Result<Vec<_>, _> = services.into_iter().map(read).collect();
     present.map_err(|error| {
         Failure::failed(format!("cannot read an existing service: {error}"))
             .with_hint("the managers may be newer than this goatctl: use the same version")
     })
 }
 
-fn show(context: &CommandContext, file: &Path, head: &SnapshotHeader, undo: &RestorePlan) -> Result<(), Failure> {
+fn show(context: &CommandContext, file: &Path, head: &SnapshotHeader, proposal: &Proposal) -> Result<(), Failure> {
+    let Proposal { undo, dependencies, .. } = proposal;
     let out = context.out;
     let (made, index) = (local_time(head.created_at_ms), head.index);
     out.line(format_args!("{}: saved {made} by manager {}, index {index}", file.display(), head.created_by))?;
+    for (kind, name) in dependencies.names() {
+        out.line(format_args!("  {kind} {name} is created again: a restored service needs it"))?;
+    }
     let is_quiet = |decision: &&ServiceRestore| {
         matches!(decision.outcome, RestoreOutcome::Unchanged | RestoreOutcome::NotInSnapshot)
     };
@@ -215,15 +263,18 @@ async fn propose(context: &CommandContext, changes: Vec<Change>, message: &str) 
         message: message.to_owned(),
     };
     // Convert ABORTED to a successful reply, since it is an expected answer here.
-    let reply = context.client.unary(request, async |control, request| match control.restore_services(request).await {
-        Ok(reply) => Ok(Response::new(Some(reply.into_inner().index))),
-        Err(status) if status.code() == Code::Aborted => Ok(Response::new(None)),
-        Err(status) => Err(status),
+    let reply = context.client.unary(request, async |control, request| {
+        match control.restore_services(declare(request)).await {
+            Ok(reply) => Ok(Response::new(Some(reply.into_inner().index))),
+            Err(status) if status.code() == Code::Aborted => Ok(Response::new(None)),
+            Err(status) => Err(status),
+        }
     });
     reply.await
 }
 
-fn finish(context: &CommandContext, undo: &RestorePlan, index: Option<u64>) -> Result<(), Failure> {
+fn finish(context: &CommandContext, proposal: &Proposal, index: Option<u64>) -> Result<(), Failure> {
+    let Proposal { undo, dependencies, risks } = proposal;
     let changes = undo.changes().len();
     if context.out.is_json() {
         let decisions = undo.services.iter().map(|decision| {
@@ -231,7 +282,10 @@ fn finish(context: &CommandContext, undo: &RestorePlan, index: Option<u64>) -> R
             json!({ "service": decision.name, "fate": decision.outcome.as_str(), "fields": fields })
         });
         let decisions: Vec<_> = decisions.collect();
-        return context.out.json(&json!({ "decisions": decisions, "index": index }));
+        let created: Vec<_> = dependencies.names().map(|(kind, name)| json!({ "kind": kind, "name": name })).collect();
+        return context
+            .out
+            .json(&json!({ "decisions": decisions, "index": index, "created": created, "risks": risks }));
     }
     match index {
         Some(index) => context.out.line(format_args!("restored: {changes} services changed, index {index}")),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use goat_core::model::ServiceSpec;
-use goat_core::service_restore::changed_fields;
+use goat_core::spec_diff::changed_fields;
 use goat_proto::v1::{ListRevisionsRequest, Revision, RollBackServiceRequest, ServiceReply, SetUpdatePausedRequest};
 
 use serde::Serialize;

@@ -78,6 +78,7 @@ pub(super) async fn converge(
     name: &str,
     (kind, flags): (ChangeKind, &ConvergeFlags),
 ) -> Result<(), Failure> {
+    reply.warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
     if flags.wait.quiet {
         context.out.line(&reply.id)?;
     }
@@ -159,8 +160,17 @@ fn print_changed(context: &CommandContext, service: &Service, waited: WaitOutcom
 pub(super) fn converged_text(service: &Service) -> String {
     match service.spec.as_ref().is_some_and(|spec| spec.job.is_some()) {
         true => job_text(service),
+        false if service.replicas_running > service.replicas_desired && is_global(service) => format!(
+            "converged  {0}/{0} running, {1} more on paused or draining nodes, which updates leave out",
+            service.replicas_desired,
+            service.replicas_running - service.replicas_desired
+        ),
         false => format!("converged  {}/{} running", service.replicas_running, service.replicas_desired),
     }
+}
+
+fn is_global(service: &Service) -> bool {
+    service.spec.as_ref().is_some_and(|spec| crate::spec::is_global_mode(&spec.mode))
 }
 
 /// Returns the state of a job, as in `run 3 complete, next run at 2026-01-31 03:00:00`.

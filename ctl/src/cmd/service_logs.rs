@@ -112,7 +112,7 @@ impl Reader<'_> {
         let mut sources: BTreeMap<String, Option<Source>> = BTreeMap::new();
         loop {
             let has_output =
-                |task: &&Task| task.slot == slot && (task.started_at_ms.is_some() || !task.container_id.is_empty());
+                |task: &&Task| task.slot == slot && (task.started_at_ms.is_some() || has_own_container(task));
             let tasks: Vec<Task> = known.borrow_and_update().iter().filter(has_output).cloned().collect();
             sources.retain(|id, source| {
                 let is_known = tasks.iter().any(|task| task.id == *id);
@@ -235,6 +235,11 @@ fn with_prefix(prefix: &str, lines: &[u8]) -> Vec<u8> {
         out.push(b'\n');
     }
     out
+}
+
+/// Whether a task has a container that may have output. That of a successor may never be started.
+fn has_own_container(task: &Task) -> bool {
+    !task.container_id.is_empty() && (!task.is_successor || task.exit_code.is_some())
 }
 
 #[cfg(test)]

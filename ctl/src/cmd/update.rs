@@ -1,9 +1,11 @@
 //! `service update`. The options are changes to the current spec. If another client updates the service between the
 //! read and the write, the changes are applied to the new spec, unless both clients have changed the same field.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use goat_core::model::HealthCheck;
+use goat_core::spec_diff::{self, FieldChange};
+use goat_core::state::can_keep_tasks;
+use goat_proto::known_fields::declare;
 use goat_proto::v1::{Service, ServiceReply, ServiceSpec, UpdateServiceRequest};
 use goat_system::backoff::Backoff;
 use tokio::time::{Instant, sleep};
@@ -15,13 +17,17 @@ use super::service::{converge, get};
 use crate::cli::{ConvergeFlags, ReadFlags};
 use crate::client::new_request_id;
 use crate::exit::{Failure, print_stderr};
-use crate::option_names::with_option_names;
+use crate::option_names::{option_of, with_option_names};
+use crate::rows::spec_of;
 use crate::spec::SpecFlags;
 use crate::spec::list_changes::ListChanges;
 use crate::wait::ChangeKind;
 
 /// Delay before retrying after a concurrent update; doubled each time.
 const BACKOFF: Backoff = Backoff::new(30, 750);
+/// Attempts that are made even after the timeout. Each refusal means that another change has taken effect, so a group of
+/// concurrent updates succeeds however slow the cluster is.
+const MIN_ATTEMPTS: u32 = 64;
 
 /// Changes to a spec.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -76,6 +82,10 @@ pub async fn update(
     if let Some(image) = patch.image.as_ref().filter(|_| !patch.flags.image.no_resolve_image) {
         let mut resolver = ImageResolver::new(&context.client);
         patch.image_digest = resolver.digest_of(image).await.unwrap_or_default();
+        if resolver.has_failed(image) {
+            let current = get(context, reference.clone(), &ReadFlags { stale: false }).await?;
+            patch.image_digest = resolver.fall_back(image, &spec_of(current.spec.as_ref())?)?.unwrap_or_default();
+        }
         resolver.report();
     }
     let (before, after, reply) = update_with_retries(context, &reference, &patch, &message).await?;
@@ -85,7 +95,7 @@ pub async fn update(
     Ok(())
 }
 
-/// Applies the patch and retries after concurrent updates, for up to the request timeout. Returns the previous service,
+/// Applies the patch and retries after concurrent updates, for the request timeout and [`MIN_ATTEMPTS`]. Returns the previous service,
 /// the new spec and the reply.
 async fn update_with_retries(
     context: &CommandContext,
@@ -96,6 +106,7 @@ async fn update_with_retries(
     let deadline = Instant::now() + context.client.timeout();
     let mut first: Option<(ServiceSpec, ServiceSpec)> = None;
     let mut backoff = BACKOFF;
+    let mut attempts = 0;
     loop {
         let before = get(context, reference.to_owned(), &ReadFlags { stale: false }).await?;
         let seen = before.spec.clone().unwrap_or_default();
@@ -111,8 +122,9 @@ async fn update_with_retries(
         if let Some(reply) = try_update(context, reference, (before.version, &wanted), patch.force, message).await? {
             return Ok((before, wanted, reply));
         }
-        let pause = backoff.next_delay();
-        if Instant::now() + pause >= deadline {
+        attempts += 1;
+        let pause = backoff.next_delay().min(deadline.saturating_duration_since(Instant::now()));
+        if pause.is_zero() && attempts >= MIN_ATTEMPTS {
             let text = format!("{} is being updated continuously by other clients", wanted.name);
             return Err(Failure::failed(text).with_hint("nothing was changed; repeat the command, or raise --timeout"));
         }
@@ -139,97 +151,50 @@ async fn try_update(
         message: message.to_owned(),
     };
     // Convert ABORTED to a successful reply, since it is an expected answer here.
-    let reply = context.client.unary(request, async |control, request| match control.update_service(request).await {
-        Ok(reply) => Ok(Response::new(Some(reply.into_inner()))),
-        Err(status) if status.code() == Code::Aborted => Ok(Response::new(None)),
-        Err(status) => Err(status),
-    });
+    let reply =
+        context.client.unary(request, async |control, request| match control.update_service(declare(request)).await {
+            Ok(reply) => Ok(Response::new(Some(reply.into_inner()))),
+            Err(status) if status.code() == Code::Aborted => Ok(Response::new(None)),
+            Err(status) => Err(status),
+        });
     reply.await.map_err(with_option_names)
 }
 
 /// Returns the fields that this command changes and that another client has changed since the first read.
 fn conflicts(first_seen: &ServiceSpec, first_wanted: &ServiceSpec, seen: &ServiceSpec) -> Vec<String> {
-    let (was, wanted, is) = (spec_parts(first_seen), spec_parts(first_wanted), spec_parts(seen));
-    let keys: BTreeSet<&String> = was.keys().chain(wanted.keys()).chain(is.keys()).collect();
-    let is_conflict = |key: &&String| {
-        was.get(*key) != wanted.get(*key) && was.get(*key) != is.get(*key) && wanted.get(*key) != is.get(*key)
+    if first_seen == seen {
+        return Vec::new();
+    }
+    let [Ok(base), Ok(ours), Ok(theirs)] = [first_seen, first_wanted, seen].map(|spec| spec_of(Some(spec))) else {
+        return vec!["settings that this goatctl cannot compare".into()];
     };
-    keys.into_iter().filter(is_conflict).cloned().collect()
+    let names: BTreeSet<String> = spec_diff::conflicts(&base, &ours, &theirs).iter().map(field_name).collect();
+    names.into_iter().collect()
 }
 
-/// The independently changeable parts of a spec, by name.
-fn spec_parts(spec: &ServiceSpec) -> BTreeMap<String, String> {
-    let limits = spec.limits.unwrap_or_default();
-    let reservations = spec.reservations.unwrap_or_default();
-    let restart = spec.restart.clone().unwrap_or_default();
-    let fixed = [
-        ("image", format!("{}@{}", spec.image, spec.image_digest)),
-        ("--pull", spec.pull.clone()),
-        ("--driver", spec.driver.clone()),
-        ("--command", format!("{:?}", spec.command)),
-        ("arguments", format!("{:?}", spec.args)),
-        ("--mode", spec.mode.clone()),
-        ("--replicas", spec.replicas.to_string()),
-        ("--publish", format!("{:?}", spec.ports)),
-        ("--endpoint-mode", spec.endpoint_mode.clone()),
-        ("--mount", format!("{:?}", spec.mounts)),
-        ("--cpu", reservations.cpu_millis.to_string()),
-        ("--memory", reservations.memory_bytes.to_string()),
-        ("--disk", reservations.disk_bytes.to_string()),
-        ("--limit-cpu", limits.cpu_millis.to_string()),
-        ("--limit-memory", limits.memory_bytes.to_string()),
-        ("--restart", format!("{} {:?}", restart.condition, restart.max_attempts)),
-        ("--restart-delay", format!("{:?}", restart.delay_ms)),
-        ("--constraint", format!("{:?}", spec.constraints)),
-        ("--affinity", format!("{:?}", spec.affinities)),
-        ("--strategy", spec.strategy.clone()),
-        ("--placement-pref", format!("{:?}", spec.spread_over)),
-        ("--auto-rebalance", format!("{:?}", spec.auto_rebalance)),
-        ("--max-per-node", spec.max_per_node.to_string()),
-        ("--on-disconnect", spec.on_disconnect.clone()),
-        ("--stop-grace", format!("{:?}", spec.stop_grace_ms)),
-        ("--init", spec.init.to_string()),
-        ("--pids-limit", format!("{:?}", spec.pids_limit)),
-        ("the --update options", format!("{:?}", spec.update)),
-        ("the --rollback options", format!("{:?}", spec.rollback)),
-        ("the health check", format!("{:?}", spec.health.clone().map(HealthCheck::try_from))),
-    ];
-    let env = spec.env.iter().map(|(key, value)| (format!("--env {key}"), value.clone()));
-    let labels = spec.labels.iter().map(|(key, value)| (format!("--label {key}"), value.clone()));
-    fixed.into_iter().map(|(name, value)| (name.to_owned(), value)).chain(env).chain(labels).collect()
+/// Returns the option that sets a field, or else the field's path.
+fn field_name(change: &FieldChange) -> String {
+    match &change.path.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        ["env", key] => format!("--env {key}"),
+        ["labels", key] => format!("--label {key}"),
+        ["image" | "image_digest"] => "image".into(),
+        path => {
+            let whole = path.join(".");
+            let mut names = std::iter::once(whole.as_str()).chain(path.iter().copied());
+            names.find_map(option_of).unwrap_or_else(|| whole.clone())
+        }
+    }
 }
 
 /// Prints which of the changes do not affect running tasks.
 fn print_delayed_effects(before: &Service, after: &ServiceSpec) {
-    let Some(spec) = &before.spec else { return };
-    let was = spec_parts(spec);
-    let is = spec_parts(after);
-    let changed: BTreeSet<&str> =
-        was.iter().chain(&is).filter(|(key, _)| was.get(*key) != is.get(*key)).map(|(key, _)| key.as_str()).collect();
-    let keeps_tasks = |key: &&str| {
-        key.starts_with("--label ")
-            || [
-                "--replicas",
-                "--pull",
-                "--placement-pref",
-                "--auto-rebalance",
-                "--restart",
-                "--restart-delay",
-                "--constraint",
-                "--strategy",
-                "--affinity",
-                "--max-per-node",
-                "--on-disconnect",
-            ]
-            .contains(key)
-    };
-    // Any other change replaces the tasks, so that all of them get the new labels.
-    if after.replicas > 0 && changed.iter().any(|key| key.starts_with("--label ")) && changed.iter().all(keeps_tasks) {
+    let [Ok(before), Ok(after)] = [before.spec.as_ref(), Some(after)].map(spec_of) else { return };
+    if after.replicas() > 0 && before.labels != after.labels && can_keep_tasks(&before, &after) {
         print_stderr(
             "note: running tasks keep their old labels; new labels apply to tasks that are started from now on",
         );
     }
-    if changed.contains("--stop-grace") {
+    if before.stop_grace_ms != after.stop_grace_ms {
         print_stderr("note: the old tasks were stopped with the previous --stop-grace");
     }
 }
@@ -251,5 +216,10 @@ mod tests {
         assert!(conflicts(&was, &wanted, &wanted).is_empty());
         assert_eq!(conflicts(&was, &wanted, &spec("a:3", &[("K1", "2")])), ["--env K1", "image"]);
         assert_eq!(conflicts(&spec("a:1", &[("K", "1")]), &spec("a:1", &[]), &spec("a:1", &[("K", "2")])), ["--env K"]);
+        let as_user = |user: &str| {
+            let container = goat_proto::v1::ContainerOptions { user: user.into(), ..Default::default() };
+            ServiceSpec { container: Some(container), ..was.clone() }
+        };
+        assert_eq!(conflicts(&was, &as_user("a"), &as_user("b")), ["--user"]);
     }
 }

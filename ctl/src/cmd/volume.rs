@@ -45,7 +45,7 @@ pub async fn run(context: &CommandContext, command: VolumeCommand) -> Result<(),
     }
 }
 
-async fn list(context: &CommandContext) -> Result<Vec<Volume>, Failure> {
+pub(super) async fn list(context: &CommandContext) -> Result<Vec<Volume>, Failure> {
     let (mut volumes, mut page) = (Vec::new(), String::new());
     loop {
         let reply = context
@@ -81,6 +81,13 @@ async fn remove(context: &CommandContext, volume: &Volume, keeps_data: bool) -> 
     }
     let request = ForgetVolumeRequest { request_id: new_request_id(), name, node_id };
     context.client.unary(request, async |control, request| control.forget_volume(request).await).await?;
+    if !volume.services.is_empty() {
+        print_stderr(&format!(
+            "warning: {} may now start without the data of {}",
+            volume.services.join(", "),
+            volume.name
+        ));
+    }
     report(context, &volume.name, &format!("{} on {node}", if keeps_data { "forgotten" } else { "deleted" }))
 }
 

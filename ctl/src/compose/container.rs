@@ -4,6 +4,8 @@
 
 use std::collections::HashMap;
 
+use goat_core::model::container::{CONTAINER_OPTIONS, Kind};
+use goat_core::model::{ContainerOptions, NetworkAttachment, Ulimit};
 use goat_proto::convert::DEFAULT_HEALTH_INTERVAL_MS;
 use goat_proto::v1;
 use goat_proto::v1::health_check::Probe;
@@ -17,56 +19,54 @@ use crate::values::{duration, duration_ms};
 pub const NAMESPACES: [(&str, &str); 5] =
     [("pid", "pid"), ("ipc", "ipc"), ("uts", "uts"), ("userns_mode", "userns"), ("cgroup", "cgroupns")];
 
+/// Returns the options of the table whose keys are directly in `parent`, which is empty for the service itself.
+pub fn keys_in(parent: &str) -> impl Iterator<Item = (&'static str, &'static Kind)> {
+    CONTAINER_OPTIONS.iter().filter_map(move |option| {
+        let (own_parent, key) = option.compose_key.rsplit_once('.').unwrap_or(("", option.compose_key));
+        (own_parent == parent && !key.is_empty()).then_some((key, &option.kind))
+    })
+}
+
 /// Reads an entry of a service. Returns `false` if it is not a setting of containers.
-pub fn read(key: &str, field: &Field<'_>, options: &mut v1::ContainerOptions) -> bool {
+pub fn read(key: &str, field: &Field<'_>, options: &mut ContainerOptions) -> bool {
+    if let Some((_, namespace)) = NAMESPACES.iter().find(|(known, _)| *known == key) {
+        options.namespaces.extend(field.text().map(|mode| ((*namespace).to_owned(), mode)));
+        return true;
+    }
     match key {
-        "user" => options.user = field.text().unwrap_or_default(),
-        "group_add" => options.groups = texts(field),
-        "working_dir" => options.workdir = field.text().unwrap_or_default(),
-        "hostname" => options.hostname = field.text().unwrap_or_default(),
-        "tty" => options.tty = field.boolean().unwrap_or_default(),
-        "read_only" => options.read_only = field.boolean().unwrap_or_default(),
-        "stop_signal" => options.stop_signal = field.text().unwrap_or_default(),
-        "shm_size" => options.shm_bytes = field.parsed(parse_bytes).unwrap_or_default(),
-        "cap_add" => options.cap_add = texts(field),
-        "cap_drop" => options.cap_drop = texts(field),
-        "security_opt" => options.security_opts = texts(field),
-        "sysctls" => options.sysctls = field.labels().collect(),
-        "ulimits" => options.ulimits = field.entries().iter().filter_map(ulimit).collect(),
-        "devices" => {
-            options.devices = field.items().iter().filter_map(|item| item.parsed(container::device)).collect();
-        }
-        "oom_score_adj" => {
-            options.oom_score_adj = field.parsed(|text| text.parse().map_err(|_| "expected a number")).unwrap_or(0);
-        }
-        "cpuset" => options.cpuset = field.text().unwrap_or_default(),
-        "runtime" => options.runtime = field.text().unwrap_or_default(),
-        "dns" => options.dns = texts(field),
-        "dns_search" => options.dns_search = texts(field),
-        "dns_opt" => options.dns_options = texts(field),
-        "extra_hosts" => options.hosts = hosts(field),
         "logging" => read_logging(field, options),
-        _ => return read_sharing(key, field, options),
+        "network_mode" => {
+            options.networks.extend(field.text().map(|name| NetworkAttachment { name, ..Default::default() }));
+        }
+        _ => return read_declared("", key, field, options),
     }
     true
 }
 
-fn read_sharing(key: &str, field: &Field<'_>, options: &mut v1::ContainerOptions) -> bool {
-    match key {
-        "privileged" => options.privileged = field.boolean().unwrap_or_default(),
-        "memswap_limit" => options.memory_swap_bytes = field.parsed(crate::spec::sharing::swap).unwrap_or_default(),
-        "network_mode" => {
-            let local = |name| v1::NetworkAttachment { name, is_local: true, ..Default::default() };
-            options.networks.extend(field.text().map(local));
+/// Reads an entry of `parent`. Returns `false` if the table has no such key.
+pub fn read_declared(parent: &str, key: &str, field: &Field<'_>, options: &mut ContainerOptions) -> bool {
+    let Some((_, kind)) = keys_in(parent).find(|(known, _)| *known == key) else { return false };
+    match kind {
+        Kind::Text(to) => to.set(options, field.text().unwrap_or_default()),
+        Kind::Words(to) | Kind::Lines(to) => to.set(options, texts(field)),
+        Kind::Pairs(to) => to.set(options, field.labels().collect()),
+        Kind::Switch(to, _) => to.set(options, field.boolean().unwrap_or_default()),
+        Kind::Integer(to) => {
+            to.set(options, field.parsed(|text| text.parse().map_err(|_| "expected a number")).unwrap_or(0));
         }
-        "stdin_open" => options.stdin_open = field.boolean().unwrap_or_default(),
-        "storage_opt" => options.storage_options = field.labels().collect(),
-        "mem_swappiness" => options.memory_swappiness = field.number(),
-        "cpu_shares" => options.cpu_shares = field.number().unwrap_or_default(),
-        _ => {
-            let Some((_, namespace)) = NAMESPACES.iter().find(|(known, _)| *known == key) else { return false };
-            options.namespaces.extend(field.text().map(|mode| ((*namespace).to_owned(), mode)));
+        Kind::Count(to) => to.set(options, field.number().unwrap_or_default()),
+        Kind::OptionalCount(to) => to.set(options, field.number()),
+        Kind::Bytes(to) => to.set(options, field.parsed(parse_bytes).unwrap_or_default()),
+        Kind::BytesOrUnlimited(to) => to.set(options, field.parsed(container::swap).unwrap_or_default()),
+        Kind::Milliseconds(to) => to.set(options, field.parsed(duration).map_or(0, duration_ms)),
+        Kind::Hosts(to) => to.set(options, hosts(field)),
+        Kind::Ulimits(to) => to.set(options, field.entries().iter().filter_map(ulimit).collect()),
+        Kind::Devices(to) => {
+            let device = |item: &Field<'_>| item.parsed(container::device).map(Into::into);
+            to.set(options, field.items().iter().filter_map(device).collect());
         }
+        // Networks refer to declarations at the top level, and each namespace has its own key.
+        Kind::Networks(_) | Kind::Namespaces(_) => return false,
     }
     true
 }
@@ -88,26 +88,24 @@ fn hosts(field: &Field<'_>) -> Vec<String> {
     field.pairs().into_iter().map(line).collect()
 }
 
-fn ulimit((name, field): &(&str, Field<'_>)) -> Option<v1::Ulimit> {
+fn ulimit((name, field): &(&str, Field<'_>)) -> Option<Ulimit> {
     let limit = |field: &Field<'_>| field.parsed(|text| text.parse::<i64>().map_err(|_| "expected a number"));
     if !field.is_mapping() {
         let both = limit(field)?;
-        return Some(v1::Ulimit { name: (*name).to_owned(), soft: both, hard: both });
+        return Some(Ulimit { name: (*name).to_owned(), soft: both, hard: both });
     }
     let limits: HashMap<_, _> = field.entries().into_iter().collect();
     let (Some(soft), Some(hard)) = (limits.get("soft"), limits.get("hard")) else {
         field.error("expected a number, or soft and hard");
         return None;
     };
-    Some(v1::Ulimit { name: (*name).to_owned(), soft: limit(soft)?, hard: limit(hard)? })
+    Some(Ulimit { name: (*name).to_owned(), soft: limit(soft)?, hard: limit(hard)? })
 }
 
-fn read_logging(field: &Field<'_>, options: &mut v1::ContainerOptions) {
+fn read_logging(field: &Field<'_>, options: &mut ContainerOptions) {
     for (key, value) in field.entries() {
-        match key {
-            "driver" => options.log_driver = value.text().unwrap_or_default(),
-            "options" => options.log_options = value.labels().collect(),
-            _ => value.error("expected driver or options"),
+        if !read_declared("logging", key, &value, options) {
+            value.error("expected driver or options");
         }
     }
 }

@@ -128,6 +128,7 @@ fn read_update_policy(config: &Field<'_>, policy: &mut v1::UpdatePolicy) {
             "parallelism" => policy.parallelism = field.number(),
             "delay" => policy.delay_ms = field.parsed(duration).map(duration_ms).unwrap_or_default(),
             "monitor" => policy.monitor_ms = field.parsed(duration).map(duration_ms),
+            "x-progress_deadline" => policy.progress_deadline_ms = field.parsed(duration).map(duration_ms),
             "max_failure_ratio" => policy.max_failure_permille = field.parsed(permille).unwrap_or_default(),
             "failure_action" => policy.failure_action = field.parsed(enum_value::<FailureAction>).unwrap_or_default(),
             "order" => policy.order = field.parsed(enum_value::<UpdateOrder>).unwrap_or_default(),
@@ -149,7 +150,8 @@ pub fn read_job(settings: &Field<'_>, job: &mut v1::Job) {
             "start_deadline" => {
                 job.schedule.get_or_insert_default().start_deadline_ms = field.parsed(duration).map(duration_ms);
             }
-            _ => field.error("expected max_concurrent, schedule, time_zone, overlap or start_deadline"),
+            "time_limit" => job.time_limit_ms = field.parsed(duration).map_or(0, duration_ms),
+            _ => field.error("expected max_concurrent, time_limit, schedule, time_zone, overlap or start_deadline"),
         }
     }
 }

@@ -8,11 +8,13 @@ use goat_core::model::{
     Constraint, FileKind, HealthCheck, HealthProbe, Job, Mode, OPERATOR_LABEL_PREFIX, Placement, Port, Resources,
     RestartCondition, RestartPolicy, Schedule, ServiceSpec, UpdatePolicy,
 };
-use goat_proto::convert::{DEFAULT_STOP_GRACE_MS, ModeName, WireEnum, mode_name};
+use goat_proto::convert::{DEFAULT_STOP_GRACE_MS, ModeName, WireEnum, image_text, mode_name};
 use saphyr::{Mapping, Scalar, Yaml, YamlEmitter};
+use saphyr_parser::ScalarStyle;
 
 use super::STACK_LABEL;
 use crate::output::{format_cpus, format_duration};
+use crate::terminal::{is_unprintable, printable};
 
 /// Returns the file, and what it cannot contain.
 pub fn export(stack: &str, specs: &[ServiceSpec]) -> (String, Vec<String>) {
@@ -67,14 +69,13 @@ fn service(spec: &ServiceSpec) -> Yaml<'static> {
     let ingress_port = |port| container::ingress_port(port, spec.routing.is_traffic_local);
     let is_unless_stopped = spec.restart.condition == RestartCondition::UnlessStopped;
     let keys = [
-        ("image", text(&spec.image)),
+        ("image", text(image_text(spec))),
         ("pull_policy", optional(spec.pull)),
         ("entrypoint", list(spec.command.iter().map(text))),
         ("command", list(spec.args.iter().map(text))),
         ("environment", pairs(&spec.env)),
         ("labels", pairs(labels)),
         ("ports", list(spec.ports.iter().map(port).chain(spec.routing.ingress_ports.iter().map(ingress_port)))),
-        ("networks", container::networks(spec)),
         ("volumes", list(spec.mounts.iter().map(container::mount))),
         ("secrets", container::files(FileKind::Secret, &spec.files)),
         ("configs", container::files(FileKind::Config, &spec.files)),
@@ -91,7 +92,7 @@ fn service(spec: &ServiceSpec) -> Yaml<'static> {
         ("deploy", deploy(spec)),
         ("x-goat", own_options(spec)),
     ];
-    mapping(keys.into_iter().chain(container::keys(&spec.container)).chain(container::sharing(&spec.container)))
+    mapping(keys.into_iter().chain(container::keys(&spec.container)))
 }
 
 fn health(health: &HealthCheck) -> Yaml<'static> {
@@ -196,12 +197,13 @@ fn update_policy(policy: &UpdatePolicy) -> Yaml<'static> {
         ("max_failure_ratio", text((f64::from(policy.max_failure_permille) / 1_000.0).to_string())),
         ("failure_action", text(policy.failure_action.wire_name())),
         ("order", text(policy.order.wire_name())),
+        ("x-progress_deadline", policy.progress_deadline_ms.map_or_else(nothing, duration)),
     ])
 }
 
 fn own_options(spec: &ServiceSpec) -> Yaml<'static> {
     let disk_bytes = spec.reservations.disk_bytes;
-    mapping([
+    let keys = [
         ("driver", optional(spec.driver)),
         ("on_disconnect", text(spec.on_disconnect.map(WireEnum::wire_name).unwrap_or_default())),
         ("strategy", optional(spec.placement.strategy)),
@@ -212,9 +214,9 @@ fn own_options(spec: &ServiceSpec) -> Yaml<'static> {
         ("allow_empty_volumes", flag(spec.placement.allow_empty_volumes)),
         ("disk", if disk_bytes == 0 { nothing() } else { text(disk_bytes.to_string()) }),
         ("affinities", list(spec.placement.affinities.iter().map(constraint))),
-        ("stop_delay", Some(spec.container.stop_delay_ms).filter(|ms| *ms > 0).map_or_else(nothing, duration)),
         ("job", spec.job.as_ref().map_or_else(nothing, job)),
-    ])
+    ];
+    mapping(keys.into_iter().chain(container::declared("x-goat", &spec.container)))
 }
 
 fn job(job: &Job) -> Yaml<'static> {
@@ -222,6 +224,7 @@ fn job(job: &Job) -> Yaml<'static> {
     let of_schedule = |value: fn(&Schedule) -> Yaml<'static>| schedule.map_or_else(nothing, value);
     mapping([
         ("max_concurrent", if job.max_concurrent == 0 { nothing() } else { number(job.max_concurrent) }),
+        ("time_limit", if job.time_limit_ms == 0 { nothing() } else { duration(job.time_limit_ms) }),
         ("schedule", of_schedule(|schedule| text(&schedule.cron))),
         ("time_zone", of_schedule(|schedule| text(&schedule.time_zone))),
         ("overlap", of_schedule(|schedule| text(schedule.overlap.wire_name()))),
@@ -236,7 +239,16 @@ const fn nothing() -> Yaml<'static> {
 
 /// A text in which a later `apply` replaces no variables. Empty texts are left out, except in lists and pairs.
 fn text(value: impl AsRef<str>) -> Yaml<'static> {
-    Yaml::Value(Scalar::String(value.as_ref().replace('$', "$$").into()))
+    string(value.as_ref().replace('$', "$$"))
+}
+
+/// The emitter escapes only the control characters of ASCII. A string of JSON is one of YAML, too.
+fn string(value: String) -> Yaml<'static> {
+    if !value.contains(|character: char| !character.is_ascii() && is_unprintable(character)) {
+        return Yaml::Value(Scalar::String(value.into()));
+    }
+    let quoted = printable(&serde_json::Value::from(value).to_string()).into_owned();
+    Yaml::Representation(quoted.into(), ScalarStyle::Plain, None)
 }
 
 fn number(value: u32) -> Yaml<'static> {
@@ -269,7 +281,7 @@ fn pairs<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String)>) -> Yaml<
 }
 
 fn entries(entries: impl IntoIterator<Item = (String, Yaml<'static>)>) -> Yaml<'static> {
-    let entry = |(key, value): (String, Yaml<'static>)| (Yaml::Value(Scalar::String(key.into())), value);
+    let entry = |(key, value): (String, Yaml<'static>)| (string(key), value);
     Yaml::Mapping(entries.into_iter().map(entry).collect::<Mapping<'_>>())
 }
 

@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use goat_core::model::{Mode, ServiceId, ServiceSpec, Version};
-use goat_core::service_restore::{CurrentService, changed_fields};
+use goat_core::model::{Mode, Port, ServiceId, ServiceSpec, Version};
+use goat_core::service_restore::CurrentService;
+use goat_core::spec_diff::{changed_fields, changes, merge};
 use goat_core::state::command::ServiceChange;
 
 use super::{DependencyCondition, STACK_LABEL, Stack, StackService};
@@ -29,18 +30,19 @@ pub struct PlannedService {
     pub effect: Effect,
     /// `None` if nothing has to change.
     pub change: Option<ServiceChange>,
+    /// The id of the service, which a new one has only after its change.
+    id: ServiceId,
     dependencies: BTreeMap<String, DependencyCondition>,
 }
 
 impl PlannedService {
-    /// Returns the id of a service that is changed; empty for others.
     pub fn id(&self) -> String {
-        self.change.as_ref().map(|change| change.id.to_string()).unwrap_or_default()
+        self.id.to_string()
     }
 
-    /// Whether this service must not start before the other one has completed.
-    pub fn requires_completion_of(&self, other: &str) -> bool {
-        self.dependencies.get(other) == Some(&DependencyCondition::Completed)
+    /// Returns the services that must be healthy or have completed before this one changes.
+    pub fn conditions(&self) -> impl Iterator<Item = (&String, DependencyCondition)> {
+        self.dependencies.iter().map(|(name, on)| (name, *on)).filter(|(_, on)| *on != DependencyCondition::Created)
     }
 }
 
@@ -64,13 +66,19 @@ pub fn plan(
         let (id, seen_version) = now.map_or_else(|| (new_id(), Version(0)), |now| (now.id, now.version));
         let change =
             (effect != Effect::Unchanged).then(|| ServiceChange { id, seen_version, spec: Some(Box::new(spec)) });
-        planned.push(PlannedService { name, effect, change, dependencies: service.dependencies.clone() });
+        planned.push(PlannedService { name, effect, change, id, dependencies: service.dependencies.clone() });
     }
     let names: BTreeSet<&str> = stack.services.iter().map(|service| service.spec.name.as_str()).collect();
     for now in current.iter().filter(|now| belongs(now) && !now.removed && !names.contains(now.spec.name.as_str())) {
         let change = prune.then_some(ServiceChange { id: now.id, seen_version: now.version, spec: None });
         let effect = if prune { Effect::Removed } else { Effect::NotInFile };
-        planned.push(PlannedService { name: now.spec.name.clone(), effect, change, dependencies: BTreeMap::new() });
+        planned.push(PlannedService {
+            name: now.spec.name.clone(),
+            effect,
+            change,
+            id: now.id,
+            dependencies: BTreeMap::new(),
+        });
     }
     Ok(planned)
 }
@@ -86,15 +94,18 @@ fn effect_on(service: &StackService, now: Option<&CurrentService>) -> (Effect, S
     if !service.has_replicas && spec.mode != Mode::Global && now.spec.mode != Mode::Global {
         spec.mode = now.spec.mode;
     }
+    // They belong to other clients, and a file cannot contain them.
+    spec.annotations.clone_from(&now.spec.annotations);
     // A default that is only stored now is not a change to report.
     let before = ServiceSpec { on_disconnect: spec.on_disconnect.and(now.spec.on_disconnect), ..now.spec.clone() };
     let on_disconnect = spec.on_disconnect;
     spec.resolve_defaults(Some(&now.spec));
-    let changes = describe_changes(&before, &ServiceSpec { on_disconnect, ..spec.clone() });
-    match spec == now.spec {
-        true => (Effect::Unchanged, spec),
-        false => (Effect::Updated(changes), spec),
+    if changes(&now.spec, &spec).is_empty() {
+        return (Effect::Unchanged, spec);
     }
+    let described = describe_changes(&before, &ServiceSpec { on_disconnect, ..spec.clone() });
+    // Lists keep their order, since another one would replace the tasks.
+    (Effect::Updated(described), merge(&now.spec, &now.spec, &spec).unwrap_or(spec))
 }
 
 /// Describes what differs. Values of variables are not shown, since they may be secret.
@@ -105,9 +116,21 @@ fn describe_changes(now: &ServiceSpec, spec: &ServiceSpec) -> Vec<String> {
         "replicas" => format!("replicas {} -> {}", now.replicas(), spec.replicas()),
         "env" => format!("env {}", changed_keys(&now.env, &spec.env)),
         "labels" => format!("labels {}", changed_keys(&now.labels, &spec.labels)),
+        "ports" => format!("ports{}", changed_modes(now, spec)),
         field => field.to_owned(),
     };
     changed_fields(now, spec).into_iter().map(describe).collect()
+}
+
+/// Names the ports that answer on other nodes afterwards, as in ` 8080 ingress -> host`.
+fn changed_modes(now: &ServiceSpec, then: &ServiceSpec) -> String {
+    let moved = |from: &[Port], to: &[Port], modes: &str| {
+        let is_same = |a: &Port, b: &Port| a.host_port == b.host_port && a.protocol == b.protocol;
+        let ports = from.iter().filter(|port| to.iter().any(|other| is_same(port, other)));
+        ports.map(|port| format!(" {} {modes}", port.host_port)).collect::<String>()
+    };
+    moved(&now.routing.ingress_ports, &then.ports, "ingress -> host")
+        + &moved(&now.ports, &then.routing.ingress_ports, "host -> ingress")
 }
 
 /// `+A ~B -C` for an added, a changed and a removed key.
@@ -125,11 +148,7 @@ fn changed_keys(now: &BTreeMap<String, String>, then: &BTreeMap<String, String>)
 /// Splits changes into those that can be made now, and those that must wait until another one has taken effect.
 pub fn split_by_dependencies(changes: Vec<PlannedService>) -> (Vec<PlannedService>, Vec<PlannedService>) {
     let open: BTreeSet<String> = changes.iter().map(|service| service.name.clone()).collect();
-    let must_wait = |service: &PlannedService| {
-        let mut conditional = service.dependencies.iter().filter(|(_, on)| **on != DependencyCondition::Created);
-        conditional.any(|(name, _)| open.contains(name))
-    };
-    changes.into_iter().partition(|service| !must_wait(service))
+    changes.into_iter().partition(|service| !service.conditions().any(|(name, _)| open.contains(name)))
 }
 
 impl Effect {

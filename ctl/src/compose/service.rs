@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use goat_core::model::validate::validate_submitted;
-use goat_core::model::{FileKind, ServiceSpec};
+use goat_core::model::{ContainerOptions, FileKind, NetworkAttachment, ServiceSpec};
 use goat_proto::v1;
 use goat_system::size::parse_bytes;
 
@@ -40,9 +40,10 @@ pub struct Context<'a> {
     pub variables: &'a Variables,
 }
 
-/// The values of a service that are not part of its spec, or that others override.
+/// The values of a service that are not part of its spec yet, or that others override.
 #[derive(Debug, Default)]
 struct Other {
+    container: ContainerOptions,
     has_replicas: bool,
     dependencies: BTreeMap<String, DependencyCondition>,
     /// Whether `profiles` is not empty, so that the service is started only on request.
@@ -62,6 +63,7 @@ pub fn read(key: &str, service: &Field<'_>, context: &Context<'_>) -> Option<Sta
     for (key, field) in entries {
         read_entry(key, &field, context, &mut spec, &mut other);
     }
+    spec.container = Some((&other.container).into());
     context.networks.attach(key, networks.first().map(|(_, field)| field), &mut spec);
     for (_, field) in deploy {
         other.has_replicas |= deploy::read(&field, &mut spec);
@@ -103,7 +105,7 @@ fn read_entry(key: &str, field: &Field<'_>, context: &Context<'_>, spec: &mut v1
         "tmpfs" => spec.mounts.extend(volumes::read_tmpfs(field)),
         "healthcheck" => {
             spec.health = container::read_health(field);
-            spec.container.get_or_insert_default().no_healthcheck = spec.health.is_none();
+            other.container.no_healthcheck = spec.health.is_none();
         }
         "depends_on" => other.dependencies = read_dependencies(field, context.names),
         "restart" => spec.restart = field.parsed(values::restart).map(restart_policy),
@@ -112,9 +114,9 @@ fn read_entry(key: &str, field: &Field<'_>, context: &Context<'_>, spec: &mut v1
         "pids_limit" => spec.pids_limit = field.number(),
         "scale" | "cpus" | "mem_limit" | "mem_reservation" => other.has_replicas |= read_older_option(key, field, spec),
         "profiles" => other.is_optional = !field.items().is_empty(),
-        "x-goat" => read_own_options(field, spec),
+        "x-goat" => read_own_options(field, spec, &mut other.container),
         key if key.starts_with("x-") => {}
-        key if container::read(key, field, spec.container.get_or_insert_default()) => {}
+        key if container::read(key, field, &mut other.container) => {}
         key => match WITHOUT_EFFECT.iter().find(|(ignored, _)| *ignored == key) {
             Some((_, instead)) => field.warn(format!("has no effect: {instead}")),
             None => field.error("is unknown, or not supported yet"),
@@ -151,7 +153,7 @@ fn read_older_option(key: &str, field: &Field<'_>, spec: &mut v1::ServiceSpec) -
 }
 
 /// Options that the Compose Specification does not have.
-fn read_own_options(options: &Field<'_>, spec: &mut v1::ServiceSpec) {
+fn read_own_options(options: &Field<'_>, spec: &mut v1::ServiceSpec, container: &mut ContainerOptions) {
     for (key, field) in options.entries() {
         match key {
             "on_disconnect" => spec.on_disconnect = field.text().unwrap_or_default(),
@@ -165,14 +167,12 @@ fn read_own_options(options: &Field<'_>, spec: &mut v1::ServiceSpec) {
             "affinities" => {
                 spec.affinities = field.items().iter().filter_map(|item| item.parsed(values::constraint)).collect()
             }
-            "stop_delay" => {
-                spec.container.get_or_insert_default().stop_delay_ms = field.parsed(duration).map_or(0, duration_ms)
-            }
             "job" => deploy::read_job(&field, spec.job.get_or_insert_default()),
-            _ => field.error(
-                "expected on_disconnect, driver, strategy, disk, auto_rebalance, allow_empty_volumes, affinities, \
-                 stop_delay or job",
-            ),
+            key if container::read_declared("x-goat", key, &field, container) => {}
+            _ => field.error(format!(
+                "expected on_disconnect, driver, strategy, disk, auto_rebalance, allow_empty_volumes, affinities, {} or job",
+                container::keys_in("x-goat").map(|(key, _)| key).collect::<Vec<_>>().join(", ")
+            )),
         }
     }
 }
@@ -246,7 +246,8 @@ fn read_dependencies(field: &Field<'_>, names: &BTreeMap<&str, String>) -> BTree
 
 /// Warns if a variable or argument refers to another service by its name, which resolves only in a network.
 fn warn_about_names(service: &Field<'_>, spec: &v1::ServiceSpec, context: &Context<'_>) {
-    if spec.container.iter().flat_map(|options| &options.networks).any(|network| !network.is_local) {
+    let mut networks = spec.container.iter().flat_map(|options| &options.networks);
+    if networks.any(|network| NetworkAttachment::from(network.clone()).is_cluster_wide) {
         return;
     }
     let texts: Vec<&String> = spec.env.values().chain(&spec.args).chain(&spec.command).collect();

@@ -63,7 +63,8 @@ volumes:
 #[test]
 fn a_file_becomes_the_specs_of_its_services() {
     let (stack, warnings) = loaded(SHOP);
-    assert!(warnings.is_empty(), "{warnings:?}");
+    let [warning] = &warnings[..] else { panic!("{warnings:?}") };
+    assert!(warning.contains("is named my-shop_data here, but my_shop_data by Docker Compose"), "{warning}");
     assert_eq!(stack.name, "my-shop");
     let [db, web] = &stack.services[..] else { panic!("two services") };
     assert_eq!((db.spec.name.as_str(), web.spec.name.as_str()), ("my-shop-my-db", "my-shop-web"));
@@ -240,4 +241,17 @@ fn unsupported_options_of_networks_are_errors() {
         let found = errors(&format!("init: true\nnetworks: {{default: {{{option}}}}}"));
         assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
     }
+}
+
+#[test]
+fn annotations_and_the_order_of_mounts_stay_as_they_are() {
+    let (stack, _) = loaded("services: {web: {image: 'a:1', volumes: ['/a:/a', '/b:/b'], deploy: {replicas: 2}}}");
+    let mut now = current(&stack);
+    now[0].spec.annotations.insert("docker.name".into(), "shop_web".into());
+    now[0].spec.mounts.reverse();
+    assert_eq!(planned(&stack, &now, false)[0].effect, Effect::Unchanged);
+    now[0].spec.mode = Mode::Replicated { replicas: 1 };
+    let scaled = planned(&stack, &now, false).remove(0).change.and_then(|change| change.spec).expect("it is changed");
+    assert_eq!(scaled.annotations, now[0].spec.annotations);
+    assert_eq!(scaled.mounts, now[0].spec.mounts);
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use goat_core::model::volume::PROPAGATIONS;
+use goat_core::model::volume::{PROPAGATIONS, SHARED_CONSISTENCY};
 use goat_proto::v1;
 use goat_system::size::parse_bytes;
 
@@ -22,9 +22,10 @@ struct Volume {
 }
 
 impl Volumes {
-    pub fn read(volumes: Option<&Field<'_>>, stack: &str) -> Self {
+    /// `project` is the name that Docker's tools use for the stack, and as the prefix of its volumes.
+    pub fn read(volumes: Option<&Field<'_>>, stack: &str, project: &str) -> Self {
         let entries = volumes.map(Field::entries).unwrap_or_default().into_iter();
-        Self(entries.map(|(key, field)| (key.to_owned(), read_volume(key, &field, stack))).collect())
+        Self(entries.map(|(key, field)| (key.to_owned(), read_volume(key, &field, stack, project))).collect())
     }
 
     /// Reads one entry of a service's `volumes`.
@@ -71,6 +72,8 @@ impl Volumes {
                 "source" => source = value.text(),
                 "target" => mount.target = value.text()?,
                 "read_only" => mount.read_only = value.boolean()?,
+                "consistency" if value.text()? == SHARED_CONSISTENCY => mount.shared = true,
+                "consistency" => value.warn(format!("has no effect, except with the value {SHARED_CONSISTENCY}")),
                 "tmpfs" => mount.tmpfs = Some(read_tmpfs_options(&value)),
                 "bind" => {
                     for (key, option) in value.entries() {
@@ -146,7 +149,7 @@ fn parse_mode(text: &str) -> Result<u32, &'static str> {
     u32::from_str_radix(text, 8).map_err(|_| "expected permission bits, as in 1777")
 }
 
-fn read_volume(key: &str, volume: &Field<'_>, stack: &str) -> Volume {
+fn read_volume(key: &str, volume: &Field<'_>, stack: &str, project: &str) -> Volume {
     let (mut name, mut is_external, mut options) = (None, false, v1::VolumeOptions::default());
     for (option, field) in volume.entries() {
         match option {
@@ -158,6 +161,12 @@ fn read_volume(key: &str, volume: &Field<'_>, stack: &str) -> Volume {
             "labels" => options.labels = field.labels().collect(),
             _ => field.error("is unknown, or not supported yet"),
         }
+    }
+    if name.is_none() && !is_external && project != stack {
+        volume.warn(format!(
+            "is named {stack}_{key} here, but {project}_{key} by Docker Compose; set `name: {project}_{key}` to use the data \
+             of that volume, or `name: {stack}_{key}` to confirm this one"
+        ));
     }
     let name = name.unwrap_or_else(|| if is_external { key.to_owned() } else { format!("{stack}_{key}") });
     Volume { name, options: (options != v1::VolumeOptions::default()).then_some(options) }

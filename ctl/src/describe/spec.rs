@@ -1,9 +1,10 @@
 //! Describes service specs.
 
+use goat_core::model::container::Kind;
 use goat_core::model::{
-    Constraint, ContainerOptions, Driver, FailureAction, FileKind, HealthCheck, HealthProbe, Mount, NetworkAttachment,
-    Overlap, Port, ProbeRequest, PullPolicy, Resources, RestartCondition, Schedule, ServiceFile, ServiceSpec,
-    UpdateOrder, UpdatePolicy,
+    Constraint, ContainerOptions, Device, Driver, FailureAction, FileKind, HealthCheck, HealthProbe, Mount,
+    NetworkAttachment, Overlap, Port, ProbeRequest, PullPolicy, Resources, RestartCondition, Schedule, ServiceFile,
+    ServiceSpec, Ulimit, UpdateOrder, UpdatePolicy,
 };
 use goat_proto::convert::{WireEnum, image_text, mode_name};
 use goat_proto::v1;
@@ -16,10 +17,22 @@ pub fn spec_page(spec: &ServiceSpec) -> Vec<(&'static str, String)> {
     let ingress = spec.routing.ingress_ports.iter().map(|port| published_text(port) + nodes);
     let ports = spec.ports.iter().map(published_text).chain(ingress);
     let mounts = spec.mounts.iter().map(mount_text);
+    let endpoint_mode = spec.routing.endpoint_mode;
+    let units: Vec<_> = spec.generic_resources.iter().map(|(kind, count)| format!("{kind}={count}")).collect();
+    let text_if = |is_set: bool, text: &str| if is_set { text.to_owned() } else { String::new() };
     let entries = [
         ("Mode", mode_name(spec).wire_name().into()),
         ("Schedule", spec.job.as_ref().and_then(|job| job.schedule.as_ref()).map(schedule_text).unwrap_or_default()),
         ("Max concurrent", unless_zero(spec.job.as_ref().map_or(0, |job| job.max_concurrent))),
+        (
+            "Time limit",
+            spec.job
+                .as_ref()
+                .map(|job| job.time_limit_ms)
+                .filter(|ms| *ms > 0)
+                .map(format_duration)
+                .unwrap_or_default(),
+        ),
         ("Driver", spec.driver.wire_name().into()),
         ("Image", image_text(spec)),
         ("Pull", if spec.pull == PullPolicy::Missing { String::new() } else { spec.pull.wire_name().into() }),
@@ -28,16 +41,21 @@ pub fn spec_page(spec: &ServiceSpec) -> Vec<(&'static str, String)> {
         ("Environment", key_value_lines(&spec.env)),
         ("Labels", key_value_lines(&spec.labels)),
         ("Ports", ports.collect::<Vec<_>>().join("\n")),
+        ("Endpoint mode", text_if(endpoint_mode != Default::default(), endpoint_mode.wire_name())),
         ("Mounts", mounts.collect::<Vec<_>>().join("\n")),
         ("Secrets", file_lines(FileKind::Secret, &spec.files)),
         ("Configs", file_lines(FileKind::Config, &spec.files)),
         ("Reserves", resources(spec.reservations)),
         ("Limits", resources(spec.limits)),
+        ("Generic resources", units.join(", ") + &text_if(spec.container.nvidia_gpus, " (NVIDIA)")),
         ("Restart", restart_text(spec)),
         ("Strategy", spec.placement.strategy.wire_name().into()),
         ("Spread over", spec.placement.spread_over.join(", ")),
         ("Constraints", constraint_lines(&spec.placement.constraints)),
         ("Max per node", unless_zero(spec.placement.max_per_node)),
+        ("Affinities", constraint_lines(&spec.placement.affinities)),
+        ("Rebalance", spec.placement.auto_rebalance.map_or("", |on| if on { "automatic" } else { "manual" }).into()),
+        ("Empty volumes", text_if(spec.placement.allow_empty_volumes, "allowed")),
         ("On disconnect", spec.on_disconnect().wire_name().into()),
         ("Stop grace", format_duration(spec.stop_grace_ms)),
         ("Init process", if spec.init { "yes".into() } else { String::new() }),
@@ -46,7 +64,9 @@ pub fn spec_page(spec: &ServiceSpec) -> Vec<(&'static str, String)> {
         ("Rollback", if spec.job.is_none() { policy_text(spec.rollback) } else { String::new() }),
         ("Health", spec.health.as_ref().map(health_text).unwrap_or_default()),
     ];
-    let entries = entries.into_iter().chain(container_entries(&spec.container)).chain(sharing_entries(spec));
+    let options = spec.container.set_options().filter(|option| !option.label.is_empty());
+    let options = options.map(|option| (option.label, option_text(&option.kind, &spec.container)));
+    let entries = entries.into_iter().chain(options);
     entries.filter(|(_, value): &(_, String)| !value.is_empty()).collect()
 }
 
@@ -55,30 +75,33 @@ fn published_text(port: &Port) -> String {
     ip + &port_text(port.host_port.into(), port.container_port.into(), port.protocol.wire_name())
 }
 
-/// Returns how the tasks share nodes.
-fn sharing_entries(
-    ServiceSpec { container, placement, generic_resources, routing, .. }: &ServiceSpec,
-) -> Vec<(&'static str, String)> {
-    let text_if = |is_set: bool, text: &str| if is_set { text.to_owned() } else { String::new() };
-    let units: Vec<_> = generic_resources.iter().map(|(kind, count)| format!("{kind}={count}")).collect();
-    let swap = u64::try_from(container.memory_swap_bytes).map_or_else(|_| "unlimited".into(), format_bytes);
-    vec![
-        ("Rebalance", placement.auto_rebalance.map_or("", |is_on| if is_on { "automatic" } else { "manual" }).into()),
-        ("Empty volumes", text_if(placement.allow_empty_volumes, "allowed")),
-        ("Generic resources", units.join(", ") + &text_if(container.nvidia_gpus, " (NVIDIA)")),
-        ("Affinities", constraint_lines(&placement.affinities)),
-        ("Network", container.networks.iter().map(network_text).collect::<Vec<_>>().join("\n")),
-        ("Endpoint mode", text_if(routing.endpoint_mode != Default::default(), routing.endpoint_mode.wire_name())),
-        ("Storage options", key_value_lines(&container.storage_options)),
-        ("Standard input", text_if(container.stdin_open, "open")),
-        ("Stop delay", text_if(container.stop_delay_ms > 0, &format_duration(container.stop_delay_ms))),
-        ("Privileged", text_if(container.privileged, "yes")),
-        ("Namespaces", key_value_lines(&container.namespaces)),
-        ("Memory and swap", text_if(container.memory_swap_bytes != 0, &swap)),
-        ("Swappiness", container.memory_swappiness.map(|value| value.to_string()).unwrap_or_default()),
-        ("CPU shares", unless_zero(container.cpu_shares)),
-        ("Check of the image", text_if(container.no_healthcheck, "ignored")),
-    ]
+/// Describes the value of a container option that is set.
+fn option_text(kind: &Kind, options: &ContainerOptions) -> String {
+    fn lines<T>(items: &[T], line: fn(&T) -> String) -> String {
+        items.iter().map(line).collect::<Vec<_>>().join("\n")
+    }
+    match kind {
+        Kind::Text(field) => field.get(options).clone(),
+        Kind::Words(field) => field.get(options).join(", "),
+        Kind::Lines(field) | Kind::Hosts(field) => field.get(options).join("\n"),
+        Kind::Pairs(field) | Kind::Namespaces(field) => key_value_lines(field.get(options)),
+        Kind::Switch(_, word) => (*word).to_owned(),
+        Kind::Integer(field) => field.get(options).to_string(),
+        Kind::Count(field) => field.get(options).to_string(),
+        Kind::OptionalCount(field) => field.get(options).unwrap_or_default().to_string(),
+        Kind::Bytes(field) => format_bytes(*field.get(options)),
+        Kind::BytesOrUnlimited(field) => {
+            u64::try_from(*field.get(options)).map_or_else(|_| "unlimited".into(), format_bytes)
+        }
+        Kind::Milliseconds(field) => format_duration(*field.get(options)),
+        Kind::Ulimits(field) => {
+            lines(field.get(options), |Ulimit { name, soft, hard }| format!("{name}={soft}:{hard}"))
+        }
+        Kind::Devices(field) => lines(field.get(options), |Device { source, target, permissions }| {
+            format!("{source} -> {target} ({permissions})")
+        }),
+        Kind::Networks(field) => lines(field.get(options), network_text),
+    }
 }
 
 fn network_text(NetworkAttachment { name, aliases, ip, mac_address, .. }: &NetworkAttachment) -> String {
@@ -138,7 +161,15 @@ fn policy_text(policy: UpdatePolicy) -> String {
         0 => String::new(),
         count => format!("; waits after {count}"),
     };
-    format!("{at_once}{order}, monitored for {}{delay}{canary}; {failures}", format_duration(policy.monitor_ms))
+    let deadline = match policy.progress_deadline_ms {
+        None => String::new(),
+        Some(0) => "; no progress deadline".to_owned(),
+        Some(deadline_ms) => format!("; progress deadline {}", format_duration(deadline_ms)),
+    };
+    format!(
+        "{at_once}{order}, monitored for {}{delay}{canary}; {failures}{deadline}",
+        format_duration(policy.monitor_ms)
+    )
 }
 
 /// Describes the current revision of a service and its update, as in `4 (rollback to 2), completed`.
@@ -217,39 +248,6 @@ pub fn key_value_lines<'a>(map: impl IntoIterator<Item = (&'a String, &'a String
     pairs.join("\n")
 }
 
-/// Returns the entries for the settings, some of them with empty values.
-pub fn container_entries(options: &ContainerOptions) -> Vec<(&'static str, String)> {
-    let yes = |is_set: bool| if is_set { "yes".to_owned() } else { String::new() };
-    let ulimits = options.ulimits.iter().map(|limit| format!("{}={}:{}", limit.name, limit.soft, limit.hard));
-    let devices =
-        options.devices.iter().map(|device| format!("{} -> {} ({})", device.source, device.target, device.permissions));
-    vec![
-        ("User", options.user.clone()),
-        ("Groups", options.groups.join(", ")),
-        ("Working directory", options.workdir.clone()),
-        ("Host name", options.hostname.clone()),
-        ("Terminal", yes(options.tty)),
-        ("Read-only root", yes(options.read_only)),
-        ("Stop signal", options.stop_signal.clone()),
-        ("Shared memory", if options.shm_bytes == 0 { String::new() } else { format_bytes(options.shm_bytes) }),
-        ("Capabilities added", options.cap_add.join(", ")),
-        ("Capabilities dropped", options.cap_drop.join(", ")),
-        ("Security options", options.security_opts.join("\n")),
-        ("Kernel parameters", key_value_lines(&options.sysctls)),
-        ("Process limits", ulimits.collect::<Vec<_>>().join("\n")),
-        ("Devices", devices.collect::<Vec<_>>().join("\n")),
-        ("OOM score", if options.oom_score_adj == 0 { String::new() } else { options.oom_score_adj.to_string() }),
-        ("CPU set", options.cpuset.clone()),
-        ("OCI runtime", options.runtime.clone()),
-        ("DNS servers", options.dns.join(", ")),
-        ("DNS search", options.dns_search.join(", ")),
-        ("DNS options", options.dns_options.join(", ")),
-        ("Hosts", options.hosts.join("\n")),
-        ("Log driver", options.log_driver.clone()),
-        ("Log options", key_value_lines(&options.log_options)),
-    ]
-}
-
 /// Describes the secrets or configs of a service, one per line.
 pub fn file_lines(kind: FileKind, files: &[ServiceFile]) -> String {
     let line = |file: &ServiceFile| match file.is_variable {
@@ -267,7 +265,11 @@ pub fn file_lines(kind: FileKind, files: &[ServiceFile]) -> String {
 
 /// Describes a mount, as in `data -> /data (read-only)`.
 pub fn mount_text(mount: &Mount) -> String {
-    let read_only = if mount.read_only { " (read-only)" } else { "" };
+    let read_only = match mount {
+        Mount { read_only: true, .. } => " (read-only)",
+        Mount { is_shared: true, .. } => " (several writers)",
+        _ => "",
+    };
     match (mount.tmpfs, &mount.volume) {
         (Some(tmpfs), _) if tmpfs.size_bytes > 0 => {
             format!("memory, at most {} -> {}{read_only}", format_bytes(tmpfs.size_bytes), mount.target)
@@ -282,5 +284,26 @@ pub fn mount_text(mount: &Mount) -> String {
             format!("{} -> {}{read_only} ({})", mount.source, mount.target, mount.propagation)
         }
         (None, None) => format!("{} -> {}{read_only}", mount.source, mount.target),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Map, Value, json};
+
+    use super::*;
+
+    #[test]
+    fn every_field_of_a_spec_is_described_except_its_name_and_annotations() {
+        let text = include_str!("../../../core/tests/core/full_spec.json");
+        let full: Map<String, Value> = serde_json::from_str(text).expect("the file is JSON");
+        let page_with = |field: &str| {
+            let mut tree = json!(ServiceSpec::default());
+            tree[field] = full[field].clone();
+            spec_page(&serde_json::from_value(tree).expect("the spec is valid"))
+        };
+        let plain = spec_page(&ServiceSpec::default());
+        let missing: Vec<_> = full.keys().filter(|field| page_with(field) == plain).collect();
+        assert_eq!(missing, ["annotations", "name"]);
     }
 }

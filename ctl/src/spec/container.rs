@@ -1,117 +1,48 @@
 //! The options for containers. Their names and values are those of `docker service create` and `docker run`.
 
+mod declared;
+#[cfg(test)]
+mod tests;
+
 use clap::Args;
+use goat_core::model::ContainerOptions;
+use goat_core::model::container::{CONTAINER_OPTIONS, ContainerOption, Kind};
 use goat_proto::v1;
 
-use super::sharing::SharingFlags;
-use crate::spec::{set, set_list};
+use super::set;
 use crate::values;
-
-/// The options that `service update --reset` sets back to their defaults.
-const RESETTABLE: [&str; 26] = [
-    "user",
-    "group",
-    "workdir",
-    "hostname",
-    "tty",
-    "read-only",
-    "stop-signal",
-    "shm-size",
-    "cap-add",
-    "cap-drop",
-    "security-opt",
-    "sysctl",
-    "ulimit",
-    "device",
-    "oom-score-adj",
-    "cpuset-cpus",
-    "runtime",
-    "dns",
-    "dns-search",
-    "dns-option",
-    "host",
-    "log-driver",
-    "log-opt",
-    "namespaces",
-    "memory-swappiness",
-    "storage-opt",
-];
+use declared::DeclaredFlags;
 
 /// An update replaces the value, or all values of an option that can be repeated.
 #[derive(Debug, Clone, Default, PartialEq, Args)]
 #[command(next_help_heading = "Container options")]
 pub struct ContainerFlags {
-    /// User, and optionally group, that runs the program
-    #[arg(short, long, value_name = "USER[:GROUP]")]
-    pub user: Option<String>,
-    /// Supplementary group of the user; can be repeated
-    #[arg(long, value_name = "GROUP")]
-    pub group: Vec<String>,
-    /// Working directory in the container
-    #[arg(short, long, value_name = "DIR")]
-    pub workdir: Option<String>,
-    /// Host name of the container, as in web-{{.Task.Slot}}
-    #[arg(long, value_name = "NAME")]
-    pub hostname: Option<String>,
-    /// Allocate a pseudo terminal
-    #[arg(short, long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    pub tty: Option<bool>,
-    /// Mount the container's root file system read-only
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    pub read_only: Option<bool>,
-    /// Signal that asks the program to end [default: the image's, or SIGTERM]
-    #[arg(long, value_name = "SIGNAL")]
-    pub stop_signal: Option<String>,
-    /// Size of /dev/shm [default: 64m]
-    #[arg(long, value_name = "SIZE", value_parser = values::bytes)]
-    pub shm_size: Option<u64>,
-    /// Give the program a capability, as in NET_ADMIN; can be repeated
-    #[arg(long, value_name = "CAPABILITY")]
-    pub cap_add: Vec<String>,
-    /// Take a capability from the program; ALL takes all of them; can be repeated
-    #[arg(long, value_name = "CAPABILITY")]
-    pub cap_drop: Vec<String>,
-    /// Set a security option, as in no-new-privileges; can be repeated
-    #[arg(long, value_name = "OPTION")]
-    pub security_opt: Vec<String>,
-    /// Set a kernel parameter of the container; can be repeated
-    #[arg(long, value_name = "NAME=VALUE", value_parser = values::key_value)]
-    pub sysctl: Vec<(String, String)>,
-    /// Limit each process, as in nofile=1024:4096; -1 is no limit; can be repeated
-    #[arg(long, value_name = "NAME=SOFT[:HARD]", value_parser = ulimit)]
-    pub ulimit: Vec<v1::Ulimit>,
-    /// Give the container access to a device of the node; can be repeated
-    #[arg(long, value_name = "PATH[:TARGET[:rwm]]", value_parser = device)]
-    pub device: Vec<v1::Device>,
-    /// Likelihood that the kernel kills the program if memory runs out, from -1000 to 1000
-    #[arg(long, value_name = "N", allow_negative_numbers = true)]
-    pub oom_score_adj: Option<i32>,
-    /// CPUs on which the program may run, as in 0-3,7
-    #[arg(long, value_name = "CPUS")]
-    pub cpuset_cpus: Option<String>,
-    /// OCI runtime of the node's Docker daemon, as in runsc
-    #[arg(long, value_name = "NAME")]
-    pub runtime: Option<String>,
-    /// DNS server; can be repeated
-    #[arg(long, value_name = "IP")]
-    pub dns: Vec<String>,
-    /// DNS search domain; can be repeated
-    #[arg(long, value_name = "DOMAIN")]
-    pub dns_search: Vec<String>,
-    /// DNS resolver option; can be repeated
-    #[arg(long, value_name = "OPTION")]
-    pub dns_option: Vec<String>,
-    /// Add a line to /etc/hosts; can be repeated
-    #[arg(long, value_name = "NAME:IP", alias = "add-host")]
-    pub host: Vec<String>,
-    /// Docker's logging driver [default: files of 10 MB on the node, of which three are kept]
-    #[arg(long, value_name = "NAME")]
-    pub log_driver: Option<String>,
-    /// Option of the logging driver, as in max-size=10m; can be repeated
-    #[arg(long, value_name = "NAME=VALUE", value_parser = values::key_value)]
-    pub log_opt: Vec<(String, String)>,
     #[command(flatten)]
-    pub sharing: SharingFlags,
+    declared: DeclaredFlags,
+    /// Namespace of processes: host
+    #[arg(long, value_name = "MODE")]
+    pid: Option<String>,
+    /// Namespace of IPC: host, private, shareable or none
+    #[arg(long, value_name = "MODE")]
+    ipc: Option<String>,
+    /// Namespace of the host name: host
+    #[arg(long, value_name = "MODE")]
+    uts: Option<String>,
+    /// Namespace of users: host
+    #[arg(long, value_name = "MODE")]
+    userns: Option<String>,
+    /// Namespace of cgroups: host or private
+    #[arg(long, value_name = "MODE")]
+    cgroupns: Option<String>,
+    /// Reserve units of a resource that nodes declare with the label resources.KIND; 0 removes it; can be repeated
+    #[arg(long, value_name = "KIND=N", alias = "generic-resource-add", value_parser = units)]
+    generic_resource: Vec<(String, u32)>,
+    /// Reserve units of the resource gpu, and request them from NVIDIA's container toolkit
+    #[arg(long, value_name = "N")]
+    gpus: Option<u32>,
+    /// Addresses to which the service's name resolves: one virtual IP, or those of all ready tasks [default: vip]
+    #[arg(long, value_name = "MODE", value_parser = ["vip", "dnsrr"])]
+    endpoint_mode: Option<String>,
 }
 
 impl ContainerFlags {
@@ -119,81 +50,47 @@ impl ContainerFlags {
         if self == Self::default() {
             return;
         }
-        self.sharing.apply(spec);
-        let options = spec.container.get_or_insert_default();
-        set(&mut options.user, self.user);
-        set_list(&mut options.groups, self.group);
-        set(&mut options.workdir, self.workdir);
-        set(&mut options.hostname, self.hostname);
-        set(&mut options.tty, self.tty);
-        set(&mut options.read_only, self.read_only);
-        set(&mut options.stop_signal, self.stop_signal);
-        set(&mut options.shm_bytes, self.shm_size);
-        // As in docker, these options change single capabilities.
-        for list in [&mut options.cap_add, &mut options.cap_drop] {
-            list.retain(|name| !self.cap_add.contains(name) && !self.cap_drop.contains(name));
-        }
-        options.cap_add.extend(self.cap_add);
-        options.cap_drop.extend(self.cap_drop);
-        set_list(&mut options.security_opts, self.security_opt);
-        set_list(&mut options.ulimits, self.ulimit);
-        set_list(&mut options.devices, self.device);
-        set(&mut options.oom_score_adj, self.oom_score_adj);
-        set(&mut options.cpuset, self.cpuset_cpus);
-        set(&mut options.runtime, self.runtime);
-        set_list(&mut options.dns, self.dns);
-        set_list(&mut options.dns_search, self.dns_search);
-        set_list(&mut options.dns_options, self.dns_option);
-        set_list(&mut options.hosts, self.host);
-        set(&mut options.log_driver, self.log_driver);
-        for (map, given) in [(&mut options.sysctls, self.sysctl), (&mut options.log_options, self.log_opt)] {
-            if !given.is_empty() {
-                *map = given.into_iter().collect();
+        let Self { declared, pid, ipc, uts, userns, cgroupns, generic_resource, gpus, endpoint_mode } = self;
+        spec.generic_resources.extend(generic_resource.into_iter().chain(gpus.map(|count| ("gpu".into(), count))));
+        spec.generic_resources.retain(|_, count| *count > 0);
+        set(&mut spec.endpoint_mode, endpoint_mode);
+        let has_gpus = spec.generic_resources.contains_key("gpu");
+        change_options(spec, |options| {
+            declared.apply(options);
+            options.nvidia_gpus = (options.nvidia_gpus || gpus.is_some()) && has_gpus;
+            let modes = [("pid", pid), ("ipc", ipc), ("uts", uts), ("userns", userns), ("cgroupns", cgroupns)];
+            for (namespace, mode) in modes {
+                options.namespaces.extend(mode.map(|mode| (namespace.to_owned(), mode)));
             }
-        }
+        });
     }
+}
+
+/// Changes the options of a request in core's type, on which the table of options works.
+fn change_options(spec: &mut v1::ServiceSpec, change: impl FnOnce(&mut ContainerOptions)) {
+    let mut options = ContainerOptions::from(spec.container.take().unwrap_or_default());
+    change(&mut options);
+    spec.container = Some((&options).into());
+}
+
+/// Returns the name of an option for `--reset`.
+fn reset_name(option: &ContainerOption) -> Option<&'static str> {
+    let name = if matches!(option.kind, Kind::Namespaces(_)) { option.field } else { option.flag.name };
+    (!name.is_empty()).then_some(name)
 }
 
 /// Parses the name of an option that can be reset.
 pub fn resettable(text: &str) -> Result<String, String> {
     let name = text.trim_start_matches('-');
-    match RESETTABLE.contains(&name) {
-        true => Ok(name.to_owned()),
-        false => Err(format!("expected one of {}", RESETTABLE.join(", "))),
-    }
+    let names: Vec<_> = CONTAINER_OPTIONS.iter().filter_map(reset_name).collect();
+    if names.contains(&name) { Ok(name.to_owned()) } else { Err(format!("expected one of {}", names.join(", "))) }
 }
 
 /// Sets an option back to its default.
-pub fn reset(options: &mut v1::ContainerOptions, name: &str) {
-    match name {
-        "user" => options.user.clear(),
-        "group" => options.groups.clear(),
-        "workdir" => options.workdir.clear(),
-        "hostname" => options.hostname.clear(),
-        "tty" => options.tty = false,
-        "read-only" => options.read_only = false,
-        "stop-signal" => options.stop_signal.clear(),
-        "shm-size" => options.shm_bytes = 0,
-        "cap-add" => options.cap_add.clear(),
-        "cap-drop" => options.cap_drop.clear(),
-        "security-opt" => options.security_opts.clear(),
-        "sysctl" => options.sysctls.clear(),
-        "ulimit" => options.ulimits.clear(),
-        "device" => options.devices.clear(),
-        "oom-score-adj" => options.oom_score_adj = 0,
-        "cpuset-cpus" => options.cpuset.clear(),
-        "runtime" => options.runtime.clear(),
-        "dns" => options.dns.clear(),
-        "dns-search" => options.dns_search.clear(),
-        "dns-option" => options.dns_options.clear(),
-        "host" => options.hosts.clear(),
-        "log-driver" => options.log_driver.clear(),
-        "log-opt" => options.log_options.clear(),
-        "namespaces" => options.namespaces.clear(),
-        "memory-swappiness" => options.memory_swappiness = None,
-        "storage-opt" => options.storage_options.clear(),
-        other => unreachable!("{other} is not in the list"),
-    }
+pub fn reset(spec: &mut v1::ServiceSpec, name: &str) {
+    let option = CONTAINER_OPTIONS.iter().find(|option| reset_name(option) == Some(name));
+    let option = option.expect("`resettable` has checked the name");
+    change_options(spec, |options| (option.copy)(options, &ContainerOptions::default()));
 }
 
 /// Parses NAME=SOFT[:HARD]. The hard limit is the soft one by default.
@@ -220,58 +117,35 @@ pub fn device(text: &str) -> Result<v1::Device, String> {
     Ok(v1::Device { source: source.into(), target: target.into(), permissions: permissions.into() })
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn limits_and_devices_are_read_as_docker_reads_them() {
-        let limit = |soft, hard| Ok(v1::Ulimit { name: "nofile".into(), soft, hard });
-        assert_eq!(ulimit("nofile=1024"), limit(1_024, 1_024));
-        assert_eq!(ulimit("nofile=1024:-1"), limit(1_024, -1));
-        assert!(ulimit("nofile").is_err() && ulimit("nofile=x").is_err());
-        let found = |text| device(text).map(|device| (device.source, device.target, device.permissions));
-        let expected = |target: &str, permissions: &str| Ok(("/dev/a".into(), target.into(), permissions.into()));
-        assert_eq!(found("/dev/a"), expected("/dev/a", "rwm"));
-        assert_eq!(found("/dev/a:r"), expected("/dev/a", "r"));
-        assert_eq!(found("/dev/a:/dev/b"), expected("/dev/b", "rwm"));
-        assert_eq!(found("/dev/a:/dev/b:rw"), expected("/dev/b", "rw"));
-        assert!(device("/dev/a:/dev/b:x").is_err());
-    }
-
-    #[test]
-    fn every_option_can_be_reset() {
-        let entry = || [("a".to_owned(), "b".to_owned())].into();
-        let mut options = v1::ContainerOptions {
-            user: "a".into(),
-            groups: vec!["a".into()],
-            workdir: "/a".into(),
-            hostname: "a".into(),
-            tty: true,
-            read_only: true,
-            stop_signal: "INT".into(),
-            shm_bytes: 1,
-            cap_add: vec!["a".into()],
-            cap_drop: vec!["a".into()],
-            security_opts: vec!["a".into()],
-            sysctls: entry(),
-            ulimits: vec![v1::Ulimit::default()],
-            devices: vec![v1::Device::default()],
-            oom_score_adj: 1,
-            cpuset: "0".into(),
-            runtime: "a".into(),
-            dns: vec!["a".into()],
-            dns_search: vec!["a".into()],
-            dns_options: vec!["a".into()],
-            hosts: vec!["a".into()],
-            log_driver: "a".into(),
-            log_options: entry(),
-            memory_swappiness: Some(1),
-            ..Default::default()
-        };
-        for name in RESETTABLE {
-            reset(&mut options, &resettable(name).expect("the option exists"));
+/// Parses the name of a network, with docker's options.
+pub fn network(text: &str) -> Result<v1::NetworkAttachment, String> {
+    let mut network = v1::NetworkAttachment::default();
+    for part in text.split(',') {
+        match part.split_once('=').unwrap_or(("name", part)) {
+            ("name", name) if network.name.is_empty() => network.name = name.into(),
+            ("alias", alias) => network.aliases.push(alias.into()),
+            ("ip" | "ip6", ip) if network.ip.is_empty() => network.ip = ip.into(),
+            ("scope", "local") => network.is_local = true,
+            ("mac-address", address) => network.mac_address = address.into(),
+            _ => {
+                return Err(format!(
+                    "{part:?}: expected name=NAME[,alias=NAME][,scope=local][,ip=IP][,mac-address=MAC]"
+                ));
+            }
         }
-        assert_eq!(options, v1::ContainerOptions::default());
     }
+    Ok(network)
+}
+
+/// Parses a size, or -1.
+pub fn swap(text: &str) -> Result<i64, String> {
+    if text == "-1" {
+        return Ok(-1);
+    }
+    values::bytes(text).map(|bytes| bytes.try_into().unwrap_or(i64::MAX)).map_err(|problem| problem.to_string())
+}
+
+fn units(text: &str) -> Result<(String, u32), String> {
+    let parsed = text.split_once('=').and_then(|(kind, count)| Some((kind.to_owned(), count.parse().ok()?)));
+    parsed.ok_or_else(|| "expected KIND=N, as in gpu=1".into())
 }

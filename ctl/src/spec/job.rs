@@ -29,6 +29,9 @@ pub struct JobFlags {
     /// Maximum delay of a scheduled run, for instance after an outage [default: 1h]
     #[arg(long, value_name = "DURATION", visible_alias = "deadline", value_parser = values::duration_or_zero)]
     pub start_deadline: Option<Duration>,
+    /// A run that has not ended after this time fails, and its tasks are stopped; 0 for no limit [default: 0]
+    #[arg(long, value_name = "DURATION", value_parser = values::duration_or_zero)]
+    pub time_limit: Option<Duration>,
 }
 
 impl JobFlags {
@@ -39,6 +42,7 @@ impl JobFlags {
         }
         let job = spec.job.get_or_insert_default();
         job.max_concurrent = self.max_concurrent.unwrap_or(job.max_concurrent);
+        job.time_limit_ms = self.time_limit.map_or(job.time_limit_ms, duration_ms);
         match self.schedule {
             Some(cron) if cron.is_empty() => job.schedule = None,
             Some(cron) => job.schedule.get_or_insert_default().cron = cron,

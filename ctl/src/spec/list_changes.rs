@@ -6,7 +6,7 @@ use clap::Args;
 use goat_proto::v1;
 
 use super::files::FileChanges;
-use super::{container, mounts, ports, sharing};
+use super::{container, mounts, ports};
 use crate::exit::Failure;
 use crate::values;
 
@@ -93,7 +93,7 @@ impl ListChanges {
             self.container.apply(spec.container.get_or_insert_default())?;
         }
         for option in &self.reset {
-            container::reset(spec.container.get_or_insert_default(), option);
+            container::reset(spec, option);
         }
         Ok(())
     }
@@ -115,16 +115,16 @@ pub struct ContainerChanges {
     #[arg(long, value_name = "IP", conflicts_with = "dns")]
     dns_rm: Vec<String>,
     /// Add a DNS search domain; can be repeated
-    #[arg(long, value_name = "DOMAIN", conflicts_with = "dns_search")]
+    #[arg(long, value_name = "DOMAIN", conflicts_with = "dns-search")]
     dns_search_add: Vec<String>,
     /// Remove a DNS search domain; can be repeated
-    #[arg(long, value_name = "DOMAIN", conflicts_with = "dns_search")]
+    #[arg(long, value_name = "DOMAIN", conflicts_with = "dns-search")]
     dns_search_rm: Vec<String>,
     /// Add a DNS resolver option; can be repeated
-    #[arg(long, value_name = "OPTION", conflicts_with = "dns_option")]
+    #[arg(long, value_name = "OPTION", conflicts_with = "dns-option")]
     dns_option_add: Vec<String>,
     /// Remove a DNS resolver option; can be repeated
-    #[arg(long, value_name = "OPTION", conflicts_with = "dns_option")]
+    #[arg(long, value_name = "OPTION", conflicts_with = "dns-option")]
     dns_option_rm: Vec<String>,
     /// Add a line of /etc/hosts; can be repeated
     #[arg(long, value_name = "NAME:IP", conflicts_with = "host")]
@@ -133,10 +133,10 @@ pub struct ContainerChanges {
     #[arg(long, value_name = "NAME:IP", conflicts_with = "host")]
     host_rm: Vec<String>,
     /// Add a security option; can be repeated
-    #[arg(long, value_name = "OPTION", conflicts_with = "security_opt")]
+    #[arg(long, value_name = "OPTION", conflicts_with = "security-opt")]
     security_opt_add: Vec<String>,
     /// Remove a security option; can be repeated
-    #[arg(long, value_name = "OPTION", conflicts_with = "security_opt")]
+    #[arg(long, value_name = "OPTION", conflicts_with = "security-opt")]
     security_opt_rm: Vec<String>,
     /// Add a kernel parameter; can be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = values::key_value, conflicts_with = "sysctl")]
@@ -145,10 +145,10 @@ pub struct ContainerChanges {
     #[arg(long, value_name = "NAME", conflicts_with = "sysctl")]
     sysctl_rm: Vec<String>,
     /// Add an option of the logging driver; can be repeated
-    #[arg(long, value_name = "NAME=VALUE", value_parser = values::key_value, conflicts_with = "log_opt")]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = values::key_value, conflicts_with = "log-opt")]
     log_opt_add: Vec<(String, String)>,
     /// Remove an option of the logging driver; can be repeated
-    #[arg(long, value_name = "NAME", conflicts_with = "log_opt")]
+    #[arg(long, value_name = "NAME", conflicts_with = "log-opt")]
     log_opt_rm: Vec<String>,
     /// Add a limit of each process; can be repeated
     #[arg(long, value_name = "NAME=SOFT[:HARD]", value_parser = container::ulimit, conflicts_with = "ulimit")]
@@ -163,7 +163,7 @@ pub struct ContainerChanges {
     #[arg(long, value_name = "PATH", conflicts_with = "device")]
     device_rm: Vec<String>,
     /// Join a network
-    #[arg(long, value_name = "NETWORK", value_parser = sharing::network, conflicts_with = "network")]
+    #[arg(long, value_name = "NETWORK", value_parser = container::network, conflicts_with = "network")]
     pub network_add: Vec<v1::NetworkAttachment>,
     /// Leave a network
     #[arg(long, value_name = "NAME", conflicts_with = "network")]

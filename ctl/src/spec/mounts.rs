@@ -1,5 +1,6 @@
 //! The values of --mount.
 
+use goat_core::model::volume::SHARED_CONSISTENCY;
 use goat_proto::v1;
 use goat_system::size::parse_bytes;
 
@@ -38,10 +39,12 @@ fn long_mount(text: &str) -> Result<v1::Mount, String> {
             "volume-opt" => volume.options.extend([pair()]),
             "volume-label" => volume.labels.extend([pair()]),
             "bind-propagation" => mount.propagation = value.into(),
+            "consistency" if value == SHARED_CONSISTENCY => mount.shared = true,
+            "consistency" => return Err(format!("consistency={value}: expected {SHARED_CONSISTENCY}")),
             "volume-nocopy" => volume.no_copy = flag()?,
             _ => {
                 return Err(format!(
-                    "{key} is not supported; expected type, source, target, readonly, tmpfs-size, tmpfs-mode, \
+                    "{key} is not supported; expected type, source, target, readonly, consistency, tmpfs-size, tmpfs-mode, \
                      bind-propagation, volume-driver, volume-opt, volume-label or volume-nocopy"
                 ));
             }

@@ -30,6 +30,10 @@ pub struct UpdateFlags {
     /// [default: stop-first]
     #[arg(long, value_name = "ORDER", value_parser = values::enum_value::<UpdateOrder>)]
     pub update_order: Option<String>,
+    /// Fail the update if no task is updated for this long, not counting the waits that other options ask for; 0 for no
+    /// deadline [default: 10m]
+    #[arg(long, value_name = "DURATION", value_parser = values::duration_or_zero)]
+    pub update_progress_deadline: Option<Duration>,
     /// Number of tasks to update first; the update then waits for `service promote`; 0 to not wait [default: 0]
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub canary: Option<u32>,
@@ -51,6 +55,9 @@ pub struct UpdateFlags {
     /// Like --update-order, for a rollback [default: stop-first]
     #[arg(long, value_name = "ORDER", value_parser = values::enum_value::<UpdateOrder>)]
     pub rollback_order: Option<String>,
+    /// Like --update-progress-deadline, for a rollback [default: 10m]
+    #[arg(long, value_name = "DURATION", value_parser = values::duration_or_zero)]
+    pub rollback_progress_deadline: Option<Duration>,
 }
 
 impl UpdateFlags {
@@ -64,6 +71,7 @@ impl UpdateFlags {
             max_failure_permille: self.update_max_failure_ratio,
             order: self.update_order,
             canary: self.canary,
+            progress_deadline: self.update_progress_deadline,
         };
         update.apply(&mut spec.update);
         let rollback = Policy {
@@ -74,6 +82,7 @@ impl UpdateFlags {
             max_failure_permille: self.rollback_max_failure_ratio,
             order: self.rollback_order,
             canary: None,
+            progress_deadline: self.rollback_progress_deadline,
         };
         rollback.apply(&mut spec.rollback);
     }
@@ -89,6 +98,7 @@ struct Policy {
     max_failure_permille: Option<u32>,
     order: Option<String>,
     canary: Option<u32>,
+    progress_deadline: Option<Duration>,
 }
 
 impl Policy {
@@ -102,6 +112,7 @@ impl Policy {
         policy.delay_ms = self.delay.map_or(policy.delay_ms, duration_ms);
         policy.max_failure_permille = self.max_failure_permille.unwrap_or(policy.max_failure_permille);
         policy.canary = self.canary.unwrap_or(policy.canary);
+        policy.progress_deadline_ms = self.progress_deadline.map(duration_ms).or(policy.progress_deadline_ms);
         if let Some(action) = self.failure_action {
             policy.failure_action = action;
         }

@@ -6,9 +6,10 @@ use std::time::Duration;
 use goat_proto::v1::{self, Convergence, SlotStatus};
 use tokio::time::Instant;
 
+use super::earlier_change::earlier_update_result;
 use super::job::{is_run_in_progress, run_result};
 use super::progress::{ServiceProgress, Slot};
-use super::update::update_result;
+use super::update::{is_updating, update_result};
 use super::{Change, ChangeKind, PollResult};
 use crate::exit::{Exit, Failure};
 
@@ -66,8 +67,17 @@ impl ConvergenceTracker {
             PollResult::Reached if is_run_in_progress(service) => PollResult::Pending(STABLE_AFTER),
             result => result,
         };
+        // The managers would wait for room until the progress deadline.
+        if matches!(&of_tasks, PollResult::Failed(failure) if failure.exit == Exit::CannotBePlaced)
+            && is_updating(service)
+        {
+            return (progress, of_tasks);
+        }
         progress.is_monitored &= !is_run_in_progress(service);
-        (progress, run_result(service, self.change).or_else(|| update_result(service, self.change)).unwrap_or(of_tasks))
+        let decided = run_result(service, self.change)
+            .or_else(|| update_result(service, self.change))
+            .or_else(|| earlier_update_result(service, status, self.change));
+        (progress, decided.unwrap_or(of_tasks))
     }
 
     fn evaluate(&mut self, progress: &mut ServiceProgress, now: Instant, status: &v1::ServiceStatus) -> PollResult {
@@ -87,6 +97,7 @@ impl ConvergenceTracker {
             SlotStatus::CrashLoop if failing < FAILING_FOR => PollResult::Pending(FAILING_FOR - failing),
             SlotStatus::CrashLoop | SlotStatus::BackOff => PollResult::Failed(self.crash_loop_failure(progress, slot)),
             _ if unchanged < STABLE_AFTER => PollResult::Pending(STABLE_AFTER - unchanged),
+            SlotStatus::Unplaceable if slot.task.is_successor => PollResult::Failed(successor_failure(progress)),
             SlotStatus::Unplaceable => PollResult::Failed(placement_failure(progress)),
             SlotStatus::Misplaced => PollResult::Failed(misplaced_failure(progress)),
             _ => PollResult::Failed(self.ended_failure(progress)),
@@ -159,6 +170,16 @@ fn placement_failure(progress: &ServiceProgress) -> Failure {
         "the service still exists, and {those} placed as soon as a node has room; `goatctl service rm {}` removes the \
          service",
         progress.name
+    ))
+}
+
+fn successor_failure(progress: &ServiceProgress) -> Failure {
+    let name = &progress.name;
+    let problems = progress.problems(SlotStatus::Unplaceable);
+    let message = format!("the new tasks of {name} cannot be placed: {}{problems}", progress.summary());
+    Failure::new(Exit::CannotBePlaced, message).with_hint(format!(
+        "the present tasks keep running, and are replaced if a node gets room before the progress deadline; `goatctl service \
+         update {name}` corrects the spec, and `goatctl service rollback {name}` takes an update back"
     ))
 }
 

@@ -10,6 +10,7 @@ use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use super::progress::{ServiceProgress, Slot};
 use crate::exit::print_stderr;
+use crate::terminal::printable_line;
 
 /// With more slots, only the total is shown.
 const MAX_BARS: usize = 20;
@@ -136,6 +137,7 @@ impl ProgressLines {
 impl ProgressBars {
     /// Updates the top line. It gets its final style and text before it is drawn for the first time.
     fn overall(&mut self, template: &str, name: &str, text: String, (done, of): (u64, u64)) {
+        let text = printable_line(&text);
         if let Some(bar) = &self.overall {
             bar.set_length(of);
             bar.set_position(done);
@@ -229,9 +231,9 @@ fn slot_text(slot: &Slot) -> String {
         text.push_str(&format!(" on {}", slot.task.node));
     }
     if !slot.problem.is_empty() {
-        text.push_str(&format!(": {}", slot.problem.replace('\n', " ")));
+        text.push_str(&format!(": {}", slot.problem));
     }
-    text
+    printable_line(&text)
 }
 
 #[cfg(test)]

@@ -37,6 +37,12 @@ const fn has_converged(status: SlotStatus) -> bool {
     matches!(status, SlotStatus::Running | SlotStatus::Completed | SlotStatus::Stopped)
 }
 
+/// Whether these slots have a running task whose successor cannot start.
+fn is_held_up(count: &v1::SlotCount) -> bool {
+    matches!(count.status(), SlotStatus::Unplaceable | SlotStatus::BackOff | SlotStatus::CrashLoop)
+        && count.task_state() == Some(TaskState::Running)
+}
+
 /// The state of a service at one poll.
 #[derive(Debug, Clone, Default)]
 pub struct ServiceProgress {
@@ -79,8 +85,9 @@ impl ServiceProgress {
         let done = self.count(SlotStatus::Completed);
         let serving =
             [SlotStatus::Running, SlotStatus::Outdated, SlotStatus::Misplaced].map(|status| self.count(status));
+        let held_up = self.counts.iter().filter(|count| is_held_up(count)).map(|count| count.slots);
         let mut text = match done {
-            0 => format!("{} of {} running", serving.iter().sum::<u32>(), self.desired),
+            0 => format!("{} of {} running", serving.into_iter().chain(held_up).sum::<u32>(), self.desired),
             _ => format!("{done} of {} complete", self.desired),
         };
         let mut others: BTreeMap<&str, u32> = BTreeMap::new();
@@ -90,6 +97,7 @@ impl ServiceProgress {
                 SlotStatus::Running | SlotStatus::Completed => continue,
                 SlotStatus::Outdated => "to be replaced",
                 SlotStatus::Misplaced => "to be moved",
+                _ if is_held_up(count) => "cannot be replaced yet",
                 _ if count.task_state() == Some(TaskState::Running) => "stopping",
                 _ => &count.task_state,
             };

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::convergence::ConvergenceTracker;
 use super::display::ProgressDisplay;
+use super::earlier_change::monitor_young_tasks;
 use super::job::is_run_in_progress;
 use super::progress::ServiceProgress;
 use super::{Change, PollResult, WaitCondition};
@@ -58,11 +59,13 @@ impl WaitCondition for ConvergenceWait {
     }
 
     async fn poll(&mut self, client: &Client, display: &mut ProgressDisplay) -> Result<PollResult, Failure> {
-        let status = get_status(client, &self.id, self.tracker.change.index).await?;
+        let mut status = get_status(client, &self.id, self.tracker.change.index).await?;
+        monitor_young_tasks(&mut status, self.tracker.change.monitor, goat_system::clock::now_ms());
         let service = status.service.clone().unwrap_or_default();
         if service.removed {
             return Ok(PollResult::Failed(Failure::failed(format!("{} was removed meanwhile", self.name))));
         }
+        let service = super::job::with_requested_run(service, &status, self.tracker.change);
         let (progress, result) = self.tracker.update(Instant::now(), &service, &status);
         // Between its runs, a job has no tasks.
         if service.run.is_none() || is_run_in_progress(&service) {
@@ -111,12 +114,16 @@ impl WaitCondition for CompletionWait {
         self.progress = ServiceProgress::of(&status);
         let (progress, name) = (&self.progress, &self.progress.name);
         let failed = progress.slots.iter().find(|slot| slot.status == SlotStatus::Failed);
+        // A run without nodes has no slots, and is about to fail.
+        let is_running = status.service.as_ref().is_some_and(is_run_in_progress);
         let run = status.service.and_then(|service| service.run);
         let run = run.filter(|run| !matches!(run.state(), Some(RunState::Running | RunState::Complete)));
         let message = match (failed, run) {
             (Some(slot), _) => format!("{name}.{} has not completed: {}", slot.number, slot.problem),
             (_, Some(run)) => format!("{name} has not completed: run {} {} {}", run.number, run.state, run.error),
-            _ if progress.count(SlotStatus::Completed) >= progress.desired => return Ok(PollResult::Reached),
+            _ if !is_running && progress.count(SlotStatus::Completed) >= progress.desired => {
+                return Ok(PollResult::Reached);
+            }
             _ => {
                 display.service(progress);
                 return Ok(PollResult::Pending(Duration::MAX));

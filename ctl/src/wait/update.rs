@@ -9,6 +9,11 @@ use super::{Change, ChangeKind, PollResult};
 use crate::exit::{Exit, Failure};
 use crate::rows::name_of;
 
+/// Whether the managers are replacing the tasks of the service.
+pub fn is_updating(service: &v1::Service) -> bool {
+    service.revision.as_ref().is_some_and(|revision| revision.state() == Some(UpdateState::Updating))
+}
+
 /// Returns the result of an update or a rollback as far as the managers have decided it. `None`: the tasks decide.
 pub fn update_result(service: &v1::Service, change: Change) -> Option<PollResult> {
     let revision = service.revision.as_ref()?;

@@ -128,7 +128,7 @@ impl ClusterState {
     pub fn reply(&self, at: usize, index: u64) -> ServiceReply {
         let (id, spec) = (self.services[at].id.clone(), self.services[at].spec.as_ref());
         let name = spec.map(|spec| spec.name.clone()).unwrap_or_default();
-        ServiceReply { id, version: index, index, name, is_unchanged: false }
+        ServiceReply { id, version: index, index, name, ..Default::default() }
     }
 
     /// Creates, updates and removes tasks according to the services and to `behavior`.
@@ -241,7 +241,7 @@ impl ClusterState {
             return Err(Refusal::failed_precondition(text));
         }
         self.nodes.retain(|other| other.id != node.id);
-        Ok(NodeReply { id: node.id, version: index, index, name: node.name })
+        Ok(NodeReply { id: node.id, version: index, index, name: node.name, warnings: Vec::new() })
     }
 
     pub fn node(&mut self, reference: &str) -> Result<&mut Node, Refusal> {

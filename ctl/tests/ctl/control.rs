@@ -217,7 +217,7 @@ impl Control for FakeControl {
             let node = state.node(&request.reference)?;
             node.labels.extend(request.set);
             node.labels.retain(|key, _| !request.remove.contains(key));
-            Ok(NodeReply { id: node.id.clone(), version: index, index, name: node.name.clone() })
+            Ok(NodeReply { id: node.id.clone(), version: index, index, name: node.name.clone(), warnings: Vec::new() })
         })
         .await
     }
@@ -228,7 +228,7 @@ impl Control for FakeControl {
             let index = state.next_index();
             let node = state.node(&request.reference)?;
             node.availability = request.availability;
-            Ok(NodeReply { id: node.id.clone(), version: index, index, name: node.name.clone() })
+            Ok(NodeReply { id: node.id.clone(), version: index, index, name: node.name.clone(), warnings: Vec::new() })
         })
         .await
     }

@@ -62,3 +62,35 @@ async fn the_debug_bundle_lists_missing_managers_and_contains_no_secrets() {
     let again = goatctl(&manager.address, &words).await;
     assert!(again.code == 1 && again.stderr.contains("already exists"), "{again:?}");
 }
+
+/// Each value of the spec that may be a secret begins with `private-`.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_file_of_the_bundle_contains_a_private_value_of_a_spec_with_every_field() {
+    let text = include_str!("../../../core/tests/core/full_spec.json");
+    let spec: goat_core::model::ServiceSpec = serde_json::from_str(text).expect("the spec is valid");
+    let cluster = FakeCluster::new();
+    cluster.change(|state| {
+        state.create(spec.into());
+        let quoted = "mount with pass private-password, log to private-log-token, send private-header";
+        state.tasks[0].error = quoted.into();
+        state.tasks[1].reason = "unhealthy".into();
+        state.tasks[1].error = "exit code 1: private-output".into();
+        state.status.warnings = vec![quoted.into()];
+        let log_lines = vec![quoted.into(), state.tasks[1].error.clone()];
+        let options = "Config {\n    otlp_endpoint: Some(\n        \"http://a/?key=private-key\",\n    ),\n}\n".into();
+        state.reports = vec![DebugReport { id: 1, name: "m1".into(), log_lines, options, ..Default::default() }];
+    });
+    let manager = Manager::start(&cluster);
+    let dir = TempDir::new().expect("create a temporary directory");
+    let path = dir.path().join("report.tar.gz");
+    let ended = goatctl(&manager.address, &format!("operator debug -f {}", path.display())).await;
+    assert_eq!(ended.code, 0, "{ended:?}");
+    let read = |name: &String| fs::read_to_string(dir.path().join(name)).expect("the file exists");
+    let all: String = unpacked(&path, dir.path()).iter().map(read).collect();
+    assert_eq!(all.lines().filter(|line| line.contains("private-")).collect::<Vec<_>>(), [""; 0]);
+    for shown in
+        ["registry.example/full:1", "splunk-token", "NET_ADMIN", "/run/secrets/tls", "mount with pass (redacted)"]
+    {
+        assert!(all.contains(shown), "{shown} is missing: {all}");
+    }
+}

@@ -53,3 +53,14 @@ async fn help_version_and_completion_need_no_manager() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_short_help_of_a_service_fits_two_screens_and_the_long_one_has_all_options() {
+    let unused_address = unused_address().await;
+    for command in ["run", "service create", "service update"] {
+        let short = goatctl(&unused_address, &format!("{command} -h")).await.stdout;
+        assert!(short.lines().count() <= 80 && short.contains("--replicas"), "{short}");
+        let long = goatctl(&unused_address, &format!("{command} --help")).await.stdout;
+        assert!(long.contains("--oom-score-adj") && long.contains("Container options:"), "{long}");
+    }
+}

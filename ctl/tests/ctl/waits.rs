@@ -161,3 +161,14 @@ async fn an_update_that_always_conflicts_times_out() {
     assert_eq!(ended.code, 1, "{ended:?}");
     assert!(ended.stderr.contains("error: web is being updated continuously by other clients"), "{ended:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_update_waits_for_its_turn_among_forty_others_although_they_outlast_the_timeout() {
+    let cluster = FakeCluster::new().with_service("web", 1);
+    let manager = Manager::start(&cluster);
+    let stale = [Fault::None, Fault::Refuse(Code::Aborted, "the object has changed")];
+    manager.inject(std::iter::repeat_n(stale, 40).flatten());
+    let ended = goatctl(&manager.address, "service update web -d -e K=ours --timeout 2s").await;
+    assert_eq!(ended.code, 0, "{ended:?}");
+    assert_eq!(cluster.state.lock().services[0].spec.clone().expect("the value is set").env["K"], "ours");
+}

@@ -3,7 +3,9 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use goat_core::codec;
 use goat_core::model::RequestId;
+use goat_core::orchestrator::warnings::ServiceWarnings;
 use goat_core::state::command::Action;
 use goat_core::state::{SettingsChange, State};
 use goat_proto::{convert, v1};
@@ -12,7 +14,9 @@ use tonic::Status;
 
 use super::peers::{membership_warnings, peers, slow_managers, version_warning};
 use super::{Control, lookup, node_warnings, read_info};
-use crate::raft::{leader_transfer, reads, replicated_clock};
+use crate::raft::failover::leader_transfer;
+use crate::raft::machine::replicated_clock;
+use crate::raft::{Group, reads};
 
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -34,6 +38,15 @@ fn count_by_name<'a>(words: impl Iterator<Item = &'a str>) -> HashMap<String, u3
     counts
 }
 
+/// Collects the warnings about services. Commands are applied between its pieces.
+async fn service_warnings(group: &Group) -> Vec<String> {
+    let mut warnings = ServiceWarnings::default();
+    while warnings.add_piece(&group.view().read(), group.view().now_ms()) {
+        tokio::task::yield_now().await;
+    }
+    warnings.into_lines()
+}
+
 pub(super) async fn status(control: &Control, request: v1::GetStatusRequest) -> Result<v1::Status, Status> {
     let (group, read) = control.group_for_read(request.read).await?;
     let peers = peers(control, &group).await;
@@ -53,6 +66,7 @@ pub(super) async fn status(control: &Control, request: v1::GetStatusRequest) -> 
     let unsaved = peers.iter().filter(|peer| !peer.backup_problem.is_empty());
     warnings.extend(unsaved.map(|peer| format!("{} cannot save backups: {}", peer.name, peer.backup_problem)));
     let managers = v1::Managers { total: peers.len() as u32, reachable: (peers.len() - missing.len()) as u32 };
+    let of_services = service_warnings(&group).await;
     let state = group.view().read();
     warnings.extend(node_warnings::warnings(&state, group.view().now_ms(), &peers));
     warnings.extend(state.pending_restore().map(|restored| {
@@ -60,6 +74,7 @@ pub(super) async fn status(control: &Control, request: v1::GetStatusRequest) -> 
         let all = state.nodes().len();
         format!("restored from a snapshot: {reported} of {all} workers have reported their tasks; no task is started until all have reported or timed out")
     }));
+    warnings.extend(of_services);
     Ok(v1::Status {
         cluster_id: state.cluster_id().map(|id| id.to_string()).unwrap_or_default(),
         leader: leader.as_ref().map(|leader| leader.name.clone()).unwrap_or_default(),
@@ -106,7 +121,9 @@ pub(super) async fn upgrade(
         )));
     }
     let oldest = peers.iter().min_by_key(|peer| peer.format);
-    let format = oldest.and_then(|peer| u8::try_from(peer.format).ok()).unwrap_or(before);
+    let format = oldest.and_then(|peer| u8::try_from(peer.format).ok());
+    // This manager would stop at a format that it cannot apply.
+    let format = format.filter(|format| codec::check_released(*format).is_ok()).unwrap_or(before);
     if format > before {
         control.mutate(&group, &request.request_id, Action::SetFormat { format }).await?;
     }

@@ -9,7 +9,7 @@ use tonic::Status;
 use super::lookup::{self, Access};
 use super::{Control, ReplyStream};
 use crate::observability::events::Events;
-use crate::server::streams::until_stopped;
+use crate::rpc::streams::until_stopped;
 
 /// The position and the filter of one event stream.
 struct Watch {

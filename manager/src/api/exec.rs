@@ -32,8 +32,8 @@ use crate::leader::dispatcher::SessionManager;
 use crate::raft::group_cell::GroupCell;
 use crate::raft::{Group, reads};
 use crate::read_model;
-use crate::server::quota::{Permit, Quota};
-use crate::server::streams::until_stopped;
+use crate::rpc::quota::{Permit, Quota};
+use crate::rpc::streams::until_stopped;
 
 /// Largest message of both streams. Input and output are sent in parts of at most 64 KiB.
 pub const MAX_EXEC_MESSAGE_BYTES: usize = 256 << 10;

@@ -30,7 +30,7 @@ use tonic::{Request, Response, Status, async_trait};
 
 use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
-use crate::server::quota::{Permit, Quota};
+use crate::rpc::quota::{Permit, Quota};
 
 /// Largest request: a content with a name and labels.
 pub const MAX_FILE_REQUEST_BYTES: usize = MAX_FILE_BYTES + (64 << 10);

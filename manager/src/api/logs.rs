@@ -7,8 +7,8 @@ use goat_proto::v1;
 use tonic::Status;
 
 use super::{Control, ReplyStream, lookup};
-use crate::server::quota::Quota;
-use crate::server::streams::until_stopped;
+use crate::rpc::quota::Quota;
+use crate::rpc::streams::until_stopped;
 
 /// Timeout of the leader's first reply; the worker has ten seconds of it.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(12);

@@ -113,12 +113,12 @@ pub(crate) fn node<'a>(state: &'a State, reference: &str, access: Access) -> Res
     }
 }
 
-/// The task that a reference names.
+/// The task that a reference names. A slot stands for its incumbent.
 pub(crate) fn task<'a>(state: &'a State, reference: &str, access: Access) -> Result<&'a Task, Status> {
     if let Some(task) = reference.parse().ok().and_then(|id| state.task(id)) {
         return Ok(task);
     }
-    if let Some(task) = slot(state, reference)?.and_then(|tasks| tasks.last().copied()) {
+    if let Some(task) = slot(state, reference)?.and_then(|tasks| state.incumbent(tasks[0].service, tasks[0].slot)) {
         return Ok(task);
     }
     let found = TaskId::with_prefix(reference).into_iter().flat_map(|ids| state.tasks_in(ids));

@@ -8,7 +8,8 @@ use tonic::Status;
 
 use super::peers::peers;
 use super::{Control, lookup};
-use crate::raft::{Group, peers, reads};
+use crate::raft::transport::peers;
+use crate::raft::{Group, reads};
 
 pub(super) async fn set_role(control: &Control, request: v1::SetManagerRequest) -> Result<v1::SetManagerReply, Status> {
     let group = control.group()?;

@@ -19,7 +19,24 @@ pub(super) fn warnings(state: &State, now_ms: u64, managers: &[v1::Peer]) -> imp
     // After a change of leader, two managers may have noticed the same problem.
     let noticed: BTreeSet<_> = managers.iter().flat_map(|manager| manager.worker_problems.iter().cloned()).collect();
     let of_state = silence_warning(state, now_ms).into_iter().chain(state.freeze().map(freeze_warning));
-    of_state.chain(loopback_warning(state.nodes(), &addresses)).chain(noticed)
+    of_state.chain(loopback_warning(state.nodes(), &addresses)).chain(third_worker_warning(state)).chain(noticed)
+}
+
+/// The warning if the loss of one of two machines would stop services on the other one.
+fn third_worker_warning(state: &State) -> Option<String> {
+    let services = state.services_without_a_third_worker();
+    let mut names: Vec<&str> = services.iter().map(|service| service.spec.name.as_str()).collect();
+    names.sort_unstable();
+    let more = if names.len() > MAX_NAMES { format!(" and {} more", names.len() - MAX_NAMES) } else { String::new() };
+    names.truncate(MAX_NAMES);
+    (!names.is_empty()).then(|| {
+        format!(
+            "stop-if-isolated needs three workers to survive the loss of a machine with the manager: with two, {}{more} \
+             would stop on the healthy one. Add a worker, or give each service a --constraint for one node or \
+             --on-disconnect keep",
+            names.join(", ")
+        )
+    })
 }
 
 /// The warning if no worker responds, or if half of them fell silent at once.

@@ -1,6 +1,8 @@
 //! Nodes: list, get, drain, activate, label, remove; and their volumes.
 
 use goat_core::model::{Availability, MAX_OPERATOR_LABELS, Node, NodeId, NodeState, RequestId};
+use goat_core::node_data::{self, DataAtStake};
+use goat_core::state::State;
 use goat_core::state::command::{Action, Answer, Outcome};
 use goat_proto::{convert, v1};
 use tonic::Status;
@@ -13,7 +15,9 @@ use crate::read_model;
 
 fn reply((answer, index): (Answer, u64), name: String) -> Result<v1::NodeReply, Status> {
     match answer {
-        Answer::Node { id, version } => Ok(v1::NodeReply { id: id.to_string(), version: version.0, index, name }),
+        Answer::Node { id, version } => {
+            Ok(v1::NodeReply { id: id.to_string(), version: version.0, index, name, warnings: Vec::new() })
+        }
         other => Err(Status::already_exists(format!("the request id was already used for another request: {other:?}"))),
     }
 }
@@ -49,17 +53,49 @@ async fn resolve_node(control: &Control, request_id: &str, reference: &str) -> R
     Ok((group, id, name))
 }
 
+/// Refuses a change that loses data without the user's consent. Returns the warnings. A retry is not checked, since its
+/// outcome is known.
+fn check_data(
+    group: &Group,
+    request_id: &str,
+    node: NodeId,
+    consent: Result<(), &str>,
+    at_stake: impl FnOnce(&State, &Node) -> DataAtStake,
+) -> Result<Vec<String>, Status> {
+    let request = convert::parse("request_id", request_id)?;
+    let state = group.view().read();
+    let DataAtStake { loss, warnings } = state.node(node).map(|node| at_stake(&state, node)).unwrap_or_default();
+    match (loss, consent) {
+        (Some(loss), Err(remedy)) if state.cached_response(request).is_none() => {
+            Err(Status::failed_precondition(format!("{loss}; {remedy}")))
+        }
+        (loss, _) => Ok(loss.into_iter().chain(warnings).collect()),
+    }
+}
+
 pub(super) async fn set_availability(
     control: &Control,
     request: v1::SetNodeAvailabilityRequest,
 ) -> Result<v1::NodeReply, Status> {
     let (group, node, name) = resolve_node(control, &request.request_id, &request.reference).await?;
     let availability: Availability = convert::parse_enum("availability", &request.availability)?;
+    let remedy = match request.is_leaving {
+        true => "save the data first, or leave without it: `goatctl cluster leave --force`",
+        false => "name the volume to keep its data, or drain without it: `goatctl node drain --force`",
+    };
+    let at_stake = |state: &State, node: &Node| match availability {
+        Availability::Drain if request.is_leaving => {
+            node_data::of_removal(state, node).and(node_data::of_drain(state, node))
+        }
+        Availability::Drain => node_data::of_drain(state, node),
+        Availability::Active | Availability::Pause => DataAtStake::default(),
+    };
+    let warnings = check_data(&group, &request.request_id, node, request.force.then_some(()).ok_or(remedy), at_stake)?;
     let action = match (availability, request.within_ms) {
         (Availability::Drain, Some(within_ms)) => Action::DrainNode { node, within_ms },
         (availability, _) => Action::SetAvailability { node, availability },
     };
-    reply(control.mutate(&group, &request.request_id, action).await?, name)
+    Ok(v1::NodeReply { warnings, ..reply(control.mutate(&group, &request.request_id, action).await?, name)? })
 }
 
 pub(super) async fn set_labels(control: &Control, request: v1::SetNodeLabelsRequest) -> Result<v1::NodeReply, Status> {
@@ -91,7 +127,19 @@ pub(super) async fn remove(control: &Control, request: v1::RemoveNodeRequest) ->
         Some((NodeState::Ready | NodeState::Disconnected, _)) if request.force => Action::RevokeNode { node },
         _ => Action::RemoveNode { node },
     };
-    reply(control.mutate(&group, &request.request_id, action).await?, name)
+    let is_forced = request.force || request.abandons_volumes;
+    let at_stake = |state: &State, node: &Node| {
+        let is_in_service = node.state != NodeState::Down && node.availability != Availability::Drain;
+        // The first is refused in any case. The second completes a forced removal, for which clients do not repeat `force`.
+        match (is_in_service && !is_forced && !request.powered_off) || state.is_revoked(node.id) {
+            true => DataAtStake::default(),
+            false => node_data::of_removal(state, node),
+        }
+    };
+    let remedy =
+        "save the data first, or remove the node with --force; its services then wait for a worker with their data";
+    let warnings = check_data(&group, &request.request_id, node, is_forced.then_some(()).ok_or(remedy), at_stake)?;
+    Ok(v1::NodeReply { warnings, ..reply(control.mutate(&group, &request.request_id, action).await?, name)? })
 }
 
 pub(super) async fn list_volumes(

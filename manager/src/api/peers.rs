@@ -10,7 +10,8 @@ use goat_core::model::{Manager, ManagerRole};
 use goat_proto::v1;
 
 use super::Control;
-use crate::raft::{Group, PeerInfo, peers};
+use crate::raft::transport::peers;
+use crate::raft::{Group, PeerInfo};
 /// Each change takes a round trip and two fsyncs. `status` warns about averages above these.
 const SLOW_ROUND_TRIP_US: u64 = 50_000;
 const SLOW_FSYNC_US: u64 = 20_000;

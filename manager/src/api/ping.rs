@@ -1,25 +1,12 @@
 //! The ping service: answers pings, and probes a worker for the leader.
 
-use std::time::Duration;
-
-use goat_core::isolation::MAX_ROUND_TRIP_MS;
 use goat_proto::v1;
 use goat_proto::v1::presence_server::Presence as PresenceService;
 use goat_tls::Role;
 use tonic::{Request, Response, Status, async_trait};
 
 use crate::raft::group_cell::GroupCell;
-
-/// The longest supported round trip.
-pub const MAX_ROUND_TRIP: Duration = Duration::from_millis(MAX_ROUND_TRIP_MS);
-/// Timeout of the worker's answer; the leader waits longer for this manager's.
-pub const PING_TIMEOUT: Duration = first_request_timeout(MAX_ROUND_TRIP);
-
-/// Returns the timeout of the first request on a connection: TCP, TLS and the request take a round trip each, and both
-/// sides together up to 100 ms. After a shorter one the next attempt would fail as well, since it connects again.
-pub const fn first_request_timeout(round_trip: Duration) -> Duration {
-    round_trip.saturating_mul(3).saturating_add(Duration::from_millis(100))
-}
+use crate::rpc::PING_TIMEOUT;
 
 /// The ping service.
 #[derive(Debug, Clone)]

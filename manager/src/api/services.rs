@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use goat_core::capacity;
-use goat_core::codec::{IMAGES_FORMAT, REVISIONS_FORMAT};
 use goat_core::model::validate::node::MAX_IMAGE_REFERENCE_BYTES;
-use goat_core::model::validate::{validate_note, validate_submitted};
+use goat_core::model::validate::{data_warnings, validate_note, validate_submitted, validate_writers};
 use goat_core::model::{ChangeNote, ServiceId, ServiceSpec, Version};
 use goat_core::orchestrator::status::ServiceStatus;
 use goat_core::state::Service;
@@ -31,15 +30,16 @@ fn spec_of(spec: Option<v1::ServiceSpec>) -> Result<Box<ServiceSpec>, Status> {
     Ok(Box::new(spec))
 }
 
-/// Returns what is recorded with the change of a service.
-pub(super) fn note(group: &Group, author: String, message: String) -> Result<ChangeNote, Status> {
-    note_since(REVISIONS_FORMAT, group, author, message)
+/// Refuses a spec that gives data two writers. Returns the warnings about its data.
+fn check_data(group: &Group, id: ServiceId, spec: &ServiceSpec) -> Result<Vec<String>, Status> {
+    let current = group.view().read().service(id).map(|service| service.spec.clone());
+    validate_writers(spec, current.as_deref()).map_err(|invalid| Status::invalid_argument(invalid.to_string()))?;
+    Ok(data_warnings(spec))
 }
 
-/// Returns what is recorded with a change. Managers of earlier versions do not know authors, so that none is recorded
-/// until the cluster uses the `format` that contains them.
-pub(super) fn note_since(format: u8, group: &Group, author: String, message: String) -> Result<ChangeNote, Status> {
-    let has_authors = group.view().read().format() >= format;
+/// Returns what is recorded with the change of a service. The first format has no authors.
+pub(super) fn note(group: &Group, author: String, message: String) -> Result<ChangeNote, Status> {
+    let has_authors = !group.view().read().has_first_format();
     let note = ChangeNote { author: if has_authors { author } else { String::new() }, message };
     validate_note(&note).map_err(|invalid| Status::invalid_argument(invalid.to_string()))?;
     Ok(note)
@@ -48,7 +48,7 @@ pub(super) fn note_since(format: u8, group: &Group, author: String, message: Str
 pub(super) fn reply((answer, index): (Answer, u64), name: String) -> Result<v1::ServiceReply, Status> {
     match answer {
         Answer::Service { id, version } => {
-            Ok(v1::ServiceReply { id: id.to_string(), version: version.0, index, name, is_unchanged: false })
+            Ok(v1::ServiceReply { id: id.to_string(), version: version.0, index, name, ..Default::default() })
         }
         other => Err(Status::already_exists(format!("the request id was already used for another request: {other:?}"))),
     }
@@ -61,12 +61,14 @@ pub(super) async fn create(
 ) -> Result<v1::ServiceReply, Status> {
     let group = control.group()?;
     let (id, mut spec) = (ServiceId::from_bits(rand::random()), spec_of(request.spec)?);
+    let warnings = check_data(&group, id, &spec)?;
     spec.resolve_defaults(None);
     choose_ports(&group, [&mut *spec]);
     check_capacity(control, &group, &request.request_id, &[(id, spec.concurrent_replicas())]).await?;
     let name = spec.name.clone();
     let action = Action::CreateService { id, spec, note: note(&group, author, String::new())? };
-    reply(control.mutate(&group, &request.request_id, action).await?, name)
+    let reply = reply(control.mutate(&group, &request.request_id, action).await?, name)?;
+    Ok(v1::ServiceReply { warnings, ..reply })
 }
 
 /// Chooses the host ports that specs leave to the cluster. Two concurrent requests may get the same port; the scheduler then keeps
@@ -148,6 +150,7 @@ pub(super) async fn update(
         None => resolve_service(control, &request.request_id, &request.reference).await?,
     };
     let mut spec = spec_of(request.spec)?;
+    let warnings = check_data(&group, id, &spec)?;
     spec.resolve_defaults(group.view().read().service(id).map(|service| &*service.spec));
     choose_ports(&group, [&mut *spec]);
     check_capacity(control, &group, &request.request_id, &[(id, spec.concurrent_replicas())]).await?;
@@ -157,7 +160,7 @@ pub(super) async fn update(
         (request.seen_version.map(Version), request.force, note(&group, author, request.message)?);
     let action = Action::UpdateService { id, seen_version, spec, force, note };
     let reply = reply(control.mutate(&group, &request.request_id, action).await?, name)?;
-    Ok(v1::ServiceReply { is_unchanged, ..reply })
+    Ok(v1::ServiceReply { is_unchanged, warnings, ..reply })
 }
 
 pub(super) async fn scale(control: &Control, request: v1::ScaleServiceRequest) -> Result<v1::ServiceReply, Status> {
@@ -167,7 +170,8 @@ pub(super) async fn scale(control: &Control, request: v1::ScaleServiceRequest) -
     let is_unchanged = is_unchanged(&group, &request.request_id, id, |current| current.replicas() == request.replicas)?;
     let action = Action::ScaleService { id, replicas: request.replicas };
     let reply = reply(control.mutate(&group, &request.request_id, action).await?, name)?;
-    Ok(v1::ServiceReply { is_unchanged, ..reply })
+    let warnings = group.view().read().service(id).map(|service| data_warnings(&service.spec)).unwrap_or_default();
+    Ok(v1::ServiceReply { is_unchanged, warnings, ..reply })
 }
 
 pub(super) async fn remove(control: &Control, request: v1::RemoveServiceRequest) -> Result<v1::ServiceReply, Status> {
@@ -277,15 +281,15 @@ pub(super) async fn resolve_image(
         )));
     }
     let group = control.group()?;
-    if group.view().read().format() < IMAGES_FORMAT {
+    if group.view().read().has_first_format() {
         let problem = "the cluster uses an older data format; run `goatctl cluster upgrade`".to_owned();
-        return Ok(v1::ResolveImageReply { digest: String::new(), problem });
+        return Ok(v1::ResolveImageReply { problem, ..Default::default() });
     }
     let leader = group.leader().ok_or_else(|| proposer::Error::NoLeader.into_status(&group))?;
     if leader.is_self {
         return match super::files::login_for(&group, &request.image) {
             Ok(login) => control.sessions.resolve_image(&request.image, login).await,
-            Err(status) => Ok(v1::ResolveImageReply { digest: String::new(), problem: status.message().into() }),
+            Err(status) => Ok(v1::ResolveImageReply { problem: status.message().into(), ..Default::default() }),
         };
     }
     let client = group.peers().control(&leader.address);

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use goat_core::codec::STACKS_FORMAT;
 use goat_core::model::{ServiceSpec, Version};
 use goat_core::service_restore::command_bytes;
 use goat_core::state::command::{Action, MAX_COMMAND_BYTES, ServiceChange};
@@ -15,7 +14,7 @@ use tonic::Status;
 
 use super::{Control, ReplyStream, services};
 use crate::backup;
-use crate::server::streams::{self, StreamEnd, until_stopped};
+use crate::rpc::streams::{self, StreamEnd, until_stopped};
 
 /// Chunks queued for a slow client. When the queue is full, reading pauses and keeps its view of the database.
 const CHUNK_QUEUE: usize = 8;
@@ -113,7 +112,7 @@ pub(super) async fn restore_services(
     };
     let wanted: Vec<_> = changes.iter().map(replicas).collect();
     services::check_capacity(control, &group, &request.request_id, &wanted).await?;
-    let note = services::note_since(STACKS_FORMAT, &group, author, request.message)?;
+    let note = services::note(&group, author, request.message)?;
     let action = Action::RestoreServices { changes, note };
     let (_, index) = control.mutate(&group, &request.request_id, action).await?;
     Ok(v1::RestoreServicesReply { index })

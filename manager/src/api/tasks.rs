@@ -2,7 +2,6 @@
 //!
 //! Stopping single tasks, and finding those that should move to other nodes.
 
-use goat_core::codec::IMAGES_FORMAT;
 use goat_core::model::{Availability, Node, NodeId, ServiceId, Task, TaskId};
 use goat_core::state::State;
 use goat_core::state::command::{Action, Outcome};
@@ -124,7 +123,7 @@ pub(super) async fn stop_task(control: &Control, request: v1::StopTaskRequest) -
     let request_id = convert::parse("request_id", &request.request_id)?;
     let (id, name, is_moved) = {
         let state = group.view().read();
-        let is_moved = request.moved && state.format() >= IMAGES_FORMAT;
+        let is_moved = request.moved && !state.has_first_format();
         let named = with_read_index(lookup::task(&state, &request.reference, Access::Change), read, &state);
         match (named, state.cached_response(request_id)) {
             (Ok(task), _) => (task.id, state.service(task.service).map(|service| service.spec.name.clone()), is_moved),

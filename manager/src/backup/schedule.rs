@@ -8,7 +8,7 @@
 //! ```
 //! A failure of the directory must not affect the manager.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{BufReader, Write};
 use std::path::Path;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use std::time::Duration;
 use goat_core::archive::{self, Reader};
 use goat_system::atomic_file::TempFile;
 use goat_system::clock;
-use parking_lot::Mutex;
 use tracing::{debug, info, warn};
 
 use super::files::{BackupSet, Error};
 use super::name::BackupName;
 use crate::config::Schedule;
+use crate::problems::Problems;
 use crate::raft::Group;
 
 /// Retry interval after a failure, unless the next backup is due earlier.
@@ -32,86 +32,38 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Longest wait between two checks of the wall clock, which may be set.
 const MAX_WAIT: Duration = Duration::from_secs(60);
 
-/// The shared status of the periodic backups. Clones share it.
-#[derive(Debug, Clone, Default)]
-pub struct BackupStatusCell(Arc<Mutex<BackupStatus>>);
-
-/// The status of the periodic backups.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct BackupStatus {
-    /// Whether this manager is configured to save its state.
-    pub is_on: bool,
-    /// When the state was last saved (Unix ms), up to which index, and the size of the file.
-    pub saved_at_ms: Option<u64>,
-    pub saved_index: u64,
-    pub saved_bytes: u64,
-    /// Failures since the last success.
-    pub failures: u64,
-    /// Why the last attempt failed; `None` if it succeeded.
-    pub error: Option<String>,
-}
-
-impl BackupStatusCell {
-    pub fn read(&self) -> BackupStatus {
-        self.0.lock().clone()
-    }
-
-    fn saved(&self, name: &BackupName, bytes: u64) {
-        let mut status = self.0.lock();
-        (status.saved_at_ms, status.saved_index) = (Some(name.at_ms()), name.index);
-        status.saved_bytes = bytes;
-        (status.failures, status.error) = (0, None);
-    }
-
-    fn unchanged(&self) {
-        let mut status = self.0.lock();
-        (status.failures, status.error) = (0, None);
-    }
-
-    fn failed(&self, error: String) -> u64 {
-        let mut status = self.0.lock();
-        status.error = Some(error);
-        status.failures += 1;
-        status.failures
-    }
-}
-
 /// Saves the state until it is cancelled.
-pub async fn run(group: Group, schedule: Schedule, status_cell: BackupStatusCell) {
-    status_cell.0.lock().is_on = true;
+pub async fn run(group: Group, schedule: Schedule, problems: Arc<Problems>) {
     // The name is part of the file names; a manager that has just joined does not know its own yet.
     while group.name().is_empty() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let mut retry_ms = None;
+    let mut failures = 0_u64;
     loop {
         let wait_ms = match retry_ms.take() {
             Some(retry_ms) => retry_ms,
-            None => due_in_ms(&group, &schedule, &status_cell).await,
+            None => due_in_ms(&group, &schedule).await,
         };
         // The wait is divided into short ones, since the clock may be set.
         if wait_ms > 0 {
             tokio::time::sleep(Duration::from_millis(wait_ms).min(MAX_WAIT)).await;
-            if status_cell.read().error.is_none() {
+            if failures == 0 {
                 continue;
             }
         }
-        match save(&group, &schedule).await {
-            Ok(Some((name, bytes))) => {
-                info!(file = %name, bytes, "saved a backup of the state");
-                status_cell.saved(&name, bytes);
-            }
+        let saved = save(&group, &schedule).await;
+        failures = if saved.is_ok() { 0 } else { failures + 1 };
+        *problems.backup.lock() = saved.as_ref().err().map(ToString::to_string);
+        match saved {
+            Ok(Some((name, bytes))) => info!(file = %name, bytes, "saved a backup of the state"),
             // Nothing has changed since the last backup: check again after the normal interval.
-            Ok(None) => {
-                status_cell.unchanged();
-                tokio::time::sleep(schedule.every.min(MAX_WAIT)).await;
-            }
+            Ok(None) => tokio::time::sleep(schedule.every.min(MAX_WAIT)).await,
             Err(error) => {
-                let nth = status_cell.failed(error.to_string());
-                if nth == 1 {
+                if failures == 1 {
                     warn!(%error, "cannot save a backup of the state, retrying");
                 } else {
-                    debug!(%error, nth, "cannot save a backup of the state, retrying");
+                    debug!(%error, nth = failures, "cannot save a backup of the state, retrying");
                 }
                 retry_ms = Some(schedule.every.min(RETRY_AFTER).as_millis() as u64);
             }
@@ -120,17 +72,13 @@ pub async fn run(group: Group, schedule: Schedule, status_cell: BackupStatusCell
 }
 
 /// Time until the next backup is due, counted from the newest file, so that a restart alone does not cause a backup.
-async fn due_in_ms(group: &Group, schedule: &Schedule, status_cell: &BackupStatusCell) -> u64 {
+async fn due_in_ms(group: &Group, schedule: &Schedule) -> u64 {
     let (dir, backup_set, now_ms) = (schedule.dir.clone(), BackupSet::of(group), clock::now_ms());
     let look = move || {
         let newest = backup_set.names(&dir, now_ms).ok()?.pop().filter(|newest| newest.at_ms() <= now_ms)?;
-        let bytes = fs::metadata(dir.join(newest.to_string())).ok()?.len();
-        Some((newest, bytes))
+        dir.join(newest.to_string()).exists().then_some(newest)
     };
-    let Some((newest, bytes)) = tokio::task::spawn_blocking(look).await.ok().flatten() else { return 0 };
-    if status_cell.read().saved_at_ms.is_none() {
-        status_cell.saved(&newest, bytes);
-    }
+    let Some(newest) = tokio::task::spawn_blocking(look).await.ok().flatten() else { return 0 };
     let every_ms = schedule.every.as_millis() as u64;
     newest.at_ms().saturating_add(every_ms).saturating_sub(now_ms)
 }

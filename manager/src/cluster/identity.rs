@@ -2,7 +2,6 @@
 
 use std::str::FromStr;
 
-use goat_core::codec::BOUNDED_FORMAT;
 use goat_core::model::{ClusterId, JoinRole, NodeId, RequestId, Secret};
 use goat_core::state::command::{Action, Answer, Outcome, Refusal};
 use goat_core::state::{Client, MAX_CLIENT_NAME_BYTES, Rotation, Security};
@@ -15,11 +14,11 @@ use tracing::info;
 
 use crate::api::refusal_status;
 use crate::leader::dispatcher::SessionManager;
+use crate::leader::rotation::members_behind;
 use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
 use crate::security::issue::{self, SignedCertificate, sign};
 use crate::security::join_rate_limit::JoinRateLimiter;
-use crate::security::rotation::members_behind;
 
 type Reply<T> = Result<Response<T>, Status>;
 
@@ -133,7 +132,7 @@ async fn propose(group: &Group, request_id: &str, action: Action) -> Result<Answ
 
 /// Records a client's certificate, if the cluster's format supports that; refuses a revoked name.
 async fn list_client(group: &Group, name: &str) -> Result<(), Status> {
-    if group.view().read().format() < BOUNDED_FORMAT {
+    if group.view().read().has_first_format() {
         return Ok(());
     }
     let expires_at_ms = issue::expires_at_ms(Role::Client);

@@ -142,7 +142,10 @@ fn find_by_name(state: &State, name: &str) -> Option<TaskId> {
         return Container::of(state, task).filter(|found| found.name == name).map(|_| task.id);
     }
     let slot = state.slot(services::find(state, start, Access::Read).ok()?.id, last.parse().ok()?);
-    slot.iter().rev().copied().find(|id| state.task(*id).is_some_and(|task| task.container_id.is_some()))
+    slot.iter()
+        .rev()
+        .copied()
+        .find(|id| state.task(*id).is_some_and(|task| task.container_id.is_some() && task.handover.is_none()))
 }
 
 /// Returns the task whose container has this name, id or beginning of an id. Examines all tasks for an id.

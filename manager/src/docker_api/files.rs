@@ -127,14 +127,11 @@ pub(super) async fn update(call: Call, kind: FileKind) -> Reply {
 
 /// Whether only services that are being removed use the file.
 fn is_being_released(state: &State, file: &StoredFile) -> bool {
-    let uses_it = |spec: &goat_core::model::ServiceSpec| {
-        spec.files.iter().any(|own| own.kind == file.kind && own.name == file.name)
-    };
-    let mut users = state.services().filter(|row| uses_it(&row.spec)).peekable();
+    let mut users = state.services_needing(file.kind, &file.name).peekable();
     users.peek().is_some() && users.all(|row| row.removed)
 }
 
-/// As in Swarm, earlier revisions do not prevent the removal.
+/// As in Swarm, earlier revisions do not prevent the removal, unless a task or an unfinished update needs them.
 pub(super) async fn remove(call: Call, kind: FileKind) -> Reply {
     let file = find(&call, kind, &call.reference).await?;
     wait_while(&call.backend.local_group()?, |state| is_being_released(state, &file)).await;

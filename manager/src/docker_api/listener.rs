@@ -20,10 +20,10 @@ use tonic::transport::server::Connected;
 use tracing::{info, warn};
 
 use super::{Backend, RETRY_INTERVAL, routes};
+use crate::api::connections::{self, close_connections};
 use crate::config::Config;
 use crate::duty::Duty;
 use crate::security::issue::{desired_trust_digest, issue_for_hosts};
-use crate::server::connections::{self, close_connections};
 
 const LIMITS: Limits = Limits {
     managers: ConnectionLimit::refusing_new(64, 64),

@@ -3,7 +3,7 @@
 //! The output of a followed task continues after a change of the leader, from the last place that was sent.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -169,6 +169,9 @@ impl LogStream {
             let Err(status) = self.send_until_broken(task, &mut request).await else { return Ok(()) };
             let since = failing_since.filter(|_| request.cursor == before).unwrap_or_else(Instant::now);
             if self.has_ended(task) && status.code() != tonic::Code::ResourceExhausted {
+                if status.metadata().contains_key(goat_proto::WORKER_AWAY) {
+                    self.warn_of_absent_task(task, &status).await;
+                }
                 return Ok(());
             }
             if !request.follow || since.elapsed() > LEADER_TIMEOUT || status.code() == tonic::Code::ResourceExhausted {
@@ -176,6 +179,25 @@ impl LogStream {
             }
             failing_since = Some(since);
             tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Sends a warning as a line of the task's standard error. An error would fail every request while a node is down.
+    async fn warn_of_absent_task(&self, task: TaskId, status: &Status) {
+        let details = self.group.view().read().task(task).filter(|_| self.call.flag("details")).map(details);
+        let time = self.request.timestamps.then(|| {
+            format!("{} ", humantime::format_rfc3339_nanos(UNIX_EPOCH + Duration::from_millis(clock::now_ms())))
+        });
+        let line = format!(
+            "{}{}warning: the output of task {task} is missing: {}\n",
+            time.unwrap_or_default(),
+            details.unwrap_or_default(),
+            status.message()
+        );
+        if self.call.flag("stderr") {
+            let mut frame = Vec::new();
+            put_frame(&mut frame, Channel::Stderr, self.is_tty, line.as_bytes());
+            self.body.send(frame).await;
         }
     }
 

@@ -239,7 +239,7 @@ pub(super) async fn update(call: Call) -> Reply {
             request_id: new_request_id(),
             reference: id,
             availability,
-            within_ms: None,
+            ..Default::default()
         };
         call.rpc(request, |request| call.backend.control.set_node_availability(request)).await?;
     }
@@ -254,7 +254,7 @@ pub(super) async fn remove(call: Call) -> Reply {
     let node = node.ok_or_else(|| Status::failed_precondition(format!("node {id} is a manager; {remedy}")))?;
     let remove = |force| {
         let request =
-            v1::RemoveNodeRequest { request_id: new_request_id(), reference: id.clone(), force, powered_off: false };
+            v1::RemoveNodeRequest { request_id: new_request_id(), reference: id.clone(), force, ..Default::default() };
         call.rpc(request, |request| call.backend.control.remove_node(request))
     };
     if call.flag("force") {

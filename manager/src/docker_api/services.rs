@@ -2,10 +2,12 @@
 
 use bollard_stubs::models::{self as docker, ServiceUpdateStatusStateEnum as UpdateStatus};
 use goat_core::model::file::login_names;
-use goat_core::model::validate::validate_submitted;
+use goat_core::model::image::canonical_reference;
+use goat_core::model::validate::{data_warnings, validate_submitted};
 use goat_core::model::{Revision, ServiceSpec, TaskState, UpdateState};
 use goat_core::state::{Service, State};
 use goat_proto::convert::{WireEnum, mode_name};
+use goat_proto::known_fields::declare;
 use goat_proto::v1::control_server::Control as _;
 use goat_proto::v1::files_server::Files as _;
 use goat_proto::v1::{self, RegistryLogin};
@@ -39,7 +41,10 @@ fn previous_revision<'a>(state: &'a State, row: &Service) -> Option<&'a Revision
 
 /// Returns `None` after a change that replaced no tasks, as Swarm does: clients stop waiting when they see `completed`.
 fn update_status(state: &State, row: &Service) -> Option<docker::ServiceUpdateStatus> {
-    let revision = state.revisions(row.id).last().filter(|last| last.number > 1 && row.spec.job.is_none())?;
+    if row.spec.job.is_some() {
+        return super::job_status::of_job(state, row);
+    }
+    let revision = state.revisions(row.id).last().filter(|last| last.number > 1)?;
     let (status, message) = match (revision.state, revision.restores.is_some()) {
         (UpdateState::Updating, false) => (UpdateStatus::UPDATING, "update in progress"),
         (UpdateState::Updating, true) => (UpdateStatus::ROLLBACK_STARTED, "rollback in progress"),
@@ -137,7 +142,7 @@ async fn prepare(call: &Call, translation: &Translation, unknown: &[String]) -> 
         call.rpc(request, |request| call.backend.files.create_file(request)).await?;
     }
     let unknown = unknown.iter().map(|field| format!("{field} is ignored: GOAT does not know this field"));
-    Ok(unknown.chain(translation.warnings.iter().cloned()).collect())
+    Ok(unknown.chain(translation.warnings.iter().cloned()).chain(data_warnings(&translation.spec)).collect())
 }
 
 /// Reads the header `X-Registry-Auth`.
@@ -200,13 +205,31 @@ pub(super) async fn update(call: Call) -> Reply {
         _ => return Err(Status::invalid_argument("rollback: expected previous or none")),
     }
     let (submitted, unknown) = json::parse(&call.body)?;
-    let translation = spec::read(&group.view().read(), submitted, Some(&row.spec))?;
+    let mut translation = spec::read(&group.view().read(), submitted, Some(&row.spec))?;
+    keep_digest(&call, &row.spec, &mut translation).await;
     let warnings = prepare(&call, &translation, &unknown).await?;
     let (spec, force) = (Some(translation.spec.into()), translation.replaces_tasks);
     let request = v1::UpdateServiceRequest { request_id, reference, seen_version: Some(seen), spec, force, message };
-    let reply = call.rpc(request, |request| call.backend.control.update_service(request)).await;
+    let reply = call.rpc(request, |request| call.backend.control.update_service(declare(request))).await;
     reply.map_err(|status| if status.code() == Code::Aborted { out_of_sequence() } else { status })?;
     response::ok(&json!({ "Warnings": (!warnings.is_empty()).then_some(warnings) }))
+}
+
+/// Keeps the digest of a tag that cannot be resolved now. Clients then submit the tag alone, as they do to unpin it.
+async fn keep_digest(call: &Call, current: &ServiceSpec, translation: &mut Translation) {
+    let spec = &mut translation.spec;
+    let is_unpinned = current.image_digest.is_some() && spec.image_digest.is_none();
+    if !is_unpinned || canonical_reference(&spec.image) != canonical_reference(&current.image) {
+        return;
+    }
+    let request = v1::ResolveImageRequest { image: spec.image.clone() };
+    let reply = call.rpc(request, |request| call.backend.control.resolve_image(request)).await;
+    if reply.is_ok_and(|reply| reply.is_local || !reply.digest.is_empty()) {
+        return;
+    }
+    spec.image.clone_from(&current.image);
+    spec.image_digest.clone_from(&current.image_digest);
+    translation.warnings.push(format!("{} keeps the digest that it had, since its tag cannot be resolved", spec.image));
 }
 
 pub(super) async fn remove(call: Call) -> Reply {

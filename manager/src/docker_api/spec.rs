@@ -88,7 +88,7 @@ pub fn read(
         };
         replaces_tasks = differs("/TaskTemplate/ForceUpdate") || differs("/TaskTemplate/ContainerSpec/Labels");
         let base = read_fields(&mut Reader { warnings: Vec::new(), ..reader }, &mut json::from_value(visible)?.0)?;
-        spec = merge::apply_changes(current, &base, &spec);
+        spec = merge::apply_changes(current, &base, &spec)?;
     }
     spec.annotations.retain(|key, _| key != NAME && key != DIFFERENCES);
     spec.annotations.extend((name != spec.name).then(|| (NAME.to_owned(), name)));
@@ -107,6 +107,7 @@ fn read_name(name: Option<String>, current: Option<&ServiceSpec>) -> Result<Stri
 /// Returns a spec as Docker's clients see it.
 pub fn write(state: &State, spec: &ServiceSpec) -> Value {
     let mut written = to_json(&write_fields(state, spec, false));
+    container::write_same_options(&spec.container, &mut written["TaskTemplate"]);
     if let Some(differences) = spec.annotations.get(DIFFERENCES) {
         kept::restore(&mut written, differences);
     }
@@ -154,8 +155,8 @@ fn read_fields(reader: &mut Reader<'_>, submitted: &mut docker::ServiceSpec) -> 
     let program = task.container_spec.as_mut().ok_or_else(|| refuse("TaskTemplate.ContainerSpec", "is missing"))?;
     container::read(reader, program, &mut spec)?;
     mounts::read(reader, program, &mut spec)?;
-    let log = task.log_driver.clone().unwrap_or_default();
-    (spec.container.log_options, spec.container.log_driver) = (sorted(&log.options), log.name.unwrap_or_default());
+    reader.current.into_iter().for_each(|current| merge::find_variables(current, &mut spec));
+    container::read_same_options(&value(&*task), &mut spec.container)?;
     policies::read_restart(reader, &task.restart_policy.clone().unwrap_or_default(), &mut spec)?;
     placement::read_resources(reader, &task.resources.clone().unwrap_or_default(), &mut spec)?;
     placement::read(reader, &task.placement.clone().unwrap_or_default(), &mut spec)?;
@@ -164,8 +165,7 @@ fn read_fields(reader: &mut Reader<'_>, submitted: &mut docker::ServiceSpec) -> 
 }
 
 fn write_fields(state: &State, spec: &ServiceSpec, has_defaults: bool) -> docker::ServiceSpec {
-    let (options, (update_config, rollback_config)) = (&spec.container, policies::write_updates(spec, has_defaults));
-    let log = docker::TaskSpecLogDriver { name: set(&options.log_driver), options: map(&options.log_options) };
+    let (update_config, rollback_config) = policies::write_updates(spec, has_defaults);
     let task = docker::TaskSpec {
         container_spec: Some(mounts::write(state, spec, container::write(spec, has_defaults))),
         resources: set(&placement::write_resources(spec)),
@@ -174,7 +174,6 @@ fn write_fields(state: &State, spec: &ServiceSpec, has_defaults: bool) -> docker
         force_update: Some(0),
         runtime: Some("container".into()),
         networks: set(&network::write_attachments(state, spec)),
-        log_driver: set(&log),
         ..Default::default()
     };
     docker::ServiceSpec {
@@ -201,7 +200,7 @@ fn read_mode(mode: &mut docker::ServiceSpecMode, spec: &mut ServiceSpec) -> Resu
             let total = *job.total_completions.get_or_insert(concurrent);
             spec.mode = Mode::Replicated { replicas: number("Mode.ReplicatedJob.TotalCompletions", Some(total))? };
             let max_concurrent = number("Mode.ReplicatedJob.MaxConcurrent", Some(concurrent))?;
-            spec.job = Some(Job { max_concurrent, schedule: None });
+            spec.job = Some(Job { max_concurrent, ..Job::default() });
         }
         (None, None, None, Some(_)) => (spec.mode, spec.job) = (Mode::Global, Some(Job::default())),
         _ => return Err(refuse("Mode", "must specify only one service mode")),

@@ -55,6 +55,7 @@ fn desired_state(service: &Service, task: &Task) -> DockerState {
         Desired::Running if task.run > 0 && (!task.state.is_terminal() || task.state == TaskState::Complete) => {
             DockerState::COMPLETE
         }
+        Desired::Running if task.is_held() && !task.state.is_terminal() => DockerState::READY,
         Desired::Running if !task.state.is_terminal() => DockerState::RUNNING,
         Desired::Running | Desired::Stopped => DockerState::SHUTDOWN,
     }
@@ -65,6 +66,7 @@ fn status(task: &Task) -> docker::TaskStatus {
         TaskState::Pending => (DockerState::PENDING, "pending task scheduling"),
         TaskState::Assigned => (DockerState::ASSIGNED, "scheduler assigned task to node"),
         TaskState::Preparing => (DockerState::PREPARING, "preparing"),
+        TaskState::Starting if task.is_held() => (DockerState::READY, "prepared"),
         TaskState::Starting => (DockerState::STARTING, "starting"),
         TaskState::Running => (DockerState::RUNNING, "started"),
         TaskState::Complete => (DockerState::COMPLETE, "finished"),

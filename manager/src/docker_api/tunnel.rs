@@ -17,8 +17,8 @@ use super::Backend;
 use super::listener::spawn_connection;
 use crate::api::exec::first_message;
 use crate::api::{Reply, ReplyStream};
-use crate::server::quota::Quota;
-use crate::server::streams::until_stopped;
+use crate::rpc::quota::Quota;
+use crate::rpc::streams::until_stopped;
 
 const MAX_DATA_BYTES: usize = 64 << 10;
 /// Largest message.

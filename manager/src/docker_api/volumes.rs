@@ -72,7 +72,15 @@ mod tests {
     #[test]
     fn a_volume_names_the_node_with_its_data() {
         let node = NodeId::from_bits(1);
-        let row = Volume { name: "data".into(), node, node_name: "w1".into(), created_at_ms: 1_500, claimed_by: None };
+        let row = Volume {
+            name: "data".into(),
+            node,
+            node_name: "w1".into(),
+            created_at_ms: 1_500,
+            claimed_by: None,
+            is_unconfirmed: false,
+            is_spare: false,
+        };
         let described = describe(&row);
         assert_eq!(described["Labels"][NODE_LABEL], "w1");
         assert_eq!(described["CreatedAt"], "1970-01-01T00:00:01.500Z");

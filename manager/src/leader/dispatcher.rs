@@ -10,26 +10,16 @@
 //! The session manager is activated when this manager begins to lead. It is deactivated, and all its sessions end, when
 //! this manager stops leading. Makes no decisions about tasks: the planner does.
 
-mod agent_address;
-mod assignment_tracker;
-mod duplicate_agent;
-mod heartbeats;
+mod grpc;
 mod image_queries;
-mod indirect_probe;
 mod leases;
 pub mod limits;
-mod log_budget;
 mod logs;
 mod orphans;
-mod pacer;
-mod proposal_queue;
 mod propose;
 mod registration;
-mod relay;
 mod router;
-mod servers;
 mod session;
-mod session_codec;
 mod session_handle;
 mod session_manager;
 
@@ -51,22 +41,24 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-use crate::observability::metrics::meters::DispatcherMeters;
+use super::meters::LeaderMeters;
 use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
-use duplicate_agent::LeaseQuery;
-use heartbeats::PendingHeartbeats;
+use grpc::relay;
+use grpc::session_codec::{FromWorker, Messages};
 use image_queries::ImageQueries;
+use leases::heartbeats::PendingHeartbeats;
+use leases::proposal_queue::ProposalQueue;
 use limits::{WorkerQuotas, permit};
-use log_budget::LogBudgets;
-use pacer::Pacer;
-use proposal_queue::ProposalQueue;
-use session_codec::{FromWorker, Messages};
+use registration::duplicate_agent::LeaseQuery;
+use registration::{agent_address, duplicate_agent};
+use session::log_budget::LogBudgets;
+use session::pacer::Pacer;
 use session_handle::SessionHandle;
 
+pub use grpc::servers::DispatcherServers;
 pub use logs::{LogChunks, MESSAGE_BYTES};
 pub use orphans::{MAX_CONTAINERS, MAX_REQUEST_BYTES as MAX_ORPHANS_REQUEST_BYTES};
-pub use servers::DispatcherServers;
 pub use session_manager::SessionManager;
 
 /// Timeout of a worker's first message.
@@ -106,7 +98,7 @@ pub struct LeaderSessions {
     logs: logs::Broker,
     image_queries: ImageQueries,
     tasks: TaskSet,
-    meters: Arc<DispatcherMeters>,
+    meters: Arc<LeaderMeters>,
 }
 
 #[derive(Debug, Default)]
@@ -181,7 +173,7 @@ impl Dispatcher {
         let mut hello = registration::Hello::read(hello)?;
         registration::admit(&active, &hello)?;
         agent_address::check_agent_address(&active, &mut hello);
-        duplicate_agent::refuse_duplicate_agent(&active, &hello).await?;
+        duplicate_agent::refuse_duplicate_agent(&active, &hello, &self.group_cell.problems.workers).await?;
         let (to_worker, messages) = mpsc::channel(MESSAGE_QUEUE);
         let (assignments, to_assign) = mpsc::channel(ASSIGNMENT_QUEUE);
         let tasks = active.tasks.clone();
@@ -223,6 +215,6 @@ impl DispatcherService for Dispatcher {
         &self,
         request: Request<v1::FindOrphansRequest>,
     ) -> Result<Response<v1::FindOrphansReply>, Status> {
-        orphans::find(&self.group_cell.joined()?, request).await.map(Response::new)
+        orphans::find(&self.group_cell.joined()?, &self.group_cell.problems.workers, request).await.map(Response::new)
     }
 }

@@ -14,6 +14,7 @@ use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tracing::{debug, info, warn};
 
+use super::meters::LeaderMeters;
 use super::panics::{PlannerPanics, planning_delay};
 use crate::inject;
 use crate::raft::Group;
@@ -33,11 +34,11 @@ const STABLE_AFTER: Duration = Duration::from_secs(60);
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Plans until it is cancelled. After recent panics, planning starts later.
-pub async fn run(group: Group, panics: PlannerPanics) {
+pub async fn run(group: Group, panics: PlannerPanics, meters: Arc<LeaderMeters>) {
     let count = panics.count();
-    group.meters().planner_panics.store(count, Ordering::Relaxed);
+    meters.planner_panics.store(count, Ordering::Relaxed);
     if count == 0 {
-        return plan_repeatedly(&group).await;
+        return plan_repeatedly(&group, &meters).await;
     }
     let delay = planning_delay(count);
     warn!(
@@ -50,20 +51,20 @@ pub async fn run(group: Group, panics: PlannerPanics) {
     let clear = async {
         tokio::time::sleep(STABLE_AFTER).await;
         panics.clear();
-        group.meters().planner_panics.store(0, Ordering::Relaxed);
+        meters.planner_panics.store(0, Ordering::Relaxed);
         std::future::pending().await
     };
     tokio::select! {
-        () = plan_repeatedly(&group) => {}
+        () = plan_repeatedly(&group, &meters) => {}
         () = clear => {}
     }
 }
 
 /// Plans until the state is closed. Any error ends in a new planner, which examines the whole state once.
-async fn plan_repeatedly(group: &Group) {
+async fn plan_repeatedly(group: &Group, meters: &LeaderMeters) {
     loop {
-        let event = plan_until_event(group).await;
-        group.meters().planner_restarts.inc();
+        let event = plan_until_event(group, meters).await;
+        meters.planner_restarts.inc();
         match event {
             PlannerEvent::Closed => return,
             PlannerEvent::Lagged => debug!("fell behind the changes, examining the whole state again"),
@@ -81,16 +82,17 @@ enum PlannerEvent {
     NotProposed(Error),
 }
 
-async fn plan_until_event(group: &Group) -> PlannerEvent {
+async fn plan_until_event(group: &Group, meters: &LeaderMeters) -> PlannerEvent {
     let view = group.view();
     let mut changes = view.changes();
     let mut planner = Planner::new(&view.read(), Policy::default());
     loop {
         inject::panic_in_plan();
         let since = Instant::now();
+        planner.set_wall_clock_lag(view.now_ms().saturating_sub(goat_system::clock::now_ms()));
         // The time is read while the state is locked, so that it is not behind the state's clock.
         let plan = planner.plan(&view.read(), view.now_ms(), rand::random());
-        group.meters().record_plan(&plan.steps, since.elapsed());
+        meters.record_plan(&plan.steps, since.elapsed());
         let wake_at_ms = plan.wake_at_ms;
         if plan.is_empty() {
             leave_time_to_others(since).await;

@@ -1,12 +1,10 @@
-//! Collects a manager's metrics: counters that are updated continuously ([`meters`], [`rpc`]), and values that are
+//! Collects a manager's metrics: counters that are updated continuously (`meters` of Raft and the leader, [`rpc`]), and values that are
 //! computed for each request.
 //!
 //! This module scans no data that grows with history: an index of the state counts the tasks. Pending tasks and workers
 //! are scanned; nodes are examined for the reasons of at most [`MAX_EXPLAINED_SPECS`] specs. The metrics of the state
 //! are computed once for all requests within [`CACHE_TTL`], in steps that each lock the state for a short time.
 
-pub mod meters;
-pub mod names;
 pub mod rpc;
 
 use std::collections::BTreeMap;
@@ -25,6 +23,8 @@ use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 
 use crate::leader::dispatcher::SessionManager;
+use crate::leader::meters::LeaderMeters;
+use crate::metric_names;
 use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
 use crate::raft::machine::View;
@@ -59,13 +59,13 @@ struct Manager {
 
 impl MetricSource for Manager {
     fn write_metrics(&self, writer: &mut MetricWriter<'_>) -> fmt::Result {
-        writer.write_labeled(&names::BUILD, [(["goat-manager", env!("CARGO_PKG_VERSION")], true)])?;
+        writer.write_labeled(&metric_names::BUILD, [(["goat-manager", env!("CARGO_PKG_VERSION")], true)])?;
         show_dispatcher(&self.sessions, writer)?;
         // Before Raft runs there are no other metrics.
         let Some(group) = self.group_cell.group() else { return Ok(()) };
         show_raft(&group, writer)?;
         show_store(&group, writer)?;
-        show_planner(&group, writer)?;
+        show_planner(self.sessions.meters(), writer)?;
         self.state_metrics(group.view()).write_metrics(writer)
     }
 }
@@ -88,45 +88,45 @@ fn show_raft(group: &Group, writer: &mut MetricWriter<'_>) -> fmt::Result {
     let meters = group.meters();
     let leader = group.leader();
     let members = group.members();
-    writer.write(&names::RAFT_SILENCE_LIMIT, group.silence_limit().unwrap_or_default().as_secs_f64())?;
-    writer.write(&names::RAFT_IS_LEADER, leader.as_ref().is_some_and(|leader| leader.is_self))?;
-    writer.write(&names::RAFT_HAS_LEADER, leader.is_some())?;
+    writer.write(&metric_names::RAFT_SILENCE_LIMIT, group.silence_limit().unwrap_or_default().as_secs_f64())?;
+    writer.write(&metric_names::RAFT_IS_LEADER, leader.as_ref().is_some_and(|leader| leader.is_self))?;
+    writer.write(&metric_names::RAFT_HAS_LEADER, leader.is_some())?;
     if let Some(age_ms) = group.staleness_ms() {
-        writer.write(&names::RAFT_CONTACT_AGE, age_ms as f64 / 1_000.0)?;
+        writer.write(&metric_names::RAFT_CONTACT_AGE, age_ms as f64 / 1_000.0)?;
     }
     let voters = members.iter().filter(|member| member.is_voter).count();
-    writer.write_labeled(&names::RAFT_MEMBERS, [(["voter"], voters), (["learner"], members.len() - voters)])?;
-    writer.write(&names::RAFT_MISSED_PEERS, group.unreachable_peers().len())?;
-    writer.write(&names::RAFT_LEADER_CHANGES, meters.leader_changes.get())?;
-    writer.encode(&names::RAFT_PROPOSALS, &meters.proposals)?;
-    writer.encode(&names::RAFT_COMMIT_SECONDS, &meters.commit)?;
+    writer.write_labeled(&metric_names::RAFT_MEMBERS, [(["voter"], voters), (["learner"], members.len() - voters)])?;
+    writer.write(&metric_names::RAFT_MISSED_PEERS, group.unreachable_peers().len())?;
+    writer.write(&metric_names::RAFT_LEADER_CHANGES, meters.leader_changes.get())?;
+    writer.encode(&metric_names::RAFT_PROPOSALS, &meters.proposals)?;
+    writer.encode(&metric_names::RAFT_COMMIT_SECONDS, &meters.commit)?;
 
     let is_leader = leader.as_ref().is_some_and(|leader| leader.is_self);
     let links = members.iter().map(|member| ([member.name.clone()], group.link_stats(member.id)));
     let reached = links.filter(|(_, link)| is_leader && link.is_reached);
     let round_trips = reached.clone().map(|(name, link)| (name, link.round_trip_us as f64 / 1e6));
-    writer.write_labeled(&names::RAFT_PEER_ROUND_TRIP, round_trips)?;
+    writer.write_labeled(&metric_names::RAFT_PEER_ROUND_TRIP, round_trips)?;
     let timeouts = reached.map(|(name, link)| (name, link.append_timeout_ms as f64 / 1e3));
-    writer.write_labeled(&names::RAFT_PEER_APPEND_TIMEOUT, timeouts)?;
-    writer.write(&names::RAFT_FSYNC, group.store().sync_time().as_secs_f64())?;
+    writer.write_labeled(&metric_names::RAFT_PEER_APPEND_TIMEOUT, timeouts)?;
+    writer.write(&metric_names::RAFT_FSYNC, group.store().sync_time().as_secs_f64())?;
     let metrics = group.with_metrics(Clone::clone);
     let index = |id: &Option<_>| id.as_ref().map_or(0, openraft::LogId::index);
     let (last, applied) = (metrics.last_log_index.unwrap_or(0), index(&metrics.last_applied));
     let committed = index(&metrics.cluster_committed);
-    writer.write(&names::RAFT_TERM, metrics.current_term)?;
-    writer.write(&names::RAFT_ELECTIONS, metrics.current_term.saturating_sub(meters.first_term))?;
-    writer.write(&names::RAFT_LAST_LOG_INDEX, last)?;
-    writer.write(&names::RAFT_COMMITTED_INDEX, committed)?;
-    writer.write(&names::RAFT_APPLIED_INDEX, applied)?;
-    writer.write(&names::RAFT_APPLY_LAG, committed.saturating_sub(applied))?;
+    writer.write(&metric_names::RAFT_TERM, metrics.current_term)?;
+    writer.write(&metric_names::RAFT_ELECTIONS, metrics.current_term.saturating_sub(meters.first_term))?;
+    writer.write(&metric_names::RAFT_LAST_LOG_INDEX, last)?;
+    writer.write(&metric_names::RAFT_COMMITTED_INDEX, committed)?;
+    writer.write(&metric_names::RAFT_APPLIED_INDEX, applied)?;
+    writer.write(&metric_names::RAFT_APPLY_LAG, committed.saturating_sub(applied))?;
     let matched = metrics.replication.iter().flatten().filter(|(id, _)| **id != group.id());
     let peers = matched.map(|(id, matched)| {
         let name =
             members.iter().find(|member| member.id == *id).map_or_else(|| id.to_string(), |member| member.name.clone());
         ([name], last.saturating_sub(index(matched)))
     });
-    writer.write_labeled(&names::RAFT_PEER_LAG, peers)?;
-    writer.write(&names::RAFT_SNAPSHOT_INDEX, index(&metrics.snapshot))
+    writer.write_labeled(&metric_names::RAFT_PEER_LAG, peers)?;
+    writer.write(&metric_names::RAFT_SNAPSHOT_INDEX, index(&metrics.snapshot))
 }
 
 fn show_store(group: &Group, writer: &mut MetricWriter<'_>) -> fmt::Result {
@@ -136,35 +136,34 @@ fn show_store(group: &Group, writer: &mut MetricWriter<'_>) -> fmt::Result {
     // The index after the last purged entry, if any entry was purged.
     let begin = ends.purged.map_or(0, |id| id.index + 1);
     let end = ends.last.map_or(begin, |id| id.index + 1);
-    writer.write(&names::RAFT_LOG_ENTRIES, end.saturating_sub(begin))?;
-    writer.write(&names::RAFT_SNAPSHOT_BYTES, stats.snapshot_bytes)?;
-    writer.write_labeled(&names::STORE_FILES, of_each(|family| family.files_bytes))?;
-    writer.write_labeled(&names::STORE_LIVE, of_each(|family| family.live_bytes))?;
-    writer.write_labeled(&names::STORE_MEMTABLES, of_each(|family| family.memtables_bytes))?;
-    writer.write_labeled(&names::STORE_PENDING_COMPACTION, of_each(|family| family.pending_compaction_bytes))?;
-    writer.write(&names::STORE_BLOCK_CACHE, stats.block_cache_bytes)?;
-    writer.write(&names::STORE_COMPACTIONS, stats.running_compactions)?;
-    writer.write(&names::STORE_ERRORS, stats.background_errors)?;
-    writer.write(&names::STORE_STOPPED, stats.is_write_stopped)
+    writer.write(&metric_names::RAFT_LOG_ENTRIES, end.saturating_sub(begin))?;
+    writer.write(&metric_names::RAFT_SNAPSHOT_BYTES, stats.snapshot_bytes)?;
+    writer.write_labeled(&metric_names::STORE_FILES, of_each(|family| family.files_bytes))?;
+    writer.write_labeled(&metric_names::STORE_LIVE, of_each(|family| family.live_bytes))?;
+    writer.write_labeled(&metric_names::STORE_MEMTABLES, of_each(|family| family.memtables_bytes))?;
+    writer.write_labeled(&metric_names::STORE_PENDING_COMPACTION, of_each(|family| family.pending_compaction_bytes))?;
+    writer.write(&metric_names::STORE_BLOCK_CACHE, stats.block_cache_bytes)?;
+    writer.write(&metric_names::STORE_COMPACTIONS, stats.running_compactions)?;
+    writer.write(&metric_names::STORE_ERRORS, stats.background_errors)?;
+    writer.write(&metric_names::STORE_STOPPED, stats.is_write_stopped)
 }
 
-fn show_planner(group: &Group, writer: &mut MetricWriter<'_>) -> fmt::Result {
-    let meters = group.meters();
-    writer.write(&names::PLANS, meters.plans.get())?;
-    writer.encode(&names::PLAN_STEPS, &meters.steps)?;
-    writer.encode(&names::PLAN_SECONDS, &meters.plan)?;
-    writer.write(&names::PLANNER_RESTARTS, meters.planner_restarts.get())?;
-    writer.write(&names::PLANNER_PANICS, meters.planner_panics.load(Ordering::Relaxed))
+fn show_planner(meters: &LeaderMeters, writer: &mut MetricWriter<'_>) -> fmt::Result {
+    writer.write(&metric_names::PLANS, meters.plans.get())?;
+    writer.encode(&metric_names::PLAN_STEPS, &meters.steps)?;
+    writer.encode(&metric_names::PLAN_SECONDS, &meters.plan)?;
+    writer.write(&metric_names::PLANNER_RESTARTS, meters.planner_restarts.get())?;
+    writer.write(&metric_names::PLANNER_PANICS, meters.planner_panics.load(Ordering::Relaxed))
 }
 
 fn show_dispatcher(sessions: &SessionManager, writer: &mut MetricWriter<'_>) -> fmt::Result {
     let meters = sessions.meters();
-    writer.write(&names::SESSIONS, sessions.sessions())?;
-    writer.write(&names::SESSIONS_BEGUN, meters.sessions_begun.get())?;
-    writer.write(&names::GRANTS, meters.grants.get())?;
-    writer.write(&names::HEARTBEATS_DROPPED, meters.heartbeats_dropped.get())?;
-    writer.write(&names::REPORTS, meters.reports.get())?;
-    writer.encode(&names::SILENCES, &meters.silences)
+    writer.write(&metric_names::SESSIONS, sessions.sessions())?;
+    writer.write(&metric_names::SESSIONS_BEGUN, meters.sessions_begun.get())?;
+    writer.write(&metric_names::GRANTS, meters.grants.get())?;
+    writer.write(&metric_names::HEARTBEATS_DROPPED, meters.heartbeats_dropped.get())?;
+    writer.write(&metric_names::REPORTS, meters.reports.get())?;
+    writer.encode(&metric_names::SILENCES, &meters.silences)
 }
 
 /// The metrics of the applied state.
@@ -194,10 +193,16 @@ impl StateMetrics {
     }
 
     fn write_metrics(&self, writer: &mut MetricWriter<'_>) -> fmt::Result {
-        writer.write(&names::SERVICES, self.services)?;
-        writer.write_labeled(&names::TASKS, self.tasks.iter().map(|(state, count)| ([state.wire_name()], *count)))?;
-        writer.write_labeled(&names::NODES, self.nodes.iter().map(|(state, count)| ([state.wire_name()], *count)))?;
-        writer.write(&names::NODES_DRAINING, self.draining)?;
-        writer.write_labeled(&names::PENDING, self.pending.iter().map(|(reason, count)| ([*reason], *count)))
+        writer.write(&metric_names::SERVICES, self.services)?;
+        writer.write_labeled(
+            &metric_names::TASKS,
+            self.tasks.iter().map(|(state, count)| ([state.wire_name()], *count)),
+        )?;
+        writer.write_labeled(
+            &metric_names::NODES,
+            self.nodes.iter().map(|(state, count)| ([state.wire_name()], *count)),
+        )?;
+        writer.write(&metric_names::NODES_DRAINING, self.draining)?;
+        writer.write_labeled(&metric_names::PENDING, self.pending.iter().map(|(reason, count)| ([*reason], *count)))
     }
 }

@@ -8,6 +8,8 @@
 //! ```
 //! The command may be interrupted anywhere and repeated.
 
+mod jobs;
+
 use std::fmt;
 use std::fs::File;
 use std::io::BufReader;
@@ -31,9 +33,10 @@ use crate::cluster::bootstrap::write_credentials;
 use crate::cluster::join::NewManager;
 use crate::raft::ManagerIdentity;
 use crate::raft::machine::{Machine, View};
-use crate::raft::peers::{Peers, fetch_progress};
+use crate::raft::transport::peers::{Peers, fetch_progress};
 use crate::security;
 use crate::security::issue::issue;
+use jobs::AffectedJobs;
 
 /// Manager ids start at a random offset, so that two clusters created from one file by mistake do not share an id.
 const RANDOM_ID_RANGE: u64 = 1_000;
@@ -50,6 +53,7 @@ pub struct RestoreSummary {
     name: String,
     cluster: ClusterId,
     removed: Vec<Manager>,
+    jobs: AffectedJobs,
 }
 
 /// Creates a cluster of one manager from the file. `client`: the file for the first user's credentials.
@@ -63,6 +67,7 @@ pub async fn restore(manager: &NewManager, file: &Path, client: &Path) -> anyhow
     let own = target_identity(&manager.data_dir, cluster, &loaded.state)?;
     ensure_no_manager_runs(&loaded.state, cluster).await?;
     let removed = loaded.state.managers().filter(|manager| manager.is_member()).cloned().collect();
+    let jobs = AffectedJobs::of(&loaded.state, clock::now_ms());
     let (state, head) = (loaded.state, loaded.header);
     let (dir, member) = (manager.data_dir.clone(), manager.clone());
     let (rows, applied) = (loaded.rows, EntryId { term: head.term, index: head.index });
@@ -82,7 +87,7 @@ pub async fn restore(manager: &NewManager, file: &Path, client: &Path) -> anyhow
         write_credentials(security, own.identity, &manager.data_dir, client)?;
     }
     let (name, file) = (manager.name.clone(), file.to_path_buf());
-    Ok(RestoreSummary { file, head, own: own.identity.id, name, cluster, removed })
+    Ok(RestoreSummary { file, head, own: own.identity.id, name, cluster, removed, jobs })
 }
 
 fn load(path: &Path, is_plaintext: bool) -> anyhow::Result<LoadedSnapshot> {
@@ -235,6 +240,7 @@ impl fmt::Display for RestoreSummary {
         for old in &self.removed {
             writeln!(f, "removed:      manager {} (number {}) at {}, permanently", old.name, old.id, old.address)?;
         }
+        write!(f, "{}", self.jobs)?;
         write!(
             f,
             "lost:         all later changes. Tasks that workers still run continue if a service needs them, and are stopped\n\

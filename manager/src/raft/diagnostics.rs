@@ -4,13 +4,10 @@ use std::time::Duration;
 
 use goat_core::codec;
 use goat_proto::v1::{PeerLink, ProgressReply};
-use goat_raft_store::LogStore;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 
 use super::{Group, LinkStats, Metrics, PeerInfo, Raft};
 use crate::locks::HeldLock;
-use crate::observability::metrics::meters::Meters;
-use crate::observability::worker_problems::WorkerProblems;
 
 /// A write of the log that runs for longer hangs: five times the slowest supported fsync.
 const SLOW_WRITE: Duration = Duration::from_secs(1);
@@ -35,13 +32,13 @@ impl Group {
     /// Passes Raft's current metrics to `look`, which must be short and must not take another lock.
     #[track_caller]
     pub fn with_metrics<T>(&self, look: impl FnOnce(&Metrics) -> T) -> T {
-        with_metrics(&self.inner.raft, look)
+        with_metrics(self.raft(), look)
     }
 
     /// Returns a function that takes and releases the lock of the state and then that of Raft's metrics. It blocks
     /// forever if one of them is never released. It keeps only these two locks alive, not the group.
     pub fn lock_probe(&self) -> impl Fn() + Send + use<> {
-        let (view, metrics) = (self.inner.view.clone(), self.inner.raft.metrics());
+        let (view, metrics) = (self.view().clone(), self.raft().metrics());
         move || {
             drop(view.read());
             #[expect(clippy::disallowed_methods, reason = "the guard does not outlive the line")]
@@ -52,26 +49,11 @@ impl Group {
     /// Returns once Raft, the state machine and the disk respond. Waits for as long as one of them hangs. `None` if Raft has
     /// stopped.
     pub async fn check_response(&self) -> Option<()> {
-        while self.inner.store.running_write_time() > SLOW_WRITE {
+        while self.store().running_write_time() > SLOW_WRITE {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        self.inner.raft.with_raft_state(|_| ()).await.ok()?;
-        self.inner.raft.with_state_machine(|_| Box::pin(async {})).await.ok()
-    }
-
-    /// The metrics of proposals and of the planner.
-    pub fn meters(&self) -> &Meters {
-        &self.inner.meters
-    }
-
-    /// The problems of workers that this manager has noticed.
-    pub fn worker_problems(&self) -> &WorkerProblems {
-        &self.inner.worker_problems
-    }
-
-    /// The Raft log and its database, for diagnostics.
-    pub fn store(&self) -> &LogStore {
-        &self.inner.store
+        self.raft().with_raft_state(|_| ()).await.ok()?;
+        self.raft().with_state_machine(|_| Box::pin(async {})).await.ok()
     }
 
     /// The reason why Raft has stopped by itself; `None` while it runs.
@@ -81,12 +63,12 @@ impl Group {
 
     /// The state of the link to another member, as measured by this manager's heartbeats and votes.
     pub fn link_stats(&self, id: u64) -> LinkStats {
-        self.inner.network.reachability.stats(id)
+        self.network().reachability.stats(id)
     }
 
     /// The members that did not answer the last heartbeat or vote.
     pub fn unreachable_peers(&self) -> Vec<PeerInfo> {
-        let is_unreachable = |member: &PeerInfo| self.inner.network.reachability.is_unreachable(member.id);
+        let is_unreachable = |member: &PeerInfo| self.network().reachability.is_unreachable(member.id);
         self.members().into_iter().filter(is_unreachable).collect()
     }
 
@@ -110,7 +92,7 @@ impl Group {
     /// The silence after which this manager counts its leader as lost. `None` if it leads or has no leader.
     pub fn silence_limit(&self) -> Option<Duration> {
         let has_leader = self.leader().is_some_and(|leader| !leader.is_self);
-        has_leader.then(|| self.inner.network.contact.silence_limit())
+        has_leader.then(|| self.network().contact.silence_limit())
     }
 
     /// This manager's progress in the log, for other managers and for status reports.
@@ -128,10 +110,9 @@ impl Group {
             cluster_id: self.cluster_id().to_string(),
             stance: self.trust_digest(),
 
-            fsync_us: self.inner.store.sync_time().as_micros() as u64,
+            fsync_us: self.store().sync_time().as_micros() as u64,
             links: self.links(),
             silence_limit_ms: self.silence_limit().map_or(0, |limit| limit.as_millis() as u64),
-            worker_problems: self.worker_problems().current(),
             is_locked: self.view().unlock_key().is_missing(self.view().directory().key_ring()),
             ..of_raft
         }
@@ -140,11 +121,11 @@ impl Group {
     /// The leader's links to the other members; empty if this manager does not lead.
     fn links(&self) -> Vec<PeerLink> {
         let matched: Vec<_> = self.with_metrics(|metrics| {
-            let matched = metrics.replication.iter().flatten().filter(|(id, _)| **id != self.inner.id);
+            let matched = metrics.replication.iter().flatten().filter(|(id, _)| **id != self.id());
             matched.map(|(id, matched)| (*id, matched.as_ref().map_or(0, |log_id| log_id.index))).collect()
         });
         let link = |(id, matched_index)| {
-            let stats = self.inner.network.reachability.stats(id);
+            let stats = self.network().reachability.stats(id);
             PeerLink {
                 id,
                 is_reached: stats.is_reached,

@@ -8,7 +8,7 @@ use tonic::Status;
 
 use super::diagnostics::build_info;
 use super::{Group, reads};
-use crate::backup::schedule::BackupStatusCell;
+use crate::problems::Problems;
 
 const STARTING: &str = "starting";
 
@@ -16,8 +16,8 @@ const STARTING: &str = "starting";
 #[derive(Debug, Clone, Default)]
 pub struct GroupCell {
     group: Arc<RwLock<Option<Group>>>,
-    /// The status of the periodic backups, whose problem is reported with the progress.
-    pub backups: BackupStatusCell,
+    /// Reported with the progress.
+    pub problems: Arc<Problems>,
 }
 
 impl GroupCell {
@@ -51,7 +51,8 @@ impl GroupCell {
             Some(group) => ProgressReply {
                 is_caller_removed: group.is_removed(asker),
                 caller_matched_index: group.matched(asker).unwrap_or(0),
-                backup_problem: self.backups.read().error.unwrap_or_default(),
+                backup_problem: self.problems.backup.lock().clone().unwrap_or_default(),
+                worker_problems: self.problems.workers.current(),
                 ..group.progress()
             },
         }

@@ -7,6 +7,10 @@
 //! Readers take a short read lock; only [`Machine`] writes. Raft's message path, which must not wait for a reader or a
 //! large command, reads the [`Directory`] instead: a copy of the few facts that it needs.
 
+pub mod directory;
+pub mod replicated_clock;
+pub mod trace_links;
+
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -19,11 +23,11 @@ use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, watch};
 
-use super::directory::Directory;
-use super::replicated_clock::ReplicatedClock;
 use crate::autolock::UnlockKey;
 use crate::locks::HeldLock;
-use crate::observability::trace_links::TraceLinks;
+use directory::Directory;
+use replicated_clock::ReplicatedClock;
+use trace_links::TraceLinks;
 
 /// Number of change sets that a slow reader may fall behind before it has to read the whole state again.
 const CHANGE_QUEUE: usize = 4_096;
@@ -222,6 +226,10 @@ impl StateMachine for Machine {
             "the cluster now uses format {format}, but this build reads at most format {}: upgrade this manager",
             codec::FORMAT
         );
+        // Before the rows are written, so that a build that has this format can continue from here.
+        if let Err(error) = codec::check_released(format) {
+            panic!("{error}");
+        }
         for row in changed {
             match row.value {
                 Some(value) => rows.put(row.key, value),

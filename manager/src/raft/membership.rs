@@ -9,10 +9,10 @@ use goat_proto::v1::ProgressReply;
 use goat_raft_store::Member;
 use openraft::ChangeMembers;
 
-use super::peers::fetch_progress;
+use super::failover::leader_transfer;
 use super::proposer::Error;
-use super::{Group, leader_transfer};
-use crate::cluster::admission;
+use super::transport::peers::fetch_progress;
+use super::{Group, admission};
 
 /// A membership change takes two commits.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,7 +28,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The input for the next membership change; this manager must lead.
 pub fn raft_members(group: &Group) -> Seen {
-    let (own, reachability) = (group.id(), &group.inner.network.reachability);
+    let (own, reachability) = (group.id(), &group.network().reachability);
     // Cloned, because the reachability of the peers is behind another lock.
     let metrics = group.with_metrics(Clone::clone);
     let membership = metrics.membership_config.membership();

@@ -15,7 +15,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use goat_proto::v1::FindCallerRequest;
 
-use super::{Group, peers};
+use super::Group;
+use super::transport::peers;
 
 /// The recorded address and the listen address.
 const MAX_ADDRESSES: usize = 2;

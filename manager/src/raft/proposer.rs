@@ -221,10 +221,9 @@ impl Group {
         let trace = goat_observe::traces::traceparent(&span);
         let group = self.clone();
         let write = self
-            .inner
-            .shared
+            .shared_calls()
             .proposals
-            .call(&self.inner.tasks, bytes.into(), |commands| write_batch(group, commands))
+            .call(self.tasks(), bytes.into(), |commands| write_batch(group, commands))
             .instrument(span);
         self.await_quorum().await?;
         let written = tokio::select! {

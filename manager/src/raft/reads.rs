@@ -24,7 +24,7 @@ pub async fn linearize(group: &Group) -> Result<(), Error> {
     let index = loop {
         let shared = group.clone();
         let send = |reads: Vec<()>| async move { vec![read_index(&shared).await; reads.len()] };
-        let result = group.inner.shared.read_indexes.call(&group.inner.tasks, (), send).await;
+        let result = group.shared_calls().read_indexes.call(group.tasks(), (), send).await;
         match result.unwrap_or_else(|| Err(Error::Stopped("this manager is stopping".into()))) {
             Ok(index) => break index,
             Err(error @ Error::Stopped(_)) => return Err(error),

@@ -21,8 +21,10 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use super::group_cell::GroupCell;
+use super::overrides::{election, follower};
 use super::proposer::{COMMIT_TIMEOUT, forwarding};
-use super::{Group, election, follower, message_codec, own_address, reads};
+use super::transport::message_codec;
+use super::{Group, own_address, reads};
 
 /// The service. Until this manager belongs to a group, it only reports its progress.
 #[derive(Debug, Clone)]

@@ -1,14 +1,8 @@
 //! Raft's timeouts and sizes, each with the figure that it follows from. With the default settings the managers work at
 //! any round trip up to 300 ms and any fsync up to 200 ms: slowly, but without interruption.
-//!
-//! openraft derives the deadlines of its calls from its heartbeat interval and its election timeouts. Here the
-//! deadlines are chosen first, and openraft gets intervals that result in them. The actual heartbeat interval
-//! ([`super::background`]) and the election timer ([`super::election`]) are not openraft's.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
-
-use openraft::{Config as RaftConfig, SnapshotPolicy};
 
 use crate::config::Config;
 
@@ -70,38 +64,6 @@ impl ElectionTiming {
             lease_ms,
             spread_ms: max_ms - min_ms,
         }
-    }
-}
-
-/// openraft's configuration. It is not passed through `Config::validate`, which checks relations for deadlines that are
-/// derived from intervals.
-pub(super) fn raft_config(config: &Config) -> RaftConfig {
-    let election = ElectionTiming::new(config);
-    RaftConfig {
-        cluster_name: "goat".into(),
-        // The deadline of a heartbeat. `super::heartbeat` decides when heartbeats are sent.
-        heartbeat_interval: HEARTBEAT_TIMEOUT.as_millis() as u64,
-        enable_heartbeat: false,
-        // The leader's lease, during which a manager does not vote for other candidates.
-        election_timeout_max: election.lease_ms,
-        // The deadline of a vote, which openraft requires to be shorter than the lease. That is enough for one round trip
-        // and one fsync, but not for a new connection: `super::open_connections`. `super::election` decides when votes are
-        // requested.
-        election_timeout_min: election.lease_ms - 1,
-        enable_elect: false,
-        enable_pre_vote: Some(true),
-        // A restarted leader has to win an election like any other manager.
-        enable_leader_restore: Some(false),
-        allow_log_reversion: Some(false),
-        max_payload_entries: 512,
-        api_batch_capacity: 512,
-        // `super::background` decides when snapshots are taken.
-        snapshot_policy: SnapshotPolicy::Never,
-        // A follower that was away for fewer entries gets the end of the log instead of a whole snapshot.
-        max_in_snapshot_log_to_keep: config.snapshot_entries,
-        replication_lag_threshold: config.snapshot_entries * 2,
-        install_snapshot_timeout: SNAPSHOT_CHUNK_TIMEOUT.as_millis() as u64,
-        ..RaftConfig::default()
     }
 }
 

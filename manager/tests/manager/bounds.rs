@@ -8,8 +8,10 @@ mod replies;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 use std::time::Duration;
 
+use goat_core::model::validate::MAX_SPEC_BYTES;
 use goat_proto::v1::{
     CreateServiceRequest, Hello, Inventory, RollBackServiceRequest, SetManagerAddressRequest, SetManagerRequest,
     SetNodeAvailabilityRequest, SetNodeLabelsRequest, StartRunRequest, UpdateServiceRequest, WorkerMessage,
@@ -31,8 +33,11 @@ const LARGEST_MESSAGE: usize = 2 << 20;
 
 fn bounds() -> BTreeMap<&'static str, Bound> {
     let replies = REPLY_FIELDS.iter().map(|field| (*field, Bound::Reply));
-    let bounds: BTreeMap<_, _> = BOUNDS.iter().copied().chain(replies).collect();
+    let mut bounds: BTreeMap<_, _> = BOUNDS.iter().copied().chain(replies).collect();
     assert_eq!(bounds.len(), BOUNDS.len() + REPLY_FIELDS.len(), "a field is in the tables twice");
+    static GROWING: LazyLock<Vec<String>> = LazyLock::new(|| Schema::read().growing_fields().into_iter().collect());
+    let container_options = GROWING.iter().filter(|field| field.starts_with("ContainerOptions."));
+    bounds.extend(container_options.map(|field| (field.as_str(), Bound::Grouped("spec", MAX_SPEC_BYTES))));
     bounds
 }
 

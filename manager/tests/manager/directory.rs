@@ -21,6 +21,7 @@ fn commands() -> Vec<Action> {
         labels: Default::default(),
         inventory: Default::default(),
         running: Vec::new(),
+        unverified: Vec::new(),
     };
     vec![
         manager("m1", "127.0.0.1:1"),

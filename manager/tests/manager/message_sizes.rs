@@ -17,7 +17,9 @@ use crate::worker::{self, expect_welcome, hello};
 async fn a_long_constraint_of_many_pending_tasks_does_not_stop_replication() {
     let cluster = Cluster::new(40);
     cluster.wait_until_all_vote().await;
-    let (_worker, leader) = session(&cluster, A, "w1").await;
+    let (worker, leader) = session(&cluster, A, "w1").await;
+    // The reason names the constraint only while the node is ready.
+    worker.send_heartbeats();
     let constraint = Constraint::equality("x", true, "a".repeat(20_000));
     let constrained = ServiceSpec { constraints: vec![constraint], ..service_spec("poison", 500) };
     cluster.create_spec(leader, constrained, &request_id(1)).await.expect("a quorum is available");

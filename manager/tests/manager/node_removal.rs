@@ -16,7 +16,13 @@ use crate::sessions::{B, node_state, session, session_with_task};
 use crate::worker;
 
 fn removal(number: usize, powered_off: bool) -> RemoveNodeRequest {
-    RemoveNodeRequest { request_id: request_id(number), reference: "w1".into(), force: !powered_off, powered_off }
+    RemoveNodeRequest {
+        request_id: request_id(number),
+        reference: "w1".into(),
+        force: !powered_off,
+        powered_off,
+        abandons_volumes: false,
+    }
 }
 
 /// During a freeze, nobody else may end the lease of a silent worker.

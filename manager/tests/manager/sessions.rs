@@ -175,7 +175,8 @@ async fn a_silent_worker_is_marked_down_after_its_lease_and_its_leased_task_is_m
     let (mut back, answer) =
         worker::open(&cluster.managers[leader], hello(A, "w1")).await.expect("the manager answers");
     expect_welcome(answer);
-    assert_eq!(back.next_full_set().await, [], "a lost task no longer belongs to the worker");
+    let assigned: Vec<_> = back.next_full_set().await.into_iter().map(|lost| (lost.task_id, lost.desired)).collect();
+    assert_eq!(assigned, [(task.task_id, "stopped".to_owned())], "the worker keeps the output of a lost task");
     assert_eq!(node_state(&cluster, leader, "w1").await, "ready");
 }
 

@@ -21,7 +21,7 @@ pub(super) fn read(is_job: bool, wire: Option<v1::Job>) -> Result<Option<Job>, E
         wire => {
             let wire = wire.unwrap_or_default();
             let schedule = wire.schedule.map(Schedule::try_from).transpose()?;
-            Ok(Some(Job { max_concurrent: wire.max_concurrent, schedule }))
+            Ok(Some(Job { max_concurrent: wire.max_concurrent, schedule, time_limit_ms: wire.time_limit_ms }))
         }
     }
 }
@@ -48,7 +48,7 @@ impl From<&Job> for v1::Job {
             overlap: schedule.overlap.wire_name().into(),
             start_deadline_ms: Some(schedule.start_deadline_ms),
         });
-        Self { max_concurrent: core.max_concurrent, schedule }
+        Self { max_concurrent: core.max_concurrent, schedule, time_limit_ms: core.time_limit_ms }
     }
 }
 
@@ -63,6 +63,7 @@ pub fn run(row: &Run) -> v1::Run {
         error: row.error.clone().unwrap_or_default(),
         author: row.note.author.clone(),
         message: row.note.message.clone(),
+        version: row.version.0,
     }
 }
 
@@ -83,7 +84,7 @@ mod tests {
         let wire = v1::ServiceSpec {
             mode: "replicated-job".into(),
             replicas: 2,
-            job: Some(v1::Job { max_concurrent: 1, schedule: Some(schedule) }),
+            job: Some(v1::Job { max_concurrent: 1, schedule: Some(schedule), time_limit_ms: 60_000 }),
             ..v1::ServiceSpec::default()
         };
         let spec = ServiceSpec::try_from(wire).expect("the input is valid");

@@ -50,6 +50,7 @@ pub(super) fn read(field: &str, wire: Option<v1::UpdatePolicy>) -> Result<Update
         )?,
         order: parse_enum_or(&format!("{field}.order"), &wire.order, default.order)?,
         canary: wire.canary,
+        progress_deadline_ms: wire.progress_deadline_ms,
     })
 }
 
@@ -63,6 +64,7 @@ impl From<UpdatePolicy> for v1::UpdatePolicy {
             failure_action: core.failure_action.wire_name().into(),
             order: core.order.wire_name().into(),
             canary: core.canary,
+            progress_deadline_ms: core.progress_deadline_ms,
         }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Names and counts that a row does not contain are arguments; the manager looks them up.
 
+use goat_core::model::image::canonical_reference;
 use goat_core::model::{Desired, Node, Resources, Revision, ServiceSpec, Task, UpdateState};
 use goat_core::state::{Service, State};
 
@@ -75,6 +76,7 @@ pub fn task(row: &Task, service: &str, node: &str) -> v1::Task {
         fencing_token: row.fencing_token.0,
         version: row.version.0,
         waits_for: String::new(),
+        is_successor: row.handover.is_some(),
         misplaced: false,
         spec_version: row.spec_version.0,
         run: row.run,
@@ -112,8 +114,12 @@ pub fn assignment(row: &Task, service: &str, desired: Desired) -> v1::Assignment
         slot: row.slot,
         attempt: row.attempt,
         desired: desired.wire_name().into(),
+        is_held: row.is_held() && desired == Desired::Running,
+        lease_policy: String::new(),
+        unconfirmed_version: 0,
         fencing_token: row.fencing_token.0,
         spec: None,
+        required_data: Vec::new(),
         addresses: Vec::new(),
         units: row.units.iter().map(|unit| format!("{}={}", unit.kind, unit.id)).collect(),
         spec_version: row.spec_version.0,
@@ -124,7 +130,11 @@ pub fn assignment(row: &Task, service: &str, desired: Desired) -> v1::Assignment
 /// leaves out what concerns managers only and older workers could not read.
 pub fn assigned_spec(spec: &ServiceSpec) -> v1::ServiceSpec {
     let on_disconnect = spec.on_disconnect().wire_name().into();
-    let image = spec.image_reference().into_owned();
+    // With the tag, under which a worker also stores the image.
+    let image = match &spec.image_digest {
+        Some(digest) => format!("{}@{digest}", canonical_reference(&spec.image)),
+        None => spec.image.clone(),
+    };
     let spec = v1::ServiceSpec { annotations: Default::default(), ..spec.into() };
     v1::ServiceSpec { on_disconnect, image, image_digest: String::new(), mode: String::new(), job: None, ..spec }
 }
@@ -165,6 +175,8 @@ mod tests {
             fencing_token: Version(8),
             stop_cause: None,
             fenced: false,
+            lease: Default::default(),
+            handover: None,
             readopted_version: Version(0),
             version: Version(9),
             units: Box::default(),
@@ -205,6 +217,6 @@ mod tests {
         };
         assert_eq!(image_text(&pinned), "host:5000/a:1@sha256:00");
         let assigned = assigned_spec(&pinned);
-        assert_eq!((assigned.image.as_str(), assigned.image_digest.as_str()), ("host:5000/a@sha256:00", ""));
+        assert_eq!((assigned.image.as_str(), assigned.image_digest.as_str()), ("host:5000/a:1@sha256:00", ""));
     }
 }

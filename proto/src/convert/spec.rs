@@ -156,73 +156,10 @@ pub const fn mode_name(spec: &ServiceSpec) -> ModeName {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use goat_core::model::{FailureAction, Port, Protocol, UpdateOrder, UpdatePolicy};
-    use goat_core::model::{HealthProbe, Mode, OnDisconnect, Resources, RestartPolicy, validate};
-
-    use crate::convert::container;
+    use goat_core::model::{HealthProbe, OnDisconnect, RestartPolicy, validate};
 
     fn full() -> ServiceSpec {
-        ServiceSpec {
-            name: "web".into(),
-            driver: Driver::Docker,
-            image: "echo:1".into(),
-            image_digest: Some("sha256:00".into()),
-            pull: PullPolicy::Never,
-            command: vec!["/echo".into()],
-            args: vec!["--port".into(), "80".into()],
-            env: [("A".into(), "1".into())].into(),
-            labels: [("tier".into(), "front".into())].into(),
-            annotations: [("owner".into(), "shop".into())].into(),
-            mode: Mode::Replicated { replicas: 3 },
-            job: None,
-            reservations: Resources { cpu_millis: 500, memory_bytes: 1 << 26, disk_bytes: 7 },
-            limits: Resources { cpu_millis: 900, memory_bytes: 1 << 27, disk_bytes: 0 },
-            ports: vec![Port { host_port: 8080, container_port: 80, protocol: Protocol::Udp, host_ip: None }],
-            routing: Default::default(),
-            mounts: container::tests::mounts(),
-            restart: RestartPolicy {
-                condition: RestartCondition::OnFailure,
-                max_attempts: Some(4),
-                delay_ms: 0,
-                max_delay_ms: 5,
-                stable_after_ms: 6,
-            },
-            placement: placement(),
-            on_disconnect: Some(OnDisconnect::StopIfIsolated),
-            health: Some(health_check()),
-            stop_grace_ms: 0,
-            init: true,
-            pids_limit: Some(0),
-            container: container::tests::options(),
-            files: container::tests::files(),
-            update: unusual_policy(),
-            rollback: unusual_policy(),
-            generic_resources: Default::default(),
-        }
-    }
-
-    fn placement() -> Placement {
-        Placement {
-            strategy: Strategy::Epvm,
-            constraints: vec![Constraint::equality("zone", false, "b")],
-            max_per_node: 2,
-            spread_over: vec!["zone".into()],
-            affinities: vec![Constraint::equality("disk", true, "ssd")],
-            auto_rebalance: Some(true),
-            allow_empty_volumes: false,
-        }
-    }
-
-    fn health_check() -> HealthCheck {
-        HealthCheck {
-            probe: HealthProbe::Http { port: 80, path: "/healthz".into() },
-            interval_ms: 1_000,
-            timeout_ms: 500,
-            start_period_ms: 3_000,
-            retries: 2,
-            request: Default::default(),
-            start_interval_ms: None,
-        }
+        serde_json::from_str(include_str!("../../../core/tests/core/full_spec.json")).expect("the spec is valid")
     }
 
     fn through_the_wire(spec: &ServiceSpec) -> Result<ServiceSpec, Error> {
@@ -237,8 +174,14 @@ mod tests {
             spec.health.as_mut().expect("the spec has a health check").probe = probe;
             assert_eq!(through_the_wire(&spec), Ok(spec));
         }
-        let global = ServiceSpec { mode: Mode::Global, ..full() };
+        let global = ServiceSpec { mode: Mode::Global, job: None, ..full() };
         assert_eq!(through_the_wire(&global), Ok(global));
+        // For these fields, 0 is not the default.
+        let mut zeros = ServiceSpec { stop_grace_ms: 0, pids_limit: Some(0), job: None, ..full() };
+        zeros.restart.delay_ms = 0;
+        zeros.update.parallelism = 0;
+        zeros.update.monitor_ms = 0;
+        assert_eq!(through_the_wire(&zeros), Ok(zeros));
         let plain = ServiceSpec { on_disconnect: None, ..ServiceSpec::default() };
         assert_eq!(through_the_wire(&plain), Ok(plain));
     }
@@ -297,17 +240,5 @@ mod tests {
         let wire = v1::RestartPolicy { delay_ms: Some(300_000), ..Default::default() };
         let restart = RestartPolicy::try_from(wire).expect("the input is valid");
         assert_eq!((restart.delay_ms, restart.max_delay_ms), (300_000, 300_000));
-    }
-
-    pub fn unusual_policy() -> UpdatePolicy {
-        UpdatePolicy {
-            parallelism: 0,
-            delay_ms: 1,
-            monitor_ms: 0,
-            max_failure_permille: 2,
-            failure_action: FailureAction::Rollback,
-            order: UpdateOrder::StartFirst,
-            canary: 3,
-        }
     }
 }

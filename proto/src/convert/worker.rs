@@ -84,6 +84,7 @@ impl From<&TaskReport> for v1::TaskReport {
             error: core.error.clone().unwrap_or_default(),
             container_id: core.container_id.clone().unwrap_or_default(),
             at_ms: core.at_ms,
+            confirmed_version: 0,
         }
     }
 }

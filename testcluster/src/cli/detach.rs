@@ -35,6 +35,8 @@ pub async fn up(dir: &Path, args: &UpArgs) -> Result<(), Error> {
     let own = std::env::current_exe().map_err(Error::io("find", Path::new("this program")))?;
     let mut command = Command::new(own);
     command.arg("--dir").arg(dir).args(["up", "--is-detached", "--runtime", args.runtime.as_str()]);
+    // The directory already contains the tag, and the two options exclude each other.
+    command.env_remove("GOAT_TESTCLUSTER_TAG");
     add_options(&mut command, args);
     command.stdin(Stdio::null()).stdout(out).stderr(err).current_dir("/");
     let mut child = command.spawn().map_err(Error::io("start", Path::new("testcluster")))?;

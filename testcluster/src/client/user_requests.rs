@@ -24,12 +24,8 @@ impl Client {
 
     /// Removes a node that is down.
     pub async fn remove_node(&self, name: &str) -> Result<v1::NodeReply, Error> {
-        let request = v1::RemoveNodeRequest {
-            request_id: request_id(),
-            reference: name.to_owned(),
-            force: false,
-            powered_off: false,
-        };
+        let request =
+            v1::RemoveNodeRequest { request_id: request_id(), reference: name.to_owned(), ..Default::default() };
         let call = self
             .call("remove the node", request, |mut control, request| async move { control.remove_node(request).await });
         call.await
@@ -52,6 +48,7 @@ impl Client {
             reference: node.to_owned(),
             availability: availability.to_owned(),
             within_ms,
+            ..Default::default()
         };
         let call = self.call("set the node's availability", request, |mut control, request| async move {
             control.set_node_availability(request).await

@@ -76,6 +76,7 @@ pub(super) async fn run(ctx: &mut DrillContext, is_cut: bool) -> Result<Measurem
     if lost > 1 {
         ctx.violations.push(format!("the update stopped {lost} of {REPLICAS} tasks before it was rolled back"));
     }
+    ctx.check_instance_limit(&name, REPLICAS)?;
     ctx.client().remove_service(&name).await?;
     Ok(vec![("update to previous revision restored", restored_ms)])
 }

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::checks::Checks;
 use super::hosting::{host, listen};
 use super::report::{Measurements, Outcome};
-use super::run_checks::{Exemptions, check_task_runs, doubled, notable};
+use super::run_checks::{Exemptions, check_instances, check_task_runs, doubled, notable};
 use super::topology::OnDisconnect;
 use super::{DrillOptions, Output};
 use crate::Error;
@@ -26,10 +26,11 @@ use crate::cluster::{Options, echo};
 use crate::observe::recorder::Recorder;
 use crate::observe::stall_detector::StallDetector;
 use crate::observe::timeline::Timeline;
-use crate::observe::witness::Witness;
+use crate::observe::witness::{TaskRun, Witness};
 
 /// Longer stalls may affect the timeouts between members.
 const NOTABLE_STALL_MS: u64 = 250;
+const UNEXPECTED_ELECTION: &str = "unexpected election";
 const FIRST_WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A drill's cluster and the state of the current repetition.
@@ -152,19 +153,22 @@ impl DrillContext {
         Duration::from_secs(self.options.seconds.unwrap_or(default_s))
     }
 
+    fn replicas(&self, on_disconnect: OnDisconnect) -> u32 {
+        let cluster_spec = self.options.drill.cluster_spec();
+        match on_disconnect {
+            OnDisconnect::Keep => cluster_spec.keep_replicas,
+            OnDisconnect::Stop => cluster_spec.stop_replicas,
+            OnDisconnect::Isolated => 1,
+        }
+    }
+
     async fn create_services(&self) -> Result<(), Error> {
         // Once all workers are ready, new tasks are spread over all of them.
         self.wait_until_healthy().await?;
         let layout = self.control().layout();
         let program = Options::new(layout.dir.clone(), layout.runtime)?.binaries.join("echo");
-        let cluster_spec = self.options.drill.cluster_spec();
         for (on_disconnect, name) in &self.services {
-            let replicas = match on_disconnect {
-                OnDisconnect::Keep => cluster_spec.keep_replicas,
-                OnDisconnect::Stop => cluster_spec.stop_replicas,
-                OnDisconnect::Isolated => 1,
-            };
-            let mut spec = echo::spec(name, layout.runtime, replicas, &program);
+            let mut spec = echo::spec(name, layout.runtime, self.replicas(*on_disconnect), &program);
             spec.on_disconnect = on_disconnect.as_str().into();
             self.client().create_service(spec).await?;
         }
@@ -219,9 +223,19 @@ impl DrillContext {
     /// Checks the task runs so far with the current exemptions.
     pub fn checkpoint(&mut self) -> Result<(), Error> {
         let task_runs = self.witness()?.task_runs();
-        let found = check_task_runs(&task_runs, &self.exemptions, &self.services, self.began_ms, now_ms());
+        let found = self.check_services(&task_runs);
         self.violations.extend(found);
         Ok(())
+    }
+
+    /// Returns the violations of the three services that every drill has.
+    fn check_services(&self, task_runs: &[TaskRun]) -> Vec<String> {
+        let mut found = check_task_runs(task_runs, &self.exemptions, &self.services, self.began_ms, now_ms());
+        for (on_disconnect, name) in &self.services {
+            let limit = self.replicas(*on_disconnect) as usize;
+            found.extend(check_instances(task_runs, &self.exemptions, (*on_disconnect, name), limit, self.began_ms));
+        }
+        found
     }
 
     /// Ends a repetition and verifies the cluster.
@@ -238,11 +252,11 @@ impl DrillContext {
         if !self.exemptions.may_fail_requests {
             violations.extend(record.failures.iter().map(|failure| format!("a request failed: {failure}")));
         }
-        violations.extend(check_task_runs(&task_runs, &self.exemptions, &self.services, self.began_ms, now_ms()));
+        violations.extend(self.check_services(&task_runs));
         violations.extend(self.checks.find_unfilled_slot().await?);
         let term = self.client().status().await?.term;
         if term != self.term {
-            violations.push(format!("unexpected election: the term changed from {} to {term}", self.term));
+            violations.push(format!("{UNEXPECTED_ELECTION}: the term changed from {} to {term}", self.term));
             self.term = term;
         }
         let mut unique = std::collections::HashSet::new();
@@ -321,4 +335,10 @@ impl DrillContext {
     pub(super) fn restart_checks(&mut self) {
         self.began_ms = now_ms();
     }
+}
+
+/// Whether the only violation is an election while the machine, and with it all links, stood still.
+pub(super) fn is_election_by_stall(outcome: &Outcome) -> bool {
+    let is_only_election = matches!(&outcome.violations[..], [only] if only.starts_with(UNEXPECTED_ELECTION));
+    is_only_election && outcome.longest_stall_ms >= NOTABLE_STALL_MS
 }

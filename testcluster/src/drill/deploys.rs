@@ -47,6 +47,7 @@ pub(super) async fn drain_during_update(ctx: &mut DrillContext) -> Result<Measur
     if fewest + 1 < REPLICAS {
         ctx.violations.push(format!("only {fewest} of {REPLICAS} replicas ran at one time"));
     }
+    ctx.check_instance_limit(&name, REPLICAS)?;
     ctx.client().set_availability(&victim, "active").await?;
     ctx.client().remove_service(&name).await?;
     Ok(vec![("update and drain finished", took.as_secs_f64() * 1e3)])
@@ -112,6 +113,8 @@ pub(super) async fn update_under_load(ctx: &mut DrillContext) -> Result<Measurem
         ctx.violations.push(summary.clone());
     }
     ctx.timeline.record(summary);
+    // One replica, and one task that starts first.
+    ctx.check_instance_limit(&name, 2)?;
     ctx.client().remove_service(&name).await?;
     Ok(vec![("one update", began.elapsed().as_secs_f64() * 1e3 / f64::from(updates))])
 }

@@ -17,7 +17,7 @@ use super::topology::OnDisconnect;
 use crate::Error;
 use crate::cluster::layout::Member;
 use crate::cluster::{Options, echo};
-use crate::observe::witness::{TaskRun, ended_ms, refilled_ms};
+use crate::observe::witness::{Excess, TaskRun, ended_ms, excesses, refilled_ms};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(90);
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -220,6 +220,13 @@ impl DrillContext {
             self.witness()?.task_runs().into_iter().filter(|task_run| task_run.service == service).collect();
         task_runs.sort_by_key(|task_run| task_run.from_ms);
         Ok(task_runs)
+    }
+
+    /// Adds a violation for each start after which the service had more than `limit` instances, on whichever nodes.
+    pub(super) fn check_instance_limit(&mut self, service: &str, limit: usize) -> Result<(), Error> {
+        let task_runs = self.extra_task_runs(service)?;
+        self.violations.extend(excesses(&task_runs, service, |_| limit).iter().map(Excess::describe));
+        Ok(())
     }
 
     /// Returns all tasks of a service that the managers know, including ended ones.

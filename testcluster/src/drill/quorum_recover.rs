@@ -65,10 +65,12 @@ async fn check_scaling(ctx: &mut DrillContext) -> Result<(), Error> {
     let services = ctx.client().services().await?;
     let service = services.iter().find(|service| service.spec.as_ref().is_some_and(|spec| spec.name == name));
     let replicas = service.map_or(0, |service| service.replicas_desired);
+    let began_ms = goat_system::clock::now_ms();
     for wanted in [replicas + EXTRA_REPLICAS, replicas] {
         ctx.client().scale_service(&name, wanted).await?;
         ctx.wait_until_healthy().await?;
         ctx.timeline.record(format!("{name} has {wanted} tasks"));
     }
+    ctx.exemptions.added_replicas = Some((EXTRA_REPLICAS as usize, began_ms..goat_system::clock::now_ms()));
     Ok(())
 }

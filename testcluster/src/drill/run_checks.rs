@@ -2,7 +2,7 @@
 
 use super::report::Measurements;
 use super::topology::OnDisconnect;
-use crate::observe::witness::{TaskRun, overlaps};
+use crate::observe::witness::{TaskRun, excesses, overlaps};
 
 /// Effects that a drill may have on tasks. By default no task may stop or move.
 #[derive(Debug, Clone, Default)]
@@ -15,9 +15,20 @@ pub struct Exemptions {
     pub may_double_isolated: bool,
     /// The cluster had no quorum for longer than the timeout of requests.
     pub may_fail_requests: bool,
+    /// The number of replicas that the drill has added to the `keep` service, and for which time (Unix ms).
+    pub added_replicas: Option<(usize, std::ops::Range<u64>)>,
 }
 
 impl Exemptions {
+    /// Whether an instance on a lost node may run next to its replacement.
+    const fn may_double(&self, on_disconnect: OnDisconnect) -> bool {
+        match on_disconnect {
+            OnDisconnect::Keep => true,
+            OnDisconnect::Stop => false,
+            OnDisconnect::Isolated => self.may_double_isolated,
+        }
+    }
+
     fn excuses(&self, on_disconnect: OnDisconnect, task_run: &TaskRun) -> bool {
         self.may_stop.contains(&on_disconnect) || self.lost_nodes.contains(&task_run.node)
     }
@@ -34,12 +45,7 @@ pub fn check_task_runs(
     let mut violations = Vec::new();
     for (on_disconnect, name) in services {
         let own: Vec<TaskRun> = task_runs.iter().filter(|task_run| task_run.service == *name).cloned().collect();
-        let may_double = match on_disconnect {
-            OnDisconnect::Keep => true,
-            OnDisconnect::Stop => false,
-            OnDisconnect::Isolated => exemptions.may_double_isolated,
-        };
-        if !may_double {
+        if !exemptions.may_double(*on_disconnect) {
             violations.extend(
                 overlaps(&own, now_ms).iter().map(|overlap| format!("{on_disconnect}: {}", overlap.describe())),
             );
@@ -61,6 +67,25 @@ pub fn check_task_runs(
         }
     }
     violations
+}
+
+/// Returns a violation for each start since `began_ms` after which the service had more than `limit` instances. Those on
+/// lost nodes count only if the service promises that they end before their replacements start.
+pub fn check_instances(
+    task_runs: &[TaskRun],
+    exemptions: &Exemptions,
+    (on_disconnect, service): (OnDisconnect, &str),
+    limit: usize,
+    began_ms: u64,
+) -> Vec<String> {
+    let is_lost = |task_run: &TaskRun| exemptions.lost_nodes.contains(&task_run.node);
+    let counts = |task_run: &&TaskRun| !(exemptions.may_double(on_disconnect) && is_lost(task_run));
+    let counted: Vec<TaskRun> = task_runs.iter().filter(counts).cloned().collect();
+    let added = exemptions.added_replicas.as_ref().filter(|_| on_disconnect == OnDisconnect::Keep);
+    let limit_at =
+        |at_ms| limit + added.filter(|(_, during_ms)| during_ms.contains(&at_ms)).map_or(0, |(count, _)| *count);
+    let found = excesses(&counted, service, limit_at).into_iter().filter(|excess| excess.at_ms >= began_ms);
+    found.map(|excess| excess.describe()).collect()
 }
 
 /// Returns a violation for each task run of the service on the nodes that ended within the time span.
@@ -147,6 +172,20 @@ mod tests {
         let together = Exemptions { may_double_isolated: true, ..lost };
         assert_eq!(judged(OnDisconnect::Isolated, &together, &both), Vec::<String>::new());
         assert_eq!(judged(OnDisconnect::Stop, &together, &both).len(), 1);
+    }
+
+    #[test]
+    fn instances_are_counted_by_service_except_kept_ones_on_lost_nodes() {
+        let both = [TaskRun { slot: 2, ..task_run("w1", 0, Some(400)) }, task_run("w2", 300, None)];
+        let count = |on_disconnect, lost: &str, limit| {
+            let exemptions = Exemptions { lost_nodes: vec![lost.into()], ..Exemptions::default() };
+            check_instances(&both, &exemptions, (on_disconnect, "one"), limit, 100).len()
+        };
+        assert_eq!(count(OnDisconnect::Stop, "w1", 1), 1);
+        assert_eq!(count(OnDisconnect::Isolated, "w1", 1), 1);
+        assert_eq!(count(OnDisconnect::Keep, "w3", 1), 1);
+        assert_eq!(count(OnDisconnect::Keep, "w1", 1), 0);
+        assert_eq!(count(OnDisconnect::Stop, "w1", 2), 0);
     }
 
     #[test]

@@ -9,6 +9,7 @@
 //! It errs on the safe side: if the end of an instance was missed, it uses the time at which the end was noticed.
 
 mod containers;
+mod excess;
 mod processes;
 mod task_run;
 
@@ -23,6 +24,7 @@ use tokio::sync::watch;
 use crate::Error;
 use crate::cluster::layout::{Layout, Member, RuntimeKind};
 
+pub use excess::{Excess, excesses};
 pub use task_run::{Overlap, TaskRun, ended_ms, most_at_once, overlaps, refilled_ms};
 
 const STOP_GRACE: Duration = Duration::from_secs(2);

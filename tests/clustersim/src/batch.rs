@@ -47,7 +47,7 @@ impl Summary {
         self.simulated_s += float("simulated_s");
         self.computed_s += float("real_s");
         let is_sum = |key: &str| {
-            let keys = ["faults", "requests", "entries", "terms", "tasks", "events", "redirects"];
+            let keys = ["faults", "requests", "changes", "entries", "terms", "tasks", "events", "redirects"];
             keys.contains(&key) || key.starts_with("duty:")
         };
         for key in values.keys().filter(|key| is_sum(key)) {

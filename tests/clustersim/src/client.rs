@@ -22,7 +22,7 @@ use crate::manager;
 use crate::trace::Trace;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// Largest number of services of one client.
 const SERVICES: usize = 4;
 const POLICIES: [&str; 3] = ["stop", "keep", "stop-if-isolated"];
@@ -48,6 +48,9 @@ pub struct Workload {
     /// Number of requests without an answer.
     pending: Arc<AtomicU64>,
     answered: Arc<AtomicU64>,
+    /// The change that the deployer is making.
+    change: Arc<Mutex<Option<String>>>,
+    changes: Arc<AtomicU64>,
 }
 
 impl Workload {
@@ -61,6 +64,8 @@ impl Workload {
             demoted: Arc::default(),
             pending: Arc::default(),
             answered: Arc::default(),
+            change: Arc::default(),
+            changes: Arc::default(),
         }
     }
 
@@ -86,6 +91,30 @@ impl Workload {
     /// Number of answered requests.
     pub fn answered(&self) -> u64 {
         self.answered.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn begin_change(&self, change: String) {
+        self.trace.event(self.trace.now(), format_args!("the deployer begins {change}"));
+        *self.change.lock() = Some(change);
+    }
+
+    pub(crate) fn end_change(&self) {
+        *self.change.lock() = None;
+        self.changes.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The change that the deployer is making.
+    pub fn change(&self) -> Option<String> {
+        self.change.lock().clone()
+    }
+
+    /// Number of changes that the deployer has completed.
+    pub fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn expect_service(&self, name: &str, replicas: u32) {
+        self.expected.lock().insert(name.to_owned(), replicas);
     }
 
     pub fn expected_services(&self) -> BTreeMap<String, u32> {
@@ -124,13 +153,7 @@ impl Request {
 impl Client {
     /// `pace_ms`: average time between two requests.
     pub fn new(number: usize, managers: &[String], network: Network, workload: Workload, pace_ms: u64) -> Self {
-        let transport = Transport::plaintext().with_network(network);
-        let connector = Connector::new(transport, Role::Manager, None, CONNECT_TIMEOUT);
-        let channel = |address: &String| {
-            let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("the address is a valid URI");
-            connector.channel(&endpoint.http2_keep_alive_interval(Duration::from_secs(2)))
-        };
-        let channels = managers.iter().map(channel).collect();
+        let channels = channels(managers, network);
         Self { number, workload, channels, own: BTreeMap::new(), created: 0, pace_ms }
     }
 
@@ -241,8 +264,19 @@ impl Client {
     }
 }
 
+/// Returns a channel to each manager.
+pub(crate) fn channels(managers: &[String], network: Network) -> Vec<Channel> {
+    let transport = Transport::plaintext().with_network(network);
+    let connector = Connector::new(transport, Role::Manager, None, CONNECT_TIMEOUT);
+    let channel = |address: &String| {
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("the address is a valid URI");
+        connector.channel(&endpoint.http2_keep_alive_interval(Duration::from_secs(2)))
+    };
+    managers.iter().map(channel).collect()
+}
+
 /// Whether an error is a manager's final answer, and not a sign that the request must be repeated.
-fn is_final(status: &Status) -> bool {
+pub(crate) fn is_final(status: &Status) -> bool {
     let is_transport_error = std::error::Error::source(status).is_some();
     !is_transport_error
         && !matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Aborted | Code::Cancelled)
@@ -257,8 +291,7 @@ async fn send(channel: Channel, id: &str, request: &Request) -> Result<u64, Stat
             let spec = ServiceSpec {
                 name,
                 replicas,
-                driver: "process".into(),
-                command: vec!["/bin/simulated".into()],
+                image: "simulated:1".into(),
                 on_disconnect: policy.into(),
                 stop_grace_ms: Some(1_000),
                 ..ServiceSpec::default()

@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 
 use goat_core::check::check_state;
-use goat_core::model::{ManagerRole, ServiceId};
+use goat_core::model::{ManagerRole, Mode, ServiceId};
 use goat_core::state::State;
 
+use crate::deployer::IDLE_NODE_PREFIX;
 use crate::shared_identity;
 use crate::world::World;
 
@@ -35,6 +36,9 @@ pub fn first_difference(world: &World) -> Option<String> {
     if !world.workload.is_idle() {
         return Some("a request has no answer".into());
     }
+    if let Some(change) = world.workload.change() {
+        return Some(format!("{change} has not ended"));
+    }
     let applied: Vec<u64> = (0..world.spec.managers).map(|host| world.invariants.applied(host)).collect();
     if applied.iter().any(|one| Some(one) != applied.iter().max()) {
         return Some(format!("the managers have applied different indexes: {applied:?}"));
@@ -43,7 +47,8 @@ pub fn first_difference(world: &World) -> Option<String> {
         Ok(state) => state,
         Err(problem) => return Some(problem),
     };
-    let workers = state.nodes().filter(|node| node.name != shared_identity::NAME);
+    let workers =
+        state.nodes().filter(|node| node.name != shared_identity::NAME && !node.name.starts_with(IDLE_NODE_PREFIX));
     let (managers, nodes) = (state.managers().count(), workers.count());
     if managers != world.spec.managers || nodes != world.spec.workers {
         return Some(format!("the state contains {managers} managers and {nodes} workers"));
@@ -65,11 +70,14 @@ fn first_service_difference(world: &World, state: &State) -> Option<String> {
         let runs = running.remove(&service.id).unwrap_or(0);
         let name = service.spec.name.as_str();
         match expected.remove(name) {
+            // The deployer checks the runs of its jobs.
+            None if service.spec.job.is_some() => {}
             Some(replicas) if !service.removed => {
                 let found = service.spec.replicas();
                 if found != replicas {
                     return Some(format!("{name} has {found} replicas instead of the acknowledged {replicas}"));
                 }
+                let replicas = if service.spec.mode == Mode::Global { world.spec.workers as u32 } else { replicas };
                 if runs != replicas {
                     return Some(format!("{runs} of {replicas} instances of {name} run"));
                 }

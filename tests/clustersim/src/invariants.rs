@@ -9,12 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
+use goat_core::codec;
+use goat_core::state::Table;
 use goat_raft_store::TypeConfig;
 use goat_raft_store::engine::{Batch, Change, Family};
 use openraft::alias::{LogIdOf, VoteOf};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::kernel::HostId;
+use crate::promises::Promises;
 use crate::trace::{Trace, format_time};
 
 /// Number of recent indexes to compare.
@@ -30,6 +33,8 @@ struct Inner {
     terms: BTreeMap<HostId, u64>,
     highest_applied: u64,
     highest_term: u64,
+    /// The term of the newest applied entry, and the host that applied an entry of this term first.
+    last_leader: (u64, HostId),
     /// The highest index in an answer to a client.
     acknowledged: u64,
     violations: Vec<String>,
@@ -79,12 +84,17 @@ fn digest(bytes: &[u8]) -> u64 {
 #[derive(Debug, Clone)]
 pub struct InvariantChecker {
     inner: Arc<Mutex<Inner>>,
+    promises: Arc<Mutex<Promises>>,
     trace: Trace,
 }
 
 impl InvariantChecker {
     pub fn new(trace: Trace) -> Self {
-        Self { inner: Arc::default(), trace }
+        Self { inner: Arc::default(), promises: Arc::default(), trace }
+    }
+
+    pub fn promises(&self) -> MutexGuard<'_, Promises> {
+        self.promises.lock()
     }
 
     /// Reports the violation of an invariant.
@@ -120,6 +130,11 @@ impl InvariantChecker {
 
     pub fn highest_term(&self) -> u64 {
         self.inner.lock().highest_term
+    }
+
+    /// Returns the term and the host of the last leader that has committed an entry.
+    pub fn last_leader(&self) -> (u64, HostId) {
+        self.inner.lock().last_leader
     }
 
     pub fn applied(&self, host: HostId) -> u64 {
@@ -162,16 +177,33 @@ impl InvariantChecker {
             .iter()
             .any(|change| matches!(change, Change::Delete(Family::Meta, key) if key == b"installing"));
         for change in batch.changes() {
+            if let Change::Put(Family::Rows, key, value) = change
+                && Table::of(key) == Some(Table::Task)
+            {
+                self.check_task(value);
+            }
             let Change::Put(Family::Meta, key, value) = change else { continue };
             match key.as_slice() {
                 b"vote" => self.check_vote(host, value),
                 b"applied" => {
                     let Some(id) = log_id(value) else { continue };
+                    let term = id.committed_leader_id().term;
+                    if term > self.last_leader().0 {
+                        self.inner.lock().last_leader = (term, host);
+                    }
                     self.check_applied(host, id.index(), state, has_installed, &entry);
                 }
                 _ => {}
             }
         }
+    }
+
+    fn check_task(&self, row: &[u8]) {
+        let problem = match codec::decode("task", row) {
+            Ok(task) => self.promises().check_task(&task),
+            Err(error) => Some(error.to_string()),
+        };
+        problem.into_iter().for_each(|problem| self.violation(problem));
     }
 
     fn check_vote(&self, host: HostId, value: &[u8]) {

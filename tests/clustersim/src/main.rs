@@ -9,6 +9,7 @@ use goat_clustersim::cluster_spec::ClusterSpec;
 use goat_clustersim::conditions::SlowParts;
 use goat_clustersim::kernel::SECOND;
 use goat_clustersim::run::{self, RunOptions, Verdict};
+use goat_clustersim::timings;
 use goat_clustersim::trace::Trace;
 
 const EXIT_FAILED: u8 = 1;
@@ -37,8 +38,12 @@ struct Cli {
     trace: u8,
     #[arg(long, default_value_t = ClusterSpec::default().managers)]
     managers: usize,
-    #[arg(long, default_value_t = ClusterSpec::default().workers)]
-    workers: usize,
+    /// Number of workers [default: 1, 2, 3 or 5, depending on the seed]
+    #[arg(long)]
+    workers: Option<usize>,
+    /// Keep the cluster near 200 nodes, and add and remove one repeatedly, so that leases become longer and shorter
+    #[arg(long)]
+    scale_leases: bool,
     /// Use links between managers with high latency, jitter, loss or 1 Mbit/s, depending on the seed; the cluster must
     /// keep working
     #[arg(long, value_enum, default_value_t, value_name = "SPEED")]
@@ -49,6 +54,9 @@ struct Cli {
     /// End random duties of managers or let them panic, and redirect two agents with one identity repeatedly
     #[arg(long)]
     duty_faults: bool,
+    /// Instead of random faults, check how long failovers and writes to slow disks take in simulated time
+    #[arg(long, conflicts_with_all = ["seeds", "links", "disks", "duty_faults", "scale_leases"])]
+    timings: bool,
     /// Let disks ignore syncs, to check that violations are found; such a run must fail
     #[arg(long)]
     control: bool,
@@ -70,9 +78,15 @@ impl Cli {
     /// Options for additional faults, as arguments for the process of a seed.
     fn fault_options(&self) -> String {
         let SlowParts { links, disks } = self.slow();
-        [(links, " --links slow"), (disks, " --disks slow"), (self.duty_faults, " --duty-faults")]
-            .map(|(is_set, text)| if is_set { text } else { "" })
-            .concat()
+        [
+            (links, " --links slow"),
+            (disks, " --disks slow"),
+            (self.duty_faults, " --duty-faults"),
+            (self.scale_leases, " --scale-leases"),
+            (self.timings, " --timings"),
+        ]
+        .map(|(is_set, text)| if is_set { text } else { "" })
+        .concat()
     }
 }
 
@@ -83,15 +97,12 @@ fn main() -> anyhow::Result<ExitCode> {
             seeds,
             jobs: cli.jobs,
             runs_twice: cli.twice,
-            arguments: vec![
-                format!("--minutes={}", cli.minutes),
-                format!("--managers={}", cli.managers),
-                format!("--workers={}", cli.workers),
-            ]
-            .into_iter()
-            .chain(cli.control.then(|| "--control".to_owned()))
-            .chain(cli.fault_options().split_whitespace().map(str::to_owned))
-            .collect(),
+            arguments: vec![format!("--minutes={}", cli.minutes), format!("--managers={}", cli.managers)]
+                .into_iter()
+                .chain(cli.workers.map(|workers| format!("--workers={workers}")))
+                .chain(cli.control.then(|| "--control".to_owned()))
+                .chain(cli.fault_options().split_whitespace().map(str::to_owned))
+                .collect(),
         })?,
         None => run_seed(&cli)?,
     };
@@ -106,25 +117,36 @@ fn run_seed(cli: &Cli) -> anyhow::Result<bool> {
             .with_ansi(false)
             .init();
     }
-    let spec =
-        ClusterSpec { managers: cli.managers, workers: cli.workers, is_control: cli.control, ..ClusterSpec::default() };
+    let mut spec = ClusterSpec {
+        managers: cli.managers,
+        workers: cli.workers.unwrap_or(ClusterSpec::workers_of_seed(cli.seed)),
+        scales_leases: cli.scale_leases,
+        is_control: cli.control,
+        ..ClusterSpec::default()
+    };
+    if cli.timings {
+        spec.clients = timings::WRITERS;
+        spec.pace_ms = timings::WRITER_PACE_MS;
+    }
     let options = RunOptions {
         seed: cli.seed,
         duration: cli.minutes * 60 * SECOND,
         spec,
         slow: cli.slow(),
         has_duty_faults: cli.duty_faults,
+        measures_timings: cli.timings,
     };
     let verdict = run::run(options, Trace::new(cli.trace > 0, cli.trace > 1))?;
     println!("{}", result_line(&verdict));
-    for violation in &verdict.violations {
-        println!("  {violation}");
+    for line in verdict.timings.iter().chain(&verdict.violations) {
+        println!("  {line}");
     }
     if !verdict.violations.is_empty() {
         println!(
-            "  to print the events of this run: clustersim --seed {} --minutes {}{} --trace",
+            "  to print the events of this run: clustersim --seed {} --minutes {} --workers {}{} --trace",
             verdict.seed,
             cli.minutes,
+            spec.workers,
             cli.fault_options()
         );
     }
@@ -134,12 +156,14 @@ fn run_seed(cli: &Cli) -> anyhow::Result<bool> {
 /// Formats a result as `key=value` pairs, which [`batch`] parses.
 fn result_line(verdict: &Verdict) -> String {
     let Verdict { seed, violations, simulated_s, real_s, digest, events, .. } = verdict;
-    let Verdict { faults, requests, entries, terms, tasks, redirects, longest_lock, duty_faults, .. } = verdict;
+    let Verdict { faults, requests, changes, entries, terms, tasks, redirects, longest_lock, duty_faults, .. } =
+        verdict;
     let duties = duty_faults.iter().map(|(duty, count)| format!(" duty:{}={count}", duty.replace(' ', "-")));
     let duties: String = duties.collect();
     format!(
         "seed={seed} violations={} simulated_s={simulated_s:.0} real_s={real_s:.2} ratio={:.0} digest={digest:016x} events={events} \
-         faults={faults} requests={requests} entries={entries} terms={terms} tasks={tasks} redirects={redirects} longest_lock_us={}{duties}",
+         faults={faults} requests={requests} changes={changes} entries={entries} terms={terms} tasks={tasks} \
+         redirects={redirects} longest_lock_us={}{duties}",
         violations.len(),
         simulated_s / real_s.max(0.001),
         longest_lock.as_micros()

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use goat_manager::cluster::bootstrap;
 use goat_manager::cluster::join::{self, NewManager};
-use goat_manager::cluster::{admission, bootstrap};
 use goat_manager::config::{Config, LogFormat};
+use goat_manager::raft::admission;
 use goat_manager::raft::{self, ManagerIdentity};
 use goat_manager::server::{self, Environment};
 use goat_observe::LogBuffer;

@@ -12,6 +12,7 @@ use crate::convergence;
 use crate::duty_faults::{self, DutyFaults};
 use crate::faults::{self, FaultGenerator};
 use crate::kernel::{MS, SECOND};
+use crate::timings;
 use crate::trace::Trace;
 use crate::world::{ClusterSpec, World};
 
@@ -40,6 +41,8 @@ pub struct RunOptions {
     pub slow: SlowParts,
     /// Duties of managers end early or panic, and two agents with one identity are redirected repeatedly.
     pub has_duty_faults: bool,
+    /// Measures [`timings`] instead of injecting random faults.
+    pub measures_timings: bool,
 }
 
 /// Result of a run.
@@ -47,12 +50,15 @@ pub struct RunOptions {
 pub struct Verdict {
     pub seed: u64,
     pub violations: Vec<String>,
+    pub timings: Vec<String>,
     pub simulated_s: f64,
     pub real_s: f64,
     pub digest: u64,
     pub events: u64,
     pub faults: u64,
     pub requests: u64,
+    /// Number of changes that the deployer has completed.
+    pub changes: u64,
     pub entries: u64,
     pub terms: u64,
     pub tasks: u64,
@@ -107,7 +113,8 @@ fn simulate(options: RunOptions, trace: Trace) -> anyhow::Result<Verdict> {
     if world.checks_liveness() {
         run_steady(&mut world, &mut generator);
     }
-    while world.kernel.now() < options.duration && world.invariants.violations().is_empty() {
+    let timings = if options.measures_timings { timings::measure(&mut world) } else { Vec::new() };
+    while timings.is_empty() && world.kernel.now() < options.duration && world.invariants.violations().is_empty() {
         run_with_faults(&mut world, &mut generator);
         heal(&mut world);
         run_steady(&mut world, &mut generator);
@@ -117,12 +124,14 @@ fn simulate(options: RunOptions, trace: Trace) -> anyhow::Result<Verdict> {
     let mut verdict = Verdict {
         seed: options.seed,
         violations: world.invariants.violations(),
+        timings,
         simulated_s: world.kernel.now() as f64 / SECOND as f64,
         real_s: 0.0,
         digest,
         events,
         faults: generator.injected,
         requests: world.workload.answered(),
+        changes: world.workload.changes(),
         entries: world.invariants.highest_applied(),
         terms: world.invariants.highest_term(),
         tasks: world.machines.started(),

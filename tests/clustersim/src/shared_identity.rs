@@ -12,18 +12,17 @@ use futures::{StreamExt, stream};
 use goat_core::model::NodeId;
 use goat_proto::v1::dispatcher_client::DispatcherClient;
 use goat_proto::v1::{self, manager_message, worker_message};
-use goat_tls::{Connector, Network, Role, Transport};
+use goat_tls::Network;
 use rand::RngExt;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
-use crate::client::Workload;
+use crate::client::{Workload, channels};
 
 /// Name of their node.
 pub const NAME: &str = "shared-identity";
 /// Number of agents.
 const AGENTS: usize = 2;
 const NODE: NodeId = NodeId::from_bits(0x5a);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time until an agent gives up a session that was not ended or redirected.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
@@ -35,16 +34,7 @@ pub type Redirects = Arc<AtomicU64>;
 
 /// Runs both agents. Never returns.
 pub(crate) async fn run(managers: &[String], network: &Network, workload: &Workload, redirects: &Redirects) {
-    let agents = (0..AGENTS).map(|agent| {
-        let transport = Transport::plaintext().with_network(network.clone());
-        let connector = Connector::new(transport, Role::Manager, None, CONNECT_TIMEOUT);
-        let channel = |address: &String| {
-            let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("the address is a valid URI");
-            connector.channel(&endpoint.http2_keep_alive_interval(Duration::from_secs(2)))
-        };
-        let channels: Vec<Channel> = managers.iter().map(channel).collect();
-        sessions(agent, channels, workload, redirects)
-    });
+    let agents = (0..AGENTS).map(|agent| sessions(agent, channels(managers, network.clone()), workload, redirects));
     futures::future::join_all(agents).await;
 }
 

@@ -15,15 +15,15 @@ use goat_system::task_set::TaskSet;
 use goat_tls::{Network, Transport};
 use goat_worker::fence::FenceList;
 use goat_worker::lease::{Lease, LeaseFile, peers};
-use goat_worker::observability::metrics::Meters;
+use goat_worker::meters::Meters;
 use goat_worker::persistence::identity::Identity;
 use goat_worker::persistence::journal::Journal;
 use goat_worker::persistence::outbox::Outbox;
 use goat_worker::reconciler::{self, adopt};
 use goat_worker::resources::inventory::NodeHealth;
 use goat_worker::runtime::{Runtime, Runtimes};
-use goat_worker::session::{self, manager_connector};
-use goat_worker::task::files::TaskFiles;
+use goat_worker::task_files::TaskFiles;
+use goat_worker::{manager_connector, session};
 use tokio::sync::{Notify, mpsc, watch};
 
 use crate::invariants::InvariantChecker;
@@ -181,7 +181,7 @@ pub fn name(host: HostId) -> String {
 fn inventory(address: SocketAddr) -> Inventory {
     Inventory {
         total: Resources { cpu_millis: 64_000, memory_bytes: 64 << 30, disk_bytes: 1 << 40 },
-        drivers: BTreeSet::from([Driver::Process]),
+        drivers: BTreeSet::from([Driver::Docker]),
         images: Vec::new(),
         disk_free_bytes: 1 << 40,
         agent_version: "sim".into(),

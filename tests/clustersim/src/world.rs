@@ -18,6 +18,7 @@ use tempfile::TempDir;
 
 use crate::client::{Client, Workload};
 use crate::conditions::Conditions;
+use crate::deployer::Deployer;
 use crate::disk::{Disk, DiskConditions};
 use crate::duty_faults::DutyFaults;
 use crate::invariants::InvariantChecker;
@@ -130,6 +131,7 @@ impl World {
                     action(self);
                 }
             }
+            self.machines.complete_work(next);
             self.kernel.run_due();
             self.restart_exited();
             if next >= end && self.kernel.next_event().min(self.net.next_arrival()) > end {
@@ -273,9 +275,12 @@ impl World {
         let (workload, addresses, network) = (self.workload.clone(), self.addresses(), self.network(host));
         let ClusterSpec { clients, pace_ms, .. } = self.spec;
         let redirects = self.duty_faults.is_some().then(|| self.redirects.clone());
+        let spec = self.spec;
+        let machines = self.machines.clone();
         Box::pin(async move {
+            let deployer = Deployer::new(spec, &addresses, network.clone(), workload.clone(), machines);
             let client = |number| Client::new(number, &addresses, network.clone(), workload.clone(), pace_ms).run();
-            let all = futures::future::join_all((0..clients).map(client));
+            let all = futures::future::join(futures::future::join_all((0..clients).map(client)), deployer.run());
             match redirects {
                 Some(redirects) => {
                     futures::join!(all, shared_identity::run(&addresses, &network, &workload, &redirects));

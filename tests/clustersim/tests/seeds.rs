@@ -21,6 +21,12 @@ fn a_seed_gives_the_same_trace_in_every_run() {
     assert!(output.contains("3 of 3 seeds gave the same trace twice"), "{output}");
 }
 
+#[test]
+fn failovers_and_writes_stay_within_their_limits_in_simulated_time() {
+    let (has_passed, output) = clustersim(&["--timings"]);
+    assert!(has_passed && output.contains("leader killed: next commit after"), "{output}");
+}
+
 /// Proves that the simulation can detect violations.
 #[test]
 fn disks_that_ignore_syncs_cause_violations() {

@@ -7,6 +7,7 @@
 //!                                               └─ Causes: what affected which member ─┐
 //! Witness: Docker's events, inspect and /proc ─► task runs ────────────────────────────┼─► checks ─► violations
 //! Workload: clients with request ids ─► history ─► order, services, replay ────────────┤
+//! Deployments: users of goatctl and docker ─► expectations, files in volumes ──────────┤
 //! recovery_checks: after healing: healthy, live under stress, equal replicas ──────────┘
 //! ```
 //! docs/testing.md lists all rules and their exceptions.
@@ -14,7 +15,9 @@
 pub mod causes;
 pub mod checks;
 pub mod clocks;
+pub mod deployments;
 pub mod environment;
+pub mod expectations;
 pub mod fault;
 mod fault_actions;
 pub mod fault_schedule;
@@ -44,6 +47,10 @@ pub struct Chaos {
     pub dir: PathBuf,
     /// Length of the fault schedule.
     pub length: Duration,
+    /// Number of workers; `None` if the seed decides.
+    pub workers: Option<u8>,
+    /// Maximum number of concurrent faults. With fewer faults, the checks excuse less.
+    pub faults: usize,
     /// A violation that is caused on purpose and must be detected.
     pub control: Option<PositiveControl>,
 }
@@ -58,10 +65,13 @@ pub enum PositiveControl {
     NoFence,
     /// Freeze the leader for some seconds after everything was healed, so that the cluster is not live
     FrozenLeader,
+    /// Remove the files in all volumes, as if their tasks had started without their data
+    LostData,
 }
 
 /// Returns the first missing requirement of this machine, or `None` if chaos can run.
 pub fn missing_requirement() -> Option<String> {
     let daemons = goat_testcluster::cluster::daemons::missing_requirement().map(str::to_owned);
-    daemons.or_else(|| (!goat_testcluster::cluster::programs::is_there("strace")).then(|| "strace".to_owned()))
+    let is_missing = |program: &&str| !goat_testcluster::cluster::programs::is_there(program);
+    daemons.or_else(|| ["strace", "docker"].into_iter().find(is_missing).map(str::to_owned))
 }

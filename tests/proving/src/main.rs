@@ -90,6 +90,12 @@ struct ChaosOptions {
     /// Length of one fault schedule in seconds
     #[arg(long, default_value_t = 60)]
     round: u64,
+    /// Number of workers [default: 1, 2, 3 or 5, depending on the seed]
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=9))]
+    workers: Option<u8>,
+    /// Maximum number of concurrent faults; with 0, only users change services
+    #[arg(long, default_value_t = chaos::fault_schedule::MAX_CONCURRENT_FAULTS)]
+    faults: usize,
     /// Positive control: cause this violation in each round. Every round must detect it
     #[arg(long)]
     control: Option<PositiveControl>,
@@ -180,7 +186,7 @@ async fn run(command: Command, interrupted: &CancellationToken) -> anyhow::Resul
 }
 
 async fn run_chaos(options: ChaosOptions, interrupted: &CancellationToken) -> anyhow::Result<bool> {
-    let ChaosOptions { minutes, round, control, common } = options;
+    let ChaosOptions { minutes, round, workers, faults, control, common } = options;
     if let Some(missing) = chaos::missing_requirement() {
         println!("not run: needs {missing}");
         return Ok(true);
@@ -190,7 +196,7 @@ async fn run_chaos(options: ChaosOptions, interrupted: &CancellationToken) -> an
     while total.rounds() == 0 || Instant::now() < until {
         let seed = common.seed + total.rounds() as u64;
         let (dir, length) = (common.dir(), Duration::from_secs(round));
-        total.add(&Chaos { seed, dir, length, control }.run(interrupted).await?);
+        total.add(&Chaos { seed, dir, length, workers, faults, control }.run(interrupted).await?);
     }
     Ok(total.print_summary())
 }

@@ -1,13 +1,21 @@
 //! Faults and user requests as values, and their generation from a seed. `world` applies them.
 
+mod deploys;
 mod host;
 mod networks;
+mod restores;
+mod secrets;
 mod users;
+mod volumes;
 
 use serde::{Deserialize, Serialize};
 
+pub use deploys::{Defect, updated_spec};
 pub use host::Host;
+pub(crate) use restores::restore_action;
+pub use secrets::SecretRequest;
 pub use users::{ServiceParameters, UserRequest};
+pub use volumes::{DataFault, MountKind};
 
 use crate::random::Random;
 use crate::script::{FaultModel, Parameters, ScheduledAction};
@@ -45,6 +53,10 @@ pub enum FaultAction {
     FreezeAgent(usize),
     ThawAgent(usize),
     KillWatchdog(usize),
+    Data {
+        worker: usize,
+        fault: DataFault,
+    },
     Suspend(usize),
     Resume(usize),
     /// Blocks all messages in one direction.
@@ -64,6 +76,13 @@ pub enum FaultAction {
         for_ms: u64,
         max_delay_ms: u64,
     },
+    /// Delays the messages to a worker more and more, as a queue does that fills up.
+    Congest {
+        worker: usize,
+        for_ms: u64,
+    },
+    /// Saves the committed state for [`UserRequest::Restore`].
+    SaveSnapshot,
     /// Sends a user's request to a manager.
     Ask {
         via: usize,
@@ -111,6 +130,10 @@ pub fn generate(parameters: &Parameters) -> Vec<ScheduledAction> {
     generator.add_false_reports();
     let mut actions = generator.actions;
     networks::add_networks(parameters, &mut actions);
+    volumes::add_volumes(parameters, &mut actions);
+    deploys::add_deploys(parameters, &mut actions);
+    secrets::add_secrets(parameters, &mut actions);
+    restores::add_restores(parameters, &mut actions);
     actions.retain(|action| action.at_ms < parameters.heal_at_ms);
     actions.sort_by_key(|action| action.at_ms);
     actions
@@ -269,18 +292,26 @@ impl FaultGenerator<'_> {
         self.push(now_ms + duration_ms, last);
     }
 
-    /// Delays a worker's last lease grant, but not so long that the worker looks for another leader, and then stops the
+    /// Delays a worker's last lease grants, so gradually that the worker looks for no other leader, and then stops the
     /// renewals.
     fn delay_last_grant(&mut self, now_ms: u64, duration_ms: u64, worker: usize) {
-        let (for_ms, max_delay_ms) = (self.random.between(1_000, 4_000), self.random.between(600, 950));
-        let (first, last) = match self.random.once_in(2) {
-            true => (FaultAction::KillAgent(worker), FaultAction::StartAgent(worker)),
-            false => (FaultAction::FreezeAgent(worker), FaultAction::ThawAgent(worker)),
+        let for_ms = self.random.between(1_000, 6_000);
+        let faults = match self.random.below(4) {
+            0 => vec![(FaultAction::KillAgent(worker), FaultAction::StartAgent(worker))],
+            1 => vec![(FaultAction::FreezeAgent(worker), FaultAction::ThawAgent(worker))],
+            // The delayed grants still arrive, and no heartbeat does.
+            _ => {
+                let from = Host::Worker(worker);
+                let others = (0..MAX_MANAGERS).map(Host::Manager).chain((0..self.parameters.workers).map(Host::Worker));
+                others.map(|to| (FaultAction::Cut { from, to }, FaultAction::Heal { from, to })).collect()
+            }
         };
-        self.push(now_ms, FaultAction::Slow { for_ms, max_delay_ms });
-        self.push(now_ms + for_ms, first);
-        // Long enough for the worker to be declared down.
-        self.push(now_ms + for_ms + duration_ms.max(6_000), last);
+        self.push(now_ms, FaultAction::Congest { worker, for_ms });
+        for (first, last) in faults {
+            self.push(now_ms + for_ms, first);
+            // Long enough for the worker to be declared down.
+            self.push(now_ms + for_ms + duration_ms.max(6_000), last);
+        }
     }
 
     /// Cuts a worker off from all managers, in one or both directions. Other workers still reach it.

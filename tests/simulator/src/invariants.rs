@@ -3,19 +3,23 @@
 //! The checker applies the committed log to a state of its own. It also records what no state keeps: every fencing
 //! token, the last state of each task, the first response to each request, and every process that was started.
 
+pub(crate) mod data;
+pub(crate) mod deploys;
 mod endpoints;
+pub(crate) mod fencing;
+mod jobs;
 pub(crate) mod recovery;
+mod secrets;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use goat_core::check::check_state;
-use goat_core::model::{Cause, Desired, NodeState, OnDisconnect, RequestId, ServiceId, TaskId, TaskState};
+use goat_core::model::{Cause, Desired, NodeState, RequestId, ServiceId, TaskId, TaskState};
 use goat_core::state::change::{ChangeSet, TaskChange};
 use goat_core::state::command::{Action, Answer, Outcome};
 use goat_core::state::{LogPosition, State};
 
-use crate::script::FaultModel;
-use crate::world::{CommittedEntry, World};
+use crate::world::{CommittedEntry, World, trace};
 
 /// Average number of commands between two checks of the whole state. The rows that a command changes are checked each
 /// time.
@@ -40,6 +44,10 @@ pub(crate) struct InvariantChecker {
     /// All tasks whose process was ever started.
     started: BTreeSet<TaskId>,
     endpoints: endpoints::EndpointHistory,
+    data: data::DataHistory,
+    fencing: fencing::FencingHistory,
+    deploys: deploys::DeployHistory,
+    pub jobs: jobs::JobHistory,
     /// All state changes of tasks, for the text of a failure.
     transitions: Vec<(u64, TaskId, Option<TaskState>, Cause)>,
 }
@@ -59,6 +67,10 @@ impl InvariantChecker {
             last_states: HashMap::new(),
             started: BTreeSet::new(),
             endpoints: Default::default(),
+            data: Default::default(),
+            fencing: Default::default(),
+            deploys: Default::default(),
+            jobs: Default::default(),
             transitions: Vec::new(),
         }
     }
@@ -69,12 +81,20 @@ pub(crate) fn on_committed(world: &mut World, entry: &CommittedEntry) {
     world.checker.last_commit_ms = world.now_ms;
     let position = LogPosition { index: entry.index, term: entry.term };
     let (outcome, changes) = world.checker.committed_state.apply(position, &entry.command, &mut Vec::new());
+    if world.is_traced {
+        trace::print_entry(world, entry, &outcome, &changes);
+    }
+    data::observe(world, &entry.command.action, &outcome, &changes);
     count_changes(world, &entry.command.action, &outcome, &changes);
+    fencing::follow(world, &changes);
     if !matches!(entry.command.action, Action::Plan { .. }) {
         world.checker.consecutive_plans = 0;
     }
     let problem = check_request(world, entry, &outcome, &changes).or_else(|| check_changes(world, &changes));
+    let problem = problem.or_else(|| secrets::check(world, &changes));
     let problem = problem.or_else(|| endpoints::check(world, &changes));
+    let problem = problem.or_else(|| deploys::check(world, &entry.command.action, &changes));
+    let problem = problem.or_else(|| jobs::check(world, &entry.command.action, &changes));
     world.checker.outcomes.insert(entry.index, outcome);
     let problem = problem.or_else(|| {
         let is_full_check = world.random.once_in(COMMANDS_PER_FULL_CHECK);
@@ -116,7 +136,7 @@ fn check_change(world: &mut World, change: &TaskChange) -> Option<String> {
         return Some(format!("task {id} was {before:?}, but the change starts from {:?}", change.from));
     }
     if let Some((state, desired)) = before {
-        let is_readopted = state == TaskState::Lost && to == TaskState::Running && change.cause == Cause::NodeBack;
+        let is_readopted = state == TaskState::Lost && !to.is_terminal() && change.cause == Cause::NodeBack;
         if to < state && !is_readopted || desired > change.desired {
             return Some(format!("task {id} went back from {state:?} {desired:?} to {to:?} {:?}", change.desired));
         }
@@ -125,7 +145,7 @@ fn check_change(world: &mut World, change: &TaskChange) -> Option<String> {
         }
     }
     let task = world.checker.committed_state.task(id)?;
-    let is_assigned = to == TaskState::Assigned && before.is_none_or(|(state, _)| state != TaskState::Assigned);
+    let is_assigned = to == TaskState::Assigned && before.is_none_or(|(state, _)| state == TaskState::Pending);
     if is_assigned {
         let last = world.checker.fencing_tokens.insert((task.service, task.slot), task.fencing_token.0).unwrap_or(0);
         if task.fencing_token.0 <= last {
@@ -157,29 +177,28 @@ pub(crate) fn check_answer(world: &mut World, id: RequestId, index: u64, outcome
 }
 
 /// Checks a process that starts: its task must not have been started before, and a slot of a leased service must
-/// not have two live processes, whatever the managers' state says.
+/// not have two live processes unless it starts new tasks first, whatever the managers' state says.
 pub(crate) fn check_start(world: &mut World, worker: usize, task: TaskId) {
     let Some(local) = world.machines[worker].local_tasks.get(&task) else { return };
     let (service, slot) = (local.service, local.slot);
     if !world.checker.started.insert(task) {
         return world.fail(format!("w{worker} starts {task} a second time; {}", task_history(world, task)));
     }
-    let Some(local) = world.machines[worker].local_tasks.get(&task) else { return };
-    let is_exclusive = match local.on_disconnect {
-        OnDisconnect::Keep => false,
-        OnDisconnect::Stop => true,
-        OnDisconnect::StopIfIsolated => world.script.parameters.fault_model != FaultModel::Unrestricted,
-    };
-    if !is_exclusive {
-        return;
+    if let Some(problem) = deploys::check_process_count(world, service, task) {
+        return world.fail(problem);
+    }
+    if let Some(problem) = jobs::check_start(world, task) {
+        return world.fail(format!("{problem}; {}", task_history(world, task)));
     }
     let now_ms = world.now_ms;
     let running = |machine: &crate::worker::Machine| {
         let in_slot = machine.local_tasks.iter().filter(|(_, local)| (local.service, local.slot) == (service, slot));
+        let in_slot =
+            in_slot.filter(|(other, _)| **other == task || !world.checker.fencing.allows_both(task, **other, machine));
         in_slot.filter(|(_, local)| machine.runs(local, now_ms)).map(|(task, _)| (machine.index, *task)).collect()
     };
     let live: Vec<(usize, TaskId)> = world.machines.iter().flat_map(|machine| -> Vec<_> { running(machine) }).collect();
-    if live.len() > 1 {
+    if live.len() > 1 + usize::from(deploys::may_overlap(world, service)) {
         let describe =
             |(worker, task): &(usize, TaskId)| format!("{task} on w{worker} ({})", task_history(world, *task));
         let text: Vec<String> = live.iter().map(describe).collect();
@@ -202,6 +221,12 @@ fn count_changes(world: &mut World, action: &Action, outcome: &Outcome, changes:
         (Action::ReportTasks { .. }, Outcome::Done(Answer::Reported(counts))) => {
             world.coverage.add("reports without effect", u64::from(counts.stale + counts.unknown));
         }
+        (Action::ConfirmLeases { .. }, Outcome::Done(Answer::Counted { applied, .. })) => {
+            world.coverage.add("leases confirmed", u64::from(*applied));
+        }
+        (Action::RestoreServices { .. }, Outcome::Done(Answer::Counted { applied, .. })) => {
+            world.coverage.add("services restored", u64::from(*applied));
+        }
         (Action::StopFreeze, Outcome::Done(_)) => world.coverage.count("freezes stopped"),
         (Action::EndFreeze { .. }, Outcome::Done(_)) => world.coverage.count("freezes ended"),
         (_, Outcome::Refused(_)) => world.coverage.count("commands refused"),
@@ -213,6 +238,9 @@ fn count_changes(world: &mut World, action: &Action, outcome: &Outcome, changes:
             (from, Some(TaskState::Lost)) if from != Some(TaskState::Lost) => {
                 world.coverage.count("tasks lost");
                 let is_fenced = world.checker.committed_state.task(change.task).is_some_and(|task| task.fenced);
+                let is_awaited =
+                    world.checker.committed_state.task(change.task).is_some_and(|task| task.lease.is_awaited);
+                world.coverage.add("tasks awaited", u64::from(is_awaited));
                 world.coverage.add("tasks fenced", u64::from(is_fenced));
             }
             _ => {}

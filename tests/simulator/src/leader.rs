@@ -8,6 +8,7 @@ pub(crate) mod members;
 pub(crate) mod peer_discovery;
 pub(crate) mod planner;
 pub(crate) mod sessions;
+mod task_data;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -154,7 +155,7 @@ pub(crate) fn on_leader_applied(world: &mut World, manager: usize, changes: Rc<C
 
 pub(crate) fn proposal_done(world: &mut World, manager: usize, purpose: Purpose, outcome: Outcome) {
     match purpose {
-        Purpose::Unwatched | Purpose::Request(_) => {}
+        Purpose::Unwatched | Purpose::Request(_) | Purpose::Confirmations { .. } => {}
         Purpose::FalseReports => false_reports::check_false_reports(world, &outcome),
         Purpose::Register { session } => sessions::on_registered(world, manager, session, &outcome),
         Purpose::RegistrationReports { session } => sessions::open_session(world, manager, session),
@@ -174,7 +175,10 @@ pub(crate) fn proposal_done(world: &mut World, manager: usize, purpose: Purpose,
 pub(crate) fn proposal_failed(world: &mut World, manager: usize, purpose: Purpose) {
     match purpose {
         Purpose::Unwatched | Purpose::Request(_) | Purpose::FalseReports => {}
-        Purpose::Register { session } | Purpose::RegistrationReports { session } | Purpose::Reports { session, .. } => {
+        Purpose::Register { session }
+        | Purpose::RegistrationReports { session }
+        | Purpose::Reports { session, .. }
+        | Purpose::Confirmations { session } => {
             sessions::end_session(world, manager, session, true);
         }
         Purpose::Plan => planner::plan_failed(world, manager),

@@ -13,6 +13,9 @@ use goat_simulator::script::{Bug, Parameters, Script};
 use goat_simulator::shrink::shrink;
 use goat_simulator::world::World;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Runs simulated clusters around GOAT's real core and checks invariants after every step. Exits with 1 if a run fails.
 #[derive(Debug, Parser)]
 #[command(version)]
@@ -35,6 +38,9 @@ struct Options {
     /// Print the seed's script without running it
     #[arg(long, requires = "seed")]
     print: bool,
+    /// Print the committed commands of a seed or script, with the tasks that they change
+    #[arg(long, conflicts_with_all = ["runs", "years", "print", "bug"])]
+    trace: bool,
     /// Number of parallel runs; 0 uses all processors
     #[arg(long, default_value_t = 0)]
     jobs: usize,
@@ -99,7 +105,9 @@ fn run(options: &Options) -> anyhow::Result<bool> {
 
 fn run_script(script: Script, options: &Options) -> anyhow::Result<bool> {
     let seed = script.parameters.seed;
-    let result = World::new(script.clone()).run();
+    let mut world = World::new(script.clone());
+    world.is_traced = options.trace;
+    let result = world.run();
     println!(
         "seed {seed}: {} s simulated, state {:016x}\n{}",
         result.simulated_ms / 1_000,

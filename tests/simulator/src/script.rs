@@ -26,6 +26,9 @@ pub struct Parameters {
     /// When all faults end.
     pub heal_at_ms: u64,
     pub history: usize,
+    /// Whether a worker's runtime sometimes does not answer while the worker registers.
+    #[serde(default)]
+    pub has_slow_runtimes: bool,
     /// A planted bug, to test whether the invariants detect it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bug: Option<Bug>,
@@ -45,7 +48,7 @@ pub enum FaultModel {
     SingleWorker,
 }
 
-/// A bug that can be planted in the simulated programs around core. docs/testing.md lists those that are planted in the
+/// A bug that can be planted in the simulated programs around core. tests/mutations has those that are planted in the
 /// real ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -94,10 +97,11 @@ impl Parameters {
         };
         // From many faults at once to rare ones.
         let gap_ms = [250, 700, 2_000, 6_000][random.below(4) as usize];
+        let (managers, workers) = ([1, 3, 3, 3, 5][random.below(5) as usize], random.between(2, 7) as usize);
         Self {
             seed,
-            managers: [1, 3, 3, 3, 5][random.below(5) as usize],
-            workers: random.between(2, 7) as usize,
+            managers,
+            workers: if Random::new(seed, 22).once_in(8) { 1 } else { workers },
             rate_error_ppm: [1_000, 1_000, 20_000][random.below(3) as usize],
             // In one run of four, some clocks were never set.
             wall_error_ms: [20, 20, 3_000, 3_600_000][random.below(4) as usize],
@@ -105,6 +109,7 @@ impl Parameters {
             gap_ms,
             heal_at_ms: (gap_ms * 150).clamp(60_000, 400_000),
             history: random.between(1, 5) as usize,
+            has_slow_runtimes: random.once_in(3),
             bug: None,
         }
     }

@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use goat_core::assignments::AssignedLease;
 use goat_core::model::{Desired, NodeId, OnDisconnect, ServiceId, TaskId};
-use goat_core::state::command::TaskReport;
+use goat_core::state::command::{LeaseConfirmation, TaskReport};
 
 /// A message from a worker.
 #[derive(Debug, Clone)]
@@ -19,6 +20,7 @@ pub enum WorkerMessage {
         sequence: u64,
         reports: Vec<TaskReport>,
     },
+    Confirmations(Vec<LeaseConfirmation>),
     /// The connection was closed.
     Close,
 }
@@ -31,6 +33,8 @@ pub struct Hello {
     pub tasks: Vec<TaskReport>,
     /// Tasks that still run and are being stopped.
     pub stopping: Vec<TaskId>,
+    /// Whether the runtime did not answer, so that the worker cannot say which of its tasks run.
+    pub is_unverified: bool,
     /// Whether the manager should relay the session to the leader, which the worker cannot reach.
     pub is_relay: bool,
 }
@@ -67,9 +71,33 @@ pub struct Assignment {
     pub service: ServiceId,
     pub slot: u32,
     pub desired: Desired,
+    pub is_held: bool,
     pub on_disconnect: OnDisconnect,
+    pub lease: AssignedLease,
     pub has_health: bool,
+    pub data: TaskData,
     pub stop_grace_ms: u64,
+}
+
+/// The mounts of a task. A path has the name of its record.
+#[derive(Debug, Clone, Default)]
+pub struct TaskData {
+    /// The name of the service.
+    pub service: String,
+    /// The volumes and paths that the task creates on its machine's disk.
+    pub stored: Vec<String>,
+    /// Those that must be there already.
+    pub required: Vec<String>,
+    /// The sources that only one task may write.
+    pub exclusive: Vec<String>,
+    /// Whether the user was warned that several replicas write them.
+    pub is_contended: bool,
+}
+
+impl TaskData {
+    pub fn is_empty(&self) -> bool {
+        self.stored.is_empty() && self.exclusive.is_empty()
+    }
 }
 
 /// A worker's connection to a manager, possibly relayed by another one.

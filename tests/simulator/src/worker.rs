@@ -1,8 +1,10 @@
 //! A worker's machine: its clock, containers, watchdog and disk, and the agent, which may be dead or frozen while the
 //! rest runs on.
 
+pub(crate) mod disk;
 pub(crate) mod lifecycle;
 pub(crate) mod peers;
+mod policies;
 pub(crate) mod session;
 mod task_execution;
 pub(crate) mod watchdog;
@@ -25,7 +27,10 @@ pub(crate) struct Machine {
     /// Changes when the machine joins again after its node was removed.
     pub id: NodeId,
     rejoin_count: u64,
+    pub disk: disk::Disk,
     pub is_up: bool,
+    /// `false` for an agent of an earlier version, whose tasks keep the policy of their start.
+    pub has_task_leases: bool,
     is_suspended: bool,
     rate_ppm: u64,
     offset_ms: u64,
@@ -54,7 +59,9 @@ pub(crate) struct Machine {
 pub(crate) struct LocalTask {
     pub service: ServiceId,
     pub slot: u32,
+    /// The policy that the task follows now, and that of its spec at its start. On disk.
     pub on_disconnect: OnDisconnect,
+    first_policy: OnDisconnect,
     stop_grace_ms: u64,
     has_health: bool,
     // The process and its container.
@@ -131,7 +138,9 @@ impl Machine {
             index,
             id: NodeId::from_bits(index as u64 + 1),
             rejoin_count: 0,
+            disk: disk::Disk::default(),
             is_up: true,
+            has_task_leases: !(parameters.seed + index as u64).is_multiple_of(7),
             is_suspended: false,
             rate_ppm,
             offset_ms: random.below(1 << 40),
@@ -178,6 +187,13 @@ impl Machine {
         self.clock_ms(now_ms) < self.lease_ends_ms(on_disconnect)
     }
 
+    fn lease_status(&self, now_ms: u64) -> LeaseStatus {
+        LeaseStatus {
+            is_leased: self.allows(OnDisconnect::Stop, now_ms),
+            is_leased_or_extended: self.allows(OnDisconnect::StopIfIsolated, now_ms),
+        }
+    }
+
     /// Whether the process runs. One whose lease expired during a suspend does not count until its watchdog has had
     /// time to wake up.
     pub(crate) fn runs(&self, local: &LocalTask, now_ms: u64) -> bool {
@@ -187,7 +203,8 @@ impl Machine {
     /// Returns the actions that the real agent's planner decides on for this machine.
     fn plan(&self, now_ms: u64) -> Vec<plan::Action> {
         let Some(agent) = &self.agent else { return Vec::new() };
-        let to_assigned = |&Assignment { task, desired, on_disconnect, .. }: &Assignment| {
+        let to_assigned = |&Assignment { task, desired, on_disconnect, lease, .. }: &Assignment| {
+            let on_disconnect = lease.policy.map_or(on_disconnect, |policy| policy.stricter(on_disconnect));
             (task, AssignedTask { desired, driver: Driver::Docker, on_disconnect, spec_error: None })
         };
         let assigned: Option<BTreeMap<_, _>> =
@@ -201,10 +218,7 @@ impl Machine {
             assigned: assigned.as_ref(),
             local: &local.collect(),
             drivers: &[Driver::Docker].into(),
-            lease: LeaseStatus {
-                is_leased: self.allows(OnDisconnect::Stop, now_ms),
-                is_leased_or_extended: self.allows(OnDisconnect::StopIfIsolated, now_ms),
-            },
+            lease: self.lease_status(now_ms),
             has_watchdog: self.has_watchdog,
             lease_stop_grace_ms: STOP_GRACE_MS,
         })

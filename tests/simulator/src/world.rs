@@ -9,6 +9,7 @@ pub(crate) mod manager;
 mod network;
 mod queue;
 mod requests;
+pub(crate) mod trace;
 
 use std::collections::BTreeMap;
 
@@ -133,10 +134,14 @@ pub struct World {
     pub(crate) managers: Vec<Manager>,
     pub(crate) machines: Vec<Machine>,
     requests: Vec<ClientRequest>,
+    /// The state that a user has saved last.
+    snapshot: Option<State>,
     /// Proposals that wait for their outcome.
     waiters: BTreeMap<u64, log::ProposalWaiter>,
     pub(crate) checker: InvariantChecker,
     pub(crate) coverage: Coverage,
+    /// Whether committed commands and their effects are printed.
+    pub is_traced: bool,
 }
 
 /// The result of a run.
@@ -168,9 +173,11 @@ impl World {
             managers: (0..MAX_MANAGERS).map(|index| Manager::new(index, parameters)).collect(),
             machines: (0..parameters.workers).map(|index| Machine::new(index, parameters)).collect(),
             requests: Vec::new(),
+            snapshot: None,
             waiters: BTreeMap::new(),
             checker: InvariantChecker::new(),
             coverage: Coverage::default(),
+            is_traced: false,
             script,
         };
         world.bootstrap();

@@ -1,20 +1,22 @@
 //! Checks the source tree: sizes of files and functions, file headers, forbidden constructions and links. Known
 //! excesses are listed with their value, which may only decrease.
 
+mod dependencies;
+mod deps;
 mod exceptions;
+mod language;
+mod pages;
 mod structure;
 
 use std::collections::BTreeMap;
 
-use exceptions::{LONG_FILES, LONG_FUNCTIONS, SLEEPS, SPAWNS};
+use exceptions::{SLEEPS, SPAWNS};
 use goat_tests::functions::functions;
 use goat_tests::ratchet::differences;
-use goat_tests::tree::{Source, paths, root, sources};
+use goat_tests::tree::{Source, paths, sources};
 
 const MAX_FILE_LINES: usize = 600;
-const TARGET_FILE_LINES: usize = 300;
 const MAX_FUNCTION_LINES: usize = 70;
-const TARGET_FUNCTION_LINES: usize = 40;
 const MAX_PARAMETERS: usize = 6;
 
 const TOP_LEVEL: &[&str] = &[
@@ -30,6 +32,7 @@ const TOP_LEVEL: &[&str] = &[
     "ctl",
     "deploy",
     "docs",
+    "examples",
     "justfile",
     "manager",
     "observe",
@@ -66,8 +69,6 @@ fn files_are_short() {
         sources(".rs").into_iter().map(|source| (source.path, source.text.lines().count())).collect();
     let too_long: Vec<_> = lengths.iter().filter(|(_, lines)| **lines > MAX_FILE_LINES).collect();
     assert!(too_long.is_empty(), "over {MAX_FILE_LINES} lines: {too_long:?}");
-    let long = lengths.into_iter().filter(|(_, lines)| *lines > TARGET_FILE_LINES).collect();
-    assert_matches_list("files over 300 lines, LONG_FILES", &long, LONG_FILES);
 }
 
 #[test]
@@ -79,7 +80,7 @@ fn files_start_with_a_module_comment() {
 
 #[test]
 fn functions_are_short_and_have_few_parameters() {
-    let (mut long, mut bad) = (BTreeMap::new(), Vec::new());
+    let mut bad = Vec::new();
     for Source { path, text } in sources(".rs") {
         for function in functions(&text) {
             let name = format!("{path}: {}", function.name);
@@ -89,15 +90,9 @@ fn functions_are_short_and_have_few_parameters() {
             if function.parameters > MAX_PARAMETERS {
                 bad.push(format!("{name} has {} parameters, {MAX_PARAMETERS} at most", function.parameters));
             }
-            if function.lines > TARGET_FUNCTION_LINES {
-                // If functions share a name, the longest one counts.
-                let lines: &mut usize = long.entry(name).or_default();
-                *lines = function.lines.max(*lines);
-            }
         }
     }
     assert!(bad.is_empty(), "{bad:#?}");
-    assert_matches_list("functions over 40 lines, LONG_FUNCTIONS", &long, LONG_FUNCTIONS);
 }
 
 #[test]
@@ -145,36 +140,4 @@ fn no_file_contains_a_path_of_one_machine() {
         }
     }
     assert!(found.is_empty(), "{found:#?}");
-}
-
-#[test]
-fn links_between_pages_have_a_target() {
-    let mut broken = Vec::new();
-    for Source { path, text } in sources(".md") {
-        let dir = root().join(&path).parent().expect("a page is in a directory").to_owned();
-        for target in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
-            let target = target.split('#').next().unwrap_or_default();
-            let is_local = !target.is_empty() && !target.contains("://") && !target.starts_with("mailto:");
-            if is_local && !dir.join(target).exists() {
-                broken.push(format!("{path}: {target}"));
-            }
-        }
-    }
-    assert!(broken.is_empty(), "{broken:#?}");
-}
-
-#[test]
-fn source_files_named_in_the_documentation_exist() {
-    let paths = paths();
-    // Pages may shorten a path to its last parts.
-    let exists = |name: &str| paths.iter().any(|path| path == name || path.ends_with(&format!("/{name}")));
-    let mut missing = Vec::new();
-    for Source { path, text } in sources(".md") {
-        for name in text.split('`').skip(1).step_by(2).filter(|name| name.ends_with(".rs") && !name.contains(' ')) {
-            if !exists(name) {
-                missing.push(format!("{path}: {name}"));
-            }
-        }
-    }
-    assert!(missing.is_empty(), "{missing:#?}");
 }

@@ -16,8 +16,8 @@ use tracing::warn;
 
 use super::Error;
 use crate::config::Config;
+use crate::network::kernel::wireguard::KeyPair;
 use crate::network::machine;
-use crate::network::wireguard::KeyPair;
 use crate::persistence::identity::Identity;
 use crate::reconciler::Limits;
 use crate::resources::inventory::NodeHealth;

@@ -107,6 +107,10 @@ impl AgentDirectory {
         self.lock = self.lock.take().or_else(|| File::open(at.join("lock")).ok());
         self.lease = self.lease.take().or_else(|| File::open(at.join(LeaseFile::NAME)).ok());
         let list = FenceList::open_existing(&at);
+        // The worker in the new directory may take the node's name, and then starts the node's tasks again.
+        if self.state() == DirectoryState::Moved && self.path.join("lock").exists() && self.is_agent_gone() {
+            list.end_exemptions();
+        }
         let changed = list.changed();
         let is_settled = changed.is_some_and(|changed| changed.elapsed().is_ok_and(|age| age > SETTLED));
         if !is_settled || changed != self.fenced_changed {

@@ -15,7 +15,8 @@ use nix::unistd::Pid;
 
 use super::FencedTask;
 use super::directory::AgentDirectory;
-use crate::runtime::docker::{DockerRuntime, container_processes, fence};
+use crate::runtime::docker::container::fence;
+use crate::runtime::docker::{DockerRuntime, container_processes};
 
 /// Time limit of a call to the daemon, which may be as dead as the agent.
 pub(super) const DOCKER_TIMEOUT: Duration = Duration::from_millis(500);

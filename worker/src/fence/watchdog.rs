@@ -28,7 +28,8 @@ use super::watchdog_lock::{DockerDaemon, Error, acquire_lock};
 use super::{FencedTask, kill};
 use crate::lease::LeaseFile;
 use crate::persistence::durable;
-use crate::runtime::docker::{DockerRuntime, fence};
+use crate::runtime::docker::DockerRuntime;
+use crate::runtime::docker::container::fence;
 
 /// Interval of checks while no task has to be killed.
 const CHECK_INTERVAL_MS: u64 = 500;

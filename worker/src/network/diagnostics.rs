@@ -1,12 +1,14 @@
 //! The state of a node's networks, for `goatctl operator debug`.
 
+pub(crate) mod trace;
+
 use std::collections::BTreeMap;
 
 use goat_core::model::ClusterId;
 use goat_proto::convert::WireEnum;
 use serde_json::{Value, json};
 
-use super::view::{LocalNetwork, Naming};
+use super::plan::view::{LocalNetwork, Naming};
 use super::{Networks, Status};
 
 /// Maximum length of each section. A table with 5,000 endpoints fits.
@@ -14,7 +16,7 @@ const MAX_SECTION_CHARS: usize = 2 << 20;
 
 /// Returns the agent's view and the kernel's state, as sections of text.
 pub(crate) async fn describe(networks: &Networks) -> String {
-    let (status, liveness) = (networks.status.borrow().clone(), networks.liveness.borrow().clone());
+    let (status, liveness) = (networks.status(), networks.liveness.borrow().clone());
     let peers =
         liveness.peers.iter().map(|(node, peer)| (node.to_string(), json!({ "unreachable": peer.is_unreachable })));
     let summary = json!({
@@ -27,16 +29,25 @@ pub(crate) async fn describe(networks: &Networks) -> String {
     if let Some(own) = status.own_node.as_ref().filter(|_| !status.view.networks.is_empty()) {
         // No name depends on the cluster.
         let naming = Naming::new(ClusterId::from_bits(0), own.id);
-        let [rules, ipv6_rules] = ["ip", "ip6"].map(|family| format!("nft list table {family} {}", naming.table));
-        let mut lines = vec![&rules, "ip -brief address", "ip -4 route", "ip -statistics link show type vxlan"];
+        let mut commands = vec![
+            vec!["nft", "list", "table", "ip", &naming.table],
+            vec!["ip", "-brief", "address"],
+            vec!["ip", "-4", "route"],
+            vec!["ip", "-statistics", "link", "show", "type", "vxlan"],
+        ];
         if status.view.all().any(|local| local.network.ipv6_subnet.is_some()) {
-            lines.extend([&ipv6_rules, "ip -6 route", "ip -6 neighbour show proxy"]);
+            commands.push(vec!["nft", "list", "table", "ip6", &naming.table]);
+            commands.push(vec!["ip", "-6", "route"]);
+            commands.push(vec!["ip", "-6", "neighbour", "show", "proxy"]);
         }
-        // This form does not print private keys.
-        let handshakes = format!("wg show {}", naming.encrypted_tunnel());
-        lines.extend(status.view.all().any(|local| local.network.is_encrypted).then_some(handshakes.as_str()));
-        for line in lines {
-            sections.push((line.to_owned(), own.host.run(line, "").await.unwrap_or_else(|problem| problem + "\n")));
+        let tunnel = naming.encrypted_tunnel();
+        if status.view.all().any(|local| local.network.is_encrypted) {
+            // This form does not print private keys.
+            commands.push(vec!["wg", "show", &tunnel]);
+        }
+        for words in commands {
+            sections
+                .push((words.join(" "), own.host.run(&words, "").await.unwrap_or_else(|error| format!("{error}\n"))));
         }
     }
     let sections = sections.into_iter().map(|(title, text)| {

@@ -1,5 +1,7 @@
 //! The DNS server on the gateway of each network. Docker's resolver in each container forwards to it.
 
+pub mod standby;
+
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,9 +16,9 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-use super::host::Host;
-use super::names::{Reaction, react};
-use super::{AUDIT_INTERVAL, ERROR_PAUSE, Networks, Progress, Status, changed, machine};
+use super::plan::names::{Reaction, react};
+use super::{AUDIT_INTERVAL, ERROR_PAUSE, Networks, Progress, Status, machine};
+use crate::runtime::host::Host;
 
 /// Queries of one network that wait for another server. Further ones fail at once; names of the cluster are still answered.
 const MAX_FORWARDED: usize = 256;
@@ -30,7 +32,7 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The sockets of one gateway. They do not block.
 #[derive(Debug)]
-pub(super) struct Sockets {
+pub(crate) struct Sockets {
     pub udp: std::net::UdpSocket,
     pub tcp: std::net::TcpListener,
 }
@@ -183,9 +185,8 @@ async fn write_message(stream: &mut TcpStream, message: &[u8]) -> io::Result<()>
 /// Runs a DNS server on each gateway that exists. `inherited` has the sockets of an earlier agent.
 pub(super) async fn serve_all(networks: &Networks, host: &Host, mut inherited: BTreeMap<Ipv4Addr, Sockets>) {
     let (mut handles, mut servers) = (BTreeMap::<Ipv4Addr, AbortHandle>::new(), FuturesUnordered::new());
-    let status = &networks.status;
     loop {
-        let (wanted, mut problem) = (named_gateways(&status.borrow()), None);
+        let (wanted, mut problem) = (named_gateways(&networks.status()), None);
         handles.iter().filter(|(gateway, _)| !wanted.contains(gateway)).for_each(|(_, handle)| handle.abort());
         handles.retain(|gateway, _| wanted.contains(gateway));
         for gateway in &wanted {
@@ -204,12 +205,10 @@ pub(super) async fn serve_all(networks: &Networks, host: &Host, mut inherited: B
             }
         }
         inherited.retain(|gateway, _| networks.view().networks.iter().any(|local| local.gateway == *gateway));
-        status.send_modify(|now| {
-            now.names = Progress { ready: handles.keys().copied().collect(), problem, is_clean: true }
-        });
+        networks.names.send_replace(Progress { ready: handles.keys().copied().collect(), problem, is_clean: true });
         tokio::select! {
             Some(_) = servers.next() => {}
-            () = changed(status, &wanted, named_gateways) => {}
+            _ = networks.wait_for_status(|now| named_gateways(now) != wanted) => {}
             () = sleep(AUDIT_INTERVAL) => {}
         }
     }

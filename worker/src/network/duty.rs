@@ -3,8 +3,25 @@
 //!
 //! The table's file is written before the first change of the machine and deleted after the last one was undone. An agent
 //! that finds the file continues from it, also without managers.
+//!
+//! Each loop has at most one output, a field of [`Networks`]. Only [`Duty::run`] resets them, after their loops have ended.
+//!
+//! | loop | input | output | changes |
+//! | --- | --- | --- | --- |
+//! | [`Duty::run`] | `table`, the status | `is_active` | runs the others, but the last, while there are networks |
+//! | [`Duty::build_views`] | `table`, `liveness` | `view` | |
+//! | [`Duty::save_changes`] | `table`, `liveness` | | the table's file |
+//! | [`Duty::keep_machine`], then [`Duty::keep_kernel`] | `view` | `kernel` | interfaces, routes, rules |
+//! | [`Duty::keep_docker`] | `kernel` | `docker` | Docker's networks |
+//! | [`dns::serve_all`] | `view`, `kernel` | `names` | DNS sockets |
+//! | [`Duty::keep_peers`] | `view` | `own_node` | runs the loops of the next two rows |
+//! | [`peers::watch_all`] | `view` | the peers in `liveness` | |
+//! | [`server::serve`], [`proxy::serve`] | `view` | each its own ports in `port_problems` | listeners |
+//! | [`StandbySupervisor::run`] | `names` | | the standby DNS server |
+//! | [`move_flows`] | `kernel` | | the kernel's record of flows |
+//! | [`report_problems`] | the status | the node's condition | |
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -18,22 +35,23 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{info, warn};
 
-use super::host::Host;
+use super::dns::standby::StandbySupervisor;
+use super::kernel::wireguard::KeyPair;
 use super::kernel::{Kernel, move_flows};
-use super::liveness::Liveness;
-use super::observed::network_mtu;
-use super::standby::StandbySupervisor;
-use super::view::{LocalNetwork, Naming, View};
-use super::wireguard::KeyPair;
+use super::peers::{self, proxy, server};
+use super::plan::liveness::Liveness;
+use super::plan::observed::network_mtu;
+use super::plan::view::{LocalNetwork, Naming, View};
 use super::{
-    AUDIT_INTERVAL, Networks, OwnNode, Progress, SavedTable, Status, TABLE_FILE, changed, dns, load_table, peer_server,
-    peers, proxy,
+    AUDIT_INTERVAL, KernelStatus, Networks, OwnNode, Progress, SavedTable, Status, TABLE_FILE, dns, load_table,
+    wait_for,
 };
 use crate::persistence::durable;
 use crate::persistence::identity::Identity;
 use crate::resources::inventory::NodeHealth;
 use crate::runtime::Runtimes;
 use crate::runtime::docker::networks::{Bridge, DockerNetworks, Reconciled};
+use crate::runtime::host::Host;
 
 /// Minimum time between two writes of the table's file.
 const SAVE_INTERVAL: Duration = Duration::from_millis(250);
@@ -66,16 +84,16 @@ pub fn start(
     let standby = StandbySupervisor { dir: identity.root().to_owned(), program, node: identity.node_id() };
     let (identity, runtimes, writing) = (identity.clone(), runtimes.clone(), Arc::default());
     let duty = Duty { networks: networks.clone(), identity, socket: socket.into(), path, writing, runtimes, standby };
-    tasks.spawn_duty("network-condition", report_problems(networks.status.subscribe(), health.clone()));
+    tasks.spawn_duty("network-condition", report_problems(networks.clone(), health.clone()));
     tasks.spawn_duty("networks", duty.run());
     networks
 }
 
-async fn report_problems(mut status: watch::Receiver<Status>, health: watch::Sender<NodeHealth>) {
-    let mut known = None;
-    while let Ok(problem) =
-        status.wait_for(|now| now.problem() != known.as_deref()).await.map(|now| now.problem().map(str::to_owned))
-    {
+async fn report_problems(networks: Networks, health: watch::Sender<NodeHealth>) {
+    let mut known: Option<String> = None;
+    loop {
+        let status = networks.wait_for_status(|now| now.problem() != known.as_deref()).await;
+        let problem = status.problem().map(str::to_owned);
         match &problem {
             Some(error) => warn!(error, "a network is unavailable on this node"),
             None => info!("all networks of this node are available"),
@@ -87,24 +105,31 @@ async fn report_problems(mut status: watch::Receiver<Status>, health: watch::Sen
 
 impl Duty {
     async fn run(self) {
-        let (mut table, status) = (self.networks.table.subscribe(), &self.networks.status);
+        let networks = &self.networks;
+        let mut table = networks.table.subscribe();
         loop {
             if !self.path.exists() {
                 let _ = table.wait_for(|table| !table.is_empty()).await;
             }
             let mut liveness = self.networks.liveness.subscribe();
-            let view = self.view_of(&mut table, &mut liveness);
-            status.send_replace(Status { view, is_active: true, ..Status::default() });
+            networks.is_active.send_replace(true);
+            networks.view.send_replace(self.view_of(&mut table, &mut liveness));
             self.save().await;
             let keep_all = async {
                 let views = self.build_views(&mut table, &mut liveness);
                 tokio::join!(views, self.save_changes(), self.keep_machine().boxed(), self.keep_peers().boxed())
             };
             tokio::select! {
-                () = changed(status, &false, Status::is_clean) => {}
+                _ = networks.wait_for_status(Status::is_clean) => {}
                 _ = keep_all => {}
             }
-            status.send_replace(Status::default());
+            networks.view.send_replace(Arc::default());
+            networks.kernel.send_replace(KernelStatus::default());
+            networks.docker.send_replace(Progress::default());
+            networks.names.send_replace(Progress::default());
+            networks.own_node.send_replace(None);
+            networks.port_problems.lock().clear();
+            networks.is_active.send_replace(false);
             drop(self.writing.lock().await);
             if let Err(error) = durable::remove(&self.path).and_then(|()| self.standby.dismiss()) {
                 warn!(%error, "the endpoint table's file could not be removed");
@@ -130,8 +155,7 @@ impl Duty {
     async fn build_views(&self, table: &mut watch::Receiver<EndpointTable>, liveness: &mut watch::Receiver<Liveness>) {
         loop {
             either_changed(table, liveness).await;
-            let view = self.view_of(table, liveness);
-            self.networks.status.send_modify(|status| status.view = view);
+            self.networks.view.send_replace(self.view_of(table, liveness));
         }
     }
 
@@ -159,23 +183,22 @@ impl Duty {
 
     /// Watches other nodes, answers them, and runs the proxy. Begins again if the node's address changes.
     async fn keep_peers(&self) {
-        let (networks, status) = (&self.networks, &self.networks.status);
-        let own_address = |status: &Status| status.view.all().next().map(|local| local.tunnel_address);
+        let networks = &self.networks;
+        let own_address = |view: &View| view.all().next().map(|local| local.tunnel_address);
         loop {
-            let known = own_address(&status.borrow());
+            let known = own_address(&networks.view());
             let serve = async |address| {
                 let (id, host, runtimes) =
                     (self.identity.node_id(), self.host_of(address).await, self.runtimes.clone());
                 let own = Arc::new(OwnNode { id, address, host, runtimes });
-                status.send_modify(|status| {
-                    (status.own_node, status.port_problems) = (Some(own.clone()), BTreeMap::new())
-                });
+                networks.port_problems.lock().clear();
+                networks.own_node.send_replace(Some(own.clone()));
                 let (watching, proxy) =
                     (peers::watch_all(networks, &own).boxed(), proxy::serve(networks, &own).boxed());
-                tokio::join!(watching, proxy, peer_server::serve(networks, &own).boxed());
+                tokio::join!(watching, proxy, server::serve(networks, &own).boxed());
             };
             tokio::select! {
-                () = changed(status, &known, own_address) => {}
+                () = wait_for(&networks.view, |view| own_address(view) != known) => {}
                 Some(()) = OptionFuture::from(known.map(serve)) => {}
             }
         }
@@ -193,12 +216,12 @@ impl Duty {
     }
 
     async fn keep_machine(&self) {
-        let (status, view) = (&self.networks.status, self.networks.view());
+        let (status, view) = (&self.networks.kernel, self.networks.view());
         // The proxy needs neither root nor Docker.
         if view.networks.is_empty() && view.proxied.is_some() {
-            status.send_modify(|status| (status.kernel.is_clean, status.docker.is_clean) = (true, true));
-            changed(status, &true, |now| now.view.networks.is_empty()).await;
-            status.send_modify(|status| (status.kernel.is_clean, status.docker.is_clean) = (false, false));
+            status.send_modify(|status| status.is_unused = true);
+            wait_for(&self.networks.view, |view| !view.networks.is_empty()).await;
+            status.send_modify(|status| status.is_unused = false);
         }
         let (host, naming) = loop {
             match (Host::of_daemon(&self.socket).await, self.identity.cluster_id()) {
@@ -206,29 +229,28 @@ impl Duty {
                 (Err(error), _) if error.kind() == ErrorKind::PermissionDenied => {
                     let problem =
                         format!("the Docker daemon's network cannot be entered ({error}); run the agent as root");
-                    status.send_modify(|status| status.kernel.problem = Some(problem));
+                    status.send_modify(|status| status.progress.problem = Some(problem));
                 }
                 // The node has the condition `runtime-down`.
                 _ => {}
             }
             sleep(AUDIT_INTERVAL).await;
         };
-        let bridges = watch::Sender::new(None);
-        let kernel = self.keep_kernel(&host, &naming, &bridges).boxed();
+        let kernel = self.keep_kernel(&host, &naming).boxed();
         let names = dns::serve_all(&self.networks, &host, self.standby.inherit_sockets()).boxed();
-        let docker = self.keep_docker(bridges.subscribe()).boxed();
+        let docker = self.keep_docker().boxed();
         let standby = self.standby.run(&host, &self.networks).boxed();
         tokio::join!(kernel, names, standby, docker, move_flows(&self.networks, &host).boxed());
     }
 
-    /// `bridges` gets the bridges that exist after each successful pass.
-    async fn keep_kernel(&self, host: &Host, naming: &Naming, bridges: &watch::Sender<Option<Vec<Bridge>>>) {
-        let (mut kernel, mut audit_at, status) = (Kernel::new(host, naming), Instant::now(), &self.networks.status);
+    async fn keep_kernel(&self, host: &Host, naming: &Naming) {
+        let (mut kernel, mut audit_at, status) = (Kernel::new(host, naming), Instant::now(), &self.networks.kernel);
+        let mut views = self.networks.view.subscribe();
         loop {
             // The agent may still be generating the key.
             kernel.key = kernel.key.take().or_else(|| KeyPair::load(&self.identity));
-            status.send_if_modified(|now| std::mem::take(&mut now.kernel.is_clean));
-            let (view, began) = (self.networks.view(), Instant::now());
+            status.send_if_modified(|now| std::mem::take(&mut now.progress.is_clean));
+            let (view, began) = (views.borrow_and_update().clone(), Instant::now());
             let is_audit = began >= audit_at;
             let result = match kernel.apply(&view, is_audit).await {
                 // Another program may have changed the kernel since it was read.
@@ -239,38 +261,38 @@ impl Duty {
             if is_audit {
                 audit_at = Instant::now() + AUDIT_INTERVAL;
             }
-            if let Ok(progress) = &result {
-                let ready = view.networks.iter().filter(|local| progress.ready.contains(&local.gateway));
-                let now = Some(ready.map(|local| bridge(local, naming, kernel.interface_mtu)).collect());
-                bridges.send_if_modified(|known| std::mem::replace(known, now) != *known);
-            }
             status.send_modify(|status| {
                 match result {
-                    Ok(progress) => status.kernel = progress,
-                    Err(problem) => status.kernel.problem = Some(problem),
+                    Ok(progress) => {
+                        let ready = view.networks.iter().filter(|local| progress.ready.contains(&local.gateway));
+                        status.bridges = Some(ready.map(|local| bridge(local, naming, kernel.interface_mtu)).collect());
+                        status.progress = progress;
+                    }
+                    Err(error) => status.progress.problem = Some(error.to_string()),
                 }
                 status.applied = view.clone();
             });
             tokio::select! {
-                () = self.networks.view_changed(&view) => {}
+                _ = views.changed() => {}
                 () = sleep_until(audit_at) => {}
             }
         }
     }
 
-    async fn keep_docker(&self, mut bridges: watch::Receiver<Option<Vec<Bridge>>>) {
-        let (docker, status) = (DockerNetworks::new(self.identity.node_id(), &self.socket), &self.networks.status);
+    async fn keep_docker(&self) {
+        let (docker, status) = (DockerNetworks::new(self.identity.node_id(), &self.socket), &self.networks.docker);
         loop {
-            let wanted = bridges.borrow_and_update().clone();
-            if let Some(wanted) = wanted {
-                status.send_if_modified(|now| std::mem::take(&mut now.docker.is_clean));
+            let wanted = self.networks.kernel.borrow().bridges.clone();
+            if let Some(wanted) = &wanted {
+                status.send_if_modified(|now| std::mem::take(&mut now.is_clean));
                 // The node has the condition `runtime-down` if the daemon does not answer.
-                if let Ok(Reconciled { ready, problem, remaining }) = docker.reconcile(&wanted).await {
+                if let Ok(Reconciled { ready, problem, remaining }) = docker.reconcile(wanted).await {
                     let is_clean = wanted.is_empty() && remaining.is_empty();
-                    status.send_modify(|status| status.docker = Progress { ready, problem, is_clean });
+                    status.send_replace(Progress { ready, problem, is_clean });
                 }
             }
-            let _ = tokio::time::timeout(AUDIT_INTERVAL, bridges.changed()).await;
+            let _ = tokio::time::timeout(AUDIT_INTERVAL, wait_for(&self.networks.kernel, |now| now.bridges != wanted))
+                .await;
         }
     }
 }

@@ -3,6 +3,12 @@
 //! A change of endpoints alone costs one call of `nft`. Everything else, and an audit, reads the whole state first. A new
 //! agent therefore changes nothing that its predecessor has set up, and repairs what somebody has deleted.
 
+mod error;
+mod firewall;
+mod ipv6;
+mod programs;
+pub(crate) mod wireguard;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -11,15 +17,16 @@ use std::sync::Arc;
 use goat_core::model::Protocol;
 use tracing::{debug, info, warn};
 
-use super::firewall::{Fingerprints, Firewall};
-use super::host::Host;
-use super::ipv6::Ipv6;
-use super::links::{Commands, Links};
-use super::observed::{Interface, Observed};
-use super::rules::{Family, Ruleset};
-use super::view::{LocalNetwork, Naming, View};
-use super::wireguard::{self, KeyPair, WireGuard};
-use super::{Networks, Progress, changed, machine, view_id};
+use super::plan::links::{Commands, Links};
+use super::plan::observed::{Interface, Observed};
+use super::plan::rules::{Family, Ruleset};
+use super::plan::view::{LocalNetwork, Naming, View};
+use super::{Networks, Progress, machine};
+use crate::runtime::host::Host;
+use error::Error;
+use firewall::{Fingerprints, Firewall};
+use ipv6::Ipv6;
+use wireguard::{KeyPair, WireGuard};
 
 /// The state after a successful pass.
 #[derive(Debug)]
@@ -72,7 +79,7 @@ impl<'a> Kernel<'a> {
     }
 
     /// Applies a view. `is_audit`: the kernel may differ from what was applied last.
-    pub async fn apply(&mut self, view: &View, is_audit: bool) -> Result<Progress, String> {
+    pub async fn apply(&mut self, view: &View, is_audit: bool) -> Result<Progress, Error> {
         let (links, local_backends) =
             (Links::of(&view.networks.iter().collect::<Vec<_>>(), self.naming), local_backends(view));
         let wireguard = WireGuard::of(view);
@@ -92,8 +99,8 @@ impl<'a> Kernel<'a> {
         };
         self.applied = Some(Applied { rules, links, wireguard, local_backends, progress: progress.clone() });
         // A machine without IPv6 keeps IPv4.
-        if let Err(problem) = self.ipv6.apply(&usable(&progress), is_known).await {
-            (progress.problem, progress.is_clean) = (progress.problem.or(Some(problem)), false);
+        if let Err(error) = self.ipv6.apply(&usable(&progress), is_known).await {
+            (progress.problem, progress.is_clean) = (progress.problem.or_else(|| Some(error.to_string())), false);
         }
         Ok(progress)
     }
@@ -102,14 +109,15 @@ impl<'a> Kernel<'a> {
         &mut self,
         view: &View,
         wireguard: Option<&WireGuard>,
-    ) -> Result<(Fingerprints, Progress), String> {
+    ) -> Result<(Fingerprints, Progress), Error> {
         let firewall = self.firewall;
         let (mut observed, present_rules) = tokio::try_join!(self.observe_links(), firewall.observe())?;
         self.observe_resolvers(&mut observed).await;
         if let Some(local) = view.networks.first() {
-            self.interface_mtu = observed.interface_mtu(local.tunnel_address)?;
+            self.interface_mtu =
+                observed.interface_mtu(local.tunnel_address).ok_or(Error::NoInterface(local.tunnel_address))?;
         }
-        let unencrypted = self.apply_wireguard(wireguard, &mut observed).await.err();
+        let unencrypted = self.apply_wireguard(wireguard, &mut observed).await.err().map(|error| error.to_string());
         let (mut usable, mut problem) = (Vec::new(), None);
         for local in &view.networks {
             let conflict = observed.find_conflict(local, self.naming, self.interface_mtu);
@@ -138,12 +146,9 @@ impl<'a> Kernel<'a> {
     }
 
     /// Creates the encrypted tunnel if a network needs it, and sets its peers.
-    async fn apply_wireguard(&self, wanted: Option<&WireGuard>, observed: &mut Observed) -> Result<(), String> {
+    async fn apply_wireguard(&self, wanted: Option<&WireGuard>, observed: &mut Observed) -> Result<(), Error> {
         let (Some(wanted), name) = (wanted, self.naming.encrypted_tunnel()) else { return Ok(()) };
-        let key = self
-            .key
-            .as_ref()
-            .ok_or("this node has no key for encrypted networks; install wireguard-tools, and restart the agent")?;
+        let key = self.key.as_ref().ok_or(Error::NoKey)?;
         if observed.interface(&name).is_none() {
             wireguard::create(self.host, &name).await?;
             observed.interfaces.push(Interface::named(&name));
@@ -158,40 +163,39 @@ impl<'a> Kernel<'a> {
         }
     }
 
-    async fn observe_links(&self) -> Result<Observed, String> {
+    async fn observe_links(&self) -> Result<Observed, Error> {
         let (host, tunnel) = (self.host, self.naming.tunnel());
-        let (interfaces, routes) =
-            tokio::try_join!(host.list("ip -json -details address"), host.list("ip -json -4 route"))?;
+        let (interfaces, routes) = tokio::try_join!(
+            host.list(&["ip", "-json", "-details", "address"]),
+            host.list(&["ip", "-json", "-4", "route"])
+        )?;
         let mut observed = Observed { interfaces, routes, ..Observed::default() };
         if observed.interface(&tunnel).is_some() {
-            let lines = [
-                format!("ip -json -4 neighbour show dev {tunnel} nud permanent"),
-                format!("bridge -json fdb show dev {tunnel}"),
-            ];
-            (observed.neighbours, observed.forwarding) = tokio::try_join!(host.list(&lines[0]), host.list(&lines[1]))?;
+            let neighbours = ["ip", "-json", "-4", "neighbour", "show", "dev", &tunnel, "nud", "permanent"];
+            let forwarding = ["bridge", "-json", "fdb", "show", "dev", &tunnel];
+            (observed.neighbours, observed.forwarding) =
+                tokio::try_join!(host.list(&neighbours), host.list(&forwarding))?;
         }
         Ok(observed)
     }
 
-    async fn apply_rules(&self, networks: &[&LocalNetwork], present: &Fingerprints) -> Result<Fingerprints, String> {
+    async fn apply_rules(&self, networks: &[&LocalNetwork], present: &Fingerprints) -> Result<Fingerprints, Error> {
         self.firewall.apply(&Ruleset::of(networks, self.naming, Family::Ipv4, &self.resolvers), present).await
     }
 
-    async fn apply_links(&mut self, links: &Links, observed: &Observed) -> Result<(), String> {
+    async fn apply_links(&mut self, links: &Links, observed: &Observed) -> Result<(), Error> {
         let commands = links.commands(observed, self.naming, self.interface_mtu);
-        self.host.batch("ip", &commands.ip).await?;
-        self.host.batch("bridge", &commands.bridge).await?;
+        self.host.batch(&["ip"], &commands.ip).await?;
+        self.host.batch(&["bridge"], &commands.bridge).await?;
         if commands != Commands::default() {
             info!(commands = commands.ip.len() + commands.bridge.len(), "changed the interfaces or routes of networks");
         }
         let enabled = self.host.enter(|| links.bridges.keys().try_for_each(|bridge| enable_proxy_arp(bridge)));
-        enabled.map_err(|error| format!("proxy ARP cannot be enabled in /proc/sys/net: {error}"))?;
-        let lines = links.port_commands(observed, &self.ports);
+        enabled.map_err(Error::ProxyArp)?;
+        let commands = links.port_commands(observed, &self.ports);
         // The container of a port may have ended since it was listed.
-        if !lines.is_empty()
-            && let Err(error) = self.host.run("ip -force -batch -", &(lines.join("\n") + "\n")).await
-        {
-            debug!(error, "a container's interface could not be configured");
+        if let Err(error) = self.host.batch(&["ip", "-force"], &commands).await {
+            debug!(error = error.to_string(), "a container's interface could not be configured");
         }
         let earlier = std::mem::take(&mut self.ports);
         for port in &observed.interfaces {
@@ -212,12 +216,14 @@ fn enable_proxy_arp(bridge: &str) -> io::Result<()> {
 /// with an endpoint that is gone for as long as its client sends. So would an unanswered TCP handshake, and for two minutes
 /// each new connection from the same port.
 pub(super) async fn move_flows(networks: &Networks, host: &Host) {
-    let (status, mut before) = (&networks.status, Arc::<View>::default());
+    let (mut kernel, mut before) = (networks.kernel.subscribe(), Arc::<View>::default());
     loop {
-        let view = status.borrow().applied.clone();
+        let view = kernel.borrow_and_update().applied.clone();
         for filter in stale_flows(&before, &view) {
+            let mut words = vec!["conntrack", "-D"];
+            words.extend(filter.iter().map(String::as_str));
             // The exit code is 1 if there was no such flow.
-            if let Err(error) = host.output(&format!("conntrack -D {filter}"), "").await {
+            if let Err(error) = host.output(&words, "").await {
                 warn!(%error, "`conntrack` failed: UDP flows and TCP handshakes may stay with endpoints that are gone");
                 if error.kind() == io::ErrorKind::NotFound {
                     return;
@@ -225,12 +231,12 @@ pub(super) async fn move_flows(networks: &Networks, host: &Host) {
             }
         }
         before = view;
-        changed(status, &view_id(&before), |now| view_id(&now.applied)).await;
+        let _ = kernel.changed().await;
     }
 }
 
 /// Returns the filters for flows to endpoints that have left, and to UDP ingress ports that had no endpoint before.
-fn stale_flows(before: &View, now: &View) -> Vec<String> {
+fn stale_flows(before: &View, now: &View) -> Vec<Vec<String>> {
     let backends = |view: &View| {
         let of_network = |local| {
             let addresses = LocalNetwork::all_backends(local);
@@ -246,16 +252,21 @@ fn stale_flows(before: &View, now: &View) -> Vec<String> {
     let gone = &backends(before) - &backends(now);
     // At the start of the agent, the ports are not new.
     let new = if before.networks.is_empty() { BTreeSet::new() } else { &ports(now) - &ports(before) };
-    let family = |is_ipv6| if is_ipv6 { "--family ipv6" } else { "--family ipv4" };
-    let gone = ["-p udp", "-p tcp --state SYN_SENT"].into_iter().flat_map(|kind| {
-        gone.iter().map(move |address| format!("{} {kind} --dst-nat --reply-src {address}", family(address.is_ipv6())))
-    });
+    let mut filters = Vec::new();
+    let mut add = |is_ipv6: bool, words: &[&str]| {
+        let family = ["--family", if is_ipv6 { "ipv6" } else { "ipv4" }];
+        filters.push(family.iter().chain(words).map(|word| (*word).to_owned()).collect());
+    };
+    for kind in [&["-p", "udp"][..], &["-p", "tcp", "--state", "SYN_SENT"]] {
+        for address in &gone {
+            add(address.is_ipv6(), &[kind, &["--dst-nat", "--reply-src", &address.to_string()]].concat());
+        }
+    }
     let has_ipv6 = now.ingress().is_some_and(|local| local.network.ipv6_subnet.is_some());
-    let new = new
-        .into_iter()
-        .flat_map(|port| BTreeSet::from([false, has_ipv6]).into_iter().map(move |is_ipv6| (port, is_ipv6)));
-    gone.chain(
-        new.map(|(port, is_ipv6)| format!("{} -p udp --orig-port-dst {port} --reply-port-src {port}", family(is_ipv6))),
-    )
-    .collect()
+    for port in new.iter().map(u16::to_string) {
+        for is_ipv6 in BTreeSet::from([false, has_ipv6]) {
+            add(is_ipv6, &["-p", "udp", "--orig-port-dst", &port, "--reply-port-src", &port]);
+        }
+    }
+    filters
 }

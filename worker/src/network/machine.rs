@@ -6,7 +6,7 @@ use goat_core::model::network::Ipv4Net;
 use goat_core::model::validate::node::MAX_LABEL_VALUE_BYTES;
 use procfs::net::RouteEntry;
 
-use super::view::INTERFACE_PREFIX;
+use super::plan::view::INTERFACE_PREFIX;
 
 pub(super) const DNS_PORT: u16 = 53;
 /// As in the C library.

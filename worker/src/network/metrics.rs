@@ -4,52 +4,18 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use goat_observe::MetricWriter;
 use goat_observe::metric::{Labels, MetricSource, counters, duration_histogram};
-use goat_observe::{Metric, MetricWriter};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 
 use super::Networks;
-use super::liveness::EndpointState;
-
-pub const NETWORKS: Metric =
-    Metric::gauge("goat_worker_networks", &["state"], "Networks in which this worker has a slice: ready, unavailable");
-pub const ENDPOINTS: Metric = Metric::gauge(
-    "goat_worker_endpoints",
-    &["state"],
-    "Endpoints in these networks, as this worker sees them: ready, disconnected, unreachable, not-ready, withdrawn",
-);
-pub const UNREACHABLE_NODES: Metric = Metric::gauge(
-    "goat_worker_unreachable_nodes",
-    &[],
-    "Other nodes with ready endpoints that do not answer this worker",
-);
-pub const UNAVAILABLE_PORTS: Metric = Metric::gauge(
-    "goat_worker_unavailable_ports",
-    &[],
-    "Ports for the proxy or for other nodes on which this worker cannot listen",
-);
-pub const APPLY_SECONDS: Metric = Metric::histogram(
-    "goat_worker_network_apply_seconds",
-    &[],
-    "Time to apply a change of networks or endpoints to the kernel",
-);
-pub const APPLY_FAILURES: Metric = Metric::counter(
-    "goat_worker_network_apply_failures_total",
-    &[],
-    "Changes and audits of the kernel's interfaces, routes and rules that failed",
-);
-pub const DNS_QUERIES: Metric = Metric::counter(
-    "goat_worker_dns_queries_total",
-    &["outcome"],
-    "DNS queries of tasks: answered by this worker, forwarded to another server, failed to be forwarded",
-);
-pub const PROXY_CONNECTIONS: Metric = Metric::counter(
-    "goat_worker_proxy_connections_total",
-    &["outcome"],
-    "Connections to the proxy's ingress ports: forwarded, failed since no task accepted them, refused at the limit",
-);
+use super::plan::liveness::EndpointState;
+use crate::metric_names::{
+    APPLY_FAILURES, APPLY_SECONDS, DNS_QUERIES, ENDPOINTS, NETWORKS, PROXY_CONNECTIONS, UNAVAILABLE_PORTS,
+    UNREACHABLE_NODES,
+};
 
 /// Counters, updated by the code that does the work.
 #[derive(Debug)]
@@ -91,7 +57,7 @@ impl Meters {
 
 impl MetricSource for Networks {
     fn write_metrics(&self, writer: &mut MetricWriter<'_>) -> fmt::Result {
-        let status = self.status.borrow().clone();
+        let status = self.status();
         let unavailable = status.view.networks.iter().filter(|local| !status.is_set_up(local)).count();
         let ready = status.view.all().count() - unavailable;
         writer.write_labeled(&NETWORKS, [(["ready"], ready), (["unavailable"], unavailable)])?;

@@ -8,6 +8,9 @@
 //! | watch | node (8), 0 (8), 0 (2) | reports: a count (4), and the id (8) of each task that is not being stopped |
 //! | forward | node (8), task (8), port (2) | [`CONNECTED`], then the bytes of the task's connection |
 
+pub(super) mod proxy;
+pub(super) mod server;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::net::Ipv4Addr;
@@ -23,8 +26,8 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::liveness::Peer;
-use super::view::View;
+use super::plan::liveness::Peer;
+use super::plan::view::View;
 use super::{Networks, OwnNode};
 
 /// The first byte of the reply to a request to forward.
@@ -139,8 +142,9 @@ fn watched_nodes(view: &View, own: NodeId) -> BTreeSet<(NodeId, Ipv4Addr)> {
 /// Keeps the liveness of other nodes current, until it is dropped.
 pub(super) async fn watch_all(networks: &Networks, own: &OwnNode) {
     let (mut handles, mut watches) = (BTreeMap::<_, AbortHandle>::new(), FuturesUnordered::new());
+    let mut views = networks.view.subscribe();
     loop {
-        let view = networks.view();
+        let view = views.borrow_and_update().clone();
         let wanted = watched_nodes(&view, own.id);
         handles.iter().filter(|(peer, _)| !wanted.contains(peer)).for_each(|(_, handle)| handle.abort());
         handles.retain(|peer, _| wanted.contains(peer));
@@ -159,7 +163,7 @@ pub(super) async fn watch_all(networks: &Networks, own: &OwnNode) {
         });
         tokio::select! {
             Some(_) = watches.next() => {}
-            () = networks.view_changed(&view) => {}
+            _ = views.changed() => {}
         }
     }
 }

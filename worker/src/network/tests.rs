@@ -7,12 +7,12 @@ use goat_core::endpoints::{Endpoint, ServiceEntry, SliceEntry};
 use goat_core::model::{ClusterId, EndpointMode, Network, NodeId};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, TYPE};
 
-use super::host::Host;
 use super::kernel::Kernel;
-use super::names::{Lookup, Reaction, look_up, react};
-use super::rules::{Family, Ruleset};
-use super::view::Naming;
+use super::plan::names::{Lookup, Reaction, look_up, react};
+use super::plan::rules::{Family, Ruleset};
+use super::plan::view::Naming;
 use super::*;
+use crate::runtime::host::Host;
 
 const NODE: NodeId = NodeId::from_bits(1);
 
@@ -159,7 +159,7 @@ fn a_change_of_an_endpoint_replaces_one_rule() {
 #[test]
 fn a_subnet_must_not_contain_a_dns_server_of_the_machine() {
     let view = View::of(&table(), NODE);
-    let observed = observed::Observed { resolvers: vec![address(2, 255, 53).into()], ..Default::default() };
+    let observed = plan::observed::Observed { resolvers: vec![address(2, 255, 53).into()], ..Default::default() };
     let conflict = |at: usize| observed.find_conflict(&view.networks[at], &naming(), 1_500);
     assert_eq!(conflict(0), None);
     assert!(conflict(1).expect("a conflict").contains("DNS server 10.2.255.53"));
@@ -193,6 +193,12 @@ fn a_saved_table_is_read_again_and_a_damaged_one_is_deleted() {
     assert!(load_table(&path).entries.is_empty() && !path.exists());
 }
 
+impl Host {
+    async fn run_line(&self, line: &str, input: &str) -> Result<String, String> {
+        self.run(&Vec::from_iter(line.split(' ')), input).await.map_err(|error| error.to_string())
+    }
+}
+
 fn new_namespace() -> Option<Host> {
     let unshare = || {
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).ok()?;
@@ -205,11 +211,14 @@ fn new_namespace() -> Option<Host> {
 async fn new_host() -> Option<Host> {
     let setup = "link add eth0 up type bridge\naddress add 192.0.2.1/24 dev eth0\n";
     match new_namespace() {
-        Some(host) if host.run("nft list tables", "").await.is_ok() && host.run("ip -batch -", setup).await.is_ok() => {
+        Some(host)
+            if host.run_line("nft list tables", "").await.is_ok()
+                && host.run_line("ip -batch -", setup).await.is_ok() =>
+        {
             Some(host)
         }
         _ => {
-            eprintln!("skipped: needs root, ip and nft");
+            eprintln!("not run: needs root, ip and nft");
             None
         }
     }
@@ -220,7 +229,7 @@ async fn listing(host: &Host, has_handles: bool) -> String {
     let rules = if has_handles { "nft --handle list ruleset" } else { "nft list tables" };
     let mut text = String::new();
     for line in [rules, "ip -4 -oneline address", "ip route", "ip -4 neighbour show nud permanent"] {
-        text += &host.run(line, "").await.expect(line);
+        text += &host.run_line(line, "").await.expect(line);
     }
     // The kernel lists neighbours by a hash of their interface's address in memory, and reports a missing carrier with a delay.
     let mut lines: Vec<_> = text.lines().map(|line| line.replace(" linkdown", "") + "\n").collect();
@@ -242,11 +251,11 @@ async fn the_kernel_is_set_up_adopted_repaired_and_left_without_a_trace() {
     for damage in
         [format!("ip link delete {}", naming.tunnel()), format!("nft flush chain ip {} isolate", naming.table)]
     {
-        host.run(&damage, "").await.expect("damaged");
+        host.run_line(&damage, "").await.expect("damaged");
     }
     kernel.apply(&view, true).await.expect("repaired");
     assert_eq!(listing(&host, false).await, complete);
-    let isolate = host.run(&format!("nft list chain ip {} isolate", naming.table), "").await.expect("listed");
+    let isolate = host.run_line(&format!("nft list chain ip {} isolate", naming.table), "").await.expect("listed");
     assert!(isolate.contains("drop"), "{isolate}");
     assert!(kernel.apply(&View::default(), false).await.expect("removed").is_clean);
     assert_eq!(
@@ -260,7 +269,7 @@ async fn the_kernel_is_set_up_adopted_repaired_and_left_without_a_trace() {
 async fn a_network_that_does_not_fit_the_machine_is_left_out_with_the_reason() {
     let Some(host) = new_host().await else { return };
     let (naming, mut table) = (naming(), table());
-    host.run("ip route add 10.2.7.0/24 dev eth0", "").await.expect("added");
+    host.run_line("ip route add 10.2.7.0/24 dev eth0", "").await.expect("added");
     let mut kernel = Kernel::new(&host, &naming);
     let progress = kernel.apply(&View::of(&table, NODE), true).await.expect("applied");
     assert_eq!(progress.ready, [address(1, 16, 1)].into());
@@ -271,7 +280,20 @@ async fn a_network_that_does_not_fit_the_machine_is_left_out_with_the_reason() {
     assert!(progress.problem.expect("a conflict").contains("mtu 1451 of the network n1 is over the 1450"));
 }
 
-/// Prints the times that docs/networking.md reports.
+#[tokio::test]
+async fn the_error_of_a_program_names_the_command_and_the_remedy() {
+    let failure = async |words: &[&str]| Host::OWN.run(words, "").await.expect_err("it fails").to_string();
+    assert_eq!(
+        failure(&["no-such-program", "x"]).await,
+        "`no-such-program x` is not installed; install no-such-program"
+    );
+    let script = "echo Operation not permitted >&2; exit 1";
+    let expected =
+        format!("`sh -c {script}` failed: Operation not permitted; networks need an agent that runs as root");
+    assert_eq!(failure(&["sh", "-c", script]).await, expected);
+}
+
+/// Also prints the times of these changes.
 #[tokio::test]
 async fn a_table_with_5000_endpoints_is_applied_and_changed() {
     let Some(host) = new_host().await else { return };
@@ -289,6 +311,7 @@ async fn a_table_with_5000_endpoints_is_applied_and_changed() {
         kernel.apply(&View::of(&table, NODE), is_audit).await.expect("applied");
         println!("audit {is_audit}: {:?}", began.elapsed());
     }
-    let rule = host.run(&format!("nft list chain ip {} service_0a070001", naming.table), "").await.expect("listed");
+    let rule =
+        host.run_line(&format!("nft list chain ip {} service_0a070001", naming.table), "").await.expect("listed");
     assert!(rule.contains("mod 3 map { 0 : 10.7.17.9, 1 : 10.7.17.10, 2 : 10.7.17.11 }"), "{rule}");
 }

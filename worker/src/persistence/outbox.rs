@@ -25,7 +25,12 @@ impl Outbox {
 
     /// Adds a report of the task's new state.
     pub fn push(&self, record: &TaskRecord) {
-        let report = record.report();
+        self.push_confirmation(record, 0);
+    }
+
+    /// Adds a report that also confirms the policy of the assignment with this version; 0 confirms nothing.
+    pub fn push_confirmation(&self, record: &TaskRecord, confirmed_version: u64) {
+        let report = v1::TaskReport { confirmed_version, ..record.report() };
         self.queue.lock().push(record.meta.task, record.state, report.error.len() + REPORT_BYTES, report);
         self.changed.notify_one();
     }

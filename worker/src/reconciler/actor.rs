@@ -28,8 +28,7 @@ use tracing::{Instrument, warn};
 
 use super::desired_action::DesiredAction;
 use super::stages::Stages;
-use crate::lease::Lease;
-use crate::observability::metrics::Meters;
+use crate::meters::Meters;
 use crate::persistence::journal::Journal;
 use crate::runtime::Runtime;
 use crate::task::{Exit, StartRequest, TaskRecord};
@@ -53,10 +52,12 @@ pub(super) struct Actor {
     pub stages: Arc<Stages>,
     pub concurrency: ConcurrencyLimits,
     pub journal: Journal,
-    pub lease: Arc<Lease>,
+    pub fencing: super::Fencing,
 
     pub meters: Arc<Meters>,
     pub desired_action: watch::Receiver<DesiredAction>,
+    /// The container is created, but not started, while this is `true`.
+    pub is_held: watch::Receiver<bool>,
     pub exit: watch::Receiver<Option<Exit>>,
     pub updates: mpsc::Sender<TaskRecord>,
     /// A start request was not answered: the task may run, and does not count as ended until that is known.

@@ -3,16 +3,18 @@
 mod adoption;
 mod containers;
 mod outage;
+mod policies;
 mod task_table;
 mod tombstones;
 mod tracked;
+mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use goat_core::agent::plan::{self, Action, LeaseStatus, PlanInput, RejectReason};
 use goat_core::lease::STOP_GRACE_MS;
-use goat_core::model::{Driver, FailureReason, TaskId, TaskState};
+use goat_core::model::{Desired, Driver, FailureReason, TaskId, TaskState};
 use goat_system::clock;
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
@@ -179,6 +181,12 @@ impl Reconciler {
         self.assigned.as_ref().is_some_and(|assigned| assigned.contains_key(&task))
     }
 
+    /// Whether the managers want the task to run now.
+    fn is_released(&self, task: TaskId) -> bool {
+        let assignment = self.assigned.as_ref().and_then(|assigned| assigned.get(&task));
+        assignment.is_some_and(|assignment| assignment.desired == Desired::Running && !assignment.is_held)
+    }
+
     /// Makes the next plan examine all tasks.
     fn mark_all_changed(&mut self) {
         self.tracked.mark_all_changed();
@@ -188,11 +196,14 @@ impl Reconciler {
     /// Plans the tasks that have changed. What happens to a task does not depend on the others.
     fn reconcile(&mut self, lease: LeaseStatus, has_watchdog: bool) {
         let changed = self.tracked.take_changed();
+        changed.iter().for_each(|task| policies::follow_assignment(self, *task, lease, has_watchdog));
         let assigned = self.assigned.as_ref().map(|assigned| {
             let found = changed.iter().filter_map(|task| Some((*task, to_assigned_task(assigned.get(task)?))));
             found.collect::<BTreeMap<_, _>>()
         });
-        let local = changed.iter().filter_map(|task| Some((*task, self.tracked.get(task)?.to_local_task()))).collect();
+        let fence = &self.deps.fencing.fence;
+        let local =
+            changed.iter().filter_map(|task| Some((*task, self.tracked.get(task)?.to_local_task(fence)))).collect();
         let actions = plan::plan(&PlanInput {
             assigned: assigned.as_ref(),
             local: &local,
@@ -204,6 +215,11 @@ impl Reconciler {
         for action in actions {
             self.execute(action);
         }
+        for task in changed.iter().filter(|task| self.is_released(**task)) {
+            if let Some(actor) = self.tracked.get(task).and_then(|tracked| tracked.actor.as_ref()) {
+                actor.is_held.send_if_modified(std::mem::take);
+            }
+        }
     }
 
     fn execute(&mut self, action: Action) {
@@ -211,6 +227,8 @@ impl Reconciler {
             Action::Start { task } if self.tombstones.contains(task) => {
                 self.finish_unstarted(task, TaskState::Rejected, "ended-here-before", None);
             }
+            // The end of the other task causes the next plan.
+            Action::Start { task } if writers::must_wait(self, task) => self.tracked.mark_changed([task]),
             Action::Start { task } => self.start_task(task),
             Action::Stop { task, reason, grace_ms } => {
                 if let Some(actor) = self.tracked.get(&task).and_then(|tracked| tracked.actor.as_ref()) {
@@ -244,6 +262,7 @@ impl Reconciler {
             traceparent: assignment.traceparent.clone(),
             units: assignment.units.clone(),
             addresses: assignment.addresses.clone(),
+            required_data: assignment.required_data.clone(),
             secret_env: Vec::new(),
         };
         let published_at = adoption::published_at(&request);
@@ -270,6 +289,7 @@ impl Reconciler {
             return self.track_ended(record);
         };
         let (desired_action, exit) = (watch::Sender::new(DesiredAction::Run), watch::Sender::new(None));
+        let is_held = watch::Sender::new(request.is_some() && !self.is_released(record.meta.task));
         let is_running = record.was_started();
         let ReconcilerDeps { files, networks, fencing, outputs: Outputs { meters, .. }, .. } = &self.deps;
         let actor = Actor {
@@ -280,21 +300,23 @@ impl Reconciler {
             runtime,
             concurrency: self.concurrency.clone(),
             journal: self.deps.journal.clone(),
-            lease: fencing.lease.clone(),
+            fencing: fencing.clone(),
             meters: meters.clone(),
             desired_action: desired_action.subscribe(),
+            is_held: is_held.subscribe(),
             exit: exit.subscribe(),
             updates: self.updates_tx.clone(),
             may_be_running: false,
         };
         self.deps.tasks.spawn("task", actor.run());
         let running_since = is_running.then(Instant::now);
-        let actor = ActorHandle { desired_action, exit, running_since, paused_since: None };
+        let actor = ActorHandle { desired_action, is_held, exit, running_since, paused_since: None };
         self.tracked.insert(TrackedTask::new(record, Some(actor)));
     }
 
     fn remove_task(&mut self, task: TaskId) {
         self.tracked.mark_being_removed(task);
+        self.deps.fencing.fence.remove(task);
         let Some(tracked) = self.tracked.get(&task) else { return };
         let (meta, journal, removed_tx) =
             (tracked.record.meta.clone(), self.deps.journal.clone(), self.removed_tx.clone());

@@ -16,11 +16,11 @@ use tokio::time::Instant;
 use tracing::{Instrument, warn};
 
 use super::Fencing;
+use crate::meters::Meters;
 use crate::network::Networks;
-use crate::observability::metrics::Meters;
 use crate::runtime::{Error, Runtime};
-use crate::task::files::TaskFiles;
 use crate::task::{StartRequest, TaskMeta};
+use crate::task_files::TaskFiles;
 
 /// One concern of a task's life. After [`Error::Unreachable`] the start is retried; most other errors fail the task.
 #[async_trait]
@@ -143,7 +143,7 @@ impl Stage for Fencing {
     fn prestart(&self, meta: &TaskMeta, handle: &str) -> Result<(), Error> {
         self.fence.add(meta, handle)?;
         // Check the lease once more: an agent that was frozen after the decision to start must not execute it now.
-        if !self.lease.allows(meta.on_disconnect) {
+        if !self.allows(meta) {
             return Err(Error::Unreachable { problem: "the lease has expired".into() });
         }
         Ok(())

@@ -4,8 +4,9 @@ use std::fmt;
 use std::pin::Pin;
 use std::time::Duration;
 
-use goat_proto::v1::TaskUsage;
+use goat_proto::v1::{TaskUsage, VolumeReport};
 use tokio::io::{AsyncWrite, DuplexStream};
+use tokio::sync::watch;
 
 use super::relay::TaskAddress;
 use super::{Error, LogStream};
@@ -97,6 +98,11 @@ pub trait Access {
     /// Deletes a volume with its data. Succeeds if it does not exist, and fails if a container has it.
     async fn remove_volume(&self, _name: &str) -> Result<(), Error> {
         Err(no_containers())
+    }
+
+    /// Returns the newest report of volumes, which is `None` until the first listing. `None` if the runtime has no volumes.
+    fn volume_reports(&self) -> Option<watch::Receiver<Option<VolumeReport>>> {
+        None
     }
 
     /// Starts a command of a user.

@@ -4,30 +4,14 @@
 //! record of what runs; nothing else is needed to find a task again. Several workers may share a daemon: each one only
 //! lists containers with its own node id. Docker's restart policy is always `no`.
 
-mod api_version;
-mod container;
-mod container_events;
-mod create;
-mod daemon_info;
-mod data;
-mod error;
+pub(crate) mod container;
+mod daemon;
 mod events;
 mod exec;
-pub(crate) mod fence;
-mod foreign;
 mod images;
-mod inspect;
-mod labels;
 pub(crate) mod networks;
 mod options;
-mod outage;
-mod proc_scan;
-mod pulled_images;
-mod registry_credentials;
-mod settings;
-mod stop;
-mod timeouts;
-mod unseen_restart;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -45,11 +29,15 @@ use super::{
     Runtime, SealResult, Started,
 };
 use crate::task::{Exit, StartRequest, TaskMeta};
-use error::DockerError;
-use registry_credentials::RegistryCredentials;
-use timeouts::with_timeout;
+use container::{create, fence, foreign, inspect, stop};
+use daemon::error::DockerError;
+use daemon::timeouts::with_timeout;
+use daemon::{api_version, daemon_info, outage, timeouts, unseen_restart};
+use exec::data;
+use images::pulled_images;
+use images::registry_credentials::RegistryCredentials;
 
-pub use proc_scan::container_processes;
+pub use daemon::proc_scan::container_processes;
 
 /// Upper limit for the start of any response; each request has a shorter limit of its own (`timeouts`).
 const REQUEST_TIMEOUT_S: u64 = 180;
@@ -75,6 +63,7 @@ pub struct DockerRuntime {
     daemon_info: OnceCell<daemon_info::DaemonInfo>,
     /// The `goat-worker` program, for relays.
     program: PathBuf,
+    volumes: volumes::VolumeMonitor,
 }
 
 impl DockerRuntime {
@@ -96,6 +85,7 @@ impl DockerRuntime {
             container_ids: Mutex::default(),
             daemon_info: OnceCell::new(),
             program: "/proc/self/exe".into(),
+            volumes: volumes::VolumeMonitor::default(),
             socket,
         }
     }
@@ -235,6 +225,7 @@ impl Runtime for DockerRuntime {
             self.remove_by_name(&id).await?;
         }
         self.container_ids.lock().remove(&meta.task);
+        self.volumes.is_outdated.notify_one();
         Ok(())
     }
 
@@ -259,7 +250,10 @@ impl Runtime for DockerRuntime {
     }
 
     async fn watch(&self, events: mpsc::Sender<(Driver, Event)>) {
-        events::watch(self, events).await;
+        tokio::select! {
+            () = events::watch(self, events) => {}
+            () = volumes::watch(self) => {}
+        }
     }
 
     async fn images(&self) -> Result<Vec<ImageInfo>, Error> {

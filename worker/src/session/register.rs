@@ -1,11 +1,12 @@
 //! Registers this worker with one manager: from the connection to the welcome, redirect or rejection.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use goat_core::model::TaskId;
+use goat_core::model::validate::node::MAX_LABELS;
+use goat_core::model::{Driver, TASK_LEASES_LABEL, TaskId};
 use goat_proto::v1::dispatcher_client::DispatcherClient;
 use goat_proto::v1::{self, manager_message, worker_message};
 use goat_proto::{MAX_MESSAGE_BYTES, convert};
@@ -17,7 +18,7 @@ use tracing::{info, warn};
 
 use super::{OpenSession, SessionDeps};
 use crate::persistence::identity;
-use crate::reconciler::{ReconcilerClosed, TaskSnapshot};
+use crate::reconciler::ReconcilerClosed;
 use crate::runtime::{ObservedState, Runtimes};
 
 /// Time limit from connecting to the leader's welcome. Connecting, confirming leadership and two commits take about ten
@@ -167,27 +168,40 @@ async fn build_hello(
     authorities: &[String],
     deps: &SessionDeps,
 ) -> Result<v1::Hello, RegistrationError> {
+    let volumes = super::volumes::current_report(deps).await;
     let snapshots = deps.reconciler.task_snapshots().await.map_err(|ReconcilerClosed| RegistrationError::Stopping)?;
     // Without a lease this worker may have been declared down and its tasks replaced. It must then claim only tasks
     // that really run, since a claimed task may be readopted in place of its replacement.
     let may_be_given_up = !deps.lease.status().borrow().is_leased;
-    let running = if may_be_given_up { Some(list_running_tasks(&deps.runtimes).await) } else { None };
-    let is_running = |snapshot: &TaskSnapshot| {
-        let is_observed = running.as_ref().is_none_or(|running| running.contains(&snapshot.record.meta.task));
-        !snapshot.is_stopping && is_observed
-    };
-    let stopping =
-        snapshots.iter().filter(|snapshot| !is_running(snapshot)).map(|snapshot| snapshot.record.meta.task.to_string());
+    let listings = if may_be_given_up { Some(list_running_tasks(&deps.runtimes).await) } else { None };
+    let mut stopping = Vec::new();
+    let mut unverified = Vec::new();
+    for snapshot in &snapshots {
+        let meta = &snapshot.record.meta;
+        // `None` if the runtime did not answer.
+        let runs =
+            listings.as_ref().map_or(Some(true), |listings| Some(listings.get(&meta.driver)?.contains(&meta.task)));
+        if snapshot.is_stopping || runs != Some(true) {
+            stopping.push(meta.task.to_string());
+        }
+        if !snapshot.is_stopping && runs.is_none() {
+            unverified.push(meta.task.to_string());
+        }
+    }
     let mut tasks: Vec<v1::TaskReport> = snapshots.iter().map(|snapshot| snapshot.record.report()).collect();
     truncate_errors(&mut tasks);
+    // Managers refuse a node with too many labels.
+    let task_leases = (deps.labels.len() < MAX_LABELS).then(|| (TASK_LEASES_LABEL.to_owned(), "true".to_owned()));
     Ok(v1::Hello {
         node_id: deps.node.identity.node_id().to_string(),
         name: deps.node.name.clone(),
         address: deps.node.address.to_string(),
         answers_image_queries: true,
-        labels: deps.labels.iter().map(|(key, value)| (key.clone(), value.clone())).collect(),
+        holds_tasks: true,
+        labels: deps.labels.clone().into_iter().chain(task_leases).collect(),
         inventory: Some((&*deps.inventory.borrow()).into()),
-        stopping: stopping.collect(),
+        stopping,
+        unverified,
         tasks,
         origins: snapshots.iter().map(|snapshot| snapshot.record.origin()).collect(),
         cluster_id: deps.node.identity.cluster_id().map(|id| id.to_string()).unwrap_or_default(),
@@ -196,6 +210,7 @@ async fn build_hello(
         awaits_registration: true,
         chunked_assignments: true,
         has_endpoints: deps.signals.networks.has_endpoints(),
+        volumes,
         instance_id: INSTANCE.clone(),
         may_be_copy: deps.node.identity.may_be_copy(),
         // Managers determine it.
@@ -215,13 +230,15 @@ fn truncate_errors(tasks: &mut [v1::TaskReport]) {
     }
 }
 
-/// The tasks that run according to their runtimes. Tasks of a runtime that does not answer in time are left out: an
-/// agent that was just started or was frozen may know only an old state.
-async fn list_running_tasks(runtimes: &Runtimes) -> BTreeSet<TaskId> {
-    let listings = runtimes.iter().map(|runtime| tokio::time::timeout(LIST_TIMEOUT, runtime.list()));
-    let observed = futures::future::join_all(listings).await.into_iter().flatten().flatten().flatten();
-    let running = observed.filter(|observed| matches!(observed.state, ObservedState::Running { .. }));
-    running.map(|observed| observed.meta.task).collect()
+/// The tasks that run according to their runtimes. A runtime that does not answer in time is left out: an agent that was
+/// just started or was frozen may know only an old state.
+async fn list_running_tasks(runtimes: &Runtimes) -> BTreeMap<Driver, BTreeSet<TaskId>> {
+    let listings = runtimes.iter().map(|runtime| async move {
+        let observed = tokio::time::timeout(LIST_TIMEOUT, runtime.list()).await.ok()?.ok()?;
+        let running = observed.into_iter().filter(|observed| matches!(observed.state, ObservedState::Running { .. }));
+        Some((runtime.driver(), running.map(|observed| observed.meta.task).collect()))
+    });
+    futures::future::join_all(listings).await.into_iter().flatten().collect()
 }
 
 fn registration_error(address: &str, status: &Status) -> RegistrationError {

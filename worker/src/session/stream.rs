@@ -1,4 +1,4 @@
-//! Runs one session: one loop receives and three send. The session ends with the first loop that ends.
+//! Runs one session: one loop receives and the others send. The session ends with the first loop that ends.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -80,6 +80,7 @@ pub(super) async fn run(opened: OpenSession, deps: &SessionDeps) -> SessionEnd {
         end = session.receive(opened.from_leader) => end,
         end = session.send_heartbeats() => end,
         end = session.send_reports() => end,
+        end = super::volumes::send_reports(deps, &session.to_leader) => end,
         end = session.send_inventory(opened.accepts_free_disk) => end,
     };
     session.requests.stop(REQUESTS_STOP_TIMEOUT).await;

@@ -27,6 +27,8 @@ pub struct StartRequest {
     pub units: Vec<String>,
     /// The task's address in each network of the cluster.
     pub addresses: Vec<TaskAddress>,
+    /// The volumes and paths without which the task must not start.
+    pub required_data: Vec<goat_proto::v1::RequiredData>,
     /// The variables whose values are secrets. A stage of the start adds them.
     pub secret_env: Vec<(String, Secret)>,
 }

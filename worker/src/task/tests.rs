@@ -43,6 +43,7 @@ pub(crate) fn request(task: u64, spec: ServiceSpec) -> StartRequest {
         address: [127, 0, 0, 9].into(),
         traceparent: None,
         addresses: Vec::new(),
+        required_data: Vec::new(),
         secret_env: Vec::new(),
         units: Vec::new(),
     }

@@ -80,7 +80,7 @@ fn search_path() -> std::ffi::OsString {
 /// passing test is hidden.
 pub fn start(options: Options) -> Option<Daemon> {
     if let Some(what) = missing() {
-        let _ = writeln!(std::io::stderr(), "SKIPPED a test with its own Docker daemon: it needs {what}");
+        let _ = writeln!(std::io::stderr(), "\nnot run: needs {what}");
         return None;
     }
     Some(Daemon::start(options))

@@ -100,6 +100,7 @@ fn request(number: u64, script: &str) -> StartRequest {
         address: [127, 0, 0, 1].into(),
         traceparent: None,
         addresses: Vec::new(),
+        required_data: Vec::new(),
         secret_env: Vec::new(),
         units: Vec::new(),
     }
@@ -159,4 +160,28 @@ async fn a_task_that_ended_on_a_full_disk_is_not_mistaken_for_running() {
     let report = worker.until(&ends, "failed").await;
     assert_eq!(report.exit_code, Some(137), "{report:?}");
     assert_eq!(worker.report(&stays).await.expect("tracked").state, "running");
+}
+
+/// The daemon's record of the container is put back to that before the start, as if its disk had been full.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_container_whose_start_the_daemon_has_forgotten_is_killed() {
+    let Some(mut daemon) = daemon::start(Options { has_live_restore: true, ..Options::default() }) else { return };
+    daemon.build("small:1", 1).await;
+    let root = tempfile::tempdir().expect("a directory");
+    let runtime = DockerRuntime::new(NodeId::from_bits(1), daemon.socket(), root.path());
+    let request = request(1, "sleep 1000");
+    let created = runtime.create(&request).await.expect("created");
+    let CreateOutcome::Created { handle } = created else { panic!("{created:?}") };
+    let record = daemon.root().join("containers").join(&handle).join("config.v2.json");
+    let before_start = std::fs::read(&record).expect("the daemon has a record");
+    runtime.start(&request, &handle).await.expect("started");
+    let pid = daemon::state(&daemon.client(), &handle).await.pid.expect("running") as i32;
+
+    daemon.kill();
+    std::fs::write(&record, before_start).expect("written");
+    daemon.launch();
+    assert!(processes::is_running(pid), "the daemon has ended the process itself");
+    let listed = eventually("the daemon answers", async || runtime.list().await.ok()).await;
+    assert!(!listed[0].is_running(), "{listed:?}");
+    eventually("the process has ended", async || (!processes::is_running(pid)).then_some(())).await;
 }

@@ -10,8 +10,8 @@ use goat_core::model::{
 };
 use goat_worker::runtime::docker::DockerRuntime;
 use goat_worker::runtime::{CreateOutcome, Runtime};
-use goat_worker::task::files::{self, TaskFiles};
-use goat_worker::task::{StartRequest, TaskMeta};
+use goat_worker::task::{StartRequest, TaskMeta, files};
+use goat_worker::task_files::TaskFiles;
 use serde_json::Value;
 
 use crate::daemon::{self, Daemon, Options};
@@ -42,6 +42,7 @@ fn request(spec: ServiceSpec) -> StartRequest {
         address: [127, 0, 0, 1].into(),
         traceparent: None,
         addresses: Vec::new(),
+        required_data: Vec::new(),
         secret_env: Vec::new(),
         units: Vec::new(),
     }
@@ -78,7 +79,8 @@ const FLAGS: &[&str] = &[
     "--log-driver=local",
     "--log-opt=max-size=1m",
     "--mount=type=tmpfs,target=/run,tmpfs-size=1m,tmpfs-mode=1770",
-    "--mount=type=volume,source=data-3,target=/d,volume-opt=type=tmpfs,volume-opt=device=tmpfs,volume-label=a=b",
+    "--mount=type=volume,source=data-3,target=/d,volume-opt=type=tmpfs,volume-opt=device=tmpfs,volume-label=a=b,\
+     volume-label=io.goat.node=000000000001",
     "--mount=type=bind,source=/etc,target=/e,bind-propagation=private",
 ];
 

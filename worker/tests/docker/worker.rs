@@ -19,8 +19,8 @@ use goat_worker::resources::disk::DiskMonitor;
 use goat_worker::resources::inventory::{Collector, NodeHealth};
 use goat_worker::runtime::docker::DockerRuntime;
 use goat_worker::runtime::{LogOptions, ObservedTask, Runtime, Runtimes};
-use goat_worker::task::files::TaskFiles;
 use goat_worker::task::{Assignment, TaskMeta};
+use goat_worker::task_files::TaskFiles;
 use tokio::sync::watch;
 
 use crate::daemon::Daemon;
@@ -163,6 +163,7 @@ impl Worker {
         let id = TaskId::from_bits(self.next.into()).to_string();
         self.next += 1;
         self.assigned.push(v1::Assignment {
+            is_held: false,
             task_id: id.clone(),
             service_id: id.clone(),
             service: "web".into(),
@@ -172,6 +173,8 @@ impl Worker {
             spec_version: 1,
             traceparent: String::new(),
             desired: "running".into(),
+            lease_policy: String::new(),
+            unconfirmed_version: 0,
             spec: Some(v1::ServiceSpec {
                 name: "web".into(),
                 driver: "docker".into(),
@@ -188,6 +191,7 @@ impl Worker {
                 health: job.health,
                 ..Default::default()
             }),
+            required_data: Vec::new(),
             units: Vec::new(),
             addresses: Vec::new(),
         });

@@ -8,8 +8,8 @@ mod worker;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use goat_core::model::{Driver, NodeId, OnDisconnect, ServiceId, TaskId, TaskState};
-use goat_proto::v1::{self, manager_message};
+use goat_core::model::{Driver, NodeId, OnDisconnect, ServiceId, ServiceSpec, TaskId, TaskState};
+use goat_proto::v1::{self, manager_message, worker_message};
 use goat_tls::Authority;
 use goat_worker::runtime::ForeignContainer;
 use goat_worker::task::{TaskMeta, TaskRecord};
@@ -125,7 +125,8 @@ async fn a_worker_without_a_lease_claims_only_tasks_that_were_found_running() {
     let mut worker = Worker::with_journal(vec![record]).await;
     let mut session = worker.session().await;
     let hello = session.hello().await;
-    assert_eq!((hello.tasks.len(), hello.stopping), (1, vec![task]), "the machine may have been rebooted");
+    assert_eq!((hello.tasks.len(), hello.stopping), (1, vec![task.clone()]), "the machine may have been rebooted");
+    assert_eq!(hello.unverified, [task], "the runtime did not answer");
     session.welcome(1).await;
     let heartbeat = session.heartbeat().await;
     session.grant(1, heartbeat).await;
@@ -135,7 +136,7 @@ async fn a_worker_without_a_lease_claims_only_tasks_that_were_found_running() {
     drop(session);
     // Within its lease the worker's tasks have not been replaced, so the runtimes are not asked.
     let hello = worker.session().await.hello().await;
-    assert_eq!((hello.tasks.len(), hello.stopping.len()), (1, 0));
+    assert_eq!((hello.tasks.len(), hello.stopping.len(), hello.unverified.len()), (1, 0, 0));
     worker.stop().await;
 }
 
@@ -174,6 +175,41 @@ async fn the_agent_of_a_removed_node_waits_for_its_tasks_without_a_limit() {
     runtime.may_end.notify_one();
     tokio::time::timeout(hour, worker.node_removed.notified()).await.expect("no task runs any more");
     tokio::time::resume();
+    worker.stop().await;
+}
+
+#[tokio::test]
+async fn a_task_starts_only_after_the_end_of_a_given_up_task_of_its_slot() {
+    let runtime = Arc::new(FakeRuntime::default());
+    let mut worker = Worker::with_runtime(runtime.clone(), vec![running_record()]).await;
+    let [given_up, of_its_slot, of_another_slot] = [1, 2, 3].map(|bits| TaskId::from_bits(bits).to_string());
+    let assignment = |task_id: &str, slot| v1::Assignment {
+        task_id: task_id.into(),
+        service_id: meta().service_id.to_string(),
+        service: meta().service,
+        slot,
+        desired: "running".into(),
+        spec: Some(ServiceSpec { on_disconnect: Some(OnDisconnect::Keep), ..ServiceSpec::default() }.into()),
+        ..Default::default()
+    };
+    let tasks = vec![assignment(&of_its_slot, 1), assignment(&of_another_slot, 2)];
+    let mut session = worker.session().await;
+    session.welcome(1).await;
+    let assignments = v1::Assignments { sequence: 1, tasks, ..Default::default() };
+    session.send(1, manager_message::Message::Assignments(assignments)).await;
+    let mut reports: Vec<v1::TaskReport> = Vec::new();
+    while !reports.iter().any(|report| report.task_id == of_its_slot) {
+        let worker_message::Message::Reports(batch) = session.receive().await.expect("the session is open") else {
+            continue;
+        };
+        session.send(1, manager_message::Message::Ack(v1::ReportsAck { sequence: batch.sequence })).await;
+        reports.extend(batch.reports);
+        // The fake runtime starts nothing.
+        if reports.iter().any(|report| report.task_id == of_another_slot && report.state == "failed") {
+            runtime.may_end.notify_one();
+        }
+    }
+    assert!(reports.iter().any(|report| report.task_id == given_up && report.state == "stopped"), "{reports:?}");
     worker.stop().await;
 }
 

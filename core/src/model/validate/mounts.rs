@@ -51,7 +51,7 @@ pub(super) fn validate_sources(spec: &ServiceSpec) -> Result<(), Invalid> {
         })?;
         // A placeholder becomes a word that volumes may have in their names.
         let name = template::expand(&mount.source, |_| "x".into());
-        ensure(is_path || is_volume_name(&name) || volume::is_anonymous(mount), "mounts", || {
+        ensure(is_path || volume::is_volume_name(&name) || volume::is_anonymous(mount), "mounts", || {
             format!(
                 "the source {:?} is neither an absolute path on the node nor a volume's name (a letter or digit, then letters, \
                  digits, _ . -); give the whole path, as in /srv/data",
@@ -60,14 +60,6 @@ pub(super) fn validate_sources(spec: &ServiceSpec) -> Result<(), Invalid> {
         })?;
     }
     Ok(())
-}
-
-/// Whether Docker accepts the text as the name of a local volume.
-fn is_volume_name(text: &str) -> bool {
-    let inner = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
-    (2..=volume::MAX_NAME_BYTES).contains(&text.len())
-        && text.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && text.chars().all(inner)
 }
 
 pub(super) fn validate_files(spec: &ServiceSpec) -> Result<(), Invalid> {

@@ -26,6 +26,9 @@ pub(super) fn validate_job(spec: &ServiceSpec) -> Result<(), Invalid> {
     let Some(job) = &spec.job else { return Ok(()) };
     let ends = matches!(spec.restart.condition, RestartCondition::No | RestartCondition::OnFailure);
     ensure(ends, "restart.condition", || "the tasks of a job end; use on-failure or no".into())?;
+    ensure(job.time_limit_ms <= crate::model::job::MAX_TIME_LIMIT_MS, "time_limit", || {
+        format!("{} ms is over the limit of 365 days; use 0 for no limit", job.time_limit_ms)
+    })?;
     let Some(schedule) = &job.schedule else { return Ok(()) };
     ensure(spec.mode != Mode::Global || !spec.allows_overlap(), "overlap", || {
         "a global job has one task on each node, so its runs cannot overlap; use forbid or replace".into()
@@ -42,11 +45,23 @@ pub(super) fn validate_job(spec: &ServiceSpec) -> Result<(), Invalid> {
 pub(super) fn validate_update(spec: &ServiceSpec) -> Result<(), Invalid> {
     validate_policy(
         spec.update,
-        ["update.parallelism", "update.delay_ms", "update.monitor_ms", "update.max_failure_ratio"],
+        [
+            "update.parallelism",
+            "update.delay_ms",
+            "update.monitor_ms",
+            "update.max_failure_ratio",
+            "update.progress_deadline_ms",
+        ],
     )?;
     validate_policy(
         spec.rollback,
-        ["rollback.parallelism", "rollback.delay_ms", "rollback.monitor_ms", "rollback.max_failure_ratio"],
+        [
+            "rollback.parallelism",
+            "rollback.delay_ms",
+            "rollback.monitor_ms",
+            "rollback.max_failure_ratio",
+            "rollback.progress_deadline_ms",
+        ],
     )?;
     ensure(spec.rollback.failure_action != FailureAction::Rollback, "rollback.failure_action", || {
         "a rollback that fails cannot be rolled back; use pause or continue".into()
@@ -59,7 +74,7 @@ pub(super) fn validate_update(spec: &ServiceSpec) -> Result<(), Invalid> {
 fn validate_order(spec: &ServiceSpec, field: &'static str, policy: UpdatePolicy) -> Result<(), Invalid> {
     let problem = match spec.on_disconnect {
         _ if policy.order == UpdateOrder::StopFirst => return Ok(()),
-        _ if spec.mode == Mode::Global => "a global service runs once on each node",
+        _ if spec.mode == Mode::Global && spec.job.is_some() => "a global job runs once on each node",
         Some(OnDisconnect::Stop) => "on_disconnect=stop promises that no slot runs twice",
         _ if policy.canary > 0 => "the first tasks of an update with canaries replace others",
         _ => return Ok(()),
@@ -67,12 +82,14 @@ fn validate_order(spec: &ServiceSpec, field: &'static str, policy: UpdatePolicy)
     Err(Invalid { field, problem: format!("start-first is not possible: {problem}; use stop-first") })
 }
 
-fn validate_policy(policy: UpdatePolicy, fields: [&'static str; 4]) -> Result<(), Invalid> {
-    let [parallelism, delay, monitor, share] = fields;
+fn validate_policy(policy: UpdatePolicy, fields: [&'static str; 5]) -> Result<(), Invalid> {
+    let [parallelism, delay, monitor, share, deadline] = fields;
     ensure(policy.parallelism <= MAX_REPLICAS, parallelism, || {
         format!("{} is over the limit of {MAX_REPLICAS}; 0 means all tasks", policy.parallelism)
     })?;
-    for (field, value_ms) in [(delay, policy.delay_ms), (monitor, policy.monitor_ms)] {
+    for (field, value_ms) in
+        [(delay, policy.delay_ms), (monitor, policy.monitor_ms), (deadline, policy.progress_deadline_ms())]
+    {
         ensure(value_ms <= MAX_WAIT_MS, field, || format!("{value_ms} ms is over the limit of one day"))?;
     }
     ensure(policy.max_failure_permille <= 1_000, share, || {

@@ -28,6 +28,14 @@ pub struct TaskReport {
     pub at_ms: u64,
 }
 
+/// A worker's statement that its agent and its watchdog follow the policy of an assignment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseConfirmation {
+    pub task: TaskId,
+    /// The version of the task's row from which the assignment was made.
+    pub seen_version: Version,
+}
+
 /// Counts of a worker's reports by result. Only applied reports changed anything.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

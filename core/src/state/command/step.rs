@@ -2,13 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Cause, Desired, NodeId, ServiceId, Task, TaskId, TaskState, Version};
+use crate::model::{Cause, Desired, Handover, NodeId, ServiceId, Task, TaskId, TaskState, Version};
 use crate::state::State;
 
 /// One decision of a planner.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Step {
-    /// Creates a task in a slot whose earlier tasks have all ended.
+    /// Creates a task in a slot whose earlier tasks have all ended, or a successor of its only live task.
     CreateTask(NewTask),
     /// Assigns a pending task to a node. Skipped if the node can no longer take it.
     Assign { task: TaskId, seen_version: Version, node: NodeId },
@@ -18,6 +18,10 @@ pub enum Step {
     /// Advances the desired state of a task.
     #[serde(rename = "Desire")]
     SetDesired { task: TaskId, seen_version: Version, desired: Desired, cause: Cause },
+    /// Changes the policy that a task follows while its worker reaches no manager.
+    SetLease { task: TaskId, policy: crate::model::OnDisconnect },
+    /// Stops the incumbent of a slot. Skipped if its successor can no longer take over.
+    StopIncumbent { task: TaskId, seen_version: Version, successor: TaskId },
     /// Deletes a task that has ended.
     #[serde(rename = "Forget")]
     DeleteTask { task: TaskId, seen_version: Version },
@@ -34,6 +38,10 @@ pub enum Step {
     StartRun { service: ServiceId, due_at_ms: u64 },
     /// Ends a run whose tasks have all ended. It has failed if there is an error.
     FinishRun { service: ServiceId, run: u32, error: Option<String> },
+    /// Like `StartRun`, by the leader's wall clock instead of the replicated clock.
+    FollowSchedule { service: ServiceId, due_at_ms: u64, timing: crate::model::job::RunTiming },
+    /// Sets back the time up to which a schedule has been followed, because a clock that was ahead has recorded it (Unix ms).
+    RewindSchedule { service: ServiceId, from_ms: u64, to_ms: u64 },
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -49,15 +57,44 @@ pub struct NewTask {
     pub failures: u32,
     pub not_before_ms: u64,
     pub cause: Cause,
-    /// The earlier spec that the task runs because the update of its slot is paused; `None` for the service's current spec.
+    /// The earlier spec that the task runs because no update has reached its slot; `None` for the service's current spec.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spec_version: Option<Version>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handover: Option<Handover>,
     /// Assigns the task immediately, which saves a round trip through the log. If the node can no longer take it, the
     /// task becomes pending.
     pub node: Option<NodeId>,
 }
 
 impl NewTask {
+    /// Returns the first attempt of a handover; `None` if the slot cannot have a further task.
+    pub(crate) fn successor(
+        state: &State,
+        incumbent: &Task,
+        id: TaskId,
+        spec_version: Version,
+        cause: Cause,
+        handover: Handover,
+    ) -> Option<Self> {
+        let service = state.service(incumbent.service)?;
+        let newest = state.successor_of(incumbent).unwrap_or(incumbent);
+        Some(Self {
+            id,
+            service: service.id,
+            seen_version: service.version,
+            slot: incumbent.slot,
+            previous: Some(newest.id),
+            attempt: newest.attempt.checked_add(1)?,
+            failures: 0,
+            not_before_ms: 0,
+            cause,
+            spec_version: Some(spec_version).filter(|version| *version != service.spec_version),
+            handover: Some(handover),
+            node: None,
+        })
+    }
+
     /// Returns the row of the new task, before a node is assigned; `None` if its service or spec does not exist.
     pub fn row(&self, state: &State, created_at_ms: u64) -> Option<Task> {
         let spec_version = self.spec_version.or_else(|| Some(state.service(self.service)?.spec_version))?;
@@ -89,6 +126,8 @@ impl NewTask {
             fencing_token: Version(0),
             stop_cause: None,
             fenced: false,
+            lease: Default::default(),
+            handover: self.handover,
             readopted_version: Version(0),
             version: Version(0),
             units: Box::default(),

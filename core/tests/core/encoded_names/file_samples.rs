@@ -1,6 +1,6 @@
 //! Samples of commands and rows that concern secrets and configs.
 
-use goat_core::codec::CONTAINERS_FORMAT;
+use goat_core::codec::SECOND_RELEASE_FORMAT;
 use goat_core::model::{FileKind, KeyRing, Secret, ServiceFile, ServiceSpec, StoredFile};
 use goat_core::orchestrator::Policy;
 use goat_core::state::command::{Action, FileChange};
@@ -39,7 +39,7 @@ pub fn actions() -> [Action; 5] {
 /// The rows of a service with a secret.
 pub fn rows() -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut leader = Leader::of_the_first_format(Policy::default());
-    leader.done(Action::SetFormat { format: CONTAINERS_FORMAT });
+    leader.done(Action::SetFormat { format: SECOND_RELEASE_FORMAT });
     for action in actions().into_iter().take(2) {
         leader.done(action);
     }

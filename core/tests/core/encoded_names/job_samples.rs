@@ -1,7 +1,8 @@
 //! Samples of commands and rows that concern jobs.
 
-use goat_core::codec::JOBS_FORMAT;
-use goat_core::model::{Job, Overlap, Schedule, ServiceSpec};
+use goat_core::codec::SECOND_RELEASE_FORMAT;
+use goat_core::model::job::RunTiming;
+use goat_core::model::{Job, Mode, Overlap, Schedule, ServiceSpec};
 use goat_core::orchestrator::Policy;
 use goat_core::state::command::{Action, NewTask, Step};
 
@@ -15,7 +16,10 @@ fn job() -> Box<ServiceSpec> {
         overlap: Overlap::Replace,
         start_deadline_ms: 3_600_000,
     };
-    Box::new(ServiceSpec { job: Some(Job { max_concurrent: 2, schedule: Some(schedule) }), ..*spec("a:1") })
+    Box::new(ServiceSpec {
+        job: Some(Job { max_concurrent: 2, schedule: Some(schedule), time_limit_ms: 0 }),
+        ..*spec("a:1")
+    })
 }
 
 /// One sample of each action that users request for jobs and tasks.
@@ -42,7 +46,7 @@ pub fn actions() -> Vec<Action> {
 /// The rows of a job with a failed run and one in progress.
 pub fn rows() -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut leader = Leader::of_the_first_format(Policy::default());
-    leader.done(Action::SetFormat { format: JOBS_FORMAT });
+    leader.done(Action::SetFormat { format: SECOND_RELEASE_FORMAT });
     leader.done(Action::create_service(SERVICE, job()));
     let start = Action::StartRun { id: SERVICE, note: note() };
     leader.done(start.clone());
@@ -52,4 +56,28 @@ pub fn rows() -> Vec<(Vec<u8>, Vec<u8>)> {
     let seen_version = leader.state.service(SERVICE).expect("it was created").version;
     leader.done(Action::Plan { steps: vec![Step::CreateTask(NewTask { node: None, ..new_task(seen_version) })] });
     leader.state.rows().into_iter().filter_map(|row| Some((row.key, row.value?))).collect()
+}
+
+const FOLLOW: Step = Step::FollowSchedule {
+    service: SERVICE,
+    due_at_ms: 2_000_000,
+    timing: RunTiming { wall_ms: 2_000_001, previous_ms: 1_940_000 },
+};
+
+pub fn schedule_actions() -> [Action; 1] {
+    [Action::Plan { steps: vec![FOLLOW, Step::RewindSchedule { service: SERVICE, from_ms: 2, to_ms: 1 }] }]
+}
+
+/// The row with the runs of a global job.
+pub fn restored_runs() -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut leader = Leader::new();
+    leader.nodes(2);
+    let mut spec = ServiceSpec { mode: Mode::Global, ..*job() };
+    spec.placement = Default::default();
+    leader.done(Action::create_service(SERVICE, spec));
+    leader.done(Action::Plan { steps: vec![FOLLOW] });
+    let id = leader.state.next_free_manager_id();
+    leader.done(Action::BootstrapFromSnapshot { id, name: text("m1"), address: text("host:1"), skip_versions: 1 });
+    let is_runs = |value: &[u8]| String::from_utf8_lossy(value).contains("scheduled_until_ms");
+    leader.rows.into_iter().filter(|(_, value)| is_runs(value)).collect()
 }

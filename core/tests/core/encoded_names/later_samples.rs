@@ -6,7 +6,7 @@ use goat_core::model::{
     ProbeRequest, TaskId, Version,
 };
 use goat_core::state::SettingsChange;
-use goat_core::state::command::Action;
+use goat_core::state::command::{Action, LeaseConfirmation};
 
 use super::samples::{SERVICE, spec, text};
 use crate::networks;
@@ -15,9 +15,21 @@ use crate::support::{Leader, plain_spec, tcp};
 pub fn actions() -> Vec<Action> {
     vec![
         Action::ChangeSettings(SettingsChange::default()),
+        Action::ReportVolumes {
+            node: NodeId::from_bits(1),
+            found: vec![goat_core::model::volume::FoundVolume {
+                name: text("data"),
+                creator: Some(NodeId::from_bits(2)),
+                is_empty: false,
+            }],
+        },
         Action::RestartTask { id: TaskId::from_bits(1) },
         Action::RemoveVolume { name: "data".into(), node: NodeId::from_bits(1) },
         Action::UpdateFreeDisk { node: NodeId::from_bits(1), bytes: 2 },
+        Action::ConfirmLeases {
+            node: NodeId::from_bits(1),
+            confirmations: vec![LeaseConfirmation { task: TaskId::from_bits(2), seen_version: Version(3) }],
+        },
         Action::SettleLeaseScale { seen_version: Version(1) },
         network_with_all_options(),
     ]
@@ -33,7 +45,7 @@ fn network_with_all_options() -> Action {
 /// The rows of a running service with all options of this format.
 pub fn rows() -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut leader = Leader::of_the_first_format(Default::default());
-    leader.done(Action::SetFormat { format: goat_core::codec::SETTINGS_FORMAT });
+    leader.done(Action::SetFormat { format: goat_core::codec::SECOND_RELEASE_FORMAT });
     leader.done(Action::ChangeSettings(SettingsChange { auto_rebalance: Some(true), allow_privileged: Some(true) }));
     let (node, set) = (leader.nodes(1)[0], [("operator/resources.gpu".into(), "1".into())].into());
     leader.done(Action::SetNodeLabels { node, set, remove: vec![] });
@@ -70,7 +82,7 @@ pub fn specs_with_networks() -> [Action; 2] {
     [spec_with_network(), spec_with_local_traffic()]
 }
 
-/// A spec with the options of format 11.
+/// A spec with a network of its node, affinities and further operators.
 fn spec_with_network() -> Action {
     let mut spec = spec("a:1");
     let options = &mut spec.container;
@@ -94,7 +106,7 @@ fn spec_with_local_traffic() -> Action {
 /// The rows of a running service with a network of the cluster and an ingress port.
 pub fn network_rows() -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut leader = Leader::of_the_first_format(Default::default());
-    leader.done(Action::SetFormat { format: goat_core::codec::NETWORKS_FORMAT });
+    leader.done(Action::SetFormat { format: goat_core::codec::SECOND_RELEASE_FORMAT });
     networks::add_node(&mut leader, 1, Vec::new());
     leader.done(networks::create("lan", "10.9.0.0/24"));
     leader.done(network_with_all_options());

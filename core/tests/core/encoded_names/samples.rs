@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use goat_core::codec::{BOUNDED_FORMAT, REVISIONS_FORMAT};
+use goat_core::codec::SECOND_RELEASE_FORMAT;
 use goat_core::model::{
     Authority, Availability, Cause, ChangeNote, ClusterId, Constraint, ContainerOptions, Desired, Device, Driver,
     FailureAction, HealthCheck, HealthProbe, ImageInfo, Inventory, JoinRole, JoinSecrets, ManagerRole, Mode, Mount,
@@ -125,7 +125,15 @@ fn secrets() -> JoinSecrets {
 
 fn register(node: NodeId, name: &str) -> Action {
     let (name, address, labels) = (text(name), text("10.0.0.5"), map("disk", "ssd"));
-    Action::RegisterNode { node, name, address, labels, inventory: inventory(), running: vec![TASK] }
+    Action::RegisterNode {
+        node,
+        name,
+        address,
+        labels,
+        inventory: inventory(),
+        running: vec![TASK],
+        unverified: Vec::new(),
+    }
 }
 
 pub fn new_task(seen_version: Version) -> NewTask {
@@ -139,6 +147,7 @@ pub fn new_task(seen_version: Version) -> NewTask {
         failures: 0,
         not_before_ms: 0,
         cause: Cause::User,
+        handover: None,
         spec_version: None,
         node: Some(NODE),
     }
@@ -234,7 +243,7 @@ pub fn optional_actions() -> Vec<Action> {
 /// The rows of a service whose update was rolled back.
 pub fn revision_rows() -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut leader = Leader::of_the_first_format(Policy::default());
-    leader.done(Action::SetFormat { format: REVISIONS_FORMAT });
+    leader.done(Action::SetFormat { format: SECOND_RELEASE_FORMAT });
     leader.done(register(NODE, "w1"));
     leader.done(Action::CreateService { id: SERVICE, spec: spec("a:1"), note: note() });
     let seen_version = leader.state.service(SERVICE).expect("it was created").version;
@@ -258,7 +267,7 @@ pub fn revision_rows() -> Vec<(Vec<u8>, Vec<u8>)> {
 /// The rows of a cluster after commands that set every field which is left out while it has its default.
 pub fn rows() -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut leader = Leader::of_the_first_format(Policy::default());
-    leader.done(Action::SetFormat { format: BOUNDED_FORMAT });
+    leader.done(Action::SetFormat { format: SECOND_RELEASE_FORMAT });
     leader.done(Action::AddManager { name: text("m1"), address: text("10.0.0.1:7700") });
     leader.done(Action::InitSecurity { authority: authority("first"), secrets: secrets() });
     leader.done(Action::IssueClient { name: text("ann"), expires_at_ms: 9 });

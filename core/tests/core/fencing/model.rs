@@ -3,6 +3,7 @@
 use stateright::{Model, Property};
 
 use super::arithmetic::{FAST, SLOW};
+use super::exemption::{self, Exemption};
 use super::protocol::{Defect, Protocol, Scenario};
 use super::world::{Action, Isolation, Message, Worker, World};
 
@@ -10,6 +11,7 @@ pub const NEVER_TWICE: &str = "never two live instances";
 pub const NEVER_STUCK: &str = "after a loss the slot can be reassigned";
 pub const RUNS: &str = "the task runs on either worker";
 pub const RUNS_ON: &str = "the task outlives its lease without managers";
+pub const AWAITED: &str = "a rival waits for a task that outlives its lease on an isolated worker";
 
 impl Protocol {
     fn actions_of(&self, world: &World, w: u8, actions: &mut Vec<Action>) {
@@ -41,7 +43,11 @@ impl Protocol {
         if !world.down[at] && self.is_due(world, at) {
             actions.push(Action::MarkDown(w));
         }
-        if world.leader.is_some() && world.owner.is_none() && !world.down[at] {
+        if world.leader.is_some()
+            && world.owner.is_none()
+            && !world.down[at]
+            && (w == 0 || !world.exemption.has_no_rival)
+        {
             actions.push(Action::Assign(w));
         }
     }
@@ -49,7 +55,7 @@ impl Protocol {
     /// Whether the slot can move to the other worker if its current worker never responds again and everything else
     /// works.
     fn can_be_reassigned(&self, world: &World) -> bool {
-        let Some(lost) = world.owner else { return true };
+        let Some(lost) = world.owner.filter(|_| world.exemption.is_settled()) else { return true };
         let mut world = world.clone();
         let other = 1 - lost;
         let ways = [
@@ -106,7 +112,12 @@ impl Model for Protocol {
             isolation: Isolation::None,
             found: [false; 2],
             workers: [Worker::new(self.oldest_lease); 2],
+            exemption: Exemption::default(),
         };
+        if self.has_exemptions {
+            // Exemptions add no time of their own. These clocks leave no margin between a task's end and its rival.
+            return vec![world([SLOW, SLOW], [FAST, FAST])];
+        }
         paces.into_iter().flat_map(|workers| managers.map(|managers| world(workers, managers))).collect()
     }
 
@@ -118,6 +129,9 @@ impl Model for Protocol {
         if let Scenario::StopIfIsolated { .. } = self.scenario {
             actions.push(Action::LoseLeader);
             actions.extend([Isolation::None, Isolation::FromManagers, Isolation::FromAll].map(Action::Isolate));
+        }
+        if self.has_exemptions {
+            actions.extend(exemption::actions(self, world).map(Action::Exemption));
         }
         for w in 0..2 {
             self.actions_of(world, w, actions);
@@ -142,6 +156,12 @@ impl Model for Protocol {
                     })
                 }));
             }
+        }
+        if self.has_exemptions {
+            properties.push(Property::sometimes(AWAITED, |protocol: &Self, world: &World| {
+                let runs_on = world.workers[0].runs && protocol.is_expired(world, 0) && !protocol.must_stop(world, 0);
+                runs_on && world.isolation == Isolation::FromAll && world.down[0] && !world.exemption.has_no_rival
+            }));
         }
         properties
     }

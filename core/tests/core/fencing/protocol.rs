@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::arithmetic::{EVIDENCE_TICKS, FAST, SLOW, first_tick, is_down, is_expired, is_silent, policy, renewed};
+use super::exemption::{self, Row};
 use super::world::{Action, Isolation, Message, World};
 use goat_core::lease::LeasePolicy;
 
@@ -27,6 +28,16 @@ pub enum Defect {
     EvidenceNeverExpires,
     /// The leader never marks a node as down.
     NeverMarksDown,
+    /// The leader gives away the slot of a lost task whose lease is not confirmed.
+    DoesNotAwait,
+    /// The task counts as leased as soon as the leader has noticed that a rival is possible.
+    NeedsNoConfirmation,
+    /// A confirmation also counts for a later lease of the task.
+    AcceptsOldConfirmations,
+    /// The worker confirms a lease that has expired, although it then needs time to stop the task.
+    ConfirmsWithoutALease,
+    /// Only the leader that exempted a task knows that.
+    ExemptionIsNotReplicated,
 }
 
 /// The service's policy, and the faults that can happen.
@@ -43,6 +54,8 @@ pub enum Scenario {
 pub struct Protocol {
     pub scenario: Scenario,
     pub defect: Defect,
+    /// Whether a rival can become impossible, and the first worker's task [exempt](exemption).
+    pub has_exemptions: bool,
     /// The first tick at which a lease has expired, and at which a node is marked as down, by clock rate.
     expired_at: BTreeMap<u8, u8>,
     down_at: BTreeMap<u8, u8>,
@@ -63,7 +76,11 @@ impl Protocol {
         let expired_at: BTreeMap<u8, u8> = table(&|pace| first_tick(|ticks| is_expired(&policy, ticks, pace)));
         let down_at: BTreeMap<u8, u8> = table(&|pace| first_tick(|ticks| is_down(&leaders_policy, ticks, pace)));
         let (oldest_lease, oldest_silence) = (expired_at[&SLOW], down_at[&SLOW]);
-        Self { scenario, defect, expired_at, down_at, oldest_lease, oldest_silence }
+        Self { scenario, defect, has_exemptions: false, expired_at, down_at, oldest_lease, oldest_silence }
+    }
+
+    pub fn with_exemptions(defect: Defect) -> Self {
+        Self { has_exemptions: true, ..Self::new(Scenario::StopIfIsolated { finds_within: 2 }, defect) }
     }
 
     pub fn is_expired(&self, world: &World, w: usize) -> bool {
@@ -74,7 +91,8 @@ impl Protocol {
     pub fn must_stop(&self, world: &World, w: usize) -> bool {
         let worker = &world.workers[w];
         let has_valid_evidence = self.scenario != Scenario::Stop && worker.has_valid_evidence(world.workers_pace[w]);
-        worker.runs && self.is_expired(world, w) && !has_valid_evidence
+        let is_exempt = w == 0 && world.exemption.is_exempt;
+        worker.runs && self.is_expired(world, w) && !has_valid_evidence && !is_exempt
     }
 
     pub fn is_due(&self, world: &World, w: usize) -> bool {
@@ -146,6 +164,9 @@ impl Protocol {
 
     fn elect(&self, world: &mut World, manager: u8) {
         world.has_stale_leader = self.defect == Defect::RenewsWithoutAQuorum;
+        if self.defect == Defect::ExemptionIsNotReplicated {
+            world.exemption.row = Row::Leased;
+        }
         world.leader = Some(manager);
         world.found = [false; 2];
         let waited = if self.defect == Defect::NewLeaderDoesNotWait { self.oldest_silence } else { 0 };
@@ -214,9 +235,17 @@ impl Protocol {
             Action::Probe(w) => Self::probe(&mut next, usize::from(w)),
             Action::MarkDown(w) => {
                 next.down[usize::from(w)] = true;
-                next.owner = next.owner.filter(|owner| *owner != w);
+                // An awaited task keeps its slot, and is resumed when its node returns.
+                let is_awaited = w == 0 && next.exemption.row != Row::Leased && self.defect != Defect::DoesNotAwait;
+                next.owner = next.owner.filter(|owner| *owner != w || is_awaited);
             }
-            Action::Assign(w) => next.owner = Some(w),
+            Action::Assign(w) => {
+                next.owner = Some(w);
+                if w == 0 {
+                    next.exemption = next.exemption.for_next_task();
+                }
+            }
+            Action::Exemption(action) => exemption::apply(self, &mut next, action),
         }
         self.merge_equivalent(&mut next);
         next

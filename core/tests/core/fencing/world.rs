@@ -13,6 +13,7 @@
 //! - Messages that are too old to renew a lease are dropped.
 
 use super::arithmetic::{EVIDENCE_TICKS, FRESH_TICKS, SLOW};
+use super::exemption::{Exemption, ExemptionAction};
 
 /// The message in flight between a worker and the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -66,6 +67,7 @@ pub struct World {
     /// Workers to which this leader has granted a heartbeat. Only used with `stop-if-isolated`.
     pub found: [bool; 2],
     pub workers: [Worker; 2],
+    pub exemption: Exemption,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,6 +93,7 @@ pub enum Action {
     /// The leader marks the node as down, and its task is lost.
     MarkDown(u8),
     Assign(u8),
+    Exemption(ExemptionAction),
 }
 
 impl Worker {

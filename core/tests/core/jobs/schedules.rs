@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn scheduled(cron: &str, overlap: Overlap) -> ServiceSpec {
+pub(super) fn scheduled(cron: &str, overlap: Overlap) -> ServiceSpec {
     let schedule =
         Schedule { cron: cron.into(), time_zone: "Europe/Berlin".into(), overlap, start_deadline_ms: HOUR_MS };
     job(1, Job { schedule: Some(schedule), ..Job::default() })
@@ -15,7 +15,7 @@ fn a_scheduled_run_starts_once_whatever_leaders_propose() {
     leader.advance_clock(HOUR_MS);
     leader.elect();
     let first = leader.plan();
-    assert!(matches!(first.steps[..], [Step::StartRun { .. }]), "{first}");
+    assert!(matches!(first.steps[..], [Step::FollowSchedule { .. }]), "{first}");
     leader.carry_out(first.clone());
     leader.carry_out(first);
     leader.run_workers();

@@ -12,7 +12,15 @@ fn add_proxy_node(leader: &mut Leader, number: u64) -> NodeId {
     let (node, name, address) = (NodeId::from_bits(number), format!("w{number}"), format!("192.0.2.{number}"));
     let labels = [(NETWORKS_LABEL.into(), PROXY_ONLY.into())].into();
     let inventory = Inventory { drivers: [Driver::Docker, Driver::Process].into(), ..roomy() };
-    leader.done(Action::RegisterNode { node, name, address, labels, inventory, running: Vec::new() });
+    leader.done(Action::RegisterNode {
+        node,
+        name,
+        address,
+        labels,
+        inventory,
+        running: Vec::new(),
+        unverified: Vec::new(),
+    });
     node
 }
 

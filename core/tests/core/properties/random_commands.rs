@@ -127,6 +127,7 @@ fn node_action(leader: &Leader, number: u64, what: u8, variant: u8) -> Action {
             labels: Default::default(),
             inventory: inventory(),
             running: claims(leader, node, variant),
+            unverified: claims(leader, node, variant / 4),
         },
         3 => Action::UpdateInventory { node, inventory: inventory() },
         4 | 5 => {
@@ -229,6 +230,7 @@ fn some_step(leader: &Leader, what: u8, pick: u8, node: u64, sees: Sees, variant
                 failures: u32::from(variant),
                 not_before_ms: 0,
                 cause: Cause::User,
+                handover: None,
                 spec_version: newest.map(|task| task.spec_version),
                 node: Some(node),
             })

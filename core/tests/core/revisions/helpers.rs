@@ -22,10 +22,10 @@ pub fn set_image(leader: &mut Leader, tag: u32) {
     leader.update(WEB, |spec| spec.image = format!("registry.example/app:{tag}"));
 }
 
-/// Returns the tag that the newest task of each slot runs, with its state.
+/// Returns the tag that the incumbent of each slot runs, with its state.
 pub fn tags(leader: &Leader) -> Vec<String> {
     let tag = |slot: u32| {
-        let task = leader.newest(WEB, slot);
+        let task = leader.state.incumbent(WEB, slot).expect("the slot has a task");
         let spec = leader.state.spec_of(task).expect("its spec is stored");
         format!("{} {}", spec.image.rsplit(':').next().unwrap_or_default(), task.state.as_str())
     };

@@ -12,7 +12,7 @@ fn start_first(parallelism: u32) -> UpdatePolicy {
 }
 
 fn running(leader: &Leader) -> usize {
-    tags(leader).iter().filter(|tag| tag.ends_with("running")).count()
+    leader.state.running(WEB) as usize
 }
 
 #[test]
@@ -31,7 +31,6 @@ fn old_tasks_stop_after_as_many_new_ones_have_run_for_the_monitor_time() {
         }
         assert_eq!(tags(&leader), ["2 running"; 3]);
         leader.assert_settled();
-        // The next update uses the slots that are free now.
         set_image(&mut leader, 3);
         run_for(&mut leader, 6 * MONITOR_MS);
         assert_eq!(tags(&leader), ["3 running"; 3]);
@@ -47,7 +46,8 @@ fn an_image_that_fails_costs_no_running_task() {
     crash_for(&mut leader, ":2", 2_000);
     run_for(&mut leader, 3 * MONITOR_MS);
     assert_eq!(tags(&leader), ["1 running"; 3]);
-    assert_eq!((1..=3).map(|slot| leader.newest(WEB, slot).id).collect::<Vec<_>>(), before);
+    let after = (1..=3).filter_map(|slot| leader.state.incumbent(WEB, slot));
+    assert_eq!(after.map(|task| task.id).collect::<Vec<_>>(), before);
     assert_eq!(states(&leader).last(), Some(&(3, UpdateState::Completed)));
     leader.assert_settled();
 }
@@ -104,6 +104,6 @@ fn annotations_need_a_newer_format_and_replace_no_task() {
     leader.update(WEB, |spec| drop(spec.annotations.insert("a".into(), "b".into())));
     assert_eq!(states(&leader), [(1, UpdateState::Completed)]);
     let encoded = goat_core::codec::encode(&*leader.state.service(WEB).expect("it exists").spec);
-    assert_eq!(encoded[0], goat_core::codec::KEY_RING_FORMAT);
+    assert_eq!(encoded[0], goat_core::codec::SECOND_RELEASE_FORMAT);
     assert!(encoded.ends_with(b"annotations\x81\xa1a\xa1b"), "the encoded name must not change");
 }

@@ -2,76 +2,72 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use goat_core::model::{ContainerOptions, Device, FileKind, Mount, Port, ServiceFile, ServiceSpec, Ulimit};
+use goat_core::model::container::Kind;
+use goat_core::model::{
+    ContainerOptions, Device, FileKind, Mount, NetworkAttachment, Port, ServiceFile, ServiceSpec, Ulimit,
+};
 use goat_proto::convert::{INGRESS_MODE, WireEnum};
 use saphyr::Yaml;
 
-use super::{entries, flag, integer, list, mapping, nothing, pairs, text};
-use crate::compose::container::NAMESPACES;
+use super::{duration, entries, flag, integer, list, mapping, nothing, number, pairs, text};
+use crate::compose::container::{NAMESPACES, keys_in};
 
 /// The keys of a service that are settings of its containers, some of them with empty values.
-pub fn keys(options: &ContainerOptions) -> Vec<(&'static str, Yaml<'static>)> {
-    let texts = |texts: &[String]| list(texts.iter().map(text));
-    let ulimit = |limit: &Ulimit| {
-        let value = mapping([("soft", integer(limit.soft)), ("hard", integer(limit.hard))]);
-        (limit.name.clone(), value)
-    };
-    let device = |device: &Device| text(format!("{}:{}:{}", device.source, device.target, device.permissions));
-    let logging = mapping([("driver", text(&options.log_driver)), ("options", pairs(&options.log_options))]);
-    let unless_zero = |number: i64| if number == 0 { nothing() } else { integer(number) };
-    vec![
-        ("user", text(&options.user)),
-        ("group_add", texts(&options.groups)),
-        ("working_dir", text(&options.workdir)),
-        ("hostname", text(&options.hostname)),
-        ("tty", flag(options.tty)),
-        ("read_only", flag(options.read_only)),
-        ("stop_signal", text(&options.stop_signal)),
-        ("shm_size", unless_zero(options.shm_bytes as i64)),
-        ("cap_add", texts(&options.cap_add)),
-        ("cap_drop", texts(&options.cap_drop)),
-        ("security_opt", texts(&options.security_opts)),
-        ("sysctls", pairs(&options.sysctls)),
-        ("ulimits", entries(options.ulimits.iter().map(ulimit))),
-        ("devices", list(options.devices.iter().map(device))),
-        ("oom_score_adj", unless_zero(options.oom_score_adj.into())),
-        ("cpuset", text(&options.cpuset)),
-        ("runtime", text(&options.runtime)),
-        ("dns", texts(&options.dns)),
-        ("dns_search", texts(&options.dns_search)),
-        ("dns_opt", texts(&options.dns_options)),
-        ("extra_hosts", texts(&options.hosts)),
-        ("logging", logging),
-    ]
-}
-
-/// The keys that say how a container shares the node's namespaces, swap and CPUs.
-pub fn sharing(options: &ContainerOptions) -> impl Iterator<Item = (&'static str, Yaml<'static>)> {
-    let unless_zero = |number: i64| if number == 0 { nothing() } else { integer(number) };
+pub fn keys(options: &ContainerOptions) -> impl Iterator<Item = (&'static str, Yaml<'static>)> {
     let namespaces =
         NAMESPACES.map(|(key, namespace)| (key, options.namespaces.get(namespace).map_or_else(nothing, text)));
-    namespaces.into_iter().chain([
-        (
-            "network_mode",
-            options
-                .networks
-                .iter()
-                .find(|network| !network.is_cluster_wide)
-                .map_or_else(nothing, |network| text(&network.name)),
-        ),
-        ("stdin_open", flag(options.stdin_open)),
-        ("storage_opt", pairs(&options.storage_options)),
-        ("privileged", flag(options.privileged)),
-        ("memswap_limit", unless_zero(options.memory_swap_bytes)),
-        ("mem_swappiness", options.memory_swappiness.map_or_else(nothing, super::number)),
-        ("cpu_shares", unless_zero(options.cpu_shares.into())),
+    let local_network = options.networks.iter().find(|network| !network.is_cluster_wide);
+    declared("", options).chain(namespaces).chain([
+        ("logging", mapping(declared("logging", options))),
+        ("network_mode", local_network.map_or_else(nothing, |network| text(&network.name))),
     ])
+}
+
+/// The keys of the table that are directly in `parent`, some of them with empty values.
+pub fn declared(parent: &str, options: &ContainerOptions) -> impl Iterator<Item = (&'static str, Yaml<'static>)> {
+    keys_in(parent).map(move |(key, kind)| (key, value(kind, options)))
+}
+
+fn value(kind: &Kind, options: &ContainerOptions) -> Yaml<'static> {
+    let unless_zero = |number: i64| if number == 0 { nothing() } else { integer(number) };
+    let ulimit = |Ulimit { name, soft, hard }: &Ulimit| {
+        (name.clone(), mapping([("soft", integer(*soft)), ("hard", integer(*hard))]))
+    };
+    let device = |Device { source, target, permissions }: &Device| text(format!("{source}:{target}:{permissions}"));
+    let network = |network: &NetworkAttachment| {
+        (network.name.clone(), mapping([("aliases", list(network.aliases.iter().map(text)))]))
+    };
+    match kind {
+        Kind::Text(field) => text(field.get(options)),
+        Kind::Words(field) | Kind::Lines(field) | Kind::Hosts(field) => list(field.get(options).iter().map(text)),
+        Kind::Pairs(field) | Kind::Namespaces(field) => pairs(field.get(options)),
+        Kind::Switch(field, _) => flag(*field.get(options)),
+        Kind::Integer(field) => unless_zero((*field.get(options)).into()),
+        Kind::Count(field) => unless_zero((*field.get(options)).into()),
+        Kind::OptionalCount(field) => field.get(options).map_or_else(nothing, number),
+        Kind::Bytes(field) => unless_zero(*field.get(options) as i64),
+        Kind::BytesOrUnlimited(field) => unless_zero(*field.get(options)),
+        Kind::Milliseconds(field) => Some(*field.get(options)).filter(|ms| *ms > 0).map_or_else(nothing, duration),
+        Kind::Ulimits(field) => entries(field.get(options).iter().map(ulimit)),
+        Kind::Devices(field) => list(field.get(options).iter().map(device)),
+        Kind::Networks(field) => entries(field.get(options).iter().filter(|it| it.is_cluster_wide).map(network)),
+    }
 }
 
 /// An entry of a service's `volumes`.
 pub fn mount(mount: &Mount) -> Yaml<'static> {
     if goat_core::model::volume::is_anonymous(mount) {
         return text(&mount.target);
+    }
+    if mount.is_shared && mount.tmpfs.is_none() {
+        return mapping([
+            ("type", text(if mount.source.starts_with('/') { "bind" } else { "volume" })),
+            ("source", text(&mount.source)),
+            ("target", text(&mount.target)),
+            ("read_only", flag(mount.read_only)),
+            ("consistency", text(goat_core::model::volume::SHARED_CONSISTENCY)),
+            ("bind", mapping([("propagation", text(&mount.propagation))])),
+        ]);
     }
     let Some(tmpfs) = mount.tmpfs else {
         let mode = format!("{},{}", if mount.read_only { "ro" } else { "" }, mount.propagation);
@@ -124,12 +120,6 @@ pub fn volumes(specs: &[ServiceSpec]) -> Yaml<'static> {
         (mount.source.clone(), declaration)
     });
     entries(declared.collect::<BTreeMap<_, _>>())
-}
-
-/// The networks of the cluster that a service joins, with its aliases.
-pub fn networks(spec: &ServiceSpec) -> Yaml<'static> {
-    let aliases = |aliases: &[String]| mapping([("aliases", list(aliases.iter().map(text)))]);
-    entries(spec.attachments().map(|attachment| (attachment.name.clone(), aliases(&attachment.aliases))))
 }
 
 /// Declares the networks as external: they exist already.

@@ -1,8 +1,8 @@
 //! Exported files are read again.
 
 use goat_core::model::{
-    Comparison, ContainerOptions, Device, FailureAction, Mount, NetworkAttachment, Protocol, PullPolicy, ServiceFile,
-    Strategy, Tmpfs, Ulimit, VolumeOptions,
+    Comparison, ContainerOptions, FailureAction, Mount, NetworkAttachment, Protocol, PullPolicy, ServiceFile, Strategy,
+    Tmpfs, Ulimit, VolumeOptions,
 };
 
 use super::*;
@@ -22,43 +22,21 @@ fn placement() -> Placement {
     }
 }
 
+fn full() -> ServiceSpec {
+    serde_json::from_str(include_str!("../../../../core/tests/core/full_spec.json")).expect("the spec is valid")
+}
+
+/// Every option, except those that the rest of the spec contradicts or that a file cannot contain.
 fn container() -> ContainerOptions {
-    let (text, texts) = (|text: &str| text.to_owned(), |one: &str| vec![one.to_owned(), "x".to_owned()]);
     ContainerOptions {
-        user: text("1000:1000"),
-        groups: texts("44"),
-        workdir: text("/app"),
-        hostname: text("web-{{.Task.Slot}}"),
-        tty: true,
-        read_only: true,
-        stop_signal: text("SIGUSR1"),
-        shm_bytes: 1 << 26,
-        cap_add: vec![text("NET_ADMIN")],
-        cap_drop: vec![text("ALL")],
-        security_opts: vec![text("no-new-privileges")],
-        sysctls: [(text("net.core.somaxconn"), text("1024"))].into(),
-        ulimits: vec![Ulimit { name: text("nofile"), soft: -1, hard: -1 }],
-        devices: vec![Device { source: text("/dev/a"), target: text("/dev/b"), permissions: text("r") }],
-        oom_score_adj: -5,
-        cpuset: text("0-3"),
-        runtime: text("runsc"),
-        dns: vec![text("10.0.0.1")],
-        dns_search: texts("a.example"),
-        dns_options: texts("ndots:2"),
-        hosts: vec![text("db:10.0.0.5")],
-        log_driver: text("journald"),
-        log_options: [(text("tag"), text("$a"))].into(),
-        privileged: false,
-        namespaces: [("ipc".into(), "shareable".into())].into(),
-        memory_swap_bytes: 0,
-        memory_swappiness: Some(10),
-        cpu_shares: 512,
+        user: "1000:1000".into(),
+        hostname: "web-{{.Task.Slot}}".into(),
+        ulimits: vec![Ulimit { name: "nofile".into(), soft: -1, hard: -1 }],
+        log_options: [("tag".into(), "$a".into())].into(),
         nvidia_gpus: false,
         no_healthcheck: false,
-        stdin_open: true,
-        networks: vec![NetworkAttachment { name: text("lan"), ..Default::default() }],
-        storage_options: [(text("size"), text("1g"))].into(),
-        stop_delay_ms: 2_000,
+        networks: vec![NetworkAttachment { name: "lan".into(), ..Default::default() }],
+        ..full().container
     }
 }
 
@@ -86,11 +64,13 @@ fn mounts() -> Vec<Mount> {
     vec![
         Mount { source: text("shop_data"), target: text("/data"), read_only: true, ..Mount::default() },
         Mount { source: text("/srv"), target: text("/srv"), propagation: text("rslave"), ..Mount::default() },
+        Mount { source: text("/log"), target: text("/log"), is_shared: true, ..Mount::default() },
         Mount { target: text("/run"), tmpfs, ..Mount::default() },
         Mount { source: text("shop_nfs"), target: text("/nfs"), volume: Some(volume), ..Mount::default() },
     ]
 }
 
+/// A new field comes from the full spec, so the export must keep it.
 fn web() -> ServiceSpec {
     let text = |text: &str| text.to_owned();
     let pair = |key: &str, value: &str| (text(key), text(value));
@@ -121,10 +101,18 @@ fn web() -> ServiceSpec {
             start_interval_ms: None,
         }),
         stop_grace_ms: 61_000,
-        init: true,
         pids_limit: Some(0),
         update: UpdatePolicy { parallelism: 2, failure_action: FailureAction::Rollback, ..Default::default() },
-        ..ServiceSpec::default()
+        rollback: UpdatePolicy { parallelism: 3, progress_deadline_ms: Some(0), ..Default::default() },
+        // These contradict the fields above, or have tests of their own.
+        job: None,
+        routing: Default::default(),
+        driver: Default::default(),
+        // A file has the digest as a part of the image, and cannot contain the others.
+        image_digest: None,
+        annotations: Default::default(),
+        generic_resources: Default::default(),
+        ..full()
     }
 }
 
@@ -149,7 +137,7 @@ fn an_exported_file_describes_the_same_services() {
         image: "job:1".into(),
         labels: [(STACK_LABEL.to_owned(), "shop".to_owned())].into(),
         mode: Mode::Global,
-        job: Some(Job { max_concurrent: 2, schedule: Some(schedule) }),
+        job: Some(Job { max_concurrent: 2, schedule: Some(schedule), time_limit_ms: 90_000 }),
         restart: RestartPolicy { condition: RestartCondition::No, ..Default::default() },
         stop_grace_ms: DEFAULT_STOP_GRACE_MS,
         ..ServiceSpec::default()

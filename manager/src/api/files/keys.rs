@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
-use goat_core::codec::{CONTAINERS_FORMAT, KEY_RING_FORMAT};
 use goat_core::model::{KeyRing, RequestId, Secret, StoredFile};
 use goat_core::state::command::{Action, FileChange, Outcome};
 use goat_proto::convert;
@@ -32,8 +31,8 @@ pub(super) async fn propose(group: &Group, request: Option<RequestId>, change: F
     }
 }
 
-fn require_format(group: &Group, format: u8) -> Result<(), Status> {
-    if group.view().read().format() < format {
+fn require_format(group: &Group) -> Result<(), Status> {
+    if group.view().read().has_first_format() {
         return Err(Status::failed_precondition(
             "the cluster needs a newer data format: run `goatctl cluster upgrade`",
         ));
@@ -49,7 +48,7 @@ fn new_key() -> Result<Secret, Status> {
 pub(super) async fn key_ring(group: &Group) -> Result<KeyRing, Status> {
     let known = || group.view().read().key_ring().cloned();
     if known().is_none() {
-        require_format(group, CONTAINERS_FORMAT)?;
+        require_format(group)?;
         // Refused if another manager has created one in the meantime.
         let action = Action::ChangeFiles(FileChange::SetKey { key: new_key()? });
         group.propose(None, action).await.map_err(|error| error.into_status(group))?;
@@ -58,15 +57,11 @@ pub(super) async fn key_ring(group: &Group) -> Result<KeyRing, Status> {
     known().ok_or_else(|| Status::unavailable("the encryption key is not replicated yet; try again"))
 }
 
-/// Names an encrypted content, so that it cannot stand for another one.
-fn context(file: &StoredFile) -> String {
-    format!("{} {}", file.kind, file.name)
-}
-
 /// Returns the file with this content, under the current key.
 pub(super) fn encrypt(group: &Group, keys: &KeyRing, file: StoredFile, data: &[u8]) -> Result<Box<StoredFile>, Status> {
     let key = group.view().unlock_key().data_key(keys, keys.generation)?;
-    let sealed = seal(key.expose(), &context(&file), data).map_err(|error| Status::internal(error.to_string()))?;
+    let sealed =
+        seal(key.expose(), &file.sealing_context(), data).map_err(|error| Status::internal(error.to_string()))?;
     Ok(Box::new(StoredFile {
         sealed: Secret::new(sealed),
         key_generation: keys.generation,
@@ -77,13 +72,13 @@ pub(super) fn encrypt(group: &Group, keys: &KeyRing, file: StoredFile, data: &[u
 
 pub(super) fn decrypt(group: &Group, keys: &KeyRing, file: &StoredFile) -> Result<Vec<u8>, Status> {
     let key = group.view().unlock_key().data_key(keys, file.key_generation)?;
-    open(key.expose(), &context(file), file.sealed.expose())
-        .map_err(|error| Status::data_loss(format!("{}: {error}", context(file))))
+    open(key.expose(), &file.sealing_context(), file.sealed.expose())
+        .map_err(|error| Status::data_loss(format!("{}: {error}", file.sealing_context())))
 }
 
 pub(super) async fn rotate(group: &Group, request: RotateKeyRequest) -> Result<LockStatus, Status> {
     let request_id = convert::parse("request_id", &request.request_id)?;
-    require_format(group, KEY_RING_FORMAT)?;
+    require_format(group)?;
     let (keys, own) = (key_ring(group).await?, group.view().unlock_key());
     let unlock_key = match request.unlock_key {
         None => own.of(&keys)?,

@@ -1,23 +1,26 @@
-//! `TaskTemplate.ContainerSpec`, without mounts, secrets and configs.
+//! `TaskTemplate.ContainerSpec`, without mounts, secrets and configs, and the options that the table of container options
+//! declares to be the same in Docker.
 
 use bollard_stubs::models::{
     self as docker, TaskSpecContainerSpec as ContainerSpec, TaskSpecContainerSpecIsolationEnum as Isolation,
     TaskSpecContainerSpecPrivileges as Privileges, TaskSpecContainerSpecPrivilegesAppArmorModeEnum as AppArmor,
     TaskSpecContainerSpecPrivilegesSeccompModeEnum as Seccomp,
 };
+use goat_core::model::container::{CONTAINER_OPTIONS, DockerField};
 use goat_core::model::image::ImageReference;
 use goat_core::model::{ContainerOptions, HealthCheck, HealthProbe, ServiceSpec, Ulimit};
 use goat_proto::convert::{DEFAULT_STOP_GRACE_MS, image_text};
+use serde_json::Value;
 use tonic::Status;
 
-use super::{Reader, map, millis, nanos, nonzero, number, or_empty, refuse, set, sorted};
+use super::{Reader, millis, nanos, number, or_empty, refuse, set, sorted};
 
 /// Docker's default for the interval and the timeout of a health check.
 const DEFAULT_HEALTH_MS: u64 = 30_000;
 const DEFAULT_HEALTH_RETRIES: u32 = 3;
 const SHELL: [&str; 2] = ["/bin/sh", "-c"];
 
-pub(super) fn read(reader: &mut Reader<'_>, from: &ContainerSpec, spec: &mut ServiceSpec) -> Result<(), Status> {
+pub(super) fn read(reader: &mut Reader<'_>, from: &mut ContainerSpec, spec: &mut ServiceSpec) -> Result<(), Status> {
     let image = or_empty(&from.image);
     (spec.image, spec.image_digest) = match (ImageReference::split(&image).tag, image.split_once('@')) {
         (Some(_), Some((tagged, digest))) => (tagged.to_owned(), Some(digest.to_owned())),
@@ -43,38 +46,67 @@ pub(super) fn read(reader: &mut Reader<'_>, from: &ContainerSpec, spec: &mut Ser
     if matches!(from.isolation, Some(Isolation::PROCESS | Isolation::HYPERV)) {
         return Err(refuse("Isolation", "exists only on Windows; remove it"));
     }
-    spec.container = read_options(from)?;
-    from.health_check.as_ref().map_or(Ok(()), |check| read_health(reader, check, spec))
+    read_converted_options(from, &mut spec.container)?;
+    let has_test = from.health_check.iter().flat_map(|check| &check.test).any(|test| !test.is_empty());
+    match reader.current.and_then(|current| current.health.as_ref()).filter(|check| is_hidden(check) && !has_test) {
+        Some(hidden) => {
+            // Without its probe, the check must not appear in the spec that clients read back.
+            spec.health = Some(with_times(hidden, &from.health_check.take().unwrap_or_default())?);
+            Ok(())
+        }
+        None => from.health_check.as_ref().map_or(Ok(()), |check| read_health(reader, check, spec)),
+    }
 }
 
-fn read_options(from: &ContainerSpec) -> Result<ContainerOptions, Status> {
-    let dns = or_empty(&from.dns_config);
+/// Whether Docker does not have the check's kind of probe.
+const fn is_hidden(check: &HealthCheck) -> bool {
+    !matches!(check.probe, HealthProbe::Command { .. } | HealthProbe::Image)
+}
+
+/// Returns a check with the times and retries that `from` sets.
+fn with_times(check: &HealthCheck, from: &docker::HealthConfig) -> Result<HealthCheck, Status> {
+    let interval_ms = millis("Healthcheck.Interval", from.interval)?.unwrap_or(check.interval_ms);
+    let timeout_ms = millis("Healthcheck.Timeout", from.timeout)?.unwrap_or(check.timeout_ms.min(interval_ms));
+    Ok(HealthCheck {
+        interval_ms: interval_ms.max(timeout_ms),
+        timeout_ms,
+        start_period_ms: millis("Healthcheck.StartPeriod", from.start_period)?.unwrap_or(check.start_period_ms),
+        retries: set(&number("Healthcheck.Retries", from.retries)?).unwrap_or(check.retries),
+        start_interval_ms: millis("Healthcheck.StartInterval", from.start_interval)?.or(check.start_interval_ms),
+        ..check.clone()
+    })
+}
+
+/// Reads the options that are [`DockerField::Same`] from a `TaskTemplate`.
+pub(super) fn read_same_options(task: &Value, options: &mut ContainerOptions) -> Result<(), Status> {
+    for option in CONTAINER_OPTIONS {
+        let DockerField::Same(path) = option.docker else { continue };
+        let Some(value) = path.split('.').try_fold(task, |parent, name| parent.get(name)) else { continue };
+        // The value has the right type, since it comes from Docker's struct.
+        let field = path.trim_start_matches("ContainerSpec.");
+        (option.set_json)(options, value).map_err(|_| refuse(field, format_args!("{value} is out of range")))?;
+    }
+    Ok(())
+}
+
+/// Adds the options that are [`DockerField::Same`] to a `TaskTemplate`.
+pub(super) fn write_same_options(options: &ContainerOptions, task: &mut Value) {
+    for option in options.set_options() {
+        let DockerField::Same(path) = option.docker else { continue };
+        *path.split('.').fold(&mut *task, |parent, name| &mut parent[name]) = (option.to_json)(options);
+    }
+}
+
+fn read_converted_options(from: &ContainerSpec, options: &mut ContainerOptions) -> Result<(), Status> {
     let ulimit = |limit: &docker::ResourcesUlimits| Ulimit {
         name: or_empty(&limit.name),
         soft: or_empty(&limit.soft),
         hard: or_empty(&limit.hard),
     };
-    Ok(ContainerOptions {
-        user: or_empty(&from.user),
-        groups: or_empty(&from.groups),
-        workdir: or_empty(&from.dir),
-        hostname: or_empty(&from.hostname),
-        tty: or_empty(&from.tty),
-        stdin_open: or_empty(&from.open_stdin),
-        read_only: or_empty(&from.read_only),
-        stop_signal: or_empty(&from.stop_signal),
-        cap_add: or_empty(&from.capability_add),
-        cap_drop: or_empty(&from.capability_drop),
-        security_opts: read_privileges(&or_empty(&from.privileges))?,
-        sysctls: sorted(&from.sysctls),
-        ulimits: from.ulimits.iter().flatten().map(ulimit).collect(),
-        oom_score_adj: number("OomScoreAdj", from.oom_score_adj)?,
-        dns: or_empty(&dns.nameservers),
-        dns_search: or_empty(&dns.search),
-        dns_options: or_empty(&dns.options),
-        hosts: read_hosts(from.hosts.as_deref().unwrap_or_default())?,
-        ..ContainerOptions::default()
-    })
+    options.security_opts = read_privileges(&or_empty(&from.privileges))?;
+    options.ulimits = from.ulimits.iter().flatten().map(ulimit).collect();
+    options.hosts = read_hosts(from.hosts.as_deref().unwrap_or_default())?;
+    Ok(())
 }
 
 /// Converts lines of /etc/hosts to `NAME:IP`.
@@ -196,35 +228,17 @@ pub(super) fn write(spec: &ServiceSpec, has_defaults: bool) -> ContainerSpec {
     let ulimit =
         |Ulimit { name, soft, hard }| docker::ResourcesUlimits { name: Some(name), soft: Some(soft), hard: Some(hard) };
     let hosts = options.hosts.iter().filter_map(|host| host.split_once(':'));
-    let dns = docker::TaskSpecContainerSpecDnsConfig {
-        nameservers: set(&options.dns),
-        search: set(&options.dns_search),
-        options: set(&options.dns_options),
-    };
     ContainerSpec {
         image: Some(image_text(spec)),
         command: set(&spec.command),
         args: set(&spec.args),
         env: set(&spec.env.iter().map(|(key, value)| format!("{key}={value}")).collect()),
-        hostname: set(&options.hostname),
-        dir: set(&options.workdir),
-        user: set(&options.user),
-        groups: set(&options.groups),
         privileges: set(&write_privileges(&options.security_opts)),
-        tty: set(&options.tty),
-        open_stdin: set(&options.stdin_open),
-        read_only: set(&options.read_only),
-        stop_signal: set(&options.stop_signal),
         stop_grace_period: (has_defaults || spec.stop_grace_ms != DEFAULT_STOP_GRACE_MS)
             .then(|| nanos(spec.stop_grace_ms)),
         health_check: write_health(spec),
         hosts: set(&hosts.map(|(name, address)| format!("{address} {name}")).collect()),
-        dns_config: set(&dns),
-        oom_score_adj: nonzero(options.oom_score_adj),
         init: set(&spec.init),
-        sysctls: map(&options.sysctls),
-        capability_add: set(&options.cap_add),
-        capability_drop: set(&options.cap_drop),
         ulimits: set(&options.ulimits.iter().cloned().map(ulimit).collect()),
         ..ContainerSpec::default()
     }

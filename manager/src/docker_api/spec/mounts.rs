@@ -1,6 +1,7 @@
 //! The mounts, secrets and configs of a container.
 
 use bollard_stubs::models::{self as docker, MountType, TaskSpecContainerSpec as ContainerSpec};
+use goat_core::model::volume::SHARED_CONSISTENCY;
 use goat_core::model::{FileKind, Mount, ServiceFile, ServiceSpec, StoredFile, Tmpfs, VolumeOptions};
 use goat_core::state::State;
 use tonic::Status;
@@ -46,6 +47,7 @@ fn read_mount(from: &docker::Mount) -> Result<Mount, Status> {
     }
     let is_path = source.starts_with('/');
     let mut mount = Mount { source, target: target.clone(), read_only: or_empty(&from.read_only), ..Mount::default() };
+    mount.is_shared = from.consistency.as_deref() == Some(SHARED_CONSISTENCY);
     match from.typ.unwrap_or(MountType::BIND) {
         MountType::BIND if is_path => {
             mount.propagation = bind.propagation.map(|mode| mode.to_string()).unwrap_or_default()
@@ -87,6 +89,7 @@ fn write_mount(mount: &Mount) -> docker::Mount {
         source: set(&mount.source),
         target: Some(mount.target.clone()),
         read_only: set(&mount.read_only),
+        consistency: mount.is_shared.then(|| SHARED_CONSISTENCY.into()),
         bind_options: set(&docker::MountBindOptions { propagation, ..Default::default() }),
         volume_options: set(&docker::MountVolumeOptions {
             no_copy: set(&volume.no_copy),
@@ -103,7 +106,7 @@ fn write_mount(mount: &Mount) -> docker::Mount {
     }
 }
 
-const fn directory(kind: FileKind) -> &'static str {
+pub(super) const fn directory(kind: FileKind) -> &'static str {
     if matches!(kind, FileKind::Secret) { "/run/secrets/" } else { "/" }
 }
 

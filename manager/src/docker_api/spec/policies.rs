@@ -77,6 +77,7 @@ fn read_update(field: &str, from: &docker::ServiceSpecUpdateConfig) -> Result<Up
         failure_action: parse_enum_or(field, &action, default.failure_action)?,
         order: parse_enum_or(field, &order, default.order)?,
         canary: 0,
+        progress_deadline_ms: None,
     })
 }
 

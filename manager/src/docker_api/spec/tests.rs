@@ -1,7 +1,8 @@
 //! Specs on their way from one side to the other and back.
 
+use goat_core::model::container::{CONTAINER_OPTIONS, DockerField};
 use goat_core::model::validate::validate_submitted;
-use goat_core::model::{Device, HealthCheck, HealthProbe, OnDisconnect, Port, RestartCondition};
+use goat_core::model::{Device, HealthCheck, HealthProbe, NetworkAttachment, OnDisconnect, Port, RestartCondition};
 use serde_json::json;
 
 use super::*;
@@ -119,6 +120,7 @@ fn a_value_without_its_effect_is_refused_or_causes_a_warning() {
     for (path, value, problem) in [
         ("/Mode/Global", json!({}), "Mode: must specify only one"),
         ("/Mode/Replicated/Replicas", json!(-1), "Mode.Replicated.Replicas: -1 is out of range"),
+        ("/TaskTemplate/ContainerSpec/OomScoreAdj", json!(1_i64 << 32), "OomScoreAdj: 4294967296 is out of range"),
         ("/TaskTemplate/Runtime", json!("plugin"), "only containers"),
         ("/TaskTemplate/ContainerSpec/Mounts/0/VolumeOptions", json!({ "Subpath": "a" }), "subpaths"),
     ] {
@@ -138,4 +140,115 @@ fn a_value_without_its_effect_is_refused_or_causes_a_warning() {
         let warnings = accepted(&with(path, value), None).warnings;
         assert!(warnings.concat().contains(problem), "{warnings:?}");
     }
+}
+
+fn every_field() -> ServiceSpec {
+    serde_json::from_str(include_str!("../../../../core/tests/core/full_spec.json")).expect("the spec is valid")
+}
+
+/// Returns a spec with every field, except the one that contradicts its health check.
+fn full() -> ServiceSpec {
+    let mut spec = every_field();
+    spec.container.no_healthcheck = false;
+    spec
+}
+
+#[test]
+fn each_container_option_is_in_its_declared_field_and_survives_an_update() {
+    let mut all = every_field().container;
+    // Docker's clients see neither a label of SELinux that goatctl has set, nor the details of a network of the node.
+    all.security_opts.retain(|option| !option.starts_with("label="));
+    all.networks = vec![NetworkAttachment { name: "host".into(), ..Default::default() }];
+    let plain = ServiceSpec { name: "web".into(), image: "web:1".into(), ..ServiceSpec::default() };
+    for option in CONTAINER_OPTIONS {
+        let mut spec = plain.clone();
+        (option.copy)(&mut spec.container, &all);
+        assert!((option.is_set)(&spec.container), "set {} in full_spec.json", option.field);
+        let written = write(&State::new(), &spec);
+        let read = |current| submit(&written, current).expect(option.field).spec.container;
+        assert_eq!(read(Some(&spec)), spec.container, "{}", option.field);
+        match option.docker {
+            DockerField::Absent => assert_eq!(written, write(&State::new(), &plain), "{}", option.field),
+            DockerField::Same(path) | DockerField::Converted(path) => {
+                let pointer = format!("/TaskTemplate/{}", path.replace('.', "/"));
+                assert!(written.pointer(&pointer).is_some(), "{pointer} is missing: {written}");
+                assert_eq!(read(None), spec.container, "{}", option.field);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_copy_by_dockers_clients_lacks_only_the_fields_that_docker_does_not_have() {
+    // The state has no files and networks, and container options have their own test.
+    let spec = ServiceSpec { files: Vec::new(), container: Default::default(), ..full() };
+    let mut copy = submit(&write(&State::new(), &spec), None).expect("the spec can be translated").spec;
+    copy.annotations.remove(DIFFERENCES);
+    let lost: Vec<_> = goat_core::spec_diff::changes(&spec, &copy).iter().map(|change| change.path.join(".")).collect();
+    let expected = "annotations driver health job.schedule job.time_limit_ms limits.disk_bytes on_disconnect \
+        placement.affinities placement.allow_empty_volumes placement.auto_rebalance placement.strategy ports pull \
+        reservations.disk_bytes restart.condition restart.max_delay_ms rollback.canary rollback.progress_deadline_ms \
+        routing.endpoint_mode routing.is_traffic_local update.canary update.progress_deadline_ms";
+    assert_eq!(lost.join(" "), expected);
+}
+
+/// Returns the spec after a client has changed its container. Leaves out the notes about the submitted spec.
+fn changed_by_docker(current: &ServiceSpec, change: impl FnOnce(&mut Value)) -> ServiceSpec {
+    let mut submitted = write(&State::new(), current);
+    change(&mut submitted["TaskTemplate"]["ContainerSpec"]);
+    let mut spec = submit(&submitted, Some(current)).expect("the spec can be translated").spec;
+    spec.annotations.remove(DIFFERENCES);
+    spec
+}
+
+#[test]
+fn a_client_that_sorts_lists_changes_nothing() {
+    let reverse = |container: &mut Value| {
+        for list in ["Mounts", "Ulimits", "Secrets", "Groups"] {
+            container[list].as_array_mut().expect(list).reverse();
+        }
+    };
+    assert_eq!(changed_by_docker(&full(), reverse), full());
+}
+
+#[test]
+fn the_removal_of_a_file_removes_only_that_one_in_each_order() {
+    for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+        let current = ServiceSpec { files: order.map(|at| full().files.remove(at)).into(), ..full() };
+        for name in ["site", "db", "tls"] {
+            let remove = |container: &mut Value| {
+                for (list, field) in [("Secrets", "SecretName"), ("Configs", "ConfigName")] {
+                    container[list].as_array_mut().expect(list).retain(|file| file[field] != name);
+                }
+            };
+            let mut expected = current.clone();
+            expected.files.retain(|file| file.name != name);
+            assert_eq!(changed_by_docker(&current, remove), expected, "{name} of {order:?}");
+        }
+    }
+}
+
+#[test]
+fn a_rotated_secret_stays_a_variable() {
+    let mut expected = full();
+    expected.files[1].name = "db2".into();
+    assert_eq!(changed_by_docker(&full(), |container| container["Secrets"][0]["SecretName"] = json!("db2")), expected);
+}
+
+#[test]
+fn the_times_of_a_check_change_apart_from_its_probe() {
+    let health = |check: Value| changed_by_docker(&full(), |container| container["Healthcheck"] = check).health;
+    let check = full().health.expect("every field is set");
+    assert_eq!(health(json!({ "Interval": 20_000_000_000_u64 })), Some(HealthCheck { interval_ms: 20_000, ..check }));
+    let command = health(json!({ "Test": ["CMD", "true"] })).expect("there is a check");
+    assert_eq!(command.probe, HealthProbe::Command { argv: vec!["true".into()] });
+    assert_eq!(command.request, Default::default());
+    assert_eq!(health(json!({ "Test": ["NONE"] })), None);
+}
+
+#[test]
+fn another_image_does_not_keep_the_digest_of_one_without_a_tag() {
+    let current = ServiceSpec { image: "full".into(), ..full() };
+    let spec = changed_by_docker(&current, |container| container["Image"] = json!("other"));
+    assert_eq!(spec, ServiceSpec { image: "other".into(), image_digest: None, ..full() });
 }

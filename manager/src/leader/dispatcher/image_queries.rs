@@ -74,7 +74,7 @@ pub(super) async fn resolve_image(
     image: &str,
     login: Option<v1::RegistryLogin>,
 ) -> Result<v1::ResolveImageReply, Status> {
-    let unresolved = |problem: String| v1::ResolveImageReply { digest: String::new(), problem };
+    let unresolved = |problem: String| v1::ResolveImageReply { problem, ..Default::default() };
     let Some(session) = worker_for(active, image) else {
         return Ok(unresolved("no worker with Docker is connected".into()));
     };
@@ -87,13 +87,22 @@ pub(super) async fn resolve_image(
     };
     Ok(match tokio::time::timeout(ANSWER_TIMEOUT, asked).await {
         Ok(Some(answer)) if is_digest(&answer.digest) => {
-            v1::ResolveImageReply { digest: answer.digest, problem: String::new() }
+            v1::ResolveImageReply { digest: answer.digest, ..Default::default() }
         }
         Ok(Some(answer)) if answer.error.is_empty() => unresolved("the registry returned no valid digest".into()),
-        Ok(Some(answer)) => unresolved(answer.error),
+        Ok(Some(answer)) => v1::ResolveImageReply {
+            is_missing: answer.is_missing && !is_on_a_node(active, image),
+            is_local: answer.is_local,
+            ..unresolved(answer.error)
+        },
         Ok(None) => unresolved("the worker that was asked has disconnected".into()),
         Err(_) => unresolved(format!("the worker did not answer within {} s", ANSWER_TIMEOUT.as_secs())),
     })
+}
+
+/// Also counts nodes that are not connected.
+fn is_on_a_node(active: &LeaderSessions, image: &str) -> bool {
+    active.group.view().read().image_bytes(&canonical_reference(image)).is_some()
 }
 
 fn worker_for(active: &LeaderSessions, image: &str) -> Option<Arc<SessionHandle>> {
@@ -116,7 +125,7 @@ mod tests {
     async fn only_the_worker_that_was_asked_can_answer() {
         let (queries, asked, other) = (ImageQueries::default(), NodeId::from_bits(1), NodeId::from_bits(2));
         let (query, mut answer) = queries.begin(asked).expect("there is room");
-        let message = v1::ImageAnswer { id: query.id, digest: "sha256:00".into(), error: String::new() };
+        let message = v1::ImageAnswer { id: query.id, digest: "sha256:00".into(), ..Default::default() };
         queries.answer(other, message.clone());
         assert!(answer.try_recv().is_err(), "another worker knows nothing of the query");
         queries.answer(asked, message.clone());

@@ -10,6 +10,10 @@
 //!             results ◄── proposal_queue ◄──┘
 //! ```
 
+pub(super) mod heartbeats;
+pub(super) mod indirect_probe;
+pub(super) mod proposal_queue;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,12 +32,11 @@ use tokio::sync::{broadcast, mpsc};
 use tracing::{debug, info, warn};
 
 use super::LeaderSessions;
-use super::heartbeats::Heartbeat;
-use super::indirect_probe::{ProbeHandle, ProbeTargets};
-use crate::inject;
-use crate::observability::metrics::names;
-use crate::raft::confirm;
+use crate::raft::overrides::confirm;
 use crate::raft::proposer::Error;
+use crate::{inject, metric_names};
+use heartbeats::Heartbeat;
+use indirect_probe::{ProbeHandle, ProbeTargets};
 
 /// Quorum checks in flight at the same time. A further one begins [`CHECK_INTERVAL_MS`] after the last: on a link with
 /// a round trip of 300 ms a heartbeat then waits for one round trip, not for two.
@@ -232,7 +235,7 @@ impl<'a> LeaseLoop<'a> {
             (ProposalKey::Node(node), NodeState::Ready) => info!(node_id = %node, "a worker is responding again"),
             (ProposalKey::Node(node), state) => {
                 warn!(node_id = %node, state_to = state.as_str(), "a worker is silent");
-                self.active.meters.silences.get_or_create(&names::SILENCES.label([state.as_str()])).inc();
+                self.active.meters.silences.get_or_create(&metric_names::SILENCES.label([state.as_str()])).inc();
             }
             (ProposalKey::SettleLeaseScale, _) => info!("the longer leases of the larger cluster have ended"),
             (ProposalKey::EndFreeze, _) => info!("the freeze has ended"),

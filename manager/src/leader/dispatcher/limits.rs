@@ -4,14 +4,15 @@
 //! Limits the requests that one worker can have open at a manager.
 
 use goat_core::model::validate::node;
-use goat_core::model::{Inventory, MAX_NODE_TASKS};
+use goat_core::model::volume::{self, FoundVolume};
+use goat_core::model::{ClusterId, Inventory, MAX_NODE_TASKS};
 use goat_proto::v1::{self, worker_message};
 use goat_tls::{Caller, Role};
 use prost::Message as _;
 use tonic::{Extensions, Status};
 
 use super::{logs, orphans};
-use crate::server::quota::{Exceeded, Permit, Quota};
+use crate::rpc::quota::{Exceeded, Permit, Quota};
 
 /// Tasks in a worker's hello: the running ones, and for each of them more ended ones than managers keep.
 pub const MAX_HELLO_TASKS: usize = MAX_NODE_TASKS as usize * 8;
@@ -69,6 +70,7 @@ pub(super) fn check_message(message: &worker_message::Message) -> Result<(), Sta
         }
         worker_message::Message::Hello(_)
         | worker_message::Message::Inventory(_)
+        | worker_message::Message::Volumes(_)
         | worker_message::Message::DiskFreeBytes(_) => Ok(()),
     }
 }
@@ -80,6 +82,28 @@ pub(super) fn inventory(wire: v1::Inventory) -> Result<Inventory, Status> {
     inventory.images = node::largest_images(inventory.images);
     node::validate_inventory(&inventory).map_err(invalid_argument)?;
     Ok(inventory)
+}
+
+/// Parses a report of volumes. Labels of another cluster count as none.
+pub(super) fn volumes(wire: v1::VolumeReport, cluster: ClusterId) -> Result<Vec<FoundVolume>, Status> {
+    at_most("volumes", "volumes and paths", wire.volumes.len(), 2 * volume::MAX_REPORTED)?;
+    let cluster = cluster.to_string();
+    let parse = |found: v1::FoundVolume| {
+        let is_path = volume::split_path_record(&found.name).is_some();
+        let most = if is_path { volume::MAX_PATH_RECORD_BYTES } else { volume::MAX_NAME_BYTES };
+        at_most("volumes.name", "bytes", found.name.len(), most)?;
+        at_most("volumes.cluster_id", "bytes", found.cluster_id.len(), MAX_NAME_BYTES)?;
+        at_most("volumes.node_id", "bytes", found.node_id.len(), MAX_NAME_BYTES)?;
+        if !is_path && !volume::is_volume_name(&found.name) {
+            return Err(Status::invalid_argument(format!(
+                "volumes.name: {:?} is not the name of a volume",
+                found.name
+            )));
+        }
+        let creator = found.node_id.parse().ok().filter(|_| found.cluster_id == cluster);
+        Ok(FoundVolume { name: found.name, creator, is_empty: found.is_empty })
+    };
+    wire.volumes.into_iter().map(parse).collect()
 }
 
 fn invalid_argument(invalid: goat_core::model::validate::Invalid) -> Status {

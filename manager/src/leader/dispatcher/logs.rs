@@ -18,8 +18,8 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::{Status, Streaming};
 
 use super::LeaderSessions;
-use crate::server::quota::{Exceeded, Permit, Quota};
-use crate::server::streams::{StreamEnd, ending};
+use crate::rpc::quota::{Exceeded, Permit, Quota};
+use crate::rpc::streams::{StreamEnd, ending};
 
 /// Timeout for the worker to open its stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);

@@ -11,6 +11,7 @@ use goat_proto::{convert, v1};
 use goat_tls::Caller;
 use tonic::{Request, Status};
 
+use crate::problems::WorkerProblems;
 use crate::raft::{Group, reads};
 
 /// Maximum number of containers in one request.
@@ -26,6 +27,7 @@ pub(super) const MAX_REQUESTS_PER_NODE: usize = 2;
 /// containers.
 pub(super) async fn find(
     group: &Group,
+    noticed: &WorkerProblems,
     request: Request<v1::FindOrphansRequest>,
 ) -> Result<v1::FindOrphansReply, Status> {
     // Unknown without encryption.
@@ -45,7 +47,7 @@ pub(super) async fn find(
             containers.into_iter().partition(|container| is_orphaned(&state, container, now_ms));
         (orphans, describe_kept(&state, finder, &kept))
     };
-    problems.into_iter().for_each(|problem| group.worker_problems().record(problem));
+    problems.into_iter().for_each(|problem| noticed.record(problem));
     Ok(v1::FindOrphansReply { container_ids: orphans.into_iter().map(|container| container.container_id).collect() })
 }
 

@@ -3,6 +3,9 @@
 //! Reports the tasks of a worker to the state, in a cluster that was restored from a snapshot
 //! (`goat_core::state::PendingRestore`). [`super::leases`] finishes the restore once all workers have reported.
 
+pub(super) mod agent_address;
+pub(super) mod duplicate_agent;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::IpAddr;
 
@@ -42,13 +45,16 @@ pub(super) struct Hello {
     pub tasks: Vec<TaskReport>,
     pub origins: HashMap<TaskId, TaskOrigin>,
     stopping: HashSet<TaskId>,
+    unverified: HashSet<TaskId>,
     /// Whether the worker understands the message that its registration is in progress.
     pub awaits_registration: bool,
     /// Whether the worker supports full sets of assignments in several messages.
     pub is_chunked: bool,
     pub answers_image_queries: bool,
+    pub holds_tasks: bool,
     /// Whether the worker has an endpoint table from an earlier session.
     pub has_endpoints: bool,
+    pub volumes: v1::VolumeReport,
 }
 
 fn origin(wire: &v1::TaskOrigin) -> Result<(TaskId, TaskOrigin), Status> {
@@ -73,6 +79,7 @@ impl Hello {
         Ok(Self {
             node: convert::parse("node_id", &wire.node_id)?,
             has_endpoints: wire.has_endpoints,
+            volumes: wire.volumes.unwrap_or_default(),
             awaits_registration: wire.awaits_registration,
             cluster,
             term: wire.term,
@@ -85,9 +92,11 @@ impl Hello {
             source_ip: wire.source_ip.parse().ok(),
             is_chunked: wire.chunked_assignments,
             answers_image_queries: wire.answers_image_queries,
+            holds_tasks: wire.holds_tasks,
             tasks: wire.tasks.into_iter().map(TaskReport::try_from).collect::<Result<_, _>>()?,
             origins: wire.origins.iter().map(origin).collect::<Result<_, _>>()?,
             stopping: wire.stopping.iter().map(|id| convert::parse("stopping", id)).collect::<Result<_, _>>()?,
+            unverified: wire.unverified.iter().map(|id| convert::parse("unverified", id)).collect::<Result<_, _>>()?,
         })
     }
 
@@ -95,6 +104,13 @@ impl Hello {
     pub(super) fn running_tasks(&self) -> Vec<TaskId> {
         let runs = |report: &&TaskReport| report.state == TaskState::Running && !self.stopping.contains(&report.task);
         self.tasks.iter().filter(runs).map(|report| report.task).collect()
+    }
+
+    /// The tasks that ran when the worker last saw them, and that it cannot see now.
+    pub(super) fn unverified_tasks(&self) -> Vec<TaskId> {
+        let may_run =
+            |report: &&TaskReport| report.state == TaskState::Running && self.unverified.contains(&report.task);
+        self.tasks.iter().filter(may_run).map(|report| report.task).collect()
     }
 }
 

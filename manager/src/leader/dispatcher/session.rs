@@ -10,10 +10,14 @@
 //! No message of a node's older session takes effect after a newer session has begun: the newer one waits for the older
 //! one's end, and what the older one had proposed by then comes first in the log.
 
+mod assignment_tracker;
 mod endpoints;
 pub(crate) mod inventory;
+pub(super) mod log_budget;
+pub(super) mod pacer;
 pub(crate) mod peer_discovery;
 pub(crate) mod reports;
+mod volumes;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -26,13 +30,13 @@ use tokio::sync::mpsc;
 use tonic::Status;
 use tracing::{info, warn};
 
-use super::assignment_tracker::AssignmentTracker;
-use super::heartbeats::Heartbeat;
+use super::grpc::session_codec::FromWorker;
+use super::leases::heartbeats::Heartbeat;
 use super::registration::{self, Hello, refusal_status};
-use super::session_codec::FromWorker;
 use super::session_handle::{Agent, PendingChanges, SessionEnd, SessionHandle};
 use super::{LeaderSessions, ToWorker, leases, limits};
-use crate::raft::confirm;
+use crate::raft::overrides::confirm;
+use assignment_tracker::AssignmentTracker;
 
 use reports::ReportBatch;
 
@@ -84,7 +88,9 @@ pub(super) async fn run(
         entry: &entry,
         has_warned: AtomicBool::new(false),
         is_chunked: hello.is_chunked,
+        holds_tasks: hello.holds_tasks,
         inventory: inventory::LatestInventory::new(hello.inventory.clone()),
+        volumes: Default::default(),
     };
     let end = tokio::select! {
         end = session.serve(hello, from_worker, session_lock) => end,
@@ -110,7 +116,10 @@ pub(super) struct Session<'a> {
     pub(super) has_warned: AtomicBool,
     /// Whether the worker supports full sets of assignments in several messages.
     is_chunked: bool,
+    /// Whether the worker can prepare a task without starting it.
+    holds_tasks: bool,
     inventory: inventory::LatestInventory,
+    volumes: volumes::ReportedVolumes,
 }
 
 impl Session<'_> {
@@ -135,6 +144,7 @@ impl Session<'_> {
             end = self.synchronize_tasks(unreported, queued_batches) => end,
             end = endpoints::send_endpoints(self, has_endpoints) => end,
             end = inventory::update_inventory(self, recorded) => end,
+            end = volumes::update_volumes(self) => end,
             end = peer_discovery::send_peer_workers(self) => end,
             end = peer_discovery::send_manager_addresses(self) => end,
             end = peer_discovery::send_trust_digest(self) => end,
@@ -144,6 +154,7 @@ impl Session<'_> {
     /// Registers the worker if necessary, and welcomes it. Returns the inventory in the state, and the reports of the hello that
     /// have not been proposed.
     async fn admit(&self, hello: Hello) -> Result<(Inventory, Vec<TaskReport>), SessionEnd> {
+        volumes::receive(self, hello.volumes.clone()).map_err(SessionEnd::Refused)?;
         self.announce_registration(hello.awaits_registration).await?;
         let admitted = match registration::find_registration(self.active, &hello).await? {
             Some(recorded) => (recorded, hello.tasks),
@@ -200,6 +211,7 @@ impl Session<'_> {
         let register = Action::RegisterNode {
             node,
             running: hello.running_tasks(),
+            unverified: hello.unverified_tasks(),
             name: hello.name,
             address: hello.address,
             labels: hello.labels,
@@ -214,6 +226,8 @@ impl Session<'_> {
             // counted here.
             reports::propose_reports(self, hello.tasks, |counts| counts.rejected_count()).await?;
         }
+        // A restored cluster places tasks as soon as the last worker is reconciled.
+        volumes::propose_news(self).await?;
         registration::reconcile_worker(self.active, node, known_tasks).await
     }
 
@@ -254,12 +268,10 @@ impl Session<'_> {
         limits::check_message(&message)?;
         match message {
             worker_message::Message::Heartbeat(heartbeat) => self.record_heartbeat(heartbeat),
-            worker_message::Message::Reports(batch) => {
-                let reports = batch.reports.into_iter().map(TaskReport::try_from).collect::<Result<_, _>>()?;
-                return Ok(Some(ReportBatch { sequence: batch.sequence, reports }));
-            }
+            worker_message::Message::Reports(batch) => return ReportBatch::read(batch).map(Some),
             worker_message::Message::Inventory(wire) => self.inventory.set(limits::inventory(wire)?),
             worker_message::Message::DiskFreeBytes(bytes) => self.inventory.set_free_disk(bytes),
+            worker_message::Message::Volumes(report) => volumes::receive(self, report)?,
             worker_message::Message::Image(answer) => self.active.image_queries.answer(self.entry.node, answer),
             worker_message::Message::Hello(_) => {
                 return Err(Status::invalid_argument("a session has only one hello"));
@@ -281,6 +293,12 @@ impl Session<'_> {
                 let trace_links = self.active.group.view().trace_links();
                 if all { tracker.full(&state, trace_links) } else { tracker.changes(&state, tasks, trace_links) }
             };
+            if !self.holds_tasks {
+                let prepared = batch.withhold_held_tasks(self.active.group.view().now_ms());
+                if let Err(end) = Box::pin(reports::propose_reports(self, prepared, |_| 0)).await {
+                    return end;
+                }
+            }
             loop {
                 let message = match tracker.next_message(&mut batch) {
                     Ok(Some(message)) => self.active.message(message),

@@ -12,22 +12,23 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{OnceCell, watch};
 use tonic::Status;
 
-use super::heartbeats::PendingHeartbeats;
 use super::image_queries::{self, ImageQueries};
-use super::log_budget::LogBudgets;
-use super::pacer::Pacer;
-use super::proposal_queue::{self, ProposalQueue};
-use super::{LeaderSessions, LogChunks, indirect_probe, leases, logs, router};
+use super::leases::heartbeats::PendingHeartbeats;
+use super::leases::proposal_queue::{self, ProposalQueue};
+use super::leases::{self, indirect_probe};
+use super::session::log_budget::LogBudgets;
+use super::session::pacer::Pacer;
+use super::{LeaderSessions, LogChunks, logs, router};
 use crate::duty::Duty;
-use crate::observability::metrics::meters::DispatcherMeters;
+use crate::leader::meters::LeaderMeters;
 use crate::raft::Group;
-use crate::server::quota::Permit;
+use crate::rpc::quota::Permit;
 
 /// Gives the gRPC services access to the leader's sessions, if this manager leads. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct SessionManager {
     active: Arc<RwLock<Option<Arc<LeaderSessions>>>>,
-    meters: Arc<DispatcherMeters>,
+    meters: Arc<LeaderMeters>,
 }
 
 impl SessionManager {
@@ -71,8 +72,8 @@ impl SessionManager {
         }
     }
 
-    /// The dispatcher's metrics.
-    pub fn meters(&self) -> &DispatcherMeters {
+    /// The metrics of the leader's duties.
+    pub fn meters(&self) -> &Arc<LeaderMeters> {
         &self.meters
     }
 

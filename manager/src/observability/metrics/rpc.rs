@@ -17,7 +17,7 @@ use tonic::body::Body;
 use tower_layer::Layer;
 use tower_service::Service;
 
-use super::names;
+use crate::metric_names;
 use crate::security::gate::RULES;
 
 const PACKAGE: &str = "/goat.v1.";
@@ -41,7 +41,7 @@ impl Default for RpcMetrics {
 
 impl RpcMetrics {
     fn record(&self, method: &'static str, code: Code, since: Instant) {
-        let method = names::RPC_SECONDS.label([method]);
+        let method = metric_names::RPC_SECONDS.label([method]);
         self.calls.get_or_create(&(method, [("code", format!("{code:?}"))])).inc();
         self.durations.get_or_create(&method).observe(since.elapsed().as_secs_f64());
     }
@@ -49,8 +49,8 @@ impl RpcMetrics {
 
 impl MetricSource for RpcMetrics {
     fn write_metrics(&self, writer: &mut MetricWriter<'_>) -> fmt::Result {
-        writer.encode(&names::RPCS, &self.calls)?;
-        writer.encode(&names::RPC_SECONDS, &self.durations)
+        writer.encode(&metric_names::RPCS, &self.calls)?;
+        writer.encode(&metric_names::RPC_SECONDS, &self.durations)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures::future::join_all;
-use goat_core::codec::{self, SCALE_FORMAT};
+use goat_core::codec::{self, SECOND_RELEASE_FORMAT};
 use goat_core::state::command::Command;
 use goat_proto::v1::RaftMessage;
 use goat_proto::v1::raft_client::RaftClient;
@@ -11,8 +11,9 @@ use tonic::{Request, Response, Status};
 use tracing::Instrument;
 
 use super::{Applied, COMMIT_TIMEOUT, Error, FORWARDING_TIME, Written, encoded};
+use crate::raft::Group;
 use crate::raft::coalescer::MAX_REQUESTS;
-use crate::raft::{Group, message_codec};
+use crate::raft::transport::message_codec;
 
 /// A larger command is sent alone, so that a batch has at most 1 MiB.
 const MAX_BATCHED_BYTES: usize = (1 << 20) / MAX_REQUESTS;
@@ -24,7 +25,8 @@ pub(super) async fn forward(group: &Group, command: &Command) -> Result<Applied,
         goat_observe::child_span!("propose", "otel.kind" = "client", leader = group.leader().map(|leader| leader.name));
     // A trace follows one call.
     let is_traced = goat_observe::traces::traceparent(&span).is_some();
-    let written = if is_traced || bytes.len() > MAX_BATCHED_BYTES || group.view().directory().format() < SCALE_FORMAT {
+    let has_batches = group.view().directory().format() >= SECOND_RELEASE_FORMAT;
+    let written = if is_traced || bytes.len() > MAX_BATCHED_BYTES || !has_batches {
         let call = call_leader(group, bytes, |mut client, request| async move { client.propose(request).await });
         Box::pin(call).instrument(span).await.map(|reply| (reply.index, reply.outcome))?
     } else {
@@ -32,7 +34,7 @@ pub(super) async fn forward(group: &Group, command: &Command) -> Result<Applied,
         let send = |commands: Vec<Bytes>| async move {
             send_batch(&shared, &commands).await.unwrap_or_else(|error| vec![Err(error); commands.len()])
         };
-        group.inner.shared.forwarded.call(&group.inner.tasks, bytes, send).await.unwrap_or(Err(Error::NoQuorum))?
+        group.shared_calls().forwarded.call(group.tasks(), bytes, send).await.unwrap_or(Err(Error::NoQuorum))?
     };
     Applied::decode(written)
 }

@@ -167,6 +167,7 @@ fn valid_element(message: &str) -> Vec<u8> {
         "Device" => {
             Device { source: "/dev/a".into(), target: "/dev/a".into(), permissions: "r".into() }.encode_to_vec()
         }
+        "FoundVolume" => delimited(1, b"data"),
         "NetworkAttachment" => delimited(1, b"host"),
         "Constraint" => Constraint::equality("a", true, "b").encode_to_vec(),
         "LabeledContainer" => {

@@ -6,6 +6,7 @@
 
 mod http;
 mod options;
+mod records;
 
 use std::io::{self, BufReader};
 use std::net::{Shutdown, TcpListener, TcpStream, ToSocketAddrs};
@@ -94,6 +95,9 @@ fn serve(options: Options) -> io::Result<()> {
     eprintln!("echo: listening on {}", listener.local_addr()?);
     allocate(options.allocate_mib.unwrap_or(0));
     options.crash_after_ms.map(|after_ms| std::thread::spawn(move || crash_after(after_ms)));
+    if let Some(path) = options.append_to.clone() {
+        std::thread::spawn(move || records::append(&path, options.complete_after_ms));
+    }
     let echo = Arc::new(Echo {
         is_waiting: AtomicBool::new(options.wait_for.is_some()),
         options,

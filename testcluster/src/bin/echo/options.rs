@@ -15,6 +15,8 @@ Options (each can also be set as an environment variable, e.g. ECHO_WAIT_FOR for
   --hang-after N         stop answering from the N-th request on (/healthz does not count)
   --eat-memory MIB       allocate this much memory at start and keep it
   --linger-ms MS         keep serving for MS milliseconds after SIGTERM
+  --append-to FILE       append \"TASK up\" to FILE every 50 ms, TASK being GOAT_TASK_ID
+  --complete-after-ms MS append \"TASK ok\" after MS milliseconds, and exit with code 0; needs --append-to
   --terminate PID        send SIGTERM to the process PID and exit
   -h, --help             print this help
 
@@ -27,7 +29,7 @@ Requests:
   POST /hang             stop answering on all paths
   POST /eat?mib=N        allocate N MiB of memory and keep them
 
-Exit codes: 0 after SIGTERM or SIGINT, 1 cannot listen, 2 invalid options
+Exit codes: 0 after SIGTERM or SIGINT, 1 cannot listen or complete, 2 invalid options
 ";
 
 #[derive(Debug)]
@@ -41,6 +43,8 @@ pub struct Options {
     pub hang_after: Option<u64>,
     pub linger_ms: u64,
     pub allocate_mib: Option<usize>,
+    pub append_to: Option<String>,
+    pub complete_after_ms: Option<u64>,
     /// A process to terminate instead of serving requests.
     pub terminate: Option<i32>,
 }
@@ -67,6 +71,9 @@ impl Options {
             let variable = format!("ECHO_{}", name.replace('-', "_").to_uppercase());
             given.get(name).cloned().or_else(|| std::env::var(variable).ok()).filter(|value| !value.is_empty())
         };
+        if get("complete-after-ms").is_some() && get("append-to").is_none() {
+            return Err("--complete-after-ms needs --append-to".into());
+        }
         let env = |name: &str| std::env::var(name).ok();
         Ok(Some(Self {
             host: get("host").or_else(|| env("GOAT_HOST")).unwrap_or_else(|| "127.0.0.1".into()),
@@ -78,12 +85,16 @@ impl Options {
             hang_after: number("hang-after", get("hang-after"))?,
             linger_ms: number("linger-ms", get("linger-ms"))?.unwrap_or(0),
             allocate_mib: number("eat-memory", get("eat-memory"))?,
+            append_to: get("append-to"),
+            complete_after_ms: number("complete-after-ms", get("complete-after-ms"))?,
             terminate: number("terminate", get("terminate"))?,
         }))
     }
 }
 
-const OPTIONS: [&str; 10] = [
+const OPTIONS: [&str; 12] = [
+    "append-to",
+    "complete-after-ms",
     "linger-ms",
     "host",
     "port",

@@ -1,4 +1,5 @@
 //! Slow disks on all managers. With fsync delays of up to 200 ms the cluster may become slower but must not stop.
+//! `clustersim --timings` bounds the duration of a write.
 
 use std::time::Duration;
 
@@ -16,17 +17,12 @@ const WRITES_PER_S: f64 = 640.0;
 /// queueing.
 const LIMITS: Limits = Limits { write_gap: Duration::from_secs(3) };
 
-/// Maximum median latency of a write at the slowest fsync, in fsyncs. Two are expected: one that is in progress when the write
-/// arrives, and its own. If other work of a manager waits for fsyncs too, writes take longer and longer.
-const MAX_FSYNCS_PER_WRITE: f64 = 3.5;
-const SLOWEST_FSYNC_MS: u64 = 200;
-
 /// Additional duration of each fsync in ms, and the name of its measurement.
 const STEPS: [(u64, &str); 4] = [
     (20, "write gap at an fsync of 20 ms"),
     (50, "write gap at an fsync of 50 ms"),
     (100, "write gap at an fsync of 100 ms"),
-    (SLOWEST_FSYNC_MS, "write gap at an fsync of 200 ms"),
+    (200, "write gap at an fsync of 200 ms"),
 ];
 
 pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
@@ -47,12 +43,6 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
             "{what}: {} writes accepted, {} failed, {} attempts repeated, p50 {:.0} ms, p99 {:.0} ms",
             report.acknowledged, report.failed, report.repeated_attempts, report.latency_p50_ms, report.latency_p99_ms
         ));
-        let fsyncs = report.latency_p50_ms / fsync_ms as f64;
-        if fsync_ms == SLOWEST_FSYNC_MS && fsyncs > MAX_FSYNCS_PER_WRITE {
-            let violation =
-                format!("{what}: the median write took as long as {fsyncs:.1} fsyncs, not {MAX_FSYNCS_PER_WRITE}");
-            ctx.violations.push(violation);
-        }
         let failures = report.failures.iter().map(|failure| format!("a request failed: {failure}"));
         ctx.violations
             .extend(report.violations.iter().cloned().chain(failures).map(|violation| format!("{what}: {violation}")));

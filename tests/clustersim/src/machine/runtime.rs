@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use goat_core::model::{Driver, ImageInfo, ServiceSpec, TaskId};
+use goat_core::model::{Driver, FailureReason, ImageInfo, ServiceSpec, TaskId};
 use goat_worker::runtime::relay::TaskAddress;
 use goat_worker::runtime::{
     Access, CreateOutcome, Error, Event, ExecOutput, LogOptions, LogStream, ObservedTask, Runtime, Started,
@@ -12,11 +12,13 @@ use goat_worker::task::{Exit, StartRequest, TaskMeta};
 use rand::RngExt;
 use tokio::sync::mpsc;
 
-use super::{Container, KILLED, Machines, State, TERMINATED, id_of};
+use super::{Container, KILLED, MISSING_IMAGE, Machines, State, TERMINATED, UNREACHABLE_IMAGE, id_of};
 use crate::kernel::HostId;
 
 /// Longest time to create a container (ms).
 const MAX_CREATE_MS: u64 = 40;
+/// Longest time to pull an image (ms).
+const MAX_PULL_MS: u64 = 2_000;
 
 /// The runtime of one host.
 #[derive(Debug)]
@@ -26,10 +28,14 @@ pub(super) struct SimulatedRuntime {
 }
 
 impl SimulatedRuntime {
-    /// Waits as long as the creation of a container takes.
-    async fn delay(&self) {
-        let delay_ms = rand::rng().random_range(1..=MAX_CREATE_MS);
+    /// Waits as long as an operation takes.
+    async fn delay(&self, max_ms: u64) {
+        let delay_ms = rand::rng().random_range(1..=max_ms);
         tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+    }
+
+    fn has_image(&self, spec: &ServiceSpec) -> bool {
+        self.machines.table.lock().images.contains(&(self.host, spec.image.clone()))
     }
 
     fn get(&self, task: TaskId) -> Option<Container> {
@@ -51,24 +57,39 @@ impl Access for SimulatedRuntime {
 #[async_trait::async_trait]
 impl Runtime for SimulatedRuntime {
     fn driver(&self) -> Driver {
-        Driver::Process
+        Driver::Docker
     }
 
     async fn ping(&self) -> Result<(), Error> {
         Ok(())
     }
 
-    async fn pull_image(&self, _: &ServiceSpec, _: Option<goat_proto::v1::RegistryLogin>) -> Result<(), Error> {
-        Ok(())
+    async fn pull_image(&self, spec: &ServiceSpec, _: Option<goat_proto::v1::RegistryLogin>) -> Result<(), Error> {
+        if self.has_image(spec) {
+            return Ok(());
+        }
+        self.delay(MAX_PULL_MS).await;
+        match spec.image.as_str() {
+            MISSING_IMAGE => Err(Error::failed(FailureReason::ImageNotFound, "the registry has no such image")),
+            UNREACHABLE_IMAGE => Err(Error::failed(FailureReason::RegistryUnreachable, "the registry does not answer")),
+            image => {
+                self.machines.table.lock().images.insert((self.host, image.to_owned()));
+                self.machines.invariants.promises().record_pull(image);
+                Ok(())
+            }
+        }
     }
 
     async fn create(&self, request: &StartRequest) -> Result<CreateOutcome, Error> {
-        self.delay().await;
+        self.delay(MAX_CREATE_MS).await;
+        if !self.has_image(&request.spec) {
+            return Err(Error::ImageMissing);
+        }
         let mut table = self.machines.table.lock();
         let container = table
             .containers
             .entry((self.host, request.meta.task))
-            .or_insert_with(|| Container { meta: request.meta.clone(), state: State::Created });
+            .or_insert_with(|| Container::created(self.host, request));
         Ok(match &container.state {
             State::Created => CreateOutcome::Created { handle: id_of(&request.meta) },
             State::Running { started_at_ms } => {
@@ -122,7 +143,7 @@ impl Runtime for SimulatedRuntime {
         let requested_at = Instant::now();
         let observed = self.list().await.unwrap_or_default();
         for event in [Event::Up, Event::Resync { requested_at, observed }] {
-            if events.send((Driver::Process, event)).await.is_err() {
+            if events.send((Driver::Docker, event)).await.is_err() {
                 return;
             }
         }

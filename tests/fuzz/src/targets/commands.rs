@@ -123,6 +123,7 @@ fn register(state: &State, node: NodeId, a: u8, b: u8) -> Action {
         labels: BTreeMap::new(),
         inventory: samples::inventory(),
         running: if b.is_multiple_of(2) { vec![] } else { state.tasks().map(|task| task.id).collect() },
+        unverified: if b.is_multiple_of(3) { state.tasks().map(|task| task.id).collect() } else { vec![] },
     }
 }
 
@@ -169,6 +170,7 @@ fn steps(state: &State, target: u8, a: u8, b: u8) -> Vec<Step> {
             failures: u32::from(b),
             not_before_ms: 0,
             cause: Cause::User,
+            handover: None,
             spec_version: None,
             node: Some(node),
         }),

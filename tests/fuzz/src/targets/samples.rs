@@ -75,6 +75,7 @@ fn new_task() -> NewTask {
         failures: 0,
         not_before_ms: 0,
         cause: Cause::User,
+        handover: None,
         spec_version: None,
         node: Some(NodeId::from_bits(1)),
     }
@@ -111,6 +112,7 @@ pub(super) fn actions() -> Vec<Action> {
             labels: BTreeMap::from([("zone".to_owned(), "a".to_owned())]),
             inventory: inventory(),
             running: vec![TaskId::from_bits(1)],
+            unverified: Vec::new(),
         },
         Action::create_service(service, spec()),
         Action::Plan { steps: steps() },

@@ -63,6 +63,7 @@ pub(super) fn worker_message(bytes: &[u8]) {
             assert_eq!(Inventory::from(v1::Inventory::from(&core)), core);
             return;
         }
+        Kind::Volumes(_) => return,
         Kind::Heartbeat(_) | Kind::DiskFreeBytes(_) | Kind::Image(_) => return,
     };
     for report in reports {
@@ -76,16 +77,20 @@ pub(super) fn worker_message(bytes: &[u8]) {
 pub(super) fn manager_message_samples() -> Vec<Vec<u8>> {
     use v1::manager_message::Message as Kind;
     let assignment = v1::Assignment {
+        is_held: true,
         task_id: "000000000001".into(),
         service_id: "000000000002".into(),
         service: "web".into(),
         slot: 1,
         attempt: 1,
         desired: "running".into(),
+        lease_policy: String::new(),
+        unconfirmed_version: 0,
         fencing_token: 9,
         spec: Some((&samples::spec()).into()),
         spec_version: 4,
         traceparent: "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01".into(),
+        required_data: Vec::new(),
         units: Vec::new(),
         addresses: Vec::new(),
     };
@@ -128,6 +133,7 @@ pub(super) fn control_samples() -> Vec<Vec<u8>> {
         reference: reference.clone(),
         availability: "drain".into(),
         within_ms: Some(60_000),
+        ..Default::default()
     };
     let scale = v1::ScaleServiceRequest { request_id, reference, replicas: 3 };
     let all = [create, update.encode_to_vec(), availability.encode_to_vec(), scale.encode_to_vec()];

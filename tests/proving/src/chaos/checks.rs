@@ -4,7 +4,11 @@
 //! Under overlapping faults not everything can be decided exactly. Each exception is a rule that is documented here and
 //! in docs/testing.md, never a number that was tuned until no violation remained.
 
+pub mod data;
+pub mod instances;
 pub mod restart_attempts;
+pub mod runs;
+pub mod specs;
 pub mod task_runs;
 
 use goat_testcluster::drill::OnDisconnect;
@@ -12,6 +16,10 @@ use goat_testcluster::observe::stall_detector::Stall;
 use goat_testcluster::observe::witness::TaskRun;
 
 use super::causes::Cause;
+use super::expectations::Expectations;
+
+/// The excuse that counts only once for a seed.
+pub const STALLED: &str = "the machine was stalled";
 
 /// Everything that is known about the task runs of a round.
 #[derive(Debug, Clone, Default)]
@@ -22,6 +30,7 @@ pub struct Observations {
     pub stalls: Vec<Stall>,
     /// The `on-disconnect` setting of each service.
     pub on_disconnect: Vec<(String, OnDisconnect)>,
+    pub expectations: Expectations,
     /// Time at which the faults began, and time of the last observation.
     pub began_ms: u64,
     pub now_ms: u64,

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::causes::{CauseKind, Causes};
 use super::clocks::Clocks;
+use super::deployments::Deployments;
 use super::fault::{Fault, LEADER};
 use super::fault_schedule::ScheduledFault;
 use super::network_conditions::NetworkConditions;
@@ -37,6 +38,8 @@ pub struct UnexpectedExit {
 pub struct RoundState {
     /// Number of completed faults by kind.
     pub completed: BTreeMap<&'static str, usize>,
+    /// Number of changes that the users of the deployments have made, by kind.
+    pub changes: BTreeMap<&'static str, usize>,
     /// Faults that could not be completed: their target was in use by another fault, or not running.
     pub skipped: usize,
     pub exits: Vec<UnexpectedExit>,
@@ -59,6 +62,7 @@ pub struct Environment<'a> {
     pub cluster: &'a Cluster,
     pub client: Client,
     pub users: Users,
+    pub deployments: Deployments,
     pub clocks: Clocks,
     pub network: NetworkConditions,
     pub timeline: Timeline,
@@ -167,7 +171,7 @@ impl Environment<'_> {
             Fault::FarClock(name, days) => fault_actions::set_far_clock(self, name, *days, until).await,
             Fault::ManualAction(worker, action) => manual_actions::change_container(self, nth, worker, *action).await,
             Fault::Stress(stress) => stress::apply_stress(self, nth, *stress, self.hold_until(until)).await,
-            Fault::Drain(name) => fault_actions::drain(self, name, until).await,
+            Fault::Drain(name) => fault_actions::drain(self, name, nth % 2 == 1, until).await,
             Fault::Scale(_) | Fault::Update | Fault::Recreate => self.users.change(self, fault).await,
         }
     }

@@ -18,6 +18,8 @@ use super::network_conditions::{LinkRules, both_ways, delay_rule, one_way};
 /// Time in which a program may still exit because of a full disk, after the disk has space again.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Deadline of a graceful drain. Some drains end before it.
+const GRACEFUL_DRAIN_MS: u64 = 8_000;
 /// Time limit for making a worker active again.
 const ACTIVATE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -204,9 +206,15 @@ pub(super) async fn set_far_clock(env: &Environment<'_>, name: &str, days: i64, 
     Ok(())
 }
 
-pub(super) async fn drain(env: &Environment<'_>, worker: &str, until: Instant) -> anyhow::Result<()> {
+pub(super) async fn drain(
+    env: &Environment<'_>,
+    worker: &str,
+    is_graceful: bool,
+    until: Instant,
+) -> anyhow::Result<()> {
     let cause = env.causes.begin(CauseKind::Drain, worker);
-    if let Err(error) = env.client.set_availability(worker, "drain").await {
+    let within_ms = is_graceful.then_some(GRACEFUL_DRAIN_MS);
+    if let Err(error) = env.client.set_availability_within(worker, "drain", within_ms).await {
         // Whether the worker is drained is unknown. It is made active again in any case.
         env.record(format!("the drain of {worker} was not confirmed: {error}"));
     }

@@ -10,7 +10,7 @@ use rand::{RngExt, SeedableRng};
 use super::fault::{Direction, Fault, LEADER, Partition};
 use super::stress::Stress;
 
-/// Maximum number of concurrent faults. Each lane runs one fault after the other.
+/// Default number of concurrent faults. Each lane runs one fault after the other.
 pub const MAX_CONCURRENT_FAULTS: usize = 3;
 /// Pause between two faults of a lane.
 const PAUSE_MS: std::ops::Range<u64> = 200..3_000;
@@ -44,6 +44,8 @@ pub struct ClusterVariant {
     pub is_live_restore: bool,
     /// Whether managers take snapshots often and purge their logs.
     pub has_snapshots: bool,
+    /// Whether managers are locked after each restart.
+    pub has_autolock: bool,
     /// Rate error of each member's clock.
     pub ppm: Vec<(String, i64)>,
 }
@@ -69,6 +71,11 @@ impl ClusterMembers {
     }
 }
 
+/// Returns the number of workers for a seed. Five seeds in a row have all sizes, each in turn with every variant.
+pub const fn workers(seed: u64) -> u8 {
+    [5, 3, 1, 2, 3][(seed % 5) as usize]
+}
+
 /// Returns the variant of the cluster for a seed.
 pub fn cluster_variant(seed: u64, members: &ClusterMembers, spares: u8) -> ClusterVariant {
     let mut rng = StdRng::seed_from_u64(seed.wrapping_mul(7_919));
@@ -81,16 +88,20 @@ pub fn cluster_variant(seed: u64, members: &ClusterMembers, spares: u8) -> Clust
         _ => rng.random_range(-MAX_PPM..=MAX_PPM),
     };
     let ppm = members.iter().map(|name| (name.clone(), ppm(name))).collect();
-    ClusterVariant { is_live_restore: seed / 2 % 2 == 1, has_snapshots: seed % 2 == 1, ppm }
+    ClusterVariant {
+        is_live_restore: seed / 2 % 2 == 1,
+        has_snapshots: seed % 2 == 1,
+        has_autolock: seed % 3 == 1,
+        ppm,
+    }
 }
 
-/// Returns the schedule for a seed, ordered by start time.
-pub fn generate(seed: u64, length_ms: u64, members: &ClusterMembers) -> Vec<ScheduledFault> {
+/// Returns the schedule for a seed, ordered by start time. `lanes`: the maximum number of concurrent faults.
+pub fn generate(seed: u64, length_ms: u64, members: &ClusterMembers, lanes: usize) -> Vec<ScheduledFault> {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut schedule: Vec<ScheduledFault> = Vec::new();
-    let mut free_at: Vec<u64> = (0..MAX_CONCURRENT_FAULTS as u64).map(|lane| lane * 1_500).collect();
-    loop {
-        let lane = (0..MAX_CONCURRENT_FAULTS).min_by_key(|lane| free_at[*lane]).unwrap_or_default();
+    let mut free_at: Vec<u64> = (0..lanes as u64).map(|lane| lane * 1_500).collect();
+    while let Some(lane) = (0..lanes).min_by_key(|lane| free_at[*lane]) {
         let at_ms = free_at[lane] + rng.random_range(PAUSE_MS);
         if at_ms + 1_000 > length_ms {
             break;
@@ -254,8 +265,14 @@ mod tests {
     #[test]
     fn a_seed_always_gives_the_same_schedule() {
         let members = ClusterMembers::of(3, 3);
-        assert_eq!(generate(7, LENGTH_MS, &members), generate(7, LENGTH_MS, &members));
-        assert_ne!(generate(7, LENGTH_MS, &members), generate(8, LENGTH_MS, &members));
+        assert_eq!(
+            generate(7, LENGTH_MS, &members, MAX_CONCURRENT_FAULTS),
+            generate(7, LENGTH_MS, &members, MAX_CONCURRENT_FAULTS)
+        );
+        assert_ne!(
+            generate(7, LENGTH_MS, &members, MAX_CONCURRENT_FAULTS),
+            generate(8, LENGTH_MS, &members, MAX_CONCURRENT_FAULTS)
+        );
         assert_eq!(cluster_variant(7, &members, 1), cluster_variant(7, &members, 1));
         assert_eq!(cluster_variant(7, &members, 1).ppm.len(), 7);
     }
@@ -265,7 +282,7 @@ mod tests {
         let members = ClusterMembers::of(3, 3);
         let mut max_active = 0;
         for seed in 0..200 {
-            let schedule = generate(seed, LENGTH_MS, &members);
+            let schedule = generate(seed, LENGTH_MS, &members, MAX_CONCURRENT_FAULTS);
             assert!(schedule.len() > 10, "{seed}: {}", schedule.len());
             for (nth, scheduled) in schedule.iter().enumerate() {
                 assert!(scheduled.at_ms + scheduled.duration_ms <= LENGTH_MS);
@@ -285,10 +302,17 @@ mod tests {
     }
 
     #[test]
+    fn faults_name_only_members_that_a_small_cluster_has() {
+        let schedules = (0..100).flat_map(|seed| generate(seed, LENGTH_MS, &ClusterMembers::of(3, 1), 1));
+        assert!(schedules.map(|scheduled| scheduled.fault.to_string()).all(|text| !text.contains("w2")));
+        assert_eq!(generate(1, LENGTH_MS, &ClusterMembers::of(3, 1), 0), []);
+    }
+
+    #[test]
     fn a_hundred_seeds_contain_every_kind_of_fault() {
         let members = ClusterMembers::of(3, 3);
         let kinds: std::collections::BTreeSet<_> = (0..100)
-            .flat_map(|seed| generate(seed, LENGTH_MS, &members))
+            .flat_map(|seed| generate(seed, LENGTH_MS, &members, MAX_CONCURRENT_FAULTS))
             .map(|scheduled| scheduled.fault.kind())
             .collect();
         assert_eq!(kinds.len(), 43, "{kinds:?}");

@@ -5,6 +5,7 @@ use goat_testcluster::cluster::runtime::docker_of;
 use goat_testcluster::drill::manual_docker::{ManualAction, perform};
 
 use super::causes::CauseKind;
+use super::deployments;
 use super::environment::Environment;
 use super::services::CRASHING;
 
@@ -30,6 +31,7 @@ pub(super) async fn change_container(
     };
     // The restarts of the failing service are counted, so nobody else may end its tasks.
     candidates.retain(|(_, labels)| labels.get("io.goat.service").is_some_and(|service| service != CRASHING));
+    candidates.retain(|(_, labels)| !labels.get("io.goat.service").is_some_and(|name| deployments::contains(name)));
     candidates.sort_by_key(|(id, labels)| (labels.get("io.goat.service").cloned(), id.clone()));
     let count = candidates.len();
     let Some((id, labels)) = candidates.into_iter().nth(nth % count.max(1)) else {

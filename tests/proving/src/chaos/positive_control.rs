@@ -31,9 +31,19 @@ pub(super) async fn cause_violation(env: &Environment<'_>, control: PositiveCont
     match control {
         PositiveControl::SecondContainer => second_container(env).await,
         PositiveControl::NoFence => no_fence(env).await,
+        PositiveControl::LostData => lose_data(env),
         // Applied after the schedule.
         PositiveControl::FrozenLeader => Ok(()),
     }
+}
+
+fn lose_data(env: &Environment<'_>) -> anyhow::Result<()> {
+    env.deployments.check_data();
+    for (_, path) in env.deployments.record_files().into_iter().filter(|(_, path)| path.is_file()) {
+        std::fs::remove_file(path)?;
+    }
+    env.record("control: the files in all volumes were removed");
+    Ok(())
 }
 
 /// Freezes the leader for some seconds.

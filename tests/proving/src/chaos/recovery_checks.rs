@@ -9,7 +9,7 @@ use goat_testcluster::observe::witness::{TaskRun, Witness};
 use tokio::time::Instant;
 
 use super::causes::CauseKind;
-use super::checks::{Observations, Verdict, restart_attempts, task_runs};
+use super::checks::{Observations, Verdict, instances, restart_attempts, task_runs};
 use super::environment::{Environment, UnexpectedExit};
 use super::fault_schedule::ClusterVariant;
 use super::history_checks::{check_history, read_final_state, read_logs};
@@ -56,13 +56,13 @@ pub struct RecoveryChecks<'a> {
 }
 
 impl RecoveryChecks<'_> {
-    /// Runs all checks.
-    pub async fn run(self) -> anyhow::Result<Report> {
+    /// Runs all checks. `changes` ends when the users of the deployments have completed their last changes.
+    pub async fn run(self, changes: impl Future<Output = ()>) -> anyhow::Result<Report> {
         let Self { seed, variant, environment, checks, witness, stall_detector, workload, control } = self;
         let healing_since = Instant::now();
         let mut report = Report { seed, ..Report::default() };
         let mut violations = Vec::new();
-        match wait_for_recovery(environment, &checks, &mut violations).await {
+        match wait_for_recovery(environment, &checks, changes, &mut violations).await {
             Ok(()) => {
                 report.recovery_ms = healing_since.elapsed().as_millis() as u64;
                 let liveness = LivenessChecks {
@@ -113,13 +113,17 @@ fn record_error<T: Default>(violations: &mut Vec<String>, error: &anyhow::Error)
 async fn wait_for_recovery(
     environment: &Environment<'_>,
     checks: &Checks,
+    changes: impl Future<Output = ()>,
     violations: &mut Vec<String>,
 ) -> anyhow::Result<()> {
     heal::heal(environment).await?;
     environment.causes.end_all();
     environment.record("everything is healed");
     let recovered = async {
-        violations.extend(wait_for_crash_loop(environment).await?);
+        let (crashes, changed) =
+            futures::future::join(wait_for_crash_loop(environment), wait_for_changes(environment, changes)).await;
+        violations.extend(crashes?);
+        changed?;
         wait_until_healthy(checks, RECOVERY_TIMEOUT).await
     };
     tokio::select! {
@@ -130,6 +134,14 @@ async fn wait_for_recovery(
     environment.record("the cluster is healthy");
     violations.extend(environment.users.check_changing(&environment.client).await?);
     Ok(())
+}
+
+/// Waits until the users of the deployments have completed their last changes.
+async fn wait_for_changes(environment: &Environment<'_>, changes: impl Future<Output = ()>) -> anyhow::Result<()> {
+    tokio::time::timeout(RECOVERY_TIMEOUT, changes).await.map_err(|_| {
+        let waiting = &environment.deployments.findings().waiting;
+        anyhow::anyhow!("services have not settled {} s after the faults: {waiting:?}", RECOVERY_TIMEOUT.as_secs())
+    })
 }
 
 /// Waits until the failing service has used up its attempts, and removes it.
@@ -163,11 +175,15 @@ fn check_task_runs(
         causes: environment.causes.all(),
         stalls: stall_detector.stalls(),
         on_disconnect: ON_DISCONNECT.iter().map(|(name, on_disconnect)| ((*name).to_owned(), *on_disconnect)).collect(),
+        expectations: environment.deployments.findings().expectations.clone(),
         began_ms: environment.timeline.start_unix_ms(),
         now_ms: now_ms(),
     };
     let mut verdict = Verdict::default();
     task_runs::check(&observations, &mut verdict);
+    instances::check(&observations, &mut verdict);
+    environment.deployments.check_data();
+    verdict.violations.append(&mut environment.deployments.findings().violations);
     (verdict, observations)
 }
 
@@ -216,5 +232,7 @@ fn fill_report(
     report.events = environment.timeline.entries().iter().map(ToString::to_string).collect();
     report.events.insert(0, format!("the faults began at {began_ms} (Unix ms)"));
     let state = environment.state();
+    report.workers = environment.cluster.layout().workers;
+    report.changes = state.changes.clone();
     (report.completed, report.skipped) = (state.completed.clone(), state.skipped);
 }

@@ -15,6 +15,9 @@ pub struct Report {
     /// Number of completed faults by kind.
     pub completed: BTreeMap<&'static str, usize>,
     pub skipped: usize,
+    pub workers: u8,
+    /// Number of changes of the deployments by kind.
+    pub changes: BTreeMap<&'static str, usize>,
     /// Number of containers that were started.
     pub starts: usize,
     pub attempts: usize,
@@ -42,11 +45,12 @@ impl Report {
 
     /// Returns a summary in one line.
     pub fn line(&self) -> String {
-        let Self { seed, skipped, starts, attempts, done, recovery_ms, stalled_ms, .. } = self;
+        let Self { seed, workers, skipped, starts, attempts, done, recovery_ms, stalled_ms, .. } = self;
         let mut line = format!(
-            "seed {seed}: {} faults ({skipped} more not completed), {starts} container starts, {attempts} attempts, \
-             {done} acknowledged writes, healthy after {:.1} s",
+            "seed {seed}: {workers} workers, {} faults ({skipped} more not completed), {} changes by users, \
+             {starts} container starts, {attempts} attempts, {done} acknowledged writes, healthy after {:.1} s",
             self.faults(),
+            self.changes.values().sum::<usize>(),
             *recovery_ms as f64 / 1e3
         );
         if let Some(entries) = self.replayed {
@@ -82,6 +86,7 @@ impl Report {
 pub struct Total {
     rounds: usize,
     completed: BTreeMap<&'static str, usize>,
+    changes: BTreeMap<&'static str, usize>,
     starts: usize,
     done: usize,
     excused: usize,
@@ -121,6 +126,9 @@ impl Total {
         for (kind, count) in &report.completed {
             *self.completed.entry(kind).or_default() += count;
         }
+        for (kind, count) in &report.changes {
+            *self.changes.entry(kind).or_default() += count;
+        }
         self.starts += report.starts;
         self.done += report.done;
         self.excused += report.excused.len();
@@ -128,9 +136,9 @@ impl Total {
 
     /// Prints the totals. Returns whether the result is as expected.
     pub fn print_summary(&self) -> bool {
-        let Self { rounds, completed, starts, done, excused, failed, is_control } = self;
+        let Self { rounds, completed, changes, starts, done, excused, failed, is_control } = self;
         let faults: usize = completed.values().sum();
-        for (kind, count) in completed {
+        for (kind, count) in completed.iter().chain(changes) {
             println!("  {count:>6} × {kind}");
         }
         println!(

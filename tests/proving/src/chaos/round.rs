@@ -4,7 +4,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use futures::future::{join, join_all};
+use futures::FutureExt as _;
+use futures::future::{join_all, join3, pending};
 use goat_testcluster::cli::supervisor::SupervisedCluster;
 use goat_testcluster::cluster::daemons::DaemonOptions;
 use goat_testcluster::cluster::layout::RuntimeKind;
@@ -18,18 +19,21 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::causes::Causes;
+use super::checks::STALLED;
 use super::clocks::Clocks;
+use super::deployments::Deployments;
 use super::environment::{Environment, RoundState};
 use super::fault_schedule::{self, ClusterMembers, ClusterVariant, ScheduledFault};
 use super::network_conditions::NetworkConditions;
 use super::recovery_checks::{RecoveryChecks, wait_until_healthy};
-use super::services::Users;
+use super::services::{self, Users};
 use super::{Chaos, Report, positive_control};
 use crate::workload::{Workload, WorkloadOptions};
 
 const MANAGERS: u8 = 3;
 const SPARES: u8 = 1;
-const WORKERS: u8 = 3;
+/// Positive controls need another worker for their second instance.
+const CONTROL_WORKERS: u8 = 3;
 /// Snapshot interval in rounds with snapshots.
 const SNAPSHOT_ENTRIES: u64 = 400;
 /// Snapshot interval that is never reached, in all other rounds.
@@ -44,9 +48,15 @@ const FAULT_END_TIMEOUT: Duration = Duration::from_secs(90);
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Chaos {
+    fn workers(&self) -> u8 {
+        self.workers.or(self.control.map(|_| CONTROL_WORKERS)).unwrap_or(fault_schedule::workers(self.seed))
+    }
+
     fn options(&self, variant: &ClusterVariant, clocks: &Clocks) -> anyhow::Result<Options> {
         let mut options = Options::new(self.dir.clone(), RuntimeKind::Docker)?;
-        (options.managers, options.spares, options.workers) = (MANAGERS, SPARES, WORKERS);
+        options.managers = MANAGERS;
+        options.spares = SPARES;
+        options.workers = self.workers();
         options.env = clocks.env();
         let daemons = DaemonOptions { is_live_restore: variant.is_live_restore, disk_mib: Some(DAEMON_MIB) };
         options.daemons = Some(daemons);
@@ -57,14 +67,26 @@ impl Chaos {
         Ok(options)
     }
 
-    /// Runs the round. The report contains all violations.
+    /// Runs the round, and once more if a stall of the machine has excused something. The report contains all violations.
     ///
     /// # Errors
     /// If the cluster does not start, or the round is interrupted.
     pub async fn run(&self, interrupted: &CancellationToken) -> anyhow::Result<Report> {
-        let members = ClusterMembers::of(MANAGERS, WORKERS);
+        let is_stall = |excuse: &String| excuse.contains(STALLED);
+        let first = self.run_once(interrupted).await?;
+        if !first.violations.is_empty() || !first.excused.iter().any(is_stall) {
+            return Ok(first);
+        }
+        println!("{}; repeated because {STALLED}", first.line());
+        let mut second = self.run_once(interrupted).await?;
+        second.violations.extend(second.excused.extract_if(.., |excuse| is_stall(excuse)));
+        Ok(second)
+    }
+
+    async fn run_once(&self, interrupted: &CancellationToken) -> anyhow::Result<Report> {
+        let members = ClusterMembers::of(MANAGERS, self.workers());
         let variant = fault_schedule::cluster_variant(self.seed, &members, SPARES);
-        let schedule = fault_schedule::generate(self.seed, self.length.as_millis() as u64, &members);
+        let schedule = fault_schedule::generate(self.seed, self.length.as_millis() as u64, &members, self.faults);
         let clocks = Clocks::make(&self.dir, &variant.ppm)?;
         let supervised = SupervisedCluster::start(self.options(&variant, &clocks)?).await?;
         let report = tokio::select! {
@@ -98,6 +120,8 @@ impl Chaos {
         supervised.wait_for_workers(&client).await?;
         let users = Users::new(Options::binaries()?.join("echo"));
         users.create(&client).await?;
+        let deployments = Deployments::create(supervised.cluster.layout(), variant.has_autolock).await?;
+        services::set_limits(&mut deployments.findings().expectations);
         let checks = Checks { control: ControlClient::open(&supervised.dir()).await?, client: client.clone() };
         wait_until_healthy(&checks, START_TIMEOUT).await?;
         let witness = Witness::start(supervised.cluster.layout()).await?;
@@ -106,11 +130,13 @@ impl Chaos {
             WorkloadOptions { clients: 4, pause: Duration::from_millis(90), replicas: 1, ..WorkloadOptions::default() };
         let workload = Workload::start(&client, options, self.seed);
         users.create_crashing(&client).await?;
+        deployments.create_jobs().await?;
         let members = supervised.cluster.layout().first_managers().map(|member| member.name()).collect();
         let environment = Environment {
             cluster: &supervised.cluster,
             client,
             users,
+            deployments,
             clocks,
             network: NetworkConditions::default(),
             timeline: Timeline::begin(false),
@@ -119,7 +145,13 @@ impl Chaos {
             is_live_restore: variant.is_live_restore,
             state: Mutex::new(RoundState::of(members)),
         };
-        self.inject_faults(&environment, schedule).await?;
+        let changes = environment.deployments.run(&environment, self.seed).boxed_local().shared();
+        let mut operator = std::pin::pin!(environment.deployments.keep_unlocked());
+        tokio::select! {
+            result = self.inject_faults(&environment, schedule) => result?,
+            Err(error) = &mut operator, if variant.has_autolock => return Err(error),
+            () = changes.clone().then(|()| pending()) => {}
+        }
         let checks = RecoveryChecks {
             seed: self.seed,
             variant,
@@ -130,7 +162,10 @@ impl Chaos {
             workload,
             control: self.control,
         };
-        checks.run().await
+        tokio::select! {
+            report = checks.run(changes) => report,
+            Err(error) = operator, if variant.has_autolock => Err(error),
+        }
     }
 
     /// Runs all scheduled faults and the positive control until the last of them is undone.
@@ -149,7 +184,7 @@ impl Chaos {
             tokio::time::sleep_until(Instant::now() + FAULT_END_TIMEOUT).await;
         };
         tokio::select! {
-            (_, control) = join(schedule, control) => control?,
+            (_, control, ()) = join3(schedule, control, environment.stop.cancelled()) => control?,
             () = timeout => {
                 let events: Vec<_> = environment.timeline.entries().iter().map(ToString::to_string).collect();
                 let seconds = FAULT_END_TIMEOUT.as_secs();
@@ -157,8 +192,6 @@ impl Chaos {
             }
             () = environment.restart_exited_members() => {}
         }
-        // All faults may have ended before the end of the schedule.
-        environment.stop.cancel();
         environment.record("all faults are over");
         Ok(())
     }

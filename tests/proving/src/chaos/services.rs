@@ -20,7 +20,9 @@ use goat_testcluster::cluster::layout::RuntimeKind;
 use goat_testcluster::drill::OnDisconnect;
 use tokio::time::Instant;
 
+use super::deployments::{BATCH, ONE, SWEEP};
 use super::environment::Environment;
+use super::expectations::{Expectations, Mobility};
 use super::fault::Fault;
 
 pub const STABLE: &str = "stable";
@@ -38,7 +40,25 @@ pub const ON_DISCONNECT: &[(&str, OnDisconnect)] = &[
     (CHANGING, OnDisconnect::Stop),
     (RECREATED, OnDisconnect::Stop),
     (CRASHING, OnDisconnect::Keep),
+    (ONE, OnDisconnect::Stop),
+    (BATCH, OnDisconnect::Stop),
+    (SWEEP, OnDisconnect::Stop),
 ];
+
+/// The services whose replica count never changes.
+const CONSTANT_SERVICES: [(&str, u32, Mobility); 4] = [
+    (STABLE, 3, Mobility::Kept),
+    (STOP, 3, Mobility::Leased),
+    (SINGLE, 1, Mobility::Kept),
+    (RECREATED, 1, Mobility::Leased),
+];
+
+/// Adds the limits of the services whose replica count never changes.
+pub fn set_limits(expectations: &mut Expectations) {
+    for (name, replicas, mobility) in CONSTANT_SERVICES {
+        expectations.set_limit(name, mobility, replicas as usize);
+    }
+}
 
 /// Allowed restarts of the failing service.
 pub const CRASH_RESTARTS: u32 = 4;
@@ -99,7 +119,7 @@ impl Users {
 
     /// Creates all services except the failing one.
     pub async fn create(&self, client: &Client) -> anyhow::Result<()> {
-        for (name, replicas) in [(STABLE, 3), (STOP, 3), (SINGLE, 1), (RECREATED, 1)] {
+        for (name, replicas, _) in CONSTANT_SERVICES {
             client.create_service(self.spec(name, replicas)).await?;
         }
         client.create_service(self.changing_spec(INITIAL_REPLICAS, 0)).await?;

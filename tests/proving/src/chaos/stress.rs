@@ -25,8 +25,8 @@ use super::services::STABLE;
 
 /// A service at the limits of size and number. No worker satisfies its constraint.
 pub const LARGE: &str = "large";
-/// Nearly as many tasks as the workers may run together. The other services need the rest.
-const LARGE_REPLICAS: u32 = 1_400;
+/// Nearly as many tasks as up to three workers may run together. The other services need the rest.
+const LARGE_REPLICAS: [u32; 3] = [400, 900, 1_400];
 /// Together slightly less than the limit of a spec (64 KiB).
 const CONSTRAINT_BYTES: usize = 20_000;
 const ENV_BYTES: usize = 44_000;
@@ -143,7 +143,8 @@ fn slow_disks(env: &Environment<'_>, delay: Duration) -> anyhow::Result<()> {
 }
 
 fn large_spec(env: &Environment<'_>) -> v1::ServiceSpec {
-    let mut spec = env.users.spec(LARGE, LARGE_REPLICAS);
+    let workers = usize::from(env.cluster.layout().workers).min(LARGE_REPLICAS.len());
+    let mut spec = env.users.spec(LARGE, LARGE_REPLICAS[workers - 1]);
     let value = "a".repeat(CONSTRAINT_BYTES);
     spec.constraints.push(v1::Constraint::equality("x", true, value));
     spec.env.insert("LARGE".into(), "a".repeat(ENV_BYTES));

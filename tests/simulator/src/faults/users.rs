@@ -8,8 +8,8 @@ use goat_core::model::{
 use goat_core::state::command::Action;
 use serde::{Deserialize, Serialize};
 
-use super::MAX_MANAGERS;
 use super::networks::{self, Membership};
+use super::{Defect, MAX_MANAGERS};
 use crate::random::Random;
 use crate::script::Parameters;
 
@@ -24,6 +24,8 @@ pub enum UserRequest {
     Update {
         service: u64,
         image: u64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        defect: Option<Defect>,
     },
     /// Restores what the service ran before.
     RollBack {
@@ -46,15 +48,31 @@ pub enum UserRequest {
         service: u64,
         is_moved: bool,
     },
+    RestartTask {
+        service: u64,
+    },
     Scale {
         service: u64,
         replicas: u32,
+    },
+    SetOnDisconnect {
+        service: u64,
+        policy: OnDisconnect,
+    },
+    /// Allows only one worker for a service, or all again.
+    Pin {
+        service: u64,
+        worker: Option<usize>,
     },
     Remove {
         service: u64,
     },
     Drain {
         worker: usize,
+    },
+    DrainWithin {
+        worker: usize,
+        within_ms: u64,
     },
     Activate {
         worker: usize,
@@ -76,6 +94,11 @@ pub enum UserRequest {
     SetManager {
         manager: usize,
         role: ManagerRole,
+    },
+    ChangeSecret(super::SecretRequest),
+    /// Sets all services back to the last snapshot. If it is exact, services that the snapshot lacks are removed.
+    Restore {
+        is_exact: bool,
     },
     RotateSecret,
     RotateAuthority,
@@ -110,11 +133,15 @@ pub struct ServiceParameters {
     pub starts_first: bool,
     #[serde(default)]
     pub canary: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress_deadline_ms: Option<u64>,
     /// `None` if the tasks run for ever.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<JobParameters>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub membership: Option<Membership>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mount: Option<super::MountKind>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,12 +151,16 @@ pub struct JobParameters {
     /// Starts a run every minute.
     pub has_schedule: bool,
     pub replaces_runs: bool,
+    /// 0 for no limit.
+    #[serde(default)]
+    pub time_limit_ms: u64,
 }
 
 impl JobParameters {
     fn random(random: &mut Random) -> Self {
         let (max_concurrent, has_schedule) = (random.below(3) as u32, random.once_in(2));
-        Self { max_concurrent, has_schedule, replaces_runs: random.once_in(2) }
+        let time_limit_ms = if random.once_in(4) { random.between(2_000, 30_000) } else { 0 };
+        Self { max_concurrent, has_schedule, replaces_runs: random.once_in(2), time_limit_ms }
     }
 
     fn job(self, is_global: bool) -> Job {
@@ -143,7 +174,11 @@ impl JobParameters {
             },
             start_deadline_ms: 30_000,
         };
-        Job { max_concurrent: self.max_concurrent, schedule: self.has_schedule.then_some(schedule) }
+        Job {
+            max_concurrent: self.max_concurrent,
+            schedule: self.has_schedule.then_some(schedule),
+            time_limit_ms: self.time_limit_ms,
+        }
     }
 }
 
@@ -187,6 +222,7 @@ impl ServiceParameters {
             update: self.update_policy(),
             ..ServiceSpec::default()
         };
+        self.mount.inspect(|mount| mount.apply(&mut spec));
         self.membership.inspect(|membership| membership.apply(&mut spec));
         spec
     }
@@ -199,6 +235,7 @@ impl ServiceParameters {
             failure_action: [Rollback, Pause, Continue][(self.service % 3) as usize],
             order: if self.starts_first { UpdateOrder::StartFirst } else { UpdateOrder::StopFirst },
             canary: self.canary,
+            progress_deadline_ms: self.progress_deadline_ms,
             ..UpdatePolicy::default()
         }
     }
@@ -228,16 +265,18 @@ impl UserRequest {
             is_global,
             starts_first,
             canary: if starts_first { 0 } else { [0, 0, 1][random.below(3) as usize] },
+            progress_deadline_ms: None,
             job,
             membership: None,
+            mount: None,
         }))
     }
 
     pub fn random(random: &mut Random, parameters: &Parameters) -> Self {
         let (service, worker) = (random.between(1, MAX_SERVICES), random.below(parameters.workers as u64) as usize);
-        match random.below(33) {
+        match random.below(37) {
             0..=3 => Self::random_service(random),
-            4..=7 => Self::Update { service, image: random.below(3) },
+            4..=7 => Self::Update { service, image: random.below(3), defect: None },
             8..=11 => Self::Scale { service, replicas: random.below(6) as u32 },
             12 | 13 => Self::Remove { service },
             14 => Self::Drain { worker },
@@ -258,6 +297,11 @@ impl UserRequest {
             28 => Self::StopRun { service },
             29 | 30 => Self::StopTask { service, is_moved: random.once_in(2) },
             31 => Self::Pause { worker },
+            33 | 34 => Self::Pin { service, worker: random.once_in(2).then_some(worker) },
+            35 | 36 => {
+                let policies = [OnDisconnect::Keep, OnDisconnect::Stop, OnDisconnect::StopIfIsolated];
+                Self::SetOnDisconnect { service, policy: policies[random.below(3) as usize] }
+            }
             _ => Self::RaiseFormat,
         }
     }

@@ -39,7 +39,13 @@ pub(super) fn check(world: &mut World, changes: &ChangeSet) -> Option<String> {
             return Some(problem);
         }
     }
-    history.tables.iter().find_map(|(node, table)| check_table(state, *node, table))
+    // Nodes in the same networks get the same table.
+    let mut wanted: BTreeMap<Vec<&str>, EndpointTable> = BTreeMap::new();
+    let plan = state.address_plan();
+    history.tables.iter().find_map(|(node, table)| {
+        let networks = plan.gateways_of(*node).filter_map(|gateway| Some(plan.network_of(gateway)?.name.as_str()));
+        check_table(state, *node, table, wanted.entry(networks.collect()).or_insert_with(|| table_of(state, *node)))
+    })
 }
 
 impl EndpointHistory {
@@ -80,7 +86,9 @@ impl EndpointHistory {
                     && is_same_network
                     && state.node(other_node).is_some()
             };
-            if state.task(other).is_some_and(|other| other.holds_resources() || may_run_elsewhere(other)) {
+            // A lost task that is revived only to be stopped has given up its addresses.
+            let still_holds = |other: &Task| other.holds_resources() && other.addresses.contains(address);
+            if state.task(other).is_some_and(|other| still_holds(other) || may_run_elsewhere(other)) {
                 return Some(format!("task {} got {address}, which {other} on {other_node} still has", task.id));
             }
         }
@@ -88,7 +96,7 @@ impl EndpointHistory {
     }
 }
 
-fn check_table(state: &State, node: NodeId, table: &EndpointTable) -> Option<String> {
+fn check_table(state: &State, node: NodeId, table: &EndpointTable, wanted: &EndpointTable) -> Option<String> {
     for (address, entry) in table {
         let Entry::Endpoint(endpoint) = entry else { continue };
         if state.task(endpoint.task).is_none_or(|task| task.fenced || task.state.is_terminal()) {
@@ -98,7 +106,9 @@ fn check_table(state: &State, node: NodeId, table: &EndpointTable) -> Option<Str
             ));
         }
     }
-    let wanted = table_of(state, node);
+    if table == wanted {
+        return None;
+    }
     let differing = wanted.keys().chain(table.keys()).find(|address| wanted.get(address) != table.get(address))?;
     Some(format!("{node} has {:?} at {differing} instead of {:?}", table.get(differing), wanted.get(differing)))
 }

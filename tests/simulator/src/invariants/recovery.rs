@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use goat_core::check::check_state;
-use goat_core::model::{Cause, Desired, Mode, RestartCondition, TaskId, TaskState, UpdateState};
+use goat_core::model::{Cause, Desired, Mode, RestartCondition, Task, TaskId, TaskState, UpdateState};
 use goat_core::orchestrator::Planner;
 use goat_core::state::{Service, State};
 
@@ -13,6 +13,8 @@ use crate::world::World;
 
 /// Minimum time without a command before the cluster counts as recovered.
 const QUIET_MS: u64 = 1_200;
+/// Longer than the restart delays of simulated services, and shorter than the delay after a missing image.
+const LONG_WAIT_MS: u64 = 20_000;
 
 /// The first reason why the cluster has not recovered yet; `None` if it has.
 pub(crate) fn recovery_blocker(world: &World) -> Option<String> {
@@ -38,7 +40,11 @@ pub(crate) fn recovery_blocker(world: &World) -> Option<String> {
             world.raft.voters, world.raft.learners
         ));
     }
-    state.services().find_map(|service| service_blocker(world, state, service)).or_else(|| leftover_process(world))
+    state
+        .services()
+        .find_map(|service| service_blocker(world, state, service))
+        .or_else(|| leftover_process(world))
+        .or_else(|| super::fencing::unconfirmed_task(world))
 }
 
 fn service_blocker(world: &World, state: &State, service: &Service) -> Option<String> {
@@ -67,11 +73,25 @@ fn service_blocker(world: &World, state: &State, service: &Service) -> Option<St
     let blocked_slot = slots.iter().find_map(|slot| slot_blocker(world, state, service, *slot));
     let has_given_up = |slot: &u32| {
         let newest = state.slot(service.id, *slot).last().and_then(|id| state.task(*id));
-        newest.is_some_and(|task| task.state == TaskState::Failed)
+        let is_last = |task: &Task| task.handover.is_none() || has_no_restart(state, task);
+        // The newest task may be a cancelled successor.
+        let mut tasks = newest.into_iter().chain(state.incumbent(service.id, *slot));
+        tasks.any(|task| task.state == TaskState::Failed && is_last(task))
     };
     let is_paused = state.revisions(service.id).last().is_some_and(|current| current.state == UpdateState::Paused);
     let is_blocked = lacks_capacity || is_paused || slots.iter().any(has_given_up);
-    blocked_slot.or_else(|| (state.is_updating(service.id) && !is_blocked).then(|| format!("{name} is being updated")))
+    let is_stuck = state.is_updating(service.id) && !is_blocked;
+    blocked_slot.or_else(|| is_stuck.then(|| format!("{name} is being updated: {}", describe_update(state, service))))
+}
+
+fn describe_update(state: &State, service: &Service) -> String {
+    let revisions = state.revisions(service.id).iter().map(|revision| (revision.spec_version.0, revision.state));
+    let describe = |task: &Task| {
+        let Task { slot, attempt, spec_version, desired, handover, reason, .. } = task;
+        format!("{slot}#{attempt} of {spec_version} {:?} {desired:?} {handover:?} {reason:?}", task.state)
+    };
+    let tasks = state.tasks_of_service(service.id).map(describe);
+    format!("revisions {:?}, tasks {:?}", Vec::from_iter(revisions), Vec::from_iter(tasks))
 }
 
 /// A job has tasks exactly while a run is in progress, and they run.
@@ -86,7 +106,7 @@ fn job_blocker(world: &World, state: &State, service: &Service) -> Option<String
 }
 
 fn slot_blocker(world: &World, state: &State, service: &Service, slot: u32) -> Option<String> {
-    let task = state.slot(service.id, slot).last().and_then(|task| state.task(*task));
+    let task = state.incumbent(service.id, slot);
     let blocker = || {
         let summary = task.map(|task| (task.id, task.state, task.desired, task.reason.clone(), task.error.clone()));
         Some(format!("{}.{slot} is {summary:?}", service.spec.name))
@@ -105,15 +125,23 @@ fn slot_blocker(world: &World, state: &State, service: &Service, slot: u32) -> O
         TaskState::Complete => {
             matches!(restart.condition, RestartCondition::OnFailure | RestartCondition::No)
         }
-        // Its restart policy has given up.
-        TaskState::Failed => {
-            restart.condition == RestartCondition::No || restart.max_attempts.is_some_and(|max| task.failures >= max)
+        TaskState::Failed => has_no_restart(state, task),
+        // No node fits, and the task has the reason; or its image was missing, and the next attempt is far away.
+        TaskState::Pending => {
+            task.error.is_some()
+                || task.not_before_ms > task.created_at_ms + LONG_WAIT_MS
+                || state.successor_of(task).is_some_and(Task::holds_resources)
         }
-        // No node fits, and the task has the reason.
-        TaskState::Pending => task.error.is_some(),
         _ => false,
     };
     if is_settled { None } else { blocker() }
+}
+
+/// Whether the restart policy has given up after this task.
+fn has_no_restart(state: &State, task: &Task) -> bool {
+    state.service(task.service).map(|service| &service.spec.restart).is_some_and(|restart| {
+        restart.condition == RestartCondition::No || restart.max_attempts.is_some_and(|max| task.failures >= max)
+    })
 }
 
 /// A live process whose task has ended, is not wanted, or is unknown to the managers.

@@ -19,6 +19,7 @@ impl AssignmentTracker {
 
     pub fn full_set(&mut self, state: &State) -> ManagerMessage {
         let tasks = self.sent.full(state).into_iter().map(assignment).collect();
+        let tasks = super::task_data::with_data(state, tasks);
         self.sequence += 1;
         ManagerMessage::Assignments { sequence: self.sequence, tasks }
     }
@@ -33,6 +34,7 @@ impl AssignmentTracker {
     pub fn changes(&mut self, state: &State, changed: impl IntoIterator<Item = TaskId>) -> Option<ManagerMessage> {
         let (set, removed) = self.sent.changes(state, changed);
         let set: Vec<_> = set.into_iter().map(assignment).collect();
+        let set = super::task_data::with_data(state, set);
         if set.is_empty() && removed.is_empty() {
             return None;
         }
@@ -41,14 +43,17 @@ impl AssignmentTracker {
     }
 }
 
-fn assignment(NodeTask { task, spec, desired, .. }: NodeTask<'_>) -> Assignment {
+fn assignment(NodeTask { task, spec, desired, lease, .. }: NodeTask<'_>) -> Assignment {
     Assignment {
         task: task.id,
         service: task.service,
         slot: task.slot,
         desired,
+        is_held: task.is_held(),
         on_disconnect: spec.on_disconnect(),
+        lease,
         has_health: spec.health.is_some(),
+        data: Default::default(),
         stop_grace_ms: spec.stop_grace_ms,
     }
 }

@@ -13,7 +13,7 @@ const MAX_CONSECUTIVE_PLANS: u32 = 300;
 /// One plan in so many is checked, because a check takes longer than planning.
 const PLANS_PER_CHECK: u64 = 4;
 
-pub(super) fn wake_planner(world: &mut World, manager: usize, wait_ms: u64) {
+pub(crate) fn wake_planner(world: &mut World, manager: usize, wait_ms: u64) {
     let at_ms = world.now_ms + wait_ms;
     let Some(leadership) = world.leadership(manager) else { return };
     if leadership.is_planning || leadership.next_plan_ms <= at_ms {
@@ -35,12 +35,12 @@ pub(crate) fn run_planner(world: &mut World, manager: usize) {
     while let Some(changes) = leadership.changes.pop_front() {
         leadership.planner.observe(&replica.state, &changes);
     }
-    if !leadership.planner.has_work(wall_ms) {
+    let has_work = leadership.planner.has_work(wall_ms);
+    let plan = leadership.planner.plan(&replica.state, wall_ms, world.random.draw());
+    if !has_work && plan.is_empty() {
         // Only a deadline is pending; an empty plan contains it.
-        let plan = leadership.planner.plan(&replica.state, wall_ms, world.random.draw());
         return sleep_until(world, manager, plan.wake_at_ms);
     }
-    let plan = leadership.planner.plan(&replica.state, wall_ms, world.random.draw());
     let (is_checked, term) = (world.random.once_in(PLANS_PER_CHECK), leadership.term);
     if is_checked {
         let found = check_plan(&replica.state, &plan);
@@ -105,11 +105,13 @@ pub(super) fn plan_failed(world: &mut World, manager: usize) {
 }
 
 fn count_steps(world: &mut World, steps: &[Step]) {
-    use goat_core::model::Cause;
+    use goat_core::model::{Cause, UpdateOrder};
     for step in steps {
         match step {
             Step::CreateTask(new) => {
                 world.coverage.count("tasks created");
+                let starts_first = new.handover.is_some_and(|handover| handover.order == UpdateOrder::StartFirst);
+                world.coverage.add("successors that started first", starts_first.into());
                 if new.cause == Cause::NodeLost {
                     world.coverage.count("tasks moved");
                 }
@@ -118,7 +120,11 @@ fn count_steps(world: &mut World, steps: &[Step]) {
             Step::SetDesired { cause: Cause::Update, .. } => world.coverage.count("tasks replaced by an update"),
             Step::CompleteUpdate { .. } => world.coverage.count("updates completed"),
             Step::StartRun { .. } => world.coverage.count("scheduled runs started"),
+            Step::FollowSchedule { .. } => world.coverage.count("scheduled runs started"),
             Step::FinishRun { .. } => world.coverage.count("runs finished"),
+            Step::FailUpdate { error, .. } if error.starts_with("no progress") => {
+                world.coverage.count("updates past their deadline")
+            }
             Step::FailUpdate { .. } => world.coverage.count("updates failed"),
             _ => {}
         }

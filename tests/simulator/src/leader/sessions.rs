@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use goat_core::model::network::NETWORKS_LABEL;
-use goat_core::model::{Driver, Inventory, NodeId, Resources, TaskId, TaskState};
+use goat_core::model::{Driver, Inventory, NodeId, Resources, TASK_LEASES_LABEL, TaskId, TaskState};
 use goat_core::state::change::ChangeSet;
 use goat_core::state::command::{Action, Outcome, Refusal, TaskReport};
 
@@ -63,6 +63,10 @@ pub(crate) fn manager_receives(world: &mut World, manager: usize, connection: u3
     match message {
         WorkerMessage::Heartbeat { sequence, lease_sequence } => {
             leadership.leases.heartbeats.insert(number, (sequence, lease_sequence));
+            if let Some(node) = leadership.sessions.get(&number).map(|session| session.node) {
+                let term = leadership.term;
+                crate::worker::disk::report(world, manager, term, node);
+            }
             leases::wake_leases(world, manager);
         }
         WorkerMessage::Reports { sequence, reports } => {
@@ -70,6 +74,12 @@ pub(crate) fn manager_receives(world: &mut World, manager: usize, connection: u3
                 session.pending_reports.push_back((sequence, reports));
             }
             propose_reports(world, manager, number);
+        }
+        WorkerMessage::Confirmations(confirmations) => {
+            let Some(node) = leadership.sessions.get(&number).map(|session| session.node) else { return };
+            let term = leadership.term;
+            let action = Action::ConfirmLeases { node, confirmations };
+            log::propose_action(world, manager, term, action, Purpose::Confirmations { session: number });
         }
         WorkerMessage::Close => end_session(world, manager, number, false),
         WorkerMessage::Hello(_) => {}
@@ -92,7 +102,8 @@ fn register(world: &mut World, manager: usize, connection: u32, hello: Hello) {
     leadership.by_connection.insert(connection, number);
     let running = hello.tasks.iter().filter(|report| report.state == TaskState::Running);
     let running = running.filter(|report| !hello.stopping.contains(&report.task));
-    let running: Vec<TaskId> = running.map(|report| report.task).collect();
+    let mut running: Vec<TaskId> = running.map(|report| report.task).collect();
+    let unverified = if hello.is_unverified { std::mem::take(&mut running) } else { Vec::new() };
     let node = hello.node;
     leadership.sessions.insert(number, Session::new(node, connection, hello.tasks));
     if let Some(older) = older {
@@ -100,13 +111,15 @@ fn register(world: &mut World, manager: usize, connection: u32, hello: Hello) {
     }
     world.coverage.count("sessions");
     let name = world.connections.all.get(&connection).map_or(0, |connection| connection.worker);
+    let task_leases = world.machines[name].has_task_leases.then(|| (TASK_LEASES_LABEL.into(), "true".into()));
     let register = Action::RegisterNode {
         node,
         name: format!("w{name}"),
         address: format!("10.0.1.{name}"),
-        labels: [(NETWORKS_LABEL.into(), "vxlan".into())].into(),
+        labels: [(NETWORKS_LABEL.into(), "vxlan".into())].into_iter().chain(task_leases).collect(),
         inventory: inventory(),
         running,
+        unverified,
     };
     log::propose_action(world, manager, term, register, Purpose::Register { session: number });
 }
@@ -146,6 +159,9 @@ pub(super) fn on_registered(world: &mut World, manager: usize, number: u64, outc
     let Some(session) = leadership.sessions.get_mut(&number) else { return };
     let (node, connection) = (session.node, session.connection);
     if let Outcome::Refused(refusal) = outcome {
+        if let Refusal::NodeNameTaken { name } = refusal {
+            record_name_claim(world, manager, node, name);
+        }
         if matches!(refusal, Refusal::NodeRemoved { .. }) {
             world.send_to_worker(connection, term, ManagerMessage::Removed);
         }
@@ -158,6 +174,17 @@ pub(super) fn on_registered(world: &mut World, manager: usize, number: u64, outc
     }
     let action = Action::ReportTasks { node, reports };
     log::propose_action(world, manager, term, action, Purpose::RegistrationReports { session: number });
+}
+
+/// Reports to the lease tracker that an unknown worker was refused because a silent node has its name.
+fn record_name_claim(world: &mut World, manager: usize, worker: NodeId, name: &str) {
+    let clock_ms = world.managers[manager].clock_ms(world.now_ms);
+    let state = &world.managers[manager].state;
+    let holder = state.node_by_name(name).filter(|holder| holder.state == goat_core::model::NodeState::Disconnected);
+    let Some(holder) = holder.filter(|_| state.node(worker).is_none()).map(|holder| holder.id) else { return };
+    let Some(leadership) = world.leadership(manager) else { return };
+    leadership.leases.tracker.leases.record_name_claim(holder, clock_ms);
+    leases::wake_leases(world, manager);
 }
 
 pub(super) fn open_session(world: &mut World, manager: usize, number: u64) {

@@ -80,7 +80,8 @@ fn connect(world: &mut World, worker: usize) {
         // Nothing is sent before the other end has answered.
         world.connections.close_manager_end(connection);
     } else if is_running {
-        let hello = Hello { node: id, term, tasks, stopping, is_relay: relay.is_some() };
+        let is_unverified = world.script.parameters.has_slow_runtimes && world.random.once_in(4);
+        let hello = Hello { node: id, term, tasks, stopping, is_unverified, is_relay: relay.is_some() };
         world.send_to_manager(connection, WorkerMessage::Hello(Box::new(hello)));
     } else {
         // The connection is refused at once.
@@ -214,7 +215,7 @@ fn follow_redirect(world: &mut World, worker: usize, connection: u32, leader: Op
 }
 
 /// Handles the removal of the node: deletes all data, and joins again with a new id.
-fn leave_cluster(world: &mut World, worker: usize) {
+pub(super) fn leave_cluster(world: &mut World, worker: usize) {
     world.coverage.count("nodes removed");
     drop_session(world, worker, 3_000);
     let machine = &mut world.machines[worker];

@@ -1,11 +1,12 @@
 //! Runs a worker's tasks: starts, stops, observes, journals, reports and deletes them.
 
 use goat_core::agent::plan::{Action, StopReason};
-use goat_core::model::{TaskId, TaskState};
+use goat_core::model::{Desired, TaskId, TaskState};
 use goat_core::scheduler::mix;
 use goat_core::state::command::TaskReport;
 
-use super::{Activity, LocalTask, TrackedTask};
+use super::{Activity, LocalTask, Machine, TrackedTask};
+use crate::faults::Defect;
 use crate::invariants;
 use crate::world::World;
 
@@ -19,9 +20,11 @@ const NEVER_MS: u64 = 1 << 50;
 
 /// Handles everything that is due for a machine's tasks.
 pub(super) fn run_tasks(world: &mut World, worker: usize) {
+    super::policies::follow_assignments(world, worker);
     advance_tasks(world, worker);
     for action in world.machines[worker].plan(world.now_ms) {
         match action {
+            Action::Start { task } if world.machines[worker].awaits_former_writer(task) => {}
             Action::Start { task } => start_task(world, worker, task),
             Action::Stop { task, grace_ms, reason } => {
                 stop_task(world, worker, task, grace_ms, reason == StopReason::LeaseExpired)
@@ -47,7 +50,8 @@ fn add_local_task(world: &mut World, worker: usize, task: TaskId, state: TaskSta
     let local = LocalTask {
         service: assignment.service,
         slot: assignment.slot,
-        on_disconnect: assignment.on_disconnect,
+        on_disconnect: assignment.lease.policy.filter(|_| machine.has_task_leases).unwrap_or(assignment.on_disconnect),
+        first_policy: assignment.on_disconnect,
         stop_grace_ms: assignment.stop_grace_ms,
         has_health: assignment.has_health,
         is_alive: false,
@@ -92,6 +96,7 @@ fn decline(world: &mut World, worker: usize, task: TaskId) {
 fn stop_task(world: &mut World, worker: usize, task: TaskId, grace_ms: u64, is_lease_over: bool) {
     if is_lease_over {
         world.coverage.count("tasks stopped by the agent at lease end");
+        invariants::fencing::check_lease_stop(world, worker, task);
     }
     let (machine, now_ms) = (&mut world.machines[worker], world.now_ms);
     let duration_ms = 1 + machine.random.below(grace_ms.max(1));
@@ -109,22 +114,32 @@ fn stop_task(world: &mut World, worker: usize, task: TaskId, grace_ms: u64, is_l
 
 fn advance_tasks(world: &mut World, worker: usize) {
     let now_ms = world.now_ms;
-    let is_due = |local: &LocalTask| {
+    let machine = &world.machines[worker];
+    let is_due = |task: TaskId, local: &LocalTask| {
         local.tracked.as_ref().is_some_and(|tracked| {
-            !tracked.state.is_terminal() && (tracked.next_ms <= now_ms || (local.exit.is_some() && !local.is_alive))
+            !tracked.state.is_terminal()
+                && ((local.is_waiting() && is_released(machine, task))
+                    || tracked.next_ms <= now_ms
+                    || (local.exit.is_some() && !local.is_alive))
         })
     };
-    let machine = &world.machines[worker];
     let due: Vec<TaskId> =
-        machine.local_tasks.iter().filter(|(_, local)| is_due(local)).map(|(task, _)| *task).collect();
+        machine.local_tasks.iter().filter(|(task, local)| is_due(**task, local)).map(|(task, _)| *task).collect();
     for task in due {
         advance_task(world, worker, task);
     }
 }
 
+/// Whether the task's assignment lets it start.
+fn is_released(machine: &Machine, task: TaskId) -> bool {
+    let assignment = machine.agent.as_ref().and_then(|agent| agent.assigned.as_ref()?.get(&task));
+    assignment.is_some_and(|assignment| assignment.desired == Desired::Running && !assignment.is_held)
+}
+
 /// Moves a task to its next state.
 fn advance_task(world: &mut World, worker: usize, task: TaskId) {
     let Some(local) = world.machines[worker].local_tasks.get_mut(&task) else { return };
+    let is_waiting = local.is_waiting();
     let Some(tracked) = &mut local.tracked else { return };
     let is_stopping = matches!(tracked.activity, Activity::Stopping { .. });
     if let Some(state) = local.exit {
@@ -134,7 +149,8 @@ fn advance_task(world: &mut World, worker: usize, task: TaskId) {
         _ if is_stopping && !local.is_alive => {
             end_task(world, worker, task, TaskState::Stopped, Some("stop-requested"))
         }
-        TaskState::Preparing => start_container(world, worker, task),
+        TaskState::Preparing => create_container(world, worker, task),
+        TaskState::Starting if is_waiting => start_container(world, worker, task),
         TaskState::Starting if local.is_alive => {
             tracked.next_ms = NEVER_MS;
             finish_start(world, worker, task);
@@ -147,7 +163,37 @@ fn advance_task(world: &mut World, worker: usize, task: TaskId) {
     }
 }
 
-/// The image has been pulled: creates and starts the container, if the lease still allows it.
+/// The pull has ended: creates the container, and starts it unless the task is held.
+fn create_container(world: &mut World, worker: usize, task: TaskId) {
+    let (seed, now_ms, is_healed) = (world.script.parameters.seed, world.now_ms, world.is_healed);
+    let start = task_random(seed, task, 2);
+    if !is_healed && start.is_multiple_of(30) {
+        let reasons = ["image-pull-failed", "registry-unreachable", "disk-full", "runtime-down"];
+        let reason = reasons[(start / 30 % 4) as usize];
+        world.coverage.count("tasks failed");
+        return end_task(world, worker, task, TaskState::Failed, Some(reason));
+    }
+    if defect_of(world, task) == Some(Defect::MissingImage) {
+        return end_task(world, worker, task, TaskState::Failed, Some("image-not-found"));
+    }
+    invariants::deploys::on_container_created(world, task);
+    if is_released(&world.machines[worker], task) {
+        return start_container(world, worker, task);
+    }
+    world.coverage.count("tasks held");
+    let Some(local) = world.machines[worker].local_tasks.get_mut(&task) else { return };
+    let Some(tracked) = &mut local.tracked else { return };
+    local.has_container = true;
+    (tracked.state, tracked.at_ms, tracked.next_ms) = (TaskState::Starting, now_ms, NEVER_MS);
+    report(world, worker, task, None);
+}
+
+fn defect_of(world: &World, task: TaskId) -> Option<Defect> {
+    let state = world.committed_state();
+    Defect::of(state.spec_of(state.task(task)?)?).filter(|_| !world.is_healed)
+}
+
+/// Starts the container, if the lease still allows it.
 fn start_container(world: &mut World, worker: usize, task: TaskId) {
     let (seed, now_ms, is_healed) = (world.script.parameters.seed, world.now_ms, world.is_healed);
     let machine = &mut world.machines[worker];
@@ -156,19 +202,19 @@ fn start_container(world: &mut World, worker: usize, task: TaskId) {
     if local.on_disconnect.is_leased() && !machine.allows(local.on_disconnect, now_ms) {
         return end_task(world, worker, task, TaskState::Stopped, Some("lease-expired"));
     }
+    let defect = defect_of(world, task);
     let start = task_random(seed, task, 2);
-    if !is_healed && start.is_multiple_of(30) {
-        let reasons = ["image-pull-failed", "registry-unreachable", "disk-full", "runtime-down"];
-        let reason = reasons[(start / 30 % 4) as usize];
-        world.coverage.count("tasks failed");
-        return end_task(world, worker, task, TaskState::Failed, Some(reason));
+    if !super::disk::mount(world, worker, task) {
+        return end_task(world, worker, task, TaskState::Failed, Some("volume-missing"));
     }
     let random = task_random(seed, task, 3);
     let scheduled_exit = match random % 8 {
         _ if is_healed => None,
+        _ if defect == Some(Defect::Crashes) => Some((now_ms + 100, TaskState::Failed)),
         0 => Some((now_ms + 50 + random / 8 % 3_000, TaskState::Failed)),
         1 => Some((now_ms + 2_000 + random / 8 % 40_000, TaskState::Failed)),
         2 => Some((now_ms + 500 + random / 8 % 30_000, TaskState::Complete)),
+        3..=6 if world.checker.jobs.contains(task) => Some((now_ms + 50 + random / 8 % 8_000, TaskState::Complete)),
         _ => None,
     };
     let Some(local) = world.machines[worker].local_tasks.get_mut(&task) else { return };
@@ -210,6 +256,9 @@ fn end_task(world: &mut World, worker: usize, task: TaskId, state: TaskState, re
     if state == TaskState::Failed && reason.is_none() {
         world.coverage.count("tasks failed");
     }
+    if state == TaskState::Complete {
+        world.checker.jobs.record_completion(task);
+    }
     (tracked.state, tracked.activity, tracked.at_ms) = (state, Activity::Idle, now_ms);
     local.journal = Some(state);
     report(world, worker, task, reason);
@@ -224,6 +273,13 @@ fn report(world: &mut World, worker: usize, task: TaskId, reason: Option<&'stati
 }
 
 impl LocalTask {
+    /// Whether the container was created, and waits for its start.
+    fn is_waiting(&self) -> bool {
+        let is_prepared =
+            |tracked: &TrackedTask| tracked.state == TaskState::Starting && tracked.activity == Activity::Running;
+        self.journal.is_none() && self.tracked.as_ref().is_some_and(is_prepared)
+    }
+
     pub(super) fn report(&self, task: TaskId, reason: Option<&str>) -> Option<TaskReport> {
         let tracked = self.tracked.as_ref()?;
         let exit_code = match tracked.state {

@@ -65,8 +65,8 @@ fn run_watchdog(world: &mut World, worker: usize) {
     let clock_ms = machine.clock_ms(now_ms);
     let ends_ms = |on_disconnect| machine.lease_ends_ms(on_disconnect).saturating_add(WATCHDOG_AFTER_MS);
     let (leased_ms, extended_ms) = (ends_ms(OnDisconnect::Stop), ends_ms(OnDisconnect::StopIfIsolated));
-    let mut killed = 0;
-    for local in machine.local_tasks.values_mut().filter(|local| local.is_alive) {
+    let mut killed = Vec::new();
+    for (task, local) in machine.local_tasks.iter_mut().filter(|(_, local)| local.is_alive) {
         let end_ms = match local.on_disconnect {
             OnDisconnect::Keep => continue,
             OnDisconnect::Stop => leased_ms,
@@ -76,10 +76,11 @@ fn run_watchdog(world: &mut World, worker: usize) {
         if clock_ms >= end_ms && local.scheduled_exit.is_none_or(|(at_ms, _)| at_ms > latest_ms) {
             let duration_ms = 1 + machine.random.below(KILL_MS);
             local.scheduled_exit = Some((now_ms + duration_ms, TaskState::Stopped));
-            killed += 1;
+            killed.push(*task);
         }
     }
-    world.coverage.add("tasks killed by the watchdog", killed);
+    world.coverage.add("tasks killed by the watchdog", killed.len() as u64);
+    killed.into_iter().for_each(|task| crate::invariants::fencing::check_lease_stop(world, worker, task));
 }
 
 impl Machine {

@@ -1,12 +1,14 @@
 //! Applies the actions of a script, and ends all faults.
 
 use goat_core::model::{Availability, NodeId, NodeState};
+use goat_core::state::State;
 use goat_core::state::command::Action;
 
 use super::requests::{self, ClientRequest};
 use super::{Event, Purpose, World, elections, false_reports, log, manager};
 use crate::faults::{FaultAction, Host};
 use crate::invariants::recovery;
+use crate::leader::planner;
 use crate::worker::lifecycle;
 
 pub(super) fn apply_action(world: &mut World, index: usize) {
@@ -19,6 +21,8 @@ pub(super) fn apply_action(world: &mut World, index: usize) {
         FaultAction::SetClock { manager, ahead_ms } => {
             world.coverage.count("clocks set");
             world.managers[manager].wall_offset_ms = ahead_ms;
+            // The real planner reads the clock at least once a minute.
+            planner::wake_planner(world, manager, 1);
         }
         FaultAction::FalseReports { worker, kind } => false_reports::send_false_reports(world, worker, kind),
         FaultAction::Elect(manager) => {
@@ -31,6 +35,8 @@ pub(super) fn apply_action(world: &mut World, index: usize) {
         FaultAction::Isolate(host) => set_isolated(world, host, true),
         FaultAction::Rejoin(host) => set_isolated(world, host, false),
         FaultAction::Slow { for_ms, max_delay_ms } => world.network.delay_messages(world.now_ms + for_ms, max_delay_ms),
+        FaultAction::Congest { worker, for_ms } => world.network.congest(worker, world.now_ms..world.now_ms + for_ms),
+        FaultAction::SaveSnapshot => save_snapshot(world),
         FaultAction::Ask { via, request } => {
             requests::submit_request(world, ClientRequest::new(scheduled.number, via, request))
         }
@@ -47,9 +53,18 @@ fn apply_machine_action(world: &mut World, action: &FaultAction) {
         FaultAction::FreezeAgent(worker) => lifecycle::freeze_agent(world, worker),
         FaultAction::ThawAgent(worker) => lifecycle::thaw_agent(world, worker),
         FaultAction::KillWatchdog(worker) => lifecycle::kill_watchdog(world, worker),
+        FaultAction::Data { worker, fault } => crate::worker::disk::apply_fault(world, worker, fault),
         FaultAction::Suspend(worker) => lifecycle::suspend(world, worker),
         FaultAction::Resume(worker) => lifecycle::resume(world, worker),
         _ => {}
+    }
+}
+
+fn save_snapshot(world: &mut World) {
+    let rows = world.committed_state().rows().into_iter().filter_map(|row| Some((row.key, row.value?)));
+    match State::from_rows(rows) {
+        Ok(saved) => world.snapshot = Some(saved),
+        Err(error) => world.fail(format!("a snapshot cannot be loaded: {error}")),
     }
 }
 

@@ -88,6 +88,7 @@ pub(crate) enum Purpose {
     Plan,
     Lease { key: ProposalKey, proposal: Proposal },
     FalseReports,
+    Confirmations { session: u64 },
 }
 
 #[derive(Debug)]

@@ -1,5 +1,8 @@
 //! The network: which links are cut, and how long messages take.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
+
 use super::{Event, World};
 use crate::faults::{Host, MAX_MANAGERS};
 use crate::leader::sessions;
@@ -9,6 +12,8 @@ use crate::wire::{ManagerMessage, WorkerMessage};
 use crate::worker::session;
 
 const MAX_HOSTS: usize = 64;
+/// The growth of a congested link's delay, per elapsed time. The pauses between grants stay below the worker's limit of silence.
+const CONGESTION_PERCENT: u64 = 60;
 
 #[derive(Debug)]
 pub(crate) struct Network {
@@ -17,6 +22,8 @@ pub(crate) struct Network {
     isolated: u64,
     slow_until_ms: u64,
     max_delay_ms: u64,
+    /// The time of the last congestion of the link to each worker.
+    congestions: BTreeMap<usize, Range<u64>>,
     fault_model: FaultModel,
     random: Random,
 }
@@ -28,6 +35,7 @@ impl Network {
             isolated: 0,
             slow_until_ms: 0,
             max_delay_ms: 0,
+            congestions: BTreeMap::new(),
             fault_model: parameters.fault_model,
             random: Random::new(parameters.seed, 4),
         }
@@ -60,7 +68,17 @@ impl Network {
         (self.slow_until_ms, self.max_delay_ms) = (until_ms, max_delay_ms);
     }
 
+    pub(super) fn congest(&mut self, worker: usize, during_ms: Range<u64>) {
+        self.congestions.insert(worker, during_ms);
+    }
+
+    fn congestion_ms(&self, worker: usize, now_ms: u64) -> u64 {
+        let current = self.congestions.get(&worker).filter(|during_ms| during_ms.contains(&now_ms));
+        current.map_or(0, |during_ms| (now_ms - during_ms.start) * CONGESTION_PERCENT / 100)
+    }
+
     pub(super) fn heal(&mut self) {
+        self.congestions.clear();
         (self.cut, self.isolated, self.slow_until_ms) = ([0; MAX_HOSTS], 0, 0);
     }
 
@@ -108,7 +126,8 @@ impl World {
         let delay_ms = self.network.delay_ms(self.now_ms);
         let Some(connection) = self.connections.all.get_mut(&number) else { return };
         let hops = if connection.via.is_some() { 2 } else { 1 };
-        let at_ms = connection.to_worker.push(self.now_ms + hops * delay_ms, (term, message));
+        let queued_ms = self.network.congestion_ms(connection.worker, self.now_ms);
+        let at_ms = connection.to_worker.push(self.now_ms + hops * delay_ms + queued_ms, (term, message));
         self.schedule_at(at_ms, Event::Deliver { connection: number, is_to_manager: false });
     }
 

@@ -1,13 +1,13 @@
 //! Users' requests. A client sends each of them to some manager, which forwards it to the leader, and repeats it with
 //! the same id until it is answered. Requests and responses may be lost, delayed or duplicated.
 
-use goat_core::model::{ChangeNote, Desired, ManagerRole, RequestId, ServiceId, ServiceSpec, TaskState};
+use goat_core::model::{ChangeNote, ManagerRole, RequestId, ServiceId, ServiceSpec, TaskId};
 use goat_core::scheduler::mix;
 use goat_core::state::State;
 use goat_core::state::command::{Action, Command, Outcome};
 
 use super::{Event, ManagerEvent, Purpose, World, elections, log};
-use crate::faults::{Host, ServiceParameters, UserRequest};
+use crate::faults::{Host, ServiceParameters, UserRequest, restore_action, updated_spec};
 use crate::invariants;
 use crate::script::Bug;
 
@@ -116,11 +116,30 @@ fn build_action(world: &World, manager: usize, request_index: usize) -> Option<A
         found.map(|service| (service.id, service.spec.clone()))
     };
     match request {
-        UserRequest::Update { service, image } => {
+        UserRequest::Update { service, image, defect } => {
             let (id, spec) = find_service(*service)?;
-            let spec = ServiceSpec { image: format!("registry.example/app:{image}"), ..(*spec).clone() };
+            Some(Action::update_service(id, None, updated_spec(&spec, *image, *defect)))
+        }
+        UserRequest::DrainWithin { worker, within_ms } => {
+            Some(Action::DrainNode { node: world.machines.get(*worker)?.id, within_ms: *within_ms })
+        }
+        UserRequest::RestartTask { service } => {
+            find_service(*service).and_then(|(id, _)| running_task(state, id)).map(|id| Action::RestartTask { id })
+        }
+        UserRequest::SetOnDisconnect { service, policy } => {
+            let (id, spec) = find_service(*service)?;
+            Some(Action::update_service(id, None, ServiceSpec { on_disconnect: Some(*policy), ..(*spec).clone() }))
+        }
+        UserRequest::Pin { service, worker } => {
+            let (id, spec) = find_service(*service)?;
+            let mut spec = (*spec).clone();
+            let to_constraint =
+                |worker| goat_core::model::Constraint::equality("node.name", true, format!("w{worker}"));
+            spec.placement.constraints = worker.iter().map(to_constraint).collect();
             Some(Action::update_service(id, None, spec))
         }
+        UserRequest::ChangeSecret(request) => request.action(state),
+        UserRequest::Restore { is_exact } => restore_action(world.snapshot.as_ref()?, state, *is_exact),
         UserRequest::RollBack { service } => find_service(*service).map(|(id, _)| roll_back(id)),
         UserRequest::SetUpdatePaused { service, paused } => {
             find_service(*service).map(|(id, _)| Action::SetUpdatePaused { id, paused: *paused })
@@ -128,7 +147,8 @@ fn build_action(world: &World, manager: usize, request_index: usize) -> Option<A
         UserRequest::StartRun { service } => find_service(*service).map(|(id, _)| start_run(id)),
         UserRequest::StopRun { service } => find_service(*service).map(|(id, _)| Action::StopRun { id }),
         UserRequest::StopTask { service, is_moved } => {
-            find_service(*service).and_then(|(id, _)| stop_task(state, id, *is_moved))
+            let id = running_task(state, find_service(*service)?.0)?;
+            Some(Action::StopTask { id, is_moved: *is_moved })
         }
         UserRequest::Scale { service, replicas } => {
             find_service(*service).map(|(id, _)| Action::ScaleService { id, replicas: *replicas })
@@ -174,10 +194,9 @@ fn start_run(id: ServiceId) -> Action {
     Action::StartRun { id, note: ChangeNote::default() }
 }
 
-fn stop_task(state: &State, service: ServiceId, is_moved: bool) -> Option<Action> {
+fn running_task(state: &State, service: ServiceId) -> Option<TaskId> {
     let mut tasks = state.tasks_of_service(service);
-    let task = tasks.find(|task| task.state == TaskState::Running && task.desired == Desired::Running)?;
-    Some(Action::StopTask { id: task.id, is_moved })
+    tasks.find(|task| task.is_ready()).map(|task| task.id)
 }
 
 fn set_manager(state: &State, manager: usize, role: ManagerRole) -> Option<Action> {

@@ -2,10 +2,11 @@
 
 use goat_core::model::network::{WIREGUARD_PORT, WireGuardPeer};
 use simple_dns::rdata::RData;
-use tokio::net::UdpSocket;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpSocket, UdpSocket};
 
-use super::super::wireguard::KeyPair;
 use super::*;
+use crate::network::kernel::wireguard::KeyPair;
 
 const CANARY: &[u8] = b"canary";
 const PACKET_TIMEOUT: Duration = Duration::from_secs(30);
@@ -74,13 +75,13 @@ async fn connect_namespace(host: &Host, bridge: &str, addresses: &[&str]) -> (Ho
     let (other, mut command) = (new_namespace().expect("root"), tokio::process::Command::new("sleep"));
     let process = other.enter(|| command.arg("600").kill_on_drop(true).spawn()).expect("started");
     let pid = process.id().expect("it runs");
-    host.run(&format!("ip link add v{pid} up master {bridge} type veth peer eth0 netns {pid}"), "")
+    host.run_line(&format!("ip link add v{pid} up master {bridge} type veth peer eth0 netns {pid}"), "")
         .await
         .expect("added");
     let lines = addresses
         .iter()
         .map(|address| format!("address add {address} dev eth0{}", if address.contains(':') { " nodad" } else { "" }));
-    other.batch("ip", &lines.chain(["link set eth0 up".to_owned()]).collect::<Vec<_>>()).await.expect("configured");
+    other.batch(&["ip"], &lines.chain(["link set eth0 up".to_owned()]).collect::<Vec<_>>()).await.expect("configured");
     (other, process)
 }
 
@@ -107,6 +108,41 @@ async fn send_canary(from: &Host, to: &Host, address: &str, port: u16) -> String
     }
 }
 
+/// Gives the rules the longer comments of an earlier version, while a task has a connection to a virtual IP.
+async fn assert_upgrade_keeps_connection(
+    host: &Host,
+    naming: &Naming,
+    kernel: &mut Kernel<'_>,
+    view: &View,
+    tasks: [&Host; 2],
+) {
+    let [client, server] = tasks.map(|task| task.enter(TcpSocket::new_v4).expect("a socket"));
+    server.bind((Ipv4Addr::UNSPECIFIED, 80).into()).expect("bound");
+    let listener = server.listen(1).expect("listening");
+    let list = format!("nft list table ip {}", naming.table);
+    let rules = host.run_line(&list, "").await.expect("listed");
+    let earlier = format!("flush table ip {}\n{}", naming.table, rules.replace("comment \"", "comment \"01234567"));
+    host.run_line("nft -f -", &earlier).await.expect("replaced");
+    assert!(host.run_line(&list, "").await.expect("listed").contains("comment \"01234567"));
+    let addresses = host.run_line("ip -4 -oneline address", "").await.expect("listed");
+
+    let upgrade = async {
+        let mut sender = client.connect((address(1, 0, 1), 80).into()).await?;
+        let (mut receiver, _) = listener.accept().await?;
+        assert_eq!(kernel.apply(view, true).await.expect("upgraded").problem, None);
+        sender.write_u8(7).await?;
+        receiver.write_u8(8).await?;
+        std::io::Result::Ok([receiver.read_u8().await?, sender.read_u8().await?])
+    };
+    assert_eq!(tokio::time::timeout(PACKET_TIMEOUT, upgrade).await.expect("in time").expect("still connected"), [7, 8]);
+    assert_eq!(host.run_line(&list, "").await.expect("listed"), rules);
+    assert_eq!(
+        host.run_line("ip -4 -oneline address", "").await.expect("listed"),
+        addresses,
+        "no interface is replaced"
+    );
+}
+
 /// Sets up the network on two machines, and sends packets of both versions from a task to a virtual IP. Returns whether any
 /// of them used VXLAN.
 async fn uses_vxlan(first: &Host, keys: &[KeyPair]) -> bool {
@@ -119,7 +155,9 @@ async fn uses_vxlan(first: &Host, keys: &[KeyPair]) -> bool {
     for (at, host) in [first, &second].into_iter().enumerate() {
         let (view, mut kernel) = (View::of(&table, NodeId::from_bits(at as u64 + 1)), Kernel::new(host, &namings[at]));
         kernel.key = keys.get(at).cloned();
-        host.run("sysctl -w net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1", "").await.expect("as Docker does");
+        host.run_line("sysctl -w net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1", "")
+            .await
+            .expect("as Docker does");
         assert_eq!(kernel.apply(&view, true).await.expect("applied").problem, None);
         let own = [format!("10.1.{}.2/16", 16 + at), format!("fd00:1::10.1.{}.2/112", 16 + at)];
         tasks.push(connect_namespace(host, &namings[at].bridge(&view.networks[0]), &[&own[0], &own[1]]).await);
@@ -128,15 +166,23 @@ async fn uses_vxlan(first: &Host, keys: &[KeyPair]) -> bool {
         kernels.push(kernel);
     }
     let counter = "table ip count { chain input { type filter hook input priority -9; udp dport 4789 counter; }; }";
-    second.run("nft -f -", counter).await.expect("added");
+    second.run_line("nft -f -", counter).await.expect("added");
     let mut sources = Vec::new();
     for (virtual_ip, port) in [("::ffff:10.1.0.1", 7), ("fd00:1::10.1.0.1", 9)] {
         sources.push(send_canary(&tasks[0].0, &tasks[1].0, virtual_ip, port).await);
     }
-    let count = second.run("nft list table ip count", "").await.expect("listed");
+    assert_upgrade_keeps_connection(
+        first,
+        &namings[0],
+        &mut kernels[0],
+        &View::of(&table, NODE),
+        [&tasks[0].0, &tasks[1].0],
+    )
+    .await;
+    let count = second.run_line("nft list table ip count", "").await.expect("listed");
     for (mut kernel, host) in kernels.into_iter().zip([first, &second]) {
         assert!(kernel.apply(&View::default(), false).await.expect("removed").is_clean);
-        let left = listing(host, false).await + &host.run("ip link", "").await.expect("listed");
+        let left = listing(host, false).await + &host.run_line("ip link", "").await.expect("listed");
         assert!(!left.contains("goat_") && !left.contains(" gt"), "{left}");
     }
     assert_eq!(sources, ["10.1.16.2", "fd00:1::a01:1002"]);

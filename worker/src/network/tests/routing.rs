@@ -3,9 +3,10 @@
 use goat_core::model::{Port, Protocol};
 use simple_dns::RCODE;
 
-use super::super::liveness::{EndpointState, Peer};
-use super::super::names::look_up_services;
 use super::*;
+use crate::network::diagnostics::trace;
+use crate::network::plan::liveness::{EndpointState, Peer};
+use crate::network::plan::names::look_up_services;
 
 const PORT: Port = Port { host_port: 80, container_port: 8_080, protocol: Protocol::Tcp, host_ip: None };
 
@@ -139,14 +140,10 @@ async fn a_trace_names_the_reason_why_a_connection_ends() {
     let (networks, mut table) = (Networks::default(), table());
     table.insert(address(1, 18, 1), slice(3, false));
     let ready = Progress { ready: [address(1, 16, 1)].into(), ..Progress::default() };
-    let view = Arc::new(View::of(&table, NODE));
-    networks.status.send_replace(Status {
-        view,
-        kernel: ready.clone(),
-        docker: ready.clone(),
-        names: ready,
-        ..Status::default()
-    });
+    networks.view.send_replace(Arc::new(View::of(&table, NODE)));
+    networks.kernel.send_modify(|kernel| kernel.progress = ready.clone());
+    networks.docker.send_replace(ready.clone());
+    networks.names.send_replace(ready);
     for (target, is_delivered, expected) in [
         ("web", true, "not used: the task is not ready; not used: w3 is disconnected from the leader"),
         ("db:5432", false, "no service in the task's networks has this name; the node's DNS servers get the query"),

@@ -60,7 +60,7 @@ impl Actor {
                 exit = wait_for_exit(&mut self.exit) => {
                     let exit = self.classify_exit(exit).await.attribute_external_signal();
                     // The watchdog killed the task, before this agent could stop it or while no agent ran.
-                    let is_allowed = self.lease.allows(self.record.meta.on_disconnect);
+                    let is_allowed = self.fencing.allows(&self.record.meta);
                     let is_fenced = exit.code == Some(SIGKILL_EXIT_CODE) && !is_allowed;
                     self.record.mark_exited(exit);
                     if is_fenced {
@@ -162,7 +162,8 @@ impl Actor {
     pub(super) async fn seal(&mut self) {
         let Some(container_id) = self.record.container_id.clone() else { return };
         let is_down = self.record.reason.as_deref() == Some(FailureReason::RuntimeDown.as_str());
-        if !self.record.meta.on_disconnect.is_leased() || is_down {
+        let policy = self.fencing.fence.policy_of(&self.record.meta).stricter(self.record.meta.on_disconnect);
+        if !policy.is_leased() || is_down {
             return;
         }
         let deadline = Instant::now() + RUNTIME_TIMEOUT;

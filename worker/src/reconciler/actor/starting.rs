@@ -23,14 +23,18 @@ enum StartAborted {
 impl Actor {
     /// Retries until the task runs. `None` if it has ended instead.
     pub(super) async fn start_with_retries(&mut self, request: &mut StartRequest) -> Option<()> {
-        let deadline = Instant::now() + RUNTIME_TIMEOUT;
+        let mut deadline = Instant::now() + RUNTIME_TIMEOUT;
         let mut backoff = BACKOFF;
         loop {
+            let was_held = *self.is_held.borrow();
             let problem = match self.try_start(request).await {
                 Ok(()) => return Some(()),
                 Err(StartAborted::Ended) => return None,
                 Err(StartAborted::Retry { problem }) => problem,
             };
+            if was_held && !*self.is_held.borrow() {
+                deadline = Instant::now() + RUNTIME_TIMEOUT;
+            }
             if Instant::now() >= deadline && !self.may_be_running {
                 self.record.mark_failed(FailureReason::RuntimeDown, problem, clock::now_ms());
                 return None;
@@ -72,7 +76,11 @@ impl Actor {
             };
             self.record.meta.health.clone_from(&request.meta.health);
             match created {
-                Ok(CreateOutcome::Created { handle }) => return self.start_created(request, &handle).await,
+                Ok(CreateOutcome::Created { handle }) => {
+                    // Other tasks must be able to start while this one is held.
+                    let _permit = (!*self.is_held.borrow()).then_some(permit);
+                    return self.start_created(request, &handle).await;
+                }
                 Ok(CreateOutcome::Running(started)) => {
                     self.record_started(started).await;
                     return Ok(());
@@ -118,6 +126,23 @@ impl Actor {
         if !self.set_state(TaskState::Starting).await && is_new_container {
             self.publish().await;
         }
+        if !*self.is_held.borrow() {
+            return self.start(request, handle).await;
+        }
+        let start_slots = self.concurrency.starts.clone();
+        let mut is_held = self.is_held.clone();
+        let released = async {
+            // Without the control loop, nothing releases the task.
+            if is_held.wait_for(|is_held| !is_held).await.is_err() {
+                std::future::pending::<()>().await;
+            }
+            start_slots.acquire_owned().await
+        };
+        let _permit = tokio::select! {
+            biased;
+            stop = wait_for_stop(&mut self.desired_action, u64::MAX) => return Err(self.stop_unstarted(stop).await),
+            permit = released => permit,
+        };
         self.start(request, handle).await
     }
 

@@ -9,9 +9,10 @@ use parking_lot::Mutex;
 
 use super::*;
 use crate::fence::FenceList;
+use crate::lease::Lease;
 use crate::task::TaskMeta;
-use crate::task::files::TaskFiles;
 use crate::task::tests::{health_check, meta, request};
+use crate::task_files::TaskFiles;
 use fake_runtime::{FakeRuntime, STARTED_MS};
 
 /// An actor's surroundings.
@@ -49,17 +50,18 @@ fn harness(adopted: Option<TaskState>, probes: &str, stops_within_ms: u64) -> (H
     let lease = Arc::new(Lease::open(dir.path()).expect("opened"));
     let (files, fence) =
         (TaskFiles::without_managers(NodeId::from_bits(1)), FenceList::open(dir.path()).expect("opened"));
-    let fencing = crate::reconciler::Fencing { fence, lease: lease.clone(), has_watchdog: watch::channel(true).1 };
+    let fencing = crate::reconciler::Fencing { fence, lease, has_watchdog: watch::channel(true).1 };
     let actor = Actor {
         record,
         request: adopted.is_none().then_some(request),
         runtime: runtime.clone(),
-        stages: Stages::new(runtime.clone(), files, Default::default(), fencing, Arc::default()),
+        stages: Stages::new(runtime.clone(), files, Default::default(), fencing.clone(), Arc::default()),
         concurrency: ConcurrencyLimits::new(1),
         journal: journal.clone(),
-        lease,
+        fencing,
         meters: Arc::default(),
         desired_action: desired_action.subscribe(),
+        is_held: watch::channel(false).1,
         exit: exit.subscribe(),
         updates: updates_tx,
         may_be_running: false,

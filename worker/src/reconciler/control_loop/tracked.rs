@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use super::super::TaskSnapshot;
 use super::super::adopt::exit_after_reboot;
 use super::super::desired_action::DesiredAction;
+use crate::fence::FenceList;
 use crate::task::{Assignment, Exit, TaskRecord};
 
 #[derive(Debug)]
@@ -61,7 +62,7 @@ impl TrackedTask {
     }
 
     /// The task as the plan sees it.
-    pub(super) fn to_local_task(&self) -> plan::LocalTask {
+    pub(super) fn to_local_task(&self, fence: &FenceList) -> plan::LocalTask {
         let desired_action = self.actor.as_ref().map(|actor| *actor.desired_action.borrow());
         let activity = match desired_action {
             _ if self.is_being_removed => Activity::Removing,
@@ -72,7 +73,7 @@ impl TrackedTask {
         plan::LocalTask {
             state: self.record.state,
             activity,
-            on_disconnect: self.record.meta.on_disconnect,
+            on_disconnect: fence.policy_of(&self.record.meta),
             stop_grace_ms: self.record.meta.stop_grace_ms,
         }
     }
@@ -81,6 +82,7 @@ impl TrackedTask {
 #[derive(Debug)]
 pub(super) struct ActorHandle {
     pub(super) desired_action: watch::Sender<DesiredAction>,
+    pub(super) is_held: watch::Sender<bool>,
     pub(super) exit: watch::Sender<Option<Exit>>,
     /// When this agent first saw the task run. An older listing may not contain it.
     pub(super) running_since: Option<Instant>,
@@ -89,10 +91,12 @@ pub(super) struct ActorHandle {
 }
 
 pub(super) fn to_assigned_task(assignment: &Assignment) -> plan::AssignedTask {
+    // An exempt task starts with a lease, too: the supervisor of a process knows only the policy of the spec.
+    let of_spec = assignment.meta.on_disconnect;
     plan::AssignedTask {
         desired: assignment.desired,
         driver: assignment.meta.driver,
-        on_disconnect: assignment.meta.on_disconnect,
+        on_disconnect: assignment.lease_policy.map_or(of_spec, |policy| policy.stricter(of_spec)),
         spec_error: assignment.spec.as_ref().err().cloned(),
     }
 }
@@ -111,7 +115,9 @@ mod tests {
             record.mark_started("c".into(), 1);
             record.boot_id = boot_id.or(record.boot_id);
             let (desired_action, exit) = (watch::Sender::new(DesiredAction::Run), watch::Sender::new(None));
-            let actor = ActorHandle { desired_action, exit: exit.clone(), running_since: None, paused_since: None };
+            let is_held = watch::Sender::new(false);
+            let actor =
+                ActorHandle { desired_action, is_held, exit: exit.clone(), running_since: None, paused_since: None };
             TrackedTask::new(record, Some(actor)).send_exit(Exit { code: Some(0), ..Exit::default() });
             let sent = exit.borrow().clone().expect("the exit was sent");
             sent.failure.map(|(reason, _)| reason)

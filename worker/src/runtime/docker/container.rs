@@ -1,5 +1,14 @@
 //! Converts a task into a container's configuration, and the daemon's answers back into an observed task.
 
+pub(super) mod create;
+pub(crate) mod fence;
+pub(super) mod foreign;
+pub(super) mod forgotten;
+pub(super) mod inspect;
+pub(super) mod labels;
+pub(super) mod settings;
+pub(super) mod stop;
+
 use bollard::models::{
     ContainerCreateBody, ContainerInspectResponse, ContainerState, ContainerStateStatusEnum, ContainerSummary,
     ContainerSummaryStateEnum, HealthConfig, HostConfig, PortBinding, PortMap, RestartPolicy, RestartPolicyNameEnum,
@@ -9,10 +18,12 @@ use goat_proto::convert::WireEnum;
 use goat_system::clock;
 
 use super::super::{Error, ObservedState, ObservedTask};
-use super::labels::{self, Limits};
+use super::daemon::clamp_end_ms;
+use super::daemon::daemon_info;
 use super::options::{self, non_empty};
-use super::{DockerRuntime, daemon_info};
+use super::{DockerRuntime, volumes};
 use crate::task::{Exit, StartRequest, TaskMeta, files};
+use labels::Limits;
 
 /// The container's name: readable and unique per task.
 pub(super) fn name(meta: &TaskMeta) -> String {
@@ -29,6 +40,7 @@ pub(super) fn body(request: &StartRequest, node: NodeId, cpus: Option<u64>) -> C
     let host_config = host_config(request, cpus);
     let mut labels = labels::write(request, node);
     labels::write_limits(&mut labels, Limits::of(&host_config));
+    labels.extend(volumes::paths_label(request));
     let options = &spec.container;
     ContainerCreateBody {
         user: non_empty(&options.user),
@@ -69,7 +81,11 @@ fn host_config(request: &StartRequest, cpus: Option<u64>) -> HostConfig {
     let files = files::dir_of(request.node_id, request.meta.task);
     let mounted = spec.files.iter().enumerate().filter(|(_, file)| !file.is_variable);
     let files = mounted.map(|(at, file)| options::file_mount(&files.join(at.to_string()), file));
-    let mounts = spec.mounts.iter().map(|mount| options::mount(mount, request.expand(&mount.source))).chain(files);
+    let mounts = spec
+        .mounts
+        .iter()
+        .map(|mount| volumes::with_labels(options::mount(mount, request.expand(&mount.source)), mount, request))
+        .chain(files);
     HostConfig {
         memory,
         // The same value disables swap; the memory limit would otherwise not be effective.
@@ -134,7 +150,7 @@ fn exit(state: &ContainerState) -> Exit {
     Exit {
         code: state.exit_code.and_then(|code| i32::try_from(code).ok()),
         is_oom: state.oom_killed.unwrap_or(false),
-        at_ms: time_ms(state.finished_at.as_deref()).unwrap_or_else(clock::now_ms),
+        at_ms: clamp_end_ms(time_ms(state.finished_at.as_deref()).unwrap_or(u64::MAX)),
         ..Exit::default()
     }
 }

@@ -11,6 +11,8 @@
 //! enabled. A daemon that was killed stops them when it comes back. In both cases the daemon is the cause, not the
 //! task, and the exit is reported as such: see `runtime_down_failure`.
 
+mod container_events;
+
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -25,11 +27,12 @@ use tokio::sync::{Notify, mpsc};
 use tracing::{debug, warn};
 
 use super::super::{Error, Event, ObservedState, ObservedTask, Runtime};
-use super::container_events::{ContainerAction, ContainerEvent, EventHistory};
-use super::daemon_info::has_live_restore;
-use super::unseen_restart::{self, DAEMON_RESTARTED, attribute_to_daemon, runtime_down_failure};
-use super::{DockerRuntime, labels, settings};
+use super::DockerRuntime;
+use super::container::{labels, settings};
+use super::daemon::daemon_info::has_live_restore;
+use super::daemon::unseen_restart::{self, DAEMON_RESTARTED, attribute_to_daemon, runtime_down_failure};
 use crate::task::Exit;
+use container_events::{ContainerAction, ContainerEvent, EventHistory};
 
 const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 const PING_INTERVAL: Duration = Duration::from_secs(1);

@@ -4,6 +4,7 @@
 //! daemon runs on this machine and its processes are visible. Otherwise it ends with its container.
 
 mod attach;
+pub(super) mod data;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -19,10 +20,12 @@ use nix::unistd::{Pid, getpgid};
 use tokio::io::DuplexStream;
 use tracing::warn;
 
-use super::error::{DockerError, into_exec_error};
-use super::timeouts::{self, with_timeout};
-use super::{DockerRuntime, daemon_info, data, inspect};
-use crate::network::host::Host;
+use super::DockerRuntime;
+use super::container::inspect;
+use super::daemon::daemon_info;
+use super::daemon::error::{DockerError, into_exec_error};
+use super::daemon::timeouts::{self, with_timeout};
+use crate::runtime::host::Host;
 use crate::runtime::relay::{Relay, TaskAddress};
 use crate::runtime::{Access, AttachedCommand, Error, ExecOutput, LogStream, UserCommand};
 use crate::task::TaskMeta;
@@ -49,7 +52,7 @@ impl Access for DockerRuntime {
         let no_address = || Error::failed(FailureReason::NoAddress, "its container has no address on any network");
         let ip = address(inspected).ok_or_else(no_address)?;
         let is_elsewhere =
-            !ip.is_loopback() && Host::of_daemon(&self.socket).await.is_ok_and(|host| host.is_elsewhere());
+            !ip.is_loopback() && Host::of_daemon(&self.socket).await.is_ok_and(|host| !host.is_own_namespace());
         let needs_relay = is_elsewhere || daemon_info::daemon_info(self).await?.is_rootless;
         let relay = pid.filter(|_| needs_relay).map(|pid| Relay { program: self.program.clone(), pid });
         Ok(TaskAddress { ip, relay })
@@ -100,7 +103,13 @@ impl Access for DockerRuntime {
     }
 
     async fn remove_volume(&self, name: &str) -> Result<(), Error> {
-        data::remove_volume(self, name).await
+        let removed = super::volumes::remove(self, name).await;
+        self.volumes.is_outdated.notify_one();
+        removed
+    }
+
+    fn volume_reports(&self) -> Option<tokio::sync::watch::Receiver<Option<goat_proto::v1::VolumeReport>>> {
+        Some(self.volumes.report.subscribe())
     }
 }
 

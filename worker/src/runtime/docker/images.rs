@@ -1,5 +1,8 @@
 //! Lists the present images and pulls missing ones.
 
+pub(super) mod pulled_images;
+pub(super) mod registry_credentials;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,16 +13,17 @@ use bollard::query_parameters as query;
 use futures::future::{BoxFuture, Shared, WeakShared};
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
-use goat_core::model::image::ImageReference;
+use goat_core::model::image::{ImageReference, canonical_reference};
 use goat_core::model::{FailureReason, ImageInfo, PullPolicy};
 use goat_proto::v1::RegistryLogin;
 use parking_lot::Mutex;
+use tracing::warn;
 
 use super::super::Error;
-use super::error::DockerError;
-use super::pulled_images::PulledImages;
-use super::registry_credentials::RegistryCredentials;
-use super::timeouts::{self, with_timeout};
+use super::daemon::error::DockerError;
+use super::daemon::timeouts::{self, with_timeout};
+use pulled_images::PulledImages;
+use registry_credentials::RegistryCredentials;
 
 /// Maximum number of reported images. Schedulers only need those in use, and the size of the message is limited.
 const MAX_IMAGES: usize = 500;
@@ -103,9 +107,33 @@ async fn fetch(
     if let Ok(pulled) = with_timeout(timeouts::INSPECT, client.inspect_image(&image)).await
         && present.is_none_or(|present| present.id != pulled.id)
     {
-        pulled_images.add(&image, pulled.id.unwrap_or_default()).await;
+        let id = pulled.id.unwrap_or_default();
+        pulled_images.add(&canonical_if_pinned(&image), id.clone()).await;
+        add_tag(client, &pulled_images, &image, id).await;
     }
     Ok(())
+}
+
+/// Docker knows an image that was pulled by its digest under that digest only.
+fn canonical_if_pinned(image: &str) -> String {
+    if image.contains('@') { canonical_reference(image) } else { image.to_owned() }
+}
+
+/// Gives an image that was pulled by its digest the tag of its reference, so that it is found while the registry is down.
+/// A tag that this worker has not set stays where it is.
+async fn add_tag(client: &Docker, pulled_images: &PulledImages, image: &str, id: String) {
+    let ImageReference { name, tag: Some(tag), digest: Some(_) } = ImageReference::split(image) else { return };
+    let tagged = format!("{name}:{tag}");
+    match with_timeout(timeouts::INSPECT, client.inspect_image(&tagged)).await {
+        Ok(other) if other.id.is_some() && other.id == pulled_images.id_of(&tagged) => {}
+        Err(error) if error.is_not_found() => {}
+        _ => return,
+    }
+    let options = query::TagImageOptionsBuilder::default().repo(name).tag(tag).build();
+    match with_timeout(timeouts::INSPECT, client.tag_image(&id, Some(options))).await {
+        Ok(()) => pulled_images.add(&tagged, id).await,
+        Err(error) => warn!(image, error = %error.into_unreachable(), "a pulled image could not be tagged"),
+    }
 }
 
 /// Returns the digest that the tag of an image has in its registry.
@@ -115,17 +143,22 @@ pub(super) async fn resolve(source: &ImageSource, image: &str) -> Result<String,
     // An image that was pushed to another registry has a digest there.
     let repository = ImageReference::split(image).name;
     let has_digest = |digest: &String| digest.split('@').next() == Some(repository);
-    if local.is_ok_and(|local| !local.repo_digests.iter().flatten().any(has_digest)) {
-        let problem = "it was built or loaded on a worker, not pulled from a registry";
-        return Err(Error::failed(FailureReason::ImageNotFound, problem));
+    if local.as_ref().is_ok_and(|local| !local.repo_digests.iter().flatten().any(has_digest)) {
+        return Err(Error::local_image());
     }
     let credentials = source.credentials_for(image).await?;
     let registry = with_timeout(timeouts::REGISTRY, client.inspect_registry_image(image, credentials));
-    let found = registry.await.map_err(|error| error.into_pull_error(image))?;
-    found
-        .descriptor
-        .digest
-        .ok_or_else(|| Error::failed(FailureReason::ImagePullFailed, "the registry returned no digest"))
+    match registry.await.map_err(|error| error.into_pull_error(image)) {
+        Ok(found) => found
+            .descriptor
+            .digest
+            .ok_or_else(|| Error::failed(FailureReason::ImagePullFailed, "the registry returned no digest")),
+        // Tasks can still run the image of this node, so it does not count as missing.
+        Err(Error::Failed { reason: FailureReason::ImageNotFound, problem }) if local.is_ok() => {
+            Err(Error::failed(FailureReason::ImagePullFailed, problem))
+        }
+        Err(error) => Err(error),
+    }
 }
 
 async fn pull(source: &ImageSource, image: &str) -> Result<(), Error> {

@@ -12,10 +12,11 @@ use bollard::{Docker, query_parameters as query};
 use goat_core::model::network::{INGRESS, TaskAddress};
 use goat_core::model::{Network, NodeId};
 
-use super::api_version::NegotiatedVersion;
-use super::error::DockerError;
-use super::timeouts::{self, with_timeout};
-use super::{REQUEST_TIMEOUT_S, labels};
+use super::REQUEST_TIMEOUT_S;
+use super::container::labels;
+use super::daemon::api_version::NegotiatedVersion;
+use super::daemon::error::DockerError;
+use super::daemon::timeouts::{self, with_timeout};
 use crate::runtime::Error;
 use crate::task::StartRequest;
 

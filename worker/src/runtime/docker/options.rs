@@ -30,52 +30,58 @@ fn hash_map(map: &BTreeMap<String, String>) -> HashMap<String, String> {
 
 /// The part of the host configuration that follows from the options alone.
 pub(super) fn host_config(options: &ContainerOptions) -> HostConfig {
-    let ulimit = |limit: &Ulimit| ResourcesUlimits {
-        name: Some(limit.name.clone()),
-        soft: Some(limit.soft),
-        hard: Some(limit.hard),
+    // Without `..`, so that a new option does not compile until the worker applies it.
+    #[rustfmt::skip]
+    let ContainerOptions {
+        groups, read_only, shm_bytes, cap_add, cap_drop, security_opts, sysctls, ulimits, devices, oom_score_adj, cpuset,
+        runtime, dns, dns_search, dns_options, hosts, privileged, namespaces, memory_swappiness, cpu_shares, networks,
+        storage_options,
+        // In `log_config`.
+        log_driver: _, log_options: _,
+        // In `container::body`: these are not a part of the host configuration, or depend on the task.
+        user: _, workdir: _, hostname: _, tty: _, stdin_open: _, stop_signal: _, memory_swap_bytes: _, nvidia_gpus: _,
+        // The agent applies these itself.
+        no_healthcheck: _, stop_delay_ms: _,
+    } = options;
+    let ulimit = |Ulimit { name, soft, hard }: &Ulimit| ResourcesUlimits {
+        name: Some(name.clone()),
+        soft: Some(*soft),
+        hard: Some(*hard),
     };
-    let device = |device: &Device| DeviceMapping {
-        path_on_host: Some(device.source.clone()),
-        path_in_container: Some(device.target.clone()),
-        cgroup_permissions: Some(device.permissions.clone()),
+    let device = |Device { source, target, permissions }: &Device| DeviceMapping {
+        path_on_host: Some(source.clone()),
+        path_in_container: Some(target.clone()),
+        cgroup_permissions: Some(permissions.clone()),
     };
+    let mode = |namespace: &str| namespaces.get(namespace).cloned();
     HostConfig {
-        group_add: non_empty_list(&options.groups),
-        readonly_rootfs: options.read_only.then_some(true),
-        shm_size: (options.shm_bytes > 0).then(|| i64::try_from(options.shm_bytes).unwrap_or(i64::MAX)),
-        cap_add: non_empty_list(&options.cap_add),
-        cap_drop: non_empty_list(&options.cap_drop),
-        security_opt: non_empty_list(&options.security_opts),
-        sysctls: (!options.sysctls.is_empty()).then(|| hash_map(&options.sysctls)),
-        ulimits: (!options.ulimits.is_empty()).then(|| options.ulimits.iter().map(ulimit).collect()),
-        devices: (!options.devices.is_empty()).then(|| options.devices.iter().map(device).collect()),
-        oom_score_adj: (options.oom_score_adj != 0).then(|| options.oom_score_adj.into()),
-        cpuset_cpus: non_empty(&options.cpuset),
-        runtime: non_empty(&options.runtime),
-        dns: non_empty_list(&options.dns),
-        dns_search: non_empty_list(&options.dns_search),
-        dns_options: non_empty_list(&options.dns_options),
-        extra_hosts: non_empty_list(&options.hosts),
+        group_add: non_empty_list(groups),
+        readonly_rootfs: read_only.then_some(true),
+        shm_size: (*shm_bytes > 0).then(|| i64::try_from(*shm_bytes).unwrap_or(i64::MAX)),
+        cap_add: non_empty_list(cap_add),
+        cap_drop: non_empty_list(cap_drop),
+        security_opt: non_empty_list(security_opts),
+        sysctls: (!sysctls.is_empty()).then(|| hash_map(sysctls)),
+        ulimits: (!ulimits.is_empty()).then(|| ulimits.iter().map(ulimit).collect()),
+        devices: (!devices.is_empty()).then(|| devices.iter().map(device).collect()),
+        oom_score_adj: (*oom_score_adj != 0).then(|| i64::from(*oom_score_adj)),
+        cpuset_cpus: non_empty(cpuset),
+        runtime: non_empty(runtime),
+        dns: non_empty_list(dns),
+        dns_search: non_empty_list(dns_search),
+        dns_options: non_empty_list(dns_options),
+        extra_hosts: non_empty_list(hosts),
         log_config: Some(log_config(options)),
-        network_mode: options.networks.first().map(|network| network.name.clone()),
-        storage_opt: (!options.storage_options.is_empty()).then(|| hash_map(&options.storage_options)),
-        ..sharing(options)
-    }
-}
-
-/// How the container shares the node's namespaces, swap and CPUs.
-fn sharing(options: &ContainerOptions) -> HostConfig {
-    let mode = |namespace: &str| options.namespaces.get(namespace).cloned();
-    HostConfig {
-        privileged: options.privileged.then_some(true),
+        network_mode: networks.first().map(|network| network.name.clone()),
+        storage_opt: (!storage_options.is_empty()).then(|| hash_map(storage_options)),
+        privileged: privileged.then_some(true),
         pid_mode: mode("pid"),
         ipc_mode: mode("ipc"),
         uts_mode: mode("uts"),
         userns_mode: mode("userns"),
         cgroupns_mode: mode("cgroupns").and_then(|mode| mode.parse().ok()),
-        memory_swappiness: options.memory_swappiness.map(i64::from),
-        cpu_shares: (options.cpu_shares > 0).then_some(options.cpu_shares.into()),
+        memory_swappiness: memory_swappiness.map(i64::from),
+        cpu_shares: (*cpu_shares > 0).then(|| i64::from(*cpu_shares)),
         ..HostConfig::default()
     }
 }

@@ -223,7 +223,7 @@ mod tests {
     async fn a_command_does_not_inherit_the_agents_protection_from_the_oom_killer() {
         const SCORE: &str = "/proc/self/oom_score_adj";
         if std::fs::write(SCORE, "-100").is_err() {
-            return eprintln!("skipped: this user may not lower an OOM score");
+            return eprintln!("not run: this user may not lower an OOM score");
         }
         let root = tempfile::tempdir().expect("a directory");
         let script = "until [ $(cat /proc/$$/oom_score_adj) = 0 ]; do sleep 0.01; done";

@@ -9,7 +9,7 @@ use goat_proto::v1::{ExecStart, Operation, TaskUsage};
 use prost::Message;
 use tokio::time::Instant;
 
-use crate::network::{diagnostics, trace};
+use crate::network::diagnostics::{self, trace};
 use crate::runtime::{AttachedCommand, CommandControl, Error, LogChunk, LogStream, Runtime, TerminalSize, UserCommand};
 use crate::session::SessionDeps;
 use crate::session::logs::find_task;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use goat_core::codec::SCALE_FORMAT;
+use goat_core::codec::SECOND_RELEASE_FORMAT;
 use goat_core::model::Inventory;
 use goat_core::state::command::Action;
 use tokio::sync::watch;
@@ -73,7 +73,7 @@ pub(super) async fn update_inventory(session: &Session<'_>, recorded: Inventory)
         }
         let inventory = latest.borrow_and_update().clone();
         let (node, format) = (session.entry.node, session.active.group.view().directory().format());
-        let update = match format >= SCALE_FORMAT && inventory.differs_only_in_free_disk(&proposed) {
+        let update = match format >= SECOND_RELEASE_FORMAT && inventory.differs_only_in_free_disk(&proposed) {
             true => Action::UpdateFreeDisk { node, bytes: inventory.disk_free_bytes },
             false => Action::UpdateInventory { node, inventory: (*inventory).clone() },
         };

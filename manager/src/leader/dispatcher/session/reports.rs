@@ -3,10 +3,12 @@
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 
-use goat_core::state::command::{Action, Answer, Outcome, ReportCounts, TaskReport, split_by_size};
-use goat_core::state::is_new_report;
+use goat_core::model::Version;
+use goat_core::state::command::{Action, Answer, LeaseConfirmation, Outcome, ReportCounts, TaskReport, split_by_size};
+use goat_core::state::{confirmed_task, is_new_report};
 use goat_proto::v1::{self, manager_message};
 use tokio::sync::mpsc;
+use tonic::Status;
 use tracing::warn;
 
 use super::Session;
@@ -20,6 +22,32 @@ const REPORTS_PER_LOCK: usize = 1_000;
 pub(super) struct ReportBatch {
     pub sequence: u64,
     pub reports: Vec<TaskReport>,
+    confirmations: Vec<LeaseConfirmation>,
+}
+
+impl ReportBatch {
+    pub(super) fn read(wire: v1::TaskReports) -> Result<Self, Status> {
+        let mut batch = Self { sequence: wire.sequence, reports: Vec::new(), confirmations: Vec::new() };
+        for report in wire.reports {
+            let seen_version = Version(report.confirmed_version);
+            let report = TaskReport::try_from(report)?;
+            if seen_version > Version(0) {
+                batch.confirmations.push(LeaseConfirmation { task: report.task, seen_version });
+            }
+            batch.reports.push(report);
+        }
+        Ok(batch)
+    }
+}
+
+/// Proposes the confirmations that are about current assignments. After a change of a task's row, its worker is asked again.
+async fn propose_confirmations(session: &Session<'_>, mut all: Vec<LeaseConfirmation>) -> Result<(), SessionEnd> {
+    let node = session.entry.node;
+    all.retain(|confirmation| confirmed_task(&session.active.group.view().read(), node, *confirmation).is_some());
+    for confirmations in split_by_size(all) {
+        session.active.propose_until_decided(node, Action::ConfirmLeases { node, confirmations }).await?;
+    }
+    Ok(())
 }
 
 /// Removes the reports that would change nothing: after each reconnect a worker repeats the states of all its
@@ -75,14 +103,17 @@ pub(super) async fn propose_batches(session: &Session<'_>, mut batches: mpsc::Re
     while let Some(first) = batches.recv().await {
         session.active.report_pacer.wait().await;
         let (mut all, mut sequence) = (first.reports, first.sequence);
+        let mut confirmations = first.confirmations;
         while all.len() < limits::MAX_REPORTS
             && let Ok(batch) = batches.try_recv()
         {
             all.extend(batch.reports);
+            confirmations.extend(batch.confirmations);
             sequence = batch.sequence;
         }
         let written = async {
             propose_reports(session, all, |counts| counts.rejected_count() + counts.unknown).await?;
+            propose_confirmations(session, confirmations).await?;
             session.send(manager_message::Message::Ack(v1::ReportsAck { sequence })).await
         };
         if let Err(end) = Box::pin(written).await {

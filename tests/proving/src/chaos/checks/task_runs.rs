@@ -19,15 +19,15 @@ use goat_testcluster::observe::witness::{TaskRun, overlaps};
 
 use super::super::causes::{Cause, CauseKind};
 use super::super::services::STABLE;
-use super::{Observations, Verdict};
+use super::{Observations, STALLED, Verdict};
 
 /// Remaining part of the time to kill a task (1.5 s): the watchdog starts 0.8 s after the end of a lease.
 const MAX_STALL_MS: u64 = 500;
 /// A lease, the leader's waiting time and a margin: a stall within this time may have kept an instance running for too
 /// long.
-const LEASE_MS: u64 = 8_000;
+pub(super) const LEASE_MS: u64 = 8_000;
 /// Time after a fault in which its consequences may still appear.
-const AFTER_MS: u64 = 30_000;
+pub(super) const AFTER_MS: u64 = 30_000;
 /// Time after a manual action in which Docker may start the container again.
 const RERUN_MS: u64 = 3_000;
 
@@ -59,7 +59,7 @@ fn check_single_instance(
         let span = (overlap.newer.from_ms.saturating_sub(LEASE_MS), overlap.newer.from_ms + overlap.ms);
         let text = format!("{on_disconnect}: {}", overlap.describe());
         if let Some(ms) = longest_stall(observations, span) {
-            verdict.excused.push(format!("{text}; the machine was stalled for {ms} ms"));
+            verdict.excused.push(format!("{text}; {STALLED} for {ms} ms"));
         } else if on_disconnect == OnDisconnect::Isolated && were_links_disturbed_together(observations, span) {
             verdict.excused.push(format!("{text}; links of several workers were disturbed"));
         } else {
@@ -69,7 +69,7 @@ fn check_single_instance(
 }
 
 /// Returns the longest stall (ms) in the period if it was too long.
-fn longest_stall(observations: &Observations, (from_ms, to_ms): (u64, u64)) -> Option<u64> {
+pub(super) fn longest_stall(observations: &Observations, (from_ms, to_ms): (u64, u64)) -> Option<u64> {
     let stalls = observations.stalls.iter().filter(|stall| stall.at_ms >= from_ms && stall.at_ms <= to_ms + stall.ms);
     stalls.map(|stall| stall.ms).max().filter(|ms| *ms >= MAX_STALL_MS)
 }
@@ -108,7 +108,7 @@ fn check_keep(observations: &Observations, task_runs: &[TaskRun], verdict: &mut 
             }
             let text = format!("keep: {} was started while {} was running", task_run.describe(), other.describe());
             match longest_stall(observations, (task_run.from_ms.saturating_sub(LEASE_MS), task_run.from_ms)) {
-                Some(ms) => verdict.excused.push(format!("{text}; the machine was stalled for {ms} ms")),
+                Some(ms) => verdict.excused.push(format!("{text}; {STALLED} for {ms} ms")),
                 None => verdict.violations.push(format!("{text}, although its worker was not disturbed")),
             }
         }
@@ -136,7 +136,7 @@ fn was_redundant(observations: &Observations, task_runs: &[TaskRun], task_run: &
 }
 
 /// Whether the worker had any fault that may make managers treat it as lost.
-fn was_disturbed(observations: &Observations, worker: &str, at_ms: u64) -> bool {
+pub(super) fn was_disturbed(observations: &Observations, worker: &str, at_ms: u64) -> bool {
     let is_on_worker = |cause: &&Cause| cause.member == worker;
     observations.causes.iter().filter(is_on_worker).any(|cause| cause.affects((at_ms, at_ms), AFTER_MS))
 }
@@ -189,6 +189,7 @@ mod tests {
                 .iter()
                 .map(|(name, on_disconnect)| ((*name).to_owned(), *on_disconnect))
                 .collect(),
+            expectations: Default::default(),
             began_ms: BEGAN,
             now_ms: BEGAN + 90_000,
         };

@@ -9,9 +9,10 @@ use futures::{StreamExt, TryStreamExt};
 use tracing::debug;
 
 use super::{END_POLL, END_TIMEOUT, kill_command, wait_for_exit_code};
-use crate::runtime::docker::error::{DockerError, into_exec_error};
-use crate::runtime::docker::timeouts::{self, with_timeout};
-use crate::runtime::docker::{DockerRuntime, inspect, log_chunk};
+use crate::runtime::docker::container::inspect;
+use crate::runtime::docker::daemon::error::{DockerError, into_exec_error};
+use crate::runtime::docker::daemon::timeouts::{self, with_timeout};
+use crate::runtime::docker::{DockerRuntime, log_chunk};
 use crate::runtime::{AttachedCommand, CommandControl, Error, TerminalSize, UserCommand};
 use crate::task::TaskMeta;
 

@@ -1,0 +1,116 @@
+//! Names the data that the drain or the removal of a node puts at stake.
+
+use std::collections::BTreeSet;
+
+use crate::model::volume::{self, may_be_named, split_path_record};
+use crate::model::{Desired, Node, NodeState, ServiceSpec, Task, Volume};
+use crate::scheduler::truncated;
+use crate::state::State;
+
+/// Maximum number of items in one message, and of messages.
+const MAX_ITEMS: usize = 10;
+/// Maximum length of one item. Refusals travel in a header.
+const MAX_ITEM_BYTES: usize = 200;
+/// Maximum number of a node's volumes that are compared with all services. Further ones count as data.
+const MAX_COMPARED_VOLUMES: usize = 100;
+
+/// The effect of a command on the data of a node.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct DataAtStake {
+    /// The data that is lost or cut off from the cluster. The command needs the user's consent.
+    pub loss: Option<String>,
+    /// Effects that the user must know of.
+    pub warnings: Vec<String>,
+}
+
+impl DataAtStake {
+    /// Adds the effect of a second command.
+    #[must_use]
+    pub fn and(self, other: Self) -> Self {
+        let losses: Vec<String> = self.loss.into_iter().chain(other.loss).collect();
+        Self {
+            loss: (!losses.is_empty()).then(|| losses.join("; ")),
+            warnings: [self.warnings, other.warnings].concat(),
+        }
+    }
+}
+
+/// Returns the effect of a drain: the services that cannot move, and those that move without their data.
+pub fn of_drain(state: &State, node: &Node) -> DataAtStake {
+    let mut lost = BTreeSet::new();
+    let mut warnings = BTreeSet::new();
+    let on = &node.name;
+    for task in state.tasks_of_node(node.id).filter(|task| task.holds_resources() && task.desired == Desired::Running) {
+        let (Some(spec), Some(service)) = (state.spec_of(task), state.service(task.service)) else { continue };
+        let name = &spec.name;
+        let is_guarded = state.guards_data_of(service);
+        let source = |mount| volume::name_of(mount, spec, task, Some(node));
+        if let Some(mount) = volume::binding_mounts(spec).next() {
+            warnings.insert(format!(
+                "{name} cannot move: its volume {} is on {on}, so it waits for this node",
+                source(mount)
+            ));
+        } else if let Some(mount) = volume::path_mounts(spec).next() {
+            let effect = if is_guarded { "starts only where that path has data" } else { "moves without it" };
+            warnings.insert(format!("{name} may have data in the path {:?} of {on}, and {effect}", source(mount)));
+        }
+        for mount in volume::anonymous_data(spec) {
+            let text = format!("{name} loses its anonymous volume at {:?}", mount.target);
+            if is_guarded {
+                lost.insert(text)
+            } else {
+                warnings.insert(text)
+            };
+        }
+    }
+    DataAtStake { loss: join(lost), warnings: limited(warnings) }
+}
+
+/// Returns the effect of a removal: the volumes and paths that leave the cluster with the machine.
+pub fn of_removal(state: &State, node: &Node) -> DataAtStake {
+    let (paths, volumes): (Vec<&Volume>, Vec<&Volume>) =
+        state.volumes().of_node(node.id).partition(|row| split_path_record(&row.name).is_some());
+    let described = volumes.iter().enumerate().filter_map(|(at, row)| match at < MAX_COMPARED_VOLUMES {
+        true => describe(state, row),
+        false => Some(row.name.clone()),
+    });
+    let loss = join(described.collect()).map(|list| format!("node {} has the data of the volume {list}", node.name));
+    let used = paths.iter().filter_map(|row| split_path_record(&row.name));
+    let used = used.filter(|(_, service)| state.service_by_name(service).is_some());
+    let warnings = used.map(|(path, service)| format!("node {} has data of {service} in the path {path:?}", node.name));
+    DataAtStake { loss, warnings: limited(warnings.chain(unfenced_tasks(state, node)).collect()) }
+}
+
+/// Returns a warning for each task that a silent node may still run, and that gets a rival after the node's removal.
+fn unfenced_tasks(state: &State, node: &Node) -> impl Iterator<Item = String> {
+    let will_be_awaited = |task: &Task| {
+        node.state != NodeState::Ready
+            && task.holds_resources()
+            && state.promised_policy(task).is_stricter_than(task.lease.confirmed)
+    };
+    let tasks = state.tasks_of_node(node.id).filter(move |task| state.is_awaited(task) || will_be_awaited(task));
+    tasks.filter_map(|task| {
+        let name = format!("{}.{}", state.spec_of(task)?.name, task.slot);
+        Some(format!("no lease stops {name} on {}: unless that machine is off, it may run twice", node.name))
+    })
+}
+
+/// Returns the name of a volume with that of a service; `None` if only services that accept its loss mount it.
+fn describe(state: &State, row: &Volume) -> Option<String> {
+    let specs = || state.services().map(|service| &*service.spec);
+    let needs_it = |spec: &&ServiceSpec| volume::lasting_mounts(spec).any(|mount| may_be_named(mount, spec, &row.name));
+    let mounts_it = |spec: &ServiceSpec| volume::local_mounts(spec).any(|mount| may_be_named(mount, spec, &row.name));
+    match specs().find(needs_it) {
+        Some(spec) => Some(format!("{} (service {})", row.name, spec.name)),
+        None => (!specs().any(mounts_it)).then(|| row.name.clone()),
+    }
+}
+
+fn join(items: BTreeSet<String>) -> Option<String> {
+    (!items.is_empty()).then(|| limited(items).join(", "))
+}
+
+fn limited(items: BTreeSet<String>) -> Vec<String> {
+    let more = (items.len() > MAX_ITEMS).then(|| format!("and {} more", items.len() - MAX_ITEMS));
+    items.into_iter().take(MAX_ITEMS).map(|item| truncated(item, MAX_ITEM_BYTES)).chain(more).collect()
+}

@@ -1,0 +1,70 @@
+//! Applying changes of the [leases of single tasks](crate::model::task_lease).
+
+use super::State;
+use super::apply::{Apply, ApplyResult};
+use super::command::{Answer, LeaseConfirmation};
+use super::nodes;
+use crate::codec::SAFETY_FORMAT;
+use crate::model::{NodeId, OnDisconnect, Task, TaskId, TaskLease};
+
+/// Returns the lease of a task that has just got its node. The worker starts the task under it.
+pub(super) fn first_lease(state: &State, task: &Task) -> TaskLease {
+    let node = task.node.and_then(|node| state.node(node)).filter(|_| state.format() >= SAFETY_FORMAT);
+    let (Some(node), Some(spec)) = (node, state.spec_of(task)) else { return TaskLease::default() };
+    let policy = state.wanted_policy(task, node);
+    let confirmed = if node.has_task_leases() { policy } else { policy.weaker(spec.on_disconnect()) };
+    TaskLease { policy, confirmed, is_awaited: false }
+}
+
+/// Records the leases of existing tasks when the cluster begins to use [`SAFETY_FORMAT`]. They follow their specs.
+pub(super) fn record_existing(apply: &mut Apply<'_>) {
+    let state = &*apply.state;
+    let leased = state.tasks().filter(|task| task.holds_resources()).filter_map(|task| {
+        let policy = state.spec_of(task)?.on_disconnect();
+        // The worker of a task whose service has changed may still follow an earlier policy. The new row reaches it.
+        let may_be_outdated = state.service(task.service)?.version > task.fencing_token;
+        (policy.is_leased() || may_be_outdated).then(|| Task { lease: TaskLease::confirmed(policy), ..task.clone() })
+    });
+    for task in leased.collect::<Vec<_>>() {
+        put_lease(apply, task);
+    }
+}
+
+pub(super) fn set_policy(apply: &mut Apply<'_>, id: TaskId, policy: OnDisconnect) -> bool {
+    let task = apply.state.task(id).filter(|task| task.holds_resources() && task.lease.policy != policy);
+    let Some(task) = task.filter(|_| apply.state.format() >= SAFETY_FORMAT) else { return false };
+    let lease = TaskLease { policy, confirmed: task.lease.confirmed.weaker(policy), is_awaited: false };
+    put_lease(apply, Task { lease, ..task.clone() });
+    true
+}
+
+pub(super) fn confirm(apply: &mut Apply<'_>, node: NodeId, confirmations: &[LeaseConfirmation]) -> ApplyResult {
+    let row = apply.node(node)?.clone();
+    let mut applied = 0;
+    for confirmation in confirmations {
+        if let Some(task) = confirmed_task(apply.state, node, *confirmation) {
+            put_lease(apply, Task { lease: TaskLease::confirmed(task.lease.policy), ..task.clone() });
+            applied += 1;
+        }
+    }
+    if applied > 0 {
+        // A `Down` that the leader decided before has not waited for these leases. The new version makes it stale.
+        nodes::put_node(apply, row);
+    }
+    Ok(Answer::Counted { applied, stale: confirmations.len() as u32 - applied })
+}
+
+/// Returns the task if the confirmation is about its current assignment, and is still needed.
+pub fn confirmed_task(state: &State, node: NodeId, confirmation: LeaseConfirmation) -> Option<&Task> {
+    state.task(confirmation.task).filter(|task| {
+        task.node == Some(node)
+            && task.version == confirmation.seen_version
+            && task.holds_resources()
+            && task.lease.is_unconfirmed()
+    })
+}
+
+fn put_lease(apply: &mut Apply<'_>, task: Task) {
+    let cause = task.cause;
+    apply.put_task(task, cause);
+}

@@ -1,0 +1,244 @@
+//! Makes the changes of a plan in the order of `depends_on`, and judges the stack. Conditions and the result follow from the
+//! state of the cluster, so that a repeated `apply` does not pass what the first one has left failed or unfinished.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use goat_core::model::RunState;
+use goat_proto::v1::{ListServicesRequest, Service};
+
+use crate::cli::{ApplyArgs, ConvergeFlags};
+use crate::cmd::CommandContext;
+use crate::cmd::restore::propose_parts;
+use crate::cmd::service::{converged_text, wait_for_convergence};
+use crate::compose::DependencyCondition;
+use crate::compose::plan::{Effect, PlannedService, split_by_dependencies};
+use crate::exit::{Failure, print_stderr};
+use crate::wait::{
+    Change, ChangeKind, CompletionWait, ConvergenceWait, PollResult, ProgressDisplay, RemovalWait, WaitCondition,
+    WaitOutcome, observe, wait,
+};
+
+/// A service, and the state that another one needs it to have.
+type Condition<'a> = (&'a PlannedService, DependencyCondition);
+
+/// Makes the changes, and waits until all services are as the file says. Returns `false` if a service has been changed by
+/// another client since it was read.
+pub(super) async fn roll_out(
+    context: &CommandContext,
+    planned: &[PlannedService],
+    args: &ApplyArgs,
+    applied: &mut BTreeSet<String>,
+) -> Result<bool, Failure> {
+    let flags = &args.wait;
+    let mut changes: Vec<_> = planned.iter().filter(|service| service.change.is_some()).cloned().collect();
+    let mut met = Vec::new();
+    while !changes.is_empty() {
+        let (free, mut waiting) = split_by_dependencies(changes);
+        let unmet = unmet_conditions(context, conditions_of(&free, planned), &mut met, flags).await?;
+        let is_blocked =
+            |service: &PlannedService| conditions_of([service], planned).iter().any(|own| unmet.contains(own));
+        let (blocked, ready): (Vec<_>, Vec<_>) = free.into_iter().partition(is_blocked);
+        waiting.extend(blocked);
+        if flags.wait.detach && !waiting.is_empty() {
+            let message = format!("{} must wait for other services (depends_on)", names(&waiting));
+            return Err(Failure::usage(message).with_hint("use the command without --detach"));
+        }
+        // Other changes come first, since they may be what a condition lacks.
+        let result = if ready.is_empty() {
+            met.extend(&unmet);
+            wait_for_conditions(context, &unmet, flags).await
+        } else {
+            let commands = ready.iter().filter_map(|service| Some((service.name.clone(), service.change.clone()?)));
+            let Some(index) = propose_parts(context, commands.collect(), applied, &args.message).await? else {
+                return Ok(false);
+            };
+            if flags.wait.quiet {
+                context.out.names(ready.iter().map(PlannedService::id))?;
+            }
+            wait_for_all(context, &ready.iter().collect::<Vec<_>>(), Some(index), flags).await
+        };
+        if !waiting.is_empty() && !matches!(result, Ok(WaitOutcome::Reached)) {
+            print_stderr(&format!("not applied, since they depend on these services: {}", names(&waiting)));
+        }
+        match result? {
+            WaitOutcome::Detached if waiting.is_empty() => return Ok(true),
+            WaitOutcome::Detached => {
+                return Err(Failure::failed("interrupted before all changes were made").with_hint("repeat the command"));
+            }
+            WaitOutcome::Reached => changes = waiting,
+        }
+    }
+    judge_unchanged(context, planned, &mut met, flags).await.map(|()| true)
+}
+
+/// Waits for the services that this command has not changed, and for their conditions.
+async fn judge_unchanged<'a>(
+    context: &CommandContext,
+    planned: &'a [PlannedService],
+    met: &mut Vec<Condition<'a>>,
+    flags: &ConvergeFlags,
+) -> Result<(), Failure> {
+    if flags.wait.detach {
+        return Ok(());
+    }
+    let unchanged: Vec<_> = planned.iter().filter(|service| service.effect == Effect::Unchanged).collect();
+    let mut conditions = conditions_of(unchanged.iter().copied(), planned);
+    conditions.retain(|(_, on)| *on == DependencyCondition::Completed);
+    conditions.extend(unchanged.into_iter().map(|service| (service, DependencyCondition::Running)));
+    let unmet = unmet_conditions(context, conditions, met, flags).await?;
+    wait_for_conditions(context, &unmet, flags).await.map(drop)
+}
+
+fn names(services: &[PlannedService]) -> String {
+    services.iter().map(|service| service.name.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns the conditions that some services have, each one once.
+fn conditions_of<'a, 'b>(
+    services: impl IntoIterator<Item = &'b PlannedService>,
+    planned: &'a [PlannedService],
+) -> Vec<Condition<'a>> {
+    let mut named: Vec<_> = services.into_iter().flat_map(PlannedService::conditions).collect();
+    named.sort_by_key(|(name, on)| (*name, *on == DependencyCondition::Completed));
+    named.dedup();
+    let find = |(name, on): (&String, _)| Some((planned.iter().find(|service| service.name == *name)?, on));
+    named.into_iter().filter_map(find).collect()
+}
+
+/// Returns the conditions that do not hold at this moment, and adds the others to `met`. A service that this command has
+/// changed was waited for, so it is healthy.
+async fn unmet_conditions<'a>(
+    context: &CommandContext,
+    mut conditions: Vec<Condition<'a>>,
+    met: &mut Vec<Condition<'a>>,
+    flags: &ConvergeFlags,
+) -> Result<Vec<Condition<'a>>, Failure> {
+    conditions.retain(|(service, on)| *on == DependencyCondition::Completed || service.change.is_none());
+    conditions.retain(|condition| !met.contains(condition));
+    if conditions.is_empty() {
+        return Ok(conditions);
+    }
+    let services: Vec<_> = conditions.iter().map(|(service, _)| *service).collect();
+    let (_, convergences) = convergence_waits(context, &services, None, flags).await?;
+    let mut hidden = ProgressDisplay::new(true);
+    let mut unmet = Vec::new();
+    for (condition @ (service, on), mut convergence) in conditions.into_iter().zip(convergences) {
+        let result = match on {
+            DependencyCondition::Completed => {
+                CompletionWait::new(&service.id(), &service.name).poll(&context.client, &mut hidden).await?
+            }
+            _ => convergence.poll(&context.client, &mut hidden).await?,
+        };
+        match result {
+            PollResult::Reached => met.push(condition),
+            PollResult::Failed(failure) if flags.wait.detach => return Err(failure),
+            _ => unmet.push(condition),
+        }
+    }
+    Ok(unmet)
+}
+
+async fn wait_for_conditions(
+    context: &CommandContext,
+    conditions: &[Condition<'_>],
+    flags: &ConvergeFlags,
+) -> Result<WaitOutcome, Failure> {
+    let with = |wanted| conditions.iter().filter(move |(_, on)| *on == wanted).map(|(service, _)| *service);
+    for service in with(DependencyCondition::Completed) {
+        let mut condition = CompletionWait::new(&service.id(), &service.name);
+        if wait(&context.client, &mut condition, flags.wait.wait_timeout, 0, flags.wait.quiet).await?
+            == WaitOutcome::Detached
+        {
+            return Ok(WaitOutcome::Detached);
+        }
+    }
+    wait_for_all(context, &with(DependencyCondition::Running).collect::<Vec<_>>(), None, flags).await
+}
+
+/// Returns the log index from which failures count, and a condition for each service. `changed_at` is the index of their
+/// change; `None` if they were not changed.
+async fn convergence_waits(
+    context: &CommandContext,
+    services: &[&PlannedService],
+    changed_at: Option<u64>,
+    flags: &ConvergeFlags,
+) -> Result<(u64, Vec<ConvergenceWait>), Failure> {
+    let current = context.client.list_services(ListServicesRequest::default()).await?;
+    let index = changed_at.unwrap_or(current.read.unwrap_or_default().index);
+    let condition = |service: &&PlannedService| {
+        let id = service.id();
+        let now = current.services.iter().find(|now| now.id == id);
+        // Without a change, the present revision is not a result of this command.
+        let version = now.map_or(0, |now| now.version) + u64::from(changed_at.is_none());
+        let kind = match service.effect {
+            Effect::Created => ChangeKind::Create,
+            Effect::Unchanged if now.is_some_and(has_unfinished_work) => ChangeKind::Run,
+            _ => ChangeKind::Update,
+        };
+        ConvergenceWait::new(&id, &service.name, Change { index, version, kind, monitor: flags.monitor })
+    };
+    Ok((index, services.iter().map(condition).collect()))
+}
+
+/// Whether the service is a job without a schedule whose last run has begun and not completed.
+fn has_unfinished_work(service: &Service) -> bool {
+    let job = service.spec.as_ref().and_then(|spec| spec.job.as_ref());
+    let state = service.run.as_ref().and_then(|run| run.state());
+    job.is_some_and(|job| job.schedule.is_none())
+        && matches!(state, Some(RunState::Running | RunState::Failed | RunState::Stopped))
+}
+
+/// Waits for the services one after the other; they converge at the same time. Reports all failures.
+async fn wait_for_all(
+    context: &CommandContext,
+    services: &[&PlannedService],
+    changed_at: Option<u64>,
+    flags: &ConvergeFlags,
+) -> Result<WaitOutcome, Failure> {
+    if flags.wait.detach {
+        return Ok(WaitOutcome::Detached);
+    }
+    if services.is_empty() {
+        return Ok(WaitOutcome::Reached);
+    }
+    let (index, conditions) = convergence_waits(context, services, changed_at, flags).await?;
+    let mut queue: VecDeque<_> = services.iter().copied().zip(conditions).collect();
+    let mut failures = Vec::new();
+    while let Some((service, condition)) = queue.pop_front() {
+        let later = queue.iter_mut().filter(|(service, _)| service.effect != Effect::Removed);
+        let outcome = tokio::select! {
+            outcome = wait_for(context, service, (condition, index), flags) => outcome,
+            never = observe(&context.client, later.map(|(_, condition)| condition).collect()) => match never {},
+        };
+        match outcome {
+            Ok(WaitOutcome::Reached) => {}
+            Ok(WaitOutcome::Detached) => return Ok(WaitOutcome::Detached),
+            Err(failure) => failures.push(failure),
+        }
+    }
+    let Some(last) = failures.pop() else { return Ok(WaitOutcome::Reached) };
+    failures.iter().for_each(|failure| print_stderr(&failure.to_string()));
+    Err(last)
+}
+
+/// Waits until the change of one service has taken effect, and prints the result.
+async fn wait_for(
+    context: &CommandContext,
+    service: &PlannedService,
+    (convergence, index): (ConvergenceWait, u64),
+    flags: &ConvergeFlags,
+) -> Result<WaitOutcome, Failure> {
+    let name = &service.name;
+    let (outcome, result) = if service.effect == Effect::Removed {
+        let mut condition = RemovalWait::new(&service.id(), name);
+        let waited = wait(&context.client, &mut condition, flags.wait.wait_timeout, index, flags.wait.quiet);
+        (waited.await?, "removed".to_owned())
+    } else {
+        let (outcome, seen) = wait_for_convergence(context, convergence, index, flags).await?;
+        (outcome, seen.as_ref().map(converged_text).unwrap_or_default())
+    };
+    if outcome == WaitOutcome::Reached && !context.out.is_json() && !flags.wait.quiet {
+        context.out.line(format_args!("{name}  {result}"))?;
+    }
+    Ok(outcome)
+}

@@ -1,0 +1,96 @@
+//! Names the data that a restore would discard and the work that it would repeat or end. Does no I/O.
+
+use std::collections::BTreeSet;
+
+use goat_core::model::volume::{is_anonymous, local_mounts, may_be_named};
+use goat_core::model::{Mode, RestartCondition, ServiceSpec};
+use goat_core::service_restore::{CurrentService, RestorePlan};
+use goat_core::state::{State, can_keep_tasks};
+
+/// The present state of the cluster.
+#[derive(Debug, Default)]
+pub(super) struct ClusterView {
+    pub services: Vec<CurrentService>,
+    /// Names of the jobs with a run in progress.
+    pub running_jobs: BTreeSet<String>,
+    /// Names of all volumes, if the snapshot has any.
+    pub volumes: BTreeSet<String>,
+}
+
+/// Returns one sentence for each risk. `saved_volumes` are the names of the volumes in the snapshot.
+pub(super) fn risks(plan: &RestorePlan, saved_volumes: &BTreeSet<String>, cluster: &ClusterView) -> Vec<String> {
+    let mut found = Vec::new();
+    for (name, change) in plan.services.iter().filter_map(|service| Some((&service.name, service.change.as_ref()?))) {
+        let now = cluster.services.iter().find(|now| now.id == change.id);
+        let saved = change.spec.as_deref();
+        let keeps_tasks = now.zip(saved).is_some_and(|(now, saved)| can_keep_tasks(&now.spec, saved));
+        let is_removed = now.is_none_or(|now| now.removed);
+        // A job keeps its runs while it is being removed, but any other service loses its tasks.
+        let starts_tasks = |saved: &ServiceSpec| !keeps_tasks || (is_removed && saved.job.is_none());
+        if saved.is_some_and(|saved| runs_once(saved) && starts_tasks(saved)) {
+            found.push(format!("{name} runs to completion, and would run again"));
+        }
+        if cluster.running_jobs.contains(name) && !keeps_tasks && saved.is_none_or(runs_once) {
+            found.push(format!("{name} has a run in progress, which would be stopped"));
+        }
+        let replaced = now.filter(|now| !now.removed && !keeps_tasks && now.spec.job.is_none());
+        for mount in replaced.iter().flat_map(|now| &now.spec.mounts).filter(|mount| is_anonymous(mount)) {
+            found.push(format!("{name} would lose the data in its anonymous volume at {}", mount.target));
+        }
+        let mounts =
+            |spec: &ServiceSpec, volume: &str| local_mounts(spec).any(|mount| may_be_named(mount, spec, volume));
+        for volume in saved_volumes.difference(&cluster.volumes) {
+            if saved.is_some_and(|saved| mounts(saved, volume)) && now.is_none_or(|now| !mounts(&now.spec, volume)) {
+                found.push(format!("{name} would start with an empty volume {volume}, which was removed since"));
+            }
+        }
+    }
+    found
+}
+
+pub(super) fn volume_names(saved: &State) -> BTreeSet<String> {
+    saved.volumes().after(None).map(|volume| volume.name.clone()).collect()
+}
+
+/// Whether new tasks of the spec start at once, and are not restarted after they have completed.
+fn runs_once(spec: &ServiceSpec) -> bool {
+    match &spec.job {
+        Some(job) => job.schedule.is_none(),
+        None => spec.restart.condition == RestartCondition::No && spec.mode != Mode::Replicated { replicas: 0 },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use goat_core::model::{Job, Mount, ServiceId, Version};
+    use goat_core::service_restore::{RestoreOutcome, ServiceRestore};
+    use goat_core::state::command::ServiceChange;
+
+    use super::*;
+
+    fn risks_of(now: Option<&ServiceSpec>, saved: Option<&ServiceSpec>) -> String {
+        let id = ServiceId::from_bits(1);
+        let change = Some(ServiceChange { id, seen_version: Version(1), spec: saved.cloned().map(Box::new) });
+        let service = ServiceRestore { name: "a".into(), outcome: RestoreOutcome::Recreated, change };
+        let current =
+            |spec: &ServiceSpec| CurrentService { id, spec: spec.clone(), removed: false, version: Version(1) };
+        let cluster = ClusterView { services: now.map(current).into_iter().collect(), ..ClusterView::default() };
+        risks(&RestorePlan { services: vec![service] }, &["data".to_owned()].into(), &cluster).join("; ")
+    }
+
+    #[test]
+    fn repeated_work_and_lost_data_are_named() {
+        let plain = ServiceSpec::default();
+        let job = ServiceSpec { job: Some(Job::default()), ..plain.clone() };
+        let labelled = ServiceSpec { labels: [("a".into(), "b".into())].into(), ..job.clone() };
+        let with = |mount| ServiceSpec { mounts: vec![mount], ..plain.clone() };
+        let anonymous = with(Mount { target: "/db".into(), volume: Some(Default::default()), ..Mount::default() });
+        let named = with(Mount { source: "data".into(), target: "/db".into(), ..Mount::default() });
+        assert_eq!(risks_of(None, Some(&plain)), "");
+        assert_eq!(risks_of(None, Some(&job)), "a runs to completion, and would run again");
+        assert_eq!(risks_of(Some(&labelled), Some(&job)), "");
+        assert_eq!(risks_of(Some(&anonymous), None), "a would lose the data in its anonymous volume at /db");
+        assert_eq!(risks_of(None, Some(&named)), "a would start with an empty volume data, which was removed since");
+        assert_eq!(risks_of(Some(&named), None), "", "a named volume outlives its service");
+    }
+}

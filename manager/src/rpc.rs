@@ -1,0 +1,19 @@
+//! Parts that the gRPC services share: limits on what callers hold, ends of streams, and the timeouts of pings.
+
+pub mod quota;
+pub mod streams;
+
+use std::time::Duration;
+
+use goat_core::isolation::MAX_ROUND_TRIP_MS;
+
+/// The longest supported round trip.
+pub const MAX_ROUND_TRIP: Duration = Duration::from_millis(MAX_ROUND_TRIP_MS);
+/// Timeout of the worker's answer; the leader waits longer for this manager's.
+pub const PING_TIMEOUT: Duration = first_request_timeout(MAX_ROUND_TRIP);
+
+/// Returns the timeout of the first request on a connection: TCP, TLS and the request take a round trip each, and both
+/// sides together up to 100 ms. After a shorter one the next attempt would fail as well, since it connects again.
+pub const fn first_request_timeout(round_trip: Duration) -> Duration {
+    round_trip.saturating_mul(3).saturating_add(Duration::from_millis(100))
+}

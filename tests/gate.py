@@ -1,0 +1,168 @@
+#!/usr/bin/env python3
+"""Runs the tests of CI on programs that are built. tests/run builds them, and calls this.
+
+    tests/gate.py DIR [NAME...]     DIR contains GOAT's programs; NAME selects jobs
+
+Three groups run at the same time, and the jobs of a group one after the other. A job prints its output only if it fails.
+A test that lacks root or a program prints `not run: ...`; with GOAT_TESTS_MUST_RUN set, that is a failure.
+"""
+
+import enum
+import json
+import os
+import random
+import re
+import subprocess
+import sys
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+TIME_LIMIT = "20m"
+# A job of the lowest priority may have to wait for all others.
+COMPUTE_TIME_LIMIT = "45m"
+# Root has no CAP_SYS_RESOURCE on the machines of CI.
+MAY_NOT_RUN = {"not run: this user may not lower an OOM score"}
+
+
+class Group(enum.Enum):
+    # Needs only processor time, and has the lowest priority.
+    COMPUTE = enum.auto()
+    # Clusters with the process runtime, and all other test programs.
+    PROCESSES = enum.auto()
+    # Clusters and workers with Docker daemons. They mostly wait.
+    DOCKER = enum.auto()
+    # Needs most of the machine, and runs after the other groups.
+    ALONE = enum.auto()
+
+
+# Test programs that are not in `Group.PROCESSES`.
+GROUPS = {
+    "core/core": Group.COMPUTE,
+    "core/goat_core": Group.COMPUTE,
+    "clustersim/seeds": Group.COMPUTE,
+    "simulator/runs": Group.COMPUTE,
+    "tests/tidy": Group.COMPUTE,
+    "tests/harm": Group.DOCKER,
+    "worker/docker": Group.DOCKER,
+}
+# Drills in addition to those of testcluster/tests/drills.rs.
+DRILLS = {
+    "network-names": Group.DOCKER,
+    "network-update": Group.ALONE,
+    "docker-kill": Group.DOCKER,
+    "quorum-recover": Group.PROCESSES,
+    "manager-upgrade": Group.PROCESSES,
+}
+# Each commit runs some of these short drills. `tests/run full` runs all drills.
+ROTATING_DRILLS = [
+    "hang",
+    "never-ready",
+    "rollback-cut",
+    "global-service",
+    "oom",
+    "no-room",
+    "agent-freeze",
+    "worker-cut-leader",
+    "leader-and-worker",
+    "moved-worker",
+    "scheduled-job",
+    "leader-freeze",
+    "leader-cut",
+    "manager-replace",
+    "two-managers-kill",
+]
+ROTATING_DRILLS_PER_COMMIT = 2
+
+
+@dataclass(frozen=True)
+class Job:
+    name: str
+    group: Group
+    command: list[str]
+    directory: Path = ROOT
+
+
+def output_of(*command: str) -> str:
+    return subprocess.run(command, cwd=ROOT, text=True, stdout=subprocess.PIPE, check=True).stdout
+
+
+def test_programs() -> list[Job]:
+    jobs = []
+    for line in output_of("cargo", "test", "--workspace", "--locked", "--no-run", "-q", "--message-format=json").splitlines():
+        artifact = json.loads(line)
+        if artifact.get("executable") and artifact["profile"]["test"]:
+            directory = Path(artifact["manifest_path"]).parent
+            name = f"{directory.name}/{artifact['target']['name']}"
+            command = [artifact["executable"], "--show-output"]
+            jobs.append(Job(name, GROUPS.get(name, Group.PROCESSES), command, directory))
+    if missing := GROUPS.keys() - {job.name for job in jobs}:
+        sys.exit(f"GROUPS names test programs that do not exist: {', '.join(missing)}")
+    return sorted(jobs, key=lambda job: job.name)
+
+
+def drills(built: Path) -> list[Job]:
+    # The same files always select the same drills.
+    choice = random.Random(output_of("git", "rev-parse", "HEAD^{tree}"))
+    rotating = dict.fromkeys(choice.sample(ROTATING_DRILLS, ROTATING_DRILLS_PER_COMMIT), Group.PROCESSES)
+    command = [str(built / "testcluster"), "drill"]
+    return [Job(f"drill/{name}", group, [*command, name]) for name, group in (DRILLS | rotating).items()]
+
+
+def other_jobs(built: Path) -> list[Job]:
+    return [
+        Job("simulator", Group.COMPUTE, [str(built / "goat-simulator"), "--runs", "1000", "--jobs", "1"]),
+        Job("fuzz", Group.COMPUTE, [str(built / "goat-fuzz"), "--seconds", "1"]),
+        Job("mutations", Group.COMPUTE, ["tests/mutate", "--check"]),
+        Job("reference", Group.COMPUTE, ["docs/generator/generate.py", str(built), "--check"]),
+        Job("manual", Group.DOCKER, ["tests/manual.py", str(built)]),
+    ]
+
+
+def run(job: Job) -> bool:
+    """Runs a job and prints its result. Returns whether it has passed."""
+    limits = [COMPUTE_TIME_LIMIT, "nice", "-n", "19"] if job.group is Group.COMPUTE else [TIME_LIMIT]
+    command = ["timeout", "--foreground", "--verbose", "--kill-after=10s", *limits, *job.command]
+    began = time.monotonic()
+    # A file, since a process that a failed test leaves behind would keep a pipe open.
+    with tempfile.TemporaryFile("w+", errors="replace") as log:
+        code = subprocess.run(command, cwd=job.directory, stdout=log, stderr=log, check=False).returncode
+        log.seek(0)
+        output = log.read()
+    if lack := re.match(r"error: cannot run \S+: it (requires .*)", output):
+        code, output = 0, f"not run: {lack[1]}"
+    not_run = sorted(set(re.findall(r"^(?:\S+: )?not run: .*", output, re.MULTILINE)))
+    has_passed = code == 0 and (MAY_NOT_RUN.issuperset(not_run) or "GOAT_TESTS_MUST_RUN" not in os.environ)
+    totals = re.findall(r"^test result: .*", output, re.MULTILINE)[-1:]
+    summary = f"{'ok' if has_passed else 'FAILED':6} {time.monotonic() - began:5.0f} s  {job.name:28}"
+    details = [output] if code != 0 else []
+    print("\n".join([*details, " ".join([summary, *totals]).rstrip(), *not_run]), flush=True)
+    return has_passed
+
+
+def main() -> None:
+    if len(sys.argv) < 2:
+        sys.exit(__doc__)
+    built, names = Path(sys.argv[1]).resolve(), sys.argv[2:]
+    jobs = [*test_programs(), *drills(built), *other_jobs(built)]
+    if unknown := set(names) - {job.name for job in jobs}:
+        sys.exit(f"unknown job {', '.join(unknown)}; the jobs are {', '.join(job.name for job in jobs)}")
+    jobs = [job for job in jobs if not names or job.name in names]
+
+    def failures(group: Group) -> list[str]:
+        return [job.name for job in jobs if job.group is group and not run(job)]
+
+    together = [group for group in Group if group is not Group.ALONE]
+    with ThreadPoolExecutor(len(together)) as threads:
+        failed = [name for of_group in threads.map(failures, together) for name in of_group]
+    failed += failures(Group.ALONE)
+    if failed:
+        sys.exit(f"failed: {' '.join(failed)}")
+    print(f"all {len(jobs)} jobs have passed")
+
+
+if __name__ == "__main__":
+    main()

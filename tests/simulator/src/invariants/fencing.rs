@@ -1,0 +1,110 @@
+//! The promise "fence only for a rival": a lease stops no default task that only one node can run, and a service that
+//! promises one instance has one, unless a user has allowed another.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use goat_core::codec::SAFETY_FORMAT;
+use goat_core::model::{
+    Availability, Mode, Node, NodeState, OnDisconnect, ServiceId, ServiceSpec, Task, TaskId, TaskState,
+};
+use goat_core::state::State;
+use goat_core::state::change::ChangeSet;
+
+use crate::script::FaultModel;
+use crate::worker::Machine;
+use crate::world::World;
+
+/// The facts about earlier states that the promise depends on.
+#[derive(Debug, Default)]
+pub(super) struct FencingHistory {
+    /// Tasks with `stop-if-isolated` that no other node could have run at any time.
+    unrivalled: BTreeSet<TaskId>,
+    /// Tasks that were assigned while their service allowed two instances.
+    may_be_second: BTreeSet<TaskId>,
+    /// Tasks that were given up while their service allowed two instances, or by the removal of their node.
+    given_up: BTreeSet<TaskId>,
+    /// Awaited tasks whose service was removed. Only their own machine still knows of them when a restore brings it back.
+    removed: BTreeSet<TaskId>,
+    policies: BTreeMap<ServiceId, OnDisconnect>,
+}
+
+/// Follows the changes of a command.
+pub(super) fn follow(world: &mut World, changes: &ChangeSet) {
+    let (history, state) = (&mut world.checker.fencing, &world.checker.committed_state);
+    let allows_two = |spec: &ServiceSpec| match spec.on_disconnect() {
+        OnDisconnect::Keep => true,
+        OnDisconnect::StopIfIsolated => world.script.parameters.fault_model == FaultModel::Unrestricted,
+        OnDisconnect::Stop => false,
+    };
+    let has_task_leases = state.format() >= SAFETY_FORMAT;
+    let is_lenient = |task: &Task| {
+        state.service(task.service).is_none_or(|service| allows_two(&service.spec))
+            || (!has_task_leases && state.spec_of(task).is_none_or(|spec| allows_two(spec)))
+    };
+    for service in changes.services.iter().filter_map(|id| state.service(*id)) {
+        let policy = service.spec.on_disconnect();
+        let has_changed = history.policies.insert(service.id, policy).is_some_and(|before| before != policy);
+        for task in state.tasks_of_service(service.id) {
+            history.removed.extend(Some(task.id).filter(|_| service.removed && task.lease.is_awaited));
+            // Earlier formats do not wait for workers to learn of a policy.
+            if (has_changed && !has_task_leases) || (task.state == TaskState::Lost && is_lenient(task)) {
+                history.given_up.insert(task.id);
+            }
+        }
+    }
+    for change in &changes.tasks {
+        let Some(task) = state.task(change.task) else { continue };
+        let is_new = task.state == TaskState::Assigned && matches!(change.from, None | Some(TaskState::Pending));
+        history.unrivalled.extend(Some(task.id).filter(|_| is_new && has_task_leases));
+        history.may_be_second.extend(Some(task.id).filter(|_| is_new && is_lenient(task)));
+        history.given_up.extend(Some(task.id).filter(|_| task.state == TaskState::Lost && is_lenient(task)));
+        let is_removed = state.service(task.service).is_some_and(|service| service.removed);
+        history.removed.extend(Some(task.id).filter(|_| is_removed && task.lease.is_awaited));
+    }
+    history.unrivalled.retain(|id| state.task(*id).is_some_and(|task| is_unrivalled(state, task)));
+    for machine in world.machines.iter().filter(|machine| state.node(machine.id).is_none()) {
+        let unleased = machine.local_tasks.iter().filter(|(_, local)| local.on_disconnect != OnDisconnect::Stop);
+        history.given_up.extend(unleased.map(|(task, _)| *task));
+    }
+}
+
+fn is_unrivalled(state: &State, task: &Task) -> bool {
+    let own = task.node.and_then(|node| state.node(node)).filter(|node| node.has_task_leases());
+    let (Some(own), Some(service), Some(spec)) = (own, state.service(task.service), state.spec_of(task)) else {
+        return false;
+    };
+    let is_usable = |node: &&Node| node.state != NodeState::Down && node.availability == Availability::Active;
+    [spec, &service.spec].into_iter().all(|spec| {
+        let mut others = state.nodes().filter(|node| node.id != own.id).filter(is_usable);
+        let is_allowed = |node| spec.placement.constraints.iter().all(|constraint| constraint.holds_on(node));
+        spec.on_disconnect() == OnDisconnect::StopIfIsolated && (spec.mode == Mode::Global || !others.any(is_allowed))
+    })
+}
+
+/// Checks a task that the agent or the watchdog stops because of its lease.
+pub(crate) fn check_lease_stop(world: &mut World, worker: usize, task: TaskId) {
+    if world.checker.fencing.unrivalled.contains(&task) {
+        world.fail(format!("the lease of w{worker} stops {task}, which no other node could ever run"));
+    }
+}
+
+impl FencingHistory {
+    /// Whether a user has allowed that `other` still runs on `machine` when `task` starts.
+    pub(super) fn allows_both(&self, task: TaskId, other: TaskId, machine: &Machine) -> bool {
+        self.may_be_second.contains(&task)
+            || self.given_up.contains(&other)
+            || self.given_up.contains(&task)
+            || (self.removed.contains(&other) && !machine.local_tasks.contains_key(&task))
+    }
+}
+
+/// Returns a running task whose worker does not follow the policy of its row, or has not confirmed it.
+pub(super) fn unconfirmed_task(world: &World) -> Option<String> {
+    let state = Some(world.committed_state()).filter(|state| state.format() >= SAFETY_FORMAT)?;
+    let machines = world.machines.iter().filter(|machine| machine.has_task_leases);
+    machines.flat_map(|machine| &machine.local_tasks).filter(|(_, local)| local.is_alive).find_map(|(id, local)| {
+        let lease = state.task(*id)?.lease;
+        (lease.is_unconfirmed() || lease.policy != local.on_disconnect)
+            .then(|| format!("{id} follows {:?}, but has {lease:?}", local.on_disconnect))
+    })
+}

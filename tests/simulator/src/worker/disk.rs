@@ -1,0 +1,119 @@
+//! The volumes and paths on a machine. They outlive tasks, agents and identities. Every task that runs writes data.
+
+use std::collections::BTreeMap;
+
+use goat_core::model::volume::{self, FoundVolume};
+use goat_core::model::{Desired, NodeId, TaskId};
+use goat_core::state::command::Action;
+use goat_core::state::is_new_volume;
+
+use super::{Machine, session};
+use crate::faults::DataFault;
+use crate::invariants;
+use crate::wire::TaskData;
+use crate::world::{Purpose, World, log};
+
+#[derive(Debug, Default)]
+pub(crate) struct Disk {
+    /// The volumes and the path records with data, and the node that has created each.
+    pub contents: BTreeMap<String, NodeId>,
+    /// The mounts of the tasks that were started here.
+    pub mounted: BTreeMap<TaskId, TaskData>,
+}
+
+impl Machine {
+    /// Returns the tasks whose processes are alive, with their mounts.
+    pub(crate) fn mounted_data(&self) -> impl Iterator<Item = (TaskId, &TaskData)> {
+        let alive = self.local_tasks.iter().filter(|(_, local)| local.is_alive);
+        alive.filter_map(|(task, _)| Some((*task, self.disk.mounted.get(task)?)))
+    }
+
+    fn assigned_data(&self, task: TaskId) -> Option<&TaskData> {
+        Some(&self.agent.as_ref()?.assigned.as_ref()?.get(&task)?.data)
+    }
+
+    fn is_wanted(&self, task: TaskId) -> bool {
+        let assigned = self.agent.as_ref().and_then(|agent| agent.assigned.as_ref()?.get(&task));
+        assigned.is_some_and(|assignment| assignment.desired == Desired::Running)
+    }
+
+    /// Whether the task waits for the end of an earlier writer, or task of its slot, that should not run, as in the real reconciler.
+    pub(super) fn awaits_former_writer(&self, task: TaskId) -> bool {
+        let has_former_writer =
+            self.assigned_data(task).filter(|data| !data.exclusive.is_empty()).is_some_and(|data| {
+                self.mounted_data().any(|(other, its)| its.service == data.service && !self.is_wanted(other))
+            });
+        let assignment = self.agent.as_ref().and_then(|agent| agent.assigned.as_ref()?.get(&task));
+        let slot = assignment.map(|assignment| (assignment.service, assignment.slot));
+        let mut of_slot = self.local_tasks.iter().filter(|(_, local)| Some((local.service, local.slot)) == slot);
+        has_former_writer || of_slot.any(|(other, local)| local.is_alive && !self.is_wanted(*other))
+    }
+}
+
+/// Mounts the data of a task that is about to start. Returns `false` if the machine lacks data that the task requires.
+pub(super) fn mount(world: &mut World, worker: usize, task: TaskId) -> bool {
+    let machine = &world.machines[worker];
+    let Some(data) = machine.assigned_data(task).filter(|data| !data.is_empty()).cloned() else { return true };
+    let missing: Vec<&String> =
+        data.required.iter().filter(|name| !machine.disk.contents.contains_key(*name)).collect();
+    let node = machine.id;
+    if !missing.is_empty() {
+        world.coverage.count("tasks refused for missing data");
+        // After the last fault, users follow the remedy and restore the data.
+        let restored = missing.into_iter().filter(|_| world.is_healed).map(|name| (name.clone(), node));
+        world.machines[worker].disk.contents.extend(restored);
+        if !world.is_healed {
+            return false;
+        }
+    }
+    invariants::data::check_start(world, worker, task, &data);
+    let disk = &mut world.machines[worker].disk;
+    for name in &data.stored {
+        disk.contents.entry(name.clone()).or_insert(node);
+    }
+    disk.mounted.insert(task, data);
+    true
+}
+
+/// Proposes what the disk of a node's machine adds to the leader's state. Called for each heartbeat.
+pub(crate) fn report(world: &mut World, manager: usize, term: u64, node: NodeId) {
+    let Some(machine) = world.machines.iter().find(|machine| machine.id == node) else { return };
+    let found = machine.disk.contents.iter().map(|(name, creator)| FoundVolume {
+        name: name.clone(),
+        creator: Some(*creator).filter(|_| volume::split_path_record(name).is_none()),
+        is_empty: false,
+    });
+    let found: Vec<_> = found.filter(|found| is_new_volume(&world.managers[manager].state, node, found)).collect();
+    if !found.is_empty() {
+        world.coverage.count("volumes reported");
+        log::propose_action(world, manager, term, Action::ReportVolumes { node, found }, Purpose::Unwatched);
+    }
+}
+
+pub(crate) fn apply_fault(world: &mut World, worker: usize, fault: DataFault) {
+    let machine = &world.machines[worker];
+    let is_unused = |name: &&String| {
+        volume::split_path_record(name).is_none() && !machine.mounted_data().any(|(_, data)| data.stored.contains(name))
+    };
+    let mut unused: Vec<String> = machine.disk.contents.keys().filter(is_unused).cloned().collect();
+    match fault {
+        DataFault::Reinstall if machine.is_up => {}
+        DataFault::Reinstall => session::leave_cluster(world, worker),
+        DataFault::Prune => {
+            world.coverage.add("volumes deleted by hand", unused.len() as u64);
+            world.machines[worker].disk.contents.retain(|name, _| !unused.contains(name));
+        }
+        DataFault::Remove => {
+            let Some(name) = unused.pop() else { return };
+            let node = machine.id;
+            world.machines[worker].disk.contents.remove(&name);
+            log::propose_action(
+                world,
+                world.raft.leader,
+                world.raft.term,
+                Action::RemoveVolume { name, node },
+                Purpose::Unwatched,
+            );
+        }
+    }
+}

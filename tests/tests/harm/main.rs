@@ -1,0 +1,9 @@
+//! The promises of "do no harm" on real clusters in which each worker has a Docker daemon of its own. Each test combines
+//! features with the commands that a user would type.
+
+mod clients;
+mod fencing;
+mod jobs;
+mod site;
+mod updates;
+mod volumes;

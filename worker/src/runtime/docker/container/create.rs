@@ -1,0 +1,129 @@
+//! Creates a task's container. There is no limit on the time while the daemon answers pings: it fills a new volume with
+//! the files of the image first, which may take minutes on a slow disk.
+
+use bollard::query_parameters as query;
+use goat_core::model::{HealthCheck, HealthProbe, ProbeRequest};
+
+use super::inspect;
+use crate::runtime::docker::daemon::error::DockerError;
+use crate::runtime::docker::daemon::timeouts;
+use crate::runtime::docker::{DockerRuntime, container, networks, volumes};
+use crate::runtime::{CreateOutcome, Error, ObservedState, ObservedTask, Started};
+use crate::task::{Exit, StartRequest};
+
+/// Implements `Runtime::create`.
+pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartRequest) -> Result<CreateOutcome, Error> {
+    let name = container::name(&request.meta);
+    volumes::check(runtime, request).await?;
+    // Try again after removing a container that never ran and blocked the name.
+    for _ in 0..2 {
+        let error = match create_named(runtime, &name, request).await {
+            Ok(handle) => return Ok(CreateOutcome::Created { handle }),
+            Err(error) => error,
+        };
+        if error.status() != Some(409) {
+            return Err(error.into_create_error());
+        }
+        match inspect::inspect_by_name(runtime, &name).await? {
+            Some(observed) if observed.meta.task != request.meta.task => return Err(error.into_create_error()),
+            Some(ObservedTask { container_id, state: ObservedState::Running { started_at_ms, .. }, .. }) => {
+                return Ok(CreateOutcome::Running(Started { container_id, started_at_ms }));
+            }
+            Some(ObservedTask { container_id, state: ObservedState::Ended(exit), .. }) => {
+                return Ok(CreateOutcome::Ended { container_id, exit: exit.unwrap_or_else(Exit::unknown) });
+            }
+            Some(_) => {
+                runtime.remove_by_name(&name).await?;
+            }
+            None => {}
+        }
+    }
+    Err(Error::Unreachable { problem: format!("the name {name} is still in use") })
+}
+
+async fn create_named(runtime: &DockerRuntime, name: &str, request: &StartRequest) -> Result<String, DockerError> {
+    let cpus = container::daemon_cpus_for(runtime, request).await.map_err(DockerError::Classified)?;
+    let client = runtime.client().map_err(DockerError::Classified)?.with_timeout(timeouts::UNLIMITED);
+    let options = query::CreateContainerOptionsBuilder::default().name(name).build();
+    let body = networks::with_first_network(container::body(request, runtime.node, cpus), request);
+    let create = client.create_container(Some(options), body);
+    let created = runtime.outage.unless_down(timeouts::PATIENCE, create).await.map_err(DockerError::Classified)?;
+    if !request.spec.mounts.is_empty() {
+        runtime.volumes.is_outdated.notify_one();
+    }
+    let id = created?.id;
+    runtime.container_ids.lock().insert(request.meta.task, id.clone());
+    networks::connect_others(&client, request, &id).await?;
+    Ok(id)
+}
+
+/// Implements `Runtime::health_check`. The agent runs the image's check itself, with Docker's defaults.
+pub(crate) async fn health_check(
+    runtime: &DockerRuntime,
+    request: &StartRequest,
+) -> Result<Option<HealthCheck>, Error> {
+    let own = request.meta.health.clone();
+    if own.as_ref().map_or(request.spec.container.no_healthcheck, |own| own.probe != HealthProbe::Image) {
+        return Ok(own);
+    }
+    let image =
+        match timeouts::with_timeout(timeouts::INSPECT, runtime.client()?.inspect_image(&request.spec.image)).await {
+            Err(error) if error.is_not_found() => return Err(Error::ImageMissing),
+            found => found.map_err(DockerError::into_create_error)?.config.unwrap_or_default(),
+        };
+    let check = image.healthcheck.unwrap_or_default();
+    let argv = match check.test.as_deref().unwrap_or_default() {
+        [form, words @ ..] if form == "CMD" => words.to_vec(),
+        [form, words @ ..] if form == "CMD-SHELL" => {
+            [&image.shell.unwrap_or_else(|| vec!["/bin/sh".into(), "-c".into()]), words].concat()
+        }
+        _ => return Ok(None),
+    };
+    let positive = |value: Option<i64>| value.filter(|value| *value > 0).map(i64::unsigned_abs);
+    let ms = |ns| positive(ns).map(|ns| ns.div_ceil(1_000_000));
+    let of_image = HealthCheck {
+        probe: HealthProbe::Image,
+        interval_ms: ms(check.interval).unwrap_or(30_000),
+        timeout_ms: ms(check.timeout).unwrap_or(30_000),
+        start_period_ms: ms(check.start_period).unwrap_or(0),
+        retries: positive(check.retries).map_or(3, |retries| retries.try_into().unwrap_or(u32::MAX)),
+        start_interval_ms: ms(check.start_interval),
+        request: ProbeRequest::default(),
+    };
+    Ok(Some(HealthCheck { probe: HealthProbe::Command { argv }, ..own.unwrap_or(of_image) }))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use goat_core::model::{NodeId, ServiceSpec};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::UnixListener;
+
+    use super::*;
+    use crate::task::tests::request;
+
+    #[tokio::test]
+    async fn creating_a_container_may_take_any_time() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let socket = dir.path().join("docker.sock");
+        let daemon = UnixListener::bind(&socket).expect("bound");
+        let runtime = DockerRuntime::new(NodeId::from_bits(1), socket.to_str().expect("text"), dir.path());
+        let request = request(5, ServiceSpec::default());
+        let answer_after_an_hour = async {
+            let (mut stream, _) = daemon.accept().await.expect("a request");
+            stream.read_u8().await.expect("a request");
+            tokio::time::pause();
+            tokio::time::advance(Duration::from_secs(3_600)).await;
+            tokio::time::resume();
+            let body = r#"{"Id":"c","Warnings":[]}"#;
+            let head = "HTTP/1.1 201 Created\r\ncontent-type: application/json\r\ncontent-length";
+            stream.write_all(format!("{head}: {}\r\n\r\n{body}", body.len()).as_bytes()).await.expect("sent");
+            // Closing it now could discard the response.
+            stream
+        };
+        let (created, _stream) = tokio::join!(create_container(&runtime, &request), answer_after_an_hour);
+        assert_eq!(created, Ok(CreateOutcome::Created { handle: "c".into() }));
+    }
+}

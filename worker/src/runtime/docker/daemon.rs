@@ -1,0 +1,38 @@
+//! The Docker daemon itself: its API version, properties, errors, time limits, outages and restarts.
+
+pub(super) mod api_version;
+pub(super) mod daemon_info;
+pub(super) mod error;
+pub(super) mod outage;
+pub(super) mod proc_scan;
+pub(super) mod timeouts;
+pub(super) mod unseen_restart;
+
+use std::collections::HashMap;
+
+use bollard::models::ContainerSummary;
+use bollard::query_parameters as query;
+use goat_system::clock;
+
+use super::DockerRuntime;
+use crate::runtime::Error;
+use error::DockerError;
+use timeouts::with_timeout;
+
+/// The containers that have all these labels, the newest first.
+pub(super) async fn list_containers(
+    runtime: &DockerRuntime,
+    labels: Vec<String>,
+    with_ended: bool,
+) -> Result<Vec<ContainerSummary>, Error> {
+    let filters = HashMap::from([("label", labels)]);
+    let options = query::ListContainersOptionsBuilder::default().all(with_ended).filters(&filters).build();
+    let listed = with_timeout(timeouts::LIST, runtime.client()?.list_containers(Some(options))).await;
+    listed.map_err(DockerError::into_unreachable)
+}
+
+/// Limits the time at which a container ended to the agent's present time. Starts have the agent's time: if the daemon's
+/// clock is ahead, a crash would look like a long run.
+pub(super) fn clamp_end_ms(end_ms: u64) -> u64 {
+    end_ms.min(clock::now_ms())
+}

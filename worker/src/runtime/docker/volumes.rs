@@ -1,0 +1,288 @@
+//! Labels, checks and reports the volumes and the paths of tasks.
+//!
+//! Docker creates a volume that does not exist, so the data that a task must find is checked before its container is created.
+//! A volume with a task's id in its name is deleted when the task's container is gone.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::io::ErrorKind;
+use std::path::Path;
+use std::time::Duration;
+
+use bollard::models::{ContainerSummary, Mount, MountType, Volume};
+use bollard::query_parameters as query;
+use goat_core::model::volume::{self, MAX_PATH_RECORD_BYTES, MAX_REPORTED, split_path_record};
+use goat_core::model::{self, FailureReason};
+use goat_proto::v1::{FoundVolume, RequiredData, VolumeReport};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep};
+use tracing::{debug, info};
+
+use super::DockerRuntime;
+use super::container::{foreign, labels};
+use super::daemon::error::{DockerError, into_exec_error};
+use super::daemon::list_containers;
+use super::daemon::timeouts::{self, with_timeout};
+use crate::runtime::Error;
+use crate::task::StartRequest;
+
+/// The label of a container with its [path records](volume::path_record), as JSON.
+const PATHS: &str = "io.goat.paths";
+/// Time between two listings, which find the changes that people have made.
+const LIST_INTERVAL: Duration = Duration::from_secs(60);
+/// The same after a failure, and while a container of another node holds a volume.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// Minimum time between two listings.
+const LIST_PAUSE: Duration = Duration::from_millis(500);
+/// Time between two checks of an empty path. Its first data is not protected until it is reported.
+const EMPTY_PATH_INTERVAL: Duration = Duration::from_millis(250);
+/// Time between two checks of a path with data.
+const USED_PATH_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The newest report, and the work that renews it.
+#[derive(Debug, Default)]
+pub(super) struct VolumeMonitor {
+    /// `None` until the first listing has ended.
+    pub report: watch::Sender<Option<VolumeReport>>,
+    /// The path records of this node's containers.
+    paths: watch::Sender<BTreeSet<String>>,
+    /// Notified when volumes or containers may have changed.
+    pub is_outdated: Notify,
+}
+
+impl VolumeMonitor {
+    /// Replaces the paths or the volumes of the report.
+    fn publish(&self, are_paths: bool, found: Vec<FoundVolume>) {
+        self.report.send_if_modified(|report| {
+            let kept = report.iter().flat_map(|report| &report.volumes);
+            let kept = kept.filter(|other| split_path_record(&other.name).is_some() != are_paths);
+            let mut volumes: Vec<FoundVolume> = kept.cloned().chain(found).collect();
+            volumes.sort_by(|a, b| a.name.cmp(&b.name));
+            let now = Some(VolumeReport { volumes });
+            let has_changed = *report != now;
+            *report = now;
+            has_changed
+        });
+    }
+}
+
+/// Adds the labels that a named volume gets if this mount creates it.
+pub(super) fn with_labels(mut converted: Mount, mount: &model::Mount, request: &StartRequest) -> Mount {
+    if converted.typ == Some(MountType::VOLUME) && converted.source.is_some() {
+        let own = converted.volume_options.get_or_insert_default().labels.get_or_insert_default();
+        own.retain(|key, _| !key.starts_with(labels::PREFIX));
+        own.insert(labels::NODE.into(), request.node_id.to_string());
+        if volume::is_of_one_task(mount) {
+            own.insert(labels::TASK.into(), request.meta.task.to_string());
+        } else if volume::local_mounts(&request.spec).any(|local| local == mount) {
+            own.extend(request.cluster.map(|cluster| (labels::CLUSTER.into(), cluster.to_string())));
+        }
+    }
+    converted
+}
+
+/// Returns the label with the paths that a task writes, if it has any.
+pub(super) fn paths_label(request: &StartRequest) -> Option<(String, String)> {
+    let record = |mount: &model::Mount| volume::path_record(&request.expand(&mount.source), &request.meta.service);
+    let records: Vec<String> = volume::path_mounts(&request.spec).map(record).collect();
+    (!records.is_empty()).then(|| (PATHS.into(), serde_json::to_string(&records).expect("texts are valid JSON")))
+}
+
+/// Checks that the task finds its data, and that no container of this machine's former identity still writes it.
+pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
+    for RequiredData { source, node } in &request.required_data {
+        let service = &request.meta.service;
+        let problem = if source.starts_with('/') {
+            let path = source.clone();
+            if tokio::task::spawn_blocking(move || has_data(Path::new(&path))).await.ok().flatten() != Some(false) {
+                continue;
+            }
+            format!(
+                "the path {source:?} is empty on this node, but has data on {node}; copy the data, or start without it: \
+                 `goatctl service update {service} --allow-empty-volumes`"
+            )
+        } else {
+            match with_timeout(timeouts::INSPECT, runtime.client()?.inspect_volume(source)).await {
+                Ok(_) => continue,
+                Err(error) if !error.is_not_found() => return Err(error.into_unreachable()),
+                Err(_) => format!(
+                    "the volume {source} existed on {node} and is gone; restore it there, or start with an empty one: \
+                     `goatctl volume rm --forget {source} --node {node}`"
+                ),
+            }
+        };
+        return Err(Error::failed(FailureReason::VolumeMissing, problem));
+    }
+    check_former_writers(runtime, request).await
+}
+
+async fn check_former_writers(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
+    let spec = &request.spec;
+    let has_exclusive_volume =
+        volume::exclusive_mounts(spec).any(|mount| volume::local_mounts(spec).any(|local| local == mount));
+    let Some(cluster) = request.cluster.filter(|_| has_exclusive_volume) else { return Ok(()) };
+    let foreign = foreign::list_foreign(runtime, cluster).await?;
+    match foreign.iter().find(|other| other.is_unattended && other.meta.service == request.meta.service) {
+        None => Ok(()),
+        Some(other) => Err(Error::Unreachable {
+            problem: format!(
+                "task {} of the former node {} still writes this service's volume; it is stopped after `goatctl node rm --force {1}`",
+                other.meta.task, other.node
+            ),
+        }),
+    }
+}
+
+/// Whether a directory has an entry or a file has content. `None` if the agent cannot see the path. A directory that the
+/// agent may not read is taken to have data: its program has protected it.
+fn has_data(path: &Path) -> Option<bool> {
+    match std::fs::read_dir(path) {
+        Ok(mut entries) => Some(entries.any(|entry| !entry.is_ok_and(|entry| entry.file_name() == "lost+found"))),
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => Some(true),
+        Err(_) => path.metadata().ok().filter(|file| file.is_file()).map(|file| file.len() > 0),
+    }
+}
+
+/// Keeps the report up to date. Never returns.
+pub(super) async fn watch(runtime: &DockerRuntime) {
+    tokio::join!(watch_volumes(runtime), watch_paths(&runtime.volumes));
+}
+
+async fn watch_volumes(runtime: &DockerRuntime) {
+    loop {
+        let is_complete = refresh(runtime).await.unwrap_or_else(|error| {
+            debug!(%error, "volumes could not be listed");
+            if runtime.volumes.report.borrow().is_none() {
+                runtime.volumes.publish(false, Vec::new());
+            }
+            false
+        });
+        sleep(LIST_PAUSE).await;
+        let interval = if is_complete { LIST_INTERVAL } else { RETRY_INTERVAL };
+        let _ = tokio::time::timeout(interval, runtime.volumes.is_outdated.notified()).await;
+    }
+}
+
+/// Lists volumes and paths, and deletes the volumes of removed tasks. Returns `false` if a volume could not be reported yet.
+async fn refresh(runtime: &DockerRuntime) -> Result<bool, Error> {
+    let own = runtime.node.to_string();
+    let mut volumes = list_volumes(runtime, HashMap::new()).await?;
+    let has_task_volumes = volumes.iter().any(|volume| volume.labels.contains_key(labels::TASK));
+    volumes.retain(is_reported);
+    let is_own = |labels: &HashMap<String, String>| labels.get(labels::NODE) == Some(&own);
+    let mut held = BTreeSet::new();
+    if !volumes.iter().all(|volume| is_own(&volume.labels)) {
+        // A task that got such a volume would be its second writer.
+        let running = list_containers(runtime, vec![labels::NODE.into()], false).await?;
+        let foreign = running.into_iter().filter(|container| !container.labels.as_ref().is_some_and(is_own));
+        held.extend(foreign.filter_map(|container| container.mounts).flatten().filter_map(|mount| mount.name));
+    }
+    let count = volumes.len();
+    volumes.retain(|volume| !held.contains(&volume.name));
+    let is_complete = volumes.len() == count;
+    runtime.volumes.publish(false, most_important(volumes));
+
+    let containers = list_containers(runtime, vec![labels::node_filter(runtime.node), PATHS.into()], true).await?;
+    let records =
+        |container: &ContainerSummary| serde_json::from_str::<Vec<String>>(container.labels.as_ref()?.get(PATHS)?).ok();
+    let records = containers.iter().filter_map(records).flatten();
+    let records = records.filter(|record| record.len() <= MAX_PATH_RECORD_BYTES && split_path_record(record).is_some());
+    runtime.volumes.paths.send_replace(records.collect::<BTreeSet<_>>().into_iter().take(MAX_REPORTED).collect());
+    if has_task_volumes {
+        remove_task_volumes(runtime).await?;
+    }
+    Ok(is_complete)
+}
+
+/// Whether a volume may be a named one with data on this machine.
+fn is_reported(found: &Volume) -> bool {
+    let is_anonymous = found.name.len() == 64 && found.name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    found.driver == "local"
+        && !is_anonymous
+        && !found.labels.contains_key(labels::TASK)
+        && volume::is_volume_name(&found.name)
+}
+
+/// Returns as many volumes as a report may have, those with a cluster's label first.
+fn most_important(mut volumes: Vec<Volume>) -> Vec<FoundVolume> {
+    volumes.sort_by_cached_key(|volume| (!volume.labels.contains_key(labels::CLUSTER), volume.name.clone()));
+    let found = |volume: Volume| FoundVolume {
+        cluster_id: labels::read_cluster(&volume.labels).map(|id| id.to_string()).unwrap_or_default(),
+        node_id: labels::read_node(&volume.labels).map(|id| id.to_string()).unwrap_or_default(),
+        name: volume.name,
+        is_empty: false,
+    };
+    volumes.into_iter().take(MAX_REPORTED).map(found).collect()
+}
+
+/// Deletes the volumes of tasks that have no container any more. Docker refuses one that a new container has got since.
+async fn remove_task_volumes(runtime: &DockerRuntime) -> Result<(), Error> {
+    let label = vec![labels::node_filter(runtime.node), labels::TASK.into()];
+    for volume in list_volumes(runtime, [("dangling", vec!["true".into()]), ("label", label)].into()).await? {
+        match remove(runtime, &volume.name).await {
+            Ok(()) => info!(volume = volume.name, "deleted the volume of a removed task"),
+            Err(error) => debug!(volume = volume.name, %error, "the volume of a removed task could not be deleted yet"),
+        }
+    }
+    Ok(())
+}
+
+async fn list_volumes(runtime: &DockerRuntime, filters: HashMap<&str, Vec<String>>) -> Result<Vec<Volume>, Error> {
+    let options = query::ListVolumesOptionsBuilder::default().filters(&filters).build();
+    let listed = with_timeout(timeouts::LIST, runtime.client()?.list_volumes(Some(options))).await;
+    Ok(listed.map_err(DockerError::into_unreachable)?.volumes.unwrap_or_default())
+}
+
+/// A path on a server that hangs stops this loop, so that it blocks at most one thread.
+async fn watch_paths(monitor: &VolumeMonitor) {
+    let mut records = monitor.paths.subscribe();
+    // Whether each path has data, and when to check it again.
+    let mut checked: BTreeMap<String, (Option<bool>, Instant)> = BTreeMap::new();
+    loop {
+        let wanted = records.borrow_and_update().clone();
+        checked.retain(|record, _| wanted.contains(record));
+        for record in wanted {
+            let Some((path, _)) = split_path_record(&record) else { continue };
+            if checked.get(&record).is_none_or(|(_, due)| *due <= Instant::now()) {
+                let path = Path::new(path).to_owned();
+                let has_data = tokio::task::spawn_blocking(move || has_data(&path)).await.ok().flatten();
+                let interval = if has_data == Some(false) { EMPTY_PATH_INTERVAL } else { USED_PATH_INTERVAL };
+                checked.insert(record, (has_data, Instant::now() + interval));
+            }
+        }
+        let found = |(record, (has_data, _)): (&String, &(Option<bool>, Instant))| {
+            Some(FoundVolume { name: record.clone(), is_empty: !(*has_data)?, ..FoundVolume::default() })
+        };
+        if monitor.report.borrow().is_some() {
+            monitor.publish(true, checked.iter().filter_map(found).collect());
+        }
+        let next = checked.values().map(|(_, due)| *due).min().unwrap_or_else(|| Instant::now() + LIST_INTERVAL);
+        let _ = tokio::time::timeout_at(next, records.changed()).await;
+    }
+}
+
+pub(super) async fn remove(runtime: &DockerRuntime, name: &str) -> Result<(), Error> {
+    match with_timeout(timeouts::REMOVE, runtime.client()?.remove_volume(name, None::<query::RemoveVolumeOptions>))
+        .await
+    {
+        Err(error) if !error.is_not_found() => Err(into_exec_error(error)),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_file_system_has_no_data() {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::fs::create_dir(dir.path().join("lost+found")).expect("created");
+        assert_eq!(has_data(dir.path()), Some(false));
+        let file = dir.path().join("db");
+        assert_eq!(has_data(&file), None);
+        std::fs::write(&file, "").expect("written");
+        assert_eq!([has_data(dir.path()), has_data(&file)], [Some(true), Some(false)]);
+        std::fs::write(&file, "rows").expect("written");
+        assert_eq!(has_data(&file), Some(true));
+    }
+}

@@ -1,0 +1,43 @@
+//! Passes the runtime's reports of volumes to the leader.
+
+use std::time::Duration;
+
+use goat_core::model::Driver;
+use goat_proto::v1::{self, worker_message};
+use tokio::sync::{mpsc, watch};
+
+use super::{SessionDeps, SessionEnd};
+
+/// Time for which an agent that has just started waits for its first listing.
+const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+fn reports(deps: &SessionDeps) -> Option<watch::Receiver<Option<v1::VolumeReport>>> {
+    deps.runtimes.get(Driver::Docker)?.volume_reports()
+}
+
+/// Returns the report for the hello. Managers that were restored from a snapshot need it before they place tasks.
+pub(super) async fn current_report(deps: &SessionDeps) -> Option<v1::VolumeReport> {
+    let mut reports = reports(deps)?;
+    // A worker with a lease must not lose time.
+    let timeout = if deps.lease.status().borrow().is_leased { Duration::ZERO } else { FIRST_REPORT_TIMEOUT };
+    tokio::time::timeout(timeout, reports.wait_for(Option::is_some)).await.ok()?.ok()?.clone()
+}
+
+/// Sends each new report. The first one is sent, too, since the one in the hello may be outdated by now.
+pub(super) async fn send_reports(deps: &SessionDeps, to_leader: &mpsc::Sender<v1::WorkerMessage>) -> SessionEnd {
+    let Some(mut reports) = reports(deps) else { return std::future::pending().await };
+    loop {
+        let report = reports.borrow_and_update().clone();
+        if let Some(report) = report
+            && to_leader
+                .send(v1::WorkerMessage { message: Some(worker_message::Message::Volumes(report)) })
+                .await
+                .is_err()
+        {
+            return SessionEnd::Lost("the leader closed the stream".into());
+        }
+        if reports.changed().await.is_err() {
+            return SessionEnd::Stopping;
+        }
+    }
+}
