@@ -122,7 +122,8 @@ async fn other_web_node(ctx: &DrillContext, address: std::net::Ipv4Addr) -> Resu
 /// echo exits at once on its stop signal, so each request that reaches a task after that fails.
 async fn update_under_load(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let by_name = from_task(ctx, "client", Some(1), "web").await?;
-    let mut traffic = [Traffic::start(from_outside(ctx, 3), 1_000), Traffic::start(by_name, 100)];
+    let mut traffic =
+        [Traffic::start_with_new_ports(from_outside(ctx, 3), 1_000), Traffic::start_with_new_ports(by_name, 100)];
     let (began, mut updates) = (Instant::now(), 0);
     while began.elapsed() < ctx.failure_duration(UPDATE_S) {
         updates += 1;

@@ -4,14 +4,16 @@
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, setns};
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, Question, RCODE, TYPE};
+use socket2::{Domain, Socket, Type};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::Error;
@@ -21,6 +23,8 @@ const TIMEOUT: Duration = Duration::from_millis(950);
 const DOCKER_RESOLVER: (Ipv4Addr, u16) = (Ipv4Addr::new(127, 0, 0, 11), 53);
 /// Requests per second of one thread.
 const THREAD_RATE: u32 = 125;
+/// Above all ports on which the drills listen.
+const CLIENT_PORTS: RangeInclusive<u16> = 10_000..=u16::MAX;
 
 /// The origin and the destination of requests.
 #[derive(Debug, Clone)]
@@ -29,6 +33,27 @@ pub struct Route {
     /// A name or an address.
     pub host: String,
     pub port: u16,
+}
+
+/// How a client chooses its ports.
+#[derive(Debug)]
+enum ClientPorts {
+    /// The kernel chooses, and repeats ports within seconds under load.
+    Any,
+    /// One after the other. Contains the number of ports used.
+    Sequential(AtomicUsize),
+}
+
+impl ClientPorts {
+    fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {
+        let Self::Sequential(used) = self else { return TcpStream::connect_timeout(&to, TIMEOUT) };
+        let offset = used.fetch_add(1, Ordering::Relaxed) % CLIENT_PORTS.len();
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+        socket.set_reuse_address(true)?;
+        socket.bind(&SocketAddr::from((Ipv4Addr::UNSPECIFIED, CLIENT_PORTS.start() + offset as u16)).into())?;
+        socket.connect_timeout(&to.into(), TIMEOUT)?;
+        Ok(socket.into())
+    }
 }
 
 /// One request.
@@ -75,7 +100,7 @@ fn look_up(name: &str) -> io::Result<Vec<Ipv4Addr>> {
 }
 
 impl Route {
-    fn request(&self) -> io::Result<serde_json::Value> {
+    fn request(&self, ports: &ClientPorts) -> io::Result<serde_json::Value> {
         let address: IpAddr = match self.host.parse() {
             Ok(address) => address,
             Err(_) => look_up(&self.host)?
@@ -84,7 +109,7 @@ impl Route {
                 .ok_or_else(|| io::Error::other("the name has no address"))?
                 .into(),
         };
-        let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, self.port)), TIMEOUT)?;
+        let mut stream = ports.connect(SocketAddr::from((address, self.port)))?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(b"GET /whoami HTTP/1.1\r\nconnection: close\r\n\r\n")?;
         let mut response = String::new();
@@ -92,14 +117,17 @@ impl Route {
         Ok(serde_json::from_str(response.split_once("\r\n\r\n").unwrap_or_default().1)?)
     }
 
-    fn timed_request(&self) -> Request {
-        Request { began: Instant::now(), answer: self.request().map_err(|error| error.to_string()) }
+    fn timed_request(&self, ports: &ClientPorts) -> Request {
+        Request { began: Instant::now(), answer: self.request(ports).map_err(|error| error.to_string()) }
     }
 
     /// Sends requests one after the other.
     pub async fn send(&self, count: usize) -> Result<Vec<Request>, Error> {
         let route = self.clone();
-        join(in_namespace(&self.namespace, move || (0..count).map(|_| route.timed_request()).collect())).await
+        join(in_namespace(&self.namespace, move || {
+            (0..count).map(|_| route.timed_request(&ClientPorts::Any)).collect()
+        }))
+        .await
     }
 
     /// Sends one empty datagram to an address.
@@ -135,15 +163,25 @@ pub struct Traffic {
 
 impl Traffic {
     pub fn start(route: Route, per_second: u32) -> Self {
+        Self::start_from(route, per_second, Arc::new(ClientPorts::Any))
+    }
+
+    /// For IPv4. Repeats a port as late as possible: when a container ends, Docker deletes the kernel's records of its
+    /// flows by address and port, and with them those of new connections from the same ports (docs/gaps.md).
+    pub fn start_with_new_ports(route: Route, per_second: u32) -> Self {
+        Self::start_from(route, per_second, Arc::new(ClientPorts::Sequential(AtomicUsize::new(0))))
+    }
+
+    fn start_from(route: Route, per_second: u32, ports: Arc<ClientPorts>) -> Self {
         let (is_stopped, count) = (Arc::new(AtomicBool::new(false)), per_second.div_ceil(THREAD_RATE));
         let interval = Duration::from_secs(count.into()) / per_second;
         let thread = |number| {
-            let (own, is_stopped) = (route.clone(), is_stopped.clone());
+            let (own, is_stopped, ports) = (route.clone(), is_stopped.clone(), ports.clone());
             in_namespace(&route.namespace, move || {
                 let (mut requests, mut due) = (Vec::new(), Instant::now() + interval * number / count);
                 while !is_stopped.load(Ordering::Relaxed) {
                     std::thread::sleep(due.saturating_duration_since(Instant::now()));
-                    requests.push(own.timed_request());
+                    requests.push(own.timed_request(&ports));
                     // A thread that is late catches up, but not on a whole outage.
                     due = (due + interval).max(Instant::now() - interval * 10);
                 }
