@@ -17,6 +17,7 @@ mod pages;
 mod peers;
 pub mod ping;
 mod refusal_status;
+mod service_warnings;
 mod services;
 mod snapshot;
 mod tasks;

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use goat_core::codec;
 use goat_core::model::RequestId;
-use goat_core::orchestrator::warnings::ServiceWarnings;
 use goat_core::state::command::Action;
 use goat_core::state::{SettingsChange, State};
 use goat_proto::{convert, v1};
@@ -13,10 +12,10 @@ use goat_system::clock;
 use tonic::Status;
 
 use super::peers::{membership_warnings, peers, slow_managers, version_warning};
-use super::{Control, lookup, node_warnings, read_info};
+use super::{Control, lookup, node_warnings, read_info, service_warnings};
 use crate::raft::failover::leader_transfer;
 use crate::raft::machine::replicated_clock;
-use crate::raft::{Group, reads};
+use crate::raft::reads;
 
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -38,15 +37,6 @@ fn count_by_name<'a>(words: impl Iterator<Item = &'a str>) -> HashMap<String, u3
     counts
 }
 
-/// Collects the warnings about services. Commands are applied between its pieces.
-async fn service_warnings(group: &Group) -> Vec<String> {
-    let mut warnings = ServiceWarnings::default();
-    while warnings.add_piece(&group.view().read(), group.view().now_ms()) {
-        tokio::task::yield_now().await;
-    }
-    warnings.into_lines()
-}
-
 pub(super) async fn status(control: &Control, request: v1::GetStatusRequest) -> Result<v1::Status, Status> {
     let (group, read) = control.group_for_read(request.read).await?;
     let peers = peers(control, &group).await;
@@ -66,7 +56,7 @@ pub(super) async fn status(control: &Control, request: v1::GetStatusRequest) -> 
     let unsaved = peers.iter().filter(|peer| !peer.backup_problem.is_empty());
     warnings.extend(unsaved.map(|peer| format!("{} cannot save backups: {}", peer.name, peer.backup_problem)));
     let managers = v1::Managers { total: peers.len() as u32, reachable: (peers.len() - missing.len()) as u32 };
-    let of_services = service_warnings(&group).await;
+    let of_services = service_warnings::warnings(&group).await;
     let state = group.view().read();
     warnings.extend(node_warnings::warnings(&state, group.view().now_ms(), &peers));
     warnings.extend(state.pending_restore().map(|restored| {
