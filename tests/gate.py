@@ -118,6 +118,7 @@ def other_jobs(built: Path) -> list[Job]:
         Job("fuzz", Group.COMPUTE, [str(built / "goat-fuzz"), "--seconds", "1"]),
         Job("mutations", Group.COMPUTE, ["tests/mutate", "--check"]),
         Job("reference", Group.COMPUTE, ["docs/generator/generate.py", str(built), "--check"]),
+        Job("figures", Group.COMPUTE, ["docs/generator/figures.py", "--check"]),
         Job("manual", Group.DOCKER, ["tests/manual.py", str(built)]),
     ]
 

@@ -1,5 +1,4 @@
-//! Checks the documentation: links and their anchors, the files that pages name, the pages that other files name, and
-//! the README's figures.
+//! Checks the documentation: links and their anchors, the files that pages name, and the pages that other files name.
 
 use std::path::Path;
 
@@ -83,19 +82,6 @@ fn pages_named_in_any_file_exist() {
         missing.extend(unknown.map(|name| format!("{path}: {name}")));
     }
     assert!(missing.is_empty(), "{missing:#?}");
-}
-
-#[test]
-fn the_figures_of_the_readme_are_those_of_the_benchmarks() {
-    let readme = read(&root().join("README.md"));
-    let benchmarks = read(&root().join("docs/benchmarks.md"));
-    let section = readme.split("\n## ").find(|section| section.starts_with("Figures")).expect("the README has figures");
-    let cells = section.lines().filter_map(|line| line.split('|').nth(2)).skip(2);
-    let figures: Vec<&str> = cells.flat_map(|cell| cell.split(';')).map(str::trim).collect();
-    assert!(!figures.is_empty(), "the README's figures are not in a table");
-    for figure in figures {
-        assert!(benchmarks.contains(&format!(" {figure} |")), "the benchmarks do not have {figure}");
-    }
 }
 
 #[test]
