@@ -43,6 +43,7 @@ pub(super) fn check_hello(hello: &v1::Hello) -> Result<(), Status> {
     at_most("tasks", "tasks", hello.tasks.len(), MAX_HELLO_TASKS)?;
     at_most("origins", "origins", hello.origins.len(), MAX_HELLO_TASKS)?;
     at_most("stopping", "tasks", hello.stopping.len(), MAX_HELLO_TASKS)?;
+    at_most("unverified", "tasks", hello.unverified.len(), MAX_HELLO_TASKS)?;
     at_most("node_id", "bytes", hello.node_id.len(), MAX_NAME_BYTES)?;
     at_most("cluster_id", "bytes", hello.cluster_id.len(), MAX_NAME_BYTES)?;
     at_most("name", "bytes", hello.name.len(), MAX_NAME_BYTES)?;

@@ -139,6 +139,7 @@ pub const BOUNDS: &[(&str, Bound)] = &[
     ("Hello.cluster_id", Bound::MaxBytes(MAX_NAME_BYTES)),
     ("Hello.origins", Bound::MaxCount(MAX_HELLO_TASKS)),
     ("Hello.stopping", Bound::MaxCount(MAX_HELLO_TASKS)),
+    ("Hello.unverified", Bound::MaxCount(MAX_HELLO_TASKS)),
     ("ImageAnswer.digest", Bound::MaxBytes(MAX_IMAGE_ANSWER_BYTES)),
     ("ImageAnswer.error", Bound::MaxBytes(MAX_IMAGE_ANSWER_BYTES)),
     ("Heartbeat.stance", Bound::MaxBytes(MAX_STANCE_BYTES)),
