@@ -55,7 +55,7 @@ impl Runtime for FakeRuntime {
     }
 
     async fn create(&self, _: &StartRequest) -> Result<CreateOutcome, Error> {
-        unavailable()
+        Err(Error::Unsupported { problem: "the fake runtime creates nothing".into() })
     }
 
     async fn start(&self, _: &StartRequest, _: &str) -> Result<Started, Error> {

@@ -200,6 +200,8 @@ async fn a_task_starts_only_after_the_end_of_a_given_up_task_of_its_slot() {
     let mut reports: Vec<v1::TaskReport> = Vec::new();
     while !reports.iter().any(|report| report.task_id == of_its_slot) {
         let worker_message::Message::Reports(batch) = session.receive().await.expect("the session is open") else {
+            // Keeps the leader from seeming silent.
+            session.send(1, manager_message::Message::Ack(v1::ReportsAck { sequence: 0 })).await;
             continue;
         };
         session.send(1, manager_message::Message::Ack(v1::ReportsAck { sequence: batch.sequence })).await;
