@@ -1,7 +1,7 @@
 //! Hostile callers: limits on the memory, connections and log entries of unauthenticated callers and of workers.
 
 use std::net::IpAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use goat_proto::v1::dispatcher_client::DispatcherClient;
@@ -17,7 +17,7 @@ use tower_service::Service;
 
 use crate::cluster::{Cluster, request_id, wait_for};
 use crate::security::{CONNECT, SecureManager, call};
-use crate::sessions::session_with_task;
+use crate::sessions::{A, session, session_with_task};
 use crate::worker::hello;
 
 /// Connections of the test. A manager accepts fewer.
@@ -198,6 +198,17 @@ async fn a_worker_can_have_two_sessions_that_are_not_registered() {
     .await;
     assert_eq!(refused.code(), Code::Unavailable, "{refused}");
     assert!(refused.message().starts_with("2 unregistered sessions are open"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_that_keeps_replacing_its_session_is_admitted_at_most_ten_times_per_second() {
+    let cluster = Cluster::new(64);
+    cluster.wait_until_all_vote().await;
+    let (mut open, began) = (vec![session(&cluster, A, "w1").await], Instant::now());
+    for _ in 0..10 {
+        open.push(session(&cluster, A, "w1").await);
+    }
+    assert!(began.elapsed() >= Duration::from_secs(1), "ten sessions began within {:?}", began.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]

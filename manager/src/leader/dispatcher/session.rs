@@ -21,6 +21,7 @@ mod volumes;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use futures::TryFutureExt as _;
 use goat_core::model::Inventory;
@@ -43,6 +44,9 @@ use reports::ReportBatch;
 /// Batches of reports that wait to be proposed. When the queue is full, no more messages are read, not even heartbeats.
 /// Usually there are at most four.
 const REPORT_QUEUE: usize = 8;
+/// A session that replaces one without heartbeats waits this long before its admission. Each admission causes calls to the other
+/// managers, which outlive a replaced session: a worker that kept opening sessions would fill slow links with them.
+const REPLACEMENT_PAUSE: Duration = Duration::from_millis(100);
 
 fn register_session(
     active: &LeaderSessions,
@@ -81,6 +85,7 @@ pub(super) async fn run(
         address: hello.address.clone(),
         answers_image_queries: hello.answers_image_queries,
     };
+    let is_hasty = active.session_of(agent.node).is_some_and(|older| *older.heartbeats.borrow() == 0);
     let (entry, session_lock) = register_session(&active, agent, to_worker, assignments);
     let name = hello.name.clone();
     let session = Session {
@@ -92,9 +97,13 @@ pub(super) async fn run(
         inventory: inventory::LatestInventory::new(hello.inventory.clone()),
         volumes: Default::default(),
     };
+    if is_hasty {
+        entry.end.run_until_cancelled(tokio::time::sleep(REPLACEMENT_PAUSE)).await;
+    }
     let end = tokio::select! {
-        end = session.serve(hello, from_worker, session_lock) => end,
+        biased;
         () = entry.end.cancelled() => SessionEnd::Replaced,
+        end = session.serve(hello, from_worker, session_lock) => end,
     };
     remove_session(&active, &entry);
     match end {
