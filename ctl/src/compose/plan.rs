@@ -30,6 +30,8 @@ pub struct PlannedService {
     pub effect: Effect,
     /// `None` if nothing has to change.
     pub change: Option<ServiceChange>,
+    /// The version that was compared with the file; 0 for a new service.
+    pub seen_version: Version,
     /// The id of the service, which a new one has only after its change.
     id: ServiceId,
     dependencies: BTreeMap<String, DependencyCondition>,
@@ -66,7 +68,14 @@ pub fn plan(
         let (id, seen_version) = now.map_or_else(|| (new_id(), Version(0)), |now| (now.id, now.version));
         let change =
             (effect != Effect::Unchanged).then(|| ServiceChange { id, seen_version, spec: Some(Box::new(spec)) });
-        planned.push(PlannedService { name, effect, change, id, dependencies: service.dependencies.clone() });
+        planned.push(PlannedService {
+            name,
+            effect,
+            change,
+            seen_version,
+            id,
+            dependencies: service.dependencies.clone(),
+        });
     }
     let names: BTreeSet<&str> = stack.services.iter().map(|service| service.spec.name.as_str()).collect();
     for now in current.iter().filter(|now| belongs(now) && !now.removed && !names.contains(now.spec.name.as_str())) {
@@ -76,6 +85,7 @@ pub fn plan(
             name: now.spec.name.clone(),
             effect,
             change,
+            seen_version: now.version,
             id: now.id,
             dependencies: BTreeMap::new(),
         });

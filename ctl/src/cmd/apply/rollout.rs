@@ -168,8 +168,11 @@ async fn convergence_waits(
     let condition = |service: &&PlannedService| {
         let id = service.id();
         let now = current.services.iter().find(|now| now.id == id);
-        // Without a change, the present revision is not a result of this command.
-        let version = now.map_or(0, |now| now.version) + u64::from(changed_at.is_none());
+        let version = match changed_at {
+            Some(_) => now.map_or(0, |now| now.version),
+            // Every revision after the plan counts: an earlier update may have been rolled back since then.
+            None => service.seen_version.0 + 1,
+        };
         let kind = match service.effect {
             Effect::Created => ChangeKind::Create,
             Effect::Unchanged if now.is_some_and(has_unfinished_work) => ChangeKind::Run,
