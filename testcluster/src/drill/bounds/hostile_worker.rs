@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use futures::stream;
+use futures::{StreamExt as _, stream};
 use goat_proto::v1;
 use goat_proto::v1::dispatcher_client::DispatcherClient;
 use goat_system::task_set::TaskSet;
@@ -64,7 +64,13 @@ impl HostileWorker {
             let endpoint = endpoint.map_err(|error| Error::failed(error.to_string()))?;
             channels.push(connector.channel(&endpoint));
         }
-        Ok(Self { node_id, channels })
+        // A registration during the attack could take effect after the attempt to remove the node.
+        for channel in &channels {
+            if tokio::time::timeout(CONNECT_TIMEOUT, register(channel.clone(), &node_id)).await == Ok(true) {
+                return Ok(Self { node_id, channels });
+            }
+        }
+        Err(Error::failed(format!("no manager has registered {NAME}")))
     }
 
     /// Attacks all managers until the returned tasks are stopped.
@@ -156,9 +162,16 @@ fn hello_message(hello: v1::Hello) -> v1::WorkerMessage {
     v1::WorkerMessage { message: Some(v1::worker_message::Message::Hello(hello)) }
 }
 
+/// Opens one session. Returns whether the leader has welcomed the worker.
+async fn register(channel: Channel, id: &str) -> bool {
+    let outbound = stream::iter([hello_message(hello(id))]).chain(stream::pending());
+    let Ok(answer) = DispatcherClient::new(channel).session(outbound).await else { return false };
+    let first = answer.into_inner().message().await.ok().flatten().and_then(|first| first.message);
+    matches!(first, Some(v1::manager_message::Message::Welcome(_)))
+}
+
 /// Opens a session with the given messages and reads all responses. Opens a new one whenever it ends, until dropped.
 async fn open_sessions(channel: Channel, messages: Vec<v1::WorkerMessage>) {
-    use futures::StreamExt as _;
     let mut client = DispatcherClient::new(channel).max_encoding_message_size(usize::MAX);
     loop {
         let outbound = stream::iter(messages.clone()).chain(stream::pending());
