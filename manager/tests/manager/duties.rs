@@ -95,7 +95,7 @@ async fn a_manager_whose_planner_panics_again_leads_for_longer_before_it_plans()
     }
     cluster.managers[0].start_with(&[(FAULT, "panic:plan")]);
     cluster.create_anywhere("web", &request_id(1)).await;
-    assert!(cluster.managers[0].log().contains("delay_s=4"), "{}", cluster.managers[0].log());
+    wait_for("the planner waits for 4 s", async || cluster.managers[0].log().contains("delay_s=4").then_some(())).await;
     cluster.managers[0].kill();
 
     // The removal needs a plan.
