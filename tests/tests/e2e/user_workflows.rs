@@ -219,6 +219,26 @@ fn a_compose_file_is_deployed_in_order_changed_and_left_alone() {
     assert!(cluster.ok(&["stack", "rm", "shop"]).contains("shop-web  removed"));
 }
 
+#[test]
+fn apply_fails_if_an_unchanged_service_is_rolled_back_while_it_waits() {
+    let cluster = Cluster::up("process", &[]);
+    let (code, out, err) = apply(&cluster, &COMPOSE_FILE.replace("100000", "200000"), &["--monitor", "0"]);
+    assert_eq!(code, 0, "{out}{err}");
+    let (code, out, err) = apply(&cluster, COMPOSE_FILE, &["--monitor", "0"]);
+    assert_eq!(code, 0, "{out}{err}");
+    let gate = cluster.path("gate");
+    let job = format!("[/bin/sh, -c, 'until [ -e {} ]; do /bin/sleep 0.1; done']", gate.display());
+    let file = format!("{COMPOSE_FILE}  gate: {{entrypoint: {job}, restart: on-failure, x-goat: *process}}\n");
+    let (code, out, err) = std::thread::scope(|scope| {
+        let applying = scope.spawn(|| apply(&cluster, &file, &["--monitor", "0"]));
+        cluster.until("the job exists", || (cluster.run(&["service", "inspect", "shop-gate"]).0 == 0).then_some(()));
+        cluster.ok(&["service", "rollback", "shop-web", "--monitor", "0"]);
+        std::fs::write(&gate, "").expect("the directory is writable");
+        applying.join().expect("goatctl ends")
+    });
+    assert!(code == 6 && err.contains("shop-web was rolled back to revision 1"), "{code}: {out}{err}");
+}
+
 /// Runs `goatctl exec` with this standard input, and returns the exit code, standard output and standard error.
 fn exec(cluster: &Cluster, address: &str, script: &str, input: &str) -> (Option<i32>, String, String) {
     let mut command = cluster.goatctl(address);
