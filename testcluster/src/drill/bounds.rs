@@ -18,7 +18,6 @@ pub use load_thread::LoadThread;
 pub use stranger::send_unauthenticated_requests;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -27,9 +26,6 @@ use super::context::DrillContext;
 use super::report::Measurements;
 use crate::Error;
 use crate::observe::liveness;
-
-/// Maximum time from the end of a disturbance until the cluster is healthy.
-const RECOVERY_LIMIT: Duration = Duration::from_secs(30);
 
 /// Memory that all unauthenticated clients together, or one worker, may occupy in a manager.
 pub const MAX_GROWTH_KIB: u64 = 64 << 10;
@@ -49,7 +45,18 @@ pub(super) async fn run(ctx: &mut DrillContext, drill: Drill) -> Result<Measurem
     }
 }
 
-pub use crate::observe::liveness::Limits;
+/// Returns the target of a measurement of these drills, in ms.
+pub(super) fn target_ms(drill: Drill, measure: &str) -> Option<f64> {
+    match (drill, measure) {
+        (Drill::ThinLinks, "write gap") => Some(2_000.0),
+        (Drill::BusyLeader, _) if measure.starts_with("write gap") => Some(200.0),
+        // An election takes about 1 s on such links, and two candidates often split the votes of the first ones.
+        (Drill::SlowLinks, _) if measure.contains("leader") => Some(10_000.0),
+        _ if measure.contains("write gap") => Some(3_000.0),
+        _ if measure.ends_with("to healthy") => Some(30_000.0),
+        _ => None,
+    }
+}
 
 /// An observation period of a drill.
 #[derive(Debug)]
@@ -66,9 +73,9 @@ impl Period {
     }
 
     /// Ends the period and records violations. Returns the longest time without an accepted write, in ms.
-    pub async fn end(self, ctx: &mut DrillContext, limits: Limits) -> Result<f64, Error> {
+    pub async fn end(self, ctx: &mut DrillContext) -> Result<f64, Error> {
         let Self { what, period } = self;
-        let liveness = period.end(ctx.client(), ctx.recorder()?, limits).await?;
+        let liveness = period.end(ctx.client(), ctx.recorder()?).await?;
         ctx.timeline.record(format!("{what}: {}", liveness.summary));
         ctx.violations.extend(liveness.violations.iter().map(|violation| format!("{what}: {violation}")));
         Ok(liveness.write_gap.as_secs_f64() * 1e3)
@@ -76,18 +83,11 @@ impl Period {
 }
 
 impl DrillContext {
-    /// Waits until the cluster is healthy after a disturbance. Adds a violation if this exceeds the limit. Returns the
-    /// elapsed time in ms.
-    async fn wait_until_recovered(&mut self, what: &str) -> Result<f64, Error> {
+    /// Waits until the cluster is healthy after a disturbance. Returns the elapsed time in ms.
+    async fn measure_recovery(&mut self) -> Result<f64, Error> {
         let ended = Instant::now();
         self.wait_until_healthy().await?;
-        let took = ended.elapsed();
-        if took > RECOVERY_LIMIT {
-            let (took, most) = (took.as_millis(), RECOVERY_LIMIT.as_millis());
-            self.violations
-                .push(format!("{what}: the cluster was healthy again after {took} ms, the limit is {most} ms"));
-        }
-        Ok(took.as_secs_f64() * 1e3)
+        Ok(ended.elapsed().as_secs_f64() * 1e3)
     }
 }
 

@@ -289,10 +289,9 @@ impl Drill {
             (Self::LeaderAndWorker, measure) if measure.starts_with("replaced") => Some(8_000.0),
             (Self::WorkerCut | Self::RandomCuts, "replaced (stop)") => Some(10_000.0),
             (Self::ManagersGrowShrink | Self::ManagerReplace, "longest write gap") => Some(1_000.0),
-            (Self::ThinLinks, "write gap") => Some(2_000.0),
-            (Self::BusyLeader, measure) if measure.starts_with("write gap") => Some(200.0),
             (Self::NetworkCut, measure) if measure.starts_with("healed") => Some(2_000.0),
             (_, "API reports missing quorum") => Some(2_000.0),
+            _ if self.category() == Some(Category::Bounds) => super::bounds::target_ms(self, measure),
             _ => None,
         }
     }

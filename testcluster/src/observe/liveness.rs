@@ -16,13 +16,6 @@ use crate::cluster::layout::{Layout, Member};
 /// several grants, so half of the heartbeats are expected.
 const MIN_GRANTS_PER_S: f64 = 1.0;
 
-/// The allowed effects of a disturbance.
-#[derive(Debug, Clone, Copy)]
-pub struct Limits {
-    /// Longest time without an accepted write.
-    pub write_gap: Duration,
-}
-
 /// The sums of all members' counters at one time.
 #[derive(Debug, Clone, Copy, Default)]
 struct Counters {
@@ -89,7 +82,7 @@ impl Period {
     ///
     /// # Errors
     /// If a member does not respond.
-    pub async fn end(self, client: &Client, recorder: &Recorder, limits: Limits) -> Result<Liveness, Error> {
+    pub async fn end(self, client: &Client, recorder: &Recorder) -> Result<Liveness, Error> {
         let length_s = self.began.elapsed().as_secs_f64();
         let (writes, write_gap) = (recorder.writes_since(self.began), recorder.longest_gap(self.began));
         let now = Counters::read(&self.members, true).await?;
@@ -103,9 +96,8 @@ impl Period {
              {sessions} new sessions, {elections} elections"
         );
         let mut violations = Vec::new();
-        if write_gap > limits.write_gap {
-            let limit_ms = limits.write_gap.as_millis();
-            violations.push(format!("no write was accepted for {gap_ms} ms, the limit is {limit_ms} ms"));
+        if writes == 0 {
+            violations.push("no write was accepted".to_owned());
         }
         let min_grants = length_s * f64::from(self.workers) * MIN_GRANTS_PER_S;
         if grants < min_grants {

@@ -7,7 +7,7 @@ use goat_proto::v1;
 use goat_system::task_set::TaskSet;
 use tokio::time::Instant;
 
-use super::{Limits, Period};
+use super::Period;
 use crate::Error;
 use crate::cluster::launch;
 use crate::drill::context::DrillContext;
@@ -18,7 +18,6 @@ const TASKS: u32 = 100_000;
 const BUNDLES: u32 = 3;
 const READERS: usize = 64;
 const READ_S: u64 = 10;
-const LIMITS: Limits = Limits { write_gap: Duration::from_secs(1) };
 /// Timeout until all tasks exist, or all are removed.
 const TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -39,18 +38,18 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     for number in 0..BUNDLES {
         debug_bundle(ctx, number).await?;
     }
-    measured.push(("write gap, debug bundles", period.end(ctx, LIMITS).await?));
+    measured.push(("write gap, debug bundles", period.end(ctx).await?));
 
     let period = Period::begin(ctx, format!("{READERS} readers of the leader's metrics")).await?;
     read_metrics(ctx).await?;
-    measured.push(("write gap, metrics", period.end(ctx, LIMITS).await?));
+    measured.push(("write gap, metrics", period.end(ctx).await?));
 
     let period = Period::begin(ctx, format!("removal of {TASKS} tasks")).await?;
     let began = Instant::now();
     ctx.client().remove_service(&name).await?;
     until(ctx, "waiting until all tasks are removed", |count| count <= others).await?;
     ctx.timeline.record(format!("removed after {} ms", began.elapsed().as_millis()));
-    measured.push(("write gap, removal", period.end(ctx, LIMITS).await?));
+    measured.push(("write gap, removal", period.end(ctx).await?));
     Ok(measured)
 }
 

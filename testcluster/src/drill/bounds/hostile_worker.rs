@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
-use super::{Limits, Memory, Period, incomplete_request};
+use super::{Memory, Period, incomplete_request};
 use crate::Error;
 use crate::client::Client;
 use crate::cluster::Options;
@@ -38,7 +38,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const STOP_GRACE: Duration = Duration::from_secs(5);
 /// Timeout until the node is reported as down and can be removed.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
-const LIMITS: Limits = Limits { write_gap: Duration::from_secs(3) };
 
 /// A worker that has a valid certificate, but runs no agent.
 #[derive(Debug)]
@@ -98,10 +97,10 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let attacks = worker.attack();
     tokio::time::sleep(ctx.failure_duration(LENGTH_S)).await;
     memory.check(ctx, &what);
-    let gap_ms = period.end(ctx, LIMITS).await?;
+    let gap_ms = period.end(ctx).await?;
     attacks.stop(STOP_GRACE).await;
     HostileWorker::remove(ctx.client()).await?;
-    let healed = ctx.wait_until_recovered(&what).await?;
+    let healed = ctx.measure_recovery().await?;
     Ok(vec![("write gap", gap_ms), ("attack end to healthy", healed)])
 }
 

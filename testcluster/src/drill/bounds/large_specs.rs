@@ -2,12 +2,11 @@
 //! writes must continue, and the managers' logs must not grow without bound.
 
 use std::path::Path;
-use std::time::Duration;
 
 use goat_proto::v1;
 use tonic::Code;
 
-use super::{Limits, Period};
+use super::Period;
 use crate::Error;
 use crate::cluster::layout::Member;
 use crate::drill::context::DrillContext;
@@ -15,7 +14,6 @@ use crate::drill::report::Measurements;
 
 /// Observation time with a spec that no node satisfies.
 const WATCHED_S: u64 = 15;
-const LIMITS: Limits = Limits { write_gap: Duration::from_secs(3) };
 /// Maximum growth of each manager's data directory during the observation. RocksDB reuses its logs, and a spec of 64
 /// KiB is written once.
 const MAX_GROWTH_BYTES: u64 = 64 << 20;
@@ -72,9 +70,9 @@ pub(super) async fn try_spec(
         }
     }
     check_growth(ctx, what, &before);
-    let gap_ms = period.end(ctx, LIMITS).await?;
+    let gap_ms = period.end(ctx).await?;
     remove_if_created(ctx, &name).await?;
-    ctx.wait_until_recovered(what).await?;
+    ctx.wait_until_healthy().await?;
     Ok(gap_ms)
 }
 

@@ -7,13 +7,12 @@ use goat_proto::v1;
 use tokio::time::Instant;
 
 use super::large_specs::names_limit;
-use super::{Limits, Period};
+use super::Period;
 use crate::Error;
 use crate::drill::context::DrillContext;
 use crate::drill::report::Measurements;
 
 const BEYOND: u32 = 100_000;
-const LIMITS: Limits = Limits { write_gap: Duration::from_secs(3) };
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const SCALE_UP_TIMEOUT: Duration = Duration::from_secs(300);
 const SCALE_DOWN_TIMEOUT: Duration = Duration::from_secs(120);
@@ -42,7 +41,7 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
         Some(limit) => measured.extend(scale_to_limit(ctx, limit).await?),
         None => ctx.violations.push(format!("the refusal of {BEYOND} replicas does not name the limit")),
     }
-    measured.push(("longest write gap", period.end(ctx, LIMITS).await?));
+    measured.push(("longest write gap", period.end(ctx).await?));
     Ok(measured)
 }
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{Limits, Period};
+use super::Period;
 use crate::Error;
 use crate::drill::context::DrillContext;
 use crate::drill::report::Measurements;
@@ -13,9 +13,6 @@ const LENGTH_S: u64 = 60;
 const WRITERS: usize = 64;
 /// Write rate of all writers together. On a slow disk each writer waits for responses most of the time.
 const WRITES_PER_S: f64 = 640.0;
-/// Covers the log sync of the leader, that of a follower that has just started another one, and the same time for
-/// queueing.
-const LIMITS: Limits = Limits { write_gap: Duration::from_secs(3) };
 
 /// Additional duration of each fsync in ms, and the name of its measurement.
 const STEPS: [(u64, &str); 4] = [
@@ -35,7 +32,7 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
         ctx.timeline.record(format!("{what}, {WRITERS} writers"));
         let writers = Recorder::start(ctx.client(), WRITERS, WRITES_PER_S);
         tokio::time::sleep(ctx.failure_duration(LENGTH_S)).await;
-        let gap_ms = period.end(ctx, LIMITS).await;
+        let gap_ms = period.end(ctx).await;
         ctx.control().heal().await?;
         ctx.timeline.record("removed the disk delays");
         let report = writers.finish().await?;
@@ -47,7 +44,7 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
         ctx.violations
             .extend(report.violations.iter().cloned().chain(failures).map(|violation| format!("{what}: {violation}")));
         measured.push((measure, gap_ms?));
-        measured.push(("fault removed to healthy", ctx.wait_until_recovered(&what).await?));
+        measured.push(("fault removed to healthy", ctx.measure_recovery().await?));
     }
     Ok(measured)
 }

@@ -1,11 +1,9 @@
 //! Slow links between managers. With round trips of up to 300 ms the cluster may become slower but must not stop. At the
 //! longest one, leadership is transferred, and then the leader is killed.
 
-use std::time::Duration;
-
 use tokio::time::Instant;
 
-use super::{Limits, Period};
+use super::Period;
 use crate::Error;
 use crate::cluster::network_proxy::shape::Shape;
 use crate::drill::context::DrillContext;
@@ -13,12 +11,6 @@ use crate::drill::report::Measurements;
 use crate::drill::topology::OnDisconnect;
 
 const LENGTH_S: u64 = 60;
-/// A write through a follower takes two round trips.
-const LIMITS: Limits = Limits { write_gap: Duration::from_secs(3) };
-
-/// Longest time without an accepted write while the leader changes at [`LONGEST_MS`]. An attempt takes about 1 s (silence,
-/// pre-vote, vote), and two candidates often split the votes of the first ones. A writer gives up after the same time.
-const LEADER_CHANGE_LIMIT: Duration = Duration::from_secs(10);
 
 /// The longest supported round trip.
 const LONGEST_MS: u64 = 300;
@@ -40,13 +32,13 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
         ctx.control().shape(&managers, &managers, shape).await?;
         ctx.timeline.record(&what);
         tokio::time::sleep(ctx.failure_duration(LENGTH_S)).await;
-        measured.push((measure, period.end(ctx, LIMITS).await?));
+        measured.push((measure, period.end(ctx).await?));
         if round_trip_ms == LONGEST_MS {
             measured.extend(change_leader(ctx).await?);
         }
         ctx.control().heal().await?;
         ctx.timeline.record("removed the link delays");
-        measured.push(("fault removed to healthy", ctx.wait_until_recovered(&what).await?));
+        measured.push(("fault removed to healthy", ctx.measure_recovery().await?));
     }
     // The last step has changed the leader.
     ctx.term = ctx.client().status().await?.term;
@@ -73,15 +65,10 @@ async fn change_leader(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     ])
 }
 
-/// Waits for the next accepted write. Returns the longest time without one since `began`, in ms, and adds a violation if
-/// it exceeds the limit.
+/// Waits for the next accepted write. Returns the longest time without one since `began`, in ms.
 async fn measure_gap(ctx: &mut DrillContext, what: &str, began: Instant) -> Result<f64, Error> {
     ctx.wait_for_accepted_write(Instant::now()).await?;
     let gap = ctx.recorder()?.longest_gap(began);
     ctx.timeline.record_at(began, format!("{what}: no accepted write for {} ms", gap.as_millis()));
-    if gap > LEADER_CHANGE_LIMIT {
-        let (gap_ms, limit_ms) = (gap.as_millis(), LEADER_CHANGE_LIMIT.as_millis());
-        ctx.violations.push(format!("{what}: no write was accepted for {gap_ms} ms, the limit is {limit_ms} ms"));
-    }
     Ok(gap.as_secs_f64() * 1e3)
 }

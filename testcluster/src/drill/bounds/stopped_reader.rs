@@ -7,7 +7,7 @@ use tokio::io::AsyncReadExt;
 use tokio::process::Child;
 use tokio::time::Instant;
 
-use super::{Limits, Period};
+use super::Period;
 use crate::Error;
 use crate::cluster::launch;
 use crate::drill::context::DrillContext;
@@ -21,7 +21,6 @@ const PAUSE_S: u64 = 25;
 const FIRST_BYTES: usize = 64 << 10;
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const LIMITS: Limits = Limits { write_gap: Duration::from_secs(3) };
 
 pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let mut spec = ctx.extra_spec("lines", 1)?;
@@ -35,11 +34,11 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let what = format!("a reader that pauses for {} s", ctx.failure_duration(PAUSE_S).as_secs());
     let period = Period::begin(ctx, &what).await?;
     let resumed = read(ctx, &task, &what).await?;
-    period.end(ctx, LIMITS).await?;
+    let gap_ms = period.end(ctx).await?;
     let took_ms = resumed.elapsed().as_secs_f64() * 1e3;
     ctx.client().remove_service(&name).await?;
-    ctx.wait_until_recovered(&what).await?;
-    Ok(vec![("pause to last line", took_ms)])
+    let healed_ms = ctx.measure_recovery().await?;
+    Ok(vec![("pause to last line", took_ms), ("write gap", gap_ms), ("removal to healthy", healed_ms)])
 }
 
 /// Reads the task's output with a pause. Returns the end of the pause.

@@ -46,7 +46,6 @@ const FIRST_CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-const LIMITS: bounds::Limits = bounds::Limits { write_gap: Duration::from_secs(3) };
 
 /// Holds the requests of [`CLIENTS`] clients without a certificate open at one manager, until the thread is stopped.
 ///
@@ -79,9 +78,10 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let at = layout.listen(layout.find(&leader)?);
     let load = send_unauthenticated_requests(ctx.client(), &layout, &leader).await?;
     let what = format!("{CLIENTS} unauthenticated clients with {REQUESTS} requests each");
-    let mut measured = vec![("members connected, requests held", check_under_attack(ctx, &leader, &what).await?)];
+    let (connected_ms, gap_ms) = check_under_attack(ctx, &leader, &what).await?;
+    let mut measured = vec![("members connected, requests held", connected_ms), ("write gap", gap_ms)];
     load.stop().await;
-    ctx.wait_until_recovered(&what).await?;
+    measured.push(("attack end to healthy", ctx.measure_recovery().await?));
 
     let connector = connector(&join_token(ctx.client()).await?, source_address(&layout, CLIENTS))?;
     let open = Arc::new(AtomicUsize::new(0));
@@ -98,9 +98,10 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     if most == 0 {
         return Err(Error::failed("no connection was accepted, so the drill is inconclusive"));
     }
-    measured.push(("members connected, connections held", check_under_attack(ctx, &leader, &what).await?));
+    let (connected_ms, gap_ms) = check_under_attack(ctx, &leader, &what).await?;
+    measured.extend([("members connected, connections held", connected_ms), ("write gap", gap_ms)]);
     load.stop().await;
-    ctx.wait_until_recovered(&what).await?;
+    measured.push(("attack end to healthy", ctx.measure_recovery().await?));
     Ok(measured)
 }
 
@@ -174,14 +175,14 @@ async fn wait_for_connections(open: &AtomicUsize) -> usize {
 }
 
 /// Checks memory, liveness, and whether members can connect during the attack. Returns the time that the members
-/// needed, in ms.
-async fn check_under_attack(ctx: &mut DrillContext, leader: &str, what: &str) -> Result<f64, Error> {
+/// needed, and the longest time without an accepted write, in ms.
+async fn check_under_attack(ctx: &mut DrillContext, leader: &str, what: &str) -> Result<(f64, f64), Error> {
     let memory = Memory::begin(ctx).await?;
     let period = Period::begin(ctx, what).await?;
     ctx.timeline.record(what);
     tokio::time::sleep(ctx.failure_duration(HELD_S)).await;
     memory.check(ctx, what);
-    period.end(ctx, LIMITS).await?;
+    let gap_ms = period.end(ctx).await?;
     let began = Instant::now();
     match tokio::time::timeout(MEMBERS_TIMEOUT, connect_members(ctx, leader)).await {
         Ok(Ok(())) => {
@@ -194,7 +195,7 @@ async fn check_under_attack(ctx: &mut DrillContext, leader: &str, what: &str) ->
         }
     }
     memory.check(ctx, what);
-    Ok(began.elapsed().as_secs_f64() * 1e3)
+    Ok((began.elapsed().as_secs_f64() * 1e3, gap_ms))
 }
 
 /// Connects a new client, a restarted agent and a restarted manager to the leader.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use goat_proto::v1;
 use tokio::time::Instant;
 
-use super::{Limits, Period, large_specs};
+use super::{Period, large_specs};
 use crate::Error;
 use crate::cluster::network_proxy::shape::Shape;
 use crate::drill::context::DrillContext;
@@ -14,7 +14,6 @@ use crate::observe::recorder::Recorder;
 
 const BYTES_PER_S: u64 = 125_000;
 const ENTRIES: u64 = 2_000;
-const LIMITS: Limits = Limits { write_gap: Duration::from_secs(2) };
 /// Number of writers that create the lag.
 const WRITERS: usize = 64;
 /// Maximum lag in log entries of a follower that keeps up.
@@ -52,10 +51,10 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
             ctx.violations.push(format!("{what}: still {lag} entries behind after {} s", within.as_secs()));
         }
     }
-    let gap_ms = period.end(ctx, LIMITS).await?;
+    let gap_ms = period.end(ctx).await?;
     let large_gap_ms = write_large_entries(ctx).await?;
     ctx.control().heal().await?;
-    let healed = ctx.wait_until_recovered(&what).await?;
+    let healed = ctx.measure_recovery().await?;
     Ok(vec![
         ("write gap", gap_ms),
         ("write gap, large entries", large_gap_ms),

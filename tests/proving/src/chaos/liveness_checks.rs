@@ -6,7 +6,7 @@ use std::time::Duration;
 use goat_system::clock::now_ms;
 use goat_testcluster::Recorder;
 use goat_testcluster::drill::Checks;
-use goat_testcluster::observe::liveness::{Limits, Period};
+use goat_testcluster::observe::liveness::Period;
 use goat_testcluster::observe::stall_detector::StallDetector;
 use goat_testcluster::observe::witness::{TaskRun, Witness};
 use tokio::time::Instant;
@@ -21,8 +21,8 @@ const STRESS_PERIOD: Duration = Duration::from_secs(15);
 const WRITERS: usize = 3;
 const WRITES_PER_S: f64 = 20.0;
 const FIRST_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same limits as in the drills at the limits.
-const LIMITS: Limits = Limits { write_gap: Duration::from_secs(3) };
+/// Longest time without an accepted write.
+const MAX_WRITE_GAP: Duration = Duration::from_secs(3);
 /// Time limit for the cluster to be healthy after the stress.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// After a stall of this length, elections may happen without a fault.
@@ -86,7 +86,7 @@ impl LivenessChecks<'_> {
         });
         let observed = async {
             tokio::time::sleep_until(end).await;
-            let liveness = period.end(&environment.client, recorder, LIMITS).await;
+            let liveness = period.end(&environment.client, recorder).await;
             (liveness, witness.task_runs())
         };
         let (applied, (liveness, after)) = futures::future::join(futures::future::join_all(applied), observed).await;
@@ -94,6 +94,9 @@ impl LivenessChecks<'_> {
         let liveness = liveness?;
         environment.record(format!("{what}: {}", liveness.summary));
         let mut violations = liveness.violations;
+        if liveness.write_gap > MAX_WRITE_GAP {
+            violations.push(format!("no write was accepted for {:?}, the limit is {MAX_WRITE_GAP:?}", liveness.write_gap));
+        }
         violations.extend(changed_runs(&before, &after));
         if stall_detector.stalls().iter().any(|stall| stall.at_ms >= since_ms && stall.ms >= MAX_STALL_MS) {
             environment.record(format!("{what}: not checked, because the machine was stalled: {violations:?}"));
