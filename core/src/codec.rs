@@ -6,6 +6,7 @@
 //! (`Action::SetFormat`) raises it once every manager can read the new one; until then nothing newer is proposed.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -19,11 +20,23 @@ pub const SECOND_RELEASE_FORMAT: u8 = 12;
 /// From this format on, successors are prepared before a task stops, workers report volumes, tasks without a possible rival
 /// are not fenced, and runs of jobs have fixed nodes.
 pub const SAFETY_FORMAT: u8 = 13;
-/// The newest format that this build writes and reads. The feature `next-format` makes the build behave like a later
-/// version.
-pub const FORMAT: u8 = if cfg!(feature = "next-format") { NEXT_FORMAT } else { SAFETY_FORMAT };
-/// A format that only builds with the feature `next-format` can read.
-pub const NEXT_FORMAT: u8 = SAFETY_FORMAT + 1;
+/// The newest format that this build writes and reads.
+pub const FORMAT: u8 = SAFETY_FORMAT;
+/// The format of a later version, for [`act_as_next_version`].
+pub const NEXT_FORMAT: u8 = FORMAT + 1;
+
+static ACTS_AS_NEXT_VERSION: AtomicBool = AtomicBool::new(false);
+
+/// Makes this process behave like a later version, for the drill of an upgrade. Must precede all use of the state.
+#[cfg(debug_assertions)]
+pub fn act_as_next_version() {
+    ACTS_AS_NEXT_VERSION.store(true, Ordering::Relaxed);
+}
+
+/// Returns [`FORMAT`], unless the process acts as a later version.
+pub fn newest_format() -> u8 {
+    if cfg!(debug_assertions) && ACTS_AS_NEXT_VERSION.load(Ordering::Relaxed) { NEXT_FORMAT } else { FORMAT }
+}
 
 /// Formats that no released build has put in use, and whose rules this build does not have. The second release writes them
 /// as version bytes of values, where they mean [`SECOND_RELEASE_FORMAT`].
@@ -79,7 +92,7 @@ pub fn check_released(found: u8) -> Result<(), Error> {
 pub fn decode_checked<T: DeserializeOwned + Versioned>(what: &'static str, bytes: &[u8]) -> Result<T, Error> {
     let value: T = decode(what, bytes)?;
     match value.format() {
-        found if found > FORMAT => Err(Error::Newer { what, found }),
+        found if found > newest_format() => Err(Error::Newer { what, found }),
         found => check_released(found).map(|()| value),
     }
 }
@@ -88,7 +101,7 @@ pub fn decode_checked<T: DeserializeOwned + Versioned>(what: &'static str, bytes
 pub fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, Error> {
     match bytes.split_first() {
         None => Err(Error::Empty { what }),
-        Some((&found, _)) if found > FORMAT => Err(Error::Newer { what, found }),
+        Some((&found, _)) if found > newest_format() => Err(Error::Newer { what, found }),
         Some((_, body)) => rmp_serde::from_slice(body).map_err(|source| Error::Decode { what, source }),
     }
 }

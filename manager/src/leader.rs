@@ -7,7 +7,7 @@
 //! leader.
 
 pub mod dispatcher;
-#[cfg(feature = "next-format")]
+#[cfg(debug_assertions)]
 mod format_probe;
 mod members;
 pub mod meters;
@@ -82,8 +82,10 @@ fn start(
     duties.spawn("own address", members::correct_own_address(group.clone(), listen));
     duties.spawn_duty(Duty::Planner, planner::run(group.clone(), panics.clone(), sessions.meters().clone()));
     duties.spawn("rebalancer", planner::rebalance(group.clone()));
-    #[cfg(feature = "next-format")]
-    duties.spawn("rehearsal", format_probe::run(group.clone()));
+    #[cfg(debug_assertions)]
+    if goat_core::codec::newest_format() == goat_core::codec::NEXT_FORMAT {
+        duties.spawn("rehearsal", format_probe::run(group.clone()));
+    }
     duties
 }
 

@@ -65,7 +65,7 @@ pub(super) fn execute(apply: &mut Apply<'_>, action: &Action) -> ApplyResult {
         Action::RestartTask { id } => services::restart_task(apply, *id),
         Action::RemoveVolume { name, node } => services::remove_volume(apply, name, *node),
         Action::AdvanceRotation { seen_version } => security::advance_rotation(apply, *seen_version),
-        #[cfg(feature = "next-format")]
+        #[cfg(debug_assertions)]
         Action::ProbeFormat { .. } => Ok(super::command::Answer::Nothing),
         Action::Plan { steps } => Ok(plan_steps::apply_plan(apply, steps)),
     }

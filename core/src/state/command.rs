@@ -302,8 +302,8 @@ pub enum Action {
     SetFormat {
         format: u8,
     },
-    /// Stands for a command of a later version, in builds with the feature `next-format`.
-    #[cfg(feature = "next-format")]
+    /// Stands for a command of a later version, for [`crate::codec::act_as_next_version`].
+    #[cfg(debug_assertions)]
     #[serde(rename = "Rehearse")]
     ProbeFormat {
         text: String,

@@ -82,13 +82,13 @@ impl Versioned for Node {
 
 impl Versioned for Outcome {}
 
-#[cfg(feature = "next-format")]
+#[cfg(debug_assertions)]
 use crate::codec::NEXT_FORMAT;
 
 impl Versioned for Command {
     fn format(&self) -> u8 {
         match &self.action {
-            #[cfg(feature = "next-format")]
+            #[cfg(debug_assertions)]
             Action::ProbeFormat { .. } => NEXT_FORMAT,
             Action::ReportVolumes { .. } | Action::ConfirmLeases { .. } => SAFETY_FORMAT,
             Action::ChangeNetworks(_)

@@ -91,7 +91,7 @@ fn variants<T: DeserializeOwned>() -> String {
     let unknown = rmp_serde::to_vec_named("?").expect("a string can be encoded");
     let error = rmp_serde::from_slice::<T>(&unknown).err().expect("no variant is called `?`").to_string();
     let variants = error.split_once("expected ").expect("serde lists the variants").1.replace('`', "");
-    // Only builds with the feature `next-format` have this one.
+    // Only builds with debug assertions have this one.
     variants.replace(", Rehearse", "")
 }
 

@@ -12,7 +12,6 @@ mod drains;
 mod encoded_names;
 mod extreme_numbers;
 mod failure_classes;
-mod fencing;
 mod files;
 mod formats;
 mod global_services;

@@ -104,8 +104,8 @@ async fn write_initial_state(group: &Group, manager: &NewManager, client: &Path)
     }
     let mut actions = vec![Action::InitCluster { id: group.cluster_id() }];
     // No older manager has to read the new format yet.
-    if group.view().read().format() < codec::FORMAT {
-        actions.push(Action::SetFormat { format: codec::FORMAT });
+    if group.view().read().format() < codec::newest_format() {
+        actions.push(Action::SetFormat { format: codec::newest_format() });
     }
     if group.view().read().manager(FIRST_MANAGER_ID).is_none() {
         actions.push(Action::AddManager { name: manager.name.clone(), address: manager.address.clone() });

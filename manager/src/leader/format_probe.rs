@@ -1,4 +1,4 @@
-//! Proposes a command of the next format as soon as the cluster allows it. Only in builds that act as a later version.
+//! Proposes a command of the next format as soon as the cluster allows it. Only in managers that act as a later version.
 
 use std::time::Duration;
 

@@ -141,5 +141,5 @@ impl Group {
 
 pub(super) fn build_info() -> ProgressReply {
     let version = env!("CARGO_PKG_VERSION").to_owned();
-    ProgressReply { version, format: codec::FORMAT.into(), ..ProgressReply::default() }
+    ProgressReply { version, format: codec::newest_format().into(), ..ProgressReply::default() }
 }

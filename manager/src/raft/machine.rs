@@ -222,9 +222,9 @@ impl StateMachine for Machine {
         };
         self.view.update_directory(&changes, format);
         assert!(
-            format <= codec::FORMAT,
+            format <= codec::newest_format(),
             "the cluster now uses format {format}, but this build reads at most format {}: upgrade this manager",
-            codec::FORMAT
+            codec::newest_format()
         );
         // Before the rows are written, so that a build that has this format can continue from here.
         if let Err(error) = codec::check_released(format) {

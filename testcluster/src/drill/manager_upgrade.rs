@@ -1,7 +1,9 @@
 //! Upgrades all managers to another version one after the other, downgrades them, and finally upgrades them
-//! permanently. The other version is a build with a command that this version cannot read. It writes that command as
-//! soon as the cluster's format allows it.
+//! permanently. The other version is this manager acting as a later one, with a command in a newer format. It writes
+//! that command as soon as the cluster's format allows it.
 
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,8 +16,6 @@ use crate::Error;
 use crate::cli::control::ControlRequest;
 use crate::cluster::{Condition, Options};
 
-/// Directory of the other version below the binaries; created by `testcluster/build next`.
-pub const NEXT: &str = "next";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Log message of the other version after it has written a command in its new format.
 const WRITTEN: &str = "wrote a command of the next format";
@@ -24,7 +24,7 @@ const REFUSED: &str = "upgrade this manager";
 
 pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let this = Options::binaries()?;
-    let next = this.join(NEXT);
+    let next = write_next_version(&this, ctx.control().layout().dir.join("next"))?;
     let is_last = ctx.nth == ctx.repeats();
     let began = ctx.restart_clock();
     replace_all(ctx, &next, "the next version").await?;
@@ -43,6 +43,19 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     }
     let ms = |time: Duration| time.as_secs_f64() * 1e3;
     Ok(vec![("write gap, to the next version", ms(there)), ("write gap, and back", ms(back))])
+}
+
+/// Fills `dir` with a script that starts the manager as the other version, and returns it.
+fn write_next_version(binaries: &Path, dir: PathBuf) -> Result<PathBuf, Error> {
+    let (script, program) = (dir.join("goat-manager"), binaries.join("goat-manager"));
+    let text = format!("#!/bin/sh\nGOAT_ACT_AS_NEXT_VERSION=1 exec '{}' \"$@\"\n", program.display());
+    let write = || {
+        std::fs::create_dir_all(&dir)?;
+        let mut file = std::fs::File::options().write(true).create(true).truncate(true).mode(0o755).open(&script)?;
+        file.write_all(text.as_bytes())
+    };
+    write().map_err(Error::io("write", &script))?;
+    Ok(dir)
 }
 
 /// Replaces all managers, followers first, so that the leader changes only once.

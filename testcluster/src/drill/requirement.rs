@@ -1,6 +1,5 @@
 //! The categories and requirements of drills.
 
-use super::manager_upgrade::NEXT;
 use crate::cluster::layout::RuntimeKind;
 use crate::cluster::{Options, daemons, programs, slow_disk};
 
@@ -53,7 +52,7 @@ pub enum Requirement {
     Process,
     /// Separate Docker daemons for the workers.
     Daemons,
-    /// A build of goat-manager that simulates a later version.
+    /// A build of goat-manager that can simulate a later version.
     NextVersion,
     /// The library that simulates slow disks.
     SlowDisks,
@@ -68,7 +67,7 @@ impl Requirement {
             Self::Docker => "Docker",
             Self::Process => "--runtime process",
             Self::Daemons => "dockerd, ip and nsenter",
-            Self::NextVersion => "a manager of another version (testcluster/build next)",
+            Self::NextVersion => "a debug build (testcluster/build)",
             Self::SlowDisks => "libslow_disk.so (cargo build -p goat-testcluster --example slow_disk)",
             Self::Program(name) => name,
         }
@@ -81,7 +80,7 @@ impl Requirement {
             Self::Docker => runtime == RuntimeKind::Docker,
             Self::Process => runtime == RuntimeKind::Process,
             Self::Daemons => daemons::missing_requirement().is_none(),
-            Self::NextVersion => Options::binaries().is_ok_and(|dir| dir.join(NEXT).join("goat-manager").is_file()),
+            Self::NextVersion => cfg!(debug_assertions),
             Self::SlowDisks => Options::binaries().is_ok_and(|dir| slow_disk::library(&dir).is_ok()),
             Self::Program(name) => programs::is_there(name),
         }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use goat_proto::v1;
 use tokio::time::Instant;
 
-use super::large_specs::names_limit;
 use super::Period;
+use super::large_specs::names_limit;
 use crate::Error;
 use crate::drill::context::DrillContext;
 use crate::drill::report::Measurements;

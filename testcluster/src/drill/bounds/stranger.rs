@@ -19,7 +19,6 @@ use super::{Memory, Period, incomplete_request};
 use crate::Error;
 use crate::client::Client;
 use crate::cluster::layout::Layout;
-use crate::drill::bounds;
 use crate::drill::context::DrillContext;
 use crate::drill::report::Measurements;
 
