@@ -35,7 +35,7 @@ class Group(enum.Enum):
     PROCESSES = enum.auto()
     # Clusters and workers with Docker daemons. They mostly wait.
     DOCKER = enum.auto()
-    # Needs most of the machine, and runs after the other groups.
+    # Needs most of the machine, and runs after PROCESSES and DOCKER.
     ALONE = enum.auto()
 
 
@@ -43,6 +43,7 @@ class Group(enum.Enum):
 GROUPS = {
     "core/core": Group.COMPUTE,
     "core/goat_core": Group.COMPUTE,
+    "fencing/fencing": Group.COMPUTE,
     "clustersim/seeds": Group.COMPUTE,
     "simulator/runs": Group.COMPUTE,
     "tests/tidy": Group.COMPUTE,
@@ -51,7 +52,6 @@ GROUPS = {
 }
 # Drills in addition to those of testcluster/tests/drills.rs.
 DRILLS = {
-    "network-names": Group.DOCKER,
     "network-update": Group.ALONE,
     "docker-kill": Group.DOCKER,
     "quorum-recover": Group.PROCESSES,
@@ -109,7 +109,9 @@ def drills(built: Path) -> list[Job]:
     choice = random.Random(output_of("git", "rev-parse", "HEAD^{tree}"))
     rotating = dict.fromkeys(choice.sample(ROTATING_DRILLS, ROTATING_DRILLS_PER_COMMIT), Group.PROCESSES)
     command = [str(built / "testcluster"), "drill"]
-    return [Job(f"drill/{name}", group, [*command, name]) for name, group in (DRILLS | rotating).items()]
+    jobs = [Job(f"drill/{name}", group, [*command, name]) for name, group in (DRILLS | rotating).items()]
+    with_newest_docker = ["tests/with-docker", "unstable", *command, "network-names"]
+    return [*jobs, Job("drill/network-names", Group.DOCKER, with_newest_docker)]
 
 
 def other_jobs(built: Path) -> list[Job]:
@@ -156,10 +158,10 @@ def main() -> None:
     def failures(group: Group) -> list[str]:
         return [job.name for job in jobs if job.group is group and not run(job)]
 
-    together = [group for group in Group if group is not Group.ALONE]
-    with ThreadPoolExecutor(len(together)) as threads:
-        failed = [name for of_group in threads.map(failures, together) for name in of_group]
-    failed += failures(Group.ALONE)
+    with ThreadPoolExecutor() as threads:
+        computing = threads.submit(failures, Group.COMPUTE)
+        failed = [name for of_group in threads.map(failures, [Group.PROCESSES, Group.DOCKER]) for name in of_group]
+        failed += failures(Group.ALONE) + computing.result()
     if failed:
         sys.exit(f"failed: {' '.join(failed)}")
     print(f"all {len(jobs)} jobs have passed")

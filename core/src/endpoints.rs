@@ -9,9 +9,18 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
+use crate::model::docker_names::{STACK_LABEL, TaskNames};
 use crate::model::network::{TaskAddress, WireGuardPeer};
-use crate::model::{Driver, EndpointMode, Network, Node, NodeId, NodeState, Port, Protocol, ServiceId, Task, TaskId};
+use crate::model::template::Values;
+use crate::model::{
+    Driver, EndpointMode, Network, Node, NodeId, NodeState, Port, Protocol, ServiceId, ServiceSpec, Task, TaskId,
+};
 use crate::state::{AddressRow, State};
+
+/// The longest name in DNS (RFC 1035).
+const MAX_NAME_BYTES: usize = 253;
+/// The part of a container's id that is its default host name.
+const SHORT_ID_CHARS: usize = 12;
 
 /// The entries of some networks, by address.
 pub type EndpointTable = BTreeMap<Ipv4Addr, Entry>;
@@ -37,6 +46,9 @@ pub struct ServiceEntry {
     /// The first published port of each protocol, for SRV records.
     #[serde(default)]
     pub ports: Vec<Port>,
+    /// Empty if the service belongs to no stack.
+    #[serde(default)]
+    pub stack: String,
 }
 
 /// The node that has a slice.
@@ -74,6 +86,9 @@ pub struct Endpoint {
     /// Whether the task is a process. It has no interface with this address, so only proxies reach it.
     #[serde(default)]
     pub is_process: bool,
+    /// The names of this task alone, as in Swarm: its name, its host name, and the short id of its container.
+    #[serde(default)]
+    pub names: Vec<String>,
 }
 
 /// Returns the entry for an address.
@@ -82,6 +97,7 @@ pub fn entry_at(state: &State, address: Ipv4Addr) -> Option<Entry> {
     match state.address_plan().row(address) {
         Some(AddressRow::Network(_)) => Some(Entry::Network(network.clone())),
         Some(AddressRow::VirtualIp { service }) => service_entry(state, network, *service).map(Entry::Service),
+        Some(AddressRow::LastVirtualIp { .. }) => None,
         Some(AddressRow::Slice { node, .. }) => slice_entry(state, network, *node).map(Entry::Slice),
         None => endpoint(state, network, state.address_holders(address..=address).next()?.1).map(Entry::Endpoint),
     }
@@ -96,6 +112,7 @@ fn service_entry(state: &State, network: &Network, id: ServiceId) -> Option<Serv
         aliases: attachment.aliases.clone(),
         mode: spec.routing.endpoint_mode,
         ports: [Protocol::Tcp, Protocol::Udp].iter().filter_map(first_port).collect(),
+        stack: spec.labels.get(STACK_LABEL).filter(|name| name.len() <= MAX_NAME_BYTES).cloned().unwrap_or_default(),
     })
 }
 
@@ -124,7 +141,23 @@ fn endpoint(state: &State, network: &Network, id: TaskId) -> Option<Endpoint> {
         ports: if network.is_ingress() { spec.routing.ingress_ports.clone() } else { Vec::new() },
         is_traffic_local: network.is_ingress() && spec.routing.is_traffic_local,
         is_process: spec.driver == Driver::Process,
+        names: if network.is_ingress() { Vec::new() } else { names_of(state, task, spec) },
     })
+}
+
+/// Returns the values of a task's placeholders to a function.
+pub fn with_task_names<T>(state: &State, task: &Task, spec: &ServiceSpec, read: impl FnOnce(TaskNames<'_>) -> T) -> T {
+    let node = task.node.and_then(|id| state.node(id)).map_or((NodeId::from_bits(0), ""), |node| (node.id, &node.name));
+    let own = Values { service: (task.service, &spec.name), node, task: task.id, slot: task.slot };
+    let docker_name = spec.unusual_task_name(task.slot, task.node, task.id);
+    read(TaskNames { own, docker_name: docker_name.as_deref(), labels: &spec.labels })
+}
+
+fn names_of(state: &State, task: &Task, spec: &ServiceSpec) -> Vec<String> {
+    let host = with_task_names(state, task, spec, |names| names.expand(&spec.container.hostname));
+    let short_id = task.container_id.as_deref().and_then(|id| id.get(..SHORT_ID_CHARS)).unwrap_or_default();
+    let names = [spec.docker_task_name(task.slot, task.node, task.id), host, short_id.to_owned()];
+    names.into_iter().filter(|name| (1..=MAX_NAME_BYTES).contains(&name.len())).collect()
 }
 
 /// Returns the entries in a range of addresses, in order.

@@ -1,6 +1,7 @@
 //! The domain's values: ids, specs, resources, tasks, nodes. Which value may follow which is decided in `state`.
 
 pub mod container;
+pub mod docker_names;
 pub mod failure_reason;
 pub mod file;
 pub mod handover;

@@ -11,7 +11,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use crate::codec::SECOND_RELEASE_FORMAT;
-use crate::model::image::canonical_reference;
+use crate::model::image::listed_reference;
 use crate::model::{
     ImageInfo, Mode, Node, NodeId, PullPolicy, ResourceUnit, ServiceId, ServiceSpec, Task, TaskId, Version, volume,
 };
@@ -204,7 +204,7 @@ impl<'a> Scheduler<'a> {
 
     fn find(&mut self, task: &Task, spec: &ServiceSpec, failures: &RecentFailures) -> Found<'a> {
         let homes = &self.homes(task, spec);
-        let reference = canonical_reference(&spec.image_reference());
+        let reference = listed_reference(&spec.image_reference());
         let image = self.state.image_bytes(&reference).map(|size_bytes| ImageInfo { reference, size_bytes });
         let request = PlacementRequest {
             task,

@@ -103,6 +103,9 @@ pub struct Service {
     pub updated_at_ms: u64,
     /// The version of the last change.
     pub version: Version,
+    /// The settings before the last change, if that has replaced no tasks. See [`Self::spec_before_settings`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous_settings: Option<Arc<ServiceSpec>>,
 }
 
 /// The cluster-wide record.
@@ -146,7 +149,7 @@ impl Versioned for Meta {
 
 impl Versioned for Service {
     fn format(&self) -> u8 {
-        self.spec.format()
+        if self.previous_settings.is_some() { crate::codec::SAFETY_FORMAT } else { self.spec.format() }
     }
 }
 

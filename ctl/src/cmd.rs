@@ -230,8 +230,9 @@ async fn run_cluster(context: &CommandContext, command: ClusterCommand, file: Op
         ClusterCommand::Leave { name, role, deadline, force, wait } => {
             cluster::leave(context, name, role, node::Drain { deadline, force, is_leaving: true }, &wait).await
         }
-        ClusterCommand::Settings { auto_rebalance, allow_privileged } => {
-            cluster::settings(context, goat_proto::v1::Settings { auto_rebalance, allow_privileged }).await
+        ClusterCommand::Settings { auto_rebalance, allow_privileged, share_docker_api } => {
+            cluster::settings(context, goat_proto::v1::Settings { auto_rebalance, allow_privileged, share_docker_api })
+                .await
         }
         ClusterCommand::Keys(command) => keys::run(context, command).await,
         ClusterCommand::Upgrade => cluster::upgrade(context).await,

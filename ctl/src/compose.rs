@@ -42,7 +42,7 @@ pub use networks::{ImplicitNetwork, default_network};
 pub const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// The label that names a service's stack. Docker's tools use the same one.
-pub const STACK_LABEL: &str = "com.docker.stack.namespace";
+pub const STACK_LABEL: &str = goat_core::model::docker_names::STACK_LABEL;
 
 /// The text of a Compose file, and what it refers to.
 #[derive(Debug)]

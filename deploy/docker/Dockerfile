@@ -15,7 +15,9 @@
 #
 # The watchdog of a worker in a container ends with that container, so it cannot kill leased tasks afterwards. If you need leases
 # (on-disconnect stop, stop-if-isolated), install the worker from its package instead.
-#     docker run -d --net host --pid host -v goat-worker:/var/lib/goat/worker -v /var/run/docker.sock:/var/run/docker.sock goat-worker
+# Networks need the package too. The daemon mounts secrets from the machine's /dev/shm.
+#     docker run -d --net host --pid host -v goat-worker:/var/lib/goat/worker -v /dev/shm:/dev/shm \
+#         -v /var/run/docker.sock:/var/run/docker.sock goat-worker
 ARG BASE=debian:bookworm-slim
 FROM ${BASE}
 ARG PACKAGE=goat-manager

@@ -18,7 +18,7 @@ mod peers;
 pub mod ping;
 mod refusal_status;
 mod service_warnings;
-mod services;
+pub(crate) mod services;
 mod snapshot;
 mod tasks;
 mod unknown_fields;
@@ -104,7 +104,12 @@ impl Control {
     }
 
     /// Proposes a client's mutation and waits for its outcome.
-    async fn mutate(&self, group: &Group, request_id: &str, action: Action) -> Result<(Answer, u64), Status> {
+    pub(crate) async fn mutate(
+        &self,
+        group: &Group,
+        request_id: &str,
+        action: Action,
+    ) -> Result<(Answer, u64), Status> {
         let request: RequestId = convert::parse("request_id", request_id)?;
         let applied = group.propose(Some(request), action).await.map_err(|error| error.into_status(group))?;
         match applied.outcome {

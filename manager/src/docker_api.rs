@@ -12,6 +12,7 @@ mod events;
 mod exec;
 mod files;
 pub mod filters;
+mod images;
 mod job_status;
 pub mod json;
 mod keys;
@@ -52,6 +53,8 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Time that a request waits for tasks to start or to stop. docker-py waits 60 s for an answer.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
+/// Shortest beginning of an id that is accepted.
+const MIN_ID_CHARS: usize = 6;
 /// Streams of events, logs and commands, in all and of one caller. They leave connections for other requests.
 const MAX_STREAMS: (usize, usize) = (256, 128);
 
@@ -137,4 +140,10 @@ fn object_id(kind: &str, name: &str, created_at_ms: impl std::fmt::Display) -> S
 /// The error for a change that is based on an outdated version. Clients recognize it by its last words.
 fn out_of_sequence() -> Status {
     Status::aborted("the object has changed since it was read: update out of sequence")
+}
+
+/// Returns the object whose id begins with the reference, if there is exactly one. Shorter references are taken for names.
+fn only_match<T>(objects: impl Iterator<Item = T>, reference: &str, id_of: impl Fn(&T) -> String) -> Option<T> {
+    let mut found = objects.filter(|object| reference.len() >= MIN_ID_CHARS && id_of(object).starts_with(reference));
+    found.next().filter(|_| found.next().is_none())
 }

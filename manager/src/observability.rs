@@ -9,6 +9,7 @@
 //! ```
 
 pub mod debug;
+mod docker_attributes;
 pub mod events;
 pub mod http;
 pub mod metrics;

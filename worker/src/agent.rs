@@ -31,8 +31,8 @@ use crate::resources::disk::DiskMonitor;
 use crate::resources::gc;
 use crate::resources::inventory::{Collector, NodeHealth};
 use crate::runtime::{self, Runtimes};
-use crate::task_files::TaskFiles;
-use crate::{credentials, manager_connector, network, observability, session};
+use crate::task_files::{TaskFiles, api_socket};
+use crate::{check, credentials, manager_connector, network, observability, session};
 
 /// How long the agent's background tasks may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -92,13 +92,18 @@ pub async fn run(config: Config, supervisor: PathBuf, stop: CancellationToken) -
     let runtimes = runtimes::runtimes(&config, &identity, supervisor.clone(), &tasks)?;
     info!(%node_id, name = config.name, version = env!("CARGO_PKG_VERSION"), "goat-worker is starting");
     let (health, health_rx) = watch::channel(NodeHealth::default());
-    let observed = runtimes::list_existing_tasks(&runtimes, &health).await?;
-    let networks = network::duty::start(&identity, &config.docker_host, &runtimes, supervisor, &health, &tasks);
+    let (observed, findings) =
+        tokio::join!(runtimes::list_existing_tasks(&runtimes, &health), check::at_start(&config));
+    let observed = observed?;
+    let networks = network::duty::start(&identity, &config.docker_host, &runtimes, supervisor.clone(), &health, &tasks);
     let (outbox, meters, current_session) = <(Arc<Outbox>, Arc<Meters>, watch::Sender<_>)>::default();
     let connector = manager_connector::ManagerConnector::new(transport.clone(), config.bind_source);
+    let files = TaskFiles::new(&identity, connector.clone(), current_session.subscribe()).retain(observed.as_deref());
+    files.serve_docker_api(&config.docker_host, supervisor, &tasks);
+    let node = reconciler::LocalNode { name: config.name.clone(), address: config.address, identity: identity.clone() };
     let deps = reconciler::ReconcilerDeps {
-        files: TaskFiles::new(&identity, connector.clone(), current_session.subscribe()).retain(observed.as_deref()),
-        node: reconciler::LocalNode { name: config.name.clone(), address: config.address, identity: identity.clone() },
+        files,
+        node: reconciler::LocalNode { address: config.publish_address, ..node.clone() },
         runtimes: runtimes.clone(),
         journal,
         limits: runtimes::limits(&config),
@@ -119,10 +124,10 @@ pub async fn run(config: Config, supervisor: PathBuf, stop: CancellationToken) -
             current_session,
             networks,
         },
-        labels: runtimes::with_platform(&config, &identity).await,
+        labels: runtimes::with_platform(&config, &identity, findings).await,
         managers: config.managers,
         connector,
-        node: reconciler::LocalNode { name: config.name, address: config.address, identity },
+        node,
         reconciler,
         outbox,
         lease,
@@ -134,10 +139,15 @@ pub async fn run(config: Config, supervisor: PathBuf, stop: CancellationToken) -
     start_session(deps);
     let removed = Error::Removed { node: node_id, dir: config.data_dir };
     let outcome = wait_for_end(&stop, (&node_removed, removed), &tasks).await;
+    shut_down(outcome, &tasks, &fence).await
+}
+
+async fn shut_down(outcome: Result<(), Error>, tasks: &TaskSet, fence: &FenceList) -> Result<(), Error> {
     info!("goat-worker is stopping; its tasks keep running");
     tasks.stop(STOP_TIMEOUT).await;
-    if matches!(outcome, Err(Error::Removed { .. })) {
+    if let Err(Error::Removed { node, .. }) = outcome {
         fence.end_exemptions();
+        api_socket::remove(node);
     }
     outcome
 }

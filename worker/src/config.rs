@@ -51,6 +51,9 @@ pub struct Options {
     /// IP address that published ports bind to and are reached at [default: 127.0.0.1]
     #[arg(long, env = "GOAT_WORKER_ADDRESS", value_name = "IP")]
     pub address: Option<IpAddr>,
+    /// IP address that host ports bind to instead of `address`; 0.0.0.0 for all, as in Docker [default: the address]
+    #[arg(long, env = "GOAT_WORKER_PUBLISH_ADDRESS", value_name = "IP")]
+    pub publish_address: Option<IpAddr>,
     /// Address on which this agent answers pings of managers and other workers [default: port 7701 of the address]
     #[arg(long, env = "GOAT_WORKER_LISTEN", value_name = "IP:PORT")]
     pub listen: Option<SocketAddr>,
@@ -83,6 +86,10 @@ pub struct Options {
     /// .docker/config.json in the home directory]
     #[arg(long, env = "GOAT_WORKER_DOCKER_CONFIG", value_name = "FILE")]
     pub docker_config: Option<PathBuf>,
+    /// Data directory of containerd, whose disk is measured if Docker keeps its images there [default:
+    /// /var/lib/containerd]
+    #[arg(long, env = "GOAT_WORKER_CONTAINERD_ROOT", value_name = "DIR")]
+    pub containerd_root: Option<PathBuf>,
     /// CPU to offer, in thousandths of a CPU [default: the machine's]
     #[arg(long, env = "GOAT_WORKER_CPU_MILLIS", value_name = "N")]
     pub cpu_millis: Option<u64>,
@@ -136,6 +143,7 @@ pub struct Config {
     pub name: String,
     pub managers: Vec<String>,
     pub address: IpAddr,
+    pub publish_address: IpAddr,
     pub listen: SocketAddr,
     pub http_listen: Option<SocketAddr>,
     pub advertise: String,
@@ -147,6 +155,8 @@ pub struct Config {
     pub docker_host: String,
     /// `None` if there is neither a configured file nor a home directory.
     pub docker_config: Option<PathBuf>,
+    /// `None` uses the default.
+    pub containerd_root: Option<PathBuf>,
     pub advertised_resources: AdvertisedResources,
     /// `None` uses the default, which depends on the size of the file system.
     pub disk_pressure_below: Option<u64>,
@@ -195,6 +205,7 @@ impl Options {
             managers,
             plaintext: self.plaintext,
             address,
+            publish_address: self.publish_address.unwrap_or(address),
             advertise: checks::advertised(self.advertise, listen, address)?,
             listen,
             http_listen: self.http_listen,
@@ -204,6 +215,7 @@ impl Options {
             runtimes: checks::runtimes(self.runtimes)?,
             docker_host: checks::docker_socket(self.docker_host)?,
             docker_config: checks::docker_config(self.docker_config),
+            containerd_root: self.containerd_root,
             advertised_resources,
             disk_pressure_below: self.disk_pressure_below.map(|bytes| bytes.0),
             prune_images_after: self.prune_images_after.unwrap_or(DurationOrNever(Some(PRUNE_IMAGES_AFTER))).0,

@@ -12,7 +12,7 @@ pub mod peers;
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use goat_core::agent::plan::LeaseStatus;
@@ -30,6 +30,9 @@ pub use file::LeaseFile;
 
 /// Maximum interval of clock checks; short compared to the time that is reserved for killing tasks.
 const MAX_CHECK_INTERVAL_MS: u64 = 100;
+
+/// The longest interval of heartbeats that the limits in [`goat_core::isolation`] allow for.
+const ALLOWED_HEARTBEAT_MS: u64 = 750;
 
 #[derive(Debug, Default)]
 struct Current {
@@ -59,6 +62,8 @@ pub struct Lease {
     changed: Notify,
     status: watch::Sender<LeaseStatus>,
     scale: AtomicU32,
+    /// The part of the unscaled heartbeat interval that is over [`ALLOWED_HEARTBEAT_MS`].
+    excess_interval_ms: AtomicU64,
 }
 
 impl Lease {
@@ -81,6 +86,7 @@ impl Lease {
             changed: Notify::new(),
             status: watch::Sender::new(status),
             scale: AtomicU32::new(scale),
+            excess_interval_ms: AtomicU64::new(0),
         })
     }
 
@@ -133,11 +139,17 @@ impl Lease {
         self.scale.store(factor.clamp(1, MAX_FACTOR), Ordering::Relaxed);
     }
 
+    /// Sets the interval of heartbeats without the scale.
+    pub fn set_heartbeat_interval(&self, interval_ms: u64) {
+        self.excess_interval_ms.store(interval_ms.saturating_sub(ALLOWED_HEARTBEAT_MS), Ordering::Relaxed);
+    }
+
     /// Time since the last granted heartbeat was sent (ms); `None` if none was granted. It is divided by the scale, so that
-    /// workers can judge each other's grants whichever scale they know.
+    /// workers can judge each other's grants whichever scale they know. The excess of a long interval does not count.
     pub fn grant_age_ms(&self) -> Option<u64> {
         let lease = self.current.lock().lease?;
-        Some(clock::boot_ms().saturating_sub(lease.sent_ms) / u64::from(self.scale()))
+        let age_ms = clock::boot_ms().saturating_sub(lease.sent_ms) / u64::from(self.scale());
+        Some(age_ms.saturating_sub(self.excess_interval_ms.load(Ordering::Relaxed)))
     }
 
     /// Remaining time of the lease (ms); 0 if it has expired.
@@ -266,5 +278,14 @@ mod tests {
         let (before_ms, age_ms, after_ms) =
             (clock::boot_ms(), lease.grant_age_ms().expect("granted"), clock::boot_ms());
         assert!((before_ms / 25..=after_ms / 25).contains(&age_ms));
+    }
+
+    #[test]
+    fn a_grant_is_not_late_before_the_next_heartbeat_of_a_long_interval() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let lease = Lease::open(dir.path()).expect("opened");
+        lease.set_heartbeat_interval(3_600_000);
+        lease.record_grant(clock::boot_ms().saturating_sub(5_000), 10_800_000);
+        assert_eq!(lease.grant_age_ms(), Some(0));
     }
 }

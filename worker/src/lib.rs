@@ -7,11 +7,12 @@
 //!
 //! ```text
 //! agent              the life of the agent: starts everything below
+//! check              examines the machine
 //! observability      metrics, health endpoints, status for systemd
 //! session            the session with the leader: register, receive assignments, send reports and heartbeats
 //! reconciler         starts, supervises and stops tasks according to the assignments and the lease
 //! network            networks across nodes: bridges, tunnel, rules, DNS
-//! task_files         a task's secrets and configs
+//! task_files         a task's secrets and configs, and the socket with the cluster's Docker API
 //! health             health checks of tasks
 //! fence              the watchdog, a process that kills leased tasks when the lease expires
 //! resources          inventory, disk pressure, garbage collection
@@ -28,6 +29,7 @@
 #![forbid(unsafe_code)]
 
 pub mod agent;
+pub mod check;
 pub mod config;
 pub mod credentials;
 pub mod fence;

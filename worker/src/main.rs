@@ -50,6 +50,17 @@ enum Command {
         #[command(flatten)]
         options: Box<Options>,
     },
+    /// Examine Docker, the kernel, ports, clock and disk, and print a remedy for each problem
+    ///
+    /// Takes the options of `run`, which makes the same checks at its start. Exit codes: 0 tasks can run, perhaps with
+    /// warnings, 1 they cannot, 2 invalid options.
+    Check {
+        /// TOML file, as for `run`
+        #[arg(long, env = "GOAT_WORKER_CONFIG", value_name = "FILE")]
+        config: Option<PathBuf>,
+        #[command(flatten)]
+        options: Box<Options>,
+    },
     /// Join a cluster: obtain a certificate and store it in the data directory; `run` then starts the agent
     Join {
         /// Managers of the cluster, tried one after the other
@@ -76,6 +87,9 @@ enum Command {
     /// Answer DNS queries on these gateways when the agent that started this process has ended
     #[command(hide = true)]
     DnsStandby { dir: PathBuf, node: NodeId, gateways: Vec<Ipv4Addr> },
+    /// Keep the socket on standard input open while its file exists
+    #[command(hide = true)]
+    KeepSocket { path: PathBuf },
     /// Kill leased tasks when the lease of this data directory's agent has expired
     #[command(hide = true)]
     Watchdog {
@@ -146,8 +160,21 @@ fn main() -> ExitCode {
         Command::Man { dir } => {
             exit_code(goat_system::man::write(Cli::command(), &man::MAN_PAGES, &dir).map_err(anyhow::Error::from))
         }
-        Command::Run { config, options } => run(config, *options),
+        Command::KeepSocket { path } => {
+            goat_worker::task_files::api_socket::keep_open(&path);
+            ExitCode::SUCCESS
+        }
+        Command::Check { config, options } => with_config(config, *options, |config| exit_code(check(&config))),
+        Command::Run { config, options } => with_config(config, *options, run),
     }
+}
+
+fn check(config: &Config) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let findings = runtime.block_on(goat_worker::check::examine(config));
+    findings.iter().for_each(|finding| println!("{finding}"));
+    anyhow::ensure!(!findings.iter().any(goat_worker::check::Finding::is_failure), "this machine cannot run tasks");
+    Ok(())
 }
 
 fn join(managers: &[String], dir: &Path, token: &TokenArgs, bind_source: Option<IpAddr>) -> anyhow::Result<()> {
@@ -170,14 +197,17 @@ fn watchdog(dir: &Path, node: NodeId, docker: &DockerDaemon) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn run(file: Option<PathBuf>, options: Options) -> ExitCode {
-    let config = match load_config(file, options) {
-        Ok(config) => config,
-        Err(error) => {
+fn with_config(file: Option<PathBuf>, options: Options, command: impl FnOnce(Config) -> ExitCode) -> ExitCode {
+    load_config(file, options).map_or_else(
+        |error| {
             eprintln!("goat-worker: {error}");
-            return ExitCode::from(USAGE);
-        }
-    };
+            ExitCode::from(USAGE)
+        },
+        command,
+    )
+}
+
+fn run(config: Config) -> ExitCode {
     abort_on_panic();
     goat_tls::exclude_memory_from_core_dumps();
     let mut builder = tokio::runtime::Builder::new_multi_thread();

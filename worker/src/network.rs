@@ -19,7 +19,7 @@ pub(crate) mod kernel;
 pub(crate) mod machine;
 mod metrics;
 mod peers;
-mod plan;
+pub(crate) mod plan;
 #[cfg(test)]
 mod tests;
 
@@ -45,7 +45,7 @@ use crate::runtime::relay::TaskAddress as RuntimeAddress;
 use crate::runtime::{Error, Runtimes};
 use crate::task::TaskMeta;
 use plan::liveness::Liveness;
-use plan::view::{LocalNetwork, View};
+use plan::view::{LocalNetwork, View, default_route};
 
 /// Time for which a task waits for its networks. It then fails, and is tried on another node.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -57,7 +57,7 @@ const AUDIT_INTERVAL: Duration = Duration::from_secs(3);
 /// Pause after an error of a socket, such as a lack of file descriptors.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
 /// The name of the table's file in the data directory.
-const TABLE_FILE: &str = "networks.json";
+pub(crate) const TABLE_FILE: &str = "networks.json";
 
 /// The contents of the table's file.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -112,6 +112,8 @@ struct KernelStatus {
     bridges: Option<Vec<Bridge>>,
     /// Whether only the proxy has been needed, so that the kernel and Docker are untouched.
     is_unused: bool,
+    /// How often the rules were missing.
+    tables_created: u64,
 }
 
 /// A copy of the outputs of all loops.
@@ -246,11 +248,16 @@ impl Networks {
         Ok(())
     }
 
-    /// Waits until a container can join the task's networks, and the DNS server knows the task.
-    pub(crate) async fn wait_until_ready(&self, task: TaskId, addresses: &[TaskAddress]) -> Result<(), Error> {
+    /// Waits until a container can join the task's networks, and the DNS server knows the task. Returns its address in the
+    /// network that must have the default route.
+    pub(crate) async fn wait_until_ready(
+        &self,
+        task: TaskId,
+        addresses: &[TaskAddress],
+    ) -> Result<Option<Ipv4Addr>, Error> {
         let is_ready = |status: &Status| addresses.iter().all(|address| status.is_ready(task, address));
-        if tokio::time::timeout(SETUP_TIMEOUT, self.wait_for_status(is_ready)).await.is_ok() {
-            return Ok(());
+        if let Ok(status) = tokio::time::timeout(SETUP_TIMEOUT, self.wait_for_status(is_ready)).await {
+            return Ok(default_route(task, status.applied.networks.iter()).map(|(_, address)| address));
         }
         let late = || format!("its networks were not set up within {} s", SETUP_TIMEOUT.as_secs());
         let problem = self.status().problem().map_or_else(late, str::to_owned);

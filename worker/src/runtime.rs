@@ -256,8 +256,8 @@ pub trait Runtime: Access + fmt::Debug + Send + Sync {
     /// The images that are present.
     async fn images(&self) -> Result<Vec<ImageInfo>, Error>;
 
-    /// The directory in which the runtime keeps its data, for measuring the disk.
-    async fn disk_root(&self) -> Result<PathBuf, Error>;
+    /// The directories in which the runtime keeps its data, for measuring their disks. The main one is first.
+    async fn data_directories(&self) -> Result<Vec<PathBuf>, Error>;
 
     /// Removes images that this worker pulled and that have not been used for the given time. Returns their names.
     async fn prune_images(&self, _unused_for: Duration) -> Result<Vec<String>, Error> {

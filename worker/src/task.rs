@@ -73,6 +73,9 @@ pub struct Assignment {
     pub required_data: Vec<v1::RequiredData>,
     /// The task's address in each network of the cluster.
     pub addresses: Vec<TaskAddress>,
+    /// The task's name in Swarm, unless that is `SERVICE.SLOT.ID`.
+    pub docker_name: Option<String>,
+    pub has_cluster_api: bool,
 }
 
 impl Assignment {
@@ -116,6 +119,8 @@ impl Assignment {
             spec,
             traceparent,
             units: wire.units,
+            docker_name: Some(wire.docker_name).filter(|name| !name.is_empty()),
+            has_cluster_api: wire.has_cluster_api,
             required_data: wire.required_data,
             addresses: wire.addresses.into_iter().map(Into::into).collect(),
         })

@@ -1,12 +1,14 @@
 //! Secrets and configs of tasks. The agent gets their contents from a manager before it starts a task, and keeps them in
 //! memory: never in its data directory, and only as long as the task lives.
 
+mod api_proxy;
+pub mod api_socket;
 mod contents;
 
 use std::collections::BTreeSet;
-use std::fs::{self, DirBuilder, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, chown};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,30 +26,18 @@ use crate::manager_connector::{CurrentSession, ManagerConnector};
 use crate::persistence::identity::Identity;
 use crate::runtime::{Error, ObservedTask};
 use crate::task::StartRequest;
-use crate::task::files::{MEMORY, dir_of, node_dir};
+use crate::task::files::{API_DIR, MEMORY, NODE_DIR, check_private, dir_of, node_dir, with_private_dir};
 
 /// Tasks whose files are fetched at the same time.
 const MAX_FETCHES: usize = 4;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// Held from the check of the node's directory until the end of its use. If the agent removed the directory in between, another
-/// user could create it.
-static NODE_DIR: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
-
-/// Checks that only this user can use the node's directory. Every user can create that name in [`MEMORY`], also as a link.
-fn check_private(dir: &Path) -> io::Result<()> {
-    let metadata = fs::symlink_metadata(dir)?;
-    if metadata.is_dir() && metadata.uid() == nix::unistd::geteuid().as_raw() && metadata.mode() & 0o077 == 0 {
-        return Ok(());
-    }
-    Err(io::Error::other(format!("{} is not a private directory of the agent's user: remove it", dir.display())))
-}
 
 /// Gets and removes the files of this node's tasks.
 #[derive(Debug, Clone)]
 pub struct TaskFiles {
     node: NodeId,
     source: Option<Source>,
+    api: Arc<api_socket::Demand>,
 }
 
 #[derive(Debug, Clone)]
@@ -74,12 +64,13 @@ impl TaskFiles {
                 connector,
                 session,
             }),
+            api: Arc::default(),
         }
     }
 
     /// Gets no files, because there are no managers.
-    pub const fn without_managers(node: NodeId) -> Self {
-        Self { node, source: None }
+    pub fn without_managers(node: NodeId) -> Self {
+        Self { node, source: None, api: Arc::default() }
     }
 
     /// Writes the files of a task that is about to start, and adds its secret variables to the request.
@@ -182,7 +173,7 @@ impl TaskFiles {
         let root = node_dir(self.node);
         for entry in check_private(&root).and_then(|()| fs::read_dir(&root)).into_iter().flatten().flatten() {
             let task = entry.file_name().to_str().and_then(|name| name.parse().ok());
-            if !task.is_some_and(|task| tasks.contains(&task)) {
+            if !task.is_some_and(|task| tasks.contains(&task)) && entry.file_name() != API_DIR {
                 remove_dir(&entry.path());
             }
         }
@@ -202,17 +193,16 @@ fn write_all(dir: &Path, files: &[ServiceFile], contents: &[Vec<u8>]) -> io::Res
     if statfs(MEMORY)?.filesystem_type() != TMPFS_MAGIC {
         return Err(io::Error::other("it is not a file system in memory"));
     }
-    let root = dir.parent().expect("a task's directory is in its node's");
-    let _guard = NODE_DIR.lock();
-    DirBuilder::new().recursive(true).mode(0o700).create(root)?;
-    check_private(root)?;
-    // Left by an earlier attempt.
-    if dir.exists() {
-        fs::remove_dir_all(dir)?;
-    }
-    DirBuilder::new().mode(0o700).create(dir)?;
+    with_private_dir(dir, || write_files(dir, files, contents))
+}
+
+fn write_files(dir: &Path, files: &[ServiceFile], contents: &[Vec<u8>]) -> io::Result<()> {
     for (at, (file, content)) in files.iter().zip(contents).enumerate() {
         let path = dir.join(at.to_string());
+        // Left by an earlier attempt.
+        if path.exists() {
+            fs::remove_file(&path)?;
+        }
         OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?.write_all(content)?;
         let (user, group) = (file.user_id, file.group_id);
         // An agent without root keeps its own files: they belong to root in its containers.

@@ -74,6 +74,11 @@ fn check_rows<'a>(state: &'a State, wrong: &mut impl FnMut(Ipv4Addr, &'static st
                     wrong(address, "is a virtual IP outside of its range, of no service, or the second of a service");
                 }
             }
+            (AddressRow::LastVirtualIp { address: last }, Some(network)) => {
+                if address != network.virtual_range().broadcast() || !network.virtual_range().contains(last) {
+                    wrong(address, "is not the end of a range of virtual IPs, or names an address outside of it");
+                }
+            }
             (AddressRow::Slice { node, .. }, Some(network)) => {
                 let is_gateway = address == network.gateway_of(address) && !network.virtual_range().contains(&address);
                 if !owners.insert((&network.name, false, node.bits())) || state.node(*node).is_none() || !is_gateway {

@@ -124,6 +124,11 @@ pub enum FileChange {
     Reencrypt {
         file: Box<StoredFile>,
     },
+    SetLabels {
+        kind: FileKind,
+        name: String,
+        labels: BTreeMap<String, String>,
+    },
 }
 
 /// A secret or config that the tasks of a service get as a file.

@@ -33,17 +33,30 @@ impl<'a> ImageReference<'a> {
         (first.contains(['.', ':']) || first == "localhost").then_some(first)
     }
 
+    /// The name as Docker reports it: without the parts that go without saying for Docker Hub.
+    pub fn short_name(&self) -> &'a str {
+        let name = ["docker.io/", "index.docker.io/"].iter().find_map(|host| self.name.strip_prefix(host));
+        let name = name.unwrap_or(self.name);
+        name.strip_prefix("library/").filter(|official| !official.contains('/')).unwrap_or(name)
+    }
+
     /// The host of the registry; [`DEFAULT_REGISTRY`] if the reference names none.
     pub fn registry(&self) -> &'a str {
         self.host().unwrap_or(DEFAULT_REGISTRY)
     }
 }
 
-/// Returns an image reference as runtimes list it: with its tag, or with its digest and no tag.
+/// Returns an image reference with its tag, or with its digest and no tag.
 pub fn canonical_reference(image: &str) -> String {
     let reference = ImageReference::split(image);
     let separator = if reference.digest.is_some() { '@' } else { ':' };
     format!("{}{separator}{}", reference.name, reference.version())
+}
+
+/// Returns an image reference as runtimes list it: canonical, and with the [short name](ImageReference::short_name).
+pub fn listed_reference(image: &str) -> String {
+    let reference = ImageReference::split(image);
+    canonical_reference(&image[reference.name.len() - reference.short_name().len()..])
 }
 
 /// Returns the name that images have for a processor architecture, from the kernel's name.
@@ -81,6 +94,18 @@ mod tests {
             ("a@sha256:00", "a@sha256:00"),
         ] {
             assert_eq!(canonical_reference(typed), canonical);
+        }
+    }
+
+    #[test]
+    fn runtimes_list_the_images_of_docker_hub_with_short_names() {
+        for (typed, listed) in [
+            ("docker.io/library/redis:7", "redis:7"),
+            ("library/redis", "redis:latest"),
+            ("index.docker.io/team/app@sha256:00", "team/app@sha256:00"),
+            ("host:5000/library/a:1", "host:5000/library/a:1"),
+        ] {
+            assert_eq!(listed_reference(typed), listed);
         }
     }
 

@@ -14,6 +14,8 @@ use crate::model::Version;
 pub const OPERATOR_LABEL_PREFIX: &str = "operator/";
 /// The label with the name of the manager on whose machine a worker runs. Only an operator can give a worker this role.
 pub const MANAGER_LABEL: &str = "operator/goat.manager";
+/// The label with the subjects in which `goat-worker check` found a problem at the agent's start, separated by commas.
+pub const FINDINGS_LABEL: &str = "node.findings";
 /// Condition of a node whose Docker daemon does not answer. The process driver needs no daemon.
 pub const RUNTIME_DOWN: &str = "runtime-down";
 /// Condition of a node without a watchdog. It cannot start leased tasks.

@@ -9,6 +9,7 @@ pub mod node;
 mod policies;
 pub mod routing;
 mod submitted;
+mod surprises;
 mod writers;
 
 use std::collections::BTreeSet;
@@ -21,6 +22,7 @@ use crate::schedule::{self, Error};
 use policies::{validate_job, validate_restart, validate_update};
 
 pub use submitted::validate_submitted;
+pub use surprises::{docker_socket_warning, name_warnings};
 pub use writers::{data_warnings, validate_writers};
 
 /// Maximum size of an encoded spec.

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | the first of a subnet | the network |
 //! | in the network's virtual range | the service that has this virtual IP |
+//! | the last of that range | the virtual IP after which the next is searched |
 //! | the gateway of a slice | the node that has the slice |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +13,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{SECOND_RELEASE_FORMAT, Versioned};
+use crate::codec::{SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned};
 use crate::model::{Network, NodeId, ServiceId};
 
 /// The use of an address.
@@ -29,11 +30,15 @@ pub enum AddressRow {
         /// The address that was given to a task last. Addresses are given in turn, so that they are reused late.
         last_address: Ipv4Addr,
     },
+    /// Virtual IPs are given in turn too: a proxy may keep the address of a removed service.
+    LastVirtualIp {
+        address: Ipv4Addr,
+    },
 }
 
 impl Versioned for AddressRow {
     fn format(&self) -> u8 {
-        SECOND_RELEASE_FORMAT
+        if matches!(self, Self::LastVirtualIp { .. }) { SAFETY_FORMAT } else { SECOND_RELEASE_FORMAT }
     }
 }
 
@@ -121,6 +126,7 @@ impl AddressPlan {
             }
             AddressRow::VirtualIp { service } => _ = self.by_service.insert((*service, address)),
             AddressRow::Slice { node, .. } => _ = self.by_node.insert((*node, address)),
+            AddressRow::LastVirtualIp { .. } => {}
         }
         self.rows.insert(address, row);
     }
@@ -134,6 +140,7 @@ impl AddressPlan {
             }
             AddressRow::VirtualIp { service } => _ = self.by_service.remove(&(*service, address)),
             AddressRow::Slice { node, .. } => _ = self.by_node.remove(&(*node, address)),
+            AddressRow::LastVirtualIp { .. } => {}
         }
         Some(row)
     }

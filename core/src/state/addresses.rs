@@ -123,14 +123,33 @@ pub(super) fn on_service_written(apply: &mut Apply<'_>, service: &Service) {
         if plan.virtual_ips_of(service.id).any(|address| network.subnet.contains(&address)) {
             continue;
         }
-        let (first, last) = (network.subnet.network(), plan.services(&network).last().map(|(address, _)| address));
-        let mut addresses = in_turn(first, last.unwrap_or(first), network.virtual_range().broadcast());
+        let is_first = plan.services(&network).next().is_none();
+        let mut addresses = in_turn(
+            network.subnet.network(),
+            last_virtual_ip(apply.state, &network),
+            network.virtual_range().broadcast(),
+        );
         if let Some(address) = addresses.find(|address| plan.row(*address).is_none()) {
             put_row(apply, address, AddressRow::VirtualIp { service: service.id });
+            set_last_virtual_ip(apply, &network, address);
         }
-        if network.is_ingress() && last.is_none() {
+        if network.is_ingress() && is_first {
             give_slices_to_all(apply, &network);
         }
+    }
+}
+
+/// Returns the virtual IP that was given last, or else the highest one in use.
+fn last_virtual_ip(state: &State, network: &Network) -> Ipv4Addr {
+    match state.address_plan.row(network.virtual_range().broadcast()) {
+        Some(AddressRow::LastVirtualIp { address }) => *address,
+        _ => state.address_plan.services(network).last().map_or(network.subnet.network(), |(address, _)| address),
+    }
+}
+
+fn set_last_virtual_ip(apply: &mut Apply<'_>, network: &Network, address: Ipv4Addr) {
+    if apply.state.format() >= codec::SAFETY_FORMAT {
+        put_row(apply, network.virtual_range().broadcast(), AddressRow::LastVirtualIp { address });
     }
 }
 
@@ -151,6 +170,10 @@ pub(super) fn give_slices_to_all(apply: &mut Apply<'_>, network: &Network) {
 /// Releases the virtual IPs of a service. After the last service with ingress ports, no node needs an ingress slice.
 pub(super) fn on_service_deleted(apply: &mut Apply<'_>, id: ServiceId) {
     for address in apply.state.address_plan.virtual_ips_of(id).collect::<Vec<_>>() {
+        // The network may be older than that row.
+        if let Some(network) = apply.state.address_plan.network_of(address).cloned() {
+            set_last_virtual_ip(apply, &network, last_virtual_ip(apply.state, &network));
+        }
         delete_row(apply, address);
     }
     let plan = &apply.state.address_plan;

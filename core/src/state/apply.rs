@@ -40,7 +40,7 @@ impl Apply<'_> {
 
     pub(super) fn put_task(&mut self, mut task: Task, cause: Cause) {
         task.version = self.version;
-        let endpoint = |task: &Task| (task.holds_resources(), task.is_ready());
+        let endpoint = |task: &Task| (task.holds_resources(), task.is_ready(), task.container_id.is_some());
         if !task.addresses.is_empty() && self.state.task(task.id).map(endpoint) != Some(endpoint(&task)) {
             self.changes.addresses.extend(&task.addresses);
         }

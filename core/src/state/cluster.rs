@@ -34,6 +34,9 @@ pub struct Settings {
     pub auto_rebalance: bool,
     /// Whether new and changed services may be [privileged](crate::model::ContainerOptions::is_privileged).
     pub allow_privileged: bool,
+    /// Whether tasks on the machines of managers get the cluster's Docker API through a mount of Docker's socket.
+    #[serde(skip_serializing_if = "is_default")]
+    pub share_docker_api: bool,
 }
 
 /// A change of [`Settings`]. `None` keeps a value.
@@ -42,12 +45,23 @@ pub struct Settings {
 pub struct SettingsChange {
     pub auto_rebalance: Option<bool>,
     pub allow_privileged: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub share_docker_api: Option<bool>,
+}
+
+impl State {
+    /// Whether a worker may use the Docker API as a client. Only an operator can give it the label of a manager's machine.
+    pub fn shares_docker_api_with(&self, node: crate::model::NodeId) -> bool {
+        let is_on_manager = |node: &crate::model::Node| node.labels.contains_key(crate::model::MANAGER_LABEL);
+        self.settings().share_docker_api && self.node(node).is_some_and(is_on_manager)
+    }
 }
 
 pub(super) fn change_settings(apply: &mut Apply<'_>, change: SettingsChange) -> ApplyResult {
     let settings = &mut apply.state.meta.settings;
     settings.auto_rebalance = change.auto_rebalance.unwrap_or(settings.auto_rebalance);
     settings.allow_privileged = change.allow_privileged.unwrap_or(settings.allow_privileged);
+    settings.share_docker_api = change.share_docker_api.unwrap_or(settings.share_docker_api);
     apply.rows.push(State::meta_row(&apply.state.meta));
     Ok(Answer::Nothing)
 }

@@ -1,6 +1,6 @@
 //! Secrets and configs, and the key that encrypts them.
 //!
-//! A file never changes, and cannot be removed while a service uses it. So all tasks of a revision get the same content.
+//! The content of a file never changes, and cannot be removed while a service uses it. So all tasks of a revision get the same content.
 
 mod removal;
 
@@ -60,6 +60,7 @@ pub(super) fn change_files(apply: &mut Apply<'_>, change: &FileChange) -> ApplyR
         FileChange::Create { file } => create_file(apply, file),
         FileChange::Remove { kind, name, force } => remove_file(apply, *kind, name, *force),
         FileChange::RotateKey { keys } => rotate_key(apply, keys),
+        FileChange::SetLabels { kind, name, labels } => set_labels(apply, *kind, name, labels),
         FileChange::Reencrypt { file } => reencrypt_file(apply, file),
     }?;
     prune_keys(apply);
@@ -108,9 +109,19 @@ fn rotate_key(apply: &mut Apply<'_>, keys: &KeyRing) -> ApplyResult {
 fn reencrypt_file(apply: &mut Apply<'_>, file: &StoredFile) -> ApplyResult {
     validate_file(file)?;
     check_generation(apply, file.key_generation)?;
-    if apply.state.file(file.kind, &file.name).is_some_and(|stored| stored.key_generation < file.key_generation) {
-        put_file(apply, file.clone());
+    let stored = apply.state.file(file.kind, &file.name).filter(|stored| stored.key_generation < file.key_generation);
+    if let Some(labels) = stored.map(|stored| stored.labels.clone()) {
+        put_file(apply, StoredFile { labels, ..file.clone() });
     }
+    Ok(Answer::Nothing)
+}
+
+fn set_labels(apply: &mut Apply<'_>, kind: FileKind, name: &str, labels: &BTreeMap<String, String>) -> ApplyResult {
+    let missing = || Refusal::Impossible { what: format!("there is no {kind} named {name:.80}") };
+    let file =
+        StoredFile { labels: labels.clone(), ..StoredFile::clone(apply.state.file(kind, name).ok_or_else(missing)?) };
+    validate_file(&file)?;
+    put_file(apply, file);
     Ok(Answer::Nothing)
 }
 

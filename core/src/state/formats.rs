@@ -1,6 +1,6 @@
 //! The oldest format that can hold a row or a command.
 
-use super::command::{Action, Command, Outcome, Step};
+use super::command::{Action, Command, FileChange, Outcome, Step};
 use crate::codec::{FIRST_FORMAT, SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned};
 use crate::model::{
     Availability, ChangeNote, Comparison, Constraint, ContainerOptions, HealthCheck, Mode, Mount, Node, Placement,
@@ -91,6 +91,8 @@ impl Versioned for Command {
             #[cfg(debug_assertions)]
             Action::ProbeFormat { .. } => NEXT_FORMAT,
             Action::ReportVolumes { .. } | Action::ConfirmLeases { .. } => SAFETY_FORMAT,
+            Action::ChangeFiles(FileChange::SetLabels { .. }) => SAFETY_FORMAT,
+            Action::ChangeSettings(change) if change.share_docker_api.is_some() => SAFETY_FORMAT,
             Action::ChangeNetworks(_)
             | Action::ChangeSettings(_)
             | Action::ChangeFiles(_)

@@ -3,7 +3,6 @@
 //! A rollback starts a revision with the spec of an earlier one and the version of that spec, so that tasks which still
 //! run it are kept. Specs of earlier revisions are stored next to those that tasks refer to.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -15,7 +14,7 @@ use super::{Service, State, files, networks, runs};
 use crate::codec::{self, SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned};
 use crate::model::revision::drop_oldest_revisions;
 use crate::model::validate::validate;
-use crate::model::{ChangeNote, Mode, Revision, ServiceId, ServiceSpec, Setting, Task, TaskState, UpdateState};
+use crate::model::{ChangeNote, Revision, ServiceId, ServiceSpec, Setting, Task, TaskState, UpdateState};
 
 /// Slots that are examined to find out whether the first revision of a service has ever run.
 const MAX_EXAMINED_SLOTS: usize = 100;
@@ -62,8 +61,10 @@ pub(super) fn set_spec(
         add_revision(apply, &service, spec, revision);
         archive_spec(apply, &service);
         service.spec_version = apply.version;
+        service.previous_settings = None;
     } else {
         record_settings(apply, &service, spec);
+        remember_settings(apply, &mut service);
     }
     service.spec = Arc::new(spec.clone());
     runs::record_job_change(apply, &before, &service, needs_new_tasks, note);
@@ -142,6 +143,7 @@ pub(super) fn restore_revision(
     archive_spec(apply, &service);
     delete_old_spec(apply, key);
     service.spec_version = target.spec_version;
+    service.previous_settings = None;
     service.spec = Arc::new(spec);
     runs::record_job_change(apply, &before, &service, true, &note);
     networks::on_service_written(apply, &service);
@@ -239,20 +241,39 @@ pub(super) fn delete_revisions(apply: &mut Apply<'_>, id: ServiceId) {
     }
 }
 
+/// Returns the spec that describes the tasks as `tasks` does, and has all else from `settings`.
+fn with_settings_of(tasks: &ServiceSpec, settings: &ServiceSpec) -> ServiceSpec {
+    ServiceSpec {
+        mode: settings.mode,
+        job: settings.job.clone(),
+        pull: settings.pull,
+        labels: settings.labels.clone(),
+        annotations: settings.annotations.clone(),
+        restart: settings.restart.clone(),
+        placement: settings.placement.clone(),
+        on_disconnect: settings.on_disconnect,
+        update: settings.update,
+        rollback: settings.rollback,
+        ..tasks.clone()
+    }
+}
+
+/// Must be called before a change that replaces no tasks.
+pub(super) fn remember_settings(apply: &Apply<'_>, service: &mut Service) {
+    if apply.state.format() >= SAFETY_FORMAT {
+        service.previous_settings = Some(Arc::new(with_settings_of(&ServiceSpec::default(), &service.spec)));
+    }
+}
+
+impl Service {
+    /// Returns the spec before the last change, if that has replaced no tasks. Otherwise a revision has it.
+    pub fn spec_before_settings(&self) -> Option<ServiceSpec> {
+        Some(with_settings_of(&self.spec, self.previous_settings.as_deref()?))
+    }
+}
+
 /// Whether tasks that run one spec can be kept when the service gets the other.
 pub fn can_keep_tasks(a: &ServiceSpec, b: &ServiceSpec) -> bool {
-    let relevant = |spec: &ServiceSpec| ServiceSpec {
-        mode: Mode::default(),
-        job: None,
-        pull: Default::default(),
-        labels: BTreeMap::new(),
-        annotations: BTreeMap::new(),
-        restart: Default::default(),
-        placement: Default::default(),
-        on_disconnect: None,
-        update: Default::default(),
-        rollback: Default::default(),
-        ..spec.clone()
-    };
-    relevant(a) == relevant(b)
+    let none = ServiceSpec::default();
+    with_settings_of(a, &none) == with_settings_of(b, &none)
 }

@@ -35,6 +35,7 @@ pub(super) fn create_service(
         created_at_ms: apply.now_ms,
         updated_at_ms: apply.now_ms,
         version: apply.version,
+        previous_settings: None,
     };
     revisions::record_creation(apply, &service, note);
     runs::record_job_creation(apply, &service, note);
@@ -70,6 +71,7 @@ pub(super) fn scale_service(apply: &mut Apply<'_>, id: ServiceId, replicas: u32)
     }
     let spec = ServiceSpec { mode: Mode::Replicated { replicas }, ..(*service.spec).clone() };
     check_spec(&spec)?;
+    revisions::remember_settings(apply, &mut service);
     service.spec = Arc::new(spec);
     Ok(apply.put_service(service))
 }

@@ -115,6 +115,19 @@ fn an_address_is_reused_only_after_all_others_of_its_slice() {
 }
 
 #[test]
+fn a_virtual_ip_is_reused_only_after_all_others() {
+    let (mut leader, mut hosts) = (cluster(1), Vec::new());
+    for number in 1..=15 {
+        let id = ServiceId::from_bits(number);
+        leader.service(number, attached("web", 0, &["lan"]));
+        hosts.extend(leader.state.address_plan().virtual_ips_of(id).map(|address| address.octets()[3]));
+        leader.done(Action::RemoveService { id });
+        leader.run_workers();
+    }
+    assert_eq!(hosts, (1..=14).chain([1]).collect::<Vec<_>>());
+}
+
+#[test]
 fn only_nodes_that_can_set_up_networks_get_their_tasks() {
     let mut leader = cluster(2);
     leader.node(3, roomy());

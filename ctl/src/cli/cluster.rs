@@ -48,6 +48,9 @@ pub enum ClusterCommand {
         /// Accept services with --privileged or with namespaces of the host
         #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         allow_privileged: Option<bool>,
+        /// Give tasks that mount Docker's socket on a node with the label goat.manager the cluster's API, with all rights
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        share_docker_api: Option<bool>,
     },
     /// Enable the features of a new version, once all managers run it; cannot be undone
     ///

@@ -98,7 +98,7 @@ async fn make_plan(
     let hint = "remove it with `goatctl service rm`, or give the stack another name with --stack";
     let planned =
         plan(&stack, &current, args.prune, new_id).map_err(|problem| Failure::failed(problem).with_hint(hint))?;
-    writers::check(&planned, &current)?;
+    writers::check(context, &planned, &current).await?;
     Ok(planned)
 }
 

@@ -109,13 +109,19 @@ async fn role_of(context: &CommandContext, name: &str, role: Option<JoinRole>) -
 pub async fn settings(context: &CommandContext, given: v1::Settings) -> Result<(), Failure> {
     let request = v1::ChangeSettingsRequest { request_id: new_request_id(), settings: Some(given) };
     let now = context.client.unary(request, async |control, request| control.change_settings(request).await).await?;
+    if given.share_docker_api.is_some() && now.share_docker_api.is_none() {
+        return Err(Failure::failed("this manager does not know --share-docker-api").with_hint("upgrade the managers"));
+    }
     if context.out.is_json() {
-        return context
-            .out
-            .json(&json!({ "auto_rebalance": now.auto_rebalance(), "allow_privileged": now.allow_privileged() }));
+        return context.out.json(&json!({
+            "auto_rebalance": now.auto_rebalance(),
+            "allow_privileged": now.allow_privileged(),
+            "share_docker_api": now.share_docker_api(),
+        }));
     }
     context.out.page(&[
         ("auto-rebalance", now.auto_rebalance().to_string()),
         ("allow-privileged", now.allow_privileged().to_string()),
+        ("share-docker-api", now.share_docker_api().to_string()),
     ])
 }

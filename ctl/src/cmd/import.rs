@@ -4,8 +4,7 @@
 //! that the cluster already has are left as they are, so that an import can be repeated.
 
 mod engine;
-
-use std::collections::BTreeMap;
+mod source;
 
 use serde_json::{Value, json};
 
@@ -13,6 +12,7 @@ use crate::cli::ImportSwarmArgs;
 use crate::exit::Failure;
 use crate::output::Output;
 use engine::Engine;
+use source::Source;
 
 /// An import in progress.
 struct Import<'a> {
@@ -32,6 +32,11 @@ fn name_of(object: &Value) -> &str {
     object["Name"].as_str().unwrap_or_else(|| text(&object["Spec"]["Name"]))
 }
 
+/// Workers are named after the first part of their host name.
+fn worker_name(node: &Value) -> String {
+    text(&node["Description"]["Hostname"]).split('.').next().unwrap_or_default().to_lowercase()
+}
+
 pub fn swarm(args: &ImportSwarmArgs, out: &Output) -> Result<(), Failure> {
     let (swarm, goat) = (Engine(&args.from), Engine(&args.to));
     if goat.get("/version")?["Platform"]["Name"] != "GOAT" {
@@ -39,13 +44,12 @@ pub fn swarm(args: &ImportSwarmArgs, out: &Output) -> Result<(), Failure> {
         return Err(Failure::usage(format!("--to: the context {} is not a GOAT cluster", args.to)).with_hint(hint));
     }
     let mut import = Import { args, swarm, goat, rows: Vec::new(), failures: 0 };
-    let networks = import.swarm.list("/networks")?;
-    let names = networks.iter().map(|network| (text(&network["Id"]), name_of(network))).collect();
-    import.copy("network", &networks, network_request)?;
+    let source = Source::read(&import.swarm, &import.goat)?;
+    import.copy("network", &source.networks, |network| source.network_request(network))?;
     import.copy("config", &import.swarm.list("/configs")?, |config| Ok(config["Spec"].clone()))?;
     import.copy("secret", &import.swarm.list("/secrets")?, |secret| secret_request(secret, args))?;
     import.copy_node_labels()?;
-    import.copy("service", &import.swarm.list("/services")?, |service| service_request(service, &names))?;
+    import.copy("service", &source.services, |service| source.service_request(service))?;
     if out.is_json() {
         let rows = import.rows.iter().map(|row| json!({ "kind": row[0], "name": row[1], "result": row[2] }));
         out.json(&rows.collect::<Vec<_>>())?;
@@ -60,6 +64,7 @@ pub fn swarm(args: &ImportSwarmArgs, out: &Output) -> Result<(), Failure> {
 }
 
 /// Why an object is not created.
+#[derive(Debug, PartialEq, Eq)]
 enum Omission {
     /// It is not part of the Swarm's configuration.
     BuiltIn,
@@ -107,8 +112,7 @@ impl Import<'_> {
         let workers = self.goat.list("/nodes")?;
         for node in self.swarm.list("/nodes")? {
             let Some(labels) = node["Spec"]["Labels"].as_object().filter(|labels| !labels.is_empty()) else { continue };
-            // Workers are named after the first part of their host name.
-            let name = text(&node["Description"]["Hostname"]).split('.').next().unwrap_or_default().to_lowercase();
+            let name = worker_name(&node);
             // Workers are listed after managers, which may have the same names.
             let worker = workers.iter().rfind(|worker| worker["Description"]["Hostname"] == name);
             let result = worker.map_or(Ok("skipped: no worker has this name yet".into()), |worker| {
@@ -125,23 +129,6 @@ impl Import<'_> {
     }
 }
 
-/// Leaves the subnet to the cluster: Swarm's are too small to be divided among nodes, and are in use on the same machines.
-fn network_request(network: &Value) -> Result<Value, Omission> {
-    if network["Scope"] != "swarm" || network["Ingress"] == true {
-        return Err(Omission::BuiltIn);
-    }
-    let mut request = json!({ "Options": {} });
-    for key in ["Name", "Driver", "Internal", "Attachable", "EnableIPv6", "Labels"] {
-        request[key] = network[key].clone();
-    }
-    for (key, value) in
-        network["Options"].as_object().into_iter().flatten().filter(|(key, _)| !key.ends_with(".vxlanid_list"))
-    {
-        request["Options"][key] = value.clone();
-    }
-    Ok(request)
-}
-
 /// Swarm does not return the content of a secret.
 fn secret_request(secret: &Value, args: &ImportSwarmArgs) -> Result<Value, Omission> {
     let name = name_of(secret);
@@ -151,25 +138,6 @@ fn secret_request(secret: &Value, args: &ImportSwarmArgs) -> Result<Value, Omiss
     let content = std::fs::read(&path).map_err(|error| Omission::Failed(format!("{}: {error}", path.display())))?;
     let mut spec = secret["Spec"].clone();
     spec["Data"] = data_encoding::BASE64.encode(&content).into();
-    Ok(spec)
-}
-
-/// Replaces the ids of the Swarm's networks with their names, and keeps the ports that the Swarm has chosen.
-fn service_request(service: &Value, networks: &BTreeMap<&str, &str>) -> Result<Value, Omission> {
-    let mut spec = service["Spec"].clone();
-    if !service["JobStatus"].is_null() {
-        return Err(Omission::Skipped("a job would run again; create it when it is needed"));
-    }
-    for path in ["/TaskTemplate/Networks", "/Networks"] {
-        for attachment in spec.pointer_mut(path).and_then(Value::as_array_mut).into_iter().flatten() {
-            if let Some(name) = networks.get(text(&attachment["Target"])) {
-                attachment["Target"] = (*name).into();
-            }
-        }
-    }
-    if let Some((ports, chosen)) = spec.pointer_mut("/EndpointSpec/Ports").zip(service.pointer("/Endpoint/Ports")) {
-        ports.clone_from(chosen);
-    }
     Ok(spec)
 }
 

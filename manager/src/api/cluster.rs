@@ -164,8 +164,8 @@ pub(super) async fn change_settings(
     request: v1::ChangeSettingsRequest,
 ) -> Result<v1::Settings, Status> {
     convert::parse::<RequestId>("request_id", &request.request_id)?;
-    let v1::Settings { auto_rebalance, allow_privileged } = request.settings.unwrap_or_default();
-    let change = SettingsChange { auto_rebalance, allow_privileged };
+    let v1::Settings { auto_rebalance, allow_privileged, share_docker_api } = request.settings.unwrap_or_default();
+    let change = SettingsChange { auto_rebalance, allow_privileged, share_docker_api };
     if change != SettingsChange::default() {
         control.mutate(&control.group()?, &request.request_id, Action::ChangeSettings(change)).await?;
     }
@@ -173,5 +173,6 @@ pub(super) async fn change_settings(
     Ok(v1::Settings {
         auto_rebalance: Some(settings.auto_rebalance),
         allow_privileged: Some(settings.allow_privileged),
+        share_docker_api: Some(settings.share_docker_api),
     })
 }

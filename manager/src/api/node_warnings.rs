@@ -1,11 +1,11 @@
 //! Warnings about workers for `goatctl status`: workers that do not respond, workers whose published ports other
 //! machines cannot reach, and problems that managers have noticed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
 
 use goat_core::lease::{LeasePolicy, MASS_FAILURE_WINDOW_MS};
-use goat_core::model::node::is_unreachable;
+use goat_core::model::node::{FINDINGS_LABEL, NETWORK_UNAVAILABLE, RUNTIME_DOWN, WATCHDOG_DOWN, is_unreachable};
 use goat_core::model::{Node, NodeState};
 use goat_core::state::{Freeze, State};
 use goat_proto::v1;
@@ -19,22 +19,55 @@ pub(super) fn warnings(state: &State, now_ms: u64, managers: &[v1::Peer]) -> imp
     // After a change of leader, two managers may have noticed the same problem.
     let noticed: BTreeSet<_> = managers.iter().flat_map(|manager| manager.worker_problems.iter().cloned()).collect();
     let of_state = silence_warning(state, now_ms).into_iter().chain(state.freeze().map(freeze_warning));
-    of_state.chain(loopback_warning(state.nodes(), &addresses)).chain(third_worker_warning(state)).chain(noticed)
+    of_state
+        .chain(loopback_warning(state.nodes(), &addresses))
+        .chain(third_worker_warning(state))
+        .chain(noticed)
+        .chain(machine_warnings(state))
+}
+
+/// Returns some of the names, and the number of the others.
+fn some_of(mut names: Vec<&str>) -> String {
+    names.sort_unstable();
+    let more = if names.len() > MAX_NAMES { format!(" and {} more", names.len() - MAX_NAMES) } else { String::new() };
+    names.truncate(MAX_NAMES);
+    names.join(", ") + &more
+}
+
+/// The warnings about the conditions of machines, and about the findings of their checks.
+fn machine_warnings(state: &State) -> Vec<String> {
+    const CONDITIONS: [(&str, &str); 3] = [
+        (RUNTIME_DOWN, "Docker is down or hangs; start or restart it"),
+        (WATCHDOG_DOWN, "no watchdog runs, so leased tasks do not start; see the agent's log"),
+        (NETWORK_UNAVAILABLE, "a network cannot be set up; see the agent's log"),
+    ];
+    let ready = || state.nodes().filter(|node| node.state == NodeState::Ready);
+    let mut problems = BTreeMap::<String, Vec<&str>>::new();
+    for node in ready() {
+        for (_, text) in CONDITIONS.iter().filter(|(word, _)| node.inventory.conditions.contains(*word)) {
+            problems.entry((*text).to_owned()).or_default().push(&node.name);
+        }
+    }
+    let mut findings = BTreeMap::<&str, Vec<&str>>::new();
+    for (node, subjects) in ready().filter_map(|node| Some((node, node.labels.get(FINDINGS_LABEL)?))) {
+        findings.entry(subjects).or_default().push(&node.name);
+    }
+    problems.extend(findings.into_iter().take(MAX_NAMES).map(|(subjects, names)| {
+        (format!("the check at the agent's start has warned of {subjects:.100}; run `goat-worker check` there"), names)
+    }));
+    problems.into_iter().map(|(text, names)| format!("on {}, {text}", some_of(names))).collect()
 }
 
 /// The warning if the loss of one of two machines would stop services on the other one.
 fn third_worker_warning(state: &State) -> Option<String> {
     let services = state.services_without_a_third_worker();
-    let mut names: Vec<&str> = services.iter().map(|service| service.spec.name.as_str()).collect();
-    names.sort_unstable();
-    let more = if names.len() > MAX_NAMES { format!(" and {} more", names.len() - MAX_NAMES) } else { String::new() };
-    names.truncate(MAX_NAMES);
+    let names: Vec<&str> = services.iter().map(|service| service.spec.name.as_str()).collect();
     (!names.is_empty()).then(|| {
         format!(
-            "stop-if-isolated needs three workers to survive the loss of a machine with the manager: with two, {}{more} \
+            "stop-if-isolated needs three workers to survive the loss of a machine with the manager: with two, {} \
              would stop on the healthy one. Add a worker, or give each service a --constraint for one node or \
              --on-disconnect keep",
-            names.join(", ")
+            some_of(names)
         )
     })
 }

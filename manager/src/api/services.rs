@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use goat_core::capacity;
 use goat_core::model::validate::node::MAX_IMAGE_REFERENCE_BYTES;
-use goat_core::model::validate::{data_warnings, validate_note, validate_submitted, validate_writers};
+use goat_core::model::validate::{
+    data_warnings, docker_socket_warning, name_warnings, validate_note, validate_submitted, validate_writers,
+};
 use goat_core::model::{ChangeNote, ServiceId, ServiceSpec, Version};
 use goat_core::orchestrator::status::ServiceStatus;
 use goat_core::state::Service;
@@ -30,11 +32,17 @@ fn spec_of(spec: Option<v1::ServiceSpec>) -> Result<Box<ServiceSpec>, Status> {
     Ok(Box::new(spec))
 }
 
-/// Refuses a spec that gives data two writers. Returns the warnings about its data.
+/// Refuses a spec that gives data two writers. Returns the warnings about it.
 fn check_data(group: &Group, id: ServiceId, spec: &ServiceSpec) -> Result<Vec<String>, Status> {
     let current = group.view().read().service(id).map(|service| service.spec.clone());
     validate_writers(spec, current.as_deref()).map_err(|invalid| Status::invalid_argument(invalid.to_string()))?;
-    Ok(data_warnings(spec))
+    Ok(spec_warnings(group, spec))
+}
+
+pub(crate) fn spec_warnings(group: &Group, spec: &ServiceSpec) -> Vec<String> {
+    let is_shared = group.view().read().settings().share_docker_api;
+    let of_socket = docker_socket_warning(spec).filter(|_| !is_shared);
+    data_warnings(spec).into_iter().chain(name_warnings(spec)).chain(of_socket).collect()
 }
 
 /// Returns what is recorded with the change of a service. The first format has no authors.

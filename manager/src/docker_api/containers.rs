@@ -4,8 +4,10 @@
 use std::collections::HashMap;
 
 use bollard_stubs::models as docker;
-use goat_core::model::{ServiceSpec, Task, TaskId, TaskState};
-use goat_core::state::{Service, State};
+use goat_core::endpoints::with_task_names;
+use goat_core::model::image::{ImageReference, listed_reference};
+use goat_core::model::{Mount, ServiceSpec, Task, TaskId, TaskState, volume};
+use goat_core::state::State;
 use goat_proto::convert::{WireEnum, image_text};
 use serde_json::{Value, json};
 use tonic::Status;
@@ -13,12 +15,10 @@ use tonic::Status;
 use super::filters::Filters;
 use super::request::Call;
 use super::response::{self, ARRAY, Reply, after, page, time, value};
-use super::{services, spec, tasks};
+use super::{MIN_ID_CHARS, RETRY_INTERVAL, images, networks, services, tasks};
 use crate::api::lookup::Access;
 use crate::raft::Group;
 
-/// Shortest beginning of a container's id that is accepted, as for other ids.
-const MIN_ID_CHARS: usize = 6;
 const MAX_TASKS_PER_LOCK: usize = 10_000;
 /// Go's zero time, which stands for never.
 const NEVER: &str = "0001-01-01T00:00:00Z";
@@ -28,7 +28,7 @@ struct Container<'a> {
     id: &'a str,
     name: String,
     task: &'a Task,
-    service: &'a Service,
+    state: &'a State,
     spec: &'a ServiceSpec,
 }
 
@@ -36,7 +36,7 @@ impl<'a> Container<'a> {
     fn of(state: &'a State, task: &'a Task) -> Option<Self> {
         let (id, service) = (task.container_id.as_deref()?, state.service(task.service)?);
         let (name, spec) = (tasks::name_of(state, service, task), state.spec_of(task).unwrap_or(&service.spec));
-        Some(Self { id, name, task, service, spec })
+        Some(Self { id, name, task, state, spec })
     }
 
     const fn state(&self) -> &'static str {
@@ -45,15 +45,42 @@ impl<'a> Container<'a> {
 
     /// Returns the labels, with those that Swarm adds.
     fn labels(&self) -> HashMap<String, String> {
-        let own = [
-            ("node.id", self.task.node.map(|node| node.to_string()).unwrap_or_default()),
-            ("service.id", self.service.id.to_string()),
-            ("service.name", spec::docker_name(&self.service.spec).to_owned()),
-            ("task.id", self.task.id.to_string()),
-            ("task.name", self.name.clone()),
-        ];
-        let own = own.map(|(key, value)| (format!("com.docker.swarm.{key}"), value));
+        let own = with_task_names(self.state, self.task, self.spec, |names| names.swarm_labels(&self.name));
         self.spec.labels.clone().into_iter().chain(own).collect()
+    }
+
+    fn health(&self) -> &'static str {
+        match self.task.state {
+            _ if self.spec.health.is_none() => "none",
+            TaskState::Running => "healthy",
+            _ => "starting",
+        }
+    }
+
+    fn image_id(&self) -> String {
+        images::id_of(&listed_reference(&self.spec.image_reference()))
+    }
+
+    fn mounts(&self) -> Vec<Value> {
+        let node = self.task.node.and_then(|id| self.state.node(id));
+        let describe = |mount: &Mount| {
+            let source = volume::name_of(mount, self.spec, self.task, node);
+            let (kind, name, source) = match &mount.tmpfs {
+                Some(_) => ("tmpfs", "", ""),
+                None if source.starts_with('/') => ("bind", "", source.as_str()),
+                None => ("volume", source.as_str(), ""),
+            };
+            json!({
+                "Type": kind, "Name": name, "Source": source, "Destination": mount.target, "Mode": "",
+                "RW": !mount.read_only, "Propagation": mount.propagation,
+            })
+        };
+        self.spec.mounts.iter().map(describe).collect()
+    }
+
+    fn network_mode(&self) -> &str {
+        let first = self.spec.container.networks.first().filter(|network| !network.is_cluster_wide);
+        first.map_or("default", |network| &network.name)
     }
 
     fn is_selected(&self, filters: &Filters) -> bool {
@@ -62,6 +89,12 @@ impl<'a> Container<'a> {
             && filters.any("name", |pattern| matches_name(&self.name, pattern))
             && filters.equals("status", self.state())
             && filters.equals("is-task", "true")
+            && filters.equals("health", self.health())
+            && filters.any("ancestor", |image| has_image(&image_text(self.spec), image))
+            && filters.any("network", |wanted| {
+                let networks = networks::endpoints(self.state, self.task);
+                networks.as_object().into_iter().flatten().any(|(name, it)| name == wanted || it["NetworkID"] == wanted)
+            })
             && filters.labels("label", |key| labels.get(key).map(String::as_str))
     }
 
@@ -78,7 +111,7 @@ impl<'a> Container<'a> {
             public_port: Some(port.host_port),
             typ: port.protocol.wire_name().parse().ok(),
         };
-        value(&docker::ContainerSummary {
+        let mut summary = value(&docker::ContainerSummary {
             id: Some(self.id.into()),
             names: Some(vec![format!("/{}", self.name)]),
             image: Some(image_text(spec)),
@@ -88,15 +121,23 @@ impl<'a> Container<'a> {
             labels: Some(self.labels()),
             state: self.state().parse().ok(),
             status: Some(status),
+            image_id: Some(self.image_id()),
             ..Default::default()
-        })
+        });
+        summary["HostConfig"] = json!({ "NetworkMode": self.network_mode() });
+        summary["NetworkSettings"] = json!({ "Networks": networks::endpoints(self.state, task) });
+        summary["Mounts"] = self.mounts().into();
+        summary
     }
 
     fn details(&self) -> Value {
         let (task, spec) = (self.task, self.spec);
         let [started_at, finished_at] =
             [task.started_at_ms, task.finished_at_ms].map(|at| at.map_or(NEVER.into(), time));
+        let hostname = with_task_names(self.state, task, spec, |names| names.expand(&spec.container.hostname));
         let config = docker::ContainerConfig {
+            hostname: Some(if hostname.is_empty() { format!("{:.12}", self.id) } else { hostname }),
+            open_stdin: Some(spec.container.stdin_open),
             image: Some(image_text(spec)),
             entrypoint: Some(spec.command.clone()),
             cmd: Some(spec.args.clone()),
@@ -110,6 +151,10 @@ impl<'a> Container<'a> {
         let state = docker::ContainerState {
             status: self.state().parse().ok(),
             running: Some(!task.state.is_terminal()),
+            paused: Some(false),
+            restarting: Some(false),
+            dead: Some(false),
+            pid: Some(0),
             oom_killed: Some(task.reason.as_deref() == Some("oom-killed")),
             exit_code: Some(task.exit_code.unwrap_or(0).into()),
             error: Some(task.error.clone().unwrap_or_default()),
@@ -119,9 +164,29 @@ impl<'a> Container<'a> {
         };
         json!({
             "Id": self.id, "Name": format!("/{}", self.name), "Created": time(task.created_at_ms), "Config": config,
-            "State": state, "HostConfig": {}, "NetworkSettings": { "Networks": {} },
+            "State": state, "Image": self.image_id(), "RestartCount": 0, "Platform": "linux", "Mounts": self.mounts(),
+            "HostConfig": { "NetworkMode": self.network_mode() },
+            "NetworkSettings": { "Networks": networks::endpoints(self.state, task), "Ports": self.port_bindings() },
         })
     }
+
+    fn port_bindings(&self) -> HashMap<String, Vec<Value>> {
+        let mut bindings = HashMap::<_, Vec<_>>::new();
+        for port in &self.task.ports {
+            let address = port.host_ip.map_or("0.0.0.0".into(), |ip| ip.to_string());
+            let outside = json!({ "HostIp": address, "HostPort": port.host_port.to_string() });
+            bindings.entry(format!("{}/{}", port.container_port, port.protocol.wire_name())).or_default().push(outside);
+        }
+        bindings
+    }
+}
+
+/// Whether an image has the name of `wanted`, and its tag and digest if it names them.
+pub(super) fn has_image(image: &str, wanted: &str) -> bool {
+    let [image, wanted] = [image, wanted].map(ImageReference::split);
+    image.short_name() == wanted.short_name()
+        && wanted.tag.is_none_or(|tag| tag == image.tag.unwrap_or("latest"))
+        && wanted.digest.is_none_or(|digest| Some(digest) == image.digest)
 }
 
 /// Docker's filter is a regular expression. This supports a text, with `^` and `$`.
@@ -169,7 +234,7 @@ pub(super) async fn find(group: &Group, reference: &str) -> Result<Task, Status>
 }
 
 pub(super) async fn list(call: Call) -> Reply {
-    let filters = call.filters(&["id", "is-task", "label", "name", "status"])?;
+    let filters = call.filters(&["ancestor", "health", "id", "is-task", "label", "name", "network", "status"])?;
     if call.number::<i64>("limit").is_ok_and(|limit| limit > 0) {
         return Err(Status::unimplemented("limit: containers are not ordered by age; use a filter"));
     }
@@ -189,6 +254,37 @@ pub(super) async fn inspect(call: Call) -> Reply {
     let task = find(&group, &call.reference).await?;
     let details = Container::of(&group.view().read(), &task).map(|container| container.details());
     response::ok(&details.ok_or_else(|| Status::not_found(format!("No such container: {}", call.reference)))?)
+}
+
+/// Answers when the container has ended. All conditions mean that, since the container is not started again.
+pub(super) async fn wait(call: Call) -> Reply {
+    let group = call.backend.group().await?;
+    let (id, permit) = (find(&group, &call.reference).await?.id, call.backend.reserve_stream(call.client())?);
+    response::streamed(response::JSON, |body| async move {
+        let _permit = permit;
+        let outcome = || group.view().read().task(id).map(|task| (task.state.is_terminal(), task.exit_code));
+        let code = loop {
+            match outcome() {
+                Some((false, _)) => tokio::time::sleep(RETRY_INTERVAL).await,
+                Some((true, code)) => break code.unwrap_or(-1),
+                // It was deleted with its service, or for a smaller number of replicas.
+                None => break 0,
+            }
+        };
+        body.send(format!("{}\n", json!({ "StatusCode": code, "Error": null }))).await;
+        Ok(())
+    })
+}
+
+/// Succeeds for the containers that their workers are about to remove anyway, which Terraform removes after their service.
+pub(super) async fn remove(call: Call) -> Reply {
+    let group = call.backend.group().await?;
+    let task = find(&group, &call.reference).await?;
+    if group.view().read().service(task.service).is_some_and(|service| !service.removed) {
+        let remedy = "containers belong to tasks; use `docker service` or `goatctl task`";
+        return Err(Status::unimplemented(format!("removing a container is not supported by GOAT: {remedy}")));
+    }
+    response::empty(http::StatusCode::NO_CONTENT)
 }
 
 /// Returns the id of a task's container, and the attributes of its events.

@@ -9,6 +9,7 @@ use goat_core::state::State;
 use goat_proto::v1;
 use goat_proto::v1::control_server::Control as _;
 use goat_system::clock;
+use serde_json::Value;
 use tonic::Status;
 
 use super::filters::Filters;
@@ -21,6 +22,7 @@ const KINDS: [&str; 6] = ["config", "container", "network", "node", "secret", "s
 /// Returns the type, the action, the id and the attributes; `None` for an event that Docker does not have.
 fn translate(state: &State, event: &v1::Event) -> Option<(Kind, &'static str, String, HashMap<String, String>)> {
     let mut attributes = HashMap::from([("name".to_owned(), event.name.clone())]);
+    attributes.extend(event.docker_attributes.clone());
     let (kind, action) = match (event.kind.as_str(), event.from.as_str(), event.to.as_str()) {
         ("service", _, "created") => (Kind::SERVICE, "create"),
         ("service", _, "changed") => (Kind::SERVICE, "update"),
@@ -50,35 +52,42 @@ fn translate(state: &State, event: &v1::Event) -> Option<(Kind, &'static str, St
         attributes.extend(task.exit_code.filter(|_| action == "die").map(|code| ("exitCode".into(), code.to_string())));
         return Some((kind, action, id, attributes));
     }
-    if let Some(service) = event.id.parse().ok().and_then(|id| state.service(id)) {
-        attributes.insert("name".into(), spec::docker_name(&service.spec).into());
-    }
     Some((kind, action, event.id.clone(), attributes))
 }
 
-fn describe(state: &State, event: &v1::Event, filters: &Filters) -> Option<docker::EventMessage> {
+fn describe(state: &State, event: &v1::Event, filters: &Filters) -> Option<Value> {
     let (kind, action, id, attributes) = translate(state, event)?;
     let scope = if kind == Kind::CONTAINER { Scope::LOCAL } else { Scope::SWARM };
-    // After its deletion, a service has only GOAT's name. So has a network.
     let is_named =
         |start: &str| id.starts_with(start) || spec::own_name(&attributes["name"]).starts_with(&spec::own_name(start));
     let is_selected = filters.equals("type", kind.as_ref())
         && filters.equals("event", action)
+        && filters.any("image", |wanted| attributes.get("image").is_some_and(|it| containers::has_image(it, wanted)))
         && filters.equals("scope", scope.as_ref())
         && filters.labels("label", |key| attributes.get(key).map(String::as_str))
         && KINDS.iter().all(|name| filters.any(name, |start| *name == kind.as_ref() && is_named(start)));
-    is_selected.then(|| docker::EventMessage {
+    if !is_selected {
+        return None;
+    }
+    // Clients before version 1.22 of the API read these, and Docker sends them until 1.51.
+    let older = [("status", action), ("id", &id), ("from", attributes.get("image").map_or("", String::as_str))];
+    let older = older.map(|(key, text)| (key, Value::from(text)));
+    let mut message = value(&docker::EventMessage {
         typ: Some(kind),
         action: Some(action.into()),
         actor: Some(docker::EventActor { id: Some(id), attributes: Some(attributes) }),
         scope: Some(scope),
         time: (event.at_ms / 1_000).try_into().ok(),
         time_nano: event.at_ms.saturating_mul(NS_PER_MS).try_into().ok(),
-    })
+    });
+    for (key, text) in older.into_iter().filter(|_| kind == Kind::CONTAINER) {
+        message[key] = text;
+    }
+    Some(message)
 }
 
 pub(super) async fn watch(call: Call) -> Reply {
-    let filters = call.filters(&[&KINDS[..], &["event", "label", "scope", "type"]].concat())?;
+    let filters = call.filters(&[&KINDS[..], &["event", "image", "label", "scope", "type"]].concat())?;
     if !filters.any("type", |kind| KINDS.contains(&kind)) {
         return Err(Status::unimplemented(format!("type: GOAT has only events of {}", KINDS.join(", "))));
     }
@@ -101,7 +110,7 @@ pub(super) async fn watch(call: Call) -> Reply {
         while let Some(event) = events.next().await.transpose()? {
             let described = times_ms.contains(&event.at_ms).then(|| describe(&group.view().read(), &event, &filters));
             if let Some(described) = described.flatten() {
-                body.send(format!("{}\n", value(&described))).await;
+                body.send(format!("{described}\n")).await;
             }
         }
         Ok(())

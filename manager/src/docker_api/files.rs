@@ -1,6 +1,6 @@
 //! `/secrets` and `/configs`.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use bollard_stubs::models as docker;
@@ -8,6 +8,7 @@ use bytes::Bytes;
 use data_encoding::BASE64;
 use goat_core::model::{FileKind, StoredFile};
 use goat_core::state::State;
+use goat_core::state::command::{Action, FileChange};
 use goat_proto::v1;
 use goat_proto::v1::files_server::Files as _;
 use http::StatusCode;
@@ -17,9 +18,9 @@ use tonic::{Code, Status};
 use super::request::Call;
 use super::response::{self, JSON, Reply, time, value, version};
 use super::spec::{TEMPLATE_LABEL, file_id};
-use super::{new_request_id, out_of_sequence, wait_while};
+use super::{new_request_id, only_match, out_of_sequence, wait_while};
 
-/// A file never changes.
+/// Only the labels of a file change, and the last change wins.
 const VERSION: u64 = 1;
 const TEMPLATE_DRIVER: &str = "golang";
 
@@ -27,7 +28,7 @@ async fn find(call: &Call, kind: FileKind, reference: &str) -> Result<Arc<Stored
     let group = call.backend.group().await?;
     let named = group.view().read().file(kind, reference).cloned();
     let files = || Vec::from_iter(group.view().read().files(kind).cloned());
-    let file = named.or_else(|| files().into_iter().find(|file| file_id(file) == reference));
+    let file = named.or_else(|| only_match(files().into_iter(), reference, |file| file_id(file)));
     file.ok_or_else(|| Status::not_found(format!("{kind} {reference} not found")))
 }
 
@@ -107,20 +108,25 @@ pub(super) async fn create(call: Call, kind: FileKind) -> Reply {
     response::created(&json!({ "ID": file_id(&*find(&call, kind, &name).await?) }))
 }
 
-/// Succeeds only if nothing changes, which is what `docker stack deploy` needs.
+/// Changes the labels. All else must stay as it is.
 pub(super) async fn update(call: Call, kind: FileKind) -> Reply {
     let (request, file) = (read(&call, kind)?, find(&call, kind, &call.reference).await?);
     if call.number::<u64>("version")? != VERSION {
         return Err(out_of_sequence());
     }
+    let labels: BTreeMap<_, _> = request.labels.clone().into_iter().collect();
     let is_same = request.name == file.name
-        && request.labels == file.labels.clone().into_iter().collect()
+        && labels.get(TEMPLATE_LABEL) == file.labels.get(TEMPLATE_LABEL)
         && (request.data.is_empty()
             || call.rpc(request, |request| call.backend.files.compare_file(request)).await?.is_equal);
     if !is_same {
-        let problem =
-            format!("the name, content and labels of {kind} {} cannot change; create one with another name", file.name);
+        let problem = format!("only the labels of {kind} {} can change; create one with another name", file.name);
         return Err(Status::invalid_argument(problem));
+    }
+    if labels != file.labels {
+        let action = Action::ChangeFiles(FileChange::SetLabels { kind, name: file.name.clone(), labels });
+        let (group, request_id) = (call.backend.group().await?, new_request_id());
+        super::retry(|| call.backend.control.mutate(&group, &request_id, action.clone())).await?;
     }
     response::empty(StatusCode::OK)
 }

@@ -27,7 +27,7 @@ use crate::security::issue::{desired_trust_digest, issue_for_hosts};
 
 const LIMITS: Limits = Limits {
     managers: ConnectionLimit::refusing_new(64, 64),
-    // Workers get only the answer that their role allows nothing.
+    // Workers use tunnels.
     workers: connections::LIMITS.unauthenticated,
     clients: ConnectionLimit::refusing_new(1_024, 256),
     plaintext: ConnectionLimit::DISABLED,

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use bollard_stubs::models as docker;
+use goat_core::model::docker_names::NAME_LABEL;
 use goat_core::model::network::{BUILT_IN_NETWORKS, INGRESS};
 use goat_core::model::{Network, Task};
 use goat_core::state::State;
@@ -14,7 +15,7 @@ use tonic::Status;
 
 use super::request::Call;
 use super::response::{self, Reply, time, value};
-use super::spec::network::{NAME_LABEL, find, id_of, name_of};
+use super::spec::network::{find, id_of};
 use super::spec::own_name;
 use super::{new_request_id, wait_while};
 use crate::api::networks::Networks;
@@ -31,7 +32,7 @@ fn describe(network: &Network) -> docker::Network {
     let encrypted = network.is_encrypted.then(|| ("encrypted".to_owned(), String::new()));
     let mtu = (network.mtu > 0).then(|| ("com.docker.network.driver.mtu".to_owned(), network.mtu.to_string()));
     docker::Network {
-        name: Some(name_of(network).into()),
+        name: Some(network.docker_name().into()),
         id: Some(id_of(network)),
         created: Some(time(network.created_at_ms)),
         scope: Some("swarm".into()),
@@ -44,33 +45,77 @@ fn describe(network: &Network) -> docker::Network {
         ingress: Some(network.is_ingress()),
         options: Some(mtu.into_iter().chain(encrypted).collect()),
         labels: Some(labels_of(network)),
+        config_from: Some(docker::ConfigReference { network: Some(String::new()) }),
+        config_only: Some(false),
         ..Default::default()
     }
 }
 
 /// The name is also the id.
-fn describe_built_in(name: &str) -> docker::Network {
-    let (id, driver) = (Some(name.to_owned()), Some(if name == "none" { "null" } else { name }.into()));
-    docker::Network { name: id.clone(), id, driver, scope: Some("local".into()), ..Default::default() }
+fn describe_built_in(name: &str) -> Value {
+    json!({
+        "Name": name, "Id": name, "Created": time(0), "Scope": "local", "Driver": if name == "none" { "null" } else { name },
+        "EnableIPv6": false, "IPAM": { "Driver": "default", "Options": null, "Config": [] }, "Internal": false,
+        "Attachable": false, "Ingress": false, "ConfigFrom": { "Network": "" }, "ConfigOnly": false, "Containers": {},
+        "Options": {}, "Labels": {},
+    })
+}
+
+/// `Containers` are those on the daemon's own machine, and a manager has none.
+fn describe_own(network: &Network) -> Value {
+    let mut described = value(&describe(network));
+    described["Containers"] = json!({});
+    described["IPAM"]["Options"] = Value::Null;
+    described
+}
+
+/// Returns `NetworkSettings.Networks` of a task's container.
+pub(super) fn endpoints(state: &State, task: &Task) -> Value {
+    let endpoint = |address: &std::net::Ipv4Addr| {
+        let network = state.address_plan().network_of(*address)?;
+        let (length, ipv6) = (network.subnet.prefix_len(), network.ipv6_of(*address));
+        let settings = json!({
+            "IPAMConfig": { "IPv4Address": address }, "Links": null, "Aliases": null, "NetworkID": id_of(network),
+            "EndpointID": "", "Gateway": network.gateway_of(*address), "IPAddress": address, "IPPrefixLen": length,
+            "IPv6Gateway": "", "GlobalIPv6Address": ipv6.map(|address| address.to_string()).unwrap_or_default(),
+            "GlobalIPv6PrefixLen": ipv6.map_or(0, |_| length + 96), "MacAddress": "", "DriverOpts": null,
+        });
+        Some((network.docker_name().to_owned(), settings))
+    };
+    Value::Object(task.addresses.iter().filter_map(endpoint).collect())
 }
 
 /// Returns the networks of a task with its addresses. Proxies such as Traefik read them.
 pub(super) fn attachments(state: &State, task: &Task) -> Vec<Value> {
     let attachment = |address: &std::net::Ipv4Addr| {
         let network = state.address_plan().network_of(*address)?;
-        let spec = json!({ "Name": name_of(network), "Labels": labels_of(network), "Ingress": network.is_ingress() });
+        let spec = json!({
+            "Name": network.docker_name(), "Labels": labels_of(network), "Ingress": network.is_ingress(),
+            "DriverConfiguration": { "Name": DRIVER }, "Scope": "swarm",
+        });
         let length = network.subnet.prefix_len();
         let ipv6 = network.ipv6_of(*address).map(|address| format!("{address}/{}", length + 96));
         let addresses: Vec<_> = [format!("{address}/{length}")].into_iter().chain(ipv6).collect();
-        Some(json!({ "Network": { "ID": id_of(network), "Spec": spec }, "Addresses": addresses }))
+        Some(json!({
+            "Network": {
+                "ID": id_of(network), "Version": { "Index": 1 }, "CreatedAt": time(network.created_at_ms),
+                "UpdatedAt": time(network.created_at_ms), "Spec": spec, "DriverState": { "Name": DRIVER },
+                "IPAMOptions": { "Driver": { "Name": "default" }, "Configs": [{ "Subnet": network.subnet }] },
+            },
+            "Addresses": addresses,
+        }))
     };
     task.addresses.iter().filter_map(attachment).collect()
 }
 
 pub(super) async fn list(call: Call) -> Reply {
-    let (filters, group) =
-        (call.filters(&["driver", "id", "label", "name", "scope", "type"])?, call.backend.group().await?);
-    let own = Vec::from_iter(group.view().read().address_plan().networks().cloned());
+    let filters = call.filters(&["dangling", "driver", "id", "label", "name", "scope", "type"])?;
+    let group = call.backend.group().await?;
+    let own: Vec<_> = {
+        let state = group.view().read();
+        let plan = state.address_plan();
+        plan.networks().map(|network| (network.clone(), plan.services(network).next().is_none())).collect()
+    };
     let is_selected = |network: &Value| {
         let text = |key| network[key].as_str().unwrap_or_default();
         filters.begins("id", text("Id"))
@@ -80,16 +125,19 @@ pub(super) async fn list(call: Call) -> Reply {
             && filters.equals("type", if text("Driver") == DRIVER { "custom" } else { "builtin" })
             && filters.labels("label", |key| network["Labels"][key].as_str())
     };
-    let networks = own.iter().map(describe).chain(BUILT_IN_NETWORKS.map(describe_built_in));
-    response::ok(&networks.map(|network| value(&network)).filter(is_selected).collect())
+    let networks = own.iter().map(|(network, is_unused)| (describe_own(network), *is_unused));
+    let networks = networks.chain(BUILT_IN_NETWORKS.map(|name| (describe_built_in(name), false)));
+    let networks =
+        networks.filter(|(_, is_unused)| filters.any("dangling", |it| ["true", "1"].contains(&it) == *is_unused));
+    response::ok(&networks.map(|(network, _)| network).filter(is_selected).collect())
 }
 
 pub(super) async fn inspect(call: Call) -> Reply {
     if BUILT_IN_NETWORKS.contains(&call.reference.as_str()) {
-        return response::ok(&value(&describe_built_in(&call.reference)));
+        return response::ok(&describe_built_in(&call.reference));
     }
     let group = call.backend.group().await?;
-    response::ok(&value(&describe(find(&group.view().read(), &call.reference)?)))
+    response::ok(&describe_own(find(&group.view().read(), &call.reference)?))
 }
 
 /// Returns the subnets that are given.
@@ -133,7 +181,7 @@ pub(super) async fn create(call: Call) -> Reply {
     let (subnets, name, group) = (check_options(&wanted)?, own_name(&wanted.name), call.backend.group().await?);
     let existing = group.view().read().address_plan().network(&name).cloned();
     if let Some(other) = existing {
-        return Err(Status::already_exists(format!("network with name {} already exists", name_of(&other))));
+        return Err(Status::already_exists(format!("network with name {} already exists", other.docker_name())));
     }
     let mut labels = wanted.labels.unwrap_or_default();
     labels.extend((name != wanted.name).then(|| (NAME_LABEL.to_owned(), wanted.name.clone())));

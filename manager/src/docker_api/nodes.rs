@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 
 use bollard_stubs::models::{self as docker, NodeSpecAvailabilityEnum as DockerAvailability, NodeSpecRoleEnum as Role};
+use goat_core::model::image::architecture;
 use goat_core::model::{MANAGER_LABEL, Manager, Node, NodeId, NodeState, OPERATOR_LABEL_PREFIX};
 use goat_core::state::State;
 use goat_proto::v1;
@@ -76,6 +77,11 @@ fn worker_spec(node: &Node) -> docker::NodeSpec {
     }
 }
 
+/// Swarm has the kernel's name, where images have Go's.
+fn kernel_architecture(name: String) -> String {
+    ["x86_64", "aarch64"].into_iter().find(|machine| architecture(machine) == name).map_or(name, str::to_owned)
+}
+
 fn describe_worker(node: &Node) -> docker::Node {
     let label = |key: &str| node.labels.get(key).cloned();
     let is_engine = |(key, _): &(String, String)| !key.starts_with(OPERATOR_LABEL_PREFIX) && !key.starts_with("node.");
@@ -89,7 +95,7 @@ fn describe_worker(node: &Node) -> docker::Node {
         description: Some(docker::NodeDescription {
             hostname: Some(node.name.clone()),
             platform: Some(docker::Platform {
-                architecture: label("node.platform.arch"),
+                architecture: label("node.platform.arch").map(kernel_architecture),
                 os: label("node.platform.os"),
             }),
             resources: Some(docker::ResourceObject {

@@ -10,7 +10,8 @@ use tonic::Status;
 use super::request::Call;
 use super::response::{self, Reply, Response};
 use super::{
-    Backend, containers, events, exec, files, keys, logs, networks, nodes, services, swarm, tasks, usage, volumes,
+    Backend, containers, events, exec, files, images, keys, logs, networks, nodes, services, swarm, tasks, usage,
+    volumes,
 };
 use crate::security::gate;
 use goat_core::model::FileKind::{Config, Secret};
@@ -68,8 +69,11 @@ pub const ROUTES: &[Route] = &[
     Route("DELETE /networks/*", "Networks/RemoveNetwork", |call| networks::remove(call).boxed()),
     Route("GET /volumes", "Control/ListVolumes", |call| volumes::list(call).boxed()),
     Route("GET /volumes/*", "Control/ListVolumes", |call| volumes::inspect(call).boxed()),
+    Route("GET /images/json", "Control/ListNodes", |call| images::list(call).boxed()),
     Route("GET /containers/json", "Control/ListTasks", |call| containers::list(call).boxed()),
     Route("GET /containers/*/json", "Control/GetTask", |call| containers::inspect(call).boxed()),
+    Route("POST /containers/*/wait", "Control/GetTask", |call| containers::wait(call).boxed()),
+    Route("DELETE /containers/*", "Control/GetTask", |call| containers::remove(call).boxed()),
     Route("GET /containers/*/logs", "Control/TaskLogs", |call| logs::of_container(call).boxed()),
     Route("GET /containers/*/stats", "Exec/RunCommand", |call| usage::stats(call).boxed()),
     Route("GET /containers/*/top", "Exec/RunCommand", |call| usage::top(call).boxed()),
@@ -153,6 +157,7 @@ pub(super) async fn answer(backend: Backend, caller: Caller, request: http::Requ
 async fn dispatch(backend: Backend, caller: Caller, request: http::Request<Incoming>) -> Reply {
     let (version, path) = split_version(request.uri().path())?;
     let (Route(_, rpc, handler), reference) = find(request.method().as_str(), path)?;
+    let caller = gate::docker_caller(&caller, &backend.group_cell);
     gate::authorize(&format!("/goat.v1.{rpc}"), &caller, &backend.group_cell)?;
     handler(Call::read(backend, caller, (version, reference), request).await?).await
 }

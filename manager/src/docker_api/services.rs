@@ -3,7 +3,7 @@
 use bollard_stubs::models::{self as docker, ServiceUpdateStatusStateEnum as UpdateStatus};
 use goat_core::model::file::login_names;
 use goat_core::model::image::canonical_reference;
-use goat_core::model::validate::{data_warnings, validate_submitted};
+use goat_core::model::validate::validate_submitted;
 use goat_core::model::{Revision, ServiceSpec, TaskState, UpdateState};
 use goat_core::state::{Service, State};
 use goat_proto::convert::{WireEnum, mode_name};
@@ -19,13 +19,14 @@ use tonic::{Code, Status};
 use super::filters::Filters;
 use super::request::Call;
 use super::response::{self, ARRAY, Reply, after, page, time, value, version};
-use super::spec::{self, Translation, docker_name, own_name};
+use super::spec::{self, Translation, own_name};
 use super::{json, new_request_id, out_of_sequence, wait_while};
 use crate::api::lookup::{self, Access};
+use crate::api::services::spec_warnings;
 
 /// Returns the service with this id or name. The name is Docker's or GOAT's. A service that is being removed is not found.
 pub(super) fn find<'a>(state: &'a State, reference: &str, access: Access) -> Result<&'a Service, Status> {
-    let renamed = state.service_by_name(&own_name(reference)).filter(|row| docker_name(&row.spec) == reference);
+    let renamed = state.service_by_name(&own_name(reference)).filter(|row| row.spec.docker_name() == reference);
     match renamed.map_or_else(|| lookup::service(state, reference, access), Ok) {
         Ok(row) if !row.removed => Ok(row),
         Err(status) if status.code() != Code::NotFound => Err(status),
@@ -33,7 +34,7 @@ pub(super) fn find<'a>(state: &'a State, reference: &str, access: Access) -> Res
     }
 }
 
-/// Returns the revision that a rollback restores.
+/// Returns the revision that a rollback restores if the last change has replaced tasks.
 fn previous_revision<'a>(state: &'a State, row: &Service) -> Option<&'a Revision> {
     let is_other = |revision: &&Revision| revision.spec_version != row.spec_version;
     state.revisions(row.id).iter().rev().filter(is_other).find(|revision| revision.state != UpdateState::Failed)
@@ -93,10 +94,13 @@ fn describe(state: &State, row: &Service, spec: Value, has_counts: bool) -> Valu
         }),
     });
     service["Spec"] = spec;
-    if let Some(previous) = previous_revision(state, row).and_then(|revision| state.spec(row.id, revision.spec_version))
-    {
-        // A rollback keeps the number of replicas.
-        service["PreviousSpec"] = spec::write(state, &ServiceSpec { mode: row.spec.mode, ..(**previous).clone() });
+    let of_revision = || {
+        let previous = state.spec(row.id, previous_revision(state, row)?.spec_version)?;
+        // Its rollback keeps the number of replicas.
+        Some(ServiceSpec { mode: row.spec.mode, ..(**previous).clone() })
+    };
+    if let Some(previous) = row.spec_before_settings().or_else(of_revision) {
+        service["PreviousSpec"] = spec::write(state, &previous);
     }
     service
 }
@@ -104,7 +108,7 @@ fn describe(state: &State, row: &Service, spec: Value, has_counts: bool) -> Valu
 fn is_selected(filters: &Filters, row: &Service) -> bool {
     !row.removed
         && filters.begins("id", &row.id.to_string())
-        && filters.begins("name", docker_name(&row.spec))
+        && filters.begins("name", row.spec.docker_name())
         && filters.equals("mode", mode_name(&row.spec).wire_name())
         && filters.equals("runtime", "container")
         && filters.labels("label", |key| row.spec.labels.get(key).map(String::as_str))
@@ -142,7 +146,8 @@ async fn prepare(call: &Call, translation: &Translation, unknown: &[String]) -> 
         call.rpc(request, |request| call.backend.files.create_file(request)).await?;
     }
     let unknown = unknown.iter().map(|field| format!("{field} is ignored: GOAT does not know this field"));
-    Ok(unknown.chain(translation.warnings.iter().cloned()).chain(data_warnings(&translation.spec)).collect())
+    let of_spec = spec_warnings(&call.backend.local_group()?, &translation.spec);
+    Ok(unknown.chain(translation.warnings.iter().cloned()).chain(of_spec).collect())
 }
 
 /// Reads the header `X-Registry-Auth`.
@@ -192,27 +197,52 @@ pub(super) async fn update(call: Call) -> Reply {
     if row.version.0 != seen {
         return Err(out_of_sequence());
     }
-    let (request_id, reference, message) = (new_request_id(), row.id.to_string(), String::new());
     match call.text("rollback") {
         "" | "none" => {}
-        "previous" => {
-            let missing = || Status::failed_precondition(format!("service {reference} does not have a previous spec"));
-            let revision = Some(previous.ok_or_else(missing)?);
-            let request = v1::RollBackServiceRequest { request_id, reference, revision, message };
-            call.rpc(request, |request| call.backend.control.roll_back_service(request)).await?;
-            return response::ok(&json!({ "Warnings": null }));
-        }
+        "previous" => return roll_back(&call, &row, previous).await,
         _ => return Err(Status::invalid_argument("rollback: expected previous or none")),
     }
     let (submitted, unknown) = json::parse(&call.body)?;
     let mut translation = spec::read(&group.view().read(), submitted, Some(&row.spec))?;
     keep_digest(&call, &row.spec, &mut translation).await;
     let warnings = prepare(&call, &translation, &unknown).await?;
-    let (spec, force) = (Some(translation.spec.into()), translation.replaces_tasks);
-    let request = v1::UpdateServiceRequest { request_id, reference, seen_version: Some(seen), spec, force, message };
-    let reply = call.rpc(request, |request| call.backend.control.update_service(declare(request))).await;
-    reply.map_err(|status| if status.code() == Code::Aborted { out_of_sequence() } else { status })?;
+    replace_spec(&call, &row, translation.spec, translation.replaces_tasks).await?;
     response::ok(&json!({ "Warnings": (!warnings.is_empty()).then_some(warnings) }))
+}
+
+/// Fails if the service has changed since `row` was read.
+async fn replace_spec(call: &Call, row: &Service, spec: ServiceSpec, force: bool) -> Result<(), Status> {
+    let request = v1::UpdateServiceRequest {
+        request_id: new_request_id(),
+        reference: row.id.to_string(),
+        seen_version: Some(row.version.0),
+        spec: Some(spec.into()),
+        force,
+        message: String::new(),
+    };
+    let reply = call.rpc(request, |request| call.backend.control.update_service(declare(request))).await;
+    reply.map(drop).map_err(|status| if status.code() == Code::Aborted { out_of_sequence() } else { status })
+}
+
+/// Takes back the last change, as Swarm does, also if it has replaced no tasks.
+async fn roll_back(call: &Call, row: &Service, previous_revision: Option<u32>) -> Reply {
+    let reference = row.id.to_string();
+    match (row.spec_before_settings(), previous_revision) {
+        (Some(spec), _) => replace_spec(call, row, spec, false).await?,
+        (None, None) => {
+            return Err(Status::failed_precondition(format!("service {reference} does not have a previous spec")));
+        }
+        (None, revision) => {
+            let request = v1::RollBackServiceRequest {
+                request_id: new_request_id(),
+                reference,
+                revision,
+                message: String::new(),
+            };
+            call.rpc(request, |request| call.backend.control.roll_back_service(request)).await?;
+        }
+    }
+    response::ok(&json!({ "Warnings": null }))
 }
 
 /// Keeps the digest of a tag that cannot be resolved now. Clients then submit the tag alone, as they do to unpin it.

@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use bollard_stubs::models as docker;
 use goat_core::codec;
+use goat_core::model::docker_names::NAME_ANNOTATION as NAME;
 use goat_core::model::validate::MAX_SPEC_BYTES;
 use goat_core::model::{Job, Mode, ServiceSpec};
 use goat_core::state::State;
@@ -30,10 +31,9 @@ use tonic::Status;
 use super::json;
 use super::response::{NS_PER_MS, value};
 
+pub(super) use goat_core::model::docker_names::own_name;
 pub(super) use mounts::{TEMPLATE_LABEL, file_id};
 
-/// The annotation with the name that Docker's clients gave the service, if that is not a name in GOAT.
-const NAME: &str = "docker.name";
 /// The annotation with the differences between the submitted spec and the translation of GOAT's.
 const DIFFERENCES: &str = "docker.spec";
 
@@ -51,16 +51,6 @@ struct Reader<'a> {
     state: &'a State,
     current: Option<&'a ServiceSpec>,
     warnings: Vec<String>,
-}
-
-/// Returns GOAT's name of a service or network. As in `goatctl apply`, `shop_web` becomes `shop-web`.
-pub(super) fn own_name(name: &str) -> String {
-    name.to_ascii_lowercase().replace('_', "-")
-}
-
-/// Returns the name of a service for Docker's clients.
-pub(super) fn docker_name(spec: &ServiceSpec) -> &str {
-    spec.annotations.get(NAME).filter(|name| own_name(name) == spec.name).unwrap_or(&spec.name)
 }
 
 /// Translates a spec that creates a service, or that replaces the `current` one. Does not validate the result.
@@ -98,7 +88,7 @@ pub fn read(
 }
 
 fn read_name(name: Option<String>, current: Option<&ServiceSpec>) -> Result<String, Status> {
-    match (name.filter(|name| !name.is_empty()), current.map(docker_name)) {
+    match (name.filter(|name| !name.is_empty()), current.map(ServiceSpec::docker_name)) {
         (Some(name), Some(before)) if name != before => Err(refuse("Name", "renaming services is not supported")),
         (name, before) => name.or(before.map(str::to_owned)).ok_or_else(|| refuse("Name", "is missing")),
     }
@@ -177,7 +167,7 @@ fn write_fields(state: &State, spec: &ServiceSpec, has_defaults: bool) -> docker
         ..Default::default()
     };
     docker::ServiceSpec {
-        name: Some(docker_name(spec).to_owned()),
+        name: Some(spec.docker_name().to_owned()),
         labels: Some(map(&spec.labels).unwrap_or_default()),
         task_template: Some(task),
         mode: Some(write_mode(spec)),

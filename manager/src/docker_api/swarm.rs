@@ -57,11 +57,17 @@ fn cluster_info(state: &State) -> docker::ClusterInfo {
         id: state.cluster_id().map(|id| id.to_string()),
         version: object_version(security.map_or(0, |security| security.version.0)),
         created_at: created_at_ms.map(time),
+        updated_at: created_at_ms.map(time),
         spec: Some(docker::SwarmSpec {
             name: Some("default".into()),
             labels: Some(Default::default()),
             encryption_config: Some(docker::SwarmSpecEncryptionConfig { auto_lock_managers }),
-            ..Default::default()
+            // GOAT has other settings.
+            task_defaults: Some(Default::default()),
+            raft: Some(Default::default()),
+            orchestration: Some(Default::default()),
+            dispatcher: Some(Default::default()),
+            ca_config: Some(Default::default()),
         }),
         tls_info: Some(docker::TlsInfo {
             trust_root: security.map(|row| row.trusted_certificates()),
@@ -117,6 +123,14 @@ pub(super) async fn info(call: Call) -> Reply {
         system_time: Some(time(goat_system::clock::now_ms())),
         index_server_address: Some("https://index.docker.io/v1/".into()),
         experimental_build: Some(false),
+        containers_paused: Some(0),
+        containers_stopped: Some(0),
+        labels: Some(Vec::new()),
+        plugins: Some(docker::PluginsInfo {
+            volume: Some(vec!["local".into()]),
+            network: Some(["bridge", "host", "null", "overlay"].map(str::to_owned).into()),
+            ..Default::default()
+        }),
         swarm: Some(swarm),
         ..Default::default()
     }))

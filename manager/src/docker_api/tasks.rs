@@ -37,15 +37,9 @@ fn node_of(state: &State, service: &Service, task: &Task) -> Option<NodeId> {
     task.node.or_else(|| Some(state.node_by_number(task.slot).filter(|_| service.spec.mode == Mode::Global)?.id))
 }
 
-fn slot_of(service: &Service, task: &Task) -> Option<u32> {
-    (service.spec.mode != Mode::Global).then(|| task.slot.saturating_sub(service.spec.job.is_some().into()))
-}
-
-/// Returns the name that Swarm gives a task and its container: `SERVICE.SLOT.ID`, or `SERVICE.NODE.ID`.
+/// Returns the name that Swarm gives a task and its container.
 pub(super) fn name_of(state: &State, service: &Service, task: &Task) -> String {
-    let node = || node_of(state, service, task).map(|node| node.to_string()).unwrap_or_default();
-    let place = slot_of(service, task).map_or_else(node, |slot| slot.to_string());
-    format!("{}.{place}.{}", spec::docker_name(&service.spec), task.id)
+    service.spec.docker_task_name(task.slot, node_of(state, service, task), task.id)
 }
 
 fn desired_state(service: &Service, task: &Task) -> DockerState {
@@ -111,7 +105,7 @@ fn describe(state: &State, service: &Service, task: &Task, templates: &mut Templ
         updated_at: Some(time(changed_at_ms(task))),
         labels: Some(HashMap::new()),
         service_id: Some(service.id.to_string()),
-        slot: slot_of(service, task).map(i64::from),
+        slot: service.spec.docker_slot(task.slot).map(i64::from),
         node_id: node_of(state, service, task).map(|node| node.to_string()),
         status: Some(status(task)),
         desired_state: Some(desired_state(service, task)),

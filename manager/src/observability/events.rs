@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, watch};
 
+use super::docker_attributes::DockerAttributes;
 use crate::raft::machine::View;
 use crate::raft::{Group, leader_of};
 
@@ -45,6 +46,7 @@ struct Ring {
     events: VecDeque<Arc<v1::Event>>,
     services: HashMap<ServiceId, String>,
     nodes: HashMap<NodeId, String>,
+    docker: DockerAttributes,
 }
 
 /// Some of the requested events are no longer remembered.
@@ -170,7 +172,9 @@ fn of_object(object: &ObjectChange, base: &v1::Event) -> v1::Event {
 impl Ring {
     fn describe(&mut self, state: &State, change: &ChangeSet) -> Vec<v1::Event> {
         let base = v1::Event { index: change.index, at_ms: change.at_ms, ..v1::Event::default() };
-        let mut events: Vec<_> = change.objects.iter().map(|object| of_object(object, &base)).collect();
+        let of_object =
+            |object| v1::Event { docker_attributes: self.docker.of_object(state, object), ..of_object(object, &base) };
+        let mut events: Vec<_> = change.objects.iter().map(of_object).collect();
         events.extend(change.services.iter().filter_map(|id| self.of_service(state, *id, change, &base)));
         for node in &change.nodes {
             if let Some(row) = state.node(node.node) {
@@ -217,7 +221,9 @@ impl Ring {
     }
 
     fn of_service(&mut self, state: &State, id: ServiceId, change: &ChangeSet, base: &v1::Event) -> Option<v1::Event> {
+        let docker_attributes = self.docker.of_service(state, id);
         let event = |name: String, to: &str| v1::Event {
+            docker_attributes,
             kind: "service".into(),
             id: id.to_string(),
             name,

@@ -173,8 +173,24 @@ impl<S> Gate<S> {
         let path = request.uri().path();
         let caller = request.extensions().get::<Caller>();
         let caller = caller.ok_or_else(|| Status::internal("the caller's identity is missing"))?;
+        if path == "/goat.v1.Docker/OpenTunnel" {
+            return authorize(path, &docker_caller(caller, &self.group_cell), &self.group_cell);
+        }
         authorize(path, caller, &self.group_cell)
     }
+}
+
+/// Returns the identity of a caller of the Docker API. A worker with which the cluster shares that API counts as the client
+/// `node:NAME`, a name that no certificate has.
+pub(crate) fn docker_caller(caller: &Caller, group_cell: &GroupCell) -> Caller {
+    let as_client = || {
+        let (worker, group) = caller.subject.as_ref().filter(|it| it.role == Role::Worker).zip(group_cell.group())?;
+        check_member("", worker, &group).ok()?;
+        let state = group.view().read();
+        let node = state.node(worker.id.parse().ok()?).filter(|node| state.shares_docker_api_with(node.id))?;
+        Some(Subject { role: Role::Client, id: format!("node:{}", node.name), cluster: worker.cluster.clone() }.into())
+    };
+    Caller { subject: as_client().or_else(|| caller.subject.clone()), ..caller.clone() }
 }
 
 /// Checks that the caller is a member of the cluster whose role allows the method.

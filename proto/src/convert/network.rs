@@ -173,9 +173,9 @@ impl TryFrom<v1::Network> for Network {
 pub fn address_entry(address: Ipv4Addr, entry: Option<Entry>) -> v1::AddressEntry {
     let entry = entry.map(|entry| match entry {
         Entry::Network(network) => address_entry::Entry::Network(network.into()),
-        Entry::Service(ServiceEntry { name, aliases, mode, ports }) => {
+        Entry::Service(ServiceEntry { name, aliases, mode, ports, stack }) => {
             let (endpoint_mode, ports) = (mode.wire_name().into(), ports.into_iter().map(Into::into).collect());
-            address_entry::Entry::Service(v1::ServiceEntry { name, aliases, endpoint_mode, ports })
+            address_entry::Entry::Service(v1::ServiceEntry { name, aliases, endpoint_mode, ports, stack })
         }
         Entry::Slice(slice) => address_entry::Entry::Slice(v1::SliceEntry {
             node_id: slice.node.to_string(),
@@ -195,6 +195,7 @@ pub fn address_entry(address: Ipv4Addr, entry: Option<Entry>) -> v1::AddressEntr
             ports: endpoint.ports.into_iter().map(Into::into).collect(),
             local_traffic: endpoint.is_traffic_local,
             process: endpoint.is_process,
+            names: endpoint.names,
         }),
     });
     v1::AddressEntry { address: address.to_bits(), entry }
@@ -212,10 +213,10 @@ pub fn read_address_entry(wire: v1::AddressEntry) -> Result<(Ipv4Addr, Option<En
     let entry = match wire.entry {
         None => return Ok((address, None)),
         Some(address_entry::Entry::Network(network)) => Entry::Network(network.try_into()?),
-        Some(address_entry::Entry::Service(v1::ServiceEntry { name, aliases, endpoint_mode, ports })) => {
+        Some(address_entry::Entry::Service(v1::ServiceEntry { name, aliases, endpoint_mode, ports, stack })) => {
             let mode = parse_enum_or("endpoint_mode", &endpoint_mode, EndpointMode::default())?;
             let ports = ports.iter().enumerate().map(read_port).collect::<Result<_, _>>()?;
-            Entry::Service(ServiceEntry { name, aliases, mode, ports })
+            Entry::Service(ServiceEntry { name, aliases, mode, ports, stack })
         }
         Some(address_entry::Entry::Slice(slice)) => Entry::Slice(SliceEntry {
             node: parse("node_id", &slice.node_id)?,
@@ -234,6 +235,7 @@ pub fn read_address_entry(wire: v1::AddressEntry) -> Result<(Ipv4Addr, Option<En
             ports: endpoint.ports.iter().enumerate().map(read_port).collect::<Result<_, _>>()?,
             is_traffic_local: endpoint.local_traffic,
             is_process: endpoint.process,
+            names: endpoint.names,
         }),
     };
     Ok((address, Some(entry)))

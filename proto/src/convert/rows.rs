@@ -116,6 +116,8 @@ pub fn assignment(row: &Task, service: &str, desired: Desired) -> v1::Assignment
         desired: desired.wire_name().into(),
         is_held: row.is_held() && desired == Desired::Running,
         lease_policy: String::new(),
+        docker_name: String::new(),
+        has_cluster_api: false,
         unconfirmed_version: 0,
         fencing_token: row.fencing_token.0,
         spec: None,

@@ -4,6 +4,8 @@
 mod clients;
 mod fencing;
 mod jobs;
+mod packets;
 mod site;
+mod tools;
 mod updates;
 mod volumes;

@@ -1,7 +1,6 @@
 //! The runtimes at the start of the agent, and the tasks that they run already.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,12 +8,14 @@ use std::time::Duration;
 use goat_core::model::Driver;
 use goat_core::model::image::architecture;
 use goat_core::model::network::{NETWORKS_LABEL, PROXY_ONLY, USED_SUBNETS_LABEL, WIREGUARD_KEY_LABEL};
+use goat_core::model::node::FINDINGS_LABEL;
 use goat_core::model::validate::node::MAX_LABELS;
 use goat_system::task_set::TaskSet;
 use tokio::sync::watch;
 use tracing::warn;
 
 use super::Error;
+use crate::check::can_configure_kernel;
 use crate::config::Config;
 use crate::network::kernel::wireguard::KeyPair;
 use crate::network::machine;
@@ -51,6 +52,7 @@ pub(super) fn runtimes(
             Driver::Docker => Arc::new(
                 DockerRuntime::new(identity.node_id(), &config.docker_host, identity.root())
                     .with_docker_config(config.docker_config.clone())
+                    .with_containerd_root(config.containerd_root.clone())
                     .with_pull_stall(config.pull_stall_after),
             ),
             Driver::Process => Arc::new(ProcessRuntime::new(identity.root(), supervisor.clone(), tasks)?),
@@ -85,8 +87,13 @@ pub(super) async fn list_existing_tasks(
     Ok(all)
 }
 
-/// Adds labels for the machine's platform, with Docker's names for it, and for the agent's support of networks.
-pub(super) async fn with_platform(config: &Config, identity: &Identity) -> BTreeMap<String, String> {
+/// Adds labels for the machine's platform, with Docker's names for it, for the agent's support of networks, and for the
+/// findings of the check.
+pub(super) async fn with_platform(
+    config: &Config,
+    identity: &Identity,
+    findings: Option<String>,
+) -> BTreeMap<String, String> {
     let (mut labels, arch) = (config.labels.clone(), architecture(std::env::consts::ARCH));
     let (networks, key) = match can_configure_kernel(config) {
         true => ("vxlan", KeyPair::load_or_generate(identity).await),
@@ -98,18 +105,14 @@ pub(super) async fn with_platform(config: &Config, identity: &Identity) -> BTree
     if labels.len() + platform.len() <= MAX_LABELS {
         labels.extend(platform.map(|(label, value)| (label.to_owned(), value.to_owned())));
     }
-    for (label, value) in
-        [(WIREGUARD_KEY_LABEL, key.map(|key| key.public)), (USED_SUBNETS_LABEL, machine::used_subnets().await)]
-    {
+    for (label, value) in [
+        (WIREGUARD_KEY_LABEL, key.map(|key| key.public)),
+        (USED_SUBNETS_LABEL, machine::used_subnets().await),
+        (FINDINGS_LABEL, findings),
+    ] {
         labels.extend(value.filter(|_| labels.len() < MAX_LABELS).map(|value| (label.to_owned(), value)));
     }
     labels
-}
-
-/// Whether the agent and its Docker daemon run as root. The socket of a rootless daemon belongs to its user.
-fn can_configure_kernel(config: &Config) -> bool {
-    let is_rootless = std::fs::metadata(&config.docker_host).is_ok_and(|socket| socket.uid() != 0);
-    config.runtimes.contains(&Driver::Docker) && nix::unistd::geteuid().is_root() && !is_rootless
 }
 
 pub(super) const fn limits(config: &Config) -> Limits {

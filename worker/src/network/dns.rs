@@ -11,12 +11,15 @@ use std::time::Duration;
 use futures::future::{AbortHandle, abortable};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use parking_lot::Mutex;
+use simple_dns::{RCODE, header_buffer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::plan::names::{Reaction, react};
+use super::plan::rules::DNS_SERVER_PORT;
 use super::{AUDIT_INTERVAL, ERROR_PAUSE, Networks, Progress, Status, machine};
 use crate::runtime::host::Host;
 
@@ -43,6 +46,8 @@ pub(super) struct Server<'a> {
     networks: &'a Networks,
     udp: UdpSocket,
     tcp: TcpListener,
+    /// The machine's server that has answered last. It is asked first.
+    upstream: Mutex<Option<SocketAddr>>,
 }
 
 fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
@@ -53,7 +58,7 @@ fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
 
 impl Sockets {
     pub fn bind(host: &Host, gateway: Ipv4Addr) -> io::Result<Self> {
-        let address = SocketAddr::from((gateway, machine::DNS_PORT));
+        let address = SocketAddr::from((gateway, DNS_SERVER_PORT));
         host.enter(|| {
             let tcp = TcpSocket::new_v4()?;
             tcp.set_reuseaddr(true)?;
@@ -65,7 +70,8 @@ impl Sockets {
 
 impl<'a> Server<'a> {
     pub fn new(host: &'a Host, networks: &'a Networks, sockets: Sockets) -> io::Result<Self> {
-        Ok(Self { host, networks, udp: UdpSocket::from_std(sockets.udp)?, tcp: TcpListener::from_std(sockets.tcp)? })
+        let udp = UdpSocket::from_std(sockets.udp)?;
+        Ok(Self { host, networks, udp, tcp: TcpListener::from_std(sockets.tcp)?, upstream: Mutex::default() })
     }
 
     /// Serves until it is dropped.
@@ -142,16 +148,12 @@ impl<'a> Server<'a> {
         }
     }
 
-    /// Returns the first reply of the machine's own servers.
+    /// Returns a reply of the machine's own servers.
     async fn forward(&self, query: &[u8], is_udp: bool) -> Option<Vec<u8>> {
-        for server in machine::dns_servers().await {
-            if let Ok(Ok(reply)) = timeout(UPSTREAM_TIMEOUT, self.ask(server, query, is_udp)).await {
-                self.networks.meters.count_query("forwarded");
-                return Some(reply);
-            }
-        }
-        self.networks.meters.count_query("failed");
-        None
+        let ask = |server| self.ask(server, query, is_udp);
+        let reply = first_answer(machine::dns_servers().await, &self.upstream, ask).await;
+        self.networks.meters.count_query(if reply.is_some() { "forwarded" } else { "failed" });
+        reply
     }
 
     async fn ask(&self, server: SocketAddr, query: &[u8], is_udp: bool) -> io::Result<Vec<u8>> {
@@ -169,6 +171,26 @@ impl<'a> Server<'a> {
         reply.truncate(length);
         Ok(reply)
     }
+}
+
+/// Asks one server after the other, beginning with the `preferred` one, until one neither fails nor refuses. Returns the
+/// last reply.
+async fn first_answer<F: Future<Output = io::Result<Vec<u8>>>>(
+    mut servers: Vec<SocketAddr>,
+    preferred: &Mutex<Option<SocketAddr>>,
+    ask: impl Fn(SocketAddr) -> F,
+) -> Option<Vec<u8>> {
+    let (first, mut last_reply) = (*preferred.lock(), None);
+    servers.sort_by_key(|server| Some(*server) != first);
+    for server in servers {
+        let Ok(Ok(reply)) = timeout(UPSTREAM_TIMEOUT, ask(server)).await else { continue };
+        if !matches!(header_buffer::rcode(&reply), Ok(RCODE::ServerFailure | RCODE::Refused) | Err(_)) {
+            *preferred.lock() = Some(server);
+            return Some(reply);
+        }
+        last_reply = Some(reply);
+    }
+    last_reply
 }
 
 async fn read_message(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
@@ -199,8 +221,8 @@ pub(super) async fn serve_all(networks: &Networks, host: &Host, mut inherited: B
                     entry.insert(handle);
                 }
                 Err(error) => {
-                    let remedy = "another DNS server must not listen on all addresses";
-                    problem = Some(format!("cannot listen on {gateway}:53: {error}; {remedy}"));
+                    let remedy = "no other program may have this port on all addresses";
+                    problem = Some(format!("cannot listen on {gateway}:{DNS_SERVER_PORT}: {error}; {remedy}"));
                 }
             }
         }
@@ -217,4 +239,32 @@ pub(super) async fn serve_all(networks: &Networks, host: &Host, mut inherited: B
 fn named_gateways(status: &Status) -> BTreeSet<Ipv4Addr> {
     let named = status.view.networks.iter().filter(|local| !local.network.is_ingress());
     named.map(|local| local.gateway).filter(|gateway| status.kernel.ready.contains(gateway)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn servers_that_are_silent_or_refuse_are_passed_over_and_not_asked_first_again() {
+        let servers = Vec::from([1, 2, 3].map(|number| SocketAddr::from(([192, 0, 2, number], number.into()))));
+        let (preferred, asked) = (Mutex::default(), Mutex::new(Vec::new()));
+        let ask = |server: SocketAddr| {
+            asked.lock().push(server.port());
+            async move {
+                let mut reply = simple_dns::Packet::new_reply(server.port());
+                match server.port() {
+                    1 => std::future::pending().await,
+                    2 => *reply.rcode_mut() = RCODE::Refused,
+                    _ => *reply.rcode_mut() = RCODE::NameError,
+                }
+                Ok(reply.build_bytes_vec().expect("valid"))
+            }
+        };
+        let id = |reply: Option<Vec<u8>>| header_buffer::id(&reply.expect("a reply")).expect("valid");
+        assert_eq!(id(first_answer(servers.clone(), &preferred, ask).await), 3);
+        assert_eq!(id(first_answer(servers.clone(), &preferred, ask).await), 3);
+        assert_eq!(*asked.lock(), [1, 2, 3, 3]);
+        assert_eq!(id(first_answer(servers[..2].to_vec(), &preferred, ask).await), 2);
+    }
 }

@@ -271,6 +271,7 @@ impl Duty {
                     Err(error) => status.progress.problem = Some(error.to_string()),
                 }
                 status.applied = view.clone();
+                status.tables_created = kernel.tables_created;
             });
             tokio::select! {
                 _ = views.changed() => {}

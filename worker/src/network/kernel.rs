@@ -5,28 +5,30 @@
 
 mod error;
 mod firewall;
+mod flows;
+mod iptables;
 mod ipv6;
 mod programs;
+pub(crate) mod settings;
 pub(crate) mod wireguard;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::Arc;
 
-use goat_core::model::Protocol;
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 
 use super::plan::links::{Commands, Links};
 use super::plan::observed::{Interface, Observed};
-use super::plan::rules::{Family, Ruleset};
+use super::plan::rules::{Family, Machine, Ruleset};
 use super::plan::view::{LocalNetwork, Naming, View};
-use super::{Networks, Progress, machine};
+use super::{Progress, machine};
 use crate::runtime::host::Host;
 use error::Error;
 use firewall::{Fingerprints, Firewall};
 use ipv6::Ipv6;
 use wireguard::{KeyPair, WireGuard};
+
+pub(super) use flows::move_flows;
 
 /// The state after a successful pass.
 #[derive(Debug)]
@@ -50,8 +52,9 @@ pub(super) struct Kernel<'a> {
     ports: BTreeMap<String, String>,
     firewall: Firewall<'a>,
     ipv6: Ipv6<'a>,
-    /// The machine's DNS servers.
-    resolvers: Vec<Ipv4Addr>,
+    machine: Machine,
+    /// How often the rules were missing, as after a boot.
+    pub tables_created: u64,
     /// The MTU of the interface with the node's address.
     pub interface_mtu: u32,
     /// `None` if the node cannot encrypt.
@@ -64,7 +67,7 @@ fn local_backends(view: &View) -> BTreeSet<Ipv4Addr> {
 }
 
 impl<'a> Kernel<'a> {
-    pub const fn new(host: &'a Host, naming: &'a Naming) -> Self {
+    pub fn new(host: &'a Host, naming: &'a Naming) -> Self {
         Self {
             host,
             naming,
@@ -72,7 +75,8 @@ impl<'a> Kernel<'a> {
             ports: BTreeMap::new(),
             firewall: Firewall { host, naming, family: Family::Ipv4 },
             ipv6: Ipv6::new(host, naming),
-            resolvers: Vec::new(),
+            machine: Machine::default(),
+            tables_created: 0,
             interface_mtu: 0,
             key: None,
         }
@@ -112,7 +116,7 @@ impl<'a> Kernel<'a> {
     ) -> Result<(Fingerprints, Progress), Error> {
         let firewall = self.firewall;
         let (mut observed, present_rules) = tokio::try_join!(self.observe_links(), firewall.observe())?;
-        self.observe_resolvers(&mut observed).await;
+        self.observe_machine(&mut observed).await;
         if let Some(local) = view.networks.first() {
             self.interface_mtu =
                 observed.interface_mtu(local.tunnel_address).ok_or(Error::NoInterface(local.tunnel_address))?;
@@ -137,6 +141,7 @@ impl<'a> Kernel<'a> {
             self.apply_rules(&usable, &present_rules).await?
         } else {
             let rules = self.apply_rules(&usable, &present_rules).await?;
+            self.tables_created += u64::from(present_rules.is_empty());
             firewall.allow_forwarding(true).await?;
             self.apply_links(&links, &observed).await?;
             rules
@@ -156,10 +161,11 @@ impl<'a> Kernel<'a> {
         wanted.apply(self.host, &name, key).await
     }
 
-    async fn observe_resolvers(&mut self, observed: &mut Observed) {
-        self.resolvers = machine::ipv4_dns_servers().await;
+    async fn observe_machine(&mut self, observed: &mut Observed) {
+        let filters_bridges = self.host.enter(|| settings::filters_bridges(Family::Ipv4)).unwrap_or(false);
+        self.machine = Machine { resolvers: machine::ipv4_dns_servers().await, filters_bridges };
         if self.host.is_own_namespace() {
-            observed.resolvers.extend(self.resolvers.iter().copied().map(IpAddr::V4));
+            observed.resolvers.extend(self.machine.resolvers.iter().copied().map(IpAddr::V4));
         }
     }
 
@@ -180,7 +186,7 @@ impl<'a> Kernel<'a> {
     }
 
     async fn apply_rules(&self, networks: &[&LocalNetwork], present: &Fingerprints) -> Result<Fingerprints, Error> {
-        self.firewall.apply(&Ruleset::of(networks, self.naming, Family::Ipv4, &self.resolvers), present).await
+        self.firewall.apply(&Ruleset::of(networks, self.naming, Family::Ipv4, &self.machine), present).await
     }
 
     async fn apply_links(&mut self, links: &Links, observed: &Observed) -> Result<(), Error> {
@@ -190,8 +196,7 @@ impl<'a> Kernel<'a> {
         if commands != Commands::default() {
             info!(commands = commands.ip.len() + commands.bridge.len(), "changed the interfaces or routes of networks");
         }
-        let enabled = self.host.enter(|| links.bridges.keys().try_for_each(|bridge| enable_proxy_arp(bridge)));
-        enabled.map_err(Error::ProxyArp)?;
+        self.apply_settings(links)?;
         let commands = links.port_commands(observed, &self.ports);
         // The container of a port may have ended since it was listed.
         if let Err(error) = self.host.batch(&["ip", "-force"], &commands).await {
@@ -204,69 +209,28 @@ impl<'a> Kernel<'a> {
         }
         Ok(())
     }
-}
 
-fn enable_proxy_arp(bridge: &str) -> io::Result<()> {
-    std::fs::write(format!("/proc/sys/net/ipv4/conf/{bridge}/proxy_arp"), "1")?;
-    // By default, the kernel delays each answer by up to 0.8 s.
-    std::fs::write(format!("/proc/sys/net/ipv4/neigh/{bridge}/proxy_delay"), "0")
-}
-
-/// Deletes the kernel's record of flows that the rules would now send elsewhere. A UDP flow has no end, and would stay
-/// with an endpoint that is gone for as long as its client sends. So would an unanswered TCP handshake, and for two minutes
-/// each new connection from the same port.
-pub(super) async fn move_flows(networks: &Networks, host: &Host) {
-    let (mut kernel, mut before) = (networks.kernel.subscribe(), Arc::<View>::default());
-    loop {
-        let view = kernel.borrow_and_update().applied.clone();
-        for filter in stale_flows(&before, &view) {
-            let mut words = vec!["conntrack", "-D"];
-            words.extend(filter.iter().map(String::as_str));
-            // The exit code is 1 if there was no such flow.
-            if let Err(error) = host.output(&words, "").await {
-                warn!(%error, "`conntrack` failed: UDP flows and TCP handshakes may stay with endpoints that are gone");
-                if error.kind() == io::ErrorKind::NotFound {
-                    return;
-                }
+    fn apply_settings(&self, links: &Links) -> Result<(), Error> {
+        if links.bridges.is_empty() {
+            return Ok(());
+        }
+        let has_ingress = links.bridges.values().any(|(_, network)| network.is_ingress());
+        let apply = || {
+            for bridge in links.bridges.keys() {
+                settings::enable_proxy_arp(bridge)?;
+                settings::route_loopback(bridge, has_ingress)?;
             }
-        }
-        before = view;
-        let _ = kernel.changed().await;
-    }
-}
-
-/// Returns the filters for flows to endpoints that have left, and to UDP ingress ports that had no endpoint before.
-fn stale_flows(before: &View, now: &View) -> Vec<Vec<String>> {
-    let backends = |view: &View| {
-        let of_network = |local| {
-            let addresses = LocalNetwork::all_backends(local);
-            addresses.flat_map(|address| [Some(address.into()), local.network.ipv6_of(address).map(IpAddr::from)])
+            settings::route_loopback(&self.naming.tunnel(), has_ingress)?;
+            // The encrypted tunnel may have failed, and a container may lack the settings of conntrack.
+            let optional = [
+                settings::route_loopback(&self.naming.encrypted_tunnel(), has_ingress),
+                settings::keep_half_closed_connections(),
+            ];
+            optional.into_iter().filter_map(Result::err).try_for_each(|error| match error.kind() {
+                std::io::ErrorKind::NotFound => Ok(()),
+                _ => Err(error),
+            })
         };
-        view.networks.iter().flat_map(of_network).flatten().collect::<BTreeSet<IpAddr>>()
-    };
-    let ports = |view: &View| {
-        let ingress = view.networks.iter().filter(|local| local.network.is_ingress());
-        let ports = ingress.flat_map(|local| local.ingress_ports().into_keys());
-        ports.filter(|(protocol, _)| *protocol == Protocol::Udp).map(|(_, port)| port).collect::<BTreeSet<_>>()
-    };
-    let gone = &backends(before) - &backends(now);
-    // At the start of the agent, the ports are not new.
-    let new = if before.networks.is_empty() { BTreeSet::new() } else { &ports(now) - &ports(before) };
-    let mut filters = Vec::new();
-    let mut add = |is_ipv6: bool, words: &[&str]| {
-        let family = ["--family", if is_ipv6 { "ipv6" } else { "ipv4" }];
-        filters.push(family.iter().chain(words).map(|word| (*word).to_owned()).collect());
-    };
-    for kind in [&["-p", "udp"][..], &["-p", "tcp", "--state", "SYN_SENT"]] {
-        for address in &gone {
-            add(address.is_ipv6(), &[kind, &["--dst-nat", "--reply-src", &address.to_string()]].concat());
-        }
+        self.host.enter(apply).map_err(Error::Settings)
     }
-    let has_ipv6 = now.ingress().is_some_and(|local| local.network.ipv6_subnet.is_some());
-    for port in new.iter().map(u16::to_string) {
-        for is_ipv6 in BTreeSet::from([false, has_ipv6]) {
-            add(is_ipv6, &["-p", "udp", "--orig-port-dst", &port, "--reply-port-src", &port]);
-        }
-    }
-    filters
 }

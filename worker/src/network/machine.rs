@@ -8,7 +8,7 @@ use procfs::net::RouteEntry;
 
 use super::plan::view::INTERFACE_PREFIX;
 
-pub(super) const DNS_PORT: u16 = 53;
+const DNS_PORT: u16 = 53;
 /// As in the C library.
 const MAX_DNS_SERVERS: usize = 3;
 /// Managers choose subnets of this length.

@@ -4,6 +4,6 @@ pub(super) mod commands;
 pub(super) mod links;
 pub(super) mod liveness;
 pub(super) mod names;
-pub(super) mod observed;
-pub(super) mod rules;
+pub(crate) mod observed;
+pub(crate) mod rules;
 pub(super) mod view;

@@ -9,7 +9,7 @@ use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, TYPE};
 
 use super::kernel::Kernel;
 use super::plan::names::{Lookup, Reaction, look_up, react};
-use super::plan::rules::{Family, Ruleset};
+use super::plan::rules::{Family, Machine, Ruleset};
 use super::plan::view::Naming;
 use super::*;
 use crate::runtime::host::Host;
@@ -35,6 +35,7 @@ fn endpoint(task: u64, service: &str, slot: u32, is_ready: bool) -> Entry {
         ports: Vec::new(),
         is_traffic_local: false,
         is_process: false,
+        names: vec![format!("{service}-{slot}")],
     })
 }
 
@@ -51,7 +52,8 @@ fn slice(node: u8, is_connected: bool) -> Entry {
 }
 
 fn service(name: &str, mode: EndpointMode) -> Entry {
-    Entry::Service(ServiceEntry { name: name.into(), aliases: vec![format!("{name}_Alias")], mode, ports: Vec::new() })
+    let aliases = vec![format!("{name}_Alias")];
+    Entry::Service(ServiceEntry { name: name.into(), aliases, mode, ports: Vec::new(), stack: String::new() })
 }
 
 /// A network with slices 16, 17 and 18 on three nodes.
@@ -94,7 +96,12 @@ fn naming() -> Naming {
 }
 
 fn rules(table: &EndpointTable) -> Ruleset {
-    Ruleset::of(&View::of(table, NODE).networks.iter().collect::<Vec<_>>(), &naming(), Family::Ipv4, &[])
+    Ruleset::of(
+        &View::of(table, NODE).networks.iter().collect::<Vec<_>>(),
+        &naming(),
+        Family::Ipv4,
+        &Machine::default(),
+    )
 }
 
 #[test]
@@ -107,6 +114,13 @@ fn a_task_resolves_the_names_of_its_own_networks_only() {
         (FRONT_CLIENT, "2.web", Lookup::Addresses(vec![address(1, 17, 3)])),
         (FRONT_CLIENT, "2.17.1.10.in-addr.arpa", Lookup::Pointer("1.web".into())),
         (FRONT_CLIENT, "9.17.1.10.in-addr.arpa", Lookup::Missing),
+        (FRONT_CLIENT, "web.n1", Lookup::Addresses(vec![address(1, 0, 1)])),
+        (FRONT_CLIENT, "tasks.web.n1", Lookup::Addresses(vec![address(1, 17, 2), address(1, 18, 2)])),
+        (FRONT_CLIENT, "web-2", Lookup::Addresses(vec![address(1, 17, 3)])),
+        (FRONT_CLIENT, "web-2.n1", Lookup::Addresses(vec![address(1, 17, 3)])),
+        (FRONT_CLIENT, "db-1", Lookup::External),
+        (FRONT_CLIENT, "db.n2", Lookup::External),
+        (BOTH_CLIENT, "web.n2", Lookup::External),
         (FRONT_CLIENT, "www.web", Lookup::External),
         (FRONT_CLIENT, "db", Lookup::External),
         (FRONT_CLIENT, "2.17.2.10.in-addr.arpa", Lookup::External),
@@ -115,6 +129,36 @@ fn a_task_resolves_the_names_of_its_own_networks_only() {
     ] {
         assert_eq!(look_up(&view, client, name), expected, "{name} for {client}");
     }
+}
+
+#[test]
+fn the_own_stack_wins_a_name_in_any_network() {
+    let of_stack = |name: &str, stack: &str| {
+        let (name, aliases, stack) = (name.into(), vec!["store".into()], stack.into());
+        Entry::Service(ServiceEntry { name, aliases, mode: EndpointMode::Vip, ports: Vec::new(), stack })
+    };
+    let mut table = table();
+    table.extend([(address(1, 0, 2), of_stack("a-db", "a")), (address(2, 0, 2), of_stack("b-db", "b"))]);
+    table.insert(address(2, 0, 3), of_stack("c-db", "c"));
+    for (stack, expected) in [("a", address(1, 0, 2)), ("b", address(2, 0, 2)), ("", address(1, 0, 2))] {
+        let Entry::Service(api) = of_stack("api", stack) else { unreachable!() };
+        table.insert(address(1, 0, 9), Entry::Service(ServiceEntry { aliases: Vec::new(), ..api }));
+        assert_eq!(
+            look_up(&View::of(&table, NODE), BOTH_CLIENT, "store"),
+            Lookup::Addresses(vec![expected]),
+            "{stack}"
+        );
+    }
+}
+
+#[test]
+fn a_task_that_is_not_ready_finds_itself_by_the_name_of_its_service() {
+    let mut table = table();
+    table.insert(address(1, 0, 2), service("client", EndpointMode::Vip));
+    let view = View::of(&table, NODE);
+    assert_eq!(look_up(&view, FRONT_CLIENT, "client"), Lookup::Addresses(vec![FRONT_CLIENT]));
+    assert_eq!(look_up(&view, FRONT_CLIENT, "tasks.client"), Lookup::Addresses(Vec::new()));
+    assert_eq!(look_up(&view, BOTH_CLIENT, "client"), Lookup::Addresses(vec![address(1, 0, 2)]));
 }
 
 #[test]
@@ -151,9 +195,18 @@ fn a_change_of_an_endpoint_replaces_one_rule() {
     assert_eq!(rules(&table).script(&before, "ip t"), "");
     table.remove(&address(1, 17, 2));
     let script = rules(&table).script(&before, "ip t");
-    let expected = "flush chain ip t service_0a010001\n\
-                    add rule ip t service_0a010001 dnat to numgen random mod 1 map { 0 : 10.1.18.2 }";
+    let expected = "flush chain ip t goat_service_0a010001\n\
+                    add rule ip t goat_service_0a010001 dnat to numgen random mod 1 map { 0 : 10.1.18.2 }";
     assert_eq!((script.split(" comment").next(), script.lines().count()), (Some(expected), 2));
+}
+
+#[test]
+fn the_table_of_an_earlier_version_is_replaced_without_naming_its_chains() {
+    let script = rules(&table()).script(&[("tunnel".to_owned(), Vec::new())].into(), "ip t");
+    assert!(script.starts_with("delete table ip t\nadd table ip t\n"), "{script}");
+    let words: Vec<_> = script.split_whitespace().collect();
+    let chains = words.windows(2).filter(|pair| ["t", "goto", "jump"].contains(&pair[0]) && pair[1] != "add");
+    assert_eq!(chains.map(|pair| pair[1]).find(|chain| !chain.starts_with("goat_")), None);
 }
 
 #[test]
@@ -249,13 +302,13 @@ async fn the_kernel_is_set_up_adopted_repaired_and_left_without_a_trace() {
     kernel.apply(&view, false).await.expect("adopted");
     assert_eq!(listing(&host, true).await, exact);
     for damage in
-        [format!("ip link delete {}", naming.tunnel()), format!("nft flush chain ip {} isolate", naming.table)]
+        [format!("ip link delete {}", naming.tunnel()), format!("nft flush chain ip {} goat_isolate", naming.table)]
     {
         host.run_line(&damage, "").await.expect("damaged");
     }
     kernel.apply(&view, true).await.expect("repaired");
     assert_eq!(listing(&host, false).await, complete);
-    let isolate = host.run_line(&format!("nft list chain ip {} isolate", naming.table), "").await.expect("listed");
+    let isolate = host.run_line(&format!("nft list chain ip {} goat_isolate", naming.table), "").await.expect("listed");
     assert!(isolate.contains("drop"), "{isolate}");
     assert!(kernel.apply(&View::default(), false).await.expect("removed").is_clean);
     assert_eq!(
@@ -312,6 +365,6 @@ async fn a_table_with_5000_endpoints_is_applied_and_changed() {
         println!("audit {is_audit}: {:?}", began.elapsed());
     }
     let rule =
-        host.run_line(&format!("nft list chain ip {} service_0a070001", naming.table), "").await.expect("listed");
+        host.run_line(&format!("nft list chain ip {} goat_service_0a070001", naming.table), "").await.expect("listed");
     assert!(rule.contains("mod 3 map { 0 : 10.7.17.9, 1 : 10.7.17.10, 2 : 10.7.17.11 }"), "{rule}");
 }

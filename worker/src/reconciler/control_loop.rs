@@ -264,6 +264,9 @@ impl Reconciler {
             addresses: assignment.addresses.clone(),
             required_data: assignment.required_data.clone(),
             secret_env: Vec::new(),
+            outgoing_address: None,
+            docker_name: assignment.docker_name.clone(),
+            has_cluster_api: assignment.has_cluster_api,
         };
         let published_at = adoption::published_at(&request);
         let record = TaskRecord { published_at, ..TaskRecord::new(request.meta.clone(), clock::now_ms()) };

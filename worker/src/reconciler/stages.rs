@@ -78,6 +78,9 @@ impl Stages {
 #[async_trait]
 impl Stage for TaskFiles {
     async fn prepare(&self, request: &mut StartRequest) -> Result<(), Error> {
+        if request.has_cluster_api {
+            self.wait_for_docker_api().await?;
+        }
         if request.spec.files.is_empty() {
             return Ok(());
         }
@@ -95,7 +98,8 @@ impl Stage for Networks {
         if request.addresses.is_empty() {
             return Ok(());
         }
-        self.wait_until_ready(request.meta.task, &request.addresses).await
+        request.outgoing_address = self.wait_until_ready(request.meta.task, &request.addresses).await?;
+        Ok(())
     }
 
     fn poststart(&self, meta: &TaskMeta, _handle: &str) {

@@ -55,8 +55,8 @@ pub struct Collector {
     /// Address at which the agent answers pings.
     agent_address: String,
     health: watch::Receiver<NodeHealth>,
-    /// The path whose file system is measured.
-    disk_root: PathBuf,
+    /// The paths whose file systems are measured. The size of the first is offered, and the fullest one counts as free.
+    disk_roots: Vec<PathBuf>,
     has_disk_root: bool,
     disk_monitor: DiskMonitor,
     /// The free space in the last inventory.
@@ -83,13 +83,12 @@ impl Collector {
         health: watch::Receiver<NodeHealth>,
         data_dir: &Path,
     ) -> Self {
-        let disk_root = data_dir.to_owned();
         Self {
             runtimes,
             advertised,
             agent_address,
             health,
-            disk_root,
+            disk_roots: vec![data_dir.to_owned()],
             has_disk_root: false,
             disk_monitor,
             reported_free_bytes: 0,
@@ -154,12 +153,13 @@ impl Collector {
         if self.health.borrow().runtimes_down.contains(&Driver::Docker) {
             return;
         }
-        let Ok(root) = runtime.disk_root().await else {
+        let Ok(mut roots) = runtime.data_directories().await else {
             return;
         };
         // The data of a daemon on another machine or in a container is not visible here.
-        if DiskSpace::measure(&root).is_some() {
-            self.disk_root = root;
+        roots.retain(|root| DiskSpace::measure(root).is_some());
+        if !roots.is_empty() {
+            self.disk_roots = roots;
         }
         self.has_disk_root = true;
     }
@@ -182,7 +182,8 @@ impl Collector {
     }
 
     fn inventory(&mut self) -> Inventory {
-        let measured = DiskSpace::measure(&self.disk_root);
+        let disks: Vec<_> = self.disk_roots.iter().filter_map(|root| DiskSpace::measure(root)).collect();
+        let measured = disks.iter().copied().min_by_key(|disk| disk.free_bytes);
         let space = measured.unwrap_or_default();
         self.reported_free_bytes = free_space_to_report(space.free_bytes, self.reported_free_bytes);
         let conditions = self.conditions(measured.as_ref());
@@ -190,7 +191,7 @@ impl Collector {
         let offered = Resources {
             cpu_millis: advertised.cpu_millis.unwrap_or_else(cpu_millis),
             memory_bytes: advertised.memory_bytes.unwrap_or_else(memory_bytes),
-            disk_bytes: advertised.disk_bytes.unwrap_or(space.total_bytes),
+            disk_bytes: advertised.disk_bytes.unwrap_or(disks.first().map_or(0, |main| main.total_bytes)),
         };
         let total = offered.minus(advertised.reserved);
         Inventory {

@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bollard::models::SystemInfo;
 use bollard::{Docker, query_parameters as query};
 use goat_core::model::{ClusterId, Driver, HealthCheck, ImageInfo, NodeId, ServiceSpec, TaskId};
 use goat_proto::v1::RegistryLogin;
@@ -42,6 +43,23 @@ pub use daemon::proc_scan::container_processes;
 /// Upper limit for the start of any response; each request has a shorter limit of its own (`timeouts`).
 const REQUEST_TIMEOUT_S: u64 = 180;
 
+const CONTAINERD_ROOT: &str = "/var/lib/containerd";
+
+/// Returns a daemon's description of itself, and the directories that it fills. Fails if its API is not supported.
+pub async fn describe_daemon(
+    socket: &str,
+    containerd_root: Option<&Path>,
+) -> Result<(SystemInfo, Vec<PathBuf>), Error> {
+    let version = api_version::NegotiatedVersion::default();
+    let client = version.client(socket, REQUEST_TIMEOUT_S);
+    let client = client.map_err(|error| Error::Unreachable { problem: error.to_string() })?;
+    let versions = with_timeout(timeouts::PING, client.version()).await.map_err(DockerError::into_unreachable)?;
+    version.negotiate(&versions).map_err(|problem| Error::Unsupported { problem: format!("the daemon {problem}") })?;
+    let info = with_timeout(timeouts::INSPECT, client.info()).await.map_err(DockerError::into_unreachable)?;
+    let directories = daemon_info::data_directories(&info, containerd_root.unwrap_or(Path::new(CONTAINERD_ROOT)));
+    Ok((info, directories))
+}
+
 /// The `docker` runtime of one node.
 #[derive(Debug)]
 pub struct DockerRuntime {
@@ -64,6 +82,7 @@ pub struct DockerRuntime {
     /// The `goat-worker` program, for relays.
     program: PathBuf,
     volumes: volumes::VolumeMonitor,
+    containerd_root: PathBuf,
 }
 
 impl DockerRuntime {
@@ -86,6 +105,7 @@ impl DockerRuntime {
             daemon_info: OnceCell::new(),
             program: "/proc/self/exe".into(),
             volumes: volumes::VolumeMonitor::default(),
+            containerd_root: CONTAINERD_ROOT.into(),
             socket,
         }
     }
@@ -103,6 +123,11 @@ impl DockerRuntime {
     /// Sets the time without progress after which a pull is given up; `None` keeps the default.
     pub fn with_pull_stall(self, limit: Option<Duration>) -> Self {
         Self { pull_stall: limit.unwrap_or(self.pull_stall), ..self }
+    }
+
+    /// Sets the data directory of the machine's containerd; `None` keeps the default.
+    pub fn with_containerd_root(self, path: Option<PathBuf>) -> Self {
+        Self { containerd_root: path.unwrap_or(self.containerd_root), ..self }
     }
 
     fn image_source(&self, login: Option<RegistryLogin>) -> Result<images::ImageSource, Error> {
@@ -260,10 +285,10 @@ impl Runtime for DockerRuntime {
         images::list(&self.client()?).await
     }
 
-    async fn disk_root(&self) -> Result<PathBuf, Error> {
-        let client = self.client()?;
-        let info = with_timeout(timeouts::INSPECT, client.info()).await.map_err(DockerError::into_unreachable)?;
-        Ok(info.docker_root_dir.unwrap_or_else(|| "/var/lib/docker".into()).into())
+    async fn data_directories(&self) -> Result<Vec<PathBuf>, Error> {
+        let info =
+            with_timeout(timeouts::INSPECT, self.client()?.info()).await.map_err(DockerError::into_unreachable)?;
+        Ok(daemon_info::data_directories(&info, &self.containerd_root))
     }
 
     async fn prune_images(&self, unused_for: Duration) -> Result<Vec<String>, Error> {

@@ -356,7 +356,7 @@ impl Runtime for ProcessRuntime {
         Ok(Vec::new())
     }
 
-    async fn disk_root(&self) -> Result<PathBuf, Error> {
-        Ok(self.root.clone())
+    async fn data_directories(&self) -> Result<Vec<PathBuf>, Error> {
+        Ok(vec![self.root.clone()])
     }
 }

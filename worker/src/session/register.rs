@@ -160,6 +160,7 @@ fn accept_welcome(
     }
     deps.learn_managers(welcome.managers.clone());
     deps.lease.set_scale(welcome.lease_scale);
+    deps.lease.set_heartbeat_interval(welcome.heartbeat_interval_ms.into());
     Ok(())
 }
 

@@ -2,14 +2,49 @@
 //!
 //! ```text
 //! /dev/shm/goat-NODE/TASK/0, 1, ...     in the order of the spec; mounted read-only into the container
+//! /dev/shm/goat-NODE/TASK/permit        without it, the container of a leased task cannot start
+//! /dev/shm/goat-NODE/api/docker.sock    the cluster's Docker API
 //! ```
 
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use goat_core::model::{NodeId, TaskId};
 
 /// A file system in memory that every Linux has.
 pub(crate) const MEMORY: &str = "/dev/shm";
+
+/// The name of the directory with the socket of the cluster's Docker API.
+pub(crate) const API_DIR: &str = "api";
+
+/// Held from the check of the node's directory until the end of its use. If the agent removed the directory in between, another
+/// user could create it.
+pub(crate) static NODE_DIR: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+
+/// Checks that only this user can use the node's directory. Every user can create that name in [`MEMORY`], also as a link.
+pub(crate) fn check_private(dir: &Path) -> io::Result<()> {
+    let metadata = fs::symlink_metadata(dir)?;
+    if metadata.is_dir() && metadata.uid() == nix::unistd::geteuid().as_raw() && metadata.mode() & 0o077 == 0 {
+        return Ok(());
+    }
+    Err(io::Error::other(format!("{} is not a private directory of the agent's user: remove it", dir.display())))
+}
+
+/// Creates a directory in the node's, unless it exists, and calls `fill`.
+pub(crate) fn with_private_dir<T>(dir: &Path, fill: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    let root = dir.parent().expect("it is in the node's directory");
+    let _guard = NODE_DIR.lock();
+    DirBuilder::new().recursive(true).mode(0o700).create(root)?;
+    check_private(root)?;
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    fill()
+}
+
+pub(crate) fn api_socket(node: NodeId) -> PathBuf {
+    node_dir(node).join(API_DIR).join("docker.sock")
+}
 
 /// The directory of a task's files.
 pub fn dir_of(node: NodeId, task: TaskId) -> PathBuf {

@@ -1,12 +1,13 @@
 //! Requests to run a task, and the values that differ between the tasks of a service.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use goat_core::model::docker_names::TaskNames;
 use goat_core::model::network::TaskAddress;
-use goat_core::model::template::{self, Placeholder};
-use goat_core::model::{ClusterId, Driver, NodeId, Secret, ServiceSpec};
+use goat_core::model::template;
+use goat_core::model::{ClusterId, Driver, Mount, NodeId, Secret, ServiceSpec};
 
 use super::TaskMeta;
 
@@ -21,12 +22,18 @@ pub struct StartRequest {
     pub node: String,
     /// Address to which published ports bind.
     pub address: IpAddr,
+    /// See [`Assignment::docker_name`](super::Assignment::docker_name).
+    pub docker_name: Option<String>,
+    /// Whether a mount of the daemon's socket gets the cluster's Docker API.
+    pub has_cluster_api: bool,
     /// The trace that the start belongs to.
     pub traceparent: Option<String>,
     /// The generic resources of the task, as `KIND=ID`.
     pub units: Vec<String>,
     /// The task's address in each network of the cluster.
     pub addresses: Vec<TaskAddress>,
+    /// The one of them that has the default route. A stage of the start sets it.
+    pub outgoing_address: Option<Ipv4Addr>,
     /// The volumes and paths without which the task must not start.
     pub required_data: Vec<goat_proto::v1::RequiredData>,
     /// The variables whose values are secrets. A stage of the start adds them.
@@ -34,15 +41,28 @@ pub struct StartRequest {
 }
 
 impl StartRequest {
-    /// Replaces the placeholders of a text with this task's values.
-    pub fn expand(&self, text: &str) -> String {
-        template::expand(text, |placeholder| self.value_of(placeholder))
+    /// Returns the values of this task's placeholders.
+    pub fn names(&self) -> TaskNames<'_> {
+        let TaskMeta { service_id, ref service, task, slot, .. } = self.meta;
+        let own = template::Values { service: (service_id, service), node: (self.node_id, &self.node), task, slot };
+        TaskNames { own, docker_name: self.docker_name.as_deref(), labels: &self.spec.labels }
     }
 
-    pub fn value_of(&self, placeholder: Placeholder) -> String {
-        let TaskMeta { service_id, ref service, task, slot, .. } = self.meta;
-        template::Values { service: (service_id, service), node: (self.node_id, &self.node), task, slot }
-            .of(placeholder)
+    /// Replaces the placeholders of a text with this task's values.
+    pub fn expand(&self, text: &str) -> String {
+        self.names().expand(text)
+    }
+
+    /// Returns the source of a mount. Its placeholders have GOAT's own values, by which managers know the volume.
+    pub fn source_of(&self, mount: &Mount) -> String {
+        template::expand(&mount.source, |placeholder| self.names().own.of(placeholder))
+    }
+
+    /// Returns the name that Swarm would give the container.
+    pub fn container_name(&self) -> String {
+        self.docker_name
+            .clone()
+            .unwrap_or_else(|| format!("{}.{}.{}", self.meta.service, self.meta.slot, self.meta.task))
     }
 
     /// Returns the ids of the task's generic resources of a kind.

@@ -1,6 +1,6 @@
 //! Turns the contents of secrets and configs into what a task gets: files from templates, and variables.
 
-use goat_core::model::template::{self, Placeholder};
+use goat_core::model::template;
 use goat_core::model::{Secret, ServiceFile};
 
 use crate::task::StartRequest;
@@ -54,7 +54,7 @@ fn render(request: &StartRequest, file: &ServiceFile, source: &str, contents: &[
                 let found = found.ok_or_else(|| format!("the service has no {kind} {name}; add it with --{kind}"));
                 found.and_then(|(other, content)| text(other, content).map(str::to_owned))
             }
-            _ => Ok(request.value_of(Placeholder::of(inner)?)),
+            _ => Ok(request.names().value_of(inner)?),
         };
         inserted_bytes += value.as_ref().map_or(0, String::len);
         if inserted_bytes > MAX_INSERTED_BYTES {

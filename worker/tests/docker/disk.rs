@@ -102,6 +102,9 @@ fn request(number: u64, script: &str) -> StartRequest {
         addresses: Vec::new(),
         required_data: Vec::new(),
         secret_env: Vec::new(),
+        outgoing_address: None,
+        docker_name: None,
+        has_cluster_api: false,
         units: Vec::new(),
     }
 }

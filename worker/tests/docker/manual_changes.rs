@@ -78,6 +78,10 @@ async fn a_leased_tasks_container_cannot_be_started_again() {
     worker.stop_task(&id).await;
     worker.until(&id, "stopped").await;
     assert!(start(&client, &report.container_id).await.is_err(), "the container cannot be started again");
+    // A current runc rounds the CPU quota up to this.
+    let valid_quota = ContainerUpdateBody { nano_cpus: Some(10_000_000), ..ContainerUpdateBody::default() };
+    client.update_container(&report.container_id, valid_quota).await.expect("updated");
+    assert!(start(&client, &report.container_id).await.is_err(), "the seal does not rest on the quota");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

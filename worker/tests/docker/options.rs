@@ -44,6 +44,9 @@ fn request(spec: ServiceSpec) -> StartRequest {
         addresses: Vec::new(),
         required_data: Vec::new(),
         secret_env: Vec::new(),
+        outgoing_address: None,
+        docker_name: None,
+        has_cluster_api: false,
         units: Vec::new(),
     }
 }

@@ -42,6 +42,17 @@ pub struct Worker {
     assigned: Vec<v1::Assignment>,
     next: u32,
     tasks: TaskSet,
+    permits: Permits,
+}
+
+/// The directory with the permits of a node's leased tasks. It is removed with this value.
+struct Permits(Option<std::path::PathBuf>);
+
+impl Drop for Permits {
+    fn drop(&mut self) {
+        // It exists only if a task has had a lease.
+        let _ = self.0.as_ref().map(std::fs::remove_dir_all);
+    }
 }
 
 /// The task to run.
@@ -115,6 +126,8 @@ impl Worker {
         let (records, tombstones) = (journal.load().expect("a journal"), journal.tombstones().expect("a journal"));
         let observed: Option<Vec<ObservedTask>> = runtime.list().await.ok();
         let lease = Arc::new(Lease::open(root).expect("opened"));
+        let task_dir = goat_worker::task::files::dir_of(identity.node_id(), TaskId::from_bits(0));
+        let permits = Permits(task_dir.parent().map(Path::to_owned));
         let deps = reconciler::ReconcilerDeps {
             networks: Default::default(),
             files: TaskFiles::without_managers(identity.node_id()),
@@ -138,11 +151,22 @@ impl Worker {
         let mut collector = Collector::new(runtimes, Default::default(), String::new(), disk_monitor, health_rx, root);
         let (inventory, inventory_rx) = watch::channel(collector.collect().await);
         tasks.spawn("inventory", collector.run(inventory));
-        Self { runtime, inventory: inventory_rx, listings, lease, reconciler, assigned: Vec::new(), next: 1, tasks }
+        Self {
+            runtime,
+            inventory: inventory_rx,
+            listings,
+            lease,
+            reconciler,
+            assigned: Vec::new(),
+            next: 1,
+            tasks,
+            permits,
+        }
     }
 
     /// Stops the agent. Containers keep running. Returns the assignments.
-    pub async fn stop(self) -> Vec<v1::Assignment> {
+    pub async fn stop(mut self) -> Vec<v1::Assignment> {
+        self.permits.0 = None;
         self.tasks.stop(Duration::from_secs(5)).await;
         self.assigned
     }
@@ -164,6 +188,8 @@ impl Worker {
         self.next += 1;
         self.assigned.push(v1::Assignment {
             is_held: false,
+            docker_name: String::new(),
+            has_cluster_api: false,
             task_id: id.clone(),
             service_id: id.clone(),
             service: "web".into(),

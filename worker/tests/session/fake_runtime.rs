@@ -97,7 +97,7 @@ impl Runtime for FakeRuntime {
         Ok(Vec::new())
     }
 
-    async fn disk_root(&self) -> Result<PathBuf, Error> {
+    async fn data_directories(&self) -> Result<Vec<PathBuf>, Error> {
         unavailable()
     }
 

@@ -9,7 +9,7 @@ use super::samples::{SERVICE, spec, text};
 use crate::support::Leader;
 
 /// One sample of each action that users request for secrets and configs.
-pub fn actions() -> [Action; 5] {
+pub fn actions() -> [Action; 6] {
     let file = StoredFile {
         kind: FileKind::Secret,
         name: text("db"),
@@ -32,6 +32,7 @@ pub fn actions() -> [Action; 5] {
             },
         },
         FileChange::Reencrypt { file: Box::new(StoredFile { key_generation: 1, ..file }) },
+        FileChange::SetLabels { kind: FileKind::Secret, name: "db".into(), labels: [("a".into(), "b".into())].into() },
     ]
     .map(Action::ChangeFiles)
 }

@@ -46,7 +46,11 @@ fn network_with_all_options() -> Action {
 pub fn rows() -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut leader = Leader::of_the_first_format(Default::default());
     leader.done(Action::SetFormat { format: goat_core::codec::SECOND_RELEASE_FORMAT });
-    leader.done(Action::ChangeSettings(SettingsChange { auto_rebalance: Some(true), allow_privileged: Some(true) }));
+    leader.done(Action::ChangeSettings(SettingsChange {
+        auto_rebalance: Some(true),
+        allow_privileged: Some(true),
+        ..Default::default()
+    }));
     let (node, set) = (leader.nodes(1)[0], [("operator/resources.gpu".into(), "1".into())].into());
     leader.done(Action::SetNodeLabels { node, set, remove: vec![] });
     let mut spec = plain_spec("db", 1);

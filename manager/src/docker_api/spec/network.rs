@@ -14,24 +14,17 @@ use tonic::Status;
 use super::{Reader, number, or_empty, own_name, refuse, set};
 use crate::docker_api::object_id;
 
-/// The label with the name that Docker's clients gave a network, if that is not a name in GOAT.
-pub const NAME_LABEL: &str = "io.goat.docker-name";
-
 /// Returns the id of a network. A later one with the same name has another id.
 pub fn id_of(network: &Network) -> String {
     object_id("network", &network.name, network.created_at_ms)
 }
 
-/// Returns the name of a network for Docker's clients.
-pub fn name_of(network: &Network) -> &str {
-    network.labels.get(NAME_LABEL).filter(|name| own_name(name) == network.name).unwrap_or(&network.name)
-}
-
-/// Returns the network with this id or name. The name is Docker's or GOAT's.
+/// Returns the network with this name, id or beginning of an id. The name is Docker's or GOAT's.
 pub fn find<'a>(state: &'a State, reference: &str) -> Result<&'a Network, Status> {
     let plan = state.address_plan();
-    let named = plan.network(&own_name(reference)).filter(|row| row.name == reference || name_of(row) == reference);
-    let found = named.or_else(|| plan.networks().find(|row| id_of(row) == reference));
+    let named =
+        plan.network(&own_name(reference)).filter(|row| row.name == reference || row.docker_name() == reference);
+    let found = named.or_else(|| super::super::only_match(plan.networks(), reference, |row| id_of(row)));
     found.ok_or_else(|| Status::not_found(format!("network {reference:.80} not found")))
 }
 

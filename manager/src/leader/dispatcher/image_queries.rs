@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use goat_core::model::image::{canonical_reference, is_digest};
+use goat_core::model::image::{is_digest, listed_reference};
 use goat_core::model::node::RUNTIME_DOWN;
 use goat_core::model::{Driver, NodeId};
 use goat_proto::v1::{self, manager_message};
@@ -102,11 +102,11 @@ pub(super) async fn resolve_image(
 
 /// Also counts nodes that are not connected.
 fn is_on_a_node(active: &LeaderSessions, image: &str) -> bool {
-    active.group.view().read().image_bytes(&canonical_reference(image)).is_some()
+    active.group.view().read().image_bytes(&listed_reference(image)).is_some()
 }
 
 fn worker_for(active: &LeaderSessions, image: &str) -> Option<Arc<SessionHandle>> {
-    let (image, sessions) = (canonical_reference(image), active.sessions());
+    let (image, sessions) = (listed_reference(image), active.sessions());
     let state = active.group.view().read();
     let usable = sessions.into_iter().filter_map(|session| {
         let inventory = &state.node(session.node)?.inventory;

@@ -26,14 +26,15 @@ pub const WORKERS: [u8; 3] = [1, 2, 3];
 const SHOWN_FAILURES: usize = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Commands that together list everything that networks add to a machine.
-const LISTINGS: [&str; 7] = [
+const LISTINGS: [&str; 8] = [
     "ip -oneline link",
     "ip route",
     "ip -6 route",
     "nft list tables",
     "iptables -S",
+    "iptables -t raw -S",
     "ip6tables -S",
-    "ss -H -lntu sport = 53 or sport = 4788 or sport = 4789",
+    "ss -H -lntu sport = 4753 or sport = 4788 or sport = 4789",
 ];
 
 pub async fn goatctl(ctx: &DrillContext, line: &str) -> Result<String, Error> {
@@ -75,7 +76,7 @@ pub async fn traces(layout: &Layout) -> Result<Vec<String>, Error> {
         for listing in LISTINGS {
             let output = on_machine(layout, n, listing).await?;
             let is_trace =
-                |line: &&str| [" gt", "goat_", ".1:53 ", ":4788 ", ":4789 "].iter().any(|mark| line.contains(mark));
+                |line: &&str| [" gt", "goat_", ":4753 ", ":4788 ", ":4789 "].iter().any(|mark| line.contains(mark));
             found.extend(output.lines().filter(is_trace).map(|line| format!("w{n}: {line}")));
         }
         let networks = docker_of(layout, Member::Worker(n))?.list_networks(None).await;

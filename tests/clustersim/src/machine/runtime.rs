@@ -154,7 +154,7 @@ impl Runtime for SimulatedRuntime {
         Ok(Vec::new())
     }
 
-    async fn disk_root(&self) -> Result<PathBuf, Error> {
-        Ok(PathBuf::from("/"))
+    async fn data_directories(&self) -> Result<Vec<PathBuf>, Error> {
+        Ok(vec![PathBuf::from("/")])
     }
 }

@@ -78,6 +78,8 @@ pub(super) fn manager_message_samples() -> Vec<Vec<u8>> {
     use v1::manager_message::Message as Kind;
     let assignment = v1::Assignment {
         is_held: true,
+        docker_name: "shop_web.1.000000000001".into(),
+        has_cluster_api: true,
         task_id: "000000000001".into(),
         service_id: "000000000002".into(),
         service: "web".into(),

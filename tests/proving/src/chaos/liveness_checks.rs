@@ -95,7 +95,8 @@ impl LivenessChecks<'_> {
         environment.record(format!("{what}: {}", liveness.summary));
         let mut violations = liveness.violations;
         if liveness.write_gap > MAX_WRITE_GAP {
-            violations.push(format!("no write was accepted for {:?}, the limit is {MAX_WRITE_GAP:?}", liveness.write_gap));
+            violations
+                .push(format!("no write was accepted for {:?}, the limit is {MAX_WRITE_GAP:?}", liveness.write_gap));
         }
         violations.extend(changed_runs(&before, &after));
         if stall_detector.stalls().iter().any(|stall| stall.at_ms >= since_ms && stall.ms >= MAX_STALL_MS) {

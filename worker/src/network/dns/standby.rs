@@ -28,7 +28,7 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::{Server, Sockets};
-use crate::network::machine::DNS_PORT;
+use crate::network::plan::rules::DNS_SERVER_PORT;
 use crate::network::plan::view::View;
 use crate::network::{AUDIT_INTERVAL, Networks, SavedTable, TABLE_FILE, wait_for};
 use crate::persistence::durable;
@@ -61,7 +61,7 @@ fn copy_sockets(pid: i32) -> io::Result<BTreeMap<Ipv4Addr, Sockets>> {
             Some(copy) => Socket::from(copy?),
         };
         let address = socket.local_addr().ok().and_then(|address| address.as_socket_ipv4());
-        let Some(address) = address.filter(|address| address.port() == DNS_PORT) else { continue };
+        let Some(address) = address.filter(|address| address.port() == DNS_SERVER_PORT) else { continue };
         if socket.r#type()? == Type::DGRAM {
             udp.insert(*address.ip(), socket);
         } else if socket.is_listener()? {

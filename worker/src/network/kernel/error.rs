@@ -20,8 +20,8 @@ pub(crate) enum Error {
     InvalidOutput { program: String, error: serde_json::Error },
     #[error("no interface has the address {0}; set the label {TUNNEL_ADDRESS_LABEL} to one that other nodes reach")]
     NoInterface(Ipv4Addr),
-    #[error("proxy ARP cannot be enabled in /proc/sys/net: {0}")]
-    ProxyArp(io::Error),
+    #[error("the settings in /proc/sys/net cannot be changed: {0}")]
+    Settings(io::Error),
     #[error("IPv6 cannot be enabled in /proc/sys/net: {0}; the kernel must have it")]
     NoIpv6(io::Error),
     #[error(

@@ -14,7 +14,7 @@ use super::firewall::{Fingerprints, Firewall};
 use crate::network::plan::commands::{IpCommand, Ipv6Object};
 use crate::network::plan::links::mac_address;
 use crate::network::plan::observed::{Interface, Record};
-use crate::network::plan::rules::{Family, Ruleset};
+use crate::network::plan::rules::{Family, Machine, Ruleset};
 use crate::network::plan::view::{LocalNetwork, Naming};
 use crate::runtime::host::Host;
 
@@ -75,7 +75,10 @@ impl<'a> Ipv6<'a> {
     pub async fn apply(&mut self, networks: &[&LocalNetwork], is_known: bool) -> Result<(), Error> {
         let networks: Vec<_> = networks.iter().copied().filter(|local| local.network.ipv6_subnet.is_some()).collect();
         let (firewall, Firewall { host, naming, .. }) = (self.firewall, self.firewall);
-        let (rules, wanted) = (Ruleset::of(&networks, naming, Family::Ipv6, &[]), wanted_objects(&networks, naming));
+        let filters_bridges =
+            !networks.is_empty() && host.enter(|| super::settings::filters_bridges(Family::Ipv6)).unwrap_or(false);
+        let rules = Ruleset::of(&networks, naming, Family::Ipv6, &Machine { filters_bridges, ..Machine::default() });
+        let wanted = wanted_objects(&networks, naming);
         let (mut present_rules, present) = match self.applied.take().filter(|_| is_known) {
             Some(applied) => applied,
             None => self.prepare(&networks).await?,

@@ -5,6 +5,10 @@
 //! | `SERVICE` or an alias | the virtual IP; with the endpoint mode `dnsrr`, the ready endpoints |
 //! | `tasks.SERVICE` | the ready endpoints |
 //! | `SLOT.SERVICE` | the endpoint of that slot, ready or not |
+//! | a task's name, its host name, or the short id of its container | the task, ready or not |
+//!
+//! Each name may be followed by that of its network. The services of the asking task's own stack win a name; otherwise the
+//! first network that has it does. A task that is not ready gets its own address for its service, as its health check needs.
 //!
 //! `SERVICE`, `tasks.SERVICE` and `_NAME._tcp.SERVICE` (or `_udp`) have an SRV record for the slot of each ready endpoint.
 //! Its port is `NAME` if that is a number, else the target of the service's first published port, else 0.
@@ -12,7 +16,8 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use goat_core::model::{EndpointMode, Protocol};
+use goat_core::endpoints::ServiceEntry;
+use goat_core::model::{EndpointMode, Protocol, TaskId};
 use rand::seq::SliceRandom;
 use simple_dns::rdata::{A, AAAA, PTR, RData, SRV};
 use simple_dns::{CLASS, Name, OPCODE, Packet, PacketFlag, QTYPE, RCODE, ResourceRecord, TYPE};
@@ -46,12 +51,12 @@ pub(crate) enum Lookup {
 }
 
 pub(crate) fn look_up(view: &View, client: Ipv4Addr, name: &str) -> Lookup {
-    let (name, mut networks) = (name.to_ascii_lowercase(), networks_of(view, client));
+    let name = name.to_ascii_lowercase();
     let found = match reversed_address(&name) {
-        Some(address) => networks.find_map(|local| Some(name_of(local, key_of(local, address)?))),
-        None => networks.find_map(|local| {
-            let services = || slots_of(local, &name).map(Lookup::Services);
-            addresses_of(local, &name).map(Lookup::Addresses).or_else(services)
+        Some(address) => networks_of(view, client).find_map(|local| Some(name_of(local, key_of(local, address)?))),
+        None => search(view, client, &name, |scope, name| {
+            let services = || scope.slots_of(name).map(Lookup::Services);
+            scope.addresses_of(name).or_else(|| scope.tasks_named(name)).map(Lookup::Addresses).or_else(services)
         }),
     };
     let is_forwarded = view.endpoint(client).is_some_and(|endpoint| endpoint.forwards_names)
@@ -89,49 +94,101 @@ fn name_of(local: &LocalNetwork, address: Ipv4Addr) -> Lookup {
     of_task.or_else(|| Some(local.services.get(&address)?.name.clone())).map_or(Lookup::Missing, Lookup::Pointer)
 }
 
-fn addresses_of(local: &LocalNetwork, name: &str) -> Option<Vec<Ipv4Addr>> {
-    let (prefix, name) = if local.names.contains_key(name) { ("", name) } else { name.split_once('.')? };
-    let slot: Option<u32> = if ["", "tasks"].contains(&prefix) { None } else { Some(prefix.parse().ok()?) };
-    let mut found = Vec::new();
-    for (address, service) in local.names.get(name)?.iter().filter_map(|address| local.services.get_key_value(address))
-    {
-        let endpoints = local.endpoints.iter().filter(|(_, endpoint)| endpoint.service == service.name);
-        match slot {
-            Some(slot) => {
-                found.extend(endpoints.filter(|(_, endpoint)| endpoint.slot == slot).map(|(address, _)| *address))
-            }
-            None if prefix.is_empty() && service.mode == EndpointMode::Vip => found.push(*address),
-            None => found.extend(local.backends(&service.name)),
-        }
-    }
-    found.sort_unstable();
-    found.dedup();
-    Some(found)
+/// Returns the first result of `find` in the client's networks, in the order of precedence.
+fn search<T>(view: &View, client: Ipv4Addr, name: &str, find: impl Fn(Scope<'_>, &str) -> Option<T>) -> Option<T> {
+    let asker = view.endpoint(client);
+    let mut services = view.network_of(client).into_iter().flat_map(|local| local.services.values());
+    let own = services.find(|service| asker.is_some_and(|asker| asker.service == service.name));
+    let stack = own.map(|service| service.stack.as_str()).filter(|stack| !stack.is_empty());
+    let starting = asker.filter(|asker| !asker.is_ready).map(|asker| asker.task);
+    let networks: Vec<_> = networks_of(view, client).collect();
+    let names = networks.iter().map(|local| (*local, name)).chain(networks.iter().filter_map(|local| {
+        let (name, network) = name.rsplit_once('.')?;
+        let is_meant = network == local.network.name || network.eq_ignore_ascii_case(local.network.docker_name());
+        is_meant.then_some((*local, name))
+    }));
+    let among = |stack| names.clone().find_map(|(local, name)| find(Scope { local, stack, starting }, name));
+    stack.and_then(|stack| among(Some(stack))).or_else(|| among(None))
 }
 
-/// Returns the targets and ports of a name's SRV records.
-fn slots_of(local: &LocalNetwork, name: &str) -> Option<Vec<(String, u16)>> {
-    let (name, protocol, number) = match name.splitn(3, '.').collect::<Vec<_>>()[..] {
-        _ if local.names.contains_key(name) => (name, None, None),
-        [port, "_tcp", name] => (name, Some(Protocol::Tcp), port.strip_prefix('_')?.parse().ok()),
-        [port, "_udp", name] => (name, Some(Protocol::Udp), port.strip_prefix('_')?.parse().ok()),
-        _ => (name.strip_prefix("tasks.")?, None, None),
-    };
-    let mut found = BTreeSet::new();
-    for service in local.names.get(name)?.iter().filter_map(|address| local.services.get(address)) {
-        let published = service.ports.iter().find(|port| protocol.is_none_or(|protocol| port.protocol == protocol));
-        let port = number.or(published.map(|port| port.container_port)).unwrap_or(0);
-        let endpoints = local.backends(&service.name).iter().filter_map(|address| local.endpoints.get(address));
-        found.extend(endpoints.map(|endpoint| (format!("{}.{}", endpoint.slot, endpoint.service), port)));
+/// The part of a network in which a name is looked up.
+#[derive(Clone, Copy)]
+struct Scope<'a> {
+    local: &'a LocalNetwork,
+    /// Only the services of this stack.
+    stack: Option<&'a str>,
+    /// The asking task, if it is not ready.
+    starting: Option<TaskId>,
+}
+
+impl<'a> Scope<'a> {
+    fn contains(&self, service: &ServiceEntry) -> bool {
+        self.stack.is_none_or(|stack| service.stack == stack)
     }
-    Some(found.into_iter().collect())
+
+    /// Returns the services with a name or alias, by virtual IP; `None` if there are none.
+    fn services_named(&self, name: &str) -> Option<Vec<(&'a Ipv4Addr, &'a ServiceEntry)>> {
+        let all = self.local.names.get(name)?.iter().filter_map(|address| self.local.services.get_key_value(address));
+        Some(all.filter(|(_, service)| self.contains(service)).collect::<Vec<_>>()).filter(|found| !found.is_empty())
+    }
+
+    fn addresses_of(&self, name: &str) -> Option<Vec<Ipv4Addr>> {
+        let local = self.local;
+        let (prefix, name) = if local.names.contains_key(name) { ("", name) } else { name.split_once('.')? };
+        let slot: Option<u32> = if ["", "tasks"].contains(&prefix) { None } else { Some(prefix.parse().ok()?) };
+        let mut found = BTreeSet::new();
+        for (address, service) in self.services_named(name)? {
+            let mut endpoints = local.endpoints.iter().filter(|(_, endpoint)| endpoint.service == service.name);
+            if let Some(slot) = slot {
+                found.extend(endpoints.filter(|(_, endpoint)| endpoint.slot == slot).map(|(address, _)| *address));
+                continue;
+            }
+            let asker = self.starting.filter(|_| prefix.is_empty());
+            let own = asker.and_then(|task| endpoints.find(|(_, endpoint)| endpoint.task == task));
+            let own = own.map(|(address, _)| address);
+            if prefix.is_empty() && service.mode == EndpointMode::Vip {
+                found.insert(*own.unwrap_or(address));
+            } else {
+                found.extend(local.backends(&service.name).iter().chain(own));
+            }
+        }
+        Some(found.into_iter().collect())
+    }
+
+    /// Returns the tasks that have a name of their own; `None` if there are none.
+    fn tasks_named(&self, name: &str) -> Option<Vec<Ipv4Addr>> {
+        let is_in_scope = |of: &str| {
+            self.stack.is_none() || self.local.services.values().any(|it| it.name == of && self.contains(it))
+        };
+        let named = self.local.endpoints.iter().filter(|(_, endpoint)| {
+            endpoint.names.iter().any(|own| own.eq_ignore_ascii_case(name)) && is_in_scope(&endpoint.service)
+        });
+        Some(named.map(|(address, _)| *address).collect::<Vec<_>>()).filter(|found| !found.is_empty())
+    }
+
+    /// Returns the targets and ports of a name's SRV records.
+    fn slots_of(&self, name: &str) -> Option<Vec<(String, u16)>> {
+        let local = self.local;
+        let (name, protocol, number) = match name.splitn(3, '.').collect::<Vec<_>>()[..] {
+            _ if local.names.contains_key(name) => (name, None, None),
+            [port, "_tcp", name] => (name, Some(Protocol::Tcp), port.strip_prefix('_')?.parse().ok()),
+            [port, "_udp", name] => (name, Some(Protocol::Udp), port.strip_prefix('_')?.parse().ok()),
+            _ => (name.strip_prefix("tasks.")?, None, None),
+        };
+        let mut found = BTreeSet::new();
+        for (_, service) in self.services_named(name)? {
+            let published = service.ports.iter().find(|port| protocol.is_none_or(|protocol| port.protocol == protocol));
+            let port = number.or(published.map(|port| port.container_port)).unwrap_or(0);
+            let endpoints = local.backends(&service.name).iter().filter_map(|address| local.endpoints.get(address));
+            found.extend(endpoints.map(|endpoint| (format!("{}.{}", endpoint.slot, endpoint.service), port)));
+        }
+        Some(found.into_iter().collect())
+    }
 }
 
 /// Looks up a name for a query of the type SRV.
 pub(crate) fn look_up_services(view: &View, client: Ipv4Addr, name: &str) -> Lookup {
-    let lowercase = name.to_ascii_lowercase();
-    networks_of(view, client)
-        .find_map(|local| slots_of(local, &lowercase))
+    search(view, client, &name.to_ascii_lowercase(), |scope, name| scope.slots_of(name))
         .map_or_else(|| look_up(view, client, name), Lookup::Services)
 }
 

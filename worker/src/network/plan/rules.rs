@@ -6,6 +6,9 @@
 //! | `postrouting` | make replies return through this node; masquerade packets that leave a network |
 //! | `forward`, `isolate`, `from_*` | keep networks apart from each other and from the outside |
 //! | `input`, `tunnel` | accept tunneled packets only from other nodes, and DNS queries only from the own bridge |
+//! | `queries`, `answers` | move port 53 of the gateways to [`DNS_SERVER_PORT`] and back, unseen by other firewalls |
+//!
+//! In the kernel, each name begins with [`CHAIN_PREFIX`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
@@ -15,14 +18,26 @@ use goat_core::model::network::{Ipv4Net, PEER_PORT, VXLAN_PORT};
 use goat_core::model::{EndpointMode, Protocol};
 use goat_proto::convert::WireEnum;
 
-use super::view::{LocalNetwork, Naming};
-use crate::runtime::docker::networks::network_name;
+use super::view::{LocalNetwork, Naming, default_route};
 
+/// Keeps the name of a chain from becoming a keyword of `nft`, as `tunnel` has.
+pub(crate) const CHAIN_PREFIX: &str = "goat_";
+/// The port on which the agent's DNS servers listen. On port 53, they would keep other servers from using all addresses.
+pub(crate) const DNS_SERVER_PORT: u16 = 4_753;
 const IS_DNS: &str = "meta l4proto { tcp, udp } th dport 53";
 
 /// The rules of each chain.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Ruleset(pub BTreeMap<String, Vec<String>>);
+
+/// The properties of the machine on which rules depend.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Machine {
+    /// Its DNS servers.
+    pub resolvers: Vec<Ipv4Addr>,
+    /// Whether the firewall sees packets that stay on their bridge (br_netfilter).
+    pub filters_bridges: bool,
+}
 
 /// A version of IP. Each has its own table. It is shown with its name in nftables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,6 +75,10 @@ fn set_of(elements: impl IntoIterator<Item = impl Display>) -> String {
     format!("{{ {} }}", elements.into_iter().map(|element| element.to_string()).collect::<Vec<_>>().join(", "))
 }
 
+fn goto(chain: &str) -> String {
+    format!("goto {CHAIN_PREFIX}{chain}")
+}
+
 /// Returns the expression that chooses one of the targets.
 fn choice(targets: impl ExactSizeIterator<Item = impl Display>) -> String {
     let count = targets.len();
@@ -70,11 +89,11 @@ fn choice(targets: impl ExactSizeIterator<Item = impl Display>) -> String {
 }
 
 impl Ruleset {
-    /// All networks must have the family. `resolvers` are the machine's DNS servers.
-    pub fn of(networks: &[&LocalNetwork], naming: &Naming, family: Family, resolvers: &[Ipv4Addr]) -> Self {
-        let mut builder = Builder { rules: Self::default(), networks, naming, ip: family };
+    /// All networks must have the family.
+    pub fn of(networks: &[&LocalNetwork], naming: &Naming, family: Family, machine: &Machine) -> Self {
+        let mut builder = Builder { rules: Self::default(), networks, naming, machine, ip: family };
         if !networks.is_empty() {
-            builder.add_all(resolvers);
+            builder.add_all();
         }
         builder.rules
     }
@@ -84,15 +103,19 @@ struct Builder<'a> {
     rules: Ruleset,
     networks: &'a [&'a LocalNetwork],
     naming: &'a Naming,
+    machine: &'a Machine,
     ip: Family,
 }
 
 impl Builder<'_> {
-    fn add_all(&mut self, resolvers: &[Ipv4Addr]) {
+    fn add_all(&mut self) {
         let (networks, naming) = (self.networks, self.naming);
         let tunnels = format!("{{ \"{}\", \"{}\" }}", naming.tunnel(), naming.encrypted_tunnel());
         match self.ip {
-            Family::Ipv4 => self.protect_tunnel(),
+            Family::Ipv4 => {
+                self.protect_tunnel();
+                self.move_dns_port();
+            }
             // The firewall may also see packets that stay on their bridge. Only those have this hop limit.
             Family::Ipv6 => {
                 self.add("isolate", "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } ip6 hoplimit 255 accept")
@@ -101,7 +124,7 @@ impl Builder<'_> {
         self.add("input", format!("iifname {tunnels} ct state != {{ established, related }} drop"));
         networks.iter().filter(|local| local.network.is_encrypted).for_each(|local| self.forbid_plain_text(local));
         for direction in ["iifname", "oifname"] {
-            self.add("forward", format!("{direction} \"{}*\" goto isolate", naming.prefix));
+            self.add("forward", format!("{direction} \"{}*\" {}", naming.prefix, goto("isolate")));
         }
         self.add("isolate", "ct state established,related accept");
         // Such a packet would not be translated, and its receiver would reset the connection.
@@ -112,7 +135,7 @@ impl Builder<'_> {
         for local in networks {
             self.isolate(local);
             self.add_services(local);
-            self.add_attached(local, resolvers);
+            self.add_attached(local);
         }
         self.add("isolate", format!("iifname != {tunnels} ct status dnat accept"));
         self.add("isolate", "drop");
@@ -126,7 +149,7 @@ impl Builder<'_> {
     fn protect_tunnel(&mut self) {
         let is_tunneled = format!("udp dport {VXLAN_PORT} @th,96,24 {}", self.naming.vni);
         self.add("forward", format!("{is_tunneled} drop"));
-        self.add("input", format!("{is_tunneled} goto tunnel"));
+        self.add("input", format!("{is_tunneled} {}", goto("tunnel")));
         self.add("tunnel", "meta iifkind \"bridge\" fib saddr . iif oif missing drop");
         let peers: BTreeSet<_> = self.networks.iter().flat_map(|local| local.remote_slices.values()).collect();
         if !peers.is_empty() {
@@ -135,6 +158,26 @@ impl Builder<'_> {
             self.add("forward", format!("ip daddr {} tcp dport {PEER_PORT} drop", set_of(peers)));
         }
         self.add("tunnel", "drop");
+    }
+
+    fn move_dns_port(&mut self) {
+        let named = self.networks.iter().filter(|local| !local.network.is_ingress());
+        let gateways: Vec<_> = named.map(|local| local.gateway).collect();
+        if gateways.is_empty() {
+            return;
+        }
+        let gateways = set_of(gateways);
+        for protocol in ["tcp", "udp"] {
+            self.add("input", format!("ip daddr {gateways} {protocol} dport {DNS_SERVER_PORT} drop"));
+            self.add(
+                "queries",
+                format!("ip daddr {gateways} {protocol} dport 53 {protocol} dport set {DNS_SERVER_PORT}"),
+            );
+            self.add(
+                "answers",
+                format!("ip saddr {gateways} {protocol} sport {DNS_SERVER_PORT} {protocol} sport set 53"),
+            );
+        }
     }
 
     /// Also applies to established connections, and while routes are missing.
@@ -154,7 +197,7 @@ impl Builder<'_> {
         // In the ingress network, only gateways open connections.
         let senders = if is_ingress { ip.is_from_gateway(local) + " " } else { String::new() };
         self.add("isolate", format!("iifname \"{tunnel}\" {ip} daddr {slice} {ip} saddr {subnet} {senders}accept"));
-        self.add("isolate", format!("iifname \"{bridge}\" goto {chain}"));
+        self.add("isolate", format!("iifname \"{bridge}\" {}", goto(chain)));
         self.add(chain, format!("{ip} saddr != {slice} drop"));
         if !is_ingress {
             // The address was not translated, so its service has no ready endpoint.
@@ -182,21 +225,32 @@ impl Builder<'_> {
                 0 => self.add(&chain, "return"),
                 _ => self.add(&chain, format!("dnat to {}", choice(backends))),
             }
-            targets.push(format!("{} : goto {chain}", ip.address(local, *address)));
+            targets.push(format!("{} : {}", ip.address(local, *address), goto(&chain)));
         }
         let (bridge, slice) = (self.naming.bridge(local), ip.range(local, local.slice()));
         if !targets.is_empty() {
             let chain = format!("services_{:08x}", local.gateway.to_bits());
             let range = ip.range(local, local.network.virtual_range());
-            self.add("prerouting", format!("iifname \"{bridge}\" {ip} daddr {range} goto {chain}"));
+            self.add("prerouting", format!("iifname \"{bridge}\" {ip} daddr {range} {}", goto(&chain)));
             self.add(&chain, format!("{ip} daddr vmap {}", set_of(targets)));
         }
-        // An endpoint on the same bridge would answer directly, with its own address.
-        let gateway = ip.address(local, local.gateway);
-        self.add("postrouting", format!("{ip} saddr {slice} {ip} daddr {slice} ct status dnat snat to {gateway}"));
+        // An endpoint on the same bridge answers directly. Unless the firewall sees that answer, it has the wrong address.
+        // A task that is its own endpoint does not even send it.
+        let is_direct = if self.machine.filters_bridges && !local.network.is_ingress() {
+            let own = local.local_endpoints().map(|(address, _)| ip.address(local, *address));
+            let pairs: Vec<_> = own.map(|address| format!("{address} . {address}")).collect();
+            if pairs.is_empty() {
+                return;
+            }
+            format!("{ip} saddr . {ip} daddr {}", set_of(pairs))
+        } else {
+            format!("{ip} saddr {slice} {ip} daddr {slice}")
+        };
+        self.add("postrouting", format!("{is_direct} ct status dnat snat to {}", ip.address(local, local.gateway)));
     }
 
-    fn add_attached(&mut self, local: &LocalNetwork, resolvers: &[Ipv4Addr]) {
+    fn add_attached(&mut self, local: &LocalNetwork) {
+        let resolvers = &self.machine.resolvers;
         let Some(range) = local.attached_range() else { return };
         let (ip, gateway) = (self.ip, self.ip.address(local, local.gateway));
         let is_attached = format!("{ip} saddr {}", ip.range(local, range));
@@ -214,8 +268,8 @@ impl Builder<'_> {
     fn add_ingress(&mut self, ingress: &LocalNetwork) {
         let (ip, networks) = (self.ip, self.networks);
         let loopback = if ip == Family::Ipv4 { "127.0.0.0/8" } else { "::1" };
-        self.add("prerouting", "fib daddr type local jump published");
-        self.add("output", format!("{ip} daddr != {loopback} fib daddr type local jump published"));
+        self.add("prerouting", format!("fib daddr type local jump {CHAIN_PREFIX}published"));
+        self.add("output", format!("{ip} daddr != {loopback} fib daddr type local jump {CHAIN_PREFIX}published"));
         // Port 53 of a gateway belongs to the DNS server.
         let gateways = set_of(networks.iter().map(|local| ip.address(local, local.gateway)));
         self.add("published", format!("{ip} daddr {gateways} {IS_DNS} return"));
@@ -234,7 +288,7 @@ impl Builder<'_> {
                     &format!("port_{name}_{port}"),
                     format!("meta l4proto {name} dnat {ip} addr . port to {targets}"),
                 );
-                numbers.push(format!("{port} : goto port_{name}_{port}"));
+                numbers.push(format!("{port} : {}", goto(&format!("port_{name}_{port}"))));
                 translated.extend(found.is_translated.then_some(*port));
             }
             if !numbers.is_empty() {
@@ -248,20 +302,28 @@ impl Builder<'_> {
             let is_ingress = format!("ct status dnat meta l4proto {name} ct original proto-dst {}", set_of(translated));
             self.add("postrouting", format!("{ip} daddr {subnet} {is_ingress} snat to {gateway}"));
         }
+        if ip == Family::Ipv4 {
+            self.add_localhost();
+        }
+    }
+
+    /// Linux can route packets from 127.0.0.1 to other interfaces, but none from ::1. Other addresses on loopback belong to
+    /// programs such as systemd-resolved.
+    fn add_localhost(&mut self) {
+        let own = format!("\"{}*\"", self.naming.prefix);
+        self.add("output", format!("ip daddr 127.0.0.1 jump {CHAIN_PREFIX}published"));
+        self.add("postrouting", format!("ip saddr 127.0.0.0/8 oifname {own} masquerade"));
+        // With `route_localnet`, containers could reach programs that listen on loopback, or pose as one (CVE-2020-8558).
+        self.add("input", format!("iifname {own} ip saddr 127.0.0.0/8 drop"));
+        self.add("input", format!("iifname {own} ip daddr 127.0.0.0/8 ct state != {{ established, related }} drop"));
     }
 }
 
 /// Returns the address of a local task in the network that has its default route, since replies to a client leave there.
-/// Docker chooses the first network by name that is not internal.
 fn outgoing_address<'a>(
     ingress: &LocalNetwork,
     address: Ipv4Addr,
     networks: &[&'a LocalNetwork],
 ) -> Option<(&'a LocalNetwork, Ipv4Addr)> {
-    let (task, node) = (ingress.endpoints.get(&address)?.task, ingress.node_of(address)?.node);
-    let candidates = networks
-        .iter()
-        .filter(|local| !local.network.is_internal)
-        .filter_map(|local| Some((*local, *local.local_endpoints().find(|(_, endpoint)| endpoint.task == task)?.0)));
-    candidates.min_by_key(|(local, _)| network_name(node, &local.network.name, local.network.is_attachable))
+    default_route(ingress.endpoints.get(&address)?.task, networks.iter().copied())
 }

@@ -9,6 +9,7 @@ use goat_core::model::network::Ipv4Net;
 use goat_core::model::{ClusterId, Network, NodeId, Protocol, TaskId};
 
 use super::liveness::{EndpointState, Liveness};
+use crate::runtime::docker::networks::network_name;
 
 /// The beginning of the names of the interfaces of all agents.
 pub(crate) const INTERFACE_PREFIX: &str = "gt";
@@ -212,6 +213,21 @@ impl LocalNetwork {
         }
         ports
     }
+}
+
+/// Returns the network with the default route of a local task, and its address there. Daemons before API 1.48 accept no
+/// priorities, so this is their choice: of the networks that are not internal, those with IPv6 first, and then by name.
+pub(crate) fn default_route<'a>(
+    task: TaskId,
+    networks: impl Iterator<Item = &'a LocalNetwork>,
+) -> Option<(&'a LocalNetwork, Ipv4Addr)> {
+    let candidates = networks
+        .filter(|local| !local.network.is_internal)
+        .filter_map(|local| Some((local, *local.local_endpoints().find(|(_, endpoint)| endpoint.task == task)?.0)));
+    candidates.min_by_key(|(local, _)| {
+        let Network { name, is_attachable, ipv6_subnet, .. } = &local.network;
+        (ipv6_subnet.is_none(), local.node_of(local.gateway).map(|own| network_name(own.node, name, *is_attachable)))
+    })
 }
 
 /// Chooses the endpoints of each service that have the best state.

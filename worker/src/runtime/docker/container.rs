@@ -1,11 +1,13 @@
 //! Converts a task into a container's configuration, and the daemon's answers back into an observed task.
 
+mod agent_mounts;
 pub(super) mod create;
 pub(crate) mod fence;
 pub(super) mod foreign;
 pub(super) mod forgotten;
 pub(super) mod inspect;
 pub(super) mod labels;
+mod permit;
 pub(super) mod settings;
 pub(super) mod stop;
 
@@ -25,8 +27,8 @@ use super::{DockerRuntime, volumes};
 use crate::task::{Exit, StartRequest, TaskMeta, files};
 use labels::Limits;
 
-/// The container's name: readable and unique per task.
-pub(super) fn name(meta: &TaskMeta) -> String {
+/// The name that earlier versions gave a container.
+pub(super) fn earlier_name(meta: &TaskMeta) -> String {
     format!("goat-{}-{}-{}", meta.service, meta.slot, meta.task)
 }
 
@@ -84,7 +86,7 @@ fn host_config(request: &StartRequest, cpus: Option<u64>) -> HostConfig {
     let mounts = spec
         .mounts
         .iter()
-        .map(|mount| volumes::with_labels(options::mount(mount, request.expand(&mount.source)), mount, request))
+        .map(|mount| volumes::with_labels(options::mount(mount, request.source_of(mount)), mount, request))
         .chain(files);
     HostConfig {
         memory,
@@ -198,6 +200,5 @@ mod tests {
             "earlier output is kept when a file is full"
         );
         assert_eq!(host.restart_policy.and_then(|policy| policy.name), Some(RestartPolicyNameEnum::NO));
-        assert_eq!(name(&request.meta), "goat-web-1-000000000005");
     }
 }

@@ -30,12 +30,16 @@ use super::super::{Error, Event, ObservedState, ObservedTask, Runtime};
 use super::DockerRuntime;
 use super::container::{labels, settings};
 use super::daemon::daemon_info::has_live_restore;
+use super::daemon::timeouts;
 use super::daemon::unseen_restart::{self, DAEMON_RESTARTED, attribute_to_daemon, runtime_down_failure};
 use crate::task::Exit;
 use container_events::{ContainerAction, ContainerEvent, EventHistory};
 
 const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which networks are listed, which a deadlocked daemon cannot do although it answers pings (moby/moby#46661).
+const DEADLOCK_INTERVAL: Duration = Duration::from_secs(10);
+const DEADLOCKED: &str = "the daemon answers pings, but does not list its networks: it hangs; restart Docker";
 const BACKOFF: Backoff = Backoff::new(100, 2_000);
 /// Also request events from this long before the stream was opened. Events may be handled twice.
 const EVENTS_OVERLAP_S: u64 = 2;
@@ -80,7 +84,8 @@ async fn watch_connection(runtime: &DockerRuntime, events: &Events, was_down: bo
     let stops_containers = was_down && !has_live_restore(&client).await?;
     let stopped_until_ms = stops_containers.then(clock::now_ms);
     let (resync, is_shutting_down) = (Notify::new(), AtomicBool::new(false));
-    let connection = Connection { stopped_until_ms, runtime, client, events, resync, is_shutting_down };
+    let is_deadlocked = AtomicBool::new(false);
+    let connection = Connection { stopped_until_ms, runtime, client, events, resync, is_shutting_down, is_deadlocked };
     runtime.outage.set_connected(true);
     if connection.report_up().await.is_err() {
         return Ok(None);
@@ -90,8 +95,19 @@ async fn watch_connection(runtime: &DockerRuntime, events: &Events, was_down: bo
         stream_end = connection.watch_images() => stream_end,
         ReceiverClosed = connection.run_resyncs(stops_containers) => None,
         ReceiverClosed = connection.run_pings() => None,
+        never = watch_for_deadlock(&connection.client, &connection.is_deadlocked) => match never {},
     };
     Ok(stream_end)
+}
+
+async fn watch_for_deadlock(client: &Docker, is_deadlocked: &AtomicBool) -> std::convert::Infallible {
+    loop {
+        if !is_deadlocked.load(Ordering::Relaxed) {
+            tokio::time::sleep(DEADLOCK_INTERVAL).await;
+        }
+        let listing = tokio::time::timeout(timeouts::LIST, client.list_networks(None::<query::ListNetworksOptions>));
+        is_deadlocked.store(listing.await.is_err(), Ordering::Relaxed);
+    }
 }
 
 /// One connection to the daemon.
@@ -106,6 +122,7 @@ struct Connection<'a> {
     resync: Notify,
     /// The daemon reported an exit and did not answer a ping right after it.
     is_shutting_down: AtomicBool,
+    is_deadlocked: AtomicBool,
 }
 
 impl Connection<'_> {
@@ -125,6 +142,7 @@ impl Connection<'_> {
         loop {
             tokio::time::sleep(PING_INTERVAL).await;
             let sent = match self.runtime.ping_daemon().await {
+                Ok(()) if self.is_deadlocked.load(Ordering::Relaxed) => self.report_down(DEADLOCKED.into()).await,
                 Ok(()) if self.runtime.outage.is_responding() => Ok(()),
                 Ok(()) => self.report_up().await,
                 Err(error) => self.report_down(error.to_string()).await,

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bollard::Docker;
 use bollard::auth::DockerCredentials;
+use bollard::models::CreateImageInfo;
 use bollard::query_parameters as query;
 use futures::future::{BoxFuture, Shared, WeakShared};
 use futures::stream::BoxStream;
@@ -17,6 +18,7 @@ use goat_core::model::image::{ImageReference, canonical_reference};
 use goat_core::model::{FailureReason, ImageInfo, PullPolicy};
 use goat_proto::v1::RegistryLogin;
 use parking_lot::Mutex;
+use tokio::time::{Instant, timeout_at};
 use tracing::warn;
 
 use super::super::Error;
@@ -141,7 +143,7 @@ pub(super) async fn resolve(source: &ImageSource, image: &str) -> Result<String,
     let client = &source.client;
     let local = with_timeout(timeouts::INSPECT, client.inspect_image(image)).await;
     // An image that was pushed to another registry has a digest there.
-    let repository = ImageReference::split(image).name;
+    let repository = ImageReference::split(image).short_name();
     let has_digest = |digest: &String| digest.split('@').next() == Some(repository);
     if local.as_ref().is_ok_and(|local| !local.repo_digests.iter().flatten().any(has_digest)) {
         return Err(Error::local_image());
@@ -170,20 +172,22 @@ async fn pull(source: &ImageSource, image: &str) -> Result<(), Error> {
     wait_for_pull(source.client.create_image(Some(options), None, credentials).boxed(), image, source.stall).await
 }
 
-/// Waits for the end of a pull. There is no limit while it makes progress.
-async fn wait_for_pull<T>(
-    mut progress: BoxStream<'_, Result<T, bollard::errors::Error>>,
+/// Waits for the end of a pull. There is no limit while it makes progress. The containerd image store repeats its last
+/// message about each layer, which is none.
+async fn wait_for_pull(
+    mut messages: BoxStream<'_, Result<CreateImageInfo, bollard::errors::Error>>,
     image: &str,
     stall: Duration,
 ) -> Result<(), Error> {
-    loop {
-        match tokio::time::timeout(stall, progress.next()).await {
-            Ok(None) => return Ok(()),
-            Ok(Some(Ok(_))) => {}
-            Ok(Some(Err(error))) => return Err(DockerError::from(error).into_pull_error(image)),
-            Err(_) => return Err(stalled(stall)),
+    let (mut layers, mut deadline) = (HashMap::new(), Instant::now() + stall);
+    while let Some(message) = timeout_at(deadline, messages.next()).await.map_err(|_| stalled(stall))? {
+        let message = message.map_err(|error| DockerError::from(error).into_pull_error(image))?;
+        let progress = (message.status, message.progress_detail.and_then(|detail| detail.current));
+        if layers.insert(message.id, progress.clone()) != Some(progress) {
+            deadline = Instant::now() + stall;
         }
     }
+    Ok(())
 }
 
 fn stalled(stall: Duration) -> Error {
@@ -218,16 +222,20 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_pull_may_take_any_time_while_it_makes_progress() {
-        let pull_with_pauses = |pause: Duration, count: usize| {
-            let progress = futures::stream::iter(0..count).then(move |_| async move {
+        let pull_with_pauses = |pause: Duration, count: i64, bytes_per_message: i64| {
+            let progress = futures::stream::iter(0..count).then(move |number| async move {
                 tokio::time::sleep(pause).await;
-                Ok::<(), bollard::errors::Error>(())
+                let detail = bollard::models::ProgressDetail { current: Some(number * bytes_per_message), total: None };
+                let id = Some(format!("layer {}", number % 2));
+                Ok(CreateImageInfo { id, progress_detail: Some(detail), ..CreateImageInfo::default() })
             });
             wait_for_pull(progress.boxed(), "a:1", timeouts::PULL_STALL)
         };
         let short_pause = timeouts::PULL_STALL - Duration::from_secs(1);
-        assert_eq!(pull_with_pauses(short_pause, 1_000).await, Ok(()), "33 hours");
-        assert_eq!(pull_with_pauses(timeouts::PULL_STALL * 2, 1).await, Err(stalled(timeouts::PULL_STALL)));
+        assert_eq!(pull_with_pauses(short_pause, 1_000, 1).await, Ok(()), "33 hours");
+        let given_up = Err(stalled(timeouts::PULL_STALL));
+        assert_eq!(pull_with_pauses(timeouts::PULL_STALL * 2, 1, 1).await, given_up);
+        assert_eq!(pull_with_pauses(Duration::from_millis(100), 10_000, 0).await, given_up, "repeated messages");
     }
 
     #[tokio::test]

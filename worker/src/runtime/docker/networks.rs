@@ -59,8 +59,9 @@ impl Bridge {
         [ipv4].into_iter().chain(ipv6()).map(config).collect()
     }
 
-    fn request(&self, node: NodeId) -> NetworkCreateRequest {
-        let options = [
+    /// With `has_nftables`, no rule of the agent can override Docker's, so Docker must not isolate the network.
+    fn request(&self, node: NodeId, has_nftables: bool) -> NetworkCreateRequest {
+        let mut options = vec![
             ("bridge.name", self.name.clone()),
             ("driver.mtu", self.mtu.to_string()),
             // Docker would also masquerade packets for other nodes.
@@ -69,13 +70,18 @@ impl Bridge {
             // From version 28 on, Docker drops packets for containers that arrive on other interfaces.
             ("bridge.trusted_host_interfaces", self.tunnel.clone()),
         ];
+        if has_nftables {
+            let modes = ["bridge.gateway_mode_ipv4", "bridge.gateway_mode_ipv6"];
+            options.extend(modes.map(|mode| (mode, "nat-unprotected".to_owned())));
+        }
+        let options = options.into_iter().map(|(key, value)| (format!("com.docker.network.{key}"), value));
         NetworkCreateRequest {
             name: self.docker_name(node),
             enable_ipv6: Some(self.network.ipv6_subnet.is_some()),
             driver: Some("bridge".into()),
-            internal: Some(self.network.is_internal),
+            internal: Some(self.network.is_internal && !has_nftables),
             ipam: Some(Ipam { config: Some(self.addresses()), ..Ipam::default() }),
-            options: Some(options.map(|(key, value)| (format!("com.docker.network.{key}"), value)).into()),
+            options: Some(options.collect()),
             labels: Some([(labels::NODE.into(), node.to_string()), (SETTINGS_LABEL.into(), self.settings())].into()),
             ..NetworkCreateRequest::default()
         }
@@ -131,7 +137,8 @@ impl DockerNetworks {
             } else if is_taken(&client, &bridge.docker_name(self.node)).await? {
                 Some("the daemon has another network with this name; remove that one".to_owned())
             } else {
-                refusal(with_timeout(timeouts::REMOVE, client.create_network(bridge.request(self.node))).await)?
+                let request = bridge.request(self.node, has_nftables(&client).await?);
+                refusal(with_timeout(timeouts::REMOVE, client.create_network(request)).await)?
             };
             match refused {
                 None => _ = result.ready.insert(bridge.gateway),
@@ -153,6 +160,12 @@ impl DockerNetworks {
     }
 }
 
+/// Whether the daemon's firewall backend is nftables, which exists from Docker 29 on.
+async fn has_nftables(client: &Docker) -> Result<bool, Error> {
+    let info = with_timeout(timeouts::INSPECT, client.info()).await.map_err(DockerError::into_unreachable)?;
+    Ok(info.firewall_backend.and_then(|backend| backend.driver).is_some_and(|driver| driver.starts_with("nftables")))
+}
+
 /// Before API version 1.44, Docker would create a second network with the name, and then find neither by it.
 async fn is_taken(client: &Docker, name: &str) -> Result<bool, Error> {
     let listed = with_timeout(timeouts::LIST, client.list_networks(None::<query::ListNetworksOptions>)).await;
@@ -168,11 +181,23 @@ fn refusal<T>(result: Result<T, DockerError>) -> Result<Option<String>, Error> {
     }
 }
 
-fn endpoint(address: &TaskAddress) -> EndpointSettings {
+fn endpoint(address: &TaskAddress, request: &StartRequest) -> EndpointSettings {
     let (ipv4_address, ipv6_address) =
         (Some(address.address.to_string()), address.ipv6_address.map(|ip| ip.to_string()));
     let fixed = EndpointIpamConfig { ipv4_address, ipv6_address, ..EndpointIpamConfig::default() };
-    EndpointSettings { ipam_config: Some(fixed), ..EndpointSettings::default() }
+    let gw_priority = (request.outgoing_address == Some(address.address)).then_some(1);
+    EndpointSettings { ipam_config: Some(fixed), gw_priority, ..EndpointSettings::default() }
+}
+
+/// Returns the service's options, or else those in the machine's resolv.conf, without `ndots`: with any value of it,
+/// Docker's resolver does not forward names that have no dot.
+fn resolver_options(own: &[String], resolv_conf: &str) -> Vec<String> {
+    let of_machine =
+        resolv_conf.lines().filter_map(|line| line.strip_prefix("options")).flat_map(str::split_whitespace);
+    let mut options = if own.is_empty() { of_machine.map(str::to_owned).collect() } else { own.to_vec() };
+    options.retain(|option| !option.contains("ndots"));
+    // Docker takes an empty list for the machine's options. This one is the default of resolvers.
+    if options.is_empty() { vec!["attempts:2".into()] } else { options }
 }
 
 /// Puts a container into its first network of the cluster, and lets it ask the DNS server there before its own.
@@ -183,8 +208,11 @@ pub(super) fn with_first_network(mut body: ContainerCreateBody, request: &StartR
     host.network_mode = Some(name.clone());
     if first.network != INGRESS {
         host.dns.get_or_insert_default().insert(0, first.gateway.to_string());
+        let of_machine = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+        host.dns_options = Some(resolver_options(&request.spec.container.dns_options, &of_machine));
     }
-    body.networking_config = Some(NetworkingConfig { endpoints_config: Some([(name, endpoint(first))].into()) });
+    body.networking_config =
+        Some(NetworkingConfig { endpoints_config: Some([(name, endpoint(first, request))].into()) });
     body
 }
 
@@ -196,11 +224,24 @@ pub(super) async fn connect_others(
 ) -> Result<(), DockerError> {
     for address in request.addresses.iter().skip(1) {
         let connection =
-            NetworkConnectRequest { container: container.into(), endpoint_config: Some(endpoint(address)) };
+            NetworkConnectRequest { container: container.into(), endpoint_config: Some(endpoint(address, request)) };
         let name = network_name(request.node_id, &address.network, address.is_attachable);
         // Somebody may have removed the network, which the agent then creates again.
         let connected = with_timeout(timeouts::INSPECT, client.connect_network(&name, connection)).await;
         connected.map_err(|error| DockerError::Classified(error.into_unreachable()))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_container_in_a_network_never_gets_the_option_ndots() {
+        let machine = "nameserver 127.0.0.11\noptions edns0 ndots:0\noptions trust-ad\n";
+        assert_eq!(resolver_options(&[], machine), ["edns0", "trust-ad"]);
+        assert_eq!(resolver_options(&["ndots:2".into(), "rotate".into()], machine), ["rotate"]);
+        assert_eq!(resolver_options(&[], "options ndots:0"), ["attempts:2"]);
+    }
 }

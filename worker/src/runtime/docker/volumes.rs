@@ -82,7 +82,7 @@ pub(super) fn with_labels(mut converted: Mount, mount: &model::Mount, request: &
 
 /// Returns the label with the paths that a task writes, if it has any.
 pub(super) fn paths_label(request: &StartRequest) -> Option<(String, String)> {
-    let record = |mount: &model::Mount| volume::path_record(&request.expand(&mount.source), &request.meta.service);
+    let record = |mount: &model::Mount| volume::path_record(&request.source_of(mount), &request.meta.service);
     let records: Vec<String> = volume::path_mounts(&request.spec).map(record).collect();
     (!records.is_empty()).then(|| (PATHS.into(), serde_json::to_string(&records).expect("texts are valid JSON")))
 }

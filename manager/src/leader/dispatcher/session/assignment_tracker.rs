@@ -190,6 +190,9 @@ fn items(state: &State, tasks: Vec<NodeTask<'_>>, trace_links: &TraceLinks) -> V
         let mut assignment = convert::assignment(&state.with_borrowed(task), &service.spec.name, desired);
         assignment.lease_policy = lease.policy.map(convert::WireEnum::wire_name).unwrap_or_default().into();
         assignment.unconfirmed_version = lease.unconfirmed_version.map_or(0, |version| version.0);
+        assignment.docker_name = spec.unusual_task_name(task.slot, task.node, task.id).unwrap_or_default();
+        assignment.has_cluster_api =
+            spec.mounts_docker_socket() && task.node.is_some_and(|node| state.shares_docker_api_with(node));
         assignment.addresses = addresses_of(state, task).into_iter().map(Into::into).collect();
         let required = goat_core::state::required_data(state, task).into_iter();
         assignment.required_data =

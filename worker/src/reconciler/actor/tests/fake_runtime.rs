@@ -131,7 +131,7 @@ impl Runtime for FakeRuntime {
         Ok(Vec::new())
     }
 
-    async fn disk_root(&self) -> Result<PathBuf, Error> {
-        Ok(PathBuf::new())
+    async fn data_directories(&self) -> Result<Vec<PathBuf>, Error> {
+        Ok(vec![PathBuf::new()])
     }
 }

@@ -1,10 +1,13 @@
 //! Creates a task's container. There is no limit on the time while the daemon answers pings: it fills a new volume with
 //! the files of the image first, which may take minutes on a slow disk.
 
+use bollard::models::ContainerCreateBody;
 use bollard::query_parameters as query;
 use goat_core::model::{HealthCheck, HealthProbe, ProbeRequest};
+use tracing::warn;
 
-use super::inspect;
+use super::{agent_mounts, inspect, permit};
+use crate::runtime::docker::daemon::daemon_info::daemon_info;
 use crate::runtime::docker::daemon::error::DockerError;
 use crate::runtime::docker::daemon::timeouts;
 use crate::runtime::docker::{DockerRuntime, container, networks, volumes};
@@ -13,7 +16,7 @@ use crate::task::{Exit, StartRequest};
 
 /// Implements `Runtime::create`.
 pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartRequest) -> Result<CreateOutcome, Error> {
-    let name = container::name(&request.meta);
+    let name = request.container_name();
     volumes::check(runtime, request).await?;
     // Try again after removing a container that never ran and blocked the name.
     for _ in 0..2 {
@@ -41,13 +44,48 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
     Err(Error::Unreachable { problem: format!("the name {name} is still in use") })
 }
 
+/// Returns the configuration of the container for this daemon, without its permit.
+async fn configure(runtime: &DockerRuntime, request: &StartRequest) -> Result<ContainerCreateBody, Error> {
+    let cpus = container::daemon_cpus_for(runtime, request).await?;
+    let mut body = networks::with_first_network(container::body(request, runtime.node, cpus), request);
+    let host = body.host_config.get_or_insert_default();
+    if request.has_cluster_api {
+        agent_mounts::replace_docker_socket(host, request.node_id, &runtime.socket);
+    }
+    if !request.spec.files.is_empty() && daemon_info(runtime).await?.has_selinux {
+        agent_mounts::relabel_files(host, request.node_id);
+    }
+    Ok(body)
+}
+
 async fn create_named(runtime: &DockerRuntime, name: &str, request: &StartRequest) -> Result<String, DockerError> {
-    let cpus = container::daemon_cpus_for(runtime, request).await.map_err(DockerError::Classified)?;
+    let body = configure(runtime, request).await.map_err(DockerError::Classified)?;
     let client = runtime.client().map_err(DockerError::Classified)?.with_timeout(timeouts::UNLIMITED);
-    let options = query::CreateContainerOptionsBuilder::default().name(name).build();
-    let body = networks::with_first_network(container::body(request, runtime.node, cpus), request);
-    let create = client.create_container(Some(options), body);
-    let created = runtime.outage.unless_down(timeouts::PATIENCE, create).await.map_err(DockerError::Classified)?;
+    let create = async |body| {
+        let options = query::CreateContainerOptionsBuilder::default().name(name).build();
+        let create = client.create_container(Some(options), body);
+        let created = runtime.outage.unless_down(timeouts::PATIENCE, create).await.map_err(DockerError::Classified)?;
+        created.map_err(DockerError::from)
+    };
+    let without_permit = |error: &dyn std::fmt::Display| {
+        warn!(task_id = %request.meta.task, %error, "a leased task gets no permit; Docker must see the agent's /dev/shm");
+    };
+    let permit = request.meta.on_disconnect.is_leased().then(|| permit::issue(runtime.node, request.meta.task));
+    let created = match permit.and_then(|issued| issued.inspect_err(|error| without_permit(error)).ok()) {
+        None => create(body).await,
+        Some(permit) => {
+            let (mut permitted, source) = (body.clone(), permit.source.clone().unwrap_or_default());
+            permitted.host_config.get_or_insert_default().mounts.get_or_insert_default().push(permit);
+            match create(permitted).await {
+                Err(DockerError::Response { message, .. }) if message.contains(&source) => {
+                    without_permit(&message);
+                    permit::revoke(runtime.node, request.meta.task);
+                    create(body).await
+                }
+                created => created,
+            }
+        }
+    };
     if !request.spec.mounts.is_empty() {
         runtime.volumes.is_outdated.notify_one();
     }

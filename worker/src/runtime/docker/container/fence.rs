@@ -1,10 +1,11 @@
 //! Ends a container permanently, given only its id.
 //!
-//! Docker has no call that forbids starting a container. A CPU quota of 0.1 ms has this effect: Docker accepts it for a
-//! container that does not run, but the kernel accepts no quota below 1 ms (`min_cfs_quota_period`), so every later
-//! start fails before the program runs. Docker serializes updates and starts: a container whose quota was changed while
-//! it did not run cannot run later. If Docker rejects quotas (a kernel without CFS bandwidth control), a later start is
-//! noticed by its event, and the container is stopped.
+//! Docker has no call that forbids starting a container, so its [`permit`] is deleted. Inspecting a container waits for a
+//! start in progress: one that does not run after the deletion cannot run later.
+//!
+//! Containers without a permit rest on a CPU quota of 0.1 ms, which Docker accepts and the kernel refuses
+//! (`min_cfs_quota_period`). runc 1.3.2 rounds it up under systemd. A later start is then noticed by its event, and the
+//! container is stopped.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use bollard::query_parameters as query;
 use futures::future::join_all;
 use tracing::debug;
 
-use super::{inspect, stop};
+use super::{inspect, permit, stop};
 use crate::runtime::docker::DockerRuntime;
 use crate::runtime::docker::daemon::error::DockerError;
 use crate::runtime::docker::daemon::timeouts::{self, with_timeout};
@@ -78,6 +79,8 @@ pub(crate) async fn seal_container(runtime: &DockerRuntime, id: &str) -> Result<
             Err(error) => return Err(error.into_unreachable()),
         };
         match inspect::inspect_by_name(runtime, id).await? {
+            // It may have been started since it was inspected.
+            Some(found) if permit::revoke(runtime.node, found.meta.task) => seal.was_restarted |= found.is_running(),
             Some(ObservedTask { state: ObservedState::Running { .. }, .. }) => {
                 seal.was_restarted = true;
                 stop::send_signal(runtime, id, "SIGKILL").await?;

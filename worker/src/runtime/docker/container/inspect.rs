@@ -1,7 +1,7 @@
 //! Looks up the containers of tasks.
 //!
 //! A container is identified by its id. After a restart of the agent, the id is known from the first listing. Before
-//! that, the container is looked up by its name, which costs one call, and by its labels only if that fails.
+//! that, the container is looked up by its labels.
 //!
 //! The daemon's list may be outdated. It contains a copy of each container's state, which the daemon renews only after
 //! it has written the state to disk. If that disk was full, a container that has ended stays listed as running, and a
@@ -34,9 +34,9 @@ pub(crate) async fn inspect_by_name(runtime: &DockerRuntime, name: &str) -> Resu
     }
 }
 
-/// The id of the task's container, or its name if the id is not known.
+/// The id of the task's container, or the name of earlier versions if the id is not known.
 pub(crate) fn container_of(runtime: &DockerRuntime, meta: &TaskMeta) -> String {
-    runtime.container_ids.lock().get(&meta.task).cloned().unwrap_or_else(|| container::name(meta))
+    runtime.container_ids.lock().get(&meta.task).cloned().unwrap_or_else(|| container::earlier_name(meta))
 }
 
 /// The task's container, also if it was renamed.

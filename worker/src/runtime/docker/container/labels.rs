@@ -42,7 +42,7 @@ pub(crate) fn task_filter(task: TaskId) -> String {
     format!("{TASK}={task}")
 }
 
-/// The labels of a task's container: those of the service, overridden by GOAT's own.
+/// The labels of a task's container: those of the service, overridden by GOAT's own and by those of Swarm.
 pub(crate) fn write(request: &StartRequest, node: NodeId) -> HashMap<String, String> {
     let meta = &request.meta;
     let mut labels: HashMap<String, String> =
@@ -60,6 +60,9 @@ pub(crate) fn write(request: &StartRequest, node: NodeId) -> HashMap<String, Str
     set(ON_DISCONNECT, meta.on_disconnect.wire_name().to_owned());
     set(STOP_GRACE_MS, meta.stop_grace_ms.to_string());
     set(STOP_DELAY_MS, meta.stop_delay_ms.to_string());
+    for (key, value) in request.names().swarm_labels(&request.container_name()) {
+        set(&key, value);
+    }
     if let Some(health) = &meta.health {
         set(HEALTH, serde_json::to_string(health).expect("a health check is valid JSON"));
     }

@@ -60,7 +60,8 @@ impl NegotiatedVersion {
         let version = ClientVersion { major_version: MIN.0, minor_version: MIN.1 };
         let negotiated = self.clone();
         let client = Docker::connect_with_unix(socket, timeout_s, &version)?;
-        Ok(client.with_request_modifier(move |request| with_version(request, *negotiated.0.lock())))
+        Ok(client
+            .with_request_modifier(move |request| with_version(with_readable_login(request), *negotiated.0.lock())))
     }
 }
 
@@ -79,6 +80,16 @@ fn choose_version(newest: Option<&str>, oldest: Option<&str>) -> Result<Version,
         }
         _ => Ok(newest.min(MAX)),
     }
+}
+
+/// bollard 0.21.1 encodes a login with the standard alphabet of base64. Docker reads that of URLs, and pulls anonymously if
+/// that fails.
+fn with_readable_login(mut request: BollardRequest) -> BollardRequest {
+    if let Some(login) = request.headers_mut().get_mut("x-registry-auth") {
+        let text = String::from_utf8_lossy(login.as_bytes()).replace('+', "-").replace('/', "_");
+        *login = text.parse().expect("the replacements are valid in headers");
+    }
+    request
 }
 
 /// Puts the version into the request's path, or removes it: requests that determine the version must not name one.

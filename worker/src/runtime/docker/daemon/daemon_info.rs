@@ -1,5 +1,7 @@
 //! Properties of the daemon that its configuration determines.
 
+use std::path::{Path, PathBuf};
+
 use bollard::Docker;
 use bollard::models::SystemInfo;
 
@@ -17,14 +19,16 @@ pub(crate) struct DaemonInfo {
     pub cpus: Option<u64>,
     /// Whether the daemon runs without root privileges, in a user namespace and a network namespace of its own.
     pub is_rootless: bool,
+    pub has_selinux: bool,
 }
 
 impl DaemonInfo {
     fn read(info: &SystemInfo) -> Self {
-        let mut options = info.security_options.iter().flatten();
+        let has = |name| info.security_options.iter().flatten().any(|option| option.split(',').next() == Some(name));
         Self {
             cpus: info.ncpu.and_then(|cpus| u64::try_from(cpus).ok()).filter(|cpus| *cpus > 0),
-            is_rootless: options.any(|option| option.split(',').next() == Some(ROOTLESS)),
+            is_rootless: has(ROOTLESS),
+            has_selinux: has("name=selinux"),
         }
     }
 }
@@ -45,9 +49,31 @@ pub(crate) async fn has_live_restore(client: &Docker) -> Result<bool, Error> {
     Ok(info.live_restore_enabled.unwrap_or(false))
 }
 
+/// Returns the directories that images and containers fill. `containerd_root` is that of the machine's own containerd.
+pub(crate) fn data_directories(info: &SystemInfo, containerd_root: &Path) -> Vec<PathBuf> {
+    let is_snapshotter = |row: &Vec<String>| row.iter().any(|text| text.starts_with("io.containerd.snapshotter"));
+    // A containerd that the daemon has started has its data below the daemon's.
+    let is_shared = info
+        .containerd
+        .as_ref()
+        .and_then(|it| it.address.as_deref())
+        .is_none_or(|address| address.ends_with("/run/containerd/containerd.sock"));
+    let has_store = is_shared && info.driver_status.iter().flatten().any(is_snapshotter);
+    let own = PathBuf::from(info.docker_root_dir.as_deref().unwrap_or("/var/lib/docker"));
+    [own].into_iter().chain(has_store.then(|| containerd_root.to_owned())).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_containerd_image_store_fills_the_directory_of_containerd() {
+        let mut info = SystemInfo { docker_root_dir: Some("/data".into()), ..SystemInfo::default() };
+        assert_eq!(data_directories(&info, Path::new("/c")), [Path::new("/data")]);
+        info.driver_status = Some(vec![vec!["driver-type".into(), "io.containerd.snapshotter.v1".into()]]);
+        assert_eq!(data_directories(&info, Path::new("/c")), [Path::new("/data"), Path::new("/c")]);
+    }
 
     #[test]
     fn a_rootless_daemon_is_recognized_by_its_security_options() {
@@ -55,9 +81,12 @@ mod tests {
             let security_options = Some(options.iter().map(|option| (*option).to_owned()).collect());
             DaemonInfo::read(&SystemInfo { ncpu: Some(2), security_options, ..SystemInfo::default() })
         };
-        let rootful = DaemonInfo { cpus: Some(2), is_rootless: false };
+        let rootful = DaemonInfo { cpus: Some(2), is_rootless: false, has_selinux: false };
         assert_eq!(read(&["name=apparmor", "name=seccomp,profile=default"]), rootful);
         assert!(read(&["name=seccomp,profile=default", "name=rootless", "name=cgroupns"]).is_rootless);
-        assert_eq!(DaemonInfo::read(&SystemInfo::default()), DaemonInfo { cpus: None, is_rootless: false });
+        assert_eq!(
+            DaemonInfo::read(&SystemInfo::default()),
+            DaemonInfo { cpus: None, is_rootless: false, has_selinux: false }
+        );
     }
 }
