@@ -26,8 +26,40 @@ LISTS = {
 OTHER_ROUTES = ["/version", "/info", "/swarm", "/images/json"]
 # Objects whose keys are names.
 MAPS = {"Labels", "Options", "Networks", "Containers", "Ports", "ExposedPorts", "Details", "Runtimes"}
-# Patterns of `ROUTE KEY.KEY`, by the reason for which GOAT lacks them.
-KNOWN: dict[str, list[str]] = {
+# The routes, and the keys below a common path in their answers, that GOAT lacks; by the reason.
+KNOWN: dict[str, list[tuple[str, str, str]]] = {
+    "only the daemon of the node knows this": [
+        ("/containers", "", "AppArmorProfile Args Driver ExecIDs GraphDriver HostnamePath HostsPath LogPath MountLabel"),
+        ("/containers", "", "Path ProcessLabel ResolvConfPath State.Health HostConfig.*"),
+        ("/containers", "Config.", "Attach* Domainname Env Healthcheck OnBuild StdinOnce Volumes"),
+        ("/containers", "NetworkSettings.", "Sandbox* Networks.NAME.Aliases"),
+        ("/networks", "", "Containers.NAME Peers"),
+        ("/nodes", "Description.", "Engine.Plugins"),
+    ],
+    "deprecated, and about Docker's default bridge": [
+        ("/containers", "NetworkSettings.", "Bridge EndpointID Gateway GlobalIPv6* HairpinMode IP* LinkLocal* MacAddress Secondary*"),
+    ],
+    "a manager is no daemon": [
+        ("/info", "", "BridgeNf* CPUSet CPUShares Cgroup* *Commit CpuCfs* Debug DefaultRuntime DockerRootDir Driver DriverStatus"),
+        ("/info", "", "GenericResources *Proxy IPv4Forwarding Images InitBinary Isolation Kernel* LiveRestoreEnabled LoggingDriver"),
+        ("/info", "", "MemoryLimit NEventsListener NFd NGoroutines OSVersion OomKillDisable PidsLimit RegistryConfig* Runtimes"),
+        ("/info", "", "SecurityOptions SwapLimit Warnings Plugins.Authorization Plugins.Log"),
+        ("/version", "", "BuildTime GitCommit GoVersion KernelVersion"),
+    ],
+    "GOAT has other settings and certificates": [
+        ("/info", "Swarm.Cluster.", "Spec.CAConfig.* Spec.Dispatcher.* Spec.Orchestration.* Spec.Raft.* TLSInfo.CertIssuer*"),
+        ("/swarm", "", "Spec.CAConfig.* Spec.Dispatcher.* Spec.Orchestration.* Spec.Raft.* TLSInfo.CertIssuer*"),
+        ("/nodes", "Description.", "TLSInfo"),
+    ],
+    "each node has its own gateway, and there are no drivers": [
+        ("/networks", "IPAM.", "Config.Gateway"),
+        ("/tasks", "NetworksAttachments.Network.", "DriverState.Options IPAMOptions.Configs.Gateway Spec.IPAMOptions"),
+    ],
+    "a spec is returned as it was submitted, without empty values and defaults": [
+        ("/services", "Spec.", "TaskTemplate.ContainerSpec.Isolation TaskTemplate.ContainerSpec.Privileges.* UpdateConfig.FailureAction"),
+        ("/tasks", "Spec.ContainerSpec.", "DNSConfig Init Isolation Privileges.*"),
+        ("/tasks", "", "JobIteration Spec.Resources.Limits Spec.Resources.Reservations"),
+    ],
 }
 
 
@@ -50,7 +82,7 @@ def keys_of(value: Any, path: str) -> Iterator[tuple[str, str]]:
             elif isinstance(item, dict):
                 yield from keys_of(item, f"{path}.NAME")
     else:
-        yield path, type(value).__name__
+        yield path, "int" if isinstance(value, float) else type(value).__name__
 
 
 def shapes(socket: str) -> dict[str, set[str]]:
@@ -76,7 +108,7 @@ def main() -> None:
     }
     # The keys within a different one are not listed.
     different = {path for path in different if path.removesuffix("[]").rpartition(".")[0] not in different}
-    patterns = [pattern for of_reason in KNOWN.values() for pattern in of_reason]
+    patterns = [f"{route}* .{path}{key}" for rows in KNOWN.values() for route, path, keys in rows for key in keys.split()]
     unknown = [path for path in different if not any(fnmatch.fnmatch(path.replace("[]", ""), it) for it in patterns)]
     for path in sorted(unknown):
         print(f"{path}: Swarm {sorted(swarm[path])}, GOAT {sorted(goat.get(path, []))}")
