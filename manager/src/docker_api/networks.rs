@@ -21,15 +21,19 @@ use super::{new_request_id, wait_while};
 use crate::api::networks::Networks;
 
 const DRIVER: &str = "overlay";
+/// The label with the value that a client gave the option `encrypted`. Ansible replaces a network that has another one.
+const ENCRYPTED_LABEL: &str = "io.goat.docker-encrypted";
 
 fn labels_of(network: &Network) -> HashMap<String, String> {
-    network.labels.clone().into_iter().filter(|(key, _)| key != NAME_LABEL).collect()
+    network.labels.clone().into_iter().filter(|(key, _)| key != NAME_LABEL && key != ENCRYPTED_LABEL).collect()
 }
 
 fn describe(network: &Network) -> docker::Network {
     let subnets = [network.subnet.to_string()].into_iter().chain(network.ipv6_subnet.map(|subnet| subnet.to_string()));
     let config = subnets.map(|subnet| docker::IpamConfig { subnet: Some(subnet), ..Default::default() }).collect();
-    let encrypted = network.is_encrypted.then(|| ("encrypted".to_owned(), String::new()));
+    let encrypted = network
+        .is_encrypted
+        .then(|| ("encrypted".to_owned(), network.labels.get(ENCRYPTED_LABEL).cloned().unwrap_or_default()));
     let mtu = (network.mtu > 0).then(|| ("com.docker.network.driver.mtu".to_owned(), network.mtu.to_string()));
     docker::Network {
         name: Some(network.docker_name().into()),
@@ -185,6 +189,9 @@ pub(super) async fn create(call: Call) -> Reply {
     }
     let mut labels = wanted.labels.unwrap_or_default();
     labels.extend((name != wanted.name).then(|| (NAME_LABEL.to_owned(), wanted.name.clone())));
+    let encrypted =
+        wanted.options.as_ref().and_then(|options| options.get("encrypted")).filter(|text| !text.is_empty());
+    labels.extend(encrypted.map(|text| (ENCRYPTED_LABEL.to_owned(), text.clone())));
     let mut request = v1::CreateNetworkRequest {
         request_id: new_request_id(),
         name,

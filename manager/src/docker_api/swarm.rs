@@ -77,7 +77,6 @@ fn cluster_info(state: &State) -> docker::ClusterInfo {
         subnet_size: Some(16),
         data_path_port: Some(VXLAN_PORT.into()),
         root_rotation_in_progress: Some(security.is_some_and(|security| security.rotation() != Rotation::None)),
-        ..Default::default()
     }
 }
 

@@ -45,6 +45,8 @@ fn a_stack_looks_and_behaves_as_in_swarm() {
     the_socket_has_the_cluster_also_after_a_restart_of_the_agent(&site);
     site.ok(&format!("VERSION=2 {DEPLOY}"));
     assert_eq!(inspect(&site, "/secrets/shop_key")["Spec"]["Labels"]["version"], "2");
+    site.ok("api network create -d overlay -o encrypted=true vault");
+    assert_eq!(inspect(&site, "/networks/vault")["Options"]["encrypted"], "true");
     a_rollback_takes_back_only_the_last_change(&site);
     site.ok("goatctl cluster settings --share-docker-api=false");
     assert!(through_socket(&site, "/services").contains("for a worker does not allow"));
@@ -63,6 +65,14 @@ fn the_socket_has_the_cluster_also_after_a_restart_of_the_agent(site: &Site) {
     let services = through_socket(site, "/v1.41/services");
     assert!(services.contains(r#""Name":"shop_web""#), "{services}");
     assert!(through_socket(site, "/v1.41/containers/json").contains("io.goat.task"), "the node's own daemon answers");
+    let client =
+        "docker -H unix://$(daemon 1 inspect -f '{{range .Mounts}}{{println .Source}}{{end}}' $id | grep sock$)";
+    let commands = format!(
+        "id=$(daemon 1 ps -q -f name=shop_web); echo in | {client} exec -i $id cat
+         {client} service create -d --name inner --replicas 0 --no-resolve-image bb:1 >/dev/null"
+    );
+    assert_eq!(site.ok(&commands), "in");
+    assert!(site.ok("goatctl service history inner").contains("node:w1"));
     site.ok("testcluster kill w1; testcluster start w1");
     assert!(through_socket(site, "/v1.41/nodes").contains(r#""Hostname":"w1""#));
     assert_eq!(site.running("shop-web"), before);

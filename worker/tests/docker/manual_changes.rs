@@ -78,6 +78,12 @@ async fn a_leased_tasks_container_cannot_be_started_again() {
     worker.stop_task(&id).await;
     worker.until(&id, "stopped").await;
     assert!(start(&client, &report.container_id).await.is_err(), "the container cannot be started again");
+    let inspected = client.inspect_container(&report.container_id, None).await.expect("it exists");
+    assert_eq!(
+        inspected.host_config.and_then(|host| host.nano_cpus),
+        Some(1_000_000),
+        "it is sealed before the report"
+    );
     // A current runc rounds the CPU quota up to this.
     let valid_quota = ContainerUpdateBody { nano_cpus: Some(10_000_000), ..ContainerUpdateBody::default() };
     client.update_container(&report.container_id, valid_quota).await.expect("updated");
