@@ -300,4 +300,16 @@ mod tests {
         attribute_to_daemon(&mut running);
         assert_eq!(running, observed(state));
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_daemon_that_does_not_list_its_networks_counts_as_deadlocked_within_a_minute() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let socket = dir.path().join("docker.sock");
+        let _silent = tokio::net::UnixListener::bind(&socket).expect("bound");
+        let runtime =
+            DockerRuntime::new(goat_core::model::NodeId::from_bits(1), socket.to_str().expect("text"), dir.path());
+        let (client, is_deadlocked) = (runtime.client().expect("the socket exists"), AtomicBool::new(false));
+        let _ = tokio::time::timeout(Duration::from_secs(60), watch_for_deadlock(&client, &is_deadlocked)).await;
+        assert!(is_deadlocked.into_inner());
+    }
 }
