@@ -273,5 +273,8 @@ mod tests {
             rocks.write(batch, needs_sync).expect("a healthy disk");
             assert_eq!(syncs(&options) - before, count, "needs_sync: {needs_sync}");
         }
+        // These statistics count only the syncs within a write, which block all other writes.
+        let of_writes = rocks.db.property_value("rocksdb.dbstats").expect("readable").expect("RocksDB has them");
+        assert!(of_writes.contains("Cumulative WAL: 4 writes, 0 syncs"), "{of_writes}");
     }
 }
