@@ -29,7 +29,7 @@ fn until_outlived_a_lease(site: &Site, file: &str) {
 }
 
 fn containers(site: &Site, worker: u32, service: &str) -> usize {
-    site.ok(&format!("daemon {worker} ps -q --filter name=goat-{service}")).lines().count()
+    site.ok(&format!("daemon {worker} ps -q --filter label=io.goat.service={service}")).lines().count()
 }
 
 fn until_node_is(site: &Site, node: &str, state: &str) {
@@ -117,7 +117,10 @@ fn two_machines_fence_only_the_tasks_that_the_other_one_could_run() {
     until_outlived_a_lease(&site, "free.w2");
     site.ok("testcluster restart w2");
     until_outlived_a_lease(&site, "free.w2");
-    assert_eq!(site.ok("daemon 2 ps --filter name=goat-free --format '{{.Names}}'").matches(&free[0]).count(), 1);
+    assert_eq!(
+        site.ok("daemon 2 ps --filter label=io.goat.service=free --format '{{.Names}}'").matches(&free[0]).count(),
+        1
+    );
 
     site.ok("testcluster kill w2 --with-tasks");
     until_outlived_a_lease(&site, "data.w1");

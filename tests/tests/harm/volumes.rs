@@ -104,7 +104,7 @@ fn an_empty_path_on_another_node_fails_its_task(site: &Site) {
     });
     site.ok(&format!("goatctl service scale bound 0; goatctl node pause {node}; goatctl node activate {other}"));
     site.until("the container is removed", || {
-        site.ok(&format!("daemon {} ps -aq -f name=goat-bound", &node[1..])).is_empty()
+        site.ok(&format!("daemon {} ps -aq -f label=io.goat.service=bound", &node[1..])).is_empty()
     });
     site.ok(&format!("testcluster stop {node}; mv srv/db db"));
     site.fails(
