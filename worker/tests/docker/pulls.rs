@@ -130,8 +130,14 @@ async fn a_task_that_exceeds_its_memory_limit_is_oom_killed() {
     daemon.build("built:1", 1).await;
     let root = tempfile::tempdir().expect("a directory");
     let mut worker = Worker::start(&daemon, root.path(), 0).await;
-    let greedy = Job::new("built:1", &["dd", "if=/dev/zero", "of=/dev/null", "bs=256M"]);
-    assert_eq!(worker.fails(Job { memory_bytes: 32 << 20, ..greedy.clone() }).await, "oom-killed");
+    // Docker begins to watch the memory after the start, and may miss a kill right after it.
+    let greedy = "until [ -e /go ]; do sleep 0.1; done; exec dd if=/dev/zero of=/dev/null bs=256M";
+    let id = worker.run(Job { memory_bytes: 32 << 20, ..Job::new("built:1", &["sh", "-c", greedy]) }).await;
+    worker.until(&id, "running").await;
+    let go = ["/bin/busybox", "sh", "-c", ": >/go"].map(str::to_owned);
+    // The command may end with the container.
+    let _ = goat_worker::runtime::Access::exec(&*worker.runtime, &worker.meta(&id), &go, Duration::from_secs(60)).await;
+    assert_eq!(worker.until(&id, "failed").await.reason, "oom-killed");
     // With a memory limit, a SIGKILL is not necessarily the kernel's.
     let killed =
         Job { memory_bytes: 32 << 20, ..Job::new("built:1", &["sh", "-c", "sh -c 'kill -9 $PPID'; exit 137"]) };
