@@ -65,6 +65,12 @@ pub struct SliceEntry {
     /// Only in encrypted networks. Without it, other nodes have no route to the slice.
     #[serde(default)]
     pub wireguard: Option<WireGuardPeer>,
+    /// Whether the node has its gateway in another slice.
+    #[serde(default)]
+    pub is_further: bool,
+    /// Whether the node's gateway answers pings from the tunnel.
+    #[serde(default)]
+    pub answers_probes: bool,
 }
 
 /// A task that has not ended.
@@ -98,7 +104,9 @@ pub fn entry_at(state: &State, address: Ipv4Addr) -> Option<Entry> {
         Some(AddressRow::Network(_)) => Some(Entry::Network(network.clone())),
         Some(AddressRow::VirtualIp { service }) => service_entry(state, network, *service).map(Entry::Service),
         Some(AddressRow::LastVirtualIp { .. }) => None,
-        Some(AddressRow::Slice { node, .. }) => slice_entry(state, network, *node).map(Entry::Slice),
+        Some(AddressRow::Slice { node, is_further, .. }) => {
+            slice_entry(state, network, *node, *is_further).map(Entry::Slice)
+        }
         None => endpoint(state, network, state.address_holders(address..=address).next()?.1).map(Entry::Endpoint),
     }
 }
@@ -116,7 +124,7 @@ fn service_entry(state: &State, network: &Network, id: ServiceId) -> Option<Serv
     })
 }
 
-fn slice_entry(state: &State, network: &Network, id: NodeId) -> Option<SliceEntry> {
+fn slice_entry(state: &State, network: &Network, id: NodeId, is_further: bool) -> Option<SliceEntry> {
     let node = state.node(id)?;
     Some(SliceEntry {
         node: id,
@@ -125,6 +133,8 @@ fn slice_entry(state: &State, network: &Network, id: NodeId) -> Option<SliceEntr
         is_connected: node.state == NodeState::Ready,
         is_proxied: network.is_ingress() && node.proxies_ingress(),
         wireguard: network.is_encrypted.then(|| node.wireguard_peer()).flatten(),
+        is_further,
+        answers_probes: node.supports_further_slices(),
     })
 }
 
@@ -202,7 +212,7 @@ pub fn addresses_of(state: &State, task: &Task) -> Vec<TaskAddress> {
         Some(TaskAddress {
             network: network.name.clone(),
             address: *address,
-            gateway: network.gateway_of(*address),
+            gateway: state.address_plan().gateway(network, task.node?).unwrap_or(network.gateway_of(*address)),
             ipv6_address: network.ipv6_of(*address),
             is_attachable: network.is_attachable,
         })

@@ -165,7 +165,7 @@ impl<'a> Scheduler<'a> {
             }
         }
         self.claim_volumes(task, spec, node);
-        self.addresses.add(node.id, spec);
+        self.addresses.add(self.state, node, spec);
         Ok(node.id)
     }
 

@@ -20,7 +20,7 @@ pub struct Problems {
     pub backup: Mutex<Option<String>>,
 }
 
-/// Refused copies of agents and containers without an agent, with the time at which each was last noticed.
+/// Refused copies of agents, containers without an agent and blocked tunnels, with the time at which each was last noticed.
 #[derive(Debug, Default)]
 pub struct WorkerProblems(Mutex<BTreeMap<String, u64>>);
 
@@ -28,6 +28,14 @@ impl WorkerProblems {
     /// Records that a problem exists. Its text must stay the same while the problem persists.
     pub fn record(&self, text: String) {
         self.record_at(clock::boot_ms(), text);
+    }
+
+    /// Records a problem that many workers may have at once. Such problems leave room for others.
+    pub fn record_frequent(&self, text: String) {
+        let current = self.current();
+        if current.len() < MAX_PROBLEMS / 2 || current.contains(&text) {
+            self.record(text);
+        }
     }
 
     /// Returns the texts of the current problems.

@@ -170,6 +170,7 @@ pub struct Networks {
     docker: watch::Sender<Progress>,
     names: watch::Sender<Progress>,
     own_node: watch::Sender<Option<Arc<OwnNode>>>,
+    blocked_tunnel: watch::Sender<Option<peers::tunnels::TunnelEnd>>,
     /// The reason for each TCP port on which the agent cannot listen.
     port_problems: Arc<Mutex<BTreeMap<u16, String>>>,
     running: Arc<Mutex<BTreeMap<TaskId, RunningTask>>>,
@@ -220,6 +221,13 @@ impl Networks {
             }
             problems.insert(port, error);
         }
+    }
+
+    /// Returns one of the tunnels that probes do not pass.
+    pub(crate) fn blocked_tunnel(&self) -> Option<v1::BlockedTunnel> {
+        self.blocked_tunnel
+            .borrow()
+            .map(|end| v1::BlockedTunnel { node: end.node.bits(), udp_port: end.udp_port.into() })
     }
 
     pub fn has_endpoints(&self) -> bool {

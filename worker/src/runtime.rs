@@ -224,6 +224,11 @@ pub trait Runtime: Access + fmt::Debug + Send + Sync {
         true
     }
 
+    /// Whether tasks should not end at the same time.
+    fn needs_single_stops(&self) -> bool {
+        false
+    }
+
     /// Records that an earlier agent has sent the task its stop signal, so that `stop` does not send it again.
     fn assume_stop_signalled(&self, _task: TaskId, _container_id: &str) {}
 

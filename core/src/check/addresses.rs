@@ -70,19 +70,27 @@ fn check_rows<'a>(state: &'a State, wrong: &mut impl FnMut(Ipv4Addr, &'static st
             (_, None) => wrong(address, "is in no network"),
             (AddressRow::VirtualIp { service }, Some(network)) => {
                 let is_only = owners.insert((&network.name, true, service.bits()));
-                if !is_only || state.service(*service).is_none() || !network.virtual_range().contains(&address) {
-                    wrong(address, "is a virtual IP outside of its range, of no service, or the second of a service");
+                let slice = state.address_plan().row(network.gateway_of(address));
+                if !is_only || state.service(*service).is_none() || matches!(slice, Some(AddressRow::Slice { .. })) {
+                    wrong(address, "is a virtual IP in a node's slice, of no service, or the second of a service");
                 }
             }
             (AddressRow::LastVirtualIp { address: last }, Some(network)) => {
-                if address != network.virtual_range().broadcast() || !network.virtual_range().contains(last) {
-                    wrong(address, "is not the end of a range of virtual IPs, or names an address outside of it");
+                if address != network.virtual_range().broadcast() || !network.subnet.contains(last) {
+                    wrong(address, "is not the end of a range of virtual IPs, or names an address of another network");
                 }
             }
-            (AddressRow::Slice { node, .. }, Some(network)) => {
+            (AddressRow::Slice { node, is_further, .. }, Some(network)) => {
                 let is_gateway = address == network.gateway_of(address) && !network.virtual_range().contains(&address);
-                if !owners.insert((&network.name, false, node.bits())) || state.node(*node).is_none() || !is_gateway {
-                    wrong(address, "is a slice at a wrong place, of no node, or the second of a node");
+                let has_one_first = match is_further {
+                    true => state.address_plan().gateway(network, *node).is_some(),
+                    false => owners.insert((&network.name, false, node.bits())),
+                };
+                if !has_one_first || state.node(*node).is_none() || !is_gateway {
+                    wrong(
+                        address,
+                        "is a slice at a wrong place, of no node, or of a node without exactly one first slice",
+                    );
                 }
                 slices.insert(address, (network, *node));
             }

@@ -6,6 +6,8 @@
 //! ├ 10.255.16.0/24   the slice of one node: .1 is its gateway, .2 to .254 are for its tasks
 //! ├ 10.255.17.0/24   the slice of another node
 //! ```
+//! A node whose slice is full takes a further one, and so do the virtual IPs.
+//!
 //! An IPv6 address is the network's IPv6 prefix with the IPv4 address as its last 32 bits, so it needs no plan of its own.
 
 mod node;
@@ -30,6 +32,8 @@ pub const BUILT_IN_NETWORKS: [&str; 3] = ["bridge", "host", "none"];
 pub const NETWORKS_LABEL: &str = "node.networks";
 /// The value of [`NETWORKS_LABEL`] for an agent that cannot configure the kernel. It serves only ingress ports.
 pub const PROXY_ONLY: &str = "proxy";
+/// The label of an agent that supports further slices, and answers probes of its tunnels.
+pub const FURTHER_SLICES_LABEL: &str = "node.further-slices";
 /// The label with the address at which a node receives tunneled packets, if that is not the node's address.
 pub const TUNNEL_ADDRESS_LABEL: &str = "network.address";
 /// The UDP port of the tunnel between nodes (RFC 7348).
@@ -50,6 +54,8 @@ pub const MAX_NETWORKS: usize = 250;
 pub const MAX_SLICE_BITS: u8 = 12;
 /// Virtual IPs get a sixteenth of the subnet.
 const VIRTUAL_RANGE_BITS: u8 = 4;
+/// A bridge of Linux has fewer ports.
+const MAX_ADDRESSES_PER_NODE: usize = 1_024;
 /// Attached containers get a quarter of each slice.
 const ATTACHED_RANGE_BITS: u8 = 2;
 
@@ -160,6 +166,11 @@ impl Network {
     pub fn tasks_per_slice(&self) -> usize {
         let first = self.subnet.network();
         (self.end_of_tasks(first).to_bits().saturating_sub(first.to_bits()) as usize).saturating_sub(2)
+    }
+
+    /// Returns the number of slices that one node can use.
+    pub fn slices_per_node(&self) -> usize {
+        (MAX_ADDRESSES_PER_NODE >> 32_u8.saturating_sub(self.slice_prefix)).max(1)
     }
 
     /// Returns the IPv6 address that belongs to an address of the subnet; `None` without IPv6.

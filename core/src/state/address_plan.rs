@@ -3,8 +3,8 @@
 //! | address | row |
 //! | --- | --- |
 //! | the first of a subnet | the network |
-//! | in the network's virtual range | the service that has this virtual IP |
-//! | the last of that range | the virtual IP after which the next is searched |
+//! | in the network's virtual range, or in a slice of no node | the service that has this virtual IP |
+//! | the last of the virtual range | the virtual IP after which the next is searched |
 //! | the gateway of a slice | the node that has the slice |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +13,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned};
+use crate::codec::{SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned, is_default};
 use crate::model::{Network, NodeId, ServiceId};
 
 /// The use of an address.
@@ -29,6 +29,9 @@ pub enum AddressRow {
         node: NodeId,
         /// The address that was given to a task last. Addresses are given in turn, so that they are reused late.
         last_address: Ipv4Addr,
+        /// Whether the node has its gateway in another slice. Such a slice may go to another node while it is unused.
+        #[serde(default, skip_serializing_if = "is_default")]
+        is_further: bool,
     },
     /// Virtual IPs are given in turn too: a proxy may keep the address of a removed service.
     LastVirtualIp {
@@ -38,7 +41,10 @@ pub enum AddressRow {
 
 impl Versioned for AddressRow {
     fn format(&self) -> u8 {
-        if matches!(self, Self::LastVirtualIp { .. }) { SAFETY_FORMAT } else { SECOND_RELEASE_FORMAT }
+        match self {
+            Self::LastVirtualIp { .. } | Self::Slice { is_further: true, .. } => SAFETY_FORMAT,
+            _ => SECOND_RELEASE_FORMAT,
+        }
     }
 }
 
@@ -49,6 +55,7 @@ pub struct AddressPlan {
     subnets: BTreeSet<Ipv4Addr>,
     by_name: BTreeMap<String, Ipv4Addr>,
     by_node: BTreeSet<(NodeId, Ipv4Addr)>,
+    further_by_node: BTreeSet<(NodeId, Ipv4Addr)>,
     by_service: BTreeSet<(ServiceId, Ipv4Addr)>,
 }
 
@@ -83,25 +90,29 @@ impl AddressPlan {
         }
     }
 
-    /// Returns the gateway and the node of each slice of a network.
+    /// Returns the rows of a network that come after its virtual range.
+    pub fn rows_in_slices(&self, network: &Network) -> impl Iterator<Item = (Ipv4Addr, &AddressRow)> {
+        let first = network.virtual_range().broadcast().to_bits() + 1;
+        self.rows_in(Ipv4Addr::from_bits(first)..=network.subnet.broadcast())
+    }
+
+    /// Returns the nodes of a network, each with the gateway of its first slice.
     pub fn slices(&self, network: &Network) -> impl Iterator<Item = (Ipv4Addr, NodeId)> {
-        let addresses = network.virtual_range().broadcast()..=network.subnet.broadcast();
-        self.rows_in(addresses).filter_map(|(address, row)| match row {
-            AddressRow::Slice { node, .. } => Some((address, *node)),
+        self.rows_in_slices(network).filter_map(|(address, row)| match row {
+            AddressRow::Slice { node, is_further: false, .. } => Some((address, *node)),
             _ => None,
         })
     }
 
     /// Returns the virtual IPs of a network with their services.
     pub fn services(&self, network: &Network) -> impl Iterator<Item = (Ipv4Addr, ServiceId)> {
-        let addresses = network.subnet.network()..=network.virtual_range().broadcast();
-        self.rows_in(addresses).filter_map(|(address, row)| match row {
+        self.rows_in(network.addresses()).filter_map(|(address, row)| match row {
             AddressRow::VirtualIp { service } => Some((address, *service)),
             _ => None,
         })
     }
 
-    /// Returns the gateways of a node's slices.
+    /// Returns the gateways of a node's first slices.
     pub fn gateways_of(&self, node: NodeId) -> impl Iterator<Item = Ipv4Addr> {
         self.by_node.range((node, Ipv4Addr::UNSPECIFIED)..=(node, Ipv4Addr::BROADCAST)).map(|(_, address)| *address)
     }
@@ -110,6 +121,16 @@ impl AddressPlan {
     pub fn gateway(&self, network: &Network, node: NodeId) -> Option<Ipv4Addr> {
         let mut slices = self.by_node.range((node, network.subnet.network())..=(node, network.subnet.broadcast()));
         slices.next().map(|(_, address)| *address)
+    }
+
+    /// Returns the gateways of a node's further slices in a range of addresses.
+    pub fn further_slices_of(&self, node: NodeId, range: RangeInclusive<Ipv4Addr>) -> impl Iterator<Item = Ipv4Addr> {
+        self.further_by_node.range((node, *range.start())..=(node, *range.end())).map(|(_, address)| *address)
+    }
+
+    /// Returns the gateways of all slices of a node.
+    pub fn all_slices_of(&self, node: NodeId) -> impl Iterator<Item = Ipv4Addr> {
+        self.gateways_of(node).chain(self.further_slices_of(node, Ipv4Addr::UNSPECIFIED..=Ipv4Addr::BROADCAST))
     }
 
     pub fn virtual_ips_of(&self, service: ServiceId) -> impl Iterator<Item = Ipv4Addr> {
@@ -125,6 +146,7 @@ impl AddressPlan {
                 self.by_name.insert(network.name.clone(), address);
             }
             AddressRow::VirtualIp { service } => _ = self.by_service.insert((*service, address)),
+            AddressRow::Slice { node, is_further: true, .. } => _ = self.further_by_node.insert((*node, address)),
             AddressRow::Slice { node, .. } => _ = self.by_node.insert((*node, address)),
             AddressRow::LastVirtualIp { .. } => {}
         }
@@ -139,6 +161,7 @@ impl AddressPlan {
                 self.by_name.remove(&network.name);
             }
             AddressRow::VirtualIp { service } => _ = self.by_service.remove(&(*service, address)),
+            AddressRow::Slice { node, is_further: true, .. } => _ = self.further_by_node.remove(&(*node, address)),
             AddressRow::Slice { node, .. } => _ = self.by_node.remove(&(*node, address)),
             AddressRow::LastVirtualIp { .. } => {}
         }

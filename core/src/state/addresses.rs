@@ -3,16 +3,17 @@
 //! A task gets its addresses with its node, and holds them until it has ended. They are always in that node's slices, so a
 //! lost task that still runs shares no address with a task of another node.
 
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::ops::Range;
 
 use super::address_plan::AddressRow;
 use super::apply::Apply;
 use super::keys::address_key;
+use super::slices::{free_slices, slices_in_use, virtual_slices};
 use super::{Service, State};
 use crate::codec;
-use crate::model::network::INGRESS;
-use crate::model::{Network, Node, NodeId, NodeState, ServiceId, ServiceSpec, Task};
+use crate::model::network::{INGRESS, Ipv4Net};
+use crate::model::{Network, Node, NodeId, NodeState, ServiceId, Task};
 
 pub(super) fn put_row(apply: &mut Apply<'_>, address: Ipv4Addr, row: AddressRow) {
     if apply.state.address_plan.row(address).is_none() {
@@ -36,36 +37,6 @@ fn record_change(apply: &mut Apply<'_>, address: Ipv4Addr, row: &AddressRow) {
     }
 }
 
-/// The number of addresses that the earlier steps of a plan take, by network and node.
-#[derive(Debug, Default)]
-pub struct AddressClaims(BTreeMap<String, BTreeMap<NodeId, usize>>);
-
-impl AddressClaims {
-    pub(crate) fn add(&mut self, node: NodeId, spec: &ServiceSpec) {
-        for name in spec.cluster_networks() {
-            *self.0.entry(name.to_owned()).or_default().entry(node).or_default() += 1;
-        }
-    }
-
-    /// Whether the node has, or can get, a further address in each network of the spec.
-    pub(crate) fn allow(&self, state: &State, node: &Node, spec: &ServiceSpec) -> bool {
-        let (plan, nothing) = (&state.address_plan, BTreeMap::new());
-        let has_address = |network: &Network| {
-            let claims = self.0.get(&network.name).unwrap_or(&nothing);
-            let claimed = claims.get(&node.id).copied().unwrap_or(0);
-            let held = |gateway| state.index.addresses.range(gateway..=network.slice_of(gateway).broadcast()).count();
-            let new_slices = || claims.keys().filter(|other| plan.gateway(network, **other).is_none()).count();
-            match plan.gateway(network, node.id) {
-                Some(gateway) => held(gateway) + claimed < network.tasks_per_slice(),
-                None if claimed > 0 => claimed < network.tasks_per_slice(),
-                None => plan.slices(network).count() + new_slices() < network.gateways().len(),
-            }
-        };
-        let fits = |network: &Network| node.supports_encryption_of(network) && has_address(network);
-        spec.cluster_networks().all(|name| node.supports_networks_of(spec) && plan.network(name).is_some_and(fits))
-    }
-}
-
 /// Whether the addresses of a lost task are free, and still in slices of its node.
 pub(super) fn can_keep_addresses(state: &State, task: &Task) -> bool {
     task.addresses.iter().all(|address| {
@@ -76,7 +47,7 @@ pub(super) fn can_keep_addresses(state: &State, task: &Task) -> bool {
     })
 }
 
-/// Gives a task its addresses on a node that [`AddressClaims::allow`] allows.
+/// Gives a task its addresses on a node that [`super::AddressClaims::allow`] allows.
 pub(super) fn assign_addresses(apply: &mut Apply<'_>, task: &mut Task, node: NodeId) {
     let names = apply.state.spec_of(task).into_iter().flat_map(|spec| spec.cluster_networks());
     let networks: Vec<Network> = names.filter_map(|name| apply.state.address_plan.network(name).cloned()).collect();
@@ -84,34 +55,63 @@ pub(super) fn assign_addresses(apply: &mut Apply<'_>, task: &mut Task, node: Nod
 }
 
 fn next_address(apply: &mut Apply<'_>, network: &Network, node: NodeId) -> Option<Ipv4Addr> {
-    let gateway = ensure_slice(apply, network, node)?;
-    let AddressRow::Slice { last_address, .. } = apply.state.address_plan.row(gateway)? else { return None };
-    let is_free = |address: &Ipv4Addr| !apply.state.index.addresses.contains_key(address);
-    let address = in_turn(gateway, *last_address, network.end_of_tasks(gateway)).find(is_free)?;
-    put_row(apply, gateway, AddressRow::Slice { node, last_address: address });
+    let own = slices_in_use(apply.state, network, apply.state.node(node)?);
+    let address = match own.iter().find_map(|gateway| free_address(apply.state, network, *gateway)) {
+        Some(address) => address,
+        None => {
+            let gateway = take_slice(apply, network, node)?;
+            free_address(apply.state, network, gateway)?
+        }
+    };
+    let gateway = network.gateway_of(address);
+    let is_further = apply.state.address_plan.gateway(network, node) != Some(gateway);
+    put_row(apply, gateway, AddressRow::Slice { node, last_address: address, is_further });
     Some(address)
 }
 
-/// Returns the addresses between `before` and `end`, both excluded, beginning after `last`.
-fn in_turn(before: Ipv4Addr, last: Ipv4Addr, end: Ipv4Addr) -> impl Iterator<Item = Ipv4Addr> {
-    let [first, next] = [before, last].map(|address| address.to_bits().saturating_add(1));
-    (next..end.to_bits()).chain(first..next).map(Ipv4Addr::from_bits)
+fn free_address(state: &State, network: &Network, gateway: Ipv4Addr) -> Option<Ipv4Addr> {
+    let AddressRow::Slice { last_address, .. } = state.address_plan.row(gateway)? else { return None };
+    let is_free = |address: &Ipv4Addr| !state.index.addresses.contains_key(address);
+    let addresses = gateway.to_bits() + 1..network.end_of_tasks(gateway).to_bits();
+    in_turn(&[addresses], *last_address).find(is_free)
 }
 
-/// Returns the gateway of the node's slice; `None` if the node has none and none is left.
-fn ensure_slice(apply: &mut Apply<'_>, network: &Network, node: NodeId) -> Option<Ipv4Addr> {
-    let plan = &apply.state.address_plan;
-    if let Some(gateway) = plan.gateway(network, node) {
-        return Some(gateway);
+/// Returns the addresses in sorted ranges, beginning after `last`.
+fn in_turn(ranges: &[Range<u32>], last: Ipv4Addr) -> impl Iterator<Item = Ipv4Addr> {
+    let within = |from: u32, to: u32| ranges.iter().flat_map(move |range| range.start.max(from)..range.end.min(to));
+    let next = last.to_bits().saturating_add(1);
+    within(next, u32::MAX).chain(within(0, next)).map(Ipv4Addr::from_bits)
+}
+
+/// Gives a node a free slice, preferably an unused one of its own. Returns its gateway; `None` if none is left.
+fn take_slice(apply: &mut Apply<'_>, network: &Network, node: NodeId) -> Option<Ipv4Addr> {
+    let (plan, free) = (&apply.state.address_plan, free_slices(apply.state, network));
+    if let Some(own) = plan.further_slices_of(node, network.addresses()).find(|own| free.contains(own)) {
+        return Some(own);
     }
-    let gateway = network.gateways().find(|gateway| plan.row(*gateway).is_none())?;
-    put_row(apply, gateway, AddressRow::Slice { node, last_address: gateway });
+    let (gateway, is_further) = (*free.first()?, plan.gateway(network, node).is_some());
+    give_slice(apply, gateway, node, is_further);
     Some(gateway)
 }
 
-/// Returns the number of services that a network has virtual IPs for.
-pub(super) fn virtual_ip_count(network: &Network) -> usize {
-    (network.virtual_range().hostmask().to_bits() as usize).saturating_sub(1)
+fn give_slice(apply: &mut Apply<'_>, gateway: Ipv4Addr, node: NodeId, is_further: bool) {
+    delete_row(apply, gateway);
+    put_row(apply, gateway, AddressRow::Slice { node, last_address: gateway, is_further });
+}
+
+/// Returns a free virtual IP. If there is none, it frees a slice for further ones; admission has shown that it may.
+fn next_virtual_ip(apply: &mut Apply<'_>, network: &Network) -> Option<Ipv4Addr> {
+    let of_range = |range: Ipv4Net| range.network().to_bits()..range.broadcast().to_bits();
+    let ranges = [network.virtual_range()].into_iter().chain(virtual_slices(apply.state, network));
+    let ranges: Vec<_> = ranges.map(of_range).collect();
+    let is_free = |address: &Ipv4Addr| apply.state.address_plan.row(*address).is_none();
+    let found = in_turn(&ranges, last_virtual_ip(apply.state, network)).find(is_free);
+    if found.is_some() || apply.state.format() < codec::SAFETY_FORMAT {
+        return found;
+    }
+    let gateway = free_slices(apply.state, network).into_iter().max()?;
+    delete_row(apply, gateway);
+    in_turn(&[of_range(network.slice_of(gateway))], last_virtual_ip(apply.state, network)).next()
 }
 
 /// Gives a service a virtual IP in each of its networks. With the first ingress port, every node gets a slice.
@@ -124,12 +124,7 @@ pub(super) fn on_service_written(apply: &mut Apply<'_>, service: &Service) {
             continue;
         }
         let is_first = plan.services(&network).next().is_none();
-        let mut addresses = in_turn(
-            network.subnet.network(),
-            last_virtual_ip(apply.state, &network),
-            network.virtual_range().broadcast(),
-        );
-        if let Some(address) = addresses.find(|address| plan.row(*address).is_none()) {
+        if let Some(address) = next_virtual_ip(apply, &network) {
             put_row(apply, address, AddressRow::VirtualIp { service: service.id });
             set_last_virtual_ip(apply, &network, address);
         }
@@ -161,9 +156,9 @@ fn can_join(node: &Node, network: &Network) -> bool {
 pub(super) fn give_slices_to_all(apply: &mut Apply<'_>, network: &Network) {
     let plan = &apply.state.address_plan;
     let nodes = apply.state.nodes().filter(|node| can_join(node, network) && plan.gateway(network, node.id).is_none());
-    let free = network.gateways().filter(|gateway| plan.row(*gateway).is_none());
+    let free = free_slices(apply.state, network);
     for (node, gateway) in nodes.map(|node| node.id).zip(free).collect::<Vec<_>>() {
-        put_row(apply, gateway, AddressRow::Slice { node, last_address: gateway });
+        give_slice(apply, gateway, node, false);
     }
 }
 
@@ -178,7 +173,9 @@ pub(super) fn on_service_deleted(apply: &mut Apply<'_>, id: ServiceId) {
     }
     let plan = &apply.state.address_plan;
     let unused = plan.network(INGRESS).filter(|ingress| plan.services(ingress).next().is_none());
-    for (gateway, _) in unused.into_iter().flat_map(|ingress| plan.slices(ingress)).collect::<Vec<_>>() {
+    for gateway in
+        unused.into_iter().flat_map(|ingress| plan.rows_in_slices(ingress)).map(|(at, _)| at).collect::<Vec<_>>()
+    {
         delete_row(apply, gateway);
     }
 }
@@ -196,10 +193,11 @@ pub(super) fn on_node_written(apply: &mut Apply<'_>, node: &Node) {
             node.proxies_ingress(),
             node.wireguard_peer(),
             node.name.clone(),
+            node.supports_further_slices(),
         )
     };
     if apply.state.node(node.id).map(announced) != Some(announced(node)) {
-        apply.changes.addresses.extend(plan.gateways_of(node.id));
+        apply.changes.addresses.extend(plan.all_slices_of(node.id));
     }
     let is_on_all_nodes =
         |network: &Network| network.is_attachable || (network.is_ingress() && plan.services(network).next().is_some());
@@ -207,12 +205,12 @@ pub(super) fn on_node_written(apply: &mut Apply<'_>, node: &Node) {
         is_on_all_nodes(network) && plan.gateway(network, node.id).is_none() && can_join(node, network)
     };
     for network in plan.networks().filter(is_missing).cloned().collect::<Vec<_>>() {
-        ensure_slice(apply, &network, node.id);
+        take_slice(apply, &network, node.id);
     }
 }
 
 pub(super) fn on_node_deleted(apply: &mut Apply<'_>, id: NodeId) {
-    for gateway in apply.state.address_plan.gateways_of(id).collect::<Vec<_>>() {
+    for gateway in apply.state.address_plan.all_slices_of(id).collect::<Vec<_>>() {
         delete_row(apply, gateway);
     }
 }

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
 
 use super::address_plan::AddressRow;
-use super::addresses::{self, delete_row, put_row, virtual_ip_count};
+use super::addresses::{self, delete_row, put_row};
 use super::apply::{Apply, ApplyResult, invalid};
 use super::change::ObjectChange;
 use super::command::{Answer, Refusal};
-use super::{Service, State};
+use super::{Service, State, slices};
 use crate::model::network::{
     INGRESS, Ipv4Net, Ipv6Net, MAX_NETWORKS, MAX_SLICE_BITS, NetworkChange, NewNetwork, overlaps,
 };
@@ -203,11 +203,15 @@ fn check_network(state: &State, name: &str, specs: &[&ServiceSpec]) -> Result<()
         addresses.any(|address| network.subnet.contains(&address))
     };
     let joining = specs.iter().filter(|spec| spec.cluster_networks().any(|other| other == name) && !is_member(spec));
-    let limit = virtual_ip_count(&network);
-    if plan.services(&network).count() + joining.count() > limit {
-        return refuse(format!("the subnet of {name} has virtual IPs for {limit} services; use a larger network"));
+    let (wanted, limit) =
+        (plan.services(&network).count() + joining.count(), slices::service_capacity(state, &network));
+    if wanted <= limit {
+        return Ok(());
     }
-    Ok(())
+    let upgrade =
+        slices::node_without_further_slices(state, &network).map(|node| format!("upgrade {}, or ", node.name));
+    let upgrade = upgrade.unwrap_or_default();
+    refuse(format!("the subnet of {name} has virtual IPs for {limit} services; {upgrade}use a larger network"))
 }
 
 /// Returns a port that both specs publish, at least one of them on every node.

@@ -152,7 +152,7 @@ fn satisfies_placement(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
         && node_use.tasks < node.inventory.task_limit()
         && apply.state.is_slot_of_node(spec, task.slot, id)
         && node_use.free_units(node, spec).is_some()
-        && addresses::AddressClaims::default().allow(apply.state, node, spec)
+        && super::AddressClaims::default().allow(apply.state, node, spec)
         && apply.state.volumes().homes(apply.state, task, spec).iter().all(|home| home.nodes.contains(&id))
 }
 

@@ -1,6 +1,7 @@
 //! Networks, slices and the addresses of tasks. The checker examines them after every command.
 
 mod endpoint_tables;
+mod further_slices;
 mod options;
 mod proxies;
 

@@ -1,7 +1,7 @@
 //! `/containers`: the containers of tasks on all nodes, for reading. Managers know what the tasks' rows contain; they do not ask
 //! the nodes.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use bollard_stubs::models as docker;
 use goat_core::endpoints::with_task_names;
@@ -20,6 +20,9 @@ use crate::api::lookup::Access;
 use crate::raft::Group;
 
 const MAX_TASKS_PER_LOCK: usize = 10_000;
+const MAX_FILTERED_PER_LOCK: usize = 500;
+/// The largest `limit` of a list.
+const MAX_NEWEST: usize = 500;
 /// Go's zero time, which stands for never.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
@@ -235,8 +238,8 @@ pub(super) async fn find(group: &Group, reference: &str) -> Result<Task, Status>
 
 pub(super) async fn list(call: Call) -> Reply {
     let filters = call.filters(&["ancestor", "health", "id", "is-task", "label", "name", "network", "status"])?;
-    if call.number::<i64>("limit").is_ok_and(|limit| limit > 0) {
-        return Err(Status::unimplemented("limit: containers are not ordered by age; use a filter"));
+    if let Some(limit) = call.number::<usize>("limit").ok().filter(|limit| *limit > 0) {
+        return newest(&call.backend.group().await?, &filters, limit).await;
     }
     let has_ended_ones = call.flag("all") || filters.has("status");
     response::list(call.backend.group().await?, ARRAY, move |state, last| {
@@ -247,6 +250,32 @@ pub(super) async fn list(call: Call) -> Reply {
         };
         page(state.tasks_in(after(last)), |task| task.id, selected)
     })
+}
+
+/// Lists the newest containers, whether they run or not.
+async fn newest(group: &Group, filters: &Filters, limit: usize) -> Reply {
+    if limit > MAX_NEWEST {
+        return Err(Status::invalid_argument(format!(
+            "limit: {limit} is over {MAX_NEWEST}; list all containers instead"
+        )));
+    }
+    let (mut found, mut last, mut has_more) = (BTreeSet::new(), None, true);
+    while std::mem::take(&mut has_more) {
+        tokio::task::yield_now().await;
+        let state = group.view().read();
+        for task in state.tasks_in(after(last)).take(MAX_FILTERED_PER_LOCK) {
+            (last, has_more) = (Some(task.id), true);
+            if Container::of(&state, task).is_some_and(|container| container.is_selected(filters)) {
+                found.insert((task.created_at_ms, task.id));
+            }
+            if found.len() > limit {
+                found.pop_first();
+            }
+        }
+    }
+    let state = group.view().read();
+    let summary = |(_, id): &(u64, TaskId)| Some(Container::of(&state, state.task(*id)?)?.summary());
+    response::ok(&found.iter().rev().filter_map(summary).collect())
 }
 
 pub(super) async fn inspect(call: Call) -> Reply {

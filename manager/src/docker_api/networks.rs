@@ -78,9 +78,10 @@ pub(super) fn endpoints(state: &State, task: &Task) -> Value {
     let endpoint = |address: &std::net::Ipv4Addr| {
         let network = state.address_plan().network_of(*address)?;
         let (length, ipv6) = (network.subnet.prefix_len(), network.ipv6_of(*address));
+        let gateway = state.address_plan().gateway(network, task.node?).unwrap_or(network.gateway_of(*address));
         let settings = json!({
             "IPAMConfig": { "IPv4Address": address }, "Links": null, "Aliases": null, "NetworkID": id_of(network),
-            "EndpointID": "", "Gateway": network.gateway_of(*address), "IPAddress": address, "IPPrefixLen": length,
+            "EndpointID": "", "Gateway": gateway, "IPAddress": address, "IPPrefixLen": length,
             "IPv6Gateway": "", "GlobalIPv6Address": ipv6.map(|address| address.to_string()).unwrap_or_default(),
             "GlobalIPv6PrefixLen": ipv6.map_or(0, |_| length + 96), "MacAddress": "", "DriverOpts": null,
         });
@@ -151,9 +152,7 @@ fn check_options(wanted: &docker::NetworkCreateRequest) -> Result<Vec<String>, S
     let ipam = wanted.ipam.clone().unwrap_or_default();
     let ranges = ipam.config.unwrap_or_default();
     let has_addresses = ranges.iter().any(|range| {
-        is_other(&range.gateway, "")
-            || is_other(&range.ip_range, "")
-            || range.auxiliary_addresses.as_ref().is_some_and(|all| !all.is_empty())
+        is_other(&range.ip_range, "") || range.auxiliary_addresses.as_ref().is_some_and(|all| !all.is_empty())
     });
     let has_template =
         wanted.config_only == Some(true) || wanted.config_from.as_ref().is_some_and(|from| is_other(&from.network, ""));
@@ -187,6 +186,9 @@ pub(super) async fn create(call: Call) -> Reply {
     if let Some(other) = existing {
         return Err(Status::already_exists(format!("network with name {} already exists", other.docker_name())));
     }
+    let mut ranges = wanted.ipam.iter().flat_map(|ipam| ipam.config.iter().flatten());
+    let has_gateway = ranges.any(|range| range.gateway.as_ref().is_some_and(|address| !address.is_empty()));
+    let warning = if has_gateway { "the gateway is ignored: each node has its own" } else { "" }.to_owned();
     let mut labels = wanted.labels.unwrap_or_default();
     labels.extend((name != wanted.name).then(|| (NAME_LABEL.to_owned(), wanted.name.clone())));
     let encrypted =
@@ -207,7 +209,7 @@ pub(super) async fn create(call: Call) -> Reply {
     call.rpc(request, |request| networks.create_network(request)).await?;
     let group = call.backend.group().await?;
     let id = id_of(find(&group.view().read(), &wanted.name)?);
-    response::created(&value(&docker::NetworkCreateResponse { id, warning: String::new() }))
+    response::created(&value(&docker::NetworkCreateResponse { id, warning }))
 }
 
 /// Whether only services that are being removed use the network.

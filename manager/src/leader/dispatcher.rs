@@ -177,7 +177,8 @@ impl Dispatcher {
         let (to_worker, messages) = mpsc::channel(MESSAGE_QUEUE);
         let (assignments, to_assign) = mpsc::channel(ASSIGNMENT_QUEUE);
         let tasks = active.tasks.clone();
-        tasks.spawn("session", session::run(active, Box::new(hello), from_worker, (to_worker, assignments)));
+        let problems = self.group_cell.problems.clone();
+        tasks.spawn("session", session::run(active, problems, Box::new(hello), from_worker, (to_worker, assignments)));
         // Lease grants must not wait for assignments.
         let (messages, to_assign) = (ReceiverStream::new(messages), ReceiverStream::new(to_assign));
         let messages = stream::select_with_strategy(messages, to_assign, |(): &mut ()| PollNext::Left);

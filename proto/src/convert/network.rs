@@ -183,6 +183,8 @@ pub fn address_entry(address: Ipv4Addr, entry: Option<Entry>) -> v1::AddressEntr
             tunnel_address: slice.tunnel_address.to_bits(),
             connected: slice.is_connected,
             proxied: slice.is_proxied,
+            further: slice.is_further,
+            answers_probes: slice.answers_probes,
             wireguard_port: slice.wireguard.as_ref().map_or(0, |peer| peer.port.into()),
             wireguard_key: slice.wireguard.map(|peer| peer.public_key).unwrap_or_default(),
         }),
@@ -224,6 +226,8 @@ pub fn read_address_entry(wire: v1::AddressEntry) -> Result<(Ipv4Addr, Option<En
             tunnel_address: Ipv4Addr::from_bits(slice.tunnel_address),
             is_connected: slice.connected,
             is_proxied: slice.proxied,
+            is_further: slice.further,
+            answers_probes: slice.answers_probes,
             wireguard: wireguard_peer(slice.wireguard_key, slice.wireguard_port)?,
         }),
         Some(address_entry::Entry::Endpoint(endpoint)) => Entry::Endpoint(Endpoint {

@@ -51,6 +51,7 @@ pub const EXPECTED: &[&str] = &[
     "services restored",
     "sessions",
     "slices released",
+    "addresses in further slices",
     "successors that started first",
     "tasks adopted",
     "tasks awaited",

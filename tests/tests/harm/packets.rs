@@ -73,3 +73,51 @@ fn the_rules_of_the_operator_come_first(site: &Site) {
         site.until("the operator has opened the port", || is_open(site, "outside", host));
     }
 }
+
+#[test]
+fn a_small_subnet_is_filled_and_a_blocked_tunnel_is_named() {
+    let Some(site) = Site::up(1, 2) else { return };
+    // Six virtual IPs fit into the first eighth of the subnet, and five tasks into each other one.
+    site.ok(&format!(
+        "goatctl network create --subnet 10.9.0.0/26 --ipv6 lan
+         for n in 1 2 3 4 5 6; do create --name idle$n --network lan --replicas 0 bb:1; done
+         create --name filler --network lan --constraint node.name==w1 --replicas 5 --stop-grace 0s bb:1 -- sleep 9999
+         create --name web --network lan --constraint node.name==w1 {OPTIONS} \
+             --health-cmd 'wget -qO- http://web/cgi-bin/a' bb:1 -- {SERVER}
+         create --name client --network lan --constraint node.name==w2 --stop-grace 0s bb:1 -- sleep 9999"
+    ));
+    assert_eq!(site.ok("goatctl exec web.1 -- hostname -i | grep -o '10[.][0-9.]*'"), "10.9.0.18");
+    let virtual_ip = "10.9.0.56";
+    for task in ["client.1", "filler.1", "web.1"] {
+        site.until("the task reaches web", || {
+            site.run(&format!("goatctl exec {task} -- timeout 5 wget -qO- http://{virtual_ip}/cgi-bin/a")).code == 0
+        });
+        assert!(site.ok(&format!("goatctl exec {task} -- nslookup -type=a web.")).contains(virtual_ip));
+    }
+    let warning =
+        "no packets pass the tunnel between w1 and w2, so their tasks do not reach each other; allow UDP port 4789";
+    let is_named = || site.run("goatctl status 2>&1").out.contains(warning);
+    assert!(!is_named());
+    site.ok("on 1 iptables -I INPUT -p udp --dport 4789 -j DROP");
+    site.until("the status names the port", is_named);
+    site.ok("on 1 iptables -D INPUT -p udp --dport 4789 -j DROP");
+    site.until("probes pass again", || {
+        site.ok("cat $GOAT_TESTCLUSTER_DIR/logs/w2.log").contains("pass all tunnels again")
+    });
+}
+
+/// Docker 20.10 can deadlock when containers end at the same time. Each of `$GOAT_ROUNDS` takes half a minute.
+#[test]
+fn many_tasks_are_removed_at_once() {
+    let Some(site) = Site::up(1, 1) else { return };
+    site.ok("goatctl network create lan");
+    for round in 1..=std::env::var("GOAT_ROUNDS").map_or(1, |text| text.parse().expect("a number")) {
+        site.ok("create --name many --network lan --replicas 60 --on-disconnect keep bb:1 -- \
+                     sh -c 'trap exit TERM; sleep 9999 & wait'
+                 goatctl service rm many");
+        site.until("all containers are gone", || {
+            site.ok("timeout 60 docker -H unix://$GOAT_TESTCLUSTER_DIR/d1/docker.sock ps -aq").is_empty()
+        });
+        println!("round {round} has passed");
+    }
+}

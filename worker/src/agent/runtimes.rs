@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use goat_core::model::Driver;
 use goat_core::model::image::architecture;
-use goat_core::model::network::{NETWORKS_LABEL, PROXY_ONLY, USED_SUBNETS_LABEL, WIREGUARD_KEY_LABEL};
+use goat_core::model::network::{
+    FURTHER_SLICES_LABEL, NETWORKS_LABEL, PROXY_ONLY, USED_SUBNETS_LABEL, WIREGUARD_KEY_LABEL,
+};
 use goat_core::model::node::FINDINGS_LABEL;
 use goat_core::model::validate::node::MAX_LABELS;
 use goat_system::task_set::TaskSet;
@@ -109,6 +111,7 @@ pub(super) async fn with_platform(
         (WIREGUARD_KEY_LABEL, key.map(|key| key.public)),
         (USED_SUBNETS_LABEL, machine::used_subnets().await),
         (FINDINGS_LABEL, findings),
+        (FURTHER_SLICES_LABEL, Some(true.to_string())),
     ] {
         labels.extend(value.filter(|_| labels.len() < MAX_LABELS).map(|value| (label.to_owned(), value)));
     }

@@ -3,14 +3,11 @@
 use bollard::models::SystemInfo;
 
 use super::Finding;
-
-/// The first release without the deadlock of moby/moby#46661.
-const WITHOUT_DEADLOCK: [u32; 3] = [20, 10, 27];
+use crate::runtime::docker::can_deadlock;
 
 pub(super) fn version(info: &SystemInfo) -> Finding {
     let text = info.server_version.as_deref().unwrap_or("of an unknown version");
-    let numbers: Vec<u32> = text.split(['.', '+', '-']).map_while(|number| number.parse().ok()).collect();
-    if numbers.len() >= 3 && numbers[..] < WITHOUT_DEADLOCK[..] {
+    if can_deadlock(text) {
         let text = format!("Docker {text} can deadlock when many containers end at once");
         return Finding::warning("docker", text, "upgrade to Docker 20.10.27 or newer; restart it if it hangs");
     }

@@ -14,8 +14,9 @@
 //! | [`Duty::keep_machine`], then [`Duty::keep_kernel`] | `view` | `kernel` | interfaces, routes, rules |
 //! | [`Duty::keep_docker`] | `kernel` | `docker` | Docker's networks |
 //! | [`dns::serve_all`] | `view`, `kernel` | `names` | DNS sockets |
-//! | [`Duty::keep_peers`] | `view` | `own_node` | runs the loops of the next two rows |
+//! | [`Duty::keep_peers`] | `view` | `own_node` | runs the loops of the next three rows |
 //! | [`peers::watch_all`] | `view` | the peers in `liveness` | |
+//! | [`tunnels::probe_all`] | `view` | `blocked_tunnel` | |
 //! | [`server::serve`], [`proxy::serve`] | `view` | each its own ports in `port_problems` | listeners |
 //! | [`StandbySupervisor::run`] | `names` | | the standby DNS server |
 //! | [`move_flows`] | `kernel` | | the kernel's record of flows |
@@ -38,7 +39,7 @@ use tracing::{info, warn};
 use super::dns::standby::StandbySupervisor;
 use super::kernel::wireguard::KeyPair;
 use super::kernel::{Kernel, move_flows};
-use super::peers::{self, proxy, server};
+use super::peers::{self, proxy, server, tunnels};
 use super::plan::liveness::Liveness;
 use super::plan::observed::network_mtu;
 use super::plan::view::{LocalNetwork, Naming, View};
@@ -128,6 +129,7 @@ impl Duty {
             networks.docker.send_replace(Progress::default());
             networks.names.send_replace(Progress::default());
             networks.own_node.send_replace(None);
+            networks.blocked_tunnel.send_replace(None);
             networks.port_problems.lock().clear();
             networks.is_active.send_replace(false);
             drop(self.writing.lock().await);
@@ -192,10 +194,12 @@ impl Duty {
                     (self.identity.node_id(), self.host_of(address).await, self.runtimes.clone());
                 let own = Arc::new(OwnNode { id, address, host, runtimes });
                 networks.port_problems.lock().clear();
+                networks.blocked_tunnel.send_replace(None);
                 networks.own_node.send_replace(Some(own.clone()));
                 let (watching, proxy) =
                     (peers::watch_all(networks, &own).boxed(), proxy::serve(networks, &own).boxed());
-                tokio::join!(watching, proxy, server::serve(networks, &own).boxed());
+                let probing = tunnels::probe_all(networks, &own).boxed();
+                tokio::join!(watching, probing, proxy, server::serve(networks, &own).boxed());
             };
             tokio::select! {
                 () = wait_for(&networks.view, |view| own_address(view) != known) => {}

@@ -10,6 +10,7 @@
 
 pub(super) mod proxy;
 pub(super) mod server;
+pub(super) mod tunnels;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};

@@ -48,6 +48,8 @@ fn slice(node: u8, is_connected: bool) -> Entry {
         is_connected,
         is_proxied: false,
         wireguard: None,
+        is_further: false,
+        answers_probes: true,
     })
 }
 

@@ -143,6 +143,8 @@ impl Actor {
 pub(super) struct ConcurrencyLimits {
     pub starts: Arc<Semaphore>,
     pub stops: Arc<Semaphore>,
+    /// Replaces `stops` for a runtime whose tasks should not end at the same time.
+    pub single_stops: Arc<Semaphore>,
 }
 
 impl ConcurrencyLimits {
@@ -150,6 +152,6 @@ impl ConcurrencyLimits {
         let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
         let most = [max_concurrent_starts, processors * STOPS_PER_PROCESSOR];
         let [starts, stops] = most.map(|most| Arc::new(Semaphore::new(most)));
-        Self { starts, stops }
+        Self { starts, stops, single_stops: Arc::new(Semaphore::new(1)) }
     }
 }

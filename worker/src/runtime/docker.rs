@@ -16,6 +16,7 @@ mod volumes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bollard::models::SystemInfo;
@@ -38,6 +39,7 @@ use exec::data;
 use images::pulled_images;
 use images::registry_credentials::RegistryCredentials;
 
+pub(crate) use daemon::daemon_info::can_deadlock;
 pub use daemon::proc_scan::container_processes;
 
 /// Upper limit for the start of any response; each request has a shorter limit of its own (`timeouts`).
@@ -76,6 +78,8 @@ pub struct DockerRuntime {
     unseen_restart: unseen_restart::UnseenRestart,
     /// Containers that were sent their stop signal. It is sent only once, however often a stop is repeated.
     stop_signalled: Mutex<BTreeSet<String>>,
+    /// Whether the daemon's release can deadlock, as of the last ping.
+    can_deadlock: AtomicBool,
     /// The tasks' own containers. Their names are not reliable: somebody may have given one to another container.
     container_ids: Mutex<BTreeMap<TaskId, String>>,
     daemon_info: OnceCell<daemon_info::DaemonInfo>,
@@ -101,6 +105,7 @@ impl DockerRuntime {
             outage: outage::Outage::new(&socket, root),
             unseen_restart: unseen_restart::UnseenRestart::open(root.join("docker-daemon.json")),
             stop_signalled: Mutex::default(),
+            can_deadlock: AtomicBool::new(false),
             container_ids: Mutex::default(),
             daemon_info: OnceCell::new(),
             program: "/proc/self/exe".into(),
@@ -179,6 +184,7 @@ impl Runtime for DockerRuntime {
     async fn ping(&self) -> Result<(), Error> {
         let client = self.client()?;
         let version = with_timeout(timeouts::PING, client.version()).await.map_err(DockerError::into_unreachable)?;
+        self.can_deadlock.store(version.version.as_deref().is_some_and(can_deadlock), Ordering::Relaxed);
         self.version.negotiate(&version).map_err(|problem| Error::Unsupported {
             problem: format!("the Docker daemon at {} {problem}", self.socket),
         })
@@ -237,6 +243,10 @@ impl Runtime for DockerRuntime {
 
     fn is_stop_signalled(&self, _task: TaskId, container_id: &str) -> bool {
         self.stop_signalled.lock().contains(container_id)
+    }
+
+    fn needs_single_stops(&self) -> bool {
+        self.can_deadlock.load(Ordering::Relaxed)
     }
 
     fn assume_stop_signalled(&self, _task: TaskId, container_id: &str) {

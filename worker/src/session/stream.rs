@@ -110,7 +110,8 @@ impl Session<'_> {
             }
             let stance = self.deps.connector.credentials().map(|own| own.trust_digest()).unwrap_or_default();
             let lease_sequence = self.granted_heartbeat.load(Ordering::Acquire);
-            let heartbeat = v1::Heartbeat { sequence, stance, lease_sequence };
+            let blocked_tunnel = self.deps.signals.networks.blocked_tunnel();
+            let heartbeat = v1::Heartbeat { sequence, stance, lease_sequence, blocked_tunnel };
             if let Err(end) = self.send(worker_message::Message::Heartbeat(heartbeat)).await {
                 return end;
             }

@@ -81,9 +81,12 @@ async fn a_tag_that_has_moved_is_pulled_again_only_with_the_policy_always() {
         assert_eq!(present().await == first, is_first, "{policy}");
     }
 
-    daemon.build("local:1", 1).await;
-    let error = worker.runtime.resolve_image("local:1", None).await.expect_err("no registry has it");
-    assert!(error.to_string().contains("built or loaded on a worker"), "{error}");
+    // The registry has another image with the first name, and none with the second.
+    for name in [image.clone(), registry.image("local:1")] {
+        daemon.build(&name, 1).await;
+        let error = worker.runtime.resolve_image(&name, None).await.expect_err("the registry does not have it");
+        assert!(error.to_string().contains("built or loaded on a worker"), "{name}: {error}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

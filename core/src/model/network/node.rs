@@ -6,8 +6,8 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Ipv4Net, NETWORKS_LABEL, Network, PROXY_ONLY, TUNNEL_ADDRESS_LABEL, USED_SUBNETS_LABEL, WIREGUARD_KEY_LABEL,
-    WIREGUARD_PORT, WIREGUARD_PORT_LABEL,
+    FURTHER_SLICES_LABEL, Ipv4Net, NETWORKS_LABEL, Network, PROXY_ONLY, TUNNEL_ADDRESS_LABEL, USED_SUBNETS_LABEL,
+    WIREGUARD_KEY_LABEL, WIREGUARD_PORT, WIREGUARD_PORT_LABEL,
 };
 use crate::model::{Node, OPERATOR_LABEL_PREFIX, Protocol, ServiceSpec};
 
@@ -67,6 +67,11 @@ impl Node {
     /// Whether the node's agent can serve ingress ports.
     pub fn supports_ingress(&self) -> bool {
         self.labels.contains_key(NETWORKS_LABEL) && self.tunnel_address().is_some()
+    }
+
+    /// See [`FURTHER_SLICES_LABEL`].
+    pub fn supports_further_slices(&self) -> bool {
+        self.labels.contains_key(FURTHER_SLICES_LABEL)
     }
 
     fn is_proxy_only(&self) -> bool {

@@ -17,6 +17,7 @@ pub(super) mod log_budget;
 pub(super) mod pacer;
 pub(crate) mod peer_discovery;
 pub(crate) mod reports;
+mod tunnels;
 mod volumes;
 
 use std::sync::Arc;
@@ -36,6 +37,7 @@ use super::leases::heartbeats::Heartbeat;
 use super::registration::{self, Hello, refusal_status};
 use super::session_handle::{Agent, PendingChanges, SessionEnd, SessionHandle};
 use super::{LeaderSessions, ToWorker, leases, limits};
+use crate::problems::{Problems, WorkerProblems};
 use crate::raft::overrides::confirm;
 use assignment_tracker::AssignmentTracker;
 
@@ -75,6 +77,7 @@ fn remove_session(active: &LeaderSessions, entry: &SessionHandle) {
 /// Runs a session until the worker closes it, a newer session replaces it, or this manager stops leading.
 pub(super) async fn run(
     active: Arc<LeaderSessions>,
+    problems: Arc<Problems>,
     hello: Box<Hello>,
     from_worker: FromWorker,
     (to_worker, assignments): (ToWorker, ToWorker),
@@ -91,6 +94,7 @@ pub(super) async fn run(
     let session = Session {
         active: &active,
         entry: &entry,
+        problems: &problems.workers,
         has_warned: AtomicBool::new(false),
         is_chunked: hello.is_chunked,
         holds_tasks: hello.holds_tasks,
@@ -121,6 +125,7 @@ pub(super) async fn run(
 pub(super) struct Session<'a> {
     pub(super) active: &'a Arc<LeaderSessions>,
     pub(super) entry: &'a Arc<SessionHandle>,
+    problems: &'a WorkerProblems,
     /// Whether the log contains a warning about this session's reports.
     pub(super) has_warned: AtomicBool,
     /// Whether the worker supports full sets of assignments in several messages.
@@ -242,7 +247,11 @@ impl Session<'_> {
 
     /// Records a heartbeat. One that is dropped has the same effect as one lost on the network: the next one renews the
     /// lease.
-    fn record_heartbeat(&self, v1::Heartbeat { sequence, stance, lease_sequence }: v1::Heartbeat) {
+    fn record_heartbeat(&self, heartbeat: v1::Heartbeat) {
+        let v1::Heartbeat { sequence, stance, lease_sequence, blocked_tunnel } = heartbeat;
+        if let Some(blocked) = blocked_tunnel {
+            tunnels::record_blocked(self, blocked);
+        }
         let entry = self.entry.clone();
         *entry.stance.lock() = stance;
         entry.heartbeats.send_modify(|count| *count += 1);

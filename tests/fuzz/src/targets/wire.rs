@@ -41,7 +41,12 @@ pub(super) fn worker_message_samples() -> Vec<Vec<u8>> {
     };
     vec![
         encode_worker_message(Kind::Hello(hello)),
-        encode_worker_message(Kind::Heartbeat(v1::Heartbeat { sequence: 7, stance: "a".into(), lease_sequence: 6 })),
+        encode_worker_message(Kind::Heartbeat(v1::Heartbeat {
+            sequence: 7,
+            stance: "a".into(),
+            lease_sequence: 6,
+            blocked_tunnel: Some(v1::BlockedTunnel { node: 1, udp_port: 4_789 }),
+        })),
         encode_worker_message(Kind::Reports(v1::TaskReports { sequence: 1, reports: vec![report.clone(), report] })),
         encode_worker_message(Kind::Inventory((&samples::inventory()).into())),
     ]

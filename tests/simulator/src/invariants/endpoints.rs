@@ -73,6 +73,8 @@ impl EndpointHistory {
             let Some(network) = state.address_plan().network_of(*address) else {
                 return Some(format!("task {} has {address}, which is in no network", task.id));
             };
+            let is_further = state.address_plan().gateway(network, node) != Some(network.gateway_of(*address));
+            coverage.add("addresses in further slices", u64::from(is_further));
             let before = self.holders.insert(*address, (task.id, node, network.created_at_ms));
             let Some((other, other_node, created_at_ms)) = before.filter(|(other, ..)| *other != task.id) else {
                 continue;

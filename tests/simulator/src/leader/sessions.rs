@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use goat_core::model::network::NETWORKS_LABEL;
+use goat_core::model::network::{FURTHER_SLICES_LABEL, NETWORKS_LABEL};
 use goat_core::model::{Driver, Inventory, NodeId, Resources, TASK_LEASES_LABEL, TaskId, TaskState};
 use goat_core::state::change::ChangeSet;
 use goat_core::state::command::{Action, Outcome, Refusal, TaskReport};
@@ -111,12 +111,14 @@ fn register(world: &mut World, manager: usize, connection: u32, hello: Hello) {
     }
     world.coverage.count("sessions");
     let name = world.connections.all.get(&connection).map_or(0, |connection| connection.worker);
-    let task_leases = world.machines[name].has_task_leases.then(|| (TASK_LEASES_LABEL.into(), "true".into()));
+    // Both came with the same release of the agent.
+    let abilities = [TASK_LEASES_LABEL, FURTHER_SLICES_LABEL].map(|label| (label.into(), "true".into()));
+    let abilities = abilities.into_iter().filter(|_| world.machines[name].has_task_leases);
     let register = Action::RegisterNode {
         node,
         name: format!("w{name}"),
         address: format!("10.0.1.{name}"),
-        labels: [(NETWORKS_LABEL.into(), "vxlan".into())].into_iter().chain(task_leases).collect(),
+        labels: [(NETWORKS_LABEL.into(), "vxlan".into())].into_iter().chain(abilities).collect(),
         inventory: inventory(),
         running,
         unverified,

@@ -125,7 +125,7 @@ impl Trace {
             );
         }
         let probe = |address| {
-            let is_remote = !local.slice().contains(&address);
+            let is_remote = !local.is_local(address);
             port.map(|port| Probe::Kernel { gateway: local.gateway, address, port, is_remote })
         };
         if let Some(service) = local.services.get(&address).filter(|service| service.mode == EndpointMode::Vip) {
@@ -173,7 +173,7 @@ impl Trace {
         for (&address, endpoint) in &ingress.endpoints {
             let published = endpoint.ports.iter().find(|other| (other.protocol, other.host_port) == (protocol, port));
             let Some(port) = published.map(|published| published.container_port) else { continue };
-            let is_remote = !ingress.slice().contains(&address);
+            let is_remote = !ingress.is_local(address);
             let probe = match found.is_proxied {
                 true => Target::of(ingress, address, port).map(Probe::Proxy),
                 false => (protocol == Protocol::Tcp).then_some(Probe::Kernel {
@@ -204,7 +204,7 @@ impl Trace {
             _ => "not used: with external-traffic=local, only its own node sends connections there".into(),
         };
         let way = match probe {
-            _ if local.slice().contains(&address) => "on this node".to_owned(),
+            _ if local.is_local(address) => "on this node".to_owned(),
             _ if !is_used => format!("on {node}"),
             Some(Probe::Proxy(_)) => format!("on {node}, through its agent at {at}:{PEER_PORT}/tcp"),
             _ if local.network.is_encrypted => match &slice.wireguard {

@@ -44,16 +44,17 @@ fn next_hop(node: Ipv4Addr) -> Ipv6Addr {
 fn wanted_objects(networks: &[&LocalNetwork], naming: &Naming) -> Objects {
     let mut objects = Objects::new();
     for local @ LocalNetwork { network, .. } in networks {
-        let (bridge, tunnel, slice) = (naming.bridge(local), naming.tunnel_of(local), local.slice());
+        let (bridge, tunnel) = (naming.bridge(local), naming.tunnel_of(local));
         objects.extend(network.ipv6_range_of(local.bridge_address()).map(|own| address(own, &bridge)));
-        objects.extend(network.ipv6_range_of(network.virtual_range()).map(|to| route(to, None, &naming.tunnel())));
+        let virtual_ranges = local.virtual_ranges.iter().filter_map(|range| network.ipv6_range_of(*range));
+        objects.extend(virtual_ranges.map(|to| route(to, None, &naming.tunnel())));
         for (remote, node) in &local.remote_slices {
             let hop = (!network.is_encrypted).then(|| next_hop(*node));
             objects.extend(hop.map(|hop| neighbour(hop, &mac_address(*node), &tunnel)));
             objects.extend(network.ipv6_range_of(*remote).map(|to| route(to, hop, &tunnel)));
         }
         let known = local.services.keys().chain(local.slices.keys()).chain(local.endpoints.keys());
-        let elsewhere = known.filter(|other| !slice.contains(*other)).filter_map(|other| network.ipv6_of(*other));
+        let elsewhere = known.filter(|other| !local.is_local(**other)).filter_map(|other| network.ipv6_of(*other));
         objects.extend(elsewhere.map(|other| proxy(other, &bridge)));
     }
     objects

@@ -45,7 +45,7 @@ impl Links {
         let mut links = Self { tunnel_address: networks.first().map(|local| local.tunnel_address), ..Self::default() };
         for local in networks {
             links.bridges.insert(naming.bridge(local), (local.bridge_address(), local.network.clone()));
-            links.routes.insert(local.network.virtual_range(), None);
+            links.routes.extend(local.virtual_ranges.iter().map(|range| (*range, None)));
             match local.network.is_encrypted {
                 true => links.encrypted_routes.extend(local.remote_slices.keys().map(|slice| (*slice, None))),
                 false => links.routes.extend(local.remote_slices.iter().map(|(slice, node)| (*slice, Some(*node)))),

@@ -62,9 +62,14 @@ impl Family {
         ipv6.map_or_else(|| range.to_string(), |range| range.to_string())
     }
 
+    fn ranges<'a>(self, local: &LocalNetwork, ranges: impl IntoIterator<Item = &'a Ipv4Net>) -> String {
+        let mut all: Vec<_> = ranges.into_iter().map(|range| self.range(local, *range)).collect();
+        if all.len() == 1 { all.remove(0) } else { set_of(all) }
+    }
+
     /// Returns the match for packets that come from a gateway.
     fn is_from_gateway(self, local: &LocalNetwork) -> String {
-        match (self, local.slice().hostmask()) {
+        match (self, local.network.slice_of(local.gateway).hostmask()) {
             (Self::Ipv4, mask) => format!("ip saddr & {mask} == 0.0.0.1"),
             (Self::Ipv6, mask) => format!("ip6 saddr & {} == ::1", Ipv6Addr::from_bits(mask.to_bits().into())),
         }
@@ -115,6 +120,9 @@ impl Builder<'_> {
             Family::Ipv4 => {
                 self.protect_tunnel();
                 self.move_dns_port();
+                // The probes of `peers::tunnels`.
+                let gateways = set_of(networks.iter().map(|local| local.gateway));
+                self.add("input", format!("iifname {tunnels} icmp type echo-request ip daddr {gateways} accept"));
             }
             // The firewall may also see packets that stay on their bridge. Only those have this hop limit.
             Family::Ipv6 => {
@@ -186,13 +194,13 @@ impl Builder<'_> {
         let allowed = format!("\"{}\", \"{}\"", naming.bridge(local), naming.encrypted_tunnel());
         self.add("forward", format!("{ip} saddr {subnet} iifname != {{ {allowed} }} drop"));
         // Virtual IPs without endpoints are routed to the other tunnel, and then rejected.
-        let is_real = format!("{ip} daddr {subnet} {ip} daddr != {}", ip.range(local, local.network.virtual_range()));
+        let is_real = format!("{ip} daddr {subnet} {ip} daddr != {}", ip.ranges(local, &local.virtual_ranges));
         self.add("forward", format!("{is_real} oifname != {{ {allowed} }} drop"));
     }
 
     fn isolate(&mut self, local: &LocalNetwork) {
         let (ip, bridge, tunnel) = (self.ip, self.naming.bridge(local), self.naming.tunnel_of(local));
-        let (subnet, slice) = (ip.range(local, local.network.subnet), ip.range(local, local.slice()));
+        let (subnet, slice) = (ip.range(local, local.network.subnet), ip.ranges(local, &local.own_slices));
         let (chain, is_ingress) = (&format!("from_{:08x}", local.gateway.to_bits()), local.network.is_ingress());
         // In the ingress network, only gateways open connections.
         let senders = if is_ingress { ip.is_from_gateway(local) + " " } else { String::new() };
@@ -201,7 +209,7 @@ impl Builder<'_> {
         self.add(chain, format!("{ip} saddr != {slice} drop"));
         if !is_ingress {
             // The address was not translated, so its service has no ready endpoint.
-            let is_virtual = format!("{ip} daddr {}", ip.range(local, local.network.virtual_range()));
+            let is_virtual = format!("{ip} daddr {}", ip.ranges(local, &local.virtual_ranges));
             self.add(chain, format!("{is_virtual} meta l4proto tcp reject with tcp reset"));
             self.add(chain, format!("{is_virtual} reject"));
             self.add(chain, format!("{ip} daddr {subnet} accept"));
@@ -227,10 +235,10 @@ impl Builder<'_> {
             }
             targets.push(format!("{} : {}", ip.address(local, *address), goto(&chain)));
         }
-        let (bridge, slice) = (self.naming.bridge(local), ip.range(local, local.slice()));
+        let (bridge, slice) = (self.naming.bridge(local), ip.ranges(local, &local.own_slices));
         if !targets.is_empty() {
             let chain = format!("services_{:08x}", local.gateway.to_bits());
-            let range = ip.range(local, local.network.virtual_range());
+            let range = ip.ranges(local, &local.virtual_ranges);
             self.add("prerouting", format!("iifname \"{bridge}\" {ip} daddr {range} {}", goto(&chain)));
             self.add(&chain, format!("{ip} daddr vmap {}", set_of(targets)));
         }

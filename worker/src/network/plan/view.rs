@@ -31,6 +31,10 @@ pub(crate) struct LocalNetwork {
     pub tunnel_address: Ipv4Addr,
     /// The nodes, by gateway.
     pub slices: BTreeMap<Ipv4Addr, SliceEntry>,
+    /// This node's slices.
+    pub own_slices: Vec<Ipv4Net>,
+    /// The parts of the subnet with virtual IPs.
+    pub virtual_ranges: BTreeSet<Ipv4Net>,
     /// The slices of other nodes that have a route, with their ends of the tunnel.
     pub remote_slices: BTreeMap<Ipv4Net, Ipv4Addr>,
     /// By virtual IP.
@@ -125,7 +129,10 @@ impl LocalNetwork {
                 Entry::Endpoint(endpoint) => _ = endpoints.insert(*address, endpoint.clone()),
             }
         }
-        let (gateway, own) = slices.iter().find(|(_, slice)| slice.node == node)?;
+        let (gateway, own) = slices.iter().find(|(_, slice)| slice.node == node && !slice.is_further)?;
+        let own_slices = slices.iter().filter(|(_, slice)| slice.node == node).map(|(at, _)| network.slice_of(*at));
+        let further = services.keys().filter(|address| !network.virtual_range().contains(*address));
+        let virtual_ranges = further.map(|address| network.slice_of(*address)).chain([network.virtual_range()]);
         // Two nodes with one address: the earlier one has been replaced, and its slice leads nowhere.
         let remote =
             slices.iter().filter(|(_, slice)| slice.tunnel_address != own.tunnel_address || slice.is_connected);
@@ -145,6 +152,8 @@ impl LocalNetwork {
             network: network.clone(),
             gateway: *gateway,
             tunnel_address: own.tunnel_address,
+            own_slices: own_slices.collect(),
+            virtual_ranges: virtual_ranges.collect(),
             remote_slices: remote.map(|(gateway, slice)| (network.slice_of(*gateway), slice.tunnel_address)).collect(),
             backends: choose_backends(&endpoints, &states),
             slices,
@@ -155,8 +164,9 @@ impl LocalNetwork {
         })
     }
 
-    pub fn slice(&self) -> Ipv4Net {
-        self.network.slice_of(self.gateway)
+    /// Whether an address is in a slice of this node.
+    pub fn is_local(&self, address: Ipv4Addr) -> bool {
+        self.own_slices.iter().any(|slice| slice.contains(&address))
     }
 
     pub fn attached_range(&self) -> Option<Ipv4Net> {
@@ -169,7 +179,7 @@ impl LocalNetwork {
     }
 
     pub fn local_endpoints(&self) -> impl Iterator<Item = (&Ipv4Addr, &Endpoint)> {
-        self.endpoints_in(self.gateway)
+        self.own_slices.iter().flat_map(|slice| self.endpoints_in(slice.network()))
     }
 
     /// Returns the endpoints in the slice with this gateway.
@@ -198,7 +208,7 @@ impl LocalNetwork {
     pub fn ingress_ports(&self) -> BTreeMap<(Protocol, u16), IngressPort> {
         let mut ports = BTreeMap::<_, IngressPort>::new();
         for (address, endpoint) in self.all_backends().filter_map(|address| self.endpoints.get_key_value(&address)) {
-            if endpoint.is_traffic_local && !self.slice().contains(address) {
+            if endpoint.is_traffic_local && !self.is_local(*address) {
                 continue;
             }
             let is_proxied = self.is_proxied()

@@ -22,6 +22,8 @@ const JOURNAL_STOP_AFTER: Duration = Duration::from_secs(1);
 /// A stop is not journaled if less time than this is left: the disk must not delay the stop of a task whose lease has
 /// expired.
 const MIN_JOURNALED_GRACE: Duration = Duration::from_millis(STOP_GRACE_MS + 1);
+/// Maximum time for which a task that is being stopped makes others wait.
+const STOP_SLOT_TIME: Duration = Duration::from_secs(1);
 /// Time limit for looking up how a task ended. Without an answer the exit is reported as it is known.
 const EXIT_INSPECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -196,7 +198,8 @@ impl Actor {
     /// Stops the task, however long that takes. A request with a shorter grace period takes precedence; the last such
     /// request is returned.
     async fn stop_until_ended(&mut self, outcome: &StopOutcome, grace_ms: u64) -> (Option<StopRequest>, Option<Exit>) {
-        let mut slot = self.wait_for_stop_slot(grace_ms).await;
+        let mut slot = self.wait_for_stop_slot(outcome, grace_ms).await;
+        let release_at = Instant::now() + STOP_SLOT_TIME;
         let mut deadline = KillDeadline::after(grace_ms);
         let mut backoff = BACKOFF;
         let runtime = self.runtime.clone();
@@ -211,10 +214,10 @@ impl Actor {
                 }
                 () = tokio::time::sleep_until(journal_at), if !is_journaled => {
                     journal_at = Instant::now() + JOURNAL_STOP_AFTER;
-                    slot.take();
                     self.journal_stop(outcome, &deadline).await;
                     continue;
                 }
+                never = release_at_time(&mut slot, release_at) => match never {},
                 stopped = runtime.stop(&self.record.meta, deadline.left()) => match stopped {
                     Ok(exit) => return (deadline.overriding_stop, exit),
                     Err(error) => error,
@@ -230,11 +233,13 @@ impl Actor {
     }
 
     /// Waits until the task may stop next to others. Does not wait if it has to stop soon, or if it is stopping already.
-    async fn wait_for_stop_slot(&mut self, grace_ms: u64) -> Option<OwnedSemaphorePermit> {
-        if grace_ms <= STOP_GRACE_MS || self.record.stop.is_some() {
+    async fn wait_for_stop_slot(&mut self, outcome: &StopOutcome, grace_ms: u64) -> Option<OwnedSemaphorePermit> {
+        let is_single = self.runtime.needs_single_stops();
+        let is_urgent = grace_ms <= STOP_GRACE_MS && (!is_single || outcome.reason != StopReason::Requested.as_str());
+        if is_urgent || self.record.stop.is_some() {
             return None;
         }
-        let stops = self.concurrency.stops.clone();
+        let stops = if is_single { &self.concurrency.single_stops } else { &self.concurrency.stops }.clone();
         tokio::select! {
             permit = stops.acquire_owned() => permit.ok(),
             // A more urgent request, as when the lease has expired.
@@ -256,6 +261,13 @@ impl Actor {
         });
         self.save().await;
     }
+}
+
+/// Releases a slot at a time, so that a task that does not end holds up no others. Never returns.
+async fn release_at_time(slot: &mut Option<OwnedSemaphorePermit>, at: Instant) -> std::convert::Infallible {
+    tokio::time::sleep_until(at).await;
+    slot.take();
+    std::future::pending().await
 }
 
 /// When a task that is being stopped is killed. A repeated stop does not extend the grace period.

@@ -149,6 +149,19 @@ pub(super) async fn resolve(source: &ImageSource, image: &str) -> Result<String,
         return Err(Error::local_image());
     }
     let credentials = source.credentials_for(image).await?;
+    // The containerd image store makes up a digest for every image, from its id. Only a registry knows whether it has that.
+    let made_up = local.as_ref().ok().and_then(|local| {
+        let of_id = format!("{repository}@{}", local.id.as_ref()?);
+        local.repo_digests.as_ref()?.contains(&of_id).then_some(of_id)
+    });
+    if let Some(of_id) = made_up {
+        let found = with_timeout(timeouts::REGISTRY, client.inspect_registry_image(&of_id, credentials.clone())).await;
+        match found.map_err(|error| error.into_pull_error(image)) {
+            Err(Error::Failed { reason: FailureReason::ImageNotFound, .. }) => return Err(Error::local_image()),
+            Err(error) => return Err(error),
+            Ok(_) => {}
+        }
+    }
     let registry = with_timeout(timeouts::REGISTRY, client.inspect_registry_image(image, credentials));
     match registry.await.map_err(|error| error.into_pull_error(image)) {
         Ok(found) => found

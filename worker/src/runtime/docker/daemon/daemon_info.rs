@@ -33,6 +33,12 @@ impl DaemonInfo {
     }
 }
 
+/// Whether a release can deadlock when two containers end at the same time (moby/moby#46661).
+pub(crate) fn can_deadlock(release: &str) -> bool {
+    let numbers: Vec<u32> = release.split(['.', '+', '-']).map_while(|number| number.parse().ok()).collect();
+    numbers.len() >= 3 && numbers[..] < [20, 10, 27][..]
+}
+
 /// Asks the daemon until it has answered once.
 pub(crate) async fn daemon_info(runtime: &DockerRuntime) -> Result<DaemonInfo, Error> {
     let ask = async {
