@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use prost::Message;
 
-const FILES: [&str; 10] = [
+const FILES: [&str; 12] = [
     "goat/v1/types.proto",
     "goat/v1/control.proto",
     "goat/v1/dispatcher.proto",
@@ -12,9 +12,11 @@ const FILES: [&str; 10] = [
     "goat/v1/exec.proto",
     "goat/v1/files.proto",
     "goat/v1/identity.proto",
+    "goat/v1/images.proto",
     "goat/v1/networks.proto",
     "goat/v1/presence.proto",
     "goat/v1/raft.proto",
+    "goat/v1/stacks.proto",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

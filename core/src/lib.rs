@@ -16,6 +16,7 @@
 //! membership       the next change of Raft's membership towards the managers' rows
 //! isolation        whether a worker is isolated or all managers are down
 //! orphans          which containers no agent will ever stop
+//! image_copies     which nodes keep a pushed image
 //! capacity         how many tasks the cluster can hold
 //! rebalance        which tasks should move to emptier nodes
 //! archive          the cluster's state as one file
@@ -32,6 +33,7 @@ pub mod capacity;
 pub mod check;
 pub mod codec;
 pub mod endpoints;
+pub mod image_copies;
 pub mod isolation;
 pub mod lease;
 pub mod membership;

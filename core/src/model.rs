@@ -13,6 +13,7 @@ pub mod manager;
 pub mod network;
 pub mod node;
 pub mod placement;
+pub mod pushed_image;
 mod resources;
 pub mod revision;
 pub mod security;
@@ -41,6 +42,7 @@ pub use node::{
     Node, NodeState, OPERATOR_LABEL_PREFIX, ResourceUnit, default_task_limit,
 };
 pub use placement::{Comparison, Constraint, Placement, Strategy};
+pub use pushed_image::{ImageChange, PushedImage};
 pub use resources::Resources;
 pub use revision::{ChangeNote, MAX_MESSAGE_BYTES, MAX_REVISION_SPEC_BYTES, MAX_REVISIONS, Revision, UpdateState};
 pub use security::{Authority, JoinRole, JoinSecrets, Secret};

@@ -2,6 +2,7 @@
 //!
 //! The filters that reject a node also produce the reason why a task is pending, so it always matches the decision.
 
+mod companions;
 mod filter;
 pub mod pending;
 mod score;
@@ -80,6 +81,8 @@ pub struct PlacementRequest<'a> {
     /// The state to which the plan will be applied.
     pub state: &'a State,
     pub addresses: &'a AddressClaims,
+    /// A service that must complete before the task is placed.
+    pub awaited: Option<&'a str>,
 }
 
 /// The failures of a slot's last tasks, which decide where the next one is tried.
@@ -214,6 +217,7 @@ impl<'a> Scheduler<'a> {
             homes,
             state: self.state,
             addresses: &self.addresses,
+            awaited: companions::awaited(self.state, task, spec),
         };
         let is_large = self.state.nodes().len() > MAX_COMPARED_NODES && Shortlist::supports(&request);
         let best = if is_large && task.handover.is_some() {
@@ -250,6 +254,10 @@ impl<'a> Scheduler<'a> {
         // Also a task that may start with empty volumes prefers its data.
         let mut kept = volume::local_mounts(spec).chain(volume::path_mounts(spec).filter(|mount| !mount.is_shared));
         with_data.extend(kept.next().and_then(|_| earlier_nodes(self.state, task).next()));
+        for name in &spec.placement.near_volumes {
+            with_data.extend(self.state.volumes().nodes_with(name));
+            with_data.extend(self.new_volumes.get(name).into_iter().flat_map(|home| &home.nodes));
+        }
         let (nodes, seed) = (self.state.nodes().len(), self.seed ^ task.id.bits());
         let counts = TaskCounts::new(self.candidates.for_request(request), request);
         let fitting = self
@@ -306,6 +314,7 @@ impl<'a> Scheduler<'a> {
             homes: &[],
             state: self.state,
             addresses: &self.addresses,
+            awaited: None,
         };
         let counts = TaskCounts::new(self.candidates.for_request(&request), &request);
         let to = self.place(task, spec, failures).ok().and_then(|node| self.state.node(node));

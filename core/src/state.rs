@@ -14,6 +14,7 @@ pub mod command;
 mod files;
 mod formats;
 mod handovers;
+mod images;
 mod index;
 mod keys;
 mod managers;
@@ -49,8 +50,8 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{FIRST_FORMAT, SECOND_RELEASE_FORMAT, Versioned, is_default};
 use crate::lease::scale::LeaseScale;
 use crate::model::{
-    ClusterId, FileKind, KeyRing, Manager, Node, NodeId, RequestId, Resources, ServiceId, ServiceSpec, StoredFile,
-    Task, TaskId, TaskState, Version,
+    ClusterId, FileKind, KeyRing, Manager, Node, NodeId, PushedImage, RequestId, Resources, ServiceId, ServiceSpec,
+    StoredFile, Task, TaskId, TaskState, Version,
 };
 use apply::Apply;
 use change::{ChangeSet, RowChange};
@@ -175,6 +176,8 @@ pub struct State {
     clients: BTreeMap<String, Client>,
     files: Files,
     volumes: Volumes,
+    /// By digest.
+    images: BTreeMap<String, PushedImage>,
     address_plan: AddressPlan,
     requests: Requests,
     index: Indexes,

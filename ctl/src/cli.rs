@@ -24,7 +24,9 @@ pub use cluster::{
     CaCommand, ClientCommand, ClusterCommand, ContextCommand, JoinRole, ManagerCommand, OperatorCommand, RaftCommand,
     RestoreSafety, SnapshotCommand,
 };
-pub use container::{AutolockCommand, ExecArgs, FileCommand, KeyCommand, LogFlags, RegistryCommand, VolumeCommand};
+pub use container::{
+    AutolockCommand, ExecArgs, FileCommand, ImageCommand, KeyCommand, LogFlags, RegistryCommand, VolumeCommand,
+};
 pub use network::{CreateNetworkArgs, NetworkCommand};
 pub use node::NodeCommand;
 pub use service::{JobCommand, ServiceCommand};
@@ -87,6 +89,9 @@ pub enum Command {
     /// Manage networks: services reach each other by name, on any node
     #[command(subcommand, visible_alias = "net")]
     Network(NetworkCommand),
+    /// Manage the images that the cluster stores itself, without a registry
+    #[command(subcommand)]
+    Image(ImageCommand),
     /// Manage the logins with which nodes pull private images
     #[command(subcommand)]
     Registry(RegistryCommand),

@@ -22,6 +22,8 @@ use goat_proto::v1::control_client::ControlClient;
 use goat_proto::v1::exec_client::ExecClient;
 use goat_proto::v1::files_client::FilesClient;
 use goat_proto::v1::identity_client::IdentityClient;
+use goat_proto::v1::images_client::ImagesClient;
+use goat_proto::v1::stacks_client::StacksClient;
 use goat_proto::v1::{
     ExecInput, ExecOutput, ListNodesReply, ListNodesRequest, ListServicesReply, ListServicesRequest, ListTasksReply,
     ListTasksRequest,
@@ -328,6 +330,30 @@ impl Client {
     {
         self.try_managers(self.timeout, async |channel, left| {
             call(&mut FilesClient::new(channel), build_request(request.clone(), Some(left))).await
+        })
+        .await
+    }
+
+    /// Like [`Client::unary`], for the service that records pushed images.
+    pub async fn images<R, T, F>(&self, request: R, call: F) -> Result<T, Failure>
+    where
+        R: Clone,
+        F: AsyncFn(&mut ImagesClient<Channel>, Request<R>) -> Result<Response<T>, Status>,
+    {
+        self.try_managers(self.timeout, async |channel, left| {
+            call(&mut ImagesClient::new(channel), build_request(request.clone(), Some(left))).await
+        })
+        .await
+    }
+
+    /// Like [`Client::unary`], for the service that prepares the deployment of a stack.
+    pub async fn stacks<R, T, F>(&self, request: R, call: F) -> Result<T, Failure>
+    where
+        R: Clone,
+        F: AsyncFn(&mut StacksClient<Channel>, Request<R>) -> Result<Response<T>, Status>,
+    {
+        self.try_managers(self.timeout, async |channel, left| {
+            call(&mut StacksClient::new(channel), build_request(request.clone(), Some(left))).await
         })
         .await
     }

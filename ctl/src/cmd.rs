@@ -13,6 +13,7 @@ mod docker_socket;
 pub mod events;
 mod exec;
 pub mod file;
+mod image;
 mod images;
 mod import;
 pub mod job;
@@ -116,6 +117,7 @@ async fn run_asking(context: &CommandContext, command: Command, credentials: Opt
         Command::Stats { service, node } => stats::stats(context, service, node).await,
         Command::Network(command) => network::run(context, command).await,
         Command::Volume(command) => volume::run(context, command).await,
+        Command::Image(command) => image::run(context, command).await,
         Command::Registry(command) => registry::run(context, command).await,
         Command::Secret(command) => file::run(context, FileKind::Secret, command).await,
         Command::Config(command) => file::run(context, FileKind::Config, command).await,

@@ -1,57 +1,72 @@
-//! Stacks described by Compose files: reads a file into the specs of its services.
+//! Stacks described by Compose files: reads a project into the specs of its services.
 //!
 //! ```text
-//! text ─► document (YAML with positions, variables) ─► field (checked access) ─► service, deploy, ports, ... ─► Stack
+//! Project ─► field (checked access) ─► service (a draft of each) ─► relations, paths, hooks (between services) ─► Stack
 //! ```
 //! Every key is either applied, or reported with its position: as a warning if the service works without it, otherwise
-//! as an error. Nothing is sent to a manager if there is an error.
+//! as an error. Nothing is changed if there is an error.
 
+mod archive;
+pub mod build;
 mod container;
+mod dependencies;
 mod deploy;
-mod document;
+mod environment;
 pub mod export;
 mod field;
 mod files;
-mod interpolation;
+mod hooks;
 mod networks;
+mod paths;
 pub mod plan;
+mod ports;
+mod relations;
 mod service;
 #[cfg(test)]
-mod tests;
+pub mod tests;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::path::{Path, PathBuf};
 
+use goat_compose_file::Project;
+use goat_core::model::ServiceSpec;
 use goat_core::model::validate::validate_name;
-use goat_core::model::{RestartCondition, ServiceSpec};
 
-use document::{Position, parse};
+use build::Build;
 use field::{Field, Report};
 use files::Files;
 use networks::Networks;
 use volumes::Volumes;
 
-use files::Origin;
+pub use field::Finding;
 pub use files::StackFile;
-pub use interpolation::{Variables, read_file as read_variables};
 pub use networks::{ImplicitNetwork, default_network};
-
-/// Maximum size of a Compose file.
-pub const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// The label that names a service's stack. Docker's tools use the same one.
 pub const STACK_LABEL: &str = goat_core::model::docker_names::STACK_LABEL;
+/// The annotation of services that were made by [`Rules::Compose`].
+pub const RULES_ANNOTATION: &str = "goat.rules";
 
-/// The text of a Compose file, and what it refers to.
-#[derive(Debug)]
-pub struct Source {
-    /// Shown in messages.
-    pub name: String,
-    pub text: String,
-    /// Relative paths in the file start here.
-    pub dir: PathBuf,
+/// The names and defaults of a stack. It keeps those with which it was created, so that the same file changes nothing.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Rules {
+    /// Those of GOAT up to format 12.
+    First,
+    #[default]
+    Compose,
+}
+
+/// What a project is read for.
+#[derive(Debug, Clone, Default)]
+pub struct Target {
+    pub stack: String,
+    /// The name that [`Rules::First`] give the stack and its volumes.
+    pub first_name: String,
+    pub rules: Rules,
+    /// The stack's present services.
+    pub current: Vec<ServiceSpec>,
+    /// The volumes and paths that the cluster has recorded, and those that the stack mounts.
+    pub data: BTreeSet<String>,
 }
 
 /// The state of another service that a service waits for.
@@ -71,225 +86,164 @@ pub struct StackService {
     pub has_replicas: bool,
     /// The full names of the services that this one depends on.
     pub dependencies: BTreeMap<String, DependencyCondition>,
+    pub build: Option<Build>,
 }
 
 /// The services of a Compose file, ordered by name.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct Stack {
     pub name: String,
+    pub rules: Rules,
     pub services: Vec<StackService>,
+    /// The names of the services whose profiles are not selected.
+    pub inactive: BTreeSet<String>,
     pub files: Vec<StackFile>,
     /// The networks that its services use, except external ones.
     pub networks: Vec<goat_proto::v1::CreateNetworkRequest>,
+    /// The volumes that must exist.
+    pub external_volumes: BTreeSet<String>,
+    /// The volumes that stand for directories of the project, with those.
+    pub directories: BTreeMap<String, String>,
 }
 
-/// A message about the file, such as `compose.yaml:4:5: services.web.image: ...`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Finding {
-    position: Position,
-    file: String,
-    text: String,
+/// The top-level `x-goat`.
+#[derive(Debug, Clone, Copy)]
+struct StackOptions {
+    /// Whether ports without a mode and an address answer on every node.
+    has_ingress_ports: bool,
+    /// Whether relative paths are those of the project, and not of the nodes.
+    sends_paths: bool,
 }
 
-impl fmt::Display for Finding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}: {}", self.file, self.position, self.text)
+/// The parts of a project that all its services use.
+#[derive(Debug)]
+struct Context<'a> {
+    project: &'a Project,
+    target: &'a Target,
+    options: StackOptions,
+    /// The names of the enabled services in the cluster, by their keys in the file.
+    names: BTreeMap<&'a str, String>,
+    volumes: Volumes<'a>,
+    files: Files<'a>,
+    networks: Networks<'a>,
+}
+
+impl Context<'_> {
+    fn follows_compose(&self) -> bool {
+        self.target.rules == Rules::Compose
     }
 }
 
-/// Reads a stack. `name` replaces the name in the file. Returns the warnings as well, or all errors.
+/// Reads a stack. Returns the warnings as well, or all errors.
 pub fn load(
-    source: &Source,
-    name: Option<&str>,
-    variables: &Variables,
+    project: &Project,
+    target: &Target,
     implicit: ImplicitNetwork,
 ) -> Result<(Stack, Vec<Finding>), Vec<Finding>> {
-    let finding = |(position, text)| Finding { position, file: source.name.clone(), text };
-    let root = parse(&source.text, variables).map_err(|error| vec![finding(error)])?;
     let report = Report::default();
-    let stack = read_stack(&Field::root(&root, &report), source, name, variables, implicit);
-    let missing = variables.missing().into_iter();
-    missing
-        .for_each(|name| report.warn(Position::START, format!("the variable {name} is not set: its value is empty")));
-    let (errors, warnings) = report.finish();
-    let findings = |found: Vec<_>| found.into_iter().map(finding).collect();
-    match stack {
-        Some(stack) if errors.is_empty() => Ok((stack, findings(warnings))),
-        _ => Err(findings(errors)),
+    let stack = read_stack(&Field::root(&project.root, &report), project, target, implicit);
+    match (stack, report.finish()) {
+        (Some(stack), (errors, warnings)) if errors.is_empty() => Ok((stack, warnings)),
+        (_, (errors, _)) => Err(errors),
     }
 }
 
-/// The top-level keys that matter.
-#[derive(Default)]
-struct TopLevel<'a> {
-    name: Option<String>,
-    services: Option<Field<'a>>,
-    volumes: Option<Field<'a>>,
-    networks: Option<Field<'a>>,
-    secrets: Option<Field<'a>>,
-    configs: Option<Field<'a>>,
-}
-
-fn read_top_level<'a>(root: &Field<'a>) -> TopLevel<'a> {
-    let mut top = TopLevel::default();
-    for (key, field) in root.entries() {
-        match key {
-            "name" => top.name = field.text(),
-            "services" => top.services = Some(field),
-            "volumes" => top.volumes = Some(field),
-            // Obsolete: every version has the same meaning.
-            "version" => {}
-            "networks" => top.networks = Some(field),
-            // An error only if a service uses them.
-            "secrets" => top.secrets = Some(field),
-            "configs" => top.configs = Some(field),
-            "include" => field.error("is not supported; use one file"),
-            key if key.starts_with("x-") => {}
-            _ => field.error("is not a key of a Compose file"),
+fn read_options(root: &Field<'_>, rules: Rules) -> StackOptions {
+    let mut options = StackOptions { has_ingress_ports: false, sends_paths: rules == Rules::Compose };
+    for (key, field) in root.get("x-goat").iter().flat_map(Field::options) {
+        match (key, field.node.text()) {
+            ("ports", Some(mode @ ("host" | "ingress"))) => options.has_ingress_ports = mode == "ingress",
+            ("paths", Some(place @ ("node" | "project"))) => options.sends_paths = place == "project",
+            ("ports" | "paths", _) => field.error("expected `ports: host` or ingress, and `paths: project` or node"),
+            // Files also keep anchors here.
+            _ => {}
         }
     }
-    top
+    options
 }
 
-fn read_stack(
-    root: &Field<'_>,
-    source: &Source,
-    name: Option<&str>,
-    variables: &Variables,
-    implicit: ImplicitNetwork,
-) -> Option<Stack> {
-    let top = read_top_level(root);
-    let Some(services) = top.services else {
+fn read_stack(root: &Field<'_>, project: &Project, target: &Target, implicit: ImplicitNetwork) -> Option<Stack> {
+    for (key, field) in root.options() {
+        // `version` is obsolete: every version has the same meaning.
+        if !["name", "version", "services", "volumes", "networks", "secrets", "configs", "x-goat"].contains(&key) {
+            field.error("is not a key of a Compose file that GOAT supports; check its spelling and indentation");
+        }
+    }
+    if !project.missing.is_empty() {
+        let names = Vec::from_iter(project.missing.iter().map(String::as_str)).join(", ");
+        root.warn(format!("these variables are not set, so their values are empty: {names}"));
+    }
+    let Some(services) = root.get("services") else {
         root.error("the file has no services");
         return None;
     };
-    let stack = name.map(str::to_owned).or(top.name.clone()).unwrap_or_else(|| stack_name(&source.dir));
-    if let Err(problem) = check_stack_name(&stack) {
-        root.error(format!("{problem}; set `name` in the file, or use --stack"));
+    let stack = &target.stack;
+    if let Err(invalid) = validate_name(stack) {
+        root.error(format!("the stack's name {}; set `name` in the file, or use --stack", invalid.problem));
         return None;
     }
-    let volumes = Volumes::read(top.volumes.as_ref(), &stack, &project_name(top.name.as_deref(), &source.dir, &stack));
-    let entries = services.entries();
-    let names = service_names(&services, &entries, &stack);
-    let files =
-        Files::read(top.secrets.as_ref(), top.configs.as_ref(), &Origin { stack: &stack, dir: &source.dir, variables });
-    let networks = Networks::read(top.networks.as_ref(), &entries, &stack, implicit);
-    let context = service::Context {
-        stack: &stack,
-        names: &names,
-        volumes: &volumes,
-        files: &files,
-        networks: &networks,
-        dir: &source.dir,
-        variables,
+    let (entries, inactive): (Vec<_>, Vec<_>) =
+        services.entries().into_iter().partition(|(_, service)| project.is_enabled(service.node));
+    let context = Context {
+        project,
+        target,
+        options: read_options(root, target.rules),
+        names: service_names(&services, &entries, stack),
+        volumes: Volumes::new(root.get("volumes"), project, target),
+        files: Files::new(root, stack),
+        networks: Networks::new(root.get("networks"), &entries, stack, implicit),
     };
-    let mut read: Vec<_> = entries.iter().filter_map(|(key, field)| service::read(key, field, &context)).collect();
-    check_dependencies(&services, &read);
+    let mut drafts: Vec<_> = entries.iter().map(|(key, field)| service::read(key, field, &context)).collect();
+    relations::share_volumes(&mut drafts);
+    let directories = paths::resolve(&mut drafts, &context);
+    relations::resolve(&mut drafts, &context);
+    let hooks: Vec<_> = drafts.iter_mut().flat_map(|draft| hooks::read(draft, &context)).collect();
+    let mut read: Vec<_> = drafts.into_iter().chain(hooks).filter_map(service::finish).collect();
     read.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
-    let networks =
-        networks.into_used(|name| read.iter().flat_map(|one| one.spec.attachments()).any(|to| to.name == name));
-    Some(Stack { name: stack, services: read, files: files.contents, networks })
+    dependencies::check(&services, &read);
+    relations::place_together(&mut read, &context);
+    let inactive =
+        inactive.iter().filter(|_| context.follows_compose()).map(|(key, _)| service_name(stack, key)).collect();
+    Some(Stack {
+        name: stack.clone(),
+        rules: target.rules,
+        services: read,
+        inactive,
+        files: context.files.into_contents(),
+        networks: context.networks.into_used(),
+        external_volumes: context.volumes.into_external(),
+        directories,
+    })
 }
 
 /// Returns the names in the cluster, by the keys in the file.
 fn service_names<'a>(services: &Field<'_>, entries: &[(&'a str, Field<'_>)], stack: &str) -> BTreeMap<&'a str, String> {
     let names: BTreeMap<&str, String> = entries.iter().map(|(key, _)| (*key, service_name(stack, key))).collect();
     if names.values().collect::<BTreeSet<_>>().len() < names.len() {
-        services.error("two services have the same name, since _ and . are replaced by -");
+        services.error("two services have the same name, since _ and . are replaced by -; rename one");
     }
     names
 }
 
-fn check_dependencies(services: &Field<'_>, read: &[StackService]) {
-    if read.is_empty() && !services.has_errors() {
-        services.error("no service is enabled");
-    }
-    for (waiting, endless) in endless_dependencies(read) {
-        services.error(format!(
-            "{waiting} waits until {endless} has completed, but that restarts always: set its `restart` to no or on-failure"
-        ));
-    }
-    if let Some(cycle) = find_cycle(read) {
-        services.error(format!("depends_on is circular: {}", cycle.join(" -> ")));
-    }
-}
-
-/// Returns the services that wait for the completion of one that never completes, with its name.
-fn endless_dependencies(services: &[StackService]) -> Vec<(&str, &str)> {
-    let is_endless = |name: &String| {
-        let service = services.iter().find(|service| service.spec.name == *name);
-        service.is_some_and(|service| {
-            matches!(service.spec.restart.condition, RestartCondition::Always | RestartCondition::UnlessStopped)
-        })
-    };
-    let mut found = Vec::new();
-    for service in services {
-        for (name, condition) in &service.dependencies {
-            if *condition == DependencyCondition::Completed && is_endless(name) {
-                found.push((service.spec.name.as_str(), name.as_str()));
-            }
-        }
-    }
-    found
-}
-
-/// Returns the names of services that depend on each other in a circle, the first one also at the end.
-fn find_cycle(services: &[StackService]) -> Option<Vec<String>> {
-    let mut rest: BTreeMap<&str, Vec<&str>> = services
-        .iter()
-        .map(|service| (service.spec.name.as_str(), service.dependencies.keys().map(String::as_str).collect()))
-        .collect();
-    // Services whose dependencies are all gone cannot be part of a circle.
-    loop {
-        let free: Vec<&str> = rest
-            .iter()
-            .filter(|(_, dependencies)| !dependencies.iter().any(|name| rest.contains_key(name)))
-            .map(|(name, _)| *name)
-            .collect();
-        if free.is_empty() {
-            break;
-        }
-        free.iter().for_each(|name| drop(rest.remove(name)));
-    }
-    let mut path = vec![*rest.keys().next()?];
-    loop {
-        let next = *rest.get(path.last()?)?.iter().find(|name| rest.contains_key(*name))?;
-        let seen_at = path.iter().position(|name| *name == next);
-        path.push(next);
-        if let Some(start) = seen_at {
-            return Some(path.split_off(start).into_iter().map(str::to_owned).collect());
-        }
-    }
-}
-
-/// Returns the name of a stack from the directory of its file.
-pub fn stack_name(dir: &Path) -> String {
-    dir.file_name().map(|name| dns_label(&name.to_string_lossy())).unwrap_or_default()
-}
-
-/// Returns the name that Docker Compose gives the project: it keeps `_` and `-`, and omits other punctuation. Returns
-/// `stack` if the user has chosen an unrelated name.
-fn project_name(name: Option<&str>, dir: &Path, stack: &str) -> String {
-    let name = name.map_or_else(|| dir.file_name().unwrap_or_default().to_string_lossy(), Into::into).to_lowercase();
-    if dns_label(&name) != stack {
-        return stack.to_owned();
-    }
-    name.replace(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '_' | '-'), "")
-        .trim_start_matches(['_', '-'])
-        .into()
-}
-
 /// Returns the name of a service in the cluster: `STACK-SERVICE`.
-pub fn service_name(stack: &str, service: &str) -> String {
+fn service_name(stack: &str, service: &str) -> String {
     format!("{stack}-{}", dns_label(service))
 }
 
-pub fn check_stack_name(name: &str) -> Result<(), String> {
-    validate_name(name).map_err(|invalid| format!("the stack's name {}", invalid.problem))
-}
-
 /// Replaces the characters that a service's name cannot have. Compose files often use `_`.
-fn dns_label(text: &str) -> String {
+pub fn dns_label(text: &str) -> String {
     let replaced = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
     text.chars().map(replaced).collect::<String>().trim_matches('-').to_owned()
+}
+
+/// Returns a part of the name of a volume or a secret for a path. Two paths get two different ones.
+fn path_label(path: &str, max_bytes: usize) -> String {
+    let is_kept = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
+    let label: String = path.chars().map(|c| if is_kept(c) { c } else { '.' }).collect();
+    if label.len() <= max_bytes && path.chars().all(|c| is_kept(c) || c == '/') {
+        return label;
+    }
+    let hash = goat_proto::images::Hash::of(path.as_bytes());
+    let end = label[label.len().saturating_sub(max_bytes.saturating_sub(9))..].trim_matches('.');
+    format!("{end}{}{hash:.8}", if end.is_empty() { "" } else { "." })
 }

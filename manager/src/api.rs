@@ -7,6 +7,7 @@ mod debug;
 mod events;
 pub mod exec;
 pub mod files;
+pub mod images;
 mod logs;
 pub(crate) mod lookup;
 mod managers;
@@ -20,6 +21,7 @@ mod refusal_status;
 mod service_warnings;
 pub(crate) mod services;
 mod snapshot;
+pub mod stacks;
 mod tasks;
 mod unknown_fields;
 

@@ -9,6 +9,7 @@
 pub mod dispatcher;
 #[cfg(debug_assertions)]
 mod format_probe;
+mod images;
 mod members;
 pub mod meters;
 pub mod panics;
@@ -82,6 +83,7 @@ fn start(
     duties.spawn("own address", members::correct_own_address(group.clone(), listen));
     duties.spawn_duty(Duty::Planner, planner::run(group.clone(), panics.clone(), sessions.meters().clone()));
     duties.spawn("rebalancer", planner::rebalance(group.clone()));
+    duties.spawn("image copies", images::run(group.clone()));
     #[cfg(debug_assertions)]
     if goat_core::codec::newest_format() == goat_core::codec::NEXT_FORMAT {
         duties.spawn("rehearsal", format_probe::run(group.clone()));

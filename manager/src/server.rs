@@ -13,9 +13,11 @@ use goat_proto::v1::docker_server::DockerServer;
 use goat_proto::v1::exec_server::ExecServer;
 use goat_proto::v1::files_server::FilesServer;
 use goat_proto::v1::identity_server::IdentityServer;
+use goat_proto::v1::images_server::ImagesServer;
 use goat_proto::v1::networks_server::NetworksServer;
 use goat_proto::v1::presence_server::PresenceServer;
 use goat_proto::v1::raft_server::RaftServer;
+use goat_proto::v1::stacks_server::StacksServer;
 use goat_raft_store::Storage;
 use goat_system::notify as systemd;
 use goat_system::stall::Watchdog;
@@ -29,8 +31,10 @@ use tracing::{info, warn};
 
 use crate::api::exec::{Exec, MAX_EXEC_MESSAGE_BYTES};
 use crate::api::files::{Files, MAX_FILE_REQUEST_BYTES};
+use crate::api::images::{Images, MAX_IMAGE_REQUEST_BYTES};
 use crate::api::networks::{MAX_NETWORK_REQUEST_BYTES, Networks};
 use crate::api::ping::PingService;
+use crate::api::stacks::Stacks;
 use crate::api::{Control, MAX_REQUEST_BYTES, connections};
 use crate::cluster::identity::Identity;
 use crate::config::Config;
@@ -273,6 +277,10 @@ fn routes(services: Services, docker: docker_api::Backend, stop: &CancellationTo
         .add_service(identity)
         .add_service(files)
         .add_service(networks)
+        .add_service(
+            ImagesServer::new(Images::new(group_cell.clone())).max_decoding_message_size(MAX_IMAGE_REQUEST_BYTES),
+        )
+        .add_service(StacksServer::new(Stacks::new(group_cell)).max_decoding_message_size(MAX_REQUEST_BYTES))
         .add_service(exec)
         .add_service(DockerServer::new(Tunnels::new(docker)).max_decoding_message_size(MAX_TUNNEL_MESSAGE_BYTES))
         .add_service(control)

@@ -4,6 +4,7 @@
 #![allow(missing_debug_implementations, reason = "generated clients and servers")]
 
 pub mod convert;
+pub mod images;
 pub mod known_fields;
 pub mod logs;
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use goat_core::model::{Driver, Inventory};
 use goat_system::task_set::TaskSet;
-use goat_tls::Transport;
+use goat_tls::{Connector, Transport};
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -19,6 +19,7 @@ use tracing::info;
 
 use crate::config::Config;
 use crate::fence::{FenceList, WatchdogSupervisor};
+use crate::images::Images;
 use crate::lease::{Lease, peers};
 use crate::meters::Meters;
 use crate::observability::metrics::MetricSources;
@@ -78,26 +79,26 @@ impl Error {
 /// Runs the agent until `stop` is cancelled. `supervisor` supervises processes: see [`ProcessRuntime::new`].
 pub async fn run(config: Config, supervisor: PathBuf, stop: CancellationToken) -> Result<(), Error> {
     let identity = Arc::new(Identity::open(&config.data_dir)?);
-    let node_id = identity.node_id();
-    let transport = credentials::transport(&config.data_dir, config.plaintext)?;
-    let listener = listen(config.listen).await?;
-    let journal = Journal::new(identity.root());
+    let (node_id, transport) = (identity.node_id(), credentials::transport(&config.data_dir, config.plaintext)?);
+    let (listener, journal) = (listen(config.listen).await?, Journal::new(identity.root()));
     let (records, tombstones) = (journal.load()?, journal.tombstones()?);
     runtimes::check_runtimes(&config, &records)?;
     let (lease, tasks) = (Arc::new(Lease::open(identity.root())?), TaskSet::new("agent"));
+    let (outbox, meters, current_session) = <(Arc<Outbox>, Arc<Meters>, watch::Sender<_>)>::default();
+    let connector = manager_connector::ManagerConnector::new(transport.clone(), config.bind_source);
+    let to_peers = peers::connector(&transport, config.bind_source);
+    let images = Images::open(identity.root(), connector.clone(), current_session.subscribe(), to_peers.clone());
     // First, because an extension of the previous agent ends within a second or two.
-    start_peer_service(&config, listener, &identity, &lease, &transport, &tasks);
+    start_peer_service((listener, transport.clone()), to_peers, &identity, &lease, &images, &tasks);
     let fence = open_fence_list(&identity)?;
     let watchdog = WatchdogSupervisor::new(&identity, &config, supervisor.clone(), &tasks);
-    let runtimes = runtimes::runtimes(&config, &identity, supervisor.clone(), &tasks)?;
+    let runtimes = runtimes::runtimes(&config, &identity, supervisor.clone(), &images, &tasks)?;
     info!(%node_id, name = config.name, version = env!("CARGO_PKG_VERSION"), "goat-worker is starting");
     let (health, health_rx) = watch::channel(NodeHealth::default());
     let (observed, findings) =
         tokio::join!(runtimes::list_existing_tasks(&runtimes, &health), check::at_start(&config));
     let observed = observed?;
     let networks = network::duty::start(&identity, &config.docker_host, &runtimes, supervisor.clone(), &health, &tasks);
-    let (outbox, meters, current_session) = <(Arc<Outbox>, Arc<Meters>, watch::Sender<_>)>::default();
-    let connector = manager_connector::ManagerConnector::new(transport.clone(), config.bind_source);
     let files = TaskFiles::new(&identity, connector.clone(), current_session.subscribe()).retain(observed.as_deref());
     files.serve_docker_api(&config.docker_host, supervisor, &tasks);
     let node = reconciler::LocalNode { name: config.name.clone(), address: config.address, identity: identity.clone() };
@@ -123,6 +124,7 @@ pub async fn run(config: Config, supervisor: PathBuf, stop: CancellationToken) -
             node_removed: node_removed.clone(),
             current_session,
             networks,
+            images,
         },
         labels: runtimes::with_platform(&config, &identity, findings).await,
         managers: config.managers,
@@ -240,17 +242,18 @@ fn start_session(deps: session::SessionDeps) {
     tasks.spawn_duty("session", session::run(deps));
 }
 
-/// Answers pings, asks other workers when no manager answers, and watches the lease's deadline.
+/// Answers pings, exchanges images, asks other workers when no manager answers, and watches the lease's deadline.
 fn start_peer_service(
-    config: &Config,
-    listener: TcpListener,
+    (listener, transport): (TcpListener, Transport),
+    connector: Connector,
     identity: &Arc<Identity>,
     lease: &Arc<Lease>,
-    transport: &Transport,
+    images: &Images,
     tasks: &TaskSet,
 ) {
-    let connector = peers::connector(transport, config.bind_source);
-    let pings = peers::serve(listener.into(), identity.node_id(), lease.clone(), transport.clone(), connector.clone());
+    let pings =
+        peers::serve(listener.into(), identity.node_id(), lease.clone(), transport, connector.clone(), images.routes());
+    tasks.spawn_duty("images", images.clone().run());
     tasks.spawn_duty("answer-pings", pings);
     let prober = peers::PeerProber::new(identity.clone(), lease.clone(), connector);
     tasks.spawn_duty("ask-workers", prober.run());

@@ -17,6 +17,7 @@
 //! fence              the watchdog, a process that kills leased tasks when the lease expires
 //! resources          inventory, disk pressure, garbage collection
 //! runtime            runs tasks as Docker containers or as processes
+//! images             pushed images: their store, and copies between nodes
 //! lease              the lease, which tasks may run without a leader, and pings between workers
 //! credentials        the worker's certificate
 //! config             options from file, environment and flags
@@ -34,6 +35,7 @@ pub mod config;
 pub mod credentials;
 pub mod fence;
 pub mod health;
+pub mod images;
 pub mod lease;
 pub mod manager_connector;
 pub mod meters;

@@ -212,6 +212,11 @@ pub trait Runtime: Access + fmt::Debug + Send + Sync {
     /// Prepares everything for `start`, which is then quick. The future may be dropped.
     async fn create(&self, request: &StartRequest) -> Result<CreateOutcome, Error>;
 
+    /// Does what must wait until the task that this one replaces has ended.
+    async fn prepare_start(&self, _request: &StartRequest, _handle: &str) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Starts what `create` prepared. Succeeds if the task was already started.
     async fn start(&self, request: &StartRequest, handle: &str) -> Result<Started, Error>;
 

@@ -29,6 +29,7 @@ use goat_system::task_set::TaskSet;
 use tokio::sync::{Notify, mpsc, watch};
 use tracing::{info, warn};
 
+use crate::images::Images;
 use crate::lease::Lease;
 use crate::manager_connector::CurrentSession;
 use crate::meters::Meters;
@@ -73,6 +74,8 @@ pub struct SessionSignals {
     pub current_session: watch::Sender<Option<CurrentSession>>,
     /// Receives the endpoint table.
     pub networks: Networks,
+    /// Receives the images that this node must keep.
+    pub images: Images,
 }
 
 impl SessionDeps {

@@ -2,6 +2,7 @@
 //!
 //! A stop in progress, as the journal keeps it: an agent that restarts continues the stop. Pure data.
 
+pub mod archive;
 mod exit;
 pub mod files;
 mod start_request;

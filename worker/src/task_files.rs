@@ -92,7 +92,13 @@ impl TaskFiles {
             .await
             .map_err(|error| retry(format!("the secrets and configs are not available: {error}")))?
             .map_err(|problem| Error::failed(FailureReason::SecretMissing, problem))?;
-        let (files, dir) = (request.spec.files.clone(), dir_of(self.node, request.meta.task));
+        // The runtime unpacks a seed itself.
+        let as_written = |file: &ServiceFile| match request.is_seed(file) {
+            true => ServiceFile { is_archive: false, user_id: 0, group_id: 0, mode: 0o600, ..file.clone() },
+            false => file.clone(),
+        };
+        let files: Vec<_> = request.spec.files.iter().map(as_written).collect();
+        let dir = dir_of(self.node, request.meta.task);
         if contents.len() != files.len() {
             return Err(retry(format!("received {} secrets and configs instead of {}", contents.len(), files.len())));
         }
@@ -201,9 +207,17 @@ fn write_files(dir: &Path, files: &[ServiceFile], contents: &[Vec<u8>]) -> io::R
         let path = dir.join(at.to_string());
         // Left by an earlier attempt.
         if path.exists() {
-            fs::remove_file(&path)?;
+            if file.is_archive { fs::remove_dir_all(&path)? } else { fs::remove_file(&path)? }
         }
-        OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?.write_all(content)?;
+        if file.is_archive {
+            fs::create_dir(&path)?;
+            let mut archive = tar::Archive::new(&content[..]);
+            archive.set_preserve_permissions(true);
+            archive.set_preserve_ownerships(nix::unistd::geteuid().is_root());
+            archive.unpack(&path)?;
+        } else {
+            OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?.write_all(content)?;
+        }
         let (user, group) = (file.user_id, file.group_id);
         // An agent without root keeps its own files: they belong to root in its containers.
         if (user, group) != (0, 0) || nix::unistd::geteuid().is_root() {
@@ -255,6 +269,7 @@ mod tests {
             mode,
             is_template: false,
             is_variable: false,
+            is_archive: false,
         };
         for _ in 0..2 {
             write_all(&dir, &[file(0o400), file(0o444)], &[b"one".into(), b"two".into()]).expect("written");

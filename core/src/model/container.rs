@@ -32,7 +32,15 @@ impl NetworkAttachment {
     }
 }
 
+/// The beginning of a namespace's mode that names a service, whose task on the same node owns the namespace.
+pub const JOINED_SERVICE: &str = "service:";
+
 impl ContainerOptions {
+    /// Returns the namespaces that belong to a task of another service, each with the name of that service.
+    pub fn joined_services(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.namespaces.iter().filter_map(|(kind, mode)| Some((kind.as_str(), mode.strip_prefix(JOINED_SERVICE)?)))
+    }
+
     /// Whether the container is privileged or shares a namespace with its node.
     pub fn is_privileged(&self) -> bool {
         self.privileged || self.namespaces.values().any(|mode| mode == "host")

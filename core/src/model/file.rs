@@ -11,6 +11,8 @@ use crate::codec::is_default;
 
 /// Largest content, as in Docker.
 pub const MAX_FILE_BYTES: usize = 500 << 10;
+/// Maximum size of an archive without its compression.
+pub const MAX_UNPACKED_BYTES: usize = 8 << 20;
 /// Maximum size of all files together. Each manager keeps them in memory.
 pub const MAX_FILES_BYTES: u64 = 64 << 20;
 /// Maximum number of files. Their names and labels fit into one message.
@@ -148,6 +150,10 @@ pub struct ServiceFile {
     /// Whether nodes replace the [placeholders](super::template) in the content.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_template: bool,
+    /// Whether the content is a directory, as a tar archive with gzip. If a volume is mounted at `target`, the files are copied
+    /// into it. Otherwise they are mounted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_archive: bool,
 }
 
 /// Whether the text can be the name of a secret or config.

@@ -16,6 +16,10 @@ pub const OPERATOR_LABEL_PREFIX: &str = "operator/";
 pub const MANAGER_LABEL: &str = "operator/goat.manager";
 /// The label with the subjects in which `goat-worker check` found a problem at the agent's start, separated by commas.
 pub const FINDINGS_LABEL: &str = "node.findings";
+/// The label with the newest [format](crate::codec) whose specs the node's agent can run. Agents before format 13 lack it.
+pub const FORMAT_LABEL: &str = "node.format";
+/// The label with the node's processor architecture, as images name it.
+pub const ARCHITECTURE_LABEL: &str = "node.platform.arch";
 /// Condition of a node whose Docker daemon does not answer. The process driver needs no daemon.
 pub const RUNTIME_DOWN: &str = "runtime-down";
 /// Condition of a node without a watchdog. It cannot start leased tasks.
@@ -67,6 +71,16 @@ pub struct ResourceUnit {
 }
 
 impl Node {
+    /// Whether the agent stores pushed images, and runs all specs of this version.
+    pub fn has_current_agent(&self) -> bool {
+        self.labels.contains_key(FORMAT_LABEL)
+    }
+
+    /// Whether the node can run an image of this architecture. In doubt it can.
+    pub fn runs_architecture(&self, architecture: &str) -> bool {
+        architecture.is_empty() || self.labels.get(ARCHITECTURE_LABEL).is_none_or(|own| own == architecture)
+    }
+
     /// Returns the node's units of a kind. The label `resources.KIND` has their number, or their ids separated by blanks.
     pub fn units(&self, kind: &str) -> BTreeSet<ResourceUnit> {
         let label =

@@ -29,6 +29,12 @@ pub struct Placement {
     /// Nodes that meet more of these are preferred, before tasks are spread. Running tasks do not move for them.
     #[serde(skip_serializing_if = "is_default")]
     pub affinities: Vec<Constraint>,
+    /// Services that must have completed before the first task of a new revision is placed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub after: Vec<String>,
+    /// Volumes whose node is preferred as long as the task's own do not exist, since another service mounts both.
+    #[serde(skip_serializing_if = "is_default")]
+    pub near_volumes: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

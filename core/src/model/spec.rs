@@ -21,7 +21,7 @@ pub struct ServiceSpec {
     /// The image reference; empty for the `process` driver.
     pub image: String,
     /// The digest to which the tag of `image` was resolved, so that all tasks run the same image. `None` if each node
-    /// resolves the tag itself.
+    /// resolves the tag itself. It may name a [pushed image](super::pushed_image).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image_digest: Option<String>,
     #[serde(skip_serializing_if = "is_default")]
@@ -127,10 +127,21 @@ impl ServiceSpec {
 
     /// Returns the reference with which nodes pull and run the image: with its digest, if it is known.
     pub fn image_reference(&self) -> Cow<'_, str> {
+        if let Some(digest) = self.pushed_digest() {
+            return super::pushed_image::node_reference(&self.image, digest).into();
+        }
         match &self.image_digest {
             Some(digest) => image::canonical_reference(&format!("{}@{digest}", self.image)).into(),
             None => Cow::Borrowed(&self.image),
         }
+    }
+
+    /// Whether an agent without [`FORMAT_LABEL`](super::node::FORMAT_LABEL) would run the tasks wrongly.
+    pub fn needs_current_agent(&self) -> bool {
+        self.container.format() >= crate::codec::SAFETY_FORMAT
+            || self.container.joined_services().next().is_some()
+            || self.pushed_digest().is_some()
+            || self.files.iter().any(|file| file.is_archive)
     }
 
     /// Returns the maximum number of processes and threads in a container; 0 means unlimited.

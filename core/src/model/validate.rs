@@ -21,6 +21,7 @@ use crate::model::{ChangeNote, MAX_MESSAGE_BYTES, Mode};
 use crate::schedule::{self, Error};
 use policies::{validate_job, validate_restart, validate_update};
 
+pub use image::check_reference;
 pub use submitted::validate_submitted;
 pub use surprises::{docker_socket_warning, name_warnings};
 pub use writers::{data_warnings, validate_writers};
@@ -199,6 +200,10 @@ fn validate_placement(spec: &ServiceSpec) -> Result<(), Invalid> {
         ensure(!constraint.label.is_empty(), "constraints", || {
             "a constraint needs a label: LABEL==VALUE or LABEL!=VALUE".into()
         })?;
+    }
+    for name in &placement.after {
+        validate_name(name).map_err(|invalid| Invalid { field: "after", ..invalid })?;
+        ensure(*name != spec.name, "after", || "a service cannot wait for itself".into())?;
     }
     let count = placement.spread_over.len();
     ensure(count <= MAX_SPREAD_LABELS, "spread_over", || {

@@ -14,6 +14,11 @@ impl Planner {
         for id in &changes.services {
             self.enqueue_service(*id);
             self.pending.on_service_changed(*id);
+            // Tasks may have waited for its completion.
+            let idle = Mode::Replicated { replicas: 0 };
+            if state.service(*id).is_none_or(|service| service.removed || service.spec.mode == idle) {
+                self.pending.on_capacity_changed();
+            }
         }
         for change in &changes.tasks {
             self.observe_task(state, change);

@@ -1,17 +1,21 @@
 //! The filters, in the order in which they are applied. A node is counted for the first filter that rejects it.
 
-use super::{Candidate, PlacementRequest};
-use crate::model::{Availability, Constraint, Driver, NodeState, Port, Protocol};
+use super::{Candidate, PlacementRequest, companions};
+use crate::model::{Availability, Constraint, Driver, NodeState, Port, Protocol, PushedImage};
 
 /// A reason to reject a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Filter {
+    After,
     Volume,
     Ready,
     Active,
     Unpaused,
     Condition,
     Driver,
+    Agent,
+    Architecture,
+    Owner,
     Constraint,
     Cpu,
     Memory,
@@ -30,13 +34,17 @@ const MAX_FILTER_TEXT_BYTES: usize = 240;
 /// Maximum length of a user's text that is quoted in a filter's text.
 const MAX_QUOTED_BYTES: usize = 64;
 
-const FILTERS: [Filter; 15] = [
+const FILTERS: [Filter; 19] = [
+    Filter::After,
     Filter::Volume,
     Filter::Ready,
     Filter::Active,
     Filter::Unpaused,
     Filter::Condition,
     Filter::Driver,
+    Filter::Agent,
+    Filter::Architecture,
+    Filter::Owner,
     Filter::Constraint,
     Filter::Cpu,
     Filter::Memory,
@@ -125,6 +133,10 @@ pub(super) fn count<'a>(
 impl Filter {
     const fn name(self) -> &'static str {
         match self {
+            Self::After => "after",
+            Self::Agent => "agent",
+            Self::Architecture => "architecture",
+            Self::Owner => "namespace",
             Self::Volume => "volume",
             Self::Units => "generic-resource",
             Self::Ready => "ready",
@@ -148,6 +160,10 @@ impl Filter {
         let free = node.inventory.total.minus(used.reserved);
         let wanted = request.task.reservations;
         match self {
+            Self::After => request.awaited.is_none(),
+            Self::Agent => node.has_current_agent() || !request.spec.needs_current_agent(),
+            Self::Architecture => pushed_image(request).is_none_or(|image| node.runs_architecture(&image.architecture)),
+            Self::Owner => companions::has_owners(request.state, candidate, request.spec),
             Self::Volume => request.homes.iter().all(|home| home.nodes.contains(&node.id)),
             Self::Units => used.free_units(node, request.spec).is_some(),
             Self::Ready => node.state == NodeState::Ready,
@@ -177,6 +193,15 @@ impl Filter {
     fn explain(self, request: &PlacementRequest<'_>) -> String {
         let wanted = request.task.reservations;
         match self {
+            Self::After => format!("wait until {} has completed", request.awaited.unwrap_or_default()),
+            Self::Agent => "with an agent that is too old for this service (upgrade it)".into(),
+            Self::Architecture => {
+                format!("cannot run an image for {}", pushed_image(request).map_or("", |image| &image.architecture))
+            }
+            Self::Owner => {
+                let owners: Vec<_> = request.spec.container.joined_services().map(|(_, name)| name).collect();
+                format!("without a task of {}, whose namespace the task joins", owners.join(" or "))
+            }
             Self::Volume => missing_volumes(request),
             Self::Units => missing_units(request),
             Self::Ready => "not ready".into(),
@@ -207,6 +232,10 @@ impl Filter {
             Self::MaxTasks => "at their limit of tasks (max_tasks)".into(),
         }
     }
+}
+
+fn pushed_image<'a>(request: &PlacementRequest<'a>) -> Option<&'a PushedImage> {
+    request.state.pushed_image(request.spec.pushed_digest()?)
 }
 
 fn missing_volumes(request: &PlacementRequest<'_>) -> String {

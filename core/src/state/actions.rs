@@ -61,6 +61,7 @@ pub(super) fn execute(apply: &mut Apply<'_>, action: &Action) -> ApplyResult {
         Action::RevokeClient { name } => clients::revoke_client(apply, name),
         Action::ChangeFiles(change) => files::change_files(apply, change),
         Action::ChangeNetworks(change) => networks::change_networks(apply, change),
+        Action::ChangeImages(change) => super::images::change_images(apply, change),
         Action::ChangeSettings(change) => cluster::change_settings(apply, *change),
         Action::RestartTask { id } => services::restart_task(apply, *id),
         Action::RemoveVolume { name, node } => services::remove_volume(apply, name, *node),

@@ -26,6 +26,8 @@ pub struct ChangeSet {
     pub security: bool,
     /// Whether a restore from a snapshot has finished, so that tasks can be placed again.
     pub restore_finished: bool,
+    /// Whether the table of pushed images changed.
+    pub images: bool,
 }
 
 impl ChangeSet {
@@ -45,6 +47,7 @@ impl ChangeSet {
             && self.objects.is_empty()
             && self.addresses.is_empty()
             && !self.security
+            && !self.images
             && !self.restore_finished
     }
 }

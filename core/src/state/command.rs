@@ -195,6 +195,7 @@ pub enum Action {
     /// Changes secrets and configs.
     ChangeFiles(FileChange),
     ChangeNetworks(crate::model::network::NetworkChange),
+    ChangeImages(crate::model::ImageChange),
     ChangeSettings(super::SettingsChange),
     /// Replaces the newest task of a slot at once, also if it waits after failures, was given up or was stopped by a user.
     RestartTask {

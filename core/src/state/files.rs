@@ -23,7 +23,7 @@ use crate::model::{
 const MAX_SEALED_BYTES: usize = MAX_FILE_BYTES / 3 * 4 + 64;
 
 /// The tables.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Files {
     pub key: Option<KeyRing>,
     pub by_name: BTreeMap<(FileKind, String), Arc<StoredFile>>,
@@ -204,7 +204,7 @@ fn remove_file(apply: &mut Apply<'_>, kind: FileKind, name: &str, force: bool) -
     Ok(Answer::Nothing)
 }
 
-/// Refuses a spec with a file or a network that does not exist, or with privileges that the cluster does not allow.
+/// Refuses a spec with a file, a network or a pushed image that does not exist, or with privileges that the cluster does not allow.
 pub(super) fn check_admission(apply: &Apply<'_>, spec: &ServiceSpec) -> Result<(), Refusal> {
     if spec.container.is_privileged() && !apply.state.settings().allow_privileged {
         let problem =
@@ -212,6 +212,7 @@ pub(super) fn check_admission(apply: &Apply<'_>, spec: &ServiceSpec) -> Result<(
         return Err(Refusal::Invalid { field: "privileged".into(), problem: problem.into() });
     }
     super::networks::check_admission(apply.state, &[spec])?;
+    super::images::check_admission(apply.state, spec)?;
     let missing = spec.files.iter().find(|file| apply.state.file(file.kind, &file.name).is_none());
     let Some(file) = missing else { return Ok(()) };
     let (kind, name) = (file.kind, &file.name);

@@ -12,6 +12,9 @@ impl Versioned for ServiceSpec {
     fn format(&self) -> u8 {
         match self {
             _ if self.container.format() >= SAFETY_FORMAT => self.container.format(),
+            _ if self.needs_current_agent() => SAFETY_FORMAT,
+            _ if !self.placement.after.is_empty() || !self.placement.near_volumes.is_empty() => SAFETY_FORMAT,
+            _ if self.health.as_ref().is_some_and(|health| health.timeout_ms > health.interval_ms) => SAFETY_FORMAT,
             _ if self.mounts.iter().any(|mount| mount.is_shared) => SAFETY_FORMAT,
             _ if [self.update, self.rollback].iter().any(|policy| needs_handovers(self, policy)) => SAFETY_FORMAT,
             _ if self.job.as_ref().is_some_and(|job| job.time_limit_ms > 0) => SAFETY_FORMAT,
@@ -90,7 +93,7 @@ impl Versioned for Command {
         match &self.action {
             #[cfg(debug_assertions)]
             Action::ProbeFormat { .. } => NEXT_FORMAT,
-            Action::ReportVolumes { .. } | Action::ConfirmLeases { .. } => SAFETY_FORMAT,
+            Action::ReportVolumes { .. } | Action::ConfirmLeases { .. } | Action::ChangeImages(_) => SAFETY_FORMAT,
             Action::ChangeFiles(FileChange::SetLabels { .. }) => SAFETY_FORMAT,
             Action::ChangeSettings(change) if change.share_docker_api.is_some() => SAFETY_FORMAT,
             Action::ChangeNetworks(_)

@@ -18,6 +18,7 @@
 //! | `0e` kind (1 byte), name | a secret or config, encrypted |
 //! | `0f` node, name | a local volume |
 //! | `10` IPv4 address | a network, a virtual IP or a slice |
+//! | `11` digest | a pushed image |
 //!
 //! Numbers are big-endian. Values are in [`crate::codec`]'s encoding.
 
@@ -40,6 +41,7 @@ pub(super) const FILE_KEY: u8 = 13;
 pub(super) const FILE: u8 = 14;
 pub(super) const VOLUME: u8 = 15;
 pub(super) const ADDRESS: u8 = 16;
+pub(super) const IMAGE: u8 = 17;
 
 /// The table of a row, as far as other modules distinguish them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,7 +61,7 @@ impl Table {
             TASK => Some(Self::Task),
             NODE => Some(Self::Node),
             META | OLD_SPEC | REQUEST | MANAGER | SECURITY | REVOKED | CLIENT | REVISIONS | RUNS | FILE_KEY | FILE
-            | VOLUME | ADDRESS => Some(Self::Other),
+            | VOLUME | ADDRESS | IMAGE => Some(Self::Other),
             _ => None,
         }
     }
@@ -144,6 +146,10 @@ pub(super) fn volume_key(name: &str, node: NodeId) -> Vec<u8> {
 
 pub(super) fn address_key(address: std::net::Ipv4Addr) -> Vec<u8> {
     [&[ADDRESS][..], &address.octets()].concat()
+}
+
+pub(super) fn image_key(digest: &str) -> Vec<u8> {
+    [&[IMAGE], digest.as_bytes()].concat()
 }
 
 pub(super) fn security_key() -> Vec<u8> {

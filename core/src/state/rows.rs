@@ -7,15 +7,15 @@ use serde::de::DeserializeOwned;
 
 use super::change::RowChange;
 use super::keys::{
-    ADDRESS, CLIENT, FILE, FILE_KEY, LoadError, MANAGER, META, NODE, OLD_SPEC, REQUEST, REVISIONS, REVOKED, RUNS,
-    SECURITY, SERVICE, TASK, VOLUME, address_key, file_key, file_key_key, manager_key, meta_key, node_key,
-    old_spec_key, request_key, revisions_key, runs_key, service_key, task_key, volume_key,
+    ADDRESS, CLIENT, FILE, FILE_KEY, IMAGE, LoadError, MANAGER, META, NODE, OLD_SPEC, REQUEST, REVISIONS, REVOKED,
+    RUNS, SECURITY, SERVICE, TASK, VOLUME, address_key, file_key, file_key_key, image_key, manager_key, meta_key,
+    node_key, old_spec_key, request_key, revisions_key, runs_key, service_key, task_key, volume_key,
 };
 use super::requests::CachedResponse;
 use super::revocations::revoked_row;
 use super::{Client, Meta, Service, State, clients, security};
 use crate::codec;
-use crate::model::{Manager, Node, NodeId, RequestId, ServiceId, ServiceSpec, Version, Volume};
+use crate::model::{Manager, Node, NodeId, PushedImage, RequestId, ServiceId, ServiceSpec, Version, Volume};
 
 fn parse_u64(bytes: &[u8]) -> Option<u64> {
     bytes.try_into().ok().map(u64::from_be_bytes)
@@ -39,6 +39,25 @@ impl State {
         }
         state.build_indexes()?;
         Ok(state)
+    }
+
+    /// Returns a copy without tasks, on which changes of services can be tried.
+    pub fn rehearsal(&self) -> Result<Self, LoadError> {
+        let mut copy = Self {
+            meta: self.meta,
+            services: self.services.clone(),
+            old_specs: self.old_specs.clone(),
+            revisions: self.revisions.clone(),
+            nodes: self.nodes.clone(),
+            files: self.files.clone(),
+            images: self.images.clone(),
+            ..Self::default()
+        };
+        for (address, row) in self.address_plan.rows() {
+            copy.address_plan.insert(address, row.clone());
+        }
+        copy.build_indexes()?;
+        Ok(copy)
     }
 
     fn load_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), LoadError> {
@@ -72,6 +91,7 @@ impl State {
             }
             Some((&(FILE_KEY | FILE), _)) => self.files.load(key, value)?,
             Some((&VOLUME, _)) => insert(&mut self.volumes.0, "volume row", value, Volume::key)?,
+            Some((&IMAGE, _)) => insert(&mut self.images, "image row", value, |row: &PushedImage| row.digest.clone())?,
             Some((&ADDRESS, &[a, b, c, d])) => self.load_address([a, b, c, d], value)?,
             Some((&SECURITY, [])) => self.security = Some(security::read(value)?),
             Some((&REQUEST, rest)) => {
@@ -140,6 +160,7 @@ impl State {
         let volumes = self.volumes.0.values();
         rows.extend(volumes.map(|volume| row(volume_key(&volume.name, volume.node), codec::encode(volume))));
         rows.extend(self.address_plan.rows().map(|(address, value)| row(address_key(address), codec::encode(value))));
+        rows.extend(self.images.values().map(|image| row(image_key(&image.digest), codec::encode(image))));
         rows.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         rows
     }

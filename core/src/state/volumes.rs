@@ -39,6 +39,11 @@ impl Volumes {
         self.0.range((name.clone(), NodeId::from_bits(0))..).map(|(_, row)| row).take_while(move |row| row.name == name)
     }
 
+    /// Returns the nodes that have a volume.
+    pub fn nodes_with(&self, name: &str) -> impl Iterator<Item = NodeId> {
+        self.copies(name.to_owned()).filter(|row| !row.is_spare).map(|row| row.node)
+    }
+
     /// Returns the volumes and the paths of a node. Examines all rows.
     pub fn of_node(&self, node: NodeId) -> impl Iterator<Item = &Volume> {
         self.0.values().filter(move |row| row.node == node)

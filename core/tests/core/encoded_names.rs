@@ -144,6 +144,8 @@ fn actual() -> String {
     section(&mut out, "rows of a handover", handover_samples::rows(), row);
     section(&mut out, "commands for schedules", job_samples::schedule_actions(), command);
     section(&mut out, "runs with fixed nodes after a restore", job_samples::restored_runs(), row);
+    section(&mut out, "commands for pushed images", later_samples::image_actions(), command);
+    section(&mut out, "row of a pushed image", later_samples::image_rows(), row);
     out
 }
 

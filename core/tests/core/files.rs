@@ -40,6 +40,7 @@ fn with_secret(image: &str, name: Option<&str>) -> Box<ServiceSpec> {
         group_id: 0,
         mode: 0o400,
         is_template: false,
+        is_archive: false,
         is_variable: false,
     };
     let files = name.map(file).into_iter().collect();

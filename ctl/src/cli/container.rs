@@ -179,3 +179,26 @@ pub enum AutolockCommand {
     /// Store the data key unencrypted again
     Off,
 }
+
+#[derive(Debug, Subcommand)]
+pub enum ImageCommand {
+    /// Send images of this machine's Docker to the cluster; services can then use their names
+    Push {
+        #[arg(value_name = "IMAGE", required = true)]
+        images: Vec<String>,
+    },
+    /// List the images that were pushed or built; a name in parentheses is no tag
+    #[command(visible_alias = "list")]
+    Ls {
+        /// Only print digests, one per line
+        #[arg(short, long, conflicts_with = "output")]
+        quiet: bool,
+    },
+    /// Remove tags or images; an image stays as long as a revision has it
+    #[command(visible_alias = "remove")]
+    Rm {
+        /// A tag, or the beginning of a digest
+        #[arg(value_name = "IMAGE", required = true)]
+        references: Vec<String>,
+    },
+}

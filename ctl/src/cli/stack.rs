@@ -17,15 +17,28 @@ pub enum ResolveImages {
 
 #[derive(Debug, Args)]
 pub struct ApplyArgs {
-    /// Compose file, a directory that contains one, or - for standard input
-    #[arg(short, long, value_name = "FILE", default_value = ".")]
-    pub file: PathBuf,
-    /// Name of the stack [default: `name` in the file, or the name of its directory]
-    #[arg(long, value_name = "NAME")]
+    /// Compose file, a directory that contains one, or - for standard input; can be repeated [default: $COMPOSE_FILE, or the
+    /// working directory]
+    #[arg(short, long, value_name = "FILE")]
+    pub file: Vec<PathBuf>,
+    /// Name of the stack [default: $COMPOSE_PROJECT_NAME, `name` in the file, or the name of its directory]
+    #[arg(long, short = 'p', alias = "project-name", value_name = "NAME")]
     pub stack: Option<String>,
-    /// File with variables for the Compose file [default: .env next to it]
+    /// File with variables for the Compose file; can be repeated [default: .env next to it]
     #[arg(long, value_name = "FILE")]
-    pub env_file: Option<PathBuf>,
+    pub env_file: Vec<PathBuf>,
+    /// Also deploy the services with this profile; can be repeated [default: $COMPOSE_PROFILES]
+    #[arg(long, value_name = "NAME")]
+    pub profile: Vec<String>,
+    /// Directory at which relative paths start [default: that of the first file]
+    #[arg(long, value_name = "DIR")]
+    pub project_directory: Option<PathBuf>,
+    /// Also build the images that a registry has
+    #[arg(long, conflicts_with = "no_build")]
+    pub build: bool,
+    /// Build no image; services keep those that they have
+    #[arg(long)]
+    pub no_build: bool,
     /// Only show what would change
     #[arg(long)]
     pub dry_run: bool,

@@ -1,181 +1,169 @@
 //! `apply`: makes the services of a stack match its Compose file. All changes are one replicated command, so that all or
 //! none of them take effect, unless services must wait for others (`depends_on` with a condition).
+//!
+//! A dry run ends after the checks, which come before all builds and changes.
 
+mod addresses;
+mod builds;
+mod check;
+mod data;
 mod default_network;
+mod project;
 mod rollout;
+pub(super) mod versions;
 mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
-use std::path::{Path, PathBuf};
 
 use goat_core::model::ServiceId;
+use goat_core::service_restore::CurrentService;
+use goat_proto::v1::CreateNetworkRequest;
 use serde_json::json;
 
-use super::CommandContext;
-use super::images::{ImageResolver, pin_stack};
+use super::images::{ImageResolver, note_moved_tags, pin_stack};
 use super::restore::current_services;
-use crate::cli::ApplyArgs;
+use super::{CommandContext, network};
+use crate::cli::{ApplyArgs, ResolveImages};
+use crate::compose::Stack;
 use crate::compose::plan::{Effect, PlannedService, plan};
-use crate::compose::{self, Finding, MAX_FILE_BYTES, Source, Stack, Variables, read_variables};
-use crate::exit::{Failure, print_stderr};
+use crate::exit::Failure;
+use builds::Builds;
 
-/// The names that a Compose file can have in a directory, in the order in which they are looked for.
-const FILE_NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
 /// Attempts if other clients change the services at the same time.
 const ATTEMPTS: usize = 5;
+/// Addresses of a service that are shown as text.
+const MAX_SHOWN_ADDRESSES: usize = 12;
+
+/// What the services need, and the cluster lacks.
+struct Additions {
+    networks: Vec<CreateNetworkRequest>,
+    files: Vec<versions::NewFile>,
+    volumes: Vec<data::Found>,
+}
 
 pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Failure> {
-    let source = read_source(&args.file)?;
-    let variables = load_variables(&source, args.env_file.as_deref())?;
-    let load = |implicit| {
-        compose::load(&source, args.stack.as_deref(), &variables, implicit)
-            .map_err(|errors| invalid_file(&source, &errors))
-    };
-    let (stack, warnings) = default_network::load_stack(context, load).await?;
-    warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
-    let mut resolver = ImageResolver::new(&context.client);
-    let planned = make_plan(context, &stack, &args, &mut resolver).await?;
+    let mut stack = project::load(context, &args).await?;
+    let (current, mut resolver) = (current_services(context).await?, ImageResolver::new(&context.client));
+    let builds = Builds::plan(context, &mut stack, &current, &args).await?;
+    let files = versions::choose(context, &mut stack).await?;
+    let mut planned = make_plan(&stack, &current, &args, &mut resolver).await?;
+    writers::check(context, &planned, &current).await?;
     resolver.report();
-    if !args.wait.wait.quiet {
-        show(context, &stack, &planned)?;
+    if args.resolve_image == ResolveImages::Changed {
+        note_moved_tags(&context.client, &stack, &current).await;
     }
-    create_networks(context, &stack, &args).await?;
-    create_files(context, &stack, &args).await?;
-    let mut applied = BTreeSet::new();
+    let specs: Vec<_> = planned.iter().filter_map(|service| service.change.as_ref()?.spec.as_deref()).collect();
+    let networks = network::missing(context, &stack.networks).await?.into_iter().cloned().collect();
+    let additions = Additions { networks, files, volumes: data::find(context, &stack, &specs).await? };
+    check::check(&context.client, &planned, &additions.networks, &additions.files).await?;
+    let (is_quiet, mut applied) = (args.wait.wait.quiet, BTreeSet::new());
+    let unbuilt: Vec<&String> = builds.names().filter(|_| args.dry_run).collect();
+    if !args.dry_run && builds.names().next().is_some() {
+        builds.run(context, &mut stack, is_quiet).await?;
+        planned = make_plan(&stack, &current_services(context).await?, &args, &mut resolver).await?;
+    }
+    if !is_quiet && !context.out.is_json() {
+        describe(&stack, &planned, &additions, &unbuilt).into_iter().try_for_each(|line| context.out.line(line))?;
+    }
     if args.dry_run {
-        return finish(context, &stack, &planned, &applied, args.wait.wait.quiet);
+        return finish(context, &stack, (&planned, &applied), &unbuilt, &args).await;
     }
+    add(context, &stack, &additions).await?;
     let mut remaining = planned.clone();
     for _ in 0..ATTEMPTS {
         if rollout::roll_out(context, &remaining, &args, &mut applied).await? {
-            return finish(context, &stack, &planned, &applied, args.wait.wait.quiet);
+            versions::collect(context, &stack).await?;
+            return finish(context, &stack, (&planned, &applied), &unbuilt, &args).await;
         }
         // Services that are applied already are unchanged now.
-        remaining = make_plan(context, &stack, &args, &mut resolver).await?;
+        remaining = make_plan(&stack, &current_services(context).await?, &args, &mut resolver).await?;
     }
     let hint = format!("{} services were changed; repeat the command", applied.len());
     Err(Failure::failed("the services are being changed continuously by other clients").with_hint(hint))
 }
 
-/// Creates the stack's missing networks, after all of them were checked.
-async fn create_networks(context: &CommandContext, stack: &Stack, args: &ApplyArgs) -> Result<(), Failure> {
-    for network in super::network::missing(context, &stack.networks).await? {
-        if !args.wait.wait.quiet && !context.out.is_json() {
-            context.out.line(format_args!("  + network {}", network.name))?;
-        }
-        if !args.dry_run {
-            super::network::create(context, network).await?;
-        }
+async fn add(context: &CommandContext, stack: &Stack, additions: &Additions) -> Result<(), Failure> {
+    for request in &additions.networks {
+        network::create(context, request).await?;
     }
-    Ok(())
-}
-
-/// Creates the stack's missing secrets and configs, after all of them were checked.
-async fn create_files(context: &CommandContext, stack: &Stack, args: &ApplyArgs) -> Result<(), Failure> {
-    for file in super::file::missing(context, &stack.files).await? {
-        if !args.wait.wait.quiet && !context.out.is_json() {
-            context.out.line(format_args!("  + {} {}", file.kind, file.name))?;
-        }
-        if !args.dry_run {
-            let labels = vec![(compose::STACK_LABEL.to_owned(), stack.name.clone())];
-            super::file::store(context, file.kind, &file.name, (file.data.clone(), labels)).await?;
-        }
+    for file in &additions.files {
+        versions::create(context, &stack.name, file).await?;
+    }
+    for found in &additions.volumes {
+        data::record(context, found).await?;
     }
     Ok(())
 }
 
 /// Compares the stack with the present services, after its images were pinned.
 async fn make_plan(
-    context: &CommandContext,
     stack: &Stack,
+    current: &[CurrentService],
     args: &ApplyArgs,
     resolver: &mut ImageResolver<'_>,
 ) -> Result<Vec<PlannedService>, Failure> {
-    let (mut stack, current) = (stack.clone(), current_services(context).await?);
-    pin_stack(resolver, &mut stack, &current, args.resolve_image).await?;
+    let mut stack = stack.clone();
+    pin_stack(resolver, &mut stack, current, args.resolve_image).await?;
     let new_id = || ServiceId::from_bits(rand::random());
     let hint = "remove it with `goatctl service rm`, or give the stack another name with --stack";
-    let planned =
-        plan(&stack, &current, args.prune, new_id).map_err(|problem| Failure::failed(problem).with_hint(hint))?;
-    writers::check(context, &planned, &current).await?;
-    Ok(planned)
+    plan(&stack, current, args.prune, new_id).map_err(|problem| Failure::failed(problem).with_hint(hint))
 }
 
-fn read_source(file: &Path) -> Result<Source, Failure> {
-    let failed = |path: &Path, error: std::io::Error| Failure::failed(format!("{}: {error}", path.display()));
-    let (name, dir, reader): (String, PathBuf, Box<dyn Read>) = if file == Path::new("-") {
-        let dir = std::env::current_dir().map_err(|error| failed(Path::new("."), error))?;
-        ("standard input".into(), dir, Box::new(std::io::stdin()))
-    } else {
-        let file = if file.is_dir() { find_file(file)? } else { file.to_owned() };
-        let path = file.canonicalize().map_err(|error| failed(&file, error))?;
-        let name = file.strip_prefix(".").unwrap_or(&file);
-        let opened = std::fs::File::open(&path).map_err(|error| failed(&file, error))?;
-        (name.display().to_string(), path.parent().map(Path::to_owned).unwrap_or_default(), Box::new(opened))
-    };
-    let mut text = String::new();
-    reader.take(MAX_FILE_BYTES + 1).read_to_string(&mut text).map_err(|error| failed(Path::new(&name), error))?;
-    if text.len() as u64 > MAX_FILE_BYTES {
-        return Err(Failure::usage(format!("{name} is larger than {} KiB", MAX_FILE_BYTES >> 10)));
-    }
-    Ok(Source { name, text, dir })
+fn describe(stack: &Stack, planned: &[PlannedService], additions: &Additions, unbuilt: &[&String]) -> Vec<String> {
+    let mut lines = vec![format!("stack {}", stack.name)];
+    lines.extend(planned.iter().map(|service| format!("  {service}")));
+    lines.extend(
+        unbuilt.iter().map(|name| format!("  ? image {name}: a real run builds it, and deploys it if it has changed")),
+    );
+    lines.extend(additions.networks.iter().map(|network| format!("  + network {}", network.name)));
+    lines.extend(additions.files.iter().map(|versions::NewFile { file, .. }| match &file.path {
+        Some(path) => format!("  + files {path}: sent with the revision"),
+        None => format!("  + {} {}", file.kind, file.name),
+    }));
+    lines.extend(
+        stack
+            .directories
+            .iter()
+            .map(|(name, path)| format!("  + volume {name}: {path} is writable, so it is data on one node")),
+    );
+    lines.extend(
+        additions
+            .volumes
+            .iter()
+            .map(|found| format!("    volume {}: its data on {} is used", found.name, found.node.name)),
+    );
+    lines
 }
 
-fn find_file(dir: &Path) -> Result<PathBuf, Failure> {
-    let found = FILE_NAMES.iter().map(|name| dir.join(name)).find(|path| path.is_file());
-    found.ok_or_else(|| {
-        let message = format!("{} contains no Compose file ({})", dir.display(), FILE_NAMES.join(", "));
-        Failure::usage(message).with_hint("name the file with --file")
-    })
-}
-
-/// Reads `.env` next to the Compose file, or the given file, which must exist.
-fn load_variables(source: &Source, env_file: Option<&Path>) -> Result<Variables, Failure> {
-    let default = source.dir.join(".env");
-    let file = match env_file {
-        None if !default.exists() => BTreeMap::new(),
-        file => read_variables(file.unwrap_or(&default)).map_err(Failure::usage)?,
-    };
-    // Names and values that are not UTF-8 cannot be written in the file.
-    let environment =
-        std::env::vars_os().filter_map(|(key, value)| Some((key.into_string().ok()?, value.into_string().ok()?)));
-    Ok(Variables::new(environment.collect(), file))
-}
-
-fn invalid_file(source: &Source, errors: &[Finding]) -> Failure {
-    let lines: Vec<String> = errors.iter().map(ToString::to_string).collect();
-    match &lines[..] {
-        [only] => Failure::usage(only.clone()),
-        _ => Failure::usage(format!("{} has {} errors:\n  {}", source.name, lines.len(), lines.join("\n  "))),
-    }
-}
-
-fn show(context: &CommandContext, stack: &Stack, planned: &[PlannedService]) -> Result<(), Failure> {
-    if context.out.is_json() {
-        return Ok(());
-    }
-    context.out.line(format_args!("stack {}", stack.name))?;
-    planned.iter().try_for_each(|service| context.out.line(format_args!("  {service}")))
-}
-
-fn finish(
+async fn finish(
     context: &CommandContext,
     stack: &Stack,
-    planned: &[PlannedService],
-    applied: &BTreeSet<String>,
-    is_quiet: bool,
+    (planned, applied): (&[PlannedService], &BTreeSet<String>),
+    unbuilt: &[&String],
+    args: &ApplyArgs,
 ) -> Result<(), Failure> {
+    if args.wait.wait.quiet {
+        return Ok(());
+    }
+    let is_running = !args.dry_run && !args.wait.wait.detach;
+    let addresses = if is_running { addresses::find(&context.client, &stack.name).await? } else { Vec::new() };
     if context.out.is_json() {
         let services = planned.iter().map(|service| {
             let fields = if let Effect::Updated(fields) = &service.effect { fields.as_slice() } else { &[] };
             let is_applied = applied.contains(&service.name);
             json!({ "name": service.name, "effect": service.effect.as_str(), "fields": fields, "applied": is_applied })
         });
-        return context.out.json(&json!({ "stack": stack.name, "services": services.collect::<Vec<_>>() }));
+        let (services, addresses) = (services.collect::<Vec<_>>(), BTreeMap::from_iter(addresses));
+        return context.out.json(
+            &json!({ "stack": stack.name, "services": services, "addresses": addresses, "unbuilt_images": unbuilt }),
+        );
     }
-    if !is_quiet && planned.iter().all(|service| service.change.is_none()) {
-        return context.out.line("nothing to do: all services match the file");
+    if unbuilt.is_empty() && planned.iter().all(|service| service.change.is_none()) {
+        context.out.line("nothing to do: all services match the file")?;
     }
-    Ok(())
+    addresses.into_iter().try_for_each(|(name, mut addresses)| {
+        let more = addresses.split_off(addresses.len().min(MAX_SHOWN_ADDRESSES)).len();
+        addresses.extend((more > 0).then(|| format!("and {more} more")));
+        context.out.line(format_args!("{name}  answers at {}", addresses.join(", ")))
+    })
 }

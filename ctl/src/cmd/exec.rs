@@ -71,6 +71,16 @@ pub(super) async fn operate(
 ) -> Result<(), Failure> {
     let start =
         ExecStart { operation: operation.into(), task: task.into(), target: target.into(), ..Default::default() };
+    start_operation(client, start, input, sink).await
+}
+
+/// Like [`operate`], for an operation with further arguments.
+pub(super) async fn start_operation(
+    client: &Client,
+    start: ExecStart,
+    input: impl Read + Send + 'static,
+    sink: &mut impl io::Write,
+) -> Result<(), Failure> {
     let ((inputs, queued), (window, mut unacked)) = (mpsc::channel(QUEUE), mpsc::channel(EXEC_INPUT_WINDOW));
     inputs.try_send(message(Input::Start(start))).expect("the queue is empty");
     // The worker cancels the operation when the last sender is dropped.

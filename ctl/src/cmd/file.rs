@@ -1,6 +1,5 @@
 //! `secret` and `config`: creates, lists, shows and removes the files that services get in memory.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
 
@@ -15,7 +14,6 @@ use tonic::{Code, Response};
 use super::CommandContext;
 use crate::cli::FileCommand;
 use crate::client::new_request_id;
-use crate::compose::StackFile;
 use crate::describe::key_value_lines;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, format_bytes, local_time, rfc3339};
@@ -68,36 +66,19 @@ pub(super) async fn store(
     context.client.files(request, async |files, request| files.create_file(request).await).await.map(drop)
 }
 
-/// Returns the files that do not exist yet. One that exists with other content is an error.
-pub(super) async fn missing<'a>(
+pub(super) async fn has_content(
     context: &CommandContext,
-    files: &'a [StackFile],
-) -> Result<Vec<&'a StackFile>, Failure> {
-    let (mut missing, mut listed) = (Vec::new(), BTreeMap::new());
-    for file @ StackFile { kind, name, data } in files {
-        if !listed.contains_key(kind) {
-            listed.insert(*kind, list(context, *kind).await?);
-        }
-        let Some(stored) = listed[kind].iter().find(|stored| stored.name == *name) else {
-            missing.push(file);
-            continue;
-        };
-        let remedy = "to change it, give it another `name` in the file";
-        if stored.size_bytes != data.len() as u64 || !has_content(context, file).await? {
-            return Err(Failure::failed(format!("the {kind} {name} exists with other content")).with_hint(remedy));
-        }
-    }
-    Ok(missing)
-}
-
-async fn has_content(context: &CommandContext, StackFile { kind, name, data }: &StackFile) -> Result<bool, Failure> {
-    if *kind == FileKind::Config {
+    kind: FileKind,
+    name: &str,
+    data: &[u8],
+) -> Result<bool, Failure> {
+    if kind == FileKind::Config {
         return Ok(get_config(context, name).await? == *data);
     }
     let request = CreateFileRequest {
         kind: kind.wire_name().into(),
-        name: name.clone(),
-        data: data.clone().into(),
+        name: name.into(),
+        data: data.to_vec().into(),
         ..Default::default()
     };
     let reply = context.client.files(request, async |files, request| match files.compare_file(request).await {
@@ -179,6 +160,21 @@ pub(super) async fn rm(
         report(context, &name, "removed")?;
     }
     Ok(())
+}
+
+/// Removes a file unless a service or a revision has it.
+pub(super) async fn remove_if_unused(context: &CommandContext, kind: FileKind, name: &str) -> Result<(), Failure> {
+    let request = RemoveFileRequest {
+        request_id: new_request_id(),
+        kind: kind.wire_name().into(),
+        name: name.into(),
+        force: false,
+    };
+    let removed = context.client.files(request, async |files, request| match files.remove_file(request).await {
+        Err(status) if status.code() == Code::FailedPrecondition => Ok(Response::new(Default::default())),
+        reply => reply,
+    });
+    removed.await.map(drop)
 }
 
 pub(super) fn report(context: &CommandContext, name: &str, what: &str) -> Result<(), Failure> {

@@ -116,7 +116,8 @@ pub async fn pin_stack(
     current: &[CurrentService],
     resolve: ResolveImages,
 ) -> Result<(), Failure> {
-    for spec in stack.services.iter_mut().map(|service| &mut service.spec) {
+    // An image that is built has its digest.
+    for spec in stack.services.iter_mut().map(|service| &mut service.spec).filter(|spec| spec.image_digest.is_none()) {
         let now = current.iter().find(|now| now.spec.name == spec.name && !now.removed).map(|now| &now.spec);
         // An exported file has the digest in the reference.
         if let Some(now) = now.filter(|now| now.image_digest.is_some() && image_text(now) == spec.image) {
@@ -134,4 +135,23 @@ pub async fn pin_stack(
         };
     }
     Ok(())
+}
+
+/// Says which unchanged tags name other images than those that run.
+pub async fn note_moved_tags(client: &Client, stack: &Stack, current: &[CurrentService]) {
+    let (mut resolver, mut moved) = (ImageResolver::new(client), BTreeSet::new());
+    for spec in stack.services.iter().map(|service| &service.spec).filter(|spec| spec.image_digest.is_none()) {
+        let now = current.iter().find(|now| now.spec.name == spec.name && now.spec.image == spec.image && !now.removed);
+        if let Some(pinned) = now.and_then(|now| now.spec.image_digest.as_ref())
+            && resolver.digest_of(&spec.image).await.is_some_and(|digest| digest != *pinned)
+        {
+            moved.insert(spec.image.as_str());
+        }
+    }
+    if !moved.is_empty() {
+        let tags = Vec::from_iter(moved).join(", ");
+        print_stderr(&format!(
+            "note: the tag has moved to a newer image: {tags}; `apply --resolve-image always` deploys it"
+        ));
+    }
 }

@@ -250,16 +250,19 @@ fn confirm(changes: usize) -> Result<(), Failure> {
     }
 }
 
-/// Returns the log index; `None` if a service has changed since it was read.
-async fn propose(context: &CommandContext, changes: Vec<Change>, message: &str) -> Result<Option<u64>, Failure> {
-    let change = |change: Change| ServiceChange {
+pub(super) fn wire_change(change: Change) -> ServiceChange {
+    ServiceChange {
         id: change.id.to_string(),
         seen_version: change.seen_version.0,
         spec: change.spec.as_deref().map(WireSpec::from),
-    };
+    }
+}
+
+/// Returns the log index; `None` if a service has changed since it was read.
+async fn propose(context: &CommandContext, changes: Vec<Change>, message: &str) -> Result<Option<u64>, Failure> {
     let request = RestoreServicesRequest {
         request_id: new_request_id(),
-        changes: changes.into_iter().map(change).collect(),
+        changes: changes.into_iter().map(wire_change).collect(),
         message: message.to_owned(),
     };
     // Convert ABORTED to a successful reply, since it is an expected answer here.

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use goat_proto::v1::{ListServicesRequest, ListTasksRequest, Service};
 use serde_json::json;
 
+use super::apply::versions;
 use super::{CommandContext, network, removal, service, task};
 use crate::cli::{ListFlags, ReadFlags, StackCommand, WaitFlags};
-use crate::compose::{self, STACK_LABEL};
+use crate::compose::{self, STACK_LABEL, Stack};
 use crate::exit::{Failure, print_stderr};
 use crate::rows::spec_of;
 
@@ -97,6 +98,10 @@ async fn rm(context: &CommandContext, stacks: Vec<String>, flags: &WaitFlags) ->
     }
     let has_networks =
         removed.iter().any(|service| spec_of(service.spec.as_ref()).is_ok_and(|spec| spec.uses_cluster_networks()));
+    let has_files = removed.iter().flat_map(|service| &service.spec).any(|spec| !spec.files.is_empty());
     removal::rm(context, removed.into_iter().map(|service| service.id).collect(), flags).await?;
+    for name in stacks.iter().filter(|_| has_files) {
+        versions::collect(context, &Stack { name: name.clone(), ..Stack::default() }).await?;
+    }
     if has_networks { network::remove_of_stacks(context, &stacks).await } else { Ok(()) }
 }

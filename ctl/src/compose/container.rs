@@ -1,19 +1,23 @@
 //! The keys of a service that are settings of its containers.
 //!
-//! Also reads `healthcheck` and `ports`.
+//! Also reads `healthcheck`.
 
 use std::collections::HashMap;
 
 use goat_core::model::container::{CONTAINER_OPTIONS, Kind};
-use goat_core::model::{ContainerOptions, NetworkAttachment, Ulimit};
+use goat_core::model::{ContainerOptions, Device, NetworkAttachment, Ulimit};
 use goat_proto::convert::DEFAULT_HEALTH_INTERVAL_MS;
 use goat_proto::v1;
 use goat_proto::v1::health_check::Probe;
 use goat_system::size::parse_bytes;
 
+use super::Rules;
 use super::field::Field;
-use crate::spec::{container, ports};
-use crate::values::{duration, duration_ms};
+use crate::spec::container;
+use crate::values::{duration, duration_ms, duration_or_zero};
+
+/// Docker's default of the interval and of the timeout of a health check.
+const DOCKER_HEALTH_MS: u64 = 30_000;
 
 /// The keys for namespaces, with their names in a spec.
 pub const NAMESPACES: [(&str, &str); 5] =
@@ -35,9 +39,11 @@ pub fn read(key: &str, field: &Field<'_>, options: &mut ContainerOptions) -> boo
     }
     match key {
         "logging" => read_logging(field, options),
-        "network_mode" => {
-            options.networks.extend(field.text().map(|name| NetworkAttachment { name, ..Default::default() }));
-        }
+        "security_opt" => options.security_opts = field.one_or_more().iter().filter_map(security_option).collect(),
+        "network_mode" => match field.text().unwrap_or_default() {
+            mode if mode.contains(':') => drop(options.namespaces.insert("net".into(), mode)),
+            name => options.networks.push(NetworkAttachment { name, ..Default::default() }),
+        },
         _ => return read_declared("", key, field, options),
     }
     true
@@ -48,7 +54,7 @@ pub fn read_declared(parent: &str, key: &str, field: &Field<'_>, options: &mut C
     let Some((_, kind)) = keys_in(parent).find(|(known, _)| *known == key) else { return false };
     match kind {
         Kind::Text(to) => to.set(options, field.text().unwrap_or_default()),
-        Kind::Words(to) | Kind::Lines(to) => to.set(options, texts(field)),
+        Kind::Words(to) | Kind::Lines(to) => to.set(options, field.texts()),
         Kind::Pairs(to) => to.set(options, field.labels().collect()),
         Kind::Switch(to, _) => to.set(options, field.boolean().unwrap_or_default()),
         Kind::Integer(to) => {
@@ -61,31 +67,50 @@ pub fn read_declared(parent: &str, key: &str, field: &Field<'_>, options: &mut C
         Kind::Milliseconds(to) => to.set(options, field.parsed(duration).map_or(0, duration_ms)),
         Kind::Hosts(to) => to.set(options, hosts(field)),
         Kind::Ulimits(to) => to.set(options, field.entries().iter().filter_map(ulimit).collect()),
-        Kind::Devices(to) => {
-            let device = |item: &Field<'_>| item.parsed(container::device).map(Into::into);
-            to.set(options, field.items().iter().filter_map(device).collect());
-        }
+        Kind::Devices(to) => to.set(options, field.items().iter().filter_map(device).collect()),
         // Networks refer to declarations at the top level, and each namespace has its own key.
         Kind::Networks(_) | Kind::Namespaces(_) => return false,
     }
     true
 }
 
-/// A list, or a single value.
-fn texts(field: &Field<'_>) -> Vec<String> {
-    match field.is_list() || field.is_null() {
-        true => field.items().iter().filter_map(Field::text).collect(),
-        false => field.text().into_iter().collect(),
-    }
-}
-
 /// A mapping, or a list of `NAME=IP` or `NAME:IP`.
 fn hosts(field: &Field<'_>) -> Vec<String> {
-    let line = |(name, address): (String, Option<String>)| match address {
-        Some(address) => format!("{name}:{}", address.trim_matches(['[', ']'])),
-        None => name,
+    let line = |name: &str, address: &str| format!("{name}:{}", address.trim_matches(['[', ']']));
+    if field.is_mapping() {
+        let lines =
+            |(name, addresses): (&str, Field<'_>)| Vec::from_iter(addresses.texts().iter().map(|it| line(name, it)));
+        return field.entries().into_iter().flat_map(lines).collect();
+    }
+    let listed = |text: String| text.split_once('=').map(|(name, address)| line(name, address)).unwrap_or(text);
+    field.texts().into_iter().map(listed).collect()
+}
+
+fn device(item: &Field<'_>) -> Option<Device> {
+    let part = |key: &str| item.get(key).and_then(|part| part.text());
+    let text = match part("source") {
+        Some(source) => {
+            format!(
+                "{source}:{}:{}",
+                part("target").unwrap_or(source.clone()),
+                part("permissions").unwrap_or("rwm".into())
+            )
+        }
+        None => item.text()?,
     };
-    field.pairs().into_iter().map(line).collect()
+    container::device(&text).map_err(|problem| item.error(problem)).ok().map(Into::into)
+}
+
+/// Docker takes the content of a seccomp profile, and not its path.
+fn security_option(item: &Field<'_>) -> Option<String> {
+    let text = item.text()?;
+    let path = text.strip_prefix("seccomp").and_then(|rest| rest.strip_prefix(['=', ':']));
+    let Some(path) = path.filter(|path| !["unconfined", "builtin"].contains(path) && !path.starts_with('{')) else {
+        return Some(text);
+    };
+    let content = goat_compose_file::text::read_file(&item.resolve(path));
+    let profile = content.and_then(|content| Ok(serde_json::from_str::<serde_json::Value>(&content)?));
+    profile.map(|profile| format!("seccomp={profile}")).map_err(|error| item.error(format!("{path}: {error}"))).ok()
 }
 
 fn ulimit((name, field): &(&str, Field<'_>)) -> Option<Ulimit> {
@@ -103,7 +128,7 @@ fn ulimit((name, field): &(&str, Field<'_>)) -> Option<Ulimit> {
 }
 
 fn read_logging(field: &Field<'_>, options: &mut ContainerOptions) {
-    for (key, value) in field.entries() {
+    for (key, value) in field.options() {
         if !read_declared("logging", key, &value, options) {
             value.error("expected driver or options");
         }
@@ -111,22 +136,24 @@ fn read_logging(field: &Field<'_>, options: &mut ContainerOptions) {
 }
 
 /// Returns the health check; `None` if it is disabled.
-pub fn read_health(healthcheck: &Field<'_>) -> Option<v1::HealthCheck> {
+pub fn read_health(healthcheck: &Field<'_>, rules: Rules) -> Option<v1::HealthCheck> {
     let (mut health, mut is_disabled) = (v1::HealthCheck::default(), false);
-    for (key, field) in healthcheck.entries() {
-        let milliseconds = || field.parsed(duration).map(duration_ms);
+    for (key, field) in healthcheck.options() {
+        let milliseconds = || field.parsed(duration_or_zero).map(duration_ms);
+        // For Docker, 0 selects the default.
+        let positive = || milliseconds().filter(|ms| *ms > 0);
         match key {
             "test" => match probe(&field) {
                 Some(argv) if argv.is_empty() => is_disabled = true,
                 Some(argv) => health.probe = Some(Probe::Command(v1::CommandProbe { argv })),
                 None => {}
             },
-            "disable" => is_disabled = field.boolean()?,
-            "interval" => health.interval_ms = milliseconds(),
-            "timeout" => health.timeout_ms = milliseconds(),
+            "disable" => is_disabled |= field.boolean()?,
+            "interval" => health.interval_ms = positive(),
+            "timeout" => health.timeout_ms = positive(),
             "start_period" => health.start_period_ms = milliseconds(),
-            "retries" => health.retries = field.number(),
-            "start_interval" => health.start_interval_ms = milliseconds(),
+            "retries" => health.retries = field.number().filter(|retries| *retries > 0),
+            "start_interval" => health.start_interval_ms = positive(),
             _ => field.error("is not a key of a health check"),
         }
     }
@@ -134,7 +161,10 @@ pub fn read_health(healthcheck: &Field<'_>) -> Option<v1::HealthCheck> {
         return None;
     }
     health.probe.get_or_insert(Probe::Image(v1::ImageProbe {}));
-    if health.timeout_ms > Some(health.interval_ms.unwrap_or(DEFAULT_HEALTH_INTERVAL_MS)) {
+    if rules == Rules::Compose {
+        health.interval_ms.get_or_insert(DOCKER_HEALTH_MS);
+        health.timeout_ms.get_or_insert(DOCKER_HEALTH_MS);
+    } else if health.timeout_ms > Some(health.interval_ms.unwrap_or(DEFAULT_HEALTH_INTERVAL_MS)) {
         healthcheck.warn("the timeout is longer than the interval, which is raised to it");
         health.interval_ms = health.timeout_ms;
     }
@@ -157,25 +187,4 @@ fn probe(test: &Field<'_>) -> Option<Vec<String>> {
             None
         }
     }
-}
-
-/// Reads one entry of `ports`, which can be a range. Without a published port, the cluster chooses one.
-pub fn read_ports(port: &Field<'_>) -> Vec<v1::Port> {
-    let text = match port.is_mapping() {
-        true => Some(port.entries().iter().filter_map(port_option).collect::<Vec<_>>().join(",")),
-        false => port.text().map(|text| if text.contains(':') { text } else { format!(":{text}") }),
-    };
-    text.and_then(|text| ports::parse(&text).map_err(|problem| port.error(problem)).ok())
-        .map_or_else(Vec::new, |ports| ports.0)
-}
-
-fn port_option((key, field): &(&str, Field<'_>)) -> Option<String> {
-    match *key {
-        "published" | "target" | "protocol" | "host_ip" | "mode" | "x-external-traffic" => {
-            return Some(format!("{key}={}", field.text()?));
-        }
-        "name" | "app_protocol" => {}
-        _ => field.error("is unknown, or not supported yet"),
-    }
-    None
 }

@@ -67,7 +67,12 @@ fn service(spec: &ServiceSpec) -> Yaml<'static> {
         text(format!("{ip}{}:{}/{}", port.host_port, port.container_port, port.protocol.wire_name()))
     };
     let ingress_port = |port| container::ingress_port(port, spec.routing.is_traffic_local);
-    let is_unless_stopped = spec.restart.condition == RestartCondition::UnlessStopped;
+    let restart = match spec.restart.condition {
+        RestartCondition::UnlessStopped => "unless-stopped",
+        // The default of a file depends on the age of its stack.
+        RestartCondition::Always => "always",
+        RestartCondition::No | RestartCondition::OnFailure => "",
+    };
     let keys = [
         ("image", text(image_text(spec))),
         ("pull_policy", optional(spec.pull)),
@@ -83,7 +88,7 @@ fn service(spec: &ServiceSpec) -> Yaml<'static> {
             "healthcheck",
             spec.health.as_ref().map_or_else(|| mapping([("disable", flag(spec.container.no_healthcheck))]), health),
         ),
-        ("restart", text(if is_unless_stopped { "unless-stopped" } else { "" })),
+        ("restart", text(restart)),
         (
             "stop_grace_period",
             if spec.stop_grace_ms == DEFAULT_STOP_GRACE_MS { nothing() } else { duration(spec.stop_grace_ms) },
@@ -214,6 +219,8 @@ fn own_options(spec: &ServiceSpec) -> Yaml<'static> {
         ("allow_empty_volumes", flag(spec.placement.allow_empty_volumes)),
         ("disk", if disk_bytes == 0 { nothing() } else { text(disk_bytes.to_string()) }),
         ("affinities", list(spec.placement.affinities.iter().map(constraint))),
+        ("after", list(spec.placement.after.iter().map(text))),
+        ("near_volumes", list(spec.placement.near_volumes.iter().map(text))),
         ("job", spec.job.as_ref().map_or_else(nothing, job)),
     ];
     mapping(keys.into_iter().chain(container::declared("x-goat", &spec.container)))

@@ -1,49 +1,65 @@
-//! The `secrets` and `configs` of a stack, and their use by services.
+//! The `secrets` and `configs` of a stack, their use by services, and the files of the project that are sent like them.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
 use std::fs::File;
-use std::path::Path;
 
 use goat_core::model::{FileKind, MAX_FILE_BYTES};
+use goat_proto::convert::WireEnum;
 use goat_proto::v1;
 
-use super::Variables;
 use super::field::Field;
+use super::path_label;
 use crate::spec::files;
 
-/// A secret or config whose content the Compose file provides.
+/// Maximum length of a name that is made from a path. It leaves room for a version.
+const MAX_NAME_BYTES: usize = 56;
+
+/// A secret or config whose content the project provides.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StackFile {
     pub kind: FileKind,
+    /// The name of its first version.
     pub name: String,
     pub data: Vec<u8>,
+    /// The mounted file or directory that it contains.
+    pub path: Option<String>,
 }
 
-/// The sources of names and contents.
-pub struct Origin<'a> {
-    pub stack: &'a str,
-    pub dir: &'a Path,
-    pub variables: &'a Variables,
+/// Reads a declaration only if a service uses it.
+#[derive(Debug)]
+pub struct Files<'a> {
+    stack: &'a str,
+    secrets: Option<Field<'a>>,
+    configs: Option<Field<'a>>,
+    contents: RefCell<Vec<StackFile>>,
 }
 
-/// The secrets and configs that the file declares, with their names in the cluster.
-#[derive(Debug, Default)]
-pub struct Files {
-    names: BTreeMap<(FileKind, String), String>,
-    pub contents: Vec<StackFile>,
-}
+impl<'a> Files<'a> {
+    pub fn new(root: &Field<'a>, stack: &'a str) -> Self {
+        Self { stack, secrets: root.get("secrets"), configs: root.get("configs"), contents: RefCell::default() }
+    }
 
-impl Files {
-    pub fn read(secrets: Option<&Field<'_>>, configs: Option<&Field<'_>>, origin: &Origin<'_>) -> Self {
-        let mut files = Self::default();
-        for (kind, declared) in [(FileKind::Secret, secrets), (FileKind::Config, configs)] {
-            for (key, field) in declared.map(Field::entries).unwrap_or_default() {
-                let (name, content) = read_declaration(key, &field, origin);
-                files.contents.extend(content.map(|data| StackFile { kind, name: name.clone(), data }));
-                files.names.insert((kind, key.to_owned()), name);
-            }
-        }
-        files
+    pub const fn declared_secrets(&self) -> Option<&Field<'a>> {
+        self.secrets.as_ref()
+    }
+
+    pub fn into_contents(self) -> Vec<StackFile> {
+        self.contents.into_inner()
+    }
+
+    /// Adds a file or directory of the project as a secret, since it may contain one. Returns its entry without a target.
+    pub fn add_path(&self, path: &str, data: Vec<u8>) -> v1::ServiceFile {
+        let mut contents = self.contents.borrow_mut();
+        // Services get different parts of a directory if they mount other things below it.
+        let same_path: Vec<&StackFile> = contents.iter().filter(|file| file.path.as_deref() == Some(path)).collect();
+        let name = same_path.iter().find(|file| file.data == data).map(|file| file.name.clone());
+        let key = format!("{}/{path}{}", self.stack, "/".repeat(same_path.len()));
+        let name = name.unwrap_or_else(|| {
+            let name = path_label(&key, MAX_NAME_BYTES).trim_start_matches(['-', '_']).to_owned();
+            contents.push(StackFile { kind: FileKind::Secret, name: name.clone(), data, path: Some(path.to_owned()) });
+            name
+        });
+        v1::ServiceFile { kind: FileKind::Secret.wire_name().into(), name, ..Default::default() }
     }
 
     /// Reads the secrets or configs of a service.
@@ -52,52 +68,66 @@ impl Files {
     }
 
     fn one(&self, kind: FileKind, item: &Field<'_>) -> Option<v1::ServiceFile> {
-        let (mut key, mut options) = (None, String::new());
-        if item.is_mapping() {
-            for (option, value) in item.entries() {
-                match option {
-                    "source" => key = value.text(),
-                    "target" | "uid" | "gid" | "mode" => options.push_str(&format!(",{option}={}", value.text()?)),
-                    _ => value.error("expected source, target, uid, gid or mode"),
-                }
-            }
-        } else {
-            key = item.text();
-        }
-        let key = key?;
-        let Some(name) = self.names.get(&(kind, key.clone())) else {
+        let key = item.get("source").as_ref().unwrap_or(item).text()?;
+        let declared = if kind == FileKind::Secret { &self.secrets } else { &self.configs };
+        let Some((_, declared)) = declared.iter().flat_map(Field::entries).find(|(other, _)| *other == key) else {
             item.error(format!("the {kind} {key:?} is not declared under `{kind}s` at the top level"));
             return None;
         };
-        let target = if options.contains(",target=") { String::new() } else { format!(",target={key}") };
-        let parsed = files::parse(kind, &format!("source={name}{target}{options}"));
-        parsed.map_err(|error| item.error(error)).ok()
-    }
-}
-
-/// Returns the name in the cluster, and the content unless the file is external.
-fn read_declaration(key: &str, declared: &Field<'_>, origin: &Origin<'_>) -> (String, Option<Vec<u8>>) {
-    let (mut name, mut sources) = (None, Vec::new());
-    let variable = |name: &str| origin.variables.get(name).map(Vec::from).ok_or("the variable is not set");
-    for (option, field) in declared.entries() {
-        match option {
-            "name" => name = field.text(),
-            "external" => sources.extend(field.boolean().unwrap_or_default().then_some(None)),
-            "file" => {
-                sources.push(field.parsed(|path| File::open(origin.dir.join(path)).and_then(files::read_content)))
+        let name = self.read_declaration(kind, &key, &declared);
+        let target = item.get("target").map_or(Some(key), |target| target.text())?;
+        let mut file =
+            files::parse(kind, &format!("source={name},target={target}")).map_err(|error| item.error(error)).ok()?;
+        for (option, value) in if item.is_mapping() { item.options() } else { Vec::new() } {
+            match option {
+                "source" | "target" => {}
+                "uid" => file.user_id = value.number()?,
+                "gid" => file.group_id = value.number()?,
+                "mode" => file.mode = value.mode()?,
+                "x-archive" => file.is_archive = value.boolean()?,
+                _ => value.error("expected source, target, uid, gid or mode"),
             }
-            "environment" => sources.push(field.parsed(variable)),
-            "content" => sources.push(field.text().map(Vec::from)),
-            _ => field.error("expected file, environment, content, external or name"),
         }
+        Some(file)
     }
-    if sources.len() != 1 {
-        declared.error("needs exactly one of file, environment, content and external");
+
+    /// Returns the name in the cluster, and keeps the content unless the file is external.
+    fn read_declaration(&self, kind: FileKind, key: &str, declared: &Field<'_>) -> String {
+        let (mut name, mut sources) = (None, Vec::new());
+        for (option, field) in declared.options() {
+            let variable = |name: &str| {
+                let value = field.origin().variables.get(name).cloned();
+                value.map(Vec::from).ok_or_else(|| format!("the variable {name} is not set; set it in .env"))
+            };
+            let file = |path: &str| {
+                File::open(field.resolve(path))
+                    .and_then(files::read_content)
+                    .map_err(|error| format!("{path}: {error}"))
+            };
+            match option {
+                "name" => name = field.text(),
+                "external" => sources.extend(super::volumes::is_external(&field, &mut name).then_some(None)),
+                "file" => sources.push(field.parsed(file)),
+                "environment" => sources.push(field.parsed(variable)),
+                "content" => sources.push(field.text().map(Vec::from)),
+                "labels" => {}
+                _ => field.error("expected file, environment, content, external or name"),
+            }
+        }
+        if sources.len() != 1 {
+            declared.error("needs exactly one of file, environment, content and external");
+        }
+        let Some(data) = sources.pop().flatten() else { return name.unwrap_or_else(|| key.to_owned()) };
+        if data.len() > MAX_FILE_BYTES {
+            declared.error(format!("has more than {} KiB; mount a volume for large files", MAX_FILE_BYTES >> 10));
+        }
+        let file = StackFile { kind, name: name.unwrap_or_else(|| format!("{}-{key}", self.stack)), data, path: None };
+        let (mut contents, name) = (self.contents.borrow_mut(), file.name.clone());
+        match contents.iter().find(|other| (other.kind, &other.name) == (kind, &name)) {
+            Some(other) if *other != file => declared.error(format!("another {kind} has the name {name}; rename one")),
+            Some(_) => {}
+            None => contents.push(file),
+        }
+        name
     }
-    let content = sources.pop().flatten();
-    if content.as_ref().is_some_and(|data| data.len() > MAX_FILE_BYTES) {
-        declared.error(format!("has more than {} KiB; mount a volume for large files", MAX_FILE_BYTES >> 10));
-    }
-    let default = || if content.is_some() { format!("{}-{key}", origin.stack) } else { key.to_owned() };
-    (name.unwrap_or_else(default), content)
 }

@@ -2,6 +2,7 @@
 //!
 //! A service without `networks` joins `default`. For a file that does not mention networks, the caller decides that.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use goat_core::model::network::NewNetwork;
@@ -9,9 +10,11 @@ use goat_core::model::validate::routing::validate_network;
 use goat_proto::v1::{self, CreateNetworkRequest};
 
 use super::field::Field;
+use super::volumes;
 use super::{STACK_LABEL, dns_label};
 
 const DEFAULT: &str = "default";
+const BRIDGE_OPTIONS: &str = "com.docker.network.bridge.";
 
 /// Whether a file that does not mention networks gets `default`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,55 +28,42 @@ pub fn default_network(stack: &str) -> String {
     new_request(DEFAULT, stack).name
 }
 
-/// The networks that the file declares.
-#[derive(Debug, Default)]
-pub struct Networks {
-    /// The names in the cluster, by their keys in the file. Empty if the stack has no networks.
-    names: BTreeMap<String, String>,
-    /// Those that are not external.
-    own: Vec<CreateNetworkRequest>,
+/// Reads a declaration only if a service uses it.
+#[derive(Debug)]
+pub struct Networks<'a> {
+    declared: Option<Field<'a>>,
+    stack: &'a str,
+    has_default: bool,
+    /// Those that are used and not external, by name.
+    own: RefCell<BTreeMap<String, CreateNetworkRequest>>,
 }
 
-impl Networks {
-    pub fn read(
-        declared: Option<&Field<'_>>,
+impl<'a> Networks<'a> {
+    pub fn new(
+        declared: Option<Field<'a>>,
         services: &[(&str, Field<'_>)],
-        stack: &str,
+        stack: &'a str,
         implicit: ImplicitNetwork,
     ) -> Self {
-        let mut networks = Self::default();
-        let has_key =
-            |service: &Field<'_>| service.is_mapping() && service.entries().iter().any(|(key, _)| *key == "networks");
-        if implicit == ImplicitNetwork::None
-            && declared.is_none()
-            && !services.iter().any(|(_, service)| has_key(service))
-        {
-            return networks;
+        let is_mentioned =
+            declared.is_some() || services.iter().any(|(_, service)| service.node.get("networks").is_some());
+        Self {
+            declared,
+            stack,
+            has_default: is_mentioned || implicit == ImplicitNetwork::Default,
+            own: RefCell::default(),
         }
-        for (key, field) in declared.map(Field::entries).unwrap_or_default() {
-            let (request, is_external) = read_declaration(key, &field, stack);
-            networks.add(key, request, is_external);
-        }
-        if !networks.names.contains_key(DEFAULT) {
-            networks.add(DEFAULT, new_request(DEFAULT, stack), false);
-        }
-        networks
     }
 
-    fn add(&mut self, key: &str, request: CreateNetworkRequest, is_external: bool) {
-        self.names.insert(key.to_owned(), request.name.clone());
-        self.own.extend((!is_external).then_some(request));
-    }
-
-    /// Returns the stack's own networks for which `is_used` holds.
-    pub fn into_used(self, is_used: impl Fn(&str) -> bool) -> Vec<CreateNetworkRequest> {
-        self.own.into_iter().filter(|request| is_used(&request.name)).collect()
+    pub fn into_used(self) -> Vec<CreateNetworkRequest> {
+        self.own.into_inner().into_values().collect()
     }
 
     /// Adds the networks of the service with this key to its spec. The key is a name of the service in each of them.
     pub fn attach(&self, key: &str, listed: Option<&Field<'_>>, spec: &mut v1::ServiceSpec) {
-        let has_other =
-            spec.driver == "process" || spec.container.as_ref().is_some_and(|options| !options.networks.is_empty());
+        let has_mode =
+            |options: &v1::ContainerOptions| !options.networks.is_empty() || options.namespaces.contains_key("net");
+        let has_other = spec.driver == "process" || spec.container.as_ref().is_some_and(has_mode);
         let mut attachments = listed.map(|field| self.read_attachments(field)).unwrap_or_default();
         if attachments.is_empty() && !has_other {
             attachments.extend(self.attachment(DEFAULT));
@@ -87,7 +77,15 @@ impl Networks {
     }
 
     fn attachment(&self, key: &str) -> Option<v1::NetworkAttachment> {
-        Some(v1::NetworkAttachment { name: self.names.get(key)?.clone(), ..Default::default() })
+        let (request, is_external) =
+            match self.declared.iter().flat_map(Field::entries).find(|(other, _)| *other == key) {
+                Some((_, declared)) => read_declaration(key, &declared, self.stack),
+                None if key == DEFAULT && self.has_default => (new_request(key, self.stack), false),
+                None => return None,
+            };
+        let name = request.name.clone();
+        self.own.borrow_mut().extend((!is_external).then(|| (name.clone(), request)));
+        Some(v1::NetworkAttachment { name, ..Default::default() })
     }
 
     fn read_attachments(&self, listed: &Field<'_>) -> Vec<v1::NetworkAttachment> {
@@ -103,10 +101,14 @@ impl Networks {
         }
         let with_options = |(key, options): (&str, Field<'_>)| {
             let mut attachment = declared(key, &options)?;
-            for (option, field) in options.entries() {
+            for (option, field) in options.options() {
                 match option {
                     "aliases" => attachment.aliases = field.items().iter().filter_map(Field::text).collect(),
-                    _ => field.error("is not supported yet; a service can only set aliases"),
+                    "ipv4_address" | "ipv6_address" | "mac_address" => field.error(
+                        "is not supported: a task gets new addresses whenever it moves; remove it, and use the service's name",
+                    ),
+                    "priority" | "gw_priority" => field.warn("has no effect: the first network has the default route"),
+                    _ => field.error("is not supported; a service can only set aliases"),
                 }
             }
             Some(attachment)
@@ -123,26 +125,31 @@ fn new_request(key: &str, stack: &str) -> CreateNetworkRequest {
 /// Returns the network, and whether it is external.
 fn read_declaration(key: &str, declared: &Field<'_>, stack: &str) -> (CreateNetworkRequest, bool) {
     let (mut request, mut name, mut is_external) = (new_request(key, stack), None, false);
-    for (option, field) in declared.entries() {
+    for (option, field) in declared.options() {
         match option {
             "name" => name = field.text(),
-            "external" => is_external = field.boolean().unwrap_or_default(),
+            "external" => is_external = volumes::is_external(&field, &mut name),
             "internal" => request.internal = field.boolean().unwrap_or_default(),
             "labels" => request.labels.extend(field.labels()),
-            "driver_opts" => request.options.extend(field.labels()),
+            "driver_opts" => {
+                let (of_bridge, own): (Vec<_>, Vec<_>) = field.labels().partition(|(key, _)| key.starts_with(BRIDGE_OPTIONS));
+                request.options.extend(own);
+                if !of_bridge.is_empty() {
+                    field.warn("the options of a bridge have no effect: the network reaches all nodes");
+                }
+            }
             "ipam" => read_subnets(&field, &mut request),
             "driver" => match field.text().as_deref() {
-                Some("overlay") | None => {}
-                Some("bridge") => field.warn("has no effect: the network reaches all nodes"),
-                Some(_) => field.error("only overlay is supported"),
+                Some("overlay" | "bridge" | "") | None => {}
+                Some(_) => field.error("only bridge and overlay are supported; create another network on the nodes, and name it in network_mode"),
             },
             "attachable" => request.attachable = field.boolean().unwrap_or_default(),
             "enable_ipv6" => request.ipv6 = field.boolean().unwrap_or_default(),
-            option if option.starts_with("x-") => {}
-            _ => field.error("is not supported yet"),
+            "enable_ipv4" if field.boolean() == Some(true) => {}
+            _ => field.unsupported(),
         }
     }
-    request.name = name.unwrap_or(if is_external { key.to_owned() } else { request.name });
+    request.name = name.or(is_external.then(|| key.to_owned())).map_or(request.name, |name| dns_label(&name));
     match NewNetwork::try_from(request.clone()) {
         Ok(new) => validate_network(&new).unwrap_or_else(|invalid| declared.error(invalid)),
         Err(error) => declared.error(error),
@@ -151,16 +158,16 @@ fn read_declaration(key: &str, declared: &Field<'_>, stack: &str) -> (CreateNetw
 }
 
 fn read_subnets(ipam: &Field<'_>, request: &mut CreateNetworkRequest) {
-    for (key, field) in ipam.entries() {
+    for (key, field) in ipam.options() {
         match key {
             "driver" if field.text().as_deref() == Some("default") => {}
             "config" => {
-                for (key, value) in field.items().iter().flat_map(Field::entries) {
+                for (key, value) in field.items().iter().flat_map(Field::options) {
                     match key {
                         "subnet" => request
                             .add_subnet(value.text().unwrap_or_default())
                             .unwrap_or_else(|error| value.error(error)),
-                        _ => value.error("is not supported; the cluster divides the subnet among nodes"),
+                        _ => value.warn("has no effect: the cluster divides the subnet among nodes"),
                     }
                 }
             }

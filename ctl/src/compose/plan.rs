@@ -35,6 +35,8 @@ pub struct PlannedService {
     /// The id of the service, which a new one has only after its change.
     id: ServiceId,
     dependencies: BTreeMap<String, DependencyCondition>,
+    /// The services that the managers let complete first.
+    pub after: Vec<String>,
 }
 
 impl PlannedService {
@@ -75,10 +77,12 @@ pub fn plan(
             seen_version,
             id,
             dependencies: service.dependencies.clone(),
+            after: service.spec.placement.after.clone(),
         });
     }
-    let names: BTreeSet<&str> = stack.services.iter().map(|service| service.spec.name.as_str()).collect();
-    for now in current.iter().filter(|now| belongs(now) && !now.removed && !names.contains(now.spec.name.as_str())) {
+    let names: BTreeSet<&String> =
+        stack.services.iter().map(|service| &service.spec.name).chain(&stack.inactive).collect();
+    for now in current.iter().filter(|now| belongs(now) && !now.removed && !names.contains(&now.spec.name)) {
         let change = prune.then_some(ServiceChange { id: now.id, seen_version: now.version, spec: None });
         let effect = if prune { Effect::Removed } else { Effect::NotInFile };
         planned.push(PlannedService {
@@ -88,6 +92,7 @@ pub fn plan(
             seen_version: now.version,
             id: now.id,
             dependencies: BTreeMap::new(),
+            after: Vec::new(),
         });
     }
     Ok(planned)
@@ -121,15 +126,23 @@ fn effect_on(service: &StackService, now: Option<&CurrentService>) -> (Effect, S
 /// Describes what differs. Values of variables are not shown, since they may be secret.
 fn describe_changes(now: &ServiceSpec, spec: &ServiceSpec) -> Vec<String> {
     let describe = |field: &'static str| match field {
+        "image" if now.image == spec.image && spec.pushed_digest().is_some() => {
+            format!("image {}, a new version", spec.image)
+        }
         "image" if now.image == spec.image => format!("image {}, whose tag has moved", spec.image),
         "image" => format!("image {} -> {}", now.image, spec.image),
         "replicas" => format!("replicas {} -> {}", now.replicas(), spec.replicas()),
         "env" => format!("env {}", changed_keys(&now.env, &spec.env)),
         "labels" => format!("labels {}", changed_keys(&now.labels, &spec.labels)),
         "ports" => format!("ports{}", changed_modes(now, spec)),
+        "secrets and configs" => format!("{field} {}", changed_keys(&files_by_target(now), &files_by_target(spec))),
         field => field.to_owned(),
     };
     changed_fields(now, spec).into_iter().map(describe).collect()
+}
+
+fn files_by_target(spec: &ServiceSpec) -> BTreeMap<String, String> {
+    spec.files.iter().map(|file| (file.target.clone(), format!("{file:?}"))).collect()
 }
 
 /// Names the ports that answer on other nodes afterwards, as in ` 8080 ingress -> host`.
@@ -155,10 +168,22 @@ fn changed_keys(now: &BTreeMap<String, String>, then: &BTreeMap<String, String>)
     changed.collect::<Vec<_>>().join(" ")
 }
 
-/// Splits changes into those that can be made now, and those that must wait until another one has taken effect.
-pub fn split_by_dependencies(changes: Vec<PlannedService>) -> (Vec<PlannedService>, Vec<PlannedService>) {
-    let open: BTreeSet<String> = changes.iter().map(|service| service.name.clone()).collect();
-    changes.into_iter().partition(|service| !service.conditions().any(|(name, _)| open.contains(name)))
+/// Splits changes into those that can be made now, and those that must wait until another one has taken effect, or because they
+/// are `blocked`. A service also waits if one that it depends on does.
+pub fn split_by_dependencies(
+    changes: Vec<PlannedService>,
+    blocked: &BTreeSet<String>,
+) -> (Vec<PlannedService>, Vec<PlannedService>) {
+    let open: BTreeSet<&String> = changes.iter().map(|service| &service.name).collect();
+    let mut waiting = blocked.clone();
+    let waits = |service: &PlannedService, waiting: &BTreeSet<String>| {
+        service.conditions().any(|(name, _)| open.contains(name))
+            || service.dependencies.keys().any(|name| waiting.contains(name))
+    };
+    while let Some(next) = changes.iter().find(|service| !waiting.contains(&service.name) && waits(service, &waiting)) {
+        waiting.insert(next.name.clone());
+    }
+    changes.into_iter().partition(|service| !waiting.contains(&service.name))
 }
 
 impl Effect {

@@ -1,125 +1,202 @@
 //! One service of a Compose file.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
+use goat_core::model::node::ARCHITECTURE_LABEL;
+use goat_core::model::pushed_image::parse_spec_digest;
 use goat_core::model::validate::validate_submitted;
-use goat_core::model::{ContainerOptions, FileKind, NetworkAttachment, ServiceSpec};
+use goat_core::model::{ContainerOptions, FileKind, ServiceSpec};
 use goat_proto::v1;
 use goat_system::size::parse_bytes;
 
+use super::build::{self, Build, When};
 use super::field::Field;
-use super::files::Files;
-use super::interpolation::Variables;
-use super::networks::Networks;
-use super::volumes::{self, Volumes};
-use super::{DependencyCondition, STACK_LABEL, StackService, container, deploy};
-use crate::values::{self, cpu_millis, duration, duration_ms};
+use super::volumes::{self, ProjectPath};
+use super::{Context, DependencyCondition, RULES_ANNOTATION, STACK_LABEL, StackService};
+use super::{container, dependencies, deploy, environment, ports};
+use crate::values::{self, cpu_millis, duration_ms, duration_or_zero};
 
 /// Keys that a service works without, and what applies instead.
-const WITHOUT_EFFECT: [(&str, &str); 7] = [
-    ("attach", "use `goatctl task logs`"),
-    ("container_name", "containers are named after their tasks"),
-    ("develop", "it is for development"),
-    ("expose", "all ports are reachable within a network, and only published ones from outside"),
-    ("links", "services reach each other by name if they share a network"),
-    ("platform", "only nodes that can run the image keep its tasks"),
+const WITHOUT_EFFECT: [(&str, &str); 2] = [
+    ("external_links", "services reach each other by name if they share a network"),
     ("annotations", "containers have labels only"),
 ];
+/// Keys that change nothing about the containers that `docker compose up` runs.
+const IRRELEVANT: [&str; 4] = ["attach", "develop", "expose", "profiles"];
+/// Keys that are read after the others, or together with other services.
+const READ_LATER: [&str; 13] = [
+    "build",
+    "container_name",
+    "cpu_period",
+    "deploy",
+    "env_file",
+    "environment",
+    "label_file",
+    "labels",
+    "links",
+    "networks",
+    "platform",
+    "pre_start",
+    "volumes_from",
+];
+/// Keys that are refused, and their remedies.
+const REFUSED: [(&str, &str); 3] = [
+    ("mac_address", "a task gets new addresses whenever it moves; remove it"),
+    ("post_start", "use pre_start, or move the command into the entrypoint"),
+    ("pre_stop", "let the entrypoint run the command when it gets the stop signal"),
+];
+/// Docker's default of `cpu_period`, in microseconds.
+const CPU_PERIOD: u64 = 100_000;
 
-/// The parts of a file that all its services use.
-#[derive(Debug)]
-pub struct Context<'a> {
-    pub stack: &'a str,
-    /// The services' names in the cluster, by their keys in the file.
-    pub names: &'a BTreeMap<&'a str, String>,
-    pub volumes: &'a Volumes,
-    pub files: &'a Files,
-    pub networks: &'a Networks,
-    pub dir: &'a Path,
-    pub variables: &'a Variables,
+/// A service that is not complete yet.
+#[derive(Debug, Clone)]
+pub struct Draft<'a> {
+    pub key: &'a str,
+    pub field: Field<'a>,
+    pub spec: v1::ServiceSpec,
+    pub has_replicas: bool,
+    pub dependencies: BTreeMap<String, DependencyCondition>,
+    pub build: Option<Build>,
+    pub paths: Vec<ProjectPath<'a>>,
 }
 
-/// The values of a service that are not part of its spec yet, or that others override.
-#[derive(Debug, Default)]
-struct Other {
-    container: ContainerOptions,
-    has_replicas: bool,
-    dependencies: BTreeMap<String, DependencyCondition>,
-    /// Whether `profiles` is not empty, so that the service is started only on request.
-    is_optional: bool,
-    /// Variables of `env_file`, which those of `environment` override.
-    env_files: Vec<(String, String)>,
+impl Draft<'_> {
+    pub fn is_job(&self) -> bool {
+        self.spec.mode.ends_with("job")
+    }
+
+    /// Returns the paths in the container at which something is mounted.
+    pub fn targets(&self) -> impl Iterator<Item = &str> {
+        let mounts = self.spec.mounts.iter().chain(self.paths.iter().map(|path| &path.mount));
+        mounts.map(|mount| &*mount.target).chain(self.spec.files.iter().map(|file| &*file.target))
+    }
 }
 
-/// Reads a service. `None` if it is not enabled or has errors, which are reported.
-pub fn read(key: &str, service: &Field<'_>, context: &Context<'_>) -> Option<StackService> {
-    let name = context.names.get(key)?.clone();
-    let mut spec = v1::ServiceSpec { name, replicas: 1, ..v1::ServiceSpec::default() };
-    let mut other = Other::default();
+/// Reads a service. Errors are reported.
+pub fn read<'a>(key: &'a str, service: &Field<'a>, context: &Context<'a>) -> Draft<'a> {
+    let name = context.names.get(key).cloned().unwrap_or_default();
+    let spec = v1::ServiceSpec { name, replicas: 1, labels: environment::labels(service), ..Default::default() };
+    let (has_replicas, dependencies, build, paths) = Default::default();
+    let mut draft = Draft { key, field: service.clone(), spec, has_replicas, dependencies, build, paths };
+    let mut container = ContainerOptions::default();
+    for (key, field) in service.options() {
+        // A variable that is not set leaves an empty text.
+        if field.node.text() != Some("") || key == "entrypoint" {
+            read_entry(key, &field, context, &mut draft, &mut container);
+        }
+    }
+    let spec = &mut draft.spec;
+    spec.container = Some((&container).into());
+    context.networks.attach(key, service.get("networks").as_ref(), spec);
+    environment::add_variables(service, context, &mut spec.env);
     // `deploy` comes last, since it takes precedence over the older keys.
-    let (deploy, entries): (Vec<_>, Vec<_>) = service.entries().into_iter().partition(|(key, _)| *key == "deploy");
-    let (networks, entries): (Vec<_>, Vec<_>) = entries.into_iter().partition(|(key, _)| *key == "networks");
-    for (key, field) in entries {
-        read_entry(key, &field, context, &mut spec, &mut other);
+    draft.has_replicas |= service.get("deploy").is_some_and(|field| deploy::read(&field, spec));
+    spec.labels.insert(STACK_LABEL.into(), context.target.stack.clone());
+    read_source(&mut draft, context);
+    if context.follows_compose() {
+        draft.spec.annotations.insert(RULES_ANNOTATION.into(), "compose".into());
+        if !draft.is_job() {
+            context.volumes.name_anonymous(key, &mut draft.spec);
+        }
     }
-    spec.container = Some((&other.container).into());
-    context.networks.attach(key, networks.first().map(|(_, field)| field), &mut spec);
-    for (_, field) in deploy {
-        other.has_replicas |= deploy::read(&field, &mut spec);
-    }
-    for (key, value) in std::mem::take(&mut other.env_files) {
-        spec.env.entry(key).or_insert(value);
-    }
-    warn_about_names(service, &spec, context);
-    spec.labels.insert(STACK_LABEL.into(), context.stack.to_owned());
-    if other.is_optional {
-        service.warn("is not deployed, because it has profiles");
-        return None;
-    }
-    if spec.image.is_empty() && spec.driver.is_empty() {
-        service.error("image is missing");
-        return None;
-    }
-    let spec = ServiceSpec::try_from(spec).map_err(|error| service.error(error)).ok()?;
-    validate_submitted(&spec).map_err(|invalid| service.error(invalid)).ok()?;
-    Some(StackService { spec, has_replicas: other.has_replicas, dependencies: other.dependencies })
+    draft
 }
 
-fn read_entry(key: &str, field: &Field<'_>, context: &Context<'_>, spec: &mut v1::ServiceSpec, other: &mut Other) {
+/// Returns `None` if the service has errors, which are reported.
+pub fn finish(Draft { field, spec, has_replicas, dependencies, build, .. }: Draft<'_>) -> Option<StackService> {
+    if spec.image.is_empty() && spec.driver.is_empty() {
+        field.error("has neither `image` nor `build`; add one");
+        return None;
+    }
+    let spec = ServiceSpec::try_from(spec).map_err(|error| field.error(error)).ok()?;
+    // An earlier error may have left the spec incomplete.
+    let is_reliable = !field.has_errors_inside();
+    validate_submitted(&spec).map_err(|invalid| is_reliable.then(|| field.error(invalid))).ok()?;
+    Some(StackService { spec, has_replicas, dependencies, build })
+}
+
+/// An exported file has the digest of a pushed image in its reference.
+pub fn set_image(field: &Field<'_>, spec: &mut v1::ServiceSpec) {
+    let image = field.text().unwrap_or_default();
+    let pushed = image.split_once('@').filter(|(_, digest)| parse_spec_digest(digest).is_some());
+    let (image, digest) = pushed.unwrap_or((&image, ""));
+    (spec.image, spec.image_digest) = (image.into(), digest.into());
+}
+
+/// Reads `build` and `platform`.
+fn read_source(draft: &mut Draft<'_>, context: &Context<'_>) {
+    let text = |key: &str| draft.field.get(key).and_then(|field| field.text()).filter(|text| !text.is_empty());
+    let (platform, policy, spec) = (text("platform"), text("pull_policy"), &mut draft.spec);
+    if let Some(architecture) =
+        platform.as_ref().and_then(|platform| platform.split('/').nth(1)).filter(|_| context.follows_compose())
+    {
+        let preferred = values::constraint(&format!("{ARCHITECTURE_LABEL}=={architecture}"));
+        spec.affinities.extend(preferred.ok().filter(|preferred| !spec.affinities.contains(preferred)));
+    }
+    let Some(field) = draft.field.get("build") else { return };
+    let mut build = build::read(&field, context.files.declared_secrets());
+    build.platform = platform.or(build.platform);
+    build.when = match policy.as_deref() {
+        _ if spec.image.is_empty() => When::Always,
+        _ if !context.follows_compose() => When::OnRequest,
+        Some("build" | "never") => When::Always,
+        Some("always") => When::OnRequest,
+        _ => When::UnlessPublished,
+    };
+    if spec.image.is_empty() {
+        spec.image = spec.name.clone();
+    }
+    draft.build = Some(build);
+}
+
+fn read_entry<'a>(
+    key: &str,
+    field: &Field<'a>,
+    context: &Context<'a>,
+    draft: &mut Draft<'a>,
+    options: &mut ContainerOptions,
+) {
+    let (spec, rules) = (&mut draft.spec, context.target.rules);
+    let find = |table: &[(&str, &'static str)]| table.iter().find(|(known, _)| *known == key).map(|(_, text)| *text);
     match key {
-        "image" => spec.image = field.text().unwrap_or_default(),
+        "image" => set_image(field, spec),
         "pull_policy" => read_pull_policy(field, spec),
-        "build" => field.warn("has no effect: build the image, push it to a registry and name it under `image`"),
-        "command" => spec.args = field.command(),
-        "entrypoint" => spec.command = field.command(),
-        "environment" => spec.env.extend(set_pairs(field, context.variables)),
-        "env_file" => other.env_files = read_env_files(field, context.dir),
-        "labels" => spec.labels.extend(field.labels()),
-        "ports" => spec.ports = field.items().iter().flat_map(container::read_ports).collect(),
+        "command" => spec.args = environment::command(field, rules),
+        "entrypoint" => spec.command = environment::entrypoint(field, rules),
+        "ports" => spec.ports = ports::read(field, context.options.has_ingress_ports),
         "volumes" => {
-            spec.mounts.extend(field.items().iter().filter_map(|item| context.volumes.mount(item, context.dir)));
+            for item in field.items() {
+                context.volumes.mount(&item, context.options.sends_paths, &mut spec.mounts, &mut draft.paths);
+            }
         }
         "secrets" => spec.files.extend(context.files.of_service(FileKind::Secret, field)),
         "configs" => spec.files.extend(context.files.of_service(FileKind::Config, field)),
-        "tmpfs" => spec.mounts.extend(volumes::read_tmpfs(field)),
+        "tmpfs" => spec.mounts.extend(volumes::read_tmpfs(field, rules, options)),
         "healthcheck" => {
-            spec.health = container::read_health(field);
-            other.container.no_healthcheck = spec.health.is_none();
+            spec.health = container::read_health(field, rules);
+            options.no_healthcheck = spec.health.is_none();
         }
-        "depends_on" => other.dependencies = read_dependencies(field, context.names),
+        "depends_on" => draft.dependencies = dependencies::read(field, &context.names),
         "restart" => spec.restart = field.parsed(values::restart).map(restart_policy),
-        "stop_grace_period" => spec.stop_grace_ms = field.parsed(duration).map(duration_ms),
+        "stop_grace_period" => spec.stop_grace_ms = field.parsed(duration_or_zero).map(duration_ms),
         "init" => spec.init = field.boolean().unwrap_or_default(),
-        "pids_limit" => spec.pids_limit = field.number(),
-        "scale" | "cpus" | "mem_limit" | "mem_reservation" => other.has_replicas |= read_older_option(key, field, spec),
-        "profiles" => other.is_optional = !field.items().is_empty(),
-        "x-goat" => read_own_options(field, spec, &mut other.container),
-        key if key.starts_with("x-") => {}
-        key if container::read(key, field, &mut other.container) => {}
-        key => match WITHOUT_EFFECT.iter().find(|(ignored, _)| *ignored == key) {
-            Some((_, instead)) => field.warn(format!("has no effect: {instead}")),
-            None => field.error("is unknown, or not supported yet"),
+        "pids_limit" => spec.pids_limit = deploy::limit(field),
+        "gpus" => {
+            options.nvidia_gpus = true;
+            field.one_or_more().iter().for_each(|request| deploy::add_gpus(request, &mut spec.generic_resources));
+        }
+        "scale" => {
+            let replicas = field.number();
+            (spec.replicas, draft.has_replicas) = (replicas.unwrap_or(1), replicas.is_some());
+        }
+        "cpus" | "cpu_quota" | "mem_limit" | "mem_reservation" => read_older_option(key, field, &draft.field, spec),
+        "x-goat" => read_own_options(field, spec, options),
+        key if IRRELEVANT.contains(&key) || READ_LATER.contains(&key) => {}
+        key if container::read(key, field, options) => {}
+        _ => match (find(&WITHOUT_EFFECT), find(&REFUSED)) {
+            (Some(instead), _) => field.warn(format!("has no effect: {instead}")),
+            (_, Some(remedy)) => field.error(format!("is not supported: {remedy}")),
+            _ => field.unsupported(),
         },
     }
 }
@@ -131,30 +208,29 @@ fn restart_policy((condition, max_attempts): (String, Option<u32>)) -> v1::Resta
 fn read_pull_policy(field: &Field<'_>, spec: &mut v1::ServiceSpec) {
     match field.text().as_deref() {
         Some(policy @ ("always" | "never" | "missing")) => spec.pull = policy.into(),
-        Some("if_not_present") | None => {}
-        Some(_) => field.warn("has no effect: a node pulls an image if it does not have it"),
+        Some("if_not_present" | "build") | None => {}
+        Some(_) => field.warn("has no effect: a tag is resolved again only by `apply --resolve-image always`"),
     }
 }
 
-/// Reads an option that `deploy` replaces. Returns whether it sets the number of replicas.
-fn read_older_option(key: &str, field: &Field<'_>, spec: &mut v1::ServiceSpec) -> bool {
+/// Reads an option that `deploy` replaces.
+fn read_older_option(key: &str, field: &Field<'_>, service: &Field<'_>, spec: &mut v1::ServiceSpec) {
     let bytes = || field.parsed(parse_bytes).unwrap_or_default();
     match key {
         "cpus" => spec.limits.get_or_insert_default().cpu_millis = field.parsed(cpu_millis).unwrap_or_default(),
-        "mem_limit" => spec.limits.get_or_insert_default().memory_bytes = bytes(),
-        "mem_reservation" => spec.reservations.get_or_insert_default().memory_bytes = bytes(),
-        _ => {
-            let replicas = field.number();
-            spec.replicas = replicas.unwrap_or(spec.replicas);
-            return replicas.is_some();
+        "cpu_quota" => {
+            let period = service.get("cpu_period").and_then(|period| period.number()).filter(|period| *period > 0);
+            let quota = u64::from(deploy::limit(field).unwrap_or_default());
+            spec.limits.get_or_insert_default().cpu_millis = quota * 1_000 / period.map_or(CPU_PERIOD, u64::from);
         }
+        "mem_limit" => spec.limits.get_or_insert_default().memory_bytes = bytes(),
+        _ => spec.reservations.get_or_insert_default().memory_bytes = bytes(),
     }
-    false
 }
 
 /// Options that the Compose Specification does not have.
 fn read_own_options(options: &Field<'_>, spec: &mut v1::ServiceSpec, container: &mut ContainerOptions) {
-    for (key, field) in options.entries() {
+    for (key, field) in options.options() {
         match key {
             "on_disconnect" => spec.on_disconnect = field.text().unwrap_or_default(),
             "driver" => spec.driver = field.text().unwrap_or_default(),
@@ -167,108 +243,15 @@ fn read_own_options(options: &Field<'_>, spec: &mut v1::ServiceSpec, container: 
             "affinities" => {
                 spec.affinities = field.items().iter().filter_map(|item| item.parsed(values::constraint)).collect()
             }
+            "after" => spec.after = field.texts(),
+            "near_volumes" => spec.near_volumes = field.texts(),
             "job" => deploy::read_job(&field, spec.job.get_or_insert_default()),
             key if container::read_declared("x-goat", key, &field, container) => {}
             _ => field.error(format!(
-                "expected on_disconnect, driver, strategy, disk, auto_rebalance, allow_empty_volumes, affinities, {} or job",
+                "expected on_disconnect, driver, strategy, disk, auto_rebalance, allow_empty_volumes, affinities, after, \
+                 near_volumes, {} or job",
                 container::keys_in("x-goat").map(|(key, _)| key).collect::<Vec<_>>().join(", ")
             )),
         }
     }
-}
-
-/// Returns environment variables. One without a value gets that of the variable with the same name, if it is set.
-fn set_pairs(field: &Field<'_>, variables: &Variables) -> Vec<(String, String)> {
-    let set = |(key, value): (String, Option<String>)| {
-        let value = value.or_else(|| variables.get(&key).map(str::to_owned))?;
-        Some((key, value))
-    };
-    field.pairs().into_iter().filter_map(set).collect()
-}
-
-fn read_env_files(field: &Field<'_>, dir: &Path) -> Vec<(String, String)> {
-    let files = if field.is_list() { field.items() } else { vec![field.clone()] };
-    let mut found = Vec::new();
-    for file in files {
-        let (mut path, mut is_required) = (None, true);
-        if file.is_mapping() {
-            for (key, value) in file.entries() {
-                match key {
-                    "path" => path = value.text(),
-                    "required" => is_required = value.boolean().unwrap_or(true),
-                    _ => value.error("expected path or required"),
-                }
-            }
-        } else {
-            path = file.text();
-        }
-        let Some(path) = path.map(|path| dir.join(path)) else { continue };
-        match super::interpolation::read_file(&path) {
-            Ok(variables) => found.extend(variables),
-            Err(_) if !is_required && !path.exists() => {}
-            Err(problem) => file.error(problem),
-        }
-    }
-    found
-}
-
-fn read_dependencies(field: &Field<'_>, names: &BTreeMap<&str, String>) -> BTreeMap<String, DependencyCondition> {
-    let mut found = BTreeMap::new();
-    let mut add = |field: &Field<'_>, service: &str, condition| match names.get(service) {
-        Some(name) => drop(found.insert(name.clone(), condition)),
-        None => field.error(format!("there is no service {service:?} in this file")),
-    };
-    if !field.is_mapping() {
-        let services = field.items().into_iter().filter_map(|item| Some((item.text()?, item)));
-        services.for_each(|(service, item)| add(&item, &service, DependencyCondition::Created));
-        return found;
-    }
-    for (service, options) in field.entries() {
-        let mut condition = DependencyCondition::Created;
-        for (key, option) in options.entries() {
-            match key {
-                "condition" => match option.text().as_deref() {
-                    Some("service_started") | None => {}
-                    Some("service_healthy") => condition = DependencyCondition::Running,
-                    Some("service_completed_successfully") => condition = DependencyCondition::Completed,
-                    Some(other) => option.error(format!(
-                        "{other:?}: expected service_started, service_healthy or service_completed_successfully"
-                    )),
-                },
-                "restart" | "required" => option.warn("has no effect"),
-                _ => option.error("expected condition"),
-            }
-        }
-        add(&options, service, condition);
-    }
-    found
-}
-
-/// Warns if a variable or argument refers to another service by its name, which resolves only in a network.
-fn warn_about_names(service: &Field<'_>, spec: &v1::ServiceSpec, context: &Context<'_>) {
-    let mut networks = spec.container.iter().flat_map(|options| &options.networks);
-    if networks.any(|network| NetworkAttachment::from(network.clone()).is_cluster_wide) {
-        return;
-    }
-    let texts: Vec<&String> = spec.env.values().chain(&spec.args).chain(&spec.command).collect();
-    let is_host = |key: &str| ["HOST", "SERVER", "ADDR"].iter().any(|part| key.to_ascii_uppercase().contains(part));
-    for name in context.names.keys() {
-        let is_variable = spec.env.iter().any(|(key, value)| value == name && is_host(key));
-        if is_variable || texts.iter().any(|text| contains_host(text, name)) {
-            service.warn(format!(
-                "refers to the service {name} by name, which resolves only in a network; add `networks: {{default: {{}}}}` at the top level"
-            ));
-        }
-    }
-}
-
-/// Whether a text contains `name` where a host is written: before a port, or after `//` or `@`.
-fn contains_host(text: &str, name: &str) -> bool {
-    let is_name_part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    text.match_indices(name).any(|(at, _)| {
-        let (before, after) = (&text[..at], &text[at + name.len()..]);
-        let has_port = after.strip_prefix(':').is_some_and(|port| port.starts_with(|c: char| c.is_ascii_digit()));
-        let is_whole = !before.ends_with(is_name_part) && !after.starts_with(is_name_part);
-        is_whole && (has_port || before.ends_with("//") || before.ends_with('@'))
-    })
 }

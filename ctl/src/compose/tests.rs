@@ -1,29 +1,46 @@
 //! Compose files, and what becomes of them.
 
+mod behaviour;
+mod project_files;
+
+use std::path::Path;
+
+use goat_compose_file::Invocation;
 use goat_core::model::{HealthProbe, Mode, OnDisconnect, ServiceId, Version};
 use goat_core::service_restore::CurrentService;
 
 use super::plan::{Effect, PlannedService, plan, split_by_dependencies};
 use super::*;
 
-fn variables() -> Variables {
-    Variables::new(BTreeMap::from([("TAG".into(), "1.27".into()), ("TOKEN".into(), "t".into())]), BTreeMap::new())
+/// Reads a project from its text, in a directory.
+pub fn load_in(dir: &Path, text: &str, target: Target) -> Result<(Stack, Vec<String>), Vec<String>> {
+    let invocation = Invocation {
+        working_dir: dir.into(),
+        files: vec!["-".into()],
+        input: text.into(),
+        environment: [("TAG".into(), "1.27".into()), ("TOKEN".into(), "t".into())].into(),
+        ..Invocation::default()
+    };
+    let shown = |text: String| text.replace("standard input", "compose.yaml");
+    let texts = |findings: Vec<Finding>| findings.iter().map(ToString::to_string).map(shown).collect::<Vec<_>>();
+    let project = Project::load(&invocation).map_err(|error| vec![shown(error.0)])?;
+    let stack = dns_label(&project.given_name);
+    let target = Target { first_name: stack.clone(), stack, ..target };
+    load(&project, &target, ImplicitNetwork::None).map(|(stack, warnings)| (stack, texts(warnings))).map_err(texts)
 }
 
-fn load_text(text: &str) -> Result<(Stack, Vec<Finding>), Vec<Finding>> {
-    let source = Source { name: "compose.yaml".into(), text: text.into(), dir: PathBuf::from("/srv/My_Shop") };
-    load(&source, None, &variables(), ImplicitNetwork::None)
+pub fn load_text(text: &str) -> Result<(Stack, Vec<String>), Vec<String>> {
+    load_in(Path::new("/srv/My_Shop"), text, Target::default())
 }
 
 fn loaded(text: &str) -> (Stack, Vec<String>) {
-    let (stack, warnings) = load_text(text).unwrap_or_else(|errors| panic!("{errors:?}"));
-    (stack, warnings.iter().map(ToString::to_string).collect())
+    load_text(text).unwrap_or_else(|errors| panic!("{errors:?}"))
 }
 
 /// Returns the errors of a file with one service that has the given line.
 fn errors(line: &str) -> Vec<String> {
     let file = format!("services:\n  web:\n    image: a:1\n    {line}\n");
-    load_text(&file).err().unwrap_or_default().iter().map(ToString::to_string).collect()
+    load_text(&file).err().unwrap_or_default()
 }
 
 const SHOP: &str = r#"
@@ -61,8 +78,9 @@ volumes:
 "#;
 
 #[test]
-fn a_file_becomes_the_specs_of_its_services() {
-    let (stack, warnings) = loaded(SHOP);
+fn a_file_becomes_the_specs_of_an_older_stack() {
+    let first = Target { rules: Rules::First, ..Target::default() };
+    let (stack, warnings) = load_in(Path::new("/srv/My_Shop"), SHOP, first).expect("it is valid");
     let [warning] = &warnings[..] else { panic!("{warnings:?}") };
     assert!(warning.contains("is named my-shop_data here, but my_shop_data by Docker Compose"), "{warning}");
     assert_eq!(stack.name, "my-shop");
@@ -96,23 +114,23 @@ fn a_file_becomes_the_specs_of_its_services() {
 fn what_is_not_supported_is_an_error_or_a_warning_with_its_position() {
     assert_eq!(
         errors("isolation: hyperv"),
-        ["compose.yaml:4:5: services.web.isolation: is unknown, or not supported yet"]
+        ["compose.yaml:4:5: services.web.isolation: is unknown, or not supported; check its spelling, or remove it"]
     );
     for (line, expected) in [
         ("imgae: b:1", "services.web.imgae"),
         ("ports: [\"localhost:80:80\"]", "services.web.ports[0]"),
-        ("ports: [\"80-81:80\"]", "same length"),
+        ("ports: [\"80-82:80-81\"]", "same length"),
         ("volumes: [data:/d]", "not declared"),
         ("deploy: {mode: sometimes}", "replicated-job"),
-        ("deploy: {replicas: many}", "\"many\": expected a number"),
+        ("deploy: {replicas: many}", "replicas: expected a number"),
         ("depends_on: [db]", "no service \"db\""),
         ("depends_on: [web]", "circular: my-shop-web -> my-shop-web"),
         ("restart: sometimes", "on-failure[:N]"),
         ("mem_limit: 1k", "limits.memory_bytes: 1024 is below"),
         ("command: \"echo 'a\"", "closing quote"),
-        ("environment: {A: \"${REQUIRED:?not given}\"}", "4:22: the variable REQUIRED is required: not given"),
+        ("environment: {A: \"${REQUIRED:?not given}\"}", "4:19: the variable REQUIRED is required: not given"),
         ("environment: {A: 1, A: 2}", "compose.yaml:4:"),
-        ("\tenvironment: {}", "found a tab"),
+        ("\tenvironment: {}", "indent with spaces"),
     ] {
         let found = errors(line);
         assert!(found.len() == 1 && found[0].contains(expected), "{line}: {found:?}");
@@ -122,9 +140,10 @@ fn what_is_not_supported_is_an_error_or_a_warning_with_its_position() {
     let (_, host) =
         loaded("services:\n  web:\n    image: a:1\n    environment: {DB_HOST: db, ROLE: web}\n  db: {image: b:1}\n");
     assert!(host.len() == 1 && host[0].contains("refers to the service db by name"), "{host:?}");
-    let file = "services:\n  web:\n    image: a:$UNSET\n    attach: true\n    environment: {DB: 'postgres://u@db:5432'}\n  db: {image: b:1}\n";
+    let file = "services:\n  web:\n    image: a:$UNSET\n    annotations: [a]\n    environment: {DB: 'postgres://u@db:5432'}\n  db: {image: b:1}\n";
     let (_, warnings) = loaded(&file.replace("a:$UNSET", "a:1$UNSET"));
-    for expected in ["UNSET is not set", "services.web.attach: has no effect", "refers to the service db by name"] {
+    for expected in ["are empty: UNSET", "services.web.annotations: has no effect", "refers to the service db by name"]
+    {
         assert!(warnings.iter().any(|warning| warning.contains(expected)), "{expected}: {warnings:?}");
     }
 }
@@ -136,11 +155,10 @@ fn files_without_services_are_refused() {
         ("services: {}", "no service is enabled"),
         ("version: '3'", "no services"),
         ("a: [", "compose.yaml:2:1: while parsing"),
-        ("services: {web: {image: a:1}}\n---\nservices: {}", "one document"),
         ("[1, 2]", "expected a mapping"),
     ] {
         let errors = load_text(text).expect_err(text);
-        assert!(errors.iter().any(|error| error.to_string().contains(expected)), "{text}: {errors:?}");
+        assert!(errors.iter().any(|error| error.contains(expected)), "{text}: {errors:?}");
     }
 }
 
@@ -192,12 +210,12 @@ fn services_that_the_file_does_not_contain_are_removed_only_on_request() {
 fn a_service_waits_for_the_changes_of_those_that_must_run_first() {
     let (stack, _) = loaded(SHOP);
     let names = |services: &[PlannedService]| services.iter().map(|service| service.name.clone()).collect::<Vec<_>>();
-    let (ready, waiting) = split_by_dependencies(planned(&stack, &[], false));
+    let (ready, waiting) = split_by_dependencies(planned(&stack, &[], false), &BTreeSet::new());
     assert_eq!((names(&ready), names(&waiting)), (vec!["my-shop-my-db".into()], vec!["my-shop-web".into()]));
-    assert_eq!(split_by_dependencies(waiting).1, []);
-    let endless = "services:\n  a: {image: a:1}\n  b:\n    image: b:1\n    depends_on: {a: {condition: service_completed_successfully}}\n";
+    assert_eq!(split_by_dependencies(waiting, &BTreeSet::new()).1, []);
+    let endless = "services:\n  a: {image: a:1, restart: always}\n  b:\n    image: b:1\n    depends_on: {a: {condition: service_completed_successfully}}\n";
     let errors = load_text(endless).expect_err("a never completes");
-    assert!(errors[0].to_string().contains("restarts always"), "{errors:?}");
+    assert!(errors[0].contains("restarts always"), "{errors:?}");
 }
 
 #[test]

@@ -1,188 +1,298 @@
-//! The volumes of a stack, and `volumes` of a service.
+//! The volumes of a stack, and `volumes` and `tmpfs` of a service.
 
-use std::collections::BTreeMap;
-use std::path::Path;
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
-use goat_core::model::volume::{PROPAGATIONS, SHARED_CONSISTENCY};
+use goat_compose_file::{Project, clean_path};
+use goat_core::model::ContainerOptions;
+use goat_core::model::volume::{PROPAGATIONS, SHARED_CONSISTENCY, split_path_record};
 use goat_proto::v1;
 use goat_system::size::parse_bytes;
 
 use super::field::Field;
+use super::{Rules, Target, dns_label, path_label};
+use crate::spec::is_global_mode;
 
-/// The volumes that the file declares.
-#[derive(Debug, Default)]
-pub struct Volumes(BTreeMap<String, Volume>);
+const RELABELING: &str = "z and Z have no effect: with SELinux, label the path on each node with chcon";
 
+/// A bind mount whose source is on the machine of goatctl.
 #[derive(Debug, Clone)]
-struct Volume {
-    /// The name on the nodes.
-    name: String,
-    /// `None` selects the defaults.
-    options: Option<v1::VolumeOptions>,
+pub struct ProjectPath<'a> {
+    pub field: Field<'a>,
+    pub path: PathBuf,
+    /// Relative to the project, or to `~`. Names are made from it, so that they are the same on each machine.
+    pub relative: String,
+    /// Without a source.
+    pub mount: v1::Mount,
+    /// Whether the file says `rw`.
+    pub is_written: bool,
 }
 
-impl Volumes {
-    /// `project` is the name that Docker's tools use for the stack, and as the prefix of its volumes.
-    pub fn read(volumes: Option<&Field<'_>>, stack: &str, project: &str) -> Self {
-        let entries = volumes.map(Field::entries).unwrap_or_default().into_iter();
-        Self(entries.map(|(key, field)| (key.to_owned(), read_volume(key, &field, stack, project))).collect())
+/// Reads a declaration only if a service uses it.
+#[derive(Debug)]
+pub struct Volumes<'a> {
+    declared: Option<Field<'a>>,
+    project: &'a Project,
+    target: &'a Target,
+    external: RefCell<BTreeSet<String>>,
+}
+
+/// An entry of `volumes` in either form.
+#[derive(Debug, Default)]
+struct Entry {
+    kind: String,
+    mount: v1::Mount,
+    no_copy: bool,
+    is_written: bool,
+    is_relabeled: bool,
+}
+
+impl<'a> Volumes<'a> {
+    pub fn new(declared: Option<Field<'a>>, project: &'a Project, target: &'a Target) -> Self {
+        Self { declared, project, target, external: RefCell::default() }
     }
 
-    /// Reads one entry of a service's `volumes`.
-    pub fn mount(&self, field: &Field<'_>, dir: &Path) -> Option<v1::Mount> {
-        if field.is_mapping() { self.long_mount(field, dir) } else { self.short_mount(field, dir) }
+    pub fn into_external(self) -> BTreeSet<String> {
+        self.external.into_inner()
     }
 
-    /// `SOURCE:TARGET[:MODE]`
-    fn short_mount(&self, field: &Field<'_>, dir: &Path) -> Option<v1::Mount> {
-        let text = field.text()?;
-        let parts: Vec<&str> = text.split(':').collect();
-        let (source, target, mode) = match parts[..] {
-            [target] if target.starts_with('/') => {
-                return Some(v1::Mount {
-                    target: target.to_owned(),
-                    volume: Some(Default::default()),
-                    ..Default::default()
-                });
-            }
-            [source, target] => (source, target, ""),
-            [source, target, mode] => (source, target, mode),
-            _ => {
-                field.error(format!("{text:?}: expected SOURCE:TARGET[:ro], as in data:/var/lib/data"));
-                return None;
-            }
-        };
-        // The other options are about SELinux, and about how Docker copies and synchronizes.
-        let read_only = mode.split(',').any(|option| option == "ro");
-        let is_path = source.starts_with(['/', '.', '~']);
-        let propagation = mode.split(',').find(|option| PROPAGATIONS.contains(option)).unwrap_or_default().into();
-        let mount = v1::Mount { target: target.to_owned(), read_only, propagation, ..v1::Mount::default() };
-        if is_path {
-            return Some(v1::Mount { source: node_path(field, source, dir)?, ..mount });
+    /// Reads one entry of a service's `volumes` into one of the lists.
+    pub fn mount(
+        &self,
+        field: &Field<'a>,
+        sends_paths: bool,
+        mounts: &mut Vec<v1::Mount>,
+        paths: &mut Vec<ProjectPath<'a>>,
+    ) {
+        let entry = if field.is_mapping() { long_entry(field) } else { short_entry(field) };
+        let Some(Entry { kind, mut mount, no_copy, is_written, is_relabeled }) = entry else { return };
+        let (source, follows_compose) = (std::mem::take(&mut mount.source), self.target.rules == Rules::Compose);
+        if mount.target.starts_with('/') && (follows_compose || sends_paths) {
+            mount.target = clean_path(Path::new(&mount.target)).display().to_string();
         }
-        let volume = self.volume(field, source)?;
-        Some(v1::Mount { source: volume.name, volume: volume.options, ..mount })
-    }
-
-    fn long_mount(&self, field: &Field<'_>, dir: &Path) -> Option<v1::Mount> {
-        let (mut kind, mut source, mut mount) = (None, None, v1::Mount::default());
-        for (key, value) in field.entries() {
-            match key {
-                "type" => kind = value.text(),
-                "source" => source = value.text(),
-                "target" => mount.target = value.text()?,
-                "read_only" => mount.read_only = value.boolean()?,
-                "consistency" if value.text()? == SHARED_CONSISTENCY => mount.shared = true,
-                "consistency" => value.warn(format!("has no effect, except with the value {SHARED_CONSISTENCY}")),
-                "tmpfs" => mount.tmpfs = Some(read_tmpfs_options(&value)),
-                "bind" => {
-                    for (key, option) in value.entries() {
-                        match key {
-                            "propagation" => mount.propagation = option.text()?,
-                            _ => option.warn("has no effect"),
-                        }
-                    }
+        match kind.as_str() {
+            "bind" => {
+                let path = field.get("source").as_ref().unwrap_or(field).resolve(&source);
+                if sends_paths && self.is_of_project(field, &source, &path) {
+                    let relative = if source.starts_with('~') { source } else { relative(&path, &self.project.dir) };
+                    mount.propagation.clear();
+                    return paths.push(ProjectPath { field: field.clone(), path, relative, mount, is_written });
                 }
-                "volume" => value.warn("has no effect"),
-                _ => value.error("is unknown, or not supported yet"),
+                if is_relabeled {
+                    field.warn(RELABELING);
+                }
+                mount.source = self.node_path(field, source, sends_paths);
             }
+            "volume" if source.is_empty() => mount.volume = Some(Default::default()),
+            "volume" => match self.declared.iter().flat_map(Field::entries).find(|(key, _)| *key == source) {
+                Some((key, declared)) => (mount.source, mount.volume) = self.read_declaration(key, &declared),
+                None => {
+                    return field
+                        .error(format!("the volume {source:?} is not declared under `volumes` at the top level"));
+                }
+            },
+            "tmpfs" => drop(mount.tmpfs.get_or_insert_default()),
+            _ => return field.error("this type is not supported; use bind, volume or tmpfs"),
         }
-        let source = source.unwrap_or_default();
-        match kind.as_deref() {
-            Some("bind") => mount.source = node_path(field, &source, dir)?,
-            Some("volume") if source.is_empty() => mount.volume = Some(Default::default()),
-            Some("volume") => {
-                let volume = self.volume(field, &source)?;
-                (mount.source, mount.volume) = (volume.name, volume.options);
-            }
-            Some("tmpfs") => drop(mount.tmpfs.get_or_insert_default()),
-            other => {
-                let other = other.unwrap_or("none");
-                field.error(format!("type: {other} is not supported yet; use bind, volume or tmpfs"));
-                return None;
-            }
+        // An older stack's volume is filled already, so the option would only replace its tasks.
+        if no_copy && kind == "volume" && follows_compose {
+            mount.volume.get_or_insert_default().no_copy = true;
         }
-        Some(mount)
+        mounts.push(mount);
     }
 
-    fn volume(&self, field: &Field<'_>, name: &str) -> Option<Volume> {
-        let found = self.0.get(name).cloned();
-        if found.is_none() {
-            field.error(format!("the volume {name:?} is not declared under `volumes` at the top level"));
-        }
-        found
+    fn is_of_project(&self, field: &Field<'_>, source: &str, path: &Path) -> bool {
+        let has_data = |record: &String| split_path_record(record).is_some_and(|(other, _)| Path::new(other) == path);
+        // `docker compose config` writes absolute paths, in the long form.
+        let is_resolved = self.project.is_from_input && field.get("bind").is_some() && self.is_inside(path);
+        (!source.starts_with('/') || is_resolved) && !self.target.data.iter().any(has_data)
     }
+
+    fn is_inside(&self, path: &Path) -> bool {
+        path.starts_with(&self.project.dir) && self.project.dir.parent().is_some()
+    }
+
+    /// Returns the absolute path. The same path must exist on each node that runs the service.
+    fn node_path(&self, field: &Field<'_>, source: String, sends_paths: bool) -> String {
+        if source.starts_with('/') {
+            if sends_paths && self.is_inside(Path::new(&source)) {
+                field
+                    .warn("an absolute path must exist on the nodes; write it relative to the project to have it sent");
+            }
+            return source;
+        }
+        if sends_paths {
+            field.warn("stays a path of the nodes, since one of them has data there; see `goatctl volume ls`");
+        } else if self.target.rules == Rules::First {
+            field.warn(
+                "must exist on each node that runs the service; `x-goat: {paths: project}` at the top level sends it",
+            );
+        }
+        let path = if source.starts_with('~') { field.resolve(&source) } else { field.origin().dir.join(source) };
+        path.components().collect::<PathBuf>().display().to_string()
+    }
+
+    /// Returns the name on the nodes, and the options unless they are the defaults.
+    fn read_declaration(&self, key: &str, volume: &Field<'_>) -> (String, Option<v1::VolumeOptions>) {
+        let (mut name, mut exists, mut options) = (None, false, v1::VolumeOptions::default());
+        for (option, field) in volume.options() {
+            match option {
+                "name" => name = field.text(),
+                "external" => exists = is_external(&field, &mut name),
+                "driver" if field.text().as_deref() == Some("local") => {}
+                "driver" => options.driver = field.text().unwrap_or_default(),
+                "driver_opts" => options.options = field.labels().collect(),
+                "labels" => options.labels = field.labels().collect(),
+                _ => field.unsupported(),
+            }
+        }
+        let name = name.unwrap_or_else(|| if exists { key.to_owned() } else { self.default_name(key, volume) });
+        self.external.borrow_mut().extend(exists.then(|| name.clone()));
+        (name, (options != v1::VolumeOptions::default()).then_some(options))
+    }
+
+    /// A volume that exists under its name by the first rules keeps it, also after its stack was removed.
+    fn default_name(&self, key: &str, volume: &Field<'_>) -> String {
+        let Target { stack, first_name, rules, data, .. } = self.target;
+        let [composed, own, first] = [&self.project.name, stack, first_name].map(|prefix| format!("{prefix}_{key}"));
+        let name = match rules {
+            Rules::First => &own,
+            // The first name may be that of another stack in the same directory.
+            Rules::Compose
+                if self.target.current.is_empty()
+                    && first != own
+                    && !data.contains(&composed)
+                    && data.contains(&first) =>
+            {
+                volume.warn(format!("starts empty; set `name: {first}` to use the data of that volume"));
+                &composed
+            }
+            Rules::Compose => [&composed, &own].into_iter().find(|name| data.contains(*name)).unwrap_or(&composed),
+        };
+        if *name != composed && !data.contains(name) && dns_label(&self.project.given_name) == *stack {
+            volume.warn(format!(
+                "is named {name} here, but {composed} by Docker Compose; set `name: {composed}` to use the data of that volume, \
+                 or `name: {name}` to confirm this one"
+            ));
+        }
+        name.clone()
+    }
+
+    /// Gives each slot of a service named volumes in place of anonymous ones: Compose keeps those when it replaces a container.
+    pub fn name_anonymous(&self, key: &str, spec: &mut v1::ServiceSpec) {
+        let starts_first =
+            [&spec.update, &spec.rollback].into_iter().flatten().any(|policy| policy.order == "start-first");
+        if starts_first || spec.allow_empty_volumes || is_global_mode(&spec.mode) {
+            return;
+        }
+        for mount in
+            spec.mounts.iter_mut().filter(|mount| mount.source.is_empty() && mount.tmpfs.is_none() && !mount.read_only)
+        {
+            let label = path_label(mount.target.trim_start_matches('/'), 80);
+            mount.source = format!("{}__{}.{label}.{{{{.Task.Slot}}}}", self.target.stack, dns_label(key));
+            mount.volume.take_if(|options| *options == v1::VolumeOptions::default());
+        }
+    }
+}
+
+/// Reads `external`, whose older form contains the name.
+pub fn is_external(field: &Field<'_>, name: &mut Option<String>) -> bool {
+    *name = field.get("name").and_then(|inner| inner.text()).or(name.take());
+    field.is_mapping() || field.boolean().unwrap_or_default()
+}
+
+fn relative(path: &Path, dir: &Path) -> String {
+    let found = dir.ancestors().enumerate().find_map(|(steps, parent)| Some((steps, path.strip_prefix(parent).ok()?)));
+    let (steps, rest) = found.unwrap_or((0, path));
+    let text = format!("{}{}", "../".repeat(steps), rest.display());
+    if text.is_empty() { ".".into() } else { text.trim_end_matches('/').into() }
+}
+
+/// `[SOURCE:]TARGET[:OPTIONS]`
+fn short_entry(field: &Field<'_>) -> Option<Entry> {
+    let text = field.text()?;
+    let (source, target, options) = match text.split(':').collect::<Vec<_>>()[..] {
+        [target] if target.starts_with('/') => ("", target, ""),
+        [source, target] if !source.is_empty() => (source, target, ""),
+        [source, target, options] if !source.is_empty() => (source, target, options),
+        _ => {
+            field.error("expected SOURCE:TARGET[:ro], as in data:/var/lib/data");
+            return None;
+        }
+    };
+    // The other options are about how Docker Desktop synchronizes.
+    let has = |wanted: &str| options.split(',').any(|option| option == wanted);
+    let propagation = PROPAGATIONS.into_iter().find(|option| has(option)).unwrap_or_default().into();
+    Some(Entry {
+        kind: if source.starts_with(['/', '.', '~']) { "bind" } else { "volume" }.into(),
+        mount: v1::Mount {
+            source: source.into(),
+            target: target.into(),
+            read_only: has("ro"),
+            propagation,
+            ..Default::default()
+        },
+        no_copy: has("nocopy"),
+        is_written: has("rw"),
+        is_relabeled: has("z") || has("Z"),
+    })
+}
+
+fn long_entry(field: &Field<'_>) -> Option<Entry> {
+    let mut entry = Entry::default();
+    for (key, value) in field.options() {
+        match key {
+            "type" => entry.kind = value.text()?,
+            "source" => entry.mount.source = value.text()?,
+            "target" => entry.mount.target = value.text()?,
+            "read_only" => {
+                entry.mount.read_only = value.boolean()?;
+                entry.is_written = !entry.mount.read_only;
+            }
+            "consistency" => entry.mount.shared = value.text()? == SHARED_CONSISTENCY,
+            "tmpfs" | "bind" | "volume" => {
+                value.options().iter().try_for_each(|(option, inner)| read_option((key, option), inner, &mut entry))?;
+            }
+            _ => value.unsupported(),
+        }
+    }
+    Some(entry)
+}
+
+fn read_option(key: (&str, &str), field: &Field<'_>, entry: &mut Entry) -> Option<()> {
+    match key {
+        ("tmpfs", "size") => entry.mount.tmpfs.get_or_insert_default().size_bytes = field.parsed(parse_bytes)?,
+        ("tmpfs", "mode") => entry.mount.tmpfs.get_or_insert_default().mode = field.mode()?,
+        ("bind", "propagation") => entry.mount.propagation = field.text()?,
+        ("bind", "selinux") => entry.is_relabeled = true,
+        ("bind", "create_host_path") => {}
+        ("volume", "nocopy") => entry.no_copy = field.boolean()?,
+        ("volume", "subpath") => field.error("is not supported; use one volume for each directory"),
+        _ => field.warn("has no effect"),
+    }
+    Some(())
 }
 
 /// Reads `tmpfs` of a service: one or more targets, each with options as in `/run:size=64m`.
-pub fn read_tmpfs(field: &Field<'_>) -> Vec<v1::Mount> {
-    let items = if field.is_list() { field.items() } else { vec![field.clone()] };
+pub fn read_tmpfs(field: &Field<'_>, rules: Rules, container: &mut ContainerOptions) -> Vec<v1::Mount> {
     let read = |item: Field<'_>| {
         let text = item.text()?;
         let (target, options) = text.split_once(':').unwrap_or((&text, ""));
         let mut tmpfs = v1::Tmpfs::default();
         for option in options.split(',').filter(|option| !option.is_empty()) {
-            match option.split_once('=') {
-                Some(("size", size)) => tmpfs.size_bytes = parse_bytes(size).map_err(|error| item.error(error)).ok()?,
-                Some(("mode", mode)) => tmpfs.mode = parse_mode(mode).map_err(|error| item.error(error)).ok()?,
-                _ => item.warn(format!("{option} has no effect")),
+            let octal = |mode| u32::from_str_radix(mode, 8).ok();
+            match option.split_once('=').map(|(key, value)| (key, parse_bytes(value).ok(), octal(value))) {
+                Some(("size", Some(size), _)) => tmpfs.size_bytes = size,
+                Some(("mode", _, Some(mode))) => tmpfs.mode = mode,
+                _ if rules == Rules::First => item.warn("only size and mode have an effect; use x-goat.tmpfs_options"),
+                _ => {
+                    container.tmpfs_options.insert(target.into(), options.into());
+                    return None;
+                }
             }
         }
         Some(v1::Mount { target: target.to_owned(), tmpfs: Some(tmpfs), ..v1::Mount::default() })
     };
-    items.into_iter().filter_map(read).collect()
-}
-
-fn read_tmpfs_options(options: &Field<'_>) -> v1::Tmpfs {
-    let mut tmpfs = v1::Tmpfs::default();
-    for (key, field) in options.entries() {
-        match key {
-            "size" => tmpfs.size_bytes = field.parsed(parse_bytes).unwrap_or_default(),
-            "mode" => tmpfs.mode = field.parsed(parse_mode).unwrap_or_default(),
-            _ => field.error("expected size or mode"),
-        }
-    }
-    tmpfs
-}
-
-fn parse_mode(text: &str) -> Result<u32, &'static str> {
-    u32::from_str_radix(text, 8).map_err(|_| "expected permission bits, as in 1777")
-}
-
-fn read_volume(key: &str, volume: &Field<'_>, stack: &str, project: &str) -> Volume {
-    let (mut name, mut is_external, mut options) = (None, false, v1::VolumeOptions::default());
-    for (option, field) in volume.entries() {
-        match option {
-            "name" => name = field.text(),
-            "external" => is_external = field.boolean().unwrap_or_default(),
-            "driver" if field.text().as_deref() == Some("local") => {}
-            "driver" => options.driver = field.text().unwrap_or_default(),
-            "driver_opts" => options.options = field.labels().collect(),
-            "labels" => options.labels = field.labels().collect(),
-            _ => field.error("is unknown, or not supported yet"),
-        }
-    }
-    if name.is_none() && !is_external && project != stack {
-        volume.warn(format!(
-            "is named {stack}_{key} here, but {project}_{key} by Docker Compose; set `name: {project}_{key}` to use the data \
-             of that volume, or `name: {stack}_{key}` to confirm this one"
-        ));
-    }
-    let name = name.unwrap_or_else(|| if is_external { key.to_owned() } else { format!("{stack}_{key}") });
-    Volume { name, options: (options != v1::VolumeOptions::default()).then_some(options) }
-}
-
-/// Returns the absolute path. The same path must exist on each node that runs the service.
-fn node_path(field: &Field<'_>, source: &str, dir: &Path) -> Option<String> {
-    if source.starts_with('/') {
-        return Some(source.to_owned());
-    }
-    if source.starts_with('~') {
-        field.error("a home directory depends on the machine; use an absolute path");
-        return None;
-    }
-    let path = std::path::absolute(dir.join(source)).ok()?.components().collect::<std::path::PathBuf>();
-    let path = path.to_str()?.to_owned();
-    field.warn(format!("{source} is {path}, which must exist on each node that runs the service"));
-    Some(path)
+    field.one_or_more().into_iter().filter_map(read).collect()
 }

@@ -54,6 +54,8 @@ pub fn spec_page(spec: &ServiceSpec) -> Vec<(&'static str, String)> {
         ("Constraints", constraint_lines(&spec.placement.constraints)),
         ("Max per node", unless_zero(spec.placement.max_per_node)),
         ("Affinities", constraint_lines(&spec.placement.affinities)),
+        ("After", spec.placement.after.join(", ")),
+        ("Near volumes", spec.placement.near_volumes.join(", ")),
         ("Rebalance", spec.placement.auto_rebalance.map_or("", |on| if on { "automatic" } else { "manual" }).into()),
         ("Empty volumes", text_if(spec.placement.allow_empty_volumes, "allowed")),
         ("On disconnect", spec.on_disconnect().wire_name().into()),
@@ -257,7 +259,11 @@ pub fn file_lines(kind: FileKind, files: &[ServiceFile]) -> String {
             file.name,
             file.target,
             file.mode,
-            if file.is_template { ", template" } else { "" }
+            match (file.is_template, file.is_archive) {
+                (true, _) => ", template",
+                (_, true) => ", directory",
+                _ => "",
+            }
         ),
     };
     files.iter().filter(|file| file.kind == kind).map(line).collect::<Vec<_>>().join("\n")

@@ -28,7 +28,7 @@ const PLAIN: &[(&str, &str)] = &[
     (
         "services.spec.placement",
         "strategy spread_over constraints.label constraints.value constraints.comparison \
-         affinities.label affinities.value affinities.comparison",
+         affinities.label affinities.value affinities.comparison after near_volumes",
     ),
     ("status", "cluster_id leader version"),
     ("peers", "name address role standing version"),

@@ -64,6 +64,7 @@ pub(super) async fn status(control: &Control, request: v1::GetStatusRequest) -> 
         let all = state.nodes().len();
         format!("restored from a snapshot: {reported} of {all} workers have reported their tasks; no task is started until all have reported or timed out")
     }));
+    warnings.extend(super::images::copy_warning(&state, group.view().now_ms()));
     warnings.extend(of_services);
     Ok(v1::Status {
         cluster_id: state.cluster_id().map(|id| id.to_string()).unwrap_or_default(),

@@ -132,9 +132,11 @@ fn target_of(state: &State, start: &ExecStart) -> Result<(TaskId, NodeId), Statu
             let task = lookup::task_with_output(state, &start.task)?;
             task.node.map_or_else(|| running_task(state, &start.task), |node| Ok((task.id, node)))
         }
-        Operation::TraceIngress | Operation::NetworkState => {
-            Ok((TaskId::from_bits(0), lookup::node(state, &start.task, Access::Read)?.id))
-        }
+        Operation::TraceIngress
+        | Operation::NetworkState
+        | Operation::OfferImage
+        | Operation::UploadChunks
+        | Operation::FindVolumes => Ok((TaskId::from_bits(0), lookup::node(state, &start.task, Access::Read)?.id)),
         Operation::Command | Operation::CopyTo | Operation::Usage | Operation::ListProcesses | Operation::Trace => {
             running_task(state, &start.task)
         }

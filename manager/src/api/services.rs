@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use goat_core::capacity;
+use goat_core::model::pushed_image::spec_digest;
 use goat_core::model::validate::node::MAX_IMAGE_REFERENCE_BYTES;
 use goat_core::model::validate::{
     data_warnings, docker_socket_warning, name_warnings, validate_note, validate_submitted, validate_writers,
@@ -295,6 +296,10 @@ pub(super) async fn resolve_image(
     }
     let leader = group.leader().ok_or_else(|| proposer::Error::NoLeader.into_status(&group))?;
     if leader.is_self {
+        let pushed = group.view().read().tagged_image(&request.image).map(|image| spec_digest(&image.digest));
+        if let Some(digest) = pushed {
+            return Ok(v1::ResolveImageReply { digest, ..Default::default() });
+        }
         return match super::files::login_for(&group, &request.image) {
             Ok(login) => control.sessions.resolve_image(&request.image, login).await,
             Err(status) => Ok(v1::ResolveImageReply { problem: status.message().into(), ..Default::default() }),

@@ -87,7 +87,7 @@ fn stalled() -> Status {
     ))
 }
 
-fn parse_change(wire: v1::ServiceChange) -> Result<ServiceChange, Status> {
+pub(super) fn parse_change(wire: v1::ServiceChange) -> Result<ServiceChange, Status> {
     let spec = wire.spec.map(ServiceSpec::try_from).transpose()?.map(Box::new);
     Ok(ServiceChange { id: convert::parse("id", &wire.id)?, seen_version: Version(wire.seen_version), spec })
 }

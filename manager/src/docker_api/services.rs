@@ -3,6 +3,7 @@
 use bollard_stubs::models::{self as docker, ServiceUpdateStatusStateEnum as UpdateStatus};
 use goat_core::model::file::login_names;
 use goat_core::model::image::canonical_reference;
+use goat_core::model::pushed_image::parse_spec_digest;
 use goat_core::model::validate::validate_submitted;
 use goat_core::model::{Revision, ServiceSpec, TaskState, UpdateState};
 use goat_core::state::{Service, State};
@@ -254,7 +255,8 @@ async fn keep_digest(call: &Call, current: &ServiceSpec, translation: &mut Trans
     }
     let request = v1::ResolveImageRequest { image: spec.image.clone() };
     let reply = call.rpc(request, |request| call.backend.control.resolve_image(request)).await;
-    if reply.is_ok_and(|reply| reply.is_local || !reply.digest.is_empty()) {
+    // Without its digest, nodes would not find a pushed image.
+    if current.pushed_digest().is_none() && reply.is_ok_and(|reply| reply.is_local || !reply.digest.is_empty()) {
         return;
     }
     spec.image.clone_from(&current.image);
@@ -277,5 +279,6 @@ pub(super) async fn resolve_image(call: Call) -> Reply {
     if reply.digest.is_empty() {
         return Err(Status::not_found(format!("{}: {}", call.reference, reply.problem)));
     }
-    response::ok(&json!({ "Descriptor": { "digest": reply.digest }, "Platforms": [] }))
+    let digest = parse_spec_digest(&reply.digest).map_or(reply.digest.clone(), |digest| format!("sha256:{digest}"));
+    response::ok(&json!({ "Descriptor": { "digest": digest }, "Platforms": [] }))
 }

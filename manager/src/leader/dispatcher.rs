@@ -84,6 +84,7 @@ pub struct LeaderSessions {
     /// Set by the router, so that other commands do not wake every session.
     managers_changed: watch::Sender<()>,
     security_changed: watch::Sender<()>,
+    images_changed: watch::Sender<()>,
     heartbeats: PendingHeartbeats,
     log_budgets: LogBudgets,
     assignment_pacer: Pacer,

@@ -119,6 +119,7 @@ impl TryFrom<v1::ServiceFile> for ServiceFile {
             mode: wire.mode,
             is_variable: wire.is_variable,
             is_template: wire.is_template,
+            is_archive: wire.is_archive,
         })
     }
 }
@@ -134,6 +135,7 @@ impl From<&ServiceFile> for v1::ServiceFile {
             mode: core.mode,
             is_variable: core.is_variable,
             is_template: core.is_template,
+            is_archive: core.is_archive,
         }
     }
 }

@@ -134,6 +134,7 @@ pub fn assigned_spec(spec: &ServiceSpec) -> v1::ServiceSpec {
     let on_disconnect = spec.on_disconnect().wire_name().into();
     // With the tag, under which a worker also stores the image.
     let image = match &spec.image_digest {
+        Some(_) if spec.pushed_digest().is_some() => spec.image_reference().into_owned(),
         Some(digest) => format!("{}@{digest}", canonical_reference(&spec.image)),
         None => spec.image.clone(),
     };

@@ -72,6 +72,8 @@ fn take_placement(wire: &mut v1::ServiceSpec) -> Result<Placement, Error> {
         spread_over: std::mem::take(&mut wire.spread_over),
         auto_rebalance: wire.auto_rebalance,
         allow_empty_volumes: wire.allow_empty_volumes,
+        after: std::mem::take(&mut wire.after),
+        near_volumes: std::mem::take(&mut wire.near_volumes),
     })
 }
 
@@ -109,6 +111,8 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
             init: core.init,
             generic_resources: core.generic_resources.clone().into_iter().collect(),
             allow_empty_volumes: core.placement.allow_empty_volumes,
+            after: core.placement.after.clone(),
+            near_volumes: core.placement.near_volumes.clone(),
             pids_limit: core.pids_limit,
             files: core.files.iter().map(v1::ServiceFile::from).collect(),
             container: (core.container != ContainerOptions::default()).then(|| (&core.container).into()),

@@ -82,6 +82,7 @@ pub async fn run(options: AgentOptions) -> anyhow::Result<()> {
         connector: manager_connector::ManagerConnector::new(agent.transport, None),
         signals: session::SessionSignals {
             networks: Default::default(),
+            images: Default::default(),
             desired_trust_digest: Arc::new(watch::channel(String::new()).0),
             node_removed: Arc::new(Notify::new()),
             current_session: watch::Sender::default(),
@@ -163,7 +164,7 @@ impl Agent {
         let listener = self.transport.network().listen(address).await.context("cannot listen on the agent's port")?;
         let connector = peers::connector(&self.transport, None);
         let (node, transport) = (self.identity.node_id(), self.transport.clone());
-        let pings = peers::serve(listener, node, self.lease.clone(), transport, connector.clone());
+        let pings = peers::serve(listener, node, self.lease.clone(), transport, connector.clone(), Default::default());
         self.tasks.spawn("answer-pings", pings);
         let prober = peers::PeerProber::new(self.identity.clone(), self.lease.clone(), connector);
         self.tasks.spawn("ask-workers", prober.run());

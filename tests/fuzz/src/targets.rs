@@ -1,6 +1,7 @@
 //! All fuzzing targets, one file for each kind of input.
 
 mod commands;
+mod compose;
 mod docker;
 mod files;
 mod rows;
@@ -16,11 +17,14 @@ pub const ALL: &[Target] = &[
     Target { name: "apply", samples: commands::samples, run: commands::apply },
     Target { name: "archive", samples: rows::archives, run: rows::archive },
     Target { name: "command", samples: rows::commands, run: rows::command },
+    Target { name: "compose-variables", samples: compose::text_samples, run: compose::variables },
+    Target { name: "compose-yaml", samples: compose::yaml_samples, run: compose::document },
     Target { name: "control-requests", samples: wire::control_samples, run: wire::control },
     Target { name: "credentials", samples: secrets::credentials_samples, run: secrets::credentials },
     Target { name: "docker-request", samples: docker::line_samples, run: docker::line },
     Target { name: "docker-spec", samples: docker::spec_samples, run: docker::spec },
     Target { name: "id", samples: rows::ids, run: rows::id },
+    Target { name: "image-manifest", samples: compose::manifest_samples, run: compose::manifest },
     Target { name: "join-token", samples: secrets::token_samples, run: secrets::token },
     Target { name: "journal", samples: files::journal_samples, run: files::journal },
     Target { name: "lease-file", samples: files::lease_samples, run: files::lease },

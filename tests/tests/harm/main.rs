@@ -2,6 +2,7 @@
 //! features with the commands that a user would type.
 
 mod clients;
+mod compose;
 mod fencing;
 mod jobs;
 mod packets;

@@ -77,17 +77,17 @@ fn the_rules_of_the_operator_come_first(site: &Site) {
 #[test]
 fn a_small_subnet_is_filled_and_a_blocked_tunnel_is_named() {
     let Some(site) = Site::up(1, 2) else { return };
+    let virtual_ip = "10.9.0.56";
     // Six virtual IPs fit into the first eighth of the subnet, and five tasks into each other one.
     site.ok(&format!(
         "goatctl network create --subnet 10.9.0.0/26 --ipv6 lan
          for n in 1 2 3 4 5 6; do create --name idle$n --network lan --replicas 0 bb:1; done
          create --name filler --network lan --constraint node.name==w1 --replicas 5 --stop-grace 0s bb:1 -- sleep 9999
          create --name web --network lan --constraint node.name==w1 {OPTIONS} \
-             --health-cmd 'wget -qO- http://web/cgi-bin/a' bb:1 -- {SERVER}
+             --health-cmd 'wget -qO- http://127.0.0.1/cgi-bin/a' bb:1 -- {SERVER}
          create --name client --network lan --constraint node.name==w2 --stop-grace 0s bb:1 -- sleep 9999"
     ));
     assert_eq!(site.ok("goatctl exec web.1 -- hostname -i | grep -o '10[.][0-9.]*'"), "10.9.0.18");
-    let virtual_ip = "10.9.0.56";
     for task in ["client.1", "filler.1", "web.1"] {
         site.until("the task reaches web", || {
             site.run(&format!("goatctl exec {task} -- timeout 5 wget -qO- http://{virtual_ip}/cgi-bin/a")).code == 0

@@ -16,7 +16,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("system", &[]),
     ("manager", &["goat-core", "goat-observe", "goat-proto", "goat-raft-store", "goat-system", "goat-tls"]),
     ("worker", &["goat-core", "goat-observe", "goat-proto", "goat-system", "goat-tls"]),
-    ("ctl", &["goat-core", "goat-observe", "goat-proto", "goat-system", "goat-tls"]),
+    ("ctl", &["goat-compose-file", "goat-core", "goat-observe", "goat-proto", "goat-system", "goat-tls"]),
+    ("ctl/compose-file", &[]),
     ("testcluster", &["goat-proto", "goat-system", "goat-tls"]),
 ];
 /// The crates in this directory may depend on every crate.

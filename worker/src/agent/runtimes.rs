@@ -10,7 +10,7 @@ use goat_core::model::image::architecture;
 use goat_core::model::network::{
     FURTHER_SLICES_LABEL, NETWORKS_LABEL, PROXY_ONLY, USED_SUBNETS_LABEL, WIREGUARD_KEY_LABEL,
 };
-use goat_core::model::node::FINDINGS_LABEL;
+use goat_core::model::node::{ARCHITECTURE_LABEL, FINDINGS_LABEL, FORMAT_LABEL};
 use goat_core::model::validate::node::MAX_LABELS;
 use goat_system::task_set::TaskSet;
 use tokio::sync::watch;
@@ -19,6 +19,7 @@ use tracing::warn;
 use super::Error;
 use crate::check::can_configure_kernel;
 use crate::config::Config;
+use crate::images::Images;
 use crate::network::kernel::wireguard::KeyPair;
 use crate::network::machine;
 use crate::persistence::identity::Identity;
@@ -46,6 +47,7 @@ pub(super) fn runtimes(
     config: &Config,
     identity: &Identity,
     supervisor: PathBuf,
+    images: &Images,
     tasks: &TaskSet,
 ) -> Result<Runtimes, Error> {
     let mut runtimes: Vec<Arc<dyn Runtime>> = Vec::new();
@@ -55,6 +57,7 @@ pub(super) fn runtimes(
                 DockerRuntime::new(identity.node_id(), &config.docker_host, identity.root())
                     .with_docker_config(config.docker_config.clone())
                     .with_containerd_root(config.containerd_root.clone())
+                    .with_pushed_images(images.clone())
                     .with_pull_stall(config.pull_stall_after),
             ),
             Driver::Process => Arc::new(ProcessRuntime::new(identity.root(), supervisor.clone(), tasks)?),
@@ -101,13 +104,13 @@ pub(super) async fn with_platform(
         true => ("vxlan", KeyPair::load_or_generate(identity).await),
         false => (PROXY_ONLY, None),
     };
-    let platform =
-        [("node.platform.os", std::env::consts::OS), ("node.platform.arch", arch), (NETWORKS_LABEL, networks)];
+    let platform = [("node.platform.os", std::env::consts::OS), (ARCHITECTURE_LABEL, arch), (NETWORKS_LABEL, networks)];
     // Managers refuse a node with too many labels.
     if labels.len() + platform.len() <= MAX_LABELS {
         labels.extend(platform.map(|(label, value)| (label.to_owned(), value.to_owned())));
     }
     for (label, value) in [
+        (FORMAT_LABEL, Some(goat_core::codec::FORMAT.to_string())),
         (WIREGUARD_KEY_LABEL, key.map(|key| key.public)),
         (USED_SUBNETS_LABEL, machine::used_subnets().await),
         (FINDINGS_LABEL, findings),

@@ -213,7 +213,10 @@ mod tests {
         let connector = connector(&transport, None);
         let (tasks, peer) = (TaskSet::new("peer"), NodeId::from_bits(2));
         let listener = Listener::Backend(Box::new(SlowListener(to_accept)));
-        tasks.spawn("answer-pings", serve(listener, peer, lease.clone(), transport, connector.clone()));
+        tasks.spawn(
+            "answer-pings",
+            serve(listener, peer, lease.clone(), transport, connector.clone(), Default::default()),
+        );
         identity.learn_workers(vec![PeerWorker { node: peer, address: "10.0.0.2:7701".into() }]).expect("saved");
 
         let mut prober = PeerProber::new(identity, lease, connector);

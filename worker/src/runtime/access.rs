@@ -100,6 +100,11 @@ pub trait Access {
         Err(no_containers())
     }
 
+    /// Returns those of the volumes that exist.
+    async fn find_volumes(&self, _names: &[String]) -> Result<Vec<String>, Error> {
+        Ok(Vec::new())
+    }
+
     /// Returns the newest report of volumes, which is `None` until the first listing. `None` if the runtime has no volumes.
     fn volume_reports(&self) -> Option<watch::Receiver<Option<VolumeReport>>> {
         None

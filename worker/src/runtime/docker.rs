@@ -30,8 +30,9 @@ use super::{
     CreateOutcome, Error, Event, ForeignContainer, LogChunk, LogOptions, LogStream, ObservedState, ObservedTask,
     Runtime, SealResult, Started,
 };
+use crate::images::Images;
 use crate::task::{Exit, StartRequest, TaskMeta};
-use container::{create, fence, foreign, inspect, stop};
+use container::{create, fence, followers, foreign, inspect, seeds, stop};
 use daemon::error::DockerError;
 use daemon::timeouts::with_timeout;
 use daemon::{api_version, daemon_info, outage, timeouts, unseen_restart};
@@ -87,6 +88,8 @@ pub struct DockerRuntime {
     program: PathBuf,
     volumes: volumes::VolumeMonitor,
     containerd_root: PathBuf,
+    pushed_images: Images,
+    followers: followers::Followers,
 }
 
 impl DockerRuntime {
@@ -111,6 +114,8 @@ impl DockerRuntime {
             program: "/proc/self/exe".into(),
             volumes: volumes::VolumeMonitor::default(),
             containerd_root: CONTAINERD_ROOT.into(),
+            pushed_images: Images::default(),
+            followers: followers::Followers::default(),
             socket,
         }
     }
@@ -135,11 +140,16 @@ impl DockerRuntime {
         Self { containerd_root: path.unwrap_or(self.containerd_root), ..self }
     }
 
+    pub fn with_pushed_images(self, pushed_images: Images) -> Self {
+        Self { pushed_images, ..self }
+    }
+
     fn image_source(&self, login: Option<RegistryLogin>) -> Result<images::ImageSource, Error> {
         Ok(images::ImageSource {
             client: self.client()?,
             credentials: self.credentials.clone(),
             login,
+            pushed: self.pushed_images.clone(),
             stall: self.pull_stall,
         })
     }
@@ -206,6 +216,11 @@ impl Runtime for DockerRuntime {
 
     async fn create(&self, request: &StartRequest) -> Result<CreateOutcome, Error> {
         create::create_container(self, request).await
+    }
+
+    async fn prepare_start(&self, request: &StartRequest, handle: &str) -> Result<(), Error> {
+        followers::check_owners(self, request, handle).await?;
+        seeds::fill(self, request, handle).await
     }
 
     async fn start(&self, _request: &StartRequest, handle: &str) -> Result<Started, Error> {
@@ -288,6 +303,7 @@ impl Runtime for DockerRuntime {
         tokio::select! {
             () = events::watch(self, events) => {}
             () = volumes::watch(self) => {}
+            () = followers::watch(self) => {}
         }
     }
 

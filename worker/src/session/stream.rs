@@ -81,6 +81,7 @@ pub(super) async fn run(opened: OpenSession, deps: &SessionDeps) -> SessionEnd {
         end = session.send_heartbeats() => end,
         end = session.send_reports() => end,
         end = super::volumes::send_reports(deps, &session.to_leader) => end,
+        end = session.send_held_images() => end,
         end = session.send_inventory(opened.accepts_free_disk) => end,
     };
     session.requests.stop(REQUESTS_STOP_TIMEOUT).await;
@@ -135,6 +136,19 @@ impl Session<'_> {
             let batch = self.deps.outbox.next_batch().await;
             if let Err(end) = self.send(worker_message::Message::Reports(batch)).await {
                 return end;
+            }
+        }
+    }
+
+    async fn send_held_images(&self) -> SessionEnd {
+        let Some(mut held) = self.deps.signals.images.held() else { return std::future::pending().await };
+        loop {
+            let digests = held.borrow_and_update().iter().map(ToString::to_string).collect();
+            if let Err(end) = self.send(worker_message::Message::HeldImages(v1::ImageDigests { digests })).await {
+                return end;
+            }
+            if held.changed().await.is_err() {
+                return SessionEnd::Stopping;
             }
         }
     }
@@ -235,6 +249,7 @@ impl Session<'_> {
             Message::Heartbeat(_) => self.heartbeat_due.notify_one(),
             Message::Ack(ack) => self.deps.outbox.acked(ack.sequence),
             Message::Stance(stance) => self.set_desired_trust_digest(stance.wanted),
+            Message::KeptImages(kept) => self.deps.signals.images.set_kept(&kept.digests),
             Message::Peers(peers) => self.learn_workers(peers),
             Message::Managers(managers) => self.deps.learn_managers(managers.addresses),
             Message::Logs(wanted) => {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use goat_core::model::docker_names::TaskNames;
 use goat_core::model::network::TaskAddress;
 use goat_core::model::template;
-use goat_core::model::{ClusterId, Driver, Mount, NodeId, Secret, ServiceSpec};
+use goat_core::model::{ClusterId, Driver, Mount, NodeId, Secret, ServiceFile, ServiceSpec};
 
 use super::TaskMeta;
 
@@ -56,6 +56,11 @@ impl StartRequest {
     /// Returns the source of a mount. Its placeholders have GOAT's own values, by which managers know the volume.
     pub fn source_of(&self, mount: &Mount) -> String {
         template::expand(&mount.source, |placeholder| self.names().own.of(placeholder))
+    }
+
+    /// Whether a file is an archive that fills a volume, instead of being mounted.
+    pub fn is_seed(&self, file: &ServiceFile) -> bool {
+        file.is_archive && self.spec.mounts.iter().any(|mount| mount.target == file.target)
     }
 
     /// Returns the name that Swarm would give the container.

@@ -3,18 +3,21 @@
 use goat_core::model::template;
 use goat_core::model::{Secret, ServiceFile};
 
-use crate::task::StartRequest;
+use crate::task::{StartRequest, archive};
 
 /// Limits what a template can insert by repeating a secret.
 const MAX_INSERTED_BYTES: usize = 4 << 20;
 
-/// Renders the templates among the contents, which are in the order of the spec, and adds the variables to the request.
+/// Renders the templates and decompresses the archives among the contents, which are in the order of the spec, and adds the variables to the request.
 pub(super) fn prepare(request: &mut StartRequest, contents: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, String> {
     let (spec, mut prepared) = (request.spec.clone(), Vec::new());
     request.secret_env.clear();
     for (file, content) in spec.files.iter().zip(contents) {
         let content = match file.is_template {
             true => render(request, file, text(file, content)?, contents)?.into_bytes(),
+            false if file.is_archive && !request.is_seed(file) => archive::read(content)
+                .and_then(archive::write)
+                .map_err(|error| format!("{} {} is not a valid archive: {error}", file.kind, file.name))?,
             false => content.clone(),
         };
         if file.is_variable {

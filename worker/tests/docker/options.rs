@@ -230,6 +230,7 @@ async fn a_task_reads_its_secret_from_memory() {
         group_id: 0,
         mode: 0o400,
         is_template: false,
+        is_archive: false,
         is_variable: false,
     };
     let spec = ServiceSpec {

@@ -314,12 +314,13 @@ container_options! {
         compose_key: "privileged", docker: Absent,
         label: "Privileged", sensitivity: Harmless, format: 12,
     }
-    /// The modes of the namespaces `pid`, `ipc`, `uts`, `userns` and `cgroupns`. The cluster must allow `host`.
+    /// The modes of the namespaces `pid`, `ipc`, `uts`, `userns`, `cgroupns` and `net`. The cluster must allow `host`.
     #[serde(skip_serializing_if = "is_default")]
     namespaces: BTreeMap<String, String> as Namespaces {
         flag: NO_FLAG,
         compose_key: "", docker: Absent,
-        label: "Namespaces", sensitivity: HarmlessParts(&["pid", "ipc", "uts", "userns", "cgroupns"]), format: 12,
+        label: "Namespaces", sensitivity: HarmlessParts(&["pid", "ipc", "uts", "userns", "cgroupns", "net"]),
+        format: 12,
     }
     /// The limit of memory and swap together; 0 allows no swap, and -1 any amount.
     #[serde(skip_serializing_if = "is_default")]
@@ -388,5 +389,31 @@ container_options! {
             [default: 0s]"),
         compose_key: "x-goat.stop_delay", docker: Absent,
         label: "Stop delay", sensitivity: Harmless, format: 12,
+    }
+    #[serde(skip_serializing_if = "is_default")]
+    domainname: String as Text {
+        flag: flag("domainname", "NAME", "Domain name of the container"),
+        compose_key: "domainname", docker: Absent,
+        label: "Domain name", sensitivity: Harmless, format: 13,
+    }
+    #[serde(skip_serializing_if = "is_default")]
+    device_cgroup_rules: Vec<String> as Lines {
+        flag: flag("device-cgroup-rule", "RULE", "Allow devices by their numbers, as in 'c 188:* rmw'; can be repeated"),
+        compose_key: "device_cgroup_rules", docker: Absent,
+        label: "Device rules", sensitivity: Harmless, format: 13,
+    }
+    #[serde(skip_serializing_if = "is_default")]
+    oom_kill_disable: bool as Switch("disabled") {
+        flag: flag("oom-kill-disable", "BOOL", "Suspend the program instead of killing it at its memory limit (cgroup v1)"),
+        compose_key: "oom_kill_disable", docker: Absent,
+        label: "OOM killer", sensitivity: Harmless, format: 13,
+    }
+    /// Mounts in memory that have other options than a size and a mode, by their targets.
+    #[serde(skip_serializing_if = "is_default")]
+    tmpfs_options: BTreeMap<String, String> as Pairs {
+        flag: flag("tmpfs-opt", "PATH=OPTIONS",
+            "Mount memory with options of mount(8), as in /run=exec,uid=1000; can be repeated"),
+        compose_key: "x-goat.tmpfs_options", docker: Absent,
+        label: "Memory mounts", sensitivity: Secret, format: 13,
     }
 }

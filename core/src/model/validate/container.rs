@@ -2,6 +2,7 @@
 //! refuses.
 
 use super::{Invalid, MAX_GRACE_MS, ensure};
+use crate::model::container::JOINED_SERVICE;
 use crate::model::template::{Placeholder, find_unknown};
 use crate::model::{ContainerOptions, Driver, ServiceSpec};
 
@@ -188,6 +189,9 @@ fn validate_kernel(options: &ContainerOptions) -> Result<(), Invalid> {
             || format!("the permissions {:?} must be of r, w and m", device.permissions),
         )?;
     }
+    for target in options.tmpfs_options.keys() {
+        ensure(target.starts_with('/'), "tmpfs_options", || format!("{target:?} must be an absolute path"))?;
+    }
     let score = options.oom_score_adj;
     ensure((-MAX_OOM_SCORE..=MAX_OOM_SCORE).contains(&score), "oom_score_adj", || {
         format!("{score} is not from -{MAX_OOM_SCORE} to {MAX_OOM_SCORE}")
@@ -197,9 +201,30 @@ fn validate_kernel(options: &ContainerOptions) -> Result<(), Invalid> {
     })
 }
 
+/// Validates the namespaces that belong to tasks of other services.
+fn validate_joining(spec: &ServiceSpec) -> Result<(), Invalid> {
+    let options = &spec.container;
+    for (namespace, service) in options.joined_services() {
+        ensure(["net", "pid", "ipc"].contains(&namespace), "namespaces", || {
+            format!("{namespace} cannot be shared with a service; only net, pid and ipc can")
+        })?;
+        super::validate_name(service).map_err(|invalid| Invalid { field: "namespaces", ..invalid })?;
+        ensure(service != spec.name, "namespaces", || "a service cannot join its own namespace".into())?;
+        let has_names = !(options.dns.is_empty() && options.hosts.is_empty() && options.hostname.is_empty());
+        let has_own = has_names || !options.networks.is_empty() || spec.published_ports().next().is_some();
+        ensure(namespace != "net" || !has_own, "namespaces", || {
+            format!(
+                "the task has the network of {service}; move networks, ports, hostname, dns and hosts to that service"
+            )
+        })?;
+    }
+    Ok(())
+}
+
 /// Validates how the container shares the node's namespaces, swap and CPUs.
-fn validate_sharing(ServiceSpec { container: options, limits, .. }: &ServiceSpec) -> Result<(), Invalid> {
-    for (namespace, mode) in &options.namespaces {
+fn validate_sharing(spec @ ServiceSpec { container: options, limits, .. }: &ServiceSpec) -> Result<(), Invalid> {
+    validate_joining(spec)?;
+    for (namespace, mode) in options.namespaces.iter().filter(|(_, mode)| !mode.starts_with(JOINED_SERVICE)) {
         let modes: &[&str] = match namespace.as_str() {
             "pid" | "uts" | "userns" => &["host"],
             "ipc" => &["host", "private", "shareable", "none"],

@@ -10,9 +10,8 @@ pub(super) fn validate(health: Option<&HealthCheck>) -> Result<(), Invalid> {
     ensure(interval_ms <= MAX_WAIT_MS, "health.interval_ms", || {
         format!("{interval_ms} ms is over the limit of one day")
     })?;
-    ensure(timeout_ms > 0 && timeout_ms <= interval_ms, "health.timeout_ms", || {
-        format!("{timeout_ms} ms must be above 0 and at most health.interval_ms ({interval_ms} ms)")
-    })?;
+    ensure(timeout_ms > 0, "health.timeout_ms", || "0 ms must be above 0".into())?;
+    ensure(timeout_ms <= MAX_WAIT_MS, "health.timeout_ms", || format!("{timeout_ms} ms is over the limit of one day"))?;
     ensure(start_period_ms <= MAX_WAIT_MS, "health.start_period_ms", || {
         format!("{start_period_ms} ms is over the limit of one day")
     })?;
@@ -75,8 +74,8 @@ mod tests {
     #[test]
     fn inconsistent_times_are_refused_with_their_field() {
         assert_eq!(refused(|health| health.interval_ms = 0), "health.interval_ms: must be above 0");
-        let text = "health.timeout_ms: 1001 ms must be above 0 and at most health.interval_ms (1000 ms)";
-        assert_eq!(refused(|health| health.timeout_ms = 1_001), text);
+        let text = "health.timeout_ms: 86400001 ms is over the limit of one day";
+        assert_eq!(refused(|health| health.timeout_ms = 86_400_001), text);
         assert!(refused(|health| health.timeout_ms = 0).starts_with("health.timeout_ms: 0 ms"));
         assert_eq!(refused(|health| health.retries = 0), "health.retries: must be at least 1");
         let text = "health.start_period_ms: 86400001 ms is over the limit of one day";

@@ -17,13 +17,13 @@ pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Invalid> {
         ),
     })?;
     let Some(digest) = &spec.image_digest else { return Ok(()) };
-    ensure(is_digest(digest) && !image.contains('@'), "image_digest", || {
+    ensure((is_digest(digest) || spec.pushed_digest().is_some()) && !image.contains('@'), "image_digest", || {
         "must be sha256: and 64 hexadecimal digits, for an image without a digest of its own".into()
     })
 }
 
 /// Checks `[HOST[:PORT]/]PATH[:TAG][@DIGEST]`, the reference grammar of the distribution project. Returns what is wrong.
-fn check_reference(image: &str) -> Result<(), &'static str> {
+pub fn check_reference(image: &str) -> Result<(), &'static str> {
     let holds = |holds: bool, why: &'static str| if holds { Ok(()) } else { Err(why) };
     holds(!image.is_empty(), "it is empty")?;
     holds(image.len() <= MAX_REFERENCE_CHARS, "it is longer than 512 characters")?;

@@ -68,7 +68,12 @@ pub(super) fn validate_files(spec: &ServiceSpec) -> Result<(), Invalid> {
             .into()
     })?;
     let mut targets: BTreeSet<&str> = spec.mounts.iter().map(|mount| mount.target.as_str()).collect();
-    for ServiceFile { kind, name, target, mode, is_variable, .. } in &spec.files {
+    let mut fillable: BTreeSet<&str> =
+        volume::local_mounts(spec).filter(|mount| !mount.read_only).map(|mount| mount.target.as_str()).collect();
+    for ServiceFile { kind, name, target, mode, is_variable, is_template, is_archive, .. } in &spec.files {
+        ensure(!(*is_archive && (*is_variable || *is_template)), "files", || {
+            format!("the archive {name} can be neither a variable nor a template")
+        })?;
         ensure(is_file_name(name) && *kind != FileKind::Registry, "files", || {
             format!("{name:?} is not the name of a {kind}")
         })?;
@@ -78,7 +83,8 @@ pub(super) fn validate_files(spec: &ServiceSpec) -> Result<(), Invalid> {
         ensure(*is_variable || is_path, "files", || {
             format!("the target {target:?} of {kind} {name} must be an absolute path without colons")
         })?;
-        ensure(targets.insert(target), "files", || format!("the target {target:?} of {kind} {name} is used twice"))?;
+        let is_free = targets.insert(target) || (*is_archive && fillable.remove(target.as_str()));
+        ensure(is_free, "files", || format!("the target {target:?} of {kind} {name} is used twice"))?;
         ensure(*mode <= 0o7777, "files", || format!("{mode:o} is not a file mode, as in 0444"))?;
     }
     Ok(())

@@ -53,6 +53,7 @@ pub fn rows() -> Vec<(Vec<u8>, Vec<u8>)> {
         group_id: 2,
         mode: 0o400,
         is_template: false,
+        is_archive: false,
         is_variable: false,
     };
     leader.done(Action::create_service(SERVICE, Box::new(ServiceSpec { files: vec![file], ..*spec("a:1") })));

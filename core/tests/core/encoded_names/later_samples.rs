@@ -2,15 +2,15 @@
 
 use goat_core::model::network::{NetworkChange, NewNetwork};
 use goat_core::model::{
-    Comparison, Constraint, ContainerOptions, HealthCheck, HealthProbe, Mount, NetworkAttachment, NodeId, Port,
-    ProbeRequest, TaskId, Version,
+    Comparison, Constraint, ContainerOptions, HealthCheck, HealthProbe, ImageChange, Mount, NetworkAttachment, NodeId,
+    Port, ProbeRequest, TaskId, Version,
 };
 use goat_core::state::SettingsChange;
 use goat_core::state::command::{Action, LeaseConfirmation};
 
 use super::samples::{SERVICE, spec, text};
-use crate::networks;
 use crate::support::{Leader, plain_spec, tcp};
+use crate::{images, networks};
 
 pub fn actions() -> Vec<Action> {
     vec![
@@ -32,7 +32,24 @@ pub fn actions() -> Vec<Action> {
         },
         Action::SettleLeaseScale { seen_version: Version(1) },
         network_with_all_options(),
+        Action::ChangeImages(ImageChange::Add { image: Box::new(images::image('a', &["app:1"])) }),
     ]
+}
+
+pub fn image_actions() -> [Action; 4] {
+    let (digest, node) = ("a".repeat(64), NodeId::from_bits(1));
+    [
+        ImageChange::SetKeepers { digest: digest.clone(), keepers: [node].into() },
+        ImageChange::Report { node, gained: vec![digest.clone()], lost: Vec::new() },
+        ImageChange::Remove { reference: text("app:1") },
+        ImageChange::Collect { digest },
+    ]
+    .map(Action::ChangeImages)
+}
+
+pub fn image_rows() -> Vec<(Vec<u8>, Vec<u8>)> {
+    let rows = images::with_image(1).state.rows().into_iter();
+    rows.filter(|row| row.key[0] == 0x11).filter_map(|row| Some((row.key, row.value?))).collect()
 }
 
 fn network_with_all_options() -> Action {

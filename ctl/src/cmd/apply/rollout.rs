@@ -33,12 +33,12 @@ pub(super) async fn roll_out(
     let mut changes: Vec<_> = planned.iter().filter(|service| service.change.is_some()).cloned().collect();
     let mut met = Vec::new();
     while !changes.is_empty() {
-        let (free, mut waiting) = split_by_dependencies(changes);
+        let (free, _) = split_by_dependencies(changes.clone(), &BTreeSet::new());
         let unmet = unmet_conditions(context, conditions_of(&free, planned), &mut met, flags).await?;
         let is_blocked =
-            |service: &PlannedService| conditions_of([service], planned).iter().any(|own| unmet.contains(own));
-        let (blocked, ready): (Vec<_>, Vec<_>) = free.into_iter().partition(is_blocked);
-        waiting.extend(blocked);
+            |service: &&PlannedService| conditions_of([*service], planned).iter().any(|own| unmet.contains(own));
+        let blocked = free.iter().filter(is_blocked).map(|service| service.name.clone()).collect();
+        let (ready, waiting) = split_by_dependencies(changes, &blocked);
         if flags.wait.detach && !waiting.is_empty() {
             let message = format!("{} must wait for other services (depends_on)", names(&waiting));
             return Err(Failure::usage(message).with_hint("use the command without --detach"));
@@ -55,7 +55,12 @@ pub(super) async fn roll_out(
             if flags.wait.quiet {
                 context.out.names(ready.iter().map(PlannedService::id))?;
             }
-            wait_for_all(context, &ready.iter().collect::<Vec<_>>(), Some(index), flags).await
+            // A failed step would keep its service pending until the timeout.
+            match wait_for_conditions(context, &steps_of(&ready, planned), flags).await {
+                Ok(WaitOutcome::Detached) if !flags.wait.detach => Ok(WaitOutcome::Detached),
+                Ok(_) => wait_for_all(context, &ready.iter().collect::<Vec<_>>(), Some(index), flags).await,
+                failed => failed,
+            }
         };
         if !waiting.is_empty() && !matches!(result, Ok(WaitOutcome::Reached)) {
             print_stderr(&format!("not applied, since they depend on these services: {}", names(&waiting)));
@@ -84,6 +89,7 @@ async fn judge_unchanged<'a>(
     let unchanged: Vec<_> = planned.iter().filter(|service| service.effect == Effect::Unchanged).collect();
     let mut conditions = conditions_of(unchanged.iter().copied(), planned);
     conditions.retain(|(_, on)| *on == DependencyCondition::Completed);
+    conditions.extend(steps_of(unchanged.iter().copied(), planned));
     conditions.extend(unchanged.into_iter().map(|service| (service, DependencyCondition::Running)));
     let unmet = unmet_conditions(context, conditions, met, flags).await?;
     wait_for_conditions(context, &unmet, flags).await.map(drop)
@@ -103,6 +109,17 @@ fn conditions_of<'a, 'b>(
     named.dedup();
     let find = |(name, on): (&String, _)| Some((planned.iter().find(|service| service.name == *name)?, on));
     named.into_iter().filter_map(find).collect()
+}
+
+/// Returns the steps of `pre_start` of some services, in their order.
+fn steps_of<'a, 'b>(
+    services: impl IntoIterator<Item = &'b PlannedService>,
+    planned: &'a [PlannedService],
+) -> Vec<Condition<'a>> {
+    let names: BTreeSet<&String> = services.into_iter().flat_map(|service| &service.after).collect();
+    let mut steps: Vec<_> = planned.iter().filter(|step| names.contains(&step.name)).collect();
+    steps.sort_by_key(|step| step.after.len());
+    steps.into_iter().map(|step| (step, DependencyCondition::Completed)).collect()
 }
 
 /// Returns the conditions that do not hold at this moment, and adds the others to `met`. A service that this command has
@@ -143,6 +160,9 @@ async fn wait_for_conditions(
     conditions: &[Condition<'_>],
     flags: &ConvergeFlags,
 ) -> Result<WaitOutcome, Failure> {
+    if flags.wait.detach {
+        return Ok(WaitOutcome::Detached);
+    }
     let with = |wanted| conditions.iter().filter(move |(_, on)| *on == wanted).map(|(service, _)| *service);
     for service in with(DependencyCondition::Completed) {
         let mut condition = CompletionWait::new(&service.id(), &service.name);

@@ -19,7 +19,10 @@ pub fn keys(options: &ContainerOptions) -> impl Iterator<Item = (&'static str, Y
     let local_network = options.networks.iter().find(|network| !network.is_cluster_wide);
     declared("", options).chain(namespaces).chain([
         ("logging", mapping(declared("logging", options))),
-        ("network_mode", local_network.map_or_else(nothing, |network| text(&network.name))),
+        (
+            "network_mode",
+            local_network.map(|network| &network.name).or(options.namespaces.get("net")).map_or_else(nothing, text),
+        ),
     ])
 }
 
@@ -59,13 +62,15 @@ pub fn mount(mount: &Mount) -> Yaml<'static> {
     if goat_core::model::volume::is_anonymous(mount) {
         return text(&mount.target);
     }
-    if mount.is_shared && mount.tmpfs.is_none() {
+    let no_copy = mount.volume.as_ref().is_some_and(|volume| volume.no_copy);
+    if (mount.is_shared || no_copy) && mount.tmpfs.is_none() {
         return mapping([
             ("type", text(if mount.source.starts_with('/') { "bind" } else { "volume" })),
             ("source", text(&mount.source)),
             ("target", text(&mount.target)),
             ("read_only", flag(mount.read_only)),
-            ("consistency", text(goat_core::model::volume::SHARED_CONSISTENCY)),
+            ("consistency", text(if mount.is_shared { goat_core::model::volume::SHARED_CONSISTENCY } else { "" })),
+            ("volume", mapping([("nocopy", flag(no_copy))])),
             ("bind", mapping([("propagation", text(&mount.propagation))])),
         ]);
     }
@@ -74,7 +79,7 @@ pub fn mount(mount: &Mount) -> Yaml<'static> {
         return text(format!("{}:{}:{}", mount.source, mount.target, mode.trim_matches(',')).trim_end_matches(':'));
     };
     let size = if tmpfs.size_bytes == 0 { nothing() } else { integer(tmpfs.size_bytes as i64) };
-    let mode = if tmpfs.mode == 0 { nothing() } else { text(format!("{:o}", tmpfs.mode)) };
+    let mode = if tmpfs.mode == 0 { nothing() } else { text(format!("0{:o}", tmpfs.mode)) };
     mapping([
         ("type", text("tmpfs")),
         ("target", text(&mount.target)),
@@ -93,6 +98,7 @@ pub fn files(kind: FileKind, files: &[ServiceFile]) -> Yaml<'static> {
             ("uid", id(file.user_id)),
             ("gid", id(file.group_id)),
             ("mode", text(format!("{:04o}", file.mode))),
+            ("x-archive", flag(file.is_archive)),
         ])
     };
     list(files.iter().filter(|file| file.kind == kind && !file.is_variable).map(file))

@@ -6,7 +6,7 @@ use goat_core::model::{
 };
 
 use super::*;
-use crate::compose::{ImplicitNetwork, Source, Variables, load};
+use crate::compose::tests::load_text;
 
 fn placement() -> Placement {
     let text = |text: &str| text.to_owned();
@@ -18,6 +18,8 @@ fn placement() -> Placement {
         spread_over: vec![text("zone"), text("node.platform.arch")],
         auto_rebalance: Some(true),
         allow_empty_volumes: false,
+        after: vec![text("migrate")],
+        near_volumes: vec![text("uploads")],
         affinities: vec![Constraint { comparison: Comparison::Less, ..Constraint::equality("kernel", false, "6.1") }],
     }
 }
@@ -49,10 +51,12 @@ fn files() -> Vec<ServiceFile> {
         group_id: 0,
         mode,
         is_template: false,
+        is_archive: false,
         is_variable: false,
     };
     vec![
         file(FileKind::Secret, "db-2", "/run/secrets/db", 33, 0o400),
+        ServiceFile { is_archive: true, ..file(FileKind::Secret, "pages", "/pages", 0, 0o755) },
         file(FileKind::Config, "site.conf", "/etc/site.conf", 0, 0o444),
     ]
 }
@@ -60,7 +64,8 @@ fn files() -> Vec<ServiceFile> {
 fn mounts() -> Vec<Mount> {
     let text = |text: &str| text.to_owned();
     let tmpfs = Some(Tmpfs { size_bytes: 1 << 20, mode: 0o1770 });
-    let volume = VolumeOptions { options: [(text("type"), text("nfs"))].into(), ..VolumeOptions::default() };
+    let volume =
+        VolumeOptions { options: [(text("type"), text("nfs"))].into(), no_copy: true, ..VolumeOptions::default() };
     vec![
         Mount { source: text("shop_data"), target: text("/data"), read_only: true, ..Mount::default() },
         Mount { source: text("/srv"), target: text("/srv"), propagation: text("rslave"), ..Mount::default() },
@@ -117,11 +122,8 @@ fn web() -> ServiceSpec {
 }
 
 fn read_again(file: String) -> Vec<ServiceSpec> {
-    let source = Source { name: "export".into(), text: file, dir: "/".into() };
-    let variables = Variables::new(Default::default(), Default::default());
-    let (stack, _) = load(&source, None, &variables, ImplicitNetwork::None)
-        .unwrap_or_else(|errors| panic!("{errors:?}\n{}", source.text));
-    stack.services.into_iter().map(|service| service.spec).collect()
+    let (stack, _) = load_text(&file).unwrap_or_else(|errors| panic!("{errors:?}\n{file}"));
+    stack.services.into_iter().map(|service| ServiceSpec { annotations: Default::default(), ..service.spec }).collect()
 }
 
 #[test]

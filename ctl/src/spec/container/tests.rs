@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::*;
 use crate::cli::{Cli, Command, ServiceCommand};
 use crate::compose::export::export;
-use crate::compose::{ImplicitNetwork, Source, Variables, load};
+use crate::compose::tests::load_text;
 use crate::describe::spec_page;
 use crate::option_names::option_of;
 
@@ -54,11 +54,8 @@ fn flags_for(option: &ContainerOption, options: &ContainerOptions) -> Vec<String
 
 /// Returns the options after `goatctl stack export` and `goatctl apply`.
 fn exported_and_applied(options: &ContainerOptions) -> ContainerOptions {
-    let source =
-        Source { name: "export".into(), text: export("shop", &[spec_with(options.clone())]).0, dir: "/".into() };
-    let variables = Variables::new(Default::default(), Default::default());
-    let (mut stack, _) = load(&source, None, &variables, ImplicitNetwork::None)
-        .unwrap_or_else(|errors| panic!("{errors:?}\n{}", source.text));
+    let file = export("shop", &[spec_with(options.clone())]).0;
+    let (mut stack, _) = load_text(&file).unwrap_or_else(|errors| panic!("{errors:?}\n{file}"));
     stack.services.remove(0).spec.container
 }
 

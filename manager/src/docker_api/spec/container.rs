@@ -7,7 +7,8 @@ use bollard_stubs::models::{
     TaskSpecContainerSpecPrivilegesSeccompModeEnum as Seccomp,
 };
 use goat_core::model::container::{CONTAINER_OPTIONS, DockerField};
-use goat_core::model::image::ImageReference;
+use goat_core::model::image::{ImageReference, canonical_reference};
+use goat_core::model::pushed_image::spec_digest;
 use goat_core::model::{ContainerOptions, HealthCheck, HealthProbe, ServiceSpec, Ulimit};
 use goat_proto::convert::{DEFAULT_STOP_GRACE_MS, image_text};
 use serde_json::Value;
@@ -23,7 +24,10 @@ const SHELL: [&str; 2] = ["/bin/sh", "-c"];
 pub(super) fn read(reader: &mut Reader<'_>, from: &mut ContainerSpec, spec: &mut ServiceSpec) -> Result<(), Status> {
     let image = or_empty(&from.image);
     (spec.image, spec.image_digest) = match (ImageReference::split(&image).tag, image.split_once('@')) {
-        (Some(_), Some((tagged, digest))) => (tagged.to_owned(), Some(digest.to_owned())),
+        (Some(_), Some((tagged, digest))) => {
+            let pushed = digest.strip_prefix("sha256:").and_then(|hex| reader.state.pushed_image(hex));
+            (tagged.to_owned(), Some(pushed.map_or_else(|| digest.to_owned(), |image| spec_digest(&image.digest))))
+        }
         _ => (image.clone(), None),
     };
     (spec.command, spec.args, spec.init) = (or_empty(&from.command), or_empty(&from.args), or_empty(&from.init));
@@ -229,7 +233,11 @@ pub(super) fn write(spec: &ServiceSpec, has_defaults: bool) -> ContainerSpec {
         |Ulimit { name, soft, hard }| docker::ResourcesUlimits { name: Some(name), soft: Some(soft), hard: Some(hard) };
     let hosts = options.hosts.iter().filter_map(|host| host.split_once(':'));
     ContainerSpec {
-        image: Some(image_text(spec)),
+        // Clients accept only digests of registries.
+        image: Some(match spec.pushed_digest() {
+            Some(digest) => format!("{}@sha256:{digest}", canonical_reference(&spec.image)),
+            None => image_text(spec),
+        }),
         command: set(&spec.command),
         args: set(&spec.args),
         env: set(&spec.env.iter().map(|(key, value)| format!("{key}={value}")).collect()),

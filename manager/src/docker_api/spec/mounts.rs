@@ -130,6 +130,7 @@ fn read_file(
         group_id: owner(file.gid)?,
         mode: file.mode.unwrap_or(DEFAULT_FILE_MODE),
         is_variable: false,
+        is_archive: false,
         is_template: state.file(kind, &name).is_some_and(|stored| stored.labels.contains_key(TEMPLATE_LABEL)),
         name,
     })

@@ -3,6 +3,7 @@
 //!
 //! Limits the requests that one worker can have open at a manager.
 
+use goat_core::model::pushed_image::MAX_HELD_IMAGES;
 use goat_core::model::validate::node;
 use goat_core::model::volume::{self, FoundVolume};
 use goat_core::model::{ClusterId, Inventory, MAX_NODE_TASKS};
@@ -68,6 +69,10 @@ pub(super) fn check_message(message: &worker_message::Message) -> Result<(), Sta
         worker_message::Message::Image(answer) => {
             at_most("digest", "bytes", answer.digest.len(), MAX_IMAGE_ANSWER_BYTES)?;
             at_most("error", "bytes", answer.error.len(), MAX_IMAGE_ANSWER_BYTES)
+        }
+        worker_message::Message::HeldImages(report) => {
+            at_most("digests", "images", report.digests.len(), MAX_HELD_IMAGES)?;
+            report.digests.iter().try_for_each(|digest| at_most("digests", "bytes", digest.len(), MAX_NAME_BYTES))
         }
         worker_message::Message::Hello(_)
         | worker_message::Message::Inventory(_)

@@ -35,6 +35,7 @@ pub(super) async fn run(active: Arc<LeaderSessions>) {
 fn mark_all_changed(active: &LeaderSessions) {
     active.managers_changed.send_replace(());
     active.security_changed.send_replace(());
+    active.images_changed.send_replace(());
     for session in active.sessions() {
         session.mark_all_changed();
         session.endpoints.mark_all_changed();
@@ -63,6 +64,9 @@ fn route(active: &LeaderSessions, change: &ChangeSet) {
     }
     if change.security {
         active.security_changed.send_replace(());
+    }
+    if change.images {
+        active.images_changed.send_replace(());
     }
     route_endpoints(active, change);
     let mut touched: HashMap<NodeId, Vec<TaskId>> = HashMap::new();

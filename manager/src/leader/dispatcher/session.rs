@@ -12,6 +12,7 @@
 
 mod assignment_tracker;
 mod endpoints;
+mod images;
 pub(crate) mod inventory;
 pub(super) mod log_budget;
 pub(super) mod pacer;
@@ -100,6 +101,7 @@ pub(super) async fn run(
         holds_tasks: hello.holds_tasks,
         inventory: inventory::LatestInventory::new(hello.inventory.clone()),
         volumes: Default::default(),
+        images: Default::default(),
     };
     if is_hasty {
         entry.end.run_until_cancelled(tokio::time::sleep(REPLACEMENT_PAUSE)).await;
@@ -134,6 +136,7 @@ pub(super) struct Session<'a> {
     holds_tasks: bool,
     inventory: inventory::LatestInventory,
     volumes: volumes::ReportedVolumes,
+    images: images::HeldImages,
 }
 
 impl Session<'_> {
@@ -159,6 +162,7 @@ impl Session<'_> {
             end = endpoints::send_endpoints(self, has_endpoints) => end,
             end = inventory::update_inventory(self, recorded) => end,
             end = volumes::update_volumes(self) => end,
+            end = images::exchange_images(self) => end,
             end = peer_discovery::send_peer_workers(self) => end,
             end = peer_discovery::send_manager_addresses(self) => end,
             end = peer_discovery::send_trust_digest(self) => end,
@@ -290,6 +294,7 @@ impl Session<'_> {
             worker_message::Message::Inventory(wire) => self.inventory.set(limits::inventory(wire)?),
             worker_message::Message::DiskFreeBytes(bytes) => self.inventory.set_free_disk(bytes),
             worker_message::Message::Volumes(report) => volumes::receive(self, report)?,
+            worker_message::Message::HeldImages(report) => self.images.set(report),
             worker_message::Message::Image(answer) => self.active.image_queries.answer(self.entry.node, answer),
             worker_message::Message::Hello(_) => {
                 return Err(Status::invalid_argument("a session has only one hello"));

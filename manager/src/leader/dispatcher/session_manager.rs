@@ -42,6 +42,7 @@ impl SessionManager {
             has_caught_up: OnceCell::new(),
             managers_changed: watch::Sender::default(),
             security_changed: watch::Sender::default(),
+            images_changed: watch::Sender::default(),
             registrations: watch::Sender::new(0),
             heartbeats: PendingHeartbeats::default(),
             log_budgets: LogBudgets::default(),

@@ -9,6 +9,7 @@ use goat_core::model::{MAX_MESSAGE_BYTES, MAX_OPERATOR_LABELS};
 use goat_core::state::command::{MAX_REPORT_ERROR_BYTES, MAX_REPORT_ID_BYTES};
 use goat_manager::api::exec::MAX_EXEC_MESSAGE_BYTES;
 use goat_manager::api::files::MAX_FILE_REQUEST_BYTES;
+use goat_manager::api::images::MAX_IMAGE_REQUEST_BYTES;
 use goat_manager::api::networks::MAX_NETWORK_REQUEST_BYTES;
 use goat_manager::api::{MAX_REFERENCE_BYTES, MAX_REQUEST_BYTES};
 use goat_manager::docker_api::tunnel::MAX_TUNNEL_MESSAGE_BYTES;
@@ -242,5 +243,28 @@ pub const BOUNDS: &[(&str, Bound)] = &[
     ("ServiceSpec.generic_resources", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("ExecStart.target", Bound::MessageSize(MAX_EXEC_MESSAGE_BYTES)),
     ("ResolveImageRequest.image", Bound::MaxBytes(MAX_IMAGE_REFERENCE_BYTES)),
+    ("PlanPushRequest.name", Bound::MessageSize(MAX_IMAGE_REQUEST_BYTES)),
+    ("PlanPushRequest.architecture", Bound::MessageSize(MAX_IMAGE_REQUEST_BYTES)),
+    ("AddImageRequest.request_id", Bound::MessageSize(MAX_IMAGE_REQUEST_BYTES)),
+    ("AddImageRequest.digest", Bound::MessageSize(MAX_IMAGE_REQUEST_BYTES)),
+    ("AddImageRequest.name", Bound::MessageSize(MAX_IMAGE_REQUEST_BYTES)),
+    ("AddImageRequest.source_id", Bound::MessageSize(MAX_IMAGE_REQUEST_BYTES)),
+    ("AddImageRequest.architecture", Bound::MessageSize(MAX_IMAGE_REQUEST_BYTES)),
+    ("RemoveImageRequest.request_id", Bound::MessageSize(MAX_IMAGE_REQUEST_BYTES)),
+    ("RemoveImageRequest.reference", Bound::MessageSize(MAX_IMAGE_REQUEST_BYTES)),
+    ("FindImageRequest.digest", Bound::MessageSize(MAX_IMAGE_REQUEST_BYTES)),
+    ("CheckStackRequest.networks", Bound::MessageSize(MAX_REQUEST_BYTES)),
+    ("CheckStackRequest.files", Bound::MessageSize(MAX_REQUEST_BYTES)),
+    ("CheckStackRequest.changes", Bound::MessageSize(MAX_REQUEST_BYTES)),
+    ("PlannedFile.kind", Bound::MessageSize(MAX_REQUEST_BYTES)),
+    ("PlannedFile.name", Bound::MessageSize(MAX_REQUEST_BYTES)),
+    ("RecordVolumeRequest.request_id", Bound::MessageSize(MAX_REQUEST_BYTES)),
+    ("RecordVolumeRequest.name", Bound::MessageSize(MAX_REQUEST_BYTES)),
+    ("RecordVolumeRequest.node_id", Bound::MessageSize(MAX_REQUEST_BYTES)),
+    ("ImageDigests.digests", Bound::MaxCount(goat_core::model::pushed_image::MAX_HELD_IMAGES)),
+    ("GetObjectsRequest.manifest", Bound::MessageSize(MAX_PING_BYTES)),
+    ("GetObjectsRequest.chunks", Bound::MessageSize(MAX_PING_BYTES)),
+    ("ServiceSpec.after", Bound::Grouped("spec", MAX_SPEC_BYTES)),
+    ("ServiceSpec.near_volumes", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("FindCallerRequest.addresses", Bound::ManagersOnly),
 ];

@@ -110,10 +110,22 @@ pub async fn ipv6(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     Ok(Vec::new())
 }
 
+/// Returns the `--dns` that the manual demands. From version 26 on, Docker asks the node's name servers from outside the container.
+async fn needed_name_servers(docker: &bollard::Docker, network: &str) -> Result<Option<Vec<String>>, Error> {
+    let version = docker.version().await.map_err(Error::docker("read the version"))?.version.unwrap_or_default();
+    if version.split('.').next().and_then(|major| major.parse::<u32>().ok()).is_some_and(|major| major < 26) {
+        return Ok(None);
+    }
+    let inspected = docker.inspect_network(network, None).await.map_err(Error::docker("inspect a network"))?;
+    let subnets = inspected.ipam.and_then(|ipam| ipam.config).unwrap_or_default();
+    Ok(Some(subnets.into_iter().filter_map(|subnet| subnet.gateway).filter(|gateway| gateway.contains('.')).collect()))
+}
+
 pub async fn attachable(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     for n in WORKERS {
         let docker = docker_of(ctx.control().layout(), Member::Worker(n))?;
-        let host_config = Some(HostConfig { network_mode: Some("front".into()), ..HostConfig::default() });
+        let dns = needed_name_servers(&docker, "front").await?;
+        let host_config = Some(HostConfig { network_mode: Some("front".into()), dns, ..HostConfig::default() });
         let body =
             ContainerCreateBody { image: Some(echo::image().into()), host_config, ..ContainerCreateBody::default() };
         let created = docker.create_container(None::<query::CreateContainerOptions>, body).await;

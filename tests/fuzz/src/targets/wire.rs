@@ -68,7 +68,7 @@ pub(super) fn worker_message(bytes: &[u8]) {
             assert_eq!(Inventory::from(v1::Inventory::from(&core)), core);
             return;
         }
-        Kind::Volumes(_) => return,
+        Kind::Volumes(_) | Kind::HeldImages(_) => return,
         Kind::Heartbeat(_) | Kind::DiskFreeBytes(_) | Kind::Image(_) => return,
     };
     for report in reports {

@@ -60,6 +60,7 @@ impl SecretRequest {
                     mode: 0o400,
                     is_variable: false,
                     is_template: false,
+                    is_archive: false,
                 }];
                 Action::update_service(service.id, None, spec)
             }

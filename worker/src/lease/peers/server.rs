@@ -7,6 +7,7 @@ use goat_core::model::NodeId;
 use goat_proto::v1;
 use goat_proto::v1::presence_server::{Presence, PresenceServer};
 use goat_tls::{Caller, ConnectionLimit, Connector, Incoming, Limits, Listener, Role, Transport};
+use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, async_trait};
 use tracing::error;
@@ -79,8 +80,15 @@ impl Presence for PresenceService {
     }
 }
 
-/// Serves until the future is dropped.
-pub async fn serve(listener: Listener, node: NodeId, lease: Arc<Lease>, transport: Transport, connector: Connector) {
+/// Serves pings, and the agent's `other` services, until the future is dropped.
+pub async fn serve(
+    listener: Listener,
+    node: NodeId,
+    lease: Arc<Lease>,
+    transport: Transport,
+    connector: Connector,
+    other: Routes,
+) {
     let service = PresenceServer::new(PresenceService { node, lease, connector })
         .max_decoding_message_size(MAX_BYTES)
         .max_encoding_message_size(MAX_BYTES);
@@ -94,7 +102,7 @@ pub async fn serve(listener: Listener, node: NodeId, lease: Arc<Lease>, transpor
         .tcp_nodelay(true)
         .http2_keepalive_interval(Some(REQUEST))
         .http2_keepalive_timeout(Some(REQUEST))
-        .add_service(service)
+        .add_routes(other.add_service(service))
         .serve_with_incoming(Incoming::new(listener, transport, LIMITS))
         .await;
     if let Err(error) = served {

@@ -147,8 +147,9 @@ impl Actor {
     }
 
     async fn start(&mut self, request: &StartRequest, handle: &str) -> Result<(), StartAborted> {
-        if let Err(error) = self.stages.in_order.iter().try_for_each(|stage| stage.prestart(&self.record.meta, handle))
-        {
+        let prepared = self.runtime.prepare_start(request, handle).await;
+        let prestart = |()| self.stages.in_order.iter().try_for_each(|stage| stage.prestart(&self.record.meta, handle));
+        if let Err(error) = prepared.and_then(prestart) {
             return Err(self.handle_error(error).await);
         }
         // The call is not aborted half-way, so that a request to stop finds a task that either runs or does not.

@@ -3,11 +3,13 @@
 mod agent_mounts;
 pub(super) mod create;
 pub(crate) mod fence;
+pub(super) mod followers;
 pub(super) mod foreign;
 pub(super) mod forgotten;
 pub(super) mod inspect;
 pub(super) mod labels;
 mod permit;
+pub(super) mod seeds;
 pub(super) mod settings;
 pub(super) mod stop;
 
@@ -48,6 +50,7 @@ pub(super) fn body(request: &StartRequest, node: NodeId, cpus: Option<u64>) -> C
         user: non_empty(&options.user),
         working_dir: non_empty(&options.workdir),
         hostname: non_empty(&request.expand(&options.hostname)),
+        domainname: non_empty(&options.domainname),
         tty: options.tty.then_some(true),
         open_stdin: options.stdin_open.then_some(true),
         networking_config: options::networking_config(options),
@@ -81,7 +84,7 @@ fn host_config(request: &StartRequest, cpus: Option<u64>) -> HostConfig {
     let cpu_millis = cpus.map_or(cpu_millis, |cpus| cpu_millis.min(cpus.saturating_mul(1_000)));
     let memory = (memory_bytes > 0).then(|| i64::try_from(memory_bytes).unwrap_or(i64::MAX));
     let files = files::dir_of(request.node_id, request.meta.task);
-    let mounted = spec.files.iter().enumerate().filter(|(_, file)| !file.is_variable);
+    let mounted = spec.files.iter().enumerate().filter(|(_, file)| !file.is_variable && !request.is_seed(file));
     let files = mounted.map(|(at, file)| options::file_mount(&files.join(at.to_string()), file));
     let mounts = spec
         .mounts

@@ -187,6 +187,7 @@ impl Connection<'_> {
         let ContainerEvent { task, container_id, action, at_ms } = event;
         match action {
             ContainerAction::Die { code } => {
+                self.runtime.followers.container_ended();
                 let exit = history.take_exit(&container_id, code, at_ms);
                 let exit = self.classify_exit(exit).await?;
                 send_event(self.events, Event::Exited { task, container_id: Some(container_id), exit }).await

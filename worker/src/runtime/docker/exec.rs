@@ -108,6 +108,11 @@ impl Access for DockerRuntime {
         removed
     }
 
+    async fn find_volumes(&self, names: &[String]) -> Result<Vec<String>, Error> {
+        let volumes = super::volumes::list_volumes(self, Default::default()).await?;
+        Ok(volumes.into_iter().map(|volume| volume.name).filter(|name| names.contains(name)).collect())
+    }
+
     fn volume_reports(&self) -> Option<tokio::sync::watch::Receiver<Option<goat_proto::v1::VolumeReport>>> {
         Some(self.volumes.report.subscribe())
     }

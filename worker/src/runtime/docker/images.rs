@@ -1,5 +1,6 @@
 //! Lists the present images and pulls missing ones.
 
+mod load;
 pub(super) mod pulled_images;
 pub(super) mod registry_credentials;
 
@@ -15,7 +16,9 @@ use futures::future::{BoxFuture, Shared, WeakShared};
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use goat_core::model::image::{ImageReference, canonical_reference};
+use goat_core::model::pushed_image::parse_node_reference;
 use goat_core::model::{FailureReason, ImageInfo, PullPolicy};
+use goat_proto::images::Hash;
 use goat_proto::v1::RegistryLogin;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
@@ -24,6 +27,7 @@ use tracing::warn;
 use super::super::Error;
 use super::daemon::error::DockerError;
 use super::daemon::timeouts::{self, with_timeout};
+use crate::images::Images;
 use pulled_images::PulledImages;
 use registry_credentials::RegistryCredentials;
 
@@ -37,6 +41,7 @@ pub(super) struct ImageSource {
     pub credentials: RegistryCredentials,
     /// The cluster's login, which takes precedence.
     pub login: Option<RegistryLogin>,
+    pub pushed: Images,
     /// Maximum time without progress.
     pub stall: Duration,
 }
@@ -71,6 +76,10 @@ impl Pulls {
         image: &str,
         policy: PullPolicy,
     ) -> Result<(), Error> {
+        if let Some(digest) = parse_node_reference(image).and_then(Hash::parse) {
+            let load = || load::load(source.clone(), pulled_images.clone(), image.to_owned(), digest).boxed();
+            return self.join((image, PullPolicy::Missing), load).await;
+        }
         if policy == PullPolicy::Never {
             let problem = format!("the node does not have the image {image}, and its pull policy is never");
             return Err(Error::failed(FailureReason::ImageMissing, problem));

@@ -35,11 +35,12 @@ pub(super) fn host_config(options: &ContainerOptions) -> HostConfig {
     let ContainerOptions {
         groups, read_only, shm_bytes, cap_add, cap_drop, security_opts, sysctls, ulimits, devices, oom_score_adj, cpuset,
         runtime, dns, dns_search, dns_options, hosts, privileged, namespaces, memory_swappiness, cpu_shares, networks,
-        storage_options,
+        storage_options, device_cgroup_rules, oom_kill_disable, tmpfs_options,
         // In `log_config`.
         log_driver: _, log_options: _,
         // In `container::body`: these are not a part of the host configuration, or depend on the task.
         user: _, workdir: _, hostname: _, tty: _, stdin_open: _, stop_signal: _, memory_swap_bytes: _, nvidia_gpus: _,
+        domainname: _,
         // The agent applies these itself.
         no_healthcheck: _, stop_delay_ms: _,
     } = options;
@@ -82,6 +83,9 @@ pub(super) fn host_config(options: &ContainerOptions) -> HostConfig {
         cgroupns_mode: mode("cgroupns").and_then(|mode| mode.parse().ok()),
         memory_swappiness: memory_swappiness.map(i64::from),
         cpu_shares: (*cpu_shares > 0).then(|| i64::from(*cpu_shares)),
+        device_cgroup_rules: non_empty_list(device_cgroup_rules),
+        oom_kill_disable: oom_kill_disable.then_some(true),
+        tmpfs: (!tmpfs_options.is_empty()).then(|| hash_map(tmpfs_options)),
         ..HostConfig::default()
     }
 }

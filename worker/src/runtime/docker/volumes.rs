@@ -226,7 +226,10 @@ async fn remove_task_volumes(runtime: &DockerRuntime) -> Result<(), Error> {
     Ok(())
 }
 
-async fn list_volumes(runtime: &DockerRuntime, filters: HashMap<&str, Vec<String>>) -> Result<Vec<Volume>, Error> {
+pub(super) async fn list_volumes(
+    runtime: &DockerRuntime,
+    filters: HashMap<&str, Vec<String>>,
+) -> Result<Vec<Volume>, Error> {
     let options = query::ListVolumesOptionsBuilder::default().filters(&filters).build();
     let listed = with_timeout(timeouts::LIST, runtime.client()?.list_volumes(Some(options))).await;
     Ok(listed.map_err(DockerError::into_unreachable)?.volumes.unwrap_or_default())

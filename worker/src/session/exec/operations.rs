@@ -22,7 +22,9 @@ const SAMPLE_TIME: Duration = Duration::from_secs(1);
 pub(super) async fn start(task_id: &str, start: ExecStart, deps: &SessionDeps) -> Result<AttachedCommand, String> {
     let ExecStart { command: argv, env, user, workdir, terminal, operation, target, .. } = start;
     let ((input, archive), task) = (tokio::io::duplex(INPUT_BUFFER_BYTES), find_task(task_id, deps).await);
-    let networks = &deps.signals.networks;
+    let (networks, images) = (&deps.signals.networks, deps.signals.images.clone());
+    let docker = deps.runtimes.get(Driver::Docker).cloned().ok_or("the worker has no Docker runtime");
+    let of_store = |error: std::io::Error| Error::agent(error.to_string());
     let output =
         match Operation::try_from(operation).map_err(|_| "the worker is too old for this operation; upgrade it")? {
             Operation::Command => {
@@ -46,8 +48,15 @@ pub(super) async fn start(task_id: &str, start: ExecStart, deps: &SessionDeps) -
                 output_of(async move { runtime.list_processes(&meta, &target).await })
             }
             Operation::RemoveVolume => {
-                let runtime = deps.runtimes.get(Driver::Docker).ok_or("the worker has no Docker runtime")?.clone();
+                let runtime = docker?;
                 output_of(async move { runtime.remove_volume(&target).await.map(|()| Vec::new()) })
+            }
+            Operation::FindVolumes => {
+                once(docker?.find_volumes(&argv).await.map_err(|error| error.to_string())?.join("\n").into_bytes())
+            }
+            Operation::OfferImage => output_of(async move { images.offer(archive).await.map_err(of_store) }),
+            Operation::UploadChunks => {
+                output_of(async move { images.upload(archive).await.map(|()| Vec::new()).map_err(of_store) })
             }
             Operation::Trace => once(trace::from_task(networks, task?.0.task, &target).await?.encode_to_vec()),
             Operation::TraceIngress => once(trace::from_outside(networks, &target).await?.encode_to_vec()),

@@ -6,7 +6,7 @@ use bollard::query_parameters as query;
 use goat_core::model::{HealthCheck, HealthProbe, ProbeRequest};
 use tracing::warn;
 
-use super::{agent_mounts, inspect, permit};
+use super::{agent_mounts, followers, inspect, permit, seeds};
 use crate::runtime::docker::daemon::daemon_info::daemon_info;
 use crate::runtime::docker::daemon::error::DockerError;
 use crate::runtime::docker::daemon::timeouts;
@@ -21,7 +21,9 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
     // Try again after removing a container that never ran and blocked the name.
     for _ in 0..2 {
         let error = match create_named(runtime, &name, request).await {
-            Ok(handle) => return Ok(CreateOutcome::Created { handle }),
+            Ok(handle) => {
+                return seeds::check(runtime, request, &handle).await.map(|()| CreateOutcome::Created { handle });
+            }
             Err(error) => error,
         };
         if error.status() != Some(409) {
@@ -48,6 +50,7 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
 async fn configure(runtime: &DockerRuntime, request: &StartRequest) -> Result<ContainerCreateBody, Error> {
     let cpus = container::daemon_cpus_for(runtime, request).await?;
     let mut body = networks::with_first_network(container::body(request, runtime.node, cpus), request);
+    followers::join_owners(runtime, request, &mut body).await?;
     let host = body.host_config.get_or_insert_default();
     if request.has_cluster_api {
         agent_mounts::replace_docker_socket(host, request.node_id, &runtime.socket);

@@ -37,6 +37,11 @@ pub(crate) fn cluster_filter(cluster: ClusterId) -> String {
     format!("{CLUSTER}={cluster}")
 }
 
+/// Filter for the containers of a service.
+pub(crate) fn service_filter(name: &str) -> String {
+    format!("{SERVICE}={name}")
+}
+
 /// Filter for the containers of a task.
 pub(crate) fn task_filter(task: TaskId) -> String {
     format!("{TASK}={task}")

@@ -1,0 +1,63 @@
+//! Tasks whose start or node depends on another service.
+
+use goat_core::model::{Mount, NodeState, RestartCondition, ServiceSpec, TaskState};
+
+use crate::images::current_nodes;
+use crate::support::{Leader, plain_spec};
+
+fn cluster() -> Leader {
+    let mut leader = Leader::new();
+    current_nodes(&mut leader, 3);
+    leader
+}
+
+#[test]
+fn only_the_first_task_of_a_revision_waits_for_a_step() {
+    let mut leader = cluster();
+    let (mut once, mut web) = (plain_spec("step", 1), plain_spec("web", 1));
+    once.restart.condition = RestartCondition::No;
+    web.placement.after = vec!["step".into()];
+    let (step, web) = (leader.service(1, once), leader.service(2, web));
+    leader.run_workers();
+    assert_eq!(leader.newest(web, 1).state, TaskState::Pending);
+    leader.report(leader.newest(step, 1).id, TaskState::Complete);
+    leader.run_workers();
+    assert_eq!(leader.state.running(web), 1);
+    leader.update(step, |spec| spec.args = vec!["again".into()]);
+    leader.run_workers();
+    leader.fail(leader.newest(web, 1).id, "exit");
+    leader.advance_clock(60_000);
+    leader.run_workers();
+    assert_eq!((leader.state.running(step), leader.state.running(web)), (1, 1));
+}
+
+#[test]
+fn a_task_in_the_namespace_of_another_follows_it() {
+    let mut leader = cluster();
+    let mut follower = plain_spec("app", 1);
+    follower.container.namespaces.insert("net".into(), "service:vpn".into());
+    let (app, vpn) = (leader.service(1, follower), leader.service(2, plain_spec("vpn", 1)));
+    leader.run_workers();
+    let first = leader.newest(vpn, 1).node.expect("it is placed");
+    assert_eq!(leader.newest(app, 1).node, Some(first));
+    leader.set_state(first, NodeState::Disconnected);
+    leader.advance_clock(600_000);
+    leader.set_state(first, NodeState::Down);
+    leader.run_workers();
+    assert!(leader.newest(vpn, 1).node.is_some_and(|node| node != first));
+    assert_eq!(leader.newest(app, 1).node, leader.newest(vpn, 1).node);
+}
+
+#[test]
+fn volumes_that_a_third_service_will_mount_are_created_on_one_node() {
+    let mut leader = cluster();
+    let mounting = |own: &str, near: &str| {
+        let mount = Mount { source: own.into(), target: "/data".into(), ..Mount::default() };
+        let mut spec = ServiceSpec { mounts: vec![mount], ..plain_spec(own, 1) };
+        spec.placement.near_volumes = vec![near.into()];
+        spec
+    };
+    let (db, files) = (leader.service(1, mounting("db", "files")), leader.service(2, mounting("files", "db")));
+    leader.run_workers();
+    assert_eq!((leader.nodes_of(db).len(), leader.nodes_of(db)), (1, leader.nodes_of(files)));
+}

@@ -1,0 +1,127 @@
+//! Parses YAML with a port of the parser that Compose uses, and resolves aliases and merge keys.
+
+use std::collections::{HashMap, HashSet};
+use std::rc::Rc;
+
+use libyaml_safer::{EventData, Mark, Parser, ScalarStyle};
+
+use crate::node::{Budget, Error, Node, Origin, Position, Tag, Value};
+
+/// Maximum nesting of lists and mappings.
+const MAX_DEPTH: usize = 32;
+/// Maximum number of documents in a file.
+const MAX_DOCUMENTS: usize = 64;
+const MERGE_KEY: &str = "<<";
+
+/// Returns the documents of a file, except empty ones.
+pub fn parse(text: &str, origin: &Rc<Origin>) -> Result<Vec<Node>, Error> {
+    parse_within(text, origin, &mut Budget::new())
+}
+
+pub(crate) fn parse_within(text: &str, origin: &Rc<Origin>, budget: &mut Budget) -> Result<Vec<Node>, Error> {
+    let mut parser = Parser::new();
+    parser.set_input(text.as_bytes());
+    let mut builder = Builder { parser, origin, anchors: HashMap::new(), budget };
+    let mut documents = Vec::new();
+    loop {
+        match builder.next()? {
+            (EventData::StreamEnd, _) => return Ok(documents),
+            (EventData::DocumentStart { .. }, position) if documents.len() == MAX_DOCUMENTS => {
+                return Err(Error::at(position, format!("a file can have {MAX_DOCUMENTS} documents")));
+            }
+            (EventData::DocumentStart { .. }, _) => {
+                documents.extend(builder.node(MAX_DEPTH)?.filter(|node| node.value != Value::Null));
+            }
+            _ => {}
+        }
+    }
+}
+
+struct Builder<'a> {
+    parser: Parser<&'a [u8]>,
+    origin: &'a Rc<Origin>,
+    anchors: HashMap<String, Node>,
+    budget: &'a mut Budget,
+}
+
+impl Builder<'_> {
+    fn position(&self, mark: Mark) -> Position {
+        Position { origin: self.origin.clone(), line: mark.line + 1, column: mark.column + 1 }
+    }
+
+    fn next(&mut self) -> Result<(EventData, Position), Error> {
+        match self.parser.parse() {
+            Ok(event) => Ok((event.data, self.position(event.start_mark))),
+            Err(error) => {
+                let problem =
+                    [error.context(), Some(error.problem())].into_iter().flatten().collect::<Vec<_>>().join(": ");
+                let remedy = "indent with spaces, and put texts with special characters in quotes";
+                Err(Error::at(self.position(error.problem_mark().unwrap_or_default()), format!("{problem}; {remedy}")))
+            }
+        }
+    }
+
+    /// Returns the next value; `None` at the end of a list or a mapping.
+    fn node(&mut self, depth: usize) -> Result<Option<Node>, Error> {
+        let (event, position) = self.next()?;
+        let too_deep = || Error::at(&position, format!("more than {MAX_DEPTH} levels of lists and mappings"));
+        let inner = depth.checked_sub(1).ok_or_else(too_deep);
+        let (anchor, tag, value, is_plain) = match event {
+            EventData::Alias { anchor } => {
+                let unknown = "the alias has no complete anchor before it; put a text that starts with * in quotes";
+                let node = self.anchors.get(&anchor).ok_or_else(|| Error::at(&position, unknown))?;
+                self.budget.take(node.bytes(), &position)?;
+                return if node.depth() > depth { Err(too_deep()) } else { Ok(Some(node.clone())) };
+            }
+            EventData::Scalar { anchor, tag, value, style, .. } => {
+                let is_plain = style == ScalarStyle::Plain && !tag.as_ref().is_some_and(|tag| tag.ends_with(":str"));
+                let is_null = is_plain && matches!(&*value, "" | "~" | "null" | "Null" | "NULL");
+                (anchor, tag, if is_null { Value::Null } else { Value::Text(value) }, is_plain)
+            }
+            EventData::SequenceStart { anchor, tag, .. } => {
+                let inner = inner?;
+                let items = std::iter::from_fn(|| self.node(inner).transpose());
+                (anchor, tag, Value::List(items.collect::<Result<_, _>>()?), false)
+            }
+            EventData::MappingStart { anchor, tag, .. } => (anchor, tag, self.mapping(inner?)?, false),
+            _ => return Ok(None),
+        };
+        let tag = match tag.as_deref() {
+            Some("!reset") => Tag::Reset,
+            Some("!override") => Tag::Override,
+            Some(other) if !other.starts_with("tag:yaml.org,") => {
+                let problem = "only the tags !reset and !override exist; put a text that starts with ! in quotes";
+                return Err(Error::at(position, problem));
+            }
+            _ => Tag::Merge,
+        };
+        let node = Node { position, value, is_plain, tag };
+        self.budget.take(if anchor.is_some() { node.bytes() } else { size_of::<Node>() }, &node.position)?;
+        self.anchors.extend(anchor.map(|anchor| (anchor, node.clone())));
+        Ok(Some(node))
+    }
+
+    fn mapping(&mut self, depth: usize) -> Result<Value, Error> {
+        let (mut entries, mut merged, mut keys) = (Vec::new(), Vec::new(), HashSet::new());
+        while let Some(key) = self.node(depth)? {
+            let name = key.text().ok_or_else(|| key.error("a key must be a text; put a text with braces in quotes"))?;
+            if !keys.insert(name.to_owned()) {
+                return Err(key.error(format!("the key {name:.80} appears twice; remove one")));
+            }
+            let value = self.node(depth)?.ok_or_else(|| key.error("the value is missing"))?;
+            if name != MERGE_KEY || !key.is_plain {
+                entries.push((name.to_owned(), Node { position: key.position, ..value }));
+                continue;
+            }
+            for mapping in value.items() {
+                let Value::Mapping(more) = &mapping.value else {
+                    return Err(key.error("<<: expected a mapping, or a list of mappings"));
+                };
+                merged.extend(more.iter().cloned());
+            }
+        }
+        // Keys of the mapping itself take precedence, then earlier merged ones.
+        entries.extend(merged.into_iter().filter(|(key, _)| keys.insert(key.clone())));
+        Ok(Value::Mapping(entries))
+    }
+}

@@ -1,0 +1,123 @@
+//! Builds the images of a stack with the user's Docker, and pushes them to the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use goat_core::model::node::ARCHITECTURE_LABEL;
+use goat_core::model::pushed_image::{parse_spec_digest, spec_digest};
+use goat_core::model::{PullPolicy, ServiceSpec};
+use goat_core::service_restore::CurrentService;
+use goat_proto::images::Hash;
+use goat_proto::v1::ListNodesRequest;
+
+use crate::cli::{ApplyArgs, ResolveImages};
+use crate::cmd::CommandContext;
+use crate::cmd::image::{docker, push};
+use crate::cmd::images::ImageResolver;
+use crate::compose::Stack;
+use crate::compose::build::{Build, When};
+use crate::exit::{Failure, print_stderr};
+
+/// The images that are built, by their names.
+pub struct Builds(BTreeMap<String, Build>);
+
+impl Builds {
+    /// Decides what is built, and fails if that cannot work. Until [`Self::run`], an image has its present digest or a made-up one.
+    pub async fn plan(
+        context: &CommandContext,
+        stack: &mut Stack,
+        current: &[CurrentService],
+        args: &ApplyArgs,
+    ) -> Result<Self, Failure> {
+        let (mut builds, mut resolver) = (BTreeMap::<String, Build>::new(), ImageResolver::new(&context.client));
+        let present = |spec: &ServiceSpec| {
+            current
+                .iter()
+                .find(|now| !now.removed && now.spec.name == spec.name && now.spec.image == spec.image)
+                .map(|now| &now.spec)
+        };
+        for (spec, build) in stack.services.iter().filter_map(|service| Some((&service.spec, service.build.as_ref()?)))
+        {
+            let is_built = match (build.when, present(spec)) {
+                _ if args.no_build || spec.image_digest.is_some() => false,
+                _ if args.build => true,
+                (When::Always, _) => true,
+                (_, Some(now)) => now.pushed_digest().is_some() && build.missing_path().is_none(),
+                (When::OnRequest, None) => false,
+                (When::UnlessPublished, None) if build.missing_path().is_some() => false,
+                (When::UnlessPublished, None) if args.resolve_image == ResolveImages::Never => true,
+                (When::UnlessPublished, None) => {
+                    let digest = resolver.digest_of(&spec.image).await;
+                    let is_published = digest.is_some_and(|digest| parse_spec_digest(&digest).is_none());
+                    if is_published {
+                        print_stderr(&format!(
+                            "note: {} comes from its registry, as with Compose; --build builds it",
+                            spec.image
+                        ));
+                    }
+                    !is_published
+                }
+            };
+            if is_built && let Some(path) = build.missing_path() {
+                let message =
+                    format!("{}: the image cannot be built, since {} does not exist", spec.name, path.display());
+                return Err(Failure::usage(message).with_hint("correct `build`, or replace it by `image`"));
+            }
+            if is_built {
+                builds.entry(spec.image.clone()).or_insert_with(|| build.clone());
+            }
+        }
+        for (name, build) in &builds {
+            docker::check()?;
+            let architecture = build.platform.as_ref().and_then(|platform| platform.split('/').nth(1));
+            push::plan(&context.client, name, architecture.unwrap_or_default()).await?;
+        }
+        for spec in
+            stack.services.iter_mut().map(|service| &mut service.spec).filter(|spec| builds.contains_key(&spec.image))
+        {
+            let digest = present(spec).and_then(ServiceSpec::pushed_digest).map(str::to_owned);
+            spec.image_digest =
+                Some(spec_digest(&digest.unwrap_or_else(|| Hash::of(spec.image.as_bytes()).to_string())));
+            spec.pull = PullPolicy::default();
+        }
+        Ok(Self(builds))
+    }
+
+    pub fn names(&self) -> impl Iterator<Item = &String> {
+        self.0.keys()
+    }
+
+    /// Builds all images, pushes them, and sets their digests.
+    pub async fn run(&self, context: &CommandContext, stack: &mut Stack, is_quiet: bool) -> Result<(), Failure> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        let of_nodes = foreign_platform(context).await?;
+        for (name, build) in &self.0 {
+            docker::build(name, build, build.platform.as_deref().or(of_nodes.as_deref()), is_quiet)?;
+        }
+        for name in self.0.keys() {
+            let pushed = push::push(&context.client, name, false).await?;
+            if !is_quiet && pushed.sent_bytes > 0 {
+                print_stderr(&format!("pushed {name}  {pushed}"));
+            }
+            let users = stack.services.iter_mut().map(|service| &mut service.spec).filter(|spec| spec.image == *name);
+            users.for_each(|spec| spec.image_digest = Some(spec_digest(&pushed.image.digest)));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the platform of the nodes, if none of them has the processor of this machine.
+async fn foreign_platform(context: &CommandContext) -> Result<Option<String>, Failure> {
+    let nodes = context.client.list_nodes(ListNodesRequest::default()).await?.nodes;
+    let known: BTreeSet<&String> = nodes.iter().filter_map(|node| node.labels.get(ARCHITECTURE_LABEL)).collect();
+    let own = match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    };
+    Ok(known
+        .first()
+        .filter(|_| known.iter().all(|other| *other != own))
+        .map(|architecture| format!("linux/{architecture}")))
+}

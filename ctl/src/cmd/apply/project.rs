@@ -1,0 +1,145 @@
+//! Reads a project by the rules that fit the cluster. A stack that an earlier version has made keeps its own.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use goat_compose_file::{Error, Invocation, Project, text};
+use goat_core::codec::SAFETY_FORMAT;
+use goat_core::model::ServiceSpec;
+use goat_core::service_restore::CurrentService;
+use goat_proto::v1::GetStatusRequest;
+
+use super::default_network;
+use crate::cli::ApplyArgs;
+use crate::cmd::restore::current_services;
+use crate::cmd::{CommandContext, volume};
+use crate::compose::{self, Finding, ImplicitNetwork, RULES_ANNOTATION, Rules, STACK_LABEL, Stack, Target, dns_label};
+use crate::exit::{Failure, print_stderr};
+
+/// Returns the stack, and prints the warnings about it.
+pub async fn load(context: &CommandContext, args: &ApplyArgs) -> Result<Stack, Failure> {
+    let invocation = invocation(args)?;
+    let composed = Project::load(&invocation);
+    let first = Project::load(&Invocation { has_first_rules: true, ..invocation });
+    let name = |project: &Result<Project, Error>| {
+        let given = project.as_ref().map(|project| dns_label(&project.given_name));
+        args.stack.clone().unwrap_or_else(|| given.unwrap_or_default())
+    };
+    let (own_name, first_name) = (name(&composed), name(&first));
+    let mut target = Target { stack: first_name.clone(), first_name, rules: Rules::First, ..Target::default() };
+    // A file that is wrong by all rules needs no manager.
+    if read(&first, &target, ImplicitNetwork::None).is_err() {
+        read(&composed, &Target { stack: own_name.clone(), ..Target::default() }, ImplicitNetwork::None)?;
+    }
+    let services = current_services(context).await?;
+    let follows_compose =
+        |name: &str| specs_of(&services, name).map(|spec| spec.annotations.contains_key(RULES_ANNOTATION)).max();
+    let is_first = match (follows_compose(&own_name), follows_compose(&target.first_name)) {
+        (Some(true), _) => false,
+        (_, Some(false)) => true,
+        (Some(false), _) => {
+            let message = format!("the stack {own_name} was not made from this project by its name");
+            return Err(Failure::failed(message).with_hint(format!("to change it, use --stack {own_name}")));
+        }
+        (None, _) => has_earlier_format(context).await?,
+    };
+    if !is_first {
+        (target.stack, target.rules) = (own_name.clone(), Rules::Compose);
+    } else if let (Ok(first), Ok(composed)) = (&first, &composed) {
+        warn_about_first_rules((first, &target.stack), (composed, &own_name));
+    }
+    target.current = specs_of(&services, &target.stack).cloned().collect();
+    target.data = known_data(context, &target.current).await?;
+    let project = if is_first { &first } else { &composed };
+    let (stack, warnings) = default_network::load_stack(context, |implicit| read(project, &target, implicit)).await?;
+    warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
+    Ok(Stack {
+        directories: stack.directories.into_iter().filter(|(name, _)| !target.data.contains(name)).collect(),
+        ..stack
+    })
+}
+
+fn invocation(args: &ApplyArgs) -> Result<Invocation, Failure> {
+    let failed = |place: &str, error: std::io::Error| Failure::usage(format!("{place}: {error}"));
+    let reads_input = args.file.iter().any(|file| file == Path::new("-"));
+    let input = if reads_input { text::read(std::io::stdin()) } else { Ok(String::new()) };
+    // Names and values that are not UTF-8 cannot be written in the file.
+    let environment =
+        std::env::vars_os().filter_map(|(key, value)| Some((key.into_string().ok()?, value.into_string().ok()?)));
+    let real = std::env::current_dir().map_err(|error| failed("the working directory", error))?;
+    // As for Compose, a project that was entered through a link has the name of the link.
+    let identity = |dir: &Path| dir.metadata().ok().map(|found| (found.dev(), found.ino()));
+    let entered =
+        std::env::var_os("PWD").map(PathBuf::from).filter(|dir| dir.is_absolute() && identity(dir) == identity(&real));
+    Ok(Invocation {
+        working_dir: entered.unwrap_or(real),
+        files: args.file.clone(),
+        input: input.map_err(|error| failed("standard input", error))?,
+        env_files: args.env_file.clone(),
+        profiles: args.profile.clone(),
+        name: args.stack.clone(),
+        project_dir: args.project_directory.clone(),
+        environment: environment.collect(),
+        has_first_rules: false,
+    })
+}
+
+fn read(
+    project: &Result<Project, Error>,
+    target: &Target,
+    implicit: ImplicitNetwork,
+) -> Result<(Stack, Vec<Finding>), Failure> {
+    let project = project.as_ref().map_err(|error| Failure::usage(error.to_string()))?;
+    compose::load(project, target, implicit).map_err(|errors| {
+        let lines: Vec<String> = errors.iter().map(ToString::to_string).collect();
+        match &lines[..] {
+            [only] => Failure::usage(only.clone()),
+            _ => Failure::usage(format!(
+                "{} has {} errors:\n  {}",
+                project.files.join(" with "),
+                lines.len(),
+                lines.join("\n  ")
+            )),
+        }
+    })
+}
+
+fn specs_of<'a>(services: &'a [CurrentService], stack: &str) -> impl Iterator<Item = &'a ServiceSpec> {
+    let specs = services.iter().filter(|service| !service.removed).map(|service| &service.spec);
+    specs.filter(move |spec| spec.labels.get(STACK_LABEL).is_some_and(|other| other == stack))
+}
+
+async fn has_earlier_format(context: &CommandContext) -> Result<bool, Failure> {
+    let status =
+        context.client.unary(GetStatusRequest::default(), async |control, request| control.get_status(request).await);
+    let is_earlier = status.await?.format < SAFETY_FORMAT.into();
+    if is_earlier {
+        print_stderr(
+            "note: the stack gets the names and defaults of earlier versions, since `goatctl cluster upgrade` has not run",
+        );
+    }
+    Ok(is_earlier)
+}
+
+fn warn_about_first_rules((first, name): (&Project, &str), (composed, own_name): (&Project, &str)) {
+    let shown = |project: &Project| {
+        Vec::from_iter(project.files.iter().filter_map(|file| file.rsplit('/').next()).map(str::to_owned))
+    };
+    if shown(first) != shown(composed) {
+        let (read, wanted) = (first.files.join(", "), composed.files.join(" -f "));
+        print_stderr(&format!(
+            "warning: this older stack is made from {read}; for the files that Compose reads, use -f {wanted}"
+        ));
+    }
+    if name != own_name {
+        print_stderr(&format!(
+            "warning: this older stack keeps its name {name}; for a new one, use --stack {own_name}"
+        ));
+    }
+}
+
+async fn known_data(context: &CommandContext, current: &[ServiceSpec]) -> Result<BTreeSet<String>, Failure> {
+    let mounted = current.iter().flat_map(|spec| &spec.mounts).map(|mount| mount.source.clone());
+    Ok(volume::list(context).await?.into_iter().map(|volume| volume.name).chain(mounted).collect())
+}

@@ -1,0 +1,92 @@
+//! The versions of a stack's secrets, configs and mounted files. A stored file never changes, so other content gets the name
+//! `NAME.vN`, and with that a new revision of each service that has it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use goat_core::model::FileKind;
+use goat_proto::v1::FileInfo;
+
+use crate::cmd::{CommandContext, file};
+use crate::compose::{STACK_LABEL, Stack, StackFile};
+use crate::exit::Failure;
+
+/// The label of a stored file that only `apply` knows by its name, and that goes when no revision has it.
+const VERSION_LABEL: &str = "goat.version-of";
+const KINDS: [FileKind; 2] = [FileKind::Secret, FileKind::Config];
+
+/// Returns the number of a version of `base`.
+fn version(name: &str, base: &str) -> Option<u64> {
+    let rest = name.strip_prefix(base)?;
+    if rest.is_empty() { Some(1) } else { rest.strip_prefix(".v")?.parse::<u32>().ok().map(u64::from) }
+}
+
+/// A file that the cluster lacks.
+pub struct NewFile {
+    pub file: StackFile,
+    base: String,
+}
+
+/// Gives the services the names of the versions with the project's contents. Returns those that do not exist yet.
+pub async fn choose(context: &CommandContext, stack: &mut Stack) -> Result<Vec<NewFile>, Failure> {
+    let (mut missing, mut listed, mut names) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+    for wanted @ StackFile { kind, name: base, data, .. } in &stack.files {
+        if !listed.contains_key(kind) {
+            listed.insert(*kind, file::list(context, *kind).await?);
+        }
+        let mut versions: Vec<(u64, &FileInfo)> =
+            listed[kind].iter().filter_map(|it| Some((version(&it.name, base)?, it))).collect();
+        versions.sort_by_key(|(number, stored)| (stored.services.is_empty(), std::cmp::Reverse(*number)));
+        let mut found = None;
+        for (_, stored) in versions.iter().filter(|(_, stored)| stored.size_bytes == data.len() as u64) {
+            if found.is_none() && file::has_content(context, *kind, &stored.name, data).await? {
+                found = Some(stored.name.clone());
+            }
+        }
+        let is_foreign =
+            |(number, stored): &(u64, &FileInfo)| *number == 1 && stored.labels.get(STACK_LABEL) != Some(&stack.name);
+        if found.is_none() && wanted.path.is_none() && versions.iter().any(is_foreign) {
+            let message = format!("the {kind} {base} exists with other content, and does not belong to the stack");
+            return Err(
+                Failure::failed(message).with_hint("give it another `name` in the file, or declare it as external")
+            );
+        }
+        let name = found.unwrap_or_else(|| {
+            let newest = versions.iter().map(|(number, _)| *number).max();
+            let name = newest.map_or_else(|| base.clone(), |newest| format!("{base}.v{}", newest + 1));
+            missing.push(NewFile { file: StackFile { name: name.clone(), ..wanted.clone() }, base: base.clone() });
+            name
+        });
+        names.insert((*kind, base.clone()), name);
+    }
+    for file in stack.services.iter_mut().flat_map(|service| &mut service.spec.files) {
+        if let Some(name) = names.get(&(file.kind, file.name.clone())) {
+            file.name.clone_from(name);
+        }
+    }
+    Ok(missing)
+}
+
+pub async fn create(context: &CommandContext, stack: &str, NewFile { file, base }: &NewFile) -> Result<(), Failure> {
+    let mut labels = vec![(STACK_LABEL.to_owned(), stack.to_owned())];
+    labels.extend((file.path.is_some() || file.name != *base).then(|| (VERSION_LABEL.to_owned(), base.clone())));
+    file::store(context, file.kind, &file.name, (file.data.clone(), labels)).await
+}
+
+/// Removes the versions of a stack that it does not use. The managers keep those that a revision has; a later call tries again.
+pub async fn collect(context: &CommandContext, stack: &Stack) -> Result<(), Failure> {
+    let used: BTreeSet<_> =
+        stack.services.iter().flat_map(|service| &service.spec.files).map(|it| (it.kind, &it.name)).collect();
+    for kind in KINDS {
+        for stored in file::list(context, kind).await? {
+            let is_replaced = stack.files.iter().any(|wanted| wanted.kind == kind && wanted.name == stored.name);
+            let is_version = stored.labels.contains_key(VERSION_LABEL) || is_replaced;
+            if is_version
+                && stored.labels.get(STACK_LABEL) == Some(&stack.name)
+                && !used.contains(&(kind, &stored.name))
+            {
+                file::remove_if_unused(context, kind, &stored.name).await?;
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,111 @@
+//! `depends_on` of a service, and the checks of all dependencies together.
+
+use std::collections::BTreeMap;
+
+use goat_core::model::RestartCondition;
+
+use super::field::Field;
+use super::{DependencyCondition, StackService};
+
+/// Returns the name of the service that a field refers to.
+pub fn find(field: &Field<'_>, key: &str, names: &BTreeMap<&str, String>) -> Option<String> {
+    names.get(key).cloned().or_else(|| {
+        field.error(format!("there is no service {key:?}; add it, or select its profile with --profile"));
+        None
+    })
+}
+
+pub fn read(field: &Field<'_>, names: &BTreeMap<&str, String>) -> BTreeMap<String, DependencyCondition> {
+    if !field.is_mapping() {
+        let listed = field.items().into_iter().filter_map(|item| find(&item, &item.text()?, names));
+        return listed.map(|name| (name, DependencyCondition::Created)).collect();
+    }
+    let mut found = BTreeMap::new();
+    for (service, options) in field.entries() {
+        let (mut condition, mut is_required) = (DependencyCondition::Created, true);
+        for (key, option) in options.options() {
+            match (key, option.node.text()) {
+                ("condition", Some("service_started")) => {}
+                ("condition", Some("service_healthy")) => condition = DependencyCondition::Running,
+                ("condition", Some("service_completed_successfully")) => condition = DependencyCondition::Completed,
+                ("condition", _) => {
+                    option.error("expected service_started, service_healthy or service_completed_successfully");
+                }
+                ("required", _) => is_required = option.boolean().unwrap_or(true),
+                // Compose restarts a service to give it the new address of another. Here that address stays.
+                ("restart", _) => {}
+                _ => option.error("expected condition, required or restart"),
+            }
+        }
+        if is_required || names.contains_key(service) {
+            found.extend(find(&options, service, names).map(|name| (name, condition)));
+        }
+    }
+    found
+}
+
+/// `read` is ordered by name.
+pub fn check(services: &Field<'_>, read: &[StackService]) {
+    if read.is_empty() && !services.has_errors() {
+        services.error("no service is enabled; add one, or select a profile with --profile");
+    }
+    for twice in read.windows(2).filter(|pair| pair[0].spec.name == pair[1].spec.name && !services.has_errors()) {
+        services.error(format!("{} is also the name of a step of pre_start; rename the service", twice[0].spec.name));
+    }
+    for (waiting, endless) in endless_dependencies(read) {
+        services.error(format!(
+            "{waiting} waits until {endless} has completed, but that restarts always: set its `restart` to no or on-failure"
+        ));
+    }
+    if let Some(cycle) = find_cycle(read) {
+        services.error(format!("depends_on is circular: {}", cycle.join(" -> ")));
+    }
+}
+
+/// Returns the services that wait for the completion of one that never completes, with its name.
+fn endless_dependencies(services: &[StackService]) -> Vec<(&str, &str)> {
+    let is_endless = |name: &String| {
+        let service = services.iter().find(|service| service.spec.name == *name);
+        service.is_some_and(|service| {
+            matches!(service.spec.restart.condition, RestartCondition::Always | RestartCondition::UnlessStopped)
+        })
+    };
+    let mut found = Vec::new();
+    for service in services {
+        for (name, condition) in &service.dependencies {
+            if *condition == DependencyCondition::Completed && is_endless(name) {
+                found.push((service.spec.name.as_str(), name.as_str()));
+            }
+        }
+    }
+    found
+}
+
+/// Returns the names of services that depend on each other in a circle, the first one also at the end.
+fn find_cycle(services: &[StackService]) -> Option<Vec<String>> {
+    let mut rest: BTreeMap<&str, Vec<&str>> = services
+        .iter()
+        .map(|service| (service.spec.name.as_str(), service.dependencies.keys().map(String::as_str).collect()))
+        .collect();
+    // Services whose dependencies are all gone cannot be part of a circle.
+    loop {
+        let free: Vec<&str> = rest
+            .iter()
+            .filter(|(_, dependencies)| !dependencies.iter().any(|name| rest.contains_key(name)))
+            .map(|(name, _)| *name)
+            .collect();
+        if free.is_empty() {
+            break;
+        }
+        free.iter().for_each(|name| drop(rest.remove(name)));
+    }
+    let mut path = vec![*rest.keys().next()?];
+    loop {
+        let next = *rest.get(path.last()?)?.iter().find(|name| rest.contains_key(*name))?;
+        let seen_at = path.iter().position(|name| *name == next);
+        path.push(next);
+        if let Some(start) = seen_at {
+            return Some(path.split_off(start).into_iter().map(str::to_owned).collect());
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! `pre_start` of a service. Each step is a service that runs once for each change of its spec, with the mounts, networks and
+//! variables of its owner. The managers start the next step, and finally the owner, when it has completed.
+
+use goat_proto::v1;
+
+use super::field::Field;
+use super::service::{Draft, set_image};
+use super::{Context, DependencyCondition, environment};
+use crate::spec::is_global_mode;
+
+/// Returns the steps of a service, and makes it wait for them.
+pub fn read<'a>(owner: &mut Draft<'a>, context: &Context<'_>) -> Vec<Draft<'a>> {
+    let mut steps = Vec::new();
+    for (number, field) in (1..).zip(owner.field.get("pre_start").iter().flat_map(Field::items)) {
+        let mut step = Draft { field, has_replicas: true, ..owner.clone() };
+        step.spec = template(&owner.spec, number);
+        read_step(&mut step, context);
+        owner.spec.after.push(step.spec.name.clone());
+        owner.dependencies.insert(step.spec.name.clone(), DependencyCondition::Created);
+        steps.push(step);
+    }
+    steps
+}
+
+fn template(owner: &v1::ServiceSpec, number: u32) -> v1::ServiceSpec {
+    let mut container = owner.container.clone().unwrap_or_default();
+    container.networks.iter_mut().for_each(|network| network.aliases.clear());
+    container.hostname.clear();
+    container.no_healthcheck = true;
+    let is_global = is_global_mode(&owner.mode);
+    v1::ServiceSpec {
+        name: format!("{}-pre-start-{number}", owner.name),
+        replicas: u32::from(!is_global),
+        mode: if is_global { "global".into() } else { String::new() },
+        restart: Some(v1::RestartPolicy { condition: "no".into(), ..Default::default() }),
+        container: Some(container),
+        // A proxy must not find the step by the labels of its owner.
+        labels: owner.labels.clone().into_iter().filter(|(key, _)| key == super::STACK_LABEL).collect(),
+        command: Vec::new(),
+        args: Vec::new(),
+        ports: Vec::new(),
+        health: None,
+        job: None,
+        update: None,
+        rollback: None,
+        // The owner's tasks have these while it is updated.
+        generic_resources: Default::default(),
+        reservations: None,
+        ..owner.clone()
+    }
+}
+
+fn read_step(step: &mut Draft<'_>, context: &Context<'_>) {
+    environment::add_variables(&step.field, context, &mut step.spec.env);
+    for (key, field) in step.field.options() {
+        let container = step.spec.container.get_or_insert_default();
+        container.nvidia_gpus = false;
+        match key {
+            "command" => step.spec.args = environment::command(&field, context.target.rules),
+            "user" => container.user = field.text().unwrap_or_default(),
+            "working_dir" => container.workdir = field.text().unwrap_or_default(),
+            "privileged" => container.privileged = field.boolean().unwrap_or_default(),
+            "image" => {
+                step.build = None;
+                set_image(&field, &mut step.spec);
+            }
+            "per_replica" if field.boolean() == Some(true) => {
+                field.error("is not supported: a step runs once for all replicas; move it into the entrypoint");
+            }
+            "environment" | "per_replica" => {}
+            _ => field.unsupported(),
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Followers: containers that join a namespace of another service's task on this node, their owner.
+//!
+//! A follower whose owner has ended keeps running in a namespace without a network. It is killed, so that its next task joins the
+//! next owner, here or on another node.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bollard::models::ContainerCreateBody;
+use tokio::sync::Notify;
+use tracing::{debug, info};
+
+use super::{inspect, labels, stop};
+use crate::runtime::Error;
+use crate::runtime::docker::DockerRuntime;
+use crate::runtime::docker::daemon::error::DockerError;
+use crate::runtime::docker::daemon::list_containers;
+use crate::runtime::docker::daemon::timeouts::{self, with_timeout};
+use crate::task::StartRequest;
+
+/// The label with the ids of a follower's owners, separated by blanks.
+const OWNERS: &str = "io.goat.joins";
+/// Time between two checks while there are followers. It covers lost events.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(crate) struct Followers {
+    /// Whether this agent has seen or created one.
+    exist: AtomicBool,
+    is_due: Notify,
+}
+
+impl Followers {
+    pub(crate) fn container_ended(&self) {
+        if self.exist.load(Ordering::Relaxed) {
+            self.is_due.notify_one();
+        }
+    }
+}
+
+/// Replaces the names of services in the modes of namespaces with their newest running containers.
+pub(super) async fn join_owners(
+    runtime: &DockerRuntime,
+    request: &StartRequest,
+    body: &mut ContainerCreateBody,
+) -> Result<(), Error> {
+    let mut owners = Vec::new();
+    for (namespace, service) in request.spec.container.joined_services() {
+        let wanted = vec![labels::node_filter(runtime.node), labels::service_filter(service)];
+        let Some(owner) = list_containers(runtime, wanted, false).await?.into_iter().find_map(|owner| owner.id) else {
+            return Err(Error::Unreachable {
+                problem: format!("no task of {service}, whose namespace this one joins, runs here"),
+            });
+        };
+        let host = body.host_config.get_or_insert_default();
+        let mode = match namespace {
+            "net" => &mut host.network_mode,
+            "pid" => &mut host.pid_mode,
+            _ => &mut host.ipc_mode,
+        };
+        *mode = Some(format!("container:{owner}"));
+        owners.push(owner);
+    }
+    if !owners.is_empty() {
+        body.labels.get_or_insert_default().insert(OWNERS.into(), owners.join(" "));
+        runtime.followers.exist.store(true, Ordering::Relaxed);
+        runtime.followers.is_due.notify_one();
+    }
+    Ok(())
+}
+
+async fn has_lost_an_owner(runtime: &DockerRuntime, owners: Option<&String>) -> Result<bool, Error> {
+    for owner in owners.into_iter().flat_map(|owners| owners.split(' ')) {
+        if !inspect::inspect_by_name(runtime, owner).await?.is_some_and(|owner| owner.is_running()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Has a follower created again if its owner was replaced while it waited for its start.
+pub(crate) async fn check_owners(runtime: &DockerRuntime, request: &StartRequest, id: &str) -> Result<(), Error> {
+    if request.spec.container.joined_services().next().is_none() {
+        return Ok(());
+    }
+    let inspected = with_timeout(timeouts::INSPECT, runtime.client()?.inspect_container(id, None)).await;
+    let labels =
+        inspected.map_err(DockerError::into_start_error)?.config.and_then(|config| config.labels).unwrap_or_default();
+    if has_lost_an_owner(runtime, labels.get(OWNERS)).await? { Err(Error::ContainerMissing) } else { Ok(()) }
+}
+
+/// Kills the followers of ended owners. Never returns.
+pub(crate) async fn watch(runtime: &DockerRuntime) {
+    loop {
+        let has_followers = kill_abandoned(runtime).await.unwrap_or_else(|error| {
+            debug!(%error, "containers in the namespaces of others could not be checked");
+            true
+        });
+        tokio::select! {
+            () = runtime.followers.is_due.notified() => {}
+            () = tokio::time::sleep(CHECK_INTERVAL), if has_followers => {}
+        }
+    }
+}
+
+/// Returns whether any follower has run.
+async fn kill_abandoned(runtime: &DockerRuntime) -> Result<bool, Error> {
+    let running = list_containers(runtime, vec![labels::node_filter(runtime.node), OWNERS.into()], false).await?;
+    for follower in &running {
+        runtime.followers.exist.store(true, Ordering::Relaxed);
+        if let Some(id) = &follower.id
+            && has_lost_an_owner(runtime, follower.labels.as_ref().and_then(|labels| labels.get(OWNERS))).await?
+        {
+            info!(container_id = id, "killing a task, since the task whose namespace it had joined has ended");
+            stop::send_signal(runtime, id, "SIGKILL").await?;
+        }
+    }
+    Ok(!running.is_empty())
+}

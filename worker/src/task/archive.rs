@@ -1,0 +1,68 @@
+//! The content of a secret or config that is a directory.
+
+use std::io::{self, Read};
+use std::path::{Component, PathBuf};
+
+use flate2::read::GzDecoder;
+use goat_core::model::file::MAX_UNPACKED_BYTES;
+use tar::{EntryType, Header};
+
+/// A file, a directory or a symbolic link.
+#[derive(Debug, Clone)]
+pub struct Entry {
+    /// Relative, and inside the directory.
+    pub path: PathBuf,
+    /// With the type, the owner and the mode.
+    pub header: Header,
+    /// The content of a file, or the target of a link.
+    pub data: Vec<u8>,
+}
+
+/// Returns the entries of a tar archive with gzip. They have the present time, so that caches see changed files.
+pub fn read(archive: &[u8]) -> io::Result<Vec<Entry>> {
+    let mut plain = Vec::new();
+    GzDecoder::new(archive).take(MAX_UNPACKED_BYTES as u64 + 1).read_to_end(&mut plain)?;
+    if plain.len() > MAX_UNPACKED_BYTES {
+        return Err(io::Error::other(format!("it is over the limit of {MAX_UNPACKED_BYTES} bytes")));
+    }
+    let mut entries = Vec::new();
+    for entry in tar::Archive::new(&plain[..]).entries()? {
+        let mut entry = entry?;
+        let (path, from) = (entry.path()?.into_owned(), entry.header());
+        let is_plain = matches!(from.entry_type(), EntryType::Regular | EntryType::Directory | EntryType::Symlink);
+        if !is_plain || !path.components().all(|part| matches!(part, Component::Normal(_))) {
+            return Err(io::Error::other(format!("{path:?} is not a file, directory or link inside the directory")));
+        }
+        let header = header(from.entry_type(), (from.uid()?, from.gid()?), from.mode()?);
+        let mut data = entry.link_name_bytes().unwrap_or_default().into_owned();
+        entry.read_to_end(&mut data)?;
+        entries.push(Entry { path, header, data });
+    }
+    Ok(entries)
+}
+
+/// Returns a header with the present time. Nothing can become a setuid program.
+pub fn header(kind: EntryType, (user, group): (u64, u64), mode: u32) -> Header {
+    let mut header = Header::new_gnu();
+    header.set_entry_type(kind);
+    header.set_uid(user);
+    header.set_gid(group);
+    header.set_mode(mode & 0o1777);
+    header.set_size(0);
+    header.set_mtime(goat_system::clock::now_ms() / 1_000);
+    header
+}
+
+/// Returns a tar archive of entries.
+pub fn write(entries: impl IntoIterator<Item = Entry>) -> io::Result<Vec<u8>> {
+    let mut archive = tar::Builder::new(Vec::new());
+    for Entry { path, mut header, data } in entries {
+        if header.entry_type() == EntryType::Symlink {
+            archive.append_link(&mut header, path, &*String::from_utf8_lossy(&data))?;
+        } else {
+            header.set_size(data.len() as u64);
+            archive.append_data(&mut header, path, &data[..])?;
+        }
+    }
+    archive.into_inner()
+}
