@@ -31,6 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use goat_compose_file::Project;
 use goat_core::model::ServiceSpec;
 use goat_core::model::validate::validate_name;
+use goat_proto::images::Hash;
 
 use build::Build;
 use field::{Field, Report};
@@ -47,6 +48,9 @@ pub const STACK_LABEL: &str = goat_core::model::docker_names::STACK_LABEL;
 /// The annotation of services that were made by [`Rules::Compose`].
 pub const RULES_ANNOTATION: &str = "goat.rules";
 
+/// A service's name is a DNS label.
+const MAX_NAME_CHARS: usize = 63;
+
 /// The names and defaults of a stack. It keeps those with which it was created, so that the same file changes nothing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Rules {
@@ -56,7 +60,7 @@ pub enum Rules {
     Compose,
 }
 
-/// What a project is read for.
+/// The stack for which a project is read.
 #[derive(Debug, Clone, Default)]
 pub struct Target {
     pub stack: String,
@@ -225,9 +229,13 @@ fn service_names<'a>(services: &Field<'_>, entries: &[(&'a str, Field<'_>)], sta
     names
 }
 
-/// Returns the name of a service in the cluster: `STACK-SERVICE`.
+/// Returns the name of a service in the cluster: `STACK-SERVICE`. A hash replaces the end of one that is too long.
 fn service_name(stack: &str, service: &str) -> String {
-    format!("{stack}-{}", dns_label(service))
+    let name = format!("{stack}-{}", dns_label(service));
+    if name.len() <= MAX_NAME_CHARS {
+        return name;
+    }
+    format!("{name:.0$}-{1:.8}", MAX_NAME_CHARS - 9, Hash::of(name.as_bytes()))
 }
 
 /// Replaces the characters that a service's name cannot have. Compose files often use `_`.
@@ -243,7 +251,7 @@ fn path_label(path: &str, max_bytes: usize) -> String {
     if label.len() <= max_bytes && path.chars().all(|c| is_kept(c) || c == '/') {
         return label;
     }
-    let hash = goat_proto::images::Hash::of(path.as_bytes());
+    let hash = Hash::of(path.as_bytes());
     let end = label[label.len().saturating_sub(max_bytes.saturating_sub(9))..].trim_matches('.');
     format!("{end}{}{hash:.8}", if end.is_empty() { "" } else { "." })
 }

@@ -207,16 +207,22 @@ fn write_files(dir: &Path, files: &[ServiceFile], contents: &[Vec<u8>]) -> io::R
         let path = dir.join(at.to_string());
         // Left by an earlier attempt.
         if path.exists() {
-            if file.is_archive { fs::remove_dir_all(&path)? } else { fs::remove_file(&path)? }
+            if path.is_dir() { fs::remove_dir_all(&path)? } else { fs::remove_file(&path)? }
         }
-        if file.is_archive {
+        let unpacked = if file.is_archive { crate::task::archive::root_file(content)? } else { None };
+        if file.is_archive && unpacked.is_none() {
             fs::create_dir(&path)?;
             let mut archive = tar::Archive::new(&content[..]);
             archive.set_preserve_permissions(true);
             archive.set_preserve_ownerships(nix::unistd::geteuid().is_root());
             archive.unpack(&path)?;
         } else {
-            OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?.write_all(content)?;
+            OpenOptions::new()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(&path)?
+                .write_all(unpacked.as_ref().unwrap_or(content))?;
         }
         let (user, group) = (file.user_id, file.group_id);
         // An agent without root keeps its own files: they belong to root in its containers.

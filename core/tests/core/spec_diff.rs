@@ -15,9 +15,10 @@ fn full() -> ServiceSpec {
 
 fn leaves(value: &Value, pointer: &str) -> Vec<String> {
     match value {
-        Value::Object(fields) => {
-            fields.iter().flat_map(|(name, inner)| leaves(inner, &format!("{pointer}/{name}"))).collect()
-        }
+        Value::Object(fields) => fields
+            .iter()
+            .flat_map(|(name, inner)| leaves(inner, &format!("{pointer}/{}", name.replace('/', "~1"))))
+            .collect(),
         Value::Array(items) => {
             (0..).zip(items).flat_map(|(at, inner)| leaves(inner, &format!("{pointer}/{at}"))).collect()
         }
@@ -52,7 +53,7 @@ fn a_change_of_any_field_is_found_named_and_merged() {
     for (pointer, changed) in variants() {
         let found = changes(&full(), &changed);
         assert!(
-            found.len() == 1 && pointer.starts_with(&format!("/{}", found[0].path.join("/"))),
+            found.len() == 1 && pointer.replace("~1", "/").starts_with(&format!("/{}", found[0].path.join("/"))),
             "{pointer}: {found:?}"
         );
         let names = changed_fields(&full(), &changed);

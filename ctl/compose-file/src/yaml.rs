@@ -121,7 +121,16 @@ impl Builder<'_> {
             }
         }
         // Keys of the mapping itself take precedence, then earlier merged ones.
-        entries.extend(merged.into_iter().filter(|(key, _)| keys.insert(key.clone())));
+        let resets = entries.iter().enumerate().filter(|(_, (_, own))| own.tag == Tag::Reset);
+        let mut resets: HashMap<String, usize> = resets.map(|(at, (key, _))| (key.clone(), at)).collect();
+        for (key, value) in merged {
+            // As in Compose, `!reset` removes the values of earlier files, and not a merged one.
+            match resets.remove(&key) {
+                Some(at) if value.tag != Tag::Reset => entries[at].1 = Node { tag: Tag::Override, ..value },
+                _ if keys.insert(key.clone()) => entries.push((key, value)),
+                _ => {}
+            }
+        }
         Ok(Value::Mapping(entries))
     }
 }

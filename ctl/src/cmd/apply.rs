@@ -34,7 +34,7 @@ const ATTEMPTS: usize = 5;
 /// Addresses of a service that are shown as text.
 const MAX_SHOWN_ADDRESSES: usize = 12;
 
-/// What the services need, and the cluster lacks.
+/// The objects that the services need, and the cluster lacks.
 struct Additions {
     networks: Vec<CreateNetworkRequest>,
     files: Vec<versions::NewFile>,

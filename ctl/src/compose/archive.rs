@@ -32,11 +32,9 @@ impl Access {
     }
 }
 
-pub fn too_large() -> io::Error {
+fn too_large() -> io::Error {
     let (packed, plain) = (MAX_FILE_BYTES >> 10, MAX_UNPACKED_BYTES >> 20);
-    io::Error::other(format!(
-        "it is over the limit of {packed} KiB for a file, or for a compressed directory of up to {plain} MiB"
-    ))
+    io::Error::other(format!("it is over the limit of {plain} MiB, and of {packed} KiB when compressed"))
 }
 
 /// Whether a directory has nothing to send.
@@ -46,6 +44,12 @@ pub fn is_empty(dir: &Path) -> bool {
 
 fn is_ignored(path: &Path) -> bool {
     path.file_name().is_some_and(|name| IGNORED.iter().any(|ignored| name == *ignored))
+}
+
+/// Returns the content of a file, but no more than an archive can have.
+pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    let mut data = Vec::new();
+    File::open(path)?.take(MAX_UNPACKED_BYTES as u64).read_to_end(&mut data).map(|_| data)
 }
 
 /// Returns a tar archive with gzip. A read-only one gets the mount points of what covers parts of it.
@@ -60,8 +64,24 @@ pub fn pack(dir: &Path, covered: &Covered, is_writable: bool) -> io::Result<Vec<
     for (path, is_dir) in points {
         packer.add(&path, if is_dir { EntryType::Directory } else { EntryType::Regular }, Access(0, 0, 0o755), &[])?;
     }
-    let (plain, mut encoder) = (packer.archive.into_inner()?, GzEncoder::new(Vec::new(), Compression::default()));
-    encoder.write_all(&plain)?;
+    compress(&packer.archive.into_inner()?)
+}
+
+/// Returns an archive whose root is a file.
+pub fn pack_file(content: &[u8]) -> io::Result<Vec<u8>> {
+    let mut packer = Packer {
+        archive: tar::Builder::new(Vec::new()),
+        dir: Path::new(""),
+        covered: &Covered::new(),
+        is_writable: false,
+    };
+    packer.add(Path::new("."), EntryType::Regular, Access(0, 0, 0o444), content)?;
+    compress(&packer.archive.into_inner()?)
+}
+
+fn compress(plain: &[u8]) -> io::Result<Vec<u8>> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+    encoder.write_all(plain)?;
     Some(encoder.finish()?)
         .filter(|packed| packed.len() <= MAX_FILE_BYTES && plain.len() <= MAX_UNPACKED_BYTES)
         .ok_or_else(too_large)
@@ -119,7 +139,7 @@ impl Packer<'_> {
             data = path.read_link()?.into_os_string().into_encoded_bytes();
             EntryType::Symlink
         } else if metadata.is_file() {
-            File::open(path)?.take(MAX_UNPACKED_BYTES as u64).read_to_end(&mut data)?;
+            data = read_file(&path)?;
             EntryType::Regular
         } else {
             return Ok(None);

@@ -53,6 +53,11 @@ impl Build {
     }
 }
 
+/// Returns the processor that a platform needs. WebAssembly needs none.
+pub fn processor(platform: &str) -> Option<&str> {
+    platform.strip_prefix("linux/")?.split('/').next()
+}
+
 fn place(field: &Field<'_>, text: &str) -> PathBuf {
     let is_remote = text.contains("://") || text.starts_with("git@") || text.starts_with("github.com/");
     if is_remote { text.into() } else { field.resolve(text) }

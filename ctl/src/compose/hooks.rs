@@ -4,15 +4,15 @@
 use goat_proto::v1;
 
 use super::field::Field;
-use super::service::{Draft, set_image};
+use super::service::{PartialService, set_image};
 use super::{Context, DependencyCondition, environment};
 use crate::spec::is_global_mode;
 
 /// Returns the steps of a service, and makes it wait for them.
-pub fn read<'a>(owner: &mut Draft<'a>, context: &Context<'_>) -> Vec<Draft<'a>> {
+pub fn read<'a>(owner: &mut PartialService<'a>, context: &Context<'_>) -> Vec<PartialService<'a>> {
     let mut steps = Vec::new();
     for (number, field) in (1..).zip(owner.field.get("pre_start").iter().flat_map(Field::items)) {
-        let mut step = Draft { field, has_replicas: true, ..owner.clone() };
+        let mut step = PartialService { field, has_replicas: true, ..owner.clone() };
         step.spec = template(&owner.spec, number);
         read_step(&mut step, context);
         owner.spec.after.push(step.spec.name.clone());
@@ -29,7 +29,7 @@ fn template(owner: &v1::ServiceSpec, number: u32) -> v1::ServiceSpec {
     container.no_healthcheck = true;
     let is_global = is_global_mode(&owner.mode);
     v1::ServiceSpec {
-        name: format!("{}-pre-start-{number}", owner.name),
+        name: super::service_name(&owner.name, &format!("pre-start-{number}")),
         replicas: u32::from(!is_global),
         mode: if is_global { "global".into() } else { String::new() },
         restart: Some(v1::RestartPolicy { condition: "no".into(), ..Default::default() }),
@@ -50,7 +50,7 @@ fn template(owner: &v1::ServiceSpec, number: u32) -> v1::ServiceSpec {
     }
 }
 
-fn read_step(step: &mut Draft<'_>, context: &Context<'_>) {
+fn read_step(step: &mut PartialService<'_>, context: &Context<'_>) {
     environment::add_variables(&step.field, context, &mut step.spec.env);
     for (key, field) in step.field.options() {
         let container = step.spec.container.get_or_insert_default();

@@ -9,7 +9,6 @@
 //! A directory that has become a volume stays one, whatever happens to it in the project.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -17,10 +16,9 @@ use goat_core::model::MAX_FILE_BYTES;
 use goat_proto::v1;
 
 use super::archive::{self, Access, Covered};
-use super::service::Draft;
+use super::service::PartialService;
 use super::volumes::ProjectPath;
 use super::{Context, path_label};
-use crate::spec::files::read_content;
 
 /// Beginnings of targets that programs only read, unless the mount says `rw`.
 const READ_ONLY_TARGETS: [&str; 4] = ["/etc/", "/usr/local/etc/", "/usr/share/", "/docker-entrypoint"];
@@ -57,7 +55,7 @@ fn classify(uses: &[&ProjectPath<'_>], context: &Context<'_>) -> Kind {
 }
 
 /// Turns the paths of all services into mounts and files. Returns the directories by the names of their volumes.
-pub fn resolve(drafts: &mut [Draft<'_>], context: &Context<'_>) -> BTreeMap<String, String> {
+pub fn resolve(drafts: &mut [PartialService<'_>], context: &Context<'_>) -> BTreeMap<String, String> {
     let mut uses: BTreeMap<&PathBuf, Vec<&ProjectPath<'_>>> = BTreeMap::new();
     drafts.iter().flat_map(|draft| &draft.paths).for_each(|one| uses.entry(&one.path).or_default().push(one));
     let kinds: BTreeMap<PathBuf, (Kind, ProjectPath<'_>)> =
@@ -96,7 +94,7 @@ fn below(targets: &Covered, parent: &str) -> Covered {
 }
 
 /// A service that mounts a directory also sees what others write into its subdirectories.
-fn add_inner_volumes<'a>(draft: &mut Draft<'a>, volumes: &[(&String, &ProjectPath<'a>)]) {
+fn add_inner_volumes<'a>(draft: &mut PartialService<'a>, volumes: &[(&String, &ProjectPath<'a>)]) {
     for outer in draft.paths.clone() {
         for (_, inner) in volumes.iter().filter(|(_, inner)| inner.path != outer.path) {
             let Ok(rest) = inner.path.strip_prefix(&outer.path) else { continue };
@@ -121,18 +119,25 @@ fn add(
     let file = |data: Vec<u8>, is_writable: bool| -> io::Result<v1::ServiceFile> {
         let (Access(user_id, group_id, mode), target) =
             (Access::of(&path.metadata()?, is_writable), mount.target.clone());
-        let is_archive = *kind != Kind::File;
-        Ok(v1::ServiceFile { target, user_id, group_id, mode, is_archive, ..context.files.add_path(relative, data) })
+        Ok(v1::ServiceFile {
+            target,
+            user_id,
+            group_id,
+            mode,
+            is_archive: true,
+            ..context.files.add_path(relative, data)
+        })
     };
     let name = match kind {
         Kind::File if !path.is_file() => return Err(io::Error::other("it is neither a file nor a directory")),
         Kind::File => {
-            let data = Some(read_content(File::open(path)?)?).filter(|data| data.len() <= MAX_FILE_BYTES);
-            let data = data.ok_or_else(archive::too_large)?;
+            let data = archive::read_file(path)?;
             if !mount.read_only && (*is_written || data.is_empty()) {
                 field.warn("a single file is mounted read-only; if the program writes it, mount its directory");
             }
-            spec.files.push(file(data, false)?);
+            let is_archive = data.len() > MAX_FILE_BYTES;
+            let data = if is_archive { archive::pack_file(&data)? } else { data };
+            spec.files.push(v1::ServiceFile { is_archive, ..file(data, false)? });
             return Ok(());
         }
         Kind::ReadOnly => {

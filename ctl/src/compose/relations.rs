@@ -8,11 +8,11 @@ use goat_proto::v1;
 
 use super::dependencies::find;
 use super::field::Field;
-use super::service::Draft;
+use super::service::PartialService;
 use super::{Context, DependencyCondition, StackService, dns_label};
 
 /// Applies `volumes_from`.
-pub fn share_volumes(drafts: &mut [Draft<'_>]) {
+pub fn share_volumes(drafts: &mut [PartialService<'_>]) {
     let mut wishes = Vec::new();
     for (to, draft) in drafts.iter().enumerate() {
         for item in draft.field.get("volumes_from").iter().flat_map(Field::items) {
@@ -40,8 +40,8 @@ pub fn share_volumes(drafts: &mut [Draft<'_>]) {
 }
 
 /// Applies shared namespaces, further names, and the default of `restart`.
-pub fn resolve(drafts: &mut [Draft<'_>], context: &Context<'_>) {
-    let text = |draft: &Draft<'_>, key: &str| draft.field.get(key)?.node.text().map(str::to_owned);
+pub fn resolve(drafts: &mut [PartialService<'_>], context: &Context<'_>) {
+    let text = |draft: &PartialService<'_>, key: &str| draft.field.get(key)?.node.text().map(str::to_owned);
     let containers = drafts.iter().filter_map(|draft| Some((text(draft, "container_name")?, draft.spec.name.clone())));
     let containers: BTreeMap<String, String> = containers.collect();
     let mut aliases = Vec::new();
@@ -58,11 +58,11 @@ pub fn resolve(drafts: &mut [Draft<'_>], context: &Context<'_>) {
         let mut others =
             context.names.iter().map(|(key, name)| (name, *key)).chain(aliases.iter().map(|it| (&it.1, &*it.2)));
         let is_contested = others.any(|(owner, name)| owner != service && is_same(name));
-        let owner = drafts.iter_mut().filter(|draft| draft.spec.name == *service && !is_same(service));
+        let owner = drafts.iter_mut().filter(|draft| draft.spec.name == *service && alias != service);
         let networks = owner.flat_map(|draft| &mut draft.spec.container).flat_map(|options| &mut options.networks);
-        for network in
-            networks.filter(|network| !network.aliases.is_empty() && !network.aliases.iter().any(|it| is_same(it)))
-        {
+        for network in networks.filter(|network| {
+            !network.aliases.is_empty() && !network.aliases.iter().any(|it| it.eq_ignore_ascii_case(alias))
+        }) {
             match (context.follows_compose(), is_contested) {
                 (true, false) => network.aliases.push(alias.clone()),
                 (true, true) => field.warn("is also a name of another service, so it does not lead to this one"),
@@ -93,7 +93,7 @@ pub fn resolve(drafts: &mut [Draft<'_>], context: &Context<'_>) {
 }
 
 /// Returns each link with the service that it leads to, and its name.
-fn read_links<'a>(draft: &mut Draft<'a>, context: &Context<'_>) -> Vec<(Field<'a>, String, String)> {
+fn read_links<'a>(draft: &mut PartialService<'a>, context: &Context<'_>) -> Vec<(Field<'a>, String, String)> {
     let link = |item: Field<'a>| {
         let text = item.text()?;
         let (key, alias) = text.split_once(':').unwrap_or((&text, &text));
@@ -105,7 +105,7 @@ fn read_links<'a>(draft: &mut Draft<'a>, context: &Context<'_>) -> Vec<(Field<'a
 }
 
 /// Replaces the keys and the names of containers in the modes of namespaces by the names of services.
-fn join_namespaces(draft: &mut Draft<'_>, context: &Context<'_>, containers: &BTreeMap<String, String>) {
+fn join_namespaces(draft: &mut PartialService<'_>, context: &Context<'_>, containers: &BTreeMap<String, String>) {
     for (_, mode) in draft.spec.container.iter_mut().flat_map(|options| &mut options.namespaces) {
         let owner = match (mode.strip_prefix(JOINED_SERVICE), mode.strip_prefix("container:")) {
             // An exported file has the full name.

@@ -50,7 +50,7 @@ const CPU_PERIOD: u64 = 100_000;
 
 /// A service that is not complete yet.
 #[derive(Debug, Clone)]
-pub struct Draft<'a> {
+pub struct PartialService<'a> {
     pub key: &'a str,
     pub field: Field<'a>,
     pub spec: v1::ServiceSpec,
@@ -60,7 +60,7 @@ pub struct Draft<'a> {
     pub paths: Vec<ProjectPath<'a>>,
 }
 
-impl Draft<'_> {
+impl PartialService<'_> {
     pub fn is_job(&self) -> bool {
         self.spec.mode.ends_with("job")
     }
@@ -73,11 +73,11 @@ impl Draft<'_> {
 }
 
 /// Reads a service. Errors are reported.
-pub fn read<'a>(key: &'a str, service: &Field<'a>, context: &Context<'a>) -> Draft<'a> {
+pub fn read<'a>(key: &'a str, service: &Field<'a>, context: &Context<'a>) -> PartialService<'a> {
     let name = context.names.get(key).cloned().unwrap_or_default();
     let spec = v1::ServiceSpec { name, replicas: 1, labels: environment::labels(service), ..Default::default() };
     let (has_replicas, dependencies, build, paths) = Default::default();
-    let mut draft = Draft { key, field: service.clone(), spec, has_replicas, dependencies, build, paths };
+    let mut draft = PartialService { key, field: service.clone(), spec, has_replicas, dependencies, build, paths };
     let mut container = ContainerOptions::default();
     for (key, field) in service.options() {
         // A variable that is not set leaves an empty text.
@@ -103,7 +103,9 @@ pub fn read<'a>(key: &'a str, service: &Field<'a>, context: &Context<'a>) -> Dra
 }
 
 /// Returns `None` if the service has errors, which are reported.
-pub fn finish(Draft { field, spec, has_replicas, dependencies, build, .. }: Draft<'_>) -> Option<StackService> {
+pub fn finish(
+    PartialService { field, spec, has_replicas, dependencies, build, .. }: PartialService<'_>,
+) -> Option<StackService> {
     if spec.image.is_empty() && spec.driver.is_empty() {
         field.error("has neither `image` nor `build`; add one");
         return None;
@@ -124,11 +126,11 @@ pub fn set_image(field: &Field<'_>, spec: &mut v1::ServiceSpec) {
 }
 
 /// Reads `build` and `platform`.
-fn read_source(draft: &mut Draft<'_>, context: &Context<'_>) {
+fn read_source(draft: &mut PartialService<'_>, context: &Context<'_>) {
     let text = |key: &str| draft.field.get(key).and_then(|field| field.text()).filter(|text| !text.is_empty());
     let (platform, policy, spec) = (text("platform"), text("pull_policy"), &mut draft.spec);
     if let Some(architecture) =
-        platform.as_ref().and_then(|platform| platform.split('/').nth(1)).filter(|_| context.follows_compose())
+        platform.as_ref().and_then(|platform| build::processor(platform)).filter(|_| context.follows_compose())
     {
         let preferred = values::constraint(&format!("{ARCHITECTURE_LABEL}=={architecture}"));
         spec.affinities.extend(preferred.ok().filter(|preferred| !spec.affinities.contains(preferred)));
@@ -153,7 +155,7 @@ fn read_entry<'a>(
     key: &str,
     field: &Field<'a>,
     context: &Context<'a>,
-    draft: &mut Draft<'a>,
+    draft: &mut PartialService<'a>,
     options: &mut ContainerOptions,
 ) {
     let (spec, rules) = (&mut draft.spec, context.target.rules);

@@ -261,7 +261,7 @@ pub fn file_lines(kind: FileKind, files: &[ServiceFile]) -> String {
             file.mode,
             match (file.is_template, file.is_archive) {
                 (true, _) => ", template",
-                (_, true) => ", directory",
+                (_, true) => ", archive",
                 _ => "",
             }
         ),

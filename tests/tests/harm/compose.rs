@@ -11,14 +11,14 @@ mkdir -p shop/app shop/conf shop/init; cd shop
 echo 'TITLE=Corner Shop, pa$$word' > .env
 echo 'FROM bb:1
 COPY version /www/' > app/Dockerfile
-echo one > app/version; echo first > proxy.conf; echo seed > init/rows; echo nested > conf/a
+echo one > app/version; echo first > proxy.conf; echo seed > init/rows; echo nested > conf/a; yes | head -c 2M > large
 cat > compose.yaml <<'END'
 x-common: &common {image: "bb:1", stop_grace_period: 0s}
 services:
   proxy:
     <<: *common
     command: httpd -f -p 80 -h /www
-    volumes: ["./proxy.conf:/www/conf", "./conf:/etc/shop"]
+    volumes: ["./proxy.conf:/www/conf", "./conf:/etc/shop", "./large:/etc/shop/large"]
     depends_on: [app]
   app:
     build: app
@@ -34,7 +34,7 @@ services:
     volumes: ["./data:/data", "./init:/init", /anonymous]
     pre_start: [{command: [sh, -c, "echo step >> /data/ready"]}]
 END
-echo 'services: {proxy: {ports: ["8080:80"]}}' > compose.override.yaml
+echo '{x-goat: {ports: ingress}, services: {proxy: {ports: ["8080:80"]}}}' > compose.override.yaml
 "#;
 
 #[test]
@@ -45,9 +45,17 @@ fn a_project_runs_at_once_and_its_changes_roll_out_and_back() {
     site.ok(SHOP);
     let plan = apply();
     assert!(plan.contains("data is writable, so it is data on one node"), "{plan}");
-    let address = plan.lines().find_map(|line| line.strip_prefix("shop-proxy  answers at ")).expect("it has a port");
-    assert_eq!(site.ok(&format!("outside curl -sS http://{address}/conf")), "first");
-    assert_eq!(inside("proxy", "wget -qO- http://shop_app/version; cat /etc/shop/a"), "one\nnested");
+    let addresses = plan.lines().find_map(|line| line.strip_prefix("shop-proxy  answers at ")).expect("it has a port");
+    assert_eq!(addresses.split(", ").count(), 3, "{plan}");
+    for address in addresses.split(", ") {
+        site.until("the address answers", || {
+            site.run(&format!("outside curl -sS -m 5 http://{address}/conf")).out == "first"
+        });
+    }
+    assert_eq!(
+        inside("proxy", "wget -qO- http://shop_app/version; cat /etc/shop/a; wc -c </etc/shop/large"),
+        "one\nnested\n2097152"
+    );
     assert_eq!(inside("app", "echo $TITLE"), "Corner Shop, pa$word");
     assert_eq!(site.ok("goatctl stack export shop | grep -c \"$W\" || true"), "0");
     assert!(apply().contains("nothing to do"));
@@ -118,6 +126,8 @@ fn a_push_sends_only_what_has_changed() {
     site.ok("goatctl service create -q --monitor 0 --name big --constraint node.name==w2 --stop-grace 0s big:1 -- sleep 9999");
     assert_eq!(site.ok("goatctl exec big.1 -- md5sum /b | cut -c-32"), site.ok("md5sum big/b | cut -c-32"));
     site.fails("goatctl image rm big:1", 1, "service big runs the image");
-    let foreign = "tar -C image -c . | docker import --platform linux/s390x - other:1; goatctl image push other:1";
+    let foreign = r#"echo '{"architecture": "s390x", "os": "linux", "rootfs": {"type": "layers"}}' > config.json
+        echo '[{"Config": "config.json", "RepoTags": ["other:1"], "Layers": []}]' > manifest.json
+        tar -c config.json manifest.json | docker load; goatctl image push other:1"#;
     site.fails(&format!("{BUILDER}; {foreign}"), 1, "is for s390x");
 }

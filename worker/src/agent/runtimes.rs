@@ -114,6 +114,10 @@ pub(super) async fn with_platform(
         (WIREGUARD_KEY_LABEL, key.map(|key| key.public)),
         (USED_SUBNETS_LABEL, machine::used_subnets().await),
         (FINDINGS_LABEL, findings),
+        (
+            "node.publish_address",
+            (config.publish_address != config.address).then(|| config.publish_address.to_string()),
+        ),
         (FURTHER_SLICES_LABEL, Some(true.to_string())),
     ] {
         labels.extend(value.filter(|_| labels.len() < MAX_LABELS).map(|value| (label.to_owned(), value)));

@@ -1,7 +1,7 @@
-//! The content of a secret or config that is a directory.
+//! The content of a secret or config that is a directory, or a large file: then the only entry is the file `.`.
 
 use std::io::{self, Read};
-use std::path::{Component, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use flate2::read::GzDecoder;
 use goat_core::model::file::MAX_UNPACKED_BYTES;
@@ -30,7 +30,8 @@ pub fn read(archive: &[u8]) -> io::Result<Vec<Entry>> {
         let mut entry = entry?;
         let (path, from) = (entry.path()?.into_owned(), entry.header());
         let is_plain = matches!(from.entry_type(), EntryType::Regular | EntryType::Directory | EntryType::Symlink);
-        if !is_plain || !path.components().all(|part| matches!(part, Component::Normal(_))) {
+        let is_root_file = from.entry_type().is_file() && path == Path::new(".");
+        if !is_root_file && (!is_plain || !path.components().all(|part| matches!(part, Component::Normal(_)))) {
             return Err(io::Error::other(format!("{path:?} is not a file, directory or link inside the directory")));
         }
         let header = header(from.entry_type(), (from.uid()?, from.gid()?), from.mode()?);
@@ -39,6 +40,15 @@ pub fn read(archive: &[u8]) -> io::Result<Vec<Entry>> {
         entries.push(Entry { path, header, data });
     }
     Ok(entries)
+}
+
+/// Returns the content of a plain tar archive whose root is a file.
+pub fn root_file(archive: &[u8]) -> io::Result<Option<Vec<u8>>> {
+    let (mut archive, mut data) = (tar::Archive::new(archive), Vec::new());
+    match archive.entries()?.next().transpose()?.filter(|entry| *entry.path_bytes() == *b".") {
+        Some(mut entry) => entry.read_to_end(&mut data).map(|_| Some(data)),
+        None => Ok(None),
+    }
 }
 
 /// Returns a header with the present time. Nothing can become a setuid program.

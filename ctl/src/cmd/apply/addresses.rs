@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
+use goat_core::model::network::TUNNEL_ADDRESS_LABEL;
 use goat_proto::convert::INGRESS_MODE;
 use goat_proto::v1::{ListNodesRequest, ListServicesRequest, ListTasksRequest, Node, Port};
 
@@ -37,12 +38,21 @@ pub async fn find(client: &Client, stack: &str) -> Result<Vec<(String, Vec<Strin
 }
 
 fn address(port: &Port, node: &Node) -> String {
-    let own = port.host_ip().parse::<IpAddr>().ok().filter(|ip| !ip.is_unspecified());
-    let place = match own.or(node.address.parse().ok()) {
-        Some(ip) => SocketAddr::new(ip, port.host_port as u16).to_string(),
-        None => format!("{}:{}", node.address, port.host_port),
+    let parse = |text: &str| text.parse::<IpAddr>().ok();
+    let label = |name: &str| node.labels.get(name).and_then(|text| parse(text));
+    let own = parse(&node.address);
+    let is_on_all = |ip: &IpAddr| ip.is_unspecified() || port.mode == INGRESS_MODE;
+    let bound = parse(port.host_ip()).or(label("node.publish_address")).or(own);
+    let ip = if bound.as_ref().is_none_or(is_on_all) {
+        own.filter(|ip| !ip.is_loopback()).or(label(TUNNEL_ADDRESS_LABEL)).or(own)
+    } else {
+        bound
     };
+    let place = ip.map_or_else(
+        || format!("{}:{}", node.address, port.host_port),
+        |ip| SocketAddr::new(ip, port.host_port as u16).to_string(),
+    );
     let protocol = if matches!(&*port.protocol, "" | "tcp") { String::new() } else { format!("/{}", port.protocol) };
-    let only = if own.is_some_and(|ip| ip.is_loopback()) { format!(" on {}", node.name) } else { String::new() };
+    let only = if ip.is_some_and(|ip| ip.is_loopback()) { format!(" on {}", node.name) } else { String::new() };
     format!("{place}{protocol}{only}")
 }

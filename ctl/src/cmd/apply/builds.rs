@@ -14,7 +14,7 @@ use crate::cmd::CommandContext;
 use crate::cmd::image::{docker, push};
 use crate::cmd::images::ImageResolver;
 use crate::compose::Stack;
-use crate::compose::build::{Build, When};
+use crate::compose::build::{Build, When, processor};
 use crate::exit::{Failure, print_stderr};
 
 /// The images that are built, by their names.
@@ -68,7 +68,7 @@ impl Builds {
         }
         for (name, build) in &builds {
             docker::check()?;
-            let architecture = build.platform.as_ref().and_then(|platform| platform.split('/').nth(1));
+            let architecture = build.platform.as_deref().and_then(processor);
             push::plan(&context.client, name, architecture.unwrap_or_default()).await?;
         }
         for spec in

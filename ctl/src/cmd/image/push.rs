@@ -50,9 +50,14 @@ pub async fn plan(client: &Client, name: &str, architecture: &str) -> Result<Vec
 
 /// Pushes an image of the user's Docker. One without a tag stays as long as a revision has it.
 pub async fn push(client: &Client, name: &str, is_tagged: bool) -> Result<Pushed, Failure> {
-    let local = docker::inspect(name)?;
-    if local.os != "linux" {
-        return Err(Failure::failed(format!("the image {name} is for {}; build it with --platform linux", local.os)));
+    let mut local = docker::inspect(name)?;
+    match &*local.os {
+        "linux" => {}
+        // WebAssembly runs on any processor.
+        "wasi" | "wasip1" => local.architecture.clear(),
+        other => {
+            return Err(Failure::failed(format!("the image {name} is for {other}; build it with --platform linux")));
+        }
     }
     plan(client, name, &local.architecture).await?;
     let mut upload = Upload { client, name, local: &local, sent_bytes: 0 };

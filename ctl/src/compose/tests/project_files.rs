@@ -50,7 +50,7 @@ fn local_files_never_reach_the_data_of_the_cluster() {
 
 #[test]
 fn a_database_and_a_large_file_are_refused_with_a_remedy() {
-    let large = vec![0; goat_core::model::MAX_FILE_BYTES + 1];
+    let large = vec![0; goat_core::model::file::MAX_UNPACKED_BYTES];
     for (content, volume, expected) in
         [(&b"SQLite format 3\0"[..], "./d:/d", "a database"), (&large, "./d/f:/f", "500 KiB")]
     {
