@@ -13,7 +13,7 @@ pub fn read<'a>(owner: &mut PartialService<'a>, context: &Context<'_>) -> Vec<Pa
     let mut steps = Vec::new();
     for (number, field) in (1..).zip(owner.field.get("pre_start").iter().flat_map(Field::items)) {
         let mut step = PartialService { field, has_replicas: true, ..owner.clone() };
-        step.spec = template(&owner.spec, number);
+        step.spec = template(&owner.spec, number, &context.target.stack);
         read_step(&mut step, context);
         owner.spec.after.push(step.spec.name.clone());
         owner.dependencies.insert(step.spec.name.clone(), DependencyCondition::Created);
@@ -22,14 +22,19 @@ pub fn read<'a>(owner: &mut PartialService<'a>, context: &Context<'_>) -> Vec<Pa
     steps
 }
 
-fn template(owner: &v1::ServiceSpec, number: u32) -> v1::ServiceSpec {
+fn template(owner: &v1::ServiceSpec, number: u32, stack: &str) -> v1::ServiceSpec {
     let mut container = owner.container.clone().unwrap_or_default();
-    container.networks.iter_mut().for_each(|network| network.aliases.clear());
+    let name = super::service_name(&owner.name, &format!("pre-start-{number}"));
+    // Like any service, the step has its key as its only alias.
+    let key = name.strip_prefix(&format!("{stack}-")).unwrap_or(&name);
+    for network in container.networks.iter_mut().filter(|network| !network.aliases.is_empty()) {
+        network.aliases = vec![key.to_owned()];
+    }
     container.hostname.clear();
     container.no_healthcheck = true;
     let is_global = is_global_mode(&owner.mode);
     v1::ServiceSpec {
-        name: super::service_name(&owner.name, &format!("pre-start-{number}")),
+        name,
         replicas: u32::from(!is_global),
         mode: if is_global { "global".into() } else { String::new() },
         restart: Some(v1::RestartPolicy { condition: "no".into(), ..Default::default() }),

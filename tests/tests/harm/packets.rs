@@ -77,7 +77,7 @@ fn the_rules_of_the_operator_come_first(site: &Site) {
 #[test]
 fn a_small_subnet_is_filled_and_a_blocked_tunnel_is_named() {
     let Some(site) = Site::up(1, 2) else { return };
-    let virtual_ip = "10.9.0.56";
+    let virtual_ip = "10.9.0.57";
     // Six virtual IPs fit into the first eighth of the subnet, and five tasks into each other one.
     site.ok(&format!(
         "goatctl network create --subnet 10.9.0.0/26 --ipv6 lan
