@@ -10,6 +10,7 @@ import tarfile
 from functools import partial
 from pathlib import Path
 
+import stacks
 from cluster import (
     FIRST_RELEASE,
     FIXTURES,
@@ -96,11 +97,14 @@ def upgrade(commit: str, today: Path) -> None:
         cluster.goatctl(f"{PROCESS} --name fenced --on-disconnect stop {old_wait} sleep 100000")
         if commit == SECOND_RELEASE:
             cluster.goatctl(f"{PROCESS} --name agent --mode global {old_wait} sleep 100000")
+            stacks.deploy(cluster, old)
         original = tasks(cluster)
 
         def check(step: str) -> None:
             cluster.wait_for_managers()
             use(cluster, old, old_wait)
+            if commit == SECOND_RELEASE:
+                stacks.check_unchanged(cluster, today)
             assert tasks(cluster) == original, f"{step}: tasks were {original}, and are {tasks(cluster)}"
             assert all(Path("/proc", pid.removeprefix("pid:")).exists() for _, _, pid in original), step
             print(f"{commit}: {step}: the old goatctl works, and all {len(original)} tasks run as before", flush=True)
@@ -131,6 +135,8 @@ def upgrade(commit: str, today: Path) -> None:
         cluster.start("w2", today)
         check("all members new")
         use(cluster, today, "--monitor 0")
+        if commit == SECOND_RELEASE:
+            stacks.check_misread_value_is_corrected(cluster, old, today)
         check_unknown_options_stay(cluster, old)
         print(f"{commit}: `service update --env A=1` by the old goatctl keeps all other options", flush=True)
 

@@ -94,3 +94,21 @@ fn the_first_rules_read_one_file_and_no_name_from_a_variable() {
         assert_eq!((project.name.as_str(), project.root.get("a").and_then(Node::text)), expected);
     }
 }
+
+#[test]
+fn a_file_may_end_without_a_line_break() {
+    for (text, expected) in [
+        ("a: |\n  x\n  y", "x\ny"),
+        ("a: >\n  x\n  y", "x y"),
+        ("a: |+\n  x\n\n  ", "x\n\n"),
+        ("a: |\n  x\n ", "x\n"),
+        ("a: |-\n  x", "x"),
+        ("a: |", ""),
+        ("a: x", "x"),
+    ] {
+        let project = load(&[("compose.yaml", text)]).expect(text);
+        assert_eq!(project.root.get("a").and_then(Node::text), Some(expected), "{text}");
+    }
+    assert!(error(&[("compose.yaml", "a: \"x\\")]).contains("unexpected end of stream"));
+    assert!(error(&[("compose.yaml", "a: [!reset, b]\n")]).starts_with("compose.yaml:1:5: a tag after this"));
+}

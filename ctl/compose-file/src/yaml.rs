@@ -1,7 +1,9 @@
 //! Parses YAML with a port of the parser that Compose uses, and resolves aliases and merge keys.
 
 use std::collections::{HashMap, HashSet};
+use std::panic::{self, AssertUnwindSafe};
 use std::rc::Rc;
+use std::sync::Once;
 
 use libyaml_safer::{EventData, Mark, Parser, ScalarStyle};
 
@@ -12,6 +14,8 @@ const MAX_DEPTH: usize = 32;
 /// Maximum number of documents in a file.
 const MAX_DOCUMENTS: usize = 64;
 const MERGE_KEY: &str = "<<";
+/// The parser panics at the end of some files that lack a final line break. This break stays recognizable in a block of text.
+const ADDED_BREAK: char = '\u{2028}';
 
 /// Returns the documents of a file, except empty ones.
 pub fn parse(text: &str, origin: &Rc<Origin>) -> Result<Vec<Node>, Error> {
@@ -19,9 +23,13 @@ pub fn parse(text: &str, origin: &Rc<Origin>) -> Result<Vec<Node>, Error> {
 }
 
 pub(crate) fn parse_within(text: &str, origin: &Rc<Origin>, budget: &mut Budget) -> Result<Vec<Node>, Error> {
+    hide_panics_of_parser();
+    let has_added_break = !text.ends_with(['\n', ADDED_BREAK]);
+    let text = if has_added_break { format!("{text}{ADDED_BREAK}") } else { text.to_owned() };
     let mut parser = Parser::new();
     parser.set_input(text.as_bytes());
-    let mut builder = Builder { parser, origin, anchors: HashMap::new(), budget };
+    let added_end = has_added_break.then_some(text.len() as u64);
+    let mut builder = Builder { parser, added_end, reached: Mark::default(), origin, anchors: HashMap::new(), budget };
     let mut documents = Vec::new();
     loop {
         match builder.next()? {
@@ -37,8 +45,25 @@ pub(crate) fn parse_within(text: &str, origin: &Rc<Origin>, budget: &mut Budget)
     }
 }
 
+/// The parser panics at a tag before a comma, as in `[!reset, a]`. That is reported as an error of the file.
+fn hide_panics_of_parser() {
+    static HIDDEN: Once = Once::new();
+    HIDDEN.call_once(|| {
+        let earlier = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            if !info.location().is_some_and(|location| location.file().contains("libyaml-safer")) {
+                earlier(info);
+            }
+        }));
+    });
+}
+
 struct Builder<'a> {
     parser: Parser<&'a [u8]>,
+    /// The length of the input, if it ends with `ADDED_BREAK`.
+    added_end: Option<u64>,
+    /// The end of the last event.
+    reached: Mark,
     origin: &'a Rc<Origin>,
     anchors: HashMap<String, Node>,
     budget: &'a mut Budget,
@@ -50,8 +75,21 @@ impl Builder<'_> {
     }
 
     fn next(&mut self) -> Result<(EventData, Position), Error> {
-        match self.parser.parse() {
-            Ok(event) => Ok((event.data, self.position(event.start_mark))),
+        let Ok(parsed) = panic::catch_unwind(AssertUnwindSafe(|| self.parser.parse())) else {
+            let problem = "a tag after this position has no value; put a text that starts with ! in quotes";
+            return Err(Error::at(self.position(self.reached), problem));
+        };
+        match parsed {
+            Ok(mut event) => {
+                self.reached = event.end_mark;
+                if let EventData::Scalar { value, .. } = &mut event.data
+                    && Some(event.end_mark.index) == self.added_end
+                    && value.ends_with(ADDED_BREAK)
+                {
+                    value.pop();
+                }
+                Ok((event.data, self.position(event.start_mark)))
+            }
             Err(error) => {
                 let problem =
                     [error.context(), Some(error.problem())].into_iter().flatten().collect::<Vec<_>>().join(": ");

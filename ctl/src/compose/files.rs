@@ -1,6 +1,7 @@
 //! The `secrets` and `configs` of a stack, their use by services, and the files of the project that are sent like them.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fs::File;
 
 use goat_core::model::{FileKind, MAX_FILE_BYTES};
@@ -25,25 +26,44 @@ pub struct StackFile {
     pub path: Option<String>,
 }
 
-/// Reads a declaration only if a service uses it.
 #[derive(Debug)]
 pub struct Files<'a> {
     stack: &'a str,
     secrets: Option<Field<'a>>,
     configs: Option<Field<'a>>,
     contents: RefCell<Vec<StackFile>>,
+    /// The keys of the declarations that services use.
+    used: RefCell<BTreeSet<(FileKind, String)>>,
+}
+
+/// Whether a declaration has a content that can be read and stored.
+fn has_content(declared: &Field<'_>) -> bool {
+    let text = |option| declared.get(option)?.text();
+    let content = |path: String| File::open(declared.resolve(&path)).and_then(files::read_content).ok();
+    text("content").is_some()
+        || text("environment").is_some_and(|name| declared.origin().variables.contains_key(&name))
+        || text("file").and_then(content).is_some_and(|data| (1..=MAX_FILE_BYTES).contains(&data.len()))
 }
 
 impl<'a> Files<'a> {
     pub fn new(root: &Field<'a>, stack: &'a str) -> Self {
-        Self { stack, secrets: root.get("secrets"), configs: root.get("configs"), contents: RefCell::default() }
+        let (secrets, configs) = (root.get("secrets"), root.get("configs"));
+        Self { stack, secrets, configs, contents: RefCell::default(), used: RefCell::default() }
     }
 
     pub const fn declared_secrets(&self) -> Option<&Field<'a>> {
         self.secrets.as_ref()
     }
 
+    /// Includes those that no service uses, since other stacks can. As in Compose, their content may be missing.
     pub fn into_contents(self) -> Vec<StackFile> {
+        for (kind, declarations) in [(FileKind::Secret, &self.secrets), (FileKind::Config, &self.configs)] {
+            for (key, declared) in declarations.iter().flat_map(Field::entries) {
+                if has_content(&declared) && !self.used.borrow().contains(&(kind, key.to_owned())) {
+                    self.read_declaration(kind, key, &declared);
+                }
+            }
+        }
         self.contents.into_inner()
     }
 
@@ -75,6 +95,7 @@ impl<'a> Files<'a> {
             return None;
         };
         let name = self.read_declaration(kind, &key, &declared);
+        self.used.borrow_mut().insert((kind, key.clone()));
         let target = item.get("target").map_or(Some(key), |target| target.text())?;
         let mut file =
             files::parse(kind, &format!("source={name},target={target}")).map_err(|error| item.error(error)).ok()?;

@@ -110,7 +110,9 @@ impl SecureManager {
 pub(crate) fn methods() -> Vec<String> {
     let set = FileDescriptorSet::decode(goat_proto::DESCRIPTORS).expect("the descriptors are valid");
     let services = set.file.iter().flat_map(|file| file.service.iter().map(move |service| (file.package(), service)));
+    // Agents serve that one.
     services
+        .filter(|(_, service)| service.name() != "ImageStore")
         .flat_map(|(package, service)| {
             service.method.iter().map(move |method| format!("/{package}.{}/{}", service.name(), method.name()))
         })
@@ -154,9 +156,10 @@ async fn every_role_may_call_what_it_needs_and_nothing_else() {
                 Some("Presence") => role == "manager" || (role == "worker" && method.ends_with("/Ping")),
                 Some("Exec") if method.ends_with("/AttachCommand") => role == "manager" || role == "worker",
                 Some("Files") if method.contains("/GetTask") => role == "manager" || role == "worker",
+                Some("Images") if method.ends_with("/FindImage") => role == "manager" || role == "worker",
                 Some("Identity") if method.contains("/Join") => true,
                 Some("Identity") if method.ends_with("/Renew") => role != "nobody",
-                Some("Identity" | "Control" | "Files" | "Networks" | "Exec" | "Docker") => {
+                Some("Identity" | "Control" | "Files" | "Networks" | "Exec" | "Docker" | "Images" | "Stacks") => {
                     role == "manager" || role == "client"
                 }
                 other => panic!("a service that is not in this test: {other:?}"),

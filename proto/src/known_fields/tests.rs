@@ -94,7 +94,13 @@ fn clients_without_a_declaration_change_only_what_they_know() {
 
 #[test]
 fn a_client_erases_the_fields_that_it_knows() {
-    assert_eq!(changed_by(FORMAT_12_FIELDS, &full(), |spec| spec.container = None).container, None);
+    let of_format_12 = seen_by(&fields(FORMAT_12_FIELDS), &full());
+    assert_eq!(changed_by(FORMAT_12_FIELDS, &of_format_12, |spec| spec.container = None).container, None);
+    let v1::ContainerOptions { domainname, device_cgroup_rules, oom_kill_disable, tmpfs_options, .. } =
+        full().container.expect("every field is set");
+    let later =
+        v1::ContainerOptions { domainname, device_cgroup_rules, oom_kill_disable, tmpfs_options, ..Default::default() };
+    assert_eq!(changed_by(FORMAT_12_FIELDS, &full(), |spec| spec.container = None).container, Some(later));
     let empty = v1::ServiceSpec::default();
     let known = KnownFields::of_sender(declare(Request::new(())).metadata(), &empty).expect("the declaration is valid");
     assert!(known.is_complete());

@@ -73,7 +73,7 @@ fn tasks_that_never_become_ready_or_cannot_start_are_retried_with_delays_and_a_r
     let (code, _, err) = cluster
         .run(&[&create[..], &["--name", "x", "--health-tcp", "1"], &["--health-interval", "0s", "/bin/true"]].concat());
     assert!(code == 2 && err.contains("--health-interval: must be above 0"), "{err}");
-    let late = ["--health-interval", "1s", "--health-timeout", "2s", "/bin/true"];
+    let late = ["--health-interval", "1s", "--health-timeout", "25h", "/bin/true"];
     let (code, _, err) = cluster.run(&[&create[..], &["--name", "x", "--health-tcp", "1"], &late].concat());
-    assert!(code == 2 && err.contains("--health-timeout: 2000 ms must be"), "{err}");
+    assert!(code == 2 && err.contains("--health-timeout: 90000000 ms is over the limit"), "{err}");
 }

@@ -149,8 +149,8 @@ fn errors_name_the_option_and_the_value_that_the_user_entered() {
     };
     refused(&["--limit-memory", "1MiB"], "error: --limit-memory: 1048576 is below");
     refused(
-        &["--health-tcp", "80", "--health-timeout", "20s"],
-        "error: --health-timeout: 20000 ms must be above 0 and at most --health-interval",
+        &["--health-tcp", "80", "--health-timeout", "25h"],
+        "error: --health-timeout: 90000000 ms is over the limit of one day",
     );
     refused(&["--name", "X"], "error: --name: \"X\" is not a valid name");
     for source in ["./data", "data/sub", "~/x"] {
@@ -198,7 +198,7 @@ fn a_compose_file_is_deployed_in_order_changed_and_left_alone() {
     let (code, out, err) =
         apply(&cluster, &COMPOSE_FILE.replace("on-failure", "on-failure\n    isolation: hyperv"), &[]);
     assert_eq!((code, out.as_str()), (2, ""), "{err}");
-    assert!(err.contains("shop.yaml:6:5: services.migrate.isolation: is unknown, or not supported yet"), "{err}");
+    assert!(err.contains("shop.yaml:6:5: services.migrate.isolation: is unknown, or not supported;"), "{err}");
     assert_eq!(rows(&cluster.json(&["service", "ls"])).len(), 0, "nothing was deployed");
 
     let (code, out, err) = apply(&cluster, COMPOSE_FILE, &["--message", "first"]);

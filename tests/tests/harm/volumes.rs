@@ -47,8 +47,8 @@ END
              goatctl apply -f my_app --dry-run"
         )
     };
-    site.fails(&file(""), 2, "start-first would let two tasks write the volume \"my-app_v\"");
-    site.fails(&file(", consistency: shared"), 0, "but my_app_v by Docker Compose");
+    site.fails(&file(""), 2, "start-first would let two tasks write the volume \"my_app_v\"");
+    assert!(site.ok(&file(", consistency: shared")).contains("+ my-app-db"));
 
     site.ok(&format!(
         "{docker} --stop-grace-period 0s --mount source=first,target=/data,consistency=shared bb:1 sleep 9999"

@@ -29,6 +29,7 @@ pub struct NewFile {
 /// Gives the services the names of the versions with the project's contents. Returns those that do not exist yet.
 pub async fn choose(context: &CommandContext, stack: &mut Stack) -> Result<Vec<NewFile>, Failure> {
     let (mut missing, mut listed, mut names) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+    let used: BTreeSet<_> = used_files(stack).map(|(kind, name)| (kind, name.clone())).collect();
     for wanted @ StackFile { kind, name: base, data, .. } in &stack.files {
         if !listed.contains_key(kind) {
             listed.insert(*kind, file::list(context, *kind).await?);
@@ -50,6 +51,12 @@ pub async fn choose(context: &CommandContext, stack: &mut Stack) -> Result<Vec<N
                 Failure::failed(message).with_hint("give it another `name` in the file, or declare it as external")
             );
         }
+        // Its users would not get a new version.
+        if found.is_none() && !used.contains(&(*kind, base.clone())) && !versions.is_empty() {
+            let message = format!("the {kind} {base} exists with other content, and no service of the stack uses it");
+            let hint = format!("give it another `name` in the file, or remove it first with `goatctl {kind} rm`");
+            return Err(Failure::failed(message).with_hint(hint));
+        }
         let name = found.unwrap_or_else(|| {
             let newest = versions.iter().map(|(number, _)| *number).max();
             let name = newest.map_or_else(|| base.clone(), |newest| format!("{base}.v{}", newest + 1));
@@ -63,7 +70,13 @@ pub async fn choose(context: &CommandContext, stack: &mut Stack) -> Result<Vec<N
             file.name.clone_from(name);
         }
     }
+    // `collect` must leave the others.
+    stack.files.retain(|file| used.contains(&(file.kind, file.name.clone())));
     Ok(missing)
+}
+
+fn used_files(stack: &Stack) -> impl Iterator<Item = (FileKind, &String)> {
+    stack.services.iter().flat_map(|service| &service.spec.files).map(|file| (file.kind, &file.name))
 }
 
 pub async fn create(context: &CommandContext, stack: &str, NewFile { file, base }: &NewFile) -> Result<(), Failure> {
@@ -74,8 +87,7 @@ pub async fn create(context: &CommandContext, stack: &str, NewFile { file, base 
 
 /// Removes the versions of a stack that it does not use. The managers keep those that a revision has; a later call tries again.
 pub async fn collect(context: &CommandContext, stack: &Stack) -> Result<(), Failure> {
-    let used: BTreeSet<_> =
-        stack.services.iter().flat_map(|service| &service.spec.files).map(|it| (it.kind, &it.name)).collect();
+    let used: BTreeSet<_> = used_files(stack).collect();
     for kind in KINDS {
         for stored in file::list(context, kind).await? {
             let is_replaced = stack.files.iter().any(|wanted| wanted.kind == kind && wanted.name == stored.name);

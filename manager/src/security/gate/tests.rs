@@ -8,12 +8,12 @@ use tonic::Code;
 
 use super::*;
 
-/// Every method in the `.proto` files.
+/// Every method in the `.proto` files, except those that agents serve.
 fn methods() -> BTreeSet<String> {
     let set = prost_types::FileDescriptorSet::decode(goat_proto::DESCRIPTORS).expect("the descriptors are valid");
     let mut methods = BTreeSet::new();
     for file in set.file {
-        for service in &file.service {
+        for service in file.service.iter().filter(|service| service.name() != "ImageStore") {
             let path = |method: &prost_types::MethodDescriptorProto| {
                 format!("/{}.{}/{}", file.package(), service.name(), method.name())
             };
@@ -47,9 +47,12 @@ fn every_role_may_call_exactly_the_methods_of_its_services() {
             Some("Presence") => [true, true, false, false],
             Some("Exec") if method.ends_with("/AttachCommand") => [true, true, false, false],
             Some("Files") if method.contains("/GetTask") => [true, true, false, false],
+            Some("Images") if method.ends_with("/FindImage") => [true, true, false, false],
             Some("Identity") if method.contains("/Join") => [true; 4],
             Some("Identity") if method.ends_with("/Renew") => [true, true, true, false],
-            Some("Identity" | "Control" | "Files" | "Networks" | "Exec" | "Docker") => [true, false, true, false],
+            Some("Identity" | "Control" | "Files" | "Networks" | "Exec" | "Docker" | "Images" | "Stacks") => {
+                [true, false, true, false]
+            }
             other => panic!("a service that is not in this test: {other:?}"),
         };
         assert_eq!(is_let_in, wanted, "{method}: manager, worker, client, nobody");
