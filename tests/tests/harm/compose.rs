@@ -131,3 +131,45 @@ fn a_push_sends_only_what_has_changed() {
         tar -c config.json manifest.json | docker load; goatctl image push other:1"#;
     site.fails(&format!("{BUILDER}; {foreign}"), 1, "is for s390x");
 }
+
+#[test]
+fn a_project_survives_a_failover_a_drain_and_dockers_tools() {
+    let Some(site) = Site::up(3, 2) else { return };
+    let served = || site.ok("goatctl exec site-web.1 -- sh -c 'cat /version /etc/site/page /etc/one'");
+    let node = || site.tasks("site-web", "running")[0]["node"].as_str().expect("it has a node").to_owned();
+    site.ok(&format!(
+        r#"mkdir -p site/conf gate; cd site; echo built > version; echo page > conf/page; echo one > one
+printf 'FROM bb:1\nCOPY version /' > Dockerfile
+cat > compose.yaml <<END
+services:
+  web:
+    build: .
+    command: sleep 9999
+    stop_grace_period: 0s
+    volumes: ["./conf:/etc/site", "./one:/etc/one", "$W/gate:/gate:ro"]
+    pre_start: [{{command: [sh, -c, "until [ -e /gate/open ]; do sleep 1; done"]}}]
+END
+{BUILDER}; {APPLY} --detach"#
+    ));
+    site.until("the step runs", || site.running("site-web-pre-start-1").len() == 1);
+    let leader = site.cluster.json(&["status"])["leader"].as_str().expect("there is a leader").to_owned();
+    site.ok(&format!("testcluster kill {leader}"));
+    assert_eq!(site.running("site-web").len(), 0);
+    site.ok("touch gate/open");
+    site.until("the new leader starts the service", || site.running("site-web").len() == 1);
+    assert_eq!(served(), "built\npage\none");
+    site.ok(&format!("testcluster start {leader}"));
+
+    let first = node();
+    let other = if first == "w1" { 2 } else { 1 };
+    site.ok(&format!("daemon {other} container prune -f; daemon {other} image prune -af; goatctl node drain {first}"));
+    site.until("the task has moved", || site.tasks("site-web", "running").iter().any(|task| task["node"] != *first));
+    assert_eq!(served(), "built\npage\none");
+
+    let before = site.running("site-web");
+    site.until("the Docker API answers", || site.run("api service ls").code == 0);
+    site.ok("api service update -d --env-add A=1 site-web");
+    site.until("the task is replaced", || site.running("site-web").iter().any(|task| !before.contains(task)));
+    assert_eq!(served(), "built\npage\none");
+    assert_eq!(site.tasks("site-web-pre-start-1", "complete").len(), 1);
+}

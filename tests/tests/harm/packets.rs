@@ -64,8 +64,9 @@ subprocess.run("nsenter --net=/proc/'$$'/ns/net goatctl exec c2.1 -- nslookup -t
 }
 
 fn the_rules_of_the_operator_come_first(site: &Site) {
-    // As after a reload of the operator's firewall.
-    site.ok("on 1 iptables -F DOCKER-USER; on 1 iptables -A DOCKER-USER -i eth0 -p tcp --dport 80 -j DROP");
+    // A reload of the operator's firewall, in one step: rules that the agent added in between would come first for a while.
+    let rules = "*filter\n-F DOCKER-USER\n-A DOCKER-USER -i eth0 -p tcp --dport 80 -j DROP\nCOMMIT";
+    site.ok(&format!("echo '{rules}' | on 1 iptables-restore --wait --noflush"));
     site.until("the agent has added its rules", || site.ok("on 1 iptables -S DOCKER-USER").contains(" gt"));
     assert!(!is_open(site, "outside", "192.0.2.1"), "the operator has closed the port");
     site.ok("on 1 iptables -I DOCKER-USER -s 192.0.2.0/24 -j RETURN; on 2 iptables -I DOCKER-USER -j RETURN");
