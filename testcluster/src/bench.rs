@@ -3,13 +3,13 @@
 //!
 //! | part | measurement | baseline |
 //! | --- | --- | --- |
-//! | `idle` | resident memory of an idle manager | – |
+//! | `idle` | resident memory of an idle manager, processor time of an idle leader | – |
 //! | `writes` | accepted control writes of 64 and of 500 clients, spread over all managers | etcd |
-//! | `latency` | latency of a write at several rates | one write of 512 bytes with fsync |
+//! | `latency` | latency of a write at several rates | etcd at the same rate |
 //! | `create` | one container, from `service create` to running | `docker run -d` of the same image |
 //! | `many` | 60 replicas on all workers | create and start through Docker's API with the same concurrency |
 //! | `restart` | from a killed container to its first restart | create and start through Docker's API; the same restart without GOAT |
-//! | `failover` | write gap when the leader is replaced, killed or frozen | – |
+//! | `failover` | write gap when the leader is replaced, killed or frozen | etcd |
 //! | `scale` | many tasks, on hollow workers or with a long log; runs only if it is named, since it takes long | an idle cluster |
 //!
 //! Drills measure the duration of other failures. `create`, `many` and `restart` require Docker.
@@ -115,6 +115,25 @@ impl Figure {
         }
     }
 
+    /// Has no target if the baseline could not be measured.
+    fn compared_if(
+        part: &'static str,
+        what: String,
+        (value, unit): (f64, &'static str),
+        baseline: Option<Baseline>,
+        bound: Bound,
+    ) -> Self {
+        match baseline {
+            Some(baseline) => Self::compared(part, what, (value, unit), baseline, bound),
+            None => Self::absolute(part, what, value, unit, Bound::None),
+        }
+    }
+
+    /// Shows a baseline, and keeps the absolute target.
+    fn with_baseline(self, baseline: Option<Baseline>) -> Self {
+        Self { ratio: baseline.as_ref().map(|baseline| self.value / baseline.value), baseline, ..self }
+    }
+
     fn with_curve(self, chart: plot::Chart, name: &'static str, points: Vec<(f64, f64)>) -> Self {
         Self { curve: Some(plot::Curve { chart, name, points }), ..self }
     }
@@ -217,7 +236,7 @@ async fn measure(bench: &Bench, supervised: &SupervisedCluster) -> Result<Vec<Fi
         }
         eprintln!("{part} ...");
         figures.extend(match part {
-            "idle" => vec![control::idle(supervised).await?],
+            "idle" => control::idle(supervised).await?,
             "writes" => {
                 let few = control::writes(supervised, control::CLIENTS, period).await?;
                 few.into_iter().chain(control::writes(supervised, 500, period).await?).collect()

@@ -1,9 +1,6 @@
-//! The baselines: the disk, `docker run`, and direct use of Docker's API.
+//! The baselines of containers: `docker run`, and direct use of Docker's API.
 
 use std::collections::HashMap;
-use std::fs::File;
-use std::io::Write;
-use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -17,26 +14,9 @@ use crate::client::request_id;
 use crate::cluster::runtime::docker;
 use crate::cluster::{echo, programs};
 
-const SYNCS: u32 = 1_000;
 const RUN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Label of the containers created here, which distinguishes them from tasks.
 const LABEL: &str = "io.goat.testcluster.bench";
-
-/// Measures sequential writes of 512 bytes with fsync on the file system of `dir`.
-pub(super) fn syncs_per_second(dir: &Path) -> Result<f64, Error> {
-    let path = dir.join("sync-baseline");
-    let result = (|| {
-        let mut file = File::create(&path)?;
-        let started = Instant::now();
-        for _ in 0..SYNCS {
-            file.write_all(&[7; 512])?;
-            file.sync_data()?;
-        }
-        Ok(f64::from(SYNCS) / started.elapsed().as_secs_f64())
-    })();
-    let _ = std::fs::remove_file(&path);
-    result.map_err(Error::io("write", &path))
-}
 
 /// Returns the duration of `docker run -d` of echo in seconds. The container is removed.
 pub(super) async fn docker_run() -> Result<f64, Error> {

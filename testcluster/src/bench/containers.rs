@@ -16,6 +16,7 @@ use crate::cluster::layout::RuntimeKind;
 use crate::cluster::runtime::docker;
 
 const REPLICAS: u32 = 60;
+const PAIRS: usize = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const TIMEOUT: Duration = Duration::from_secs(120);
 const SETTLE_TIME: Duration = Duration::from_secs(1);
@@ -55,20 +56,24 @@ pub(super) async fn create(client: &Client, repeat: usize) -> Result<Figure, Err
 /// same concurrency.
 pub(super) async fn many(supervised: &SupervisedCluster, client: &Client) -> Result<Figure, Error> {
     let concurrency = usize::from(supervised.cluster.layout().workers) * starts_per_worker();
-    // Measured before and after, since the daemon's speed changes over time.
-    let before = baselines::containers_per_second(REPLICAS as usize, concurrency).await?;
-    let name = "bench-many";
-    let started = Instant::now();
-    client.create_service(spec(name, REPLICAS)).await?;
-    wait_until_running(client, name, REPLICAS).await?;
-    let rate = f64::from(REPLICAS) / started.elapsed().as_secs_f64();
-    remove_service(client, name).await?;
-    let after = baselines::containers_per_second(REPLICAS as usize, concurrency).await?;
-    let what = format!("Docker's API, {concurrency} at a time");
-    let baseline = Baseline { what, value: f64::midpoint(before, after) };
-    let what = format!("{REPLICAS} replicas on {} workers", supervised.cluster.layout().workers);
+    let mut pairs = Vec::new();
+    // In pairs, since the daemon's speed changes over time.
+    for number in 0..PAIRS {
+        let alone = baselines::containers_per_second(REPLICAS as usize, concurrency).await?;
+        let (name, started) = (format!("bench-many-{number}"), Instant::now());
+        client.create_service(spec(&name, REPLICAS)).await?;
+        wait_until_running(client, &name, REPLICAS).await?;
+        pairs.push((f64::from(REPLICAS) / started.elapsed().as_secs_f64(), alone));
+        remove_service(client, &name).await?;
+    }
+    let ratio = |(rate, alone): &(f64, f64)| rate / alone;
+    pairs.sort_by(|a, b| ratio(a).total_cmp(&ratio(b)));
+    let (rate, alone) = pairs[PAIRS / 2];
+    let baseline = Baseline { what: format!("Docker's API, {concurrency} at a time"), value: alone };
+    let workers = supervised.cluster.layout().workers;
+    let what = format!("{REPLICAS} replicas on {workers} workers (median of {PAIRS} pairs)");
     Ok(Figure::compared("many", what, (rate, "/s"), baseline, Bound::AtLeast(0.98))
-        .with_samples(vec![before, rate, after]))
+        .with_samples(pairs.iter().map(ratio).collect()))
 }
 
 /// Returns the default of `max_concurrent_starts`.

@@ -1,28 +1,41 @@
-//! Benchmarks of the managers alone: memory when idle, accepted writes, and their latency.
+//! Benchmarks of the managers alone: memory and processor time when idle, accepted writes, and their latency.
 
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use tokio::time::Instant;
 
+use super::etcd::Etcd;
 use super::plot::Chart;
+use super::workers::cpu_seconds;
 use super::write_load::{Call, WriteLoad};
-use super::{Baseline, Bound, Figure, baselines, etcd};
+use super::{Baseline, Bound, Figure};
 use crate::Error;
 use crate::cli::supervisor::SupervisedCluster;
-use crate::cluster::programs;
 
 pub(super) const CLIENTS: usize = 64;
-const WARM_UP_TIME: Duration = Duration::from_secs(2);
 /// Time after the start until a manager is considered idle.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
+/// The kernel counts processor time in steps of 10 ms.
+const IDLE_TIME: Duration = Duration::from_secs(20);
 
-/// Measures the memory of the largest idle manager.
-pub(super) async fn idle(supervised: &SupervisedCluster) -> Result<Figure, Error> {
+/// Measures the memory of the largest idle manager, and the processor time of the leader.
+pub(super) async fn idle(supervised: &SupervisedCluster) -> Result<Vec<Figure>, Error> {
+    let leader = supervised.cluster.client()?.status().await?.leader;
+    let members = supervised.cluster.status().await;
+    let pid = members.iter().find(|member| member.name == leader).and_then(|member| member.pid);
+    let pid = pid.ok_or_else(|| Error::failed(format!("the leader {leader} does not run")))?;
     tokio::time::sleep(SETTLE_TIME).await;
     let (largest, samples) = largest_rss_mib(supervised).await;
-    let what = "idle manager, resident (largest of three)".into();
-    Ok(Figure::absolute("idle", what, largest, "MiB", Bound::AtMost(40.0)).with_samples(samples))
+    let (before, since) = (cpu_seconds(pid)?, Instant::now());
+    tokio::time::sleep(IDLE_TIME).await;
+    let percent = 100.0 * (cpu_seconds(pid)? - before) / since.elapsed().as_secs_f64();
+    let memory = "idle manager, resident (largest of three)".into();
+    let processor = format!("idle leader with {} workers, processor", supervised.cluster.layout().workers);
+    Ok(vec![
+        Figure::absolute("idle", memory, largest, "MiB", Bound::AtMost(40.0)).with_samples(samples),
+        Figure::absolute("idle", processor, percent, "% of a core", Bound::AtMost(1.0)),
+    ])
 }
 
 /// Returns the largest resident size of the managers, and the size of each.
@@ -49,16 +62,9 @@ async fn rates(
 ) -> Result<Vec<f64>, Error> {
     let prefix = format!("bench-{clients}-{}", call as u8);
     let write_load = WriteLoad::start_paced(supervised, clients, &prefix, call, Duration::ZERO).await?;
-    tokio::time::sleep(WARM_UP_TIME).await;
     let observer = supervised.cluster.client()?;
     let term = observer.status().await?.term;
-    let mut samples = Vec::new();
-    for _ in 0..how_long.as_secs().max(1) {
-        let (before, since) = (write_load.counters.accepted(), Instant::now());
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        let count = write_load.counters.accepted() - before;
-        samples.push(count as f64 / since.elapsed().as_secs_f64());
-    }
+    let samples = write_load.rates(how_long).await;
     let term_after = observer.status().await?.term;
     let stopped = write_load.stop(&observer).await;
     if term_after != term {
@@ -81,25 +87,16 @@ pub(super) async fn writes(
     let layout = supervised.cluster.layout();
     let reads = rates(supervised, clients, Call::StaleRead, how_long).await?;
     let writes = rates(supervised, clients, Call::Update, how_long).await?;
-    let baseline = if programs::is_there("etcd") {
-        Some(Baseline {
-            what: "etcd's writes".into(),
-            value: etcd::writes_per_second(layout, clients, how_long).await?,
-        })
-    } else {
-        eprintln!("writes: no baseline; install etcd-server");
-        None
-    };
+    let mean = |samples: &[f64]| samples.iter().sum::<f64>() / samples.len() as f64;
+    let of_etcd = Etcd::measure(layout, async |etcd| {
+        etcd.under_load(clients, Duration::ZERO, async |load| load.rates(how_long).await).await
+    });
+    let baseline = of_etcd.await?.map(|rates| Baseline { what: "etcd's writes".into(), value: mean(&rates) });
     let figure = |(what, samples, bound): (&str, Vec<f64>, Bound)| {
         let what = format!("{what}, {clients} clients, {} managers", layout.managers);
-        let rate = samples.iter().sum::<f64>() / samples.len() as f64;
-        match baseline.clone() {
-            Some(baseline) => Figure::compared("writes", what, (rate, "/s"), baseline, bound),
-            None => Figure::absolute("writes", what, rate, "/s", Bound::None),
-        }
-        .with_samples(samples)
+        Figure::compared_if("writes", what, (mean(&samples), "/s"), baseline.clone(), bound).with_samples(samples)
     };
-    Ok([("accepted control writes", writes, Bound::AtLeast(2.0)), ("stale reads", reads, Bound::None)].map(figure))
+    Ok([("accepted control writes", writes, Bound::AtLeast(1.5)), ("stale reads", reads, Bound::None)].map(figure))
 }
 
 /// Returns the latencies of `rate` calls per second.
@@ -109,40 +106,41 @@ async fn latencies_us(
     rate: u32,
     how_long: Duration,
 ) -> Result<Histogram<u64>, Error> {
-    let (prefix, interval) = (format!("rate-{rate}-{}", call as u8), Duration::from_secs(CLIENTS as u64) / rate);
-    let load = WriteLoad::start_paced(supervised, CLIENTS, &prefix, call, interval).await?;
-    tokio::time::sleep(WARM_UP_TIME).await;
-    load.counters.take_latencies_us();
-    tokio::time::sleep(how_long).await;
-    let latencies_us = load.counters.take_latencies_us();
+    let prefix = format!("rate-{rate}-{}", call as u8);
+    let load = WriteLoad::start_paced(supervised, CLIENTS, &prefix, call, interval_for(rate)).await?;
+    let latencies_us = load.latencies_us(how_long).await;
     load.stop(&supervised.cluster.client()?).await?;
     Ok(latencies_us)
+}
+
+/// The interval of each client at which all make `rate` calls per second.
+fn interval_for(rate: u32) -> Duration {
+    Duration::from_secs(CLIENTS as u64) / rate
 }
 
 /// Measures the latency of writes at several rates.
 pub(super) async fn latency(supervised: &SupervisedCluster, how_long: Duration) -> Result<Vec<Figure>, Error> {
     const RATES: [u32; 5] = [100, 300, 1_000, 2_000, 4_000];
     const REPORTED: usize = 2;
-    let baseline = Baseline { what: "one fsync".into(), value: 1e3 / baselines::syncs_per_second(&supervised.dir())? };
+    let quantile_ms = |us: &Histogram<u64>, quantile| us.value_at_quantile(quantile) as f64 / 1e3;
     let mut measured = Vec::new();
     for rate in RATES {
         measured.push(latencies_us(supervised, Call::Update, rate, how_long).await?);
     }
     let reads_us = latencies_us(supervised, Call::StaleRead, RATES[REPORTED], how_long).await?;
     let what = format!("latency of a stale read at {} /s, p99", RATES[REPORTED]);
-    let read_ms = reads_us.value_at_quantile(0.99) as f64 / 1e3;
-    let reads = Figure::compared("latency", what, (read_ms, "ms"), baseline.clone(), Bound::None);
-    let figure = |(name, quantile, bound)| {
-        let points: Vec<_> = measured
-            .iter()
-            .map(|us| (us.len() as f64 / how_long.as_secs_f64(), us.value_at_quantile(quantile) as f64 / 1e3))
-            .collect();
+    let reads = Figure::absolute("latency", what, quantile_ms(&reads_us, 0.99), "ms", Bound::None);
+    let of_etcd = Etcd::measure(supervised.cluster.layout(), async |etcd| {
+        etcd.under_load(CLIENTS, interval_for(RATES[REPORTED]), async |load| load.latencies_us(how_long).await).await
+    });
+    let etcd_us = of_etcd.await?;
+    let figure = |name, quantile| {
+        let point = |us: &Histogram<u64>| (us.len() as f64 / how_long.as_secs_f64(), quantile_ms(us, quantile));
+        let points: Vec<_> = measured.iter().map(point).collect();
         let what = format!("latency of a write at {} /s, {name}", RATES[REPORTED]);
-        Figure::compared("latency", what, (points[REPORTED].1, "ms"), baseline.clone(), bound).with_curve(
-            Chart::LatencyByRate,
-            name,
-            points,
-        )
+        let baseline = etcd_us.as_ref().map(|us| Baseline { what: "etcd".into(), value: quantile_ms(us, quantile) });
+        let figure = Figure::compared_if("latency", what, (points[REPORTED].1, "ms"), baseline, Bound::AtMost(1.0));
+        figure.with_curve(Chart::LatencyByRate, name, points)
     };
-    Ok(vec![figure(("median", 0.5, Bound::None)), figure(("p99", 0.99, Bound::AtMost(3.0))), reads])
+    Ok(vec![figure("median", 0.5), figure("p99", 0.99), reads])
 }

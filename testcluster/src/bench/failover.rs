@@ -4,21 +4,22 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use super::etcd::Etcd;
 use super::plot::Chart;
-use super::{Bound, Figure, median, ms};
+use super::{Baseline, Bound, Figure, median, ms};
 use crate::cli::supervisor::SupervisedCluster;
 use crate::{Client, Error, Recorder};
 
-const WRITERS: usize = 6;
-const WRITES_PER_S: f64 = 250.0;
+pub(super) const WRITERS: usize = 6;
+pub(super) const WRITES_PER_S: f64 = 250.0;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for a restarted manager to open its connections.
-const SETTLE_TIME: Duration = Duration::from_secs(1);
+pub(super) const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// Followers adapt their timeout to a leader after 10 s.
 const ADAPTATION_TIME: Duration = Duration::from_secs(11);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Change {
+pub(super) enum Change {
     Kill,
     Freeze,
     Transfer,
@@ -26,31 +27,35 @@ enum Change {
 
 /// Freezes the leader `repeat` times. Kills and transfers take less time, and happen more often.
 pub(super) async fn run(supervised: &SupervisedCluster, client: &Client, repeat: usize) -> Result<Vec<Figure>, Error> {
-    let recorder = Recorder::start(client, WRITERS, WRITES_PER_S);
     let mut figures = Vec::new();
     for (change, name, count, limit_ms) in [
-        (Change::Transfer, "leadership transferred", 2 * repeat, 20.0),
-        (Change::Kill, "leader killed", 6 * repeat, 150.0),
+        (Change::Transfer, "leadership transferred", 2 * repeat, 10.0),
+        (Change::Kill, "leader killed", 6 * repeat, 30.0),
         (Change::Freeze, "leader frozen", repeat, 500.0),
     ] {
-        let mut gaps = Vec::new();
+        let (recorder, mut gaps) = (Recorder::start(client, WRITERS, WRITES_PER_S), Vec::new());
         for _ in 0..count {
             gaps.push(ms(change_leader(supervised, client, &recorder, change).await?));
         }
+        super::finish(recorder).await?;
         gaps.sort_by(f64::total_cmp);
+        let of_etcd = Etcd::measure(supervised.cluster.layout(), async |etcd| {
+            let mut gaps = Vec::new();
+            for _ in 0..repeat {
+                gaps.push(ms(etcd.change_leader(change).await?));
+            }
+            Ok(Baseline { what: format!("etcd, median of {repeat}"), value: median(&gaps) })
+        });
+        let baseline = of_etcd.await?;
         let points = gaps.iter().zip(1..).map(|(gap, rank)| (*gap, f64::from(rank) * 100.0 / count as f64)).collect();
         let figure = |what, value, bound| {
             Figure::absolute("failover", format!("{name}: write gap, {what} of {count}"), value, "ms", bound)
         };
-        figures.push(figure("median", median(&gaps), Bound::AtMost(limit_ms)).with_curve(
-            Chart::Failover,
-            name,
-            points,
-        ));
-        let bound = if change == Change::Kill { Bound::AtMost(400.0) } else { Bound::None };
+        let typical = figure("median", median(&gaps), Bound::AtMost(limit_ms)).with_baseline(baseline);
+        figures.push(typical.with_curve(Chart::Failover, name, points));
+        let bound = if change == Change::Kill { Bound::AtMost(80.0) } else { Bound::None };
         figures.push(figure("longest", gaps[count - 1], bound).with_samples(gaps));
     }
-    super::finish(recorder).await?;
     Ok(figures)
 }
 

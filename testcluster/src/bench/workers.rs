@@ -38,7 +38,7 @@ struct CpuTime {
     harness: f64,
 }
 
-fn cpu_seconds(pid: i32) -> Result<f64, Error> {
+pub(super) fn cpu_seconds(pid: i32) -> Result<f64, Error> {
     let stat = procfs::process::Process::new(pid).and_then(|process| process.stat());
     let stat =
         stat.map_err(|error| Error::failed(format!("cannot read the processor time of process {pid}: {error}")))?;
@@ -170,7 +170,7 @@ impl Run<'_> {
                 tasks_in(status, "total") - tasks_in(status, "pending") >= tasks
             })
             .await?;
-        self.add(&format!("{tasks} tasks: submitted to all assigned"), assigned, "s", Bound::AtMost(120.0));
+        self.add(&format!("{tasks} tasks: submitted to all assigned"), assigned, "s", Bound::AtMost(75.0));
         self.add("submitted to all running", self.wait_until_running(began, 0).await?, "s", Bound::None);
         let time = self.cpu_time(before).await?;
         self.add("CPU time until then: leader", time.leader, "s", Bound::None);

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use goat_proto::known_fields::declare;
 use goat_proto::v1;
 use goat_system::task_set::TaskSet;
 use hdrhistogram::Histogram;
@@ -16,6 +17,7 @@ use crate::cli::supervisor::SupervisedCluster;
 use crate::client::{Client, Control, is_transient, request_id};
 
 const STOP_GRACE: Duration = Duration::from_secs(5);
+const WARM_UP_TIME: Duration = Duration::from_secs(2);
 
 /// The call that clients repeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,6 +25,12 @@ pub(super) enum Call {
     Update,
     /// Costs as much gRPC and TLS as an update, but involves neither a disk nor another manager.
     StaleRead,
+}
+
+/// A client of GOAT or of a baseline.
+pub(super) trait Caller: Send + 'static {
+    /// Makes its call with this number, counted from 0.
+    fn call(&mut self, number: u32) -> impl Future<Output = Result<(), Status>> + Send;
 }
 
 /// Counters shared by all clients.
@@ -87,14 +95,6 @@ impl WriteLoad {
         call: Call,
         interval: Duration,
     ) -> Result<Self, Error> {
-        let counters = Arc::new(WriteCounters {
-            started: Instant::now(),
-            accepted: AtomicU64::new(0),
-            failed: AtomicU64::new(0),
-            last_us: AtomicU64::new(0),
-            gap_us: AtomicU64::new(0),
-            latencies_us: Mutex::new(histogram()),
-        });
         let (creator, mut writers) = (supervised.cluster.client()?, Vec::new());
         for number in 0..clients {
             let client = supervised.cluster.client()?;
@@ -103,24 +103,83 @@ impl WriteLoad {
             let id = creator.create_service(spec.clone()).await?.id;
             // The connection is opened before the load begins.
             client.status_of(number).await.map_err(|status| Error::failed(status.message()))?;
-            writers.push(Writer { client, at: number, id, spec, counters: counters.clone() });
+            writers.push(Writer { client, at: number, id, spec, call, seen_version: None });
         }
         let ids = writers.iter().map(|writer| writer.id.clone()).collect();
-        let tasks = TaskSet::new("writers");
-        for writer in writers {
-            let first = Instant::now() + interval * writer.at as u32 / clients as u32;
-            tasks.spawn("write load", writer.run(call, first, interval));
+        Ok(Self { ids, ..Self::of(writers, interval) })
+    }
+
+    /// Lets each of the callers call once per `interval`, one after the other.
+    pub(super) fn of(callers: Vec<impl Caller>, interval: Duration) -> Self {
+        let counters = Arc::new(WriteCounters {
+            started: Instant::now(),
+            accepted: AtomicU64::new(0),
+            failed: AtomicU64::new(0),
+            last_us: AtomicU64::new(0),
+            gap_us: AtomicU64::new(0),
+            latencies_us: Mutex::new(histogram()),
+        });
+        let (tasks, count) = (TaskSet::new("writers"), callers.len() as u32);
+        for (caller, position) in callers.into_iter().zip(0..) {
+            let first = Instant::now() + interval * position / count;
+            tasks.spawn("write load", repeat(caller, counters.clone(), first, interval));
         }
-        Ok(Self { counters, ids, tasks })
+        Self { counters, ids: Vec::new(), tasks }
+    }
+
+    /// Returns the accepted calls in each second after a warm-up.
+    pub(super) async fn rates(&self, how_long: Duration) -> Vec<f64> {
+        tokio::time::sleep(WARM_UP_TIME).await;
+        let mut samples = Vec::new();
+        for _ in 0..how_long.as_secs().max(1) {
+            let (before, since) = (self.counters.accepted(), Instant::now());
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let count = self.counters.accepted() - before;
+            samples.push(count as f64 / since.elapsed().as_secs_f64());
+        }
+        samples
+    }
+
+    /// Returns the latencies of the calls after a warm-up.
+    pub(super) async fn latencies_us(&self, how_long: Duration) -> Histogram<u64> {
+        tokio::time::sleep(WARM_UP_TIME).await;
+        self.counters.take_latencies_us();
+        tokio::time::sleep(how_long).await;
+        self.counters.take_latencies_us()
+    }
+
+    /// Stops the clients. Returns the number of failed calls.
+    pub(super) async fn stop_clients(&self) -> u64 {
+        self.tasks.stop(STOP_GRACE).await;
+        self.counters.failed.load(Ordering::Relaxed)
     }
 
     /// Stops the clients and removes their services. Returns the number of failed writes.
     pub(super) async fn stop(self, client: &Client) -> Result<u64, Error> {
-        self.tasks.stop(STOP_GRACE).await;
+        let failed = self.stop_clients().await;
         for id in self.ids {
             client.remove_service(&id).await?;
         }
-        Ok(self.counters.failed.load(Ordering::Relaxed))
+        Ok(failed)
+    }
+}
+
+async fn repeat(mut caller: impl Caller, counters: Arc<WriteCounters>, first: Instant, interval: Duration) {
+    for number in 0_u32.. {
+        if !interval.is_zero() {
+            tokio::time::sleep_until(first + interval * number).await;
+        }
+        let began = Instant::now();
+        match caller.call(number).await {
+            Ok(()) => counters.accept(began.elapsed()),
+            Err(status) => {
+                counters.failed.fetch_add(1, Ordering::Relaxed);
+                if !is_transient(&status) {
+                    eprintln!("a call was refused: {}", status.message());
+                    return;
+                }
+            }
+        }
     }
 }
 
@@ -129,38 +188,23 @@ struct Writer {
     at: usize,
     id: String,
     spec: v1::ServiceSpec,
-    counters: Arc<WriteCounters>,
+    call: Call,
+    /// As in goatctl, each update applies only to the version that the client has seen.
+    seen_version: Option<u64>,
+}
+
+impl Caller for Writer {
+    async fn call(&mut self, number: u32) -> Result<(), Status> {
+        let seen_version = self.seen_version.take();
+        self.seen_version = Some(match self.call {
+            Call::Update => self.update(number, seen_version).await?,
+            Call::StaleRead => self.read().await?,
+        });
+        Ok(())
+    }
 }
 
 impl Writer {
-    async fn run(mut self, call: Call, first: Instant, interval: Duration) {
-        // As in goatctl, each update applies only to the version that the client has seen.
-        let mut seen_version = None;
-        for number in 0_u32.. {
-            if !interval.is_zero() {
-                tokio::time::sleep_until(first + interval * number).await;
-            }
-            let began = Instant::now();
-            let version = match call {
-                Call::Update => self.update(number, seen_version.take()).await,
-                Call::StaleRead => self.read().await,
-            };
-            match version {
-                Ok(version) => {
-                    seen_version = Some(version);
-                    self.counters.accept(began.elapsed());
-                }
-                Err(status) => {
-                    self.counters.failed.fetch_add(1, Ordering::Relaxed);
-                    if !is_transient(&status) {
-                        eprintln!("a call was refused: {}", status.message());
-                        return;
-                    }
-                }
-            }
-        }
-    }
-
     /// Returns the service's new version.
     async fn update(&mut self, number: u32, seen_version: Option<u64>) -> Result<u64, Status> {
         self.spec.labels.insert("number".into(), number.to_string());
@@ -171,7 +215,7 @@ impl Writer {
             spec: Some(self.spec.clone()),
             ..Default::default()
         };
-        let call = |mut control: Control, request| async move { control.update_service(request).await };
+        let call = |mut control: Control, request| async move { control.update_service(declare(request)).await };
         Ok(self.client.once(self.at, request, call).await?.version)
     }
 
