@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::codec::SAFETY_FORMAT;
-use crate::model::{Desired, NodeId, NodeState, OnDisconnect, ServiceSpec, Task, TaskId, TaskState, Version};
+use crate::model::{Desired, NodeId, OnDisconnect, ServiceSpec, Task, TaskId, TaskState, Version};
 use crate::state::{Service, State};
 
 /// A task of a node, with its rows in the state.
@@ -47,7 +47,7 @@ impl<'a> NodeTask<'a> {
         let service = state.service(task.service)?;
         // A session may outlive the `down` of its node, and must not stop a task that can be readopted. The node's next
         // registration readopts the task or fences it.
-        let is_down = || state.node(node).is_some_and(|node| node.state == NodeState::Down);
+        let is_down = || state.node(node).is_some_and(|node| node.lost_since_ms().is_some());
         let may_return = task.state == TaskState::Lost && !task.fenced && is_down();
         let has_ended = task.state.is_terminal() && !may_return;
         let desired = if has_ended { task.desired.max(Desired::Stopped) } else { task.desired };

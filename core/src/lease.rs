@@ -16,7 +16,8 @@
 //! - a new leader waits a full `L_m` for every node before it marks the node as down.
 //!
 //! Gray and Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File Cache Consistency" (1989).
-//! Nodes without leased tasks need no fencing. They are down after `down_after_ms`, which is shorter.
+//! Nodes without leased tasks need no fencing. They are down after `down_after_ms`, which is shorter. The unleased tasks of
+//! other nodes are given up at the same time.
 //!
 //! Four conditions delay marking a silent node as down although its time has expired:
 //! 1. A peer reaches the node. Then the fault is between the node and the leader, and moving its tasks would do harm.

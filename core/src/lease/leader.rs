@@ -254,6 +254,19 @@ impl LeaderLeases {
         changes
     }
 
+    /// Returns the disconnected nodes that only their leased tasks keep from being down; none during a mass failure.
+    pub(super) fn silent_beyond_down_after(&self, now_ms: u64) -> Vec<NodeId> {
+        let peers_ms = self.peers_responsive_since_ms(now_ms).filter(|_| !self.is_mass_failure(now_ms));
+        let Some(peers_ms) = peers_ms else { return Vec::new() };
+        let is_over = |(node, entry): &(&NodeId, &Entry)| {
+            entry.reported_state == NodeState::Disconnected
+                && now_ms.saturating_sub(entry.granted_ms.max(peers_ms)) >= self.policy.down_after_ms
+                && entry.peer_contact_ms.is_none_or(|at_ms| now_ms.saturating_sub(at_ms) >= PEER_CONTACT_TTL_MS)
+                && !(self.policy.scale > 1 && self.reconnects.is_awaited(**node, now_ms))
+        };
+        self.nodes.iter().filter(is_over).map(|(node, _)| *node).collect()
+    }
+
     /// Reverts a state change that could not be replicated: the node's replicated state is `state`.
     pub fn revert_reported_state(&mut self, node: NodeId, state: NodeState) {
         if let Some(entry) = self.nodes.get_mut(&node) {

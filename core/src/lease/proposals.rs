@@ -94,6 +94,7 @@ impl InFlightProposals {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ProposalKey {
     Node(NodeId),
+    GiveUpUnleased(NodeId),
     EndFreeze,
     FinishRestore,
     SettleLeaseScale,
@@ -111,8 +112,8 @@ pub struct Proposal {
 }
 
 impl Proposal {
-    /// A proposal that does not concern a node.
-    pub const fn for_cluster(seen_version: Version) -> Self {
+    /// A proposal that does not change a node's state.
+    pub const fn at_version(seen_version: Version) -> Self {
         Self { seen_version, state: NodeState::Ready, previous_state: NodeState::Ready }
     }
 
@@ -121,6 +122,7 @@ impl Proposal {
         let Self { seen_version, state, .. } = self;
         match key {
             ProposalKey::Node(node) => Action::SetNodeState { node, seen_version, state },
+            ProposalKey::GiveUpUnleased(node) => Action::GiveUpUnleased { node, seen_version },
             ProposalKey::SettleLeaseScale => Action::SettleLeaseScale { seen_version },
             ProposalKey::EndFreeze => Action::EndFreeze { seen_version },
             ProposalKey::FinishRestore => Action::FinishRestore { seen_version },
@@ -163,6 +165,7 @@ mod tests {
             inventory: Default::default(),
             registered_at_ms: 0,
             state_since_ms: 0,
+            given_up_at_ms: None,
             reconciled_version: Version(0),
             number: 0,
             version,

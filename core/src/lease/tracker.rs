@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::proposals::{InFlightProposals, Proposal, ProposalKey, ProposalOutcome, ProposalResult, QueuedProposals};
 use super::scale::LeaseScale;
 use super::{LeaderLeases, LeasePolicy};
+use crate::codec::SAFETY_FORMAT;
 use crate::model::{NodeId, NodeState};
 use crate::state::change::NodeChange;
 use crate::state::{Freeze, State};
@@ -120,7 +121,7 @@ impl LeaseTracker {
             true => self.leases.shorten_from(longest_ms),
         }
         if left_ms == 0 {
-            self.in_flight.submit(queue, ProposalKey::EndFreeze, Proposal::for_cluster(freeze.version));
+            self.in_flight.submit(queue, ProposalKey::EndFreeze, Proposal::at_version(freeze.version));
         }
     }
 
@@ -141,7 +142,7 @@ impl LeaseTracker {
         let (scale, since_ms) = self.scale;
         let have_ended = now_ms.saturating_sub(since_ms) >= self.policy.scaled(scale.awaited).manager_wait_ms();
         if scale.awaited > scale.granted && have_ended && self.leases.are_all_nodes_accounted_for(now_ms) {
-            self.in_flight.submit(queue, ProposalKey::SettleLeaseScale, Proposal::for_cluster(scale.version));
+            self.in_flight.submit(queue, ProposalKey::SettleLeaseScale, Proposal::at_version(scale.version));
         }
     }
 
@@ -153,7 +154,7 @@ impl LeaseTracker {
         if let Some(restore) = state.pending_restore()
             && self.leases.are_all_nodes_accounted_for(now_ms)
         {
-            self.in_flight.submit(queue, ProposalKey::FinishRestore, Proposal::for_cluster(restore.version));
+            self.in_flight.submit(queue, ProposalKey::FinishRestore, Proposal::at_version(restore.version));
         }
         let mut urgent = BTreeSet::new();
         self.probes.retain(|_, probe| now_ms.saturating_sub(probe.started_ms) < PROBE_VALID_MS);
@@ -179,7 +180,22 @@ impl LeaseTracker {
                 None => self.leases.remove_node(id, now_ms),
             }
         }
+        self.give_up_unleased(state, now_ms, queue);
         urgent
+    }
+
+    /// Gives up the unleased tasks of nodes that would be down if they had no others.
+    fn give_up_unleased(&mut self, state: &State, now_ms: u64, queue: &mut QueuedProposals) {
+        if self.probes.is_empty() || state.format() < SAFETY_FORMAT {
+            return;
+        }
+        let dead = self.leases.silent_beyond_down_after(now_ms).into_iter().filter_map(|id| state.node(id));
+        for node in dead.filter(|node| node.state == NodeState::Disconnected && node.given_up_at_ms.is_none()) {
+            let is_unreached = self.probes.get(&node.id).is_some_and(|probe| !probe.is_reached);
+            if is_unreached && state.movable_without_fence(node.id).next().is_some() {
+                self.in_flight.submit(queue, ProposalKey::GiveUpUnleased(node.id), Proposal::at_version(node.version));
+            }
+        }
     }
 
     /// Decides about a heartbeat that arrived before a quorum confirmed this leader. `sequence` is the heartbeat's number, and
@@ -195,8 +211,8 @@ impl LeaseTracker {
         self.follow_scale(state, now_ms);
         // The next silence needs a probe of its own.
         self.probes.remove(&id);
-        let Some(node) = state.node(id).filter(|node| node.state != NodeState::Down) else {
-            // The node is down: its tasks may run elsewhere.
+        let Some(node) = state.node(id).filter(|node| node.lost_since_ms().is_none()) else {
+            // Tasks of the node may run elsewhere.
             return GrantDecision::EndSession;
         };
         if self.in_flight.may_still_go_down(node) || node.state == NodeState::Disconnected {
@@ -267,7 +283,5 @@ fn new_leases(policy: LeasePolicy, state: &State, now_ms: u64) -> LeaderLeases {
 
 /// Whether the node has a task that must be fenced before its slot may be given to another node.
 fn is_leased(state: &State, node: NodeId) -> bool {
-    state.tasks_of_node(node).filter(|task| !task.state.is_terminal()).any(|task| {
-        task.lease.policy.is_leased() || state.spec_of(task).is_some_and(|spec| spec.on_disconnect().is_leased())
-    })
+    state.tasks_of_node(node).any(|task| !task.state.is_terminal() && state.is_leased(task))
 }

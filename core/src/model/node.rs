@@ -49,6 +49,9 @@ pub struct Node {
     pub registered_at_ms: u64,
     /// When `state` last changed (Unix ms).
     pub state_since_ms: u64,
+    /// When the node's unleased tasks became `lost` before the node was down (Unix ms). `None` once it has registered again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub given_up_at_ms: Option<u64>,
     /// The version at which the node was last reconciled with a restored state; 0 if never.
     #[serde(rename = "stocked", default, skip_serializing_if = "is_default")]
     pub reconciled_version: Version,
@@ -71,6 +74,11 @@ pub struct ResourceUnit {
 }
 
 impl Node {
+    /// Since when tasks of the node are `lost` (Unix ms), if it has to register again so that they can be readopted.
+    pub fn lost_since_ms(&self) -> Option<u64> {
+        self.given_up_at_ms.or((self.state == NodeState::Down).then_some(self.state_since_ms))
+    }
+
     /// Whether the agent stores pushed images, and runs all specs of this version.
     pub fn has_current_agent(&self) -> bool {
         self.labels.contains_key(FORMAT_LABEL)

@@ -49,6 +49,7 @@ pub(super) fn execute(apply: &mut Apply<'_>, action: &Action) -> ApplyResult {
         Action::SetNodeState { node, seen_version, state } => {
             nodes::set_node_state(apply, *node, *seen_version, *state)
         }
+        Action::GiveUpUnleased { node, seen_version } => nodes::give_up_unleased(apply, *node, *seen_version),
         Action::Freeze { duration_ms } => cluster::freeze(apply, *duration_ms),
         Action::SettleLeaseScale { seen_version } => cluster::settle_lease_scale(apply, *seen_version),
         Action::StopFreeze => cluster::stop_freeze(apply),

@@ -272,6 +272,12 @@ pub enum Action {
         seen_version: Version,
         state: NodeState,
     },
+    /// Makes the tasks of a disconnected node `lost` that need no fence, so that they do not wait for the leases of its
+    /// other tasks. The worker then has to register again.
+    GiveUpUnleased {
+        node: NodeId,
+        seen_version: Version,
+    },
     /// Announces an outage of the managers: leases last `duration_ms` from now on, so that leased tasks keep running.
     /// Replaces an earlier freeze.
     Freeze {

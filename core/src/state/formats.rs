@@ -79,7 +79,11 @@ impl Versioned for Task {
 
 impl Versioned for Node {
     fn format(&self) -> u8 {
-        if self.availability == Availability::Pause || self.number > 0 { SECOND_RELEASE_FORMAT } else { FIRST_FORMAT }
+        match self {
+            _ if self.given_up_at_ms.is_some() => SAFETY_FORMAT,
+            _ if self.availability == Availability::Pause || self.number > 0 => SECOND_RELEASE_FORMAT,
+            _ => FIRST_FORMAT,
+        }
     }
 }
 
@@ -94,7 +98,7 @@ impl Versioned for Command {
             #[cfg(debug_assertions)]
             Action::ProbeFormat { .. } => NEXT_FORMAT,
             Action::ReportVolumes { .. } | Action::ConfirmLeases { .. } | Action::ChangeImages(_) => SAFETY_FORMAT,
-            Action::ChangeFiles(FileChange::SetLabels { .. }) => SAFETY_FORMAT,
+            Action::ChangeFiles(FileChange::SetLabels { .. }) | Action::GiveUpUnleased { .. } => SAFETY_FORMAT,
             Action::ChangeSettings(change) if change.share_docker_api.is_some() => SAFETY_FORMAT,
             Action::ChangeNetworks(_)
             | Action::ChangeSettings(_)

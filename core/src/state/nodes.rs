@@ -114,6 +114,7 @@ pub(super) fn register_node(
         inventory: inventory.clone(),
         registered_at_ms: known.map_or(apply.now_ms, |node| node.registered_at_ms),
         state_since_ms,
+        given_up_at_ms: None,
         reconciled_version: known.map_or(Version(0), |node| node.reconciled_version),
         number: known.map_or(0, |node| node.number),
         version: Version(0),
@@ -212,15 +213,31 @@ pub(super) fn set_node_state(
         node.state = state;
         node.state_since_ms = apply.now_ms;
     }
+    node.given_up_at_ms.take_if(|_| state == NodeState::Ready);
     let answer = put_node(apply, node);
     if state == NodeState::Down {
-        mark_tasks_lost(apply, id);
+        let live = apply.state.tasks_of_node(id).filter(|task| !task.state.is_terminal()).cloned().collect();
+        mark_tasks_lost(apply, live);
     }
     Ok(answer)
 }
 
-fn mark_tasks_lost(apply: &mut Apply<'_>, node: NodeId) {
-    let lost: Vec<Task> = apply.state.tasks_of_node(node).filter(|task| !task.state.is_terminal()).cloned().collect();
+pub(super) fn give_up_unleased(apply: &mut Apply<'_>, id: NodeId, seen_version: Version) -> ApplyResult {
+    let mut node = apply.node(id)?.clone();
+    if node.version != seen_version {
+        return Err(Refusal::Stale { seen: seen_version, found: node.version });
+    }
+    if node.state != NodeState::Disconnected {
+        return Err(Refusal::Impossible { what: format!("node {} is not disconnected", node.name) });
+    }
+    node.given_up_at_ms.get_or_insert(apply.now_ms);
+    let answer = put_node(apply, node);
+    let unleased = apply.state.movable_without_fence(id).cloned().collect();
+    mark_tasks_lost(apply, unleased);
+    Ok(answer)
+}
+
+fn mark_tasks_lost(apply: &mut Apply<'_>, lost: Vec<Task>) {
     for mut task in lost {
         judge_lost_task(apply.state, &mut task);
         task.state = TaskState::Lost;
@@ -249,11 +266,6 @@ pub(super) fn mark_reconciled(apply: &mut Apply<'_>, id: NodeId) {
     if let Some(node) = apply.state.node(id).cloned() {
         put_node(apply, Node { reconciled_version: apply.version, ..node });
     }
-}
-
-/// Returns since when the node is down (Unix ms); `None` if it is not.
-pub(super) fn down_since_ms(apply: &Apply<'_>, id: NodeId) -> Option<u64> {
-    apply.state.node(id).filter(|node| node.state == NodeState::Down).map(|node| node.state_since_ms)
 }
 
 fn check_operator_label(key: &str, value: &str) -> Result<(), Refusal> {

@@ -9,10 +9,11 @@ use super::apply::{Apply, ApplyResult};
 use super::{State, nodes, plan_steps};
 use crate::codec::SAFETY_FORMAT;
 use crate::model::{
-    Cause, Desired, Inventory, NodeId, OnDisconnect, Resources, RestartCondition, Task, TaskId, TaskState, Version,
+    Cause, Desired, Inventory, Node, NodeId, OnDisconnect, Resources, RestartCondition, Task, TaskId, TaskState,
+    Version,
 };
 
-/// Registers a node and, if it was down, readopts the tasks that it still runs.
+/// Registers a node and, if it was down or given up, readopts the tasks that it still runs.
 pub(super) fn register_with_tasks(
     apply: &mut Apply<'_>,
     node: NodeId,
@@ -20,7 +21,7 @@ pub(super) fn register_with_tasks(
     running: &[TaskId],
     unverified: &[TaskId],
 ) -> ApplyResult {
-    let down_since_ms = nodes::down_since_ms(apply, node);
+    let down_since_ms = apply.state.node(node).and_then(Node::lost_since_ms);
     let answer = nodes::register_node(apply, node, name, address, labels, inventory)?;
     if let Some(down_since_ms) = down_since_ms {
         readopt_tasks(apply, node, running, unverified, down_since_ms);

@@ -5,7 +5,27 @@ use super::apply::{Apply, ApplyResult};
 use super::command::{Answer, LeaseConfirmation};
 use super::nodes;
 use crate::codec::SAFETY_FORMAT;
-use crate::model::{NodeId, OnDisconnect, Task, TaskId, TaskLease};
+use crate::model::{Mode, NodeId, OnDisconnect, Task, TaskId, TaskLease};
+
+impl State {
+    /// Whether a live task must be fenced before its slot may be given to another node.
+    pub fn is_leased(&self, task: &Task) -> bool {
+        task.lease.policy.is_leased() || self.spec_of(task).is_some_and(|spec| spec.on_disconnect().is_leased())
+    }
+
+    /// Returns the node's live tasks that may be replaced elsewhere while its lease lasts. Both tasks of a handover are
+    /// left to the node's `down`, which loses them together.
+    pub fn movable_without_fence(&self, node: NodeId) -> impl Iterator<Item = &Task> {
+        self.tasks_of_node(node).filter(|task| {
+            !task.state.is_terminal()
+                && !self.is_leased(task)
+                && !self.promised_policy(task).is_leased()
+                && task.handover.is_none()
+                && self.successor_of(task).is_none()
+                && self.spec_of(task).is_some_and(|spec| spec.mode != Mode::Global)
+        })
+    }
+}
 
 /// Returns the lease of a task that has just got its node. The worker starts the task under it.
 pub(super) fn first_lease(state: &State, task: &Task) -> TaskLease {

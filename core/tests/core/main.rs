@@ -46,6 +46,7 @@ mod stale_steps;
 mod status;
 mod support;
 mod timing;
+mod unleased_tasks;
 mod updates;
 mod volumes;
 mod warnings;

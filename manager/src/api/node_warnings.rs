@@ -145,6 +145,7 @@ mod tests {
             inventory: Inventory::default(),
             registered_at_ms: 0,
             state_since_ms: 0,
+            given_up_at_ms: None,
             reconciled_version: Version(0),
             number: 0,
             version: Version(0),

@@ -285,7 +285,7 @@ impl Drill {
     /// Returns the project's target for a measurement, in milliseconds.
     pub fn target_ms(self, measure: &str) -> Option<f64> {
         match (self, measure) {
-            (Self::WorkerKill, "replaced (keep)") => Some(5_000.0),
+            (Self::WorkerKill, "replaced (keep)") => Some(3_000.0),
             (Self::LeaderAndWorker, measure) if measure.starts_with("replaced") => Some(8_000.0),
             (Self::WorkerCut | Self::RandomCuts, "replaced (stop)") => Some(10_000.0),
             (Self::ManagersGrowShrink | Self::ManagerReplace, "longest write gap") => Some(1_000.0),

@@ -66,6 +66,7 @@ pub const EXPECTED: &[&str] = &[
     "tasks moved",
     "tasks readopted",
     "tasks replaced by an update",
+    "unleased tasks given up",
     "updates completed",
     "updates failed",
     "tasks refused for missing data",

@@ -15,7 +15,7 @@ use std::rc::Rc;
 
 use goat_core::codec::FORMAT;
 use goat_core::lease::LeasePolicy;
-use goat_core::lease::proposals::{ProposalOutcome, ProposalResult};
+use goat_core::lease::proposals::{ProposalKey, ProposalOutcome, ProposalResult};
 use goat_core::lease::tracker::LeaseTracker;
 use goat_core::model::{Authority, ClusterId, JoinSecrets, NodeId, NodeState, Secret};
 use goat_core::orchestrator::{Planner, Policy};
@@ -166,6 +166,9 @@ pub(crate) fn proposal_done(world: &mut World, manager: usize, purpose: Purpose,
             if is_done && proposal.state == NodeState::Disconnected {
                 world.coverage.count("nodes disconnected");
             }
+            world
+                .coverage
+                .add("unleased tasks given up", u64::from(is_done && matches!(key, ProposalKey::GiveUpUnleased(_))));
             let outcome = if is_done { ProposalOutcome::Done } else { ProposalOutcome::Refused };
             leases::record_lease_result(world, manager, ProposalResult { key, proposal, outcome });
         }

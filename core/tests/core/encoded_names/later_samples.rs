@@ -33,6 +33,7 @@ pub fn actions() -> Vec<Action> {
         Action::SettleLeaseScale { seen_version: Version(1) },
         network_with_all_options(),
         Action::ChangeImages(ImageChange::Add { image: Box::new(images::image('a', &["app:1"])) }),
+        Action::GiveUpUnleased { node: NodeId::from_bits(1), seen_version: Version(2) },
     ]
 }
 

@@ -130,6 +130,12 @@ fn node_action(leader: &Leader, number: u64, what: u8, variant: u8) -> Action {
             unverified: claims(leader, node, variant / 4),
         },
         3 => Action::UpdateInventory { node, inventory: inventory() },
+        5 if variant.is_multiple_of(4) && leader.state.format() >= goat_core::codec::SAFETY_FORMAT => {
+            Action::GiveUpUnleased {
+                node,
+                seen_version: leader.state.node(node).map_or(Version(0), |node| node.version),
+            }
+        }
         4 | 5 => {
             let version = leader.state.node(node).map_or(0, |node| node.version.0);
             Action::SetNodeState {

@@ -237,6 +237,9 @@ impl<'a> LeaseLoop<'a> {
                 warn!(node_id = %node, state_to = state.as_str(), "a worker is silent");
                 self.active.meters.silences.get_or_create(&metric_names::SILENCES.label([state.as_str()])).inc();
             }
+            (ProposalKey::GiveUpUnleased(node), _) => {
+                warn!(node_id = %node, "replacing a silent worker's unleased tasks")
+            }
             (ProposalKey::SettleLeaseScale, _) => info!("the longer leases of the larger cluster have ended"),
             (ProposalKey::EndFreeze, _) => info!("the freeze has ended"),
             (ProposalKey::FinishRestore, _) => info!("every worker has reported its tasks: the restore is finished"),
