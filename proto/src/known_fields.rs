@@ -11,14 +11,16 @@
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
+use std::sync::LazyLock;
 
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, encode_key, encode_varint, skip_field};
 use tonic::Request;
-use tonic::metadata::MetadataMap;
+use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 
 use crate::convert::Error;
 use crate::v1;
@@ -51,10 +53,16 @@ struct Field {
 /// The spec and all messages in it.
 const MESSAGES: &[(&str, &[Field])] = include!(concat!(env!("OUT_DIR"), "/spec_messages.rs"));
 
+static OWN_DECLARATION: LazyLock<AsciiMetadataValue> =
+    LazyLock::new(|| own_declaration().parse().expect("the names of messages are ASCII"));
+// Parsed once: nearly every update has one of these.
+static OWN: LazyLock<KnownFields> = LazyLock::new(|| own_declaration().parse().expect("it is generated"));
+static FORMAT_1: LazyLock<KnownFields> = LazyLock::new(|| FORMAT_1_FIELDS.parse().expect("the constant is valid"));
+static FORMAT_12: LazyLock<KnownFields> = LazyLock::new(|| FORMAT_12_FIELDS.parse().expect("the constant is valid"));
+
 /// Declares in a request that its sender knows all fields of this version.
 pub fn declare<T>(mut request: Request<T>) -> Request<T> {
-    let declaration = own_declaration().parse().expect("the names of messages are ASCII");
-    request.metadata_mut().insert(SPEC_FIELDS, declaration);
+    request.metadata_mut().insert(SPEC_FIELDS, OWN_DECLARATION.clone());
     request
 }
 
@@ -95,20 +103,23 @@ impl KnownFields {
     ///
     /// # Errors
     /// The declaration is invalid.
-    pub fn of_sender(metadata: &MetadataMap, spec: &v1::ServiceSpec) -> Result<Self, Error> {
-        if let Some(declaration) = metadata.get(SPEC_FIELDS) {
-            return declaration.to_str().unwrap_or_default().parse();
+    pub fn of_sender(metadata: &MetadataMap, spec: &v1::ServiceSpec) -> Result<Cow<'static, Self>, Error> {
+        match metadata.get(SPEC_FIELDS) {
+            Some(declaration) if *declaration == *OWN_DECLARATION => return Ok(Cow::Borrowed(&OWN)),
+            Some(declaration) => return declaration.to_str().unwrap_or_default().parse().map(Cow::Owned),
+            None => {}
         }
         // Managers fill in the driver and the strategy, and also later fields such as the mode. A spec with the former and
         // none of the latter went through a client that dropped them.
-        let oldest: Self = FORMAT_1_FIELDS.parse()?;
         let was_read = !spec.driver.is_empty() && !spec.strategy.is_empty();
-        if was_read && oldest.covers(ROOT, &spec.encode_to_vec()) { Ok(oldest) } else { FORMAT_12_FIELDS.parse() }
+        let is_oldest = was_read && FORMAT_1.covers(ROOT, &spec.encode_to_vec());
+        Ok(Cow::Borrowed(if is_oldest { &FORMAT_1 } else { &FORMAT_12 }))
     }
 
     /// Whether the client knows all fields of this version.
     pub fn is_complete(&self) -> bool {
-        MESSAGES.iter().all(|(name, fields)| fields.iter().all(|field| self.knows(name, field.number)))
+        std::ptr::eq(self, &*OWN)
+            || MESSAGES.iter().all(|(name, fields)| fields.iter().all(|field| self.knows(name, field.number)))
     }
 
     /// Returns `submitted` with the fields of `current` that the client does not know.

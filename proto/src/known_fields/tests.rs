@@ -37,7 +37,7 @@ fn seen_by(known: &KnownFields, spec: &v1::ServiceSpec) -> v1::ServiceSpec {
 fn changed_by(known: &str, current: &v1::ServiceSpec, change: impl Fn(&mut v1::ServiceSpec)) -> v1::ServiceSpec {
     let mut submitted = seen_by(&fields(known), current);
     change(&mut submitted);
-    let found = KnownFields::of_sender(&MetadataMap::new(), &submitted).expect("there is no declaration");
+    let found = KnownFields::of_sender(&MetadataMap::new(), &submitted).expect("there is no declaration").into_owned();
     assert_eq!(found, fields(known));
     found.keep_unknown(current, &submitted)
 }
