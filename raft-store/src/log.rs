@@ -69,6 +69,11 @@ impl Debug for LogStore {
 
 impl Drop for Inner {
     fn drop(&mut self) {
+        let committed = self.tail.lock().committed;
+        if let (Some(requests), Some(committed)) = (&self.requests, committed) {
+            // With a full queue, the last append has recorded nearly as much.
+            let _ = requests.try_send(WriteRequest::Committed(committed));
+        }
         self.requests = None;
         if let Some(writer) = self.writer.take()
             && writer.join().is_err()
@@ -265,8 +270,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         let Some(committed) = committed else { return Ok(()) };
-        // Not awaited: it only avoids waiting for a leader after a restart.
-        self.reserve_request().await?.send(WriteRequest::Committed(committed));
+        // It only avoids waiting for a leader after a restart, so it is written with the next append, or at the end.
         self.inner.tail.lock().committed = Some(committed);
         Ok(())
     }
@@ -287,9 +291,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let budget = budget.acquire_many_owned(kib).await.map_err(|_| Error::WriterEnded)?;
         let permit = self.reserve_request().await?;
         // Nothing is awaited from here on, so that entries are in memory if and only if they are queued.
-        let appended = self.inner.tail.lock().append(&entries);
-        appended.map_err(|reason| io::Error::new(io::ErrorKind::InvalidInput, reason))?;
-        permit.send(WriteRequest::Append { entries, flushed, budget });
+        let committed = {
+            let mut tail = self.inner.tail.lock();
+            tail.append(&entries).map_err(|reason| io::Error::new(io::ErrorKind::InvalidInput, reason))?;
+            tail.committed
+        };
+        permit.send(WriteRequest::Append { entries, committed, flushed, budget });
         Ok(())
     }
 

@@ -41,6 +41,7 @@ pub(super) type CompletionSender = oneshot::Sender<Result<(), Error>>;
 pub(super) enum WriteRequest {
     Append {
         entries: Vec<Entry>,
+        committed: Option<LogId>,
         flushed: IOFlushed<TypeConfig>,
         budget: OwnedSemaphorePermit,
     },
@@ -140,7 +141,8 @@ impl GroupCommit {
 
     fn add(&mut self, request: WriteRequest) {
         match request {
-            WriteRequest::Append { entries, flushed, budget } => {
+            WriteRequest::Append { entries, committed, flushed, budget } => {
+                self.committed = self.committed.max(committed);
                 for entry in &entries {
                     self.batch.put(Family::Log, disk::key(entry.log_id.index()), db::encode(entry));
                 }
