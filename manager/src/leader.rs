@@ -24,13 +24,12 @@ use goat_core::lease::LeasePolicy;
 use goat_system::stall::Beat;
 use goat_system::task_set::TaskSet;
 use openraft::ServerState;
-use openraft::type_config::async_runtime::watch::WatchReceiver;
 use panics::PlannerPanics;
 use tokio::time::sleep;
 use tracing::info;
 
 use crate::duty::Duty;
-use crate::raft::Group;
+use crate::raft::{Group, Leader};
 
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
@@ -46,26 +45,21 @@ pub async fn run(
     panics: PlannerPanics,
     tasks: TaskSet,
 ) {
-    let mut metrics = group.metrics();
     let mut leading: Option<(u64, TaskSet)> = None;
     loop {
-        let term = group.leader().filter(|leader| leader.is_self).map(|leader| leader.term);
-        if leading.as_ref().map(|(term, _)| *term) != term {
-            if let Some((raft_term, duties)) = leading.take() {
-                sessions.deactivate(STOP_GRACE).await;
-                duties.stop(STOP_GRACE).await;
-                info!(raft_term, "lost leadership");
-            }
-            if let Some(raft_term) = term {
-                info!(raft_term, "became the leader");
-                let duties = start(&group, &sessions, listen, &panics, &tasks);
-                sessions.activate(group.clone(), raft_term, policy, &duties);
-                leading = Some((raft_term, duties));
-            }
+        let own_term = |leader: Option<&Leader>| leader.filter(|leader| leader.is_self).map(|leader| leader.term);
+        let before = leading.as_ref().map(|(term, _)| *term);
+        let leader = group.wait_for_leader(|leader| own_term(leader) != before).await;
+        if let Some((raft_term, duties)) = leading.take() {
+            sessions.deactivate(STOP_GRACE).await;
+            duties.stop(STOP_GRACE).await;
+            info!(raft_term, "lost leadership");
         }
-        if metrics.changed().await.is_err() {
-            // Raft has stopped; the caller ends this task.
-            return std::future::pending().await;
+        if let Some(raft_term) = own_term(leader.as_ref()) {
+            info!(raft_term, "became the leader");
+            let duties = start(&group, &sessions, listen, &panics, &tasks);
+            sessions.activate(group.clone(), raft_term, policy, &duties);
+            leading = Some((raft_term, duties));
         }
     }
 }

@@ -66,6 +66,12 @@ pub const RAFT_COMMIT_SECONDS: Metric = Metric::histogram(
     &[],
     "Time from a command's proposal at the leader until it is applied there",
 );
+pub const RAFT_WRITE_STAGE_SECONDS: Metric = Metric::histogram(
+    "goat_raft_write_stage_seconds",
+    &["stage"],
+    "Time of a batch of writes in each stage. On a follower: forward-queue, then forward. On the leader: queue, then commit, which \
+     contains an append to each follower",
+);
 pub const RAFT_LOG_ENTRIES: Metric =
     Metric::gauge("goat_raft_log_entries", &[], "Entries in the log that are not replaced by a snapshot yet");
 pub const RAFT_SNAPSHOT_INDEX: Metric = Metric::gauge(
@@ -181,6 +187,7 @@ pub const ALL: &[Metric] = &[
     RAFT_LEADER_CHANGES,
     RAFT_PROPOSALS,
     RAFT_COMMIT_SECONDS,
+    RAFT_WRITE_STAGE_SECONDS,
     RAFT_LOG_ENTRIES,
     RAFT_SNAPSHOT_INDEX,
     RAFT_SNAPSHOT_BYTES,

@@ -44,10 +44,11 @@ use tracing::info;
 use crate::config::Config;
 use crate::duty::Duty;
 use admission::LocalLog;
+use coalescer::Coalescer;
 use failover::{leader_process, open_connections};
 use machine::{Machine, View};
 use manager_identity::KnownPeers;
-use meters::RaftMeters;
+use meters::{RaftMeters, WriteStages};
 use overrides::follower::Acknowledged;
 use overrides::network::Network;
 use overrides::{confirm, election, triggers};
@@ -130,12 +131,23 @@ struct Inner {
 }
 
 /// The calls that concurrent requests share.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct SharedCalls {
     rounds: confirm::Rounds,
     proposals: Arc<proposer::Batches>,
     forwarded: Arc<proposer::Batches>,
     read_indexes: Arc<reads::Batches>,
+}
+
+impl SharedCalls {
+    fn new(stages: &WriteStages) -> Self {
+        Self {
+            rounds: confirm::Rounds::default(),
+            proposals: Coalescer::timed(stages.of("queue"), stages.of("commit")),
+            forwarded: Coalescer::timed(stages.of("forward-queue"), stages.of("forward")),
+            read_indexes: Arc::default(),
+        }
+    }
 }
 
 impl Group {
@@ -167,6 +179,8 @@ impl Group {
             cluster,
             reachability: PeerReachability::default(),
             view: view.clone(),
+            store: store.clone(),
+            stages: WriteStages::default(),
             contact: Arc::new(LeaderContact::new(ElectionTiming::new(config))),
         };
         let raft = Raft::new(id, Arc::new(overrides::raft_config(config)), network.clone(), store.clone(), machine)
@@ -175,6 +189,7 @@ impl Group {
         let tasks = tasks.child("raft");
         spawn_duties(config, &raft, &network, &store, &tasks);
         let meters = RaftMeters::new(diagnostics::with_metrics(&raft, |metrics| metrics.current_term));
+        let shared = SharedCalls::new(&network.stages);
         let inner = Inner {
             id,
             raft,
@@ -182,7 +197,7 @@ impl Group {
             peers,
             network,
             acknowledged: Acknowledged::default(),
-            shared: SharedCalls::default(),
+            shared,
             tasks,
             view,
             meters,
@@ -237,6 +252,11 @@ impl Group {
     /// The metrics of elections and proposals.
     pub fn meters(&self) -> &RaftMeters {
         &self.inner.meters
+    }
+
+    /// The metrics of the stages of writes.
+    pub fn write_stages(&self) -> &WriteStages {
+        &self.inner.network.stages
     }
 
     /// The Raft log and its database, for diagnostics.
@@ -301,6 +321,30 @@ impl Group {
         self.with_metrics(|metrics| leader_of(metrics, self.inner.id))
     }
 
+    /// Returns the leader as soon as `is_wanted` accepts it; never if Raft has stopped before. Unlike a wait for
+    /// [`Self::metrics`], it does not wake for entries and heartbeats.
+    pub async fn wait_for_leader(&self, is_wanted: impl Fn(Option<&Leader>) -> bool) -> Option<Leader> {
+        let (mut roles, mut metrics) = (self.inner.raft.server_metrics(), self.metrics());
+        loop {
+            let role = {
+                let role = roles.borrow_and_update();
+                (role.state, role.current_leader, role.vote, *role.membership_config.log_id())
+            };
+            let (leader, is_current) = self.with_metrics(|now| {
+                let shown = (now.state, now.current_leader, now.vote, *now.membership_config.log_id());
+                (leader_of(now, self.inner.id), shown == role)
+            });
+            if is_wanted(leader.as_ref()) {
+                return leader;
+            }
+            // Raft publishes a new role a moment before the metrics that show it.
+            let changed = if is_current { roles.changed().await } else { metrics.changed().await };
+            if changed.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
     /// The addresses of all members.
     pub fn member_addresses(&self) -> Vec<String> {
         self.members().into_iter().map(|peer| peer.address).collect()
@@ -308,17 +352,9 @@ impl Group {
 
     /// Returns when Raft has stopped by itself, with the reason.
     pub async fn wait_until_stopped(&self) -> String {
-        let mut metrics = self.inner.raft.metrics();
-        loop {
-            if let Some(reason) = self.fatal_error() {
-                return reason;
-            }
-            if metrics.changed().await.is_err() {
-                return "its task has ended".into();
-            }
-            // Metrics change with each entry, and this function runs on the main thread, which is expensive to wake.
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let mut metrics = self.inner.raft.server_metrics();
+        while metrics.changed().await.is_ok() {}
+        self.fatal_error().unwrap_or_else(|| "its task has ended".into())
     }
 
     /// Stops Raft. Acknowledged entries are already durable.
@@ -368,7 +404,7 @@ impl Group {
 
 /// Starts the background tasks of a Raft node in `tasks`.
 fn spawn_duties(config: &Config, raft: &Raft, network: &Network, store: &LogStore, tasks: &TaskSet) {
-    tasks.spawn_duty(Duty::Elections, election::run(raft.clone(), network.clone(), store.clone()));
+    tasks.spawn_duty(Duty::Elections, election::run(raft.clone(), network.clone()));
     tasks.spawn_duty(Duty::LeaderProcess, leader_process::run(raft.clone(), network.clone()));
     let interval = Duration::from_millis(config.heartbeat_interval_ms);
     tasks.spawn_duty(Duty::Heartbeats, triggers::send_heartbeats(raft.clone(), interval));

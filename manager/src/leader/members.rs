@@ -1,9 +1,10 @@
 //! Adjusts Raft's membership to the managers' rows, one change at a time.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use goat_core::membership;
+use goat_core::membership::{self, RaftMembers};
 use goat_core::state::command::{Action, Outcome};
 use goat_system::backoff::Backoff;
 use tracing::{info, warn};
@@ -14,6 +15,8 @@ use crate::raft::own_address::{self, AddressCheck};
 
 /// No change set reports that a learner has caught up or that a peer is reachable again, so both are polled.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The same while no change waits for either.
+const SETTLED_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// Doubles after each attempt.
@@ -36,8 +39,11 @@ pub async fn adjust_members(group: Group) {
             }
             continue;
         }
+        let all: BTreeSet<u64> = members.addresses.keys().copied().collect();
+        let at_best = RaftMembers { reachable: all.clone(), caught_up: all, ..members };
+        let is_settled = membership::next_change(group.view().read().managers(), &at_best).is_none();
         tokio::select! {
-            () = tokio::time::sleep(CHECK_INTERVAL) => {}
+            () = tokio::time::sleep(if is_settled { SETTLED_INTERVAL } else { CHECK_INTERVAL }) => {}
             change = wait_for_change(&mut changes, |change| !change.managers.is_empty()) => {
                 if change.is_none() { return }
             }

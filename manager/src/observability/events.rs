@@ -12,14 +12,13 @@ use goat_core::state::change::{ChangeSet, ObjectChange};
 use goat_proto::convert::WireEnum;
 use goat_proto::v1;
 use goat_system::clock;
-use openraft::type_config::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, watch};
 
 use super::docker_attributes::DockerAttributes;
 use crate::raft::machine::View;
-use crate::raft::{Group, leader_of};
+use crate::raft::{Group, Leader};
 
 /// Number of events remembered.
 const MAX_EVENTS: usize = 8_192;
@@ -129,16 +128,11 @@ pub async fn run(events: Events, view: View, mut changes: broadcast::Receiver<Ar
 
 /// Adds an event for each new leader until it is cancelled.
 pub async fn run_leaders(events: Events, group: Group) {
-    let mut metrics = group.metrics();
     let mut reported = None;
     loop {
-        let (leader, index) = group.with_metrics(|metrics| {
-            (leader_of(metrics, group.id()), metrics.last_applied.map_or(0, |log_id| log_id.index))
-        });
-        let is_news = leader.as_ref().is_some_and(|leader| reported != Some((leader.id, leader.term)));
-        if let Some(leader) = leader
-            && is_news
-        {
+        let is_news = |leader: &Leader| reported != Some((leader.id, leader.term));
+        if let Some(leader) = group.wait_for_leader(|leader| leader.is_some_and(is_news)).await {
+            let index = group.with_metrics(|metrics| metrics.last_applied.map_or(0, |log_id| log_id.index));
             reported = Some((leader.id, leader.term));
             group.meters().leader_changes.inc();
             events.push(vec![v1::Event {
@@ -151,10 +145,6 @@ pub async fn run_leaders(events: Events, group: Group) {
                 detail: format!("term {}", leader.term),
                 ..v1::Event::default()
             }]);
-        }
-        if metrics.changed().await.is_err() {
-            // Raft has stopped; the caller ends this task.
-            return std::future::pending().await;
         }
     }
 }

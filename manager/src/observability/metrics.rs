@@ -100,6 +100,7 @@ fn show_raft(group: &Group, writer: &mut MetricWriter<'_>) -> fmt::Result {
     writer.write(&metric_names::RAFT_LEADER_CHANGES, meters.leader_changes.get())?;
     writer.encode(&metric_names::RAFT_PROPOSALS, &meters.proposals)?;
     writer.encode(&metric_names::RAFT_COMMIT_SECONDS, &meters.commit)?;
+    writer.encode(&metric_names::RAFT_WRITE_STAGE_SECONDS, &group.write_stages().all)?;
 
     let is_leader = leader.as_ref().is_some_and(|leader| leader.is_self);
     let links = members.iter().map(|member| ([member.name.clone()], group.link_stats(member.id)));

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use goat_system::task_set::TaskSet;
 use parking_lot::Mutex;
+use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::timing::PIPELINE_AFTER;
 
@@ -20,15 +22,22 @@ pub(super) struct Coalescer<Q, A> {
     waiting: Mutex<Batch<Q, A>>,
     /// Held by the newest batch for as long as it delays the next one.
     turn: tokio::sync::Mutex<()>,
+    /// The times until a batch begins, and from then until it is answered.
+    times: Option<[Histogram; 2]>,
 }
 
 impl<Q, A> Default for Coalescer<Q, A> {
     fn default() -> Self {
-        Self { waiting: Mutex::default(), turn: tokio::sync::Mutex::default() }
+        Self { waiting: Mutex::default(), turn: tokio::sync::Mutex::default(), times: None }
     }
 }
 
 impl<Q: Send + 'static, A: Send + 'static> Coalescer<Q, A> {
+    /// Records how long each batch waits, and how long it then takes.
+    pub fn timed(waiting: Histogram, in_flight: Histogram) -> Arc<Self> {
+        Arc::new(Self { times: Some([waiting, in_flight]), ..Self::default() })
+    }
+
     /// Returns the answer to a request; `None` if its batch ended without one. The `send` of one of the callers answers the whole
     /// batch, in order. It runs in `tasks`, so that the others do not depend on this caller.
     pub async fn call<F>(
@@ -53,7 +62,9 @@ impl<Q: Send + 'static, A: Send + 'static> Coalescer<Q, A> {
     }
 
     async fn send_batch<F: Future<Output = Vec<A>>>(self: Arc<Self>, send: impl FnOnce(Vec<Q>) -> F) {
+        let opened_at = Instant::now();
         let turn = self.turn.lock().await;
+        let began_at = Instant::now();
         let (requests, replies): (Vec<_>, Vec<_>) = {
             let mut waiting = self.waiting.lock();
             let count = waiting.len().min(MAX_REQUESTS);
@@ -66,6 +77,10 @@ impl<Q: Send + 'static, A: Send + 'static> Coalescer<Q, A> {
             Ok(answers) => answers,
             Err(_) => sent.await,
         };
+        if let Some([waiting, in_flight]) = &self.times {
+            waiting.observe((began_at - opened_at).as_secs_f64());
+            in_flight.observe(began_at.elapsed().as_secs_f64());
+        }
         for (reply, answer) in replies.into_iter().zip(answers) {
             // The caller may have stopped waiting.
             let _ = reply.send(answer);

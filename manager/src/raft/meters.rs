@@ -11,6 +11,24 @@ use prometheus_client::metrics::histogram::Histogram;
 use super::proposer::{Applied, Error};
 use crate::metric_names;
 
+/// The durations of the stages through which a batch of writes passes.
+#[derive(Debug, Clone)]
+pub struct WriteStages {
+    pub all: Family<Labels<1>, Histogram>,
+}
+
+impl Default for WriteStages {
+    fn default() -> Self {
+        Self { all: Family::new_with_constructor(duration_histogram) }
+    }
+}
+
+impl WriteStages {
+    pub fn of(&self, stage: &'static str) -> Histogram {
+        self.all.get_or_create(&metric_names::RAFT_WRITE_STAGE_SECONDS.label([stage])).clone()
+    }
+}
+
 /// Metrics of elections and proposals.
 #[derive(Debug)]
 pub struct RaftMeters {

@@ -8,7 +8,7 @@
 //! | [`election`] | A leadership transfer to a manager that does not exist ends the leader's lease, and does nothing else. |
 //! | [`follower`] | It handles an append before a request for its state that was sent later. |
 //! | [`confirm`] | A follower answers an append without entries and without a previous entry by its vote alone. |
-//! | [`network`] | It matches acknowledgements to requests by log id, and takes each as proof of leadership. |
+//! | [`network`] | It matches acknowledgements to requests by log id, and takes each as proof of leadership. It accepts an acknowledgement beyond the end of a probe, unless it is built with debug assertions. |
 
 pub(crate) mod confirm;
 pub(super) mod election;

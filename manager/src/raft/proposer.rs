@@ -241,27 +241,13 @@ impl Group {
 
     /// Returns when a newer leader is known, so that callers need not wait for one that is frozen or cut off.
     pub(super) async fn wait_until_replaced(&self, leader: &Leader) {
-        let mut metrics = self.metrics();
-        while self.leader().is_none_or(|now| now.term <= leader.term) {
-            if metrics.changed().await.is_err() {
-                // Raft is stopping; the call's own timeout ends the wait.
-                std::future::pending::<()>().await;
-            }
-        }
+        self.wait_for_leader(|now| now.is_some_and(|now| now.term > leader.term)).await;
     }
 
     /// `began`: the time of the first attempt. The first waits are short, since a transfer takes only milliseconds.
     pub(super) async fn wait_for_leader_change(&self, began: Instant) {
-        let (mut metrics, before) = (self.metrics(), self.leader());
-        let changed = async {
-            // A new receiver reports the current value as changed.
-            while self.leader() == before {
-                if metrics.changed().await.is_err() {
-                    // Raft is stopping; the caller's own timeout ends the wait.
-                    std::future::pending::<()>().await;
-                }
-            }
-        };
+        let before = self.leader();
+        let changed = self.wait_for_leader(|now| now != before.as_ref());
         // The leader may be the right one but not ready yet, so this returns after a short time even without a change.
         let _ = tokio::time::timeout((began.elapsed() / 8).clamp(RETRY_AFTER / 20, RETRY_AFTER), changed).await;
     }

@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
-use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use goat_core::codec;
 use goat_core::state::command::Command;
 use goat_proto::v1::raft_server::Raft as RaftService;
@@ -23,6 +23,7 @@ use tonic::{Request, Response, Status, Streaming, async_trait};
 use super::group_cell::GroupCell;
 use super::overrides::{election, follower};
 use super::proposer::{COMMIT_TIMEOUT, forwarding};
+use super::transport::call_stream::{MAX_PENDING, Replies};
 use super::transport::message_codec;
 use super::{Group, own_address, reads};
 
@@ -50,6 +51,40 @@ impl Service {
         check_sender(&group, message)?;
         let body = message_codec::decode(&message.payload)?;
         Ok((group, body))
+    }
+
+    async fn answer_append(
+        self,
+        caller: Option<Caller>,
+        message: RaftMessage,
+    ) -> Result<Response<RaftMessage>, Status> {
+        let since = Instant::now();
+        let (group, body) = self.decode_message::<AppendEntriesRequest<TypeConfig>>(caller, &message)?;
+        let reply = follower::append(&group, body).await.map_err(stopped)?;
+        reply_message(&group, message.from, &reply, since)
+    }
+
+    async fn answer_batch(self, caller: Option<Caller>, message: RaftMessage) -> Result<Response<RaftMessage>, Status> {
+        let since = Instant::now();
+        let (group, commands) = self.decode_message::<Vec<bytes::Bytes>>(caller, &message)?;
+        let outcomes = forwarding::propose_batch(&group, &commands).await?;
+        reply_message(&group, message.from, &outcomes, since)
+    }
+
+    /// Answers the messages of a stream in order, until this manager stops. Each one is checked like a call of its own.
+    fn answer_each<F>(
+        &self,
+        request: Request<Streaming<RaftMessage>>,
+        answer: fn(Self, Option<Caller>, RaftMessage) -> F,
+    ) -> Response<Replies>
+    where
+        F: Future<Output = Result<Response<RaftMessage>, Status>> + Send + 'static,
+    {
+        let (service, (caller, messages)) = (self.clone(), split_request(request));
+        let replies = messages
+            .take_until(self.stop.clone().cancelled_owned())
+            .map_ok(move |message| answer(service.clone(), caller.clone(), message).map_ok(Response::into_inner));
+        Response::new(replies.try_buffered(MAX_PENDING).boxed())
     }
 }
 
@@ -116,6 +151,8 @@ fn stopped(error: impl std::fmt::Display) -> Status {
 
 #[async_trait]
 impl RaftService for Service {
+    type AppendStreamStream = Replies;
+    type ProposeStreamStream = Replies;
     type WatchProcessStream = BoxStream<'static, Result<WatchProcessReply, Status>>;
 
     async fn watch_process(
@@ -127,11 +164,12 @@ impl RaftService for Service {
     }
 
     async fn append(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        let since = Instant::now();
         let (caller, message) = split_request(request);
-        let (group, body) = self.decode_message::<AppendEntriesRequest<TypeConfig>>(caller, &message)?;
-        let reply = follower::append(&group, body).await.map_err(stopped)?;
-        reply_message(&group, message.from, &reply, since)
+        self.clone().answer_append(caller, message).await
+    }
+
+    async fn append_stream(&self, request: Request<Streaming<RaftMessage>>) -> Result<Response<Replies>, Status> {
+        Ok(self.answer_each(request, Self::answer_append))
     }
 
     async fn vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
@@ -146,10 +184,7 @@ impl RaftService for Service {
         let since = Instant::now();
         let (caller, message) = split_request(request);
         let (group, body) = self.decode_message::<VoteRequest<TypeConfig>>(caller, &message)?;
-        let reply = match election::refuse_vote(&group, &body).await {
-            Some(refusal) => refusal,
-            None => group.raft().pre_vote(body).await.map_err(stopped)?,
-        };
+        let reply = election::pre_vote(&group, body).await.map_err(stopped)?;
         reply_message(&group, message.from, &reply, since)
     }
 
@@ -197,11 +232,12 @@ impl RaftService for Service {
     }
 
     async fn propose_batch(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        let since = Instant::now();
         let (caller, message) = split_request(request);
-        let (group, commands) = self.decode_message::<Vec<bytes::Bytes>>(caller, &message)?;
-        let outcomes = forwarding::propose_batch(&group, &commands).await?;
-        reply_message(&group, message.from, &outcomes, since)
+        self.clone().answer_batch(caller, message).await
+    }
+
+    async fn propose_stream(&self, request: Request<Streaming<RaftMessage>>) -> Result<Response<Replies>, Status> {
+        Ok(self.answer_each(request, Self::answer_batch))
     }
 
     async fn read_index(&self, request: Request<ReadIndexRequest>) -> Result<Response<ReadIndexReply>, Status> {

@@ -33,12 +33,14 @@ pub enum AllowedCallers {
 /// Managers may also call the methods of workers and clients that they forward to the leader.
 pub const RULES: &[(&str, AllowedCallers)] = &[
     ("/goat.v1.Raft/Append", AllowedCallers::Roles(MANAGER)),
+    ("/goat.v1.Raft/AppendStream", AllowedCallers::Roles(MANAGER)),
     ("/goat.v1.Raft/Vote", AllowedCallers::Roles(MANAGER)),
     ("/goat.v1.Raft/PreVote", AllowedCallers::Roles(MANAGER)),
     ("/goat.v1.Raft/InstallSnapshot", AllowedCallers::Roles(MANAGER)),
     ("/goat.v1.Raft/TransferLeader", AllowedCallers::Roles(MANAGER)),
     ("/goat.v1.Raft/Propose", AllowedCallers::Roles(MANAGER)),
     ("/goat.v1.Raft/ProposeBatch", AllowedCallers::Roles(MANAGER)),
+    ("/goat.v1.Raft/ProposeStream", AllowedCallers::Roles(MANAGER)),
     ("/goat.v1.Raft/ReadIndex", AllowedCallers::Roles(MANAGER)),
     ("/goat.v1.Raft/Progress", AllowedCallers::Roles(MANAGER)),
     ("/goat.v1.Raft/FindCaller", AllowedCallers::Roles(MANAGER)),

@@ -88,6 +88,11 @@ impl Workload {
         self.pending.load(Ordering::Relaxed) == 0 && self.demoted.lock().is_none()
     }
 
+    /// Number of requests without an answer.
+    pub fn pending(&self) -> u64 {
+        self.pending.load(Ordering::Relaxed)
+    }
+
     /// Number of answered requests.
     pub fn answered(&self) -> u64 {
         self.answered.load(Ordering::Relaxed)

@@ -2,9 +2,10 @@
 
 use crate::disk::DiskConditions;
 use crate::kernel::{HostId, MS, SECOND};
+use crate::net::LinkConditions;
 use crate::world::World;
 
-/// Number of clients, and their average pause. Each of them always waits for a write.
+/// Number of clients, and their average pause.
 pub const WRITERS: usize = 16;
 pub const WRITER_PACE_MS: u64 = 10;
 
@@ -12,10 +13,10 @@ const REPETITIONS: usize = 3;
 /// Time after a failover in which the former leader returns, and followers learn how regular the new leader's messages are.
 const REST: u64 = 13 * SECOND;
 const FAILOVER_TIMEOUT: u64 = 10 * SECOND;
-const SLOW_SYNC_MS: u64 = 200;
-const SLOW_DISK_DURATION: u64 = 10 * SECOND;
-/// Limit of a write's average duration, in fsyncs. If other work of a manager waits for fsyncs too, writes take longer.
-const MAX_SYNCS_PER_WRITE: f64 = 3.5;
+/// The duration of an fsync (ms), the time of writing, and the limit of a write's average duration in fsyncs.
+/// Writes take longer if batches wait
+/// for each other, or if other work of a manager waits for fsyncs too.
+const DISKS: [(u64, u64, f64); 2] = [(5, 2 * SECOND, 4.0), (200, 10 * SECOND, 2.5)];
 
 /// A failure of the leader, and the limit of the time until its successor has committed an entry.
 struct Failover {
@@ -25,15 +26,22 @@ struct Failover {
 }
 
 const FAILOVERS: [Failover; 3] = [
-    Failover { name: "killed", fail: World::kill, limit: 150 * MS },
+    Failover { name: "killed", fail: World::kill, limit: 25 * MS },
     Failover { name: "without power", fail: World::lose_power, limit: 600 * MS },
     Failover { name: "frozen", fail: |world, host| world.kernel.freeze(host, true), limit: 600 * MS },
 ];
 
+const ROUND_TRIP: u64 = 300 * MS;
+/// The closed connection takes half a round trip. One each is for the refused connection, the question whether the others would
+/// vote, the vote, and the first entry.
+const DISTANT_FAILOVER: Failover =
+    Failover { name: "killed, at round trips of 300 ms", fail: World::kill, limit: 5 * ROUND_TRIP };
+
 /// Measures a cluster that is complete and idle. Returns a line for each result; one beyond its limit is also a violation.
 pub(crate) fn measure(world: &mut World) -> Vec<String> {
     let mut results: Vec<_> = FAILOVERS.iter().map(|failover| measure_failovers(world, failover)).collect();
-    results.push(measure_slow_disks(world));
+    results.extend(DISKS.map(|disk| measure_writes(world, disk)));
+    results.push(measure_distant_failovers(world));
     results.iter().filter(|(_, is_met)| !is_met).for_each(|(line, _)| world.invariants.violation(line.clone()));
     results.into_iter().map(|(line, _)| line).collect()
 }
@@ -42,6 +50,16 @@ fn measure_failovers(world: &mut World, failover: &Failover) -> (String, bool) {
     let longest = (0..REPETITIONS).map(|_| fail_over(world, failover)).max().unwrap_or_default();
     let Failover { name, limit, .. } = *failover;
     (format!("leader {name}: next commit after at most {} ms, limit {} ms", longest / MS, limit / MS), longest <= limit)
+}
+
+/// Must follow the writes, so that a leader that searched its log for the end of a follower's would need further round trips.
+fn measure_distant_failovers(world: &mut World) -> (String, bool) {
+    world.disks.iter().for_each(|disk| disk.set_conditions(world.normal_disk));
+    let managers = 0..world.spec.managers;
+    for (from, to) in managers.clone().flat_map(|from| managers.clone().map(move |to| (from, to))) {
+        world.net.set_link(from, to, LinkConditions { latency: ROUND_TRIP / 2, ..world.normal_link(from, to) });
+    }
+    measure_failovers(world, &DISTANT_FAILOVER)
 }
 
 fn fail_over(world: &mut World, failover: &Failover) -> u64 {
@@ -57,16 +75,17 @@ fn fail_over(world: &mut World, failover: &Failover) -> u64 {
     world.kernel.now() - began
 }
 
-fn measure_slow_disks(world: &mut World) -> (String, bool) {
+fn measure_writes(world: &mut World, (sync_ms, duration, limit): (u64, u64, f64)) -> (String, bool) {
     world.run_for(REST);
-    let slow = DiskConditions { sync_ms: SLOW_SYNC_MS, is_steady: true, ..world.normal_disk };
-    world.disks.iter().for_each(|disk| disk.set_conditions(slow));
-    let before = world.workload.answered();
+    let steady = DiskConditions { sync_ms, is_steady: true, ..world.normal_disk };
+    world.disks.iter().for_each(|disk| disk.set_conditions(steady));
+    let (before, mut waited_ms) = (world.workload.answered(), 0);
     world.workload.pause(false);
-    world.run_for(SLOW_DISK_DURATION);
+    for _ in 0..duration / MS {
+        world.run_for(MS);
+        waited_ms += world.workload.pending();
+    }
     world.workload.pause(true);
-    // Little's law: duration = writes in progress / rate.
-    let syncs_of_all_writers = WRITERS as u64 * SLOW_DISK_DURATION / (SLOW_SYNC_MS * MS);
-    let syncs = syncs_of_all_writers as f64 / (world.workload.answered() - before) as f64;
-    (format!("slow disks: a write takes {syncs:.2} fsyncs, limit {MAX_SYNCS_PER_WRITE}"), syncs <= MAX_SYNCS_PER_WRITE)
+    let syncs = waited_ms as f64 / ((world.workload.answered() - before) * sync_ms) as f64;
+    (format!("fsyncs of {sync_ms} ms: a write takes {syncs:.2} of them, limit {limit}"), syncs <= limit)
 }

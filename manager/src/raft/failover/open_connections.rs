@@ -20,21 +20,24 @@ use crate::raft::transport::peers::Purpose;
 
 /// Pause between two checks of all connections. A manager that has started again is connected soon after it.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The connections that an election needs: for votes, and for the new leader's first entry.
-const PURPOSES: [Purpose; 2] = [Purpose::Raft, Purpose::Log];
+/// The leader is checked less often: an election needs the connections to the others.
+const CHECKS_PER_LEADER_CHECK: u32 = 5;
+/// The connections that an election needs: for votes, for the new leader's first entry, and for the first forwarded write.
+const PURPOSES: [Purpose; 3] = [Purpose::Raft, Purpose::Log, Purpose::Requests];
 
 /// Checks the connections, and opens missing ones, until it is cancelled or Raft stops. A leader's heartbeats and entries
 /// do the same.
 pub(crate) async fn run(raft: Raft, network: Network) {
     let mut metrics = raft.server_metrics();
-    loop {
-        let (is_leader, membership) = {
+    for number in (0..CHECKS_PER_LEADER_CHECK).cycle() {
+        let (is_leader, leader, membership) = {
             let metrics = metrics.borrow_and_update();
-            (metrics.state == ServerState::Leader, metrics.membership_config.clone())
+            (metrics.state == ServerState::Leader, metrics.current_leader, metrics.membership_config.clone())
         };
         if !is_leader {
             let membership = membership.membership();
-            let others = membership.voter_ids().filter(|voter| *voter != network.id);
+            let others =
+                membership.voter_ids().filter(|voter| *voter != network.id && (number == 0 || Some(*voter) != leader));
             let others = others.filter_map(|voter| Some((voter, membership.get_node(&voter)?.clone())));
             check_all(&network, others).await;
         }
@@ -76,9 +79,10 @@ mod tests {
     use openraft::alias::VoteOf;
     use openraft::network::{RPCOption, RaftNetworkV2 as _};
     use openraft::raft::{AppendEntriesRequest, VoteRequest};
+    use tempfile::TempDir;
 
     use super::*;
-    use crate::raft::machine::View;
+    use crate::raft::machine::{Machine, View};
     use crate::raft::timing::ElectionTiming;
     use crate::raft::transport::leader_contact::LeaderContact;
     use crate::raft::transport::peers::{ChannelId, Peers};
@@ -86,8 +90,12 @@ mod tests {
 
     const TIMING: ElectionTiming = ElectionTiming { shortest_ms: 300, lease_ms: 700, spread_ms: 200 };
 
-    fn network() -> Network {
+    fn network(dir: &TempDir) -> Network {
+        let options = goat_raft_store::Options { dir: dir.path().into(), ..Default::default() };
+        let (store, _) = goat_raft_store::open(options, Machine::new(View::new())).expect("an empty directory opens");
         Network {
+            store,
+            stages: Default::default(),
             id: 1,
             peers: Peers::new(Transport::plaintext(), None),
             cluster: ClusterId::from_bits(1),
@@ -112,7 +120,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn connections_for_votes_and_entries_are_opened_before_an_election() {
         let (listener, member) = distant_manager();
-        check_all(&network(), [(2, member)].into_iter()).await;
+        let dir = TempDir::new().expect("a temporary directory");
+        check_all(&network(&dir), [(2, member)].into_iter()).await;
         for purpose in PURPOSES {
             assert!(listener.accept().is_ok(), "no connection for {purpose:?}");
         }
@@ -121,7 +130,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_silent_connection_to_a_fast_peer_is_replaced_before_a_commit_times_out() {
         let (_listener, member) = distant_manager();
-        let mut link = network().new_client(2, &member).await;
+        let dir = TempDir::new().expect("a temporary directory");
+        let mut link = network(&dir).new_client(2, &member).await;
         link.network.reachability.record_append(2, Duration::from_millis(3));
         let connection = |link: &Link| link.network.peers.raft_for(Purpose::Log, &link.address).expect("it is valid").0;
         let (silent, began) = (connection(&link), Instant::now());
@@ -136,7 +146,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_vote_that_times_out_does_not_drop_a_connection_that_is_being_opened() {
         let (_listener, member) = distant_manager();
-        let mut link = network().new_client(2, &member).await;
+        let dir = TempDir::new().expect("a temporary directory");
+        let mut link = network(&dir).new_client(2, &member).await;
         let opening = connection(&link);
         let vote = VoteOf::<TypeConfig>::new(2, 1);
         let option = RPCOption::new(Duration::from_millis(699));

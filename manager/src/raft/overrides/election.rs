@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use goat_raft_store::{LogStore, TypeConfig};
+use goat_raft_store::TypeConfig;
 use goat_system::clock;
 use openraft::errors::RaftError;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
@@ -26,6 +26,9 @@ use crate::raft::{Group, Raft};
 const NOBODY: u64 = 0;
 /// Limits of the time that one election is expected to take (ms).
 const ELECTION_MS: std::ops::RangeInclusive<u64> = 60..=1_500;
+/// Longest time for which the answer to a candidate waits for this manager to miss the leader too (ms). With the longest
+/// round trip, it is within the deadline of a vote.
+const MAX_HESITATION_MS: u64 = 300;
 
 /// A manager's role in elections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,9 +71,9 @@ impl Role {
 }
 
 /// Starts an election whenever one is due, until it is cancelled or Raft stops.
-pub(crate) async fn run(raft: Raft, network: Network, store: LogStore) {
+pub(crate) async fn run(raft: Raft, network: Network) {
     let contact = network.contact.clone();
-    let mut metrics = raft.server_metrics();
+    let (mut metrics, mut turns) = (raft.server_metrics(), contact.turns());
     // Start of the silence: this function's start, the end of this manager's own term as leader, or its last attempt.
     let mut since_ms = clock::boot_ms();
     let (mut random, mut previous_role) = (rand::rng().random::<f64>(), Role::None);
@@ -87,13 +90,13 @@ pub(crate) async fn run(raft: Raft, network: Network, store: LogStore) {
             since_ms = now_ms;
             contact.reset_attempts();
         }
-        let due_ms = role.election_due_ms(&contact, since_ms, random, election_ms(&network, &store));
+        let due_ms = role.election_due_ms(&contact, since_ms, random, election_ms(&network));
         if due_ms > now_ms {
             drop(vote_lock);
             let wait = Duration::from_millis((due_ms - now_ms).min(60_000));
             tokio::select! {
                 changed = metrics.changed() => if changed.is_err() { return },
-                () = contact.process_end() => {}
+                _ = turns.changed() => {}
                 () = tokio::time::sleep(wait) => {}
             }
             continue;
@@ -111,8 +114,8 @@ pub(crate) async fn run(raft: Raft, network: Network, store: LogStore) {
 
 /// The time from the start of an election to the new leader's first message: the question whether the others would vote,
 /// the vote with its fsync, and the message, with the same time again as a margin.
-fn election_ms(network: &Network, store: &LogStore) -> u64 {
-    let one = 3 * network.reachability.longest_round_trip() + 2 * store.sync_time();
+fn election_ms(network: &Network) -> u64 {
+    let one = 3 * network.reachability.longest_round_trip() + 2 * network.store.sync_time();
     (2 * one.as_millis() as u64).clamp(*ELECTION_MS.start(), *ELECTION_MS.end())
 }
 
@@ -139,9 +142,32 @@ pub(crate) async fn vote(
     Ok(reply)
 }
 
+/// Tells a candidate whether it would get this manager's vote. The first candidate asks as soon as the leader's process has
+/// ended, which this manager may notice a moment later.
+pub(crate) async fn pre_vote(
+    group: &Group,
+    request: VoteRequest<TypeConfig>,
+) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
+    let contact = &group.network().contact;
+    let hesitation = Duration::from_millis((election_ms(group.network()) / 2).min(MAX_HESITATION_MS));
+    let mut turns = contact.turns();
+    let missed = async { while contact.is_leader_alive(clock::boot_ms()) && turns.changed().await.is_ok() {} };
+    // After the timeout, the leader still counts as alive.
+    let _ = tokio::time::timeout(hesitation, missed).await;
+    if let Some(refusal) = refuse_vote(group, &request).await {
+        return Ok(refusal);
+    }
+    let offered = request.last_log_id;
+    let reply = group.raft().pre_vote(request).await?;
+    if reply.last_log_id > offered {
+        contact.record_shorter_candidate();
+    }
+    Ok(reply)
+}
+
 /// Returns a refusal if the leader is alive, so that no candidate can disturb it. Otherwise makes Raft accept
 /// candidates. A candidate to which the leader transfers its leadership is never refused.
-pub(crate) async fn refuse_vote(group: &Group, request: &VoteRequest<TypeConfig>) -> Option<VoteResponse<TypeConfig>> {
+async fn refuse_vote(group: &Group, request: &VoteRequest<TypeConfig>) -> Option<VoteResponse<TypeConfig>> {
     let contact = &group.network().contact;
     if request.leadership_transfer {
         return None;

@@ -1,5 +1,5 @@
-//! openraft's network over gRPC. Each append is a unary call, so that it has its own deadline and a dead link cannot
-//! block a stream. [`pipeline`] decides when the next call begins.
+//! openraft's network over gRPC. The appends of a connection share a [`CallStream`], but each has its own deadline, so
+//! that a dead link cannot block them. [`pipeline`] decides when the next call begins.
 //!
 //! ```text
 //! heartbeats         own connection   deadline 2 s    decide whether a peer is reachable; wait for no fsync
@@ -10,19 +10,20 @@
 //! Calls on the last two connections end early if heartbeats have not been answered for 4 s: the connection may be
 //! dead. [`crate::raft::failover::open_connections`] keeps a follower's connections open, since a vote has no time to open one.
 
+mod first_probe;
 mod pipeline;
 
 use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::Stream;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use futures::{FutureExt as _, Stream, StreamExt as _};
 use goat_core::model::ClusterId;
 use goat_proto::v1;
 use goat_proto::v1::raft_client::RaftClient;
-use goat_raft_store::{Member, SnapshotFile, TypeConfig};
+use goat_raft_store::{LogStore, Member, SnapshotFile, TypeConfig};
 use openraft::alias::{SnapshotOf, VoteOf};
 
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -37,7 +38,9 @@ use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 use crate::raft::machine::View;
+use crate::raft::meters::WriteStages;
 use crate::raft::transport::batch::BatchSize;
+use crate::raft::transport::call_stream::{CallStream, WhenBusy};
 use crate::raft::transport::leader_contact::LeaderContact;
 use crate::raft::transport::message_codec;
 use crate::raft::transport::peers::{Peers, Purpose};
@@ -59,6 +62,8 @@ pub(crate) struct Network {
     pub reachability: PeerReachability,
     /// Has a manager's new address before the membership does.
     pub view: View,
+    pub store: LogStore,
+    pub stages: WriteStages,
     /// Notified when a voter has a longer log than this manager.
     pub contact: Arc<LeaderContact>,
 }
@@ -68,7 +73,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
     async fn new_client(&mut self, target: u64, member: &Member) -> Link {
         let address = self.address_of(target).unwrap_or_else(|| member.address.clone());
-        Link { network: self.clone(), target, address, batch: BatchSize::default() }
+        Link { network: self.clone(), target, address, batch: BatchSize::default(), has_probed: false }
     }
 }
 
@@ -86,6 +91,8 @@ pub(crate) struct Link {
     pub target: u64,
     pub address: String,
     pub(crate) batch: BatchSize,
+    /// Whether the peer has answered the [`first_probe`].
+    has_probed: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -174,9 +181,9 @@ impl Link {
         let message = self.message(body)?;
         let client = self.network.peers.raft_for(call.purpose(), &self.address);
         let (connection, client) = client.map_err(|error| Unreachable::new(&error))?;
-        let since = Instant::now();
+        let (stream, since) = (self.network.peers.stream_for(call.purpose(), &self.address), Instant::now());
         let reply = tokio::select! {
-            reply = tokio::time::timeout(timeout, send(client, call, message)) => {
+            reply = tokio::time::timeout(timeout, send(client, &stream, call, message)) => {
                 reply.map_err(|elapsed| Unreachable::new(&elapsed).into()).and_then(|reply| {
                     reply.map_err(|status| {
                         if status.code() == Code::FailedPrecondition {
@@ -218,16 +225,26 @@ impl Link {
 
 async fn send(
     mut client: RaftClient<Channel>,
+    stream: &CallStream,
     call: Call,
     message: v1::RaftMessage,
 ) -> Result<v1::RaftMessage, Status> {
+    if matches!(call, Call::Heartbeat | Call::Append) {
+        // A heartbeat must not fail because an earlier one is late.
+        let when_busy = if call == Call::Append { WhenBusy::Queue } else { WhenBusy::Bypass };
+        let client = &mut client;
+        let open = |requests| async move { Ok(client.append_stream(requests).await?.into_inner().boxed()) };
+        if let Some(reply) = stream.call(&message, when_busy, open).await? {
+            return Ok(reply);
+        }
+    }
     let reply = match call {
-        Call::Heartbeat | Call::Append => client.append(message).await,
-        Call::Vote => client.vote(message).await,
-        Call::PreVote => client.pre_vote(message).await,
-        Call::TransferLeader => client.transfer_leader(message).await,
+        Call::Heartbeat | Call::Append => client.append(message).boxed(),
+        Call::Vote => client.vote(message).boxed(),
+        Call::PreVote => client.pre_vote(message).boxed(),
+        Call::TransferLeader => client.transfer_leader(message).boxed(),
     };
-    reply.map(Response::into_inner)
+    reply.await.map(Response::into_inner)
 }
 
 /// The peer has stopped answering heartbeats.
@@ -278,7 +295,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
-        Box::pin(std::future::ready(Ok(pipeline::send_appends(self, input))))
+        Box::pin(std::future::ready(Ok(first_probe::send_appends(self, input))))
     }
 
     async fn vote(

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use goat_raft_store::TypeConfig;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::watch;
 
 use super::reachability::RecentTimes;
 use crate::raft::timing::{ElectionTiming, MAX_SILENCE_MS};
@@ -38,7 +38,8 @@ pub(crate) type LeaderVote = openraft::alias::VoteOf<TypeConfig>;
 pub(crate) struct LeaderContact {
     timing: ElectionTiming,
     inner: Mutex<Contact>,
-    process_has_ended: Notify,
+    /// Changes when the turns of the candidates begin or move up.
+    turns: watch::Sender<()>,
     /// Held while this manager answers a request for its vote, which includes an fsync.
     voting: tokio::sync::Mutex<()>,
 }
@@ -64,6 +65,8 @@ struct EndedProcess {
     noticed_at_ms: u64,
     /// Elections that this manager started for this reason.
     attempts: u32,
+    /// Whether this manager has refused a candidate because of its shorter log.
+    has_longer_log: bool,
 }
 
 /// This manager's position among the candidates that take turns.
@@ -100,12 +103,7 @@ impl Contact {
 
 impl LeaderContact {
     pub(crate) fn new(timing: ElectionTiming) -> Self {
-        Self {
-            timing,
-            inner: Mutex::default(),
-            process_has_ended: Notify::new(),
-            voting: tokio::sync::Mutex::default(),
-        }
+        Self { timing, inner: Mutex::default(), turns: watch::Sender::new(()), voting: tokio::sync::Mutex::default() }
     }
 
     /// Records a message of the leader with this vote (CLOCK_BOOTTIME, ms).
@@ -154,13 +152,22 @@ impl LeaderContact {
         if contact.vote != Some(vote) {
             return;
         }
-        contact.ended = Some(EndedProcess { vote, noticed_at_ms: now_ms, attempts: 0 });
-        self.process_has_ended.notify_one();
+        contact.ended = Some(EndedProcess { vote, noticed_at_ms: now_ms, attempts: 0, has_longer_log: false });
+        self.turns.send_replace(());
     }
 
-    /// Returns when the leader's process has ended since the last call.
-    pub(crate) async fn process_end(&self) {
-        self.process_has_ended.notified().await;
+    /// Records that this manager has refused a candidate because of its shorter log.
+    pub(crate) fn record_shorter_candidate(&self) {
+        let mut contact = self.inner.lock();
+        if let Some(ended) = &mut contact.ended {
+            ended.has_longer_log = true;
+            self.turns.send_replace(());
+        }
+    }
+
+    /// Reports when the leader's process has ended, and when a candidate's turn is over early.
+    pub(crate) fn turns(&self) -> watch::Receiver<()> {
+        self.turns.subscribe()
     }
 
     /// The vote of the leader that sent the last message; `None` after a vote for a candidate.
@@ -216,9 +223,9 @@ impl LeaderContact {
         let silent_since_ms = contact.at_ms.unwrap_or(0).max(since_ms);
         let due_ms = silent_since_ms + patience_ms(&contact, self.timing, random);
         let turn_ms = contact.ended.map(|ended| {
-            let turns = u64::from(ended.attempts * turn.candidates + turn.position);
-            // The others notice the end at about the same time; half an election covers the difference.
-            ended.noticed_at_ms + turn.election_ms / 2 + turns * turn.election_ms
+            // The only other candidate cannot win without this manager's vote.
+            let position = if ended.has_longer_log && turn.candidates == 2 { 0 } else { turn.position };
+            ended.noticed_at_ms + u64::from(ended.attempts * turn.candidates + position) * turn.election_ms
         });
         turn_ms.map_or(due_ms, |turn_ms| turn_ms.min(due_ms))
     }

@@ -20,6 +20,7 @@ use goat_tls::{Connector, Role, Transport};
 use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint};
 
+use super::call_stream::CallStream;
 use crate::raft::timing::OPEN_CONNECTION_TIMEOUT;
 
 /// TCP and TLS take three round trips, 900 ms at the longest supported one, and the kernel repeats a lost SYN after 1
@@ -80,7 +81,7 @@ pub struct Peers {
 
 #[derive(Debug, Default)]
 struct Channels {
-    by_key: HashMap<Key, (ChannelId, Channel)>,
+    by_key: HashMap<Key, (ChannelId, Channel, Arc<CallStream>)>,
     next_id: u64,
 }
 
@@ -111,8 +112,8 @@ impl Peers {
     fn identified_channel(&self, purpose: Purpose, role: Role, address: &str) -> Result<(ChannelId, Channel), Error> {
         let key = (purpose, role, address.to_owned());
         let mut channels = self.channels.lock();
-        if let Some(known) = channels.by_key.get(&key) {
-            return Ok(known.clone());
+        if let Some((id, channel, _)) = channels.by_key.get(&key) {
+            return Ok((*id, channel.clone()));
         }
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|source| Error { address: address.to_owned(), source })?
@@ -126,7 +127,7 @@ impl Peers {
         }
         let id = ChannelId(channels.next_id);
         channels.next_id += 1;
-        channels.by_key.insert(key, (id, channel.clone()));
+        channels.by_key.insert(key, (id, channel.clone(), Arc::default()));
         Ok((id, channel))
     }
 
@@ -142,6 +143,13 @@ impl Peers {
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
         Ok((id, client))
+    }
+
+    /// The stream for the frequent call of a connection: appends, or forwarded commands for [`Purpose::Requests`].
+    pub(crate) fn stream_for(&self, purpose: Purpose, address: &str) -> Arc<CallStream> {
+        let channels = self.channels.lock();
+        let known = channels.by_key.get(&(purpose, Role::Manager, address.to_owned()));
+        known.map(|(.., stream)| stream.clone()).unwrap_or_default()
     }
 
     /// Whether no process listens at a manager's address: its machine refuses connections.
@@ -198,7 +206,7 @@ impl Peers {
     pub fn forget_failed(&self, purpose: Purpose, address: &str, failed: ChannelId) {
         let key = (purpose, Role::Manager, address.to_owned());
         let mut channels = self.channels.lock();
-        if channels.by_key.get(&key).is_some_and(|(id, _)| *id == failed) {
+        if channels.by_key.get(&key).is_some_and(|(id, ..)| *id == failed) {
             channels.by_key.remove(&key);
         }
     }

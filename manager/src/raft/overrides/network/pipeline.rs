@@ -4,7 +4,7 @@
 //! sent       1 ── 2 ── 3 ──────────────►
 //! answered        ...  1 ── 3 ── 2          results are returned in the order 1, 2, 3
 //! ```
-//! Each batch is a call of its own, so one may overtake another and be refused as a conflict. openraft would take that for a
+//! A peer of an older version gets each batch as a call of its own, so one may overtake another and be refused as a conflict. openraft would take that for a
 //! follower that has lost acknowledged entries. Such a batch is therefore sent again after its predecessor's acknowledgement,
 //! and only the second answer counts.
 //!
@@ -21,10 +21,10 @@ use goat_raft_store::TypeConfig;
 use openraft::entry::RaftEntry as _;
 use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{Answer, BEFORE_HARD_LIMIT, Call, Link};
-use crate::raft::timing::{HEARTBEAT_TIMEOUT, PIPELINE_AFTER, max_transmission_time};
+use crate::raft::timing::{COMMIT_DELAY, HEARTBEAT_TIMEOUT, PIPELINE_AFTER, max_transmission_time};
 use crate::raft::transport::batch;
 
 /// A failure drops the calls in flight, and an HTTP/2 server closes a connection with more than 20 unread resets.
@@ -51,6 +51,7 @@ impl Link {
         let bytes = batch::request_bytes(request);
         match self.call_append(request, bytes).await {
             Ok(answer) => {
+                self.network.stages.of("append").observe(answer.elapsed.as_secs_f64());
                 let shortest = self.network.reachability.shortest_round_trip(self.target);
                 let transmission = answer.network_time().saturating_sub(shortest);
                 self.batch.record_success(bytes, transmission);
@@ -144,6 +145,7 @@ impl<L: AppendLink, S: Stream<Item = Request> + Unpin> Pipeline<'_, L, S> {
                     sleep_until(self.sent_at + PIPELINE_AFTER).await;
                 }
                 match self.unsent.pop_front() {
+                    None if self.sent.is_empty() => next_with_commit(&mut self.input).await,
                     None => self.input.next().await,
                     unsent => unsent,
                 }
@@ -168,6 +170,16 @@ impl<L: AppendLink, S: Stream<Item = Request> + Unpin> Pipeline<'_, L, S> {
             (link, reply)
         }));
     }
+}
+
+/// Returns the next request. One that only reports a commit is dropped if another one follows within [`COMMIT_DELAY`], since
+/// that reports it too. Nothing may be in flight: its acknowledgement would count for the dropped request.
+async fn next_with_commit(input: &mut (impl Stream<Item = Request> + Unpin)) -> Option<Request> {
+    let request = input.next().await?;
+    if !request.entries.is_empty() {
+        return Some(request);
+    }
+    Some(timeout(COMMIT_DELAY, input.next()).await.ok().flatten().unwrap_or(request))
 }
 
 /// Sends the requests in batches, and returns the outcome of each batch.
@@ -242,6 +254,20 @@ mod tests {
         let (began, requests) = (Instant::now(), [request(1), Request { entries: Vec::new(), ..request(2) }]);
         send_appends(&mut Follower::default(), stream::iter(requests)).next().await;
         assert_eq!(began.elapsed(), 2 * ONE_WAY + PIPELINE_AFTER);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn entries_do_not_wait_for_the_report_of_a_commit() {
+        let (began, requests) = (Instant::now(), [Request { entries: Vec::new(), ..request(1) }, request(1)]);
+        let outcomes = send_appends(&mut Follower::default(), stream::iter(requests)).count().await;
+        assert_eq!((outcomes, began.elapsed()), (1, 2 * ONE_WAY));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_commit_is_reported_alone_if_no_entries_follow() {
+        let (began, requests) = (Instant::now(), [Request { entries: Vec::new(), ..request(1) }]);
+        send_appends(&mut Follower::default(), stream::iter(requests).chain(stream::pending())).next().await;
+        assert_eq!(began.elapsed(), COMMIT_DELAY + 2 * ONE_WAY);
     }
 
     #[tokio::test(start_paused = true)]

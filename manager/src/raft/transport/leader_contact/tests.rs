@@ -105,12 +105,27 @@ fn candidates_take_turns_after_the_leaders_process_has_ended() {
     let at_ms = receives(&contact, 1, 1_000, 100, 5);
     contact.record_process_end(vote(1), at_ms + 3);
     let due_ms = |turn| contact.election_due_ms(0, turn, 0.0) - at_ms - 3;
-    assert_eq!([due_ms(FIRST), due_ms(SECOND)], [10, 30]);
+    assert_eq!([due_ms(FIRST), due_ms(SECOND)], [0, 20]);
     contact.begin_attempt();
-    assert_eq!([due_ms(FIRST), due_ms(SECOND)], [50, 70]);
+    assert_eq!([due_ms(FIRST), due_ms(SECOND)], [40, 60]);
     contact.begin_attempt();
     contact.begin_attempt();
     assert!(due_ms(FIRST) >= 340, "without success, the silence decides");
+}
+
+#[test]
+fn the_second_of_two_candidates_does_not_wait_for_one_that_it_has_refused() {
+    let contact = contact();
+    let at_ms = receives(&contact, 1, 1_000, 100, 5);
+    contact.record_shorter_candidate();
+    contact.record_process_end(vote(1), at_ms);
+    let due_ms = |turn| contact.election_due_ms(0, turn, 0.0) - at_ms;
+    assert_eq!(due_ms(SECOND), 20, "a refusal under the living leader does not count");
+    let turns = contact.turns();
+    contact.record_shorter_candidate();
+    assert!(turns.has_changed().expect("the sender exists"));
+    assert_eq!(due_ms(SECOND), 0);
+    assert_eq!(due_ms(Turn { candidates: 4, ..SECOND }), 20, "the first may win with the votes of others");
 }
 
 #[test]
