@@ -19,6 +19,7 @@ mod containers;
 mod control;
 mod etcd;
 mod failover;
+mod leader_change;
 pub mod plot;
 mod scale;
 mod workers;

@@ -7,7 +7,6 @@ use tokio::time::Instant;
 
 use super::etcd::Etcd;
 use super::plot::Chart;
-use super::workers::cpu_seconds;
 use super::write_load::{Call, WriteLoad};
 use super::{Baseline, Bound, Figure};
 use crate::Error;
@@ -44,6 +43,13 @@ pub(super) async fn largest_rss_mib(supervised: &SupervisedCluster) -> (f64, Vec
     let managers = members.iter().filter(|member| member.name.starts_with('m'));
     let samples: Vec<f64> = managers.filter_map(|manager| rss_mib(manager.pid?)).collect();
     (samples.iter().copied().fold(f64::NAN, f64::max), samples)
+}
+
+pub(super) fn cpu_seconds(pid: i32) -> Result<f64, Error> {
+    let stat = procfs::process::Process::new(pid).and_then(|process| process.stat());
+    let stat =
+        stat.map_err(|error| Error::failed(format!("cannot read the processor time of process {pid}: {error}")))?;
+    Ok((stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64)
 }
 
 fn rss_mib(pid: i32) -> Option<f64> {

@@ -18,7 +18,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
-use super::failover::{self, Change};
+use super::leader_change::{Change, SETTLE_TIME, WRITERS, WRITES_PER_S};
 use super::write_load::{Caller, WriteLoad};
 use crate::cluster::layout::Member;
 use crate::cluster::programs;
@@ -192,9 +192,9 @@ impl<'a> Etcd<'a> {
             let channels = channels.iter().cycle().skip(key).take(channels.len()).cloned().collect();
             Writer { channels, key, attempt_timeout: FAILOVER_ATTEMPT }
         };
-        let interval = Duration::from_secs_f64(failover::WRITERS as f64 / failover::WRITES_PER_S);
-        let load = WriteLoad::of((0..failover::WRITERS).map(writer).collect(), interval);
-        sleep(failover::SETTLE_TIME).await;
+        let interval = Duration::from_secs_f64(WRITERS as f64 / WRITES_PER_S);
+        let load = WriteLoad::of((0..WRITERS).map(writer).collect(), interval);
+        sleep(SETTLE_TIME).await;
         let status = |channel| call::<(), StatusResponse>(channel, "/etcdserverpb.Maintenance/Status", ());
         let statuses = try_join_all(channels.iter().map(status)).await.map_err(failed)?;
         let leader = statuses.iter().position(|status| status.leader == status.header.member_id);
@@ -211,7 +211,7 @@ impl<'a> Etcd<'a> {
             }
         }
         // One write of each client may still be the old leader's.
-        let (enough, began) = (load.counters.accepted() + 2 * failover::WRITERS as u64, Instant::now());
+        let (enough, began) = (load.counters.accepted() + 2 * WRITERS as u64, Instant::now());
         while load.counters.accepted() < enough {
             if began.elapsed() > TIMEOUT {
                 return Err(Error::failed(format!("etcd has accepted no write for {} s", TIMEOUT.as_secs())));

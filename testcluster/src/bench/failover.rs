@@ -5,25 +5,15 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::etcd::Etcd;
+use super::leader_change::{Change, SETTLE_TIME, WRITERS, WRITES_PER_S};
 use super::plot::Chart;
 use super::{Baseline, Bound, Figure, median, ms};
 use crate::cli::supervisor::SupervisedCluster;
 use crate::{Client, Error, Recorder};
 
-pub(super) const WRITERS: usize = 6;
-pub(super) const WRITES_PER_S: f64 = 250.0;
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Time for a restarted manager to open its connections.
-pub(super) const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// Followers adapt their timeout to a leader after 10 s.
 const ADAPTATION_TIME: Duration = Duration::from_secs(11);
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Change {
-    Kill,
-    Freeze,
-    Transfer,
-}
 
 /// Freezes the leader `repeat` times. Kills and transfers take less time, and happen more often.
 pub(super) async fn run(supervised: &SupervisedCluster, client: &Client, repeat: usize) -> Result<Vec<Figure>, Error> {

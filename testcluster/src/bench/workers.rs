@@ -6,7 +6,7 @@ use std::time::Duration;
 use goat_proto::v1;
 use tokio::time::{Instant, sleep};
 
-use super::control::{CLIENTS, largest_rss_mib};
+use super::control::{CLIENTS, cpu_seconds, largest_rss_mib};
 use super::plot::Chart;
 use super::write_load::WriteLoad;
 use super::{Baseline, Bound, Figure, Scale, ms};
@@ -36,13 +36,6 @@ struct CpuTime {
     leader: f64,
     followers: f64,
     harness: f64,
-}
-
-pub(super) fn cpu_seconds(pid: i32) -> Result<f64, Error> {
-    let stat = procfs::process::Process::new(pid).and_then(|process| process.stat());
-    let stat =
-        stat.map_err(|error| Error::failed(format!("cannot read the processor time of process {pid}: {error}")))?;
-    Ok((stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64)
 }
 
 fn tasks_in(status: &v1::Status, state: &str) -> u32 {

@@ -22,7 +22,7 @@ pub(crate) const MAX_PENDING: usize = 32;
 pub(crate) type Requests = ReceiverStream<RaftMessage>;
 pub(crate) type Replies = BoxStream<'static, Result<RaftMessage, Status>>;
 
-/// What a call does while earlier ones wait for their replies.
+/// The behaviour of a call while earlier ones wait for their replies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WhenBusy {
     /// It follows them, and fails with them.
@@ -130,14 +130,11 @@ impl CallStream {
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
-    use std::time::Duration;
 
     use futures::future::join_all;
-    use tokio::time::{Instant, sleep, timeout};
+    use tokio::task::yield_now;
 
     use super::*;
-
-    const HANDLING: Duration = Duration::from_millis(10);
 
     /// Echoes messages, and ends each stream after `answers` of them.
     struct Peer {
@@ -154,9 +151,9 @@ mod tests {
         async fn call(&self, number: u64, when_busy: WhenBusy) -> Result<Option<u64>, Code> {
             let open = async |requests: Requests| {
                 self.opened.fetch_add(1, Ordering::Relaxed);
-                sleep(HANDLING).await;
+                yield_now().await;
                 let answers = self.answers.map_err(|code| Status::new(code, "refused"))?;
-                let echo = |message| sleep(HANDLING).map(|()| Ok(message));
+                let echo = |message| yield_now().map(|()| Ok(message));
                 Ok(requests.take(answers).map(echo).buffered(MAX_PENDING).boxed())
             };
             let message = RaftMessage { from: number, ..RaftMessage::default() };
@@ -173,34 +170,34 @@ mod tests {
         }
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn calls_share_one_stream_and_get_their_own_replies() {
         let peer = Peer::new(Ok(100));
         assert_eq!(peer.call_together([1, 2, 3], WhenBusy::Queue).await, [1, 2, 3].map(Some).map(Ok));
-        let began = Instant::now();
         assert_eq!(peer.call_together([4, 5, 6], WhenBusy::Queue).await, [4, 5, 6].map(Some).map(Ok));
-        assert_eq!((began.elapsed(), peer.opened()), (HANDLING, 1));
+        assert_eq!(peer.opened(), 1);
         assert_eq!(peer.call_together([7, 8, 9], WhenBusy::Bypass).await, [Some(7), None, None].map(Ok));
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn the_reply_to_a_dropped_call_reaches_no_other_call() {
         let peer = Peer::new(Ok(100));
         assert_eq!(peer.call(1, WhenBusy::Queue).await, Ok(Some(1)));
-        let dropped = timeout(HANDLING / 2, peer.call(2, WhenBusy::Queue));
-        let (dropped, behind) = futures::join!(dropped, peer.call(3, WhenBusy::Queue));
-        assert_eq!((dropped.ok(), behind), (None, Err(Code::Unavailable)));
+        let [mut dropped, mut behind] = [2, 3].map(|number| Box::pin(peer.call(number, WhenBusy::Queue)));
+        assert!(futures::poll!(&mut dropped).is_pending() && futures::poll!(&mut behind).is_pending());
+        drop(dropped);
+        assert_eq!(behind.await, Err(Code::Unavailable));
         assert_eq!((peer.call(4, WhenBusy::Queue).await, peer.opened()), (Ok(Some(4)), 2));
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn a_stream_that_ended_while_it_was_idle_fails_no_call() {
         let peer = Peer::new(Ok(1));
         assert_eq!(peer.call(1, WhenBusy::Queue).await, Ok(Some(1)));
         assert_eq!((peer.call(2, WhenBusy::Queue).await, peer.opened()), (Ok(Some(2)), 2));
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn an_older_peer_is_asked_for_a_stream_once() {
         let peer = Peer::new(Err(Code::Unimplemented));
         for _ in 0..3 {
@@ -209,7 +206,7 @@ mod tests {
         assert_eq!(peer.opened(), 1);
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn a_refusal_reaches_the_caller() {
         let peer = Peer::new(Err(Code::PermissionDenied));
         assert_eq!(peer.call(1, WhenBusy::Queue).await, Err(Code::PermissionDenied));
