@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use goat_core::codec::SAFETY_FORMAT;
-use goat_core::model::{Mode, NodeId, Task, TaskId, TaskState, Version, volume};
+use goat_core::model::{Mode, Mount, NodeId, Task, TaskId, TaskState, Version, volume};
 use goat_core::state::change::ChangeSet;
 use goat_core::state::command::{Action, Outcome};
 use goat_core::state::{State, volumes_of};
@@ -83,7 +83,12 @@ impl DataHistory {
         let (Some(service), Some(nodes)) = (state.service(task.service), self.written.get(name)) else { return false };
         let spec = &service.spec;
         let mut earlier = nodes.iter().filter(|(_, since)| **since < task.fencing_token).map(|(node, _)| *node);
-        if spec.placement.allow_empty_volumes {
+        // A task of an earlier spec may have a cache that the current spec does not mount, and so says nothing about.
+        let is_mounted = |own: &Mount| spec.mounts.iter().any(|mount| mount.source == own.source);
+        let is_earlier_cache = state
+            .spec_of(task)
+            .is_some_and(|own| own.placement.allow_empty_volumes && !own.mounts.iter().any(is_mounted));
+        if spec.placement.allow_empty_volumes || is_earlier_cache {
             false
         } else if volume::split_path_record(name).is_some() {
             let is_single = spec.mode == (Mode::Replicated { replicas: 1 })
