@@ -168,6 +168,7 @@ async fn run_drill(ctx: &mut DrillContext, drill: Drill) -> Result<Measurements,
             cut::worker(ctx, drill).await
         }
         Drill::WorkerCutLeader => cut::worker_from_leader(ctx).await,
+        Drill::RelayKill => cut::relays(ctx).await,
         Drill::WorkersCut => cut::workers(ctx).await,
         Drill::Minority => cut::minority(ctx).await,
         Drill::LeaderAndWorker => failover::kill_worker_and_leader(ctx).await,

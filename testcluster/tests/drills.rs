@@ -94,6 +94,11 @@ fn tasks_of_an_isolated_worker_never_run_twice() {
 }
 
 #[test]
+fn a_worker_that_cannot_reach_the_leader_finds_another_relay() {
+    passes("relay-kill", &["fault removed to healthy"]);
+}
+
+#[test]
 fn a_crash_loop_keeps_its_delays_across_a_leader_change() {
     passes("crash-loop", &["attempt after its scheduled time, maximum"]);
 }

@@ -70,6 +70,8 @@ pub enum Drill {
     WorkerCutInbound,
     /// Cut the links between a worker and the leader only: no task moves
     WorkerCutLeader,
+    /// Cut a worker from the leader, then kill the manager that relays its session, and restart its agent: no task stops
+    RelayKill,
     /// Isolate a worker in one or both directions, at random
     RandomCuts,
     /// Isolate two of three workers together

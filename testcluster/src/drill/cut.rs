@@ -17,6 +17,8 @@ use crate::observe::witness::{ended_ms, refilled_ms};
 const LENGTH_S: std::ops::RangeInclusive<u64> = 5..=60;
 const MANAGERS_CUT_S: u64 = 10;
 const WORKERS_CUT_S: u64 = 15;
+/// Longer than the default lease of 3 s.
+const RELAY_STEP_S: u64 = 4;
 
 /// The direction of a cut, relative to the isolated members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,6 +64,28 @@ pub(super) async fn worker_from_leader(ctx: &mut DrillContext) -> Result<Measure
     let victim = vec![ctx.pick_worker()?];
     let leader = vec![ctx.client().status().await?.leader];
     cut_for(ctx, (&victim, &leader), CutDirection::Both, ctx.failure_duration(WORKERS_CUT_S)).await
+}
+
+/// Cuts a worker from the leader. Meanwhile, kills each follower for a while, one of which relays the worker's session, and
+/// restarts the agent. None of this must have an effect on tasks.
+pub(super) async fn relays(ctx: &mut DrillContext) -> Result<Measurements, Error> {
+    let victim = vec![ctx.pick_worker()?];
+    let leader = vec![ctx.client().status().await?.leader];
+    let followers: Vec<_> = ctx.managers().into_iter().filter(|manager| !leader.contains(manager)).collect();
+    let step = ctx.failure_duration(RELAY_STEP_S);
+    cut(ctx, (&victim, &leader), CutDirection::Both, step * (followers.len() as u32 + 2)).await?;
+    tokio::time::sleep(step).await;
+    for follower in followers {
+        ctx.control().kill(&follower, false).await?;
+        ctx.timeline.record(format!("killed {follower}"));
+        tokio::time::sleep(step).await;
+        ctx.control().start(&follower).await?;
+        ctx.wait_until_healthy().await?;
+    }
+    ctx.control().kill(&victim[0], false).await?;
+    ctx.control().start(&victim[0]).await?;
+    ctx.timeline.record(format!("restarted the agent of {}", victim[0]));
+    measure_and_heal(ctx, &victim, Instant::now() + step).await
 }
 
 /// Isolates two of three workers together. Single-instance tasks may keep running there.

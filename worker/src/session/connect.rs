@@ -2,9 +2,11 @@
 //!
 //! Managers are tried one after the other: the next one immediately after a rejection, or after a short delay if a
 //! manager does not answer at all, so that a dead manager costs little time. If other managers name a leader that
-//! cannot be reached from here, the session is relayed through the manager that named it. If no manager leads to a
+//! cannot be reached from here, the session is relayed through one of them after the other. If no manager leads to a
 //! session, the next attempt follows after a backoff: short while managers answer (an election is going on), up to a
 //! second while none does. All these times grow with the lease scale.
+
+mod relays;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -18,6 +20,7 @@ use tracing::{error, info, warn};
 
 use super::register::{RegistrationError, register};
 use super::{OpenSession, SessionDeps};
+use relays::Relays;
 
 /// How long a manager may stay silent before the next one is tried as well.
 const STAGGER: Duration = Duration::from_millis(150);
@@ -162,30 +165,34 @@ impl Dialer {
         let registering = AtomicU32::new(0);
         let mut attempts: FuturesUnordered<_> = FuturesUnordered::new();
         let mut summary = RoundSummary::default();
-        // When and through which manager to relay the session to the leader it named.
-        let mut relay: Option<(Instant, String)> = None;
+        let mut relays = Relays::new(RELAY_AFTER * deps.lease.scale());
+        // The managers that have answered for themselves.
+        let mut reached = BTreeSet::new();
         let mut last_answer_at = Instant::now();
         loop {
             // While a leader is registering this worker, another session would only end that one.
             let is_registering = || registering.load(Ordering::Relaxed) > 0;
             if attempts.is_empty() {
-                let next = queue.pop_front().map(|address| (address, false)).or_else(|| Some((relay.take()?.1, true)));
+                let next = queue
+                    .pop_front()
+                    .map(|address| (address, false))
+                    .or_else(|| Some((relays.take(Instant::now())?, true)));
                 let Some((address, is_relayed)) = next else { return Err(RoundEnd::NoneReached(summary)) };
                 attempts.push(register(address, is_relayed, &registering, deps));
             }
-            let may_give_up = summary.has_answer && queue.is_empty() && relay.is_none();
+            let may_give_up = summary.has_answer && queue.is_empty() && relays.due().is_none();
             let answer = tokio::select! {
                 Some(answer) = attempts.next() => answer,
                 () = tokio::time::sleep(STAGGER * deps.lease.scale()), if !queue.is_empty() => {
                     attempts.extend(queue.pop_front().map(|address| register(address, false, &registering, deps)));
                     continue;
                 }
-                () = sleep_until_due(relay.as_ref().map(|(due, _)| *due)), if relay.is_some() && !is_registering() => {
+                () = sleep_until_due(relays.due()), if !is_registering() => {
                     if is_registering() {
                         continue;
                     }
-                    attempts.extend(relay.take().map(|(_, through)| register(through, true, &registering, deps)));
                     last_answer_at = Instant::now();
+                    attempts.extend(relays.take(last_answer_at).map(|through| register(through, true, &registering, deps)));
                     continue;
                 }
                 () = tokio::time::sleep_until(last_answer_at + ANSWER_TIMEOUT * deps.lease.scale()), if may_give_up && !is_registering() => {
@@ -196,6 +203,10 @@ impl Dialer {
                 }
             };
             last_answer_at = Instant::now();
+            if !matches!(answer.result, Err(RegistrationError::Unreachable(_))) {
+                relays.record_answer(&answer.from);
+                reached.insert(answer.from.clone());
+            }
             match answer.result {
                 Ok(opened) => return Ok(opened),
                 Err(RegistrationError::Stopping) => return Err(RoundEnd::Stopping),
@@ -209,11 +220,11 @@ impl Dialer {
                     let leader = redirect.leader_address;
                     let is_queued = queue.contains(&leader);
                     queue.retain(|address| *address != leader);
-                    if !leader.is_empty() && (is_queued || contacted.insert(leader.clone())) {
-                        if self.lost_manager.as_ref() == Some(&leader) {
-                            relay = Some((Instant::now(), answer.from));
-                        } else {
-                            relay = Some((Instant::now() + RELAY_AFTER * deps.lease.scale(), answer.from));
+                    if !leader.is_empty() && !reached.contains(&leader) {
+                        let is_lost = self.lost_manager.as_ref() == Some(&leader);
+                        // Also if the leader was tried before anybody named it.
+                        relays.offer(&answer.from, &leader, is_lost, last_answer_at);
+                        if (is_queued || contacted.insert(leader.clone())) && !is_lost {
                             attempts.push(register(leader, false, &registering, deps));
                         }
                     }
