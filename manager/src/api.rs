@@ -18,6 +18,7 @@ mod pages;
 mod peers;
 pub mod ping;
 mod refusal_status;
+mod registries;
 mod service_warnings;
 pub(crate) mod services;
 mod snapshot;
@@ -190,8 +191,12 @@ impl ControlService for Control {
         services::remove(self, request.into_inner()).await.map(Response::new)
     }
 
+    async fn check_login(&self, request: Request<v1::CheckLoginRequest>) -> Reply<v1::CheckLoginReply> {
+        registries::check_login(self, request.into_inner()).await.map(Response::new)
+    }
+
     async fn resolve_image(&self, request: Request<v1::ResolveImageRequest>) -> Reply<v1::ResolveImageReply> {
-        services::resolve_image(self, request.into_inner()).await.map(Response::new)
+        registries::resolve_image(self, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_services(&self, request: Request<v1::ListServicesRequest>) -> Reply<v1::ListServicesReply> {

@@ -17,6 +17,8 @@ mod job_status;
 pub mod json;
 mod keys;
 mod listener;
+mod log_details;
+mod logins;
 mod logs;
 mod networks;
 mod nodes;

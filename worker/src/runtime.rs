@@ -204,6 +204,11 @@ pub trait Runtime: Access + fmt::Debug + Send + Sync {
         Err(Error::Unsupported { problem: "this runtime has no images".into() })
     }
 
+    /// Checks whether a registry accepts a login.
+    async fn check_login(&self, _registry: &str, _login: RegistryLogin) -> Result<(), Error> {
+        Err(Error::Unsupported { problem: "this runtime has no images".into() })
+    }
+
     /// Returns the health check of a task, which may be that of its image. Fails like `create` if the image is missing.
     async fn health_check(&self, request: &StartRequest) -> Result<Option<HealthCheck>, Error> {
         Ok(request.meta.health.clone())

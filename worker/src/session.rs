@@ -10,6 +10,7 @@
 mod assignments;
 mod connect;
 mod exec;
+mod image_queries;
 mod logs;
 pub mod orphans;
 mod register;
@@ -20,11 +21,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use goat_core::model::Inventory;
 use goat_core::model::node::is_unreachable;
-use goat_core::model::{Driver, FailureReason, Inventory};
-use goat_core::state::command::{MAX_REPORT_ERROR_BYTES, TaskReport};
-use goat_proto::convert::truncate;
-use goat_proto::v1::{self, ImageAnswer, ImageQuery, WorkerMessage};
+use goat_core::state::command::TaskReport;
+use goat_proto::v1::{self, WorkerMessage};
 use goat_system::task_set::TaskSet;
 use tokio::sync::{Notify, mpsc, watch};
 use tracing::{info, warn};
@@ -36,7 +36,7 @@ use crate::meters::Meters;
 use crate::network::Networks;
 use crate::persistence::outbox::Outbox;
 use crate::reconciler::{Handle, LocalNode, ReconcilerClosed};
-use crate::runtime::{self, Runtimes};
+use crate::runtime::Runtimes;
 
 use crate::manager_connector::ManagerConnector;
 
@@ -219,24 +219,4 @@ async fn evict(deps: &SessionDeps) {
         }
         tokio::time::sleep(EVICTION_POLL_INTERVAL).await;
     }
-}
-
-/// Asks the registry with the credentials of the local Docker daemon, and sends the answer.
-async fn answer_image_query(query: ImageQuery, runtimes: Runtimes, to_leader: mpsc::Sender<WorkerMessage>) {
-    let resolved = match runtimes.get(Driver::Docker) {
-        Some(docker) => docker.resolve_image(&query.image, query.login).await,
-        None => Err(runtime::Error::Unsupported { problem: "the worker has no Docker runtime".into() }),
-    };
-    let mut answer = ImageAnswer { id: query.id, ..ImageAnswer::default() };
-    match resolved {
-        Ok(digest) => answer.digest = digest,
-        Err(error) => {
-            answer.is_local = error == runtime::Error::local_image();
-            answer.is_missing = !answer.is_local
-                && matches!(error, runtime::Error::Failed { reason: FailureReason::ImageNotFound, .. });
-            answer.error = truncate(error.to_string(), MAX_REPORT_ERROR_BYTES);
-        }
-    }
-    // Without a session, nobody waits for the answer.
-    let _ = to_leader.send(WorkerMessage { message: Some(v1::worker_message::Message::Image(answer)) }).await;
 }

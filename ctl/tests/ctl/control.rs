@@ -76,6 +76,10 @@ impl Control for FakeControl {
         Err(Refusal::unimplemented("the fake asks no registry"))
     }
 
+    async fn check_login(&self, _: Request<CheckLoginRequest>) -> Reply<CheckLoginReply> {
+        Err(Refusal::unimplemented("the fake asks no registry"))
+    }
+
     async fn stop_task(&self, _: Request<StopTaskRequest>) -> Reply<ServiceReply> {
         Err(Refusal::unimplemented("the fake stops no tasks"))
     }

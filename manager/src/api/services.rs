@@ -1,10 +1,6 @@
-//! Services with their revisions, the runs of jobs, and the resolution of image tags.
-
-use std::time::Duration;
+//! Services with their revisions, and the runs of jobs.
 
 use goat_core::capacity;
-use goat_core::model::pushed_image::spec_digest;
-use goat_core::model::validate::node::MAX_IMAGE_REFERENCE_BYTES;
 use goat_core::model::validate::{
     data_warnings, docker_socket_warning, name_warnings, validate_note, validate_submitted, validate_writers,
 };
@@ -18,11 +14,9 @@ use tonic::Status;
 use super::lookup::{self, Access};
 use super::pages::{page, range_after};
 use super::{Control, read_info, with_index, with_read_index};
-use crate::raft::{Group, proposer};
+use crate::raft::Group;
 use crate::read_model;
 
-/// Timeout of the leader's answer. The leader waits for a worker for up to 8 s.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Slots that are examined while the state is locked once.
 const MAX_SLOTS_PER_LOCK: usize = 1_000;
 
@@ -277,36 +271,4 @@ pub(super) async fn list_runs(control: &Control, request: v1::ListRunsRequest) -
     let id = with_read_index(lookup::service(&state, &request.reference, Access::Read), read, &state)?.id;
     let runs = state.runs(id).iter().map(convert::run).collect();
     Ok(v1::ListRunsReply { read: Some(read_info(read, &state)), runs })
-}
-
-pub(super) async fn resolve_image(
-    control: &Control,
-    request: v1::ResolveImageRequest,
-) -> Result<v1::ResolveImageReply, Status> {
-    let bytes = request.image.len();
-    if bytes > MAX_IMAGE_REFERENCE_BYTES {
-        return Err(Status::invalid_argument(format!(
-            "image: {bytes} bytes are over the limit of {MAX_IMAGE_REFERENCE_BYTES}; use a shorter reference"
-        )));
-    }
-    let group = control.group()?;
-    if group.view().read().has_first_format() {
-        let problem = "the cluster uses an older data format; run `goatctl cluster upgrade`".to_owned();
-        return Ok(v1::ResolveImageReply { problem, ..Default::default() });
-    }
-    let leader = group.leader().ok_or_else(|| proposer::Error::NoLeader.into_status(&group))?;
-    if leader.is_self {
-        let pushed = group.view().read().tagged_image(&request.image).map(|image| spec_digest(&image.digest));
-        if let Some(digest) = pushed {
-            return Ok(v1::ResolveImageReply { digest, ..Default::default() });
-        }
-        return match super::files::login_for(&group, &request.image) {
-            Ok(login) => control.sessions.resolve_image(&request.image, login).await,
-            Err(status) => Ok(v1::ResolveImageReply { problem: status.message().into(), ..Default::default() }),
-        };
-    }
-    let client = group.peers().control(&leader.address);
-    let mut client = client.map_err(|error| Status::unavailable(error.to_string()))?;
-    let reply = tokio::time::timeout(LEADER_TIMEOUT, client.resolve_image(request)).await;
-    Ok(reply.map_err(|_| Status::unavailable("the leader does not answer"))??.into_inner())
 }

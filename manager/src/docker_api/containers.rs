@@ -27,16 +27,16 @@ const MAX_NEWEST: usize = 500;
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
 /// A task that has a container.
-struct Container<'a> {
-    id: &'a str,
-    name: String,
+pub(super) struct Container<'a> {
+    pub id: &'a str,
+    pub name: String,
     task: &'a Task,
     state: &'a State,
-    spec: &'a ServiceSpec,
+    pub spec: &'a ServiceSpec,
 }
 
 impl<'a> Container<'a> {
-    fn of(state: &'a State, task: &'a Task) -> Option<Self> {
+    pub(super) fn of(state: &'a State, task: &'a Task) -> Option<Self> {
         let (id, service) = (task.container_id.as_deref()?, state.service(task.service)?);
         let (name, spec) = (tasks::name_of(state, service, task), state.spec_of(task).unwrap_or(&service.spec));
         Some(Self { id, name, task, state, spec })
@@ -47,7 +47,7 @@ impl<'a> Container<'a> {
     }
 
     /// Returns the labels, with those that Swarm adds.
-    fn labels(&self) -> HashMap<String, String> {
+    pub(super) fn labels(&self) -> HashMap<String, String> {
         let own = with_task_names(self.state, self.task, self.spec, |names| names.swarm_labels(&self.name));
         self.spec.labels.clone().into_iter().chain(own).collect()
     }

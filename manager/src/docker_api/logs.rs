@@ -17,7 +17,7 @@ use tonic::Status;
 
 use super::request::Call;
 use super::response::{self, BodySender, Channel, NS_PER_MS, Reply, put_frame, stream_type};
-use super::{LEADER_TIMEOUT, containers, services, tasks};
+use super::{LEADER_TIMEOUT, containers, log_details, services, tasks};
 use crate::api::lookup::Access;
 use crate::raft::Group;
 
@@ -156,6 +156,10 @@ impl LogStream {
         }
     }
 
+    fn details(&self, task: TaskId) -> Option<String> {
+        self.call.flag("details").then(|| log_details::of(&self.group.view().read(), task)).flatten()
+    }
+
     fn has_ended(&self, task: TaskId) -> bool {
         self.group.view().read().task(task).is_none_or(|task| task.state.is_terminal())
     }
@@ -184,7 +188,7 @@ impl LogStream {
 
     /// Sends a warning as a line of the task's standard error. An error would fail every request while a node is down.
     async fn warn_of_absent_task(&self, task: TaskId, status: &Status) {
-        let details = self.group.view().read().task(task).filter(|_| self.call.flag("details")).map(details);
+        let details = self.details(task);
         let time = self.request.timestamps.then(|| {
             format!("{} ", humantime::format_rfc3339_nanos(UNIX_EPOCH + Duration::from_millis(clock::now_ms())))
         });
@@ -203,7 +207,7 @@ impl LogStream {
 
     /// Moves the request's cursor past the output that was sent.
     async fn send_until_broken(&self, task: TaskId, request: &mut v1::TaskLogsRequest) -> Result<(), Status> {
-        let details = self.group.view().read().task(task).filter(|_| self.call.flag("details")).map(details);
+        let details = self.details(task);
         let mut chunks = self.call.backend.control.task_logs(tonic::Request::new(request.clone())).await?.into_inner();
         let mut time = request.timestamps.then(Vec::new);
         while let Some(chunk) = chunks.next().await.transpose()? {
@@ -216,12 +220,6 @@ impl LogStream {
         }
         Ok(())
     }
-}
-
-fn details(task: &Task) -> String {
-    let node = task.node.map(|node| node.to_string()).unwrap_or_default();
-    let prefix = "com.docker.swarm";
-    format!("{prefix}.node.id={node},{prefix}.service.id={},{prefix}.task.id={} ", task.service, task.id)
 }
 
 /// `time` is that of the last line, if lines have one. The rest of a line that was split gets it again.

@@ -10,8 +10,8 @@ use tonic::Status;
 use super::request::Call;
 use super::response::{self, Reply, Response};
 use super::{
-    Backend, containers, events, exec, files, images, keys, logs, networks, nodes, services, swarm, tasks, usage,
-    volumes,
+    Backend, containers, events, exec, files, images, keys, logins, logs, networks, nodes, services, swarm, tasks,
+    usage, volumes,
 };
 use crate::security::gate;
 use goat_core::model::FileKind::{Config, Secret};
@@ -33,6 +33,7 @@ pub const ROUTES: &[Route] = &[
     Route("HEAD /_ping", "Control/GetStatus", |call| swarm::ping(call).boxed()),
     Route("GET /version", "Control/GetStatus", |call| swarm::version(call).boxed()),
     Route("GET /info", "Control/GetStatus", |call| swarm::info(call).boxed()),
+    Route("POST /auth", "Control/CheckLogin", |call| logins::check(call).boxed()),
     Route("GET /events", "Control/WatchEvents", |call| events::watch(call).boxed()),
     Route("GET /swarm", "Identity/GetJoinToken", |call| swarm::inspect(call).boxed()),
     Route("POST /swarm/update", "Identity/GetJoinToken", |call| swarm::update(call).boxed()),
@@ -91,7 +92,6 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     ("/build", "images are on the workers; use a registry"),
     ("/volumes", "nodes create the volumes that services mount, and `goatctl volume rm` removes them"),
     ("/networks", "only services join networks"),
-    ("/auth", "log in with a Docker daemon and use --with-registry-auth, or use `goatctl registry login`"),
     ("/plugins", "plugins belong to the Docker daemon of each worker"),
 ];
 

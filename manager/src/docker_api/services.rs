@@ -9,9 +9,9 @@ use goat_core::model::{Revision, ServiceSpec, TaskState, UpdateState};
 use goat_core::state::{Service, State};
 use goat_proto::convert::{WireEnum, mode_name};
 use goat_proto::known_fields::declare;
+use goat_proto::v1;
 use goat_proto::v1::control_server::Control as _;
 use goat_proto::v1::files_server::Files as _;
-use goat_proto::v1::{self, RegistryLogin};
 use http::StatusCode;
 use prost::Message;
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ use super::filters::Filters;
 use super::request::Call;
 use super::response::{self, ARRAY, Reply, after, page, time, value, version};
 use super::spec::{self, Translation, own_name};
-use super::{json, new_request_id, out_of_sequence, wait_while};
+use super::{json, logins, new_request_id, out_of_sequence, wait_while};
 use crate::api::lookup::{self, Access};
 use crate::api::services::spec_warnings;
 
@@ -139,7 +139,7 @@ pub(super) async fn inspect(call: Call) -> Reply {
 /// Returns the warnings of a valid spec, and stores the login that the request contains.
 async fn prepare(call: &Call, translation: &Translation, unknown: &[String]) -> Result<Vec<String>, Status> {
     validate_submitted(&translation.spec).map_err(|invalid| Status::invalid_argument(invalid.to_string()))?;
-    if let Some(login) = registry_login(call)? {
+    if let Some(login) = logins::from_header(call)? {
         let [name, _] = login_names(&translation.spec.image);
         let (labels, data) = ([("username".into(), login.username.clone())].into(), login.encode_to_vec().into());
         let request =
@@ -149,29 +149,6 @@ async fn prepare(call: &Call, translation: &Translation, unknown: &[String]) -> 
     let unknown = unknown.iter().map(|field| format!("{field} is ignored: GOAT does not know this field"));
     let of_spec = spec_warnings(&call.backend.local_group()?, &translation.spec);
     Ok(unknown.chain(translation.warnings.iter().cloned()).chain(of_spec).collect())
-}
-
-/// Reads the header `X-Registry-Auth`.
-fn registry_login(call: &Call) -> Result<Option<RegistryLogin>, Status> {
-    #[derive(Default, serde::Deserialize)]
-    #[serde(default)]
-    struct Login {
-        username: String,
-        password: String,
-        identitytoken: String,
-    }
-    let Some(header) = call.headers.get("x-registry-auth").filter(|header| !header.is_empty()) else { return Ok(None) };
-    let text = header.to_str().unwrap_or_default().trim_end_matches('=').replace('+', "-").replace('/', "_");
-    let bytes = data_encoding::BASE64URL_NOPAD.decode(text.as_bytes()).unwrap_or_default();
-    // The parser's error might repeat the password.
-    let invalid = |_| Status::invalid_argument("X-Registry-Auth: expected a login as JSON in base64");
-    let login = json::parse::<Option<Login>>(&bytes).map_err(invalid)?.0.unwrap_or_default();
-    Ok(match login {
-        Login { identitytoken, .. } if !identitytoken.is_empty() => {
-            Some(RegistryLogin { username: String::new(), password: identitytoken })
-        }
-        Login { username, password, .. } => (!password.is_empty()).then_some(RegistryLogin { username, password }),
-    })
 }
 
 pub(super) async fn create(call: Call) -> Reply {

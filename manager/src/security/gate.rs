@@ -95,6 +95,7 @@ pub const RULES: &[(&str, AllowedCallers)] = &[
     ("/goat.v1.Control/ListRuns", AllowedCallers::Roles(CLIENT)),
     ("/goat.v1.Control/RemoveService", AllowedCallers::Roles(CLIENT)),
     ("/goat.v1.Control/ResolveImage", AllowedCallers::Roles(CLIENT)),
+    ("/goat.v1.Control/CheckLogin", AllowedCallers::Roles(CLIENT)),
     ("/goat.v1.Control/ListServices", AllowedCallers::Roles(CLIENT)),
     ("/goat.v1.Control/GetService", AllowedCallers::Roles(CLIENT)),
     ("/goat.v1.Control/GetServiceStatus", AllowedCallers::Roles(CLIENT)),

@@ -1,7 +1,7 @@
 //! A cluster whose workers have their own Docker daemons and the image `bb:1`, and a shell in which to use it.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
 
@@ -31,6 +31,17 @@ pub struct Output {
     /// Standard output, without white space at its ends.
     pub out: String,
     pub err: String,
+}
+
+/// A process of the test, which is killed with this value.
+pub struct Background(Child);
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        // An error means that it has ended already.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
 }
 
 pub struct Site {
@@ -74,6 +85,11 @@ impl Site {
             .env("W", self.work.path())
             .env_remove("DOCKER_CONTEXT");
         command
+    }
+
+    /// Starts a script without waiting for it. Only its own process is killed, so its last command should be `exec`.
+    pub fn start(&self, script: &str) -> Background {
+        Background(self.command(script).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("bash starts"))
     }
 
     /// Runs a script, which ends with the first command that fails.

@@ -8,7 +8,9 @@ const STACK: &str = r#"
 services:
   web:
     image: bb:1
-    command: [sleep, "9999"]
+    command: [sh, -c, "echo up; exec sleep 9999"]
+    labels: {team: a b}
+    logging: {driver: json-file, options: {labels: "team,absent", tag: "{{.Name}}"}}
     stop_grace_period: 0s
     environment: {SEEN: '{{.Service.Name}} {{index .Service.Labels "com.docker.stack.namespace"}}'}
     secrets: [key]
@@ -42,6 +44,8 @@ fn a_stack_looks_and_behaves_as_in_swarm() {
     site.ok(&format!("goatctl cluster settings --share-docker-api; VERSION=1 {DEPLOY}"));
     site.until("the task runs", || site.running("shop-web").len() == 1);
     the_container_has_the_names_of_swarm(&site);
+    logs_have_the_details_that_docker_gives_them(&site);
+    a_worker_checks_a_login(&site);
     the_socket_has_the_cluster_also_after_a_restart_of_the_agent(&site);
     site.ok(&format!("VERSION=2 {DEPLOY}"));
     assert_eq!(inspect(&site, "/secrets/shop_key")["Spec"]["Labels"]["version"], "2");
@@ -58,6 +62,27 @@ fn the_container_has_the_names_of_swarm(site: &Site) {
     assert_eq!(site.ok("goatctl exec shop-web.1 -- sh -c 'echo $SEEN'"), "shop_web shop");
     let address = &inspect(site, "/containers/json")[0]["NetworkSettings"]["Networks"]["shop_default"]["IPAddress"];
     assert_eq!(*address, site.ok("goatctl exec shop-web.1 -- hostname -i"));
+}
+
+fn logs_have_the_details_that_docker_gives_them(site: &Site) {
+    let of_docker = site.ok("daemon 1 logs --details $(daemon 1 ps -q -f name=shop_web)");
+    assert!(of_docker.ends_with(",team=a+b up"), "{of_docker}");
+    let of_goat = site.ok("api service logs --details --raw shop_web");
+    assert!(of_goat.starts_with("com.docker.swarm.node.id=") && of_goat.ends_with(&of_docker), "{of_goat}");
+}
+
+fn a_worker_checks_a_login(site: &Site) {
+    // The password is `secret`.
+    let user = "bob:$2b$04$Tp9D9kxlRPNbqFC9YrkajuuCi2fZMNp3geIFwsbJGZ/o3hwNwKtkS";
+    std::fs::write(site.path("htpasswd"), user).expect("written");
+    let config = "{version: 0.1, storage: {inmemory: {}}, http: {addr: '127.0.0.1:5001'}, auth: {htpasswd: {realm: r, path: htpasswd}}}";
+    std::fs::write(site.path("registry.yaml"), config).expect("written");
+    let login = |password: &str| format!("DOCKER_CONFIG=$W api login -u bob -p {password} 127.0.0.1:5001");
+    site.fails(&login("secret"), 1, "connection refused");
+    let _registry = site.start("exec nsenter --net=/run/netns/goat-$NET-d1 docker-registry serve registry.yaml");
+    site.until("the registry listens", || site.run("on 1 curl -s 127.0.0.1:5001").code == 0);
+    site.fails(&login("wrong"), 1, "401 Unauthorized");
+    assert!(site.ok(&login("secret")).ends_with("Login Succeeded"));
 }
 
 fn the_socket_has_the_cluster_also_after_a_restart_of_the_agent(site: &Site) {

@@ -1,6 +1,5 @@
 //! Updates, rollbacks and drains stop no healthy task for a successor that cannot start.
 
-use std::process::{Child, Stdio};
 use std::thread::scope;
 
 use crate::site::Site;
@@ -8,22 +7,6 @@ use crate::site::Site;
 /// A program that appends its task's id to `/w/NAME` until it is killed. It ignores the stop signal.
 fn writer(name: &str) -> String {
     format!(r#"sh -c 'trap "" TERM; while :; do echo $GOAT_TASK_ID >>/w/{name}; sleep 0.1; done'"#)
-}
-
-/// A process of the test, which is killed with this value.
-struct Background(Child);
-
-impl Background {
-    fn start(site: &Site, script: &str) -> Self {
-        Self(site.command(script).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("bash starts"))
-    }
-}
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 #[test]
@@ -94,9 +77,7 @@ fn a_rollback_keeps_later_settings(site: &Site) {
 }
 
 fn a_missing_or_unreachable_image_stops_nothing(site: &Site) {
-    let registry = Background::start(
-        site,
-        r#"printf 'version: 0.1\nstorage: {filesystem: {rootdirectory: %s/registry}}\nhttp: {addr: "127.0.0.1:5000"}\n' "$W" >registry.yml
+    let registry = site.start(r#"printf 'version: 0.1\nstorage: {filesystem: {rootdirectory: %s/registry}}\nhttp: {addr: "127.0.0.1:5000"}\n' "$W" >registry.yml
            exec nsenter "--net=/run/netns/goat-$NET-d1" docker-registry serve registry.yml"#,
     );
     site.ok("daemon 1 tag bb:1 127.0.0.1:5000/web:1");

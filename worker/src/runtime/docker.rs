@@ -210,6 +210,10 @@ impl Runtime for DockerRuntime {
         images::resolve(&self.image_source(login)?, image).await
     }
 
+    async fn check_login(&self, registry: &str, login: RegistryLogin) -> Result<(), Error> {
+        images::login::check(&self.socket, registry, login).await
+    }
+
     async fn health_check(&self, request: &StartRequest) -> Result<Option<HealthCheck>, Error> {
         create::health_check(self, request).await
     }

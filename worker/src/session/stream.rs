@@ -15,7 +15,7 @@ use tokio::sync::{Notify, mpsc};
 use tracing::{debug, warn};
 
 use super::assignments::AssignmentAssembler;
-use super::{OpenSession, SessionDeps, SessionEnd, answer_image_query, exec, logs};
+use super::{OpenSession, SessionDeps, SessionEnd, exec, image_queries, logs};
 use crate::persistence::identity::PeerWorker;
 
 /// Number of unanswered heartbeats after which the session ends and the worker connects again. It must reach a leader,
@@ -261,7 +261,7 @@ impl Session<'_> {
                 self.deps.tasks.spawn("exec", exec::run(wanted, self.address.clone(), self.deps.clone()));
             }
             Message::Image(query) => {
-                let answer = answer_image_query(query, self.deps.runtimes.clone(), self.to_leader.clone());
+                let answer = image_queries::answer(query, self.deps.runtimes.clone(), self.to_leader.clone());
                 self.requests.spawn("image-query", answer);
             }
         }

@@ -1,4 +1,4 @@
-//! Asks workers for the digest that the tag of an image has in its registry. Managers need no access to registries.
+//! Lets workers ask registries for the digests of tags, and check logins. Managers need no access to registries.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use goat_core::model::image::{is_digest, listed_reference};
 use goat_core::model::node::RUNTIME_DOWN;
-use goat_core::model::{Driver, NodeId};
+use goat_core::model::{Driver, Node, NodeId};
 use goat_proto::v1::{self, manager_message};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -75,28 +75,60 @@ pub(super) async fn resolve_image(
     login: Option<v1::RegistryLogin>,
 ) -> Result<v1::ResolveImageReply, Status> {
     let unresolved = |problem: String| v1::ResolveImageReply { problem, ..Default::default() };
-    let Some(session) = worker_for(active, image) else {
-        return Ok(unresolved("no worker with Docker is connected".into()));
+    let listed = listed_reference(image);
+    let has_image = |node: &Node| node.inventory.images.iter().any(|other| other.reference == listed);
+    let query = v1::ImageQuery { image: image.to_owned(), login, ..Default::default() };
+    Ok(match ask(active, query, has_image).await? {
+        Ok(answer) if is_digest(&answer.digest) => {
+            v1::ResolveImageReply { digest: answer.digest, ..Default::default() }
+        }
+        Ok(answer) if answer.error.is_empty() => unresolved("the registry returned no valid digest".into()),
+        Ok(answer) => v1::ResolveImageReply {
+            is_missing: answer.is_missing && !is_on_a_node(active, image),
+            is_local: answer.is_local,
+            ..unresolved(answer.error)
+        },
+        Err(problem) => unresolved(problem),
+    })
+}
+
+pub(super) async fn check_login(
+    active: &LeaderSessions,
+    request: v1::CheckLoginRequest,
+) -> Result<v1::CheckLoginReply, Status> {
+    let failed = |problem: String| v1::CheckLoginReply { problem, is_denied: false };
+    if !active.group.view().read().nodes().any(Node::has_current_agent) {
+        return Ok(failed("no worker of this version has joined; upgrade one, or log in with a Docker daemon".into()));
+    }
+    let query = v1::ImageQuery { registry: Some(request.registry), login: request.login, ..Default::default() };
+    Ok(match ask(active, query, Node::has_current_agent).await? {
+        Ok(answer) if answer.is_login_valid == Some(true) => v1::CheckLoginReply::default(),
+        Ok(answer) => v1::CheckLoginReply {
+            is_denied: answer.is_login_valid.is_some(),
+            problem: format!("the login has failed: {}", answer.error),
+        },
+        Err(problem) => failed(problem),
+    })
+}
+
+/// Returns the answer of one worker with Docker, or the reason why there is none.
+async fn ask(
+    active: &LeaderSessions,
+    message: v1::ImageQuery,
+    is_preferred: impl Fn(&Node) -> bool,
+) -> Result<Result<v1::ImageAnswer, String>, Status> {
+    let Some(session) = worker_for(active, is_preferred) else {
+        return Ok(Err("no worker with Docker is connected".into()));
     };
     let (query, answer) = active.image_queries.begin(session.node)?;
-    let message = v1::ImageQuery { id: query.id, image: image.to_owned(), login };
-    let message = active.message(manager_message::Message::Image(message));
+    let message = active.message(manager_message::Message::Image(v1::ImageQuery { id: query.id, ..message }));
     let asked = async {
         session.to_worker.send(Ok(message)).await.ok()?;
         answer.await.ok()
     };
     Ok(match tokio::time::timeout(ANSWER_TIMEOUT, asked).await {
-        Ok(Some(answer)) if is_digest(&answer.digest) => {
-            v1::ResolveImageReply { digest: answer.digest, ..Default::default() }
-        }
-        Ok(Some(answer)) if answer.error.is_empty() => unresolved("the registry returned no valid digest".into()),
-        Ok(Some(answer)) => v1::ResolveImageReply {
-            is_missing: answer.is_missing && !is_on_a_node(active, image),
-            is_local: answer.is_local,
-            ..unresolved(answer.error)
-        },
-        Ok(None) => unresolved("the worker that was asked has disconnected".into()),
-        Err(_) => unresolved(format!("the worker did not answer within {} s", ANSWER_TIMEOUT.as_secs())),
+        Ok(answer) => answer.ok_or_else(|| "the worker that was asked has disconnected".into()),
+        Err(_) => Err(format!("the worker did not answer within {} s", ANSWER_TIMEOUT.as_secs())),
     })
 }
 
@@ -105,16 +137,16 @@ fn is_on_a_node(active: &LeaderSessions, image: &str) -> bool {
     active.group.view().read().image_bytes(&listed_reference(image)).is_some()
 }
 
-fn worker_for(active: &LeaderSessions, image: &str) -> Option<Arc<SessionHandle>> {
-    let (image, sessions) = (listed_reference(image), active.sessions());
+fn worker_for(active: &LeaderSessions, is_preferred: impl Fn(&Node) -> bool) -> Option<Arc<SessionHandle>> {
+    let sessions = active.sessions();
     let state = active.group.view().read();
     let usable = sessions.into_iter().filter_map(|session| {
-        let inventory = &state.node(session.node)?.inventory;
+        let node = state.node(session.node)?;
+        let inventory = &node.inventory;
         let has_docker = inventory.drivers.contains(&Driver::Docker) && !inventory.conditions.contains(RUNTIME_DOWN);
-        let has_image = inventory.images.iter().any(|other| other.reference == image);
-        (session.answers_image_queries && has_docker).then_some((has_image, session))
+        (session.answers_image_queries && has_docker).then(|| (is_preferred(node), session))
     });
-    usable.max_by_key(|(has_image, _)| *has_image).map(|(_, session)| session)
+    usable.max_by_key(|(is_preferred, _)| *is_preferred).map(|(_, session)| session)
 }
 
 #[cfg(test)]

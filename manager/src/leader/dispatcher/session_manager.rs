@@ -119,6 +119,11 @@ impl SessionManager {
         image_queries::resolve_image(&*self.leading()?, image, login).await
     }
 
+    /// Asks a registry whether it accepts a login; this manager must lead.
+    pub async fn check_login(&self, request: v1::CheckLoginRequest) -> Result<v1::CheckLoginReply, Status> {
+        image_queries::check_login(&*self.leading()?, request).await
+    }
+
     /// The trust digest that each worker last reported; empty if this manager does not lead.
     pub fn trust_digests(&self) -> HashMap<NodeId, String> {
         let Some(active) = self.active() else { return HashMap::new() };

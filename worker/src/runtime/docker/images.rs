@@ -1,6 +1,7 @@
 //! Lists the present images and pulls missing ones.
 
 mod load;
+pub(super) mod login;
 pub(super) mod pulled_images;
 pub(super) mod registry_credentials;
 

@@ -1,0 +1,50 @@
+//! Lets the daemon check a login at a registry. bollard lacks this call.
+
+use bytes::Bytes;
+use goat_core::model::FailureReason;
+use goat_proto::v1::RegistryLogin;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::header::{CONTENT_TYPE, HOST};
+use hyper::{Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use serde_json::{Value, json};
+use tokio::net::UnixStream;
+
+use super::super::daemon::error::DockerError;
+use super::super::daemon::timeouts;
+use crate::runtime::Error;
+
+const MAX_REPLY_BYTES: usize = 64 << 10;
+
+/// Fails with [`FailureReason::PullDenied`] if the registry refuses the login.
+pub(crate) async fn check(socket: &str, registry: &str, login: RegistryLogin) -> Result<(), Error> {
+    let RegistryLogin { username, password } = login;
+    let body = match username.is_empty() {
+        true => json!({ "serveraddress": registry, "identitytoken": password }),
+        false => json!({ "serveraddress": registry, "username": username, "password": password }),
+    };
+    let reply = tokio::time::timeout(timeouts::REGISTRY, post(socket, &body)).await;
+    let reply = reply.map_err(|_| DockerError::timed_out(timeouts::REGISTRY).into_unreachable())?;
+    let (status, reply) = reply.map_err(|error| Error::Unreachable { problem: error.to_string() })?;
+    if status.is_success() {
+        return Ok(());
+    }
+    let message = reply["message"].as_str().unwrap_or(status.as_str());
+    // For basic authentication, the daemon reports the registry's status only in its message.
+    let is_denied = status == StatusCode::UNAUTHORIZED || message.contains("401 Unauthorized");
+    Err(Error::failed(if is_denied { FailureReason::PullDenied } else { FailureReason::ImagePullFailed }, message))
+}
+
+async fn post(socket: &str, body: &Value) -> Result<(StatusCode, Value), Box<dyn std::error::Error + Send + Sync>> {
+    let stream = UnixStream::connect(socket.trim_start_matches("unix://")).await?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    let request = Request::post("/auth").header(HOST, "docker").header(CONTENT_TYPE, "application/json");
+    let request = request.body(Full::new(Bytes::from(body.to_string())))?;
+    let exchange = async move {
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        let bytes = Limited::new(body, MAX_REPLY_BYTES).collect().await?.to_bytes();
+        Ok((head.status, serde_json::from_slice(&bytes).unwrap_or_default()))
+    };
+    // The connection ends when the sender is dropped; the exchange reports its errors.
+    tokio::join!(exchange, connection).0
+}
