@@ -117,7 +117,6 @@ pub struct Group {
 struct Inner {
     id: u64,
     raft: Raft,
-    store: LogStore,
     peers: Peers,
     network: Network,
     acknowledged: Acknowledged,
@@ -143,8 +142,8 @@ impl SharedCalls {
     fn new(stages: &WriteStages) -> Self {
         Self {
             rounds: confirm::Rounds::default(),
-            proposals: Coalescer::timed(stages.of("queue"), stages.of("commit")),
-            forwarded: Coalescer::timed(stages.of("forward-queue"), stages.of("forward")),
+            proposals: Coalescer::timed(stages.proposing.clone()),
+            forwarded: Coalescer::timed(stages.forwarding.clone()),
             read_indexes: Arc::default(),
         }
     }
@@ -187,13 +186,12 @@ impl Group {
             .await
             .map_err(|error| Error::Raft(error.to_string()))?;
         let tasks = tasks.child("raft");
-        spawn_duties(config, &raft, &network, &store, &tasks);
+        spawn_duties(config, &raft, &network, &tasks);
         let meters = RaftMeters::new(diagnostics::with_metrics(&raft, |metrics| metrics.current_term));
         let shared = SharedCalls::new(&network.stages);
         let inner = Inner {
             id,
             raft,
-            store,
             peers,
             network,
             acknowledged: Acknowledged::default(),
@@ -261,7 +259,7 @@ impl Group {
 
     /// The Raft log and its database, for diagnostics.
     pub fn store(&self) -> &LogStore {
-        &self.inner.store
+        &self.inner.network.store
     }
 
     /// The applied state.
@@ -324,7 +322,8 @@ impl Group {
     /// Returns the leader as soon as `is_wanted` accepts it; never if Raft has stopped before. Unlike a wait for
     /// [`Self::metrics`], it does not wake for entries and heartbeats.
     pub async fn wait_for_leader(&self, is_wanted: impl Fn(Option<&Leader>) -> bool) -> Option<Leader> {
-        let (mut roles, mut metrics) = (self.inner.raft.server_metrics(), self.metrics());
+        let mut roles = self.inner.raft.server_metrics();
+        let mut metrics = self.metrics();
         loop {
             let role = {
                 let role = roles.borrow_and_update();
@@ -366,12 +365,12 @@ impl Group {
     }
 
     async fn receive_snapshot(&self) -> Result<IncomingSnapshot, goat_raft_store::Error> {
-        self.inner.store.receive_snapshot().await
+        self.store().receive_snapshot().await
     }
 
     /// Passes a consistent view of the applied rows to `show`. Blocks.
     pub(crate) fn with_rows<T>(&self, show: impl FnOnce(&RowsView<'_>) -> T) -> T {
-        self.inner.store.with_rows(show)
+        self.store().with_rows(show)
     }
 
     /// Whether the manager was removed; its messages are then refused. While a removal is only requested, the manager
@@ -403,14 +402,14 @@ impl Group {
 }
 
 /// Starts the background tasks of a Raft node in `tasks`.
-fn spawn_duties(config: &Config, raft: &Raft, network: &Network, store: &LogStore, tasks: &TaskSet) {
+fn spawn_duties(config: &Config, raft: &Raft, network: &Network, tasks: &TaskSet) {
     tasks.spawn_duty(Duty::Elections, election::run(raft.clone(), network.clone()));
     tasks.spawn_duty(Duty::LeaderProcess, leader_process::run(raft.clone(), network.clone()));
     let interval = Duration::from_millis(config.heartbeat_interval_ms);
     tasks.spawn_duty(Duty::Heartbeats, triggers::send_heartbeats(raft.clone(), interval));
     tasks.spawn_duty(Duty::Connections, open_connections::run(raft.clone(), network.clone()));
     let (entries, max_bytes) = (config.snapshot_entries, config.snapshot_mib << 20);
-    tasks.spawn_duty(Duty::LogSize, triggers::limit_log_size(raft.clone(), store.clone(), entries, max_bytes));
+    tasks.spawn_duty(Duty::LogSize, triggers::limit_log_size(raft.clone(), network.store.clone(), entries, max_bytes));
 }
 
 fn has_members(metrics: &Metrics) -> bool {

@@ -78,7 +78,10 @@ fn own_declaration() -> String {
 
 /// The numbers of the fields that a client knows, by message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KnownFields(BTreeMap<String, Vec<RangeInclusive<u32>>>);
+pub struct KnownFields {
+    numbers: BTreeMap<String, Vec<RangeInclusive<u32>>>,
+    is_complete: bool,
+}
 
 impl FromStr for KnownFields {
     type Err = Error;
@@ -94,11 +97,18 @@ impl FromStr for KnownFields {
         };
         let messages = text.split_whitespace().map(message).collect::<Option<BTreeMap<_, _>>>();
         let invalid = || Error::new(SPEC_FIELDS, "expected the numbers of fields, as in ServiceSpec:1-35,40 Mount:1-7");
-        messages.filter(|messages| messages.contains_key(ROOT)).map(Self).ok_or_else(invalid)
+        messages.filter(|messages| messages.contains_key(ROOT)).map(Self::new).ok_or_else(invalid)
     }
 }
 
 impl KnownFields {
+    fn new(numbers: BTreeMap<String, Vec<RangeInclusive<u32>>>) -> Self {
+        let known = Self { numbers, is_complete: false };
+        let is_complete =
+            MESSAGES.iter().all(|(name, fields)| fields.iter().all(|field| known.knows(name, field.number)));
+        Self { is_complete, ..known }
+    }
+
     /// Returns the fields that the sender of a spec knows.
     ///
     /// # Errors
@@ -117,9 +127,8 @@ impl KnownFields {
     }
 
     /// Whether the client knows all fields of this version.
-    pub fn is_complete(&self) -> bool {
-        std::ptr::eq(self, &*OWN)
-            || MESSAGES.iter().all(|(name, fields)| fields.iter().all(|field| self.knows(name, field.number)))
+    pub const fn is_complete(&self) -> bool {
+        self.is_complete
     }
 
     /// Returns `submitted` with the fields of `current` that the client does not know.
@@ -134,7 +143,7 @@ impl KnownFields {
     }
 
     fn knows(&self, message: &str, number: u32) -> bool {
-        self.0.get(message).is_some_and(|ranges| ranges.iter().any(|range| range.contains(&number)))
+        self.numbers.get(message).is_some_and(|ranges| ranges.iter().any(|range| range.contains(&number)))
     }
 
     /// Whether an encoded message has only known fields.

@@ -9,8 +9,6 @@ use entry::{Entry, Reconnects};
 use super::LeasePolicy;
 use crate::model::{NodeId, NodeState};
 
-/// How long a successful contact by a peer counts.
-const PEER_CONTACT_TTL_MS: u64 = 1_000;
 /// Time after which a connected worker knows that all other nodes were removed: managers check for removals every two
 /// seconds, and the worker ends a session on which it receives nothing.
 const LONE_NODE_AFTER_MS: u64 = 5_000;
@@ -226,16 +224,14 @@ impl LeaderLeases {
             let (down_after_ms, extension_ms) = match entry.reported_state {
                 NodeState::Down => continue,
                 _ if entry.silent_ms(now_ms) < policy.disconnected_after_ms => continue,
-                _ if policy.scale > 1 && self.reconnects.is_awaited(*node, now_ms) => continue,
+                _ if self.reconnects.is_awaited(*node, now_ms, &policy) => continue,
                 _ if is_leased(*node) => (policy.manager_wait_for_ms(entry.ttl_ms), policy.leased_extension_ms),
                 _ => (policy.down_after_ms, policy.peer_contact_extension_ms),
             };
             // Nodes that fell silent together may return together, but not all at the same moment.
-            let waited_ms = now_ms.saturating_sub(entry.granted_ms.max(peers_ms.unwrap_or(now_ms)));
+            let waited_ms = entry.waited_ms(now_ms, peers_ms);
             let is_extension_over = waited_ms >= down_after_ms.saturating_add(extension_ms);
-            let is_reached =
-                entry.peer_contact_ms.is_some_and(|at_ms| now_ms.saturating_sub(at_ms) < PEER_CONTACT_TTL_MS)
-                    && !is_extension_over;
+            let is_reached = entry.is_reached_by_peer(now_ms) && !is_extension_over;
             let next_ms =
                 self.last_down_ms.map_or(0, |last_ms| last_ms.saturating_add(policy.mass_failure_interval_ms));
             let downs = if now_ms < next_ms { self.recent_downs } else { 0 };
@@ -256,13 +252,15 @@ impl LeaderLeases {
 
     /// Returns the disconnected nodes that only their leased tasks keep from being down; none during a mass failure.
     pub(super) fn silent_beyond_down_after(&self, now_ms: u64) -> Vec<NodeId> {
-        let peers_ms = self.peers_responsive_since_ms(now_ms).filter(|_| !self.is_mass_failure(now_ms));
-        let Some(peers_ms) = peers_ms else { return Vec::new() };
+        if self.is_mass_failure(now_ms) {
+            return Vec::new();
+        }
+        let peers_ms = self.peers_responsive_since_ms(now_ms);
         let is_over = |(node, entry): &(&NodeId, &Entry)| {
             entry.reported_state == NodeState::Disconnected
-                && now_ms.saturating_sub(entry.granted_ms.max(peers_ms)) >= self.policy.down_after_ms
-                && entry.peer_contact_ms.is_none_or(|at_ms| now_ms.saturating_sub(at_ms) >= PEER_CONTACT_TTL_MS)
-                && !(self.policy.scale > 1 && self.reconnects.is_awaited(**node, now_ms))
+                && !self.reconnects.is_awaited(**node, now_ms, &self.policy)
+                && entry.waited_ms(now_ms, peers_ms) >= self.policy.down_after_ms
+                && !entry.is_reached_by_peer(now_ms)
         };
         self.nodes.iter().filter(is_over).map(|(node, _)| *node).collect()
     }

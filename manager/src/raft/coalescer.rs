@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use goat_system::task_set::TaskSet;
 use parking_lot::Mutex;
-use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::meters::BatchTimes;
 use super::timing::PIPELINE_AFTER;
 
 /// Requests in one batch.
@@ -22,8 +22,7 @@ pub(super) struct Coalescer<Q, A> {
     waiting: Mutex<Batch<Q, A>>,
     /// Held by the newest batch for as long as it delays the next one.
     turn: tokio::sync::Mutex<()>,
-    /// The times until a batch begins, and from then until it is answered.
-    times: Option<[Histogram; 2]>,
+    times: Option<BatchTimes>,
 }
 
 impl<Q, A> Default for Coalescer<Q, A> {
@@ -34,8 +33,8 @@ impl<Q, A> Default for Coalescer<Q, A> {
 
 impl<Q: Send + 'static, A: Send + 'static> Coalescer<Q, A> {
     /// Records how long each batch waits, and how long it then takes.
-    pub fn timed(waiting: Histogram, in_flight: Histogram) -> Arc<Self> {
-        Arc::new(Self { times: Some([waiting, in_flight]), ..Self::default() })
+    pub fn timed(times: BatchTimes) -> Arc<Self> {
+        Arc::new(Self { times: Some(times), ..Self::default() })
     }
 
     /// Returns the answer to a request; `None` if its batch ended without one. The `send` of one of the callers answers the whole
@@ -77,7 +76,7 @@ impl<Q: Send + 'static, A: Send + 'static> Coalescer<Q, A> {
             Ok(answers) => answers,
             Err(_) => sent.await,
         };
-        if let Some([waiting, in_flight]) = &self.times {
+        if let Some(BatchTimes { waiting, in_flight }) = &self.times {
             waiting.observe((began_at - opened_at).as_secs_f64());
             in_flight.observe(began_at.elapsed().as_secs_f64());
         }

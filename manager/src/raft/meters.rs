@@ -15,17 +15,29 @@ use crate::metric_names;
 #[derive(Debug, Clone)]
 pub struct WriteStages {
     pub all: Family<Labels<1>, Histogram>,
+    pub append: Histogram,
+    pub proposing: BatchTimes,
+    pub forwarding: BatchTimes,
+}
+
+/// The times until a batch begins, and from then until it is answered.
+#[derive(Debug, Clone)]
+pub struct BatchTimes {
+    pub waiting: Histogram,
+    pub in_flight: Histogram,
 }
 
 impl Default for WriteStages {
     fn default() -> Self {
-        Self { all: Family::new_with_constructor(duration_histogram) }
-    }
-}
-
-impl WriteStages {
-    pub fn of(&self, stage: &'static str) -> Histogram {
-        self.all.get_or_create(&metric_names::RAFT_WRITE_STAGE_SECONDS.label([stage])).clone()
+        let all: Family<Labels<1>, Histogram> = Family::new_with_constructor(duration_histogram);
+        let of =
+            |stage: &'static str| all.get_or_create(&metric_names::RAFT_WRITE_STAGE_SECONDS.label([stage])).clone();
+        Self {
+            append: of("append"),
+            proposing: BatchTimes { waiting: of("queue"), in_flight: of("commit") },
+            forwarding: BatchTimes { waiting: of("forward-queue"), in_flight: of("forward") },
+            all,
+        }
     }
 }
 

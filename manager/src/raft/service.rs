@@ -80,7 +80,8 @@ impl Service {
     where
         F: Future<Output = Result<Response<RaftMessage>, Status>> + Send + 'static,
     {
-        let (service, (caller, messages)) = (self.clone(), split_request(request));
+        let service = self.clone();
+        let (caller, messages) = split_request(request);
         let replies = messages
             .take_until(self.stop.clone().cancelled_owned())
             .map_ok(move |message| answer(service.clone(), caller.clone(), message).map_ok(Response::into_inner));

@@ -36,7 +36,7 @@ pub(super) const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// batches larger and saves processor time; on a long link, it would add a round trip.
 pub(super) const PIPELINE_AFTER: Duration = Duration::from_millis(30);
 
-/// Time for which the report of a commit waits for entries that can carry it. Under load, that saves every second append.
+/// Time for which the report of a commit waits for entries that can carry it: one tick of tokio's timer.
 pub(super) const COMMIT_DELAY: Duration = Duration::from_millis(1);
 
 /// Longest silence of a leader before a follower starts an election, however irregular the leader's heartbeats were.

@@ -43,10 +43,10 @@ fn changed_by(known: &str, current: &v1::ServiceSpec, change: impl Fn(&mut v1::S
 }
 
 fn without(message: &str, number: u32) -> KnownFields {
-    let mut known = fields(&own_declaration());
+    let mut numbers = fields(&own_declaration()).numbers;
     let others = fields_of(message).iter().map(|field| field.number).filter(|other| *other != number);
-    known.0.insert(message.into(), others.map(|other| other..=other).collect());
-    known
+    numbers.insert(message.into(), others.map(|other| other..=other).collect());
+    KnownFields::new(numbers)
 }
 
 #[test]

@@ -60,7 +60,8 @@ pub(super) async fn many(supervised: &SupervisedCluster, client: &Client) -> Res
     // In pairs, since the daemon's speed changes over time.
     for number in 0..PAIRS {
         let alone = baselines::containers_per_second(REPLICAS as usize, concurrency).await?;
-        let (name, started) = (format!("bench-many-{number}"), Instant::now());
+        let name = format!("bench-many-{number}");
+        let started = Instant::now();
         client.create_service(spec(&name, REPLICAS)).await?;
         wait_until_running(client, &name, REPLICAS).await?;
         pairs.push((f64::from(REPLICAS) / started.elapsed().as_secs_f64(), alone));

@@ -26,7 +26,8 @@ pub(super) async fn idle(supervised: &SupervisedCluster) -> Result<Vec<Figure>, 
     let pid = pid.ok_or_else(|| Error::failed(format!("the leader {leader} does not run")))?;
     tokio::time::sleep(SETTLE_TIME).await;
     let (largest, samples) = largest_rss_mib(supervised).await;
-    let (before, since) = (cpu_seconds(pid)?, Instant::now());
+    let before = cpu_seconds(pid)?;
+    let since = Instant::now();
     tokio::time::sleep(IDLE_TIME).await;
     let percent = 100.0 * (cpu_seconds(pid)? - before) / since.elapsed().as_secs_f64();
     let memory = "idle manager, resident (largest of three)".into();

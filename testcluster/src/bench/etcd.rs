@@ -106,7 +106,8 @@ async fn put(channel: &Channel, key: usize) -> Result<(), Status> {
 /// Returns a connection on which a write was accepted.
 async fn connect(url: String) -> Result<Channel, Error> {
     let endpoint = Endpoint::from_shared(url).map_err(|error| Error::failed(error.to_string()))?;
-    let (channel, began) = (endpoint.timeout(TIMEOUT).connect_lazy(), Instant::now());
+    let channel = endpoint.timeout(TIMEOUT).connect_lazy();
+    let began = Instant::now();
     while let Err(status) = put(&channel, 0).await {
         if began.elapsed() > TIMEOUT {
             return Err(failed(status));
@@ -211,7 +212,8 @@ impl<'a> Etcd<'a> {
             }
         }
         // One write of each client may still be the old leader's.
-        let (enough, began) = (load.counters.accepted() + 2 * WRITERS as u64, Instant::now());
+        let enough = load.counters.accepted() + 2 * WRITERS as u64;
+        let began = Instant::now();
         while load.counters.accepted() < enough {
             if began.elapsed() > TIMEOUT {
                 return Err(Error::failed(format!("etcd has accepted no write for {} s", TIMEOUT.as_secs())));

@@ -23,7 +23,8 @@ pub(super) async fn run(supervised: &SupervisedCluster, client: &Client, repeat:
         (Change::Kill, "leader killed", 6 * repeat, 30.0),
         (Change::Freeze, "leader frozen", repeat, 500.0),
     ] {
-        let (recorder, mut gaps) = (Recorder::start(client, WRITERS, WRITES_PER_S), Vec::new());
+        let recorder = Recorder::start(client, WRITERS, WRITES_PER_S);
+        let mut gaps = Vec::new();
         for _ in 0..count {
             gaps.push(ms(change_leader(supervised, client, &recorder, change).await?));
         }

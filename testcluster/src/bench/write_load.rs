@@ -119,7 +119,8 @@ impl WriteLoad {
             gap_us: AtomicU64::new(0),
             latencies_us: Mutex::new(histogram()),
         });
-        let (tasks, count) = (TaskSet::new("writers"), callers.len() as u32);
+        let tasks = TaskSet::new("writers");
+        let count = callers.len() as u32;
         for (caller, position) in callers.into_iter().zip(0..) {
             let first = Instant::now() + interval * position / count;
             tasks.spawn("write load", repeat(caller, counters.clone(), first, interval));
@@ -132,7 +133,8 @@ impl WriteLoad {
         tokio::time::sleep(WARM_UP_TIME).await;
         let mut samples = Vec::new();
         for _ in 0..how_long.as_secs().max(1) {
-            let (before, since) = (self.counters.accepted(), Instant::now());
+            let before = self.counters.accepted();
+            let since = Instant::now();
             tokio::time::sleep(Duration::from_secs(1)).await;
             let count = self.counters.accepted() - before;
             samples.push(count as f64 / since.elapsed().as_secs_f64());

@@ -1,5 +1,6 @@
 //! Bounds on GOAT's timing, in simulated time. They hold on any machine, and fail if the protocol begins to wait longer.
 
+use crate::conditions;
 use crate::disk::DiskConditions;
 use crate::kernel::{HostId, MS, SECOND};
 use crate::net::LinkConditions;
@@ -13,10 +14,20 @@ const REPETITIONS: usize = 3;
 /// Time after a failover in which the former leader returns, and followers learn how regular the new leader's messages are.
 const REST: u64 = 13 * SECOND;
 const FAILOVER_TIMEOUT: u64 = 10 * SECOND;
-/// The duration of an fsync (ms), the time of writing, and the limit of a write's average duration in fsyncs.
-/// Writes take longer if batches wait
-/// for each other, or if other work of a manager waits for fsyncs too.
-const DISKS: [(u64, u64, f64); 2] = [(5, 2 * SECOND, 4.0), (200, 10 * SECOND, 2.5)];
+
+/// Writes on disks of one speed.
+struct Writes {
+    sync_ms: u64,
+    duration: u64,
+    /// The limit of a write's average duration, in fsyncs. Writes take longer if batches wait for each other, or if other work
+    /// of a manager waits for fsyncs too.
+    limit: f64,
+}
+
+const WRITES: [Writes; 2] = [
+    Writes { sync_ms: 5, duration: 2 * SECOND, limit: 4.0 },
+    Writes { sync_ms: 200, duration: 10 * SECOND, limit: 2.5 },
+];
 
 /// A failure of the leader, and the limit of the time until its successor has committed an entry.
 struct Failover {
@@ -40,7 +51,7 @@ const DISTANT_FAILOVER: Failover =
 /// Measures a cluster that is complete and idle. Returns a line for each result; one beyond its limit is also a violation.
 pub(crate) fn measure(world: &mut World) -> Vec<String> {
     let mut results: Vec<_> = FAILOVERS.iter().map(|failover| measure_failovers(world, failover)).collect();
-    results.extend(DISKS.map(|disk| measure_writes(world, disk)));
+    results.extend(WRITES.map(|writes| measure_writes(world, writes)));
     results.push(measure_distant_failovers(world));
     results.iter().filter(|(_, is_met)| !is_met).for_each(|(line, _)| world.invariants.violation(line.clone()));
     results.into_iter().map(|(line, _)| line).collect()
@@ -54,11 +65,8 @@ fn measure_failovers(world: &mut World, failover: &Failover) -> (String, bool) {
 
 /// Must follow the writes, so that a leader that searched its log for the end of a follower's would need further round trips.
 fn measure_distant_failovers(world: &mut World) -> (String, bool) {
-    world.disks.iter().for_each(|disk| disk.set_conditions(world.normal_disk));
-    let managers = 0..world.spec.managers;
-    for (from, to) in managers.clone().flat_map(|from| managers.clone().map(move |to| (from, to))) {
-        world.net.set_link(from, to, LinkConditions { latency: ROUND_TRIP / 2, ..world.normal_link(from, to) });
-    }
+    world.conditions.links = Some(LinkConditions { latency: ROUND_TRIP / 2, ..LinkConditions::default() });
+    conditions::apply(world);
     measure_failovers(world, &DISTANT_FAILOVER)
 }
 
@@ -75,11 +83,12 @@ fn fail_over(world: &mut World, failover: &Failover) -> u64 {
     world.kernel.now() - began
 }
 
-fn measure_writes(world: &mut World, (sync_ms, duration, limit): (u64, u64, f64)) -> (String, bool) {
+fn measure_writes(world: &mut World, Writes { sync_ms, duration, limit }: Writes) -> (String, bool) {
     world.run_for(REST);
     let steady = DiskConditions { sync_ms, is_steady: true, ..world.normal_disk };
     world.disks.iter().for_each(|disk| disk.set_conditions(steady));
-    let (before, mut waited_ms) = (world.workload.answered(), 0);
+    let before = world.workload.answered();
+    let mut waited_ms = 0;
     world.workload.pause(false);
     for _ in 0..duration / MS {
         world.run_for(MS);

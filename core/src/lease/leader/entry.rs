@@ -5,6 +5,9 @@ use std::collections::BTreeSet;
 use super::super::{LeasePolicy, MASS_FAILURE_WINDOW_MS};
 use crate::model::{NodeId, NodeState};
 
+/// How long a successful contact by a peer counts.
+pub(super) const PEER_CONTACT_TTL_MS: u64 = 1_000;
+
 /// Workers count as still reconnecting for this long after the last one has reached a new leader: the time limit of a handshake.
 const RECONNECT_GAP_MS: u64 = 5_000;
 
@@ -67,6 +70,15 @@ impl Entry {
         *self = Self { responsive_since_ms, short_since, is_short, ..granted };
     }
 
+    /// The part of the node's silence in which other nodes were responsive, which they are since `peers_ms`.
+    pub fn waited_ms(&self, now_ms: u64, peers_ms: Option<u64>) -> u64 {
+        now_ms.saturating_sub(self.granted_ms.max(peers_ms.unwrap_or(now_ms)))
+    }
+
+    pub fn is_reached_by_peer(&self, now_ms: u64) -> bool {
+        self.peer_contact_ms.is_some_and(|at_ms| now_ms.saturating_sub(at_ms) < PEER_CONTACT_TTL_MS)
+    }
+
     pub const fn silent_ms(&self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.granted_ms)
     }
@@ -118,9 +130,10 @@ impl Reconnects {
         }
     }
 
-    /// Whether the node has not reconnected, and other nodes still do.
-    pub fn is_awaited(&self, node: NodeId, now_ms: u64) -> bool {
-        self.last_ms.is_some_and(|at_ms| now_ms.saturating_sub(at_ms) < RECONNECT_GAP_MS)
+    /// Whether the node has not reconnected, and other nodes of a large cluster still do.
+    pub fn is_awaited(&self, node: NodeId, now_ms: u64, policy: &LeasePolicy) -> bool {
+        policy.scale > 1
+            && self.last_ms.is_some_and(|at_ms| now_ms.saturating_sub(at_ms) < RECONNECT_GAP_MS)
             && self.missing.contains(&node)
     }
 }

@@ -65,7 +65,7 @@ fn a_new_leader_waits_for_leases_of_a_freeze_that_it_did_not_grant() {
 fn an_old_peer_contact_does_not_count() {
     let policy = LeasePolicy::default();
     let mut leases = with_responding_peer(NodeState::Ready);
-    leases.record_peer_contact(NODE, policy.down_after_ms - PEER_CONTACT_TTL_MS);
+    leases.record_peer_contact(NODE, policy.down_after_ms - entry::PEER_CONTACT_TTL_MS);
     assert_eq!(leases.state_changes(policy.down_after_ms, |_| false), [(NODE, NodeState::Down)]);
 }
 

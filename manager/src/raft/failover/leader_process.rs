@@ -110,8 +110,8 @@ enum Watched {
 
 async fn watch_process(link: &Link) -> Watched {
     let peers = &link.network.peers;
-    let Ok((connection, mut client)) = peers.raft_for(Purpose::Raft, &link.address) else { return Watched::NotOpened };
-    match timeout(OPEN_CONNECTION_TIMEOUT, client.watch_process(WatchProcessRequest {})).await {
+    let Ok(mut connection) = peers.raft_for(Purpose::Raft, &link.address) else { return Watched::NotOpened };
+    match timeout(OPEN_CONNECTION_TIMEOUT, connection.client.watch_process(WatchProcessRequest {})).await {
         Ok(Ok(stream)) => {
             let mut stream = stream.into_inner();
             while let Ok(Some(_)) = stream.message().await {}
@@ -119,7 +119,7 @@ async fn watch_process(link: &Link) -> Watched {
         }
         Ok(Err(status)) if status.code() == Code::Unimplemented => Watched::Unsupported,
         Ok(Err(_)) | Err(_) => {
-            peers.forget_failed(Purpose::Raft, &link.address, connection);
+            peers.forget_failed(Purpose::Raft, &link.address, connection.id);
             Watched::NotOpened
         }
     }

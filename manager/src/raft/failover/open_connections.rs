@@ -60,11 +60,11 @@ async fn check_all(network: &Network, others: impl Iterator<Item = (u64, Member)
 async fn check(link: &Link, purpose: Purpose) {
     let peers = &link.network.peers;
     // An invalid address is reported when a message is sent to it.
-    let Ok((connection, mut client)) = peers.raft_for(purpose, &link.address) else { return };
-    let (call, began) = (client.progress(ProgressRequest { from: link.network.id }), Instant::now());
+    let Ok(mut connection) = peers.raft_for(purpose, &link.address) else { return };
+    let (call, began) = (connection.client.progress(ProgressRequest { from: link.network.id }), Instant::now());
     match timeout(OPEN_CONNECTION_TIMEOUT, call).await {
         Ok(Ok(_)) => link.network.reachability.record_round_trip(link.target, began.elapsed()),
-        _ => peers.forget_failed(purpose, &link.address, connection),
+        _ => peers.forget_failed(purpose, &link.address, connection.id),
     }
 }
 
@@ -114,7 +114,7 @@ mod tests {
     }
 
     fn connection(link: &Link) -> ChannelId {
-        link.network.peers.raft_for(Purpose::Raft, &link.address).expect("the address is valid").0
+        link.network.peers.raft_for(Purpose::Raft, &link.address).expect("the address is valid").id
     }
 
     #[tokio::test(start_paused = true)]
@@ -133,7 +133,8 @@ mod tests {
         let dir = TempDir::new().expect("a temporary directory");
         let mut link = network(&dir).new_client(2, &member).await;
         link.network.reachability.record_append(2, Duration::from_millis(3));
-        let connection = |link: &Link| link.network.peers.raft_for(Purpose::Log, &link.address).expect("it is valid").0;
+        let connection =
+            |link: &Link| link.network.peers.raft_for(Purpose::Log, &link.address).expect("it is valid").id;
         let (silent, began) = (connection(&link), Instant::now());
         let entries = vec![openraft::entry::RaftEntry::new_blank(openraft::testing::log_id::<TypeConfig>(1, 1, 0))];
         let vote = VoteOf::<TypeConfig>::new_committed(1, 1);

@@ -26,9 +26,6 @@ use crate::raft::{Group, Raft};
 const NOBODY: u64 = 0;
 /// Limits of the time that one election is expected to take (ms).
 const ELECTION_MS: std::ops::RangeInclusive<u64> = 60..=1_500;
-/// Longest time for which the answer to a candidate waits for this manager to miss the leader too (ms). With the longest
-/// round trip, it is within the deadline of a vote.
-const MAX_HESITATION_MS: u64 = 300;
 
 /// A manager's role in elections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,7 +70,8 @@ impl Role {
 /// Starts an election whenever one is due, until it is cancelled or Raft stops.
 pub(crate) async fn run(raft: Raft, network: Network) {
     let contact = network.contact.clone();
-    let (mut metrics, mut turns) = (raft.server_metrics(), contact.turns());
+    let mut metrics = raft.server_metrics();
+    let mut turns = contact.turns();
     // Start of the silence: this function's start, the end of this manager's own term as leader, or its last attempt.
     let mut since_ms = clock::boot_ms();
     let (mut random, mut previous_role) = (rand::rng().random::<f64>(), Role::None);
@@ -142,6 +140,13 @@ pub(crate) async fn vote(
     Ok(reply)
 }
 
+/// The time for which the answer to a candidate waits for this manager to miss the leader too: an election without its margin,
+/// but at most half of what the round trip leaves of the candidate's deadline.
+fn hesitation(network: &Network) -> Duration {
+    let spare = network.contact.vote_deadline().saturating_sub(network.reachability.longest_round_trip());
+    Duration::from_millis(election_ms(network)).min(spare) / 2
+}
+
 /// Tells a candidate whether it would get this manager's vote. The first candidate asks as soon as the leader's process has
 /// ended, which this manager may notice a moment later.
 pub(crate) async fn pre_vote(
@@ -149,11 +154,10 @@ pub(crate) async fn pre_vote(
     request: VoteRequest<TypeConfig>,
 ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
     let contact = &group.network().contact;
-    let hesitation = Duration::from_millis((election_ms(group.network()) / 2).min(MAX_HESITATION_MS));
     let mut turns = contact.turns();
     let missed = async { while contact.is_leader_alive(clock::boot_ms()) && turns.changed().await.is_ok() {} };
     // After the timeout, the leader still counts as alive.
-    let _ = tokio::time::timeout(hesitation, missed).await;
+    let _ = tokio::time::timeout(hesitation(group.network()), missed).await;
     if let Some(refusal) = refuse_vote(group, &request).await {
         return Ok(refusal);
     }

@@ -43,7 +43,7 @@ use crate::raft::transport::batch::BatchSize;
 use crate::raft::transport::call_stream::{CallStream, WhenBusy};
 use crate::raft::transport::leader_contact::LeaderContact;
 use crate::raft::transport::message_codec;
-use crate::raft::transport::peers::{Peers, Purpose};
+use crate::raft::transport::peers::{Connection, Peers, Purpose};
 use crate::raft::transport::reachability::PeerReachability;
 
 /// openraft drops a call at its hard limit without an error. The call ends itself shortly before, so that the failure
@@ -180,8 +180,8 @@ impl Link {
     {
         let message = self.message(body)?;
         let client = self.network.peers.raft_for(call.purpose(), &self.address);
-        let (connection, client) = client.map_err(|error| Unreachable::new(&error))?;
-        let (stream, since) = (self.network.peers.stream_for(call.purpose(), &self.address), Instant::now());
+        let Connection { id: connection, client, stream } = client.map_err(|error| Unreachable::new(&error))?;
+        let since = Instant::now();
         let reply = tokio::select! {
             reply = tokio::time::timeout(timeout, send(client, &stream, call, message)) => {
                 reply.map_err(|elapsed| Unreachable::new(&elapsed).into()).and_then(|reply| {

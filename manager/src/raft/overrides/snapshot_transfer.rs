@@ -11,7 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::network::{Link, PeerLost, into_streaming, rpc_error};
 use crate::raft::transport::message_codec;
-use crate::raft::transport::peers::Purpose;
+use crate::raft::transport::peers::{Connection, Purpose};
 
 /// Size of a snapshot chunk on the wire.
 const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
@@ -26,7 +26,7 @@ impl Link {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let head = self.message(&(vote, snapshot.meta)).map_err(into_streaming)?;
         let client = self.network.peers.raft_for(Purpose::Snapshot, &self.address);
-        let (connection, mut client) = client.map_err(|error| Unreachable::new(&error))?;
+        let Connection { id: connection, mut client, .. } = client.map_err(|error| Unreachable::new(&error))?;
         let mut file = snapshot.snapshot.open().await.map_err(|error| NetworkError::new(&error))?;
         let (chunks, receiver) = mpsc::channel(SNAPSHOT_CHUNKS_AHEAD);
         let send = async {

@@ -1,7 +1,5 @@
 //! Forwards commands from a follower to the leader. Small commands that arrive together share one call.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::join_all;
@@ -16,9 +14,9 @@ use tracing::Instrument;
 use super::{Applied, COMMIT_TIMEOUT, Error, FORWARDING_TIME, Written, encoded};
 use crate::raft::Group;
 use crate::raft::coalescer::MAX_REQUESTS;
-use crate::raft::transport::call_stream::{CallStream, WhenBusy};
+use crate::raft::transport::call_stream::WhenBusy;
 use crate::raft::transport::message_codec;
-use crate::raft::transport::peers::Purpose;
+use crate::raft::transport::peers::{Connection, Purpose};
 
 /// A larger command is sent alone, so that a batch has at most 1 MiB.
 const MAX_BATCHED_BYTES: usize = (1 << 20) / MAX_REQUESTS;
@@ -32,7 +30,7 @@ pub(super) async fn forward(group: &Group, command: &Command) -> Result<Applied,
     let is_traced = goat_observe::traces::traceparent(&span).is_some();
     let has_batches = group.view().directory().format() >= SECOND_RELEASE_FORMAT;
     let written = if is_traced || bytes.len() > MAX_BATCHED_BYTES || !has_batches {
-        let call = call_leader(group, bytes, |mut client, _, request| async move { client.propose(request).await });
+        let call = call_leader(group, bytes, |mut leader, request| async move { leader.client.propose(request).await });
         Box::pin(call).instrument(span).await.map(|reply| (reply.index, reply.outcome))?
     } else {
         let shared = group.clone();
@@ -46,7 +44,7 @@ pub(super) async fn forward(group: &Group, command: &Command) -> Result<Applied,
 
 async fn send_batch(group: &Group, commands: &[Bytes]) -> Result<Vec<Written>, Error> {
     let payload = message_codec::encode(&commands).expect("bytes can be written to a Vec");
-    let reply = call_leader(group, payload.into(), |mut client, stream, request| async move {
+    let reply = call_leader(group, payload.into(), |Connection { mut client, stream, .. }, request| async move {
         let opener = &mut client;
         let open = |requests| async move { Ok(opener.propose_stream(requests).await?.into_inner().boxed()) };
         match stream.call(request.get_ref(), WhenBusy::Queue, open).await? {
@@ -60,19 +58,18 @@ async fn send_batch(group: &Group, commands: &[Bytes]) -> Result<Vec<Written>, E
 async fn call_leader<T, F>(
     group: &Group,
     payload: Bytes,
-    call: impl FnOnce(RaftClient<Channel>, Arc<CallStream>, Request<RaftMessage>) -> F,
+    call: impl FnOnce(Connection<RaftClient<Channel>>, Request<RaftMessage>) -> F,
 ) -> Result<T, Error>
 where
     F: Future<Output = Result<Response<T>, Status>>,
 {
     let leader = group.leader().filter(|leader| !leader.is_self).ok_or(Error::NoLeader)?;
-    let client = group.peers().raft(&leader.address).map_err(|_| Error::NoLeader)?;
-    let stream = group.peers().stream_for(Purpose::Requests, &leader.address);
+    let connection = group.peers().raft_for(Purpose::Requests, &leader.address).map_err(|_| Error::NoLeader)?;
     let cluster_id = group.cluster_id().to_string();
     let mut request = Request::new(RaftMessage { cluster_id, to: leader.id, from: group.id(), payload, handled_us: 0 });
     goat_observe::traces::inject(request.metadata_mut().as_mut());
     tokio::select! {
-        reply = tokio::time::timeout(COMMIT_TIMEOUT + FORWARDING_TIME, call(client, stream, request)) => match reply {
+        reply = tokio::time::timeout(COMMIT_TIMEOUT + FORWARDING_TIME, call(connection, request)) => match reply {
             Ok(reply) => reply.map(Response::into_inner).map_err(|status| Error::from_leader_status(&status)),
             Err(_) => Err(Error::NoQuorum),
         },

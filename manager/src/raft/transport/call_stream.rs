@@ -33,18 +33,25 @@ pub(crate) enum WhenBusy {
 
 /// The stream of one method on one connection.
 #[derive(Default)]
-pub(crate) struct CallStream(Mutex<Option<Opened>>);
+pub(crate) struct CallStream(Mutex<State>);
 
-struct Opened {
-    requests: mpsc::Sender<RaftMessage>,
-    /// Gets the replies when the newest call has its own; `None` if the peer's version lacks the method.
-    replies: oneshot::Receiver<Option<Replies>>,
+#[derive(Default)]
+enum State {
+    #[default]
+    Closed,
+    Open {
+        requests: mpsc::Sender<RaftMessage>,
+        /// Gets the replies when the newest call has its own.
+        replies: oneshot::Receiver<Replies>,
+    },
+    /// The peer's version lacks the method.
+    Unsupported,
 }
 
 /// How a call gets the replies.
 enum Turn {
     Opens(Requests),
-    After(oneshot::Receiver<Option<Replies>>),
+    After(oneshot::Receiver<Replies>),
     Now(Replies),
 }
 
@@ -63,54 +70,42 @@ impl CallStream {
         open: impl FnOnce(Requests) -> F,
     ) -> Result<Option<RaftMessage>, Status> {
         let (next_call, passed_on) = oneshot::channel();
-        let replies = match self.send(message, when_busy, passed_on) {
+        let mut replies = match self.send(message, when_busy, passed_on) {
             None => return Ok(None),
-            Some(Turn::Now(replies)) => Some(replies),
-            Some(Turn::After(earlier)) => {
-                earlier.await.map_err(|_| Status::unavailable("an earlier call has failed"))?
-            }
+            Some(Turn::Now(replies)) => replies,
+            Some(Turn::After(earlier)) => match earlier.await {
+                Ok(replies) => replies,
+                Err(_) if matches!(*self.0.lock(), State::Unsupported) => return Ok(None),
+                Err(_) => return Err(Status::unavailable("an earlier call has failed")),
+            },
             // Boxed, since it is large and rare.
             Some(Turn::Opens(requests)) => match Box::pin(open(requests)).await {
-                Err(status) if status.code() == Code::Unimplemented => None,
-                opened => Some(opened?),
+                Err(status) if status.code() == Code::Unimplemented => {
+                    *self.0.lock() = State::Unsupported;
+                    return Ok(None);
+                }
+                opened => opened?,
             },
         };
-        let (reply, replies) = match replies {
-            None => (None, None),
-            Some(mut replies) => {
-                let reply =
-                    replies.next().await.ok_or_else(|| Status::unavailable("the peer has closed the stream"))??;
-                (Some(reply), Some(replies))
-            }
-        };
+        let reply = replies.next().await.ok_or_else(|| Status::unavailable("the peer has closed the stream"))??;
         // The connection may have been dropped.
         let _ = next_call.send(replies);
-        Ok(reply)
+        Ok(Some(reply))
     }
 
     /// Queues the message, unless it returns `None`.
-    fn send(
-        &self,
-        message: &RaftMessage,
-        when_busy: WhenBusy,
-        passed_on: oneshot::Receiver<Option<Replies>>,
-    ) -> Option<Turn> {
-        let mut opened = self.0.lock();
-        if let Some(Opened { requests, replies }) = &mut *opened {
-            match replies.try_recv() {
+    fn send(&self, message: &RaftMessage, when_busy: WhenBusy, passed_on: oneshot::Receiver<Replies>) -> Option<Turn> {
+        let mut state = self.0.lock();
+        match &mut *state {
+            State::Closed => {}
+            State::Unsupported => return None,
+            State::Open { requests, replies } => match replies.try_recv() {
                 Err(TryRecvError::Empty) if when_busy == WhenBusy::Bypass => return None,
                 Err(TryRecvError::Empty) => {
                     requests.try_send(message.clone()).ok()?;
                     return Some(Turn::After(std::mem::replace(replies, passed_on)));
                 }
-                Ok(None) => {
-                    let (keep, kept) = oneshot::channel();
-                    *replies = kept;
-                    // The receiver was stored just now.
-                    let _ = keep.send(None);
-                    return None;
-                }
-                Ok(Some(mut idle)) => {
+                Ok(mut idle) => {
                     // An idle stream has nothing to report but its end.
                     if idle.next().now_or_never().is_none() && requests.try_send(message.clone()).is_ok() {
                         *replies = passed_on;
@@ -118,11 +113,11 @@ impl CallStream {
                     }
                 }
                 Err(TryRecvError::Closed) => {}
-            }
+            },
         }
         let (requests, queued) = mpsc::channel(MAX_PENDING);
         requests.try_send(message.clone()).ok()?;
-        *opened = Some(Opened { requests, replies: passed_on });
+        *state = State::Open { requests, replies: passed_on };
         Some(Turn::Opens(ReceiverStream::new(queued)))
     }
 }

@@ -182,6 +182,11 @@ impl LeaderContact {
         contact.ended.is_none() && now_ms.saturating_sub(at_ms) < contact.silence_limit_ms(self.timing)
     }
 
+    /// The time for which a candidate with this manager's settings waits for an answer.
+    pub(crate) const fn vote_deadline(&self) -> Duration {
+        Duration::from_millis(self.timing.lease_ms)
+    }
+
     /// The silence after which this manager considers its leader lost.
     pub(crate) fn silence_limit(&self) -> Duration {
         Duration::from_millis(self.inner.lock().silence_limit_ms(self.timing))

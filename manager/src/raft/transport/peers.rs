@@ -81,8 +81,17 @@ pub struct Peers {
 
 #[derive(Debug, Default)]
 struct Channels {
-    by_key: HashMap<Key, (ChannelId, Channel, Arc<CallStream>)>,
+    by_key: HashMap<Key, Connection<Channel>>,
     next_id: u64,
+}
+
+/// A connection, and the means to make calls on it.
+#[derive(Debug, Clone)]
+pub(crate) struct Connection<C> {
+    pub id: ChannelId,
+    pub client: C,
+    /// For its frequent call: appends, or forwarded commands for [`Purpose::Requests`].
+    pub stream: Arc<CallStream>,
 }
 
 /// Distinguishes a connection from its replacement.
@@ -106,14 +115,14 @@ impl Peers {
     }
 
     fn channel_to(&self, purpose: Purpose, role: Role, address: &str) -> Result<Channel, Error> {
-        self.identified_channel(purpose, role, address).map(|(_, channel)| channel)
+        self.identified_channel(purpose, role, address).map(|connection| connection.client)
     }
 
-    fn identified_channel(&self, purpose: Purpose, role: Role, address: &str) -> Result<(ChannelId, Channel), Error> {
+    fn identified_channel(&self, purpose: Purpose, role: Role, address: &str) -> Result<Connection<Channel>, Error> {
         let key = (purpose, role, address.to_owned());
         let mut channels = self.channels.lock();
-        if let Some((id, channel, _)) = channels.by_key.get(&key) {
-            return Ok((*id, channel.clone()));
+        if let Some(connection) = channels.by_key.get(&key) {
+            return Ok(connection.clone());
         }
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|source| Error { address: address.to_owned(), source })?
@@ -125,31 +134,24 @@ impl Peers {
             // Workers are pinged rarely. Channels in use stay open, since their clients hold them.
             channels.by_key.retain(|(_, role, _), _| *role == Role::Manager);
         }
-        let id = ChannelId(channels.next_id);
+        let connection = Connection { id: ChannelId(channels.next_id), client: channel, stream: Arc::default() };
         channels.next_id += 1;
-        channels.by_key.insert(key, (id, channel.clone(), Arc::default()));
-        Ok((id, channel))
+        channels.by_key.insert(key, connection.clone());
+        Ok(connection)
     }
 
     /// The peer's Raft service, for requests that a follower forwards.
     pub fn raft(&self, address: &str) -> Result<RaftClient<Channel>, Error> {
-        self.raft_for(Purpose::Requests, address).map(|(_, client)| client)
+        self.raft_for(Purpose::Requests, address).map(|connection| connection.client)
     }
 
     /// The peer's Raft service, and the connection that its calls use.
-    pub fn raft_for(&self, purpose: Purpose, address: &str) -> Result<(ChannelId, RaftClient<Channel>), Error> {
-        let (id, channel) = self.identified_channel(purpose, Role::Manager, address)?;
-        let client = RaftClient::new(channel)
+    pub(crate) fn raft_for(&self, purpose: Purpose, address: &str) -> Result<Connection<RaftClient<Channel>>, Error> {
+        let Connection { id, client, stream } = self.identified_channel(purpose, Role::Manager, address)?;
+        let client = RaftClient::new(client)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
-        Ok((id, client))
-    }
-
-    /// The stream for the frequent call of a connection: appends, or forwarded commands for [`Purpose::Requests`].
-    pub(crate) fn stream_for(&self, purpose: Purpose, address: &str) -> Arc<CallStream> {
-        let channels = self.channels.lock();
-        let known = channels.by_key.get(&(purpose, Role::Manager, address.to_owned()));
-        known.map(|(.., stream)| stream.clone()).unwrap_or_default()
+        Ok(Connection { id, client, stream })
     }
 
     /// Whether no process listens at a manager's address: its machine refuses connections.
@@ -206,7 +208,7 @@ impl Peers {
     pub fn forget_failed(&self, purpose: Purpose, address: &str, failed: ChannelId) {
         let key = (purpose, Role::Manager, address.to_owned());
         let mut channels = self.channels.lock();
-        if channels.by_key.get(&key).is_some_and(|(id, ..)| *id == failed) {
+        if channels.by_key.get(&key).is_some_and(|connection| connection.id == failed) {
             channels.by_key.remove(&key);
         }
     }

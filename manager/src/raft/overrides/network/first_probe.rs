@@ -64,12 +64,7 @@ async fn probe(link: &mut Link, planned: &Request) -> Option<Appended> {
 fn at_end(planned: &Request, mut tail: Vec<EntryOf<TypeConfig>>) -> Option<Request> {
     // Another leader may have replaced entries since openraft planned its request.
     tail.last().filter(|last| last.log_id.leader_id.term == planned.vote.leader_id.term)?;
-    let mut bytes = 0;
-    let fitting = tail[1..].iter().rev().take_while(|entry| {
-        bytes += batch::entry_bytes(entry);
-        bytes <= batch::MIN_BYTES
-    });
-    let first = tail.len() - fitting.count();
+    let first = tail.len() - batch::count_fitting(tail[1..].iter().rev(), batch::MIN_BYTES);
     let entries = tail.split_off(first);
     let prev_log_id = tail.last().map(|entry| entry.log_id);
     let request = Request { vote: planned.vote, prev_log_id, entries, leader_commit: planned.leader_commit };

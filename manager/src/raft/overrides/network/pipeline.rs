@@ -4,9 +4,9 @@
 //! sent       1 ── 2 ── 3 ──────────────►
 //! answered        ...  1 ── 3 ── 2          results are returned in the order 1, 2, 3
 //! ```
-//! A peer of an older version gets each batch as a call of its own, so one may overtake another and be refused as a conflict. openraft would take that for a
-//! follower that has lost acknowledged entries. Such a batch is therefore sent again after its predecessor's acknowledgement,
-//! and only the second answer counts.
+//! A peer of an older version gets each batch as a call of its own, so one may overtake another and be refused as a conflict.
+//! openraft would take that for a follower that has lost acknowledged entries. Such a batch is therefore sent again after its
+//! predecessor's acknowledgement, and only the second answer counts.
 //!
 //! openraft matches an acknowledgement to its requests by log id, and takes it as proof that this manager still led when the
 //! last of them was sent. A batch without entries has the log id of its predecessor. The predecessor's acknowledgement is
@@ -51,7 +51,7 @@ impl Link {
         let bytes = batch::request_bytes(request);
         match self.call_append(request, bytes).await {
             Ok(answer) => {
-                self.network.stages.of("append").observe(answer.elapsed.as_secs_f64());
+                self.network.stages.append.observe(answer.elapsed.as_secs_f64());
                 let shortest = self.network.reachability.shortest_round_trip(self.target);
                 let transmission = answer.network_time().saturating_sub(shortest);
                 self.batch.record_success(bytes, transmission);
@@ -258,14 +258,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn entries_do_not_wait_for_the_report_of_a_commit() {
-        let (began, requests) = (Instant::now(), [Request { entries: Vec::new(), ..request(1) }, request(1)]);
+        let requests = [Request { entries: Vec::new(), ..request(1) }, request(1)];
+        let began = Instant::now();
         let outcomes = send_appends(&mut Follower::default(), stream::iter(requests)).count().await;
         assert_eq!((outcomes, began.elapsed()), (1, 2 * ONE_WAY));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_commit_is_reported_alone_if_no_entries_follow() {
-        let (began, requests) = (Instant::now(), [Request { entries: Vec::new(), ..request(1) }]);
+        let requests = [Request { entries: Vec::new(), ..request(1) }];
+        let began = Instant::now();
         send_appends(&mut Follower::default(), stream::iter(requests).chain(stream::pending())).next().await;
         assert_eq!(began.elapsed(), COMMIT_DELAY + 2 * ONE_WAY);
     }
