@@ -62,13 +62,18 @@ impl TaskNames<'_> {
         self.docker_name.and_then(|name| name.split('.').next()).unwrap_or(self.own.service.1)
     }
 
+    /// Whether Docker's clients know the service by another name than GOAT.
+    pub fn is_renamed(&self) -> bool {
+        self.docker_service() != self.own.service.1
+    }
+
     /// Returns the value of the text between double braces; `None` if that is not a placeholder.
     pub fn value_of(&self, inner: &str) -> Option<String> {
         if let ["index", ".Service.Labels", key] = inner.split_whitespace().take(4).collect::<Vec<_>>()[..] {
             let key = key.strip_prefix(['"', '`'])?.strip_suffix(['"', '`'])?;
             return Some(self.labels.get(key).cloned().unwrap_or_default());
         }
-        let renamed = self.docker_name.filter(|_| self.docker_service() != self.own.service.1);
+        let renamed = self.docker_name.filter(|_| self.is_renamed());
         Some(match (Placeholder::of(inner)?, renamed) {
             (Placeholder::ServiceName, _) => self.docker_service().to_owned(),
             (Placeholder::TaskName, Some(name)) => name.to_owned(),

@@ -50,6 +50,7 @@ fn one_machine_loses_no_task_and_no_result_while_its_manager_or_its_agent_is_awa
     create_ticking(&site, "solo", "");
     create_ticking(&site, "strict", "--on-disconnect stop");
     let solo = site.running("solo");
+    assert_eq!(site.ok("daemon 1 ps -f name=solo --format '{{.Names}}'"), format!("goat-solo-1-{}", solo[0]));
 
     site.ok("testcluster stop m1");
     until_outlived_a_lease(&site, "solo.w1");

@@ -63,8 +63,8 @@ impl StartRequest {
         file.is_archive && self.spec.mounts.iter().any(|mount| mount.target == file.target)
     }
 
-    /// Returns the name that Swarm would give the container.
-    pub fn container_name(&self) -> String {
+    /// Returns the name that Swarm would give the task.
+    pub fn swarm_name(&self) -> String {
         self.docker_name
             .clone()
             .unwrap_or_else(|| format!("{}.{}.{}", self.meta.service, self.meta.slot, self.meta.task))

@@ -29,8 +29,14 @@ use super::{DockerRuntime, volumes};
 use crate::task::{Exit, StartRequest, TaskMeta, files};
 use labels::Limits;
 
-/// The name that earlier versions gave a container.
-pub(super) fn earlier_name(meta: &TaskMeta) -> String {
+/// Swarm's name if Docker's clients know the service by another name than GOAT, so that `docker ps -f name=shop_web` finds the
+/// container. Otherwise [`own_name`], on which scripts for released versions rely.
+pub(super) fn name(request: &StartRequest) -> String {
+    if request.names().is_renamed() { request.swarm_name() } else { own_name(&request.meta) }
+}
+
+/// The name that released versions gave every container.
+pub(super) fn own_name(meta: &TaskMeta) -> String {
     format!("goat-{}-{}-{}", meta.service, meta.slot, meta.task)
 }
 
@@ -170,6 +176,20 @@ mod tests {
 
     use super::*;
     use crate::task::tests::request;
+
+    #[test]
+    fn only_a_service_with_a_name_of_docker_has_containers_with_the_names_of_swarm() {
+        let mut request = request(5, ServiceSpec::default());
+        request.meta.service = "shop-web".into();
+        let own = format!("goat-shop-web-{}-{}", request.meta.slot, request.meta.task);
+        let mut name_with = |docker_name: Option<&str>| {
+            request.docker_name = docker_name.map(str::to_owned);
+            name(&request)
+        };
+        assert_eq!(name_with(None), own);
+        assert_eq!(name_with(Some("shop-web.node.id")), own);
+        assert_eq!(name_with(Some("shop_web.1.id")), "shop_web.1.id");
+    }
 
     #[test]
     fn a_container_is_configured_as_its_spec_says() {

@@ -16,7 +16,7 @@ use crate::task::{Exit, StartRequest};
 
 /// Implements `Runtime::create`.
 pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartRequest) -> Result<CreateOutcome, Error> {
-    let name = request.container_name();
+    let name = container::name(request);
     volumes::check(runtime, request).await?;
     // Try again after removing a container that never ran and blocked the name.
     for _ in 0..2 {

@@ -65,7 +65,7 @@ pub(crate) fn write(request: &StartRequest, node: NodeId) -> HashMap<String, Str
     set(ON_DISCONNECT, meta.on_disconnect.wire_name().to_owned());
     set(STOP_GRACE_MS, meta.stop_grace_ms.to_string());
     set(STOP_DELAY_MS, meta.stop_delay_ms.to_string());
-    for (key, value) in request.names().swarm_labels(&request.container_name()) {
+    for (key, value) in request.names().swarm_labels(&request.swarm_name()) {
         set(&key, value);
     }
     if let Some(health) = &meta.health {
