@@ -14,7 +14,8 @@ use super::volumes;
 use super::{STACK_LABEL, dns_label};
 
 const DEFAULT: &str = "default";
-const BRIDGE_OPTIONS: &str = "com.docker.network.bridge.";
+/// The prefix of the options of Docker's own network drivers.
+const DOCKER_OPTIONS: &str = "com.docker.network.";
 
 /// Whether a file that does not mention networks gets `default`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -131,20 +132,14 @@ fn read_declaration(key: &str, declared: &Field<'_>, stack: &str) -> (CreateNetw
             "external" => is_external = volumes::is_external(&field, &mut name),
             "internal" => request.internal = field.boolean().unwrap_or_default(),
             "labels" => request.labels.extend(field.labels()),
-            "driver_opts" => {
-                let (of_bridge, own): (Vec<_>, Vec<_>) = field.labels().partition(|(key, _)| key.starts_with(BRIDGE_OPTIONS));
-                request.options.extend(own);
-                if !of_bridge.is_empty() {
-                    field.warn("the options of a bridge have no effect: the network reaches all nodes");
-                }
-            }
+            "driver_opts" => read_driver_options(&field, &mut request),
             "ipam" => read_subnets(&field, &mut request),
             "driver" => match field.text().as_deref() {
                 Some("overlay" | "bridge" | "") | None => {}
                 Some(_) => field.error("only bridge and overlay are supported; create another network on the nodes, and name it in network_mode"),
             },
             "attachable" => request.attachable = field.boolean().unwrap_or_default(),
-            "enable_ipv6" => request.ipv6 = field.boolean().unwrap_or_default(),
+            "enable_ipv6" => request.ipv6 |= field.boolean().unwrap_or_default(),
             "enable_ipv4" if field.boolean() == Some(true) => {}
             _ => field.unsupported(),
         }
@@ -155,6 +150,17 @@ fn read_declaration(key: &str, declared: &Field<'_>, stack: &str) -> (CreateNetw
         Err(error) => declared.error(error),
     }
     (request, is_external)
+}
+
+fn read_driver_options(options: &Field<'_>, request: &mut CreateNetworkRequest) {
+    for (key, value) in options.labels() {
+        match key.strip_prefix(DOCKER_OPTIONS) {
+            None | Some("driver.mtu") => _ = request.options.insert(key, value),
+            // The words that Docker reads as true.
+            Some("enable_ipv6") => request.ipv6 |= ["1", "t", "true"].contains(&value.to_lowercase().as_str()),
+            Some(_) => options.warn(format!("{key:?} has no effect: the network reaches all nodes")),
+        }
+    }
 }
 
 fn read_subnets(ipam: &Field<'_>, request: &mut CreateNetworkRequest) {

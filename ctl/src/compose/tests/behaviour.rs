@@ -38,6 +38,23 @@ fn one_setting_makes_ports_without_a_mode_and_an_address_ingress_ports() {
 }
 
 #[test]
+fn the_options_of_dockers_network_drivers_are_translated_or_named() {
+    let (stack, warnings) = loaded(
+        "services: {web: {image: 'a:1'}}
+networks:
+  default:
+    driver_opts:
+      com.docker.network.enable_ipv6: 'true'
+      com.docker.network.driver.mtu: 1400
+      com.docker.network.container_iface_prefix: lan",
+    );
+    let network = &stack.networks[0];
+    assert!(network.ipv6);
+    assert_eq!(network.options, [("com.docker.network.driver.mtu".to_owned(), "1400".to_owned())].into());
+    assert!(format!("{warnings:?}").contains("container_iface_prefix"), "{warnings:?}");
+}
+
+#[test]
 fn an_older_stack_keeps_its_defaults_and_names() {
     let file = "networks: {}\nservices: {web: {image: 'a:1', container_name: www, volumes: [/a/, ./b:/b], healthcheck: {test: a}}}";
     let first = Target { rules: Rules::First, ..Target::default() };
