@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use goat_system::task_set::TaskSet;
 use parking_lot::Mutex;
+use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::meters::BatchTimes;
 use super::timing::PIPELINE_AFTER;
 
 /// Requests in one batch.
@@ -23,6 +23,13 @@ pub(super) struct Coalescer<Q, A> {
     /// Held by the newest batch for as long as it delays the next one.
     turn: tokio::sync::Mutex<()>,
     times: Option<BatchTimes>,
+}
+
+/// The times until a batch begins, and from then until it is answered.
+#[derive(Debug, Clone)]
+pub struct BatchTimes {
+    pub waiting: Histogram,
+    pub in_flight: Histogram,
 }
 
 impl<Q, A> Default for Coalescer<Q, A> {

@@ -8,6 +8,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 
+use super::coalescer::BatchTimes;
 use super::proposer::{Applied, Error};
 use crate::metric_names;
 
@@ -18,13 +19,6 @@ pub struct WriteStages {
     pub append: Histogram,
     pub proposing: BatchTimes,
     pub forwarding: BatchTimes,
-}
-
-/// The times until a batch begins, and from then until it is answered.
-#[derive(Debug, Clone)]
-pub struct BatchTimes {
-    pub waiting: Histogram,
-    pub in_flight: Histogram,
 }
 
 impl Default for WriteStages {

@@ -166,18 +166,14 @@ impl Dialer {
         let mut attempts: FuturesUnordered<_> = FuturesUnordered::new();
         let mut summary = RoundSummary::default();
         let mut relays = Relays::new(RELAY_AFTER * deps.lease.scale());
-        // The managers that have answered for themselves.
-        let mut reached = BTreeSet::new();
         let mut last_answer_at = Instant::now();
         loop {
             // While a leader is registering this worker, another session would only end that one.
             let is_registering = || registering.load(Ordering::Relaxed) > 0;
             if attempts.is_empty() {
-                let next = queue
-                    .pop_front()
-                    .map(|address| (address, false))
-                    .or_else(|| Some((relays.take(Instant::now())?, true)));
-                let Some((address, is_relayed)) = next else { return Err(RoundEnd::NoneReached(summary)) };
+                let Some((address, is_relayed)) = next_attempt(&mut queue, &mut relays) else {
+                    return Err(RoundEnd::NoneReached(summary));
+                };
                 attempts.push(register(address, is_relayed, &registering, deps));
             }
             let may_give_up = summary.has_answer && queue.is_empty() && relays.due().is_none();
@@ -205,7 +201,6 @@ impl Dialer {
             last_answer_at = Instant::now();
             if !matches!(answer.result, Err(RegistrationError::Unreachable(_))) {
                 relays.record_answer(&answer.from);
-                reached.insert(answer.from.clone());
             }
             match answer.result {
                 Ok(opened) => return Ok(opened),
@@ -220,9 +215,8 @@ impl Dialer {
                     let leader = redirect.leader_address;
                     let is_queued = queue.contains(&leader);
                     queue.retain(|address| *address != leader);
-                    if !leader.is_empty() && !reached.contains(&leader) {
+                    if !leader.is_empty() {
                         let is_lost = self.lost_manager.as_ref() == Some(&leader);
-                        // Also if the leader was tried before anybody named it.
                         relays.offer(&answer.from, &leader, is_lost, last_answer_at);
                         if (is_queued || contacted.insert(leader.clone())) && !is_lost {
                             attempts.push(register(leader, false, &registering, deps));
@@ -231,11 +225,14 @@ impl Dialer {
                 }
             }
             // After a rejection the next manager is tried immediately.
-            if let Some(address) = queue.pop_front() {
-                attempts.push(register(address, false, &registering, deps));
-            }
+            attempts.extend(queue.pop_front().map(|address| register(address, false, &registering, deps)));
         }
     }
+}
+
+/// Returns a manager's address, and whether it is to relay the session.
+fn next_attempt(queue: &mut VecDeque<String>, relays: &mut Relays) -> Option<(String, bool)> {
+    queue.pop_front().map(|address| (address, false)).or_else(|| Some((relays.take(Instant::now())?, true)))
 }
 
 /// Waits forever if there is no deadline.

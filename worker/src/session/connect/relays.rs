@@ -12,6 +12,8 @@ pub(super) struct Relays {
     patience: Duration,
     /// Each manager is tried once, so that the round ends.
     offered: BTreeSet<String>,
+    /// The managers that this worker reaches itself.
+    reached: BTreeSet<String>,
     waiting: VecDeque<Relay>,
 }
 
@@ -24,12 +26,12 @@ struct Relay {
 
 impl Relays {
     pub(super) fn new(patience: Duration) -> Self {
-        Self { patience, offered: BTreeSet::new(), waiting: VecDeque::new() }
+        Self { patience, offered: BTreeSet::new(), reached: BTreeSet::new(), waiting: VecDeque::new() }
     }
 
     /// Records that `manager` has named `leader`. `is_lost`: whether this worker has just lost its session with that one.
     pub(super) fn offer(&mut self, manager: &str, leader: &str, is_lost: bool, now: Instant) {
-        if self.offered.insert(manager.to_owned()) {
+        if !self.reached.contains(leader) && self.offered.insert(manager.to_owned()) {
             let is_first = is_lost && self.offered.len() == 1;
             let due = if is_first { now } else { now + self.patience };
             self.waiting.push_back(Relay { manager: manager.to_owned(), leader: leader.to_owned(), due });
@@ -38,6 +40,7 @@ impl Relays {
 
     /// Records that this worker reaches a manager, and needs no relay to it.
     pub(super) fn record_answer(&mut self, manager: &str) {
+        self.reached.insert(manager.to_owned());
         self.waiting.retain(|relay| relay.leader != manager);
     }
 
@@ -82,6 +85,7 @@ mod tests {
         relays.offer("m2", "m1", true, now);
         assert_eq!(relays.due(), Some(now));
         relays.record_answer("m1");
+        relays.offer("m3", "m1", true, now);
         assert_eq!(relays.due(), None);
     }
 }
