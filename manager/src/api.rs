@@ -18,7 +18,7 @@ mod pages;
 mod peers;
 pub mod ping;
 mod refusal_status;
-mod registries;
+pub mod registries;
 mod service_warnings;
 pub(crate) mod services;
 mod snapshot;

@@ -16,7 +16,7 @@ use crate::raft::{Group, Leader, proposer};
 /// Timeout of the leader's answer. The leader waits for a worker for up to 8 s.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// A registry's address with a login. The tokens of cloud providers have a few KiB.
-const MAX_LOGIN_BYTES: usize = 16 << 10;
+pub const MAX_LOGIN_BYTES: usize = 16 << 10;
 
 pub(super) async fn resolve_image(
     control: &Control,

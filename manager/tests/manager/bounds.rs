@@ -88,6 +88,7 @@ const SIMPLE_CALLS: &[(&str, &str)] = &[
     ("Control/UpgradeCluster", "UpgradeClusterRequest"),
     ("Control/RestoreServices", "RestoreServicesRequest"),
     ("Control/ResolveImage", "ResolveImageRequest"),
+    ("Control/CheckLogin", "CheckLoginRequest"),
     ("Control/ListServices", "ListServicesRequest"),
     ("Control/GetService", "GetServiceRequest"),
     ("Control/ListTasks", "ListTasksRequest"),

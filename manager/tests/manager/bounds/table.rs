@@ -11,6 +11,7 @@ use goat_manager::api::exec::MAX_EXEC_MESSAGE_BYTES;
 use goat_manager::api::files::MAX_FILE_REQUEST_BYTES;
 use goat_manager::api::images::MAX_IMAGE_REQUEST_BYTES;
 use goat_manager::api::networks::MAX_NETWORK_REQUEST_BYTES;
+use goat_manager::api::registries::MAX_LOGIN_BYTES;
 use goat_manager::api::{MAX_REFERENCE_BYTES, MAX_REQUEST_BYTES};
 use goat_manager::docker_api::tunnel::MAX_TUNNEL_MESSAGE_BYTES;
 use goat_manager::leader::dispatcher::limits::{
@@ -243,6 +244,9 @@ pub const BOUNDS: &[(&str, Bound)] = &[
     ("ServiceSpec.generic_resources", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("ExecStart.target", Bound::MessageSize(MAX_EXEC_MESSAGE_BYTES)),
     ("ResolveImageRequest.image", Bound::MaxBytes(MAX_IMAGE_REFERENCE_BYTES)),
+    ("CheckLoginRequest.registry", Bound::Grouped("login", MAX_LOGIN_BYTES)),
+    ("RegistryLogin.username", Bound::Grouped("login", MAX_LOGIN_BYTES)),
+    ("RegistryLogin.password", Bound::Grouped("login", MAX_LOGIN_BYTES)),
     ("PlanPushRequest.name", Bound::MessageSize(MAX_IMAGE_REQUEST_BYTES)),
     ("PlanPushRequest.architecture", Bound::MessageSize(MAX_IMAGE_REQUEST_BYTES)),
     ("AddImageRequest.request_id", Bound::MessageSize(MAX_IMAGE_REQUEST_BYTES)),
