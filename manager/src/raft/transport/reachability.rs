@@ -2,7 +2,7 @@
 //!
 //! Only heartbeats and votes decide whether a peer is reachable: entries may take as long as a slow disk or link needs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +18,8 @@ use crate::raft::timing::{PEER_LOST_AFTER, append_timeout};
 
 /// Length of a window of remembered times.
 const WINDOW_MS: u64 = 30_000;
+/// The round trips that describe a link now: a follower measures three a second, so this many take two seconds.
+const LATEST_ROUND_TRIPS: usize = 6;
 
 /// The state of the links to all peers. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -32,10 +34,19 @@ struct Peer {
     round_trip_us: MovingAverage,
     /// Only the shortest round trip describes the link: a longer one includes waiting behind other traffic.
     round_trips: RecentTimes,
+    latest_round_trips: VecDeque<Duration>,
     /// The durations of appends, with the peer's fsync.
     appends: RecentTimes,
     /// Notifies calls in flight when the peer is lost.
     lost: Arc<Notify>,
+}
+
+impl Peer {
+    fn add_round_trip(&mut self, now_ms: u64, round_trip: Duration) {
+        self.round_trips.add(now_ms, round_trip);
+        self.latest_round_trips.push_front(round_trip);
+        self.latest_round_trips.truncate(LATEST_ROUND_TRIPS);
+    }
 }
 
 /// A moving average in which each new value has a weight of one eighth.
@@ -110,15 +121,16 @@ impl PeerReachability {
         peers.get(&peer).and_then(|peer| peer.round_trips.shortest()).unwrap_or_default()
     }
 
-    /// The longest of all peers' shortest recent round trips.
+    /// The longest of all peers' round trips, each the shortest of the latest ones. Elections must follow a link that becomes
+    /// slow at once: candidates whose turns are too short split the votes.
     pub(crate) fn longest_round_trip(&self) -> Duration {
         let peers = self.0.lock();
-        peers.values().filter_map(|peer| peer.round_trips.shortest()).max().unwrap_or_default()
+        peers.values().filter_map(|peer| peer.latest_round_trips.iter().copied().min()).max().unwrap_or_default()
     }
 
     /// Records the round trip of a call that does not decide whether the peer is reachable.
     pub(crate) fn record_round_trip(&self, peer: u64, round_trip: Duration) {
-        self.0.lock().entry(peer).or_default().round_trips.add(clock::boot_ms(), round_trip);
+        self.0.lock().entry(peer).or_default().add_round_trip(clock::boot_ms(), round_trip);
     }
 
     /// Timeout of the next append to a peer, without the time for its bytes.
@@ -148,7 +160,7 @@ impl PeerReachability {
             peer.answered_at_ms = Some(now_ms);
             peer.refusal = None;
             peer.round_trip_us.add(round_trip.as_micros() as u64);
-            peer.round_trips.add(now_ms, round_trip);
+            peer.add_round_trip(now_ms, round_trip);
             peer.failing_since_ms.take().is_some()
         };
         if was_failing {
@@ -237,5 +249,16 @@ mod tests {
             reachability.record_append(2, Duration::from_millis(elapsed_ms));
             assert_eq!(reachability.append_timeout(2), Duration::from_millis(timeout_ms));
         }
+    }
+
+    #[test]
+    fn the_round_trip_for_elections_follows_a_slow_link_but_no_single_late_answer() {
+        let links = PeerReachability::default();
+        let [near, far] = [1, 300].map(Duration::from_millis);
+        links.record_round_trip(2, near);
+        links.record_round_trip(2, far);
+        assert_eq!(links.longest_round_trip(), near);
+        (1..LATEST_ROUND_TRIPS).for_each(|_| links.record_round_trip(2, far));
+        assert_eq!((links.longest_round_trip(), links.shortest_round_trip(2)), (far, near));
     }
 }
