@@ -178,7 +178,7 @@ fn containers_are_adopted_by_a_new_agent_and_replaced_when_killed() {
     let container = task["container_id"].as_str().expect("a container");
     let policy =
         goat_tests::cluster::docker(&["inspect", "-f", "{{.HostConfig.RestartPolicy.Name}} {{.Name}}", container]);
-    let expected = format!("no /web.1.{}", task["id"].as_str().expect("an id"));
+    let expected = format!("no /goat-web-1-{}", task["id"].as_str().expect("an id"));
     assert_eq!(policy.trim(), expected, "Docker must not restart containers of tasks");
 
     let worker = task["node"].as_str().expect("a name");
