@@ -17,7 +17,7 @@ use crate::observe::witness::{ended_ms, refilled_ms};
 const LENGTH_S: std::ops::RangeInclusive<u64> = 5..=60;
 const MANAGERS_CUT_S: u64 = 10;
 const WORKERS_CUT_S: u64 = 15;
-/// Longer than the default lease of 3 s.
+/// Longer than the default lease of 2.5 s.
 const RELAY_STEP_S: u64 = 4;
 
 /// The direction of a cut, relative to the isolated members.

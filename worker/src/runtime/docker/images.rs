@@ -49,13 +49,10 @@ pub(super) struct ImageSource {
 
 impl ImageSource {
     async fn credentials_for(&self, image: &str) -> Result<Option<DockerCredentials>, Error> {
-        let Some(RegistryLogin { username, password }) = self.login.clone() else {
-            return self.credentials.for_image(image).await;
-        };
-        Ok(Some(match username.is_empty() {
-            true => DockerCredentials { identitytoken: Some(password), ..Default::default() },
-            false => DockerCredentials { username: Some(username), password: Some(password), ..Default::default() },
-        }))
+        match self.login.clone() {
+            Some(login) => Ok(Some(login::credentials(login))),
+            None => self.credentials.for_image(image).await,
+        }
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) async fn inspect_by_name(runtime: &DockerRuntime, name: &str) -> Resu
     }
 }
 
-/// The id of the task's container, or the name of earlier versions if the id is not known.
+/// The id of the task's container, or [`container::own_name`] if the id is not known.
 pub(crate) fn container_of(runtime: &DockerRuntime, meta: &TaskMeta) -> String {
     runtime.container_ids.lock().get(&meta.task).cloned().unwrap_or_else(|| container::own_name(meta))
 }

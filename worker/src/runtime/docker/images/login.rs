@@ -1,5 +1,6 @@
-//! Lets the daemon check a login at a registry. bollard lacks this call.
+//! Passes a login of a registry to the daemon, and lets it check one. bollard lacks the latter call.
 
+use bollard::auth::DockerCredentials;
 use bytes::Bytes;
 use goat_core::model::FailureReason;
 use goat_proto::v1::RegistryLogin;
@@ -7,7 +8,7 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::net::UnixStream;
 
 use super::super::daemon::error::DockerError;
@@ -16,13 +17,16 @@ use crate::runtime::Error;
 
 const MAX_REPLY_BYTES: usize = 64 << 10;
 
+pub(super) fn credentials(RegistryLogin { username, password }: RegistryLogin) -> DockerCredentials {
+    match username.is_empty() {
+        true => DockerCredentials { identitytoken: Some(password), ..Default::default() },
+        false => DockerCredentials { username: Some(username), password: Some(password), ..Default::default() },
+    }
+}
+
 /// Fails with [`FailureReason::PullDenied`] if the registry refuses the login.
 pub(crate) async fn check(socket: &str, registry: &str, login: RegistryLogin) -> Result<(), Error> {
-    let RegistryLogin { username, password } = login;
-    let body = match username.is_empty() {
-        true => json!({ "serveraddress": registry, "identitytoken": password }),
-        false => json!({ "serveraddress": registry, "username": username, "password": password }),
-    };
+    let body = DockerCredentials { serveraddress: Some(registry.to_owned()), ..credentials(login) };
     let reply = tokio::time::timeout(timeouts::REGISTRY, post(socket, &body)).await;
     let reply = reply.map_err(|_| DockerError::timed_out(timeouts::REGISTRY).into_unreachable())?;
     let (status, reply) = reply.map_err(|error| Error::Unreachable { problem: error.to_string() })?;
@@ -35,11 +39,14 @@ pub(crate) async fn check(socket: &str, registry: &str, login: RegistryLogin) ->
     Err(Error::failed(if is_denied { FailureReason::PullDenied } else { FailureReason::ImagePullFailed }, message))
 }
 
-async fn post(socket: &str, body: &Value) -> Result<(StatusCode, Value), Box<dyn std::error::Error + Send + Sync>> {
-    let stream = UnixStream::connect(socket.trim_start_matches("unix://")).await?;
+async fn post(
+    socket: &str,
+    body: &DockerCredentials,
+) -> Result<(StatusCode, Value), Box<dyn std::error::Error + Send + Sync>> {
+    let stream = UnixStream::connect(socket).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let request = Request::post("/auth").header(HOST, "docker").header(CONTENT_TYPE, "application/json");
-    let request = request.body(Full::new(Bytes::from(body.to_string())))?;
+    let request = request.body(Full::new(Bytes::from(serde_json::to_vec(body)?)))?;
     let exchange = async move {
         let (head, body) = sender.send_request(request).await?.into_parts();
         let bytes = Limited::new(body, MAX_REPLY_BYTES).collect().await?.to_bytes();
