@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use goat_core::model::TaskId;
+use goat_core::model::{TaskId, template};
 use goat_core::state::State;
 use goat_proto::convert::image_text;
 
@@ -28,18 +28,18 @@ fn selected(container: &Container<'_>) -> BTreeMap<String, String> {
     let labels = container.labels();
     let labels = keys("labels").filter_map(|key| Some((key, labels.get(key)?.clone())));
     let variables = keys("env").filter_map(|key| Some((key, container.spec.env.get(key)?.clone())));
-    let tag = options.get("tag").map(|template| ("tag", tag(template, container)));
+    let tag = options.get("tag").map(|text| ("tag", tag(text, container)));
     labels.chain(variables).chain(tag).map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
 /// Other placeholders stay as they are.
-fn tag(template: &str, container: &Container<'_>) -> String {
-    let values = [
-        ("{{.ID}}", format!("{:.12}", container.id)),
-        ("{{.FullID}}", container.id.to_owned()),
-        ("{{.Name}}", container.name.clone()),
-        ("{{.ImageName}}", image_text(container.spec)),
-        ("{{.DaemonName}}", "docker".to_owned()),
-    ];
-    values.iter().fold(template.to_owned(), |text, (placeholder, value)| text.replace(placeholder, value))
+fn tag(text: &str, container: &Container<'_>) -> String {
+    template::replace(text, |name| match name {
+        ".ID" => Some(format!("{:.12}", container.id)),
+        ".FullID" => Some(container.id.to_owned()),
+        ".Name" => Some(container.name.clone()),
+        ".ImageName" => Some(image_text(container.spec)),
+        ".DaemonName" => Some("docker".to_owned()),
+        _ => None,
+    })
 }
