@@ -77,8 +77,11 @@ pub(super) async fn resolve_image(
     let unresolved = |problem: String| v1::ResolveImageReply { problem, ..Default::default() };
     let listed = listed_reference(image);
     let has_image = |node: &Node| node.inventory.images.iter().any(|other| other.reference == listed);
+    let Some(session) = worker_for(active, has_image).or_else(|| worker_for(active, |_| true)) else {
+        return Ok(unresolved("no worker with Docker is connected".into()));
+    };
     let query = v1::ImageQuery { image: image.to_owned(), login, ..Default::default() };
-    Ok(match ask(active, query, has_image).await? {
+    Ok(match ask(active, &session, query).await? {
         Ok(answer) if is_digest(&answer.digest) => {
             v1::ResolveImageReply { digest: answer.digest, ..Default::default() }
         }
@@ -97,11 +100,12 @@ pub(super) async fn check_login(
     request: v1::CheckLoginRequest,
 ) -> Result<v1::CheckLoginReply, Status> {
     let failed = |problem: String| v1::CheckLoginReply { problem, is_denied: false };
-    if !active.group.view().read().nodes().any(Node::has_current_agent) {
-        return Ok(failed("no worker of this version has joined; upgrade one, or log in with a Docker daemon".into()));
-    }
+    let Some(session) = worker_for(active, Node::has_current_agent) else {
+        let problem = "no worker of this version with Docker is connected; start one, or log in with a Docker daemon";
+        return Ok(failed(problem.into()));
+    };
     let query = v1::ImageQuery { registry: Some(request.registry), login: request.login, ..Default::default() };
-    Ok(match ask(active, query, Node::has_current_agent).await? {
+    Ok(match ask(active, &session, query).await? {
         Ok(answer) if answer.is_login_valid == Some(true) => v1::CheckLoginReply::default(),
         Ok(answer) => v1::CheckLoginReply {
             is_denied: answer.is_login_valid.is_some(),
@@ -111,15 +115,12 @@ pub(super) async fn check_login(
     })
 }
 
-/// Returns the answer of one worker with Docker, or the reason why there is none.
+/// Returns the answer of a worker, or the reason why there is none.
 async fn ask(
     active: &LeaderSessions,
+    session: &SessionHandle,
     message: v1::ImageQuery,
-    is_preferred: impl Fn(&Node) -> bool,
 ) -> Result<Result<v1::ImageAnswer, String>, Status> {
-    let Some(session) = worker_for(active, is_preferred) else {
-        return Ok(Err("no worker with Docker is connected".into()));
-    };
     let (query, answer) = active.image_queries.begin(session.node)?;
     let message = active.message(manager_message::Message::Image(v1::ImageQuery { id: query.id, ..message }));
     let asked = async {
@@ -137,16 +138,17 @@ fn is_on_a_node(active: &LeaderSessions, image: &str) -> bool {
     active.group.view().read().image_bytes(&listed_reference(image)).is_some()
 }
 
-fn worker_for(active: &LeaderSessions, is_preferred: impl Fn(&Node) -> bool) -> Option<Arc<SessionHandle>> {
+/// Returns a connected worker with Docker that meets `condition`.
+fn worker_for(active: &LeaderSessions, condition: impl Fn(&Node) -> bool) -> Option<Arc<SessionHandle>> {
     let sessions = active.sessions();
     let state = active.group.view().read();
-    let usable = sessions.into_iter().filter_map(|session| {
-        let node = state.node(session.node)?;
+    let is_usable = |node: &Node| {
         let inventory = &node.inventory;
-        let has_docker = inventory.drivers.contains(&Driver::Docker) && !inventory.conditions.contains(RUNTIME_DOWN);
-        (session.answers_image_queries && has_docker).then(|| (is_preferred(node), session))
-    });
-    usable.max_by_key(|(is_preferred, _)| *is_preferred).map(|(_, session)| session)
+        inventory.drivers.contains(&Driver::Docker) && !inventory.conditions.contains(RUNTIME_DOWN) && condition(node)
+    };
+    sessions
+        .into_iter()
+        .find(|session| session.answers_image_queries && state.node(session.node).is_some_and(is_usable))
 }
 
 #[cfg(test)]
