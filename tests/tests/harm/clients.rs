@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::site::{Background, Site};
+use crate::site::Site;
 
 fn spec(site: &Site, service: &str) -> Value {
     site.cluster.json(&["service", "inspect", service])["spec"].clone()
@@ -189,22 +189,11 @@ fn a_locked_snapshot_needs_its_key(site: &Site) {
 
 const IMAGE: &str = "127.0.0.1:5000/app:1";
 
-/// Starts a registry on the loopback interface of worker 1 with [`IMAGE`], which the worker does not have afterwards.
-fn start_registry(site: &Site) -> Background {
-    let storage = site.path("registry").display().to_string();
-    let config = json!({ "version": "0.1", "storage": { "filesystem": { "rootdirectory": storage } }, "http": { "addr": "127.0.0.1:5000" } });
-    write(site, "registry.yml", &config.to_string());
-    let registry = site.start("exec nsenter --net=/run/netns/goat-$NET-d1 docker-registry serve registry.yml");
-    site.ok(&format!("daemon 1 tag bb:1 {IMAGE}"));
-    site.until("the image is pushed", || site.run(&format!("daemon 1 push {IMAGE}")).code == 0);
-    site.ok(&format!("daemon 1 rmi {IMAGE} bb:1"));
-    registry
-}
-
 #[test]
 fn a_mistyped_tag_or_a_registry_outage_replaces_no_task() {
     let Some(site) = Site::up(1, 1) else { return };
-    let registry = start_registry(&site);
+    let registry = site.start_registry(None);
+    site.ok(&format!("daemon 1 tag bb:1 {IMAGE}; daemon 1 push {IMAGE}; daemon 1 rmi {IMAGE} bb:1"));
     let file = |image: &str| format!("services:\n  web: {{image: '{image}', init: true, command: [sleep, '9999']}}\n");
     write(&site, "stack.yaml", &file(IMAGE));
     write(&site, "typo.yaml", &file(&format!("{IMAGE}x")));

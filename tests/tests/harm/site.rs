@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use goat_tests::cluster::{Cluster, program};
 
@@ -90,6 +90,20 @@ impl Site {
     /// Starts a script without waiting for it. Only its own process is killed, so its last command should be `exec`.
     pub fn start(&self, script: &str) -> Background {
         Background(self.command(script).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("bash starts"))
+    }
+
+    /// Starts a registry at 127.0.0.1:5000 in the network of worker 1. With `users`, the lines of an htpasswd file, it requires a login.
+    pub fn start_registry(&self, users: Option<&str>) -> Background {
+        let storage = json!({ "filesystem": { "rootdirectory": self.path("registry") } });
+        let mut config = json!({ "version": "0.1", "storage": storage, "http": { "addr": "127.0.0.1:5000" } });
+        if let Some(users) = users {
+            std::fs::write(self.path("htpasswd"), users).expect("the directory is writable");
+            config["auth"] = json!({ "htpasswd": { "realm": "test", "path": "htpasswd" } });
+        }
+        std::fs::write(self.path("registry.yml"), config.to_string()).expect("the directory is writable");
+        let registry = self.start("exec nsenter --net=/run/netns/goat-$NET-d1 docker-registry serve registry.yml");
+        self.until("the registry listens", || self.run("on 1 curl -s 127.0.0.1:5000").code == 0);
+        registry
     }
 
     /// Runs a script, which ends with the first command that fails.

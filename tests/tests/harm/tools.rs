@@ -10,7 +10,7 @@ services:
     image: bb:1
     command: [sh, -c, "echo up; exec sleep 9999"]
     labels: {team: a b}
-    logging: {driver: json-file, options: {labels: "team,absent", tag: "{{.Name}}"}}
+    logging: {driver: json-file, options: {labels: "team,absent", tag: "{{ .Name }}"}}
     stop_grace_period: 0s
     environment: {SEEN: '{{.Service.Name}} {{index .Service.Labels "com.docker.stack.namespace"}}'}
     secrets: [key]
@@ -74,13 +74,9 @@ fn logs_have_the_details_that_docker_gives_them(site: &Site) {
 fn a_worker_checks_a_login(site: &Site) {
     // The password is `secret`.
     let user = "bob:$2b$04$Tp9D9kxlRPNbqFC9YrkajuuCi2fZMNp3geIFwsbJGZ/o3hwNwKtkS";
-    std::fs::write(site.path("htpasswd"), user).expect("written");
-    let config = "{version: 0.1, storage: {inmemory: {}}, http: {addr: '127.0.0.1:5001'}, auth: {htpasswd: {realm: r, path: htpasswd}}}";
-    std::fs::write(site.path("registry.yaml"), config).expect("written");
-    let login = |password: &str| format!("DOCKER_CONFIG=$W api login -u bob -p {password} 127.0.0.1:5001");
+    let login = |password: &str| format!("DOCKER_CONFIG=$W api login -u bob -p {password} 127.0.0.1:5000");
     site.fails(&login("secret"), 1, "connection refused");
-    let _registry = site.start("exec nsenter --net=/run/netns/goat-$NET-d1 docker-registry serve registry.yaml");
-    site.until("the registry listens", || site.run("on 1 curl -s 127.0.0.1:5001").code == 0);
+    let _registry = site.start_registry(Some(user));
     site.fails(&login("wrong"), 1, "401 Unauthorized");
     assert!(site.ok(&login("secret")).ends_with("Login Succeeded"));
 }

@@ -77,11 +77,8 @@ fn a_rollback_keeps_later_settings(site: &Site) {
 }
 
 fn a_missing_or_unreachable_image_stops_nothing(site: &Site) {
-    let registry = site.start(r#"printf 'version: 0.1\nstorage: {filesystem: {rootdirectory: %s/registry}}\nhttp: {addr: "127.0.0.1:5000"}\n' "$W" >registry.yml
-           exec nsenter "--net=/run/netns/goat-$NET-d1" docker-registry serve registry.yml"#,
-    );
-    site.ok("daemon 1 tag bb:1 127.0.0.1:5000/web:1");
-    site.until("the registry has the image", || site.run("daemon 1 push 127.0.0.1:5000/web:1").code == 0);
+    let registry = site.start_registry(None);
+    site.ok("daemon 1 tag bb:1 127.0.0.1:5000/web:1; daemon 1 push 127.0.0.1:5000/web:1");
     site.ok(
         "goatctl service create -q --monitor 0 --name web --stop-grace 0s -p 80:80 127.0.0.1:5000/web:1 -- sleep 9999",
     );
