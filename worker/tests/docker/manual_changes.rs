@@ -9,6 +9,8 @@ use bollard::models::{
 use bollard::query_parameters as query;
 use futures::StreamExt;
 use goat_proto::v1;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use crate::daemon::{self, Daemon, Options};
 use crate::worker::{Job, Worker, eventually};
@@ -117,16 +119,41 @@ async fn a_manually_set_restart_policy_is_reset() {
     let Some((daemon, mut worker, _root)) = ready().await else { return };
     let client = daemon.client();
     let (id, report) = running(&mut worker, Job::endless(IMAGE).leased()).await;
+    restart_always(&client, &report.container_id).await;
+    until_policy_is_reset(&client, &report.container_id).await;
+    assert_eq!(worker.report(&id).await.expect("tracked").state, "running");
+}
+
+/// The reset races with the end of the container, so this is tried several times.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restart_policy_is_also_reset_if_the_container_ends_at_that_moment() {
+    let Some((daemon, mut worker, _root)) = ready().await else { return };
+    let client = daemon.client();
+    for _ in 0..8 {
+        let (id, report) = running(&mut worker, Job::endless(IMAGE)).await;
+        let inspected = client.inspect_container(&report.container_id, None).await.expect("the container exists");
+        let pid = inspected.state.and_then(|state| state.pid).and_then(|pid| i32::try_from(pid).ok());
+        let pid = Pid::from_raw(pid.filter(|pid| *pid > 1).expect("it runs"));
+        restart_always(&client, &report.container_id).await;
+        kill(pid, Signal::SIGKILL).expect("killed");
+        worker.until(&id, "failed").await;
+        until_policy_is_reset(&client, &report.container_id).await;
+    }
+}
+
+async fn restart_always(client: &Docker, container: &str) {
     let always = RestartPolicy { name: Some(RestartPolicyNameEnum::ALWAYS), maximum_retry_count: None };
     let body = ContainerUpdateBody { restart_policy: Some(always), ..ContainerUpdateBody::default() };
-    client.update_container(&report.container_id, body).await.expect("updated");
+    client.update_container(container, body).await.expect("updated");
+}
+
+async fn until_policy_is_reset(client: &Docker, container: &str) {
     eventually("the policy is `no` again", async || {
-        let inspected = client.inspect_container(&report.container_id, None).await.expect("the container exists");
+        let inspected = client.inspect_container(container, None).await.expect("the container exists");
         let name = inspected.host_config?.restart_policy?.name?;
         (name == RestartPolicyNameEnum::NO).then_some(())
     })
     .await;
-    assert_eq!(worker.report(&id).await.expect("tracked").state, "running");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -188,6 +188,10 @@ impl Connection<'_> {
         match action {
             ContainerAction::Die { code } => {
                 self.runtime.followers.container_ended();
+                // Docker refuses to update a container that is just ending, and would apply its restart policy later.
+                if history.is_unrestored(&container_id) {
+                    self.restore_settings(&container_id).await;
+                }
                 let exit = history.take_exit(&container_id, code, at_ms);
                 let exit = self.classify_exit(exit).await?;
                 send_event(self.events, Event::Exited { task, container_id: Some(container_id), exit }).await
@@ -197,8 +201,8 @@ impl Connection<'_> {
                 send_event(self.events, Event::Started { task, container_id }).await
             }
             ContainerAction::Update => {
-                if let Err(error) = settings::restore_settings(self.runtime, &container_id).await {
-                    warn!(container_id, %error, "the settings of an updated container could not be checked");
+                if !self.restore_settings(&container_id).await {
+                    history.record(container_id, &ContainerAction::Update, at_ms);
                 }
                 Ok(())
             }
@@ -210,6 +214,16 @@ impl Connection<'_> {
                 Ok(())
             }
         }
+    }
+
+    /// Returns whether the container has its own settings again.
+    async fn restore_settings(&self, container_id: &str) -> bool {
+        let restored = settings::restore_settings(self.runtime, container_id).await;
+        restored
+            .inspect_err(
+                |error| warn!(container_id, %error, "the settings of an updated container could not be checked"),
+            )
+            .is_ok()
     }
 
     /// Determines whether the daemon caused an exit: if it does not answer any more, it is shutting down. A daemon that

@@ -75,6 +75,8 @@ struct PriorEvents {
     signal: Option<(i32, u64)>,
     /// When the kernel last killed one of its processes because memory ran out.
     oom_ms: Option<u64>,
+    /// Whether it was updated, and its settings could not be restored.
+    is_unrestored: bool,
 }
 
 /// Earlier events of containers that have not ended.
@@ -91,9 +93,14 @@ impl EventHistory {
                 self.0.entry(container_id).or_default().signal = Some((*signal, at_ms));
             }
             ContainerAction::OutOfMemory => self.0.entry(container_id).or_default().oom_ms = Some(at_ms),
+            ContainerAction::Update => self.0.entry(container_id).or_default().is_unrestored = true,
             ContainerAction::Destroy => self.remove(&container_id),
             _ => {}
         }
+    }
+
+    pub(crate) fn is_unrestored(&self, container_id: &str) -> bool {
+        self.0.get(container_id).is_some_and(|events| events.is_unrestored)
     }
 
     pub(crate) fn remove(&mut self, container_id: &str) {
@@ -102,7 +109,7 @@ impl EventHistory {
 
     /// Returns the exit of a container that has just ended, and forgets its earlier events.
     pub(crate) fn take_exit(&mut self, container_id: &str, code: Option<i32>, at_ms: u64) -> Exit {
-        let PriorEvents { signal, oom_ms } = self.0.remove(container_id).unwrap_or_default();
+        let PriorEvents { signal, oom_ms, is_unrestored: _ } = self.0.remove(container_id).unwrap_or_default();
         let is_relevant = |event_ms: u64| at_ms.saturating_sub(event_ms) <= RELEVANT_MS;
         let signal = signal.filter(|(_, sent_ms)| is_relevant(*sent_ms)).map(|(signal, _)| signal);
         Exit { code, is_oom: oom_ms.is_some_and(is_relevant), at_ms: clamp_end_ms(at_ms), signal, failure: None }
