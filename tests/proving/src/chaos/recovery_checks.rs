@@ -21,8 +21,9 @@ use crate::workload::Workload;
 
 /// Time limit for the cluster to be healthy after everything was healed.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
-/// Time limit for the failing service to use up its attempts, including their delays and the time that the faults took.
-const CRASH_LOOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time limit for the failing service to use up its attempts: their delays, and the minute for which the only worker
+/// gets no tasks after one has found its disk full.
+const CRASH_LOOP_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time in which a program may still exit after a disk failure.
 const AFTER_DISK_MS: u64 = 10_000;
