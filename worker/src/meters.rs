@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use goat_core::model::TaskState;
@@ -22,6 +22,7 @@ pub struct Meters {
     pub(crate) sessions: AtomicU64,
     /// The leader's address during a session.
     pub(crate) leader: Mutex<Option<String>>,
+    pub(crate) is_relayed: AtomicBool,
     pub(crate) lease_expiries: AtomicU64,
     pub(crate) tasks: Mutex<BTreeMap<TaskState, usize>>,
     pub(crate) starts: Family<Labels<1>, Counter>,
@@ -37,6 +38,7 @@ impl Default for Meters {
         Self {
             sessions: AtomicU64::new(0),
             leader: Mutex::default(),
+            is_relayed: AtomicBool::new(false),
             lease_expiries: AtomicU64::new(0),
             tasks: Mutex::default(),
             usage: Mutex::default(),
@@ -50,12 +52,14 @@ impl Default for Meters {
 
 impl Meters {
     /// Records a new session with a leader.
-    pub fn session_began(&self, leader: &str) {
+    pub fn session_began(&self, leader: &str, is_relayed: bool) {
+        self.is_relayed.store(is_relayed, Ordering::Relaxed);
         self.sessions.fetch_add(1, Ordering::Relaxed);
         *self.leader.lock() = Some(leader.to_owned());
     }
 
     pub fn session_ended(&self) {
+        self.is_relayed.store(false, Ordering::Relaxed);
         *self.leader.lock() = None;
     }
 

@@ -8,6 +8,8 @@ pub const BUILD: Metric =
 
 pub const SESSION_UP: Metric =
     Metric::gauge("goat_worker_session_up", &[], "1 while this worker has a session with a leader, else 0");
+pub const SESSION_RELAYED: Metric =
+    Metric::gauge("goat_worker_session_relayed", &[], "1 while another manager relays this worker's session, else 0");
 pub const SESSIONS: Metric = Metric::counter("goat_worker_sessions_total", &[], "Sessions established with a leader");
 pub const LEASE_REMAINING: Metric = Metric::gauge(
     "goat_worker_lease_remaining_seconds",
@@ -109,6 +111,7 @@ pub const PROXY_CONNECTIONS: Metric = Metric::counter(
 pub const ALL: &[Metric] = &[
     BUILD,
     SESSION_UP,
+    SESSION_RELAYED,
     SESSIONS,
     LEASE_REMAINING,
     LEASE_EXPIRIES,

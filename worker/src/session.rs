@@ -9,6 +9,7 @@
 
 mod assignments;
 mod connect;
+mod direct_route;
 mod exec;
 mod image_queries;
 mod logs;
@@ -27,6 +28,7 @@ use goat_core::state::command::TaskReport;
 use goat_proto::v1::{self, WorkerMessage};
 use goat_system::task_set::TaskSet;
 use tokio::sync::{Notify, mpsc, watch};
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 use crate::images::Images;
@@ -94,6 +96,8 @@ impl SessionDeps {
 /// A session that a leader has accepted.
 struct OpenSession {
     address: String,
+    /// The leader's address, if the manager at `address` says that it is a relay.
+    relayed_to: Option<String>,
     to_leader: mpsc::Sender<WorkerMessage>,
     from_leader: tonic::Streaming<v1::ManagerMessage>,
     term: u64,
@@ -114,6 +118,8 @@ enum SessionEnd {
     Timeout(u64),
     #[error("redirected to {leader:?}")]
     Redirected { leader: String },
+    #[error("the leader {leader} can be reached without a relay")]
+    DirectRoute { leader: String },
     #[error("received a message of term {got} after one of term {highest}")]
     StaleTerm { got: u64, highest: u64 },
     #[error("an authority that was trusted when the connection was opened is not trusted any more")]
@@ -137,6 +143,7 @@ impl From<ReconcilerClosed> for SessionEnd {
 /// Establishes and runs sessions until the agent stops. Dropping the future ends the session and nothing else.
 pub async fn run(deps: SessionDeps) {
     let mut dialer = connect::Dialer::new(&deps);
+    let mut direct_attempts = direct_route::Attempts::new();
     let mut has_warned = false;
     loop {
         let opened = match dialer.connect(&deps).await {
@@ -146,10 +153,13 @@ pub async fn run(deps: SessionDeps) {
         };
         let (address, heartbeat_interval) = (opened.address.clone(), opened.heartbeat_interval);
         info!(manager = address, raft_term = opened.term, "session with the leader");
-        deps.meters.session_began(&address);
+        deps.meters.session_began(&address, opened.relayed_to.is_some());
         has_warned = has_warned || warn_if_unreachable(&deps);
         deps.signals.current_session.send_replace(Some(CurrentSession { manager: address.clone(), term: opened.term }));
-        let end = stream::run(opened, &deps).await;
+        let direct_route = opened.relayed_to.clone();
+        let direct_route =
+            direct_route.map(|leader| direct_attempts.route_to(leader, deps.lease.scale(), Instant::now()));
+        let end = stream::run(opened, direct_route, &deps).await;
         deps.signals.current_session.send_replace(None);
         deps.meters.session_ended();
         match &end {
@@ -157,6 +167,11 @@ pub async fn run(deps: SessionDeps) {
             SessionEnd::Redirected { leader } => {
                 dialer.set_leader_hint(leader);
                 info!(address, leader, "the manager is no longer the leader");
+            }
+            SessionEnd::DirectRoute { leader } => {
+                direct_attempts.record(Instant::now());
+                dialer.set_leader_hint(leader);
+                info!(address, leader, "leaving the relay, because the leader answers this worker");
             }
             SessionEnd::AuthorityRemoved => {
                 dialer.set_leader_hint(&address);
@@ -197,7 +212,7 @@ fn warn_if_unreachable(deps: &SessionDeps) -> bool {
 /// runtimes require: if the agent exited earlier, it would leave tasks that nobody manages.
 async fn evict(deps: &SessionDeps) {
     warn!("this node was removed from the cluster: stopping its tasks");
-    let mut warn_at = tokio::time::Instant::now() + EVICTION_WARN_INTERVAL;
+    let mut warn_at = Instant::now() + EVICTION_WARN_INTERVAL;
     loop {
         // Repeated, since a task that was just being started is tracked only now.
         if deps.reconciler.assign_all(Vec::new()).await.is_err() {
@@ -213,7 +228,7 @@ async fn evict(deps: &SessionDeps) {
             }
             return deps.signals.node_removed.notify_one();
         }
-        if tokio::time::Instant::now() >= warn_at {
+        if Instant::now() >= warn_at {
             warn!(running, "this node was removed from the cluster, but some of its tasks are still running");
             warn_at += EVICTION_WARN_INTERVAL;
         }

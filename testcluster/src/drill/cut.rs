@@ -11,6 +11,7 @@ use super::context::DrillContext;
 use super::report::Measurements;
 use super::topology::OnDisconnect;
 use crate::Error;
+use crate::observe::liveness::wait_for_direct_sessions;
 use crate::observe::witness::{ended_ms, refilled_ms};
 
 /// Range of random cut durations.
@@ -59,11 +60,15 @@ fn random_direction(rng: &mut impl Rng) -> CutDirection {
     *CutDirection::ALL.choose(rng).unwrap_or(&CutDirection::Both)
 }
 
-/// Cuts the links between a worker and the leader only, which must have no effect on tasks.
+/// Cuts the links between a worker and the leader only, which must have no effect on tasks. Afterwards, the worker
+/// must leave its relay.
 pub(super) async fn worker_from_leader(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let victim = vec![ctx.pick_worker()?];
     let leader = vec![ctx.client().status().await?.leader];
-    cut_for(ctx, (&victim, &leader), CutDirection::Both, ctx.failure_duration(WORKERS_CUT_S)).await
+    let measured = cut_for(ctx, (&victim, &leader), CutDirection::Both, ctx.failure_duration(WORKERS_CUT_S)).await?;
+    wait_for_direct_sessions(ctx.control().layout()).await?;
+    ctx.timeline.record("no session is relayed");
+    Ok(measured)
 }
 
 /// Cuts a worker from the leader. Meanwhile, kills each follower for a while, one of which relays the worker's session, and

@@ -15,6 +15,27 @@ use crate::cluster::layout::{Layout, Member};
 /// Minimum rate of lease renewals per worker. A worker sends two heartbeats per second, and the leader may combine
 /// several grants, so half of the heartbeats are expected.
 const MIN_GRANTS_PER_S: f64 = 1.0;
+/// How long workers may keep their relays after the links have healed.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(30);
+const RELAY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Waits until each running worker has a session with the leader itself.
+///
+/// # Errors
+/// If one has none in time.
+pub async fn wait_for_direct_sessions(layout: &Layout) -> Result<(), Error> {
+    let deadline = Instant::now() + RELAY_TIMEOUT;
+    let is_direct = |page: &Page| page.sum("goat_worker_session_up") > page.sum("goat_worker_session_relayed");
+    for worker in (1..=layout.workers).map(Member::Worker) {
+        while Page::read(layout.http(worker)).await.is_ok_and(|page| !is_direct(&page)) {
+            if Instant::now() >= deadline {
+                return Err(Error::failed(format!("{} has no direct session after {RELAY_TIMEOUT:?}", worker.name())));
+            }
+            tokio::time::sleep(RELAY_CHECK_INTERVAL).await;
+        }
+    }
+    Ok(())
+}
 
 /// The sums of all members' counters at one time.
 #[derive(Debug, Clone, Copy, Default)]
@@ -65,14 +86,15 @@ pub struct Liveness {
 }
 
 impl Period {
-    /// Starts a period for these managers and all workers.
+    /// Starts a period for these managers and all workers, when these have left the relays of earlier faults.
     ///
     /// # Errors
-    /// If one of the managers is not part of the layout.
+    /// If one of the managers is not part of the layout, or a worker keeps its relay.
     pub async fn begin(client: &Client, layout: &Layout, managers: &[String]) -> Result<Self, Error> {
         let managers = managers.iter().map(|name| layout.find(name)).collect::<Result<Vec<_>, _>>()?;
         let members = managers.into_iter().chain((1..=layout.workers).map(Member::Worker));
         let members: Vec<SocketAddr> = members.map(|member| layout.http(member)).collect();
+        wait_for_direct_sessions(layout).await?;
         let counters = Counters::read(&members, false).await?;
         let term = highest_term(client).await;
         Ok(Self { began: Instant::now(), term, counters, members, workers: layout.workers })

@@ -46,6 +46,7 @@ impl MetricSource for MetricSources {
         let meters = &self.meters;
         writer.write_labeled(&metric_names::BUILD, [(["goat-worker", env!("CARGO_PKG_VERSION")], true)])?;
         writer.write(&metric_names::SESSION_UP, meters.leader.lock().is_some())?;
+        writer.write(&metric_names::SESSION_RELAYED, meters.is_relayed.load(Ordering::Relaxed))?;
         writer.write(&metric_names::SESSIONS, meters.sessions.load(Ordering::Relaxed))?;
         writer.write(&metric_names::LEASE_REMAINING, self.lease.remaining_ms() as f64 / 1_000.0)?;
         writer.write(&metric_names::LEASE_EXPIRIES, meters.lease_expiries.load(Ordering::Relaxed))?;

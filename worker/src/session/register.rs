@@ -125,6 +125,7 @@ async fn open_session(address: String, is_relayed: bool, registering: &AtomicU32
             }
             Ok(OpenSession {
                 address,
+                relayed_to: Some(welcome.relayed_to).filter(|leader| !leader.is_empty()),
                 to_leader,
                 from_leader,
                 term: first.term,

@@ -15,6 +15,7 @@ use tokio::sync::{Notify, mpsc};
 use tracing::{debug, warn};
 
 use super::assignments::AssignmentAssembler;
+use super::direct_route::{DirectRoute, QUICK};
 use super::{OpenSession, SessionDeps, SessionEnd, exec, image_queries, logs};
 use crate::persistence::identity::PeerWorker;
 
@@ -60,7 +61,7 @@ fn silence_limit(heartbeat_interval: Duration, grant_delay_ms: u64) -> Duration 
 }
 
 /// Runs the session until it ends.
-pub(super) async fn run(opened: OpenSession, deps: &SessionDeps) -> SessionEnd {
+pub(super) async fn run(opened: OpenSession, direct_route: Option<DirectRoute>, deps: &SessionDeps) -> SessionEnd {
     let session = Session {
         deps,
         address: opened.address,
@@ -83,6 +84,7 @@ pub(super) async fn run(opened: OpenSession, deps: &SessionDeps) -> SessionEnd {
         end = super::volumes::send_reports(deps, &session.to_leader) => end,
         end = session.send_held_images() => end,
         end = session.send_inventory(opened.accepts_free_disk) => end,
+        end = session.leave_relay(direct_route) => end,
     };
     session.requests.stop(REQUESTS_STOP_TIMEOUT).await;
     end
@@ -129,6 +131,17 @@ impl Session<'_> {
     fn is_authority_removed(&self) -> bool {
         let trusted = self.deps.authorities();
         self.authorities.iter().any(|authority| !trusted.contains(authority))
+    }
+
+    async fn leave_relay(&self, direct_route: Option<DirectRoute>) -> SessionEnd {
+        let Some(mut route) = direct_route else { return std::future::pending().await };
+        loop {
+            route.wait_until_open(self.deps).await;
+            let grant_delay = Duration::from_millis(self.grant_delay_ms.load(Ordering::Relaxed));
+            if self.granted_heartbeat.load(Ordering::Acquire) > 0 && grant_delay <= QUICK {
+                return SessionEnd::DirectRoute { leader: route.leader };
+            }
+        }
     }
 
     async fn send_reports(&self) -> SessionEnd {

@@ -101,6 +101,7 @@ impl Session {
             lease_ttl_ms: 60_000,
             lease_scale: 1,
             managers: Vec::new(),
+            relayed_to: String::new(),
         };
         self.send(term, manager_message::Message::Welcome(welcome)).await;
     }

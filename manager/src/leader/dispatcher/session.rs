@@ -189,6 +189,7 @@ impl Session<'_> {
             lease_ttl_ms: policy.lease_ttl_ms as u32,
             lease_scale: self.active.lease_scale(),
             managers: self.active.group.member_addresses(),
+            relayed_to: String::new(),
         };
         self.send(manager_message::Message::Welcome(welcome)).await?;
         Ok(admitted)

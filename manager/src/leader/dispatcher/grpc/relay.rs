@@ -1,11 +1,11 @@
 //! Relays a session or a log stream to the leader, for a worker that reaches this manager but not the leader.
 //!
-//! The messages are not examined. The leader treats the worker as if it were connected directly, and redirects it when
-//! it no longer leads.
+//! The leader treats the worker as if it were connected directly, and redirects it when it no longer leads. The welcome
+//! tells the worker that it is relayed; no other message is examined.
 
 use std::time::Duration;
 
-use futures::{Stream, StreamExt, stream};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
 use goat_proto::v1::{self, manager_message, worker_message};
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status, Streaming};
@@ -33,7 +33,14 @@ pub(crate) async fn relay_session(
     let mut client = group.peers().dispatcher(leader).map_err(|error| Status::unavailable(error.to_string()))?;
     let opened = tokio::time::timeout(OPEN_TIMEOUT, client.session(messages)).await;
     let from_leader = opened.map_err(|_| Status::unavailable("the leader does not answer"))??.into_inner();
-    Ok(from_leader.take_until(stopping.clone().cancelled_owned()).boxed())
+    let leader = leader.to_owned();
+    let name_leader = move |mut message: v1::ManagerMessage| {
+        if let Some(manager_message::Message::Welcome(welcome)) = &mut message.message {
+            welcome.relayed_to.clone_from(&leader);
+        }
+        message
+    };
+    Ok(from_leader.map_ok(name_leader).take_until(stopping.clone().cancelled_owned()).boxed())
 }
 
 /// Relays a log stream until its end, on a separate connection, so that a client that stops reading blocks nothing
