@@ -191,6 +191,7 @@ pub const REPLY_FIELDS: &[&str] = &[
     "Peer.worker_problems",
     "Welcome.cluster_id",
     "Welcome.managers",
+    "Welcome.relayed_to",
     "Redirect.leader_address",
     "Redirect.managers",
     "Assignments.tasks",
