@@ -227,12 +227,12 @@ impl LeaderContact {
         let contact = self.inner.lock();
         let silent_since_ms = contact.at_ms.unwrap_or(0).max(since_ms);
         let due_ms = silent_since_ms + patience_ms(&contact, self.timing, random);
-        let turn_ms = contact.ended.map(|ended| {
-            // The only other candidate cannot win without this manager's vote.
-            let position = if ended.has_longer_log && turn.candidates == 2 { 0 } else { turn.position };
-            ended.noticed_at_ms + u64::from(ended.attempts * turn.candidates + position) * turn.election_ms
-        });
-        turn_ms.map_or(due_ms, |turn_ms| turn_ms.min(due_ms))
+        let Some(ended) = contact.ended else { return due_ms };
+        // The only other candidate cannot win without this manager's vote.
+        let position = if ended.has_longer_log && turn.candidates == 2 { 0 } else { turn.position };
+        let turn_ms = ended.noticed_at_ms + u64::from(ended.attempts * turn.candidates + position) * turn.election_ms;
+        // On a long link, the silence would run out during the first candidate's election, and split the votes.
+        if ended.attempts == 0 { turn_ms } else { turn_ms.min(due_ms) }
     }
 }
 

@@ -114,6 +114,16 @@ fn candidates_take_turns_after_the_leaders_process_has_ended() {
 }
 
 #[test]
+fn a_candidate_waits_for_its_first_turn_although_the_silence_runs_out_earlier() {
+    let contact = contact();
+    let at_ms = receives(&contact, 1, 1_000, 100, 200);
+    let distant = Turn { election_ms: 1_500, ..SECOND };
+    assert_eq!(contact.election_due_ms(0, distant, 0.0), at_ms + 320);
+    contact.record_process_end(vote(1), at_ms + 300);
+    assert_eq!(contact.election_due_ms(0, distant, 0.0), at_ms + 1_800);
+}
+
+#[test]
 fn the_second_of_two_candidates_does_not_wait_for_one_that_it_has_refused() {
     let contact = contact();
     let at_ms = receives(&contact, 1, 1_000, 100, 5);
