@@ -170,7 +170,7 @@ pub async fn run(deps: SessionDeps) {
             }
             SessionEnd::DirectRoute { leader } => {
                 direct_attempts.record(Instant::now());
-                dialer.set_leader_hint(leader);
+                dialer.mark_reachable(leader);
                 info!(address, leader, "leaving the relay, because the leader answers this worker");
             }
             SessionEnd::AuthorityRemoved => {

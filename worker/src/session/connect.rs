@@ -93,6 +93,12 @@ impl Dialer {
         self.leader_hint = (!leader.is_empty()).then(|| leader.to_owned());
     }
 
+    /// Records that `leader` answers again. It gets its time before a relay is tried, whose session would end its own.
+    pub(super) fn mark_reachable(&mut self, leader: &str) {
+        self.lost_manager = None;
+        self.set_leader_hint(leader);
+    }
+
     /// Retries until a leader has accepted this worker.
     pub(super) async fn connect(&mut self, deps: &SessionDeps) -> Result<OpenSession, ConnectError> {
         self.rounds = 0;
