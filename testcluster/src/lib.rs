@@ -20,6 +20,7 @@ pub mod cluster;
 pub mod drill;
 pub mod hollow;
 pub mod observe;
+pub mod patience;
 
 use std::path::Path;
 

@@ -6,14 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use nix::fcntl::OFlag;
-use tokio::process::Command;
-use tokio::time::Instant;
-
 use super::control::ControlClient;
 use super::view::{self, print_line};
 use crate::Error;
 use crate::cli::UpArgs;
+use crate::patience::Patience;
+use nix::fcntl::OFlag;
+use tokio::process::Command;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -40,7 +39,7 @@ pub async fn up(dir: &Path, args: &UpArgs) -> Result<(), Error> {
     add_options(&mut command, args);
     command.stdin(Stdio::null()).stdout(out).stderr(err).current_dir("/");
     let mut child = command.spawn().map_err(Error::io("start", Path::new("testcluster")))?;
-    let deadline = Instant::now() + READY_TIMEOUT;
+    let patience = Patience::new(READY_TIMEOUT, POLL_INTERVAL);
     loop {
         if child.try_wait().map_err(Error::io("wait for", Path::new("testcluster")))?.is_some() {
             let text = std::fs::read_to_string(&log).unwrap_or_default();
@@ -56,11 +55,8 @@ pub async fn up(dir: &Path, args: &UpArgs) -> Result<(), Error> {
             print_line(&view::hints(control.layout(), binaries.parent().unwrap_or(Path::new("/"))));
             return Ok(());
         }
-        if Instant::now() >= deadline {
-            let (seconds, log) = (READY_TIMEOUT.as_secs(), log.display());
-            return Err(Error::failed(format!("the cluster is not ready after {seconds} s; see {log}")));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let (seconds, log) = (READY_TIMEOUT.as_secs(), log.display());
+        patience.pause(format!("the cluster is not ready after {seconds} s; see {log}")).await?;
     }
 }
 

@@ -24,6 +24,7 @@ use super::process::{ProcessId, command_lines, parent_of};
 use super::runtime::docker_of;
 use super::{echo, programs, volumes};
 use crate::Error;
+use crate::patience::Patience;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
@@ -160,7 +161,7 @@ pub async fn wait_for_containerd_exit(layout: &Layout, n: u8) {
 
 /// Waits until the daemon answers.
 pub async fn wait_until_ready(layout: &Layout, n: u8) -> Result<(), Error> {
-    let deadline = Instant::now() + READY_TIMEOUT;
+    let patience = Patience::new(READY_TIMEOUT, POLL_INTERVAL);
     loop {
         // Creating the client fails until the socket exists.
         if let Ok(client) = docker_of(layout, Member::Worker(n))
@@ -168,15 +169,9 @@ pub async fn wait_until_ready(layout: &Layout, n: u8) -> Result<(), Error> {
         {
             return Ok(());
         }
-        if Instant::now() >= deadline {
-            let log = layout.log_path(&format!("d{n}"));
-            let seconds = READY_TIMEOUT.as_secs();
-            return Err(Error::failed(format!(
-                "dockerd d{n} does not answer after {seconds} s; see {}",
-                log.display()
-            )));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let log = layout.log_path(&format!("d{n}"));
+        let seconds = READY_TIMEOUT.as_secs();
+        patience.pause(format!("dockerd d{n} does not answer after {seconds} s; see {}", log.display())).await?;
     }
 }
 

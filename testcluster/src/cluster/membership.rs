@@ -3,11 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use super::layout::{Member, Part};
 use super::{Cluster, launch};
 use crate::Error;
+use crate::patience::Patience;
 
 /// The environment variable for the join token. Command lines are visible to all users.
 const TOKEN: &str = "GOAT_JOIN_TOKEN";
@@ -106,7 +105,7 @@ impl Cluster {
 
     async fn wait_for_votes(&self, names: &[String]) -> Result<(), Error> {
         let client = self.client()?.with_limits(RESPONSE_TIMEOUT, RESPONSE_TIMEOUT);
-        let deadline = Instant::now() + MEMBERS_TIMEOUT;
+        let patience = Patience::new(MEMBERS_TIMEOUT, POLL_INTERVAL);
         loop {
             let peers = client.peers().await.unwrap_or_default();
             let votes = |name: &String| {
@@ -115,12 +114,9 @@ impl Cluster {
             if names.iter().all(votes) {
                 return Ok(());
             }
-            if Instant::now() >= deadline {
-                let missing: Vec<_> = names.iter().filter(|name| !votes(name)).cloned().collect();
-                let logs = self.layout.log_path(&missing[0]);
-                return Err(Error::failed(format!("not voters yet: {}; see {}", missing.join(", "), logs.display())));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            let missing: Vec<_> = names.iter().filter(|name| !votes(name)).cloned().collect();
+            let logs = self.layout.log_path(&missing[0]);
+            patience.pause(format!("not voters yet: {}; see {}", missing.join(", "), logs.display())).await?;
         }
     }
 }

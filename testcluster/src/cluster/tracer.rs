@@ -4,11 +4,10 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use tokio::process::{Child, Command};
-use tokio::time::Instant;
-
 use super::programs;
 use crate::Error;
+use crate::patience::Patience;
+use tokio::process::{Child, Command};
 
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,20 +25,14 @@ pub async fn attach(pid: i32) -> Result<Child, Error> {
         .kill_on_drop(true)
         .spawn();
     let mut strace = strace.map_err(Error::io("start", Path::new("strace")))?;
-    let deadline = Instant::now() + ATTACH_TIMEOUT;
+    let patience = Patience::new(ATTACH_TIMEOUT, POLL_INTERVAL);
     while !is_traced(pid) {
         if let Ok(Some(status)) = strace.try_wait() {
             return Err(Error::failed(format!(
                 "strace cannot attach to process {pid} ({status}); another tracer may be attached"
             )));
         }
-        if Instant::now() >= deadline {
-            return Err(Error::failed(format!(
-                "strace did not attach to process {pid} within {} s",
-                ATTACH_TIMEOUT.as_secs()
-            )));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        patience.pause(format!("strace did not attach to process {pid} within {} s", ATTACH_TIMEOUT.as_secs())).await?;
     }
     Ok(strace)
 }

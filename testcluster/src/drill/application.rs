@@ -11,6 +11,7 @@ use super::report::Measurements;
 use super::{Drill, bad_update, deploys, health};
 use crate::Error;
 use crate::observe::witness::{TaskRun, overlaps};
+use crate::patience::Patience;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of attempts before the leader is killed, and at the end.
@@ -177,7 +178,7 @@ pub(super) async fn no_room(ctx: &mut DrillContext) -> Result<Measurements, Erro
 
 /// Waits until the managers report insufficient CPU for every worker.
 async fn wait_for_pending_reason(ctx: &DrillContext, task: &str, workers: u32) -> Result<(), Error> {
-    let deadline = Instant::now() + TIMEOUT;
+    let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
     loop {
         let detail = ctx.client().task(task).await?;
         let lacking = detail.filters.iter().find(|count| count.filter == "cpu");
@@ -185,12 +186,8 @@ async fn wait_for_pending_reason(ctx: &DrillContext, task: &str, workers: u32) -
             ctx.timeline.record(format!("the task is pending; {} nodes: {}", count.nodes, count.text));
             return Ok(());
         }
-        if Instant::now() >= deadline {
-            let counts: Vec<_> =
-                detail.filters.iter().map(|count| format!("{}: {}", count.filter, count.nodes)).collect();
-            return Err(Error::failed(format!("{task} does not report insufficient CPU: [{}]", counts.join(", "))));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let counts: Vec<_> = detail.filters.iter().map(|count| format!("{}: {}", count.filter, count.nodes)).collect();
+        patience.pause(format!("{task} does not report insufficient CPU: [{}]", counts.join(", "))).await?;
     }
 }
 

@@ -18,6 +18,7 @@ use super::report::Measurements;
 use crate::Error;
 use crate::cluster::echo;
 use crate::cluster::load_balancer::running_replicas;
+use crate::patience::Patience;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -167,7 +168,7 @@ pub(super) async fn wait_until_running(
 
 /// Waits until the current revision runs in all slots.
 pub(super) async fn wait_for_revision(ctx: &DrillContext, name: &str) -> Result<v1::Revision, Error> {
-    let deadline = Instant::now() + TIMEOUT;
+    let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
     loop {
         let request = v1::GetServiceRequest { read: None, reference: name.to_owned() };
         let service = ctx.client().call("read the service", request, |mut control, request| async move {
@@ -177,9 +178,6 @@ pub(super) async fn wait_for_revision(ctx: &DrillContext, name: &str) -> Result<
         if revision.state == "completed" {
             return Ok(revision);
         }
-        if Instant::now() >= deadline {
-            return Err(Error::failed(format!("revision {} of {name} is {}", revision.number, revision.state)));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        patience.pause(format!("revision {} of {name} is {}", revision.number, revision.state)).await?;
     }
 }

@@ -15,6 +15,7 @@ use super::report::Measurements;
 use crate::Error;
 use crate::cli::control::ControlRequest;
 use crate::cluster::{Condition, Options};
+use crate::patience::Patience;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Log message of the other version after it has written a command in its new format.
@@ -90,12 +91,9 @@ async fn start(ctx: &DrillContext, name: &str, binaries: &Path) -> Result<(), Er
 async fn upgrade_permanently(ctx: &mut DrillContext, this: &Path, next: &Path) -> Result<(), Error> {
     let upgraded = ctx.client().upgrade_cluster().await?;
     ctx.timeline.record(format!("upgraded the cluster from format {1} to {0}", upgraded.format, upgraded.before));
-    let deadline = Instant::now() + TIMEOUT;
+    let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
     while !any_log_contains(ctx, WRITTEN) {
-        if Instant::now() >= deadline {
-            return Err(Error::failed("the leader does not use the new format"));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        patience.pause("the leader does not use the new format").await?;
     }
     let leader = ctx.client().status().await?.leader;
     let follower = ctx.managers().into_iter().find(|name| *name != leader);
@@ -103,10 +101,7 @@ async fn upgrade_permanently(ctx: &mut DrillContext, this: &Path, next: &Path) -
     ctx.control().stop(&follower).await?;
     start(ctx, &follower, this).await?;
     while !has_exited(ctx, &follower).await? {
-        if Instant::now() >= deadline {
-            return Err(Error::failed(format!("{follower} keeps running although its version cannot read the log")));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        patience.pause(format!("{follower} keeps running although its version cannot read the log")).await?;
     }
     if !any_log_contains(ctx, REFUSED) {
         ctx.violations.push(format!("{follower} exited without reporting that it must be upgraded"));

@@ -21,6 +21,7 @@ use crate::Error;
 use crate::cluster::layout::{Layout, Member};
 use crate::cluster::runtime::docker_of;
 use crate::observe::witness::overlaps;
+use crate::patience::Patience;
 use action::remove_copies;
 use event_log::DockerEventLog;
 
@@ -107,31 +108,24 @@ fn docker(layout: &Layout) -> Result<Docker, Error> {
 
 /// Waits until every slot has a running task.
 async fn wait_until_running(ctx: &DrillContext, service: &str) -> Result<(), Error> {
-    let deadline = Instant::now() + TIMEOUT;
+    let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
     loop {
         let tasks = ctx.tasks_of(service).await?;
         let running: BTreeSet<_> = tasks.iter().filter(|task| task.state == "running").map(|task| task.slot).collect();
         if running.len() == REPLICAS as usize {
             return Ok(());
         }
-        if Instant::now() >= deadline {
-            let states: Vec<_> =
-                tasks.iter().map(|task| format!("{}: {} {}", task.slot, task.state, task.error)).collect();
-            return Err(Error::failed(format!("not all slots of {service} are running: {}", states.join(", "))));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let states: Vec<_> = tasks.iter().map(|task| format!("{}: {} {}", task.slot, task.state, task.error)).collect();
+        patience.pause(format!("not all slots of {service} are running: {}", states.join(", "))).await?;
     }
 }
 
 /// Removes the service and waits until its tasks are gone, so that stopping them is not counted as a failure.
 async fn remove_service(ctx: &DrillContext, service: &str) -> Result<(), Error> {
     ctx.client().remove_service(service).await?;
-    let deadline = Instant::now() + TIMEOUT;
+    let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
     while !ctx.tasks_of(service).await?.is_empty() {
-        if Instant::now() >= deadline {
-            return Err(Error::failed(format!("the removed service {service} still has tasks")));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        patience.pause(format!("the removed service {service} still has tasks")).await?;
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ use super::probes::TIMEOUT;
 use super::report::Measurements;
 use crate::Error;
 use crate::cluster::Condition;
+use crate::patience::Patience;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Log message of a manager that was removed.
@@ -124,46 +125,34 @@ async fn check_term(ctx: &mut DrillContext) -> Result<(), Error> {
 
 /// Waits until the manager has one of the given roles.
 async fn wait_for_role(ctx: &DrillContext, name: &str, roles: &[&str]) -> Result<(), Error> {
-    let deadline = Instant::now() + TIMEOUT;
+    let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
     loop {
         let peers = ctx.client().peers().await?;
         if peers.iter().any(|peer| peer.name == name && peer.reachable && roles.contains(&peer.role.as_str())) {
             return Ok(());
         }
-        if Instant::now() >= deadline {
-            return Err(Error::failed(format!("{name} is not a {} after {} s", roles.join(" or "), TIMEOUT.as_secs())));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        patience.pause(format!("{name} is not a {} after {} s", roles.join(" or "), TIMEOUT.as_secs())).await?;
     }
 }
 
 /// Waits until the manager is no longer a member.
 async fn wait_until_removed(ctx: &DrillContext, name: &str) -> Result<(), Error> {
-    let deadline = Instant::now() + TIMEOUT;
+    let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
     while ctx.client().peers().await?.iter().any(|peer| peer.name == name) {
-        if Instant::now() >= deadline {
-            return Err(Error::failed(format!("{name} is still a member after {} s", TIMEOUT.as_secs())));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        patience.pause(format!("{name} is still a member after {} s", TIMEOUT.as_secs())).await?;
     }
     Ok(())
 }
 
 /// Waits until the process has exited by itself, and checks that it logged the reason.
 async fn wait_for_exit(ctx: &mut DrillContext, name: &str) -> Result<(), Error> {
-    let deadline = Instant::now() + TIMEOUT;
+    let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
     loop {
         let members = ctx.control().status().await?.members;
         if members.iter().any(|member| member.name == name && matches!(member.condition, Condition::Ended(_))) {
             break;
         }
-        if Instant::now() >= deadline {
-            return Err(Error::failed(format!(
-                "{name} was removed but is still running after {} s",
-                TIMEOUT.as_secs()
-            )));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        patience.pause(format!("{name} was removed but is still running after {} s", TIMEOUT.as_secs())).await?;
     }
     let log = std::fs::read_to_string(ctx.control().layout().log_path(name)).unwrap_or_default();
     if !log.contains(REMOVED) {

@@ -18,6 +18,7 @@ use crate::Error;
 use crate::cluster::layout::Member;
 use crate::cluster::{Options, echo};
 use crate::observe::witness::{Excess, TaskRun, ended_ms, excesses, refilled_ms};
+use crate::patience::Patience;
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(90);
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -29,20 +30,14 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 impl DrillContext {
     /// Waits until the cluster is healthy.
     pub async fn wait_until_healthy(&self) -> Result<(), Error> {
-        let deadline = Instant::now() + HEALTHY_TIMEOUT;
+        let patience = Patience::new(HEALTHY_TIMEOUT, HEALTH_CHECK_INTERVAL);
         loop {
             let why = match self.checks.find_unhealthy().await {
                 Ok(None) => return Ok(()),
                 Ok(Some(why)) => why,
                 Err(error) => error.to_string(),
             };
-            if Instant::now() >= deadline {
-                return Err(Error::failed(format!(
-                    "the cluster is not healthy after {} s: {why}",
-                    HEALTHY_TIMEOUT.as_secs()
-                )));
-            }
-            tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
+            patience.pause(format!("the cluster is not healthy after {} s: {why}", HEALTHY_TIMEOUT.as_secs())).await?;
         }
     }
 
@@ -148,7 +143,7 @@ impl DrillContext {
     /// Polls all managers until one of them reports a leader with a higher term. Returns the leader and its term.
     pub(super) async fn wait_for_new_leader(&self, old: &str, term: u64) -> Result<(String, u64), Error> {
         let client = self.client().with_limits(REQUEST_TIMEOUT, REQUEST_TIMEOUT);
-        let deadline = Instant::now() + TIMEOUT;
+        let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
         loop {
             // Uses the first response, since a manager that waits for a lost one responds late.
             let mut asked: FuturesUnordered<_> = (0..client.managers()).map(|at| client.status_of(at)).collect();
@@ -162,13 +157,7 @@ impl DrillContext {
                     return Ok((status.leader, status.term));
                 }
             }
-            if Instant::now() >= deadline {
-                return Err(Error::failed(format!(
-                    "there is no new leader {} s after {old} was lost",
-                    TIMEOUT.as_secs()
-                )));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            patience.pause(format!("there is no new leader {} s after {old} was lost", TIMEOUT.as_secs())).await?;
         }
     }
 
@@ -180,7 +169,7 @@ impl DrillContext {
         is_shown: bool,
         since: Instant,
     ) -> Result<f64, Error> {
-        let deadline = Instant::now() + TIMEOUT;
+        let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
         loop {
             let nodes = self.client().nodes().await?;
             let inventory = nodes.into_iter().find(|found| found.name == node).and_then(|found| found.inventory);
@@ -189,11 +178,8 @@ impl DrillContext {
                 self.timeline.record(format!("{node} shows {}{condition}", if is_shown { "" } else { "no more " }));
                 return Ok(since.elapsed().as_secs_f64() * 1e3);
             }
-            if Instant::now() >= deadline {
-                let not = if is_shown { "does not show" } else { "still shows" };
-                return Err(Error::failed(format!("{node} {not} {condition} after {} s", TIMEOUT.as_secs())));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            let not = if is_shown { "does not show" } else { "still shows" };
+            patience.pause(format!("{node} {not} {condition} after {} s", TIMEOUT.as_secs())).await?;
         }
     }
 
@@ -242,17 +228,14 @@ impl DrillContext {
         not_yet: &str,
         ask: impl Fn(&[v1::Task]) -> Option<T>,
     ) -> Result<T, Error> {
-        let deadline = Instant::now() + TIMEOUT;
+        let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
         loop {
             let tasks = self.tasks_of(service).await?;
             if let Some(answer) = ask(&tasks) {
                 return Ok(answer);
             }
-            if Instant::now() >= deadline {
-                let states: Vec<_> = tasks.iter().map(|task| format!("{} {}", task.state, task.reason)).collect();
-                return Err(Error::failed(format!("{service} {not_yet}: {}", states.join(", "))));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            let states: Vec<_> = tasks.iter().map(|task| format!("{} {}", task.state, task.reason)).collect();
+            patience.pause(format!("{service} {not_yet}: {}", states.join(", "))).await?;
         }
     }
 }

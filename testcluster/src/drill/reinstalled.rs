@@ -17,6 +17,7 @@ use crate::Error;
 use crate::cluster::layout::Member;
 use crate::cluster::runtime::docker_of;
 use crate::cluster::{empty, leftovers};
+use crate::patience::Patience;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -150,17 +151,14 @@ async fn wait_until_owned(ctx: &DrillContext, since: Instant) -> Result<f64, Err
 
 /// Removes the workers' old nodes, as an operator would, once all of them are down.
 pub(super) async fn remove_old_nodes(ctx: &DrillContext, workers: &[String]) -> Result<(), Error> {
-    let deadline = Instant::now() + TIMEOUT;
+    let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
     let down = loop {
         let mut nodes = ctx.client().nodes().await?;
         nodes.retain(|node| node.state == "down");
         if nodes.len() == workers.len() {
             break nodes;
         }
-        if Instant::now() >= deadline {
-            return Err(Error::failed(format!("{} nodes are down instead of {}", nodes.len(), workers.len())));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        patience.pause(format!("{} nodes are down instead of {}", nodes.len(), workers.len())).await?;
     };
     let path = ctx.control().layout().dir.join(leftovers::FORMER_NODES);
     let mut former = std::fs::read_to_string(&path).unwrap_or_default();

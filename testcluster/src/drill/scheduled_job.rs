@@ -4,15 +4,14 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
-use goat_proto::v1;
-use goat_system::clock::now_ms;
-use rand::RngExt;
-use tokio::time::Instant;
-
 use super::context::DrillContext;
 use super::probes::TIMEOUT;
 use super::report::Measurements;
 use crate::Error;
+use crate::patience::Patience;
+use goat_proto::v1;
+use goat_system::clock::now_ms;
+use rand::RngExt;
 
 const MINUTE_MS: u64 = 60_000;
 /// Time for creating the job before its first run.
@@ -66,7 +65,7 @@ async fn sleep_until(at_ms: u64) {
 
 /// Waits until the run is complete, and returns when it started.
 async fn wait_for_run(ctx: &DrillContext, name: &str, due_ms: u64) -> Result<u64, Error> {
-    let deadline = Instant::now() + TIMEOUT;
+    let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
     loop {
         let runs = ctx.client().runs(name).await?;
         let run = runs.iter().find(|run| run.due_at_ms == Some(due_ms));
@@ -74,9 +73,6 @@ async fn wait_for_run(ctx: &DrillContext, name: &str, due_ms: u64) -> Result<u64
             ctx.timeline.record(format!("run {} of {name} is complete", run.number));
             return Ok(run.started_at_ms);
         }
-        if Instant::now() >= deadline {
-            return Err(Error::failed(format!("the run of {name} has not completed: {run:?}")));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        patience.pause(format!("the run of {name} has not completed: {run:?}")).await?;
     }
 }

@@ -11,6 +11,7 @@ use super::recorder::Recorder;
 use crate::Error;
 use crate::client::Client;
 use crate::cluster::layout::{Layout, Member};
+use crate::patience::Patience;
 
 /// Minimum rate of lease renewals per worker. A worker sends two heartbeats per second, and the leader may combine
 /// several grants, so half of the heartbeats are expected.
@@ -24,14 +25,11 @@ const RELAY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// # Errors
 /// If one has none in time.
 pub async fn wait_for_direct_sessions(layout: &Layout) -> Result<(), Error> {
-    let deadline = Instant::now() + RELAY_TIMEOUT;
+    let patience = Patience::new(RELAY_TIMEOUT, RELAY_CHECK_INTERVAL);
     let is_direct = |page: &Page| page.sum("goat_worker_session_up") > page.sum("goat_worker_session_relayed");
     for worker in (1..=layout.workers).map(Member::Worker) {
         while Page::read(layout.http(worker)).await.is_ok_and(|page| !is_direct(&page)) {
-            if Instant::now() >= deadline {
-                return Err(Error::failed(format!("{} has no direct session after {RELAY_TIMEOUT:?}", worker.name())));
-            }
-            tokio::time::sleep(RELAY_CHECK_INTERVAL).await;
+            patience.pause(format!("{} has no direct session after {RELAY_TIMEOUT:?}", worker.name())).await?;
         }
     }
     Ok(())

@@ -13,6 +13,7 @@ use crate::cluster::launch;
 use crate::drill::context::DrillContext;
 use crate::drill::report::Measurements;
 use crate::observe::metrics::Page;
+use crate::patience::Patience;
 
 const TASKS: u32 = 100_000;
 const BUNDLES: u32 = 3;
@@ -61,16 +62,13 @@ async fn tasks(ctx: &DrillContext) -> Result<u32, Error> {
 
 /// Waits until the number of tasks satisfies `is_reached`.
 async fn until(ctx: &DrillContext, what: &str, is_reached: impl Fn(u32) -> bool) -> Result<(), Error> {
-    let deadline = Instant::now() + TIMEOUT;
+    let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
     loop {
         let count = tasks(ctx).await?;
         if is_reached(count) {
             return Ok(());
         }
-        if Instant::now() >= deadline {
-            return Err(Error::failed(format!("{what}: timed out after {} s with {count} tasks", TIMEOUT.as_secs())));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        patience.pause(format!("{what}: timed out after {} s with {count} tasks", TIMEOUT.as_secs())).await?;
     }
 }
 

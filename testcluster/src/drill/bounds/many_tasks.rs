@@ -11,6 +11,7 @@ use super::large_specs::names_limit;
 use crate::Error;
 use crate::drill::context::DrillContext;
 use crate::drill::report::Measurements;
+use crate::patience::Patience;
 
 const BEYOND: u32 = 100_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -88,7 +89,7 @@ async fn scale_down(ctx: &DrillContext, name: &str) -> Result<f64, Error> {
 
 /// Waits until the service has `replicas` tasks that are all running or pending.
 async fn wait_for_replicas(ctx: &DrillContext, name: &str, replicas: u32, within: Duration) -> Result<(), Error> {
-    let deadline = Instant::now() + within;
+    let patience = Patience::new(within, POLL_INTERVAL);
     let request = v1::ListTasksRequest { service: name.to_owned(), ..Default::default() };
     loop {
         let tasks = ctx.client().list_tasks(request.clone()).await?;
@@ -97,14 +98,13 @@ async fn wait_for_replicas(ctx: &DrillContext, name: &str, replicas: u32, within
         if settled == replicas as usize && settled == tasks.len() {
             return Ok(());
         }
-        if Instant::now() >= deadline {
-            return Err(Error::failed(format!(
+        patience
+            .pause(format!(
                 "{name}: after {} s {settled} of {} tasks are running or pending, expected {replicas}",
                 within.as_secs(),
                 tasks.len()
-            )));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+            ))
+            .await?;
     }
 }
 

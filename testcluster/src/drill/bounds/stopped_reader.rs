@@ -13,6 +13,7 @@ use crate::cluster::launch;
 use crate::drill::context::DrillContext;
 use crate::drill::probes::TIMEOUT;
 use crate::drill::report::Measurements;
+use crate::patience::Patience;
 
 /// About the maximum that the process runtime keeps: two files of 10 MiB.
 const LINES: u64 = 600_000;
@@ -85,17 +86,14 @@ fn goatctl(ctx: &DrillContext, args: &[&str]) -> Result<Child, Error> {
 /// Waits until the last line of the task is in its log.
 async fn wait_for_last_line(ctx: &DrillContext, task: &str) -> Result<(), Error> {
     let last = format!("{LINES}\n");
-    let deadline = Instant::now() + TIMEOUT;
+    let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
     loop {
         let read = goatctl(ctx, &["task", "logs", "--tail", "1", task])?.wait_with_output().await;
         let read = read.map_err(|source| Error::Io { what: "cannot read goatctl's output".into(), source })?;
         if read.stdout == last.as_bytes() {
             return Ok(());
         }
-        if Instant::now() >= deadline {
-            let (out, err) = (String::from_utf8_lossy(&read.stdout), String::from_utf8_lossy(&read.stderr));
-            return Err(Error::failed(format!("{task} has not printed its last line: {out}{err}")));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let (out, err) = (String::from_utf8_lossy(&read.stdout), String::from_utf8_lossy(&read.stderr));
+        patience.pause(format!("{task} has not printed its last line: {out}{err}")).await?;
     }
 }

@@ -20,6 +20,7 @@ use crate::cluster::runtime::docker_of;
 use crate::cluster::{daemons, echo, launch};
 use crate::drill::context::DrillContext;
 use crate::drill::probes::TIMEOUT;
+use crate::patience::Patience;
 
 pub const INGRESS_PORT: u16 = 8_000;
 pub const WORKERS: [u8; 3] = [1, 2, 3];
@@ -59,12 +60,9 @@ pub async fn wait_until(
     since: Instant,
     holds: impl AsyncFn() -> Result<bool, Error>,
 ) -> Result<f64, Error> {
-    let deadline = Instant::now() + TIMEOUT;
+    let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
     while !holds().await? {
-        if Instant::now() >= deadline {
-            return Err(Error::failed(format!("not within {} s: {what}", TIMEOUT.as_secs())));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        patience.pause(format!("not within {} s: {what}", TIMEOUT.as_secs())).await?;
     }
     Ok(since.elapsed().as_secs_f64() * 1e3)
 }
