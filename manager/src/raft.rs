@@ -49,7 +49,6 @@ use failover::{leader_process, open_connections};
 use machine::{Machine, View};
 use manager_identity::KnownPeers;
 use meters::{RaftMeters, WriteStages};
-use overrides::follower::Acknowledged;
 use overrides::network::Network;
 use overrides::{confirm, election, triggers};
 use timing::ElectionTiming;
@@ -119,7 +118,6 @@ struct Inner {
     raft: Raft,
     peers: Peers,
     network: Network,
-    acknowledged: Acknowledged,
     shared: SharedCalls,
     tasks: TaskSet,
     view: View,
@@ -185,6 +183,7 @@ impl Group {
         let raft = Raft::new(id, Arc::new(overrides::raft_config(config)), network.clone(), store.clone(), machine)
             .await
             .map_err(|error| Error::Raft(error.to_string()))?;
+        election::end_restored_lease(&raft).await.map_err(|error| Error::Raft(error.to_string()))?;
         let tasks = tasks.child("raft");
         spawn_duties(config, &raft, &network, &tasks);
         let meters = RaftMeters::new(diagnostics::with_metrics(&raft, |metrics| metrics.current_term));
@@ -194,7 +193,6 @@ impl Group {
             raft,
             peers,
             network,
-            acknowledged: Acknowledged::default(),
             shared,
             tasks,
             view,
@@ -232,10 +230,6 @@ impl Group {
 
     fn network(&self) -> &Network {
         &self.inner.network
-    }
-
-    fn acknowledged(&self) -> &Acknowledged {
-        &self.inner.acknowledged
     }
 
     fn shared_calls(&self) -> &SharedCalls {

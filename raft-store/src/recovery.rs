@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
-use openraft::alias::LogIdOf;
+use openraft::alias::{EntryPayloadOf, LogIdOf};
 use openraft::entry::RaftEntry;
 use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, Membership};
@@ -72,7 +72,7 @@ pub(crate) fn single_member(id: u64, member: Member) -> Result<Membership<u64, M
 pub(crate) fn append_committed(
     batch: &mut Batch,
     (term, leader): (u64, u64),
-    payloads: impl Iterator<Item = (EntryPayload<Payload, u64, Member>, u64)>,
+    payloads: impl Iterator<Item = (EntryPayloadOf<TypeConfig>, u64)>,
 ) -> Result<EntryId, Error> {
     let mut end = None;
     for (payload, index) in payloads {

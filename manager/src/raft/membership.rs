@@ -39,7 +39,7 @@ pub fn raft_members(group: &Group) -> Seen {
     Seen {
         leader: own,
         voters: membership.voter_ids().collect(),
-        learners: membership.learner_ids().collect(),
+        learners: membership.non_write_voter_ids().collect(),
         is_joint: membership.get_joint_config().len() > 1,
         reachable: all()
             .filter(|id| *id == own || (matched(*id).is_some() && !reachability.is_unreachable(*id)))

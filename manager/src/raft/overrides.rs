@@ -1,14 +1,14 @@
 //! All code that replaces a mechanism of openraft, or relies on behaviour that openraft does not specify. openraft is pinned
-//! to one version: check each assumption before you update it.
+//! to one version. `raft-store/tests/store/assumptions.rs` has a test for each assumption.
 //!
 //! | module | assumption about openraft |
 //! | --- | --- |
 //! | [`raft_config`] | It derives the deadlines of its calls from its intervals, and `Raft::new` does not call `Config::validate`. |
 //! | [`triggers`] | With its own timers off, it still sends heartbeats and takes snapshots on request. |
-//! | [`election`] | A leadership transfer to a manager that does not exist ends the leader's lease, and does nothing else. |
-//! | [`follower`] | It handles an append before a request for its state that was sent later. |
+//! | [`election`] | A leadership transfer to a manager that does not exist ends the leader's lease, and does nothing else. A follower has that lease after a restart, too. |
+//! | [`follower`] | A heartbeat does not wait for the fsync of later entries. |
 //! | [`confirm`] | A follower answers an append without entries and without a previous entry by its vote alone. |
-//! | [`network`] | It matches acknowledgements to requests by log id, and takes each as proof of leadership. It accepts an acknowledgement beyond the end of a probe, unless it is built with debug assertions. |
+//! | [`network`] | A new leader first sends its own first entry, and continues where a follower's hint says. An answer confirms no read that began after its request. |
 
 pub(crate) mod confirm;
 pub(super) mod election;
@@ -43,7 +43,7 @@ pub(super) fn raft_config(config: &Config) -> RaftConfig {
         enable_leader_restore: Some(false),
         allow_log_reversion: Some(false),
         max_payload_entries: 512,
-        api_batch_capacity: 512,
+        api_batch_capacity: Some(512),
         // `triggers` decides when snapshots are taken.
         snapshot_policy: SnapshotPolicy::Never,
         // A follower that was away for fewer entries gets the end of the log instead of a whole snapshot.

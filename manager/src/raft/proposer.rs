@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use goat_raft_store::Payload;
 use openraft::Instant as _;
 use openraft::errors::ClientWriteError;
+use openraft::raft::WriteOption;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -138,7 +139,8 @@ fn encoded(command: &Command) -> Result<Vec<u8>, Error> {
 
 /// Appends commands in order. Returns fewer results if Raft stops.
 async fn write_batch(group: Group, commands: Vec<Bytes>) -> Vec<Written> {
-    let Ok(results) = group.raft().client_write_many(commands.into_iter().map(Payload)).await else {
+    let Ok(results) = group.raft().client_write_many(commands.into_iter().map(Payload), WriteOption::default()).await
+    else {
         return Vec::new();
     };
     let results = results.map(|result| match result {

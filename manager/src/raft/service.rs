@@ -25,6 +25,7 @@ use super::overrides::{election, follower};
 use super::proposer::{COMMIT_TIMEOUT, forwarding};
 use super::transport::call_stream::{MAX_PENDING, Replies};
 use super::transport::message_codec;
+use super::transport::wire_types::{AppendReply, Candidacy};
 use super::{Group, own_address, reads};
 
 /// The service. Until this manager belongs to a group, it only reports its progress.
@@ -53,6 +54,16 @@ impl Service {
         Ok((group, body))
     }
 
+    fn decode_candidacy(
+        &self,
+        caller: Option<Caller>,
+        message: &RaftMessage,
+    ) -> Result<(Group, VoteRequest<TypeConfig>), Status> {
+        let (group, candidacy) = self.decode_message::<Candidacy>(caller, message)?;
+        let request = candidacy.into_request(group.with_metrics(|metrics| metrics.vote));
+        Ok((group, request))
+    }
+
     async fn answer_append(
         self,
         caller: Option<Caller>,
@@ -60,8 +71,8 @@ impl Service {
     ) -> Result<Response<RaftMessage>, Status> {
         let since = Instant::now();
         let (group, body) = self.decode_message::<AppendEntriesRequest<TypeConfig>>(caller, &message)?;
-        let reply = follower::append(&group, body).await.map_err(stopped)?;
-        reply_message(&group, message.from, &reply, since)
+        let (reply, conflict_hint) = AppendReply::encode(follower::append(&group, body).await.map_err(stopped)?);
+        Ok(reply_message(&group, message.from, &reply, since)?.map(|reply| RaftMessage { conflict_hint, ..reply }))
     }
 
     async fn answer_batch(self, caller: Option<Caller>, message: RaftMessage) -> Result<Response<RaftMessage>, Status> {
@@ -143,6 +154,7 @@ fn reply_message<T: Serialize>(
         from: group.id(),
         payload: payload.into(),
         handled_us: since.elapsed().as_micros() as u64,
+        ..RaftMessage::default()
     }))
 }
 
@@ -176,7 +188,7 @@ impl RaftService for Service {
     async fn vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         let since = Instant::now();
         let (caller, message) = split_request(request);
-        let (group, body) = self.decode_message::<VoteRequest<TypeConfig>>(caller, &message)?;
+        let (group, body) = self.decode_candidacy(caller, &message)?;
         let reply = election::vote(&group, body).await.map_err(stopped)?;
         reply_message(&group, message.from, &reply, since)
     }
@@ -184,7 +196,7 @@ impl RaftService for Service {
     async fn pre_vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         let since = Instant::now();
         let (caller, message) = split_request(request);
-        let (group, body) = self.decode_message::<VoteRequest<TypeConfig>>(caller, &message)?;
+        let (group, body) = self.decode_candidacy(caller, &message)?;
         let reply = election::pre_vote(&group, body).await.map_err(stopped)?;
         reply_message(&group, message.from, &reply, since)
     }

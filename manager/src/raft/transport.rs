@@ -6,3 +6,4 @@ pub(super) mod leader_contact;
 pub mod message_codec;
 pub mod peers;
 pub(super) mod reachability;
+pub(super) mod wire_types;

@@ -3,6 +3,7 @@
 
 pub mod cluster;
 pub mod disk;
+pub mod scripted;
 
 use std::collections::BTreeMap;
 use std::path::Path;

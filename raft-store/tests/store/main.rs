@@ -3,6 +3,7 @@
 
 mod common;
 
+mod assumptions;
 mod cluster;
 mod crash;
 mod directory;

@@ -21,7 +21,7 @@ use openraft::ServerState;
 use openraft::alias::VoteOf;
 use openraft::errors::RPCError;
 use openraft::network::RaftNetworkFactory as _;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -36,7 +36,7 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(5);
 /// Replies that wait to be read; larger than any group of voters.
 const MAX_ANSWERS: usize = 16;
 
-type VoterReply = Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>>;
+type VoterReply = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 type Round = watch::Receiver<Option<Result<(), Error>>>;
 
 /// The round that has not begun yet.
@@ -123,9 +123,9 @@ async fn confirm_once(group: &Group) -> Result<(), Error> {
     }
     while !quorums.are_reached() {
         match answers.recv().await {
-            Some((id, Ok(AppendEntriesResponse::Success))) => drop(quorums.confirmed.insert(id)),
+            Some((id, Ok(Ok(_)))) => drop(quorums.confirmed.insert(id)),
             // openraft's own heartbeats handle the higher vote.
-            Some((_, Ok(AppendEntriesResponse::HigherVote(_)))) => return Err(Error::NotLeader),
+            Some((_, Ok(Err(AppendError::HigherVote(_))))) => return Err(Error::NotLeader),
             Some((_, Ok(_) | Err(_))) => {}
             None => return Err(Error::NoQuorum),
         }

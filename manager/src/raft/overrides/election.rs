@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use goat_raft_store::TypeConfig;
 use goat_system::clock;
-use openraft::errors::RaftError;
+use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use openraft::vote::RaftLeaderId as _;
@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use tracing::debug;
 
 use super::network::Network;
-use crate::raft::transport::leader_contact::{LeaderContact, Turn};
+use crate::raft::transport::leader_contact::{LeaderContact, LeaderVote, Turn};
 use crate::raft::{Group, Raft};
 
 /// No manager has this id.
@@ -120,7 +120,16 @@ fn election_ms(network: &Network) -> u64 {
 /// Makes Raft accept candidates although the leader's lease has not expired. Returns `false` if Raft has stopped.
 async fn end_lease(raft: &Raft, contact: &LeaderContact) -> bool {
     let Some(vote) = contact.leader_vote() else { return true };
-    raft.handle_transfer_leader(TransferLeaderRequest::new(vote, NOBODY, None)).await.is_ok()
+    end_lease_of(raft, vote).await.is_ok()
+}
+
+/// Ends the lease that Raft gives the stored leader at a start. It protects reads by lease, which GOAT does not use.
+pub(crate) async fn end_restored_lease(raft: &Raft) -> Result<(), Fatal<TypeConfig>> {
+    end_lease_of(raft, raft.with_raft_state(|state| *state.vote_ref()).await?).await
+}
+
+async fn end_lease_of(raft: &Raft, leader: LeaderVote) -> Result<(), Fatal<TypeConfig>> {
+    raft.handle_transfer_leader(TransferLeaderRequest::new(leader, NOBODY, None)).await.map(drop)
 }
 
 /// Answers a candidate. A vote gives the candidate time to become the leader.
@@ -173,7 +182,7 @@ pub(crate) async fn pre_vote(
 /// candidates. A candidate to which the leader transfers its leadership is never refused.
 async fn refuse_vote(group: &Group, request: &VoteRequest<TypeConfig>) -> Option<VoteResponse<TypeConfig>> {
     let contact = &group.network().contact;
-    if request.leadership_transfer {
+    if request.leadership_transfer_from.is_some() {
         return None;
     }
     if !contact.is_leader_alive(clock::boot_ms()) {

@@ -10,7 +10,6 @@
 //! Calls on the last two connections end early if heartbeats have not been answered for 4 s: the connection may be
 //! dead. [`crate::raft::failover::open_connections`] keeps a follower's connections open, since a vote has no time to open one.
 
-mod first_probe;
 mod pipeline;
 
 use std::future::Future;
@@ -29,11 +28,10 @@ use openraft::alias::{SnapshotOf, VoteOf};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
@@ -45,9 +43,9 @@ use crate::raft::transport::leader_contact::LeaderContact;
 use crate::raft::transport::message_codec;
 use crate::raft::transport::peers::{Connection, Peers, Purpose};
 use crate::raft::transport::reachability::PeerReachability;
+use crate::raft::transport::wire_types::Candidacy;
 
-/// openraft drops a call at its hard limit without an error. The call ends itself shortly before, so that the failure
-/// is recorded.
+/// openraft counts a call as failed at its hard limit, but does not end it. The call ends itself shortly before.
 const BEFORE_HARD_LIMIT: Duration = Duration::from_millis(50);
 /// Retry interval for an unreachable peer. A follower that returns must receive a message from the leader before its
 /// election timeout, or it asks for votes.
@@ -73,7 +71,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
     async fn new_client(&mut self, target: u64, member: &Member) -> Link {
         let address = self.address_of(target).unwrap_or_else(|| member.address.clone());
-        Link { network: self.clone(), target, address, batch: BatchSize::default(), has_probed: false }
+        Link { network: self.clone(), target, address, batch: BatchSize::default() }
     }
 }
 
@@ -91,8 +89,6 @@ pub(crate) struct Link {
     pub target: u64,
     pub address: String,
     pub(crate) batch: BatchSize,
-    /// Whether the peer has answered the [`first_probe`].
-    has_probed: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -142,17 +138,19 @@ impl Link {
             to: self.target,
             from: self.network.id,
             payload: payload.into(),
-            handled_us: 0,
+            ..v1::RaftMessage::default()
         })
     }
 
     /// Sends a heartbeat or a vote, whose success decides whether the peer is reachable.
-    async fn call<T, U>(&mut self, call: Call, body: &T, timeout: Duration) -> Result<U, RPCError<TypeConfig>>
-    where
-        T: Serialize,
-        U: DeserializeOwned,
-    {
-        let outcome = self.call_peer(call, body, timeout).await;
+    async fn call<U>(
+        &mut self,
+        call: Call,
+        body: &impl Serialize,
+        timeout: Duration,
+        decode: impl FnOnce(&v1::RaftMessage) -> Result<U, Status>,
+    ) -> Result<U, RPCError<TypeConfig>> {
+        let outcome = self.call_peer(call, body, timeout, decode).await;
         let reachability = &self.network.reachability;
         match outcome {
             Ok(answer) => {
@@ -173,11 +171,13 @@ impl Link {
         }
     }
 
-    async fn call_peer<T, U>(&self, call: Call, body: &T, timeout: Duration) -> Result<Answer<U>, RPCError<TypeConfig>>
-    where
-        T: Serialize,
-        U: DeserializeOwned,
-    {
+    async fn call_peer<U>(
+        &self,
+        call: Call,
+        body: &impl Serialize,
+        timeout: Duration,
+        decode: impl FnOnce(&v1::RaftMessage) -> Result<U, Status>,
+    ) -> Result<Answer<U>, RPCError<TypeConfig>> {
         let message = self.message(body)?;
         let client = self.network.peers.raft_for(call.purpose(), &self.address);
         let Connection { id: connection, client, stream } = client.map_err(|error| Unreachable::new(&error))?;
@@ -199,7 +199,7 @@ impl Link {
         };
         let elapsed = since.elapsed();
         let answer = reply.and_then(|reply| {
-            let body = message_codec::decode(&reply.payload).map_err(|status| NetworkError::new(&status))?;
+            let body = decode(&reply).map_err(|status| NetworkError::new(&status))?;
             Ok(Answer { body, elapsed, handled: Duration::from_micros(reply.handled_us) })
         });
         if answer.is_err() && call.may_open_connection() {
@@ -215,7 +215,11 @@ impl Link {
         request: VoteRequest<TypeConfig>,
         option: &RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let reply: VoteResponse<TypeConfig> = self.call(call, &request, timeout_within(option)).await?;
+        let reply: VoteResponse<TypeConfig> = self
+            .call(call, &Candidacy::new(&request), timeout_within(option), |reply| {
+                message_codec::decode(&reply.payload)
+            })
+            .await?;
         if reply.last_log_id > request.last_log_id {
             self.network.contact.record_longer_log();
         }
@@ -252,7 +256,7 @@ async fn send(
 #[error("the peer has not answered heartbeats for a while")]
 pub(crate) struct PeerLost;
 
-/// The timeout of a call that must end before openraft drops it.
+/// The timeout of a call that must end before openraft gives it up.
 fn timeout_within(option: &RPCOption) -> Duration {
     let hard = option.hard_ttl();
     hard.saturating_sub(BEFORE_HARD_LIMIT).max(hard / 2)
@@ -283,7 +287,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         self.append_batch(&request).await
     }
 
@@ -295,7 +299,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
-        Box::pin(std::future::ready(Ok(first_probe::send_appends(self, input))))
+        Box::pin(std::future::ready(Ok(pipeline::send_appends(self, input))))
     }
 
     async fn vote(
@@ -332,7 +336,10 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call(Call::TransferLeader, &request, timeout_within(&option)).await
+        self.call(Call::TransferLeader, &request, timeout_within(&option), |reply| {
+            message_codec::decode(&reply.payload)
+        })
+        .await
     }
 
     fn backoff(&self) -> Option<Backoff> {

@@ -66,7 +66,8 @@ where
     let leader = group.leader().filter(|leader| !leader.is_self).ok_or(Error::NoLeader)?;
     let connection = group.peers().raft_for(Purpose::Requests, &leader.address).map_err(|_| Error::NoLeader)?;
     let cluster_id = group.cluster_id().to_string();
-    let mut request = Request::new(RaftMessage { cluster_id, to: leader.id, from: group.id(), payload, handled_us: 0 });
+    let message = RaftMessage { cluster_id, to: leader.id, from: group.id(), payload, ..RaftMessage::default() };
+    let mut request = Request::new(message);
     goat_observe::traces::inject(request.metadata_mut().as_mut());
     tokio::select! {
         reply = tokio::time::timeout(COMMIT_TIMEOUT + FORWARDING_TIME, call(connection, request)) => match reply {

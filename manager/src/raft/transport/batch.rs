@@ -15,7 +15,7 @@ type Entry = EntryOf<TypeConfig>;
 type Request = AppendEntriesRequest<TypeConfig>;
 
 /// A batch has at least one entry, whatever its size.
-pub(crate) const MIN_BYTES: u64 = 16 << 10;
+const MIN_BYTES: u64 = 16 << 10;
 pub(crate) const MAX_BYTES: u64 = 1 << 20;
 /// Overhead of an entry in addition to its command.
 const ENTRY_BYTES: u64 = 64;
@@ -68,20 +68,15 @@ pub(crate) fn request_bytes(request: &Request) -> u64 {
     request.entries.iter().map(entry_bytes).sum()
 }
 
-/// The number of the first entries that fit into `limit` bytes.
-pub(crate) fn count_fitting<'a>(entries: impl IntoIterator<Item = &'a Entry>, limit: u64) -> usize {
-    let mut bytes = 0;
-    let fitting = entries.into_iter().take_while(|entry| {
-        bytes += entry_bytes(entry);
-        bytes <= limit
-    });
-    fitting.count()
-}
-
 /// Splits a request after as many entries as fit into `limit` bytes, but at least one. The second part is `None` if all
 /// entries fit.
 pub(crate) fn split(mut request: Request, limit: u64) -> (Request, Option<Request>) {
-    let count = count_fitting(&request.entries, limit).max(1);
+    let mut bytes = 0;
+    let fitting = request.entries.iter().take_while(|entry| {
+        bytes += entry_bytes(entry);
+        bytes <= limit
+    });
+    let count = fitting.count().max(1);
     if count >= request.entries.len() {
         return (request, None);
     }

@@ -94,6 +94,7 @@ pub const BOUNDS: &[(&str, Bound)] = &[
     ("PingForRequest.node_id", Bound::MessageSize(MAX_PING_BYTES)),
     ("PingForRequest.address", Bound::MessageSize(MAX_PING_BYTES)),
     ("RaftMessage.cluster_id", Bound::ManagersOnly),
+    ("RaftMessage.conflict_hint", Bound::ManagersOnly),
     ("RaftMessage.payload", Bound::ManagersOnly),
     ("SnapshotChunk.data", Bound::ManagersOnly),
     ("JoinManagerRequest.request_id", Bound::MessageSize(MAX_JOIN_BYTES)),

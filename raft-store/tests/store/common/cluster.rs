@@ -12,7 +12,7 @@ use openraft::errors::{
     ClientWriteError, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
 };
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
 
@@ -54,7 +54,7 @@ impl RaftNetworkV2<TypeConfig> for TestConnection {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let (raft, _) = self.target()?;
         Ok(raft.append_entries(request).await.map_err(|error| NetworkError::new(&error))?)
     }
@@ -112,7 +112,7 @@ pub async fn start(net: &TestNetwork, dir: &Path, id: u64) -> Manager {
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: 0,
         max_payload_entries: 512,
-        api_batch_capacity: 512,
+        api_batch_capacity: Some(512),
         ..Config::default()
     };
     let config = Arc::new(config.validate().expect("the config is valid"));

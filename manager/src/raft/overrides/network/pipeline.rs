@@ -7,10 +7,6 @@
 //! A peer of an older version gets each batch as a call of its own, so one may overtake another and be refused as a conflict.
 //! openraft would take that for a follower that has lost acknowledged entries. Such a batch is therefore sent again after its
 //! predecessor's acknowledgement, and only the second answer counts.
-//!
-//! openraft matches an acknowledgement to its requests by log id, and takes it as proof that this manager still led when the
-//! last of them was sent. A batch without entries has the log id of its predecessor. The predecessor's acknowledgement is
-//! therefore withheld: it would confirm a read that began after the follower had answered.
 
 use std::collections::VecDeque;
 
@@ -18,35 +14,35 @@ use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, FuturesOrdered};
 use futures::{Stream, StreamExt as _};
 use goat_raft_store::TypeConfig;
-use openraft::entry::RaftEntry as _;
 use openraft::errors::RPCError;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{Answer, BEFORE_HARD_LIMIT, Call, Link};
 use crate::raft::timing::{COMMIT_DELAY, HEARTBEAT_TIMEOUT, PIPELINE_AFTER, max_transmission_time};
 use crate::raft::transport::batch;
+use crate::raft::transport::wire_types::AppendReply;
 
 /// A failure drops the calls in flight, and an HTTP/2 server closes a connection with more than 20 unread resets.
 const MAX_IN_FLIGHT: usize = 16;
 
 type Request = AppendEntriesRequest<TypeConfig>;
-type Reply = Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>>;
 /// The outcome of one batch.
-pub(super) type Appended = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub(super) type Appended = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// The connection that a pipeline uses. Each call has its own copy, which records what the call has learned.
 pub(super) trait AppendLink: Clone + Send + 'static {
     fn batch_bytes(&self) -> u64;
     /// `is_pipelined`: whether earlier batches are in flight.
-    fn append(&mut self, request: &Request, is_pipelined: bool) -> impl Future<Output = Reply> + Send;
+    fn append(&mut self, request: &Request, is_pipelined: bool) -> impl Future<Output = Appended> + Send;
 }
 
 impl Link {
     /// Sends a heartbeat, or entries.
-    pub(in crate::raft) async fn append_batch(&mut self, request: &Request) -> Reply {
+    pub(in crate::raft) async fn append_batch(&mut self, request: &Request) -> Appended {
         if request.entries.is_empty() {
-            return self.call(Call::Heartbeat, request, HEARTBEAT_TIMEOUT - BEFORE_HARD_LIMIT).await;
+            let timeout = HEARTBEAT_TIMEOUT - BEFORE_HARD_LIMIT;
+            return self.call(Call::Heartbeat, request, timeout, |reply| AppendReply::decode(reply, request)).await;
         }
         let bytes = batch::request_bytes(request);
         match self.call_append(request, bytes).await {
@@ -70,10 +66,10 @@ impl Link {
         &self,
         request: &Request,
         bytes: u64,
-    ) -> Result<Answer<AppendEntriesResponse<TypeConfig>>, RPCError<TypeConfig>> {
+    ) -> Result<Answer<AppendResult<TypeConfig>>, RPCError<TypeConfig>> {
         let (reachability, since) = (&self.network.reachability, Instant::now());
         let timeout = reachability.append_timeout(self.target) + max_transmission_time(bytes);
-        let answer = self.call_peer(Call::Append, request, timeout).await;
+        let answer = self.call_peer(Call::Append, request, timeout, |reply| AppendReply::decode(reply, request)).await;
         reachability.record_append(self.target, since.elapsed());
         answer
     }
@@ -84,7 +80,7 @@ impl AppendLink for Link {
         self.batch.bytes()
     }
 
-    async fn append(&mut self, request: &Request, is_pipelined: bool) -> Reply {
+    async fn append(&mut self, request: &Request, is_pipelined: bool) -> Appended {
         if is_pipelined && request.entries.is_empty() {
             // On the connection of heartbeats, it would overtake the entries.
             return Ok(self.call_append(request, 0).await?.body);
@@ -100,42 +96,34 @@ struct Pipeline<'s, L, S> {
     unsent: VecDeque<Request>,
     /// The batches in flight, and whether each was sent before its predecessor's acknowledgement.
     sent: VecDeque<(Request, bool)>,
-    replies: FuturesOrdered<BoxFuture<'static, (L, Reply)>>,
+    replies: FuturesOrdered<BoxFuture<'static, (L, Appended)>>,
     sent_at: Instant,
 }
 
 impl<L: AppendLink, S: Stream<Item = Request> + Unpin> Pipeline<'_, L, S> {
     /// Returns the outcome of the oldest batch. The stream ends after a failure.
     async fn next(mut self) -> Option<(Appended, Option<Self>)> {
-        let (request, reply) = loop {
+        let reply = loop {
             let (link, reply) = self.send_until_reply().await?;
             let (request, is_pipelined) = self.sent.pop_front()?;
             // The copy of a pipelined call lacks what its predecessors have learned, so it must not raise the batch size.
             if !is_pipelined || link.batch_bytes() <= self.link.batch_bytes() {
                 *self.link = link;
             }
-            let next = self.sent.front().map(|(next, _)| next).or(self.unsent.front());
-            match reply {
-                Ok(AppendEntriesResponse::Success) if next.is_some_and(|next| next.entries.is_empty()) => continue,
-                Ok(AppendEntriesResponse::Conflict) if is_pipelined => {}
-                reply => break (request, reply),
+            if !(is_pipelined && matches!(reply, Ok(Err(AppendError::Conflict { .. })))) {
+                break reply;
             }
             // The later batches were refused as well. Their calls are not dropped: see `crate::raft::overrides::confirm`.
             while self.replies.next().await.is_some() {}
             self.sent.drain(..).rev().for_each(|(later, _)| self.unsent.push_front(later));
             self.unsent.push_front(request);
         };
-        let last = request.entries.last().map(|entry| entry.log_id()).or(request.prev_log_id);
-        let continues = match &reply {
-            Ok(AppendEntriesResponse::Success) => true,
-            Ok(AppendEntriesResponse::PartialSuccess(upto)) => *upto == last,
-            Ok(AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_)) | Err(_) => false,
-        };
-        Some((reply.map(|reply| reply.into_stream_result(request.prev_log_id, last)), continues.then_some(self)))
+        let continues = matches!(reply, Ok(Ok(_)));
+        Some((reply, continues.then_some(self)))
     }
 
     /// Returns `None` when the input has ended and everything is answered.
-    async fn send_until_reply(&mut self) -> Option<(L, Reply)> {
+    async fn send_until_reply(&mut self) -> Option<(L, Appended)> {
         loop {
             // Heartbeats wait behind the bytes on the link, so large batches are not pipelined.
             let bytes: u64 = self.sent.iter().map(|(request, _)| batch::request_bytes(request)).sum();
@@ -173,7 +161,7 @@ impl<L: AppendLink, S: Stream<Item = Request> + Unpin> Pipeline<'_, L, S> {
 }
 
 /// Returns the next request. One that only reports a commit is dropped if another one follows within [`COMMIT_DELAY`], since
-/// that reports it too. Nothing may be in flight: its acknowledgement would count for the dropped request.
+/// that reports it too.
 async fn next_with_commit(input: &mut (impl Stream<Item = Request> + Unpin)) -> Option<Request> {
     let request = input.next().await?;
     if !request.entries.is_empty() {
@@ -204,6 +192,7 @@ mod tests {
     use std::time::Duration;
 
     use openraft::alias::{EntryOf, VoteOf};
+    use openraft::entry::RaftEntry as _;
     use openraft::testing::log_id;
     use parking_lot::Mutex;
     use tokio::time::sleep;
@@ -224,13 +213,14 @@ mod tests {
             batch::MAX_BYTES
         }
 
-        async fn append(&mut self, request: &Request, _: bool) -> Reply {
-            let previous = request.prev_log_id.expect("it is set").index;
+        async fn append(&mut self, request: &Request, _: bool) -> Appended {
+            let log_id = request.prev_log_id.expect("it is set");
+            let previous = log_id.index;
             sleep(if self.delayed == Some(previous) { 2 * ONE_WAY } else { ONE_WAY }).await;
             let fits = *self.last.lock() == previous;
             *self.last.lock() += u64::from(fits);
             sleep(ONE_WAY).await;
-            Ok(if fits { AppendEntriesResponse::Success } else { AppendEntriesResponse::Conflict })
+            Ok(if fits { Ok(request.last_log_id()) } else { Err(AppendError::Conflict { log_id, hint: None }) })
         }
     }
 
@@ -247,13 +237,6 @@ mod tests {
     async fn append(mut follower: Follower, indexes: Vec<u64>) -> Vec<Option<u64>> {
         let outcomes = send_appends(&mut follower, stream::iter(indexes).map(request));
         outcomes.map(|outcome| Some(outcome.expect("the link works").ok()??.index)).collect().await
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_earlier_answer_does_not_acknowledge_a_batch_without_entries() {
-        let (began, requests) = (Instant::now(), [request(1), Request { entries: Vec::new(), ..request(2) }]);
-        send_appends(&mut Follower::default(), stream::iter(requests)).next().await;
-        assert_eq!(began.elapsed(), 2 * ONE_WAY + PIPELINE_AFTER);
     }
 
     #[tokio::test(start_paused = true)]
