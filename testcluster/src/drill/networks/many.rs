@@ -17,6 +17,8 @@ const NETWORKS: u32 = 8;
 const TASKS: u32 = 125;
 /// Docker connects one network after the other, so the tasks are added in steps that fit into the time limit of a command.
 const TASKS_PER_STEP: usize = 25;
+/// Docker 28 takes longer to disconnect networks than to connect them.
+const TASKS_PER_REMOVAL: usize = 10;
 /// Requests per second to `web`.
 const RATE: u32 = 20;
 
@@ -42,7 +44,7 @@ pub async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     }
     let changed_ms = remove_one_task(ctx).await?;
     expect_no_failure(ctx, &mut traffic, began).await?;
-    for count in (0..TASKS).step_by(TASKS_PER_STEP).rev() {
+    for count in (0..TASKS).step_by(TASKS_PER_REMOVAL).rev() {
         goatctl(ctx, &format!("service scale many {count} --monitor 1s")).await?;
     }
     goatctl(ctx, "service rm many").await?;
