@@ -50,6 +50,7 @@ use machine::{Machine, View};
 use manager_identity::KnownPeers;
 use meters::{RaftMeters, WriteStages};
 use overrides::network::Network;
+use overrides::roles::RoleWatch;
 use overrides::{confirm, election, triggers};
 use timing::ElectionTiming;
 use transport::leader_contact::LeaderContact;
@@ -316,11 +317,11 @@ impl Group {
     /// Returns the leader as soon as `is_wanted` accepts it; never if Raft has stopped before. Unlike a wait for
     /// [`Self::metrics`], it does not wake for entries and heartbeats.
     pub async fn wait_for_leader(&self, is_wanted: impl Fn(Option<&Leader>) -> bool) -> Option<Leader> {
-        let mut roles = self.inner.raft.server_metrics();
+        let mut roles = RoleWatch::new(self.raft());
         let mut metrics = self.metrics();
         loop {
             let role = {
-                let role = roles.borrow_and_update();
+                let role = roles.current();
                 (role.state, role.current_leader, role.vote, *role.membership_config.log_id())
             };
             let (leader, is_current) = self.with_metrics(|now| {
@@ -345,8 +346,8 @@ impl Group {
 
     /// Returns when Raft has stopped by itself, with the reason.
     pub async fn wait_until_stopped(&self) -> String {
-        let mut metrics = self.inner.raft.server_metrics();
-        while metrics.changed().await.is_ok() {}
+        let mut roles = RoleWatch::new(self.raft());
+        while roles.changed().await.is_ok() {}
         self.fatal_error().unwrap_or_else(|| "its task has ended".into())
     }
 

@@ -14,6 +14,7 @@ pub(crate) mod confirm;
 pub(super) mod election;
 pub(super) mod follower;
 pub(super) mod network;
+pub(super) mod roles;
 mod snapshot_transfer;
 pub(super) mod triggers;
 

@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Instant;
 
-use goat_proto::v1::{RemoveServiceRequest, ServiceSpec, TransferLeaderRequest};
+use goat_proto::v1::{GetDebugRequest, RemoveServiceRequest, ServiceSpec, TransferLeaderRequest};
 use tonic::Code;
 
 use crate::cluster::{Cluster, DEADLINE, request_id, wait_for};
@@ -35,6 +35,33 @@ async fn acknowledged_writes_survive_the_leader_and_are_readable_on_every_manage
             Err(status) => assert!(Instant::now() < deadline, "the old leader does not come back: {status}"),
         }
     }
+}
+
+/// Returns the number of calls with which other managers have checked their connections to a manager.
+async fn connection_checks(cluster: &Cluster, at: usize) -> u64 {
+    let mut client = cluster.managers[at].client().await.expect("the manager runs");
+    let mut reports = client.get_debug(GetDebugRequest { own_only: true }).await.expect("it runs").into_inner();
+    let metrics = reports.message().await.expect("it runs").expect("it reports on itself").metrics;
+    let is_count = |line: &&str| line.starts_with("goat_rpc_requests_total") && line.contains("Raft/Progress");
+    let count = |line: &str| line.rsplit_once(' ').and_then(|(_, count)| count.parse::<u64>().ok());
+    metrics.lines().filter(is_count).map(|line| count(line).expect("a line ends with its value")).sum()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn followers_check_their_connections_by_the_clock_and_not_for_each_entry() {
+    const CONNECTIONS: u64 = 3;
+    /// Checks that changes of roles may cause.
+    const SPARE: u64 = 20;
+    let cluster = Cluster::new(172);
+    cluster.wait_until_all_vote().await;
+    let follower = (wait_for("a leader", async || cluster.leader(0).await).await + 1) % 3;
+    let (began, before) = (Instant::now(), connection_checks(&cluster, follower).await);
+    for number in 0..100 {
+        cluster.create_anywhere(&format!("web-{number}"), &request_id(number)).await;
+    }
+    let checks = connection_checks(&cluster, follower).await - before;
+    let seconds = began.elapsed().as_secs();
+    assert!(checks <= CONNECTIONS * (seconds + SPARE), "{checks} checks in {seconds} s");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -17,13 +17,13 @@ use goat_proto::v1::WatchProcessRequest;
 use goat_raft_store::Member;
 use goat_system::clock;
 use openraft::network::RaftNetworkFactory as _;
-use openraft::type_config::async_runtime::watch::WatchReceiver;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 use tracing::info;
 
 use crate::raft::Raft;
 use crate::raft::overrides::network::{Link, Network};
+use crate::raft::overrides::roles::{RoleWatch, Roles};
 use crate::raft::timing::OPEN_CONNECTION_TIMEOUT;
 use crate::raft::transport::leader_contact::LeaderVote;
 use crate::raft::transport::peers::Purpose;
@@ -39,9 +39,7 @@ struct WatchedLeader {
     member: Member,
 }
 
-fn current_leader(
-    metrics: &openraft::metrics::RaftServerMetrics<goat_raft_store::TypeConfig>,
-) -> Option<WatchedLeader> {
+fn current_leader(metrics: &Roles) -> Option<WatchedLeader> {
     let id = metrics.current_leader.filter(|leader| *leader != metrics.id)?;
     let member = metrics.membership_config.membership().get_node(&id)?.clone();
     Some(WatchedLeader { id, vote: metrics.vote, member })
@@ -49,10 +47,10 @@ fn current_leader(
 
 /// Watches the process of each leader that this manager follows, until it is cancelled or Raft stops.
 pub(crate) async fn run(raft: Raft, network: Network) {
-    let mut metrics = raft.server_metrics();
+    let mut roles = RoleWatch::new(&raft);
     let mut ended = None;
     loop {
-        let leader = current_leader(&metrics.borrow_and_update());
+        let leader = current_leader(roles.current());
         // A leader whose process seems to have ended, but which still leads, is judged by its silence.
         let watched = leader.clone().filter(|leader| ended != Some(leader.vote));
         let watch = async {
@@ -63,8 +61,8 @@ pub(crate) async fn run(raft: Raft, network: Network) {
         };
         let changed = async {
             loop {
-                let changed = metrics.changed().await;
-                if changed.is_err() || current_leader(&metrics.borrow_and_update()) != leader {
+                let changed = roles.changed().await;
+                if changed.is_err() || current_leader(roles.current()) != leader {
                     return changed.is_ok();
                 }
             }

@@ -10,11 +10,11 @@ use goat_proto::v1::ProgressRequest;
 use goat_raft_store::Member;
 use openraft::ServerState;
 use openraft::network::RaftNetworkFactory as _;
-use openraft::type_config::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, timeout};
 
 use crate::raft::Raft;
 use crate::raft::overrides::network::{Link, Network};
+use crate::raft::overrides::roles::RoleWatch;
 use crate::raft::timing::OPEN_CONNECTION_TIMEOUT;
 use crate::raft::transport::peers::Purpose;
 
@@ -28,10 +28,10 @@ const PURPOSES: [Purpose; 3] = [Purpose::Raft, Purpose::Log, Purpose::Requests];
 /// Checks the connections, and opens missing ones, until it is cancelled or Raft stops. A leader's heartbeats and entries
 /// do the same.
 pub(crate) async fn run(raft: Raft, network: Network) {
-    let mut metrics = raft.server_metrics();
+    let mut roles = RoleWatch::new(&raft);
     for number in (0..CHECKS_PER_LEADER_CHECK).cycle() {
         let (is_leader, leader, membership) = {
-            let metrics = metrics.borrow_and_update();
+            let metrics = roles.current();
             (metrics.state == ServerState::Leader, metrics.current_leader, metrics.membership_config.clone())
         };
         if !is_leader {
@@ -41,7 +41,7 @@ pub(crate) async fn run(raft: Raft, network: Network) {
             let others = others.filter_map(|voter| Some((voter, membership.get_node(&voter)?.clone())));
             check_all(&network, others).await;
         }
-        if let Ok(Err(_)) = timeout(CHECK_INTERVAL, metrics.changed()).await {
+        if let Ok(Err(_)) = timeout(CHECK_INTERVAL, roles.changed()).await {
             return;
         }
     }

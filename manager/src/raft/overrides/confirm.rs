@@ -17,16 +17,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use goat_raft_store::{Member, TypeConfig};
-use openraft::ServerState;
 use openraft::alias::VoteOf;
 use openraft::errors::RPCError;
 use openraft::network::RaftNetworkFactory as _;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
+use openraft::{RaftState, ServerState};
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use super::follower;
 use crate::raft::Group;
 use crate::raft::proposer::Error;
 
@@ -118,7 +117,7 @@ async fn confirm_once(group: &Group) -> Result<(), Error> {
     let members = members.into_iter().filter(|(id, _)| others.contains(id));
     let mut answers = ask_voters(group, vote, members).await;
     // This manager must confirm as well: it may have given its vote to another candidate.
-    if follower::follows(group, vote).await {
+    if follows(group, vote).await {
         quorums.confirmed.insert(group.id());
     }
     while !quorums.are_reached() {
@@ -131,6 +130,16 @@ async fn confirm_once(group: &Group) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+/// Whether Raft's vote is for this leader, after Raft has handled everything that was sent to it before this call.
+async fn follows(group: &Group, leader: VoteOf<TypeConfig>) -> bool {
+    // `with_raft_state` logs an error if its caller has stopped waiting.
+    let (answer, follows) = oneshot::channel();
+    let question = move |state: &RaftState<TypeConfig>| {
+        let _ = answer.send(*state.vote_ref() == leader);
+    };
+    group.raft().external_request(question).await.is_ok() && follows.await.unwrap_or(false)
 }
 
 /// Asks each of these managers whether its vote is `vote`. The channel closes when all calls have ended.

@@ -11,7 +11,6 @@ use goat_raft_store::TypeConfig;
 use goat_system::clock;
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
-use openraft::type_config::async_runtime::watch::WatchReceiver;
 use openraft::vote::RaftLeaderId as _;
 use openraft::{RaftState, ServerState};
 use rand::RngExt;
@@ -19,6 +18,7 @@ use tokio::sync::oneshot;
 use tracing::debug;
 
 use super::network::Network;
+use super::roles::RoleWatch;
 use crate::raft::transport::leader_contact::{LeaderContact, LeaderVote, Turn};
 use crate::raft::{Group, Raft};
 
@@ -70,7 +70,7 @@ impl Role {
 /// Starts an election whenever one is due, until it is cancelled or Raft stops.
 pub(crate) async fn run(raft: Raft, network: Network) {
     let contact = network.contact.clone();
-    let mut metrics = raft.server_metrics();
+    let mut roles = RoleWatch::new(&raft);
     let mut turns = contact.turns();
     // Start of the silence: this function's start, the end of this manager's own term as leader, or its last attempt.
     let mut since_ms = clock::boot_ms();
@@ -78,7 +78,7 @@ pub(crate) async fn run(raft: Raft, network: Network) {
     loop {
         let vote_lock = contact.lock_vote().await;
         let role = {
-            let metrics = metrics.borrow_and_update();
+            let metrics = roles.current();
             let leader = contact.leader_vote().map(|vote| *vote.leader_id().node_id());
             Role::of(network.id, leader, metrics.state, metrics.membership_config.membership().voter_ids())
         };
@@ -93,7 +93,7 @@ pub(crate) async fn run(raft: Raft, network: Network) {
             drop(vote_lock);
             let wait = Duration::from_millis((due_ms - now_ms).min(60_000));
             tokio::select! {
-                changed = metrics.changed() => if changed.is_err() { return },
+                changed = roles.changed() => if changed.is_err() { return },
                 _ = turns.changed() => {}
                 () = tokio::time::sleep(wait) => {}
             }

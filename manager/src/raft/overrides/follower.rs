@@ -2,11 +2,9 @@
 
 use goat_raft_store::TypeConfig;
 use goat_system::clock;
-use openraft::RaftState;
 use openraft::alias::VoteOf;
 use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendResult};
-use tokio::sync::oneshot;
 
 use crate::raft::Group;
 
@@ -25,16 +23,6 @@ pub(crate) async fn append(
         group.record_leader_contact();
     }
     Ok(result)
-}
-
-/// Whether Raft's vote is for this leader, after Raft has handled everything that was sent to it before this call.
-pub(crate) async fn follows(group: &Group, leader: Vote) -> bool {
-    // `with_raft_state` logs an error if its caller has stopped waiting.
-    let (answer, follows) = oneshot::channel();
-    let question = move |state: &RaftState<TypeConfig>| {
-        let _ = answer.send(*state.vote_ref() == leader);
-    };
-    group.raft().external_request(question).await.is_ok() && follows.await.unwrap_or(false)
 }
 
 /// Resets the election timer if the sender is the leader that this manager follows.

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use goat_raft_store::LogStore;
 use openraft::ServerState;
-use openraft::type_config::async_runtime::watch::WatchReceiver;
 use tokio::time::{MissedTickBehavior, interval};
 
+use super::roles::RoleWatch;
 use crate::raft::Raft;
 use crate::raft::diagnostics::with_metrics;
 
@@ -19,17 +19,17 @@ const SMALL_SNAPSHOT_BYTES: u64 = 1 << 20;
 /// Sends heartbeats while this manager leads, until it is cancelled or Raft stops. A peer that has not answered its
 /// last heartbeat yet gets the next one after it has.
 pub(crate) async fn send_heartbeats(raft: Raft, interval: Duration) {
-    let mut metrics = raft.server_metrics();
+    let mut roles = RoleWatch::new(&raft);
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        let is_leader = metrics.borrow_and_update().state == ServerState::Leader;
+        let is_leader = roles.current().state == ServerState::Leader;
         if is_leader {
             ticks.tick().await;
             if raft.trigger().heartbeat().await.is_err() {
                 return;
             }
-        } else if metrics.changed().await.is_err() {
+        } else if roles.changed().await.is_err() {
             return;
         }
     }
