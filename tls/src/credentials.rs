@@ -3,6 +3,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::sync::OnceLock;
 use std::time::SystemTime;
 use std::{fmt, fs, io};
 
@@ -57,6 +58,8 @@ pub struct Credentials {
     subject: Subject,
     /// Unix seconds.
     validity: (u64, u64),
+    /// Heartbeats and status replies carry it.
+    trust_digest: OnceLock<String>,
 }
 
 impl fmt::Debug for Credentials {
@@ -76,6 +79,7 @@ impl Clone for Credentials {
             authorities: self.authorities.clone(),
             subject: self.subject.clone(),
             validity: self.validity,
+            trust_digest: self.trust_digest.clone(),
         }
     }
 }
@@ -94,7 +98,7 @@ impl Credentials {
         }
         let subject = Subject::of(&certificate)?;
         let validity = validity(&certificate)?;
-        Ok(Self { key, certificate, authorities, subject, validity })
+        Ok(Self { key, certificate, authorities, subject, validity, trust_digest: OnceLock::new() })
     }
 
     /// Returns the form that [`Credentials::from_pem`] reads. Includes the private key.
@@ -168,7 +172,8 @@ impl Credentials {
 
     /// Returns a digest of the certificate's issuer and the trusted authorities, for comparison.
     pub fn trust_digest(&self) -> String {
-        trust_digest(&self.issuer_digest().unwrap_or_default(), &self.trusted_cas())
+        let compute = || trust_digest(&self.issuer_digest().unwrap_or_default(), &self.trusted_cas());
+        self.trust_digest.get_or_init(compute).clone()
     }
 
     /// Whether the certificate should be renewed, which is the case in the last third of its validity. A certificate
@@ -184,7 +189,7 @@ impl Credentials {
         if authorities.is_empty() {
             return Err(Error::malformed("the authorities", "there are none"));
         }
-        Ok(Self { authorities, ..self.clone() })
+        Ok(Self { authorities, trust_digest: OnceLock::new(), ..self.clone() })
     }
 
     pub(crate) fn key(&self) -> PrivateKeyDer<'static> {

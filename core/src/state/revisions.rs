@@ -274,6 +274,5 @@ impl Service {
 
 /// Whether tasks that run one spec can be kept when the service gets the other.
 pub fn can_keep_tasks(a: &ServiceSpec, b: &ServiceSpec) -> bool {
-    let none = ServiceSpec::default();
-    with_settings_of(a, &none) == with_settings_of(b, &none)
+    with_settings_of(a, b) == *b
 }
