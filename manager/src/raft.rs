@@ -52,7 +52,7 @@ use meters::{RaftMeters, WriteStages};
 use overrides::network::Network;
 use overrides::roles::RoleWatch;
 use overrides::{confirm, election, triggers};
-use timing::ElectionTiming;
+use timing::{ElectionTiming, FORWARDED_BATCHES};
 use transport::leader_contact::LeaderContact;
 use transport::peers::Peers;
 use transport::reachability::PeerReachability;
@@ -141,8 +141,8 @@ impl SharedCalls {
     fn new(stages: &WriteStages) -> Self {
         Self {
             rounds: confirm::Rounds::default(),
-            proposals: Coalescer::timed(stages.proposing.clone()),
-            forwarded: Coalescer::timed(stages.forwarding.clone()),
+            proposals: Coalescer::new(1, stages.proposing.clone()),
+            forwarded: Coalescer::new(FORWARDED_BATCHES, stages.forwarding.clone()),
             read_indexes: Arc::default(),
         }
     }

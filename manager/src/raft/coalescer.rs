@@ -1,13 +1,13 @@
 //! Combines concurrent requests into batches. A request joins the next batch, never one that has begun. That batch begins
-//! when the previous one is answered, or [`PIPELINE_AFTER`] after it, so a single request does not wait.
+//! when the previous one is answered or may be overlapped, or [`PIPELINE_AFTER`] after it, so a single request does not wait.
 
 use std::sync::Arc;
 
 use goat_system::task_set::TaskSet;
 use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::Histogram;
-use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::{Instant, sleep};
 
 use super::timing::PIPELINE_AFTER;
 
@@ -22,6 +22,8 @@ pub(super) struct Coalescer<Q, A> {
     waiting: Mutex<Batch<Q, A>>,
     /// Held by the newest batch for as long as it delays the next one.
     turn: tokio::sync::Mutex<()>,
+    /// A batch that holds one of these does not delay the next one.
+    overlaps: Semaphore,
     times: Option<BatchTimes>,
 }
 
@@ -34,14 +36,19 @@ pub struct BatchTimes {
 
 impl<Q, A> Default for Coalescer<Q, A> {
     fn default() -> Self {
-        Self { waiting: Mutex::default(), turn: tokio::sync::Mutex::default(), times: None }
+        Self {
+            waiting: Mutex::default(),
+            turn: tokio::sync::Mutex::default(),
+            overlaps: Semaphore::new(0),
+            times: None,
+        }
     }
 }
 
 impl<Q: Send + 'static, A: Send + 'static> Coalescer<Q, A> {
-    /// Records how long each batch waits, and how long it then takes.
-    pub fn timed(times: BatchTimes) -> Arc<Self> {
-        Arc::new(Self { times: Some(times), ..Self::default() })
+    /// Lets `batches` be in flight without a wait. Records how long each batch waits, and how long it then takes.
+    pub fn new(batches: usize, times: BatchTimes) -> Arc<Self> {
+        Arc::new(Self { overlaps: Semaphore::new(batches - 1), times: Some(times), ..Self::default() })
     }
 
     /// Returns the answer to a request; `None` if its batch ended without one. The `send` of one of the callers answers the whole
@@ -77,12 +84,19 @@ impl<Q: Send + 'static, A: Send + 'static> Coalescer<Q, A> {
             waiting.drain(..count).unzip()
         };
         let mut sent = Box::pin(send(requests));
-        let early = tokio::time::timeout(PIPELINE_AFTER, &mut sent).await;
+        let (early, overlap) = tokio::select! {
+            // `sent` is polled first, so that batches are sent in order.
+            biased;
+            answers = &mut sent => (Some(answers), None),
+            overlap = self.overlaps.acquire() => (None, overlap.ok()),
+            () = sleep(PIPELINE_AFTER) => (None, None),
+        };
         drop(turn);
         let answers = match early {
-            Ok(answers) => answers,
-            Err(_) => sent.await,
+            Some(answers) => answers,
+            None => sent.await,
         };
+        drop(overlap);
         if let Some(BatchTimes { waiting, in_flight }) = &self.times {
             waiting.observe((began_at - opened_at).as_secs_f64());
             in_flight.observe(began_at.elapsed().as_secs_f64());
@@ -96,8 +110,9 @@ impl<Q: Send + 'static, A: Send + 'static> Coalescer<Q, A> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use futures::future::join_all;
-    use tokio::time::sleep;
 
     use super::*;
 
@@ -117,5 +132,28 @@ mod tests {
         let mut sizes = join_all((0..MAX_REQUESTS + 3).map(call)).await;
         sizes.sort_unstable();
         assert_eq!(sizes[..4], [1, 2, 2, MAX_REQUESTS]);
+    }
+
+    /// Makes a request each millisecond, with three batches in flight. Returns when the batch of each began (ms).
+    async fn beginnings_ms(answered_after_ms: u64) -> Vec<u128> {
+        let coalescer = Arc::new(Coalescer { overlaps: Semaphore::new(2), ..Coalescer::default() });
+        let (tasks, start) = (TaskSet::new("test"), Instant::now());
+        let call = async |at_ms| {
+            sleep(Duration::from_millis(at_ms)).await;
+            let send = move |batch: Vec<()>| async move {
+                let began_ms = start.elapsed().as_millis();
+                sleep(Duration::from_millis(answered_after_ms)).await;
+                vec![began_ms; batch.len()]
+            };
+            coalescer.call(&tasks, (), send).await.expect("it is answered")
+        };
+        join_all((0..5).map(call)).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn batches_overlap_up_to_their_number() {
+        assert_eq!(beginnings_ms(10).await, [0, 1, 2, 10, 10]);
+        let late_ms = 2 + PIPELINE_AFTER.as_millis();
+        assert_eq!(beginnings_ms(1_000).await, [0, 1, 2, late_ms, late_ms]);
     }
 }

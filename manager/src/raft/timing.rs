@@ -36,6 +36,9 @@ pub(super) const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// batches larger and saves processor time; on a long link, it would add a round trip.
 pub(super) const PIPELINE_AFTER: Duration = Duration::from_millis(30);
 
+/// Batches that a follower forwards without waiting for an answer (docs/decisions/0027-batches-in-flight.md).
+pub(super) const FORWARDED_BATCHES: usize = 4;
+
 /// Time for which the report of a commit waits for entries that can carry it: one tick of tokio's timer.
 pub(super) const COMMIT_DELAY: Duration = Duration::from_millis(1);
 

@@ -25,7 +25,7 @@ struct Writes {
 }
 
 const WRITES: [Writes; 2] = [
-    Writes { sync_ms: 5, duration: 2 * SECOND, limit: 4.0 },
+    Writes { sync_ms: 5, duration: 2 * SECOND, limit: 2.8 },
     Writes { sync_ms: 200, duration: 10 * SECOND, limit: 2.5 },
 ];
 

@@ -1,4 +1,4 @@
-//! Pipelined appends: the next batch is sent when the previous one is acknowledged, or [`PIPELINE_AFTER`] after it.
+//! Pipelined appends: the next batch is sent when the previous entries are acknowledged, or [`PIPELINE_AFTER`] after it.
 //!
 //! ```text
 //! sent       1 ── 2 ── 3 ──────────────►
@@ -129,7 +129,7 @@ impl<L: AppendLink, S: Stream<Item = Request> + Unpin> Pipeline<'_, L, S> {
             let bytes: u64 = self.sent.iter().map(|(request, _)| batch::request_bytes(request)).sum();
             let has_room = self.sent.len() < MAX_IN_FLIGHT && bytes < self.link.batch_bytes() / 4;
             let next = async {
-                if !self.sent.is_empty() {
+                if bytes > 0 {
                     sleep_until(self.sent_at + PIPELINE_AFTER).await;
                 }
                 match self.unsent.pop_front() {
@@ -218,7 +218,7 @@ mod tests {
             let previous = log_id.index;
             sleep(if self.delayed == Some(previous) { 2 * ONE_WAY } else { ONE_WAY }).await;
             let fits = *self.last.lock() == previous;
-            *self.last.lock() += u64::from(fits);
+            *self.last.lock() += u64::from(fits && !request.entries.is_empty());
             sleep(ONE_WAY).await;
             Ok(if fits { Ok(request.last_log_id()) } else { Err(AppendError::Conflict { log_id, hint: None }) })
         }
@@ -253,6 +253,15 @@ mod tests {
         let began = Instant::now();
         send_appends(&mut Follower::default(), stream::iter(requests).chain(stream::pending())).next().await;
         assert_eq!(began.elapsed(), COMMIT_DELAY + 2 * ONE_WAY);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn entries_do_not_wait_for_the_answer_to_such_a_report() {
+        let report = stream::iter([Request { entries: Vec::new(), ..request(1) }]);
+        let entries = stream::once(Box::pin(sleep(2 * COMMIT_DELAY))).map(|()| request(1));
+        let began = Instant::now();
+        let outcomes = send_appends(&mut Follower::default(), report.chain(entries)).count().await;
+        assert_eq!((outcomes, began.elapsed()), (2, 2 * COMMIT_DELAY + 2 * ONE_WAY));
     }
 
     #[tokio::test(start_paused = true)]
