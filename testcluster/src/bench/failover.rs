@@ -74,11 +74,18 @@ async fn change_leader(
         Change::Freeze => cluster.thaw(&leader).await?,
         Change::Transfer => {}
     }
-    while !client.peers().await?.iter().all(|peer| peer.reachable) {
-        if began.elapsed() > TIMEOUT {
-            return Err(Error::failed(format!("{leader} has not returned within {} s", TIMEOUT.as_secs())));
+    wait_for_managers(client, TIMEOUT).await?;
+    Ok(gap)
+}
+
+/// Waits until the leader reaches all managers.
+pub(super) async fn wait_for_managers(client: &Client, timeout: Duration) -> Result<(), Error> {
+    let began = Instant::now();
+    while let Some(absent) = client.peers().await?.into_iter().find(|peer| !peer.reachable) {
+        if began.elapsed() > timeout {
+            return Err(Error::failed(format!("{} has not returned within {} s", absent.name, timeout.as_secs())));
         }
         sleep(SETTLE_TIME / 10).await;
     }
-    Ok(gap)
+    Ok(())
 }

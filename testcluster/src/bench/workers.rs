@@ -1,4 +1,4 @@
-//! Benchmarks of a cluster with thousands of hollow workers: it grows, gets its tasks, rests, loses its leader, and loses tasks and
+//! Benchmarks of a cluster with thousands of hollow workers: it grows, gets its tasks, rests, loses its leaders, and loses tasks and
 //! workers.
 
 use std::time::Duration;
@@ -9,13 +9,16 @@ use tokio::time::{Instant, sleep};
 use super::control::{CLIENTS, cpu_seconds, largest_rss_mib};
 use super::plot::Chart;
 use super::write_load::WriteLoad;
-use super::{Baseline, Bound, Figure, Scale, ms};
+use super::{Baseline, Bound, Figure, Scale, failover, ms};
 use crate::cli::supervisor::SupervisedCluster;
 use crate::hollow::{self, Churn, HollowWorkers};
 use crate::{Client, Error, Recorder};
 
 const PART: &str = "scale";
 const PER_SERVICE: u32 = 1_000;
+const FAILOVERS: usize = 3;
+const WRITERS: usize = 6;
+const WRITES_PER_S: f64 = 60.0;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -38,6 +41,15 @@ struct CpuTime {
     harness: f64,
 }
 
+/// The times after a leader was killed.
+#[derive(Debug)]
+struct Failover {
+    to_write: Duration,
+    to_leases: Duration,
+    /// The longest time without an accepted write between the two.
+    later_gap: Duration,
+}
+
 fn tasks_in(status: &v1::Status, state: &str) -> u32 {
     status.tasks.get(state).copied().unwrap_or(0)
 }
@@ -55,7 +67,8 @@ pub(super) async fn run(
     run.submit().await?;
     run.rest().await?;
     run.add("elections without a failure", (client.status().await?.term - term) as f64, "", Bound::AtMost(0.0));
-    run.kill_leader().await?;
+    run.list_tasks().await?;
+    run.kill_leaders().await?;
     run.add("leases lost", run.hollow.lost_leases() as f64, "", Bound::AtMost(0.0));
     run.add("tasks started again", run.hollow.started_tasks() as f64 - f64::from(scale.tasks), "", Bound::AtMost(0.0));
     run.churn().await?;
@@ -189,24 +202,46 @@ impl Run<'_> {
         Ok(())
     }
 
-    async fn kill_leader(&mut self) -> Result<(), Error> {
-        let (leader, recorder) = (self.client.status().await?.leader, Recorder::start(self.client, 6, 60.0));
+    async fn list_tasks(&mut self) -> Result<(), Error> {
+        let recorder = Recorder::start(self.client, WRITERS, WRITES_PER_S);
         let listed = recorder.first_write_after(Instant::now(), TIMEOUT).await?;
         self.client.tasks(false).await?;
         self.add("all tasks listed: longest write gap", ms(recorder.longest_gap(listed)), "ms", Bound::None);
+        super::finish(recorder).await
+    }
+
+    async fn kill_leaders(&mut self) -> Result<(), Error> {
+        let mut failovers = Vec::new();
+        for _ in 0..FAILOVERS {
+            failovers.push(self.kill_leader().await?);
+        }
+        let longest = |time: fn(&Failover) -> Duration| failovers.iter().map(time).max().unwrap_or_default();
+        let what = format!("leader killed: to next accepted write, longest of {FAILOVERS}");
+        self.add(&what, ms(longest(|it| it.to_write)), "ms", Bound::AtMost(2_000.0));
+        self.add("leader killed: to all leases renewed", longest(|it| it.to_leases).as_secs_f64(), "s", Bound::None);
+        self.add("longest write gap until then", ms(longest(|it| it.later_gap)), "ms", Bound::None);
+        Ok(())
+    }
+
+    /// Returns when the killed manager takes part again.
+    async fn kill_leader(&self) -> Result<Failover, Error> {
+        let (leader, recorder) =
+            (self.client.status().await?.leader, Recorder::start(self.client, WRITERS, WRITES_PER_S));
+        recorder.first_write_after(Instant::now(), TIMEOUT).await?;
         let killed = Instant::now();
         self.supervised.cluster.kill(&leader, false).await?;
         let accepted = recorder.first_write_after(Instant::now(), TIMEOUT).await?;
-        self.add("leader killed: to next accepted write", ms(accepted - killed), "ms", Bound::AtMost(2_000.0));
-        self.add(
-            "leader killed: to all leases renewed",
-            self.wait_for_sessions(killed, self.scale.workers).await?,
-            "s",
-            Bound::None,
-        );
-        self.add("longest write gap until then", ms(recorder.longest_gap(accepted)), "ms", Bound::None);
+        self.wait_for_sessions(killed, self.scale.workers).await?;
+        let failover = Failover {
+            to_write: accepted - killed,
+            to_leases: killed.elapsed(),
+            later_gap: recorder.longest_gap(accepted),
+        };
+        eprintln!("{leader} killed: {failover:?}");
         super::finish(recorder).await?;
-        self.supervised.cluster.start(&leader).await
+        self.supervised.cluster.start(&leader).await?;
+        failover::wait_for_managers(self.client, TIMEOUT).await?;
+        Ok(failover)
     }
 
     async fn churn(&mut self) -> Result<(), Error> {
