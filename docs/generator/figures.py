@@ -34,6 +34,9 @@ RUNS = {
     "cluster": "bench --runtime docker --seconds 5 --repeat 9 --plot docs/benchmarks",
     "worker-kill": "drill worker-kill --runtime docker --repeat 5",
     "leader-and-worker": "drill leader-and-worker --runtime docker --repeat 5",
+    "slow-links": "drill slow-links --runtime process --seconds 600",
+    "slow-disks": "drill slow-disks --runtime process --seconds 600",
+    "load": "drill load --runtime process --seconds 600",
     "scale": "bench scale --workers 10000 --tasks 1000000 --seconds 5 --plot docs/benchmarks",
 }
 # Run, measure, description, and the target of the median in ms.
@@ -41,6 +44,13 @@ LOST_WORKER = [
     ("worker-kill", "replaced (keep)", "a worker and its containers: `keep` tasks", 3000),
     ("worker-kill", "replaced (stop)", "the same: `stop` tasks", 3000),
     ("leader-and-worker", "replaced (stop)", "also the leader: `stop` tasks", 4000),
+]
+SLOW = [
+    ("slow-links", "write gap at a round trip of 300 ms", "round trips of 300 ms", 3000),
+    ("slow-links", "write gap of a leadership transfer", "the same, leadership transferred", 1500),
+    ("slow-links", "write gap after SIGKILL", "the same, leader killed", 3000),
+    ("slow-disks", "write gap at an fsync of 200 ms", "fsyncs of 200 ms", 3000),
+    ("load", "write gap", "stress-ng on all cores and the disk", 3000),
 ]
 
 Result = dict[str, Any]
@@ -126,14 +136,14 @@ def benchmark(name: str) -> str:
     return f"{method(name)}\n\n{table(['what', 'measured', 'baseline, same run', 'ratio', 'target'], rows)}"
 
 
-def lost_worker() -> str:
+def drills(heading: str, measures: list[tuple[str, str, str, int]]) -> str:
     rows = []
-    for name, measured, what, target_ms in LOST_WORKER:
+    for name, measured, what, target_ms in measures:
         found = Run.load(name).find("name", measured)
         target = verdict(f"≤ {target_ms} ms", found["p50_ms"] <= target_ms)
         rows.append([what, amount(found["p50_ms"], "ms"), amount(found["max_ms"], "ms"), target])
-    names = dict.fromkeys(name for name, *_ in LOST_WORKER)
-    return f"{method(*names)}\n\n{table(['killed', 'median', 'maximum', 'target'], rows)}"
+    names = dict.fromkeys(name for name, *_ in measures)
+    return f"{method(*names)}\n\n{table([heading, 'median', 'maximum', 'target'], rows)}"
 
 
 def headlines() -> str:
@@ -157,7 +167,11 @@ def headlines() -> str:
 
 
 def fill(block: re.Match[str]) -> str:
-    special = {"lost-worker": lost_worker, "headlines": headlines}.get(block[2])
+    special = {
+        "lost-worker": lambda: drills("killed", LOST_WORKER),
+        "slow": lambda: drills("longest write gap", SLOW),
+        "headlines": headlines,
+    }.get(block[2])
     return f"{block[1]}{special() if special else benchmark(block[2])}\n\n{block[3]}"
 
 

@@ -18,6 +18,7 @@ pub use load_thread::LoadThread;
 pub use stranger::send_unauthenticated_requests;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -29,6 +30,7 @@ use crate::observe::liveness;
 
 /// Memory that all unauthenticated clients together, or one worker, may occupy in a manager.
 pub const MAX_GROWTH_KIB: u64 = 64 << 10;
+const STEP_S: u64 = 60;
 
 pub(super) async fn run(ctx: &mut DrillContext, drill: Drill) -> Result<Measurements, Error> {
     match drill {
@@ -50,8 +52,7 @@ pub(super) fn target_ms(drill: Drill, measure: &str) -> Option<f64> {
     match (drill, measure) {
         (Drill::ThinLinks, "write gap") => Some(2_000.0),
         (Drill::BusyLeader, _) if measure.starts_with("write gap") => Some(200.0),
-        // An election takes about 1 s on such links, and two candidates often split the votes of the first ones.
-        (Drill::SlowLinks, _) if measure.contains("leader") => Some(10_000.0),
+        (Drill::SlowLinks, _) if measure.contains("transfer") => Some(1_500.0),
         _ if measure.contains("write gap") => Some(3_000.0),
         _ if measure.ends_with("to healthy") => Some(30_000.0),
         _ => None,
@@ -83,6 +84,12 @@ impl Period {
 }
 
 impl DrillContext {
+    /// The duration of one step towards a limit. `--seconds` prolongs only the step at the limit.
+    fn step_duration(&self, is_limit: bool) -> Duration {
+        let wanted = self.failure_duration(STEP_S);
+        if is_limit { wanted } else { wanted.min(Duration::from_secs(STEP_S)) }
+    }
+
     /// Waits until the cluster is healthy after a disturbance. Returns the elapsed time in ms.
     async fn measure_recovery(&mut self) -> Result<f64, Error> {
         let ended = Instant::now();

@@ -9,7 +9,8 @@ use crate::drill::context::DrillContext;
 use crate::drill::report::Measurements;
 use crate::observe::recorder::Recorder;
 
-const LENGTH_S: u64 = 60;
+/// The longest supported fsync.
+const LONGEST_MS: u64 = 200;
 const WRITERS: usize = 64;
 /// Write rate of all writers together. On a slow disk each writer waits for responses most of the time.
 const WRITES_PER_S: f64 = 640.0;
@@ -19,7 +20,7 @@ const STEPS: [(u64, &str); 4] = [
     (20, "write gap at an fsync of 20 ms"),
     (50, "write gap at an fsync of 50 ms"),
     (100, "write gap at an fsync of 100 ms"),
-    (200, "write gap at an fsync of 200 ms"),
+    (LONGEST_MS, "write gap at an fsync of 200 ms"),
 ];
 
 pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
@@ -31,7 +32,7 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
         ctx.control().slow_disks(&managers, Duration::from_millis(fsync_ms)).await?;
         ctx.timeline.record(format!("{what}, {WRITERS} writers"));
         let writers = Recorder::start(ctx.client(), WRITERS, WRITES_PER_S);
-        tokio::time::sleep(ctx.failure_duration(LENGTH_S)).await;
+        tokio::time::sleep(ctx.step_duration(fsync_ms == LONGEST_MS)).await;
         let gap_ms = period.end(ctx).await;
         ctx.control().heal().await?;
         ctx.timeline.record("removed the disk delays");

@@ -10,8 +10,6 @@ use crate::drill::context::DrillContext;
 use crate::drill::report::Measurements;
 use crate::drill::topology::OnDisconnect;
 
-const LENGTH_S: u64 = 60;
-
 /// The longest supported round trip.
 const LONGEST_MS: u64 = 300;
 /// Round-trip times in ms, and the name of each measurement.
@@ -31,7 +29,7 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
         let shape = Shape { delay_ms: round_trip_ms / 2, ..Shape::default() };
         ctx.control().shape(&managers, &managers, shape).await?;
         ctx.timeline.record(&what);
-        tokio::time::sleep(ctx.failure_duration(LENGTH_S)).await;
+        tokio::time::sleep(ctx.step_duration(round_trip_ms == LONGEST_MS)).await;
         measured.push((measure, period.end(ctx).await?));
         if round_trip_ms == LONGEST_MS {
             measured.extend(change_leader(ctx).await?);
