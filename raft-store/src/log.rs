@@ -320,16 +320,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         let permit = self.reserve_request().await?;
-        let (done, written) = oneshot::channel();
-        {
-            let mut tail = self.inner.tail.lock();
-            let from = next_index(tail.purged);
-            if from > upto.index() {
-                return Ok(());
-            }
+        let mut tail = self.inner.tail.lock();
+        let from = next_index(tail.purged);
+        if from <= upto.index() {
             tail.purge(upto);
-            permit.send(WriteRequest::Purge { from, upto, done });
+            // Not awaited: Raft would answer no heartbeat until earlier entries are synced. The next append reports a failure.
+            permit.send(WriteRequest::Purge { from, upto });
         }
-        Ok(written.await.map_err(|_| Error::WriterEnded)??)
+        Ok(())
     }
 }

@@ -102,6 +102,11 @@ impl LogStore {
         LogEnds { purged: tail.purged.as_ref().map(EntryId::of), last: tail.last.as_ref().map(EntryId::of) }
     }
 
+    /// The size of the current snapshot; 0 if there is none. Unlike [`Self::stats`], it does not wait for the database's lock.
+    pub fn snapshot_bytes(&self) -> u64 {
+        self.inner.snapshots.current().map_or(0, |file| file.len_bytes())
+    }
+
     /// Returns the current statistics.
     pub fn stats(&self) -> StoreStats {
         let db = &*self.inner.db;
@@ -119,7 +124,7 @@ impl LogStore {
             running_compactions: family_property(db, Family::Rows, properties::NUM_RUNNING_COMPACTIONS),
             background_errors: family_property(db, Family::Rows, properties::BACKGROUND_ERRORS),
             is_write_stopped: family_property(db, Family::Rows, properties::IS_WRITE_STOPPED) > 0,
-            snapshot_bytes: self.inner.snapshots.current().map_or(0, |file| file.len_bytes()),
+            snapshot_bytes: self.snapshot_bytes(),
         }
     }
 }

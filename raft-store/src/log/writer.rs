@@ -59,7 +59,6 @@ pub(super) enum WriteRequest {
     Purge {
         from: u64,
         upto: LogId,
-        done: CompletionSender,
     },
     Committed(LogId),
 }
@@ -166,10 +165,9 @@ impl GroupCommit {
                 self.written_end = Some(from);
                 self.completions.push(Completion::Done(done));
             }
-            WriteRequest::Purge { from, upto, done } => {
+            WriteRequest::Purge { from, upto } => {
                 db::put_meta(&mut self.batch, db::PURGED, &upto);
                 self.delete(from, upto.index().saturating_add(1));
-                self.completions.push(Completion::Done(done));
             }
             WriteRequest::Committed(id) => self.committed = Some(id),
         }

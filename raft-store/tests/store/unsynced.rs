@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::common::disk::{MemoryDisk, Tables, storage};
-use crate::common::{KeyValueMachine, options, put};
+use crate::common::{KeyValueMachine, log_id, options, put};
 use futures::FutureExt;
 use goat_raft_store::{LogStore, TypeConfig};
 use openraft::alias::VoteOf;
@@ -62,6 +62,22 @@ async fn nothing_is_acknowledged_before_it_is_synced() {
     assert!(saving.as_mut().now_or_never().is_none(), "the vote is acknowledged before its write ends");
     disk.commit_permits.add_permits(1);
     saving.await.unwrap();
+}
+
+#[tokio::test]
+async fn a_purge_waits_for_no_sync_and_is_durable_with_the_next_one() {
+    let disk = MemoryDisk::with_tables(Tables::default(), 0);
+    let (mut log, _dir) = open(&disk);
+    let entries = vec![put(1, 0, "key=first"), put(1, 1, "key=second")];
+    log.append(entries.clone(), IOFlushed::noop()).await.unwrap();
+    disk.commits_started.acquire().await.unwrap().forget();
+    let purged = log.purge(log_id(1, 0)).now_or_never();
+    disk.commit_permits.add_permits(3);
+    purged.expect("Raft answers no heartbeat while it waits").unwrap();
+
+    log.save_vote(&VoteOf::<TypeConfig>::new(1, 1)).await.unwrap();
+    let (mut found, _dir) = after_power_loss(&disk);
+    assert_eq!(found.try_get_log_entries(0..).await.unwrap(), entries[1..]);
 }
 
 #[tokio::test]

@@ -44,7 +44,7 @@ fn is_snapshot_due(raft: &Raft, store: &LogStore, entries: u64) -> bool {
     let is_outgrown = |bytes| {
         bytes <= SMALL_SNAPSHOT_BYTES || (store.size_bytes() > bytes && store.start_of_last(bytes) > Some(included))
     };
-    applied.saturating_sub(included) >= entries && is_outgrown(store.stats().snapshot_bytes)
+    applied.saturating_sub(included) >= entries && is_outgrown(store.snapshot_bytes())
 }
 
 /// Takes snapshots when they are due.
