@@ -116,44 +116,41 @@ mod tests {
 
     use super::*;
 
+    /// Makes a request at each of these times (ms). Returns when the batch of each began (ms), and its size.
+    async fn batches(
+        overlaps: usize,
+        times_ms: impl Iterator<Item = u64>,
+        answer_time: Duration,
+    ) -> Vec<(u128, usize)> {
+        let coalescer = Arc::new(Coalescer { overlaps: Semaphore::new(overlaps), ..Coalescer::default() });
+        let (tasks, start) = (TaskSet::new("test"), Instant::now());
+        let call = async |(number, at_ms)| {
+            sleep(Duration::from_millis(at_ms)).await;
+            let send = move |batch: Vec<usize>| async move {
+                let began_ms = start.elapsed().as_millis();
+                sleep(answer_time).await;
+                batch.iter().map(|number| (*number, (began_ms, batch.len()))).collect()
+            };
+            let (answered, batch) = coalescer.call(&tasks, number, send).await.expect("it is answered");
+            assert_eq!(answered, number);
+            batch
+        };
+        join_all(times_ms.enumerate().map(call)).await
+    }
+
     #[tokio::test(start_paused = true)]
     async fn requests_join_only_batches_that_have_not_begun() {
-        let (coalescer, tasks) = (Arc::new(Coalescer::default()), TaskSet::new("test"));
-        let call = async |number: usize| {
-            sleep(PIPELINE_AFTER / 2 * u32::from(number > 0)).await;
-            let send = |batch: Vec<usize>| async move {
-                sleep(10 * PIPELINE_AFTER).await;
-                batch.iter().map(|number| (*number, batch.len())).collect()
-            };
-            let (answered, size) = coalescer.call(&tasks, number, send).await.expect("it is answered");
-            assert_eq!(answered, number);
-            size
-        };
-        let mut sizes = join_all((0..MAX_REQUESTS + 3).map(call)).await;
+        let times_ms = (0..MAX_REQUESTS + 3).map(|number| u64::from(number > 0));
+        let batches = batches(0, times_ms, 10 * PIPELINE_AFTER).await;
+        let mut sizes: Vec<_> = batches.into_iter().map(|(_, size)| size).collect();
         sizes.sort_unstable();
         assert_eq!(sizes[..4], [1, 2, 2, MAX_REQUESTS]);
     }
 
-    /// Makes a request each millisecond, with three batches in flight. Returns when the batch of each began (ms).
-    async fn beginnings_ms(answered_after_ms: u64) -> Vec<u128> {
-        let coalescer = Arc::new(Coalescer { overlaps: Semaphore::new(2), ..Coalescer::default() });
-        let (tasks, start) = (TaskSet::new("test"), Instant::now());
-        let call = async |at_ms| {
-            sleep(Duration::from_millis(at_ms)).await;
-            let send = move |batch: Vec<()>| async move {
-                let began_ms = start.elapsed().as_millis();
-                sleep(Duration::from_millis(answered_after_ms)).await;
-                vec![began_ms; batch.len()]
-            };
-            coalescer.call(&tasks, (), send).await.expect("it is answered")
-        };
-        join_all((0..5).map(call)).await
-    }
-
     #[tokio::test(start_paused = true)]
     async fn batches_overlap_up_to_their_number() {
-        assert_eq!(beginnings_ms(10).await, [0, 1, 2, 10, 10]);
-        let late_ms = 2 + PIPELINE_AFTER.as_millis();
-        assert_eq!(beginnings_ms(1_000).await, [0, 1, 2, late_ms, late_ms]);
+        let then_at = |late_ms| [(0, 1), (1, 1), (2, 1), (late_ms, 2), (late_ms, 2)];
+        assert_eq!(batches(2, 0..5, Duration::from_millis(10)).await, then_at(10));
+        assert_eq!(batches(2, 0..5, 10 * PIPELINE_AFTER).await, then_at(2 + PIPELINE_AFTER.as_millis()));
     }
 }

@@ -257,11 +257,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn entries_do_not_wait_for_the_answer_to_such_a_report() {
-        let report = stream::iter([Request { entries: Vec::new(), ..request(1) }]);
-        let entries = stream::once(Box::pin(sleep(2 * COMMIT_DELAY))).map(|()| request(1));
+        let (mut follower, (requests, input)) = (Follower::default(), futures::channel::mpsc::unbounded());
+        let mut outcomes = send_appends(&mut follower, input);
+        requests.unbounded_send(Request { entries: Vec::new(), ..request(1) }).expect("it is open");
+        timeout(2 * COMMIT_DELAY, outcomes.next()).await.expect_err("the report is in flight");
         let began = Instant::now();
-        let outcomes = send_appends(&mut Follower::default(), report.chain(entries)).count().await;
-        assert_eq!((outcomes, began.elapsed()), (2, 2 * COMMIT_DELAY + 2 * ONE_WAY));
+        requests.unbounded_send(request(1)).expect("it is open");
+        assert_eq!((outcomes.take(2).count().await, began.elapsed()), (2, 2 * ONE_WAY));
     }
 
     #[tokio::test(start_paused = true)]
