@@ -9,6 +9,7 @@ use super::leader_change::{Change, SETTLE_TIME, WRITERS, WRITES_PER_S};
 use super::plot::Chart;
 use super::{Baseline, Bound, Figure, median, ms};
 use crate::cli::supervisor::SupervisedCluster;
+use crate::patience::Patience;
 use crate::{Client, Error, Recorder};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -80,12 +81,9 @@ async fn change_leader(
 
 /// Waits until the leader reaches all managers.
 pub(super) async fn wait_for_managers(client: &Client, timeout: Duration) -> Result<(), Error> {
-    let began = Instant::now();
+    let patience = Patience::new(timeout, SETTLE_TIME / 10);
     while let Some(absent) = client.peers().await?.into_iter().find(|peer| !peer.reachable) {
-        if began.elapsed() > timeout {
-            return Err(Error::failed(format!("{} has not returned within {} s", absent.name, timeout.as_secs())));
-        }
-        sleep(SETTLE_TIME / 10).await;
+        patience.pause(format!("{} has not returned within {} s", absent.name, timeout.as_secs())).await?;
     }
     Ok(())
 }
