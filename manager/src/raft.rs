@@ -315,7 +315,7 @@ impl Group {
     }
 
     /// Returns the leader as soon as `is_wanted` accepts it; never if Raft has stopped before. Unlike a wait for
-    /// [`Self::metrics`], it does not wake for entries and heartbeats.
+    /// [`Self::metrics`], it does not ask again for entries and heartbeats.
     pub async fn wait_for_leader(&self, is_wanted: impl Fn(Option<&Leader>) -> bool) -> Option<Leader> {
         let mut roles = RoleWatch::new(self.raft());
         let mut metrics = self.metrics();
