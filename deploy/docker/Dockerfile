@@ -4,7 +4,7 @@
 #     docker build -f deploy/docker/Dockerfile --build-arg PACKAGE=goat-manager -t goat-manager target/deb
 #
 # The build context (target/deb) must contain packages of only one version. BASE must be the Debian release on which the packages were
-# built. To create a base image without a registry:
+# built, or a newer one. To create a base image without a registry:
 #     debootstrap --variant=minbase bookworm ROOT && tar -C ROOT -c . | docker import - my-debian
 #
 # A manager stores all data in /var/lib/goat/manager. This must be a volume that belongs to the user goat, as a new volume does:

@@ -3,6 +3,10 @@
 use std::env;
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
+
+/// RocksDB, and the libraries that it needs. Only some builds of it use `uring`.
+const STATIC_LIBRARIES: [&str; 8] = ["rocksdb", "snappy", "bz2", "lz4", "zstd", "z", "uring", "stdc++"];
 
 /// Functions that the crate `rocksdb` 0.20.1 binds, and that at least one supported release of RocksDB lacks or
 /// declares with other parameters: name, and number of parameters that the crate passes. The store calls none of them.
@@ -37,10 +41,37 @@ fn main() {
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR")).join("bindings.rs");
     bindings.write_to_file(out).expect("OUT_DIR is writable");
 
-    if let Some(dir) = variable("ROCKSDB_LIB_DIR") {
+    let dir = variable("ROCKSDB_LIB_DIR");
+    if let Some(dir) = &dir {
         println!("cargo:rustc-link-search=native={dir}");
     }
-    println!("cargo:rustc-link-lib=dylib=rocksdb");
+    // Optimised programs go to other machines. Tests link faster with the shared library.
+    let is_portable = env::var("PROFILE").is_ok_and(|it| it == "release") && env::var("OPT_LEVEL").is_ok_and(|it| it != "0");
+    if is_portable && dir.is_none() && find_archive("rocksdb").is_some() {
+        link_statically();
+    } else {
+        println!("cargo:rustc-link-lib=dylib=rocksdb");
+    }
+}
+
+/// Returns the directory in which the C compiler finds a static library.
+fn find_archive(name: &str) -> Option<PathBuf> {
+    let output = Command::new("cc").arg(format!("-print-file-name=lib{name}.a")).output().ok()?;
+    let path = PathBuf::from(String::from_utf8(output.stdout).ok()?.trim());
+    Some(path.parent().filter(|dir| dir.is_absolute())?.to_owned())
+}
+
+fn link_statically() {
+    for name in STATIC_LIBRARIES {
+        match find_archive(name) {
+            Some(dir) => {
+                println!("cargo:rustc-link-search=native={}", dir.display());
+                println!("cargo:rustc-link-lib=static:-bundle={name}");
+            }
+            None if name == "uring" => {}
+            None => panic!("lib{name}.a is missing; install librocksdb-dev and g++, or set ROCKSDB_LIB_DIR"),
+        }
+    }
 }
 
 fn variable(name: &str) -> Option<String> {

@@ -11,6 +11,10 @@ pub fn now_ms() -> u64 {
 
 /// A monotonic clock that includes suspend (CLOCK_BOOTTIME, ms), for leases.
 pub fn boot_ms() -> u64 {
+    // Only goatctl runs on other systems, and it has no lease.
+    #[cfg(not(target_os = "linux"))]
+    let now = clock_gettime(ClockId::CLOCK_MONOTONIC).expect("POSIX has CLOCK_MONOTONIC");
+    #[cfg(target_os = "linux")]
     let now = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("Linux has CLOCK_BOOTTIME");
     now.tv_sec() as u64 * 1_000 + now.tv_nsec() as u64 / 1_000_000
 }

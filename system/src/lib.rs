@@ -26,3 +26,6 @@ pub mod private_socket;
 pub mod size;
 pub mod stall;
 pub mod task_set;
+
+/// The text of `--version`, as in `0.2.0 (6d4cfd95)`.
+pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("GOAT_ORIGIN"), ")");

@@ -20,7 +20,7 @@ pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
     protocol: &str,
 ) -> io::Result<TlsStream<S>> {
     let builder = ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
+        .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(io::Error::other)?;
     let mut config =
         builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate)).with_no_client_auth();
