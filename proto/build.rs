@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use prost::Message;
 
-const FILES: [&str; 12] = [
+const FILES: [&str; 13] = [
     "goat/v1/types.proto",
     "goat/v1/control.proto",
     "goat/v1/dispatcher.proto",
@@ -16,6 +16,7 @@ const FILES: [&str; 12] = [
     "goat/v1/networks.proto",
     "goat/v1/presence.proto",
     "goat/v1/raft.proto",
+    "goat/v1/routes.proto",
     "goat/v1/stacks.proto",
 ];
 
@@ -28,7 +29,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     std::fs::write(out.join("spec_messages.rs"), spec_messages()?)?;
     std::fs::write(out.join("container_fields.rs"), container_fields()?)?;
-    tonic_prost_build::configure().bytes(".").skip_debug([".goat.v1.RegistryLogin"]).compile_fds(descriptors)?;
+    tonic_prost_build::configure()
+        .bytes(".")
+        .skip_debug([".goat.v1.RegistryLogin", ".goat.v1.PemCertificate"])
+        .compile_fds(descriptors)?;
     Ok(())
 }
 

@@ -14,6 +14,7 @@ use crate::model::network::{TaskAddress, WireGuardPeer};
 use crate::model::template::Values;
 use crate::model::{
     Driver, EndpointMode, Network, Node, NodeId, NodeState, Port, Protocol, ServiceId, ServiceSpec, Task, TaskId,
+    Version,
 };
 use crate::state::{AddressRow, State};
 
@@ -95,6 +96,9 @@ pub struct Endpoint {
     /// The names of this task alone, as in Swarm: its name, its host name, and the short id of its container.
     #[serde(default)]
     pub names: Vec<String>,
+    /// The version of the task's spec, which selects the ports of its [routes](crate::sites); 0 without routes.
+    #[serde(default)]
+    pub routed_version: Version,
 }
 
 /// Returns the entry for an address.
@@ -152,6 +156,7 @@ fn endpoint(state: &State, network: &Network, id: TaskId) -> Option<Endpoint> {
         is_traffic_local: network.is_ingress() && spec.routing.is_traffic_local,
         is_process: spec.driver == Driver::Process,
         names: if network.is_ingress() { Vec::new() } else { names_of(state, task, spec) },
+        routed_version: if spec.routing.routes.is_empty() { Version(0) } else { task.spec_version },
     })
 }
 

@@ -12,6 +12,8 @@
 //! lease            when a worker's tasks may be moved /
 //! assignments      which assignments the leader sends to a worker
 //! endpoints        which names and addresses a worker knows in its networks
+//! sites            which routes and certificates a worker serves
+//! certificate_orders  which certificates the leader orders
 //! agent            which tasks a worker starts and stops, and which reports it sends
 //! membership       the next change of Raft's membership towards the managers' rows
 //! isolation        whether a worker is isolated or all managers are down
@@ -30,6 +32,7 @@ pub mod agent;
 pub mod archive;
 pub mod assignments;
 pub mod capacity;
+pub mod certificate_orders;
 pub mod check;
 pub mod codec;
 pub mod endpoints;
@@ -46,5 +49,6 @@ pub mod rebalance;
 pub mod schedule;
 pub mod scheduler;
 pub mod service_restore;
+pub mod sites;
 pub mod spec_diff;
 pub mod state;

@@ -1,5 +1,6 @@
 //! The domain's values: ids, specs, resources, tasks, nodes. Which value may follow which is decided in `state`.
 
+pub mod certificate;
 pub mod container;
 pub mod docker_names;
 pub mod failure_reason;
@@ -16,6 +17,7 @@ pub mod placement;
 pub mod pushed_image;
 mod resources;
 pub mod revision;
+pub mod route;
 pub mod security;
 pub mod setting;
 pub mod spec;
@@ -45,6 +47,7 @@ pub use placement::{Comparison, Constraint, Placement, Strategy};
 pub use pushed_image::{ImageChange, PushedImage};
 pub use resources::Resources;
 pub use revision::{ChangeNote, MAX_MESSAGE_BYTES, MAX_REVISION_SPEC_BYTES, MAX_REVISIONS, Revision, UpdateState};
+pub use route::Route;
 pub use security::{Authority, JoinRole, JoinSecrets, Secret};
 pub use setting::Setting;
 pub use spec::{

@@ -7,6 +7,7 @@ mod actions;
 mod address_plan;
 mod addresses;
 mod apply;
+mod certificates;
 pub mod change;
 mod clients;
 mod cluster;
@@ -31,6 +32,7 @@ mod restore_services;
 mod revisions;
 mod revocations;
 mod rivals;
+mod routes;
 mod rows;
 mod runs;
 mod security;
@@ -49,6 +51,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{FIRST_FORMAT, SECOND_RELEASE_FORMAT, Versioned, is_default};
 use crate::lease::scale::LeaseScale;
+use crate::model::certificate::Certificate;
+use crate::model::route::RouteSettings;
 use crate::model::{
     ClusterId, FileKind, KeyRing, Manager, Node, NodeId, PushedImage, RequestId, Resources, ServiceId, ServiceSpec,
     StoredFile, Task, TaskId, TaskState, Version,
@@ -178,6 +182,9 @@ pub struct State {
     volumes: Volumes,
     /// By digest.
     images: BTreeMap<String, PushedImage>,
+    route_settings: RouteSettings,
+    /// By name.
+    certificates: BTreeMap<String, Certificate>,
     address_plan: AddressPlan,
     requests: Requests,
     index: Indexes,

@@ -2,9 +2,11 @@
 
 mod cluster;
 mod container;
+mod machine;
 pub(crate) mod man;
 mod network;
 mod node;
+mod route;
 mod service;
 mod stack;
 
@@ -22,13 +24,15 @@ use crate::values;
 
 pub use cluster::{
     CaCommand, ClientCommand, ClusterCommand, ContextCommand, JoinRole, ManagerCommand, OperatorCommand, RaftCommand,
-    RestoreSafety, SnapshotCommand,
+    RestoreSafety, SettingsFlags, SnapshotCommand,
 };
 pub use container::{
     AutolockCommand, ExecArgs, FileCommand, ImageCommand, KeyCommand, LogFlags, RegistryCommand, VolumeCommand,
 };
+pub use machine::{InstallFlags, MachineCommand, MachineRole, ProgramFlags, SshFlags};
 pub use network::{CreateNetworkArgs, NetworkCommand};
 pub use node::NodeCommand;
+pub use route::{CertificateCommand, RouteCommand};
 pub use service::{JobCommand, ServiceCommand};
 pub use stack::{ApplyArgs, ExportDockerArgs, ImportCommand, ImportSwarmArgs, ResolveImages, StackCommand};
 
@@ -37,7 +41,7 @@ const EXIT_CODES: &str = "Exit codes: 0 success, 1 failure, 2 invalid usage, 3 n
 
 /// Command-line client of the GOAT container orchestrator
 #[derive(Debug, Parser)]
-#[command(name = "goatctl", version, after_help = EXIT_CODES, max_term_width = 110)]
+#[command(name = "goatctl", version = goat_system::VERSION, after_help = EXIT_CODES, max_term_width = 110)]
 pub struct Cli {
     #[command(flatten)]
     pub globals: Globals,
@@ -89,6 +93,9 @@ pub enum Command {
     /// Manage networks: services reach each other by name, on any node
     #[command(subcommand, visible_alias = "net")]
     Network(NetworkCommand),
+    /// Manage routes: HTTP and HTTPS on every node, with certificates
+    #[command(subcommand)]
+    Route(RouteCommand),
     /// Manage the images that the cluster stores itself, without a registry
     #[command(subcommand)]
     Image(ImageCommand),
@@ -109,6 +116,9 @@ pub enum Command {
         #[command(flatten)]
         wait: ConvergeFlags,
     },
+    /// Set up, list, upgrade and remove machines over SSH
+    #[command(subcommand)]
+    Machine(MachineCommand),
     /// Manage worker nodes
     #[command(subcommand)]
     Node(NodeCommand),

@@ -23,10 +23,11 @@ use goat_proto::v1::exec_client::ExecClient;
 use goat_proto::v1::files_client::FilesClient;
 use goat_proto::v1::identity_client::IdentityClient;
 use goat_proto::v1::images_client::ImagesClient;
+use goat_proto::v1::routes_client::RoutesClient;
 use goat_proto::v1::stacks_client::StacksClient;
 use goat_proto::v1::{
-    ExecInput, ExecOutput, ListNodesReply, ListNodesRequest, ListServicesReply, ListServicesRequest, ListTasksReply,
-    ListTasksRequest,
+    ExecInput, ExecOutput, ListCertificatesReply, ListNodesReply, ListNodesRequest, ListRoutesReply, ListRoutesRequest,
+    ListServicesReply, ListServicesRequest, ListTasksReply, ListTasksRequest,
 };
 use goat_system::backoff::Backoff;
 use goat_tls::Transport;
@@ -76,12 +77,12 @@ enum AttemptError {
 
 /// Requests all pages and collects their rows in the first reply.
 macro_rules! all_pages {
-    ($client:ident, $request:ident, $call:ident, $rows:ident) => {{
+    ($client:ident.$service:ident, $request:ident, $call:ident, $rows:ident) => {{
         let mut request = $request;
-        let mut all = $client.unary(request.clone(), async |control, request| control.$call(request).await).await?;
+        let mut all = $client.$service(request.clone(), async |control, request| control.$call(request).await).await?;
         while !all.next.is_empty() {
             request.page = std::mem::take(&mut all.next);
-            let more = $client.unary(request.clone(), async |control, request| control.$call(request).await).await?;
+            let more = $client.$service(request.clone(), async |control, request| control.$call(request).await).await?;
             all.$rows.extend(more.$rows);
             all.next = more.next;
         }
@@ -289,7 +290,7 @@ impl Client {
     }
 
     pub async fn list_tasks(&self, request: ListTasksRequest) -> Result<ListTasksReply, Failure> {
-        all_pages!(self, request, list_tasks, tasks)
+        all_pages!(self.unary, request, list_tasks, tasks)
     }
 
     /// Like [`Client::list_tasks`], but returns `None` if the service does not exist.
@@ -303,11 +304,21 @@ impl Client {
     }
 
     pub async fn list_services(&self, request: ListServicesRequest) -> Result<ListServicesReply, Failure> {
-        all_pages!(self, request, list_services, services)
+        all_pages!(self.unary, request, list_services, services)
     }
 
     pub async fn list_nodes(&self, request: ListNodesRequest) -> Result<ListNodesReply, Failure> {
-        all_pages!(self, request, list_nodes, nodes)
+        all_pages!(self.unary, request, list_nodes, nodes)
+    }
+
+    pub async fn list_routes(&self) -> Result<ListRoutesReply, Failure> {
+        let request = ListRoutesRequest::default();
+        all_pages!(self.routes, request, list_routes, hosts)
+    }
+
+    pub async fn list_certificates(&self) -> Result<ListCertificatesReply, Failure> {
+        let request = ListRoutesRequest::default();
+        all_pages!(self.routes, request, list_certificates, certificates)
     }
 
     /// Like [`Client::unary`], for the service that manages certificates and tokens.
@@ -342,6 +353,18 @@ impl Client {
     {
         self.try_managers(self.timeout, async |channel, left| {
             call(&mut ImagesClient::new(channel), build_request(request.clone(), Some(left))).await
+        })
+        .await
+    }
+
+    /// Like [`Client::unary`], for the service that lists routes and stores certificates.
+    pub async fn routes<R, T, F>(&self, request: R, call: F) -> Result<T, Failure>
+    where
+        R: Clone,
+        F: AsyncFn(&mut RoutesClient<Channel>, Request<R>) -> Result<Response<T>, Status>,
+    {
+        self.try_managers(self.timeout, async |channel, left| {
+            call(&mut RoutesClient::new(channel), build_request(request.clone(), Some(left))).await
         })
         .await
     }

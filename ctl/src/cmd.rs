@@ -19,6 +19,7 @@ mod import;
 pub mod job;
 mod keys;
 mod last_output;
+mod machine;
 pub mod manager;
 mod network;
 pub mod node;
@@ -29,6 +30,7 @@ mod registry;
 pub mod removal;
 pub mod restore;
 pub mod revisions;
+mod route;
 mod run_args;
 pub mod service;
 mod service_logs;
@@ -70,6 +72,7 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
     let command = match cli.command {
         Command::Completion { shell } => return completion(&out, shell),
         Command::Man { dir } => return man(&dir),
+        Command::Machine(command) => return machine::run(command, cli.globals, out).await,
         Command::Operator(OperatorCommand::Snapshot(SnapshotCommand::Inspect { file })) => {
             return snapshot::inspect(&out, &file);
         }
@@ -116,6 +119,7 @@ async fn run_asking(context: &CommandContext, command: Command, credentials: Opt
         Command::Cp { source, destination } => copy::copy(context, &source, &destination).await,
         Command::Stats { service, node } => stats::stats(context, service, node).await,
         Command::Network(command) => network::run(context, command).await,
+        Command::Route(command) => route::run(context, command).await,
         Command::Volume(command) => volume::run(context, command).await,
         Command::Image(command) => image::run(context, command).await,
         Command::Registry(command) => registry::run(context, command).await,
@@ -128,7 +132,7 @@ async fn run_asking(context: &CommandContext, command: Command, credentials: Opt
         Command::Status(read) => status::status(context, &read).await,
         Command::Events(events) => events::events(context, events).await,
         Command::Version { .. } => status::versions(context).await,
-        Command::Completion { .. } | Command::Man { .. } | Command::Import(_) => {
+        Command::Completion { .. } | Command::Man { .. } | Command::Import(_) | Command::Machine(_) => {
             unreachable!("handled without a manager")
         }
     }
@@ -232,10 +236,7 @@ async fn run_cluster(context: &CommandContext, command: ClusterCommand, file: Op
         ClusterCommand::Leave { name, role, deadline, force, wait } => {
             cluster::leave(context, name, role, node::Drain { deadline, force, is_leaving: true }, &wait).await
         }
-        ClusterCommand::Settings { auto_rebalance, allow_privileged, share_docker_api } => {
-            cluster::settings(context, goat_proto::v1::Settings { auto_rebalance, allow_privileged, share_docker_api })
-                .await
-        }
+        ClusterCommand::Settings(flags) => cluster::settings(context, flags).await,
         ClusterCommand::Keys(command) => keys::run(context, command).await,
         ClusterCommand::Upgrade => cluster::upgrade(context).await,
     }

@@ -205,6 +205,7 @@ fn read_stack(root: &Field<'_>, project: &Project, target: &Target, implicit: Im
     let mut read: Vec<_> = drafts.into_iter().chain(hooks).filter_map(service::finish).collect();
     read.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
     dependencies::check(&services, &read);
+    relations::check_routes(&services, &read);
     relations::place_together(&mut read, &context);
     let inactive =
         inactive.iter().filter(|_| context.follows_compose()).map(|(key, _)| service_name(stack, key)).collect();

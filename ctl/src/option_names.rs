@@ -55,6 +55,7 @@ const OPTIONS: &[(&str, &str)] = &[
     ("constraints", "--constraint"),
     ("mounts", "--mount"),
     ("ports", "--publish"),
+    ("routes", "--route"),
     ("endpoint_mode", "--endpoint-mode"),
     ("env", "--env"),
     ("name", "--name"),

@@ -37,7 +37,7 @@ const MAX_STEM_CHARS: usize = 40;
 // `-h` shows only the most common of the command's options up to here; `--help` shows all.
 #[command(mut_args(|arg| {
     let common = [
-        "name", "image", "message", "replicas", "env", "publish", "mount", "constraint", "network", "secret",
+        "name", "image", "message", "replicas", "env", "publish", "route", "mount", "network", "secret",
         "update_order", "health_http",
     ];
     let is_shown = arg.is_positional() || common.contains(&arg.get_id().as_str());
@@ -74,6 +74,12 @@ pub struct SpecFlags {
     /// published=80,target=8080,mode=ingress answers on every node; can be repeated. An update replaces all ports
     #[arg(short, long, value_name = "[IP:]HOST:CONTAINER[/udp]", value_parser = ports::parse)]
     pub publish: Vec<ports::Ports>,
+    /// Serve a port of the tasks over HTTP and HTTPS on every node
+    ///
+    /// With http:// in front, the route gets neither a certificate nor a redirect. Can be repeated. An update replaces all
+    /// routes
+    #[arg(long, value_name = "HOST[/PATH]=PORT", value_parser = values::route)]
+    pub route: Vec<v1::Route>,
     /// Mount an absolute path of the node, or a volume; can be repeated. Docker's type=...,source=...,target=... also
     /// allows memory (type=tmpfs) and drivers of volumes, and consistency=shared lets several tasks write
     /// the same data. An update replaces all mounts
@@ -153,6 +159,7 @@ impl SpecFlags {
         spec.env.extend(self.env);
         spec.labels.extend(self.label);
         set_list(&mut spec.ports, ports::flatten(&self.publish));
+        set_list(&mut spec.routes, self.route);
         set_list(&mut spec.mounts, self.mount);
         let reservations = spec.reservations.get_or_insert_default();
         set(&mut reservations.cpu_millis, self.cpu);

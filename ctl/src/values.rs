@@ -137,6 +137,11 @@ pub fn constraint(text: &str) -> Result<v1::Constraint, String> {
     }
 }
 
+/// Parses `[http://]HOST[/PATH]=PORT`.
+pub fn route(text: &str) -> Result<v1::Route, String> {
+    text.parse::<goat_core::model::Route>().map(Into::into)
+}
+
 /// Parses `spread=LABEL` and returns the label.
 pub fn placement_pref(text: &str) -> Result<String, String> {
     match text.split_once('=') {

@@ -19,6 +19,7 @@ mod peers;
 pub mod ping;
 mod refusal_status;
 pub mod registries;
+pub mod routes;
 mod service_warnings;
 pub(crate) mod services;
 mod snapshot;

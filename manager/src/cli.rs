@@ -28,7 +28,7 @@ const EXIT_REJECTED: u8 = 3;
 
 /// A manager of a GOAT cluster: replicates the cluster's state and, while it leads, decides
 #[derive(Debug, Parser)]
-#[command(name = "goat-manager", version, max_term_width = 100)]
+#[command(name = "goat-manager", version = goat_system::VERSION, max_term_width = 100)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

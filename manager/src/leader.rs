@@ -6,6 +6,7 @@
 //! A follower that hangs does not stop the cluster. Its state machine may also be busy for long, with a snapshot from the
 //! leader.
 
+pub(crate) mod acme;
 pub mod dispatcher;
 #[cfg(debug_assertions)]
 mod format_probe;
@@ -78,6 +79,7 @@ fn start(
     duties.spawn_duty(Duty::Planner, planner::run(group.clone(), panics.clone(), sessions.meters().clone()));
     duties.spawn("rebalancer", planner::rebalance(group.clone()));
     duties.spawn("image copies", images::run(group.clone()));
+    duties.spawn("certificate orders", acme::run(group.clone(), sessions.clone()));
     #[cfg(debug_assertions)]
     if goat_core::codec::newest_format() == goat_core::codec::NEXT_FORMAT {
         duties.spawn("rehearsal", format_probe::run(group.clone()));

@@ -12,6 +12,9 @@ const SHOWN_FOR_MS: u64 = 30_000;
 /// Maximum number of problems that one manager keeps. Further ones are only logged.
 const MAX_PROBLEMS: usize = 16;
 
+/// The beginning of the problem of a node's HTTP proxy.
+pub const PROXY_PROBLEM: &str = "the HTTP proxy of ";
+
 /// The problems that this manager has noticed.
 #[derive(Debug, Default)]
 pub struct Problems {

@@ -3,12 +3,14 @@
 //! | module | purpose |
 //! | --- | --- |
 //! | [`issue`] | signs certificates with the authority in the replicated state |
+//! | `data_keys` | encrypts and decrypts the contents of files |
 //! | [`gate`] | defines which role may call which method |
 //! | [`join_rate_limit`] | limits attempts with wrong join secrets |
 //! | [`certificate_renewal`] | renews this manager's own certificate, also for each step of a rotation |
 //! | [`revocation`] | closes the connections of removed members and revoked clients |
 //! | [`rotation`] | on the leader: advances a rotation when every member has followed |
 
+pub(crate) mod data_keys;
 pub mod gate;
 pub mod issue;
 pub mod join_rate_limit;

@@ -17,6 +17,7 @@ use goat_proto::v1::images_server::ImagesServer;
 use goat_proto::v1::networks_server::NetworksServer;
 use goat_proto::v1::presence_server::PresenceServer;
 use goat_proto::v1::raft_server::RaftServer;
+use goat_proto::v1::routes_server::RoutesServer;
 use goat_proto::v1::stacks_server::StacksServer;
 use goat_raft_store::Storage;
 use goat_system::notify as systemd;
@@ -34,6 +35,7 @@ use crate::api::files::{Files, MAX_FILE_REQUEST_BYTES};
 use crate::api::images::{Images, MAX_IMAGE_REQUEST_BYTES};
 use crate::api::networks::{MAX_NETWORK_REQUEST_BYTES, Networks};
 use crate::api::ping::PingService;
+use crate::api::routes::MAX_ROUTE_REQUEST_BYTES;
 use crate::api::stacks::Stacks;
 use crate::api::{Control, MAX_REQUEST_BYTES, connections};
 use crate::cluster::identity::Identity;
@@ -53,7 +55,7 @@ use crate::raft::service::Service;
 use crate::raft::transport::peers::Peers;
 use crate::raft::{Error, Group, ManagerIdentity, membership};
 use crate::security::gate::GateLayer;
-use crate::{backup, docker_api, inject, leader, security};
+use crate::{api, backup, docker_api, inject, leader, security};
 
 /// The request, the vote and the first commit of the new leader: three round trips of up to 300 ms and fsyncs of up to
 /// 200 ms.
@@ -262,21 +264,19 @@ fn routes(services: Services, docker: docker_api::Backend, stop: &CancellationTo
         NetworksServer::new(Networks::new(group_cell.clone())).max_decoding_message_size(MAX_NETWORK_REQUEST_BYTES);
     let exec = ExecServer::new(Exec::new(group_cell.clone(), services.sessions.clone(), stop.clone()))
         .max_decoding_message_size(MAX_EXEC_MESSAGE_BYTES);
-    let control = ControlServer::new(Control::new(
-        group_cell.clone(),
-        services.sessions,
-        services.events,
-        services.debug,
-        stop.clone(),
-    ))
-    .max_decoding_message_size(MAX_REQUEST_BYTES)
-    .max_encoding_message_size(MAX_MESSAGE_BYTES);
+    let control = Control::new(group_cell.clone(), services.sessions, services.events, services.debug, stop.clone());
+    let routes =
+        RoutesServer::new(api::routes::Routes(control.clone())).max_decoding_message_size(MAX_ROUTE_REQUEST_BYTES);
+    let control = ControlServer::new(control)
+        .max_decoding_message_size(MAX_REQUEST_BYTES)
+        .max_encoding_message_size(MAX_MESSAGE_BYTES);
     Routes::new(raft)
         .add_service(dispatcher)
         .add_service(presence)
         .add_service(identity)
         .add_service(files)
         .add_service(networks)
+        .add_service(routes)
         .add_service(
             ImagesServer::new(Images::new(group_cell.clone())).max_decoding_message_size(MAX_IMAGE_REQUEST_BYTES),
         )

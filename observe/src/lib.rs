@@ -15,6 +15,7 @@
 pub mod http;
 pub mod log_buffer;
 pub mod metric;
+#[cfg(target_os = "linux")]
 pub mod process;
 pub mod traces;
 

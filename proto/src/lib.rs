@@ -19,6 +19,13 @@ pub mod v1 {
             f.debug_struct("RegistryLogin").field("username", &self.username).finish_non_exhaustive()
         }
     }
+
+    /// Does not show the key.
+    impl std::fmt::Debug for PemCertificate {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.debug_struct("PemCertificate").finish_non_exhaustive()
+        }
+    }
 }
 
 /// Metadata key of an error: the caller was removed from the cluster, and its tasks are no longer needed.

@@ -14,6 +14,7 @@
 //! | `handshake_thread` | a separate thread for handshakes, so that they do not delay open connections |
 //! | `expired_client` | accepts workers whose certificate has expired |
 //! | [`sealing`] | encryption of data for storage |
+//! | [`server_certificate`] | the certificates of routes |
 //! | [`network`] | the network below: TCP, or a simulated one |
 //!
 //! A certificate names a role and an id, not a host: every manager's TLS server name is `manager.goat`. So addresses
@@ -30,6 +31,7 @@ mod expired_client;
 mod handshake_thread;
 pub mod network;
 pub mod sealing;
+pub mod server_certificate;
 mod stream;
 pub mod subject;
 pub mod token;
@@ -59,6 +61,8 @@ pub enum Error {
     Exposed { path: std::path::PathBuf, mode: u32 },
     #[error("the private key does not belong to the certificate of {certificate}: restore the file, or join again")]
     KeyMismatch { certificate: String },
+    #[error("the key does not belong to the certificate for {host}: give the key for which it was issued")]
+    ForeignKey { host: String },
     #[error("cannot create a certificate: {0}")]
     Make(String),
     #[error("TLS: {0}")]

@@ -141,15 +141,21 @@ pub async fn run(config: Config, supervisor: PathBuf, stop: CancellationToken) -
     start_session(deps);
     let removed = Error::Removed { node: node_id, dir: config.data_dir };
     let outcome = wait_for_end(&stop, (&node_removed, removed), &tasks).await;
-    shut_down(outcome, &tasks, &fence).await
+    shut_down(outcome, &tasks, &fence, &identity).await
 }
 
-async fn shut_down(outcome: Result<(), Error>, tasks: &TaskSet, fence: &FenceList) -> Result<(), Error> {
+async fn shut_down(
+    outcome: Result<(), Error>,
+    tasks: &TaskSet,
+    fence: &FenceList,
+    identity: &Identity,
+) -> Result<(), Error> {
     info!("goat-worker is stopping; its tasks keep running");
     tasks.stop(STOP_TIMEOUT).await;
     if let Err(Error::Removed { node, .. }) = outcome {
         fence.end_exemptions();
         api_socket::remove(node);
+        network::routes::remove(identity);
     }
     outcome
 }

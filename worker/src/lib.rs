@@ -11,7 +11,7 @@
 //! observability      metrics, health endpoints, status for systemd
 //! session            the session with the leader: register, receive assignments, send reports and heartbeats
 //! reconciler         starts, supervises and stops tasks according to the assignments and the lease
-//! network            networks across nodes: bridges, tunnel, rules, DNS
+//! network            networks across nodes: bridges, tunnel, rules, DNS; routes
 //! task_files         a task's secrets and configs, and the socket with the cluster's Docker API
 //! health             health checks of tasks
 //! fence              the watchdog, a process that kills leased tasks when the lease expires

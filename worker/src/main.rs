@@ -31,7 +31,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Runs containers and processes for a GOAT cluster.
 #[derive(Debug, Parser)]
-#[command(name = "goat-worker", version, about, max_term_width = 110)]
+#[command(name = "goat-worker", version = goat_system::VERSION, about, max_term_width = 110)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -87,6 +87,9 @@ enum Command {
     /// Answer DNS queries on these gateways when the agent that started this process has ended
     #[command(hide = true)]
     DnsStandby { dir: PathBuf, node: NodeId, gateways: Vec<Ipv4Addr> },
+    /// Serve routes from the files in a directory, while the file OWNER exists
+    #[command(hide = true)]
+    Proxy { dir: PathBuf, owner: PathBuf },
     /// Keep the socket on standard input open while its file exists
     #[command(hide = true)]
     KeepSocket { path: PathBuf },
@@ -154,6 +157,7 @@ fn main() -> ExitCode {
         Command::DnsStandby { dir, node, gateways } => {
             exit_code(standby::run(&dir, node, &gateways).map_err(anyhow::Error::from))
         }
+        Command::Proxy { dir, owner } => exit_code(goat_proxy::run(&dir, &owner).map_err(anyhow::Error::from)),
         Command::Join { managers, data_dir, token, bind_source } => {
             exit_code(join(&managers, &data_dir, &token, bind_source))
         }

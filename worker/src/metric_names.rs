@@ -69,6 +69,25 @@ pub const TASK_RECEIVED: Metric =
 pub const TASK_SENT: Metric =
     Metric::counter("goat_task_sent_bytes_total", OF_TASK, "Bytes that a running container has sent");
 
+pub const HTTP_RESPONSES: Metric = Metric::counter(
+    "goat_worker_http_responses_total",
+    &["service", "class"],
+    "Responses of the HTTP proxy, from 1xx to 5xx; the service is empty for requests without a route",
+);
+pub const HTTP_SECONDS: Metric = Metric::counter(
+    "goat_worker_http_response_seconds_total",
+    &["service"],
+    "Time from the heads of requests to the ends of their responses",
+);
+pub const HTTP_CONNECTIONS: Metric =
+    Metric::gauge("goat_worker_http_connections", &[], "Open connections of clients to the HTTP proxy");
+pub const HTTP_FAILURES: Metric = Metric::counter(
+    "goat_worker_http_failures_total",
+    &["kind"],
+    "Failures in the HTTP proxy: attempt (the request was tried again), handshake (of TLS), log-line (not written)",
+);
+pub const HTTP_PROBLEMS: Metric =
+    Metric::gauge("goat_worker_http_problems", &[], "Ports and certificates that the HTTP proxy cannot serve");
 pub const NETWORKS: Metric =
     Metric::gauge("goat_worker_networks", &["state"], "Networks in which this worker has a slice: ready, unavailable");
 pub const ENDPOINTS: Metric = Metric::gauge(
@@ -126,6 +145,11 @@ pub const ALL: &[Metric] = &[
     CONDITION,
     DISK_FREE,
     IMAGES,
+    HTTP_RESPONSES,
+    HTTP_SECONDS,
+    HTTP_CONNECTIONS,
+    HTTP_FAILURES,
+    HTTP_PROBLEMS,
     NETWORKS,
     ENDPOINTS,
     UNREACHABLE_NODES,

@@ -8,6 +8,7 @@
 //!              │       │    ├─► Docker networks            one for each bridge
 //!              ▼       │    ├─► names ─► dns, standby      on the gateway of each bridge
 //!    networks.json     │    ├─► proxy                      ingress ports in user space
+//!                      │    ├─► routes                     the table of the HTTP proxy
 //!                      │    └─► peers::server              reports the own tasks to other nodes
 //!   other nodes ─► peers
 //! ```
@@ -20,6 +21,7 @@ pub(crate) mod machine;
 mod metrics;
 mod peers;
 pub(crate) mod plan;
+pub(crate) mod routes;
 #[cfg(test)]
 mod tests;
 
@@ -175,6 +177,7 @@ pub struct Networks {
     port_problems: Arc<Mutex<BTreeMap<u16, String>>>,
     running: Arc<Mutex<BTreeMap<TaskId, RunningTask>>>,
     meters: Arc<metrics::Meters>,
+    pub(crate) routes: routes::Routes,
 }
 
 impl Networks {

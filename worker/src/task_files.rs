@@ -26,7 +26,7 @@ use crate::manager_connector::{CurrentSession, ManagerConnector};
 use crate::persistence::identity::Identity;
 use crate::runtime::{Error, ObservedTask};
 use crate::task::StartRequest;
-use crate::task::files::{API_DIR, MEMORY, NODE_DIR, check_private, dir_of, node_dir, with_private_dir};
+use crate::task::files::{API_DIR, MEMORY, NODE_DIR, PROXY_DIR, check_private, dir_of, node_dir, with_private_dir};
 
 /// Tasks whose files are fetched at the same time.
 const MAX_FETCHES: usize = 4;
@@ -179,7 +179,9 @@ impl TaskFiles {
         let root = node_dir(self.node);
         for entry in check_private(&root).and_then(|()| fs::read_dir(&root)).into_iter().flatten().flatten() {
             let task = entry.file_name().to_str().and_then(|name| name.parse().ok());
-            if !task.is_some_and(|task| tasks.contains(&task)) && entry.file_name() != API_DIR {
+            if !task.is_some_and(|task| tasks.contains(&task))
+                && ![API_DIR, PROXY_DIR].iter().any(|kept| entry.file_name() == *kept)
+            {
                 remove_dir(&entry.path());
             }
         }

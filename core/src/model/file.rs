@@ -31,6 +31,8 @@ pub enum FileKind {
     Config,
     /// A login, named after its registry or repository. Nodes get it to pull the image of a task. It can be replaced.
     Registry,
+    /// A private key for the [certificates](super::certificate) of routes. No user and no task gets it.
+    TlsKey,
 }
 
 impl FileKind {
@@ -39,6 +41,7 @@ impl FileKind {
             Self::Secret => "secret",
             Self::Config => "config",
             Self::Registry => "registry login",
+            Self::TlsKey => "TLS key",
         }
     }
 }

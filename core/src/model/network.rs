@@ -19,7 +19,7 @@ use std::ops::RangeInclusive;
 pub use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
-use super::{Driver, NetworkAttachment, Port, ServiceSpec};
+use super::{Driver, NetworkAttachment, Port, Protocol, Route, ServiceSpec};
 use crate::codec::is_default;
 
 pub use node::{WireGuardPeer, tunnel_address_of};
@@ -203,6 +203,8 @@ pub struct Routing {
     /// Whether a node sends the connections of the ingress ports only to its own tasks, which then see the client's address.
     #[serde(skip_serializing_if = "is_default")]
     pub is_traffic_local: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub routes: Vec<Route>,
 }
 
 /// The addresses to which the name of a service resolves.
@@ -224,8 +226,13 @@ impl ServiceSpec {
 
     /// Returns the networks of the cluster in which each task needs an address. [`INGRESS`] comes last.
     pub fn cluster_networks(&self) -> impl Iterator<Item = &str> {
-        let ingress = (!self.routing.ingress_ports.is_empty()).then_some(INGRESS);
+        let ingress = self.uses_ingress().then_some(INGRESS);
         self.attachments().map(|attachment| attachment.name.as_str()).chain(ingress)
+    }
+
+    /// Whether the service has an ingress port or a route.
+    pub fn uses_ingress(&self) -> bool {
+        !self.routing.ingress_ports.is_empty() || !self.routing.routes.is_empty()
     }
 
     pub fn uses_cluster_networks(&self) -> bool {
@@ -237,12 +244,20 @@ impl ServiceSpec {
         self.ports.iter().chain(&self.routing.ingress_ports)
     }
 
-    /// Returns the ports that each task occupies on its node. A process listens there on the targets of its ingress ports.
+    /// Returns the ports that each task occupies on its node. A process listens there on the targets of its ingress ports
+    /// and routes.
     pub fn host_ports(&self) -> Vec<Port> {
         let mut ports = self.ports.clone();
-        for port in self.routing.ingress_ports.iter().filter(|_| self.driver == Driver::Process) {
+        let of_route = |route: &Route| Port {
+            host_port: route.port,
+            container_port: route.port,
+            protocol: Protocol::Tcp,
+            host_ip: None,
+        };
+        let targets = self.routing.ingress_ports.iter().copied().chain(self.routing.routes.iter().map(of_route));
+        for port in targets.filter(|_| self.driver == Driver::Process) {
             if !ports.iter().any(|other| (other.host_port, other.protocol) == (port.container_port, port.protocol)) {
-                ports.push(Port { host_port: port.container_port, ..*port });
+                ports.push(Port { host_port: port.container_port, ..port });
             }
         }
         ports

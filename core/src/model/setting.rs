@@ -47,4 +47,5 @@ settings! {
     OnDisconnect = on_disconnect,
     Update = update,
     Rollback = rollback,
+    Routes = routing.routes,
 }

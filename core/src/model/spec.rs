@@ -141,6 +141,7 @@ impl ServiceSpec {
         self.container.format() >= crate::codec::SAFETY_FORMAT
             || self.container.joined_services().next().is_some()
             || self.pushed_digest().is_some()
+            || !self.routing.routes.is_empty()
             || self.files.iter().any(|file| file.is_archive)
     }
 

@@ -7,6 +7,7 @@ mod mounts;
 mod network;
 pub mod node;
 mod policies;
+pub mod routes;
 pub mod routing;
 mod submitted;
 mod surprises;
@@ -76,6 +77,7 @@ pub fn validate(spec: &ServiceSpec) -> Result<(), Invalid> {
     validate_env(spec)?;
     validate_ports(spec)?;
     routing::validate(spec)?;
+    routes::validate(spec)?;
     mounts::validate(spec)?;
     validate_restart(spec)?;
     validate_job(spec)?;

@@ -7,6 +7,7 @@ use super::apply::{Apply, ApplyResult};
 use super::command::{Answer, Refusal};
 use super::{State, nodes};
 use crate::codec::{SAFETY_FORMAT, SECOND_RELEASE_FORMAT, is_default};
+use crate::model::route::RouteSettingsChange;
 use crate::model::{ClusterId, Version};
 
 const MAX_FREEZE_MS: u64 = 24 * 3_600_000;
@@ -40,13 +41,15 @@ pub struct Settings {
 }
 
 /// A change of [`Settings`]. `None` keeps a value.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SettingsChange {
     pub auto_rebalance: Option<bool>,
     pub allow_privileged: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub share_docker_api: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub routes: Option<Box<RouteSettingsChange>>,
 }
 
 impl State {
@@ -57,7 +60,11 @@ impl State {
     }
 }
 
-pub(super) fn change_settings(apply: &mut Apply<'_>, change: SettingsChange) -> ApplyResult {
+pub(super) fn change_settings(apply: &mut Apply<'_>, change: &SettingsChange) -> ApplyResult {
+    if let Some(change) = &change.routes {
+        super::routes::change_settings(apply, change)?;
+        super::certificates::drop_unused_account(apply);
+    }
     let settings = &mut apply.state.meta.settings;
     settings.auto_rebalance = change.auto_rebalance.unwrap_or(settings.auto_rebalance);
     settings.allow_privileged = change.allow_privileged.unwrap_or(settings.allow_privileged);

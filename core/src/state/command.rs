@@ -197,6 +197,7 @@ pub enum Action {
     ChangeNetworks(crate::model::network::NetworkChange),
     ChangeImages(crate::model::ImageChange),
     ChangeSettings(super::SettingsChange),
+    ChangeCertificates(crate::model::certificate::CertificateChange),
     /// Replaces the newest task of a slot at once, also if it waits after failures, was given up or was stopped by a user.
     RestartTask {
         id: TaskId,

@@ -50,7 +50,7 @@ impl Versioned for KeyRing {
 
 impl Versioned for StoredFile {
     fn format(&self) -> u8 {
-        SECOND_RELEASE_FORMAT
+        if self.kind == FileKind::TlsKey { SAFETY_FORMAT } else { SECOND_RELEASE_FORMAT }
     }
 }
 
@@ -141,7 +141,7 @@ fn validate_file(file: &StoredFile) -> Result<(), Refusal> {
     if is_login && !is_login_name(name) {
         return invalid("name", format!("{shown:?} is not of the form HOST[:PORT][/REPOSITORY]"));
     }
-    if !is_login && !is_file_name(name) {
+    if matches!(file.kind, FileKind::Secret | FileKind::Config) && !is_file_name(name) {
         return invalid(
             "name",
             format!("{shown:?} is not 1 to 64 of a-z, A-Z, 0-9, -, _ and ., or does not begin with a letter or digit"),
@@ -168,9 +168,9 @@ fn create_file(apply: &mut Apply<'_>, file: &StoredFile) -> ApplyResult {
         );
         return Err(Refusal::Impossible { what });
     }
-    let files = &apply.state.files.by_name;
-    let total: u64 = files.values().map(|file| file.size_bytes).sum();
-    if files.len() >= MAX_FILES || total + file.size_bytes > MAX_FILES_BYTES {
+    let files = || apply.state.all_files().filter(|file| file.kind != FileKind::TlsKey);
+    let total: u64 = files().map(|file| file.size_bytes).sum();
+    if files().count() >= MAX_FILES || total + file.size_bytes > MAX_FILES_BYTES {
         let what = format!(
             "there can be {MAX_FILES} secrets and configs, with {MAX_FILES_BYTES} bytes together; remove unused ones"
         );
@@ -180,6 +180,25 @@ fn create_file(apply: &mut Apply<'_>, file: &StoredFile) -> ApplyResult {
     apply.changes.objects.push(change_of(&file, false));
     put_file(apply, file);
     Ok(Answer::Nothing)
+}
+
+/// Stores or replaces a private key of a certificate.
+pub(super) fn put_tls_key(apply: &mut Apply<'_>, name: &str, file: &StoredFile) -> Result<(), Refusal> {
+    if (file.kind, file.name.as_str()) != (FileKind::TlsKey, name) {
+        return Err(Refusal::Invalid { field: "key".into(), problem: format!("is not the TLS key {name}") });
+    }
+    validate_file(file)?;
+    check_generation(apply, file.key_generation)?;
+    put_file(apply, StoredFile { created_at_ms: apply.now_ms, ..file.clone() });
+    prune_keys(apply);
+    Ok(())
+}
+
+pub(super) fn delete_tls_key(apply: &mut Apply<'_>, name: &str) {
+    if apply.state.files.by_name.remove(&(FileKind::TlsKey, name.to_owned())).is_some() {
+        apply.delete(file_key(FileKind::TlsKey, name));
+        prune_keys(apply);
+    }
 }
 
 fn change_of(file: &StoredFile, is_removed: bool) -> ObjectChange {
@@ -212,8 +231,12 @@ pub(super) fn check_admission(apply: &Apply<'_>, spec: &ServiceSpec) -> Result<(
         return Err(Refusal::Invalid { field: "privileged".into(), problem: problem.into() });
     }
     super::networks::check_admission(apply.state, &[spec])?;
+    super::routes::check_admission(apply.state, &[spec])?;
     super::images::check_admission(apply.state, spec)?;
-    let missing = spec.files.iter().find(|file| apply.state.file(file.kind, &file.name).is_none());
+    let missing = spec
+        .files
+        .iter()
+        .find(|file| file.kind == FileKind::TlsKey || apply.state.file(file.kind, &file.name).is_none());
     let Some(file) = missing else { return Ok(()) };
     let (kind, name) = (file.kind, &file.name);
     let problem = format!("there is no {kind} named {name}; create it with `goatctl {kind} create {name} FILE`");

@@ -99,7 +99,10 @@ impl Versioned for Command {
             Action::ProbeFormat { .. } => NEXT_FORMAT,
             Action::ReportVolumes { .. } | Action::ConfirmLeases { .. } | Action::ChangeImages(_) => SAFETY_FORMAT,
             Action::ChangeFiles(FileChange::SetLabels { .. }) | Action::GiveUpUnleased { .. } => SAFETY_FORMAT,
-            Action::ChangeSettings(change) if change.share_docker_api.is_some() => SAFETY_FORMAT,
+            Action::ChangeSettings(change) if change.share_docker_api.is_some() || change.routes.is_some() => {
+                SAFETY_FORMAT
+            }
+            Action::ChangeCertificates(_) => SAFETY_FORMAT,
             Action::ChangeNetworks(_)
             | Action::ChangeSettings(_)
             | Action::ChangeFiles(_)

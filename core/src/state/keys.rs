@@ -15,10 +15,12 @@
 //! | `0b` service | the service's revisions |
 //! | `0c` service | the job's runs |
 //! | `0d` | the key that encrypts secrets and configs |
-//! | `0e` kind (1 byte), name | a secret or config, encrypted |
+//! | `0e` kind (1 byte), name | a secret, a config or the key of a certificate, encrypted |
 //! | `0f` node, name | a local volume |
 //! | `10` IPv4 address | a network, a virtual IP or a slice |
 //! | `11` digest | a pushed image |
+//! | `12` | the settings of routes, unless they are the defaults |
+//! | `13` name | a certificate with its order |
 //!
 //! Numbers are big-endian. Values are in [`crate::codec`]'s encoding.
 
@@ -42,6 +44,8 @@ pub(super) const FILE: u8 = 14;
 pub(super) const VOLUME: u8 = 15;
 pub(super) const ADDRESS: u8 = 16;
 pub(super) const IMAGE: u8 = 17;
+pub(super) const ROUTE_SETTINGS: u8 = 18;
+pub(super) const CERTIFICATE: u8 = 19;
 
 /// The table of a row, as far as other modules distinguish them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +65,7 @@ impl Table {
             TASK => Some(Self::Task),
             NODE => Some(Self::Node),
             META | OLD_SPEC | REQUEST | MANAGER | SECURITY | REVOKED | CLIENT | REVISIONS | RUNS | FILE_KEY | FILE
-            | VOLUME | ADDRESS | IMAGE => Some(Self::Other),
+            | VOLUME | ADDRESS | IMAGE | ROUTE_SETTINGS | CERTIFICATE => Some(Self::Other),
             _ => None,
         }
     }
@@ -154,4 +158,12 @@ pub(super) fn image_key(digest: &str) -> Vec<u8> {
 
 pub(super) fn security_key() -> Vec<u8> {
     vec![SECURITY]
+}
+
+pub(super) fn route_settings_key() -> Vec<u8> {
+    vec![ROUTE_SETTINGS]
+}
+
+pub(super) fn certificate_row_key(name: &str) -> Vec<u8> {
+    [&[CERTIFICATE], name.as_bytes()].concat()
 }

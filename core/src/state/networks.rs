@@ -149,15 +149,22 @@ fn remove_network(apply: &mut Apply<'_>, name: &str) -> ApplyResult {
     Ok(Answer::Nothing)
 }
 
-/// Returns the specs that tasks of a service run, or may run without a further request: the current one, earlier ones with
-/// live tasks, and the one that the failure of an unfinished update would restore.
+impl State {
+    /// Returns the specs that tasks of a service run, or may run without a further request, with their versions: earlier ones with
+    /// live tasks, the one that the failure of an unfinished update would restore, and last the current one.
+    pub fn active_specs<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = (Version, &'a ServiceSpec)> {
+        let id = service.id;
+        let is_unfinished = self.open_revision(id).is_some();
+        let fallback = self.previous_revision(id).filter(|_| is_unfinished).map(|revision| revision.spec_version);
+        let earlier = self.old_specs.range((id, Version(0))..=(id, Version(u64::MAX)));
+        let earlier = earlier.filter(move |(key, _)| Some(key.1) == fallback || self.index.live_tasks(**key) > 0);
+        earlier.map(|(key, spec)| (key.1, &**spec)).chain([(service.spec_version, &*service.spec)])
+    }
+}
+
+/// [`State::active_specs`] without their versions.
 pub(super) fn active_specs<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = &'a ServiceSpec> {
-    let id = service.id;
-    let is_unfinished = state.open_revision(id).is_some();
-    let fallback = state.previous_revision(id).filter(|_| is_unfinished).map(|revision| revision.spec_version);
-    let earlier = state.old_specs.range((id, Version(0))..=(id, Version(u64::MAX)));
-    let earlier = earlier.filter(move |(key, _)| Some(key.1) == fallback || state.index.live_tasks(**key) > 0);
-    earlier.map(|(_, spec)| &**spec).chain([&*service.spec])
+    state.active_specs(service).map(|(_, spec)| spec)
 }
 
 /// Refuses specs that cannot all be written: for a missing network, a lack of virtual IPs, or a conflict of ports.
@@ -232,7 +239,7 @@ fn default_ingress() -> NewNetwork {
 
 /// Creates the ingress network if the service needs it, and gives the service its virtual IPs.
 pub(super) fn on_service_written(apply: &mut Apply<'_>, service: &Service) {
-    if !service.spec.routing.ingress_ports.is_empty() && apply.state.address_plan.network(INGRESS).is_none() {
+    if service.spec.uses_ingress() && apply.state.address_plan.network(INGRESS).is_none() {
         // The admission of the spec has shown that this succeeds.
         let _ = create_network(apply, &default_ingress());
     }

@@ -21,6 +21,7 @@ pub(super) fn restore_services(apply: &mut Apply<'_>, changes: &[ServiceChange],
     }
     let specs: Vec<&ServiceSpec> = changes.iter().filter_map(|change| change.spec.as_deref()).collect();
     networks::check_admission(apply.state, &specs)?;
+    super::routes::check_admission(apply.state, &specs)?;
     for ServiceChange { id, spec, .. } in changes {
         match spec {
             Some(spec) if apply.state.service(*id).is_some() => revert_service(apply, *id, spec, note)?,

@@ -3,6 +3,7 @@
 //! A rollback starts a revision with the spec of an earlier one and the version of that spec, so that tasks which still
 //! run it are kept. Specs of earlier revisions are stored next to those that tasks refer to.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -12,6 +13,7 @@ use super::command::{Answer, Refusal};
 use super::keys::{old_spec_key, revisions_key};
 use super::{Service, State, files, networks, runs};
 use crate::codec::{self, SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned};
+use crate::model::network::Routing;
 use crate::model::revision::drop_oldest_revisions;
 use crate::model::validate::validate;
 use crate::model::{ChangeNote, Revision, ServiceId, ServiceSpec, Setting, Task, TaskState, UpdateState};
@@ -162,10 +164,18 @@ fn spec_after_rollback(state: &State, service: &Service, target: &Revision, rest
         for setting in Setting::ALL.iter().filter(|setting| !reverted.contains(setting)) {
             setting.copy(&service.spec, &mut spec);
         }
+        // The restored tasks may not listen on the ports of newer routes.
+        if route_ports(&spec) != route_ports(&whole) || !can_keep_tasks(&spec, &whole) {
+            Setting::Routes.copy(&whole, &mut spec);
+        }
         Some(spec).filter(|spec| validate(spec).is_ok())
     };
     // Settings of different times may contradict each other. The newer ones then win.
     reverting(&reverted).or_else(|| reverting(&[])).unwrap_or(whole)
+}
+
+fn route_ports(spec: &ServiceSpec) -> BTreeSet<u16> {
+    spec.routing.routes.iter().map(|route| route.port).collect()
 }
 
 /// Whether the history shows all tasks that a service has had, and none of them has worked.
@@ -254,6 +264,7 @@ fn with_settings_of(tasks: &ServiceSpec, settings: &ServiceSpec) -> ServiceSpec 
         on_disconnect: settings.on_disconnect,
         update: settings.update,
         rollback: settings.rollback,
+        routing: Routing { routes: settings.routing.routes.clone(), ..tasks.routing.clone() },
         ..tasks.clone()
     }
 }
@@ -274,5 +285,7 @@ impl Service {
 
 /// Whether tasks that run one spec can be kept when the service gets the other.
 pub fn can_keep_tasks(a: &ServiceSpec, b: &ServiceSpec) -> bool {
-    with_settings_of(a, b) == *b
+    // A task gets its address in the ingress network, and a process its ports, when it is placed.
+    let has_routes = |spec: &ServiceSpec| !spec.routing.routes.is_empty();
+    with_settings_of(a, b) == *b && has_routes(a) == has_routes(b) && a.host_ports() == b.host_ports()
 }

@@ -7,14 +7,16 @@ use serde::de::DeserializeOwned;
 
 use super::change::RowChange;
 use super::keys::{
-    ADDRESS, CLIENT, FILE, FILE_KEY, IMAGE, LoadError, MANAGER, META, NODE, OLD_SPEC, REQUEST, REVISIONS, REVOKED,
-    RUNS, SECURITY, SERVICE, TASK, VOLUME, address_key, file_key, file_key_key, image_key, manager_key, meta_key,
-    node_key, old_spec_key, request_key, revisions_key, runs_key, service_key, task_key, volume_key,
+    ADDRESS, CERTIFICATE, CLIENT, FILE, FILE_KEY, IMAGE, LoadError, MANAGER, META, NODE, OLD_SPEC, REQUEST, REVISIONS,
+    REVOKED, ROUTE_SETTINGS, RUNS, SECURITY, SERVICE, TASK, VOLUME, address_key, certificate_row_key, file_key,
+    file_key_key, image_key, manager_key, meta_key, node_key, old_spec_key, request_key, revisions_key,
+    route_settings_key, runs_key, service_key, task_key, volume_key,
 };
 use super::requests::CachedResponse;
 use super::revocations::revoked_row;
 use super::{Client, Meta, Service, State, clients, security};
 use crate::codec;
+use crate::model::certificate::Certificate;
 use crate::model::{Manager, Node, NodeId, PushedImage, RequestId, ServiceId, ServiceSpec, Version, Volume};
 
 fn parse_u64(bytes: &[u8]) -> Option<u64> {
@@ -51,6 +53,7 @@ impl State {
             nodes: self.nodes.clone(),
             files: self.files.clone(),
             images: self.images.clone(),
+            route_settings: self.route_settings.clone(),
             ..Self::default()
         };
         for (address, row) in self.address_plan.rows() {
@@ -92,6 +95,10 @@ impl State {
             Some((&(FILE_KEY | FILE), _)) => self.files.load(key, value)?,
             Some((&VOLUME, _)) => insert(&mut self.volumes.0, "volume row", value, Volume::key)?,
             Some((&IMAGE, _)) => insert(&mut self.images, "image row", value, |row: &PushedImage| row.digest.clone())?,
+            Some((&ROUTE_SETTINGS, [])) => self.route_settings = codec::decode("route settings row", value)?,
+            Some((&CERTIFICATE, _)) => {
+                insert(&mut self.certificates, "certificate row", value, |row: &Certificate| row.name.clone())?
+            }
             Some((&ADDRESS, &[a, b, c, d])) => self.load_address([a, b, c, d], value)?,
             Some((&SECURITY, [])) => self.security = Some(security::read(value)?),
             Some((&REQUEST, rest)) => {
@@ -161,6 +168,10 @@ impl State {
         rows.extend(volumes.map(|volume| row(volume_key(&volume.name, volume.node), codec::encode(volume))));
         rows.extend(self.address_plan.rows().map(|(address, value)| row(address_key(address), codec::encode(value))));
         rows.extend(self.images.values().map(|image| row(image_key(&image.digest), codec::encode(image))));
+        if !codec::is_default(&self.route_settings) {
+            rows.push(row(route_settings_key(), codec::encode(&self.route_settings)));
+        }
+        rows.extend(self.certificates().map(|found| row(certificate_row_key(&found.name), codec::encode(found))));
         rows.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         rows
     }

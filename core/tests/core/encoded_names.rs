@@ -9,6 +9,7 @@ mod file_samples;
 mod handover_samples;
 mod job_samples;
 mod later_samples;
+mod route_samples;
 mod samples;
 
 use std::fmt::Write as _;
@@ -146,6 +147,8 @@ fn actual() -> String {
     section(&mut out, "runs with fixed nodes after a restore", job_samples::restored_runs(), row);
     section(&mut out, "commands for pushed images", later_samples::image_actions(), command);
     section(&mut out, "row of a pushed image", later_samples::image_rows(), row);
+    section(&mut out, "commands for certificates", route_samples::actions(), command);
+    section(&mut out, "rows of routes and certificates", route_samples::rows(), row);
     out
 }
 

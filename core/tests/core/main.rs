@@ -37,6 +37,7 @@ mod revisions;
 mod revocations;
 mod rivals;
 mod rollbacks;
+mod routes;
 mod scaling_down;
 mod security;
 mod service_restore;

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Subcommand, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum};
 
 use super::WaitFlags;
+use super::route::RouteSettingsFlags;
 use crate::values;
 
 #[derive(Debug, Subcommand)]
@@ -41,17 +42,7 @@ pub enum ClusterCommand {
     #[command(flatten)]
     Keys(super::KeyCommand),
     /// Show the settings for all services, or change them
-    Settings {
-        /// Move tasks to emptier nodes, one at a time, unless their service has --auto-rebalance=false
-        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-        auto_rebalance: Option<bool>,
-        /// Accept services with --privileged or with namespaces of the host
-        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-        allow_privileged: Option<bool>,
-        /// Give tasks that mount Docker's socket on a node with the label goat.manager the cluster's API, with all rights
-        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-        share_docker_api: Option<bool>,
-    },
+    Settings(SettingsFlags),
     /// Enable the features of a new version, once all managers run it; cannot be undone
     ///
     /// After an upgrade of the managers, the cluster keeps using a data format that the previous version can read, so
@@ -311,4 +302,19 @@ pub enum RaftCommand {
         #[arg(long, value_name = "MANAGER", default_value = "", hide_default_value = true)]
         to: String,
     },
+}
+
+#[derive(Debug, Args)]
+pub struct SettingsFlags {
+    /// Move tasks to emptier nodes, one at a time, unless their service has --auto-rebalance=false
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub auto_rebalance: Option<bool>,
+    /// Accept services with --privileged or with namespaces of the host
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub allow_privileged: Option<bool>,
+    /// Give tasks that mount Docker's socket on a node with the label goat.manager the cluster's API, with all rights
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub share_docker_api: Option<bool>,
+    #[command(flatten)]
+    pub routes: RouteSettingsFlags,
 }

@@ -2,6 +2,7 @@
 //!
 //! `cluster leave`: removes a worker or a manager permanently.
 
+use std::path::Path;
 use std::time::Duration;
 
 use goat_proto::v1;
@@ -10,7 +11,7 @@ use serde_json::json;
 
 use super::manager::{self, ManagerRole};
 use super::{CommandContext, node, node_removal};
-use crate::cli::{JoinRole, WaitFlags};
+use crate::cli::{JoinRole, SettingsFlags, WaitFlags};
 use crate::client::new_request_id;
 use crate::exit::{Exit, Failure};
 use crate::output::{local_time, rfc3339};
@@ -105,23 +106,63 @@ async fn role_of(context: &CommandContext, name: &str, role: Option<JoinRole>) -
     }
 }
 
+fn given_settings(
+    SettingsFlags { auto_rebalance, allow_privileged, share_docker_api, routes }: SettingsFlags,
+) -> Result<v1::Settings, Failure> {
+    let read = |file: String| if file.is_empty() { Ok(file) } else { super::route::read_pem(Path::new(&file)) };
+    Ok(v1::Settings {
+        auto_rebalance,
+        allow_privileged,
+        share_docker_api,
+        acme_email: routes.acme_email,
+        acme_directory: routes.acme_directory,
+        acme_ca: routes.acme_ca.map(read).transpose()?,
+        http_port: routes.http_port.map(u32::from),
+        https_port: routes.https_port.map(u32::from),
+        trusted_proxies: routes.trusted_proxies,
+        access_log: routes.access_log,
+    })
+}
+
 /// Changes the given settings, and prints all of them.
-pub async fn settings(context: &CommandContext, given: v1::Settings) -> Result<(), Failure> {
-    let request = v1::ChangeSettingsRequest { request_id: new_request_id(), settings: Some(given) };
+pub async fn settings(context: &CommandContext, flags: SettingsFlags) -> Result<(), Failure> {
+    let given = given_settings(flags)?;
+    let request = v1::ChangeSettingsRequest { request_id: new_request_id(), settings: Some(given.clone()) };
     let now = context.client.unary(request, async |control, request| control.change_settings(request).await).await?;
     if given.share_docker_api.is_some() && now.share_docker_api.is_none() {
         return Err(Failure::failed("this manager does not know --share-docker-api").with_hint("upgrade the managers"));
+    }
+    let of_routes = v1::Settings { auto_rebalance: None, allow_privileged: None, share_docker_api: None, ..given };
+    if of_routes != v1::Settings::default() && now.http_port.is_none() {
+        return Err(
+            Failure::failed("this manager does not know the settings of routes").with_hint("upgrade the managers")
+        );
     }
     if context.out.is_json() {
         return context.out.json(&json!({
             "auto_rebalance": now.auto_rebalance(),
             "allow_privileged": now.allow_privileged(),
             "share_docker_api": now.share_docker_api(),
+            "acme_email": now.acme_email,
+            "acme_directory": now.acme_directory,
+            "acme_ca": now.acme_ca,
+            "http_port": now.http_port,
+            "https_port": now.https_port,
+            "trusted_proxies": now.trusted_proxies().split_terminator(',').collect::<Vec<_>>(),
+            "access_log": now.access_log(),
         }));
     }
+    let port = |port: Option<u32>| port.map(|port| port.to_string()).unwrap_or_default();
     context.out.page(&[
         ("auto-rebalance", now.auto_rebalance().to_string()),
         ("allow-privileged", now.allow_privileged().to_string()),
         ("share-docker-api", now.share_docker_api().to_string()),
+        ("acme-email", now.acme_email().into()),
+        ("acme-directory", now.acme_directory().into()),
+        ("acme-ca", if now.acme_ca().is_empty() { "" } else { "set" }.into()),
+        ("http-port", port(now.http_port)),
+        ("https-port", port(now.https_port)),
+        ("trusted-proxies", now.trusted_proxies().into()),
+        ("access-log", now.access_log().to_string()),
     ])
 }

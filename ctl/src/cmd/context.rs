@@ -76,7 +76,7 @@ fn save_context(
     Ok(SavedContext { addresses: addresses.0.iter().map(ToString::to_string).collect(), credentials })
 }
 
-fn check_name(name: &str) -> Result<(), Failure> {
+pub(super) fn check_name(name: &str) -> Result<(), Failure> {
     let is_fine = !name.is_empty()
         && name.len() <= 64
         && !name.starts_with('.')

@@ -129,7 +129,7 @@ async fn inspect(context: &CommandContext, kind: FileKind, name: String) -> Resu
     let found = list(context, kind).await?.into_iter().find(|file| file.name == name);
     let file = found.ok_or_else(|| Failure::failed(format!("there is no {kind} named {name}")))?;
     let content = match kind {
-        FileKind::Secret | FileKind::Registry => None,
+        FileKind::Secret | FileKind::Registry | FileKind::TlsKey => None,
         FileKind::Config => Some(String::from_utf8_lossy(&get_config(context, &name).await?).into_owned()),
     };
     if context.out.is_json() {

@@ -209,6 +209,7 @@ fn update_policy(policy: &UpdatePolicy) -> Yaml<'static> {
 fn own_options(spec: &ServiceSpec) -> Yaml<'static> {
     let disk_bytes = spec.reservations.disk_bytes;
     let keys = [
+        ("routes", list(spec.routing.routes.iter().map(|route| text(route.to_string())))),
         ("driver", optional(spec.driver)),
         ("on_disconnect", text(spec.on_disconnect.map(WireEnum::wire_name).unwrap_or_default())),
         ("strategy", optional(spec.placement.strategy)),

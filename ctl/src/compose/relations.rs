@@ -179,3 +179,15 @@ fn contains_host(text: &str, name: &str) -> bool {
         is_whole && (has_port || before.ends_with("//") || before.ends_with('@'))
     })
 }
+
+/// Reports a route that two services have. Managers accept that within a stack, so that a route can move.
+pub fn check_routes(field: &Field<'_>, services: &[StackService]) {
+    let mut owners = BTreeMap::new();
+    for spec in services.iter().map(|service| &service.spec) {
+        for location in spec.routing.routes.iter().map(|route| route.location()) {
+            if let Some(other) = owners.insert(location.clone(), &spec.name) {
+                field.error(format!("{other} and {} both have the route {location}; give one another path", spec.name));
+            }
+        }
+    }
+}

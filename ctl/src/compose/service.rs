@@ -245,12 +245,15 @@ fn read_own_options(options: &Field<'_>, spec: &mut v1::ServiceSpec, container: 
             "affinities" => {
                 spec.affinities = field.items().iter().filter_map(|item| item.parsed(values::constraint)).collect()
             }
+            "routes" => {
+                spec.routes = field.one_or_more().iter().filter_map(|item| item.parsed(values::route)).collect();
+            }
             "after" => spec.after = field.texts(),
             "near_volumes" => spec.near_volumes = field.texts(),
             "job" => deploy::read_job(&field, spec.job.get_or_insert_default()),
             key if container::read_declared("x-goat", key, &field, container) => {}
             _ => field.error(format!(
-                "expected on_disconnect, driver, strategy, disk, auto_rebalance, allow_empty_volumes, affinities, after, \
+                "expected routes, on_disconnect, driver, strategy, disk, auto_rebalance, allow_empty_volumes, affinities, after, \
                  near_volumes, {} or job",
                 container::keys_in("x-goat").map(|(key, _)| key).collect::<Vec<_>>().join(", ")
             )),

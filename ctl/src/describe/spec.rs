@@ -41,6 +41,7 @@ pub fn spec_page(spec: &ServiceSpec) -> Vec<(&'static str, String)> {
         ("Environment", key_value_lines(&spec.env)),
         ("Labels", key_value_lines(&spec.labels)),
         ("Ports", ports.collect::<Vec<_>>().join("\n")),
+        ("Routes", spec.routing.routes.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")),
         ("Endpoint mode", text_if(endpoint_mode != Default::default(), endpoint_mode.wire_name())),
         ("Mounts", mounts.collect::<Vec<_>>().join("\n")),
         ("Secrets", file_lines(FileKind::Secret, &spec.files)),

@@ -21,6 +21,7 @@ const PLAIN: &[(&str, &str)] = &[
         "name driver image image_digest pull mode on_disconnect restart.condition \
          job.schedule.cron job.schedule.time_zone job.schedule.overlap ports.protocol ports.host_ip \
          routing.endpoint_mode routing.ingress_ports.protocol routing.ingress_ports.host_ip \
+         routing.routes.host \
          mounts.source mounts.target mounts.propagation mounts.volume.driver mounts.volume.options.type \
          files.kind files.name files.target health.probe health.probe.grpc.service health.request.method \
          update.failure_action update.order rollback.failure_action rollback.order labels.com.docker.stack.namespace",

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use clap::Args;
+use goat_core::model::Route;
 use goat_proto::v1;
 
 use super::files::FileChanges;
@@ -25,6 +26,12 @@ pub struct ListChanges {
     /// Stop publishing a port of the node; can be repeated
     #[arg(long, value_name = "HOST[/udp]", value_parser = ports::parse, conflicts_with = "publish")]
     pub publish_rm: Vec<ports::Ports>,
+    /// Add a route, or replace the one with the same host and path; can be repeated
+    #[arg(long, value_name = "HOST[/PATH]=PORT", value_parser = values::route, conflicts_with = "route")]
+    pub route_add: Vec<v1::Route>,
+    /// Remove a route; can be repeated
+    #[arg(long, value_name = "HOST[/PATH]", conflicts_with = "route")]
+    pub route_rm: Vec<String>,
     /// Add a mount, or replace the one with the same target; can be repeated
     #[arg(long, value_name = "SOURCE:TARGET[:ro]", value_parser = mounts::mount, conflicts_with = "mount")]
     pub mount_add: Vec<v1::Mount>,
@@ -70,6 +77,12 @@ impl ListChanges {
             is_same_port,
             "--publish-rm: the service does not publish such a port",
         )?;
+        let is_same_route = |a: &v1::Route, b: &v1::Route| (&a.host, &a.path) == (&b.host, &b.path);
+        let parse = |text: &String| values::route(text).unwrap_or_else(|_| Route::at(text, 0).into());
+        let removed: Vec<_> = self.route_rm.iter().map(parse).collect();
+        remove(&mut spec.routes, &removed, is_same_route, "--route-rm: the service has no such route")?;
+        spec.routes.retain(|route| !self.route_add.iter().any(|added| is_same_route(route, added)));
+        spec.routes.extend(self.route_add.iter().cloned());
         let is_target = |mount: &v1::Mount, target: &String| mount.target == *target;
         remove(&mut spec.mounts, &self.mount_rm, is_target, "--mount-rm: the service has no mount with such a target")?;
         let no_constraint = "--constraint-rm: the service has no such constraint";

@@ -9,6 +9,7 @@ use goat_core::state::command::Action;
 use goat_core::state::{SettingsChange, State};
 use goat_proto::{convert, v1};
 use goat_system::clock;
+use goat_tls::server_certificate::read_certificates;
 use tonic::Status;
 
 use super::peers::{membership_warnings, peers, slow_managers, version_warning};
@@ -65,6 +66,7 @@ pub(super) async fn status(control: &Control, request: v1::GetStatusRequest) -> 
         format!("restored from a snapshot: {reported} of {all} workers have reported their tasks; no task is started until all have reported or timed out")
     }));
     warnings.extend(super::images::copy_warning(&state, group.view().now_ms()));
+    warnings.extend(super::routes::certificate_warning(&state, group.view().now_ms()));
     warnings.extend(of_services);
     Ok(v1::Status {
         cluster_id: state.cluster_id().map(|id| id.to_string()).unwrap_or_default(),
@@ -78,6 +80,7 @@ pub(super) async fn status(control: &Control, request: v1::GetStatusRequest) -> 
         version: env!("CARGO_PKG_VERSION").to_owned(),
         warnings,
         format: state.format().into(),
+        is_frozen: state.freeze().is_some_and(|freeze| !freeze.stopped),
     })
 }
 
@@ -165,15 +168,14 @@ pub(super) async fn change_settings(
     request: v1::ChangeSettingsRequest,
 ) -> Result<v1::Settings, Status> {
     convert::parse::<RequestId>("request_id", &request.request_id)?;
-    let v1::Settings { auto_rebalance, allow_privileged, share_docker_api } = request.settings.unwrap_or_default();
-    let change = SettingsChange { auto_rebalance, allow_privileged, share_docker_api };
+    let given = request.settings.unwrap_or_default();
+    if !given.acme_ca().is_empty() {
+        read_certificates(given.acme_ca()).map_err(|error| Status::invalid_argument(format!("acme_ca: {error}")))?;
+    }
+    let change = SettingsChange::try_from(given)?;
     if change != SettingsChange::default() {
         control.mutate(&control.group()?, &request.request_id, Action::ChangeSettings(change)).await?;
     }
-    let settings = control.group_for_read(None).await?.0.view().read().settings();
-    Ok(v1::Settings {
-        auto_rebalance: Some(settings.auto_rebalance),
-        allow_privileged: Some(settings.allow_privileged),
-        share_docker_api: Some(settings.share_docker_api),
-    })
+    let (group, _) = control.group_for_read(None).await?;
+    Ok(convert::settings(&group.view().read()))
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use goat_core::model::file::login_names;
-use goat_core::model::{FileKind, MAX_FILE_BYTES, NodeId, Secret, ServiceSpec, StoredFile, TaskId};
+use goat_core::model::{FileKind, MAX_FILE_BYTES, NodeId, ServiceSpec, StoredFile, TaskId};
 use goat_core::state::State;
 use goat_core::state::command::FileChange;
 use goat_proto::convert;
@@ -31,6 +31,7 @@ use tonic::{Request, Response, Status, async_trait};
 use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
 use crate::rpc::quota::{Permit, Quota};
+use crate::security::data_keys::{content, new_file};
 
 /// Largest request: a content with a name and labels.
 pub const MAX_FILE_REQUEST_BYTES: usize = MAX_FILE_BYTES + (64 << 10);
@@ -78,18 +79,6 @@ impl Files {
     }
 }
 
-/// Returns the content of a file. Decrypts it without a lock on the state.
-fn content(group: &Group, kind: FileKind, name: &str) -> Result<Vec<u8>, Status> {
-    let (file, key) = {
-        let state = group.view().read();
-        let file = state.file(kind, name).cloned();
-        let file = file.ok_or_else(|| Status::not_found(format!("there is no {kind} named {name}")))?;
-        let key = state.key_ring().cloned();
-        (file, key.ok_or_else(|| Status::data_loss("the encryption key is missing"))?)
-    };
-    keys::decrypt(group, &key, &file)
-}
-
 /// Returns the stored login that applies to an image.
 pub(super) fn login_for(group: &Group, image: &str) -> Result<Option<RegistryLogin>, Status> {
     let is_stored = |name: &String| group.view().read().file(FileKind::Registry, name).is_some();
@@ -131,9 +120,8 @@ impl FilesService for Files {
             return Err(Status::invalid_argument(problem));
         }
         let group = self.group_cell.linearized().await?;
-        let (labels, sealed) = (labels.into_iter().collect(), Secret::new(String::new()));
-        let empty = StoredFile { kind, name, labels, created_at_ms: 0, size_bytes: 0, sealed, key_generation: 0 };
-        let file = keys::encrypt(&group, &keys::key_ring(&group).await?, empty, &data)?;
+        let mut file = new_file(&group, kind, name, &data).await?;
+        file.labels = labels.into_iter().collect();
         keys::propose(&group, Some(convert::parse("request_id", &request_id)?), FileChange::Create { file }).await?;
         Ok(Response::new(CreateFileReply {}))
     }

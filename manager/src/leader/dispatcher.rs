@@ -22,6 +22,7 @@ mod router;
 mod session;
 mod session_handle;
 mod session_manager;
+mod sites;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -85,6 +86,7 @@ pub struct LeaderSessions {
     managers_changed: watch::Sender<()>,
     security_changed: watch::Sender<()>,
     images_changed: watch::Sender<()>,
+    sites: watch::Sender<Arc<sites::SharedSites>>,
     heartbeats: PendingHeartbeats,
     log_budgets: LogBudgets,
     assignment_pacer: Pacer,

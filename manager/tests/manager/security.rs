@@ -159,9 +159,9 @@ async fn every_role_may_call_what_it_needs_and_nothing_else() {
                 Some("Images") if method.ends_with("/FindImage") => role == "manager" || role == "worker",
                 Some("Identity") if method.contains("/Join") => true,
                 Some("Identity") if method.ends_with("/Renew") => role != "nobody",
-                Some("Identity" | "Control" | "Files" | "Networks" | "Exec" | "Docker" | "Images" | "Stacks") => {
-                    role == "manager" || role == "client"
-                }
+                Some(
+                    "Identity" | "Control" | "Files" | "Networks" | "Exec" | "Docker" | "Images" | "Routes" | "Stacks",
+                ) => role == "manager" || role == "client",
                 other => panic!("a service that is not in this test: {other:?}"),
             };
             assert_eq!(is_denied_by_role(&answer), !may, "{role} {method}: {answer:?}");

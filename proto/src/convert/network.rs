@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use goat_core::endpoints::{Endpoint, Entry, ServiceEntry, SliceEntry};
 use goat_core::model::network::{Ipv4Net, Ipv6Net, NewNetwork, Routing, TaskAddress, WireGuardPeer};
-use goat_core::model::{EndpointMode, Network, Port, Protocol, ServiceSpec};
+use goat_core::model::{EndpointMode, Network, Port, Protocol, Route, ServiceSpec, Version};
 
 use super::wire_enum::WireEnum;
 use super::{Error, first_chars, parse, parse_enum_or, port};
@@ -53,7 +53,8 @@ pub(super) fn read_ports(wire: &v1::ServiceSpec) -> Result<(Vec<Port>, Routing),
             "external-traffic=local must be set for all ingress ports of a service or for none, and for no host port";
         return Err(Error::new(format!("ports[{at}]"), problem));
     }
-    Ok((of_mode(false)?, Routing { endpoint_mode, ingress_ports: of_mode(true)?, is_traffic_local }))
+    let routes = wire.routes.iter().map(Route::try_from).collect::<Result<_, _>>()?;
+    Ok((of_mode(false)?, Routing { endpoint_mode, ingress_ports: of_mode(true)?, is_traffic_local, routes }))
 }
 
 /// Returns the host ports and the ingress ports of a spec.
@@ -198,6 +199,7 @@ pub fn address_entry(address: Ipv4Addr, entry: Option<Entry>) -> v1::AddressEntr
             local_traffic: endpoint.is_traffic_local,
             process: endpoint.is_process,
             names: endpoint.names,
+            routed_version: endpoint.routed_version.0,
         }),
     });
     v1::AddressEntry { address: address.to_bits(), entry }
@@ -240,6 +242,7 @@ pub fn read_address_entry(wire: v1::AddressEntry) -> Result<(Ipv4Addr, Option<En
             is_traffic_local: endpoint.local_traffic,
             is_process: endpoint.process,
             names: endpoint.names,
+            routed_version: Version(endpoint.routed_version),
         }),
     };
     Ok((address, Some(entry)))

@@ -97,6 +97,7 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
             limits: Some(core.limits.into()),
             ports: network::ports(core),
             endpoint_mode: network::endpoint_mode(core),
+            routes: core.routing.routes.iter().cloned().map(Into::into).collect(),
             mounts: core.mounts.iter().map(v1::Mount::from).collect(),
             restart: Some((&core.restart).into()),
             strategy: core.placement.strategy.wire_name().into(),

@@ -57,7 +57,16 @@ wire_enum!(ModeName {
     ReplicatedJob = "replicated-job",
     GlobalJob = "global-job",
 });
-wire_enum!(FileKind { Secret = "secret", Config = "config", Registry = "registry" });
+
+/// No request can name the keys of certificates.
+impl WireEnum for FileKind {
+    const ALL: &'static [Self] = &[Self::Secret, Self::Config, Self::Registry];
+
+    fn wire_name(self) -> &'static str {
+        if self == Self::Registry { "registry" } else { self.as_str() }
+    }
+}
+
 wire_enum!(Overlap { Forbid = "forbid", Replace = "replace", Allow = "allow" });
 wire_enum!(NodeState { Ready = "ready", Disconnected = "disconnected", Down = "down" });
 wire_enum!(Availability { Active = "active", Pause = "pause", Drain = "drain" });

@@ -62,9 +62,13 @@ pub const SLEEPS: &[(&str, usize)] = &[
 ];
 
 /// Tasks outside of a task set: the server, which is stopped after the task set; the signal handler of main; and the
-/// loop that accepts connections, which ends with its listener.
-pub const SPAWNS: &[(&str, usize)] =
-    &[("manager/src/cli.rs", 1), ("manager/src/server.rs", 1), ("tls/src/accept.rs", 1)];
+/// loops that accept connections, which end with their listeners.
+pub const SPAWNS: &[(&str, usize)] = &[
+    ("manager/src/cli.rs", 1),
+    ("manager/src/server.rs", 1),
+    ("tls/src/accept.rs", 1),
+    ("worker/proxy/src/listeners.rs", 1),
+];
 
 /// Crates whose files form no import cycle, but whose folders do.
 pub const FOLDER_CYCLES: &[&str] = &["core", "ctl", "raft-store", "testcluster"];

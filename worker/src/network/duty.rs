@@ -82,6 +82,7 @@ pub fn start(
     networks.table.send_replace(entries);
     // A task whose stop this agent continues is withdrawn again.
     networks.liveness.send_replace(Liveness { withdrawn: BTreeSet::new(), ..liveness });
+    super::routes::start(&networks, identity, program.clone(), tasks);
     let standby = StandbySupervisor { dir: identity.root().to_owned(), program, node: identity.node_id() };
     let (identity, runtimes, writing) = (identity.clone(), runtimes.clone(), Arc::default());
     let duty = Duty { networks: networks.clone(), identity, socket: socket.into(), path, writing, runtimes, standby };

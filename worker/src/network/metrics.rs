@@ -69,6 +69,7 @@ impl MetricSource for Networks {
         writer.encode(&APPLY_SECONDS, &self.meters.apply)?;
         writer.write(&APPLY_FAILURES, self.meters.apply_failures.load(Ordering::Relaxed))?;
         writer.encode(&DNS_QUERIES, &self.meters.queries)?;
-        writer.encode(&PROXY_CONNECTIONS, &self.meters.connections)
+        writer.encode(&PROXY_CONNECTIONS, &self.meters.connections)?;
+        self.routes.write_metrics(writer)
     }
 }

@@ -58,7 +58,7 @@ pub(super) struct Request {
 }
 
 impl Request {
-    fn encode(self) -> Vec<u8> {
+    pub fn encode(self) -> Vec<u8> {
         let (task, port) = self.target.map_or((0, 0), |(task, port)| (task.bits(), port));
         [&self.node.bits().to_be_bytes()[..], &task.to_be_bytes(), &port.to_be_bytes()].concat()
     }

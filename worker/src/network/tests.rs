@@ -36,6 +36,7 @@ fn endpoint(task: u64, service: &str, slot: u32, is_ready: bool) -> Entry {
         is_traffic_local: false,
         is_process: false,
         names: vec![format!("{service}-{slot}")],
+        routed_version: Default::default(),
     })
 }
 

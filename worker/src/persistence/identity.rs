@@ -12,6 +12,7 @@
 //! | `tasks/ID.json` | the journal (`journal`) | when a task runs, and when it ends |
 //! | `tasks/ID.gone` | tombstones of the journal | when a task is removed |
 //! | `process/ID/` | tasks of the process runtime (`runtime::process`) | |
+//! | `sites.json` | routes with their keys (`network::routes`) | on each change, synced |
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -27,6 +28,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::durable;
+
+const NODE_FILE: &str = "node.json";
 
 /// The watchdog locks the file for a moment when it checks whether an agent is running.
 const LOCK_TRIES: u32 = 30;
@@ -105,7 +108,7 @@ impl Identity {
         durable::make_dir(root)?;
         durable::make_dir(&root.join("tasks"))?;
         let lock = lock(root)?;
-        let node_path = root.join("node.json");
+        let node_path = root.join(NODE_FILE);
         let node = match durable::read(&node_path)? {
             Some(node) => node,
             None => {
@@ -118,6 +121,11 @@ impl Identity {
         let accepted_place = durable::read(&root.join("place.json"))?;
         let state = Mutex::new(State { node, session, accepted_place });
         Ok(Self { root: root.to_owned(), place: DirectoryLocation::of(root)?, state, _lock: lock })
+    }
+
+    /// Returns the file without which the directory is no longer this node's.
+    pub fn file(&self) -> PathBuf {
+        self.root().join(NODE_FILE)
     }
 
     pub fn root(&self) -> &Path {

@@ -19,6 +19,8 @@ type ParsedSpec = Result<Arc<ServiceSpec>, String>;
 pub(super) struct AssignmentAssembler {
     /// The entries of an update of the endpoint table whose last part has not arrived.
     pub endpoints: Vec<v1::AddressEntry>,
+    /// The same for the site table.
+    pub sites: Vec<v1::Site>,
     /// Sequence number of the last message with assignments; `None` before the first one.
     sequence: Option<u64>,
     /// A full set whose last message has not been received yet.

@@ -212,6 +212,7 @@ async fn build_hello(
         awaits_registration: true,
         chunked_assignments: true,
         has_endpoints: deps.signals.networks.has_endpoints(),
+        has_sites: deps.signals.networks.routes.has_sites(),
         volumes,
         instance_id: INSTANCE.clone(),
         may_be_copy: deps.node.identity.may_be_copy(),

@@ -114,7 +114,8 @@ impl Session<'_> {
             let stance = self.deps.connector.credentials().map(|own| own.trust_digest()).unwrap_or_default();
             let lease_sequence = self.granted_heartbeat.load(Ordering::Acquire);
             let blocked_tunnel = self.deps.signals.networks.blocked_tunnel();
-            let heartbeat = v1::Heartbeat { sequence, stance, lease_sequence, blocked_tunnel };
+            let proxy = self.deps.signals.networks.routes.proxy_status();
+            let heartbeat = v1::Heartbeat { sequence, stance, lease_sequence, blocked_tunnel, proxy };
             if let Err(end) = self.send(worker_message::Message::Heartbeat(heartbeat)).await {
                 return end;
             }
@@ -256,6 +257,10 @@ impl Session<'_> {
             }
             Message::Endpoints(update) => {
                 let received = self.deps.signals.networks.receive(update, &mut assembler.endpoints);
+                received.map_err(|error| SessionEnd::ProtocolError(error.to_string()))?;
+            }
+            Message::Sites(update) => {
+                let received = self.deps.signals.networks.routes.receive(update, &mut assembler.sites);
                 received.map_err(|error| SessionEnd::ProtocolError(error.to_string()))?;
             }
             Message::Lease(grant) => self.handle_grant(&grant),

@@ -4,6 +4,7 @@
 //! /dev/shm/goat-NODE/TASK/0, 1, ...     in the order of the spec; mounted read-only into the container
 //! /dev/shm/goat-NODE/TASK/permit        without it, the container of a leased task cannot start
 //! /dev/shm/goat-NODE/api/docker.sock    the cluster's Docker API
+//! /dev/shm/goat-NODE/proxy/             the files of the HTTP proxy
 //! ```
 
 use std::fs::{self, DirBuilder};
@@ -18,6 +19,8 @@ pub(crate) const MEMORY: &str = "/dev/shm";
 
 /// The name of the directory with the socket of the cluster's Docker API.
 pub(crate) const API_DIR: &str = "api";
+/// The name of the directory of the HTTP proxy.
+pub(crate) const PROXY_DIR: &str = "proxy";
 
 /// Held from the check of the node's directory until the end of its use. If the agent removed the directory in between, another
 /// user could create it.

@@ -9,6 +9,7 @@ use super::{
     FURTHER_SLICES_LABEL, Ipv4Net, NETWORKS_LABEL, Network, PROXY_ONLY, TUNNEL_ADDRESS_LABEL, USED_SUBNETS_LABEL,
     WIREGUARD_KEY_LABEL, WIREGUARD_PORT, WIREGUARD_PORT_LABEL,
 };
+use crate::model::route::ROUTES_LABEL;
 use crate::model::{Node, OPERATOR_LABEL_PREFIX, Protocol, ServiceSpec};
 
 /// A node's end of the encrypted tunnel, at its tunnel address.
@@ -67,6 +68,11 @@ impl Node {
     /// Whether the node's agent can serve ingress ports.
     pub fn supports_ingress(&self) -> bool {
         self.labels.contains_key(NETWORKS_LABEL) && self.tunnel_address().is_some()
+    }
+
+    /// Whether the node gets the site table.
+    pub fn serves_routes(&self) -> bool {
+        self.has_current_agent() && self.supports_ingress() && network_label(&self.labels, ROUTES_LABEL) != Some("off")
     }
 
     /// See [`FURTHER_SLICES_LABEL`].

@@ -74,7 +74,7 @@ pub(super) fn validate_files(spec: &ServiceSpec) -> Result<(), Invalid> {
         ensure(!(*is_archive && (*is_variable || *is_template)), "files", || {
             format!("the archive {name} can be neither a variable nor a template")
         })?;
-        ensure(is_file_name(name) && *kind != FileKind::Registry, "files", || {
+        ensure(is_file_name(name) && matches!(kind, FileKind::Secret | FileKind::Config), "files", || {
             format!("{name:?} is not the name of a {kind}")
         })?;
         let is_name = !target.is_empty() && !target.contains(['=', '\0']) && !target.starts_with("GOAT_");

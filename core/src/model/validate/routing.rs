@@ -38,7 +38,8 @@ pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Invalid> {
         validate_process(spec)?;
     }
     ensure(count == spec.container.networks.len(), "networks", || {
-        "a network of the node cannot be combined with networks of the cluster or with ingress ports; remove one".into()
+        "a network of the node cannot be combined with networks of the cluster or with ingress ports or routes; remove one"
+            .into()
     })?;
     ensure(count <= MAX_ATTACHMENTS, "networks", || {
         format!("{count} networks are over the limit of {MAX_ATTACHMENTS}")

@@ -34,6 +34,7 @@ pub fn actions() -> Vec<Action> {
         network_with_all_options(),
         Action::ChangeImages(ImageChange::Add { image: Box::new(images::image('a', &["app:1"])) }),
         Action::GiveUpUnleased { node: NodeId::from_bits(1), seen_version: Version(2) },
+        crate::routes::begin(Version(1)),
     ]
 }
 

@@ -8,17 +8,22 @@ use goat_proto::convert::INGRESS_MODE;
 use goat_proto::v1::{ListNodesRequest, ListServicesRequest, ListTasksRequest, Node, Port};
 
 use crate::client::Client;
+use crate::cmd::route::await_urls;
 use crate::compose::STACK_LABEL;
 use crate::exit::Failure;
 
-/// Returns each service that has published ports, with its addresses.
+/// Returns each service that has routes or published ports, with its addresses.
 pub async fn find(client: &Client, stack: &str) -> Result<Vec<(String, Vec<String>)>, Failure> {
     let services = client.list_services(ListServicesRequest::default()).await?.services.into_iter();
     let specs = services.filter_map(|service| Some((service.id, service.spec?)));
     let specs: Vec<_> = specs
-        .filter(|(_, spec)| !spec.ports.is_empty() && spec.labels.get(STACK_LABEL).is_some_and(|it| it == stack))
+        .filter(|(_, spec)| !spec.ports.is_empty() || !spec.routes.is_empty())
+        .filter(|(_, spec)| spec.labels.get(STACK_LABEL).is_some_and(|it| it == stack))
         .collect();
     let nodes = if specs.is_empty() { Vec::new() } else { client.list_nodes(ListNodesRequest::default()).await?.nodes };
+    let routed: Vec<_> =
+        specs.iter().filter(|(_, spec)| !spec.routes.is_empty()).map(|(_, spec)| &*spec.name).collect();
+    let urls = if routed.is_empty() { Vec::new() } else { await_urls(client, &routed).await? };
     let mut found = Vec::new();
     for (service, spec) in specs {
         let tasks =
@@ -30,8 +35,9 @@ pub async fn find(client: &Client, stack: &str) -> Result<Vec<(String, Vec<Strin
                 || (port.mode == INGRESS_MODE && !port.local_traffic && node.state == "ready" && !hosts.is_empty())
         };
         let places = spec.ports.iter().flat_map(|port| nodes.iter().map(move |node| (port, node)));
-        let addresses: Vec<_> =
-            places.filter(|(port, node)| answers(port, node)).map(|(port, node)| address(port, node)).collect();
+        let ports = places.filter(|(port, node)| answers(port, node)).map(|(port, node)| address(port, node));
+        let own_urls = urls.iter().filter(|(service, _)| *service == spec.name).map(|(_, url)| url.clone());
+        let addresses: Vec<_> = own_urls.chain(ports).collect();
         found.extend((!addresses.is_empty()).then_some((spec.name, addresses)));
     }
     Ok(found)

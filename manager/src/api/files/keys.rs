@@ -1,4 +1,4 @@
-//! Encrypts and decrypts the contents of files, rotates their data key, and unlocks managers ([`crate::autolock`]).
+//! Rotates the data key of files, and unlocks managers ([`crate::autolock`]).
 //!
 //! A rotation replaces the key ring with one command, and then each content with a command of its own. If it is interrupted, all
 //! contents stay readable, because the ring keeps each earlier key for as long as a file needs it.
@@ -7,17 +7,17 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
-use goat_core::model::{KeyRing, RequestId, Secret, StoredFile};
+use goat_core::model::{KeyRing, RequestId, Secret};
 use goat_core::state::command::{Action, FileChange, Outcome};
 use goat_proto::convert;
 use goat_proto::v1::{LockStatus, Peer, RotateKeyRequest, UnlockRequest};
-use goat_tls::{new_sealing_key, open, seal};
 use tonic::Status;
 use tracing::info;
 
 use crate::api::refusal_status;
 use crate::autolock::wrap_key;
-use crate::raft::{Group, reads};
+use crate::raft::Group;
+use crate::security::data_keys::{decrypt, encrypt, key_ring, new_key, require_format};
 
 /// A new connection and a linearizable read, at a round trip of 300 ms.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,51 +29,6 @@ pub(super) async fn propose(group: &Group, request: Option<RequestId>, change: F
         Outcome::Done(_) => Ok(()),
         Outcome::Refused(refusal) => Err(refusal_status(&refusal)),
     }
-}
-
-fn require_format(group: &Group) -> Result<(), Status> {
-    if group.view().read().has_first_format() {
-        return Err(Status::failed_precondition(
-            "the cluster needs a newer data format: run `goatctl cluster upgrade`",
-        ));
-    }
-    Ok(())
-}
-
-fn new_key() -> Result<Secret, Status> {
-    new_sealing_key().map(Secret::new).map_err(|error| Status::internal(error.to_string()))
-}
-
-/// Returns the key ring. The first request creates it.
-pub(super) async fn key_ring(group: &Group) -> Result<KeyRing, Status> {
-    let known = || group.view().read().key_ring().cloned();
-    if known().is_none() {
-        require_format(group)?;
-        // Refused if another manager has created one in the meantime.
-        let action = Action::ChangeFiles(FileChange::SetKey { key: new_key()? });
-        group.propose(None, action).await.map_err(|error| error.into_status(group))?;
-    }
-    reads::linearize(group).await.map_err(|error| error.into_status(group))?;
-    known().ok_or_else(|| Status::unavailable("the encryption key is not replicated yet; try again"))
-}
-
-/// Returns the file with this content, under the current key.
-pub(super) fn encrypt(group: &Group, keys: &KeyRing, file: StoredFile, data: &[u8]) -> Result<Box<StoredFile>, Status> {
-    let key = group.view().unlock_key().data_key(keys, keys.generation)?;
-    let sealed =
-        seal(key.expose(), &file.sealing_context(), data).map_err(|error| Status::internal(error.to_string()))?;
-    Ok(Box::new(StoredFile {
-        sealed: Secret::new(sealed),
-        key_generation: keys.generation,
-        size_bytes: data.len() as u64,
-        ..file
-    }))
-}
-
-pub(super) fn decrypt(group: &Group, keys: &KeyRing, file: &StoredFile) -> Result<Vec<u8>, Status> {
-    let key = group.view().unlock_key().data_key(keys, file.key_generation)?;
-    open(key.expose(), &file.sealing_context(), file.sealed.expose())
-        .map_err(|error| Status::data_loss(format!("{}: {error}", file.sealing_context())))
 }
 
 pub(super) async fn rotate(group: &Group, request: RotateKeyRequest) -> Result<LockStatus, Status> {

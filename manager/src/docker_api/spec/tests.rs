@@ -189,7 +189,7 @@ fn a_copy_by_dockers_clients_lacks_only_the_fields_that_docker_does_not_have() {
         placement.affinities placement.after placement.allow_empty_volumes placement.auto_rebalance \
         placement.near_volumes placement.strategy ports pull \
         reservations.disk_bytes restart.condition restart.max_delay_ms rollback.canary rollback.progress_deadline_ms \
-        routing.endpoint_mode routing.is_traffic_local update.canary update.progress_deadline_ms";
+        routing.endpoint_mode routing.is_traffic_local routing.routes update.canary update.progress_deadline_ms";
     assert_eq!(lost.join(" "), expected);
 }
 

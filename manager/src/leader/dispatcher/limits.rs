@@ -23,6 +23,8 @@ pub const MAX_REPORTS: usize = 1_000;
 pub const MAX_REPORTS_BYTES: usize = 4 << 20;
 /// The trust digest in a heartbeat.
 pub const MAX_STANCE_BYTES: usize = 512;
+/// The problem of a proxy in a heartbeat.
+pub const MAX_PROXY_PROBLEM_BYTES: usize = 1_024;
 /// The digest and the error in an answer about an image.
 pub const MAX_IMAGE_ANSWER_BYTES: usize = 2_048;
 /// Coarse limit for ids and names; [`goat_core`] checks their exact forms.
@@ -60,7 +62,9 @@ pub(super) fn check_hello(hello: &v1::Hello) -> Result<(), Status> {
 pub(super) fn check_message(message: &worker_message::Message) -> Result<(), Status> {
     match message {
         worker_message::Message::Heartbeat(heartbeat) => {
-            at_most("stance", "bytes", heartbeat.stance.len(), MAX_STANCE_BYTES)
+            at_most("stance", "bytes", heartbeat.stance.len(), MAX_STANCE_BYTES)?;
+            let problem_bytes = heartbeat.proxy.as_ref().map_or(0, |status| status.problem.len());
+            at_most("proxy.problem", "bytes", problem_bytes, MAX_PROXY_PROBLEM_BYTES)
         }
         worker_message::Message::Reports(batch) => {
             at_most("reports", "reports", batch.reports.len(), MAX_REPORTS)?;

@@ -54,6 +54,8 @@ pub(super) struct Hello {
     pub holds_tasks: bool,
     /// Whether the worker has an endpoint table from an earlier session.
     pub has_endpoints: bool,
+    /// The same for a site table.
+    pub has_sites: bool,
     pub volumes: v1::VolumeReport,
 }
 
@@ -79,6 +81,7 @@ impl Hello {
         Ok(Self {
             node: convert::parse("node_id", &wire.node_id)?,
             has_endpoints: wire.has_endpoints,
+            has_sites: wire.has_sites,
             volumes: wire.volumes.unwrap_or_default(),
             awaits_registration: wire.awaits_registration,
             cluster,

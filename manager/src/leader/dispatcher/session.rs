@@ -18,6 +18,7 @@ pub(super) mod log_budget;
 pub(super) mod pacer;
 pub(crate) mod peer_discovery;
 pub(crate) mod reports;
+mod sites;
 mod tunnels;
 mod volumes;
 
@@ -147,7 +148,7 @@ impl Session<'_> {
         session_lock: Arc<tokio::sync::Mutex<()>>,
     ) -> SessionEnd {
         let _lock = session_lock.lock().await;
-        let (name, has_endpoints) = (hello.name.clone(), hello.has_endpoints);
+        let (name, has_endpoints, has_sites) = (hello.name.clone(), hello.has_endpoints, hello.has_sites);
         let (recorded, unreported) = match Box::pin(self.admit(*hello)).await {
             Ok(admitted) => admitted,
             Err(end) => return end,
@@ -160,6 +161,7 @@ impl Session<'_> {
             end = self.read(from_worker, batches) => end,
             end = self.synchronize_tasks(unreported, queued_batches) => end,
             end = endpoints::send_endpoints(self, has_endpoints) => end,
+            end = sites::send_sites(self, has_sites) => end,
             end = inventory::update_inventory(self, recorded) => end,
             end = volumes::update_volumes(self) => end,
             end = images::exchange_images(self) => end,
@@ -253,7 +255,10 @@ impl Session<'_> {
     /// Records a heartbeat. One that is dropped has the same effect as one lost on the network: the next one renews the
     /// lease.
     fn record_heartbeat(&self, heartbeat: v1::Heartbeat) {
-        let v1::Heartbeat { sequence, stance, lease_sequence, blocked_tunnel } = heartbeat;
+        let v1::Heartbeat { sequence, stance, lease_sequence, blocked_tunnel, proxy } = heartbeat;
+        if let Some(status) = proxy {
+            sites::record_status(self, status);
+        }
         if let Some(blocked) = blocked_tunnel {
             tunnels::record_blocked(self, blocked);
         }

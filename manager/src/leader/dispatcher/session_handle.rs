@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::net::Ipv4Addr;
+use std::sync::atomic::AtomicU64;
 
 use goat_core::model::{NodeId, TaskId};
 use parking_lot::Mutex;
@@ -80,6 +81,8 @@ pub(super) struct SessionHandle {
     pub answers_image_queries: bool,
     /// Number of heartbeats received in this session.
     pub heartbeats: watch::Sender<u64>,
+    /// The version of the site table that the worker's proxy serves.
+    pub served_sites_version: AtomicU64,
 }
 
 impl SessionHandle {
@@ -92,6 +95,7 @@ impl SessionHandle {
             address,
             answers_image_queries,
             heartbeats: watch::Sender::new(0),
+            served_sites_version: AtomicU64::new(0),
             to_worker,
             assignments,
             pending: Mutex::default(),

@@ -2,10 +2,11 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use goat_core::lease::LeasePolicy;
-use goat_core::model::NodeId;
+use goat_core::model::{Node, NodeId, NodeState, Version};
 use goat_proto::v1::{self, manager_message};
 use goat_system::task_set::TaskSet;
 use parking_lot::{Mutex, RwLock};
@@ -18,7 +19,7 @@ use super::leases::proposal_queue::{self, ProposalQueue};
 use super::leases::{self, indirect_probe};
 use super::session::log_budget::LogBudgets;
 use super::session::pacer::Pacer;
-use super::{LeaderSessions, LogChunks, logs, router};
+use super::{LeaderSessions, LogChunks, logs, router, sites};
 use crate::duty::Duty;
 use crate::leader::meters::LeaderMeters;
 use crate::raft::Group;
@@ -43,6 +44,7 @@ impl SessionManager {
             managers_changed: watch::Sender::default(),
             security_changed: watch::Sender::default(),
             images_changed: watch::Sender::default(),
+            sites: watch::Sender::default(),
             registrations: watch::Sender::new(0),
             heartbeats: PendingHeartbeats::default(),
             log_budgets: LogBudgets::default(),
@@ -62,6 +64,7 @@ impl SessionManager {
         duties.spawn_duty(Duty::ProposalQueue, proposal_queue::run(active.clone(), result_sender));
         duties.spawn_duty(Duty::Leases, leases::run(active.clone(), probes, results));
         duties.spawn_duty(Duty::Router, router::run(active.clone()));
+        duties.spawn("sites", sites::run(active.clone()));
         *self.active.write() = Some(active);
     }
 
@@ -122,6 +125,15 @@ impl SessionManager {
     /// Asks a registry whether it accepts a login; this manager must lead.
     pub async fn check_login(&self, request: v1::CheckLoginRequest) -> Result<v1::CheckLoginReply, Status> {
         image_queries::check_login(&*self.leading()?, request).await
+    }
+
+    /// Whether all ready nodes that serve routes have the site table of this version, or a later one.
+    pub fn serves_sites(&self, version: Version) -> bool {
+        let Some(active) = self.active() else { return false };
+        let is_serving = |node: &&Node| node.state == NodeState::Ready && node.serves_routes();
+        let nodes: Vec<_> = active.group.view().read().nodes().filter(is_serving).map(|node| node.id).collect();
+        let served = |node| active.session_of(node).map(|entry| entry.served_sites_version.load(Ordering::Relaxed));
+        !nodes.is_empty() && nodes.into_iter().all(|node| served(node) >= Some(version.0))
     }
 
     /// The trust digest that each worker last reported; empty if this manager does not lead.

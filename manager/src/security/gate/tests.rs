@@ -50,9 +50,9 @@ fn every_role_may_call_exactly_the_methods_of_its_services() {
             Some("Images") if method.ends_with("/FindImage") => [true, true, false, false],
             Some("Identity") if method.contains("/Join") => [true; 4],
             Some("Identity") if method.ends_with("/Renew") => [true, true, true, false],
-            Some("Identity" | "Control" | "Files" | "Networks" | "Exec" | "Docker" | "Images" | "Stacks") => {
-                [true, false, true, false]
-            }
+            Some(
+                "Identity" | "Control" | "Files" | "Networks" | "Exec" | "Docker" | "Images" | "Routes" | "Stacks",
+            ) => [true, false, true, false],
             other => panic!("a service that is not in this test: {other:?}"),
         };
         assert_eq!(is_let_in, wanted, "{method}: manager, worker, client, nobody");

@@ -168,6 +168,7 @@ fn valid_element(message: &str) -> Vec<u8> {
             Device { source: "/dev/a".into(), target: "/dev/a".into(), permissions: "r".into() }.encode_to_vec()
         }
         "FoundVolume" => delimited(1, b"data"),
+        "Route" => goat_proto::v1::Route { host: "a.example".into(), port: 80, ..Default::default() }.encode_to_vec(),
         "NetworkAttachment" => delimited(1, b"host"),
         "Constraint" => Constraint::equality("a", true, "b").encode_to_vec(),
         "LabeledContainer" => {

@@ -1,10 +1,12 @@
 //! The bound of each field of variable size.
 
+use goat_core::model::certificate::{MAX_ACME_TEXT_BYTES, MAX_CHAIN_BYTES};
 use goat_core::model::validate::MAX_SPEC_BYTES;
 use goat_core::model::validate::node::{
     MAX_ADDRESS_BYTES, MAX_CONDITION_BYTES, MAX_DRIVERS, MAX_IMAGE_REFERENCE_BYTES, MAX_IMAGES, MAX_LABELS,
     MAX_VERSION_BYTES,
 };
+use goat_core::model::validate::routes::MAX_EMAIL_BYTES;
 use goat_core::model::{MAX_MESSAGE_BYTES, MAX_OPERATOR_LABELS};
 use goat_core::state::command::{MAX_REPORT_ERROR_BYTES, MAX_REPORT_ID_BYTES};
 use goat_manager::api::exec::MAX_EXEC_MESSAGE_BYTES;
@@ -12,10 +14,11 @@ use goat_manager::api::files::MAX_FILE_REQUEST_BYTES;
 use goat_manager::api::images::MAX_IMAGE_REQUEST_BYTES;
 use goat_manager::api::networks::MAX_NETWORK_REQUEST_BYTES;
 use goat_manager::api::registries::MAX_LOGIN_BYTES;
+use goat_manager::api::routes::MAX_ROUTE_REQUEST_BYTES;
 use goat_manager::api::{MAX_REFERENCE_BYTES, MAX_REQUEST_BYTES};
 use goat_manager::docker_api::tunnel::MAX_TUNNEL_MESSAGE_BYTES;
 use goat_manager::leader::dispatcher::limits::{
-    MAX_HELLO_TASKS, MAX_IMAGE_ANSWER_BYTES, MAX_NAME_BYTES, MAX_REPORTS, MAX_STANCE_BYTES,
+    MAX_HELLO_TASKS, MAX_IMAGE_ANSWER_BYTES, MAX_NAME_BYTES, MAX_PROXY_PROBLEM_BYTES, MAX_REPORTS, MAX_STANCE_BYTES,
 };
 use goat_manager::leader::dispatcher::{MAX_CONTAINERS, MAX_ORPHANS_REQUEST_BYTES};
 use goat_manager::server::{MAX_JOIN_BYTES, MAX_PING_BYTES};
@@ -170,6 +173,20 @@ pub const BOUNDS: &[(&str, Bound)] = &[
     ("Port.protocol", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("Mount.propagation", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("VolumeOptions.labels", Bound::Grouped("spec", MAX_SPEC_BYTES)),
+    ("ListRoutesRequest.page", Bound::MessageSize(MAX_ROUTE_REQUEST_BYTES)),
+    ("AddCertificateRequest.request_id", Bound::MessageSize(MAX_ROUTE_REQUEST_BYTES)),
+    ("CertificateRequest.request_id", Bound::MessageSize(MAX_ROUTE_REQUEST_BYTES)),
+    ("CertificateRequest.name", Bound::MessageSize(MAX_ROUTE_REQUEST_BYTES)),
+    ("PemCertificate.chain", Bound::MessageSize(MAX_ROUTE_REQUEST_BYTES)),
+    ("PemCertificate.key", Bound::MessageSize(MAX_ROUTE_REQUEST_BYTES)),
+    ("ServiceSpec.routes", Bound::Grouped("spec", MAX_SPEC_BYTES)),
+    ("Route.host", Bound::Grouped("spec", MAX_SPEC_BYTES)),
+    ("Route.path", Bound::Grouped("spec", MAX_SPEC_BYTES)),
+    ("ProxyStatus.problem", Bound::MaxBytes(MAX_PROXY_PROBLEM_BYTES)),
+    ("Settings.acme_email", Bound::MaxBytes(MAX_EMAIL_BYTES)),
+    ("Settings.acme_directory", Bound::MaxBytes(MAX_ACME_TEXT_BYTES)),
+    ("Settings.acme_ca", Bound::MaxBytes(MAX_CHAIN_BYTES)),
+    ("Settings.trusted_proxies", Bound::MessageSize(MAX_REQUEST_BYTES)),
     ("NetworkAttachment.name", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("NetworkAttachment.aliases", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("NetworkAttachment.ip", Bound::Grouped("spec", MAX_SPEC_BYTES)),

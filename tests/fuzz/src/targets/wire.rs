@@ -42,6 +42,7 @@ pub(super) fn worker_message_samples() -> Vec<Vec<u8>> {
     vec![
         encode_worker_message(Kind::Hello(hello)),
         encode_worker_message(Kind::Heartbeat(v1::Heartbeat {
+            proxy: Some(v1::ProxyStatus { version: 1, problem: "cannot listen".into() }),
             sequence: 7,
             stance: "a".into(),
             lease_sequence: 6,

@@ -1,5 +1,5 @@
 //! Answers the requests of other nodes (`peers`). Like the tunnel, it accepts only their addresses and does not encrypt.
-//! It connects them only to the targets of ingress ports, which any client can reach.
+//! It connects them only to the targets of ingress ports and routes, which any client can reach.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,7 +17,6 @@ use tokio::time::{sleep, timeout};
 
 use super::{CONNECTED, Request, proxy};
 use crate::network::plan::liveness::EndpointState;
-use crate::network::plan::view::View;
 use crate::network::{AUDIT_INTERVAL, Networks, OwnNode, peers};
 
 /// One for each node of the largest network, and as many of their proxies. Further ones are closed.
@@ -67,7 +66,7 @@ async fn answer(
     match request.target {
         _ if request.node != own.id => Ok(()),
         None => send_reports(stream, report).await,
-        Some((task, port)) if is_published(&networks.view(), task, port) => {
+        Some((task, port)) if is_published(networks, task, port) => {
             let mut connection = proxy::connect_local(networks, own, task, port).await?;
             stream.write_u8(CONNECTED).await?;
             copy_bidirectional(&mut stream, &mut connection.stream).await.map(drop)
@@ -76,11 +75,13 @@ async fn answer(
     }
 }
 
-/// Whether a port of a local task is the target of an ingress port.
-fn is_published(view: &View, task: TaskId, target: u16) -> bool {
+/// Whether a port of a local task is the target of an ingress port or of a route.
+fn is_published(networks: &Networks, task: TaskId, target: u16) -> bool {
+    let view = networks.view();
     let is_target = |port: &Port| (port.container_port, port.protocol) == (target, Protocol::Tcp);
     let mut endpoints = view.ingress().into_iter().flat_map(|ingress| ingress.local_endpoints());
-    endpoints.any(|(_, endpoint)| endpoint.task == task && endpoint.ports.iter().any(is_target))
+    let found = endpoints.find(|(_, endpoint)| endpoint.task == task);
+    found.is_some_and(|(_, endpoint)| endpoint.ports.iter().any(is_target) || networks.routes.lead_to(endpoint, target))
 }
 
 async fn send_reports(mut stream: TcpStream, mut report: watch::Receiver<Vec<u8>>) -> io::Result<()> {

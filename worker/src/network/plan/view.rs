@@ -196,6 +196,13 @@ impl LocalNetwork {
         self.node_of(self.gateway).is_some_and(|own| own.is_proxied)
     }
 
+    /// Whether the kernel cannot reach an endpoint, so that connections go through the agent of its node.
+    pub fn needs_proxy(&self, address: Ipv4Addr) -> bool {
+        self.is_proxied()
+            || self.endpoints.get(&address).is_some_and(|endpoint| endpoint.is_process)
+            || self.node_of(address).is_some_and(|slice| slice.is_proxied)
+    }
+
     /// Returns the endpoints of a service that get new connections.
     pub fn backends(&self, service: &str) -> &[Ipv4Addr] {
         self.backends.get(service).map_or(&[], Vec::as_slice)
@@ -211,9 +218,7 @@ impl LocalNetwork {
             if endpoint.is_traffic_local && !self.is_local(*address) {
                 continue;
             }
-            let is_proxied = self.is_proxied()
-                || endpoint.is_process
-                || self.node_of(*address).is_some_and(|slice| slice.is_proxied);
+            let is_proxied = self.needs_proxy(*address);
             for port in endpoint.ports.iter().filter(|port| !is_proxied || port.protocol == Protocol::Tcp) {
                 let found = ports.entry((port.protocol, port.host_port)).or_default();
                 found.backends.push((*address, port.container_port));
