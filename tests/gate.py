@@ -121,6 +121,8 @@ def other_jobs(built: Path) -> list[Job]:
         Job("mutations", Group.COMPUTE, ["tests/mutate", "--check"]),
         Job("reference", Group.COMPUTE, ["docs/generator/generate.py", str(built), "--check"]),
         Job("figures", Group.COMPUTE, ["docs/generator/figures.py", "--check"]),
+        Job("routes/protocols", Group.PROCESSES, ["tests/routes/protocols.py", str(built)]),
+        Job("routes/certificates", Group.PROCESSES, ["tests/routes/certificates.py", str(built)]),
         Job("manual", Group.DOCKER, ["tests/manual.py", str(built)]),
     ]
 

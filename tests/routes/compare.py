@@ -1,0 +1,122 @@
+#!/usr/bin/env python3
+"""Measures the proxy next to Caddy, Traefik and HAProxy, if they are in PATH, and its memory.
+
+    tests/routes/compare.py DIR     DIR contains GOAT's programs of a release build
+
+Each proxy has the same certificate (ECDSA) and the same task, an HAProxy that answers with 1 KiB. The proxies take turns, and the
+median of three rounds counts. h2load, the proxy and the task share this machine.
+"""
+
+import contextlib
+import json
+import re
+import resource
+import shutil
+import socket
+import ssl
+import statistics
+import sys
+import tempfile
+from pathlib import Path
+
+from harness import (
+    ProxyFiles,
+    load,
+    make_certificate,
+    own_address,
+    started,
+    wait_for_port,
+)
+
+HOST, TASK_PORT, ROUNDS, REQUESTS, CONNECTIONS = "shop.test", 9000, 3, 60_000, 10_000
+LOADS = {"HTTP/1.1": ["--h1", "-c", "64"], "HTTP/2": ["-c", "16", "-m", "4"]}
+HAPROXY = "defaults\n mode http\n timeout client 1m\n timeout server 1m\n timeout connect 5s\n"
+
+
+def rivals(root: Path, address: str, chain: Path, key: Path) -> dict[str, tuple[int, list[object]]]:
+    """Writes the configurations. Returns the port and the command of each proxy."""
+    task = f"{address}:{TASK_PORT}"
+    (root / "both.pem").write_text(chain.read_text() + key.read_text())
+    front = f"listen front\n bind {address}:9443 ssl crt {root}/both.pem alpn h2,http/1.1\n option forwardfor\n"
+    (root / "haproxy.cfg").write_text(f"{HAPROXY}{front} http-reuse always\n server task {task}\n")
+    upstream = f"reverse_proxy {task} {{\ntransport http {{\nkeepalive_idle_conns_per_host 256\n}}\n}}"
+    options = f"admin off\nauto_https off\npersist_config off\nstorage file_system {root}/caddy\ndefault_bind {address}"
+    (root / "Caddyfile").write_text(f"{{\n{options}\n}}\n{HOST}:9444 {{\ntls {chain} {key}\n{upstream}\n}}\n")
+    routing = {
+        "routers": {"shop": {"rule": f"Host(`{HOST}`)", "service": "shop", "tls": {}}},
+        "services": {"shop": {"loadBalancer": {"servers": [{"url": f"http://{task}"}]}}},
+    }
+    tls = {"certificates": [{"certFile": str(chain), "keyFile": str(key)}]}
+    (root / "traefik.yaml").write_text(json.dumps({"http": routing, "tls": tls}))
+    traefik = [f"--entrypoints.web.address={address}:9445", f"--providers.file.filename={root}/traefik.yaml"]
+    return {
+        "haproxy": (9443, ["haproxy", "-f", root / "haproxy.cfg"]),
+        "caddy": (9444, ["caddy", "run", "--config", root / "Caddyfile"]),
+        "traefik": (9445, ["traefik", *traefik, "--global.checknewversion=false", "--global.sendanonymoususage=false"]),
+    }
+
+
+def resident_mib(pid: int) -> float:
+    return int(re.findall(r"VmRSS:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) / 1024
+
+
+def open_connection(address: str, tls: ssl.SSLContext, protocol: str) -> ssl.SSLSocket:
+    """Returns a connection that has had one answer."""
+    tls.set_alpn_protocols([protocol])
+    connection = tls.wrap_socket(socket.create_connection((address, 8443)), server_hostname=HOST)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    # The preface, empty SETTINGS, and HEADERS with GET, https, / and the host (RFC 9113, RFC 7541).
+    block = b"\x82\x87\x84\x41" + bytes([len(HOST)]) + HOST.encode()
+    frames = b"\0\0\0\x04\0\0\0\0\0" + len(block).to_bytes(3) + b"\x01\x05\0\0\0\x01" + block
+    http1 = f"GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n".encode()
+    connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frames if protocol == "h2" else http1)
+    while b"xxxx" not in (data := connection.recv(4096)):
+        assert data, "the connection was closed"
+    return connection
+
+
+def main() -> None:
+    if len(sys.argv) != 2:
+        sys.exit(__doc__)
+    built, address = Path(sys.argv[1]).resolve(), own_address()
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    with tempfile.TemporaryDirectory(prefix="goat-compare-") as temporary, contextlib.ExitStack() as stack:
+        root = Path(temporary)
+        chain, key = make_certificate(root / "shop", f"DNS:{HOST}")
+        answer = f"frontend task\n bind {address}:{TASK_PORT}\n http-request return content-type text/plain string {'x' * 1024}\n"
+        (root / "task.cfg").write_text(f"global\n nbthread 1\n{HAPROXY}{answer}")
+        stack.enter_context(started("haproxy", "-f", root / "task.cfg", log=root / "log"))
+        files = ProxyFiles(root / "proxy", address, {HOST: (chain, key)})
+        files.set_routes(HOST, {"": [TASK_PORT]})
+        for protocol in ("http/1.1", "h2"):
+            with files.proxy(built) as proxy:
+                idle, tls = resident_mib(proxy.pid), ssl.create_default_context(cafile=chain)
+                connections = [open_connection(address, tls, protocol) for _ in range(CONNECTIONS)]
+                assert files.status()["connections"] == CONNECTIONS
+                print(
+                    f"memory: {idle:.1f} MiB idle, {resident_mib(proxy.pid):.0f} MiB with {CONNECTIONS} connections of {protocol}"
+                )
+                for connection in connections:
+                    connection.close()
+        stack.enter_context(files.proxy(built))
+        ports = {"goat": 8443}
+        for name, (port, command) in rivals(root, address, chain, key).items():
+            if shutil.which(name):
+                stack.enter_context(started(*command, log=root / "log", env={"HOME": str(root)}))
+                wait_for_port(address, port)
+                ports[name] = port
+        for protocol, options in LOADS.items():
+            rates: dict[str, list[float]] = {name: [] for name in ports}
+            for name, port in list(ports.items()) * ROUNDS:
+                failed, rate = load(f"https://{HOST}:{port}/", f"{address}:{port}", REQUESTS, *options)
+                assert failed == 0, f"{name} has not answered {failed} requests"
+                rates[name].append(rate)
+            for name, of_rounds in rates.items():
+                ratio = statistics.median(rates["goat"]) / statistics.median(of_rounds)
+                print(
+                    f"{protocol:9} {name:8} {statistics.median(of_rounds):7.0f} /s   goat is {ratio:.2f} times that   {of_rounds}"
+                )
+
+
+if __name__ == "__main__":
+    main()
