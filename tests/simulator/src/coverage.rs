@@ -45,6 +45,7 @@ pub const EXPECTED: &[&str] = &[
     "reports without effect",
     "requests acknowledged",
     "retries answered from the cache",
+    "routed tasks with an earlier port",
     "runs finished",
     "scheduled runs started",
     "secrets removed",

@@ -35,7 +35,7 @@ impl Defect {
     }
 }
 
-/// Returns the spec with another image, and with no other defect than `defect`.
+/// Returns the spec with another image and other ports in its routes, and with no other defect than `defect`.
 pub fn updated_spec(spec: &ServiceSpec, image: u64, defect: Option<Defect>) -> ServiceSpec {
     let tag = match defect {
         Some(Defect::MissingImage) => "missing".to_owned(),
@@ -44,6 +44,7 @@ pub fn updated_spec(spec: &ServiceSpec, image: u64, defect: Option<Defect>) -> S
     };
     let mut spec = ServiceSpec { image: format!("registry.example/app:{tag}"), ..spec.clone() };
     spec.reservations.memory_bytes = if defect == Some(Defect::FitsNowhere) { TOO_MUCH_MEMORY_BYTES } else { 0 };
+    spec.routing.routes.iter_mut().for_each(|route| route.port = 8_000 + image as u16);
     spec
 }
 

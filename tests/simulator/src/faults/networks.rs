@@ -1,7 +1,7 @@
 //! Networks in one run of three. They have their own random stream, so that the other actions do not depend on them.
 
 use goat_core::model::network::{NetworkChange, NewNetwork};
-use goat_core::model::{NetworkAttachment, Port, Protocol, ServiceSpec};
+use goat_core::model::{NetworkAttachment, Port, Protocol, Route, ServiceSpec};
 use goat_core::state::command::Action;
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +17,8 @@ pub struct Membership {
     /// One bit for each network.
     pub networks: u8,
     pub ingress_port: Option<u16>,
+    #[serde(default)]
+    pub has_route: bool,
 }
 
 impl Membership {
@@ -26,6 +28,7 @@ impl Membership {
         spec.container.networks = (0..NETWORKS).filter(|bit| (self.networks >> bit) & 1 == 1).map(attachment).collect();
         let port = |host_port| Port { host_port, container_port: 80, protocol: Protocol::Tcp, host_ip: None };
         spec.routing.ingress_ports = self.ingress_port.into_iter().map(port).collect();
+        spec.routing.routes.extend(self.has_route.then(|| Route::at(&format!("{}.example.org", spec.name), 8_000)));
     }
 }
 
@@ -46,7 +49,7 @@ pub(super) fn remove(network: u8) -> Action {
 
 /// Adds requests that create and remove networks, and lets most new services join them.
 pub(super) fn add_networks(parameters: &Parameters, actions: &mut Vec<ScheduledAction>) {
-    let mut random = Random::new(parameters.seed, 8);
+    let (mut random, mut for_routes) = (Random::new(parameters.seed, 8), Random::new(parameters.seed, 48));
     if !random.once_in(3) {
         return;
     }
@@ -54,7 +57,8 @@ pub(super) fn add_networks(parameters: &Parameters, actions: &mut Vec<ScheduledA
         if let FaultAction::Ask { request: UserRequest::Create(service), .. } = &mut scheduled.action {
             // Host ports have the same numbers.
             let ingress_port = random.once_in(3).then(|| 7_001 + random.below(3) as u16);
-            service.membership = Some(Membership { networks: random.below(1 << NETWORKS) as u8, ingress_port });
+            let (networks, has_route) = (random.below(1 << NETWORKS) as u8, for_routes.once_in(3));
+            service.membership = Some(Membership { networks, ingress_port, has_route });
         }
     }
     let mut requests = vec![(200, UserRequest::RaiseFormat)];

@@ -4,12 +4,14 @@
 //! - A task gets no address that a live task holds, or with which a process may still run on another node.
 //! - No table has an endpoint of a task that has ended, and therefore none of a fenced task.
 //! - Each table equals the one that a new session would send.
+//! - The site table leads to each ready task with a route, at the port of the spec that the task runs.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use goat_core::endpoints::{EndpointTable, Entry, entry_at, receivers, table_of};
 use goat_core::model::{NodeId, Task, TaskId, TaskState};
+use goat_core::sites::routes_by_host;
 use goat_core::state::State;
 use goat_core::state::change::ChangeSet;
 
@@ -38,6 +40,9 @@ pub(super) fn check(world: &mut World, changes: &ChangeSet) -> Option<String> {
         if let Some(problem) = history.record_holder(state, task, &mut world.coverage) {
             return Some(problem);
         }
+    }
+    if let Some(problem) = check_routes(state, &mut world.coverage) {
+        return Some(problem);
     }
     // Nodes in the same networks get the same table.
     let mut wanted: BTreeMap<Vec<&str>, EndpointTable> = BTreeMap::new();
@@ -113,4 +118,26 @@ fn check_table(state: &State, node: NodeId, table: &EndpointTable, wanted: &Endp
     }
     let differing = wanted.keys().chain(table.keys()).find(|address| wanted.get(address) != table.get(address))?;
     Some(format!("{node} has {:?} at {differing} instead of {:?}", table.get(differing), wanted.get(differing)))
+}
+
+fn check_routes(state: &State, coverage: &mut Coverage) -> Option<String> {
+    let sites = routes_by_host(state);
+    for task in state.tasks().filter(|task| task.state == TaskState::Running) {
+        let Some(Entry::Endpoint(endpoint)) = task.addresses.last().and_then(|last| entry_at(state, *last)) else {
+            continue;
+        };
+        for route in state.spec_of(task).iter().filter(|_| endpoint.is_ready).flat_map(|spec| &spec.routing.routes) {
+            let mut known = sites.get(route.host.as_str()).into_iter().flatten();
+            let found = known
+                .find(|it| it.service == endpoint.service && it.ports.contains(&(endpoint.routed_version, route.port)));
+            let Some(found) = found else {
+                return Some(format!("no site leads to task {}, which serves {route}", task.id));
+            };
+            coverage.add(
+                "routed tasks with an earlier port",
+                u64::from(found.ports.last().is_some_and(|(_, port)| *port != route.port)),
+            );
+        }
+    }
+    None
 }

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use goat_core::model::network::{FURTHER_SLICES_LABEL, NETWORKS_LABEL};
+use goat_core::model::node::FORMAT_LABEL;
 use goat_core::model::{Driver, Inventory, NodeId, Resources, TASK_LEASES_LABEL, TaskId, TaskState};
 use goat_core::state::change::ChangeSet;
 use goat_core::state::command::{Action, Outcome, Refusal, TaskReport};
@@ -111,8 +112,8 @@ fn register(world: &mut World, manager: usize, connection: u32, hello: Hello) {
     }
     world.coverage.count("sessions");
     let name = world.connections.all.get(&connection).map_or(0, |connection| connection.worker);
-    // Both came with the same release of the agent.
-    let abilities = [TASK_LEASES_LABEL, FURTHER_SLICES_LABEL].map(|label| (label.into(), "true".into()));
+    // They came with the same release of the agent.
+    let abilities = [TASK_LEASES_LABEL, FURTHER_SLICES_LABEL, FORMAT_LABEL].map(|label| (label.into(), "true".into()));
     let abilities = abilities.into_iter().filter(|_| world.machines[name].has_task_leases);
     let register = Action::RegisterNode {
         node,
