@@ -12,6 +12,7 @@ import argparse
 import contextlib
 import json
 import os
+import pty
 import re
 import shutil
 import signal
@@ -282,6 +283,24 @@ def a_machine_is_removed_and_added_again_despite_interruptions(cluster: Cluster)
     wait_until("it serves", lambda: cluster.answer(last))
 
 
+def sudo_gets_its_password_from_a_terminal(cluster: Cluster) -> None:
+    password = b"two words"
+    cluster.machines[2].run("chpasswd && echo 'ops ALL=(ALL) ALL' >/etc/sudoers.d/ops", f"ops:{password.decode()}\n")
+    expect(cluster.refusal("machine", "add", "ops@c"), "needs a password", "in a terminal")
+    command = [cluster.built / "goatctl", "machine", "upgrade", "--programs", cluster.changed_programs("last")]
+    for typed in (b"wrong", password):
+        keyboard, terminal = pty.openpty()
+        upgrading, screen = subprocess.Popen(command, stdin=terminal, stdout=terminal, stderr=terminal), b""
+        os.close(terminal)
+        # Reading fails when goatctl has ended.
+        with contextlib.suppress(OSError), open(keyboard, "r+b", buffering=0) as user:
+            while screen := screen + user.read(4096):
+                if screen.endswith(b"Password for sudo on ops@c: "):
+                    user.write(typed + b"\n")
+        assert (upgrading.wait() == 0) == (typed == password) and typed not in screen, screen
+    assert cluster.machines[2].run("tail -c 4 /usr/local/bin/goat-worker") == "last"
+
+
 def a_released_cluster_is_upgraded_without_a_restart_of_a_task(cluster: Cluster) -> None:
     """The cluster is set up as the manual of that release says, with the files that its packages install."""
     old, first, context = (
@@ -351,6 +370,7 @@ STEPS = [
     an_upgrade_stops_at_the_first_broken_machine,
     a_lost_machine_loses_no_get_at_the_others_and_serves_after_its_reboot,
     a_machine_is_removed_and_added_again_despite_interruptions,
+    sudo_gets_its_password_from_a_terminal,
 ]
 
 
