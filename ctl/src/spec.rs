@@ -74,7 +74,7 @@ pub struct SpecFlags {
     /// published=80,target=8080,mode=ingress answers on every node; can be repeated. An update replaces all ports
     #[arg(short, long, value_name = "[IP:]HOST:CONTAINER[/udp]", value_parser = ports::parse)]
     pub publish: Vec<ports::Ports>,
-    /// Serve a port of the tasks over HTTP and HTTPS on every node
+    /// Serve a port of the tasks over HTTP and HTTPS on every node.
     ///
     /// With http:// in front, the route gets neither a certificate nor a redirect. Can be repeated. An update replaces all
     /// routes
