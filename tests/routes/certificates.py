@@ -212,6 +212,26 @@ def a_node_serves_from_its_disk_without_managers(cluster: Cluster) -> None:
         cluster.testcluster("start", manager)
 
 
+def a_snapshot_restores_a_service_or_the_cluster_with_its_certificates(cluster: Cluster) -> None:
+    serial, issued, snapshot = cluster.wait_for_https(SHOP), cluster.pebble.issued(), cluster.root / "backup"
+    cluster.goatctl("operator", "snapshot", "save", snapshot)
+    cluster.goatctl("service", "rm", "shop-web")
+    wait_until("all proxies have ended", lambda: not any(map(cluster.proxy_of, ("w1", "w2", "w3"))))
+    cluster.goatctl("operator", "snapshot", "restore", "--yes", snapshot)
+    assert cluster.wait_for_https(SHOP) == serial
+    cluster.goatctl("service", "rm", "shop-web")
+    wait_until("all proxies have ended", lambda: not any(map(cluster.proxy_of, ("w1", "w2", "w3"))))
+    address = next(row["address"] for row in cluster.read("manager", "ls") if row["name"] == "m1")
+    for manager in ("m1", "m2", "m3"):
+        cluster.testcluster("kill", manager)
+        run("rm", "-r", cluster.root / "cluster" / manager)
+    place = ["--data-dir", cluster.root / "cluster/m1", "--name", "m1", "--advertise", address]
+    run(cluster.built / "goat-manager", "init", "--from-snapshot", snapshot, *place)
+    for verb, manager in (("start", "m1"), ("join", "m2"), ("join", "m3")):
+        cluster.testcluster(verb, manager)
+    assert (cluster.wait_for_https(SHOP), cluster.pebble.issued()) == (serial, issued)
+
+
 def with_autolock_no_key_is_on_a_disk_and_locked_managers_take_none_away(cluster: Cluster) -> None:
     cluster.goatctl("cluster", "autolock", "on", cluster.root / "unlock.key")
     wait_until("no worker has a file with keys", lambda: not list((cluster.root / "cluster").glob("w*/sites.json")))
@@ -254,6 +274,7 @@ def main() -> None:
         an_uploaded_certificate_takes_precedence,
         killed_leaders_order_each_certificate_once,
         a_node_serves_from_its_disk_without_managers,
+        a_snapshot_restores_a_service_or_the_cluster_with_its_certificates,
         with_autolock_no_key_is_on_a_disk_and_locked_managers_take_none_away,
         certificates_are_renewed_also_if_the_authority_has_lost_the_account,
         proxies_end_with_the_label_and_with_the_last_route,
