@@ -41,6 +41,11 @@ impl WorkerProblems {
         }
     }
 
+    /// Removes the problems whose text has this beginning, since they are known to be solved.
+    pub fn forget(&self, beginning: &str) {
+        self.0.lock().retain(|text, _| !text.starts_with(beginning));
+    }
+
     /// Returns the texts of the current problems.
     pub fn current(&self) -> Vec<String> {
         self.current_at(clock::boot_ms())

@@ -138,6 +138,7 @@ def one_certificate_is_ordered_when_the_authority_answers(cluster: Cluster) -> N
     cluster.authority.enter_context(pebble.authority())
     cluster.wait_for_https(SHOP)
     assert pebble.issued() == 1
+    assert "cannot listen" not in cluster.goatctl("route", "ls"), "the order has waited for a newer report of w3"
     assert curl(f"http://{SHOP}:{HTTP}/a", cluster.nodes[1], "-w", "%{redirect_url}") == f"https://{SHOP}:{HTTPS}/a"
     expect(
         curl("http://w1:7790/metrics", cluster.nodes[0]),

@@ -72,9 +72,15 @@ async fn send_changes(session: &Session<'_>, sent: Option<&SharedSites>, now: &S
 }
 
 pub(super) fn record_status(session: &Session<'_>, status: v1::ProxyStatus) {
-    session.entry.served_sites_version.store(status.version, Ordering::Relaxed);
-    if !status.problem.is_empty() {
+    // Ordinary heartbeats must not wait for the lock of the state.
+    let beginning = || {
         let name = session.active.group.view().read().node(session.entry.node).map(|node| node.name.clone());
-        session.problems.record_frequent(format!("{PROXY_PROBLEM}{} {}", name.unwrap_or_default(), status.problem));
+        format!("{PROXY_PROBLEM}{} ", name.unwrap_or_default())
+    };
+    if !status.problem.is_empty() {
+        session.problems.record_frequent(beginning() + &status.problem);
+    } else if session.problems.current().iter().any(|text| text.starts_with(PROXY_PROBLEM)) {
+        session.problems.forget(&beginning());
     }
+    session.entry.served_sites_version.store(status.version, Ordering::Relaxed);
 }
