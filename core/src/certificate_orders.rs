@@ -27,7 +27,8 @@ pub struct OrderPlan {
 }
 
 pub fn plan_orders(state: &State, now_ms: u64) -> OrderPlan {
-    let (acme, index) = (&state.route_settings().acme, CertificateIndex::new(state));
+    let acme = &state.route_settings().acme;
+    let index = CertificateIndex::new(state);
     let hosts = routes_by_host(state).into_iter().filter(|(_, routes)| routes.iter().any(|route| !route.is_plain));
     let wanted: BTreeSet<&str> = hosts
         .map(|(host, _)| host)

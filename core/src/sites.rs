@@ -74,7 +74,8 @@ pub fn routes_by_host(state: &State) -> BTreeMap<&str, Vec<SiteRoute>> {
                 let known = routes.iter().position(|(_, known)| known.service == spec.name && known.path == route.path);
                 let mut ports = known.map(|at| routes.remove(at).1.ports).unwrap_or_default();
                 ports.push((version, route.port));
-                let (path, name) = (route.path.clone(), spec.name.clone());
+                let path = route.path.clone();
+                let name = spec.name.clone();
                 let is_outdated = version != service.spec_version;
                 routes.push((is_outdated, SiteRoute { path, service: name, is_plain: route.is_plain, ports }));
             }

@@ -34,7 +34,8 @@ impl State {
 }
 
 pub(super) fn change_settings(apply: &mut Apply<'_>, change: &RouteSettingsChange) -> Result<(), Refusal> {
-    let (before, change) = (&apply.state.route_settings, change.clone());
+    let before = &apply.state.route_settings;
+    let change = change.clone();
     let RouteSettings { mut proxy, mut acme } = before.clone();
     proxy.http_port = change.http_port.unwrap_or(proxy.http_port);
     proxy.https_port = change.https_port.unwrap_or(proxy.https_port);

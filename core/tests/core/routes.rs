@@ -182,7 +182,8 @@ fn a_rollback_keeps_a_host_that_was_added_on_its_own() {
 }
 
 pub fn key(name: String) -> Box<StoredFile> {
-    let (sealed, labels) = (Secret::new("sealed".into()), Default::default());
+    let sealed = Secret::new("sealed".into());
+    let labels = Default::default();
     Box::new(StoredFile {
         kind: FileKind::TlsKey,
         name,
@@ -233,8 +234,8 @@ fn a_certificate_is_ordered_once_renewed_in_time_and_removed_after_its_end() {
         matches!(leader.refused(begin(Version(0))), Refusal::Stale { .. }),
         "a second leader begins no second order"
     );
-    let (seen_version, issued) =
-        (version(&leader), issued(HOST, leader.state.clock_ms(), Some(DEFAULT_ACME_DIRECTORY)));
+    let seen_version = version(&leader);
+    let issued = issued(HOST, leader.state.clock_ms(), Some(DEFAULT_ACME_DIRECTORY));
     let complete =
         CertificateChange::CompleteOrder { host: HOST.into(), seen_version, issued, key: key(certificate_key(HOST)) };
     leader.done(Action::ChangeCertificates(complete));
@@ -280,7 +281,8 @@ fn failures_delay_an_order_until_a_retry_or_new_settings() {
 #[test]
 fn an_uploaded_wildcard_covers_one_label_and_no_task_gets_its_key() {
     let mut leader = with_acme();
-    let (name, issued) = ("*.example".to_owned(), issued("*.example", 0, None));
+    let name = "*.example".to_owned();
+    let issued = issued("*.example", 0, None);
     leader.done(Action::ChangeCertificates(CertificateChange::Upload {
         key: key(certificate_key(&name)),
         name,

@@ -32,7 +32,8 @@ pub async fn run(command: MachineCommand, globals: Globals, out: Output) -> Resu
             if destinations.len() > 1 && (install.advertise.is_some() || install.machine_name.is_some()) {
                 return Err(Failure::usage("--advertise and --machine-name are for one machine; add one at a time"));
             }
-            let (context, programs) = (connect_patiently(&globals, out)?, Programs::load(&install.programs)?);
+            let context = connect_patiently(&globals, out)?;
+            let programs = Programs::load(&install.programs)?;
             for destination in destinations {
                 if let Some(manager) = setup::add(&context.client, &destination, role, &install, &programs).await? {
                     let address = setup::client_address(&manager).await?;

@@ -163,7 +163,8 @@ fn notes<'a>(list: &ListRoutesReply, mut routes: impl Iterator<Item = Listed<'a>
 }
 
 async fn ls(context: &CommandContext, is_quiet: bool) -> Result<(), Failure> {
-    let (list, out) = (context.client.list_routes().await?, context.out);
+    let list = context.client.list_routes().await?;
+    let out = context.out;
     if is_quiet {
         return out.names(all_routes(&list).map(|listed| format!("{}{}", listed.host.host, listed.route.path)));
     }

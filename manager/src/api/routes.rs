@@ -104,14 +104,16 @@ impl Routes {
 #[async_trait]
 impl RoutesService for Routes {
     async fn list_routes(&self, request: Request<v1::ListRoutesRequest>) -> Reply<v1::ListRoutesReply> {
-        let (page, group) = (request.into_inner().page, self.0.group_cell.linearized().await?);
+        let page = request.into_inner().page;
+        let group = self.0.group_cell.linearized().await?;
         lookup::check_length("page", &page)?;
         let managers = if page.is_empty() { peers::peers(&self.0, &group).await } else { Vec::new() };
         let problems = managers.into_iter().flat_map(|manager| manager.worker_problems);
         let problems: std::collections::BTreeSet<_> = problems.filter(|text| text.starts_with(PROXY_PROBLEM)).collect();
-        let (now_ms, state) = (group.view().now_ms(), group.view().read());
-        let (index, mut found) =
-            (CertificateIndex::new(&state), routes_by_host(&state).split_off(page.as_str()).into_iter());
+        let now_ms = group.view().now_ms();
+        let state = group.view().read();
+        let index = CertificateIndex::new(&state);
+        let mut found = routes_by_host(&state).split_off(page.as_str()).into_iter();
         let hosts = found.by_ref().take(ROWS_PER_PAGE).map(|(host, routes)| v1::RoutedHost {
             host: host.to_owned(),
             routes: routes.into_iter().map(Into::into).collect(),
@@ -127,9 +129,11 @@ impl RoutesService for Routes {
     }
 
     async fn list_certificates(&self, request: Request<v1::ListRoutesRequest>) -> Reply<v1::ListCertificatesReply> {
-        let (page, group) = (request.into_inner().page, self.0.group_cell.linearized().await?);
+        let page = request.into_inner().page;
+        let group = self.0.group_cell.linearized().await?;
         lookup::check_length("page", &page)?;
-        let (now_ms, state) = (group.view().now_ms(), group.view().read());
+        let now_ms = group.view().now_ms();
+        let state = group.view().read();
         let mut found = state.certificates().skip_while(|row| row.name < page);
         let certificates = found.by_ref().take(ROWS_PER_PAGE).map(|row| info(row, now_ms)).collect();
         let next = found.next().map(|row| row.name.clone()).unwrap_or_default();
@@ -138,7 +142,8 @@ impl RoutesService for Routes {
 
     async fn add_certificate(&self, request: Request<v1::AddCertificateRequest>) -> Reply<v1::CertificateInfo> {
         let v1::AddCertificateRequest { request_id, certificate } = request.into_inner();
-        let (upload, group) = (certificate.unwrap_or_default(), self.0.group_cell.linearized().await?);
+        let upload = certificate.unwrap_or_default();
+        let group = self.0.group_cell.linearized().await?;
         let issued = record_of(parse_upload(&upload, group.view().now_ms())?, None);
         let row =
             Certificate { name: issued.hosts[0].clone(), issued: Some(*issued.clone()), ..Certificate::default() };

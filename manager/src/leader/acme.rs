@@ -25,7 +25,8 @@ const MAX_ORDERS: usize = 4;
 
 /// Runs until it is cancelled.
 pub(super) async fn run(group: Group, sessions: SessionManager) {
-    let (accounts, mut hosts) = (Accounts::default(), BTreeSet::<String>::new());
+    let accounts = Accounts::default();
+    let mut hosts = BTreeSet::<String>::new();
     let mut orders = FuturesUnordered::new();
     loop {
         tokio::select! {
@@ -38,7 +39,9 @@ pub(super) async fn run(group: Group, sessions: SessionManager) {
         let plan = plan_orders(&group.view().read(), now_ms);
         for host in plan.due {
             if hosts.len() < MAX_ORDERS && hosts.insert(host.clone()) {
-                let (group, sessions, accounts) = (&group, &sessions, &accounts);
+                let group = &group;
+                let sessions = &sessions;
+                let accounts = &accounts;
                 orders.push(async move {
                     order::run(group, sessions, accounts, &host).await;
                     host

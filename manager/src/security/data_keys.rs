@@ -59,7 +59,8 @@ pub(crate) async fn new_file(
     name: String,
     data: &[u8],
 ) -> Result<Box<StoredFile>, Status> {
-    let (labels, sealed) = (Default::default(), Secret::new(String::new()));
+    let labels = Default::default();
+    let sealed = Secret::new(String::new());
     let empty = StoredFile { kind, name, labels, created_at_ms: 0, size_bytes: 0, sealed, key_generation: 0 };
     encrypt(group, &key_ring(group).await?, empty, data)
 }

@@ -62,7 +62,8 @@ impl TryFrom<v1::Settings> for SettingsChange {
 
 /// Returns all settings of a cluster.
 pub fn settings(state: &State) -> v1::Settings {
-    let (general, acme) = (state.settings(), &state.route_settings().acme);
+    let general = state.settings();
+    let acme = &state.route_settings().acme;
     let proxy = v1::ProxySettings::from(&state.route_settings().proxy);
     v1::Settings {
         auto_rebalance: Some(general.auto_rebalance),

@@ -17,7 +17,8 @@ pub(crate) struct CertificateStore(RwLock<HashMap<String, (PemCertificate, Arc<C
 impl CertificateStore {
     /// Replaces all certificates. Returns the problems of those that cannot be used.
     pub fn replace(&self, certificates: Certificates) -> Vec<String> {
-        let (mut loaded, mut problems) = (HashMap::new(), Vec::new());
+        let mut loaded = HashMap::new();
+        let mut problems = Vec::new();
         for (host, pem) in certificates {
             let known = self.0.read().get(&host).filter(|(known, _)| *known == pem).map(|(_, key)| key.clone());
             match known.map_or_else(|| ServerCertificate::parse(&pem.chain, &pem.key).map(|it| it.certified_key), Ok) {

@@ -72,7 +72,8 @@ impl Server {
     }
 
     async fn serve_http(&self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, client: Arc<Client>) {
-        let (activity, is_http2) = (&client.activity, AtomicBool::new(false));
+        let activity = &client.activity;
+        let is_http2 = AtomicBool::new(false);
         let service = service_fn(|request: http::Request<_>| {
             is_http2.store(request.version() == Version::HTTP_2, Ordering::Relaxed);
             // hyper keeps room for this future in each idle connection.

@@ -74,7 +74,8 @@ pub(crate) struct ControlSocket {
 impl ControlSocket {
     /// Takes the name from a predecessor in one step.
     pub fn take_over(dir: &Path) -> io::Result<Self> {
-        let (own, path) = (dir.join(format!("{SOCKET_FILE}.{}", std::process::id())), dir.join(SOCKET_FILE));
+        let own = dir.join(format!("{SOCKET_FILE}.{}", std::process::id()));
+        let path = dir.join(SOCKET_FILE);
         let socket = PrivateSocket::bind(&own)?;
         let inode = fs::metadata(&own)?.ino();
         fs::rename(&own, &path)?;

@@ -84,7 +84,8 @@ impl Drop for Exchange {
             backend.release(sender);
         }
         self.client.activity.end_request(self.is_http1);
-        let (shared, duration_us) = (&self.client.shared, self.began_at.elapsed().as_micros() as u64);
+        let shared = &self.client.shared;
+        let duration_us = self.began_at.elapsed().as_micros() as u64;
         let unrouted = self.route.is_none().then(|| shared.router().services.get("").cloned()).flatten();
         if let Some(meters) = self.route.as_ref().map(|route| &route.meters).or(unrouted.as_ref()) {
             meters.responses[usize::from(self.status / 100).clamp(1, 5) - 1].fetch_add(1, Ordering::Relaxed);

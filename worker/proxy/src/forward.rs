@@ -48,7 +48,8 @@ pub(crate) async fn handle(
     client: Arc<Client>,
     request: Request<Incoming>,
 ) -> Result<Response<ResponseBody>, Infallible> {
-    let (router, (head, body)) = (client.shared.router(), request.into_parts());
+    let router = client.shared.router();
+    let (head, body) = request.into_parts();
     let authority = headers::authority(&head);
     let host = authority.as_ref().ok().and_then(Option::as_ref).map_or(Cow::Borrowed(""), host_of);
     let mut exchange = Exchange::begin(client, &head, &host, router.access_log.is_some());
@@ -85,7 +86,8 @@ fn own_response(status: StatusCode, text: impl Into<Bytes>) -> Response<Content>
 
 /// Returns the response to a health check or a challenge, or the redirect to HTTPS.
 fn own_answer(exchange: &mut Exchange, router: &Router, head: &Parts, host: &str) -> Option<Response<Content>> {
-    let (path, peer) = (head.uri.path(), &exchange.client.peer);
+    let path = head.uri.path();
+    let peer = &exchange.client.peer;
     if path == HEALTH_PATH {
         return Some(own_response(StatusCode::OK, "ok\n"));
     }
@@ -114,7 +116,9 @@ async fn forward(
     host: &str,
 ) -> Result<Response<Content>, Refusal> {
     let upgrade = headers::is_websocket(&head).then(|| head.extensions.remove::<OnUpgrade>()).flatten();
-    let (peer, has_body, is_grpc) = (&exchange.client.peer, !body.is_end_stream(), headers::is_grpc(&head));
+    let peer = &exchange.client.peer;
+    let has_body = !body.is_end_stream();
+    let is_grpc = headers::is_grpc(&head);
     headers::prepare_request(&mut head, authority, peer, router.trusts(peer.address), has_body);
     let is_safe = !has_body && [Method::GET, Method::HEAD, Method::OPTIONS].contains(&head.method);
     let copy = is_safe.then(|| head.clone());
@@ -123,7 +127,8 @@ async fn forward(
     let request = Request::from_parts(head, RequestBody::new(body, is_grpc));
     let (mut response, backend) = send(exchange, host, request, copy).await?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let (client, to_task) = (exchange.client.clone(), hyper::upgrade::on(&mut response));
+        let client = exchange.client.clone();
+        let to_task = hyper::upgrade::on(&mut response);
         let tunnel = tunnel(client, upgrade.ok_or(UNANSWERED)?, to_task, backend);
         exchange.client.shared.connections.spawn(tunnel);
     }
@@ -139,7 +144,9 @@ async fn send(
     mut request: Request<RequestBody>,
     copy: Option<Parts>,
 ) -> Result<(Response<Incoming>, Arc<Backend>), Refusal> {
-    let (mut tried, mut sends, mut deadline) = (Vec::new(), 0, None);
+    let mut tried = Vec::new();
+    let mut sends = 0;
+    let mut deadline = None;
     loop {
         let route = exchange.client.shared.router().find(host, request.uri().path()).cloned().ok_or(NO_ROUTE)?;
         match exchange.route.insert(route).choose(&tried).cloned() {
@@ -175,7 +182,8 @@ async fn send(
 /// Connects a WebSocket. `_client` keeps the connection's permit.
 async fn tunnel(_client: Arc<Client>, to_client: OnUpgrade, to_task: OnUpgrade, backend: Arc<Backend>) {
     let Ok((to_client, to_task)) = tokio::try_join!(to_client, to_task) else { return };
-    let (mut to_client, mut to_task) = (TokioIo::new(to_client), TokioIo::new(to_task));
+    let mut to_client = TokioIo::new(to_client);
+    let mut to_task = TokioIo::new(to_task);
     tokio::select! {
         _ = tokio::io::copy_bidirectional(&mut to_client, &mut to_task) => {}
         () = backend.wait_until_gone() => {}

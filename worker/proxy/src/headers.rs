@@ -138,7 +138,8 @@ fn join(headers: &mut HeaderMap, name: HeaderName, separator: &[u8]) {
 
 /// Turns a client's head into that for a task: with HTTP/2 for gRPC, otherwise with HTTP/1.1.
 pub(crate) fn prepare_request(head: &mut Parts, authority: &Authority, peer: &Peer, is_trusted: bool, has_body: bool) {
-    let (is_websocket, is_grpc) = (is_websocket(head), is_grpc(head));
+    let is_websocket = is_websocket(head);
+    let is_grpc = is_grpc(head);
     let headers = &mut head.headers;
     let accepts_trailers = has_token(headers, TE, "trailers");
     // CGI turns `Proxy` into the variable HTTP_PROXY (CVE-2016-5385).

@@ -72,7 +72,8 @@ async fn serve(dir: &Path, mut files: Files) -> io::Result<()> {
         }
         let port_problems = listeners.follow(&shared.router().table);
         if let Ok(request) = request {
-            let (status, descriptors) = (files.status(port_problems), listeners.descriptors());
+            let status = files.status(port_problems);
+            let descriptors = listeners.descriptors();
             // The caller repeats a request that has failed.
             let _ = timeout(CONTROL_TIMEOUT, control::answer(request, &status, &descriptors)).await;
         }
@@ -107,7 +108,8 @@ impl Files {
             return false;
         }
         // The agent writes the certificates first, so they are at least as new as the table.
-        let (table, shared) = (self.table.read_if_changed(), &self.shared);
+        let table = self.table.read_if_changed();
+        let shared = &self.shared;
         match self.certificates.read_if_changed() {
             Ok(Some(certificates)) => self.certificate_problems = shared.certificates.replace(certificates),
             Ok(None) => {}

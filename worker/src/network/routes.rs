@@ -152,7 +152,8 @@ impl Paths {
 
     /// The copy in memory is also the newer one while the disk is full.
     fn save_sites(&self, sites: &VersionedSites) -> io::Result<()> {
-        let (on_disk, is_empty) = (self.data_dir.join(SITES_FILE), sites.table.sites.is_empty());
+        let on_disk = self.data_dir.join(SITES_FILE);
+        let is_empty = sites.table.sites.is_empty();
         let write = || durable::write_unsynced(&self.memory.join(SITES_FILE), sites).map_err(io::Error::other);
         if is_empty {
             self.remove_memory()?
@@ -186,7 +187,8 @@ impl Paths {
 async fn save_sites(routes: Routes, paths: Paths) {
     let mut changes = routes.subscribe().await;
     loop {
-        let (sites, paths) = (changes.borrow_and_update().clone(), paths.clone());
+        let sites = changes.borrow_and_update().clone();
+        let paths = paths.clone();
         match tokio::task::spawn_blocking(move || paths.save_sites(&sites)).await {
             Ok(Err(error)) => {
                 warn!(%error, "the site table could not be saved");
@@ -198,10 +200,13 @@ async fn save_sites(routes: Routes, paths: Paths) {
 }
 
 async fn write_tables(networks: Networks, paths: Paths) {
-    let (mut changes, mut views) = (networks.routes.subscribe().await, networks.view.subscribe());
-    let (mut certificates_of, mut written) = (None::<Arc<VersionedSites>>, None);
+    let mut changes = networks.routes.subscribe().await;
+    let mut views = networks.view.subscribe();
+    let mut certificates_of = None::<Arc<VersionedSites>>;
+    let mut written = None;
     loop {
-        let (sites, view) = (changes.borrow_and_update().clone(), views.borrow_and_update().clone());
+        let sites = changes.borrow_and_update().clone();
+        let view = views.borrow_and_update().clone();
         let mut write = || {
             // `save_sites` may have removed the directory before the last write.
             if sites.table.sites.is_empty() {

@@ -10,7 +10,8 @@ use crate::routes::{begin, issued, key, settings, with_acme};
 const HOST: &str = "a.example";
 
 fn changes() -> Vec<Action> {
-    let (host, seen_version) = (|| HOST.to_owned(), Version(1));
+    let host = || HOST.to_owned();
+    let seen_version = Version(1);
     let failure = OrderFailure { error: "error".into(), count: 1, retry_at_ms: 2 };
     let changes = [
         CertificateChange::SetAccountKey { key: key("account".into()) },

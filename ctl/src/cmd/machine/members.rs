@@ -107,10 +107,12 @@ impl Members {
 
 pub(super) async fn ls(context: &CommandContext) -> Result<(), Failure> {
     let members = Members::read(&context.client).await?;
-    let (mut documents, mut rows) = (Vec::new(), Vec::new());
+    let mut documents = Vec::new();
+    let mut rows = Vec::new();
     for (name, node, manager) in members.machines() {
         let role = manager.map(|peer| if peer.reachable { peer.role.as_str() } else { "unreachable" });
-        let (state, destination) = (node.map(|node| node.state.as_str()), node.and_then(destination_of));
+        let state = node.map(|node| node.state.as_str());
+        let destination = node.and_then(destination_of);
         let address = node.map(|node| &node.address).or(manager.map(|peer| &peer.address)).cloned().unwrap_or_default();
         let of_agent = node.and_then(|node| node.inventory.as_ref()).map(|inventory| inventory.agent_version.as_str());
         let mut versions: Vec<_> = manager.map(|peer| peer.version.as_str()).into_iter().chain(of_agent).collect();

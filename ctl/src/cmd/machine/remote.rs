@@ -82,7 +82,8 @@ impl Remote {
     }
 
     pub async fn read_facts(&mut self, manager: Option<Ipv4Addr>) -> Result<(), Failure> {
-        let (before_s, manager) = (clock::now_ms() / 1_000, manager.map(|ip| ip.to_string()).unwrap_or_default());
+        let before_s = clock::now_ms() / 1_000;
+        let manager = manager.map(|ip| ip.to_string()).unwrap_or_default();
         self.facts = self.ssh.step(&["facts", &manager], &[]).await?;
         let time_s: u64 = self.fact("time").parse().unwrap_or_default();
         self.clock_offset_s = before_s.saturating_sub(time_s).max(time_s.saturating_sub(clock::now_ms() / 1_000));
@@ -132,7 +133,8 @@ impl Remote {
 
     /// Installs the unit of a program, and starts or restarts it.
     pub async fn run_service(&self, verb: &str, program: &Program) -> Result<(), Failure> {
-        let (path, unit) = (format!("/etc/systemd/system/{}.service", program.name), program.unit);
+        let path = format!("/etc/systemd/system/{}.service", program.name);
+        let unit = program.unit;
         let unit = unit.replace("=/usr/bin/", "=/usr/local/bin/");
         let of_networks = NETWORK_FILES.into_iter().filter(|_| program.name == WORKER);
         for (path, text) in of_networks.chain([(path.as_str(), unit.as_str())]) {

@@ -16,7 +16,8 @@ pub(super) async fn run(
     force: bool,
     flags: &SshFlags,
 ) -> Result<Vec<String>, Failure> {
-    let (client, members) = (&context.client, Members::read(&context.client).await?);
+    let client = &context.client;
+    let members = Members::read(&context.client).await?;
     let named =
         members.machines().find(|(known, node, _)| *known == name || node.and_then(destination_of) == Some(name));
     let destination = named.map_or(Some(name), |(_, node, _)| node.and_then(destination_of));
@@ -34,7 +35,8 @@ pub(super) async fn run(
     });
     let (remote, node, manager) = match (own, named) {
         (Ok(remote), _) => {
-            let (node, manager) = (members.node_on(&remote), members.manager_on(&remote));
+            let node = members.node_on(&remote);
+            let manager = members.manager_on(&remote);
             (Some(remote), node, manager)
         }
         (Err(_), Some((_, node, manager))) if force => (None, node, manager),

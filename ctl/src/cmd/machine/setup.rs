@@ -90,7 +90,8 @@ async fn join_token(client: &Client, role: &str) -> Result<String, Failure> {
 }
 
 async fn join(client: &Client, machine: &NewMachine, role: &str, members: &Members) -> Result<(), Failure> {
-    let (step, address) = (format!("join_{role}"), machine.address.to_string());
+    let step = format!("join_{role}");
+    let address = machine.address.to_string();
     let managers = members.managers.iter().filter(|peer| peer.reachable).map(|peer| peer.address.as_str());
     let words: Vec<_> = [step.as_str(), &machine.name, &address].into_iter().chain(managers).collect();
     machine.remote.ssh.step(&words, join_token(client, role).await?.as_bytes()).await.map(drop)
@@ -121,11 +122,13 @@ async fn add_manager(
     programs: &Programs,
     members: &Members,
 ) -> Result<(), Failure> {
-    let (remote, address) = (&machine.remote, format!("{}:{DEFAULT_PORT}", machine.address));
+    let remote = &machine.remote;
+    let address = format!("{}:{DEFAULT_PORT}", machine.address);
     if !remote.has("manager") {
         // An interrupted attempt has left a manager that never ran.
         if let Some(unused) = members.managers.iter().find(|peer| peer.address == address && peer.role == "joining") {
-            let (reference, standing) = (unused.id.to_string(), "removed".into());
+            let reference = unused.id.to_string();
+            let standing = "removed".into();
             let request = SetManagerRequest { request_id: new_request_id(), reference, standing, force: false };
             client.unary(request, async |control, request| control.set_manager(request).await).await?;
         }
@@ -140,7 +143,8 @@ async fn add_manager(
 
 /// Refuses a machine of another cluster, and a name that another machine has.
 async fn check_membership(client: &Client, machine: &NewMachine, members: &Members) -> Result<(), Failure> {
-    let (remote, name) = (&machine.remote, &machine.name);
+    let remote = &machine.remote;
+    let name = &machine.name;
     let is_foreign_worker = remote.has("worker") && remote.fact("cluster") != members::status(client).await?.cluster_id;
     if is_foreign_worker || (remote.has("manager") && members.manager_on(remote).is_none()) {
         let hint = format!("run `goatctl machine rm {}` with that cluster's context", remote.ssh.destination);

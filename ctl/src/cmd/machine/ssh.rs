@@ -64,7 +64,8 @@ impl Ssh {
         // The path of a socket must be short, which that of TMPDIR on macOS is not.
         let dir = tempfile::Builder::new().prefix("goatctl-").tempdir_in("/tmp");
         let dir = dir.map_err(|error| Failure::failed(format!("cannot create a directory in /tmp: {error}")))?;
-        let (destination, config) = (destination.to_owned(), flags.ssh_config.clone());
+        let destination = destination.to_owned();
+        let config = flags.ssh_config.clone();
         let mut ssh = Self { destination, reached_address: String::new(), config, dir, access: Access::Root };
         let script = r#"echo; echo "connection=$SSH_CONNECTION"; echo "user=$(id -u)"
             [ "$(id -u)" = 0 ] || ! sudo -n true 2>/dev/null || echo sudo=yes"#;

@@ -109,7 +109,8 @@ async fn install(remote: &Remote, members: &Members, programs: &Programs) -> Res
 }
 
 async fn restart(client: &Client, remote: &Remote, before: &Members, programs: &Programs) -> Result<(), Failure> {
-    let (manager, node) = (before.manager_on(remote), before.node_on(remote));
+    let manager = before.manager_on(remote);
+    let node = before.node_on(remote);
     if let Some(known) = manager {
         if !remote.runs(&programs.manager) {
             remote.run_service("restart", &programs.manager).await?;

@@ -93,7 +93,8 @@ mod tests {
     use super::*;
 
     fn error(kind: &str, status: u16) -> Error {
-        let (r#type, detail) = (Some(format!("urn:ietf:params:acme:error:{kind}")), Some("x\n".repeat(5_000)));
+        let r#type = Some(format!("urn:ietf:params:acme:error:{kind}"));
+        let detail = Some("x\n".repeat(5_000));
         instant_acme::Error::Api(Problem { r#type, detail, status: Some(status), subproblems: Vec::new() }).into()
     }
 

@@ -78,7 +78,8 @@ impl Attempt<'_> {
         };
         let key = content(self.group, FileKind::TlsKey, &order_key(&self.row.name))?;
         let key = String::from_utf8_lossy(&key);
-        let (deadline, mut backoff) = (Instant::now() + ORDER_TIMEOUT, POLL_BACKOFF);
+        let deadline = Instant::now() + ORDER_TIMEOUT;
+        let mut backoff = POLL_BACKOFF;
         if order.state().status == OrderStatus::Pending {
             self.request_validation(&mut order).await?;
         }
@@ -131,7 +132,8 @@ impl Attempt<'_> {
 
     async fn complete(&mut self, order: &mut Order, key: &str) -> Result<(), Error> {
         let chain = order.certificate().await.map_err(|error| Error::from(error).voiding())?.unwrap_or_default();
-        let (host, certificate) = (self.row.name.clone(), ServerCertificate::parse(&chain, key)?);
+        let host = self.row.name.clone();
+        let certificate = ServerCertificate::parse(&chain, key)?;
         if !certificate.hosts.contains(&host) || certificate.chain.len() > MAX_CHAIN_BYTES {
             return Err(Error::void(format!("the issued chain lacks the host, or is over {MAX_CHAIN_BYTES} bytes")));
         }

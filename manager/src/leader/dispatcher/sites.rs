@@ -41,7 +41,8 @@ type Keys = HashMap<String, (Arc<StoredFile>, Secret)>;
 pub(super) async fn run(active: Arc<LeaderSessions>) {
     // Once a worker is registered, the state contains all entries of earlier leaders.
     let _ = active.registrations.subscribe().wait_for(|count| *count > 0).await;
-    let (mut applied, mut keys) = (active.group.view().applied(), Keys::new());
+    let mut applied = active.group.view().applied();
+    let mut keys = Keys::new();
     loop {
         applied.mark_unchanged();
         let known = active.sites.borrow().clone();
@@ -61,12 +62,14 @@ pub(super) async fn run(active: Arc<LeaderSessions>) {
 
 fn derive(group: &Group, known: &Content, keys: &mut Keys) -> SharedSites {
     let state = group.view().read();
-    let (version, hosts) = (state.newest_version().0, routes_by_host(&state));
+    let version = state.newest_version().0;
+    let hosts = routes_by_host(&state);
     if hosts.is_empty() {
         keys.clear();
         return SharedSites { version, content: Content::default() };
     }
-    let (index, mut earlier_keys) = (CertificateIndex::new(&state), std::mem::take(keys));
+    let index = CertificateIndex::new(&state);
+    let mut earlier_keys = std::mem::take(keys);
     let mut key_of = |name: &str| {
         if !keys.contains_key(name) {
             let file = state.file(FileKind::TlsKey, &certificate_key(name))?;

@@ -49,7 +49,8 @@ pub(super) fn remove(network: u8) -> Action {
 
 /// Adds requests that create and remove networks, and lets most new services join them.
 pub(super) fn add_networks(parameters: &Parameters, actions: &mut Vec<ScheduledAction>) {
-    let (mut random, mut for_routes) = (Random::new(parameters.seed, 8), Random::new(parameters.seed, 48));
+    let mut random = Random::new(parameters.seed, 8);
+    let mut for_routes = Random::new(parameters.seed, 48);
     if !random.once_in(3) {
         return;
     }
@@ -57,7 +58,8 @@ pub(super) fn add_networks(parameters: &Parameters, actions: &mut Vec<ScheduledA
         if let FaultAction::Ask { request: UserRequest::Create(service), .. } = &mut scheduled.action {
             // Host ports have the same numbers.
             let ingress_port = random.once_in(3).then(|| 7_001 + random.below(3) as u16);
-            let (networks, has_route) = (random.below(1 << NETWORKS) as u8, for_routes.once_in(3));
+            let networks = random.below(1 << NETWORKS) as u8;
+            let has_route = for_routes.once_in(3);
             service.membership = Some(Membership { networks, ingress_port, has_route });
         }
     }

@@ -21,7 +21,8 @@ pub(super) fn certificates(table: &SiteTable) -> Certificates {
 }
 
 pub(super) fn table(sites: &SiteTable, version: u64, ingress: &LocalNetwork, access_log: &Path) -> Table {
-    let (proxy, own_address) = (&sites.settings.proxy, ingress.tunnel_address);
+    let proxy = &sites.settings.proxy;
+    let own_address = ingress.tunnel_address;
     let site = |(host, site): (&String, &Site)| {
         let has_https = sites.settings.orders_certificates || site.certificate.is_some();
         let routes = site.routes.chunk_by(|a, b| a.path == b.path).map(|rivals| route(rivals, has_https, ingress));
@@ -54,7 +55,8 @@ fn route(rivals: &[SiteRoute], has_https: bool, ingress: &LocalNetwork) -> table
 
 fn targets(route: &SiteRoute, ingress: &LocalNetwork) -> Vec<Target> {
     let target = |address: &Ipv4Addr| {
-        let (endpoint, slice) = (ingress.endpoints.get(address)?, ingress.node_of(*address)?);
+        let endpoint = ingress.endpoints.get(address)?;
+        let slice = ingress.node_of(*address)?;
         let (_, port) = *route.ports.iter().find(|(version, _)| *version == endpoint.routed_version)?;
         let task = endpoint.task.bits();
         if !ingress.needs_proxy(*address) {

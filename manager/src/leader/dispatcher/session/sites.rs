@@ -44,7 +44,8 @@ fn sites_of<'a>(session: &Session<'_>, shared: &'a SharedSites) -> &'a Sites {
 }
 
 async fn send_changes(session: &Session<'_>, sent: Option<&SharedSites>, now: &SharedSites) -> Result<(), SessionEnd> {
-    let (before, after) = (sent.map(|sent| sites_of(session, sent)), sites_of(session, now));
+    let before = sent.map(|sent| sites_of(session, sent));
+    let after = sites_of(session, now);
     let changed = after.iter().filter(|(host, site)| before.and_then(|before| before.get(*host)) != Some(site));
     let removed = before.into_iter().flat_map(Sites::keys).filter(|host| !after.contains_key(*host));
     let hosts: Vec<&String> = changed.map(|(host, _)| host).chain(removed).collect();
