@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::model::certificate::{Certificate, CertificateChange, MAX_ACME_TEXT_BYTES, OrderFailure};
-use crate::sites::{CertificateIndex, routes_by_host};
+use crate::sites::{CertificateIndex, secure_hosts};
 use crate::state::State;
 
 /// The first delay after a refusal. It is doubled each time, so that no hour has more than the five failed validations that
@@ -29,9 +29,7 @@ pub struct OrderPlan {
 pub fn plan_orders(state: &State, now_ms: u64) -> OrderPlan {
     let acme = &state.route_settings().acme;
     let index = CertificateIndex::new(state);
-    let hosts = routes_by_host(state).into_iter().filter(|(_, routes)| routes.iter().any(|route| !route.is_plain));
-    let wanted: BTreeSet<&str> = hosts
-        .map(|(host, _)| host)
+    let wanted: BTreeSet<&str> = secure_hosts(state)
         .filter(|host| acme.is_enabled() && !index.of(host).is_some_and(Certificate::is_uploaded))
         .collect();
     let is_due = |row: &Certificate| {

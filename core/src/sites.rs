@@ -88,6 +88,12 @@ pub fn routes_by_host(state: &State) -> BTreeMap<&str, Vec<SiteRoute>> {
     hosts.into_iter().map(|(host, routes)| (host, in_order(routes))).collect()
 }
 
+/// Returns the hosts with a route that needs a certificate.
+pub fn secure_hosts(state: &State) -> impl Iterator<Item = &str> {
+    let hosts = routes_by_host(state).into_iter();
+    hosts.filter(|(_, routes)| routes.iter().any(|route| !route.is_plain)).map(|(host, _)| host)
+}
+
 /// Finds the certificates of hosts.
 #[derive(Debug)]
 pub struct CertificateIndex<'a> {

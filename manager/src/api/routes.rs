@@ -3,7 +3,7 @@
 use goat_core::model::FileKind;
 use goat_core::model::certificate::{Certificate, CertificateChange, MAX_CHAIN_BYTES, MAX_KEY_BYTES, certificate_key};
 use goat_core::model::validate::routes::is_host;
-use goat_core::sites::{CertificateIndex, routes_by_host};
+use goat_core::sites::{CertificateIndex, routes_by_host, secure_hosts};
 use goat_core::state::State;
 use goat_core::state::command::Action;
 use goat_proto::v1;
@@ -60,8 +60,7 @@ fn info(row: &Certificate, now_ms: u64) -> v1::CertificateInfo {
 /// Returns the warning of `goatctl status` about the certificates of routes.
 pub(super) fn certificate_warning(state: &State, now_ms: u64) -> Option<String> {
     let index = CertificateIndex::new(state);
-    let secure = routes_by_host(state).into_iter().filter(|(_, routes)| routes.iter().any(|route| !route.is_plain));
-    let mut failing = secure.filter_map(|(host, _)| Some((host, error_of(index.of(host)?, now_ms)?)));
+    let mut failing = secure_hosts(state).filter_map(|host| Some((host, error_of(index.of(host)?, now_ms)?)));
     let (host, error) = failing.next()?;
     let more = Some(failing.count())
         .filter(|count| *count > 0)

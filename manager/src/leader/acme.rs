@@ -30,11 +30,11 @@ pub(super) async fn run(group: Group, sessions: SessionManager) {
     let mut orders = FuturesUnordered::new();
     loop {
         tokio::select! {
-                   Some(host) = orders.next() => {
-        hosts.remove(&host);
+            Some(host) = orders.next() => {
+                hosts.remove(&host);
+            }
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
-                   () = tokio::time::sleep(CHECK_INTERVAL) => {}
-               }
         let now_ms = group.view().now_ms();
         let plan = plan_orders(&group.view().read(), now_ms);
         for host in plan.due {
