@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use prost::Message;
 
-const FILES: [&str; 13] = [
+const FILES: [&str; 16] = [
     "goat/v1/types.proto",
     "goat/v1/control.proto",
     "goat/v1/dispatcher.proto",
@@ -18,6 +18,9 @@ const FILES: [&str; 13] = [
     "goat/v1/raft.proto",
     "goat/v1/routes.proto",
     "goat/v1/stacks.proto",
+    "goat/v1/transfers.proto",
+    "goat/v1/volume_copy.proto",
+    "goat/v1/what_if.proto",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -31,7 +34,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     std::fs::write(out.join("container_fields.rs"), container_fields()?)?;
     tonic_prost_build::configure()
         .bytes(".")
-        .skip_debug([".goat.v1.RegistryLogin", ".goat.v1.PemCertificate"])
+        .skip_debug([
+            ".goat.v1.RegistryLogin",
+            ".goat.v1.PemCertificate",
+            ".goat.v1.TransferOrder",
+            ".goat.v1.WebhookRequest",
+        ])
         .compile_fds(descriptors)?;
     Ok(())
 }

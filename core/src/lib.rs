@@ -21,6 +21,9 @@
 //! image_copies     which nodes keep a pushed image
 //! capacity         how many tasks the cluster can hold
 //! rebalance        which tasks should move to emptier nodes
+//! transfers        where volumes move, and when their transfers continue
+//! what_if          what the loss of machines would do
+//! alerts           which lasting conditions get a notice
 //! archive          the cluster's state as one file
 //! service_restore  how services return to the state in such a file
 //! spec_diff        how two specs differ, and how the changes of one are applied to another
@@ -29,6 +32,7 @@
 #![forbid(unsafe_code)]
 
 pub mod agent;
+pub mod alerts;
 pub mod archive;
 pub mod assignments;
 pub mod capacity;
@@ -52,3 +56,5 @@ pub mod service_restore;
 pub mod sites;
 pub mod spec_diff;
 pub mod state;
+pub mod transfers;
+pub mod what_if;

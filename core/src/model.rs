@@ -1,5 +1,6 @@
 //! The domain's values: ids, specs, resources, tasks, nodes. Which value may follow which is decided in `state`.
 
+pub mod backup;
 pub mod certificate;
 pub mod container;
 pub mod docker_names;
@@ -13,6 +14,7 @@ pub mod job;
 pub mod manager;
 pub mod network;
 pub mod node;
+pub mod notice;
 pub mod placement;
 pub mod pushed_image;
 mod resources;
@@ -24,6 +26,8 @@ pub mod spec;
 pub mod task;
 pub mod task_lease;
 pub mod template;
+pub mod text;
+pub mod transfer;
 pub mod update;
 pub mod validate;
 pub mod volume;
@@ -35,7 +39,7 @@ pub use file::{
 };
 pub use handover::Handover;
 pub use health::{HealthCheck, HealthProbe, ProbeRequest};
-pub use id::{ClusterId, NodeId, ParseIdError, RequestId, ServiceId, TaskId, Version};
+pub use id::{ClusterId, NodeId, ParseIdError, RequestId, ServiceId, TaskId, TransferId, Version};
 pub use job::{Job, MAX_ACTIVE_RUNS, MAX_RUNS, Overlap, Run, RunState, Schedule};
 pub use manager::{Manager, ManagerRole};
 pub use network::{EndpointMode, Network};

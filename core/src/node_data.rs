@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use crate::model::text::truncated;
 use crate::model::volume::{self, may_be_named, split_path_record};
 use crate::model::{Desired, Node, NodeState, ServiceSpec, Task, Volume};
-use crate::scheduler::truncated;
 use crate::state::State;
 
 /// Maximum number of items in one message, and of messages.
@@ -47,7 +47,7 @@ pub fn of_drain(state: &State, node: &Node) -> DataAtStake {
         let source = |mount| volume::name_of(mount, spec, task, Some(node));
         if let Some(mount) = volume::binding_mounts(spec).next() {
             warnings.insert(format!(
-                "{name} cannot move: its volume {} is on {on}, so it waits for this node",
+                "{name} cannot move: its volume {} is on {on}, so it waits for this node; --move-volumes takes it along",
                 source(mount)
             ));
         } else if let Some(mount) = volume::path_mounts(spec).next() {
@@ -68,8 +68,12 @@ pub fn of_drain(state: &State, node: &Node) -> DataAtStake {
 
 /// Returns the effect of a removal: the volumes and paths that leave the cluster with the machine.
 pub fn of_removal(state: &State, node: &Node) -> DataAtStake {
-    let (paths, volumes): (Vec<&Volume>, Vec<&Volume>) =
-        state.volumes().of_node(node.id).partition(|row| split_path_record(&row.name).is_some());
+    let is_superseded = |row: &Volume| row.left_at_ms > 0 && state.volumes().nodes_with(&row.name).next().is_some();
+    let (paths, volumes): (Vec<&Volume>, Vec<&Volume>) = state
+        .volumes()
+        .of_node(node.id)
+        .filter(|row| !is_superseded(row))
+        .partition(|row| split_path_record(&row.name).is_some());
     let described = volumes.iter().enumerate().filter_map(|(at, row)| match at < MAX_COMPARED_VOLUMES {
         true => describe(state, row),
         false => Some(row.name.clone()),

@@ -58,7 +58,7 @@ pub fn replacement_blocker(state: &State, task: &Task) -> Option<String> {
 }
 
 /// The leader's queues of what to evaluate next.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Planner {
     policy: Policy,
     /// The format of the state. A new one has other rules, so that all services are evaluated again.

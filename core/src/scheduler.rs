@@ -21,7 +21,6 @@ use score::TaskCounts;
 use shortlist::Shortlist;
 
 pub use crate::model::id::mix;
-pub(crate) use filter::truncated;
 pub use filter::{FilterCount, MAX_REASON_BYTES, NO_NODE_FITS, describe, describe_reasons};
 pub use pending::pending_by_reason;
 
@@ -120,6 +119,8 @@ pub struct Scheduler<'a> {
     format: u8,
     /// The volumes that the tasks of this plan create.
     new_volumes: BTreeMap<String, VolumeHome>,
+    /// Volumes that count as being on another node.
+    moved_volumes: Vec<VolumeHome>,
     addresses: AddressClaims,
     /// The services whose leaving incumbents are no longer counted on their nodes.
     discounted: HashSet<ServiceId>,
@@ -136,9 +137,18 @@ impl<'a> Scheduler<'a> {
             seed,
             format: state.format(),
             new_volumes: BTreeMap::new(),
+            moved_volumes: Vec::new(),
             addresses: AddressClaims::default(),
             discounted: HashSet::new(),
         }
+    }
+
+    /// Places tasks as if these volumes were on a node.
+    #[must_use]
+    pub fn with_volumes_on(self, volumes: &[String], node: &Node) -> Self {
+        let home =
+            |name: &String| VolumeHome { volume: name.clone(), nodes: [node.id].into(), node_name: node.name.clone() };
+        Self { moved_volumes: volumes.iter().map(home).collect(), ..self }
     }
 
     /// Selects a node and allocates the task's resources on it. If none fits, returns how many nodes each filter
@@ -283,7 +293,10 @@ impl<'a> Scheduler<'a> {
     fn homes(&self, task: &Task, spec: &ServiceSpec) -> Vec<VolumeHome> {
         let mut homes = self.state.volumes().homes(self.state, task, spec);
         for name in volume::binding_mounts(spec).map(|mount| volume::name_of(mount, spec, task, None)) {
-            if homes.iter().all(|home| home.volume != name) {
+            if let Some(moved) = self.moved_volumes.iter().find(|home| home.volume == name) {
+                homes.retain(|home| home.volume != name);
+                homes.push(moved.clone());
+            } else if homes.iter().all(|home| home.volume != name) {
                 homes.extend(self.new_volumes.get(&name).cloned());
             }
         }

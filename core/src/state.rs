@@ -7,6 +7,7 @@ mod actions;
 mod address_plan;
 mod addresses;
 mod apply;
+mod backups;
 mod certificates;
 pub mod change;
 mod clients;
@@ -22,6 +23,7 @@ mod managers;
 mod networks;
 mod node_index;
 mod nodes;
+mod notices;
 mod plan_steps;
 mod queries;
 mod readopt;
@@ -39,6 +41,8 @@ mod security;
 mod services;
 mod slices;
 mod task_leases;
+mod transfer_rules;
+mod transfers;
 mod updates;
 mod volume_reports;
 mod volumes;
@@ -51,6 +55,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{FIRST_FORMAT, SECOND_RELEASE_FORMAT, Versioned, is_default};
 use crate::lease::scale::LeaseScale;
+use crate::model::backup::VolumeBackups;
 use crate::model::certificate::Certificate;
 use crate::model::route::RouteSettings;
 use crate::model::{
@@ -160,7 +165,7 @@ impl Versioned for Service {
 }
 
 /// All tables with their indexes.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct State {
     meta: Meta,
     services: BTreeMap<ServiceId, Service>,
@@ -180,6 +185,10 @@ pub struct State {
     clients: BTreeMap<String, Client>,
     files: Files,
     volumes: Volumes,
+    transfers: transfers::Transfers,
+    /// By the name of their volume.
+    backups: BTreeMap<String, VolumeBackups>,
+    notices: notices::Notices,
     /// By digest.
     images: BTreeMap<String, PushedImage>,
     route_settings: RouteSettings,
@@ -461,6 +470,7 @@ impl State {
             Err(refusal) => Outcome::Refused(refusal),
         };
         runs::follow_command(&mut apply, command, &outcome);
+        transfers::follow_command(&mut apply);
         if let Some(request) = command.request {
             requests::cache_response(&mut apply, request, outcome.clone());
         }

@@ -9,6 +9,7 @@ mod node;
 mod route;
 mod service;
 mod stack;
+mod volume;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -24,20 +25,19 @@ use crate::values;
 
 pub use cluster::{
     CaCommand, ClientCommand, ClusterCommand, ContextCommand, JoinRole, ManagerCommand, OperatorCommand, RaftCommand,
-    RestoreSafety, SettingsFlags, SnapshotCommand,
+    RestoreSafety, SettingsFlags, SnapshotCommand, WebhookCommand,
 };
-pub use container::{
-    AutolockCommand, ExecArgs, FileCommand, ImageCommand, KeyCommand, LogFlags, RegistryCommand, VolumeCommand,
-};
+pub use container::{AutolockCommand, ExecArgs, FileCommand, ImageCommand, KeyCommand, LogFlags, RegistryCommand};
 pub use machine::{InstallFlags, MachineCommand, MachineRole, ProgramFlags, SshFlags};
 pub use network::{CreateNetworkArgs, NetworkCommand};
-pub use node::NodeCommand;
+pub use node::{DrainFlags, NodeCommand};
 pub use route::{CertificateCommand, RouteCommand};
 pub use service::{JobCommand, ServiceCommand};
 pub use stack::{ApplyArgs, ExportDockerArgs, ImportCommand, ImportSwarmArgs, ResolveImages, StackCommand};
+pub use volume::{BackupArgs, MoveArgs, RestoreArgs, StoreFlags, VolumeCommand};
 
 const EXIT_CODES: &str = "Exit codes: 0 success, 1 failure, 2 invalid usage, 3 no node fits, 4 timed out, 5 no leader or \
-                          no manager reachable, 6 tasks keep failing";
+                          no manager reachable, 6 tasks keep failing, 7 a loss would not be survived";
 
 /// Command-line client of the GOAT container orchestrator
 #[derive(Debug, Parser)]
@@ -87,7 +87,7 @@ pub enum Command {
         #[arg(long)]
         node: Option<String>,
     },
-    /// Manage volumes: data that stays on its node
+    /// Manage volumes: list, move, back up and restore the data of nodes
     #[command(subcommand)]
     Volume(VolumeCommand),
     /// Manage networks: services reach each other by name, on any node
@@ -133,6 +133,10 @@ pub enum Command {
     Operator(OperatorCommand),
     /// Show a summary of the cluster
     Status(ReadFlags),
+    /// Predict what the loss of machines would do, and how to prevent it
+    ///
+    /// Changes nothing. Exits with 7 if a loss would stop a service or lose the managers' quorum.
+    WhatIf(WhatIfArgs),
     /// Show past events, or follow new ones
     Events(EventsArgs),
     /// Manage saved clusters: their addresses and credentials
@@ -266,6 +270,19 @@ pub enum TaskCommand {
 }
 
 #[derive(Debug, Args)]
+pub struct WhatIfArgs {
+    /// Workers or managers whose machines are lost together [default: each machine in turn]
+    #[arg(value_name = "NODE")]
+    pub machines: Vec<String>,
+    /// Lose all machines with one value of this label together, for each value in turn
+    #[arg(long, value_name = "LABEL", conflicts_with = "machines", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub by: Option<String>,
+    /// Also exit with 7 if a service would shrink, or be away while it moves
+    #[arg(long)]
+    pub strict: bool,
+}
+
+#[derive(Debug, Args)]
 pub struct EventsArgs {
     /// Follow new events
     #[arg(short, long)]
@@ -290,6 +307,9 @@ impl Command {
         match self {
             Self::Run(args) => Some(&args.wait),
             Self::Apply(args) => Some(&args.wait),
+            Self::Volume(VolumeCommand::Move(args)) => Some(&args.wait),
+            Self::Volume(VolumeCommand::Backup(args)) => Some(&args.wait),
+            Self::Volume(VolumeCommand::Restore(args)) => Some(&args.wait),
             Self::Rebalance { wait, .. }
             | Self::Service(Create { wait, .. } | Update { wait, .. } | Scale { wait, .. })
             | Self::Service(Restart { wait, .. } | Rollback { wait, .. } | Resume { wait, .. }) => Some(wait),

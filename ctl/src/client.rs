@@ -23,11 +23,14 @@ use goat_proto::v1::exec_client::ExecClient;
 use goat_proto::v1::files_client::FilesClient;
 use goat_proto::v1::identity_client::IdentityClient;
 use goat_proto::v1::images_client::ImagesClient;
+use goat_proto::v1::outlook_client::OutlookClient;
 use goat_proto::v1::routes_client::RoutesClient;
 use goat_proto::v1::stacks_client::StacksClient;
+use goat_proto::v1::transfers_client::TransfersClient;
 use goat_proto::v1::{
-    ExecInput, ExecOutput, ListCertificatesReply, ListNodesReply, ListNodesRequest, ListRoutesReply, ListRoutesRequest,
-    ListServicesReply, ListServicesRequest, ListTasksReply, ListTasksRequest,
+    ExecInput, ExecOutput, ListBackupSettingsReply, ListBackupSettingsRequest, ListCertificatesReply, ListNodesReply,
+    ListNodesRequest, ListRoutesReply, ListRoutesRequest, ListServicesReply, ListServicesRequest, ListTasksReply,
+    ListTasksRequest,
 };
 use goat_system::backoff::Backoff;
 use goat_tls::Transport;
@@ -88,6 +91,23 @@ macro_rules! all_pages {
         }
         Ok(all)
     }};
+}
+
+/// Defines the method of [`Client`] for one gRPC service.
+macro_rules! unary_for {
+    ($method:ident, $client:ident, $purpose:literal) => {
+        #[doc = concat!("Like [`Client::unary`], for the service that ", $purpose, ".")]
+        pub async fn $method<R, T, F>(&self, request: R, call: F) -> Result<T, Failure>
+        where
+            R: Clone,
+            F: AsyncFn(&mut $client<Channel>, Request<R>) -> Result<Response<T>, Status>,
+        {
+            self.try_managers(self.timeout, async |channel, left| {
+                call(&mut $client::new(channel), build_request(request.clone(), Some(left))).await
+            })
+            .await
+        }
+    };
 }
 
 impl Client {
@@ -321,65 +341,18 @@ impl Client {
         all_pages!(self.routes, request, list_certificates, certificates)
     }
 
-    /// Like [`Client::unary`], for the service that manages certificates and tokens.
-    pub async fn identity<R, T, F>(&self, request: R, call: F) -> Result<T, Failure>
-    where
-        R: Clone,
-        F: AsyncFn(&mut IdentityClient<Channel>, Request<R>) -> Result<Response<T>, Status>,
-    {
-        self.try_managers(self.timeout, async |channel, left| {
-            call(&mut IdentityClient::new(channel), build_request(request.clone(), Some(left))).await
-        })
-        .await
+    pub async fn list_backup_settings(&self) -> Result<ListBackupSettingsReply, Failure> {
+        let request = ListBackupSettingsRequest::default();
+        all_pages!(self.transfers, request, list_backup_settings, volumes)
     }
 
-    /// Like [`Client::unary`], for the service that stores secrets and configs.
-    pub async fn files<R, T, F>(&self, request: R, call: F) -> Result<T, Failure>
-    where
-        R: Clone,
-        F: AsyncFn(&mut FilesClient<Channel>, Request<R>) -> Result<Response<T>, Status>,
-    {
-        self.try_managers(self.timeout, async |channel, left| {
-            call(&mut FilesClient::new(channel), build_request(request.clone(), Some(left))).await
-        })
-        .await
-    }
-
-    /// Like [`Client::unary`], for the service that records pushed images.
-    pub async fn images<R, T, F>(&self, request: R, call: F) -> Result<T, Failure>
-    where
-        R: Clone,
-        F: AsyncFn(&mut ImagesClient<Channel>, Request<R>) -> Result<Response<T>, Status>,
-    {
-        self.try_managers(self.timeout, async |channel, left| {
-            call(&mut ImagesClient::new(channel), build_request(request.clone(), Some(left))).await
-        })
-        .await
-    }
-
-    /// Like [`Client::unary`], for the service that lists routes and stores certificates.
-    pub async fn routes<R, T, F>(&self, request: R, call: F) -> Result<T, Failure>
-    where
-        R: Clone,
-        F: AsyncFn(&mut RoutesClient<Channel>, Request<R>) -> Result<Response<T>, Status>,
-    {
-        self.try_managers(self.timeout, async |channel, left| {
-            call(&mut RoutesClient::new(channel), build_request(request.clone(), Some(left))).await
-        })
-        .await
-    }
-
-    /// Like [`Client::unary`], for the service that prepares the deployment of a stack.
-    pub async fn stacks<R, T, F>(&self, request: R, call: F) -> Result<T, Failure>
-    where
-        R: Clone,
-        F: AsyncFn(&mut StacksClient<Channel>, Request<R>) -> Result<Response<T>, Status>,
-    {
-        self.try_managers(self.timeout, async |channel, left| {
-            call(&mut StacksClient::new(channel), build_request(request.clone(), Some(left))).await
-        })
-        .await
-    }
+    unary_for!(identity, IdentityClient, "manages certificates and tokens");
+    unary_for!(files, FilesClient, "stores secrets and configs");
+    unary_for!(images, ImagesClient, "records pushed images");
+    unary_for!(routes, RoutesClient, "lists routes and stores certificates");
+    unary_for!(stacks, StacksClient, "prepares the deployment of a stack");
+    unary_for!(transfers, TransfersClient, "moves, saves and restores volumes");
+    unary_for!(outlook, OutlookClient, "predicts and reports losses");
 }
 
 /// Builds a request with its timeout and the context of the current trace.

@@ -3,6 +3,7 @@
 
 pub mod apply;
 pub mod authority;
+mod backup;
 pub mod clients;
 pub mod cluster;
 pub mod context;
@@ -39,8 +40,11 @@ pub mod stack;
 mod stats;
 pub mod status;
 pub mod task;
+mod transfer;
 pub mod update;
 mod volume;
+mod webhook;
+mod what_if;
 
 use std::path::{Path, PathBuf};
 
@@ -52,7 +56,7 @@ use goat_tls::Role;
 
 use crate::cli::{
     Cli, ClusterCommand, Command, ContextCommand, ConvergeFlags, ImportCommand, ManagerCommand, NodeCommand,
-    OperatorCommand, RaftCommand, ReadFlags, ServiceCommand, SnapshotCommand, TaskCommand,
+    OperatorCommand, RaftCommand, ReadFlags, ServiceCommand, SnapshotCommand, TaskCommand, VolumeCommand,
 };
 use crate::client::{Client, expiry};
 use crate::context::{ResolvedTarget, resolve};
@@ -120,7 +124,7 @@ async fn run_asking(context: &CommandContext, command: Command, credentials: Opt
         Command::Stats { service, node } => stats::stats(context, service, node).await,
         Command::Network(command) => network::run(context, command).await,
         Command::Route(command) => route::run(context, command).await,
-        Command::Volume(command) => volume::run(context, command).await,
+        Command::Volume(command) => run_volume(context, command).await,
         Command::Image(command) => image::run(context, command).await,
         Command::Registry(command) => registry::run(context, command).await,
         Command::Secret(command) => file::run(context, FileKind::Secret, command).await,
@@ -130,6 +134,7 @@ async fn run_asking(context: &CommandContext, command: Command, credentials: Opt
         Command::Manager(command) => run_manager(context, command, credentials.as_deref()).await,
         Command::Operator(command) => run_operator(context, command).await,
         Command::Status(read) => status::status(context, &read).await,
+        Command::WhatIf(args) => what_if::run(context, args).await,
         Command::Events(events) => events::events(context, events).await,
         Command::Version { .. } => status::versions(context).await,
         Command::Completion { .. } | Command::Man { .. } | Command::Import(_) | Command::Machine(_) => {
@@ -202,11 +207,30 @@ async fn run_task(context: &CommandContext, command: TaskCommand) -> Result<(), 
     }
 }
 
+async fn run_volume(context: &CommandContext, command: VolumeCommand) -> Result<(), Failure> {
+    match command {
+        VolumeCommand::Ls => volume::ls(context, None).await,
+        VolumeCommand::Inspect { name } => volume::ls(context, Some(&name)).await,
+        VolumeCommand::Rm { name, node, forget } => volume::rm(context, &name, node, forget).await,
+        VolumeCommand::Prune { force } => volume::prune(context, force).await,
+        VolumeCommand::Move(args) => transfer::move_volumes(context, args).await,
+        VolumeCommand::Backup(args) => backup::back_up(context, *args).await,
+        VolumeCommand::Backups { name: Some(name), node, store } => backup::list(context, &name, node, store).await,
+        VolumeCommand::Backups { name: None, .. } => backup::overview(context).await,
+        VolumeCommand::Restore(args) => backup::restore(context, *args).await,
+        VolumeCommand::Transfers => transfer::ls(context).await,
+        VolumeCommand::Cancel { name } => transfer::cancel(context, &name).await,
+    }
+}
+
 async fn run_node(context: &CommandContext, command: NodeCommand) -> Result<(), Failure> {
     match command {
         NodeCommand::Ls { state, list } => node::ls(context, state, &list).await,
         NodeCommand::Inspect { reference, read } => node::inspect(context, reference, &read).await,
-        NodeCommand::Drain { reference, deadline, force, wait } => {
+        NodeCommand::Drain { reference, deadline, force, options, wait } => {
+            if !node::prepare_drain(context, &reference, options, &wait).await? {
+                return Ok(());
+            }
             node::drain(context, reference, node::Drain { deadline, force, is_leaving: false }, &wait).await
         }
         NodeCommand::Label { reference, labels } => node::label(context, reference, labels).await,
@@ -233,11 +257,12 @@ async fn run_cluster(context: &CommandContext, command: ClusterCommand, file: Op
         ClusterCommand::IssueClient { name, file } => authority::issue_client(context, name, file).await,
         ClusterCommand::Freeze { length, .. } => cluster::freeze(context, length).await,
         ClusterCommand::Client(command) => clients::run(context, command).await,
-        ClusterCommand::Leave { name, role, deadline, force, wait } => {
-            cluster::leave(context, name, role, node::Drain { deadline, force, is_leaving: true }, &wait).await
+        ClusterCommand::Leave { name, role, deadline, force, options, wait } => {
+            cluster::leave(context, name, role, node::Drain { deadline, force, is_leaving: true }, options, &wait).await
         }
         ClusterCommand::Settings(flags) => cluster::settings(context, flags).await,
         ClusterCommand::Keys(command) => keys::run(context, command).await,
+        ClusterCommand::Webhook { command } => webhook::run(context, command).await,
         ClusterCommand::Upgrade => cluster::upgrade(context).await,
     }
 }

@@ -7,6 +7,7 @@
 //! as an error. Nothing is changed if there is an error.
 
 mod archive;
+mod backups;
 pub mod build;
 mod container;
 mod dependencies;
@@ -106,6 +107,8 @@ pub struct Stack {
     pub networks: Vec<goat_proto::v1::CreateNetworkRequest>,
     /// The volumes that must exist.
     pub external_volumes: BTreeSet<String>,
+    /// The settings of backups, by the names of their volumes.
+    pub backups: BTreeMap<String, goat_proto::v1::BackupSettings>,
     /// The volumes that stand for directories of the project, with those.
     pub directories: BTreeMap<String, String>,
 }
@@ -216,6 +219,7 @@ fn read_stack(root: &Field<'_>, project: &Project, target: &Target, implicit: Im
         inactive,
         files: context.files.into_contents(),
         networks: context.networks.into_used(),
+        backups: context.volumes.backups.take(),
         external_volumes: context.volumes.into_external(),
         directories,
     })

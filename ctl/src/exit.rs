@@ -10,6 +10,8 @@ use tonic::{Code, Status};
 
 use crate::terminal::printable;
 
+const UNSUPPORTED: &str = "the manager does not support this request";
+
 /// The meaning of an exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
@@ -20,6 +22,8 @@ pub enum Exit {
     Unreachable = 5,
     /// The change was accepted, but its tasks keep failing.
     TasksFail = 6,
+    /// `what-if` has found a loss that the cluster would not survive.
+    AtRisk = 7,
 }
 
 /// Why a command has failed.
@@ -79,12 +83,17 @@ impl Failure {
             Code::InvalidArgument => Self::usage(message),
             Code::Unavailable => Self::new(Exit::Unreachable, message),
             Code::DeadlineExceeded => Self::new(Exit::TimedOut, message),
-            Code::Unimplemented => Self::failed(format!("the manager does not support this request ({message})"))
+            Code::Unimplemented => Self::failed(format!("{UNSUPPORTED} ({message})"))
                 .with_hint("it may be older than this goatctl; `goatctl version` shows all versions"),
             Code::OutOfRange => Self::failed(message)
                 .with_hint("the answer exceeds the size limit: filter by service or node, or omit the history"),
             _ => Self::failed(message),
         }
+    }
+
+    /// Whether the manager is too old for the request.
+    pub fn is_unsupported(&self) -> bool {
+        self.message.starts_with(UNSUPPORTED)
     }
 
     /// Prints the failure to standard error and returns the exit code.

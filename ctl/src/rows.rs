@@ -120,6 +120,8 @@ pub struct StatusRow {
     /// Data format in use.
     pub format: u32,
     pub warnings: Vec<String>,
+    /// The summary of `what-if`; `None` if no manager has given one.
+    pub what_if: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -142,6 +144,7 @@ impl From<&v1::Status> for StatusRow {
             version: status.version.clone(),
             format: status.format,
             warnings: status.warnings.clone(),
+            what_if: None,
         }
     }
 }

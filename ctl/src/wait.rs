@@ -11,6 +11,7 @@ mod job;
 mod progress;
 mod removal;
 mod service;
+mod transfer;
 mod update;
 
 use std::convert::Infallible;
@@ -28,6 +29,7 @@ pub use display::ProgressDisplay;
 pub use drain::DrainWait;
 pub use removal::RemovalWait;
 pub use service::{CompletionWait, ConvergenceWait};
+pub use transfer::{TransferWait, transfer_detail};
 
 /// Minimum time between two polls. It is also at least this multiple of the duration of a poll, so that a large service
 /// is not listed continuously.

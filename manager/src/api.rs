@@ -14,6 +14,7 @@ mod managers;
 pub mod networks;
 mod node_warnings;
 mod nodes;
+pub mod outlook;
 mod pages;
 mod peers;
 pub mod ping;
@@ -25,7 +26,9 @@ pub(crate) mod services;
 mod snapshot;
 pub mod stacks;
 mod tasks;
+pub mod transfers;
 mod unknown_fields;
+mod what_if;
 
 use std::pin::Pin;
 use std::sync::Arc;

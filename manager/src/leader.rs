@@ -16,6 +16,9 @@ pub mod meters;
 pub mod panics;
 mod planner;
 pub mod rotation;
+mod transfers;
+mod web_client;
+pub mod webhook;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -60,6 +63,7 @@ pub async fn run(
             info!(raft_term, "became the leader");
             let duties = start(&group, &sessions, listen, &panics, &tasks);
             sessions.activate(group.clone(), raft_term, policy, &duties);
+            duties.spawn("webhook", webhook::run(group.clone(), raft_term));
             leading = Some((raft_term, duties));
         }
     }
@@ -79,6 +83,7 @@ fn start(
     duties.spawn_duty(Duty::Planner, planner::run(group.clone(), panics.clone(), sessions.meters().clone()));
     duties.spawn("rebalancer", planner::rebalance(group.clone()));
     duties.spawn("image copies", images::run(group.clone()));
+    duties.spawn("transfers", transfers::run(group.clone()));
     duties.spawn("certificate orders", acme::run(group.clone(), sessions.clone()));
     #[cfg(debug_assertions)]
     if goat_core::codec::newest_format() == goat_core::codec::NEXT_FORMAT {

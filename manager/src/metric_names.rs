@@ -154,6 +154,20 @@ pub const TASKS: Metric = Metric::gauge(
     "Tasks in this manager's applied state, including ended ones that are still remembered",
 );
 pub const NODES: Metric = Metric::gauge("goat_nodes", &["state"], "Workers in this manager's applied state");
+pub const BACKUP_TIME: Metric = Metric::gauge(
+    "goat_volume_backup_timestamp_seconds",
+    &["volume"],
+    "Unix time of the last backup of a volume with settings for backups; 0 for none",
+);
+pub const BACKUP_FAILED: Metric =
+    Metric::gauge("goat_volume_backup_failed", &["volume"], "1 if the newest attempt of a backup has failed, else 0");
+pub const BACKUP_LATE: Metric = Metric::gauge(
+    "goat_volume_backup_late",
+    &["volume"],
+    "1 if a scheduled backup has been missing for an hour, else 0",
+);
+pub const NOTICES: Metric =
+    Metric::gauge("goat_webhook_waiting_notices", &[], "Notices that the webhook has not accepted yet");
 pub const NODES_DRAINING: Metric =
     Metric::gauge("goat_nodes_draining", &[], "Draining workers in this manager's applied state");
 
@@ -214,6 +228,10 @@ pub const ALL: &[Metric] = &[
     SERVICES,
     TASKS,
     NODES,
+    BACKUP_TIME,
+    BACKUP_FAILED,
+    BACKUP_LATE,
+    NOTICES,
     NODES_DRAINING,
     RPCS,
     RPC_SECONDS,

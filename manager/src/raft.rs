@@ -126,6 +126,8 @@ struct Inner {
     cluster: ClusterId,
     /// When a leader last sent entries or a heartbeat (CLOCK_BOOTTIME, ms); 0 if it never did.
     leader_contact_ms: AtomicU64,
+    /// When a leader last announced that it hands over, by the same clock.
+    handover_ms: AtomicU64,
 }
 
 /// The calls that concurrent requests share.
@@ -200,6 +202,7 @@ impl Group {
             meters,
             cluster,
             leader_contact_ms: AtomicU64::new(0),
+            handover_ms: AtomicU64::new(0),
         };
         Ok(Self { inner: Arc::new(inner) })
     }

@@ -10,6 +10,7 @@
 //! | [`revocation`] | closes the connections of removed members and revoked clients |
 //! | [`rotation`] | on the leader: advances a rotation when every member has followed |
 
+pub(crate) mod credentials;
 pub(crate) mod data_keys;
 pub mod gate;
 pub mod issue;

@@ -15,10 +15,12 @@ use goat_proto::v1::files_server::FilesServer;
 use goat_proto::v1::identity_server::IdentityServer;
 use goat_proto::v1::images_server::ImagesServer;
 use goat_proto::v1::networks_server::NetworksServer;
+use goat_proto::v1::outlook_server::OutlookServer;
 use goat_proto::v1::presence_server::PresenceServer;
 use goat_proto::v1::raft_server::RaftServer;
 use goat_proto::v1::routes_server::RoutesServer;
 use goat_proto::v1::stacks_server::StacksServer;
+use goat_proto::v1::transfers_server::TransfersServer;
 use goat_raft_store::Storage;
 use goat_system::notify as systemd;
 use goat_system::stall::Watchdog;
@@ -34,9 +36,11 @@ use crate::api::exec::{Exec, MAX_EXEC_MESSAGE_BYTES};
 use crate::api::files::{Files, MAX_FILE_REQUEST_BYTES};
 use crate::api::images::{Images, MAX_IMAGE_REQUEST_BYTES};
 use crate::api::networks::{MAX_NETWORK_REQUEST_BYTES, Networks};
+use crate::api::outlook::Outlook;
 use crate::api::ping::PingService;
 use crate::api::routes::MAX_ROUTE_REQUEST_BYTES;
 use crate::api::stacks::Stacks;
+use crate::api::transfers::{MAX_TRANSFER_REQUEST_BYTES, Transfers};
 use crate::api::{Control, MAX_REQUEST_BYTES, connections};
 use crate::cluster::identity::Identity;
 use crate::config::Config;
@@ -74,6 +78,7 @@ struct Services {
     events: Events,
     rpcs: RpcMetrics,
     debug: DebugReporter,
+    lease_policy: goat_core::lease::LeasePolicy,
 }
 
 impl Services {
@@ -125,7 +130,14 @@ pub async fn run(
     let (sessions, rpcs, server_stop) = (SessionManager::default(), RpcMetrics::default(), CancellationToken::new());
     let registry = Arc::new(metrics::registry(group_cell.clone(), sessions.clone(), rpcs.clone()));
     let debug = DebugReporter::new(config.clone(), registry.clone(), log);
-    let services = Services { group_cell: group_cell.clone(), sessions, events: Events::default(), rpcs, debug };
+    let services = Services {
+        group_cell: group_cell.clone(),
+        sessions,
+        events: Events::default(),
+        rpcs,
+        debug,
+        lease_policy: config.lease_policy(),
+    };
     if let Some(at) = config.http_listen {
         http::serve(at, group_cell.clone(), registry, &tasks).await?;
     }
@@ -199,6 +211,7 @@ async fn run_in_group(
     }
     let credentials = security::path(&config.data_dir);
     tasks.spawn_duty(Duty::Certificate, security::renew_own_certificate(group.clone(), transport, credentials));
+    tasks.spawn("missing leader", leader::webhook::report_missing_leader(group.clone()));
     let dir = config.data_dir.display().to_string();
     tokio::select! {
         outcome = run_duties(config, services, tasks, &group) => outcome,
@@ -267,6 +280,10 @@ fn routes(services: Services, docker: docker_api::Backend, stop: &CancellationTo
     let control = Control::new(group_cell.clone(), services.sessions, services.events, services.debug, stop.clone());
     let routes =
         RoutesServer::new(api::routes::Routes(control.clone())).max_decoding_message_size(MAX_ROUTE_REQUEST_BYTES);
+    let transfers =
+        TransfersServer::new(Transfers(control.clone())).max_decoding_message_size(MAX_TRANSFER_REQUEST_BYTES);
+    let outlook = OutlookServer::new(Outlook::new(control.clone(), services.lease_policy))
+        .max_decoding_message_size(MAX_REQUEST_BYTES);
     let control = ControlServer::new(control)
         .max_decoding_message_size(MAX_REQUEST_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
@@ -277,6 +294,8 @@ fn routes(services: Services, docker: docker_api::Backend, stop: &CancellationTo
         .add_service(files)
         .add_service(networks)
         .add_service(routes)
+        .add_service(transfers)
+        .add_service(outlook)
         .add_service(
             ImagesServer::new(Images::new(group_cell.clone())).max_decoding_message_size(MAX_IMAGE_REQUEST_BYTES),
         )

@@ -20,6 +20,20 @@ pub mod v1 {
         }
     }
 
+    /// Does not show the password of a store.
+    impl std::fmt::Debug for TransferOrder {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.debug_struct("TransferOrder").field("id", &self.id).field("phase", &self.phase).finish_non_exhaustive()
+        }
+    }
+
+    /// Does not show the URL.
+    impl std::fmt::Debug for WebhookRequest {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.debug_struct("WebhookRequest").finish_non_exhaustive()
+        }
+    }
+
     /// Does not show the key.
     impl std::fmt::Debug for PemCertificate {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

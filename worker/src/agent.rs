@@ -33,6 +33,7 @@ use crate::resources::gc;
 use crate::resources::inventory::{Collector, NodeHealth};
 use crate::runtime::{self, Runtimes};
 use crate::task_files::{TaskFiles, api_socket};
+use crate::transfers::Transfers;
 use crate::{check, credentials, manager_connector, network, observability, session};
 
 /// How long the agent's background tasks may take to stop.
@@ -89,7 +90,7 @@ pub async fn run(config: Config, supervisor: PathBuf, stop: CancellationToken) -
     let to_peers = peers::connector(&transport, config.bind_source);
     let images = Images::open(identity.root(), connector.clone(), current_session.subscribe(), to_peers.clone());
     // First, because an extension of the previous agent ends within a second or two.
-    start_peer_service((listener, transport.clone()), to_peers, &identity, &lease, &images, &tasks);
+    let transfers = start_peer_service((listener, transport.clone()), &to_peers, &identity, &lease, &images, &tasks);
     let fence = open_fence_list(&identity)?;
     let watchdog = WatchdogSupervisor::new(&identity, &config, supervisor.clone(), &tasks);
     let runtimes = runtimes::runtimes(&config, &identity, supervisor.clone(), &images, &tasks)?;
@@ -116,6 +117,7 @@ pub async fn run(config: Config, supervisor: PathBuf, stop: CancellationToken) -
     let (control_loop, reconciler) = reconciler::Reconciler::new(deps, adopt::adopt(records, observed), tombstones);
     start_reconciler(control_loop, &runtimes, &tasks);
     start_watchdog(watchdog, health_rx.clone(), &tasks).await;
+    tasks.spawn_duty("transfers", transfers.clone().run(runtimes.clone(), identity.clone(), to_peers));
     let node_removed = Arc::new(Notify::new());
     let deps = session::SessionDeps {
         inventory: start_inventory(&config, &runtimes, health_rx.clone(), &tasks).await,
@@ -125,6 +127,7 @@ pub async fn run(config: Config, supervisor: PathBuf, stop: CancellationToken) -
             current_session,
             networks,
             images,
+            transfers,
         },
         labels: runtimes::with_platform(&config, &identity, findings).await,
         managers: config.managers,
@@ -248,23 +251,25 @@ fn start_session(deps: session::SessionDeps) {
     tasks.spawn_duty("session", session::run(deps));
 }
 
-/// Answers pings, exchanges images, asks other workers when no manager answers, and watches the lease's deadline.
+/// Answers pings, exchanges images and volumes, asks other workers when no manager answers, and watches the lease's deadline.
 fn start_peer_service(
     (listener, transport): (TcpListener, Transport),
-    connector: Connector,
+    connector: &Connector,
     identity: &Arc<Identity>,
     lease: &Arc<Lease>,
     images: &Images,
     tasks: &TaskSet,
-) {
-    let pings =
-        peers::serve(listener.into(), identity.node_id(), lease.clone(), transport, connector.clone(), images.routes());
+) -> Transfers {
+    let transfers = Transfers::default();
+    let routes = transfers.add_route(images.routes());
+    let pings = peers::serve(listener.into(), identity.node_id(), lease.clone(), transport, connector.clone(), routes);
     tasks.spawn_duty("images", images.clone().run());
     tasks.spawn_duty("answer-pings", pings);
-    let prober = peers::PeerProber::new(identity.clone(), lease.clone(), connector);
+    let prober = peers::PeerProber::new(identity.clone(), lease.clone(), connector.clone());
     tasks.spawn_duty("ask-workers", prober.run());
     let lease = lease.clone();
     tasks.spawn_duty("lease", async move { lease.watch_expiry().await });
+    transfers
 }
 
 /// Starts the renewal of the certificate: before it expires, and when the leader sends another trust digest through the

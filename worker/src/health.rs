@@ -54,7 +54,13 @@ impl HealthProber {
         loop {
             tokio::time::sleep_until(self.next).await;
             let began = Instant::now();
-            let outcome = self.target.probe(&self.check).await;
+            let was_paused = self.target.is_paused();
+            let outcome = match self.target.probe(&self.check).await {
+                ProbeOutcome::Failed(_) if was_paused || self.target.is_paused() => {
+                    ProbeOutcome::Unknown("a backup has paused it".into())
+                }
+                outcome => outcome,
+            };
             if outcome != ProbeOutcome::Passed {
                 debug!(task_id = %self.target.meta().task, ?outcome, "a health probe did not pass");
             }

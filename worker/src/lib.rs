@@ -11,6 +11,7 @@
 //! observability      metrics, health endpoints, status for systemd
 //! session            the session with the leader: register, receive assignments, send reports and heartbeats
 //! reconciler         starts, supervises and stops tasks according to the assignments and the lease
+//! transfers          moves, backups and restores of volumes
 //! network            networks across nodes: bridges, tunnel, rules, DNS; routes
 //! task_files         a task's secrets and configs, and the socket with the cluster's Docker API
 //! health             health checks of tasks
@@ -49,3 +50,4 @@ pub mod runtime;
 pub mod session;
 pub mod task;
 pub mod task_files;
+pub mod transfers;

@@ -9,6 +9,7 @@ pub mod docker;
 pub(crate) mod host;
 pub mod process;
 pub mod relay;
+mod volume_data;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,6 +29,7 @@ use crate::persistence::durable;
 use crate::task::{Exit, StartRequest, TaskMeta};
 
 pub use access::{Access, AttachedCommand, CommandControl, ExecOutput, TerminalSize, UserCommand};
+pub use volume_data::{LocalVolume, VolumeData, VolumeUser};
 
 /// Why an operation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -39,6 +39,7 @@ use crate::network::Networks;
 use crate::persistence::outbox::Outbox;
 use crate::reconciler::{Handle, LocalNode, ReconcilerClosed};
 use crate::runtime::Runtimes;
+use crate::transfers::Transfers;
 
 use crate::manager_connector::ManagerConnector;
 
@@ -78,6 +79,8 @@ pub struct SessionSignals {
     pub networks: Networks,
     /// Receives the images that this node must keep.
     pub images: Images,
+    /// Receives the orders of transfers.
+    pub transfers: Transfers,
 }
 
 impl SessionDeps {

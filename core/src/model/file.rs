@@ -31,7 +31,7 @@ pub enum FileKind {
     Config,
     /// A login, named after its registry or repository. Nodes get it to pull the image of a task. It can be replaced.
     Registry,
-    /// A private key for the [certificates](super::certificate) of routes. No user and no task gets it.
+    /// A private key for the [certificates](super::certificate) of routes, or the webhook's URL. No user and no task gets it.
     TlsKey,
 }
 

@@ -117,6 +117,10 @@ id!(
     TaskId
 );
 id!(
+    /// The id of a move, a backup or a restore of volumes.
+    TransferId
+);
+id!(
     /// A client's id for one mutation. A retry with the same id gets the first answer and is not applied again.
     RequestId
 );

@@ -36,6 +36,11 @@ impl Resources {
         }
     }
 
+    /// Returns the larger amount of each resource.
+    pub(crate) const fn largest(self, other: Self) -> Self {
+        self.plus(other.minus(self))
+    }
+
     /// Returns the share of `total` for each resource, at most [`Self::WHOLE`].
     pub(crate) fn shares_of(self, total: Self) -> [u64; 3] {
         let whole = u128::from(Self::WHOLE);

@@ -210,6 +210,8 @@ pub enum Cause {
     Scale,
     /// A node that was down has returned with its task.
     NodeBack,
+    /// A volume of the task is moved, saved or restored.
+    Transfer,
 }
 
 impl Cause {
@@ -224,6 +226,7 @@ impl Cause {
             Self::Update => "update",
             Self::Scale => "scale",
             Self::NodeBack => "node-back",
+            Self::Transfer => "transfer",
         }
     }
 }

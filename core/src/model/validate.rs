@@ -11,6 +11,7 @@ pub mod routes;
 pub mod routing;
 mod submitted;
 mod surprises;
+pub mod transfers;
 mod writers;
 
 use std::collections::BTreeSet;

@@ -54,6 +54,9 @@ pub struct Volume {
     /// Whether the node reported this copy when another node had the volume. Tasks use it only if no other copy is left.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_spare: bool,
+    /// When a move or a restore made this copy a spare one (Unix ms); 0 if none did.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub left_at_ms: u64,
 }
 
 /// A volume or a path that a worker has found on its machine.
@@ -191,7 +194,8 @@ fn is_of_one_slot(mount: &Mount) -> bool {
     depends_on(mount, &[Placeholder::TaskSlot, Placeholder::TaskName])
 }
 
-fn is_of_one_node(mount: &Mount) -> bool {
+/// Whether the mount has another source on each node.
+pub fn is_of_one_node(mount: &Mount) -> bool {
     depends_on(mount, &[Placeholder::NodeId, Placeholder::NodeHostname])
 }
 

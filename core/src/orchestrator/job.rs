@@ -9,9 +9,10 @@ use super::restart::failure_text;
 use super::run_slots::{SlotResult, is_superseded, slot_result};
 use crate::codec::SAFETY_FORMAT;
 use crate::model::job::RunTiming;
+use crate::model::text::truncated;
 use crate::model::{Availability, Job, Mode, NodeState, Run, Schedule, Task, TaskState, Version};
 use crate::schedule::Timetable;
-use crate::scheduler::{self, MAX_REASON_BYTES, truncated};
+use crate::scheduler::{self, MAX_REASON_BYTES};
 use crate::state::command::Step;
 use crate::state::{Service, State};
 

@@ -13,7 +13,7 @@ use crate::state::change::ChangeSet;
 use crate::state::command::Step;
 
 /// The services whose leases may need a change.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct LeaseQueue {
     /// The format for which the other fields were filled.
     format: u8,

@@ -9,7 +9,7 @@ use std::ops::Bound;
 use crate::model::{ServiceId, Task, TaskId, Version};
 use crate::scheduler::PlacementGroup;
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Pending {
     groups: BTreeMap<PlacementGroup, TaskGroup>,
     /// The groups with tasks in `due`.
@@ -22,7 +22,7 @@ pub(super) struct Pending {
     has_capacity_changed: bool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct TaskGroup {
     /// To be placed next.
     due: BTreeSet<TaskId>,

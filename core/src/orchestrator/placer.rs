@@ -67,7 +67,9 @@ impl<'a> Placer<'a> {
             return Some(Err(RESTORE_PENDING));
         }
         let key = placement_group(self.state, task);
-        if !self.refusals.contains_key(&key) {
+        if let Some(transfer) = self.state.transfer_holding(task) {
+            self.refusals.insert(key, format!("waiting for {}", transfer.title()));
+        } else if !self.refusals.contains_key(&key) {
             let spec = self.state.spec_of(task)?;
             match self.scheduler.place(task, spec, &recent_failures(self.state, task)) {
                 Ok(node) => return Some(Ok(node)),

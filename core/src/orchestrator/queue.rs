@@ -6,7 +6,7 @@ use std::ops::Bound;
 
 use crate::model::ServiceId;
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct SlotQueue {
     /// Services with queued slots.
     services: BTreeMap<ServiceId, ServiceSlots>,
@@ -14,7 +14,7 @@ pub(super) struct SlotQueue {
     last: Option<ServiceId>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct ServiceSlots {
     slots: BTreeSet<u32>,
     /// The next slot is the lowest one from here on, or else the lowest of all.

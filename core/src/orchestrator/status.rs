@@ -251,7 +251,7 @@ fn slot_status(state: &State, service: &Service, task: &Task, failures: u32) -> 
         TaskState::Running => SlotStatus::Running,
         TaskState::Pending if failures > 0 && waits_long => SlotStatus::BackOff,
         _ if failures >= CRASH_LOOP_FAILURES => SlotStatus::CrashLoop,
-        TaskState::Pending if task.error.is_some() => SlotStatus::Unplaceable,
+        TaskState::Pending if task.error.is_some() && state.transfer_holding(task).is_none() => SlotStatus::Unplaceable,
         _ => SlotStatus::InProgress,
     }
 }

@@ -3,8 +3,9 @@
 use super::handover;
 use super::plan_builder::{PlanBuilder, SLOTS_PER_EVALUATION, wake_for_service};
 use super::restart::{FailureClass, failure_text, is_finished, is_first_conflict_on_node};
+use crate::model::text::truncated;
 use crate::model::{Desired, Revision, Task, TaskState, UpdatePolicy};
-use crate::scheduler::{MAX_REASON_BYTES, truncated};
+use crate::scheduler::MAX_REASON_BYTES;
 use crate::state::command::Step;
 use crate::state::{Service, State};
 

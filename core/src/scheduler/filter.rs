@@ -1,6 +1,7 @@
 //! The filters, in the order in which they are applied. A node is counted for the first filter that rejects it.
 
 use super::{Candidate, PlacementRequest, companions};
+use crate::model::text::truncated;
 use crate::model::{Availability, Constraint, Driver, NodeState, Port, Protocol, PushedImage};
 
 /// A reason to reject a node.
@@ -93,17 +94,6 @@ fn join_reasons(counts: &[FilterCount], part: impl Fn(&FilterCount) -> String) -
     }
     let parts: Vec<_> = counts.iter().map(part).collect();
     truncated(format!("{NO_NODE_FITS}: {}", parts.join(", ")), MAX_REASON_BYTES)
-}
-
-/// Truncates a text to `max_bytes` (at least 3) at a character boundary and ends it with an ellipsis.
-pub(crate) fn truncated(mut text: String, max_bytes: usize) -> String {
-    const ELLIPSIS: &str = "…";
-    if text.len() > max_bytes {
-        let end = (0..=max_bytes - ELLIPSIS.len()).rev().find(|end| text.is_char_boundary(*end));
-        text.truncate(end.unwrap_or(0));
-        text.push_str(ELLIPSIS);
-    }
-    text
 }
 
 pub(super) fn first_refusal(candidate: &Candidate<'_>, request: &PlacementRequest<'_>) -> Option<usize> {

@@ -65,6 +65,8 @@ pub(super) fn execute(apply: &mut Apply<'_>, action: &Action) -> ApplyResult {
         Action::ChangeImages(change) => super::images::change_images(apply, change),
         Action::ChangeSettings(change) => cluster::change_settings(apply, change),
         Action::ChangeCertificates(change) => super::certificates::change_certificates(apply, change),
+        Action::ChangeTransfers(change) => super::transfers::change_transfers(apply, change),
+        Action::ChangeWebhook(change) => super::notices::change_webhook(apply, change),
         Action::RestartTask { id } => services::restart_task(apply, *id),
         Action::RemoveVolume { name, node } => services::remove_volume(apply, name, *node),
         Action::AdvanceRotation { seen_version } => security::advance_rotation(apply, *seen_version),

@@ -49,7 +49,7 @@ impl Versioned for AddressRow {
 }
 
 /// The rows and their indexes.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct AddressPlan {
     rows: BTreeMap<Ipv4Addr, AddressRow>,
     subnets: BTreeSet<Ipv4Addr>,

@@ -28,6 +28,8 @@ pub struct ChangeSet {
     pub restore_finished: bool,
     /// Whether the table of pushed images changed.
     pub images: bool,
+    /// The nodes of the transfers that changed.
+    pub transfer_nodes: Vec<NodeId>,
 }
 
 impl ChangeSet {
@@ -46,6 +48,7 @@ impl ChangeSet {
             && self.managers.is_empty()
             && self.objects.is_empty()
             && self.addresses.is_empty()
+            && self.transfer_nodes.is_empty()
             && !self.security
             && !self.images
             && !self.restore_finished

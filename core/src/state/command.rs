@@ -198,6 +198,8 @@ pub enum Action {
     ChangeImages(crate::model::ImageChange),
     ChangeSettings(super::SettingsChange),
     ChangeCertificates(crate::model::certificate::CertificateChange),
+    ChangeTransfers(crate::model::transfer::TransferChange),
+    ChangeWebhook(crate::model::notice::WebhookChange),
     /// Replaces the newest task of a slot at once, also if it waits after failures, was given up or was stopped by a user.
     RestartTask {
         id: TaskId,

@@ -3,8 +3,8 @@
 use super::command::{Action, Command, FileChange, Outcome, Step};
 use crate::codec::{FIRST_FORMAT, SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned};
 use crate::model::{
-    Availability, ChangeNote, Comparison, Constraint, ContainerOptions, HealthCheck, Mode, Mount, Node, Placement,
-    Protocol, PullPolicy, ServiceSpec, Task, UpdateOrder, UpdatePolicy, Volume, volume,
+    Availability, Cause, ChangeNote, Comparison, Constraint, ContainerOptions, HealthCheck, Mode, Mount, Node,
+    Placement, Protocol, PullPolicy, ServiceSpec, Task, UpdateOrder, UpdatePolicy, Volume, volume,
 };
 
 impl Versioned for ServiceSpec {
@@ -70,6 +70,7 @@ impl Versioned for Task {
     fn format(&self) -> u8 {
         match self {
             _ if self.lease != Default::default() || self.handover.is_some() => SAFETY_FORMAT,
+            _ if self.cause == Cause::Transfer || self.stop_cause == Some(Cause::Transfer) => SAFETY_FORMAT,
             _ if !self.addresses.is_empty() || !self.units.is_empty() => SECOND_RELEASE_FORMAT,
             _ if self.run > 0 || self.running_since_ms.is_some() => SECOND_RELEASE_FORMAT,
             _ => FIRST_FORMAT,
@@ -102,7 +103,7 @@ impl Versioned for Command {
             Action::ChangeSettings(change) if change.share_docker_api.is_some() || change.routes.is_some() => {
                 SAFETY_FORMAT
             }
-            Action::ChangeCertificates(_) => SAFETY_FORMAT,
+            Action::ChangeCertificates(_) | Action::ChangeTransfers(_) | Action::ChangeWebhook(_) => SAFETY_FORMAT,
             Action::ChangeNetworks(_)
             | Action::ChangeSettings(_)
             | Action::ChangeFiles(_)

@@ -9,7 +9,7 @@ use crate::model::{
     Version,
 };
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Indexes {
     pub service_names: HashMap<String, ServiceId>,
     pub node_names: HashMap<String, NodeId>,

@@ -21,11 +21,15 @@
 //! | `11` digest | a pushed image |
 //! | `12` | the settings of routes, unless they are the defaults |
 //! | `13` name | a certificate with its order |
+//! | `14` transfer | a move, a backup or a restore |
+//! | `15` volume name | the settings and the last result of its backups |
+//! | `16` | the webhook, if there is one |
+//! | `17` number (8 bytes) | a notice that waits for its delivery |
 //!
 //! Numbers are big-endian. Values are in [`crate::codec`]'s encoding.
 
 use crate::codec;
-use crate::model::{FileKind, NodeId, RequestId, ServiceId, TaskId, Version};
+use crate::model::{FileKind, NodeId, RequestId, ServiceId, TaskId, TransferId, Version};
 
 pub(super) const META: u8 = 1;
 pub(super) const SERVICE: u8 = 2;
@@ -46,6 +50,10 @@ pub(super) const ADDRESS: u8 = 16;
 pub(super) const IMAGE: u8 = 17;
 pub(super) const ROUTE_SETTINGS: u8 = 18;
 pub(super) const CERTIFICATE: u8 = 19;
+pub(super) const TRANSFER: u8 = 20;
+pub(super) const BACKUPS: u8 = 21;
+pub(super) const WEBHOOK: u8 = 22;
+pub(super) const NOTICE: u8 = 23;
 
 /// The table of a row, as far as other modules distinguish them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +73,9 @@ impl Table {
             TASK => Some(Self::Task),
             NODE => Some(Self::Node),
             META | OLD_SPEC | REQUEST | MANAGER | SECURITY | REVOKED | CLIENT | REVISIONS | RUNS | FILE_KEY | FILE
-            | VOLUME | ADDRESS | IMAGE | ROUTE_SETTINGS | CERTIFICATE => Some(Self::Other),
+            | VOLUME | ADDRESS | IMAGE | ROUTE_SETTINGS | CERTIFICATE | TRANSFER | BACKUPS | WEBHOOK | NOTICE => {
+                Some(Self::Other)
+            }
             _ => None,
         }
     }
@@ -166,4 +176,20 @@ pub(super) fn route_settings_key() -> Vec<u8> {
 
 pub(super) fn certificate_row_key(name: &str) -> Vec<u8> {
     [&[CERTIFICATE], name.as_bytes()].concat()
+}
+
+pub(super) fn transfer_key(id: TransferId) -> Vec<u8> {
+    key(TRANSFER, id.bits())
+}
+
+pub(super) fn backups_key(volume: &str) -> Vec<u8> {
+    [&[BACKUPS], volume.as_bytes()].concat()
+}
+
+pub(super) fn webhook_key() -> Vec<u8> {
+    vec![WEBHOOK]
+}
+
+pub(super) fn notice_key(number: u64) -> Vec<u8> {
+    key(NOTICE, number)
 }

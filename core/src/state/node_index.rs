@@ -7,7 +7,7 @@ use crate::model::{Availability, Node, NodeId, NodeState, Resources};
 /// The mean reserved share of a node's resources, and its number of tasks.
 type Load = (u64, u32);
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct NodeIndex {
     /// The nodes that are ready and active.
     by_load: BTreeSet<(Load, NodeId)>,

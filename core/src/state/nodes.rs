@@ -14,8 +14,9 @@ use super::change::NodeChange;
 use super::command::{Answer, Refusal};
 use super::keys::node_key;
 use super::revocations::revoke;
-use super::{State, addresses};
+use super::{State, addresses, notices};
 use crate::codec::{self, SAFETY_FORMAT};
+use crate::model::notice::NoticeKind;
 use crate::model::validate::validate_name;
 use crate::model::{
     Availability, Cause, Inventory, MAX_OPERATOR_LABEL_BYTES, MAX_OPERATOR_LABELS, Node, NodeId, NodeState,
@@ -208,6 +209,10 @@ pub(super) fn set_node_state(
     let mut node = apply.node(id)?.clone();
     if node.version != seen_version {
         return Err(Refusal::Stale { seen: seen_version, found: node.version });
+    }
+    if node.state != state && state == NodeState::Down {
+        let text = format!("node {} is down; it had {} tasks", node.name, apply.state.node_use(id).tasks);
+        notices::notify(apply, NoticeKind::NodeLost, &node.name, text);
     }
     if node.state != state {
         node.state = state;

@@ -145,6 +145,7 @@ fn satisfies_placement(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
     let node_use = apply.state.node_use_for(task, id);
     is_wanted
         && apply.state.awaited_before(task).is_none()
+        && apply.state.transfer_holding(task).is_none()
         && node.inventory.can_start(spec, apply.state.format())
         && allows_node(spec, node)
         && !apply.state.waits_for_successor(task)

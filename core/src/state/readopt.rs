@@ -54,7 +54,7 @@ fn resume_tasks(apply: &mut Apply<'_>, node: NodeId, running: &[TaskId], unverif
         let is_needed = task.lease.is_awaited
             || (has_room && is_result_needed(apply, &task, down_since_ms))
             || (unverified.contains(&task.id) && can_readopt(apply, node, task.id).is_some());
-        if !is_needed || apply.state.placed_after(&task).next().is_some() {
+        if !is_needed || apply.state.placed_after(&task).next().is_some() || apply.state.has_lost_its_data(&task) {
             continue;
         }
         if !has_room {
@@ -147,6 +147,7 @@ fn can_readopt<'a>(apply: &'a Apply<'_>, node: NodeId, id: TaskId) -> Option<&'a
         && apply.state.can_have_tasks(service, task.slot)
         && (task.spec_version == service.spec_version || is_before_update(apply.state, task))
         && apply.state.is_run_open_to(task)
+        && !apply.state.has_lost_its_data(task)
         && service.spec.on_disconnect() == OnDisconnect::Keep;
     let mut others = apply.state.slot(task.service, task.slot).iter().filter_map(|id| apply.state.task(*id));
     // The slot has completed, or its replacement is even older than this task.

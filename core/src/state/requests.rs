@@ -37,7 +37,7 @@ pub(super) struct CachedResponse {
 impl Versioned for CachedResponse {}
 
 /// The table of cached responses.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Requests {
     by_id: HashMap<RequestId, CachedResponse>,
     /// Log position, id and size in bytes of each response, oldest first.

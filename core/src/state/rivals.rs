@@ -76,10 +76,12 @@ impl State {
             && self.placed_after(task).all(|later| later.fencing_token < task.fencing_token)
     }
 
-    /// Whether the task had volumes on its node, and an operator has given up all of them.
+    /// Whether the task had volumes on its node, and an operator has given up all of them, or restored them elsewhere.
     fn are_volumes_forgotten(&self, task: &Task) -> bool {
         let names = volumes_of(self, task);
-        let is_recorded = |name: &String| task.node.is_some_and(|node| self.volumes().get(name, node).is_some());
+        let is_recorded = |name: &String| {
+            task.node.and_then(|node| self.volumes().get(name, node)).is_some_and(|row| row.left_at_ms == 0)
+        };
         !names.is_empty() && !names.iter().any(is_recorded)
     }
 

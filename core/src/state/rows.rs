@@ -7,16 +7,19 @@ use serde::de::DeserializeOwned;
 
 use super::change::RowChange;
 use super::keys::{
-    ADDRESS, CERTIFICATE, CLIENT, FILE, FILE_KEY, IMAGE, LoadError, MANAGER, META, NODE, OLD_SPEC, REQUEST, REVISIONS,
-    REVOKED, ROUTE_SETTINGS, RUNS, SECURITY, SERVICE, TASK, VOLUME, address_key, certificate_row_key, file_key,
-    file_key_key, image_key, manager_key, meta_key, node_key, old_spec_key, request_key, revisions_key,
-    route_settings_key, runs_key, service_key, task_key, volume_key,
+    ADDRESS, BACKUPS, CERTIFICATE, CLIENT, FILE, FILE_KEY, IMAGE, LoadError, MANAGER, META, NODE, NOTICE, OLD_SPEC,
+    REQUEST, REVISIONS, REVOKED, ROUTE_SETTINGS, RUNS, SECURITY, SERVICE, TASK, TRANSFER, VOLUME, WEBHOOK, address_key,
+    backups_key, certificate_row_key, file_key, file_key_key, image_key, manager_key, meta_key, node_key, notice_key,
+    old_spec_key, request_key, revisions_key, route_settings_key, runs_key, service_key, task_key, transfer_key,
+    volume_key, webhook_key,
 };
 use super::requests::CachedResponse;
 use super::revocations::revoked_row;
 use super::{Client, Meta, Service, State, clients, security};
 use crate::codec;
+use crate::model::backup::VolumeBackups;
 use crate::model::certificate::Certificate;
+use crate::model::notice::Notice;
 use crate::model::{Manager, Node, NodeId, PushedImage, RequestId, ServiceId, ServiceSpec, Version, Volume};
 
 fn parse_u64(bytes: &[u8]) -> Option<u64> {
@@ -99,6 +102,12 @@ impl State {
             Some((&CERTIFICATE, _)) => {
                 insert(&mut self.certificates, "certificate row", value, |row: &Certificate| row.name.clone())?
             }
+            Some((&TRANSFER, _)) => self.transfers.insert(codec::decode("transfer row", value)?),
+            Some((&BACKUPS, _)) => {
+                insert(&mut self.backups, "backups row", value, |row: &VolumeBackups| row.volume.clone())?
+            }
+            Some((&WEBHOOK, [])) => self.notices.webhook = Some(codec::decode("webhook row", value)?),
+            Some((&NOTICE, _)) => insert(&mut self.notices.queue, "notice row", value, |row: &Notice| row.number)?,
             Some((&ADDRESS, &[a, b, c, d])) => self.load_address([a, b, c, d], value)?,
             Some((&SECURITY, [])) => self.security = Some(security::read(value)?),
             Some((&REQUEST, rest)) => {
@@ -172,6 +181,10 @@ impl State {
             rows.push(row(route_settings_key(), codec::encode(&self.route_settings)));
         }
         rows.extend(self.certificates().map(|found| row(certificate_row_key(&found.name), codec::encode(found))));
+        rows.extend(self.transfers().map(|transfer| row(transfer_key(transfer.id), codec::encode(transfer))));
+        rows.extend(self.all_backups().map(|backups| row(backups_key(&backups.volume), codec::encode(backups))));
+        rows.extend(self.webhook().map(|webhook| row(webhook_key(), codec::encode(webhook))));
+        rows.extend(self.notices().map(|notice| row(notice_key(notice.number), codec::encode(notice))));
         rows.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         rows
     }

@@ -323,6 +323,11 @@ pub(super) fn finish_run(apply: &mut Apply<'_>, id: ServiceId, number: u32, erro
         Some(_) => RunState::Failed,
     };
     (run.finished_at_ms, run.error) = (Some(apply.now_ms), error.map(str::to_owned));
+    if let Some((service, error)) = apply.state.service(id).zip(error).filter(|_| run.state == RunState::Failed) {
+        let name = service.spec.name.clone();
+        let text = format!("run {number} of the job {name} has failed: {error}");
+        super::notices::notify(apply, crate::model::notice::NoticeKind::RunFailed, &name, text);
+    }
     put_runs(apply, id, runs);
     true
 }

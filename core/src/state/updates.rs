@@ -2,7 +2,8 @@
 
 use super::apply::{Apply, ApplyResult};
 use super::command::{Answer, Refusal};
-use super::{files, revisions};
+use super::{files, notices, revisions};
+use crate::model::notice::NoticeKind;
 use crate::model::{ChangeNote, FailureAction, Revision, ServiceId, UpdateState};
 
 /// Pauses an update or continues it.
@@ -61,6 +62,10 @@ pub(super) fn fail_update(apply: &mut Apply<'_>, id: ServiceId, number: u32, err
     let target = previous.filter(|_| current.policy(&service.spec).failure_action == FailureAction::Rollback);
     current.state = if target.is_some() { UpdateState::Failed } else { UpdateState::Paused };
     revisions::put_revisions(apply, id, revisions);
+    let name = &service.spec.name;
+    let effect = if target.is_some() { "is rolled back" } else { "is paused" };
+    let text = format!("the update of {name} to revision {number} has failed, and {effect}: {error}");
+    notices::notify(apply, NoticeKind::UpdateFailed, name, text);
     if let Some(target) = target {
         let message = format!("revision {number} failed: {error}");
         revisions::restore_revision(apply, service, &target, ChangeNote { message, ..ChangeNote::default() });

@@ -72,14 +72,17 @@ pub(super) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found: &[FoundVo
             claimed_by: None,
             is_unconfirmed: false,
             is_spare,
+            left_at_ms: 0,
         };
         let row = match effect(apply.state, &node, found) {
             Some(Effect::TakeOver(former)) => {
                 volumes::delete(apply.state, apply.rows, former.name, former.node);
                 affects_placement = true;
-                confirmed(former.created_at_ms, former.is_spare)
+                Volume { left_at_ms: former.left_at_ms, ..confirmed(former.created_at_ms, former.is_spare) }
             }
-            Some(Effect::Confirm(row)) => confirmed(row.created_at_ms, row.is_spare),
+            Some(Effect::Confirm(row)) => {
+                Volume { left_at_ms: row.left_at_ms, ..confirmed(row.created_at_ms, row.is_spare) }
+            }
             Some(Effect::Add) if quota.take(apply, is_path) => {
                 affects_placement |= !is_path;
                 confirmed(apply.now_ms, !is_path && apply.state.volumes.copies(found.name.clone()).next().is_some())

@@ -15,7 +15,7 @@ use crate::model::{Availability, Mount, NodeId, NodeState, ServiceSpec, Task, Ta
 const MAX_PATH_COPIES: usize = 100;
 
 /// All local volumes, by name and node.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Volumes(pub(super) BTreeMap<(String, NodeId), Volume>);
 
 /// The nodes on which a task finds the data of one of its volumes.
@@ -35,7 +35,7 @@ impl Volumes {
     }
 
     /// Returns the rows of a volume or a path on all nodes.
-    pub(super) fn copies(&self, name: String) -> impl Iterator<Item = &Volume> {
+    pub fn copies(&self, name: String) -> impl Iterator<Item = &Volume> {
         self.0.range((name.clone(), NodeId::from_bits(0))..).map(|(_, row)| row).take_while(move |row| row.name == name)
     }
 
@@ -178,7 +178,7 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
         let Some(node) = task.node.and_then(|id| state.node(id)) else { return };
         let row = match state.volumes.get(&name, node.id) {
             Some(row) if row.claimed_by.is_none() && !row.is_spare => continue,
-            Some(row) => Volume { claimed_by: None, is_spare: false, ..row.clone() },
+            Some(row) => Volume { claimed_by: None, is_spare: false, left_at_ms: 0, ..row.clone() },
             None => Volume {
                 name,
                 node: node.id,
@@ -187,6 +187,7 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
                 claimed_by: is_new.then_some(task.id),
                 is_unconfirmed: is_new && state.format() >= SAFETY_FORMAT,
                 is_spare: false,
+                left_at_ms: 0,
             },
         };
         put(state, rows, row);

@@ -43,6 +43,11 @@ pub enum ClusterCommand {
     Keys(super::KeyCommand),
     /// Show the settings for all services, or change them
     Settings(SettingsFlags),
+    /// Show the webhook that gets lost nodes and leaders, failed updates, runs and backups, and expiring certificates
+    Webhook {
+        #[command(subcommand)]
+        command: Option<WebhookCommand>,
+    },
     /// Enable the features of a new version, once all managers run it; cannot be undone
     ///
     /// After an upgrade of the managers, the cluster keeps using a data format that the previous version can read, so
@@ -65,6 +70,8 @@ pub enum ClusterCommand {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
+        options: super::DrainFlags,
+        #[command(flatten)]
         wait: WaitFlags,
     },
     /// Announce an outage of all managers, so that tasks with leases keep running
@@ -82,6 +89,23 @@ pub enum ClusterCommand {
         #[arg(long, conflicts_with = "length")]
         stop: bool,
     },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum WebhookCommand {
+    /// Post each notice to this URL, as JSON, at least once
+    Set {
+        /// - reads it from standard input. It is stored like a secret
+        url: String,
+        /// PEM file with the root of the receiver's certificate, if managers do not trust it
+        #[arg(long, value_name = "FILE")]
+        ca: Option<PathBuf>,
+    },
+    /// Post a notice now, and wait until it is accepted
+    Test,
+    /// Remove the webhook, with the notices that wait for it
+    #[command(visible_alias = "remove")]
+    Rm,
 }
 
 #[derive(Debug, Subcommand)]

@@ -1,4 +1,4 @@
-//! Arguments of the commands for what containers need: `exec`, logs, `secret`, `config`, `registry` and `volume`.
+//! Arguments of the commands for what containers need: `exec`, logs, `secret`, `config` and `registry`.
 
 use std::path::PathBuf;
 
@@ -104,36 +104,6 @@ pub enum RegistryCommand {
         registry: String,
         /// Also remove a login that services use; their tasks may not start on nodes without the image
         #[arg(long)]
-        force: bool,
-    },
-}
-
-#[derive(Debug, Subcommand)]
-pub enum VolumeCommand {
-    /// List the volumes that tasks have mounted, with their nodes
-    #[command(visible_alias = "list")]
-    Ls,
-    /// Show a volume on each node that has it
-    Inspect {
-        /// Name of the volume
-        name: String,
-    },
-    /// Delete a volume that no service mounts, with its data
-    #[command(visible_alias = "remove")]
-    Rm {
-        /// Name of the volume
-        name: String,
-        /// Name or ID of its node; required if several nodes have the volume
-        #[arg(long)]
-        node: Option<String>,
-        /// Only delete the record, as for a lost node: tasks that wait for the volume start with an empty one
-        #[arg(long)]
-        forget: bool,
-    },
-    /// List the volumes that no service mounts; with --force, delete them with their data
-    Prune {
-        /// Delete them
-        #[arg(short, long)]
         force: bool,
     },
 }

@@ -27,6 +27,7 @@ const EXIT_STATUS: Section = Section {
         ("4", "Timed out."),
         ("5", "No leader or no manager reachable."),
         ("6", "The change was accepted, but its tasks keep failing."),
+        ("7", "what-if: a loss would not be survived."),
     ],
 };
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use goat_core::model::{Availability, NodeState};
 
 use super::{ListFlags, ReadFlags, WaitFlags};
@@ -60,6 +60,8 @@ pub enum NodeCommand {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
+        options: DrainFlags,
+        #[command(flatten)]
         wait: WaitFlags,
     },
     /// Place no new tasks on a node; its present tasks keep running
@@ -101,4 +103,14 @@ pub enum NodeCommand {
         #[arg(long)]
         powered_off: bool,
     },
+}
+
+#[derive(Debug, Clone, Copy, Args)]
+pub struct DrainFlags {
+    /// First move the node's volumes to other nodes, with their tasks, one after the other
+    #[arg(long, conflicts_with = "detach")]
+    pub move_volumes: bool,
+    /// Only show where the tasks would go, and which losses the cluster would no longer survive
+    #[arg(long, conflicts_with = "quiet")]
+    pub dry_run: bool,
 }

@@ -4,6 +4,7 @@
 //! A dry run ends after the checks, which come before all builds and changes.
 
 mod addresses;
+mod backups;
 mod builds;
 mod check;
 mod data;
@@ -22,6 +23,7 @@ use serde_json::json;
 
 use super::images::{ImageResolver, note_moved_tags, pin_stack};
 use super::restore::current_services;
+use super::what_if::Preview;
 use super::{CommandContext, network};
 use crate::cli::{ApplyArgs, ResolveImages};
 use crate::compose::Stack;
@@ -39,6 +41,9 @@ struct Additions {
     networks: Vec<CreateNetworkRequest>,
     files: Vec<versions::NewFile>,
     volumes: Vec<data::Found>,
+    backups: backups::BackupChanges,
+    /// Only of a dry run.
+    preview: Preview,
 }
 
 pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Failure> {
@@ -53,9 +58,11 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
         note_moved_tags(&context.client, &stack, &current).await;
     }
     let specs: Vec<_> = planned.iter().filter_map(|service| service.change.as_ref()?.spec.as_deref()).collect();
-    let networks = network::missing(context, &stack.networks).await?.into_iter().cloned().collect();
-    let additions = Additions { networks, files, volumes: data::find(context, &stack, &specs).await? };
-    check::check(&context.client, &planned, &additions.networks, &additions.files).await?;
+    let networks: Vec<_> = network::missing(context, &stack.networks).await?.into_iter().cloned().collect();
+    let volumes = data::find(context, &stack, &specs).await?;
+    let backups = backups::BackupChanges::plan(&context.client, &stack).await?;
+    let preview = check::check(&context.client, &planned, &networks, &files, args.dry_run).await?;
+    let additions = Additions { networks, files, volumes, backups, preview };
     let (is_quiet, mut applied) = (args.wait.wait.quiet, BTreeSet::new());
     let unbuilt: Vec<&String> = builds.names().filter(|_| args.dry_run).collect();
     if !args.dry_run && builds.names().next().is_some() {
@@ -66,14 +73,14 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
         describe(&stack, &planned, &additions, &unbuilt).into_iter().try_for_each(|line| context.out.line(line))?;
     }
     if args.dry_run {
-        return finish(context, &stack, (&planned, &applied), &unbuilt, &args).await;
+        return finish(context, &stack, (&planned, &applied), &additions, &unbuilt, &args).await;
     }
     add(context, &stack, &additions).await?;
     let mut remaining = planned.clone();
     for _ in 0..ATTEMPTS {
         if rollout::roll_out(context, &remaining, &args, &mut applied).await? {
             versions::collect(context, &stack).await?;
-            return finish(context, &stack, (&planned, &applied), &unbuilt, &args).await;
+            return finish(context, &stack, (&planned, &applied), &additions, &unbuilt, &args).await;
         }
         // Services that are applied already are unchanged now.
         remaining = make_plan(&stack, &current_services(context).await?, &args, &mut resolver).await?;
@@ -92,7 +99,7 @@ async fn add(context: &CommandContext, stack: &Stack, additions: &Additions) -> 
     for found in &additions.volumes {
         data::record(context, found).await?;
     }
-    Ok(())
+    additions.backups.apply(&context.client).await
 }
 
 /// Compares the stack with the present services, after its images were pinned.
@@ -132,6 +139,7 @@ fn describe(stack: &Stack, planned: &[PlannedService], additions: &Additions, un
             .iter()
             .map(|found| format!("    volume {}: its data on {} is used", found.name, found.node.name)),
     );
+    lines.extend(additions.backups.lines().chain(additions.preview.lines()));
     lines
 }
 
@@ -139,6 +147,7 @@ async fn finish(
     context: &CommandContext,
     stack: &Stack,
     (planned, applied): (&[PlannedService], &BTreeSet<String>),
+    additions: &Additions,
     unbuilt: &[&String],
     args: &ApplyArgs,
 ) -> Result<(), Failure> {
@@ -154,11 +163,15 @@ async fn finish(
             json!({ "name": service.name, "effect": service.effect.as_str(), "fields": fields, "applied": is_applied })
         });
         let (services, addresses) = (services.collect::<Vec<_>>(), BTreeMap::from_iter(addresses));
-        return context.out.json(
-            &json!({ "stack": stack.name, "services": services, "addresses": addresses, "unbuilt_images": unbuilt }),
-        );
+        return context.out.json(&json!({
+            "stack": stack.name,
+            "services": services,
+            "addresses": addresses,
+            "unbuilt_images": unbuilt,
+            "preview": additions.preview.to_json(),
+        }));
     }
-    if unbuilt.is_empty() && planned.iter().all(|service| service.change.is_none()) {
+    if unbuilt.is_empty() && additions.backups.is_empty() && planned.iter().all(|service| service.change.is_none()) {
         context.out.line("nothing to do: all services match the file")?;
     }
     addresses.into_iter().try_for_each(|(name, mut addresses)| {

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::manager::{self, ManagerRole};
 use super::{CommandContext, node, node_removal};
-use crate::cli::{JoinRole, SettingsFlags, WaitFlags};
+use crate::cli::{DrainFlags, JoinRole, SettingsFlags, WaitFlags};
 use crate::client::new_request_id;
 use crate::exit::{Exit, Failure};
 use crate::output::{local_time, rfc3339};
@@ -66,13 +66,21 @@ pub async fn leave(
     name: String,
     role: Option<JoinRole>,
     drain: node::Drain,
+    options: DrainFlags,
     wait: &WaitFlags,
 ) -> Result<(), Failure> {
     match role_of(context, &name, role).await? {
         JoinRole::Manager if drain.deadline.is_some() => {
             Err(Failure::new(Exit::Usage, format!("{name} is a manager and has no tasks: omit --deadline")))
         }
-        JoinRole::Manager => manager::set_role(context, name, ManagerRole::Removed, false, wait).await,
+        JoinRole::Manager => {
+            let change = v1::WhatIfRequest { removed_manager: name.clone(), ..Default::default() };
+            if !node::preview(context, change, options.dry_run, wait).await? {
+                return Ok(());
+            }
+            manager::set_role(context, name, ManagerRole::Removed, false, wait).await
+        }
+        JoinRole::Worker if !node::prepare_drain(context, &name, options, wait).await? => Ok(()),
         JoinRole::Worker => {
             let is_empty = node::drain_until_empty(context, &name, drain, wait).await?;
             if is_empty {

@@ -5,13 +5,14 @@ use std::time::Duration;
 use goat_core::model::{Inventory, NodeState, OPERATOR_LABEL_PREFIX, Resources};
 use goat_proto::convert::WireEnum;
 use goat_proto::v1::{
-    GetNodeRequest, ListNodesRequest, Node, NodeReply, SetNodeAvailabilityRequest, SetNodeLabelsRequest,
+    GetNodeRequest, ListNodesRequest, Node, NodeReply, SetNodeAvailabilityRequest, SetNodeLabelsRequest, WhatIfRequest,
 };
 use serde_json::json;
 
-use super::CommandContext;
 use super::service::name_or_reference;
-use crate::cli::{ListFlags, ReadFlags, WaitFlags};
+use super::what_if::Preview;
+use super::{CommandContext, transfer};
+use crate::cli::{ConvergeFlags, DrainFlags, ListFlags, ReadFlags, WaitFlags};
 use crate::client::new_request_id;
 use crate::describe::key_value_lines;
 use crate::exit::{Failure, print_stderr};
@@ -137,6 +138,36 @@ pub struct Drain {
     pub force: bool,
     /// Whether the node is removed afterwards.
     pub is_leaving: bool,
+}
+
+/// Moves the volumes if that is wanted, and shows what the drain will do. Returns `false` after a dry run.
+pub async fn prepare_drain(
+    context: &CommandContext,
+    reference: &str,
+    options: DrainFlags,
+    flags: &WaitFlags,
+) -> Result<bool, Failure> {
+    if options.move_volumes && !options.dry_run {
+        transfer::move_volumes_off(context, reference, &ConvergeFlags::for_move(flags)).await?;
+    }
+    let change =
+        WhatIfRequest { drained_node: reference.into(), moves_volumes: options.move_volumes, ..Default::default() };
+    preview(context, change, options.dry_run, flags).await
+}
+
+/// Shows what a member's leaving will do. Returns `false` after a dry run.
+pub(super) async fn preview(
+    context: &CommandContext,
+    change: WhatIfRequest,
+    dry_run: bool,
+    flags: &WaitFlags,
+) -> Result<bool, Failure> {
+    if dry_run {
+        Preview::of(&context.client, change, true).await?.print(context.out)?;
+    } else if !flags.quiet && !context.out.is_json() {
+        Preview::of(&context.client, change, false).await?.lines().iter().for_each(|line| print_stderr(line));
+    }
+    Ok(!dry_run)
 }
 
 pub async fn drain(

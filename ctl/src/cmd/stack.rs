@@ -85,7 +85,12 @@ async fn ps(context: &CommandContext, stack: &str, all: bool, flags: &ListFlags)
 async fn export(context: &CommandContext, stack: &str, read: &ReadFlags) -> Result<(), Failure> {
     let services = services_of(context, stack, read).await?;
     let specs = services.iter().filter(|service| !service.removed).map(|service| spec_of(service.spec.as_ref()));
-    let (file, warnings) = compose::export::export(stack, &specs.collect::<Result<Vec<_>, _>>()?);
+    let (file, mut warnings) = compose::export::export(stack, &specs.collect::<Result<Vec<_>, _>>()?);
+    let backups = context.client.list_backup_settings().await.map(|reply| reply.volumes).unwrap_or_default();
+    let own = backups.iter().filter(|row| row.settings.as_ref().is_some_and(|settings| settings.stack == stack));
+    warnings.extend(
+        own.map(|row| format!("{}: the file lacks `x-goat.backup`; `goatctl volume backups` shows it", row.volume)),
+    );
     warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
     context.out.bytes(file.as_bytes())
 }

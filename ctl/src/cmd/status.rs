@@ -20,7 +20,9 @@ pub async fn status(context: &CommandContext, read: &ReadFlags) -> Result<(), Fa
     let failure = match ask(context, read.stale).await {
         Ok(status) => {
             context.note_staleness(read, status.read);
-            return print(context, &status);
+            let tasks = status.tasks.get("total").copied().unwrap_or(0);
+            let what_if = if read.stale { None } else { super::what_if::summary(&context.client, tasks).await };
+            return print(context, &status, what_if);
         }
         Err(failure) if failure.exit == Exit::Unreachable && !read.stale => failure,
         Err(failure) => return Err(failure),
@@ -30,7 +32,7 @@ pub async fn status(context: &CommandContext, read: &ReadFlags) -> Result<(), Fa
     };
     let age = format_duration(status.read.unwrap_or_default().age_ms);
     print_stderr(&format!("stale: no leader; data from {}, {age} old", context.client.answered_by()));
-    print(context, &status)?;
+    print(context, &status, None)?;
     Err(failure)
 }
 
@@ -42,12 +44,12 @@ async fn ask(context: &CommandContext, stale: bool) -> Result<Status, Failure> {
     context.client.unary_with_timeout(within, request, async |control, request| control.get_status(request).await).await
 }
 
-fn print(context: &CommandContext, status: &Status) -> Result<(), Failure> {
+fn print(context: &CommandContext, status: &Status, what_if: Option<String>) -> Result<(), Failure> {
     if context.out.is_json() {
-        return context.out.json(&StatusRow::from(status));
+        return context.out.json(&StatusRow { what_if, ..StatusRow::from(status) });
     }
     let managers = status.managers.unwrap_or_default();
-    context.out.page(&[
+    let entries = [
         ("Cluster", status.cluster_id.clone()),
         ("Leader", format!("{} (term {})", or_dash(&status.leader), status.term)),
         ("Managers", format!("{} of {} reachable", managers.reachable, managers.total)),
@@ -55,7 +57,8 @@ fn print(context: &CommandContext, status: &Status) -> Result<(), Failure> {
         ("Services", status.services.to_string()),
         ("Tasks", counted(&status.tasks)),
         ("Version", format!("{} (format {})", status.version, status.format)),
-    ])?;
+    ];
+    context.out.page(&Vec::from_iter(entries.into_iter().chain(what_if.map(|line| ("What if", line)))))?;
     status.warnings.iter().try_for_each(|warning| context.out.line(format_args!("warning: {warning}")))
 }
 

@@ -1,4 +1,4 @@
-//! `volume`: lists and deletes local volumes. No other command deletes the data of a named volume.
+//! `volume`: lists and deletes local volumes. Only a move or a restore with `--force` also deletes the data of one.
 
 use std::io;
 
@@ -8,40 +8,50 @@ use serde_json::json;
 use super::CommandContext;
 use super::exec::operate;
 use super::file::report;
-use crate::cli::VolumeCommand;
 use crate::client::new_request_id;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, or_dash, rfc3339};
 
-pub async fn run(context: &CommandContext, command: VolumeCommand) -> Result<(), Failure> {
-    let mut volumes = list(context).await?;
-    match command {
-        VolumeCommand::Ls => print(context, &volumes),
-        VolumeCommand::Inspect { name } => print(context, &named(volumes, &name, None)?),
-        VolumeCommand::Rm { name, node, forget } => match &named(volumes, &name, node)?[..] {
-            [volume] => remove(context, volume, forget).await,
-            several => Err(Failure::usage(format!("{} nodes have a volume {name}", several.len()))
-                .with_hint("choose one with --node")),
-        },
-        VolumeCommand::Prune { force } => {
-            volumes.retain(|volume| volume.services.is_empty());
-            if !force {
-                print_stderr("nothing was deleted; --force deletes these volumes with their data");
-                return print(context, &volumes);
-            }
-            let mut left = 0;
-            for volume in &volumes {
-                if let Err(failure) = remove(context, volume, false).await {
-                    print_stderr(&format!("{} on {}: {}", volume.name, volume.node, failure.message));
-                    left += 1;
-                }
-            }
-            if left == 0 {
-                Ok(())
-            } else {
-                Err(Failure::failed(format!("{left} of {} volumes were not deleted", volumes.len())))
-            }
+pub(super) async fn ls(context: &CommandContext, name: Option<&str>) -> Result<(), Failure> {
+    let volumes = list(context).await?;
+    print(context, &if let Some(name) = name { named(volumes, name, None)? } else { volumes })
+}
+
+pub(super) async fn rm(
+    context: &CommandContext,
+    name: &str,
+    node: Option<String>,
+    forget: bool,
+) -> Result<(), Failure> {
+    let volumes = list(context).await?;
+    let spare = volumes.iter().find(|volume| volume.name == name && volume.is_spare).cloned();
+    match &named(volumes, name, node)?[..] {
+        [volume] => remove(context, volume, forget, spare.as_ref()).await,
+        several => {
+            Err(Failure::usage(format!("{} nodes have a volume {name}", several.len()))
+                .with_hint("choose one with --node"))
         }
+    }
+}
+
+pub(super) async fn prune(context: &CommandContext, force: bool) -> Result<(), Failure> {
+    let mut volumes = list(context).await?;
+    volumes.retain(|volume| volume.services.is_empty());
+    if !force {
+        print_stderr("nothing was deleted; --force deletes these volumes with their data");
+        return print(context, &volumes);
+    }
+    let mut left = 0;
+    for volume in &volumes {
+        if let Err(failure) = remove(context, volume, false, None).await {
+            print_stderr(&format!("{} on {}: {}", volume.name, volume.node, failure.message));
+            left += 1;
+        }
+    }
+    if left == 0 {
+        Ok(())
+    } else {
+        Err(Failure::failed(format!("{left} of {} volumes were not deleted", volumes.len())))
     }
 }
 
@@ -72,7 +82,12 @@ fn named(mut volumes: Vec<Volume>, name: &str, node: Option<String>) -> Result<V
 }
 
 /// Deletes the data before the record, so that an interrupted removal can be repeated.
-async fn remove(context: &CommandContext, volume: &Volume, keeps_data: bool) -> Result<(), Failure> {
+async fn remove(
+    context: &CommandContext,
+    volume: &Volume,
+    keeps_data: bool,
+    spare: Option<&Volume>,
+) -> Result<(), Failure> {
     let Volume { name, node, node_id, .. } = volume.clone();
     if !keeps_data {
         let deleted =
@@ -81,12 +96,9 @@ async fn remove(context: &CommandContext, volume: &Volume, keeps_data: bool) -> 
     }
     let request = ForgetVolumeRequest { request_id: new_request_id(), name, node_id };
     context.client.unary(request, async |control, request| control.forget_volume(request).await).await?;
-    if !volume.services.is_empty() {
-        print_stderr(&format!(
-            "warning: {} may now start without the data of {}",
-            volume.services.join(", "),
-            volume.name
-        ));
+    if !volume.services.is_empty() && !volume.is_spare {
+        let data = spare.map_or("without the data".into(), |spare| format!("on {} with the earlier copy", spare.node));
+        print_stderr(&format!("warning: {} may now start {data} of {}", volume.services.join(", "), volume.name));
     }
     report(context, &volume.name, &format!("{} on {node}", if keeps_data { "forgotten" } else { "deleted" }))
 }
@@ -103,6 +115,7 @@ fn print(context: &CommandContext, volumes: &[Volume]) -> Result<(), Failure> {
                 "node_state": state(volume),
                 "created_at": rfc3339(volume.created_at_ms),
                 "services": volume.services,
+                "spare": volume.is_spare,
             })
         };
         return context.out.json(&volumes.iter().map(row).collect::<Vec<_>>());
@@ -113,7 +126,7 @@ fn print(context: &CommandContext, volumes: &[Volume]) -> Result<(), Failure> {
             volume.node.clone(),
             state(volume),
             age(volume.created_at_ms),
-            or_dash(&volume.services.join(", ")),
+            if volume.is_spare { "- (an earlier copy)".into() } else { or_dash(&volume.services.join(", ")) },
         ]
     };
     context.out.table(&["NAME", "NODE", "NODE STATE", "CREATED", "SERVICES"], volumes.iter().map(row).collect())

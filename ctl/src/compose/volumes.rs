@@ -1,7 +1,7 @@
 //! The volumes of a stack, and `volumes` and `tmpfs` of a service.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use goat_compose_file::{Project, clean_path};
@@ -36,6 +36,7 @@ pub struct Volumes<'a> {
     project: &'a Project,
     target: &'a Target,
     external: RefCell<BTreeSet<String>>,
+    pub backups: RefCell<BTreeMap<String, v1::BackupSettings>>,
 }
 
 /// An entry of `volumes` in either form.
@@ -50,7 +51,7 @@ struct Entry {
 
 impl<'a> Volumes<'a> {
     pub fn new(declared: Option<Field<'a>>, project: &'a Project, target: &'a Target) -> Self {
-        Self { declared, project, target, external: RefCell::default() }
+        Self { declared, project, target, external: RefCell::default(), backups: RefCell::default() }
     }
 
     pub fn into_external(self) -> BTreeSet<String> {
@@ -144,11 +145,15 @@ impl<'a> Volumes<'a> {
                 "driver" => options.driver = field.text().unwrap_or_default(),
                 "driver_opts" => options.options = field.labels().collect(),
                 "labels" => options.labels = field.labels().collect(),
+                "x-goat" => {}
                 _ => field.unsupported(),
             }
         }
         let name = name.unwrap_or_else(|| if exists { key.to_owned() } else { self.default_name(key, volume) });
         self.external.borrow_mut().extend(exists.then(|| name.clone()));
+        let backup =
+            volume.get("x-goat").and_then(|extension| super::backups::read(&extension, &name, &self.target.stack));
+        self.backups.borrow_mut().extend(backup.map(|settings| (name.clone(), settings)));
         (name, (options != v1::VolumeOptions::default()).then_some(options))
     }
 

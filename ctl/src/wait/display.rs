@@ -66,7 +66,11 @@ impl ProgressDisplay {
 
     /// Shows how many tasks are left to stop.
     pub fn tasks_left(&mut self, name: &str, tasks: &[Task]) {
-        let text = format!("{} to stop", tasks.len());
+        self.status(name, format!("{} to stop", tasks.len()));
+    }
+
+    /// Shows one line about something that has no slots.
+    pub fn status(&mut self, name: &str, text: String) {
         match &mut self.output {
             ProgressOutput::Hidden => {}
             ProgressOutput::Lines(lines) => lines.print_if_changed(format!("{name}: {text}")),

@@ -67,6 +67,8 @@ pub(super) async fn status(control: &Control, request: v1::GetStatusRequest) -> 
     }));
     warnings.extend(super::images::copy_warning(&state, group.view().now_ms()));
     warnings.extend(super::routes::certificate_warning(&state, group.view().now_ms()));
+    warnings.extend(super::transfers::backup_warnings(&state, group.view().now_ms()));
+    warnings.extend(super::outlook::webhook_warning(&state));
     warnings.extend(of_services);
     Ok(v1::Status {
         cluster_id: state.cluster_id().map(|id| id.to_string()).unwrap_or_default(),

@@ -87,11 +87,18 @@ impl Exec {
     async fn start(
         &self,
         group: &Group,
-        start: ExecStart,
+        mut start: ExecStart,
         inputs: Streaming<ExecInput>,
     ) -> Result<(Streaming<ExecOutput>, Permit), Status> {
         reads::linearize(group).await.map_err(|error| error.into_status(group))?;
         let (task, node) = target_of(&group.view().read(), &start)?;
+        if start.operation() == Operation::ListBackups {
+            let [repository, password_secret, credentials_secret] = std::mem::take(&mut start.command)
+                .try_into()
+                .map_err(|_| Status::invalid_argument("command: expected the three fields of a store"))?;
+            let store = goat_core::model::backup::BackupStore { repository, password_secret, credentials_secret };
+            start.env = super::transfers::open_store(group, &store)?;
+        }
         let permit = self.sessions.reserve_stream(node)?;
         let stream_id = format!("{task}-{:016x}", rand::random::<u64>());
         let (outputs, opened) = oneshot::channel();
@@ -120,7 +127,14 @@ fn target_of(state: &State, start: &ExecStart) -> Result<(TaskId, NodeId), Statu
                 .volumes()
                 .get(name, convert::parse("task", &start.task)?)
                 .ok_or_else(|| Status::not_found("there is no such volume"))?;
-            match read_model::volume(state, row).services.first() {
+            if let Some(transfer) = state.transfer_of(name) {
+                return Err(Status::failed_precondition(format!(
+                    "{} is in progress; wait for it, or cancel it",
+                    transfer.title()
+                )));
+            }
+            let volume = read_model::volume(state, row);
+            match volume.services.first().filter(|_| !volume.is_spare) {
                 None => Ok((TaskId::from_bits(0), row.node)),
                 Some(service) => Err(Status::failed_precondition(format!(
                     "service {service} mounts the volume {name}; remove the mount or the service first"
@@ -136,6 +150,7 @@ fn target_of(state: &State, start: &ExecStart) -> Result<(TaskId, NodeId), Statu
         | Operation::NetworkState
         | Operation::OfferImage
         | Operation::UploadChunks
+        | Operation::ListBackups
         | Operation::FindVolumes => Ok((TaskId::from_bits(0), lookup::node(state, &start.task, Access::Read)?.id)),
         Operation::Command | Operation::CopyTo | Operation::Usage | Operation::ListProcesses | Operation::Trace => {
             running_task(state, &start.task)

@@ -11,9 +11,9 @@ pub(super) mod keys;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::security::credentials::login_for;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
-use goat_core::model::file::login_names;
 use goat_core::model::{FileKind, MAX_FILE_BYTES, NodeId, ServiceSpec, StoredFile, TaskId};
 use goat_core::state::State;
 use goat_core::state::command::FileChange;
@@ -21,11 +21,10 @@ use goat_proto::convert;
 use goat_proto::v1::files_server::Files as FilesService;
 use goat_proto::v1::{
     CompareFileReply, CreateFileReply, CreateFileRequest, FileInfo, GetConfigReply, GetConfigRequest,
-    GetTaskFilesRequest, ListFilesReply, ListFilesRequest, LockStatus, RegistryLogin, RemoveFileReply,
-    RemoveFileRequest, RotateKeyRequest, TaskFile, TaskLogin, UnlockRequest,
+    GetTaskFilesRequest, ListFilesReply, ListFilesRequest, LockStatus, RemoveFileReply, RemoveFileRequest,
+    RotateKeyRequest, TaskFile, TaskLogin, UnlockRequest,
 };
 use goat_tls::{Caller, Role};
-use prost::Message;
 use tonic::{Request, Response, Status, async_trait};
 
 use crate::raft::Group;
@@ -77,16 +76,6 @@ impl Files {
         };
         Ok((group, spec, permit))
     }
-}
-
-/// Returns the stored login that applies to an image.
-pub(super) fn login_for(group: &Group, image: &str) -> Result<Option<RegistryLogin>, Status> {
-    let is_stored = |name: &String| group.view().read().file(FileKind::Registry, name).is_some();
-    let Some(name) = login_names(image).into_iter().find(is_stored) else { return Ok(None) };
-    let login = RegistryLogin::decode(&content(group, FileKind::Registry, &name)?[..]);
-    login
-        .map(Some)
-        .map_err(|_| Status::data_loss(format!("the login for {name} is invalid; repeat `goatctl registry login`")))
 }
 
 /// Describes the files of a kind.

@@ -39,7 +39,7 @@ pub(super) async fn resolve_image(
         if let Some(digest) = pushed {
             return Ok(v1::ResolveImageReply { digest, ..Default::default() });
         }
-        return match super::files::login_for(&group, &request.image) {
+        return match crate::security::credentials::login_for(&group, &request.image) {
             Ok(login) => control.sessions.resolve_image(&request.image, login).await,
             Err(status) => Ok(v1::ResolveImageReply { problem: status.message().into(), ..Default::default() }),
         };

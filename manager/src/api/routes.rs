@@ -1,5 +1,6 @@
 //! The gRPC service for routes and their certificates, on any manager.
 
+use goat_core::alerts::EXPIRY_WARNING_MS;
 use goat_core::model::FileKind;
 use goat_core::model::certificate::{Certificate, CertificateChange, MAX_CHAIN_BYTES, MAX_KEY_BYTES, certificate_key};
 use goat_core::model::validate::routes::is_host;
@@ -22,8 +23,6 @@ pub const MAX_ROUTE_REQUEST_BYTES: usize = 128 << 10;
 const ROWS_PER_PAGE: usize = 32;
 /// The hosts of a certificate that are listed.
 const MAX_SHOWN_HOSTS: usize = 20;
-/// Time before the end of an uploaded certificate at which users are warned.
-const EXPIRY_WARNING_MS: u64 = 14 * 24 * 3_600_000;
 
 /// The service.
 #[derive(Debug, Clone)]

@@ -48,25 +48,21 @@ fn add_image(spec: &ServiceSpec) -> Option<Action> {
     Some(Action::ChangeImages(ImageChange::Add { image: Box::new(image) }))
 }
 
-fn check(group: &Group, request: v1::CheckStackRequest) -> Result<(), Status> {
+/// Returns the commands of a deployment, each with the name of the service that it changes.
+pub(super) fn actions(group: &Group, request: v1::CheckStackRequest) -> Result<Vec<(Option<String>, Action)>, Status> {
     let mut changes: Vec<ServiceChange> =
         request.changes.into_iter().map(snapshot::parse_change).collect::<Result<_, _>>()?;
     services::choose_ports(group, changes.iter_mut().filter_map(|change| change.spec.as_deref_mut()));
     let replicas =
         |change: &ServiceChange| (change.id, change.spec.as_ref().map_or(0, |spec| spec.concurrent_replicas()));
-    let mut copy = {
-        let state = group.view().read();
-        capacity::check(&state, &changes.iter().map(replicas).collect::<Vec<_>>())
-            .map_err(|exceeded| Status::resource_exhausted(exceeded.to_string()))?;
-        state.rehearsal().map_err(|error| Status::internal(error.to_string()))?
-    };
-    // Each with the name of the service that it changes.
+    capacity::check(&group.view().read(), &changes.iter().map(replicas).collect::<Vec<_>>())
+        .map_err(|exceeded| Status::resource_exhausted(exceeded.to_string()))?;
     let mut actions = Vec::new();
     for network in request.networks {
         actions.push((None, Action::ChangeNetworks(NetworkChange::Create(NewNetwork::try_from(network)?))));
     }
     for file in request.files {
-        actions.push((None, create_file(&copy, file)?));
+        actions.push((None, create_file(&group.view().read(), file)?));
     }
     // Removals first: they free ports for the others.
     changes.sort_by_key(|change| change.spec.is_some());
@@ -75,6 +71,12 @@ fn check(group: &Group, request: v1::CheckStackRequest) -> Result<(), Status> {
         actions.extend(change.spec.as_deref().and_then(add_image).map(|action| (name.clone(), action)));
         actions.push((name, Action::restore_services(vec![change])));
     }
+    Ok(actions)
+}
+
+fn check(group: &Group, request: v1::CheckStackRequest) -> Result<(), Status> {
+    let actions = actions(group, request)?;
+    let mut copy = group.view().read().rehearsal().map_err(|error| Status::internal(error.to_string()))?;
     actions.into_iter().try_for_each(|(service, action)| {
         rehearse(group, &mut copy, action).map_err(|status| match service {
             Some(name) => Status::new(status.code(), format!("{name}: {}", status.message())),

@@ -175,6 +175,17 @@ struct StateMetrics {
     nodes: Vec<(NodeState, usize)>,
     draining: usize,
     pending: BTreeMap<&'static str, usize>,
+    backups: Vec<BackupMetrics>,
+    notices: usize,
+}
+
+/// The metrics of a volume's backups.
+#[derive(Debug, Clone)]
+struct BackupMetrics {
+    volume: String,
+    last_at_ms: u64,
+    has_failed: bool,
+    is_late: bool,
 }
 
 impl StateMetrics {
@@ -190,6 +201,13 @@ impl StateMetrics {
             nodes: NodeState::ALL.iter().map(|wanted| (*wanted, of_state(wanted))).collect(),
             draining: state.nodes().filter(|node| node.availability == Availability::Drain).count(),
             pending: census.finish(),
+            backups: Vec::from_iter(state.all_backups().map(|row| BackupMetrics {
+                volume: row.volume.clone(),
+                last_at_ms: row.last.as_ref().map_or(0, |last| last.at_ms),
+                has_failed: row.failure.is_some(),
+                is_late: row.late_since_ms(view.now_ms()).is_some(),
+            })),
+            notices: state.notices().len(),
         }
     }
 
@@ -203,6 +221,14 @@ impl StateMetrics {
             &metric_names::NODES,
             self.nodes.iter().map(|(state, count)| ([state.wire_name()], *count)),
         )?;
+        let backups = || self.backups.iter().map(|row| ([row.volume.clone()], row));
+        writer.write_labeled(
+            &metric_names::BACKUP_TIME,
+            backups().map(|(volume, row)| (volume, row.last_at_ms / 1_000)),
+        )?;
+        writer.write_labeled(&metric_names::BACKUP_FAILED, backups().map(|(volume, row)| (volume, row.has_failed)))?;
+        writer.write_labeled(&metric_names::BACKUP_LATE, backups().map(|(volume, row)| (volume, row.is_late)))?;
+        writer.write(&metric_names::NOTICES, self.notices)?;
         writer.write(&metric_names::NODES_DRAINING, self.draining)?;
         writer.write_labeled(&metric_names::PENDING, self.pending.iter().map(|(reason, count)| ([*reason], *count)))
     }

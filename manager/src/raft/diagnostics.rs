@@ -72,6 +72,17 @@ impl Group {
         self.members().into_iter().filter(is_unreachable).collect()
     }
 
+    pub(super) fn record_handover(&self) {
+        self.inner.handover_ms.store(goat_system::clock::boot_ms(), std::sync::atomic::Ordering::Relaxed);
+    }
+
+    /// Whether a leader has just handed over, so that an election now does not mean its loss.
+    pub fn has_recent_handover(&self) -> bool {
+        const RECENT_MS: u64 = 2_000;
+        let at_ms = self.inner.handover_ms.load(std::sync::atomic::Ordering::Relaxed);
+        at_ms > 0 && goat_system::clock::boot_ms() - at_ms < RECENT_MS
+    }
+
     /// The end of an error message that names the unreachable managers; empty if there are none.
     pub fn unreachable_text(&self) -> String {
         let unreachable_peers: Vec<_> =

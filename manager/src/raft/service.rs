@@ -228,6 +228,7 @@ impl RaftService for Service {
         let since = Instant::now();
         let (caller, message) = split_request(request);
         let (group, body) = self.decode_message::<TransferLeaderRequest<TypeConfig>>(caller, &message)?;
+        group.record_handover();
         let reply = group.raft().handle_transfer_leader(body).await.map_err(stopped)?;
         reply_message(&group, message.from, &reply, since)
     }

@@ -1,10 +1,13 @@
 //! The names of enum values on the wire, in output and on the command line.
 
+use goat_core::model::notice::NoticeKind;
+use goat_core::model::transfer::TransferPhase;
 use goat_core::model::{
     Availability, Cause, Desired, Driver, EndpointMode, FailureAction, FileKind, NodeState, OnDisconnect, Overlap,
     Protocol, PullPolicy, RestartCondition, RunState, Strategy, TaskState, UpdateOrder, UpdateState,
 };
 use goat_core::orchestrator::status::SlotStatus;
+use goat_core::what_if::{Effect, FindingKind};
 
 use crate::v1;
 
@@ -70,6 +73,35 @@ impl WireEnum for FileKind {
 wire_enum!(Overlap { Forbid = "forbid", Replace = "replace", Allow = "allow" });
 wire_enum!(NodeState { Ready = "ready", Disconnected = "disconnected", Down = "down" });
 wire_enum!(Availability { Active = "active", Pause = "pause", Drain = "drain" });
+wire_enum!(Effect { GoesOn = "goes-on", Moves = "moves", Shrinks = "shrinks", Stops = "stops" });
+wire_enum!(FindingKind {
+    Quorum = "quorum",
+    Service = "service",
+    Volume = "volume",
+    Image = "image",
+    Route = "route",
+    Port = "port",
+    Reservations = "reservations",
+});
+wire_enum!(NoticeKind {
+    NodeLost = "node-lost",
+    LeaderLost = "leader-lost",
+    NoLeader = "no-leader",
+    UpdateFailed = "update-failed",
+    RunFailed = "run-failed",
+    BackupFailed = "backup-failed",
+    BackupLate = "backup-late",
+    CertificateExpiring = "certificate-expiring",
+    Test = "test",
+});
+wire_enum!(TransferPhase {
+    Preparing = "preparing",
+    Stopping = "stopping",
+    Copying = "copying",
+    Finishing = "finishing",
+    Done = "done",
+    Failed = "failed",
+});
 wire_enum!(UpdateState {
     Updating = "updating",
     Paused = "paused",
@@ -108,6 +140,7 @@ wire_enum!(Cause {
     Update = "update",
     Scale = "scale",
     NodeBack = "node-back",
+    Transfer = "transfer",
 });
 
 /// Gives the text fields that contain states an accessor with their type, as protobuf's enums have.

@@ -83,6 +83,7 @@ pub async fn run(options: AgentOptions) -> anyhow::Result<()> {
         signals: session::SessionSignals {
             networks: Default::default(),
             images: Default::default(),
+            transfers: Default::default(),
             desired_trust_digest: Arc::new(watch::channel(String::new()).0),
             node_removed: Arc::new(Notify::new()),
             current_session: watch::Sender::default(),

@@ -37,6 +37,11 @@ impl ProbeTarget {
         &self.meta
     }
 
+    /// Whether a backup has paused the task.
+    pub(super) fn is_paused(&self) -> bool {
+        self.runtime.volume_data().is_some_and(|data| data.has_paused(self.meta.task))
+    }
+
     pub(super) async fn probe(&mut self, check: &HealthCheck) -> ProbeOutcome {
         let limit = Duration::from_millis(check.timeout_ms);
         let port = match &check.probe {

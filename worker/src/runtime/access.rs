@@ -9,7 +9,7 @@ use tokio::io::{AsyncWrite, DuplexStream};
 use tokio::sync::watch;
 
 use super::relay::TaskAddress;
-use super::{Error, LogStream};
+use super::{Error, LogStream, VolumeData};
 use crate::task::TaskMeta;
 
 /// The result of a command run next to a task.
@@ -107,6 +107,11 @@ pub trait Access {
 
     /// Returns the newest report of volumes, which is `None` until the first listing. `None` if the runtime has no volumes.
     fn volume_reports(&self) -> Option<watch::Receiver<Option<VolumeReport>>> {
+        None
+    }
+
+    /// Returns the access to the files of volumes; `None` if the runtime has no volumes.
+    fn volume_data(&self) -> Option<&dyn VolumeData> {
         None
     }
 

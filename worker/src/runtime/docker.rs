@@ -11,6 +11,7 @@ mod exec;
 mod images;
 pub(crate) mod networks;
 mod options;
+mod volume_data;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,6 +80,8 @@ pub struct DockerRuntime {
     unseen_restart: unseen_restart::UnseenRestart,
     /// Containers that were sent their stop signal. It is sent only once, however often a stop is repeated.
     stop_signalled: Mutex<BTreeSet<String>>,
+    /// The tasks that a backup has paused.
+    paused: Mutex<BTreeSet<TaskId>>,
     /// Whether the daemon's release can deadlock, as of the last ping.
     can_deadlock: AtomicBool,
     /// The tasks' own containers. Their names are not reliable: somebody may have given one to another container.
@@ -108,6 +111,7 @@ impl DockerRuntime {
             outage: outage::Outage::new(&socket, root),
             unseen_restart: unseen_restart::UnseenRestart::open(root.join("docker-daemon.json")),
             stop_signalled: Mutex::default(),
+            paused: Mutex::default(),
             can_deadlock: AtomicBool::new(false),
             container_ids: Mutex::default(),
             daemon_info: OnceCell::new(),

@@ -213,6 +213,7 @@ async fn build_hello(
         chunked_assignments: true,
         has_endpoints: deps.signals.networks.has_endpoints(),
         has_sites: deps.signals.networks.routes.has_sites(),
+        has_transfers: deps.signals.transfers.may_have_work(),
         volumes,
         instance_id: INSTANCE.clone(),
         may_be_copy: deps.node.identity.may_be_copy(),

@@ -83,6 +83,7 @@ pub(super) async fn run(opened: OpenSession, direct_route: Option<DirectRoute>, 
         end = session.send_reports() => end,
         end = super::volumes::send_reports(deps, &session.to_leader) => end,
         end = session.send_held_images() => end,
+        end = super::volumes::send_transfer_reports(deps, &session.to_leader) => end,
         end = session.send_inventory(opened.accepts_free_disk) => end,
         end = session.leave_relay(direct_route) => end,
     };
@@ -268,6 +269,7 @@ impl Session<'_> {
             Message::Ack(ack) => self.deps.outbox.acked(ack.sequence),
             Message::Stance(stance) => self.set_desired_trust_digest(stance.wanted),
             Message::KeptImages(kept) => self.deps.signals.images.set_kept(&kept.digests),
+            Message::Transfers(orders) => self.deps.signals.transfers.set_orders(orders),
             Message::Peers(peers) => self.learn_workers(peers),
             Message::Managers(managers) => self.deps.learn_managers(managers.addresses),
             Message::Logs(wanted) => {

@@ -1,4 +1,4 @@
-//! Passes the runtime's reports of volumes to the leader.
+//! Passes the runtime's reports of volumes, and those of their transfers, to the leader.
 
 use std::time::Duration;
 
@@ -10,6 +10,8 @@ use super::{SessionDeps, SessionEnd};
 
 /// Time for which an agent that has just started waits for its first listing.
 const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Minimum time between two reports that differ only in their progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 fn reports(deps: &SessionDeps) -> Option<watch::Receiver<Option<v1::VolumeReport>>> {
     deps.runtimes.get(Driver::Docker)?.volume_reports()
@@ -37,6 +39,30 @@ pub(super) async fn send_reports(deps: &SessionDeps, to_leader: &mpsc::Sender<v1
             return SessionEnd::Lost("the leader closed the stream".into());
         }
         if reports.changed().await.is_err() {
+            return SessionEnd::Stopping;
+        }
+    }
+}
+
+/// Sends the results of phases at once, and the progress at intervals.
+pub(super) async fn send_transfer_reports(
+    deps: &SessionDeps,
+    to_leader: &mpsc::Sender<v1::WorkerMessage>,
+) -> SessionEnd {
+    let result_of = |report: &v1::TransferReport| v1::TransferReport { progress: None, ..report.clone() };
+    let mut changes = deps.signals.transfers.reports();
+    let mut sent = Vec::new();
+    loop {
+        let reports: Vec<v1::TransferReport> = changes.borrow_and_update().values().cloned().collect();
+        if reports != sent {
+            sent.clone_from(&reports);
+            let message = Some(worker_message::Message::Transfers(v1::TransferReports { reports }));
+            if to_leader.send(v1::WorkerMessage { message }).await.is_err() {
+                return SessionEnd::Lost("the leader closed the stream".into());
+            }
+            let has_result = changes.wait_for(|now| now.values().map(result_of).ne(sent.iter().map(result_of)));
+            let _ = tokio::time::timeout(PROGRESS_INTERVAL, has_result).await;
+        } else if changes.changed().await.is_err() {
             return SessionEnd::Stopping;
         }
     }

@@ -8,12 +8,10 @@
 //! | another earlier revision | needs `force` | removed |
 
 use crate::model::file::login_names;
+use crate::model::text::list;
 use crate::model::{Driver, FileKind, PullPolicy, ServiceSpec};
 use crate::state::networks::active_specs;
 use crate::state::{Service, State};
-
-/// Maximum number of services or revisions that a refusal names.
-const MAX_NAMED: usize = 10;
 
 impl State {
     /// Returns the services whose tasks have a file, or may need it without a further request.
@@ -37,6 +35,12 @@ fn uses(state: &State, spec: &ServiceSpec, kind: FileKind, name: &str) -> bool {
 pub(super) fn obstacle(state: &State, kind: FileKind, name: &str, force: bool) -> Option<String> {
     if kind == FileKind::Registry {
         return login_obstacle(state, name, force);
+    }
+    if let Some(volume) = state.volume_saved_with(name).filter(|_| kind == FileKind::Secret) {
+        return Some(format!(
+            "secret {name} opens the backups of the volume {volume}; keep a copy of it, and then run `goatctl volume backup \
+             {volume} --forget`"
+        ));
     }
     let users: Vec<&Service> = state.services_needing(kind, name).collect();
     if let Some(service) = users.iter().find(|service| uses(state, &service.spec, kind, name)) {
@@ -101,12 +105,4 @@ fn used_by_current_spec(kind: FileKind, name: &str, service: &str) -> String {
         "{kind} {name} is used by service {service}: remove it there first, with `goatctl service update {service} \
          --{kind}-rm {name}`"
     )
-}
-
-fn list(mut names: impl Iterator<Item = String>) -> String {
-    let first = Vec::from_iter(names.by_ref().take(MAX_NAMED)).join(", ");
-    match names.count() {
-        0 => first,
-        more => format!("{first} and {more} more"),
-    }
 }

@@ -33,6 +33,7 @@ pub async fn find(context: &CommandContext, stack: &Stack, specs: &[&ServiceSpec
         return Ok(Vec::new());
     }
     let mut recorded = volume::list(context).await?;
+    recorded.retain(|volume| !volume.is_spare);
     unknown.retain(|name| recorded.iter().all(|volume| volume.name != **name));
     let found = if unknown.is_empty() { Vec::new() } else { search(&context.client, stack, &unknown).await? };
     recorded.extend(found.iter().map(|it| Volume {

@@ -86,7 +86,12 @@ impl NewMachine {
     /// Installs missing packages and programs, and lets the worker examine the machine.
     pub async fn prepare(&self, programs: &Programs, is_manager: bool, flags: &InstallFlags) -> Result<(), Failure> {
         let remote = &self.remote;
-        let missing: Vec<_> = remote.fact("missing").split_whitespace().collect();
+        let mut missing: Vec<_> = remote.fact("missing").split_whitespace().collect();
+        // Only backups need it, so that it is no reason to ask or to fail.
+        if missing == ["restic"] && !flags.yes {
+            remote.say("it lacks restic, which backups of its volumes need");
+            missing.clear();
+        }
         let names = missing.join(", ").replace("dockerd", "Docker");
         let question = format!("{} lacks {names}. Install from its distribution? [y/N]", remote.ssh.destination);
         let is_yes = |answer: String| ["y", "yes"].contains(&answer.trim().to_lowercase().as_str());

@@ -22,7 +22,7 @@ facts() { # [ADDRESS OF A MANAGER]
     # A documentation address selects the default route. No packet is sent.
     echo "source=$(ip -4 route get "${1:-192.0.2.1}" 2>/dev/null | sed -n 's/.* src \([0-9.]*\).*/\1/p')"
     [ ! -d /run/systemd/system ] || echo systemd=yes
-    echo "missing=$(for program in dockerd nft conntrack ip; do command -v $program >/dev/null || printf '%s ' $program; done)"
+    echo "missing=$(for program in dockerd nft conntrack ip restic; do command -v $program >/dev/null || printf '%s ' $program; done)"
     [ ! -e $data/manager/identity.pem ] || echo manager=yes
     [ ! -e $data/manager/client.pem ] || echo first=yes
     [ ! -e $data/worker/identity.pem ] || echo worker=yes

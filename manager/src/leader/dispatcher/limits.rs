@@ -27,6 +27,8 @@ pub const MAX_STANCE_BYTES: usize = 512;
 pub const MAX_PROXY_PROBLEM_BYTES: usize = 1_024;
 /// The digest and the error in an answer about an image.
 pub const MAX_IMAGE_ANSWER_BYTES: usize = 2_048;
+/// Transfers in one report: those in progress, and as many that have just ended.
+pub const MAX_TRANSFER_REPORTS: usize = 2 * goat_core::model::transfer::MAX_ACTIVE_TRANSFERS;
 /// Coarse limit for ids and names; [`goat_core`] checks their exact forms.
 pub const MAX_NAME_BYTES: usize = 128;
 
@@ -77,6 +79,9 @@ pub(super) fn check_message(message: &worker_message::Message) -> Result<(), Sta
         worker_message::Message::HeldImages(report) => {
             at_most("digests", "images", report.digests.len(), MAX_HELD_IMAGES)?;
             report.digests.iter().try_for_each(|digest| at_most("digests", "bytes", digest.len(), MAX_NAME_BYTES))
+        }
+        worker_message::Message::Transfers(wire) => {
+            at_most("reports", "transfers", wire.reports.len(), MAX_TRANSFER_REPORTS)
         }
         worker_message::Message::Hello(_)
         | worker_message::Message::Inventory(_)

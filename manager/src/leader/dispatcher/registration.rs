@@ -56,6 +56,8 @@ pub(super) struct Hello {
     pub has_endpoints: bool,
     /// The same for a site table.
     pub has_sites: bool,
+    /// Whether the worker may have orders of transfers.
+    pub has_transfers: bool,
     pub volumes: v1::VolumeReport,
 }
 
@@ -82,6 +84,7 @@ impl Hello {
             node: convert::parse("node_id", &wire.node_id)?,
             has_endpoints: wire.has_endpoints,
             has_sites: wire.has_sites,
+            has_transfers: wire.has_transfers,
             volumes: wire.volumes.unwrap_or_default(),
             awaits_registration: wire.awaits_registration,
             cluster,

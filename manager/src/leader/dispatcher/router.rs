@@ -38,6 +38,7 @@ fn mark_all_changed(active: &LeaderSessions) {
     active.images_changed.send_replace(());
     for session in active.sessions() {
         session.mark_all_changed();
+        session.transfers_changed.notify_one();
         session.endpoints.mark_all_changed();
     }
 }
@@ -58,6 +59,17 @@ fn route_endpoints(active: &LeaderSessions, change: &ChangeSet) {
     }
 }
 
+/// Notifies the sessions of all nodes with transfers: one may have waited for the one that has changed.
+fn route_transfers(active: &LeaderSessions, change: &ChangeSet) {
+    if change.transfer_nodes.is_empty() {
+        return;
+    }
+    let others: Vec<NodeId> = active.group.view().read().active_transfers().map(|transfer| transfer.node).collect();
+    for session in change.transfer_nodes.iter().chain(&others).filter_map(|node| active.session_of(*node)) {
+        session.transfers_changed.notify_one();
+    }
+}
+
 fn route(active: &LeaderSessions, change: &ChangeSet) {
     if !change.managers.is_empty() {
         active.managers_changed.send_replace(());
@@ -69,6 +81,7 @@ fn route(active: &LeaderSessions, change: &ChangeSet) {
         active.images_changed.send_replace(());
     }
     route_endpoints(active, change);
+    route_transfers(active, change);
     let mut touched: HashMap<NodeId, Vec<TaskId>> = HashMap::new();
     for task in &change.tasks {
         if let Some(node) = task.node {

@@ -19,6 +19,7 @@ pub(super) mod pacer;
 pub(crate) mod peer_discovery;
 pub(crate) mod reports;
 mod sites;
+mod transfers;
 mod tunnels;
 mod volumes;
 
@@ -103,6 +104,7 @@ pub(super) async fn run(
         inventory: inventory::LatestInventory::new(hello.inventory.clone()),
         volumes: Default::default(),
         images: Default::default(),
+        transfers: Default::default(),
     };
     if is_hasty {
         entry.end.run_until_cancelled(tokio::time::sleep(REPLACEMENT_PAUSE)).await;
@@ -138,6 +140,7 @@ pub(super) struct Session<'a> {
     inventory: inventory::LatestInventory,
     volumes: volumes::ReportedVolumes,
     images: images::HeldImages,
+    transfers: transfers::Reports,
 }
 
 impl Session<'_> {
@@ -148,7 +151,8 @@ impl Session<'_> {
         session_lock: Arc<tokio::sync::Mutex<()>>,
     ) -> SessionEnd {
         let _lock = session_lock.lock().await;
-        let (name, has_endpoints, has_sites) = (hello.name.clone(), hello.has_endpoints, hello.has_sites);
+        let name = hello.name.clone();
+        let Hello { has_endpoints, has_sites, has_transfers, .. } = *hello;
         let (recorded, unreported) = match Box::pin(self.admit(*hello)).await {
             Ok(admitted) => admitted,
             Err(end) => return end,
@@ -165,6 +169,7 @@ impl Session<'_> {
             end = inventory::update_inventory(self, recorded) => end,
             end = volumes::update_volumes(self) => end,
             end = images::exchange_images(self) => end,
+            end = transfers::exchange_transfers(self, has_transfers) => end,
             end = peer_discovery::send_peer_workers(self) => end,
             end = peer_discovery::send_manager_addresses(self) => end,
             end = peer_discovery::send_trust_digest(self) => end,
@@ -300,6 +305,7 @@ impl Session<'_> {
             worker_message::Message::Inventory(wire) => self.inventory.set(limits::inventory(wire)?),
             worker_message::Message::DiskFreeBytes(bytes) => self.inventory.set_free_disk(bytes),
             worker_message::Message::Volumes(report) => volumes::receive(self, report)?,
+            worker_message::Message::Transfers(reports) => transfers::receive(self, reports)?,
             worker_message::Message::HeldImages(report) => self.images.set(report),
             worker_message::Message::Image(answer) => self.active.image_queries.answer(self.entry.node, answer),
             worker_message::Message::Hello(_) => {

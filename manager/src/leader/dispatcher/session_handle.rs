@@ -72,6 +72,8 @@ pub(super) struct SessionHandle {
     pub pending: Mutex<PendingChanges>,
     pub has_changes: Notify,
     pub endpoints: EndpointChanges,
+    /// Notified when a transfer of the node, or a report about one, may have changed.
+    pub transfers_changed: Notify,
     pub end: CancellationToken,
     /// The trust digest that the worker last reported for its certificate.
     pub stance: Mutex<String>,
@@ -101,6 +103,7 @@ impl SessionHandle {
             pending: Mutex::default(),
             has_changes: Notify::new(),
             endpoints: EndpointChanges::default(),
+            transfers_changed: Notify::new(),
             end: CancellationToken::new(),
             stance: Mutex::default(),
         }

@@ -51,7 +51,8 @@ fn every_role_may_call_exactly_the_methods_of_its_services() {
             Some("Identity") if method.contains("/Join") => [true; 4],
             Some("Identity") if method.ends_with("/Renew") => [true, true, true, false],
             Some(
-                "Identity" | "Control" | "Files" | "Networks" | "Exec" | "Docker" | "Images" | "Routes" | "Stacks",
+                "Identity" | "Control" | "Files" | "Networks" | "Exec" | "Docker" | "Images" | "Routes" | "Stacks"
+                | "Transfers" | "Outlook",
             ) => [true, false, true, false],
             other => panic!("a service that is not in this test: {other:?}"),
         };

@@ -3,6 +3,7 @@
 use goat_core::model::validate::validate;
 use goat_core::model::{Availability, Inventory, NodeId, NodeState, RequestId, ServiceSpec, TaskState};
 use goat_core::state::command::TaskReport;
+use goat_core::transfers::TransferReport;
 use goat_proto::{convert, v1};
 use goat_worker::task::Assignment;
 use prost::Message;
@@ -67,6 +68,10 @@ pub(super) fn worker_message(bytes: &[u8]) {
         Kind::Inventory(inventory) => {
             let core = Inventory::from(inventory);
             assert_eq!(Inventory::from(v1::Inventory::from(&core)), core);
+            return;
+        }
+        Kind::Transfers(transfers) => {
+            transfers.reports.into_iter().for_each(|report| drop(TransferReport::try_from(report)));
             return;
         }
         Kind::Volumes(_) | Kind::HeldImages(_) => return,

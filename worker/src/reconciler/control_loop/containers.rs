@@ -43,6 +43,7 @@ pub(super) fn detect_missed_exits(
     requested_at: Instant,
     observed: &BTreeMap<TaskId, ObservedTask>,
 ) {
+    let volume_data = reconciler.deps.runtimes.get(driver).and_then(|runtime| runtime.volume_data());
     for (task, tracked) in reconciler.tracked.iter_mut() {
         let Some(actor) = &mut tracked.actor else { continue };
         let ran_before = actor.running_since.is_some_and(|since| since < requested_at);
@@ -51,7 +52,8 @@ pub(super) fn detect_missed_exits(
         }
         match observed.get(task).map(|observed| &observed.state) {
             Some(ObservedState::Running { is_paused, .. }) => {
-                check_pause(actor, &tracked.record.meta, *is_paused, requested_at)
+                let is_for_backup = volume_data.is_some_and(|data| data.has_paused(*task));
+                check_pause(actor, &tracked.record.meta, *is_paused && !is_for_backup, requested_at)
             }
             Some(ObservedState::Ended(exit)) => {
                 // If the exit is unknown, the actor looks it up.

@@ -103,6 +103,7 @@ impl Access for DockerRuntime {
     }
 
     async fn remove_volume(&self, name: &str) -> Result<(), Error> {
+        super::volumes::remove_ended_users(self, name).await?;
         let removed = super::volumes::remove(self, name).await;
         self.volumes.is_outdated.notify_one();
         removed
@@ -111,6 +112,10 @@ impl Access for DockerRuntime {
     async fn find_volumes(&self, names: &[String]) -> Result<Vec<String>, Error> {
         let volumes = super::volumes::list_volumes(self, Default::default()).await?;
         Ok(volumes.into_iter().map(|volume| volume.name).filter(|name| names.contains(name)).collect())
+    }
+
+    fn volume_data(&self) -> Option<&dyn crate::runtime::VolumeData> {
+        Some(self)
     }
 
     fn volume_reports(&self) -> Option<tokio::sync::watch::Receiver<Option<goat_proto::v1::VolumeReport>>> {

@@ -167,7 +167,12 @@ async fn refresh(runtime: &DockerRuntime) -> Result<bool, Error> {
     let own = runtime.node.to_string();
     let mut volumes = list_volumes(runtime, HashMap::new()).await?;
     let has_task_volumes = volumes.iter().any(|volume| volume.labels.contains_key(labels::TASK));
-    volumes.retain(is_reported);
+    // A volume is complete only when the transfer that has created it is over.
+    let staged: BTreeSet<String> =
+        volumes.iter().filter_map(|volume| volume.labels.get(labels::STAGING).cloned()).collect();
+    volumes.retain(|volume| {
+        is_reported(volume) && volume.labels.get(labels::TRANSFER).is_none_or(|id| !staged.contains(id))
+    });
     let is_own = |labels: &HashMap<String, String>| labels.get(labels::NODE) == Some(&own);
     let mut held = BTreeSet::new();
     if !volumes.iter().all(|volume| is_own(&volume.labels)) {
@@ -199,6 +204,7 @@ fn is_reported(found: &Volume) -> bool {
     found.driver == "local"
         && !is_anonymous
         && !found.labels.contains_key(labels::TASK)
+        && !found.labels.contains_key(labels::STAGING)
         && volume::is_volume_name(&found.name)
 }
 
@@ -261,6 +267,29 @@ async fn watch_paths(monitor: &VolumeMonitor) {
         let next = checked.values().map(|(_, due)| *due).min().unwrap_or_else(|| Instant::now() + LIST_INTERVAL);
         let _ = tokio::time::timeout_at(next, records.changed()).await;
     }
+}
+
+/// Returns the containers with one of these states that mount a volume.
+pub(super) async fn containers_with(
+    runtime: &DockerRuntime,
+    name: &str,
+    states: &[&str],
+) -> Result<Vec<ContainerSummary>, Error> {
+    let filters = HashMap::from([("volume", vec![name]), ("status", states.to_vec())]);
+    let options = query::ListContainersOptionsBuilder::default().all(true).filters(&filters).build();
+    with_timeout(timeouts::LIST, runtime.client()?.list_containers(Some(options)))
+        .await
+        .map_err(DockerError::into_unreachable)
+}
+
+/// Removes the containers of this node's ended tasks that mount a volume. Docker would keep the volume for them.
+pub(super) async fn remove_ended_users(runtime: &DockerRuntime, name: &str) -> Result<(), Error> {
+    for container in containers_with(runtime, name, &["exited", "dead", "created"]).await? {
+        if container.labels.as_ref().and_then(labels::read_node) == Some(runtime.node) {
+            runtime.remove_by_name(&container.id.unwrap_or_default()).await?;
+        }
+    }
+    Ok(())
 }
 
 pub(super) async fn remove(runtime: &DockerRuntime, name: &str) -> Result<(), Error> {

@@ -54,6 +54,10 @@ pub(super) async fn start(task_id: &str, start: ExecStart, deps: &SessionDeps) -
             Operation::FindVolumes => {
                 once(docker?.find_volumes(&argv).await.map_err(|error| error.to_string())?.join("\n").into_bytes())
             }
+            Operation::ListBackups => {
+                let transfers = deps.signals.transfers.clone();
+                output_of(async move { transfers.list_backups(env, &target).await.map_err(Error::agent) })
+            }
             Operation::OfferImage => output_of(async move { images.offer(archive).await.map_err(of_store) }),
             Operation::UploadChunks => {
                 output_of(async move { images.upload(archive).await.map(|()| Vec::new()).map_err(of_store) })

@@ -15,6 +15,9 @@ pub(crate) const TASK: &str = "io.goat.task";
 const SERVICE: &str = "io.goat.service";
 const SERVICE_ID: &str = "io.goat.service-id";
 pub(crate) const CLUSTER: &str = "io.goat.cluster";
+/// Of volumes: the transfer that has created one, and the transfer whose files a staging volume has.
+pub(crate) const TRANSFER: &str = "io.goat.transfer";
+pub(crate) const STAGING: &str = "io.goat.staging";
 const SLOT: &str = "io.goat.slot";
 const ATTEMPT: &str = "io.goat.attempt";
 const FENCING_TOKEN: &str = "io.goat.fencing-token";

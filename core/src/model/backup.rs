@@ -1,0 +1,119 @@
+//! Backups of volumes. restic has their data and their list; the state has their settings, and the result of the last one.
+
+use serde::{Deserialize, Serialize};
+
+use super::Schedule;
+use crate::schedule::Timetable;
+
+/// Maximum number of volumes with settings for backups.
+pub const MAX_BACKUP_SETTINGS: usize = 1_000;
+/// Time after its due time at which a backup counts as late.
+pub const LATE_AFTER_MS: u64 = 3_600_000;
+
+/// A repository of restic.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupStore {
+    /// An absolute path of the node, or `s3:URL`.
+    pub repository: String,
+    /// The name of the secret with the repository's password.
+    pub password_secret: String,
+    /// The name of a secret with lines of `AWS_...=VALUE`; empty for none.
+    pub credentials_secret: String,
+}
+
+/// The way in which a backup gets data that does not change while it is read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupMethod {
+    Stop,
+    /// The files are as after a crash of the program.
+    Pause,
+    /// The backup has the output of a command in a task, instead of the files.
+    Dump {
+        command: Vec<String>,
+        /// Empty if only one service mounts the volume.
+        service: String,
+    },
+}
+
+/// The backups that stay, as in `restic forget`. If all numbers are 0, none is deleted.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retention {
+    pub last: u32,
+    pub daily: u32,
+    pub weekly: u32,
+    pub monthly: u32,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupSettings {
+    pub store: BackupStore,
+    pub method: BackupMethod,
+    /// Only its times and its time zone apply.
+    pub schedule: Option<Schedule>,
+    pub retention: Retention,
+    /// The stack whose file has these settings; empty if a command has set them.
+    pub stack: String,
+}
+
+/// The row of a volume's backups. It outlives the volume, so that a lost one can be restored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeBackups {
+    pub volume: String,
+    pub settings: BackupSettings,
+    /// When the schedule was set (Unix ms, by the replicated clock, as are the other times).
+    pub scheduled_since_ms: u64,
+    /// The time up to which the schedule has been followed.
+    pub scheduled_until_ms: u64,
+    /// The newest backup in the store of `settings`.
+    pub last: Option<CompletedBackup>,
+    /// The failure of the newest attempt.
+    pub failure: Option<BackupFailure>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CompletedBackup {
+    pub snapshot: String,
+    /// When its data began to be read.
+    pub at_ms: u64,
+    pub size_bytes: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupFailure {
+    pub at_ms: u64,
+    pub error: String,
+}
+
+impl BackupStore {
+    /// Whether the repository is a path, which is lost with its node unless a server has it.
+    pub fn is_directory(&self) -> bool {
+        self.repository.starts_with('/')
+    }
+
+    /// Returns the names of the secrets.
+    pub fn secrets(&self) -> impl Iterator<Item = &String> {
+        [&self.password_secret, &self.credentials_secret].into_iter().filter(|name| !name.is_empty())
+    }
+}
+
+impl VolumeBackups {
+    fn timetable(&self) -> Option<Timetable> {
+        Timetable::new(self.settings.schedule.as_ref()?).ok()
+    }
+
+    /// Returns the time of the next scheduled backup.
+    pub fn next_at_ms(&self) -> Option<u64> {
+        self.timetable()?.next_after(self.scheduled_until_ms)
+    }
+
+    /// Returns the newest scheduled time that has not been followed. One backup stands for all missed ones.
+    pub fn due_at_ms(&self, now_ms: u64) -> Option<u64> {
+        self.timetable()?.last_between(self.scheduled_until_ms, now_ms)
+    }
+
+    /// Returns the scheduled time since which a backup is missing, once [`LATE_AFTER_MS`] have passed.
+    pub fn late_since_ms(&self, now_ms: u64) -> Option<u64> {
+        let saved_ms = self.last.as_ref().map_or(0, |last| last.at_ms).max(self.scheduled_since_ms);
+        self.timetable()?.next_after(saved_ms).filter(|due_ms| due_ms.saturating_add(LATE_AFTER_MS) <= now_ms)
+    }
+}

@@ -1,0 +1,200 @@
+//! Transfers: moves, backups and restores of volumes. Managers record their phases, and one worker does their work.
+//!
+//! ```text
+//! preparing ──► stopping ──► copying ──► finishing ──► done          failed, from any phase
+//! tasks run     │◄── no task starts ──►│ retention
+//! ```
+//! | work | preparing | stopping | copying | at the end of copying |
+//! | --- | --- | --- | --- | --- |
+//! | move | copies files and images | yes | copies the rest, and verifies | the volume is on the new node |
+//! | restore | downloads and verifies | yes | replaces the files | the same |
+//! | backup | opens the store | by its method | runs restic | the backup is recorded |
+//! | load | downloads and verifies | no | runs the user's command | |
+//!
+//! A phase never returns. A failure before the end of copying leaves the volume where it was.
+
+use serde::{Deserialize, Serialize};
+
+use super::backup::{BackupMethod, BackupSettings, BackupStore};
+use super::id::{NodeId, TransferId};
+
+/// Maximum number of transfers in progress.
+pub const MAX_ACTIVE_TRANSFERS: usize = 64;
+/// Number of ended transfers that are kept.
+pub const KEPT_TRANSFERS: usize = 64;
+/// Maximum length of a worker's text about a transfer.
+pub const MAX_TRANSFER_TEXT_BYTES: usize = 1_024;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Transfer {
+    pub id: TransferId,
+    /// Only a move has several.
+    pub volumes: Vec<String>,
+    /// The node that does the work: the target of a move or a restore, otherwise the node of the volume.
+    pub node: NodeId,
+    pub work: TransferWork,
+    pub phase: TransferPhase,
+    pub progress: TransferProgress,
+    /// Unix ms, by the replicated clock.
+    pub started_at_ms: u64,
+    pub phase_since_ms: u64,
+    pub error: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TransferWork {
+    Move {
+        from: NodeId,
+        /// Whether a copy on the target may be replaced.
+        overwrites: bool,
+    },
+    Backup(Box<BackupSettings>),
+    Restore {
+        backup: BackupReference,
+        /// Whether present data may be replaced, or set aside on another node.
+        overwrites: bool,
+    },
+    /// Passes a dump to a command in the task that mounts the volume.
+    Load {
+        backup: BackupReference,
+        command: Vec<String>,
+        /// Empty if only one service mounts the volume.
+        service: String,
+    },
+}
+
+/// One backup in a store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupReference {
+    pub store: BackupStore,
+    /// The name of the volume that was saved.
+    pub volume: String,
+    /// The beginning of restic's id; empty for the newest one.
+    pub snapshot: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum TransferPhase {
+    Preparing,
+    Stopping,
+    Copying,
+    Finishing,
+    Done,
+    Failed,
+}
+
+/// The worker's account of the present phase.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TransferProgress {
+    pub done_bytes: u64,
+    pub total_bytes: u64,
+    /// The present step, or the problem after which it is repeated.
+    pub note: String,
+    /// restic's id of the backup that was written or read.
+    pub snapshot: String,
+}
+
+/// A change of the table of transfers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TransferChange {
+    Start {
+        id: TransferId,
+        volumes: Vec<String>,
+        node: NodeId,
+        work: TransferWork,
+    },
+    /// Starts the backup that a volume's schedule has at this time (Unix ms), or records why it cannot start.
+    StartScheduled {
+        id: TransferId,
+        volume: String,
+        due_at_ms: u64,
+    },
+    /// Ignored unless the transfer is in this phase, as are `Complete` and `Fail`.
+    Report {
+        id: TransferId,
+        phase: TransferPhase,
+        progress: TransferProgress,
+    },
+    Complete {
+        id: TransferId,
+        phase: TransferPhase,
+        progress: TransferProgress,
+    },
+    Fail {
+        id: TransferId,
+        phase: TransferPhase,
+        error: String,
+    },
+    Cancel {
+        id: TransferId,
+    },
+    /// `None` deletes the settings, and the record of the last backup.
+    SetBackups {
+        volume: String,
+        settings: Option<Box<BackupSettings>>,
+    },
+}
+
+impl TransferWork {
+    pub const fn as_str(&self) -> &'static str {
+        match self {
+            Self::Move { .. } => "move",
+            Self::Backup(_) => "backup",
+            Self::Restore { .. } => "restore",
+            Self::Load { .. } => "load",
+        }
+    }
+
+    pub fn stops_tasks(&self) -> bool {
+        match self {
+            Self::Move { .. } | Self::Restore { .. } => true,
+            Self::Backup(settings) => settings.method == BackupMethod::Stop,
+            Self::Load { .. } => false,
+        }
+    }
+
+    pub fn store(&self) -> Option<&BackupStore> {
+        match self {
+            Self::Move { .. } => None,
+            Self::Backup(settings) => Some(&settings.store),
+            Self::Restore { backup, .. } | Self::Load { backup, .. } => Some(&backup.store),
+        }
+    }
+}
+
+impl Transfer {
+    pub fn is_active(&self) -> bool {
+        self.phase < TransferPhase::Done
+    }
+
+    /// Whether no task with one of its volumes may start.
+    pub fn holds_tasks(&self) -> bool {
+        match (self.phase, &self.work) {
+            // A task would create the volume, empty.
+            (TransferPhase::Preparing, TransferWork::Restore { overwrites, .. }) => !overwrites,
+            (TransferPhase::Copying, TransferWork::Backup(settings)) if settings.method == BackupMethod::Pause => true,
+            (TransferPhase::Stopping | TransferPhase::Copying, work) => work.stops_tasks(),
+            _ => false,
+        }
+    }
+
+    /// Returns the node that a move copies from.
+    pub const fn source(&self) -> Option<NodeId> {
+        match self.work {
+            TransferWork::Move { from, .. } => Some(from),
+            _ => None,
+        }
+    }
+
+    /// Returns the nodes that take part.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> + use<> {
+        self.source().into_iter().chain([self.node])
+    }
+
+    /// Returns a text such as `the move of pgdata`.
+    pub fn title(&self) -> String {
+        let more = if self.volumes.len() > 1 { " and others" } else { "" };
+        format!("the {} of {}{more}", self.work.as_str(), self.volumes.first().map_or("", String::as_str))
+    }
+}

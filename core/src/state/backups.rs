@@ -1,0 +1,109 @@
+//! The table of [backups](crate::model::backup): their settings, and the result of the last one of each volume.
+
+use super::apply::{Apply, ApplyResult, invalid};
+use super::command::{Answer, Refusal};
+use super::keys::backups_key;
+use super::{State, notices};
+use crate::codec::{self, SAFETY_FORMAT, Versioned};
+use crate::model::FileKind;
+use crate::model::backup::{
+    BackupFailure, BackupSettings, BackupStore, CompletedBackup, MAX_BACKUP_SETTINGS, VolumeBackups,
+};
+use crate::model::notice::NoticeKind;
+use crate::model::validate::transfers::{validate_backup_settings, validate_volume_name};
+
+impl Versioned for VolumeBackups {
+    fn format(&self) -> u8 {
+        SAFETY_FORMAT
+    }
+}
+
+impl State {
+    /// Returns the volumes with settings for backups, ordered by name.
+    pub fn all_backups(&self) -> impl Iterator<Item = &VolumeBackups> {
+        self.backups.values()
+    }
+
+    pub fn backups_of(&self, volume: &str) -> Option<&VolumeBackups> {
+        self.backups.get(volume)
+    }
+
+    /// Returns a volume whose backups need a secret.
+    pub(super) fn volume_saved_with(&self, secret: &str) -> Option<&String> {
+        let of_settings = self.all_backups().map(|row| (&row.settings.store, &row.volume));
+        let of_transfers = self.active_transfers().filter_map(|row| row.work.store().zip(row.volumes.first()));
+        of_settings
+            .chain(of_transfers)
+            .find(|(store, _)| store.secrets().any(|name| name == secret))
+            .map(|found| found.1)
+    }
+
+    /// Refuses a store whose secrets do not exist.
+    pub fn check_secrets_of(&self, store: &BackupStore) -> Result<(), Refusal> {
+        let Some(name) = store.secrets().find(|name| self.file(FileKind::Secret, name).is_none()) else {
+            return Ok(());
+        };
+        let problem = format!("there is no secret named {name}; create it with `goatctl secret create {name} FILE`");
+        Err(Refusal::Invalid { field: "backup".into(), problem })
+    }
+}
+
+pub(super) fn set_backups(apply: &mut Apply<'_>, volume: &str, settings: Option<&BackupSettings>) -> ApplyResult {
+    validate_volume_name(volume).map_err(invalid)?;
+    let Some(settings) = settings else {
+        apply.delete(backups_key(volume));
+        apply.state.backups.remove(volume);
+        return Ok(Answer::Nothing);
+    };
+    validate_backup_settings(settings).map_err(invalid)?;
+    apply.state.check_secrets_of(&settings.store)?;
+    let before = apply.state.backups_of(volume);
+    if before.is_none() && apply.state.backups.len() >= MAX_BACKUP_SETTINGS {
+        let what = format!(
+            "{MAX_BACKUP_SETTINGS} volumes can have backups; remove some with `goatctl volume backup --forget`"
+        );
+        return Err(Refusal::Impossible { what });
+    }
+    let same_schedule = before.filter(|row| row.settings.schedule == settings.schedule);
+    let same_store = before.filter(|row| row.settings.store.repository == settings.store.repository);
+    let row = VolumeBackups {
+        volume: volume.to_owned(),
+        settings: settings.clone(),
+        scheduled_since_ms: same_schedule.map_or(apply.now_ms, |row| row.scheduled_since_ms),
+        scheduled_until_ms: same_schedule.map_or(apply.now_ms, |row| row.scheduled_until_ms),
+        last: same_store.and_then(|row| row.last.clone()),
+        failure: same_store.and_then(|row| row.failure.clone()),
+    };
+    put(apply, row);
+    Ok(Answer::Nothing)
+}
+
+pub(super) fn put(apply: &mut Apply<'_>, row: VolumeBackups) {
+    apply.write(backups_key(&row.volume), codec::encode(&row));
+    apply.state.backups.insert(row.volume.clone(), row);
+}
+
+/// Returns the volume's row if it is about the store of these settings.
+fn row_of_store(apply: &Apply<'_>, volume: &str, settings: &BackupSettings) -> Option<VolumeBackups> {
+    apply.state.backups_of(volume).filter(|row| row.settings.store.repository == settings.store.repository).cloned()
+}
+
+/// Records a backup. Its settings have worked, so they become those of a volume without a schedule.
+pub(super) fn record_success(apply: &mut Apply<'_>, volume: &str, settings: &BackupSettings, last: CompletedBackup) {
+    let is_by_hand = |settings: &BackupSettings| settings.schedule.is_none() && settings.stack.is_empty();
+    if is_by_hand(settings) && apply.state.backups_of(volume).is_none_or(|row| is_by_hand(&row.settings)) {
+        // In a full table the backup has no record, and exists all the same.
+        let _ = set_backups(apply, volume, Some(settings));
+    }
+    if let Some(row) = row_of_store(apply, volume, settings) {
+        put(apply, VolumeBackups { last: Some(last), failure: None, ..row });
+    }
+}
+
+pub(super) fn record_failure(apply: &mut Apply<'_>, volume: &str, settings: &BackupSettings, error: &str) {
+    if let Some(row) = row_of_store(apply, volume, settings) {
+        let failure = Some(BackupFailure { at_ms: apply.now_ms, error: error.to_owned() });
+        put(apply, VolumeBackups { failure, ..row });
+    }
+    notices::notify(apply, NoticeKind::BackupFailed, volume, format!("the backup of {volume} has failed: {error}"));
+}

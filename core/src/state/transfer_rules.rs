@@ -1,0 +1,154 @@
+//! The table of [transfers](crate::model::transfer) as others read it: which transfers may start, and which tasks they affect.
+
+use super::command::Refusal;
+use super::{State, volumes_of};
+use crate::model::transfer::{MAX_ACTIVE_TRANSFERS, Transfer, TransferWork};
+use crate::model::{Driver, Mount, NodeId, NodeState, Task, TransferId, Volume, text, volume};
+
+fn refuse<T>(what: String) -> Result<T, Refusal> {
+    Err(Refusal::Impossible { what })
+}
+
+impl State {
+    /// Returns the transfers in progress and the last ended ones, ordered by id.
+    pub fn transfers(&self) -> impl Iterator<Item = &Transfer> {
+        self.transfers.active.values().chain(self.transfers.ended.values())
+    }
+
+    pub fn active_transfers(&self) -> impl ExactSizeIterator<Item = &Transfer> {
+        self.transfers.active.values()
+    }
+
+    pub fn transfer(&self, id: TransferId) -> Option<&Transfer> {
+        self.transfers.active.get(&id).or_else(|| self.transfers.ended.get(&id))
+    }
+
+    /// Returns the transfer in progress that has a volume.
+    pub fn transfer_of(&self, volume: &str) -> Option<&Transfer> {
+        self.active_transfers().find(|transfer| transfer.volumes.iter().any(|name| name == volume))
+    }
+
+    /// Returns the transfer that keeps a task from starting on any node.
+    pub fn transfer_holding(&self, task: &Task) -> Option<&Transfer> {
+        let mut holding = self.active_transfers().filter(|transfer| transfer.holds_tasks()).peekable();
+        holding.peek()?;
+        let spec = self.spec_of(task)?;
+        let is_named = |mount: &Mount, name: &String| match volume::is_of_one_node(mount) {
+            true => volume::may_be_named(mount, spec, name),
+            false => volume::name_of(mount, spec, task, None) == *name,
+        };
+        holding.find(|transfer| {
+            volume::local_mounts(spec).any(|mount| transfer.volumes.iter().any(|name| is_named(mount, name)))
+        })
+    }
+
+    /// Whether a lost task must not return, since a transfer has its data or has put it on another node.
+    pub(super) fn has_lost_its_data(&self, task: &Task) -> bool {
+        let has_left = |name: &String| {
+            task.node.and_then(|node| self.volumes.get(name, node)).is_some_and(|row| row.left_at_ms > 0)
+        };
+        self.transfer_holding(task).is_some_and(|transfer| transfer.work.stops_tasks())
+            || volumes_of(self, task).iter().any(has_left)
+    }
+
+    /// Returns the live tasks that mount one of the volumes, on the nodes that have them.
+    pub fn tasks_mounting<'a>(&'a self, volumes: &'a [String]) -> impl Iterator<Item = &'a Task> {
+        let mut nodes: Vec<NodeId> = volumes.iter().flat_map(|name| self.volumes.nodes_with(name)).collect();
+        nodes.sort_unstable();
+        nodes.dedup();
+        let live = nodes.into_iter().flat_map(|node| self.tasks_of_node(node)).filter(|task| task.holds_resources());
+        live.filter(|task| volumes_of(self, task).iter().any(|name| volumes.contains(name)))
+    }
+
+    /// Returns the only copy of a volume that tasks use.
+    pub fn only_copy(&self, name: &str) -> Result<&Volume, Refusal> {
+        match self.volumes.copies(name.to_owned()).filter(|row| !row.is_spare).collect::<Vec<_>>()[..] {
+            [row] => Ok(row),
+            [] => refuse(format!("there is no volume {name}; `goatctl volume ls` lists the volumes")),
+            ref several => refuse(format!(
+                "{} have a volume {name} each; use {{{{.Node.Hostname}}}} in its name, or remove the other copies",
+                text::list(several.iter().map(|row| &row.node_name))
+            )),
+        }
+    }
+
+    fn check_node(&self, id: NodeId, name: &str) -> Result<(), Refusal> {
+        let Some(node) = self.node(id) else { return refuse(format!("the node of the volume {name} was removed")) };
+        let problem = match node.state {
+            NodeState::Ready if !node.has_current_agent() => "has an agent that is too old; upgrade it",
+            NodeState::Ready if !node.inventory.drivers.contains(&Driver::Docker) => "has no Docker",
+            NodeState::Ready => return Ok(()),
+            NodeState::Disconnected => "is disconnected",
+            NodeState::Down => "is down",
+        };
+        refuse(format!("node {} {problem}", node.name))
+    }
+
+    /// Refuses a transfer that cannot work, or that would replace data without consent.
+    pub fn check_transfer(&self, volumes: &[String], node: NodeId, work: &TransferWork) -> Result<(), Refusal> {
+        if self.pending_restore().is_some() {
+            return refuse(
+                "the cluster is being restored from a snapshot; wait until its workers have reported".into(),
+            );
+        }
+        if self.transfers.active.len() >= MAX_ACTIVE_TRANSFERS {
+            return refuse(format!("{MAX_ACTIVE_TRANSFERS} transfers are in progress; see `goatctl volume transfers`"));
+        }
+        work.store().map_or(Ok(()), |store| self.check_secrets_of(store))?;
+        for name in volumes {
+            if let Some(other) = self.transfer_of(name) {
+                return refuse(format!(
+                    "{} is in progress; wait for it, or run `goatctl volume cancel {name}`",
+                    other.title()
+                ));
+            }
+            self.check_node(node, name)?;
+            match work {
+                TransferWork::Restore { overwrites: true, .. } => {}
+                TransferWork::Restore { .. } => self.check_nothing_is_replaced(name, node)?,
+                TransferWork::Move { from, overwrites } => self.check_move(name, *from, node, *overwrites)?,
+                TransferWork::Backup(_) | TransferWork::Load { .. } => self.check_is_on(name, node)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn check_is_on(&self, name: &str, node: NodeId) -> Result<(), Refusal> {
+        let row = self.only_copy(name)?;
+        if row.node == node {
+            Ok(())
+        } else {
+            refuse(format!("the volume {name} is on another node, {}", row.node_name))
+        }
+    }
+
+    fn check_move(&self, name: &str, from: NodeId, to: NodeId, overwrites: bool) -> Result<(), Refusal> {
+        self.check_is_on(name, from)?;
+        self.check_node(from, name)?;
+        match self.volumes.get(name, to) {
+            Some(row) if from == to => refuse(format!("the volume {name} is on {} already", row.node_name)),
+            Some(Volume { node_name, .. }) if !overwrites => refuse(format!(
+                "{node_name} has an earlier copy of {name}; delete it with `goatctl volume rm {name} --node {node_name}`, or \
+                 replace it with --force"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_nothing_is_replaced(&self, name: &str, target: NodeId) -> Result<(), Refusal> {
+        let is_affected = |row: &&Volume| row.node == target || !(row.is_spare || self.is_node_gone(row.node));
+        let Some(row) = self.volumes.copies(name.to_owned()).find(is_affected) else { return Ok(()) };
+        let on = &row.node_name;
+        refuse(match self.node(row.node).map(|node| node.state) {
+            _ if row.node == target => {
+                format!("{on} has the volume {name}; --force replaces its data, and --as NAME keeps both")
+            }
+            Some(NodeState::Ready) => format!(
+                "the volume {name} is in use on {on}; with --force its tasks get the backup instead, and that copy is set aside"
+            ),
+            _ => format!(
+                "the volume {name} is on {on}, which does not respond and may still write it; if that machine is off, add --force"
+            ),
+        })
+    }
+}

@@ -1,0 +1,300 @@
+//! The leader's decisions about [transfers](crate::model::transfer): what a move includes and where it goes, what a worker has to
+//! do, and what follows from its report.
+
+use std::collections::BTreeSet;
+
+use crate::model::backup::BackupMethod;
+use crate::model::transfer::{
+    MAX_ACTIVE_TRANSFERS, Transfer, TransferChange, TransferPhase, TransferProgress, TransferWork,
+};
+use crate::model::validate::transfers::validate_volume_name;
+use crate::model::volume::{self, may_be_named};
+use crate::model::{Mount, Node, NodeId, NodeState, ServiceSpec, Task, TaskState, TransferId, text};
+use crate::scheduler::{RecentFailures, Scheduler};
+use crate::state::{Service, State};
+
+/// Time for which a transfer that stops nothing yet waits for a lost node.
+pub const NODE_WAIT_MS: u64 = 600_000;
+/// Nodes that are tried for a move without a target, those with the most free disk first.
+const MAX_TRIED_TARGETS: usize = 32;
+
+/// A user's request to move volumes.
+#[derive(Debug, Clone, Default)]
+pub struct MoveRequest {
+    pub volumes: BTreeSet<String>,
+    /// `None` lets the leader choose.
+    pub to: Option<NodeId>,
+    pub overwrites: bool,
+    /// Whether several services may be stopped, and their other volumes move as well.
+    pub takes_all: bool,
+}
+
+/// A worker's statement about a phase.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TransferReport {
+    pub id: TransferId,
+    pub phase: TransferPhase,
+    pub progress: TransferProgress,
+    /// `None` while the work continues.
+    pub result: Option<Result<(), String>>,
+}
+
+/// Returns the newest task of each slot that mounts one of the volumes, with its spec.
+pub fn slots_mounting<'a>(state: &'a State, volumes: &[String]) -> Vec<(&'a Task, &'a ServiceSpec)> {
+    let services: BTreeSet<_> = volumes
+        .iter()
+        .flat_map(|name| state.services_mounting(name))
+        .filter(|it| !it.removed)
+        .map(|it| it.id)
+        .collect();
+    let tasks =
+        services.into_iter().flat_map(|id| state.slots(id).filter_map(move |(slot, _)| state.incumbent(id, slot)));
+    let mut found: Vec<_> = tasks.filter_map(|task| Some((task, &**state.spec_of(task)?))).collect();
+    found.retain(|(task, spec)| binding_names(task, spec).any(|name| volumes.contains(&name)));
+    found
+}
+
+fn binding_names<'a>(task: &'a Task, spec: &'a ServiceSpec) -> impl Iterator<Item = String> {
+    volume::binding_mounts(spec).map(move |mount| volume::name_of(mount, spec, task, None))
+}
+
+/// Returns a service that would not follow a volume to another node, since each node has its own.
+pub fn untied_service<'a>(state: &'a State, name: &'a str) -> Option<&'a Service> {
+    state.services_mounting(name).find(|service| {
+        let spec = &service.spec;
+        let is_named = |mount| may_be_named(mount, spec, name);
+        volume::local_mounts(spec).any(is_named) && !volume::binding_mounts(spec).any(is_named)
+    })
+}
+
+/// Returns a volume that a service needs next to one of these, and that would stay on another node than `to`.
+fn companion(state: &State, volumes: &[String], to: Option<NodeId>) -> Option<(String, String)> {
+    let of_slots =
+        slots_mounting(state, volumes).into_iter().map(|(task, spec)| (spec, binding_names(task, spec).collect()));
+    // A service may have no task now.
+    let of_specs = volumes.iter().flat_map(|name| state.services_mounting(name)).map(|service| {
+        let names: Vec<String> = volume::binding_mounts(&service.spec).map(|mount| mount.source.clone()).collect();
+        (&*service.spec, names)
+    });
+    let stays =
+        |name: &String| !volumes.contains(name) && state.volumes().nodes_with(name).any(|node| Some(node) != to);
+    let mut affected = of_slots.chain(of_specs).filter(|(_, names)| names.iter().any(|name| volumes.contains(name)));
+    affected.find_map(|(spec, names)| Some((spec.name.clone(), names.into_iter().find(stays)?)))
+}
+
+/// Checks that the tasks of the volumes could start on a node, with all of their data.
+pub fn check_target(state: &State, volumes: &[String], node: &Node) -> Result<(), String> {
+    if let Some((service, other)) = companion(state, volumes, Some(node.id)) {
+        return Err(format!("{service} also mounts {other}, which is not on {}", node.name));
+    }
+    let mut slots = slots_mounting(state, volumes);
+    slots.retain(|(task, _)| {
+        !(task.holds_resources() && task.node == Some(node.id)) && task.state != TaskState::Complete
+    });
+    slots.sort_by_key(|(_, spec)| spec.container.joined_services().count());
+    let mut scheduler = Scheduler::new(state, 0).with_volumes_on(volumes, node);
+    for (task, spec) in slots {
+        let name = &spec.name;
+        let has_path_on = |mount: &Mount, node| {
+            state.volumes().get(&volume::path_record(&volume::name_of(mount, spec, task, None), name), node).is_some()
+        };
+        let is_left =
+            |mount: &&Mount| task.node.is_some_and(|own| has_path_on(mount, own)) && !has_path_on(mount, node.id);
+        if let Some(mount) = volume::path_mounts(spec).filter(|mount| !mount.is_shared).find(is_left) {
+            return Err(format!(
+                "{name} has data in the path {:?}, which does not move; if {} has it too, mount it with consistency=shared",
+                mount.source, node.name
+            ));
+        }
+        if let Some(mount) = volume::anonymous_data(spec).next().filter(|_| task.holds_resources()) {
+            return Err(format!(
+                "{name} would lose its anonymous volume at {:?}; give that volume a name",
+                mount.target
+            ));
+        }
+        if let Err(counts) = scheduler.place(task, spec, &RecentFailures::default()) {
+            let reason = counts.iter().find(|count| count.filter != "volume").map_or("", |count| &count.text);
+            return Err(format!(
+                "{name} cannot run on {}, which is among the nodes that are rejected: {reason}",
+                node.name
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the volumes of a move, which may be more than those of the request.
+fn volumes_to_move(state: &State, request: &MoveRequest) -> Result<Vec<String>, String> {
+    let mut volumes = Vec::from_iter(request.volumes.iter().cloned());
+    volumes.iter().try_for_each(|name| validate_volume_name(name)).map_err(|invalid| invalid.problem)?;
+    while let Some((service, other)) = companion(state, &volumes, request.to) {
+        if !request.takes_all || volumes.len() >= volume::MAX_PER_SERVICE {
+            return Err(format!(
+                "{service} also mounts {other}, and a task has its volumes on one node; name both, or add --all"
+            ));
+        }
+        volumes.push(other);
+    }
+    volumes.sort();
+    for name in &volumes {
+        if let Some(service) = untied_service(state, name) {
+            return Err(format!(
+                "{} does not follow the volume {name}: it is global, allows empty volumes, or has the node in the name",
+                service.spec.name
+            ));
+        }
+        let services: Vec<_> = state.services_mounting(name).map(|service| &service.spec.name).collect();
+        if services.len() > 1 && !request.takes_all {
+            return Err(format!(
+                "{name} is in use by {}, which would all stop and move; to allow that, add --all",
+                text::list(services)
+            ));
+        }
+    }
+    Ok(volumes)
+}
+
+/// Returns the start of a move, or why it is refused.
+pub fn plan_move(state: &State, id: TransferId, request: &MoveRequest) -> Result<TransferChange, String> {
+    let volumes = volumes_to_move(state, request)?;
+    let first = volumes.first().ok_or("no volume is named")?;
+    let from = state.only_copy(first).map_err(|refusal| refusal.to_string())?.node;
+    let work = TransferWork::Move { from, overwrites: request.overwrites };
+    let is_candidate = |node: &&Node| request.to.map_or(node.id != from, |to| node.id == to);
+    let mut targets: Vec<&Node> = state.nodes().filter(is_candidate).collect();
+    targets.sort_by_key(|node| (node.state != NodeState::Ready, std::cmp::Reverse(node.inventory.disk_free_bytes)));
+    let mut first_problem = None;
+    for node in targets.into_iter().take(MAX_TRIED_TARGETS) {
+        let checked = state.check_transfer(&volumes, node.id, &work).map_err(|refusal| refusal.to_string());
+        match checked.and_then(|()| check_target(state, &volumes, node)) {
+            Ok(()) => return Ok(TransferChange::Start { id, volumes, node: node.id, work }),
+            Err(problem) => drop(first_problem.get_or_insert(problem)),
+        }
+    }
+    Err(first_problem.unwrap_or_else(|| format!("no other node can take the volume {first}")))
+}
+
+/// Returns the node for a restore without a target: the volume's own if that is ready, otherwise one on which its tasks fit.
+pub fn restore_target(state: &State, name: &str) -> Result<NodeId, String> {
+    let volumes = [name.to_owned()];
+    let mut nodes: Vec<&Node> = state.nodes().filter(|node| node.state == NodeState::Ready).collect();
+    let is_own = |node: &Node| state.volumes().nodes_with(name).any(|own| own == node.id);
+    nodes.sort_by_key(|node| (!is_own(node), std::cmp::Reverse(node.inventory.disk_free_bytes)));
+    let mut results =
+        nodes.iter().take(MAX_TRIED_TARGETS).map(|node| check_restore(state, &volumes, node).map(|()| node.id));
+    let first = results.next().unwrap_or_else(|| Err("no node is ready".into()));
+    first.or_else(|problem| results.find(Result::is_ok).unwrap_or(Err(problem)))
+}
+
+/// Checks that a restore leaves tasks that can run now with a node. Those that wait for their volumes lose nothing, and the
+/// volumes of a lost node are restored one after the other.
+pub fn check_restore(state: &State, volumes: &[String], node: &Node) -> Result<(), String> {
+    let is_moved = state.tasks_mounting(volumes).any(|task| task.node != Some(node.id));
+    let is_placeable = companion(state, volumes, Some(node.id)).is_none();
+    if is_moved || is_placeable { check_target(state, volumes, node) } else { Ok(()) }
+}
+
+/// Returns the transfer or the task that a transfer waits for, as text.
+pub fn blocker(state: &State, row: &Transfer) -> Option<String> {
+    if row.phase != TransferPhase::Preparing {
+        return None;
+    }
+    let absent = row.nodes().filter_map(|id| state.node(id)).find(|node| node.state != NodeState::Ready);
+    let job = || {
+        let mut specs = state.tasks_mounting(&row.volumes).filter_map(|task| state.spec_of(task));
+        specs.find(|spec| spec.job.is_some() && row.work.stops_tasks())
+    };
+    absent
+        .map(|node| format!("node {}", node.name))
+        .or_else(|| earlier_backup(state, row).map(Transfer::title))
+        .or_else(|| job().map(|spec| format!("the job {}, which must not be interrupted", spec.name)))
+}
+
+/// Returns a backup to the same store that comes first. restic needs a repository for itself while it deletes backups.
+fn earlier_backup<'a>(state: &'a State, row: &Transfer) -> Option<&'a Transfer> {
+    let repository = |transfer: &Transfer| match &transfer.work {
+        TransferWork::Backup(settings) => Some(settings.store.repository.clone()),
+        _ => None,
+    };
+    let own = repository(row)?;
+    let place = |transfer: &Transfer| (transfer.phase == TransferPhase::Preparing, transfer.started_at_ms, transfer.id);
+    state.active_transfers().find(|other| repository(other).as_ref() == Some(&own) && place(other) < place(row))
+}
+
+/// Returns the transfers in which a node takes part now.
+pub fn transfers_of(state: &State, node: NodeId) -> impl Iterator<Item = &Transfer> {
+    state.active_transfers().filter(move |row| {
+        row.nodes().any(|id| id == node)
+            && (row.phase != TransferPhase::Preparing || earlier_backup(state, row).is_none())
+    })
+}
+
+/// Returns the task in which a dump is written or read. `None` if the transfer runs no command.
+pub fn command_task<'a>(state: &'a State, row: &'a Transfer) -> Option<Result<&'a Task, String>> {
+    let service = match &row.work {
+        TransferWork::Load { service, .. } => service,
+        TransferWork::Backup(settings) => match &settings.method {
+            BackupMethod::Dump { service, .. } => service,
+            BackupMethod::Stop | BackupMethod::Pause => return None,
+        },
+        TransferWork::Move { .. } | TransferWork::Restore { .. } => return None,
+    };
+    let name_of = |task: &Task| state.service(task.service).map_or("", |service| &service.spec.name);
+    let ready = state.tasks_mounting(&row.volumes).filter(|task| task.is_ready());
+    let tasks: Vec<&Task> = ready.filter(|task| service.is_empty() || name_of(task) == service).collect();
+    let names: BTreeSet<&str> = tasks.iter().map(|task| name_of(task)).collect();
+    let volume = &row.volumes[0];
+    Some(match tasks.first() {
+        Some(task) if names.len() == 1 => Ok(*task),
+        Some(_) => Err(format!("{} mount {volume}; choose one for the command with --service", text::list(names))),
+        None if service.is_empty() => Err(format!("no running task mounts {volume}, so the command cannot run")),
+        None => Err(format!("no running task of {service} mounts {volume}, so the command cannot run")),
+    })
+}
+
+/// Returns the change that follows from a node's report; `None` if it has no news, or must wait.
+pub fn plan_report(state: &State, node: NodeId, report: &TransferReport) -> Option<TransferChange> {
+    let TransferReport { id, phase, progress, result } = report.clone();
+    let row = state.transfer(id).filter(|row| row.node == node && row.phase == phase && row.is_active())?;
+    let checked = match result {
+        Some(Ok(())) if blocker(state, row).is_none() => check_next_phase(state, row),
+        Some(Err(error)) => Err(error),
+        _ => return (progress != row.progress).then_some(TransferChange::Report { id, phase, progress }),
+    };
+    Some(match checked {
+        Ok(()) => TransferChange::Complete { id, phase, progress },
+        Err(error) => TransferChange::Fail { id, phase, error },
+    })
+}
+
+/// The cluster may have changed during a long preparation, so nothing is stopped before another check.
+fn check_next_phase(state: &State, row: &Transfer) -> Result<(), String> {
+    let Some(node) = state.node(row.node).filter(|_| row.phase == TransferPhase::Preparing) else { return Ok(()) };
+    match row.work {
+        TransferWork::Move { .. } => check_target(state, &row.volumes, node),
+        TransferWork::Restore { .. } => check_restore(state, &row.volumes, node),
+        TransferWork::Backup(_) | TransferWork::Load { .. } => command_task(state, row).transpose().map(drop),
+    }
+}
+
+/// Returns the next change that time alone causes: a scheduled backup, or the end of the wait for a lost node.
+pub fn plan_timed(state: &State, now_ms: u64, new_id: TransferId) -> Option<TransferChange> {
+    let given_up = state.active_transfers().filter(|row| row.phase == TransferPhase::Preparing).find_map(|row| {
+        let is_lost = |node: &&Node| node.lost_since_ms().is_some_and(|since_ms| since_ms + NODE_WAIT_MS <= now_ms);
+        let node = row.nodes().filter_map(|id| state.node(id)).find(is_lost)?;
+        let error = format!("node {} has not returned within {}", node.name, text::rough_duration(NODE_WAIT_MS));
+        Some(TransferChange::Fail { id: row.id, phase: row.phase, error })
+    });
+    // Schedules leave room for the transfers of users.
+    let has_room = state.active_transfers().len() < MAX_ACTIVE_TRANSFERS / 2 && state.pending_restore().is_none();
+    let mut idle = state.all_backups().filter(|row| has_room && state.transfer_of(&row.volume).is_none());
+    given_up.or_else(|| {
+        idle.find_map(|row| {
+            Some(TransferChange::StartScheduled {
+                id: new_id,
+                due_at_ms: row.due_at_ms(now_ms)?,
+                volume: row.volume.clone(),
+            })
+        })
+    })
+}

@@ -1,0 +1,250 @@
+//! `volume backup`, `backups` and `restore`.
+
+use goat_proto::convert::{DUMP_METHOD, PAUSE_METHOD, STOP_METHOD};
+use goat_proto::v1::{
+    BackUpVolumeRequest, BackupList, BackupSettings, BackupStore, ExecStart, ListNodesRequest, Operation,
+    RestoreVolumeRequest, SetBackupsRequest, VolumeBackups,
+};
+use prost::Message;
+use serde_json::json;
+
+use super::exec::start_operation;
+use super::file::report;
+use super::{CommandContext, transfer, volume};
+use crate::cli::{BackupArgs, RestoreArgs, StoreFlags};
+use crate::client::{Client, new_request_id};
+use crate::exit::{Failure, print_stderr};
+use crate::output::{age, format_bytes, local_time, or_dash, rfc3339, time_until};
+
+async fn stored(client: &Client, name: &str) -> Result<Option<VolumeBackups>, Failure> {
+    Ok(client.list_backup_settings().await?.volumes.into_iter().find(|row| row.volume == name))
+}
+
+async fn stored_settings(client: &Client, name: &str) -> Result<BackupSettings, Failure> {
+    Ok(stored(client, name).await?.and_then(|row| row.settings).unwrap_or_default())
+}
+
+/// The credentials of one store are not sent to another.
+fn store_of(flags: StoreFlags, known: Option<BackupStore>, name: &str) -> Result<BackupStore, Failure> {
+    let known = known.unwrap_or_default();
+    let repository = flags.repository.unwrap_or_else(|| known.repository.clone());
+    let known_credentials = if repository == known.repository { known.credentials_secret } else { String::new() };
+    let store = BackupStore {
+        repository,
+        password_secret: flags.password_secret.unwrap_or(known.password_secret),
+        credentials_secret: flags.credentials_secret.unwrap_or(known_credentials),
+    };
+    if store.repository.is_empty() || store.password_secret.is_empty() {
+        return Err(Failure::usage(format!("no store is known for the backups of {name}"))
+            .with_hint("name one with --store and --password-secret; `goatctl secret create` stores the password"));
+    }
+    Ok(store)
+}
+
+/// `None` deletes the settings.
+pub(super) async fn set(
+    client: &Client,
+    volume: &str,
+    settings: Option<BackupSettings>,
+    dry_run: bool,
+) -> Result<(), Failure> {
+    let request = SetBackupsRequest { request_id: new_request_id(), volume: volume.into(), settings, dry_run };
+    client.transfers(request, async |transfers, request| transfers.set_backups(request).await).await.map(drop)
+}
+
+pub(super) async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), Failure> {
+    let client = &context.client;
+    let name = args.name;
+    let known = stored_settings(client, &name).await?;
+    if args.forget {
+        return set(client, &name, None, false)
+            .await
+            .and_then(|()| report(context, &name, "has no settings for backups"));
+    }
+    let (method, dump_command, dump_service) = match args.dump {
+        Some(command) => (DUMP_METHOD.into(), command.0, args.service.unwrap_or_default()),
+        None if args.stop || args.pause => {
+            (if args.stop { STOP_METHOD } else { PAUSE_METHOD }.into(), Vec::new(), String::new())
+        }
+        None if known.method.is_empty() => {
+            return Err(Failure::usage("a copy of files that are being written is not consistent")
+                .with_hint("choose --stop, --pause or --dump COMMAND"));
+        }
+        None => (known.method, known.dump_command, known.dump_service),
+    };
+    let store = store_of(args.store, known.store.clone(), &name)?;
+    // The retention of one store must not delete the backups in another.
+    let kept = |count: u32| {
+        if known.store.as_ref().is_some_and(|known| known.repository == store.repository) { count } else { 0 }
+    };
+    let settings = BackupSettings {
+        method,
+        dump_command,
+        dump_service,
+        schedule: args.schedule.clone().unwrap_or(known.schedule),
+        time_zone: args.time_zone.unwrap_or(known.time_zone),
+        keep_last: args.keep_last.unwrap_or(kept(known.keep_last)),
+        keep_daily: args.keep_daily.unwrap_or(kept(known.keep_daily)),
+        keep_weekly: args.keep_weekly.unwrap_or(kept(known.keep_weekly)),
+        keep_monthly: args.keep_monthly.unwrap_or(kept(known.keep_monthly)),
+        stack: known.stack,
+        store: Some(store),
+    };
+    if args.schedule.is_some() {
+        return schedule(context, &name, settings).await;
+    }
+    let request = BackUpVolumeRequest { request_id: new_request_id(), volume: name, settings: Some(settings) };
+    let started = client.transfers(request, async |transfers, request| transfers.back_up_volume(request).await).await?;
+    transfer::finish(context, started, &args.wait).await
+}
+
+async fn schedule(context: &CommandContext, name: &str, settings: BackupSettings) -> Result<(), Failure> {
+    if !settings.schedule.is_empty() && volume::list(context).await?.iter().all(|volume| volume.name != name) {
+        print_stderr(&format!("warning: there is no volume {name} yet, so its backups will fail"));
+    }
+    if !settings.stack.is_empty() {
+        print_stderr(&format!(
+            "warning: the next `apply` of the stack {} restores the settings of its file",
+            settings.stack
+        ));
+    }
+    set(&context.client, name, Some(settings), false).await?;
+    let next = stored(&context.client, name).await?.and_then(|row| time_until(row.next_at_ms));
+    let text = next.map(|next| format!("is saved {next}; `goatctl volume backup {name}` tries the store now"));
+    report(context, name, text.as_deref().unwrap_or("has no schedule"))
+}
+
+pub(super) async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), Failure> {
+    let known = stored_settings(&context.client, &args.name).await?;
+    if args.load.as_ref().is_some_and(|command| command.0.is_empty()) {
+        return Err(Failure::usage("--load: the command is empty"));
+    }
+    let request = RestoreVolumeRequest {
+        request_id: new_request_id(),
+        store: Some(store_of(args.store, known.store, &args.name)?),
+        snapshot: args.backup.unwrap_or_default(),
+        node: args.to.unwrap_or_default(),
+        force: args.force,
+        load_command: args.load.map(|command| command.0).unwrap_or_default(),
+        load_service: args.service.or(args.new_name.is_none().then_some(known.dump_service)).unwrap_or_default(),
+        new_volume: args.new_name.unwrap_or_default(),
+        volume: args.name,
+    };
+    let started =
+        context.client.transfers(request, async |transfers, request| transfers.restore_volume(request).await).await?;
+    transfer::finish(context, started, &args.wait).await
+}
+
+/// Returns the node of a volume if it is ready, otherwise any that can read a store.
+async fn reader_of(context: &CommandContext, name: &str) -> Result<String, Failure> {
+    let volumes = volume::list(context).await?;
+    let own =
+        volumes.into_iter().find(|it| it.name == name && !it.is_spare && it.node_state == "ready").map(|it| it.node_id);
+    let nodes = context.client.list_nodes(ListNodesRequest::default()).await?.nodes;
+    let has_docker =
+        |node: &goat_proto::v1::Node| node.inventory.iter().flat_map(|it| &it.drivers).any(|driver| driver == "docker");
+    let other = nodes.into_iter().find(|node| node.state == "ready" && has_docker(node)).map(|node| node.id);
+    own.or(other).ok_or_else(|| Failure::failed("no node with Docker is ready to read the store"))
+}
+
+pub(super) async fn list(
+    context: &CommandContext,
+    name: &str,
+    node: Option<String>,
+    flags: StoreFlags,
+) -> Result<(), Failure> {
+    let known = stored_settings(&context.client, name).await?;
+    let BackupStore { repository, password_secret, credentials_secret } = store_of(flags, known.store, name)?;
+    let start = ExecStart {
+        operation: Operation::ListBackups.into(),
+        task: if let Some(node) = node { node } else { reader_of(context, name).await? },
+        target: name.into(),
+        command: vec![repository, password_secret, credentials_secret],
+        ..ExecStart::default()
+    };
+    let mut answer = Vec::new();
+    start_operation(&context.client, start, std::io::empty(), &mut answer).await?;
+    let backups = BackupList::decode(&answer[..])
+        .map_err(|error| Failure::failed(format!("the worker's list: {error}")))?
+        .backups;
+    let at_ms = |time: &str| {
+        time.parse::<jiff::Timestamp>().ok().and_then(|at| at.as_millisecond().try_into().ok()).unwrap_or(0)
+    };
+    if context.out.is_json() {
+        let rows = backups.iter().map(|it| json!({ "id": it.id, "time": rfc3339(at_ms(&it.time)), "method": it.method, "cluster_id": it.cluster_id }));
+        return context.out.json(&rows.collect::<Vec<_>>());
+    }
+    let rows = backups.iter().map(|it| {
+        vec![
+            format!("{:.8}", it.id),
+            local_time(at_ms(&it.time)),
+            age(at_ms(&it.time)),
+            or_dash(&it.method),
+            or_dash(&it.cluster_id),
+        ]
+    });
+    context.out.table(&["ID", "TIME", "AGE", "METHOD", "CLUSTER"], rows.collect())
+}
+
+fn retention(settings: &BackupSettings) -> [(&'static str, u32); 4] {
+    [
+        ("last", settings.keep_last),
+        ("daily", settings.keep_daily),
+        ("weekly", settings.keep_weekly),
+        ("monthly", settings.keep_monthly),
+    ]
+}
+
+fn to_json(row: &VolumeBackups) -> serde_json::Value {
+    let text = |text: &String| (!text.is_empty()).then(|| text.clone());
+    let settings = row.settings.clone().unwrap_or_default();
+    let store = settings.store.clone().unwrap_or_default();
+    json!({
+        "volume": row.volume,
+        "store": store.repository,
+        "password_secret": store.password_secret,
+        "credentials_secret": text(&store.credentials_secret),
+        "method": settings.method,
+        "dump": settings.dump_command,
+        "schedule": text(&settings.schedule),
+        "time_zone": text(&settings.time_zone),
+        "keep": std::collections::BTreeMap::from(retention(&settings)),
+        "stack": text(&settings.stack),
+        "last_at": rfc3339(row.last_at_ms),
+        "last_backup": text(&row.last_snapshot),
+        "last_size_bytes": row.last_size_bytes,
+        "next_at": rfc3339(row.next_at_ms),
+        "late": row.is_late,
+        "error": text(&row.error),
+    })
+}
+
+/// Prints the settings and last results of all volumes.
+pub(super) async fn overview(context: &CommandContext) -> Result<(), Failure> {
+    let rows = context.client.list_backup_settings().await?.volumes;
+    if context.out.is_json() {
+        return context.out.json(&rows.iter().map(to_json).collect::<Vec<_>>());
+    }
+    let row = |row: &VolumeBackups| {
+        let settings = row.settings.clone().unwrap_or_default();
+        let kept = retention(&settings)
+            .into_iter()
+            .filter(|(_, count)| *count > 0)
+            .map(|(period, count)| format!("{count} {period}"));
+        vec![
+            row.volume.clone(),
+            settings.store.clone().unwrap_or_default().repository,
+            settings.method.clone(),
+            or_dash(&settings.schedule),
+            kept.reduce(|all, next| format!("{all}, {next}")).unwrap_or_else(|| "all".into()),
+            age(row.last_at_ms),
+            if row.last_at_ms == 0 { "-".into() } else { format_bytes(row.last_size_bytes) },
+            or_dash(&time_until(row.next_at_ms).unwrap_or_default()),
+            if row.is_late { format!("late {}", row.error) } else { row.error.clone() },
+        ]
+    };
+    context.out.table(
+        &["VOLUME", "STORE", "METHOD", "SCHEDULE", "KEEP", "LAST", "SIZE", "NEXT", "PROBLEM"],
+        rows.iter().map(row).collect(),
+    )
+}

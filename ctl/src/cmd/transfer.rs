@@ -1,0 +1,209 @@
+//! `volume move`, `transfers` and `cancel`, and the wait that all transfers share.
+
+use goat_proto::v1::{CancelTransferRequest, ListServicesRequest, ListTransfersRequest, MoveVolumesRequest, Transfer};
+use serde_json::json;
+
+use super::CommandContext;
+use super::service::wait_for_convergence;
+use crate::cli::{ConvergeFlags, MoveArgs};
+use crate::client::new_request_id;
+use crate::exit::{Failure, print_stderr};
+use crate::output::{age, or_dash, rfc3339};
+use crate::rows::name_of;
+use crate::wait::{Change, ChangeKind, ConvergenceWait, TransferWait, WaitOutcome, transfer_detail, wait};
+
+fn to_json(transfer: &Transfer) -> serde_json::Value {
+    let text = |text: &String| (!text.is_empty()).then(|| text.clone());
+    let progress = transfer.progress.clone().unwrap_or_default();
+    json!({
+        "id": transfer.id,
+        "kind": transfer.kind,
+        "volumes": transfer.volumes,
+        "node": transfer.node,
+        "from_node": text(&transfer.from_node),
+        "phase": transfer.phase,
+        "done_bytes": progress.done_bytes,
+        "total_bytes": progress.total_bytes,
+        "note": text(&progress.note),
+        "backup": text(&progress.snapshot),
+        "waits_for": text(&transfer.waits_for),
+        "error": text(&transfer.error),
+        "started_at": rfc3339(transfer.started_at_ms),
+        "phase_since": rfc3339(transfer.phase_since_ms),
+    })
+}
+
+fn result_text(transfer: &Transfer) -> String {
+    let Transfer { node, from_node, .. } = transfer;
+    let snapshot = transfer.progress.as_ref().map_or("", |progress| &progress.snapshot);
+    match transfer.kind.as_str() {
+        kind if transfer.phase != "done" => format!("{kind} {}", transfer.phase),
+        "move" => format!("moved from {from_node} to {node}"),
+        "backup" => format!("saved as {snapshot:.8} ({})", transfer_detail(transfer)),
+        "load" => format!("loaded from {snapshot:.8}"),
+        _ => format!("restored on {node} from {snapshot:.8}"),
+    }
+}
+
+/// Waits for a transfer, and then until the services that it has stopped run again.
+pub(super) async fn follow(
+    context: &CommandContext,
+    started: Transfer,
+    flags: &ConvergeFlags,
+) -> Result<(WaitOutcome, Transfer), Failure> {
+    let client = &context.client;
+    let mut condition = TransferWait(started);
+    if flags.wait.detach {
+        return Ok((WaitOutcome::Detached, condition.0));
+    }
+    let mut outcome = wait(client, &mut condition, flags.wait.wait_timeout, u64::MAX, flags.wait.quiet).await?;
+    let transfer = condition.0;
+    let all = client.list_services(ListServicesRequest::default()).await?;
+    let index = all.read.unwrap_or_default().index;
+    for service in all.services.iter().filter(|service| transfer.services.iter().any(|name| name == name_of(service))) {
+        if outcome == WaitOutcome::Reached {
+            let change =
+                Change { index, version: service.version + 1, kind: ChangeKind::Update, monitor: flags.monitor };
+            let running = wait_for_convergence(
+                context,
+                ConvergenceWait::new(&service.id, name_of(service), change),
+                index,
+                flags,
+            )
+            .await;
+            let done = format!("{} was {}", transfer.volumes.join(", "), result_text(&transfer));
+            outcome = running.map_err(|failure| failure.with_hint(done))?.0;
+        }
+    }
+    Ok((outcome, transfer))
+}
+
+/// Waits for a transfer, and prints its result.
+pub(super) async fn finish(context: &CommandContext, started: Transfer, flags: &ConvergeFlags) -> Result<(), Failure> {
+    if flags.wait.quiet {
+        context.out.line(&started.id)?;
+    }
+    let (_, transfer) = follow(context, started, flags).await?;
+    if flags.wait.quiet {
+        return Ok(());
+    }
+    if context.out.is_json() {
+        context.out.json(&to_json(&transfer))
+    } else {
+        lines(&transfer).try_for_each(|line| context.out.line(line))
+    }
+}
+
+fn lines(transfer: &Transfer) -> impl Iterator<Item = String> {
+    transfer.volumes.iter().map(|name| match &transfer.from_node {
+        from if transfer.phase == "done" && !from.is_empty() => {
+            format!(
+                "{name}  {}; the old copy stays until `goatctl volume rm {name} --node {from}`",
+                result_text(transfer)
+            )
+        }
+        _ => format!("{name}  {}", result_text(transfer)),
+    })
+}
+
+async fn start_move(context: &CommandContext, request: MoveVolumesRequest) -> Result<Transfer, Failure> {
+    let request = MoveVolumesRequest { request_id: new_request_id(), ..request };
+    context.client.transfers(request, async |transfers, request| transfers.move_volumes(request).await).await
+}
+
+pub(super) async fn move_volumes(context: &CommandContext, args: MoveArgs) -> Result<(), Failure> {
+    let MoveArgs { names, to, all, force, wait } = args;
+    let node = to.unwrap_or_default();
+    // A repeated command continues with what the first one has begun or done.
+    let is_target = |name: &str| node.is_empty() || node == name;
+    let is_same = |other: &Transfer| {
+        other.kind == "move" && is_target(&other.node) && names.iter().all(|name| other.volumes.contains(name))
+    };
+    if let Some(running) = list(context).await?.into_iter().find(|other| is_active(other) && is_same(other)) {
+        return finish(context, running, &wait).await;
+    }
+    let volumes = super::volume::list(context).await?;
+    let is_there = |name: &String| {
+        volumes.iter().any(|it| it.name == *name && !it.is_spare && [&it.node, &it.node_id].contains(&&node))
+    };
+    let left: Vec<String> = names.iter().filter(|name| !is_there(name)).cloned().collect();
+    if left.is_empty() {
+        return super::file::report(context, &names.join(", "), &format!("is on {node} already"));
+    }
+    let started =
+        start_move(context, MoveVolumesRequest { volumes: left, node, force, all, ..Default::default() }).await?;
+    finish(context, started, &wait).await
+}
+
+/// Moves all volumes that can move off a node. Ends with the first one that fails.
+pub(super) async fn move_volumes_off(
+    context: &CommandContext,
+    node: &str,
+    flags: &ConvergeFlags,
+) -> Result<(), Failure> {
+    loop {
+        let volumes = super::volume::list(context).await?;
+        let mut here = volumes.iter().filter(|it| [&it.node, &it.node_id].iter().any(|name| *name == node));
+        let Some(volume) = here.find(|it| !it.is_spare && !it.is_per_node) else { return Ok(()) };
+        let running =
+            list(context).await?.into_iter().find(|other| is_active(other) && other.volumes.contains(&volume.name));
+        let moved = async {
+            let request = MoveVolumesRequest { volumes: vec![volume.name.clone()], all: true, ..Default::default() };
+            let started = if let Some(running) = running { running } else { start_move(context, request).await? };
+            follow(context, started, flags).await
+        };
+        let hint = format!("{node} was not drained; repeat the command to continue");
+        let (outcome, transfer) = moved.await.map_err(|failure| failure.with_hint(&hint))?;
+        if outcome == WaitOutcome::Detached {
+            return Err(Failure::failed("interrupted before all volumes were moved").with_hint(hint));
+        }
+        lines(&transfer).for_each(|line| print_stderr(&line));
+    }
+}
+
+fn is_active(transfer: &Transfer) -> bool {
+    !matches!(transfer.phase.as_str(), "done" | "failed")
+}
+
+async fn list(context: &CommandContext) -> Result<Vec<Transfer>, Failure> {
+    let request = ListTransfersRequest::default();
+    Ok(context
+        .client
+        .transfers(request, async |transfers, request| transfers.list_transfers(request).await)
+        .await?
+        .transfers)
+}
+
+pub(super) async fn ls(context: &CommandContext) -> Result<(), Failure> {
+    let transfers = list(context).await?;
+    if context.out.is_json() {
+        return context.out.json(&transfers.iter().map(to_json).collect::<Vec<_>>());
+    }
+    let row = |transfer: &Transfer| {
+        let from = if transfer.from_node.is_empty() { String::new() } else { format!("{} -> ", transfer.from_node) };
+        vec![
+            transfer.id.clone(),
+            transfer.kind.clone(),
+            transfer.volumes.join(", "),
+            from + &transfer.node,
+            transfer.phase.clone(),
+            age(transfer.started_at_ms),
+            or_dash(&transfer_detail(transfer)),
+        ]
+    };
+    context
+        .out
+        .table(&["ID", "KIND", "VOLUMES", "NODE", "PHASE", "STARTED", "DETAIL"], transfers.iter().map(row).collect())
+}
+
+pub(super) async fn cancel(context: &CommandContext, name: &str) -> Result<(), Failure> {
+    let running =
+        list(context).await?.into_iter().find(|other| is_active(other) && other.volumes.iter().any(|it| it == name));
+    let running = running.ok_or_else(|| {
+        Failure::failed(format!("no transfer of {name:?} is in progress"))
+            .with_hint("`goatctl volume transfers` lists them")
+    })?;
+    let request = CancelTransferRequest { request_id: new_request_id(), id: running.id };
+    context.client.transfers(request, async |transfers, request| transfers.cancel_transfer(request).await).await?;
+    super::file::report(context, name, &format!("{} cancelled", running.kind))
+}

@@ -1,0 +1,86 @@
+//! `cluster webhook`.
+
+use std::time::Duration;
+
+use goat_proto::v1::{WebhookRequest, WebhookStatus};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::CommandContext;
+use crate::cli::WebhookCommand;
+use crate::client::{Client, new_request_id};
+use crate::exit::{Exit, Failure};
+
+/// Longer than the leader's limit for one delivery.
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+async fn change(client: &Client, request: WebhookRequest) -> Result<WebhookStatus, Failure> {
+    let request = WebhookRequest { request_id: new_request_id(), ..request };
+    client.outlook(request, async |outlook, request| outlook.change_webhook(request).await).await
+}
+
+fn read_url(url: String) -> Result<String, Failure> {
+    let read = || {
+        goat_compose_file::text::read(std::io::stdin())
+            .map_err(|error| Failure::usage(format!("standard input: {error}")))
+    };
+    let url = if url == "-" { read()? } else { url }.trim().to_owned();
+    if url.is_empty() {
+        Err(Failure::usage("the URL is empty").with_hint("`goatctl cluster webhook rm` removes the webhook"))
+    } else {
+        Ok(url)
+    }
+}
+
+async fn test(client: &Client) -> Result<WebhookStatus, Failure> {
+    let mut status = change(client, WebhookRequest { sends_test: true, ..WebhookRequest::default() }).await?;
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    let hint = "the leader keeps trying; `goatctl cluster webhook set` changes the URL";
+    while status.waiting > 0 {
+        if !status.error.is_empty() {
+            return Err(
+                Failure::failed(format!("the webhook at {} fails: {}", status.origin, status.error)).with_hint(hint)
+            );
+        }
+        if Instant::now() >= deadline {
+            return Err(
+                Failure::new(Exit::TimedOut, format!("{} notices are still waiting", status.waiting)).with_hint(hint)
+            );
+        }
+        sleep(POLL_INTERVAL).await;
+        status = change(client, WebhookRequest::default()).await?;
+    }
+    Ok(status)
+}
+
+pub(super) async fn run(context: &CommandContext, command: Option<WebhookCommand>) -> Result<(), Failure> {
+    let client = &context.client;
+    let WebhookStatus { origin, waiting, dropped, error } = match command {
+        None => change(client, WebhookRequest::default()).await?,
+        Some(WebhookCommand::Test) => test(client).await?,
+        Some(WebhookCommand::Rm) => {
+            change(client, WebhookRequest { url: Some(String::new()), ..WebhookRequest::default() }).await?
+        }
+        Some(WebhookCommand::Set { url, ca }) => {
+            let authorities = ca.as_deref().map(super::route::read_pem).transpose()?.unwrap_or_default();
+            change(client, WebhookRequest { url: Some(read_url(url)?), authorities, ..WebhookRequest::default() })
+                .await?
+        }
+    };
+    if context.out.is_json() {
+        let text = |text: String| (!text.is_empty()).then_some(text);
+        return context
+            .out
+            .json(&json!({ "origin": text(origin), "waiting": waiting, "dropped": dropped, "error": text(error) }));
+    }
+    if origin.is_empty() {
+        return context.out.line("the cluster has no webhook");
+    }
+    context.out.page(&[
+        ("Webhook", origin),
+        ("Waiting", waiting.to_string()),
+        ("Dropped", dropped.to_string()),
+        ("Error", error),
+    ])
+}

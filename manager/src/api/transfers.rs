@@ -1,0 +1,250 @@
+//! The gRPC service for moves, backups and restores of volumes, on any manager.
+
+use goat_core::model::backup::{BackupSettings, BackupStore, VolumeBackups};
+use goat_core::model::text::rough_duration;
+use goat_core::model::transfer::{BackupReference, Transfer, TransferChange, TransferWork};
+use goat_core::model::validate::Invalid;
+use goat_core::model::validate::transfers::{
+    validate_backup_settings, validate_store, validate_transfer, validate_volume_name,
+};
+use goat_core::model::{NodeId, TransferId};
+use goat_core::state::State;
+use goat_core::state::command::{Action, Refusal};
+use goat_core::transfers::{self, MoveRequest};
+use goat_proto::convert::WireEnum;
+use goat_proto::v1::transfers_server::Transfers as TransfersService;
+use goat_proto::{convert, v1};
+use tonic::{Request, Response, Status, async_trait};
+
+use super::lookup::{self, Access};
+use super::{Control, Reply, refusal_status};
+use crate::raft::Group;
+use crate::security::credentials::store_environment;
+
+/// Largest request: the names of a move, or settings with their command.
+pub const MAX_TRANSFER_REQUEST_BYTES: usize = 32 << 10;
+const SETTINGS_PER_PAGE: usize = 200;
+const MAX_SHOWN_SERVICES: usize = 20;
+/// Volumes whose problems `goatctl status` shows one by one.
+const MAX_WARNINGS: usize = 5;
+
+/// The service.
+#[derive(Debug, Clone)]
+pub struct Transfers(pub Control);
+
+fn invalid(Invalid { field, problem }: Invalid) -> Status {
+    refusal_status(&Refusal::Invalid { field: field.into(), problem })
+}
+
+/// Checks a store and its secrets. Returns restic's variables.
+pub(super) fn open_store(group: &Group, store: &BackupStore) -> Result<Vec<String>, Status> {
+    validate_store(store).map_err(invalid)?;
+    group.view().read().check_secrets_of(store).map_err(|refusal| refusal_status(&refusal))?;
+    store_environment(group, store)
+}
+
+fn parse_settings(group: &Group, wire: v1::BackupSettings) -> Result<Box<BackupSettings>, Status> {
+    let settings = BackupSettings::try_from(wire)?;
+    validate_backup_settings(&settings).map_err(invalid)?;
+    open_store(group, &settings.store).map(|_| Box::new(settings))
+}
+
+fn optional_node(state: &State, reference: &str) -> Result<Option<NodeId>, Status> {
+    (!reference.is_empty()).then(|| lookup::node(state, reference, Access::Change).map(|node| node.id)).transpose()
+}
+
+fn node_of(state: &State, volume: &str) -> Result<NodeId, Status> {
+    validate_volume_name(volume).map_err(invalid)?;
+    state.only_copy(volume).map(|row| row.node).map_err(|refusal| refusal_status(&refusal))
+}
+
+fn describe(state: &State, row: &Transfer) -> v1::Transfer {
+    let name = |id: NodeId| state.node(id).map_or_else(|| id.to_string(), |node| node.name.clone());
+    let slots = transfers::slots_mounting(state, &row.volumes);
+    let mut services: Vec<String> =
+        slots.iter().filter(|(_, spec)| spec.job.is_none()).map(|(_, spec)| spec.name.clone()).collect();
+    services.dedup();
+    services.truncate(MAX_SHOWN_SERVICES);
+    v1::Transfer {
+        id: row.id.to_string(),
+        kind: row.work.as_str().into(),
+        volumes: row.volumes.clone(),
+        node: name(row.node),
+        from_node: row.source().map(name).unwrap_or_default(),
+        phase: row.phase.wire_name().into(),
+        progress: Some(row.progress.clone().into()),
+        waits_for: transfers::blocker(state, row).unwrap_or_default(),
+        error: row.error.clone().unwrap_or_default(),
+        started_at_ms: row.started_at_ms,
+        phase_since_ms: row.phase_since_ms,
+        services,
+    }
+}
+
+fn describe_backups(row: &VolumeBackups, now_ms: u64) -> v1::VolumeBackups {
+    v1::VolumeBackups {
+        volume: row.volume.clone(),
+        settings: Some(row.settings.clone().into()),
+        last_at_ms: row.last.as_ref().map_or(0, |last| last.at_ms),
+        last_snapshot: row.last.as_ref().map(|last| last.snapshot.clone()).unwrap_or_default(),
+        last_size_bytes: row.last.as_ref().map_or(0, |last| last.size_bytes),
+        next_at_ms: row.next_at_ms().unwrap_or(0),
+        error: row.failure.as_ref().map(|failure| failure.error.clone()).unwrap_or_default(),
+        is_late: row.late_since_ms(now_ms).is_some(),
+    }
+}
+
+/// Returns the warnings of `goatctl status` about failed and late backups.
+pub(super) fn backup_warnings(state: &State, now_ms: u64) -> Vec<String> {
+    let mut problems = state.all_backups().filter_map(|row| {
+        let volume = &row.volume;
+        let late = row.late_since_ms(now_ms).map(|since_ms| format!("is {} late", rough_duration(now_ms - since_ms)));
+        let failed = row.failure.as_ref().map(|failure| format!("has failed: {}", failure.error));
+        let text = Vec::from_iter(late.into_iter().chain(failed)).join(", and ");
+        (!text.is_empty())
+            .then(|| format!("the backup of {volume} {text}; `goatctl volume backup {volume}` repeats it"))
+    });
+    let mut warnings: Vec<String> = problems.by_ref().take(MAX_WARNINGS).collect();
+    let more = Some(problems.count()).filter(|count| *count > 0);
+    warnings
+        .extend(more.map(|count| format!("{count} more backups are late or have failed: `goatctl volume backups`")));
+    warnings
+}
+
+fn plan_restore(state: &State, id: TransferId, request: v1::RestoreVolumeRequest) -> Result<TransferChange, Status> {
+    let volume = if request.new_volume.is_empty() { request.volume.clone() } else { request.new_volume };
+    let backup = BackupReference {
+        store: request.store.unwrap_or_default().into(),
+        volume: request.volume,
+        snapshot: request.snapshot,
+    };
+    let is_load = !request.load_command.is_empty();
+    let work = match is_load {
+        true => TransferWork::Load { backup, command: request.load_command, service: request.load_service },
+        false => TransferWork::Restore { backup, overwrites: request.force },
+    };
+    let volumes = vec![volume.clone()];
+    validate_transfer(&volumes, &work).map_err(invalid)?;
+    if is_load && !request.force {
+        return Err(Status::failed_precondition(format!("the load command changes the data of {volume}; add --force")));
+    }
+    let node = match optional_node(state, &request.node)? {
+        Some(node) => node,
+        None if is_load => node_of(state, &volume)?,
+        None => transfers::restore_target(state, &volume).map_err(Status::failed_precondition)?,
+    };
+    state.check_transfer(&volumes, node, &work).map_err(|refusal| refusal_status(&refusal))?;
+    if let Some(target) = state.node(node).filter(|_| !is_load) {
+        transfers::check_restore(state, &volumes, target).map_err(Status::failed_precondition)?;
+    }
+    Ok(TransferChange::Start { id, volumes, node, work })
+}
+
+impl Transfers {
+    /// Starts a transfer that has the id of its request. A retry finds it, and is not planned again.
+    async fn start(
+        &self,
+        group: &Group,
+        request_id: &str,
+        plan: impl FnOnce(&State, TransferId) -> Result<TransferChange, Status>,
+    ) -> Reply<v1::Transfer> {
+        let id = convert::parse("request_id", request_id)?;
+        let change = {
+            let state = group.view().read();
+            state.transfer(id).is_none().then(|| plan(&state, id)).transpose()?
+        };
+        if let Some(change) = change {
+            self.0.mutate(group, request_id, Action::ChangeTransfers(change)).await?;
+        }
+        self.get(id).await.map(Response::new)
+    }
+
+    async fn get(&self, id: TransferId) -> Result<v1::Transfer, Status> {
+        let group = self.0.group_cell.linearized().await?;
+        let state = group.view().read();
+        let row =
+            state.transfer(id).ok_or_else(|| Status::not_found(format!("transfer {id} is not known any more")))?;
+        Ok(describe(&state, row))
+    }
+}
+
+#[async_trait]
+impl TransfersService for Transfers {
+    async fn move_volumes(&self, request: Request<v1::MoveVolumesRequest>) -> Reply<v1::Transfer> {
+        let v1::MoveVolumesRequest { request_id, volumes, node, force, all } = request.into_inner();
+        let plan = |state: &State, id| {
+            let to = optional_node(state, &node)?;
+            let request = MoveRequest { volumes: volumes.into_iter().collect(), to, overwrites: force, takes_all: all };
+            transfers::plan_move(state, id, &request).map_err(Status::failed_precondition)
+        };
+        self.start(&self.0.group_cell.linearized().await?, &request_id, plan).await
+    }
+
+    async fn back_up_volume(&self, request: Request<v1::BackUpVolumeRequest>) -> Reply<v1::Transfer> {
+        let v1::BackUpVolumeRequest { request_id, volume, settings } = request.into_inner();
+        let group = self.0.group_cell.linearized().await?;
+        let work = TransferWork::Backup(parse_settings(&group, settings.unwrap_or_default())?);
+        let plan = |state: &State, id| {
+            Ok(TransferChange::Start { id, node: node_of(state, &volume)?, volumes: vec![volume], work })
+        };
+        self.start(&group, &request_id, plan).await
+    }
+
+    async fn restore_volume(&self, request: Request<v1::RestoreVolumeRequest>) -> Reply<v1::Transfer> {
+        let request = request.into_inner();
+        let group = self.0.group_cell.linearized().await?;
+        open_store(&group, &request.store.clone().unwrap_or_default().into())?;
+        self.start(&group, &request.request_id.clone(), |state, id| plan_restore(state, id, request)).await
+    }
+
+    async fn cancel_transfer(&self, request: Request<v1::CancelTransferRequest>) -> Reply<v1::Transfer> {
+        let v1::CancelTransferRequest { request_id, id } = request.into_inner();
+        let id = convert::parse("id", &id)?;
+        self.0.mutate(&self.0.group()?, &request_id, Action::ChangeTransfers(TransferChange::Cancel { id })).await?;
+        self.get(id).await.map(Response::new)
+    }
+
+    async fn list_transfers(&self, request: Request<v1::ListTransfersRequest>) -> Reply<v1::ListTransfersReply> {
+        let id = request.into_inner().id;
+        if !id.is_empty() {
+            return Ok(Response::new(v1::ListTransfersReply {
+                transfers: vec![self.get(convert::parse("id", &id)?).await?],
+            }));
+        }
+        let group = self.0.group_cell.linearized().await?;
+        let mut rows: Vec<Transfer> = group.view().read().transfers().cloned().collect();
+        rows.sort_by_key(|row| row.started_at_ms);
+        Ok(Response::new(v1::ListTransfersReply {
+            transfers: rows.iter().map(|row| describe(&group.view().read(), row)).collect(),
+        }))
+    }
+
+    async fn set_backups(&self, request: Request<v1::SetBackupsRequest>) -> Reply<v1::SetBackupsReply> {
+        let v1::SetBackupsRequest { request_id, volume, settings, dry_run } = request.into_inner();
+        let group = self.0.group_cell.linearized().await?;
+        validate_volume_name(&volume).map_err(invalid)?;
+        let settings = settings.map(|settings| parse_settings(&group, settings)).transpose()?;
+        if !dry_run {
+            self.0
+                .mutate(&group, &request_id, Action::ChangeTransfers(TransferChange::SetBackups { volume, settings }))
+                .await?;
+        }
+        Ok(Response::new(v1::SetBackupsReply {}))
+    }
+
+    async fn list_backup_settings(
+        &self,
+        request: Request<v1::ListBackupSettingsRequest>,
+    ) -> Reply<v1::ListBackupSettingsReply> {
+        let page = request.into_inner().page;
+        let group = self.0.group_cell.linearized().await?;
+        let now_ms = group.view().now_ms();
+        let state = group.view().read();
+        let mut rows = state.all_backups().skip_while(|row| row.volume < page);
+        let volumes = rows.by_ref().take(SETTINGS_PER_PAGE).map(|row| describe_backups(row, now_ms)).collect();
+        Ok(Response::new(v1::ListBackupSettingsReply {
+            volumes,
+            next: rows.next().map(|row| row.volume.clone()).unwrap_or_default(),
+        }))
+    }
+}

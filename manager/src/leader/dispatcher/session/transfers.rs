@@ -1,0 +1,138 @@
+//! Sends a worker the orders of its transfers, and proposes what follows from its reports. `goat_core::transfers` decides.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use goat_core::model::transfer::{Transfer, TransferPhase, TransferWork};
+use goat_core::model::{NodeId, PullPolicy};
+use goat_core::state::State;
+use goat_core::state::command::Action;
+use goat_core::transfers::{TransferReport, command_task, plan_report, slots_mounting, transfers_of};
+use goat_proto::convert::WireEnum;
+use goat_proto::v1::transfer_order::Work;
+use goat_proto::v1::{self, manager_message};
+use parking_lot::Mutex;
+use tonic::Status;
+
+use super::Session;
+use crate::leader::dispatcher::session_handle::SessionEnd;
+use crate::raft::Group;
+use crate::security::credentials::{login_for, store_environment};
+
+/// Interval at which a transfer is examined although it has not changed: it may wait for a job, or for a task.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The worker's newest reports.
+pub(super) type Reports = Mutex<Vec<TransferReport>>;
+
+pub(super) fn receive(session: &Session<'_>, wire: v1::TransferReports) -> Result<(), Status> {
+    *session.transfers.lock() = wire.reports.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
+    session.entry.transfers_changed.notify_one();
+    Ok(())
+}
+
+/// `has_orders`: the worker may have orders of an earlier session.
+pub(super) async fn exchange_transfers(session: &Session<'_>, has_orders: bool) -> SessionEnd {
+    let mut sent = (!has_orders).then(Vec::new);
+    loop {
+        if let Err(end) = Box::pin(compare(session, &mut sent)).await {
+            return end;
+        }
+        tokio::select! {
+            () = session.entry.transfers_changed.notified() => {}
+            () = tokio::time::sleep(CHECK_INTERVAL), if sent.as_ref().is_some_and(|sent| !sent.is_empty()) => {}
+        }
+    }
+}
+
+async fn compare(session: &Session<'_>, sent: &mut Option<Vec<v1::TransferOrder>>) -> Result<(), SessionEnd> {
+    let group = &session.active.group;
+    let node = session.entry.node;
+    let reports = session.transfers.lock().clone();
+    for report in &reports {
+        let change = plan_report(&group.view().read(), node, report);
+        if let Some(change) = change {
+            session.active.propose_until_decided(node, Action::ChangeTransfers(change)).await?;
+        }
+    }
+    let rows: Vec<Transfer> = transfers_of(&group.view().read(), node).cloned().collect();
+    let orders: Vec<_> = rows.iter().map(|row| order(group, node, row)).collect();
+    if sent.as_ref() != Some(&orders) {
+        *sent = Some(orders.clone());
+        session.send(manager_message::Message::Transfers(v1::TransferOrders { orders })).await?;
+    }
+    Ok(())
+}
+
+/// Returns the images of the tasks that follow a transfer's volumes, by their references on nodes, with their names in registries.
+fn images(state: &State, row: &Transfer) -> BTreeMap<String, (String, PullPolicy)> {
+    let is_followed = matches!(row.work, TransferWork::Move { .. } | TransferWork::Restore { .. });
+    let slots = if is_followed && row.phase == TransferPhase::Preparing {
+        slots_mounting(state, &row.volumes)
+    } else {
+        Vec::new()
+    };
+    slots.into_iter().map(|(_, spec)| (spec.image_reference().into_owned(), (spec.image.clone(), spec.pull))).collect()
+}
+
+fn order(group: &Group, node: NodeId, row: &Transfer) -> v1::TransferOrder {
+    let mut order = v1::TransferOrder {
+        id: row.id.to_string(),
+        phase: row.phase.wire_name().into(),
+        volumes: row.volumes.clone(),
+        ..v1::TransferOrder::default()
+    };
+    if row.node != node {
+        order.work = Some(Work::Send(v1::SendOrder { receiver_id: row.node.to_string() }));
+    } else if let Err(status) = add_work(group, row, &mut order) {
+        order.problem = status.message().to_owned();
+    }
+    order
+}
+
+fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Result<(), Status> {
+    // The last step of a restore must not fail because a new leader is locked; it needs no store.
+    let environment = match row.work.store().map(|store| store_environment(group, store)).transpose() {
+        Err(status) if row.phase == TransferPhase::Preparing || matches!(row.work, TransferWork::Backup(_)) => {
+            return Err(status);
+        }
+        environment => environment.ok().flatten().unwrap_or_default(),
+    };
+    let wanted = images(&group.view().read(), row);
+    for (reference, (image, pull)) in wanted {
+        order.images.push(v1::WantedImage {
+            reference,
+            may_pull: pull != PullPolicy::Never,
+            login: login_for(group, &image)?,
+        });
+    }
+    let state = group.view().read();
+    order.task_id = command_task(&state, row).and_then(Result::ok).map(|task| task.id.to_string()).unwrap_or_default();
+    order.work = Some(match &row.work {
+        TransferWork::Move { from, overwrites } => {
+            order.overwrites = *overwrites;
+            let sender_address = state.node(*from).map(|node| node.inventory.agent_address.clone()).unwrap_or_default();
+            Work::Receive(v1::ReceiveOrder { sender_address })
+        }
+        TransferWork::Backup(settings) => {
+            // A directory that has had backups and is empty now is a server that is not mounted.
+            let known = state.backups_of(&row.volumes[0]).filter(|known| known.last.is_some());
+            let may_create = known.is_none_or(|known| known.settings.store.repository != settings.store.repository);
+            let settings = v1::BackupSettings::from(*settings.clone());
+            order.command.clone_from(&settings.dump_command);
+            Work::Backup(v1::BackupOrder { environment, settings: Some(settings), may_create })
+        }
+        TransferWork::Restore { backup, .. } | TransferWork::Load { backup, .. } => {
+            order.overwrites = matches!(row.work, TransferWork::Restore { overwrites: true, .. });
+            if let TransferWork::Load { command, .. } = &row.work {
+                order.command.clone_from(command);
+            }
+            Work::Restore(v1::RestoreOrder {
+                environment,
+                volume: backup.volume.clone(),
+                snapshot: backup.snapshot.clone(),
+            })
+        }
+    });
+    Ok(())
+}

@@ -1,0 +1,105 @@
+//! Conversions of transfers, and of the settings of backups.
+
+use goat_core::model::Schedule;
+use goat_core::model::backup::{BackupMethod, BackupSettings, BackupStore, Retention};
+use goat_core::model::text::truncated;
+use goat_core::model::transfer::{MAX_TRANSFER_TEXT_BYTES, TransferProgress};
+use goat_core::transfers::TransferReport;
+
+use super::{DEFAULT_TIME_ZONE, Error, first_chars, non_empty, parse, parse_enum};
+use crate::v1;
+
+/// The values of [`v1::BackupSettings::method`].
+pub const STOP_METHOD: &str = "stop";
+pub const PAUSE_METHOD: &str = "pause";
+pub const DUMP_METHOD: &str = "dump";
+
+impl From<v1::BackupStore> for BackupStore {
+    fn from(v1::BackupStore { repository, password_secret, credentials_secret }: v1::BackupStore) -> Self {
+        Self { repository, password_secret, credentials_secret }
+    }
+}
+
+impl From<BackupStore> for v1::BackupStore {
+    fn from(BackupStore { repository, password_secret, credentials_secret }: BackupStore) -> Self {
+        Self { repository, password_secret, credentials_secret }
+    }
+}
+
+impl TryFrom<v1::BackupSettings> for BackupSettings {
+    type Error = Error;
+
+    fn try_from(wire: v1::BackupSettings) -> Result<Self, Error> {
+        let method = match wire.method.as_str() {
+            STOP_METHOD => BackupMethod::Stop,
+            PAUSE_METHOD => BackupMethod::Pause,
+            DUMP_METHOD => BackupMethod::Dump { command: wire.dump_command, service: wire.dump_service },
+            other => {
+                let problem =
+                    "choose stop, pause or dump, since a copy of files that are being written is not consistent";
+                return Err(Error::new("method", format!("{:?} is not a method; {problem}", first_chars(other))));
+            }
+        };
+        let time_zone = non_empty(wire.time_zone).unwrap_or_else(|| DEFAULT_TIME_ZONE.into());
+        Ok(Self {
+            store: wire.store.unwrap_or_default().into(),
+            method,
+            schedule: non_empty(wire.schedule).map(|cron| Schedule { cron, time_zone, ..Schedule::default() }),
+            retention: Retention {
+                last: wire.keep_last,
+                daily: wire.keep_daily,
+                weekly: wire.keep_weekly,
+                monthly: wire.keep_monthly,
+            },
+            stack: wire.stack,
+        })
+    }
+}
+
+impl From<BackupSettings> for v1::BackupSettings {
+    fn from(BackupSettings { store, method, schedule, retention, stack }: BackupSettings) -> Self {
+        let (method, dump_command, dump_service) = match method {
+            BackupMethod::Stop => (STOP_METHOD, Vec::new(), String::new()),
+            BackupMethod::Pause => (PAUSE_METHOD, Vec::new(), String::new()),
+            BackupMethod::Dump { command, service } => (DUMP_METHOD, command, service),
+        };
+        let Schedule { cron, time_zone, .. } = schedule.unwrap_or_default();
+        Self {
+            store: Some(store.into()),
+            method: method.into(),
+            dump_command,
+            dump_service,
+            schedule: cron,
+            time_zone,
+            keep_last: retention.last,
+            keep_daily: retention.daily,
+            keep_weekly: retention.weekly,
+            keep_monthly: retention.monthly,
+            stack,
+        }
+    }
+}
+
+impl From<TransferProgress> for v1::TransferProgress {
+    fn from(TransferProgress { done_bytes, total_bytes, note, snapshot }: TransferProgress) -> Self {
+        Self { done_bytes, total_bytes, note, snapshot }
+    }
+}
+
+/// Truncates the texts.
+impl TryFrom<v1::TransferReport> for TransferReport {
+    type Error = Error;
+
+    fn try_from(
+        v1::TransferReport { id, phase, progress, is_complete, error }: v1::TransferReport,
+    ) -> Result<Self, Error> {
+        let text = |text| truncated(text, MAX_TRANSFER_TEXT_BYTES);
+        let v1::TransferProgress { done_bytes, total_bytes, note, snapshot } = progress.unwrap_or_default();
+        Ok(Self {
+            id: parse("id", &id)?,
+            phase: parse_enum("phase", &phase)?,
+            progress: TransferProgress { done_bytes, total_bytes, note: text(note), snapshot: text(snapshot) },
+            result: non_empty(error).map(|error| Err(text(error))).or(is_complete.then_some(Ok(()))),
+        })
+    }
+}

@@ -1,0 +1,116 @@
+//! The files of Docker's local volumes. A transfer collects files in a staging volume, so that no task can find half of them.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+
+use bollard::models::{ContainerSummary, ContainerSummaryStateEnum, Volume, VolumeCreateRequest};
+use goat_core::model::{ClusterId, TaskId, TransferId};
+
+use super::container::labels;
+use super::daemon::error::{DockerError, into_exec_error};
+use super::daemon::timeouts::{self, with_timeout};
+use super::{DockerRuntime, volumes};
+use crate::runtime::{Error, LocalVolume, VolumeData, VolumeUser};
+
+fn staging_name(transfer: TransferId) -> String {
+    format!("goat-staging-{transfer}")
+}
+
+fn local(mut volume: Volume) -> LocalVolume {
+    let transfer = volume.labels.get(labels::TRANSFER).and_then(|id| id.parse().ok());
+    volume.labels.retain(|key, _| !key.starts_with(labels::PREFIX));
+    let is_plain = volume.driver == "local" && !volume.options.contains_key("device");
+    LocalVolume { dir: is_plain.then(|| volume.mountpoint.into()), labels: volume.labels, transfer }
+}
+
+async fn create(runtime: &DockerRuntime, name: String, mut labels: HashMap<String, String>) -> Result<Volume, Error> {
+    labels.insert(labels::NODE.into(), runtime.node.to_string());
+    let request = VolumeCreateRequest { name: Some(name), labels: Some(labels), ..VolumeCreateRequest::default() };
+    with_timeout(timeouts::INSPECT, runtime.client()?.create_volume(request)).await.map_err(into_exec_error)
+}
+
+#[async_trait::async_trait]
+impl VolumeData for DockerRuntime {
+    async fn find_volume(&self, name: &str) -> Result<Option<LocalVolume>, Error> {
+        match with_timeout(timeouts::INSPECT, self.client()?.inspect_volume(name)).await {
+            Err(error) if error.is_not_found() => Ok(None),
+            found => found.map(|volume| Some(local(volume))).map_err(DockerError::into_unreachable),
+        }
+    }
+
+    async fn create_volume(
+        &self,
+        name: &str,
+        mut labels: HashMap<String, String>,
+        cluster: Option<ClusterId>,
+        transfer: TransferId,
+    ) -> Result<LocalVolume, Error> {
+        labels.retain(|key, _| !key.starts_with(labels::PREFIX));
+        labels.insert(labels::TRANSFER.into(), transfer.to_string());
+        labels.extend(cluster.map(|cluster| (labels::CLUSTER.into(), cluster.to_string())));
+        create(self, name.to_owned(), labels).await.map(local)
+    }
+
+    async fn staging_dir(&self, transfer: TransferId) -> Result<PathBuf, Error> {
+        let labels = [(labels::STAGING.into(), transfer.to_string())].into();
+        Ok(create(self, staging_name(transfer), labels).await?.mountpoint.into())
+    }
+
+    async fn staged_transfers(&self) -> Result<Vec<TransferId>, Error> {
+        let filter = [("label", vec![labels::node_filter(self.node), labels::STAGING.into()])];
+        let staged = volumes::list_volumes(self, filter.into()).await?;
+        Ok(staged.iter().filter_map(|volume| volume.labels.get(labels::STAGING)?.parse().ok()).collect())
+    }
+
+    async fn remove_staging(&self, transfer: TransferId) -> Result<(), Error> {
+        let removed = volumes::remove(self, &staging_name(transfer)).await;
+        self.volumes.is_outdated.notify_one();
+        removed
+    }
+
+    async fn users_of(&self, name: &str) -> Result<Vec<VolumeUser>, Error> {
+        let user = |container: ContainerSummary| {
+            let own = container.labels.filter(|labels| labels::read_node(labels) == Some(self.node));
+            let mut mounts = container.mounts.into_iter().flatten().filter(|mount| mount.name.as_deref() == Some(name));
+            let names = container.names.unwrap_or_default();
+            VolumeUser {
+                container_id: container.id.unwrap_or_default(),
+                name: names.first().map_or("", |name| name.trim_start_matches('/')).to_owned(),
+                task: own.as_ref().and_then(labels::read_task),
+                can_write: mounts.any(|mount| mount.rw != Some(false)),
+                is_paused: container.state == Some(ContainerSummaryStateEnum::PAUSED),
+            }
+        };
+        Ok(volumes::containers_with(self, name, &["running", "paused", "restarting"])
+            .await?
+            .into_iter()
+            .map(user)
+            .collect())
+    }
+
+    async fn set_paused(&self, task: TaskId, container_id: &str, is_paused: bool) -> Result<(), Error> {
+        let client = self.client()?;
+        let result = if is_paused {
+            self.paused.lock().insert(task);
+            with_timeout(timeouts::KILL, client.pause_container(container_id)).await
+        } else {
+            with_timeout(timeouts::KILL, client.unpause_container(container_id)).await
+        };
+        let is_as_wanted = |error: &DockerError| {
+            let is_not_paused =
+                matches!(error, DockerError::Response { message, .. } if message.contains("is not paused"));
+            error.is_not_found() || error.status() == Some(409) || is_not_paused
+        };
+        if let Some(error) = result.err().filter(|error| !is_as_wanted(error)) {
+            return Err(error.into_unreachable());
+        }
+        if !is_paused {
+            self.paused.lock().remove(&task);
+        }
+        Ok(())
+    }
+
+    fn has_paused(&self, task: TaskId) -> bool {
+        self.paused.lock().contains(&task)
+    }
+}

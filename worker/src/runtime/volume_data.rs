@@ -1,0 +1,60 @@
+//! Access to the files of named volumes, for their transfers.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+
+use goat_core::model::{ClusterId, TaskId, TransferId};
+
+use super::Error;
+
+/// A volume of this machine.
+#[derive(Debug, Clone)]
+pub struct LocalVolume {
+    /// The directory with its files. `None` if a driver mounts it from elsewhere.
+    pub dir: Option<PathBuf>,
+    /// Without GOAT's own.
+    pub labels: HashMap<String, String>,
+    /// The transfer that has created it.
+    pub transfer: Option<TransferId>,
+}
+
+/// A running container that mounts a volume.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VolumeUser {
+    pub container_id: String,
+    pub name: String,
+    /// `None` unless it belongs to this node.
+    pub task: Option<TaskId>,
+    pub can_write: bool,
+    pub is_paused: bool,
+}
+
+#[async_trait::async_trait]
+pub trait VolumeData: Send + Sync {
+    async fn find_volume(&self, name: &str) -> Result<Option<LocalVolume>, Error>;
+
+    /// Creates a volume of the cluster, or returns the one that exists.
+    async fn create_volume(
+        &self,
+        name: &str,
+        labels: HashMap<String, String>,
+        cluster: Option<ClusterId>,
+        transfer: TransferId,
+    ) -> Result<LocalVolume, Error>;
+
+    /// Returns the directory of a transfer's staging volume, which is on the file system of all volumes. Creates it if necessary.
+    async fn staging_dir(&self, transfer: TransferId) -> Result<PathBuf, Error>;
+
+    /// Returns the transfers that have a staging volume of this node.
+    async fn staged_transfers(&self) -> Result<Vec<TransferId>, Error>;
+
+    async fn remove_staging(&self, transfer: TransferId) -> Result<(), Error>;
+
+    async fn users_of(&self, name: &str) -> Result<Vec<VolumeUser>, Error>;
+
+    /// Pauses a task's container, or lets it continue. Succeeds if it does not run.
+    async fn set_paused(&self, task: TaskId, container_id: &str, is_paused: bool) -> Result<(), Error>;
+
+    /// Whether [`Self::set_paused`] has paused the task. It then neither counts as unhealthy nor as hanging.
+    fn has_paused(&self, task: TaskId) -> bool;
+}

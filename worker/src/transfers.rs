@@ -1,0 +1,215 @@
+//! Moves, backups and restores of this node's volumes. The leader orders each phase, and this module reports its result.
+//!
+//! ```text
+//! orders ─► run ─► one job for each transfer ─► receive | backup | restore ─► reports
+//!    └────► source: serves the volumes of a move to its receiver
+//! ```
+//! Every phase can be repeated: after an error, and by the next agent. A transfer without an order is abandoned, and its staging
+//! volume is deleted. Nothing is deleted without a leader's word.
+
+mod backup;
+mod job;
+mod pauses;
+mod receive;
+mod restic;
+mod restore;
+mod source;
+mod staging;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::{AbortHandle, abortable};
+use futures::stream::FuturesUnordered;
+use goat_core::model::transfer::TransferPhase;
+use goat_core::model::{Driver, TransferId};
+use goat_proto::convert;
+use goat_proto::v1::transfer_order::Work;
+use goat_proto::v1::{TransferOrder, TransferOrders};
+use goat_system::backoff::Backoff;
+use goat_tls::Connector;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+use tonic::service::Routes;
+use tracing::{info, warn};
+
+use crate::persistence::identity::Identity;
+use crate::runtime::Runtimes;
+use job::{Error, Job, Machine, Orders, Reports};
+
+const RETRY: Backoff = Backoff::new(20, 2_000);
+/// Time without progress after which a phase is given up while tasks wait for it. Other phases wait as long as the leader does.
+const HOLD_PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_millis(goat_core::transfers::NODE_WAIT_MS);
+const CLEAN_UP_RETRY: Duration = Duration::from_secs(5);
+
+/// The transfers of this node. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub struct Transfers {
+    /// `None` until a leader has sent them.
+    orders: watch::Sender<Option<Orders>>,
+    reports: watch::Sender<Reports>,
+    /// Set once the runtimes exist, if one of them has volumes.
+    machine: Arc<OnceLock<Machine>>,
+}
+
+impl Transfers {
+    /// Adds the service from which other agents copy.
+    pub fn add_route(&self, routes: Routes) -> Routes {
+        routes.add_service(source::service(self.orders.subscribe(), self.machine.clone()))
+    }
+
+    /// Whether the leader has to send the orders even if there are none.
+    pub fn may_have_work(&self) -> bool {
+        self.orders.borrow().as_ref().is_none_or(|orders| !orders.is_empty())
+    }
+
+    pub fn set_orders(&self, TransferOrders { orders }: TransferOrders) {
+        let by_id = orders.into_iter().filter_map(|order| Some((order.id.parse().ok()?, order)));
+        self.orders.send_replace(Some(by_id.collect()));
+    }
+
+    pub fn reports(&self) -> watch::Receiver<Reports> {
+        self.reports.subscribe()
+    }
+
+    /// Returns the backups of a volume in the store that these variables name, as an encoded `BackupList`.
+    pub async fn list_backups(&self, environment: Vec<String>, volume: &str) -> Result<Vec<u8>, String> {
+        let machine = self.machine.get().ok_or("the worker has no Docker runtime")?;
+        let backups = restic::Restic::new(machine, &environment).backups(volume).await.map_err(|error| error.text)?;
+        Ok(prost::Message::encode_to_vec(&goat_proto::v1::BackupList { backups }))
+    }
+
+    /// Carries out orders. Never returns.
+    pub async fn run(self, runtimes: Runtimes, identity: Arc<Identity>, peers: Connector) {
+        let Some(machine) =
+            runtimes.get(Driver::Docker).and_then(|runtime| Machine::new(runtime.clone(), identity, peers))
+        else {
+            return std::future::pending().await;
+        };
+        let machine = self.machine.get_or_init(|| machine);
+        let has_ended_job = Notify::new();
+        tokio::join!(self.run_jobs(machine, &has_ended_job), self.clean_up(machine, &has_ended_job));
+    }
+
+    async fn run_jobs(&self, machine: &Machine, has_ended_job: &Notify) {
+        let mut orders = self.orders.subscribe();
+        let mut handles: BTreeMap<TransferId, AbortHandle> = BTreeMap::new();
+        let mut jobs = FuturesUnordered::new();
+        // The pauses of an earlier agent.
+        let _ = pauses::end(machine, |_| true).await;
+        loop {
+            let mut wanted = orders.borrow_and_update().clone().unwrap_or_default();
+            wanted.retain(|_, order| !matches!(order.work, Some(Work::Send(_))));
+            for (_, handle) in handles.iter().filter(|(id, _)| !wanted.contains_key(id)) {
+                handle.abort();
+            }
+            for id in wanted.into_keys() {
+                handles.entry(id).or_insert_with(|| {
+                    let (job, handle) = abortable(self.follow(Job::new(id, machine, self.reports.clone())));
+                    jobs.push(async move { (id, job.await) });
+                    handle
+                });
+            }
+            tokio::select! {
+                _ = orders.changed() => {}
+                Some((id, _)) = jobs.next() => {
+                    handles.remove(&id);
+                    self.reports.send_modify(|reports| drop(reports.remove(&id)));
+                    has_ended_job.notify_one();
+                }
+            }
+        }
+    }
+
+    /// Removes what abandoned transfers have left: pauses at once, and files once a leader has sent the orders.
+    async fn clean_up(&self, machine: &Machine, has_ended_job: &Notify) {
+        let _ = self.orders.subscribe().wait_for(Option::is_some).await;
+        let is_abandoned =
+            |id: TransferId| self.orders.borrow().as_ref().is_some_and(|orders| !orders.contains_key(&id));
+        loop {
+            match pauses::end(machine, is_abandoned).await.and(staging::remove(machine, is_abandoned).await) {
+                Ok(()) => has_ended_job.notified().await,
+                Err(error) => {
+                    warn!(error = error.text, "what a transfer has left could not be removed yet");
+                    tokio::time::sleep(CLEAN_UP_RETRY).await;
+                }
+            }
+        }
+    }
+
+    /// Does each phase of a transfer when it is ordered. Ends only by being dropped.
+    async fn follow(&self, job: Job<'_>) {
+        let mut orders = self.orders.subscribe();
+        let mut receiver = receive::VolumeReceiver::default();
+        let mut last_phase = None;
+        loop {
+            let phase_of = |orders: &Option<Orders>| {
+                let phase = convert::parse_enum("phase", &orders.as_ref()?.get(&job.id)?.phase).ok();
+                phase.filter(|phase| *phase != TransferPhase::Stopping && Some(*phase) > last_phase)
+            };
+            let ordered =
+                orders.wait_for(|orders| phase_of(orders).is_some()).await.ok().and_then(|orders| phase_of(&orders));
+            let Some(phase) = ordered else { return };
+            job.begin(phase);
+            let result = self.repeat(&job, phase, &mut receiver).await;
+            match &result {
+                Ok(()) => info!(transfer_id = %job.id, ?phase, "a phase of a transfer is complete"),
+                Err(error) => warn!(transfer_id = %job.id, ?phase, error, "a transfer has failed"),
+            }
+            job.end(result);
+            last_phase = Some(phase);
+        }
+    }
+
+    /// Repeats a phase until it succeeds, fails permanently, or makes no progress for too long.
+    async fn repeat(
+        &self,
+        job: &Job<'_>,
+        phase: TransferPhase,
+        receiver: &mut receive::VolumeReceiver,
+    ) -> Result<(), String> {
+        let patience = if phase == TransferPhase::Copying { HOLD_PATIENCE } else { PATIENCE };
+        let mut backoff = RETRY;
+        let mut failing: Option<(Instant, u64)> = None;
+        loop {
+            let order =
+                self.orders.borrow().as_ref().and_then(|orders| orders.get(&job.id)).cloned().unwrap_or_default();
+            let error = match attempt(job, &order, phase, receiver).await {
+                Ok(()) => return Ok(()),
+                Err(error) => error,
+            };
+            let done_bytes = job.progress().done_bytes;
+            let (since, _) = *failing
+                .insert(failing.filter(|(_, bytes)| *bytes >= done_bytes).unwrap_or((Instant::now(), done_bytes)));
+            if error.is_permanent || since.elapsed() >= patience {
+                return Err(error.text);
+            }
+            job.note(format!("retrying: {}", error.text));
+            backoff.wait().await;
+        }
+    }
+}
+
+async fn attempt(
+    job: &Job<'_>,
+    order: &TransferOrder,
+    phase: TransferPhase,
+    receiver: &mut receive::VolumeReceiver,
+) -> Result<(), Error> {
+    if !order.problem.is_empty() {
+        return Err(Error::permanent(&order.problem));
+    }
+    let name = order
+        .volumes
+        .first()
+        .filter(|_| order.volumes.iter().all(|name| goat_core::model::volume::is_volume_name(name)));
+    match (&order.work, name) {
+        (Some(Work::Receive(source)), Some(_)) => receiver.run(job, order, &source.sender_address, phase).await,
+        (Some(Work::Backup(backup)), Some(name)) => backup::run(job, order, backup, name, phase).await,
+        (Some(Work::Restore(restore)), Some(name)) => restore::run(job, order, restore, name, phase).await,
+        _ => Err(Error::permanent("the worker does not know this kind of transfer; upgrade it")),
+    }
+}

@@ -1,0 +1,140 @@
+//! The phases of a restore, and of the load of a dump. The backup is downloaded and verified before anything is stopped or replaced.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use goat_core::model::transfer::TransferPhase;
+use goat_proto::convert::DUMP_METHOD;
+use goat_proto::v1::{Backup, RestoreOrder, TransferOrder};
+use goat_tree_copy::Tree;
+use tokio::io::AsyncWriteExt;
+
+use super::job::{Error, ErrorOutput, Job, blocking};
+use super::restic::{DUMP_FILE, Restic};
+use super::staging::{self, Staged};
+
+/// Interval at which the disk is measured during a download.
+const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(super) async fn run(
+    job: &Job<'_>,
+    order: &TransferOrder,
+    restore: &RestoreOrder,
+    name: &str,
+    phase: TransferPhase,
+) -> Result<(), Error> {
+    let is_load = !order.command.is_empty();
+    let staged = Staged::open(job, 0).await?;
+    if staged.mark().is_none() {
+        if !is_load {
+            staging::check_replaceable(job, order, name).await?;
+            job.machine.fetch_images(order).await?;
+        }
+        let restic = Restic::new(job.machine, &restore.environment);
+        job.note("opening the store");
+        let backup = choose(job, restic.backups(&restore.volume).await?, restore, is_load)?;
+        job.note(format!("downloading the backup {:.8}", backup.id));
+        download(job, &restic, &backup, &staged.dir).await?;
+        staged.set_complete(name, backup.id).await?;
+    }
+    job.set_progress(|progress| progress.snapshot = staged.mark().map(|mark| mark.snapshot).unwrap_or_default());
+    match phase {
+        TransferPhase::Copying if is_load => load(job, order, &staged.dir).await,
+        TransferPhase::Copying => staged.commit(job, order, name, HashMap::new()).await,
+        _ => Ok(()),
+    }
+}
+
+/// Returns the named backup, or the newest one. Those of other clusters count only if this one has made none.
+fn choose(job: &Job<'_>, mut backups: Vec<Backup>, restore: &RestoreOrder, is_load: bool) -> Result<Backup, Error> {
+    let RestoreOrder { volume, snapshot, .. } = restore;
+    let cluster = job.machine.identity.cluster_id().map(|id| id.to_string());
+    backups.retain(|backup| backup.id.starts_with(snapshot));
+    if backups.len() > 1 && !snapshot.is_empty() {
+        return Err(Error::permanent(format!("{} backups begin with {snapshot}; use more digits", backups.len())));
+    }
+    let fits = |backup: &Backup| (backup.method == DUMP_METHOD) == is_load;
+    backups.sort_by_key(|backup| (Some(&backup.cluster_id) == cluster.as_ref(), is_load && fits(backup)));
+    let missing = || {
+        format!("the store has no backup {snapshot} of {volume}; see `goatctl volume backups {volume}`")
+            .replace("  ", " ")
+    };
+    match backups.pop().ok_or_else(|| Error::permanent(missing()))? {
+        backup if fits(&backup) => Ok(backup),
+        backup if is_load => {
+            Err(Error::permanent(format!("the backup {:.8} has files, not a dump; omit --load", backup.id)))
+        }
+        backup => Err(Error::permanent(format!(
+            "the backup {:.8} is a dump; pass it to a running task with --load COMMAND, or choose another with --backup",
+            backup.id
+        ))),
+    }
+}
+
+async fn download(job: &Job<'_>, restic: &Restic<'_>, backup: &Backup, dir: &Path) -> Result<(), Error> {
+    let root = dir.with_extension("download");
+    let unfinished = root.clone();
+    let staged = dir.to_owned();
+    let tree = blocking(move || {
+        for earlier in [&unfinished, &staged].into_iter().filter(|earlier| earlier.exists()) {
+            std::fs::remove_dir_all(earlier)?;
+        }
+        std::fs::create_dir(&unfinished)?;
+        Ok(Tree::open(&unfinished)?)
+    });
+    let tree = tree.await?;
+    let damaged =
+        |error: Error| Error { text: format!("the backup {:.8} cannot be read: {}", backup.id, error.text), ..error };
+    let total_bytes = restic.size_of(&backup.id).await.map_err(damaged)?;
+    let keeps_holes = restic.keeps_holes().await?;
+    staging::check_space(&tree, if keeps_holes { 0 } else { total_bytes })?;
+    let free_bytes = tree.free_bytes()?;
+    let measure = async {
+        loop {
+            tokio::time::sleep(MEASURE_INTERVAL).await;
+            let done_bytes = free_bytes.saturating_sub(tree.free_bytes()?).min(total_bytes);
+            job.set_bytes(done_bytes, total_bytes);
+            staging::check_space(&tree, 0).or_else(|_| staging::check_space(&tree, total_bytes - done_bytes))?;
+        }
+    };
+    tokio::select! {
+        restored = restic.restore(&backup.id, &root, keeps_holes) => restored.map_err(damaged)?,
+        failed = measure => return failed,
+    }
+    job.set_bytes(total_bytes, total_bytes);
+    let files = if backup.method == DUMP_METHOD { root } else { root.join("_data") };
+    if !files.symlink_metadata().is_ok_and(|found| found.is_dir()) {
+        return Err(Error::permanent(format!("the backup {:.8} lacks the directory _data", backup.id)));
+    }
+    std::fs::rename(files, dir)?;
+    blocking(move || Ok(tree.sync()?)).await
+}
+
+/// Runs the command at most once: a second run would find what the first one has loaded.
+async fn load(job: &Job<'_>, order: &TransferOrder, dir: &Path) -> Result<(), Error> {
+    let started = dir.with_extension("started");
+    if started.exists() {
+        return Err(Error::permanent(
+            "the load command was interrupted, and may have loaded a part; check the data, then repeat it",
+        ));
+    }
+    let mut dump = tokio::fs::File::open(dir.join(DUMP_FILE)).await?;
+    let mut command = job.machine.start_command(order).await?;
+    tokio::fs::File::create(&started).await?.sync_all().await?;
+    job.note("loading the dump");
+    let mut errors = ErrorOutput::default();
+    let write = async {
+        tokio::io::copy(&mut dump, &mut command.input).await?;
+        command.input.shutdown().await
+    };
+    let read = command.output.try_for_each(|chunk| {
+        errors.add(if chunk.is_stderr { &chunk.data } else { &[] });
+        std::future::ready(Ok(()))
+    });
+    let (written, read) = tokio::join!(write, read);
+    read?;
+    errors.check_exit("load", command.control.exit_code().await?)?;
+    written.map_err(|error| Error::permanent(format!("the load command has not read the whole dump: {error}")))
+}

@@ -1,0 +1,170 @@
+//! Serves the files of a volume that moves. Only the node that the leader's order names gets them.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use goat_core::model::transfer::TransferPhase;
+use goat_proto::convert::WireEnum;
+use goat_proto::v1::transfer_order::Work;
+use goat_proto::v1::volume_source_server::{VolumeSource, VolumeSourceServer};
+use goat_proto::v1::{FilePart, FileParts, FileRange, ReadRequest, TreeEntries, VolumeSelection};
+use goat_tls::{Caller, Role};
+use goat_tree_copy::{Tree, Writers, scan, send_range};
+use prost::Message;
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::time::Instant;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming, async_trait};
+
+use super::job::{Error, Machine, Orders};
+
+/// The size at which a request, or a part of an answer, is sent.
+pub(super) const REQUEST_BYTES: usize = 32 << 10;
+const BATCH_BYTES: usize = 256 << 10;
+/// Maximum time without a message while unchanged blocks are read.
+const BATCH_INTERVAL: Duration = Duration::from_millis(500);
+/// Each stream has a thread.
+const MAX_STREAMS: usize = 16;
+const QUEUE: usize = 4;
+
+#[derive(Debug)]
+pub(super) struct Source {
+    orders: watch::Receiver<Option<Orders>>,
+    machine: Arc<OnceLock<Machine>>,
+    streams: Arc<Semaphore>,
+}
+
+pub(super) fn service(
+    orders: watch::Receiver<Option<Orders>>,
+    machine: Arc<OnceLock<Machine>>,
+) -> VolumeSourceServer<Source> {
+    let source = Source { orders, machine, streams: Arc::new(Semaphore::new(MAX_STREAMS)) };
+    VolumeSourceServer::new(source).max_decoding_message_size(4 * REQUEST_BYTES)
+}
+
+/// The receiver repeats all requests but those with this code.
+pub(super) const PERMANENT: tonic::Code = tonic::Code::FailedPrecondition;
+
+fn status(error: impl Into<Error>) -> Status {
+    let Error { text, is_permanent } = error.into();
+    Status::new(if is_permanent { PERMANENT } else { tonic::Code::Unavailable }, text)
+}
+
+/// Sends messages from a thread.
+struct Batches<M> {
+    sender: mpsc::Sender<Result<M, Status>>,
+    message: M,
+    bytes: usize,
+    sent_at: Instant,
+}
+
+impl<M: Default> Batches<M> {
+    fn add(&mut self, bytes: usize, add: impl FnOnce(&mut M)) -> io::Result<()> {
+        add(&mut self.message);
+        self.bytes += bytes;
+        if self.bytes >= BATCH_BYTES || self.sent_at.elapsed() >= BATCH_INTERVAL { self.flush() } else { Ok(()) }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.bytes = 0;
+        self.sent_at = Instant::now();
+        self.sender
+            .blocking_send(Ok(std::mem::take(&mut self.message)))
+            .map_err(|_| io::Error::other("the receiver is gone"))
+    }
+}
+
+impl Source {
+    /// Returns the files and the labels of a volume, if the caller may have them now.
+    async fn open(
+        &self,
+        caller: Option<Caller>,
+        selection: &VolumeSelection,
+    ) -> Result<(Tree, HashMap<String, String>), Status> {
+        let order = selection.transfer_id.parse().ok().and_then(|id| self.orders.borrow().as_ref()?.get(&id).cloned());
+        let is_receiver = |id: &str| {
+            caller.is_some_and(|it| {
+                it.is_plaintext || it.subject.is_some_and(|it| it.role == Role::Worker && it.id == id)
+            })
+        };
+        let order = order.filter(|order| {
+            matches!(&order.work, Some(Work::Send(send)) if is_receiver(&send.receiver_id))
+                && order.volumes.contains(&selection.volume)
+                && (!selection.is_final || order.phase == TransferPhase::Copying.wire_name())
+        });
+        let machine =
+            order.and(self.machine.get()).ok_or_else(|| Status::unavailable("it has no such order from the leader"))?;
+        let name = &selection.volume;
+        let (volume, dir) = machine.volume(name).await.map_err(status)?;
+        machine.check_no_foreign_writer(name).await.map_err(status)?;
+        if selection.is_final {
+            machine.check_unwritten(name).await.map_err(status)?;
+        }
+        Ok((Tree::open(&dir).map_err(status)?, volume.labels))
+    }
+
+    /// Returns the messages that `work` adds in a thread of its own, the first one beginning as `first`.
+    fn in_thread<M: Default + Send + 'static>(
+        &self,
+        first: M,
+        work: impl FnOnce(&mut Batches<M>) -> io::Result<()> + Send + 'static,
+    ) -> Result<BoxStream<'static, Result<M, Status>>, Status> {
+        let permit = self.streams.clone().try_acquire_owned();
+        let permit = permit.map_err(|_| Status::unavailable(format!("{MAX_STREAMS} other volumes are being read")))?;
+        let (sender, messages) = mpsc::channel(QUEUE);
+        tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            let mut batches = Batches { sender, message: first, bytes: 0, sent_at: Instant::now() };
+            if let Err(error) = work(&mut batches).and_then(|()| batches.flush()) {
+                // It may be gone.
+                let _ = batches.sender.blocking_send(Err(status(error)));
+            }
+        });
+        Ok(ReceiverStream::new(messages).boxed())
+    }
+}
+
+#[async_trait]
+impl VolumeSource for Source {
+    type ScanStream = BoxStream<'static, Result<TreeEntries, Status>>;
+    type ReadStream = BoxStream<'static, Result<FileParts, Status>>;
+
+    async fn scan(&self, request: Request<VolumeSelection>) -> Result<Response<Self::ScanStream>, Status> {
+        let (tree, labels) = self.open(request.extensions().get().cloned(), request.get_ref()).await?;
+        let writers = if request.get_ref().is_final { Writers::Stopped } else { Writers::Running };
+        let entries = self.in_thread(TreeEntries { entries: Vec::new(), labels }, move |batches| {
+            scan(&tree, writers, |entry| batches.add(entry.encoded_len(), |message| message.entries.push(entry)))
+        });
+        entries.map(Response::new)
+    }
+
+    async fn read(&self, request: Request<Streaming<ReadRequest>>) -> Result<Response<Self::ReadStream>, Status> {
+        let caller = request.extensions().get().cloned();
+        let mut requests = request.into_inner();
+        let first = requests.message().await?.unwrap_or_default();
+        let (tree, _) = self.open(caller, &first.selection.unwrap_or_default()).await?;
+        let runtime = tokio::runtime::Handle::current();
+        let parts = self.in_thread(FileParts::default(), move |batches| {
+            let mut ranges: Vec<FileRange> = first.ranges;
+            loop {
+                for range in &ranges {
+                    send_range(&tree, range, |part| {
+                        let part = FilePart { part };
+                        batches.add(part.encoded_len(), |message| {
+                            message.parts.extend(part.part.is_some().then_some(part))
+                        })
+                    })?;
+                }
+                match runtime.block_on(requests.message()).map_err(io::Error::other)? {
+                    Some(request) => ranges = request.ranges,
+                    None => return Ok(()),
+                }
+            }
+        });
+        parts.map(Response::new)
+    }
+}
