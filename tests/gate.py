@@ -123,6 +123,7 @@ def other_jobs(built: Path) -> list[Job]:
         Job("figures", Group.COMPUTE, ["docs/generator/figures.py", "--check"]),
         Job("routes/protocols", Group.PROCESSES, ["tests/routes/protocols.py", str(built)]),
         Job("routes/certificates", Group.PROCESSES, ["tests/routes/certificates.py", str(built)]),
+        Job("volumes/features", Group.DOCKER, ["tests/volumes/features.py", str(built)]),
         Job("manual", Group.DOCKER, ["tests/manual.py", str(built)]),
     ]
 

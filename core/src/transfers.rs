@@ -174,12 +174,14 @@ pub fn plan_move(state: &State, id: TransferId, request: &MoveRequest) -> Result
     Err(first_problem.unwrap_or_else(|| format!("no other node can take the volume {first}")))
 }
 
-/// Returns the node for a restore without a target: the volume's own if that is ready, otherwise one on which its tasks fit.
+/// Returns the node for a restore without a target: the volume's own if that is ready, otherwise one on which its tasks fit,
+/// if possible without an earlier copy.
 pub fn restore_target(state: &State, name: &str) -> Result<NodeId, String> {
     let volumes = [name.to_owned()];
     let mut nodes: Vec<&Node> = state.nodes().filter(|node| node.state == NodeState::Ready).collect();
     let is_own = |node: &Node| state.volumes().nodes_with(name).any(|own| own == node.id);
-    nodes.sort_by_key(|node| (!is_own(node), std::cmp::Reverse(node.inventory.disk_free_bytes)));
+    let has_copy = |node: &Node| state.volumes().get(name, node.id).is_some();
+    nodes.sort_by_key(|node| (!is_own(node), has_copy(node), std::cmp::Reverse(node.inventory.disk_free_bytes)));
     let mut results =
         nodes.iter().take(MAX_TRIED_TARGETS).map(|node| check_restore(state, &volumes, node).map(|()| node.id));
     let first = results.next().unwrap_or_else(|| Err("no node is ready".into()));

@@ -129,7 +129,7 @@ impl State {
             Some(row) if from == to => refuse(format!("the volume {name} is on {} already", row.node_name)),
             Some(Volume { node_name, .. }) if !overwrites => refuse(format!(
                 "{node_name} has an earlier copy of {name}; delete it with `goatctl volume rm {name} --node {node_name}`, or \
-                 replace it with --force"
+                 replace it with `goatctl volume move {name} --to {node_name} --force`"
             )),
             _ => Ok(()),
         }

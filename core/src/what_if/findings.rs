@@ -229,12 +229,7 @@ pub(super) fn caveats(state: &State) -> Vec<Finding> {
             "no memory is reserved for {}: the other machines may have less room than this answer assumes",
             list(&names)
         );
-        Finding::new(
-            FindingKind::Reservations,
-            *first,
-            text,
-            format!("goatctl service update {first} --reserve-memory SIZE"),
-        )
+        Finding::new(FindingKind::Reservations, *first, text, format!("goatctl service update {first} --memory SIZE"))
     });
     Vec::from_iter(finding)
 }

@@ -1,4 +1,4 @@
-//! A cluster without time or a network: the real state and planner, and workers that do at once what they are told.
+//! A cluster without time or a network: the real state and planner, and workers that follow their assignments at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -199,7 +199,9 @@ impl Model {
             .into_iter()
             .find(|data| data.source.starts_with('/') && !is_on_server(&data.source))?;
         let text = format!("its data in {:?} is on {}, unless a server has that path", path.source, path.node_name);
-        Some(Obstacle { reason: FailureReason::VolumeMissing, has_remedy: false, text })
+        let record = volume::path_record(&path.source, &spec.name);
+        let has_remedy = ready().any(|node| state.volumes().get(&record, node.id).is_some());
+        Some(Obstacle { reason: FailureReason::VolumeMissing, has_remedy, text })
     }
 
     /// Returns the policy that a task's worker follows.

@@ -11,6 +11,7 @@ mod job_samples;
 mod later_samples;
 mod route_samples;
 mod samples;
+mod transfer_samples;
 
 use std::fmt::Write as _;
 
@@ -149,6 +150,8 @@ fn actual() -> String {
     section(&mut out, "row of a pushed image", later_samples::image_rows(), row);
     section(&mut out, "commands for certificates", route_samples::actions(), command);
     section(&mut out, "rows of routes and certificates", route_samples::rows(), row);
+    section(&mut out, "commands for transfers and notices", transfer_samples::actions(), command);
+    section(&mut out, "rows of transfers and notices", transfer_samples::rows(), row);
     out
 }
 

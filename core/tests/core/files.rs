@@ -12,7 +12,7 @@ use crate::support::Leader;
 
 const WEB: ServiceId = ServiceId::from_bits(1);
 
-fn create(name: &str, size_bytes: u64) -> Action {
+pub fn create(name: &str, size_bytes: u64) -> Action {
     let sealed = Secret::new("sealed".into());
     let labels = Default::default();
     let file = StoredFile {

@@ -10,7 +10,7 @@ use crate::support::{Leader, roomy, spec};
 
 const DB: ServiceId = ServiceId::from_bits(1);
 
-fn mounting(source: &str, replicas: u32) -> ServiceSpec {
+pub fn mounting(source: &str, replicas: u32) -> ServiceSpec {
     ServiceSpec {
         mounts: vec![Mount { source: source.into(), target: "/data".into(), ..Mount::default() }],
         ..spec("db", replicas)

@@ -184,7 +184,7 @@ pub(super) async fn summary(client: &Client, tasks: u32) -> Option<String> {
     })
 }
 
-/// What a change would do.
+/// The predicted effect of a change.
 #[derive(Debug, Default)]
 pub(super) struct Preview(Option<WhatIfReply>);
 

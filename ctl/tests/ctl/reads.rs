@@ -44,7 +44,7 @@ async fn json_lists_have_exactly_the_documented_fields() {
         assert_eq!(fields(&rows[0]), names.split_whitespace().collect(), "{line}");
     }
     let status = goatctl(&manager.address, "status -o json").await.json();
-    let names = "cluster_id leader term managers nodes services tasks version format warnings";
+    let names = "cluster_id leader term managers nodes services tasks version format warnings what_if";
     assert_eq!(fields(&status), names.split(' ').collect());
 }
 

@@ -160,7 +160,8 @@ async fn every_role_may_call_what_it_needs_and_nothing_else() {
                 Some("Identity") if method.contains("/Join") => true,
                 Some("Identity") if method.ends_with("/Renew") => role != "nobody",
                 Some(
-                    "Identity" | "Control" | "Files" | "Networks" | "Exec" | "Docker" | "Images" | "Routes" | "Stacks",
+                    "Identity" | "Control" | "Files" | "Networks" | "Exec" | "Docker" | "Images" | "Routes" | "Stacks"
+                    | "Transfers" | "Outlook",
                 ) => role == "manager" || role == "client",
                 other => panic!("a service that is not in this test: {other:?}"),
             };

@@ -11,12 +11,15 @@ use super::plot::Chart;
 use super::write_load::WriteLoad;
 use super::{Baseline, Bound, Figure, Scale, failover, ms};
 use crate::cli::supervisor::SupervisedCluster;
+use crate::cluster::launch;
 use crate::hollow::{self, Churn, HollowWorkers};
 use crate::{Client, Error, Recorder};
 
 const PART: &str = "scale";
 const PER_SERVICE: u32 = 1_000;
 const FAILOVERS: usize = 3;
+/// The time of `what-if` grows with the product of workers and tasks.
+const MAX_WHAT_IF_WORKERS: u32 = 500;
 const WRITERS: usize = 6;
 const WRITES_PER_S: f64 = 60.0;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -68,6 +71,9 @@ pub(super) async fn run(
     run.rest().await?;
     run.add("elections without a failure", (client.status().await?.term - term) as f64, "", Bound::AtMost(0.0));
     run.list_tasks().await?;
+    if scale.workers <= MAX_WHAT_IF_WORKERS {
+        run.what_if().await?;
+    }
     run.kill_leaders().await?;
     run.add("leases lost", run.hollow.lost_leases() as f64, "", Bound::AtMost(0.0));
     run.add("tasks started again", run.hollow.started_tasks() as f64 - f64::from(scale.tasks), "", Bound::AtMost(0.0));
@@ -207,6 +213,16 @@ impl Run<'_> {
         let listed = recorder.first_write_after(Instant::now(), TIMEOUT).await?;
         self.client.tasks(false).await?;
         self.add("all tasks listed: longest write gap", ms(recorder.longest_gap(listed)), "ms", Bound::None);
+        super::finish(recorder).await
+    }
+
+    async fn what_if(&mut self) -> Result<(), Error> {
+        let recorder = Recorder::start(self.client, WRITERS, WRITES_PER_S);
+        let began = recorder.first_write_after(Instant::now(), TIMEOUT).await?;
+        launch::goatctl(self.supervised.cluster.layout(), &["what-if"]).await?;
+        let limit_s = if self.scale.workers <= MAX_WHAT_IF_WORKERS / 10 { 1.0 } else { 60.0 };
+        self.add("what-if, each machine in turn", began.elapsed().as_secs_f64(), "s", Bound::AtMost(limit_s));
+        self.add("what-if: longest write gap", ms(recorder.longest_gap(began)), "ms", Bound::AtMost(100.0));
         super::finish(recorder).await
     }
 

@@ -1,10 +1,13 @@
 //! Runs many seeds in parallel, prints the progress, and reports what the runs exercised.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use goat_simulator::coverage::Coverage;
+use goat_simulator::predictions;
 use goat_simulator::script::{Bug, Script};
 use goat_simulator::world::{RunResult, World};
 
@@ -120,4 +123,23 @@ pub(crate) fn find_bugs(bugs: &[Bug], from: u64, runs: u64) -> anyhow::Result<bo
         }
     }
     Ok(are_all_detected)
+}
+
+/// Returns `true` if each service had its predicted outcome.
+pub(crate) fn compare_predictions(seeds: Range<u64>, is_traced: bool) -> bool {
+    let mut outcomes: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut uncertain = 0;
+    let mut wrong = 0;
+    for seed in seeds.clone() {
+        let comparison = predictions::compare(seed, is_traced);
+        comparison.errors.iter().for_each(|error| println!("seed {seed} FAILED: {error}"));
+        comparison.outcomes.into_iter().for_each(|(name, count)| *outcomes.entry(name).or_default() += count);
+        uncertain += u64::from(comparison.milder > 0);
+        wrong += u64::from(!comparison.errors.is_empty());
+    }
+    println!("{} clusters, whose services {outcomes:?}", seeds.count());
+    println!(
+        "{wrong} with a wrong prediction, {uncertain} with a milder outcome than one that was marked as uncertain"
+    );
+    wrong == 0
 }

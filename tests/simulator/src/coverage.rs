@@ -73,6 +73,7 @@ pub const EXPECTED: &[&str] = &[
     "tasks refused for missing data",
     "tasks started with data",
     "volumes deleted by hand",
+    "volumes moved",
     "volumes reported",
     "updates past their deadline",
     "tasks stopped by the agent at lease end",

@@ -9,6 +9,7 @@ pub(crate) mod peer_discovery;
 pub(crate) mod planner;
 pub(crate) mod sessions;
 mod task_data;
+mod transfers;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;

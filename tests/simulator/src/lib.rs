@@ -12,6 +12,7 @@ pub mod coverage;
 pub mod faults;
 pub mod invariants;
 mod leader;
+pub mod predictions;
 pub mod random;
 pub mod script;
 pub mod shrink;

@@ -59,6 +59,9 @@ struct Options {
     /// Plant a bug in the simulation and report how many seeds it takes to detect it: a name, or `all`
     #[arg(long, value_parser = parse_bugs)]
     bug: Option<Bugs>,
+    /// Compare the predictions of `what-if` with losses of machines, in one cluster for each seed
+    #[arg(long, conflicts_with_all = ["years", "script", "print", "bug"])]
+    what_if: bool,
 }
 
 /// An alias, because clap would otherwise parse each value as a single bug.
@@ -92,6 +95,10 @@ fn run(options: &Options) -> anyhow::Result<bool> {
     }
     if let Some(bugs) = &options.bug {
         return campaign::find_bugs(bugs, options.from, options.runs);
+    }
+    if options.what_if {
+        let seeds = options.seed.map_or(options.from..options.from + options.runs, |seed| seed..seed + 1);
+        return Ok(campaign::compare_predictions(seeds, options.trace));
     }
     match options.seed {
         Some(seed) if options.print => {

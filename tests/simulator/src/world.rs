@@ -124,6 +124,8 @@ pub struct World {
     pub(crate) now_ms: u64,
     queue: Queue,
     pub(crate) is_healed: bool,
+    /// Whether users follow the remedy of a task that lacks its data, and restore it.
+    pub(crate) restores_data: bool,
     pub(crate) policy: LeasePolicy,
     last_event_ms: u64,
     same_time_events: u64,
@@ -163,6 +165,7 @@ impl World {
             now_ms: 0,
             queue: Queue::default(),
             is_healed: false,
+            restores_data: false,
             policy,
             last_event_ms: 0,
             same_time_events: 0,
@@ -211,6 +214,19 @@ impl World {
             simulated_ms: self.now_ms,
             hash: self.checker.committed_state.hash(),
             coverage: self.coverage,
+        }
+    }
+
+    /// Handles all events up to a time.
+    pub(crate) fn run_until(&mut self, until_ms: u64) {
+        // Without a further event, the clock would pass that time.
+        self.schedule_at(until_ms, Event::Commit);
+        while self.now_ms < until_ms
+            && let Some((at_ms, event)) = self.queue.next(&self.script)
+        {
+            self.now_ms = at_ms;
+            self.reseed();
+            self.handle_event(event);
         }
     }
 

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use goat_simulator::coverage::Coverage;
+use goat_simulator::predictions;
 use goat_simulator::script::{Bug, Parameters, Script};
 use goat_simulator::shrink::shrink;
 use goat_simulator::world::{RunResult, World};
@@ -23,6 +24,13 @@ fn no_invariant_is_violated_and_the_cluster_recovers() {
         coverage.merge(&result.coverage);
     }
     assert_eq!(coverage.missing(), [""; 0], "never exercised:\n{coverage}");
+}
+
+#[test]
+fn services_run_shrink_and_stop_as_what_if_predicts() {
+    for seed in 1..=300 {
+        assert_eq!(predictions::compare(seed, false).errors, [""; 0], "goat-simulator --what-if --seed {seed}");
+    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What the kinds of transfers share: the machine, errors, and the report of a phase.
+//! The parts that all kinds of transfers share: the machine, errors, and the report of a phase.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};

@@ -32,7 +32,7 @@ const QUEUE: usize = 8;
 
 type Client = VolumeSourceClient<Channel>;
 
-/// What is known of the files in the staging volume, by the numbers of the volumes.
+/// The known content of the files in the staging volume, by the numbers of the volumes.
 #[derive(Debug, Default)]
 pub(super) struct VolumeReceiver {
     receivers: BTreeMap<usize, Receiver>,

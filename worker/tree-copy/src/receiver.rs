@@ -13,7 +13,7 @@ use rustix::fs::{
 
 use crate::blocks::{BLOCK_BYTES, BlockReader, Hashes, digest, pack};
 use crate::scan::{Writers, attribute_names, kind, scan};
-use crate::tree::{Place, Tree, at, path_below};
+use crate::tree::{Location, Tree, at, path_below};
 
 /// Known blocks in one range. They take 24 KiB of a request.
 const BLOCKS_PER_RANGE: usize = 1_024;
@@ -105,7 +105,7 @@ impl Receiver {
         let mut own = self.own_entries()?;
         let outdated = own.values().rev().filter(|own| wanted.get(&own.path[..]).is_none_or(|it| !can_stay(own, it)));
         for entry in outdated.cloned().collect::<Vec<_>>() {
-            let Place { dir, name } = self.tree.place(&entry.path)?;
+            let Location { dir, name } = self.tree.locate(&entry.path)?;
             let flags = if kind(&entry) == FileType::Directory { AtFlags::REMOVEDIR } else { AtFlags::empty() };
             at(&entry.path, fs::unlinkat(dir, name, flags).map_err(Into::into))?;
             own.remove(&entry.path[..]);
@@ -137,9 +137,9 @@ impl Receiver {
 
     /// Creates an entry that only its owner can use, until it gets its metadata.
     fn create(&mut self, entry: &TreeEntry) -> io::Result<()> {
-        let Place { dir, name } = self.tree.place(&entry.path)?;
+        let Location { dir, name } = self.tree.locate(&entry.path)?;
         if !entry.same_as.is_empty() {
-            let first = self.tree.place(&entry.same_as)?;
+            let first = self.tree.locate(&entry.same_as)?;
             return Ok(fs::linkat(first.dir, first.name, dir, name, AtFlags::empty())?);
         }
         if has_content(entry) {
@@ -288,7 +288,7 @@ impl Pass<'_> {
 
 /// A new owner clears capabilities and set-id bits, and an access list changes the mode, so the order matters.
 fn set_metadata(tree: &Tree, entry: &TreeEntry) -> io::Result<()> {
-    let Place { dir, name } = tree.place(&entry.path)?;
+    let Location { dir, name } = tree.locate(&entry.path)?;
     if [entry.user_id, entry.group_id].contains(&u32::MAX) {
         return Err(invalid("its owner is not valid"));
     }

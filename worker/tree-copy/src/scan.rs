@@ -55,7 +55,7 @@ pub fn scan(tree: &Tree, writers: Writers, mut visit: impl FnMut(TreeEntry) -> i
         }
     };
     let mut scanner = Scanner { stable_before_s, linked: HashMap::new(), buffer: vec![0; MAX_ATTRIBUTE_BYTES] };
-    let root = tree.place(b"")?;
+    let root = tree.locate(b"")?;
     visit(at(b"", scanner.entry(&root.dir, root.name, b""))?)?;
     let is_skipped = |error: &io::Error| writers == Writers::Running && is_gone(error);
     let mut dirs = vec![Vec::new()];
@@ -137,7 +137,7 @@ impl Scanner {
 
 /// Returns the names of an entry's extended attributes, sorted.
 pub(crate) fn attribute_names(path: &Path) -> io::Result<Vec<Vec<u8>>> {
-    let bytes = match fs::llistxattr(path, &mut [0_u8; 0][..]) {
+    let bytes = match fs::llistxattr_query(path) {
         Ok(0) | Err(Errno::NOTSUP) => return Ok(Vec::new()),
         bytes => bytes?,
     };

@@ -17,7 +17,7 @@ pub struct Tree {
 }
 
 /// An entry by its open directory and its name.
-pub(crate) struct Place<'a> {
+pub(crate) struct Location<'a> {
     pub dir: OwnedFd,
     pub name: &'a OsStr,
 }
@@ -59,7 +59,7 @@ impl Tree {
         Ok(fs::open(format!("/proc/self/fd/{}", entry.as_raw_fd()), access | OFlags::CLOEXEC, Mode::empty())?.into())
     }
 
-    pub(crate) fn place<'a>(&self, path: &'a [u8]) -> io::Result<Place<'a>> {
+    pub(crate) fn locate<'a>(&self, path: &'a [u8]) -> io::Result<Location<'a>> {
         let (dir, name) = match path.iter().rposition(|byte| *byte == b'/') {
             Some(slash) => (&path[..slash], &path[slash + 1..]),
             None => (&path[..0], path),
@@ -68,7 +68,7 @@ impl Tree {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "is not the path of an entry"));
         }
         let name = OsStr::from_bytes(if path.is_empty() { b"." } else { name });
-        Ok(Place { dir: self.open_entry(dir, OFlags::DIRECTORY | OFlags::PATH)?, name })
+        Ok(Location { dir: self.open_entry(dir, OFlags::DIRECTORY | OFlags::PATH)?, name })
     }
 
     /// Writes everything on the tree's file system to its disk.

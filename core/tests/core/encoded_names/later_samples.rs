@@ -24,6 +24,8 @@ pub fn actions() -> Vec<Action> {
             }],
         },
         Action::RestartTask { id: TaskId::from_bits(1) },
+        crate::transfers::backups::hourly(goat_core::model::backup::BackupMethod::Pause),
+        Action::ChangeWebhook(goat_core::model::notice::WebhookChange::Test),
         Action::RemoveVolume { name: "data".into(), node: NodeId::from_bits(1) },
         Action::UpdateFreeDisk { node: NodeId::from_bits(1), bytes: 2 },
         Action::ConfirmLeases {

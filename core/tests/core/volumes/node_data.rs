@@ -247,7 +247,7 @@ fn a_drain_and_a_removal_name_the_data_at_stake() {
     assert_eq!(
         at_stake("pg"),
         [
-            ["", "db cannot move: its volume pg is on N, so it waits for this node"],
+            ["", "db cannot move: its volume pg is on N, so it waits for this node; --move-volumes takes it along"],
             ["node N has the data of the volume pg (service db)", ""]
         ]
     );

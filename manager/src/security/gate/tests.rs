@@ -13,7 +13,7 @@ fn methods() -> BTreeSet<String> {
     let set = prost_types::FileDescriptorSet::decode(goat_proto::DESCRIPTORS).expect("the descriptors are valid");
     let mut methods = BTreeSet::new();
     for file in set.file {
-        for service in file.service.iter().filter(|service| service.name() != "ImageStore") {
+        for service in file.service.iter().filter(|service| !["ImageStore", "VolumeSource"].contains(&service.name())) {
             let path = |method: &prost_types::MethodDescriptorProto| {
                 format!("/{}.{}/{}", file.package(), service.name(), method.name())
             };

@@ -167,6 +167,7 @@ fn valid_element(message: &str) -> Vec<u8> {
         "Device" => {
             Device { source: "/dev/a".into(), target: "/dev/a".into(), permissions: "r".into() }.encode_to_vec()
         }
+        "TransferReport" => [delimited(1, task.as_bytes()), delimited(2, b"copying")].concat(),
         "FoundVolume" => delimited(1, b"data"),
         "Route" => goat_proto::v1::Route { host: "a.example".into(), port: 80, ..Default::default() }.encode_to_vec(),
         "NetworkAttachment" => delimited(1, b"host"),

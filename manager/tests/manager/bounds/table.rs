@@ -1,6 +1,7 @@
 //! The bound of each field of variable size.
 
 use goat_core::model::certificate::{MAX_ACME_TEXT_BYTES, MAX_CHAIN_BYTES};
+use goat_core::model::transfer::MAX_TRANSFER_TEXT_BYTES;
 use goat_core::model::validate::MAX_SPEC_BYTES;
 use goat_core::model::validate::node::{
     MAX_ADDRESS_BYTES, MAX_CONDITION_BYTES, MAX_DRIVERS, MAX_IMAGE_REFERENCE_BYTES, MAX_IMAGES, MAX_LABELS,
@@ -15,10 +16,12 @@ use goat_manager::api::images::MAX_IMAGE_REQUEST_BYTES;
 use goat_manager::api::networks::MAX_NETWORK_REQUEST_BYTES;
 use goat_manager::api::registries::MAX_LOGIN_BYTES;
 use goat_manager::api::routes::MAX_ROUTE_REQUEST_BYTES;
+use goat_manager::api::transfers::MAX_TRANSFER_REQUEST_BYTES;
 use goat_manager::api::{MAX_REFERENCE_BYTES, MAX_REQUEST_BYTES};
 use goat_manager::docker_api::tunnel::MAX_TUNNEL_MESSAGE_BYTES;
 use goat_manager::leader::dispatcher::limits::{
     MAX_HELLO_TASKS, MAX_IMAGE_ANSWER_BYTES, MAX_NAME_BYTES, MAX_PROXY_PROBLEM_BYTES, MAX_REPORTS, MAX_STANCE_BYTES,
+    MAX_TRANSFER_REPORTS,
 };
 use goat_manager::leader::dispatcher::{MAX_CONTAINERS, MAX_ORPHANS_REQUEST_BYTES};
 use goat_manager::server::{MAX_JOIN_BYTES, MAX_PING_BYTES};
@@ -31,6 +34,8 @@ const MAX_NAME_CHARS: usize = 63;
 const ID_BYTES: usize = 12;
 /// Longer than any word of core's vocabularies.
 const WORD_BYTES: usize = 32;
+/// The limit of an agent's `VolumeSource`.
+const MAX_COPY_REQUEST_BYTES: usize = 128 << 10;
 
 /// The bounds by `Message.field`. Numbers and booleans are bounded by their types; enumerations are checked separately.
 pub const BOUNDS: &[(&str, Bound)] = &[
@@ -289,4 +294,49 @@ pub const BOUNDS: &[(&str, Bound)] = &[
     ("ServiceSpec.after", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("ServiceSpec.near_volumes", Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("FindCallerRequest.addresses", Bound::ManagersOnly),
+    ("BackUpVolumeRequest.request_id", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("BackUpVolumeRequest.volume", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("BackupSettings.dump_command", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("BackupSettings.dump_service", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("BackupSettings.method", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("BackupSettings.schedule", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("BackupSettings.stack", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("BackupSettings.time_zone", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("BackupStore.credentials_secret", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("BackupStore.password_secret", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("BackupStore.repository", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("CancelTransferRequest.id", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("CancelTransferRequest.request_id", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("FileRange.known", Bound::MessageSize(MAX_COPY_REQUEST_BYTES)),
+    ("FileRange.path", Bound::MessageSize(MAX_COPY_REQUEST_BYTES)),
+    ("ListBackupSettingsRequest.page", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("ListTransfersRequest.id", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("MoveVolumesRequest.node", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("MoveVolumesRequest.request_id", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("MoveVolumesRequest.volumes", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("ReadRequest.ranges", Bound::MessageSize(MAX_COPY_REQUEST_BYTES)),
+    ("RestoreVolumeRequest.load_command", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("RestoreVolumeRequest.load_service", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("RestoreVolumeRequest.new_volume", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("RestoreVolumeRequest.node", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("RestoreVolumeRequest.request_id", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("RestoreVolumeRequest.snapshot", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("RestoreVolumeRequest.volume", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("SetBackupsRequest.request_id", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("SetBackupsRequest.volume", Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("TransferProgress.note", Bound::Truncated(MAX_TRANSFER_TEXT_BYTES)),
+    ("TransferProgress.snapshot", Bound::Truncated(MAX_TRANSFER_TEXT_BYTES)),
+    ("TransferReport.error", Bound::Truncated(MAX_TRANSFER_TEXT_BYTES)),
+    ("TransferReport.id", Bound::MaxBytes(ID_BYTES)),
+    ("TransferReport.phase", Bound::MaxBytes(WORD_BYTES)),
+    ("TransferReports.reports", Bound::MaxCount(MAX_TRANSFER_REPORTS)),
+    ("VolumeSelection.transfer_id", Bound::MessageSize(MAX_COPY_REQUEST_BYTES)),
+    ("VolumeSelection.volume", Bound::MessageSize(MAX_COPY_REQUEST_BYTES)),
+    ("WebhookRequest.authorities", Bound::MessageSize(MAX_REQUEST_BYTES)),
+    ("WebhookRequest.request_id", Bound::MessageSize(MAX_REQUEST_BYTES)),
+    ("WebhookRequest.url", Bound::MessageSize(MAX_REQUEST_BYTES)),
+    ("WhatIfRequest.drained_node", Bound::MessageSize(MAX_REQUEST_BYTES)),
+    ("WhatIfRequest.label", Bound::MessageSize(MAX_REQUEST_BYTES)),
+    ("WhatIfRequest.machines", Bound::MessageSize(MAX_REQUEST_BYTES)),
+    ("WhatIfRequest.removed_manager", Bound::MessageSize(MAX_REQUEST_BYTES)),
 ];

@@ -95,6 +95,12 @@ pub enum UserRequest {
         manager: usize,
         role: ManagerRole,
     },
+    /// Moves a volume of the cluster, which `choice` selects.
+    MoveVolume {
+        choice: usize,
+        worker: usize,
+    },
+    CancelMove,
     ChangeSecret(super::SecretRequest),
     /// Sets all services back to the last snapshot. If it is exact, services that the snapshot lacks are removed.
     Restore {

@@ -26,7 +26,7 @@ pub enum MountKind {
 
 impl MountKind {
     /// Named volumes and paths have more rules than the others, and are chosen more often.
-    const CHOICES: [Self; 14] = [
+    pub(crate) const CHOICES: [Self; 14] = [
         Self::Named,
         Self::Named,
         Self::Named,
@@ -85,7 +85,7 @@ pub enum DataFault {
     Reinstall,
 }
 
-/// Gives most new services a mount, and adds faults of their data.
+/// Gives most new services a mount, and adds faults and moves of their data.
 pub(super) fn add_volumes(parameters: &Parameters, actions: &mut Vec<ScheduledAction>) {
     let mut random = Random::new(parameters.seed, 20);
     if !random.once_in(2) {
@@ -114,6 +114,15 @@ pub(super) fn add_volumes(parameters: &Parameters, actions: &mut Vec<ScheduledAc
             added.push((at_ms, FaultAction::CrashMachine(worker)));
             added.push((at_ms + 1, FaultAction::Data { worker, fault }));
             added.push((at_ms + random.between(100, 20_000), FaultAction::StartMachine(worker)));
+        }
+    }
+    for _ in 0..random.below(24) {
+        let at_ms = random.between(3_000, parameters.heal_at_ms);
+        let worker = random.below(parameters.workers as u64) as usize;
+        let request = UserRequest::MoveVolume { choice: random.below(16) as usize, worker };
+        added.push((at_ms, FaultAction::Ask { via: 0, request }));
+        if random.once_in(5) {
+            added.push((at_ms + random.below(3_000), FaultAction::Ask { via: 0, request: UserRequest::CancelMove }));
         }
     }
     for (at_ms, action) in added {

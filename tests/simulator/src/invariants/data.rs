@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 
 use goat_core::codec::SAFETY_FORMAT;
-use goat_core::model::{Mode, Mount, NodeId, Task, TaskId, TaskState, Version, volume};
+use goat_core::model::transfer::{Transfer, TransferChange, TransferPhase};
+use goat_core::model::{Mode, Mount, NodeId, Task, TaskId, TaskState, TransferId, Version, volume};
 use goat_core::state::change::ChangeSet;
 use goat_core::state::command::{Action, Outcome};
 use goat_core::state::{State, volumes_of};
@@ -20,6 +21,12 @@ pub(crate) struct DataHistory {
     written: BTreeMap<String, BTreeMap<NodeId, Version>>,
     /// The replicated clock at the upgrade. Older services may leave their paths behind.
     upgraded_at_ms: Option<u64>,
+    /// For each volume, its last move that has copied it, and the machine whose copy must not be written since.
+    copied: BTreeMap<String, (TransferId, usize)>,
+}
+
+pub(crate) fn record_copy(world: &mut World, row: &Transfer, source: usize) {
+    world.checker.data.copied.extend(row.volumes.iter().map(|name| (name.clone(), (row.id, source))));
 }
 
 /// Records the data that a committed command shows or gives up.
@@ -45,9 +52,16 @@ pub(super) fn observe(world: &mut World, action: &Action, outcome: &Outcome, cha
             };
             found.iter().filter(|found| is_of_service(&found.name)).for_each(|found| add(found.name.clone(), *node));
         }
-        Action::RemoveVolume { name, .. } => drop(history.written.remove(name)),
+        Action::RemoveVolume { name, .. } => {
+            history.written.remove(name);
+            history.copied.remove(name);
+        }
+        Action::ChangeTransfers(TransferChange::Complete { phase: TransferPhase::Copying, .. }) => {
+            world.coverage.count("volumes moved");
+        }
         _ => {}
     }
+    history.copied.retain(|_, (id, _)| state.transfer(*id).is_none_or(|row| row.phase != TransferPhase::Failed));
 }
 
 /// Checks a task that is about to start with these mounts.
@@ -60,6 +74,11 @@ pub(crate) fn check_start(world: &mut World, worker: usize, id: TaskId, data: &T
     let mut absent = data.stored.iter().filter(|name| !machine.disk.contents.contains_key(*name));
     if let Some(name) = absent.find(|name| world.checker.data.is_expected(state, task, name)) {
         return world.fail(format!("{} starts on w{worker} as {id} without the data of {name}", data.service));
+    }
+    let is_left = |name: &&String| world.checker.data.copied.get(*name).is_some_and(|(_, source)| *source == worker);
+    if let Some(name) = data.stored.iter().find(is_left) {
+        return world
+            .fail(format!("{} starts on w{worker} as {id} with the copy of {name} that has moved", data.service));
     }
     let is_rival = |(_, other): &(TaskId, &TaskData)| {
         let is_contended = data.is_contended || other.is_contended;

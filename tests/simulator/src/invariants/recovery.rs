@@ -7,6 +7,7 @@ use goat_core::check::check_state;
 use goat_core::model::{Cause, Desired, Mode, RestartCondition, Task, TaskId, TaskState, UpdateState};
 use goat_core::orchestrator::Planner;
 use goat_core::state::{Service, State};
+use goat_core::transfers::blocker;
 
 use crate::leader::planner;
 use crate::world::World;
@@ -43,6 +44,7 @@ pub(crate) fn recovery_blocker(world: &World) -> Option<String> {
     state
         .services()
         .find_map(|service| service_blocker(world, state, service))
+        .or_else(|| state.active_transfers().find(|row| blocker(state, row).is_none()).map(|row| format!("{row:?}")))
         .or_else(|| leftover_process(world))
         .or_else(|| super::fencing::unconfirmed_task(world))
 }

@@ -1,5 +1,5 @@
 //! Changes Raft's membership to match the managers' rows, one step at a time, and advances the rotation of the
-//! authority.
+//! authority and the moves of volumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,6 +29,7 @@ pub(crate) fn update_membership(world: &mut World, manager: usize) {
     if (world.raft.leader, world.raft.term) != (manager, term) || !world.has_quorum(manager) {
         return;
     }
+    super::transfers::follow_orders(world, manager, term);
     let Some(members) = raft_members(world, manager) else { return };
     if let Some(change) = next_change(world.managers[manager].state.managers(), &members) {
         apply_membership_change(world, manager, change);

@@ -59,10 +59,9 @@ pub(super) fn mount(world: &mut World, worker: usize, task: TaskId) -> bool {
     let node = machine.id;
     if !missing.is_empty() {
         world.coverage.count("tasks refused for missing data");
-        // After the last fault, users follow the remedy and restore the data.
-        let restored = missing.into_iter().filter(|_| world.is_healed).map(|name| (name.clone(), node));
+        let restored = missing.into_iter().filter(|_| world.restores_data).map(|name| (name.clone(), node));
         world.machines[worker].disk.contents.extend(restored);
-        if !world.is_healed {
+        if !world.restores_data {
             return false;
         }
     }

@@ -86,6 +86,7 @@ fn on_links_changed(world: &mut World) {
 /// Ends all faults. No new ones occur afterwards.
 pub(super) fn heal(world: &mut World) {
     world.is_healed = true;
+    world.restores_data = true;
     world.network.heal();
     for manager in 0..world.managers.len() {
         manager::thaw_manager(world, manager);

@@ -1,10 +1,12 @@
 //! Users' requests. A client sends each of them to some manager, which forwards it to the leader, and repeats it with
 //! the same id until it is answered. Requests and responses may be lost, delayed or duplicated.
 
-use goat_core::model::{ChangeNote, ManagerRole, RequestId, ServiceId, ServiceSpec, TaskId};
+use goat_core::model::transfer::TransferChange;
+use goat_core::model::{ChangeNote, ManagerRole, NodeId, RequestId, ServiceId, ServiceSpec, TaskId, TransferId};
 use goat_core::scheduler::mix;
 use goat_core::state::State;
 use goat_core::state::command::{Action, Command, Outcome};
+use goat_core::transfers::{MoveRequest, plan_move};
 
 use super::{Event, ManagerEvent, Purpose, World, elections, log};
 use crate::faults::{Host, ServiceParameters, UserRequest, restore_action, updated_spec};
@@ -138,6 +140,10 @@ fn build_action(world: &World, manager: usize, request_index: usize) -> Option<A
             spec.placement.constraints = worker.iter().map(to_constraint).collect();
             Some(Action::update_service(id, None, spec))
         }
+        UserRequest::MoveVolume { choice, worker } => move_volume(state, *choice, world.machines[*worker].id, *number),
+        UserRequest::CancelMove => {
+            Some(Action::ChangeTransfers(TransferChange::Cancel { id: state.active_transfers().next()?.id }))
+        }
         UserRequest::ChangeSecret(request) => request.action(state),
         UserRequest::Restore { is_exact } => restore_action(world.snapshot.as_ref()?, state, *is_exact),
         UserRequest::RollBack { service } => find_service(*service).map(|(id, _)| roll_back(id)),
@@ -183,6 +189,12 @@ pub(super) fn on_response(world: &mut World, request_index: usize) {
             world.checker.acknowledged.insert(id);
         }
     }
+}
+
+fn move_volume(state: &State, choice: usize, to: NodeId, number: u64) -> Option<Action> {
+    let volumes = [state.volumes().after(None).collect::<Vec<_>>().into_iter().cycle().nth(choice)?.name.clone()];
+    let request = MoveRequest { volumes: volumes.into(), to: Some(to), overwrites: true, takes_all: true };
+    plan_move(state, TransferId::from_bits(number), &request).ok().map(Action::ChangeTransfers)
 }
 
 fn roll_back(id: ServiceId) -> Action {

@@ -36,8 +36,14 @@ struct Inner(&'static [(u32, Inner)]);
 
 const NOTHING: Inner = Inner(&[]);
 /// Hello (with its inventory and volumes), reports, inventory, held images, volumes.
-const WORKER_MESSAGE: Inner =
-    Inner(&[(1, Inner(&[(5, NOTHING), (30, NOTHING)])), (3, NOTHING), (4, NOTHING), (7, NOTHING), (30, NOTHING)]);
+const WORKER_MESSAGE: Inner = Inner(&[
+    (1, Inner(&[(5, NOTHING), (30, NOTHING)])),
+    (3, NOTHING),
+    (4, NOTHING),
+    (7, NOTHING),
+    (30, NOTHING),
+    (31, NOTHING),
+]);
 
 /// Number of fields in a message and in the messages that it contains, by field number. Different messages share the
 /// counts: only one of them has long lists.

@@ -1,0 +1,210 @@
+//! Moves and restores of volumes, next to lost nodes, updates, jobs and recoveries.
+
+pub mod backups;
+
+use goat_core::model::node::FORMAT_LABEL;
+use goat_core::model::transfer::{TransferChange, TransferPhase};
+use goat_core::model::{
+    Availability, Constraint, Job, Mode, NodeId, NodeState, OnDisconnect, RestartCondition, ServiceId, ServiceSpec,
+    TaskId, TaskState, TransferId,
+};
+use goat_core::state::command::Action;
+use goat_core::transfers::{MoveRequest, NODE_WAIT_MS, TransferReport, plan_move, plan_report, plan_timed};
+
+use crate::support::{Leader, roomy};
+use crate::volumes::mounting;
+
+pub const DB: ServiceId = ServiceId::from_bits(1);
+pub const TRANSFER: TransferId = TransferId::from_bits(1);
+pub const SOURCE: NodeId = NodeId::from_bits(1);
+pub const TARGET: NodeId = NodeId::from_bits(2);
+
+pub fn register(leader: &mut Leader, node: NodeId, running: Vec<TaskId>) {
+    leader.done(Action::RegisterNode {
+        node,
+        name: format!("w{}", node.bits()),
+        address: format!("127.0.0.{}", node.bits()),
+        labels: [(FORMAT_LABEL.into(), "13".into())].into(),
+        inventory: roomy(),
+        running,
+        unverified: Vec::new(),
+    });
+}
+
+/// Returns a cluster of two nodes, in which the service runs on the first.
+pub fn running(spec: ServiceSpec) -> Leader {
+    let mut leader = Leader::new();
+    register(&mut leader, SOURCE, Vec::new());
+    leader.service(1, spec);
+    leader.run_workers();
+    register(&mut leader, TARGET, Vec::new());
+    leader
+}
+
+fn request(takes_all: bool) -> MoveRequest {
+    MoveRequest { volumes: ["data".into()].into(), to: Some(TARGET), overwrites: false, takes_all }
+}
+
+pub fn start_move(leader: &mut Leader) {
+    let start = plan_move(&leader.state, TRANSFER, &request(true)).expect("it can move");
+    leader.done(Action::ChangeTransfers(start));
+}
+
+fn refusal(leader: &Leader) -> String {
+    plan_move(&leader.state, TRANSFER, &request(false)).expect_err("it cannot move")
+}
+
+pub fn phase(leader: &Leader) -> TransferPhase {
+    leader.state.transfer(TRANSFER).expect("it was started").phase
+}
+
+/// Reports the result of the present phase, as its worker does.
+pub fn report(leader: &mut Leader, result: Result<(), String>) {
+    let row = leader.state.transfer(TRANSFER).expect("it was started");
+    let report = TransferReport { id: TRANSFER, phase: row.phase, progress: Default::default(), result: Some(result) };
+    if let Some(change) = plan_report(&leader.state, row.node, &report) {
+        leader.done(Action::ChangeTransfers(change));
+    }
+    assert_eq!(leader.reload().rows(), leader.state.rows());
+}
+
+pub fn advance_to(leader: &mut Leader, wanted: TransferPhase) {
+    while phase(leader) < wanted {
+        let before = phase(leader);
+        if before == TransferPhase::Stopping {
+            leader.run_workers()
+        } else {
+            report(leader, Ok(()))
+        }
+        assert!(phase(leader) > before, "it waits in {before:?}");
+        leader.elect();
+    }
+    assert_eq!(phase(leader), wanted);
+}
+
+pub fn lose(leader: &mut Leader, node: NodeId) {
+    leader.set_state(node, NodeState::Disconnected);
+    leader.set_state(node, NodeState::Down);
+    leader.run_workers();
+}
+
+pub fn home(leader: &Leader) -> NodeId {
+    leader.state.only_copy("data").expect("one copy is in use").node
+}
+
+#[test]
+fn no_task_runs_between_the_stop_and_the_switch_whatever_users_ask_for() {
+    let mut leader = running(mounting("data", 1));
+    start_move(&mut leader);
+    leader.run_workers();
+    assert_eq!(leader.picture(DB), ["1 running w1"]);
+    advance_to(&mut leader, TransferPhase::Copying);
+    leader.update(DB, |spec| spec.image = "app:2".into());
+    let reader = leader.service(2, ServiceSpec { name: "reader".into(), ..mounting("data", 1) });
+    leader.run_workers();
+    assert_eq!([DB, reader].map(|id| leader.picture(id)), [["1 pending -"], ["1 pending -"]]);
+    assert_eq!(home(&leader), SOURCE);
+    report(&mut leader, Ok(()));
+    leader.settle();
+    leader.run_workers();
+    assert_eq!([DB, reader].map(|id| leader.picture(id)), [["1 running w2"], ["1 running w2"]]);
+    assert!(leader.state.volumes().get("data", SOURCE).is_some_and(|copy| copy.is_spare));
+}
+
+#[test]
+fn a_move_that_ends_early_leaves_the_volume_and_its_task_on_the_source() {
+    let ends: [fn(&mut Leader); 4] = [
+        |leader| drop(leader.done(Action::ChangeTransfers(TransferChange::Cancel { id: TRANSFER }))),
+        |leader| {
+            let fail = TransferChange::Fail { id: TRANSFER, phase: phase(leader), error: "no space".into() };
+            leader.done(Action::ChangeTransfers(fail));
+        },
+        |leader| {
+            lose(leader, TARGET);
+            leader.advance_clock(NODE_WAIT_MS);
+            if let Some(change) = plan_timed(&leader.state, leader.now_ms, TransferId::from_bits(9)) {
+                leader.done(Action::ChangeTransfers(change));
+            }
+        },
+        |leader| {
+            leader.done(Action::AddManager { name: "m1".into(), address: "m1.example:1".into() });
+            leader.done(Action::Recover { survivor: 1, address: None, skip_versions: 1_000 });
+        },
+    ];
+    for last_phase in [TransferPhase::Preparing, TransferPhase::Stopping, TransferPhase::Copying] {
+        for end in ends {
+            let mut leader = running(mounting("data", 1));
+            start_move(&mut leader);
+            advance_to(&mut leader, last_phase);
+            end(&mut leader);
+            assert_eq!(phase(&leader), TransferPhase::Failed);
+            let late = TransferChange::Complete { id: TRANSFER, phase: last_phase, progress: Default::default() };
+            leader.done(Action::ChangeTransfers(late));
+            leader.run_workers();
+            assert_eq!((home(&leader), leader.picture(DB)), (SOURCE, vec!["1 running w1".into()]), "{last_phase:?}");
+        }
+    }
+}
+
+#[test]
+fn a_move_is_refused_by_the_name_of_its_obstacle() {
+    let mut leader = running(mounting("data", 1));
+    leader.done(Action::SetAvailability { node: TARGET, availability: Availability::Drain });
+    assert!(refusal(&leader).starts_with("db cannot run on w2"), "{}", refusal(&leader));
+    leader.node(TARGET.bits(), roomy());
+    assert_eq!(refusal(&leader), "node w2 has an agent that is too old; upgrade it");
+
+    let mut pinned = mounting("data", 1);
+    pinned.placement.constraints = vec![Constraint::equality("node.name", true, "w1")];
+    assert!(refusal(&running(pinned)).contains("node.name"));
+    assert!(refusal(&running(ServiceSpec { mode: Mode::Global, ..mounting("data", 1) })).contains("does not follow"));
+
+    let mut with_two = mounting("data", 1);
+    with_two.mounts.push(goat_core::model::Mount {
+        source: "logs".into(),
+        target: "/logs".into(),
+        ..Default::default()
+    });
+    let mut leader = running(with_two);
+    assert!(refusal(&leader).starts_with("db also mounts logs"));
+    start_move(&mut leader);
+    assert_eq!(leader.state.transfer(TRANSFER).expect("started").volumes, ["data", "logs"]);
+}
+
+#[test]
+fn nothing_is_stopped_if_the_target_no_longer_fits_after_the_first_copy() {
+    let mut leader = running(mounting("data", 1));
+    let task = leader.newest(DB, 1).id;
+    start_move(&mut leader);
+    leader.done(Action::SetAvailability { node: TARGET, availability: Availability::Drain });
+    report(&mut leader, Ok(()));
+    leader.run_workers();
+    assert_eq!((phase(&leader), leader.newest(DB, 1).id), (TransferPhase::Failed, task));
+}
+
+#[test]
+fn a_move_waits_for_the_end_of_a_job() {
+    let mut job = ServiceSpec { job: Some(Job::default()), ..mounting("data", 1) };
+    job.restart.condition = RestartCondition::No;
+    let mut leader = running(job);
+    start_move(&mut leader);
+    report(&mut leader, Ok(()));
+    assert_eq!(phase(&leader), TransferPhase::Preparing);
+    leader.report(leader.newest(DB, 1).id, TaskState::Complete);
+    advance_to(&mut leader, TransferPhase::Done);
+}
+
+#[test]
+fn a_lost_task_that_returns_is_not_readopted_after_its_volume_was_restored_elsewhere() {
+    let mut leader = running(ServiceSpec { on_disconnect: Some(OnDisconnect::Keep), ..mounting("data", 1) });
+    let lost = leader.newest(DB, 1).id;
+    leader.done(crate::files::create("password", 9));
+    lose(&mut leader, SOURCE);
+    assert!(leader.refused(backups::restore(TARGET, false)).to_string().contains("may still write it"));
+    leader.done(backups::restore(TARGET, true));
+    advance_to(&mut leader, TransferPhase::Done);
+    register(&mut leader, SOURCE, vec![lost]);
+    leader.run_workers();
+    assert_eq!(leader.state.task(lost).map(|task| task.state), Some(TaskState::Lost));
+    assert_eq!((home(&leader), leader.picture(DB)), (TARGET, vec!["1 running w2".into()]));
+}

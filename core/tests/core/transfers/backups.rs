@@ -1,0 +1,127 @@
+//! Backups: their methods, schedules and secrets.
+
+use goat_core::alerts::plan_alerts;
+use goat_core::model::backup::{BackupMethod, BackupSettings, BackupStore, LATE_AFTER_MS, Retention};
+use goat_core::model::notice::NoticeKind;
+use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferWork};
+use goat_core::model::{FileKind, NodeId, Overlap, Schedule};
+use goat_core::state::command::{Action, FileChange};
+use goat_core::transfers::plan_timed;
+
+use super::{DB, SOURCE, TRANSFER, advance_to, lose, phase, report, running};
+use crate::notices::{set_webhook, waiting};
+use crate::support::Leader;
+use crate::volumes::mounting;
+
+const HOUR_MS: u64 = 3_600_000;
+
+fn store() -> BackupStore {
+    BackupStore { repository: "/srv/backups".into(), password_secret: "password".into(), ..Default::default() }
+}
+
+pub fn hourly(method: BackupMethod) -> Action {
+    let schedule = Schedule {
+        cron: "0 * * * *".into(),
+        time_zone: "UTC".into(),
+        overlap: Overlap::Forbid,
+        start_deadline_ms: 60_000,
+    };
+    let retention = Retention { last: 1, daily: 2, weekly: 3, monthly: 4 };
+    let settings = BackupSettings { store: store(), method, schedule: Some(schedule), retention, stack: String::new() };
+    Action::ChangeTransfers(TransferChange::SetBackups { volume: "data".into(), settings: Some(Box::new(settings)) })
+}
+
+pub fn restore(node: NodeId, overwrites: bool) -> Action {
+    let backup = BackupReference { store: store(), volume: "data".into(), snapshot: String::new() };
+    let work = TransferWork::Restore { backup, overwrites };
+    Action::ChangeTransfers(TransferChange::Start { id: TRANSFER, volumes: vec!["data".into()], node, work })
+}
+
+pub fn with_schedule(method: BackupMethod) -> Leader {
+    let mut leader = running(mounting("data", 1));
+    leader.done(crate::files::create("password", 9));
+    leader.done(set_webhook());
+    leader.done(hourly(method));
+    leader
+}
+
+/// Lets the leader start the backup that is due after some hours.
+pub fn follow_schedule(leader: &mut Leader, hours: u64) -> Action {
+    assert_eq!(plan_timed(&leader.state, leader.now_ms, TRANSFER), None);
+    leader.advance_clock(hours * HOUR_MS);
+    let start = Action::ChangeTransfers(plan_timed(&leader.state, leader.now_ms, TRANSFER).expect("one is due"));
+    leader.done(start.clone());
+    start
+}
+
+#[test]
+fn one_backup_stands_for_all_missed_times_whatever_leaders_propose() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    let task = leader.newest(DB, 1).id;
+    let start = follow_schedule(&mut leader, 5);
+    advance_to(&mut leader, TransferPhase::Done);
+    leader.done(start);
+    leader.run_workers();
+    assert_eq!((leader.state.active_transfers().len(), leader.newest(DB, 1).id), (0, task));
+    assert_eq!(plan_timed(&leader.state, leader.now_ms, TRANSFER), None);
+    assert_eq!(leader.state.backups_of("data").and_then(|row| Some(row.last.as_ref()?.at_ms)), Some(leader.now_ms));
+}
+
+#[test]
+fn stopped_tasks_start_again_before_old_backups_are_deleted_and_after_a_failure() {
+    for result in [Ok(()), Err("the store is full".to_owned())] {
+        let mut leader = with_schedule(BackupMethod::Stop);
+        follow_schedule(&mut leader, 1);
+        advance_to(&mut leader, TransferPhase::Copying);
+        leader.run_workers();
+        assert_eq!(leader.state.running(DB), 0);
+        report(&mut leader, result.clone());
+        leader.run_workers();
+        assert_eq!(leader.picture(DB), ["1 running w1"]);
+        assert_eq!(phase(&leader), if result.is_ok() { TransferPhase::Finishing } else { TransferPhase::Failed });
+        assert_eq!(waiting(&leader), Vec::from_iter(result.err().map(|_| NoticeKind::BackupFailed)));
+    }
+}
+
+#[test]
+fn the_backup_of_a_lost_node_fails_and_is_late_once() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    lose(&mut leader, SOURCE);
+    follow_schedule(&mut leader, 1);
+    let failure = leader.state.backups_of("data").and_then(|row| row.failure.clone()).expect("it is recorded");
+    assert_eq!(failure.error, "node w1 is down");
+    for _ in 0..3 {
+        leader.advance_clock(LATE_AFTER_MS);
+        plan_alerts(&leader.state, leader.now_ms)
+            .into_iter()
+            .for_each(|it| drop(leader.done(Action::ChangeWebhook(it))));
+    }
+    assert_eq!(waiting(&leader), [NoticeKind::NodeLost, NoticeKind::BackupFailed, NoticeKind::BackupLate]);
+}
+
+#[test]
+fn the_password_of_backups_cannot_be_removed() {
+    let mut leader = with_schedule(BackupMethod::Stop);
+    let remove =
+        Action::ChangeFiles(FileChange::Remove { kind: FileKind::Secret, name: "password".into(), force: true });
+    assert!(leader.refused(remove.clone()).to_string().contains("opens the backups of the volume data"));
+    leader.done(Action::ChangeTransfers(TransferChange::SetBackups { volume: "data".into(), settings: None }));
+    leader.done(remove);
+    assert!(leader.refused(hourly(BackupMethod::Stop)).to_string().contains("there is no secret named password"));
+}
+
+#[test]
+fn tasks_wait_while_a_silent_node_may_be_replacing_their_files() {
+    let mut leader = with_schedule(BackupMethod::Stop);
+    assert!(leader.refused(restore(SOURCE, false)).to_string().contains("--force replaces its data"));
+    leader.done(restore(SOURCE, true));
+    advance_to(&mut leader, TransferPhase::Copying);
+    lose(&mut leader, SOURCE);
+    leader.refused(Action::ChangeTransfers(TransferChange::Cancel { id: TRANSFER }));
+    super::register(&mut leader, SOURCE, Vec::new());
+    leader.run_workers();
+    assert_eq!(leader.state.running(DB), 0);
+    advance_to(&mut leader, TransferPhase::Done);
+    leader.run_workers();
+    assert_eq!(leader.picture(DB), ["1 running w1"]);
+}

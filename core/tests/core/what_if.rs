@@ -1,0 +1,106 @@
+//! The findings of predictions. The simulator compares their effects on services with losses.
+
+use goat_core::model::backup::BackupMethod;
+use goat_core::model::transfer::TransferPhase;
+use goat_core::model::{OnDisconnect, PullPolicy, ServiceSpec};
+use goat_core::state::command::Action;
+use goat_core::what_if::{Effect, FindingKind, Prediction, Predictor, Surroundings, losses_by_label, machines};
+
+use crate::support::{GIB, Leader, needing, roomy, sized, spec};
+use crate::transfers::{advance_to, backups};
+
+fn add_managers(leader: &mut Leader, count: u64) {
+    for number in 1..=count {
+        leader.done(Action::AddManager { name: format!("m{number}"), address: format!("127.0.0.{number}:7700") });
+    }
+}
+
+fn predictor(leader: &Leader) -> Predictor {
+    Predictor::new(leader.state.clone(), Surroundings { now_ms: leader.now_ms, ..Surroundings::default() })
+}
+
+fn without(leader: &Leader, name: &str) -> Prediction {
+    let loss = machines(&leader.state).into_iter().find(|machine| machine.name == name).expect("it exists");
+    predictor(leader).predict(&loss)
+}
+
+fn texts(prediction: &Prediction, kind: FindingKind) -> Vec<&str> {
+    prediction.findings.iter().filter(|finding| finding.kind == kind).map(|finding| &*finding.text).collect()
+}
+
+#[test]
+fn a_manager_is_lost_with_the_worker_at_its_address_and_leases_end_with_the_quorum() {
+    let mut leader = Leader::new();
+    add_managers(&mut leader, 2);
+    leader.nodes(3);
+    leader.service(1, ServiceSpec { on_disconnect: Some(OnDisconnect::Stop), ..spec("leased", 3) });
+    leader.service(2, spec("web", 3));
+    leader.run_workers();
+    assert_eq!(Vec::from_iter(machines(&leader.state).into_iter().map(|it| it.managers.len())), [1, 1, 0]);
+    let effects = |name| Vec::from_iter(without(&leader, name).services.into_iter().map(|it| (it.effect, it.after)));
+    assert_eq!(effects("w1"), [(Effect::Stops, 0), (Effect::Shrinks, 2)]);
+    assert_eq!(effects("w3"), [(Effect::GoesOn, 3), (Effect::GoesOn, 3)]);
+}
+
+#[test]
+fn tasks_that_fit_nowhere_have_the_reason_of_the_scheduler() {
+    let mut leader = Leader::new();
+    add_managers(&mut leader, 3);
+    for number in 1..=3 {
+        leader.node(number, sized(1_000, 2 * GIB));
+    }
+    leader.service(1, ServiceSpec { reservations: needing(100, GIB), ..spec("web", 5) });
+    leader.run_workers();
+    let fullest = ["w1", "w2", "w3"].map(|name| without(&leader, name)).into_iter().next().expect("three");
+    let [text] = texts(&fullest, FindingKind::Service)[..] else { panic!("{fullest:?}") };
+    assert!(text.starts_with("web shrinks from 5 to 4 tasks: no node fits") && text.contains("memory"), "{text}");
+    assert_eq!(predictor(&leader).caveats(), []);
+    leader.service(2, spec("unsized", 1));
+    leader.run_workers();
+    assert!(predictor(&leader).caveats()[0].text.starts_with("no memory is reserved for unsized"));
+}
+
+#[test]
+fn a_volume_has_the_age_of_its_backup() {
+    let mut leader = backups::with_schedule(BackupMethod::Pause);
+    backups::follow_schedule(&mut leader, 1);
+    advance_to(&mut leader, TransferPhase::Done);
+    leader.advance_clock(2 * 3_600_000);
+    let prediction = without(&leader, "w1");
+    let [text] = texts(&prediction, FindingKind::Volume)[..] else { panic!("{prediction:?}") };
+    assert!(
+        text.starts_with("the volume data is only on w1; its last backup is 2 h old, and in \"/srv/backups\""),
+        "{text}"
+    );
+    assert_eq!(texts(&without(&leader, "w2"), FindingKind::Volume), [""; 0]);
+}
+
+#[test]
+fn a_service_stops_with_the_only_copy_of_an_image_that_is_never_pulled() {
+    let mut leader = Leader::new();
+    add_managers(&mut leader, 3);
+    let local = ServiceSpec { pull: PullPolicy::Never, ..spec("local", 1) };
+    let image = goat_core::model::ImageInfo { reference: local.image.clone(), size_bytes: 1 };
+    leader.node(1, goat_core::model::Inventory { images: vec![image], ..roomy() });
+    leader.service(1, local);
+    leader.run_workers();
+    leader.node(2, roomy());
+    let prediction = without(&leader, "w1");
+    assert_eq!(prediction.services[0].effect, Effect::Stops);
+    assert!(prediction.findings.iter().all(|it| it.remedy.starts_with("goatctl image push")), "{prediction:?}");
+}
+
+#[test]
+fn a_label_groups_machines_and_those_without_it_stand_alone() {
+    let mut leader = Leader::new();
+    for node in leader.nodes(3).into_iter().take(2) {
+        leader.done(Action::SetNodeLabels {
+            node,
+            set: [("operator/zone".into(), "a".into())].into(),
+            remove: Vec::new(),
+        });
+    }
+    let losses = losses_by_label(&leader.state, "zone").expect("nodes have it");
+    assert_eq!(Vec::from_iter(losses.iter().map(|it| (&*it.name, it.nodes.len()))), [("zone=a", 2), ("w3", 1)]);
+    assert_eq!(losses_by_label(&leader.state, "rack"), None);
+}

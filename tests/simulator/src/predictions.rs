@@ -1,0 +1,125 @@
+//! Compares `what-if` with the loss itself: builds a random cluster, predicts, cuts the power of machines, and counts the processes
+//! that run afterwards. Only the simulated machines are asked, not the managers' state.
+
+use std::collections::BTreeMap;
+
+use goat_core::model::{Mode, ServiceId};
+use goat_core::what_if::{Effect, Loss, Predictor, Surroundings};
+
+use crate::faults::{FaultAction, MountKind, UserRequest};
+use crate::random::Random;
+use crate::script::{FaultModel, Parameters, ScheduledAction, Script};
+use crate::world::{EPOCH_MS, World};
+
+const CREATION_GAP_MS: u64 = 1_500;
+const LOSS_AT_MS: u64 = 30_000;
+/// Longer than all leases and restart delays.
+const COUNTED_AT_MS: u64 = LOSS_AT_MS + 60_000;
+
+/// The result of one cluster.
+#[derive(Debug, Default)]
+pub struct Comparison {
+    /// The number of services with each real outcome.
+    pub outcomes: BTreeMap<&'static str, u64>,
+    /// Services with another outcome than predicted, of which the prediction has said that it is uncertain.
+    pub milder: u64,
+    /// All other differences.
+    pub errors: Vec<String>,
+}
+
+fn random_service(random: &mut Random, service: u64) -> UserRequest {
+    let UserRequest::Create(mut parameters) = UserRequest::random_service(random) else { unreachable!() };
+    parameters.service = service;
+    parameters.job = None;
+    parameters.replicas = [1, 1, 2, 3, 5][random.below(5) as usize];
+    parameters.cpu_millis = [100, 100, 500, 1_000, 1_500][random.below(5) as usize];
+    parameters.mount =
+        random.once_in(3).then(|| MountKind::CHOICES[random.below(MountKind::CHOICES.len() as u64) as usize]);
+    parameters.starts_first &= parameters.mount != Some(MountKind::PerSlot);
+    UserRequest::Create(parameters)
+}
+
+/// Returns a script that ends with the loss, and the lost machines. A manager shares its machine with the worker of its number.
+fn script(seed: u64) -> (Script, Vec<usize>) {
+    let parameters = Parameters {
+        fault_model: FaultModel::Unrestricted,
+        heal_at_ms: 2 * COUNTED_AT_MS,
+        ..Parameters::from_seed(seed)
+    };
+    let mut random = Random::new(seed, 30);
+    let worker = |random: &mut Random| random.below(parameters.workers as u64) as usize;
+    let mut requests = vec![UserRequest::RaiseFormat];
+    for service in 1..=random.between(2, 8) {
+        requests.push(random_service(&mut random, service));
+        if random.once_in(8) {
+            requests.push(UserRequest::Pin { service, worker: Some(worker(&mut random)) });
+        }
+    }
+    if random.once_in(5) {
+        requests.push(UserRequest::Pause { worker: worker(&mut random) });
+    }
+    let times = (1..).map(|number| (number * CREATION_GAP_MS).min(LOSS_AT_MS / 2));
+    let mut actions: Vec<_> =
+        times.zip(requests.into_iter().map(|request| FaultAction::Ask { via: 0, request })).collect();
+    let lost: Vec<usize> = (0..if random.once_in(4) { 2 } else { 1 }).map(|_| worker(&mut random)).collect();
+    for machine in lost.iter().copied() {
+        actions.push((LOSS_AT_MS, FaultAction::CrashMachine(machine)));
+        actions.extend((machine < parameters.managers).then_some((LOSS_AT_MS, FaultAction::CrashManager(machine))));
+    }
+    let actions =
+        actions.into_iter().zip(1..).map(|((at_ms, action), number)| ScheduledAction { at_ms, action, number });
+    (Script { actions: actions.collect(), parameters }, lost)
+}
+
+fn processes(world: &World) -> BTreeMap<ServiceId, u32> {
+    let mut counts = BTreeMap::new();
+    for machine in &world.machines {
+        for local in machine.local_tasks.values().filter(|local| machine.runs(local, world.now_ms)) {
+            *counts.entry(local.service).or_default() += 1;
+        }
+    }
+    counts
+}
+
+pub fn compare(seed: u64, is_traced: bool) -> Comparison {
+    let (script, lost) = script(seed);
+    let mut world = World::new(script);
+    world.is_traced = is_traced;
+    // Tasks fail only with their machines.
+    world.is_healed = true;
+    world.run_until(LOSS_AT_MS - 1_000);
+    let before = processes(&world);
+    let state = world.committed_state().clone();
+    let is_lost = |name: &String| lost.iter().any(|machine| *name == format!("m{machine}"));
+    let loss = Loss {
+        name: format!("{lost:?}"),
+        nodes: lost.iter().map(|machine| world.machines[*machine].id).collect(),
+        managers: state.managers().filter(|manager| is_lost(&manager.name)).map(|manager| manager.id).collect(),
+    };
+    let surroundings = Surroundings { now_ms: EPOCH_MS + world.now_ms, policy: world.policy, ..Default::default() };
+    let prediction = Predictor::new(state.clone(), surroundings).predict(&loss);
+    world.run_until(COUNTED_AT_MS);
+    let after = processes(&world);
+    let mut comparison = Comparison { errors: Vec::from_iter(world.checker.failure.take()), ..Default::default() };
+    for (id, before) in before {
+        let Some(service) = state.service(id) else { continue };
+        let after = after.get(&id).copied().unwrap_or(0);
+        let (real, outcome) = match after {
+            0 => (Effect::Stops, "stop"),
+            _ if after < before && service.spec.mode != Mode::Global => (Effect::Shrinks, "shrink"),
+            _ => (Effect::Moves, "run"),
+        };
+        *comparison.outcomes.entry(outcome).or_default() += 1;
+        let predicted = prediction.services.iter().find(|effect| effect.id == id);
+        let effect = predicted.map_or(Effect::Moves, |predicted| predicted.effect.max(Effect::Moves));
+        if real < effect && predicted.is_some_and(|predicted| predicted.is_uncertain) {
+            comparison.milder += 1;
+        } else if real != effect {
+            let name = &service.spec.name;
+            comparison
+                .errors
+                .push(format!("without {lost:?}, {name} has {after} of {before} tasks; predicted: {predicted:?}"));
+        }
+    }
+    comparison
+}

@@ -1,0 +1,184 @@
+#!/usr/bin/env python3
+"""Moves PostgreSQL under pgbench, with a random process killed in each move. Then destroys its node, and restores it from S3.
+
+tests/volumes/postgres.py DIR [MOVES [SEED]]     DIR contains GOAT's programs [default: 20 moves]
+
+pgbench logs each acknowledged transaction. Each server holds a lock on one file of this machine, so the kernel notices a second one.
+"""
+
+import collections
+import contextlib
+import json
+import random
+import re
+import shutil
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parent.parent / "routes"))
+from cluster import WORKERS, Cluster, require, seaweedfs, started_cluster
+from harness import run, wait_until
+
+IMAGE = "postgres:local"
+PROGRAMS = max(Path("/usr/lib/postgresql").glob("*/bin"), default=Path("/usr/lib/postgresql"))
+SERVER = f"""
+[ -e /data/pg/PG_VERSION ] || {{ initdb -A trust -U postgres /data/pg && echo 'host all all all trust' >>/data/pg/pg_hba.conf; }}
+exec 9>>/witness/lock
+flock -n 9 || echo "$(hostname)" >>/witness/second-writers
+rm -f /data/pg/postmaster.pid
+exec {PROGRAMS}/postgres -D /data/pg -h '*' -k ''
+"""
+TRANSACTION = "\\set number :number + 1\nINSERT INTO rows VALUES (:run, :client_id, :number, repeat('x', 500));\n"
+DATABASE = f"host={','.join(f'192.0.2.{number}' for number in (1, 2, 3))} user=postgres connect_timeout=2"
+VICTIMS = ["goatctl", "leader", "source", "target", "source's Docker", "target's Docker"]
+PHASES = ["preparing", "stopping", "copying", "done"]
+
+
+def in_switch(cluster: Cluster, program: str) -> list[object]:
+    """Returns the beginning of a command that reaches the ports of all workers."""
+    subnet = json.loads((cluster.directory / "cluster.json").read_text())["subnet"]
+    return ["ip", "netns", "exec", f"goat-{subnet}-switch", PROGRAMS / program]
+
+
+def query(cluster: Cluster, sql: str) -> str:
+    return run(*in_switch(cluster, "psql"), "-XAtc", sql, DATABASE)
+
+
+def start_server(cluster: Cluster) -> None:
+    programs = [PROGRAMS / "postgres", PROGRAMS / "initdb", Path("/usr/bin/flock")]
+    libraries = {Path(path) for path in re.findall(r"(/\S+) \(0x", run("ldd", *programs))}
+    modules = [*(PROGRAMS.parent / "lib").glob("*.so")]
+    shared = [Path(path) for path in ("/usr/share/postgresql", "/usr/share/zoneinfo", "/etc/passwd")]
+    cluster.add_image(IMAGE, [*programs, *libraries, *modules, *shared])
+    (cluster.root / "witness").mkdir()
+    (cluster.root / "witness").chmod(0o777)
+    cluster.create("owner", "chown nobody /data", "--mount", "pg:/data")
+    wait_until("the volume has its owner", lambda: cluster.files("pg").owner() == "nobody")
+    cluster.goatctl("service", "rm", "owner")
+    witness = f"type=bind,source={cluster.root}/witness,target=/witness,consistency=shared"
+    options = ["--mount", "pg:/data", "--mount", witness, "--publish", "5432:5432", "--user", "nobody"]
+    options += ["--env", f"PATH={PROGRAMS}:/usr/bin:/bin", "--stop-signal", "SIGINT"]
+    cluster.goatctl("service", "create", "--name", "db", *options, IMAGE, "--", "sh", "-c", SERVER)
+    wait_until("the table exists", lambda: query(cluster, "CREATE TABLE rows (run int, client int, number int, fill text)"))
+
+
+@contextlib.contextmanager
+def pgbench(cluster: Cluster) -> Iterator[None]:
+    """pgbench ends with its connections, so it runs again and again."""
+    (cluster.root / "insert.sql").write_text(TRANSACTION)
+    is_over = threading.Event()
+
+    def repeat() -> None:
+        number = 0
+        while not is_over.wait(0.05):
+            number += 1
+            options = ["-n", "-c", 4, "-R", 400, "-T", 3, "-D", "number=0", "-D", f"run={number}", "-l"]
+            files = ["-f", cluster.root / "insert.sql", f"--log-prefix={cluster.root}/acknowledged.{number}"]
+            command = [str(word) for word in (*in_switch(cluster, "pgbench"), *options, *files, DATABASE)]
+            subprocess.run(command, capture_output=True, check=False)
+
+    thread = threading.Thread(target=repeat)
+    thread.start()
+    try:
+        yield
+    finally:
+        is_over.set()
+        thread.join()
+
+
+def move_with_kill(cluster: Cluster, choice: random.Random) -> str:
+    """Returns the phase in which the move has ended."""
+    source = cluster.node_of("pg")
+    target = choice.choice([worker for worker in WORKERS if worker != source])
+    victim = choice.choice(VICTIMS)
+    phase = choice.choice(PHASES[:-1])
+    known = len(cluster.read("volume", "transfers"))
+    # The slow link makes each phase long enough to be hit.
+    cluster.testcluster("link", source, target, "--delay", "50ms")
+    command = cluster.command("volume", "move", "pg", "--to", target, "--force", "--monitor", "0")
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as goatctl:
+
+        def present_phase() -> str:
+            return "".join(row["phase"] for row in cluster.read("volume", "transfers")[known:])
+
+        wait_until(f"the move is {phase}", lambda: present_phase() in [*PHASES[PHASES.index(phase) :], "failed"])
+        hit = present_phase()
+        if victim == "goatctl":
+            goatctl.kill()
+        elif victim == "leader":
+            cluster.testcluster("start", cluster.kill_leader())
+        else:
+            worker = source if victim.startswith("source") else target
+            name = cluster.daemon_of(worker).name if victim.endswith("Docker") else worker
+            cluster.testcluster("kill", name)
+            time.sleep(choice.choice([0, 1, 6]))
+            cluster.testcluster("start", name)
+        wait_until("the move has ended", lambda: not cluster.active_transfers())
+    cluster.testcluster("heal")
+    cluster.wait_until_ready()
+    end = cluster.read("volume", "transfers")[known]
+    assert cluster.node_of("pg") == (target if end["phase"] == "done" else source), end
+    rows: list[str] = []
+    wait_until("rows are added", lambda: rows.extend([query(cluster, "SELECT count(*) FROM rows")]) or len({*rows}) > 1)  # type: ignore[func-returns-value]
+    print(f"{source} -> {target}, {victim} killed while {hit}: {end['phase']} {end['error'] or ''}", flush=True)
+    return str(end["phase"])
+
+
+def lost_rows(cluster: Cluster) -> tuple[int, int]:
+    """Returns the number of acknowledged rows that are missing, and of all acknowledged ones."""
+    acknowledged = set()
+    for log in cluster.root.glob("acknowledged.*"):
+        lines = (line.split() for line in log.read_text().splitlines())
+        acknowledged |= {f"{log.name.split('.')[1]}|{line[0]}|{line[1]}" for line in lines if line[2].isdigit()}
+    return len(acknowledged - set(query(cluster, "SELECT run, client, number FROM rows").split())), len(acknowledged)
+
+
+def checksums(files: Path) -> str:
+    return run("sh", "-c", 'cd "$0" && find . -type f -print0 | sort -z | xargs -0 sha256sum', files)
+
+
+def restore_from_s3(cluster: Cluster, store: str, credentials: str) -> None:
+    cluster.goatctl("secret", "create", "s3", "-", stdin=credentials)
+    content = "SELECT md5(string_agg(concat_ws(' ', run, client, number), ',' ORDER BY run, client, number)) FROM rows"
+    rows = query(cluster, content)
+    cluster.remove_spare_copies()
+    cluster.goatctl("service", "scale", "db", 0)
+    home = cluster.node_of("pg")
+    saved = checksums(cluster.files("pg"))
+    flags = ["--store", store, "--password-secret", "password", "--credentials-secret", "s3"]
+    cluster.goatctl("volume", "backup", "pg", "--stop", *flags)
+    cluster.testcluster("kill", home, "--with-tasks")
+    cluster.testcluster("kill", cluster.daemon_of(home).name)
+    shutil.rmtree(cluster.files("pg", home))
+    cluster.wait_until_ready(len(WORKERS) - 1)
+    print(cluster.goatctl("volume", "restore", "pg", "--force"), end="")
+    assert cluster.node_of("pg") != home
+    assert checksums(cluster.files("pg")) == saved
+    cluster.goatctl("service", "scale", "db", 1)
+    wait_until("the database has its rows", lambda: query(cluster, content) == rows)
+    print(f"{len(saved.splitlines())} files have their checksums, and the table its rows")
+
+
+def main() -> None:
+    weed = run(Path(__file__).resolve().parent.parent / "conda", "weed", "install", timeout=600).strip()
+    require("dockerd", "busybox", "restic", str(PROGRAMS / "pgbench"), weed or "weed")
+    moves = int(sys.argv[2]) if len(sys.argv) > 2 else 20
+    choice = random.Random(sys.argv[3] if len(sys.argv) > 3 else 1)
+    with started_cluster(Path(sys.argv[1])) as cluster:
+        start_server(cluster)
+        with pgbench(cluster):
+            ends = collections.Counter(move_with_kill(cluster, choice) for _ in range(moves))
+        lost, acknowledged = lost_rows(cluster)
+        has_had_two_writers = (cluster.root / "witness/second-writers").exists()
+        print(f"moves: {dict(ends)}; {lost} of {acknowledged} acknowledged rows lost; two writers: {has_had_two_writers}")
+        assert acknowledged > 0 and lost == 0 and not has_had_two_writers
+        with seaweedfs(weed, cluster.root / "s3") as (store, credentials):
+            restore_from_s3(cluster, store, credentials)
+
+
+if __name__ == "__main__":
+    main()
