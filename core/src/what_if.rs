@@ -23,8 +23,8 @@ use model::Model;
 pub use findings::{Finding, FindingKind};
 pub use machines::{Loss, losses_by_label, machines};
 
-/// Plans that are compared if the result may depend on how the scheduler breaks ties.
-const SEEDS: u64 = 4;
+/// Plans that are compared if the result may depend on timing, or on how the scheduler breaks ties.
+const SEEDS: u64 = 16;
 /// The time until another manager leads, with the default timing.
 const ELECTION_MS: u64 = 1_000;
 
@@ -237,10 +237,11 @@ impl Predictor {
         let unreplaced = worst.clone();
         for seed in 0..SEEDS {
             let mut model = self.base.with_seed(seed);
-            model.lose(&loss.nodes);
+            model.lose(&loss.nodes, seed);
             for (worst, unreplaced) in worst.iter_mut().zip(&unreplaced) {
                 let effect = self.compare(&model, loss, unreplaced);
-                let is_uncertain = seed > 0 && (worst.is_uncertain || worst.effect != effect.effect);
+                let is_uncertain =
+                    effect.is_uncertain || worst.is_uncertain || (seed > 0 && worst.effect != effect.effect);
                 if seed == 0 || effect.after < worst.after {
                     *worst = effect;
                 }
@@ -282,6 +283,7 @@ impl Predictor {
             recovery_ms: if new_nodes.is_empty() { 0 } else { self.recovery_ms(service, loss) },
             new_nodes,
             reason: if effect >= Effect::Shrinks { model.reason(id) } else { String::new() },
+            is_uncertain: effect >= Effect::Shrinks && model.has_other_failing_tasks(id),
             ..unreplaced.clone()
         }
     }

@@ -56,11 +56,11 @@ def start_server(cluster: Cluster) -> None:
     cluster.add_image(IMAGE, [*programs, *libraries, *modules, *shared])
     (cluster.root / "witness").mkdir()
     (cluster.root / "witness").chmod(0o777)
-    cluster.create("owner", "chown nobody /data", "--mount", "pg:/data")
+    cluster.create("owner", "chown 65534 /data", "--mount", "pg:/data")
     wait_until("the volume has its owner", lambda: cluster.files("pg").owner() == "nobody")
     cluster.goatctl("service", "rm", "owner")
     witness = f"type=bind,source={cluster.root}/witness,target=/witness,consistency=shared"
-    options = ["--mount", "pg:/data", "--mount", witness, "--publish", "5432:5432", "--user", "nobody"]
+    options = ["--mount", "pg:/data", "--mount", witness, "--publish", "0.0.0.0:5432:5432", "--user", "nobody"]
     options += ["--env", f"PATH={PROGRAMS}:/usr/bin:/bin", "--stop-signal", "SIGINT"]
     cluster.goatctl("service", "create", "--name", "db", *options, IMAGE, "--", "sh", "-c", SERVER)
     wait_until("the table exists", lambda: query(cluster, "CREATE TABLE rows (run int, client int, number int, fill text)"))

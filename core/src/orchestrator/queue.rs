@@ -10,7 +10,8 @@ use crate::model::ServiceId;
 pub(super) struct SlotQueue {
     /// Services with queued slots.
     services: BTreeMap<ServiceId, ServiceSlots>,
-    /// The service that was served last.
+    /// The service that was served last. An empty queue has none, so that the same slots get the last room whichever
+    /// manager leads, and `what-if` can name them.
     last: Option<ServiceId>,
 }
 
@@ -36,6 +37,7 @@ impl SlotQueue {
     }
 
     pub(super) fn insert(&mut self, service: ServiceId, slot: u32) {
+        self.last.take_if(|_| self.services.is_empty());
         self.services.entry(service).or_default().slots.insert(slot);
     }
 
@@ -64,6 +66,7 @@ impl SlotQueue {
 
     /// Moves all slots from another queue into this one.
     pub(super) fn append(&mut self, other: &mut Self) {
+        self.last.take_if(|_| self.services.is_empty());
         for (service, queued) in std::mem::take(&mut other.services) {
             self.services.entry(service).or_default().slots.extend(queued.slots);
         }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::apply::{Apply, ApplyResult, invalid};
 use super::command::{Answer, Refusal};
 use super::keys::transfer_key;
-use super::{State, backups, volumes};
+use super::{State, backups, volumes, volumes_of};
 use crate::codec::{self, SAFETY_FORMAT, Versioned};
 use crate::model::backup::{CompletedBackup, VolumeBackups};
 use crate::model::text::truncated;
@@ -14,7 +14,7 @@ use crate::model::transfer::{
     KEPT_TRANSFERS, MAX_TRANSFER_TEXT_BYTES, Transfer, TransferChange, TransferPhase, TransferProgress, TransferWork,
 };
 use crate::model::validate::transfers::validate_transfer;
-use crate::model::{Cause, Desired, NodeId, TransferId, Volume};
+use crate::model::{Cause, Desired, NodeId, Task, TransferId, Version, Volume};
 
 /// The table, in two parts.
 #[derive(Debug, Clone, Default)]
@@ -236,4 +236,21 @@ pub(super) fn abandon_all(apply: &mut Apply<'_>) {
     for row in apply.state.active_transfers().cloned().collect::<Vec<_>>() {
         fail(apply, row, "the managers were recovered from an earlier state; check `goatctl volume ls`".into());
     }
+}
+
+/// Repeats the switches of the moves that a snapshot lacks: a volume is where its newest task was found after the restore.
+/// Otherwise the next task would start with the old copy.
+pub(super) fn follow_lost_moves(apply: &mut Apply<'_>, restored: Version) {
+    let state = &*apply.state;
+    let is_in_use = |row: &&Volume| {
+        let nodes = state.volumes.copies(row.name.clone()).map(|copy| copy.node);
+        let tasks = nodes.flat_map(|node| state.tasks_of_node(node));
+        let newest = tasks.filter(|task| volumes_of(state, task).contains(&row.name)).max_by_key(|it| it.fencing_token);
+        // A task of an unknown spec may not mount the copy that an earlier move has left.
+        let is_evidence = |task: &Task| row.left_at_ms == 0 || task.stop_cause != Some(Cause::Update);
+        newest.is_some_and(|task| task.node == Some(row.node) && task.readopted_version > restored && is_evidence(task))
+    };
+    let moved: Vec<_> =
+        state.volumes.after(None).filter(|row| row.is_spare).filter(is_in_use).map(Volume::key).collect();
+    moved.iter().for_each(|(name, node)| switch_node(apply, name, *node));
 }

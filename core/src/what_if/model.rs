@@ -70,22 +70,30 @@ impl Model {
         let _ = self.apply(action);
     }
 
-    /// Loses nodes in the order of a real leader: first the tasks that need no fence, then the others.
-    pub fn lose(&mut self, nodes: &BTreeSet<NodeId>) {
-        let set_state = |model: &mut Self, state| {
-            for node in nodes.iter().copied() {
-                let seen_version = model.state.node(node).map(|row| row.version).unwrap_or_default();
-                model.propose(Action::SetNodeState { node, seen_version, state });
+    /// Loses nodes as a real leader does: first the tasks that need no fence, then the others. Variant 0 is the usual
+    /// timing. In the others, the nodes fall silent at different moments, or a new leader gives up all tasks at once.
+    pub fn lose(&mut self, nodes: &BTreeSet<NodeId>, variant: u64) {
+        let mut nodes = Vec::from_iter(nodes.iter().copied());
+        nodes.iter().for_each(|node| self.set_state(*node, NodeState::Disconnected));
+        nodes.sort_by_key(|node| mix(node.bits() ^ self.seed));
+        let groups = || nodes.chunks(if variant % 2 == 1 { 1 } else { usize::MAX });
+        let has_two_waves = variant % 4 < 2 && self.state.format() >= SAFETY_FORMAT;
+        for group in groups().filter(|_| has_two_waves) {
+            for node in group.iter().copied() {
+                let seen_version = self.state.node(node).map(|row| row.version).unwrap_or_default();
+                self.propose(Action::GiveUpUnleased { node, seen_version });
             }
-        };
-        set_state(self, NodeState::Disconnected);
-        for node in nodes.iter().copied().filter(|_| self.state.format() >= SAFETY_FORMAT).collect::<Vec<_>>() {
-            let seen_version = self.state.node(node).map(|row| row.version).unwrap_or_default();
-            self.propose(Action::GiveUpUnleased { node, seen_version });
+            self.settle();
         }
-        self.settle();
-        set_state(self, NodeState::Down);
-        self.settle();
+        for group in groups() {
+            group.iter().for_each(|node| self.set_state(*node, NodeState::Down));
+            self.settle();
+        }
+    }
+
+    fn set_state(&mut self, node: NodeId, state: NodeState) {
+        let seen_version = self.state.node(node).map(|row| row.version).unwrap_or_default();
+        self.propose(Action::SetNodeState { node, seen_version, state });
     }
 
     /// Moves a volume to the node that the leader would choose, unless it has left already.
@@ -216,6 +224,11 @@ impl Model {
     pub fn stuck_tasks(&self, service: ServiceId) -> impl Iterator<Item = &Task> {
         let is_stuck = |task: &&Task| task.state == TaskState::Pending || self.failing.contains_key(&task.id);
         self.state.tasks_of_service(service).filter(|task| task.is_wanted()).filter(is_stuck)
+    }
+
+    /// Whether tasks of other services fail again and again. They leave their room to others between the attempts.
+    pub fn has_other_failing_tasks(&self, service: ServiceId) -> bool {
+        self.failing.keys().filter_map(|id| self.state.task(*id)).any(|task| task.service != service)
     }
 
     pub fn has_stuck_tasks(&self) -> bool {

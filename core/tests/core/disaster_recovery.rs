@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use goat_core::model::transfer::TransferPhase;
+use goat_core::model::volume::FoundVolume;
 use goat_core::model::{
     Desired, ManagerRole, NodeId, NodeState, OnDisconnect, RestartCondition, RestartPolicy, ServiceId, ServiceSpec,
     Task, TaskId, TaskState, Version,
@@ -11,6 +13,7 @@ use goat_core::state::State;
 use goat_core::state::command::{Action, KnownTask, Refusal, TaskOrigin};
 
 use crate::support::{Leader, Random, report_of, roomy, spec};
+use crate::transfers;
 
 const WEB: ServiceId = ServiceId::from_bits(1);
 const LEAP: u64 = 1_000_000;
@@ -199,6 +202,31 @@ fn an_adopted_task_of_another_spec_ends_before_its_slot_is_reused() {
     new.report(later.id, TaskState::Stopped);
     new.run_workers();
     assert_eq!(new.state.running(WEB), 1);
+}
+
+#[test]
+fn a_volume_that_has_moved_after_the_snapshot_stays_with_its_task() {
+    for is_updated in [false, true] {
+        let mut truth = transfers::running(crate::volumes::mounting("data", 1));
+        let saved = save(&truth);
+        transfers::start_move(&mut truth);
+        transfers::advance_to(&mut truth, TransferPhase::Done);
+        if is_updated {
+            truth.update(WEB, |spec| spec.image = "app:2".into());
+        }
+        truth.run_workers();
+        let mut leader = restored(&saved);
+        for at in [transfers::SOURCE, transfers::TARGET] {
+            returns(&mut leader, at, all_of(&truth, at));
+            let found = vec![FoundVolume { name: "data".into(), creator: Some(at), is_empty: false }];
+            leader.done(Action::ReportVolumes { node: at, found });
+        }
+        settle(&mut leader);
+        leader.report(leader.newest(WEB, 1).id, TaskState::Failed);
+        leader.advance_clock(60_000);
+        leader.run_workers();
+        assert_eq!((transfers::home(&leader), leader.picture(WEB)), (transfers::TARGET, vec!["1 running w2".into()]));
+    }
 }
 
 #[test]

@@ -129,17 +129,19 @@ pub(crate) fn find_bugs(bugs: &[Bug], from: u64, runs: u64) -> anyhow::Result<bo
 pub(crate) fn compare_predictions(seeds: Range<u64>, is_traced: bool) -> bool {
     let mut outcomes: BTreeMap<&str, u64> = BTreeMap::new();
     let mut uncertain = 0;
+    let mut late = 0;
     let mut wrong = 0;
     for seed in seeds.clone() {
         let comparison = predictions::compare(seed, is_traced);
         comparison.errors.iter().for_each(|error| println!("seed {seed} FAILED: {error}"));
         comparison.outcomes.into_iter().for_each(|(name, count)| *outcomes.entry(name).or_default() += count);
         uncertain += u64::from(comparison.milder > 0);
+        late += u64::from(comparison.has_lost_leases);
         wrong += u64::from(!comparison.errors.is_empty());
     }
     println!("{} clusters, whose services {outcomes:?}", seeds.count());
-    println!(
-        "{wrong} with a wrong prediction, {uncertain} with a milder outcome than one that was marked as uncertain"
-    );
+    println!("{uncertain} with a milder outcome than one that was marked as uncertain");
+    println!("{late} with another outcome after an election that has outlasted leases");
+    println!("{wrong} with a wrong prediction");
     wrong == 0
 }

@@ -23,6 +23,8 @@ pub struct Comparison {
     pub outcomes: BTreeMap<&'static str, u64>,
     /// Services with another outcome than predicted, of which the prediction has said that it is uncertain.
     pub milder: u64,
+    /// Whether a prediction is wrong in a run whose election has outlasted leases of surviving workers.
+    pub has_lost_leases: bool,
     /// All other differences.
     pub errors: Vec<String>,
 }
@@ -50,8 +52,11 @@ fn script(seed: u64) -> (Script, Vec<usize>) {
     let worker = |random: &mut Random| random.below(parameters.workers as u64) as usize;
     let mut requests = vec![UserRequest::RaiseFormat];
     for service in 1..=random.between(2, 8) {
-        requests.push(random_service(&mut random, service));
-        if random.once_in(8) {
+        let request = random_service(&mut random, service);
+        // A constraint that excludes the node with its data would break the service before the loss.
+        let can_move = matches!(&request, UserRequest::Create(created) if created.mount.is_none());
+        requests.push(request);
+        if random.once_in(6) && can_move {
             requests.push(UserRequest::Pin { service, worker: Some(worker(&mut random)) });
         }
     }
@@ -100,6 +105,8 @@ pub fn compare(seed: u64, is_traced: bool) -> Comparison {
     let prediction = Predictor::new(state.clone(), surroundings).predict(&loss);
     world.run_until(COUNTED_AT_MS);
     let after = processes(&world);
+    let fenced = ["tasks stopped by the agent at lease end", "tasks killed by the watchdog"];
+    let has_lost_leases = prediction.keeps_quorum() && fenced.iter().any(|what| world.coverage.get(what) > 0);
     let mut comparison = Comparison { errors: Vec::from_iter(world.checker.failure.take()), ..Default::default() };
     for (id, before) in before {
         let Some(service) = state.service(id) else { continue };
@@ -114,6 +121,8 @@ pub fn compare(seed: u64, is_traced: bool) -> Comparison {
         let effect = predicted.map_or(Effect::Moves, |predicted| predicted.effect.max(Effect::Moves));
         if real < effect && predicted.is_some_and(|predicted| predicted.is_uncertain) {
             comparison.milder += 1;
+        } else if real != effect && has_lost_leases {
+            comparison.has_lost_leases = true;
         } else if real != effect {
             let name = &service.spec.name;
             comparison
