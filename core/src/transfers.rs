@@ -130,7 +130,7 @@ fn volumes_to_move(state: &State, request: &MoveRequest) -> Result<Vec<String>, 
     while let Some((service, other)) = companion(state, &volumes, request.to) {
         if !request.takes_all || volumes.len() >= volume::MAX_PER_SERVICE {
             return Err(format!(
-                "{service} also mounts {other}, and a task has its volumes on one node; name both, or add --all"
+                "{service} also mounts {other}, and a task has its volumes on one node; name them all, or add --all"
             ));
         }
         volumes.push(other);
@@ -175,13 +175,18 @@ pub fn plan_move(state: &State, id: TransferId, request: &MoveRequest) -> Result
 }
 
 /// Returns the node for a restore without a target: the volume's own if that is ready, otherwise one on which its tasks fit,
-/// if possible without an earlier copy.
+/// if possible with their other volumes, and without an earlier copy.
 pub fn restore_target(state: &State, name: &str) -> Result<NodeId, String> {
     let volumes = [name.to_owned()];
     let mut nodes: Vec<&Node> = state.nodes().filter(|node| node.state == NodeState::Ready).collect();
-    let is_own = |node: &Node| state.volumes().nodes_with(name).any(|own| own == node.id);
-    let has_copy = |node: &Node| state.volumes().get(name, node.id).is_some();
-    nodes.sort_by_key(|node| (!is_own(node), has_copy(node), std::cmp::Reverse(node.inventory.disk_free_bytes)));
+    let slots = slots_mounting(state, &volumes);
+    let names = slots.iter().flat_map(|(task, spec)| binding_names(task, spec));
+    let homes: BTreeSet<NodeId> = names.flat_map(|name| Vec::from_iter(state.volumes().nodes_with(&name))).collect();
+    nodes.sort_by_key(|node| {
+        let copy = state.volumes().get(name, node.id);
+        let is_own = copy.is_some_and(|row| !row.is_spare);
+        (!is_own, !homes.contains(&node.id), copy.is_some(), std::cmp::Reverse(node.inventory.disk_free_bytes))
+    });
     let mut results =
         nodes.iter().take(MAX_TRIED_TARGETS).map(|node| check_restore(state, &volumes, node).map(|()| node.id));
     let first = results.next().unwrap_or_else(|| Err("no node is ready".into()));

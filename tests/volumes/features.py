@@ -286,6 +286,12 @@ def the_schedule_has_made_a_backup(cluster: Cluster) -> None:
     wait_until("restic reads it", lambda: restic(cluster.root / "scheduled", "dump", "latest", "_data/file") == "kept\n")
 
 
+def a_manager_without_a_leader_says_so(cluster: Cluster) -> None:
+    cluster.testcluster("kill", "m1")
+    cluster.testcluster("kill", "m2")
+    receiver.wait_for("no-leader", "m3")
+
+
 STEPS = [
     what_if_names_the_only_copy_and_its_remedies_work,
     a_move_keeps_every_property_of_the_files,
@@ -299,6 +305,7 @@ STEPS = [
     a_lost_node_is_replaced_from_its_backup,
     notices_arrive_despite_a_failing_receiver_and_a_failover,
     the_schedule_has_made_a_backup,
+    a_manager_without_a_leader_says_so,
 ]
 
 if __name__ == "__main__":

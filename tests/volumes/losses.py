@@ -41,7 +41,7 @@ def create_services(cluster: Cluster, choice: random.Random) -> None:
 
 def containers(cluster: Cluster, workers: list[str]) -> collections.Counter[str]:
     lists = (json.loads(cluster.docker(worker, "/containers/json")) for worker in workers)
-    return collections.Counter(container["Labels"]["goat.service"] for found in lists for container in found)
+    return collections.Counter(container["Labels"]["io.goat.service"] for found in lists for container in found)
 
 
 def compare(cluster: Cluster, seed: int) -> list[str]:

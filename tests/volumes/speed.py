@@ -9,7 +9,9 @@ without a limit and at 1 Gbit/s. rsync syncs its files as a move does, but is no
 
 import itertools
 import os
+import re
 import shutil
+import signal
 import statistics
 import sys
 import time
@@ -43,22 +45,19 @@ def downtime(cluster: Cluster, action: Callable[[], object]) -> float:
     return max(later - earlier for earlier, later in itertools.pairwise(times))
 
 
-def rsync_seconds(cluster: Cluster, source: str, target: str) -> float:
-    """rsync's server takes the place of the source's agent, behind the same proxy."""
+def rsync_seconds(cluster: Cluster, target: str) -> float:
+    """rsync's server takes the place of the agent w3, behind its proxy."""
     subnet = os.environ["GOAT_ADDR"].split(",")[0].rsplit(".", 1)[0]
-    server, client = (f"{subnet}.1{worker[1:]}" for worker in (source, target))
+    server, client = (f"{subnet}.1{worker[1:]}" for worker in ("w3", target))
     copy = cluster.root / "copy"
     config = cluster.root / "rsyncd.conf"
     config.write_text(f"[data]\npath = {cluster.files('data')}\nuid = 0\nuse chroot = no\n")
-    cluster.testcluster("stop", source)
     options = ["--no-detach", f"--config={config}", f"--address={server}", "--port=7801"]
     with started("rsync", "--daemon", *options, log=cluster.root / "rsync.log"):
         wait_for_port(server, 7801)
         began = time.monotonic()
         run("rsync", "-aHAXS", "--fsync", f"--address={client}", f"rsync://{server}:7701/data/", copy, timeout=600)
         seconds = time.monotonic() - began
-    cluster.testcluster("start", source)
-    cluster.wait_until_ready()
     shutil.rmtree(copy)
     return seconds
 
@@ -68,7 +67,7 @@ def measure(cluster: Cluster) -> list[float]:
     source = cluster.node_of("data")
     target = "w1" if source != "w1" else "w2"
     os.sync()
-    of_rsync = rsync_seconds(cluster, source, target)
+    of_rsync = rsync_seconds(cluster, target)
     restart = downtime(cluster, lambda: cluster.goatctl("service", "restart", "db", "--monitor", "1s"))
     os.sync()
     move = downtime(cluster, lambda: cluster.goatctl("volume", "move", "data", "--to", target, "--monitor", "0"))
@@ -83,6 +82,9 @@ def measure(cluster: Cluster) -> list[float]:
 def main() -> None:
     require("dockerd", "busybox", "rsync")
     with started_cluster(Path(sys.argv[1])) as cluster:
+        # `testcluster stop` would also close the proxy.
+        os.kill(int(re.findall(r"^w3 +running +(\d+)", cluster.testcluster("status"), re.MULTILINE)[0]), signal.SIGTERM)
+        cluster.wait_until_ready(2)
         cluster.create("db", TASK.strip(), "--mount", "data:/data", "--on-disconnect", "keep")
         for number in range(1, FILES + 1):
             (cluster.files("data") / str(number)).write_bytes(os.urandom(FILE_BYTES))

@@ -2,11 +2,13 @@
 //! it, so a transfer needs nothing from a leader's memory.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::apply::{Apply, ApplyResult, invalid};
 use super::command::{Answer, Refusal};
 use super::keys::transfer_key;
-use super::{State, backups, volumes, volumes_of};
+use super::restore::PendingRestore;
+use super::{State, backups, volumes};
 use crate::codec::{self, SAFETY_FORMAT, Versioned};
 use crate::model::backup::{CompletedBackup, VolumeBackups};
 use crate::model::text::truncated;
@@ -14,7 +16,7 @@ use crate::model::transfer::{
     KEPT_TRANSFERS, MAX_TRANSFER_TEXT_BYTES, Transfer, TransferChange, TransferPhase, TransferProgress, TransferWork,
 };
 use crate::model::validate::transfers::validate_transfer;
-use crate::model::{Cause, Desired, NodeId, Task, TransferId, Version, Volume};
+use crate::model::{Cause, Desired, NodeId, Task, TransferId, Volume, volume};
 
 /// The table, in two parts.
 #[derive(Debug, Clone, Default)]
@@ -240,17 +242,23 @@ pub(super) fn abandon_all(apply: &mut Apply<'_>) {
 
 /// Repeats the switches of the moves that a snapshot lacks: a volume is where its newest task was found after the restore.
 /// Otherwise the next task would start with the old copy.
-pub(super) fn follow_lost_moves(apply: &mut Apply<'_>, restored: Version) {
+pub(super) fn follow_lost_moves(apply: &mut Apply<'_>, restored: PendingRestore) {
     let state = &*apply.state;
     let is_in_use = |row: &&Volume| {
-        let nodes = state.volumes.copies(row.name.clone()).map(|copy| copy.node);
-        let tasks = nodes.flat_map(|node| state.tasks_of_node(node));
-        let newest = tasks.filter(|task| volumes_of(state, task).contains(&row.name)).max_by_key(|it| it.fencing_token);
+        let is_bound = |task: &&Task| {
+            let has_name =
+                |spec| volume::binding_mounts(spec).any(|it| volume::name_of(it, spec, task, None) == row.name);
+            state.spec_of(task).map(Arc::as_ref).is_some_and(has_name)
+        };
+        let tasks = state.volumes.copies(row.name.clone()).flat_map(|copy| state.tasks_of_node(copy.node));
+        let Some(task) = tasks.filter(is_bound).max_by_key(|task| task.fencing_token) else { return false };
         // A task of an unknown spec may not mount the copy that an earlier move has left.
-        let is_evidence = |task: &Task| row.left_at_ms == 0 || task.stop_cause != Some(Cause::Update);
-        newest.is_some_and(|task| task.node == Some(row.node) && task.readopted_version > restored && is_evidence(task))
+        let is_evidence = row.left_at_ms == 0 || task.stop_cause != Some(Cause::Update);
+        task.node == Some(row.node) && task.readopted_version > restored.version && is_evidence
     };
-    let moved: Vec<_> =
-        state.volumes.after(None).filter(|row| row.is_spare).filter(is_in_use).map(Volume::key).collect();
-    moved.iter().for_each(|(name, node)| switch_node(apply, name, *node));
+    let unknown = state.volumes.after(None).filter(|row| row.is_spare || row.created_at_ms >= restored.at_ms);
+    for row in unknown.filter(is_in_use).cloned().collect::<Vec<_>>() {
+        volumes::put(apply.state, apply.rows, Volume { is_spare: true, ..row.clone() });
+        switch_node(apply, &row.name, row.node);
+    }
 }

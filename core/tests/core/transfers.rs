@@ -9,7 +9,9 @@ use goat_core::model::{
     TaskId, TaskState, TransferId,
 };
 use goat_core::state::command::Action;
-use goat_core::transfers::{MoveRequest, NODE_WAIT_MS, TransferReport, plan_move, plan_report, plan_timed};
+use goat_core::transfers::{
+    MoveRequest, NODE_WAIT_MS, TransferReport, plan_move, plan_report, plan_timed, restore_target,
+};
 
 use crate::support::{Leader, roomy};
 use crate::volumes::mounting;
@@ -39,6 +41,12 @@ pub fn running(spec: ServiceSpec) -> Leader {
     leader.run_workers();
     register(&mut leader, TARGET, Vec::new());
     leader
+}
+
+fn with_logs() -> ServiceSpec {
+    let mut spec = mounting("data", 1);
+    spec.mounts.push(goat_core::model::Mount { source: "logs".into(), target: "/logs".into(), ..Default::default() });
+    spec
 }
 
 fn request(takes_all: bool) -> MoveRequest {
@@ -159,13 +167,7 @@ fn a_move_is_refused_by_the_name_of_its_obstacle() {
     assert!(refusal(&running(pinned)).contains("node.name"));
     assert!(refusal(&running(ServiceSpec { mode: Mode::Global, ..mounting("data", 1) })).contains("does not follow"));
 
-    let mut with_two = mounting("data", 1);
-    with_two.mounts.push(goat_core::model::Mount {
-        source: "logs".into(),
-        target: "/logs".into(),
-        ..Default::default()
-    });
-    let mut leader = running(with_two);
+    let mut leader = running(with_logs());
     assert!(refusal(&leader).starts_with("db also mounts logs"));
     start_move(&mut leader);
     assert_eq!(leader.state.transfer(TRANSFER).expect("started").volumes, ["data", "logs"]);
@@ -207,4 +209,17 @@ fn a_lost_task_that_returns_is_not_readopted_after_its_volume_was_restored_elsew
     leader.run_workers();
     assert_eq!(leader.state.task(lost).map(|task| task.state), Some(TaskState::Lost));
     assert_eq!((home(&leader), leader.picture(DB)), (TARGET, vec!["1 running w2".into()]));
+}
+
+#[test]
+fn the_volumes_of_a_lost_task_are_restored_on_one_node() {
+    let mut leader = running(with_logs());
+    let third = NodeId::from_bits(3);
+    register(&mut leader, third, Vec::new());
+    leader.done(crate::files::create("password", 9));
+    lose(&mut leader, SOURCE);
+    assert_eq!(restore_target(&leader.state, "logs"), Ok(TARGET));
+    leader.done(backups::restore(third, true));
+    advance_to(&mut leader, TransferPhase::Done);
+    assert_eq!(restore_target(&leader.state, "logs"), Ok(third));
 }

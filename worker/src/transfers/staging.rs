@@ -22,8 +22,9 @@ use tracing::info;
 use super::job::{Error, Job, Machine, blocking, dir_of, mebibytes};
 use crate::persistence::durable;
 
-/// Disk space that a transfer leaves to the node's tasks.
+/// Disk space that a transfer leaves to the node's tasks, and the part of a small disk that it leaves instead.
 const RESERVE_BYTES: u64 = 256 << 20;
+const DISK_PARTS: u64 = 20;
 
 /// The mark of complete files.
 #[derive(Debug, Serialize, Deserialize)]
@@ -47,10 +48,11 @@ fn inode(dir: &Path) -> Option<u64> {
 /// Refuses to write this many bytes if the disk would be almost full.
 pub(super) fn check_space(tree: &Tree, bytes: u64) -> Result<(), Error> {
     let free_bytes = tree.free_bytes()?;
-    if bytes.saturating_add(RESERVE_BYTES) <= free_bytes {
+    let reserve_bytes = RESERVE_BYTES.min(tree.disk_bytes()? / DISK_PARTS);
+    if bytes.saturating_add(reserve_bytes) <= free_bytes {
         return Ok(());
     }
-    let [needed, reserve, free] = [bytes, RESERVE_BYTES, free_bytes].map(mebibytes);
+    let [needed, reserve, free] = [bytes, reserve_bytes, free_bytes].map(mebibytes);
     Err(Error::permanent(format!(
         "the target has no space: {needed} more and a reserve of {reserve} are needed, and {free} are free; make room, or choose another node"
     )))

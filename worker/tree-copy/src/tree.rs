@@ -82,6 +82,11 @@ impl Tree {
         Ok(space.f_bavail.saturating_mul(space.f_frsize))
     }
 
+    pub fn disk_bytes(&self) -> io::Result<u64> {
+        let space = fs::fstatvfs(&self.root)?;
+        Ok(space.f_blocks.saturating_mul(space.f_frsize))
+    }
+
     pub(crate) fn is_in_memory(&self) -> io::Result<bool> {
         const TMPFS_MAGIC: fs::FsWord = 0x0102_1994;
         Ok(fs::fstatfs(&self.root)?.f_type == TMPFS_MAGIC)

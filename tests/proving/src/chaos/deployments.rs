@@ -2,7 +2,7 @@
 //!
 //! | service | features |
 //! | --- | --- |
-//! | `db` | one replica with a volume, stop-first |
+//! | `db` | one replica with a volume that moves, stop-first |
 //! | `shards` | a volume for each replica, scaled, with canaries |
 //! | `pinned` | one replica that a constraint ties to `w1`, in a network; never replaced |
 //! | `web` | start-first, secrets; healthy only after it has reached `pinned` through the network |
@@ -74,6 +74,8 @@ const DEPLOYMENTS: [Deployment; 6] = [
         options: "--mount db-data:/data --env ECHO_APPEND_TO=/data/records --env ECHO_LINGER_MS=700",
         changes: &[
             Change::Update,
+            Change::MoveVolume,
+            Change::MoveVolume,
             Change::MissingImage,
             Change::FitsNowhere,
             Change::TwoMistakes,

@@ -1,7 +1,7 @@
 //! Rules for the files that tasks write to their volumes. Each task appends its id again and again.
 //!
 //! - **One writer.** The records of two tasks in one file never alternate.
-//! - **No silent empty start.** A file only grows, and the data of a volume is on one node.
+//! - **No silent empty start.** A file only grows. The copies that moves have left are beginnings of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,15 +24,16 @@ pub fn writers(files: &VolumeFiles) -> BTreeMap<&str, bool> {
 /// Checks the files, and compares them with their earlier contents.
 pub fn check(earlier: &VolumeFiles, files: &VolumeFiles) -> Vec<String> {
     let mut violations = Vec::new();
-    for (key @ (volume, node), before) in earlier {
-        if !files.get(key).is_some_and(|text| text.starts_with(before)) {
+    let newest = |volume: &String| files.iter().filter(|(key, _)| key.0 == *volume).max_by_key(|(_, text)| text.len());
+    for ((volume, node), before) in earlier {
+        if !newest(volume).is_some_and(|(_, text)| text.starts_with(before)) {
             violations.push(format!("records in the volume {volume} on {node} were lost"));
         }
     }
-    let mut homes = BTreeMap::new();
     for ((volume, node), text) in files {
-        if let Some(other) = homes.insert(volume, node) {
-            violations.push(format!("a task started with an empty volume: {volume} has data on {other} and on {node}"));
+        if let Some(((_, other), _)) = newest(volume).filter(|(_, newest)| !newest.starts_with(text)) {
+            violations
+                .push(format!("a task started with an empty or old volume: {volume} differs on {node} and {other}"));
         }
         let mut turns: Vec<&str> = records(text).map(|(task, _)| task).collect();
         turns.dedup();
@@ -60,16 +61,19 @@ mod tests {
     }
 
     #[test]
-    fn data_that_is_gone_or_on_a_second_node_is_a_violation() {
+    fn data_that_is_gone_or_differs_on_a_second_node_is_a_violation() {
         let before = files(&[("w1", "a up\n")]);
         assert!(check(&before, &files(&[("w1", "a up\nb up\n")])).is_empty());
         for after in [files(&[]), files(&[("w1", "b up\n")])] {
             assert_eq!(check(&before, &after), ["records in the volume db on w1 were lost"]);
         }
-        assert_eq!(
-            check(&before, &files(&[("w1", "a up\n"), ("w2", "b up\n")])),
-            ["a task started with an empty volume: db has data on w1 and on w2"]
-        );
+        assert!(check(&before, &files(&[("w1", "a up\n"), ("w2", "a up\nb up\n")])).is_empty(), "it has moved");
+        for wrong in ["b up\nb up\nb up\n", "a up\nb up\nb up\n"] {
+            assert_eq!(
+                check(&VolumeFiles::new(), &files(&[("w1", "a up\na ok\n"), ("w2", wrong)])),
+                ["a task started with an empty or old volume: db differs on w1 and w2"]
+            );
+        }
     }
 
     #[test]

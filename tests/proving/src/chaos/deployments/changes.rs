@@ -9,7 +9,7 @@ use rand::seq::SliceRandom;
 use super::super::checks::specs::{self, VERSION};
 use super::super::expectations::Success;
 use super::owner::{Owner, SettledService};
-use super::{Deployment, MEMORY};
+use super::{DB_VOLUME, Deployment, MEMORY};
 
 const WAIT: &str = "--monitor 500ms --wait-timeout 20s";
 /// No daemon has this image, and the services never pull.
@@ -29,6 +29,7 @@ pub(super) enum Change {
     Restore,
     Scale,
     Rebalance,
+    MoveVolume,
     Apply,
     /// Adds a label through the Docker API.
     Relabel,
@@ -52,6 +53,7 @@ impl Change {
             Self::Restore => "user: restore from a snapshot",
             Self::Scale => "user: scale",
             Self::Rebalance => "user: rebalance",
+            Self::MoveVolume => "user: move a volume",
             Self::Apply => "user: apply",
             Self::Relabel => "user: docker service update",
             Self::MissingImage | Self::ApplyMissingImage => "user: update to a missing image",
@@ -151,6 +153,8 @@ impl ServiceUser<'_> {
             Change::Restore => self.restore().await?,
             Change::Scale => self.scale(if replicas == 2 { 3 } else { 2 }).await,
             Change::Rebalance => self.rebalance().await?,
+            // The command ends with the move, whose target the leader chooses.
+            Change::MoveVolume => self.deploy(&format!("volume move {DB_VOLUME} --force --monitor 500ms"), 1).await,
             Change::Apply => {
                 let apply = deployments.apply_command(echo::image(), &self.version.to_string())?;
                 self.deploy(&format!("{apply} {WAIT}"), replicas).await;
