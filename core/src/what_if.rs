@@ -247,7 +247,7 @@ impl Predictor {
                 }
                 worst.is_uncertain = is_uncertain;
             }
-            if seed == 0 && !self.is_contended(&model, loss) {
+            if seed == 0 && !model.has_failed_attempts && !self.is_contended(&model, loss) {
                 break;
             }
         }

@@ -15,7 +15,16 @@ from functools import partial
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent / "routes"))
-from cluster import SHELL, WORKERS, Cluster, Receiver, differences, require, restic, started_cluster
+from data_cluster import (
+    SHELL,
+    WORKERS,
+    Cluster,
+    Receiver,
+    differences,
+    require,
+    restic,
+    started_cluster,
+)
 from harness import expect, own_address, run, run_steps, wait_until
 
 # Each start continues the numbers in the file, so a lost or a second writer leaves a gap or a repetition.

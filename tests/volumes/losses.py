@@ -13,7 +13,7 @@ import sys
 import time
 from pathlib import Path
 
-from cluster import WORKERS, Cluster, require, started_cluster
+from data_cluster import WORKERS, Cluster, require, started_cluster
 
 # Longer than the leases, and the starts that follow their end.
 SETTLE_SECONDS = 20

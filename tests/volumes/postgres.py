@@ -20,7 +20,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent / "routes"))
-from cluster import WORKERS, Cluster, require, seaweedfs, started_cluster
+from data_cluster import WORKERS, Cluster, require, seaweedfs, started_cluster
 from harness import run, wait_until
 
 IMAGE = "postgres:local"

@@ -20,7 +20,7 @@ from datetime import datetime
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent / "routes"))
-from cluster import Cluster, differences, require, started_cluster
+from data_cluster import Cluster, differences, require, started_cluster
 from harness import run, started, wait_for_port, wait_until
 
 FILES = 20

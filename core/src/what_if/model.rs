@@ -33,6 +33,8 @@ pub(super) struct Model {
     changed: BTreeSet<TaskId>,
     /// The tasks that have a node and cannot start there, with the reason.
     failing: BTreeMap<TaskId, String>,
+    /// Whether a task has tried a node without its image or its path. Its next node depends on chance.
+    pub has_failed_attempts: bool,
 }
 
 impl Model {
@@ -43,6 +45,7 @@ impl Model {
             now_ms: now_ms.max(state.clock_ms()),
             seed: 0,
             failing: BTreeMap::new(),
+            has_failed_attempts: false,
             state,
         };
         model.settle();
@@ -50,7 +53,7 @@ impl Model {
     }
 
     pub fn with_seed(&self, seed: u64) -> Self {
-        Self { seed: mix(seed), ..self.clone() }
+        Self { seed: mix(seed), has_failed_attempts: false, ..self.clone() }
     }
 
     pub fn apply(&mut self, action: Action) -> Result<(), Refusal> {
@@ -151,6 +154,7 @@ impl Model {
             let (state, reason) = match self.obstacle(task, spec, node) {
                 _ if task.desired != Desired::Running => (TaskState::Stopped, None),
                 Some(obstacle) if obstacle.has_remedy && task.failures < MAX_ATTEMPTS => {
+                    self.has_failed_attempts = true;
                     (TaskState::Failed, Some(obstacle.reason))
                 }
                 Some(obstacle) => {

@@ -15,6 +15,12 @@ pub fn waiting(leader: &Leader) -> Vec<NoticeKind> {
     leader.reload().notices().map(|notice| notice.alert.kind).collect()
 }
 
+pub fn announce(leader: &mut Leader, now_ms: u64) {
+    for change in plan_alerts(&leader.state, now_ms) {
+        leader.done(Action::ChangeWebhook(change));
+    }
+}
+
 fn with_webhook() -> Leader {
     let mut leader = Leader::new();
     leader.done(set_webhook());
@@ -58,7 +64,7 @@ fn a_certificate_near_its_end_is_announced_once() {
     leader.done(Action::ChangeCertificates(upload));
     assert_eq!(plan_alerts(&leader.state, ends_ms - EXPIRY_WARNING_MS), []);
     for now_ms in [ends_ms - EXPIRY_WARNING_MS + 1, ends_ms - 1, ends_ms + 1] {
-        plan_alerts(&leader.state, now_ms).into_iter().for_each(|it| drop(leader.done(Action::ChangeWebhook(it))));
+        announce(&mut leader, now_ms);
     }
     assert_eq!(waiting(&leader), [NoticeKind::CertificateExpiring]);
 }

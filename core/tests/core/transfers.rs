@@ -122,7 +122,9 @@ fn no_task_runs_between_the_stop_and_the_switch_whatever_users_ask_for() {
 #[test]
 fn a_move_that_ends_early_leaves_the_volume_and_its_task_on_the_source() {
     let ends: [fn(&mut Leader); 4] = [
-        |leader| drop(leader.done(Action::ChangeTransfers(TransferChange::Cancel { id: TRANSFER }))),
+        |leader| {
+            leader.done(Action::ChangeTransfers(TransferChange::Cancel { id: TRANSFER }));
+        },
         |leader| {
             let fail = TransferChange::Fail { id: TRANSFER, phase: phase(leader), error: "no space".into() };
             leader.done(Action::ChangeTransfers(fail));

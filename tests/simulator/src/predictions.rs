@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use goat_core::model::{Mode, ServiceId};
+use goat_core::orchestrator::Policy;
 use goat_core::what_if::{Effect, Loss, Predictor, Surroundings};
 
 use crate::faults::{FaultAction, MountKind, UserRequest};
@@ -46,6 +47,7 @@ fn script(seed: u64) -> (Script, Vec<usize>) {
     let parameters = Parameters {
         fault_model: FaultModel::Unrestricted,
         heal_at_ms: 2 * COUNTED_AT_MS,
+        history: Policy::default().history_per_slot,
         ..Parameters::from_seed(seed)
     };
     let mut random = Random::new(seed, 30);

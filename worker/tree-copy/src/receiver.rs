@@ -250,7 +250,8 @@ impl Pass<'_> {
             content.stamp = entry.stamp;
             if is_cut {
                 let last = end.size_bytes / BLOCK_BYTES;
-                let had_last = content.hashes.split_off(&last).contains_key(&last) && end.size_bytes % BLOCK_BYTES > 0;
+                let had_last =
+                    content.hashes.split_off(&last).contains_key(&last) && !end.size_bytes.is_multiple_of(BLOCK_BYTES);
                 content.hashes.extend(
                     had_last.then(|| self.receiver.reader.hash(&file, last)).transpose()?.map(|hash| (last, hash)),
                 );

@@ -1,6 +1,5 @@
 //! Backups: their methods, schedules and secrets.
 
-use goat_core::alerts::plan_alerts;
 use goat_core::model::backup::{BackupMethod, BackupSettings, BackupStore, LATE_AFTER_MS, Retention};
 use goat_core::model::notice::NoticeKind;
 use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferWork};
@@ -9,7 +8,7 @@ use goat_core::state::command::{Action, FileChange};
 use goat_core::transfers::plan_timed;
 
 use super::{DB, SOURCE, TRANSFER, advance_to, lose, phase, report, running};
-use crate::notices::{set_webhook, waiting};
+use crate::notices::{announce, set_webhook, waiting};
 use crate::support::Leader;
 use crate::volumes::mounting;
 
@@ -92,9 +91,8 @@ fn the_backup_of_a_lost_node_fails_and_is_late_once() {
     assert_eq!(failure.error, "node w1 is down");
     for _ in 0..3 {
         leader.advance_clock(LATE_AFTER_MS);
-        plan_alerts(&leader.state, leader.now_ms)
-            .into_iter()
-            .for_each(|it| drop(leader.done(Action::ChangeWebhook(it))));
+        let now_ms = leader.now_ms;
+        announce(&mut leader, now_ms);
     }
     assert_eq!(waiting(&leader), [NoticeKind::NodeLost, NoticeKind::BackupFailed, NoticeKind::BackupLate]);
 }

@@ -16,7 +16,15 @@ from pathlib import Path
 from typing import Any
 
 sys.path.append(str(Path(__file__).resolve().parent.parent / "routes"))
-from harness import ProgramError, own_address, refusal, run, started, wait_for_port, wait_until
+from harness import (
+    ProgramError,
+    own_address,
+    refusal,
+    run,
+    started,
+    wait_for_port,
+    wait_until,
+)
 
 WORKERS = ["w1", "w2", "w3"]
 SHELL = "shell:1"
