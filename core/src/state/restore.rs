@@ -70,7 +70,7 @@ pub(super) fn finish_restore(apply: &mut Apply<'_>, seen: Version) -> ApplyResul
     match apply.state.meta.pending_restore {
         Some(restored) if restored.version == seen => {
             set_pending_restore(apply, None);
-            super::transfers::follow_lost_moves(apply, restored);
+            super::transfers::follow_lost_moves(apply, restored.version, restored.at_ms);
             apply.changes.restore_finished = true;
             Ok(Answer::Nothing)
         }

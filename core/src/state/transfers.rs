@@ -7,7 +7,6 @@ use std::sync::Arc;
 use super::apply::{Apply, ApplyResult, invalid};
 use super::command::{Answer, Refusal};
 use super::keys::transfer_key;
-use super::restore::PendingRestore;
 use super::{State, backups, volumes};
 use crate::codec::{self, SAFETY_FORMAT, Versioned};
 use crate::model::backup::{CompletedBackup, VolumeBackups};
@@ -16,7 +15,7 @@ use crate::model::transfer::{
     KEPT_TRANSFERS, MAX_TRANSFER_TEXT_BYTES, Transfer, TransferChange, TransferPhase, TransferProgress, TransferWork,
 };
 use crate::model::validate::transfers::validate_transfer;
-use crate::model::{Cause, Desired, NodeId, Task, TransferId, Volume, volume};
+use crate::model::{Cause, Desired, NodeId, Task, TransferId, Version, Volume, volume};
 
 /// The table, in two parts.
 #[derive(Debug, Clone, Default)]
@@ -242,7 +241,7 @@ pub(super) fn abandon_all(apply: &mut Apply<'_>) {
 
 /// Repeats the switches of the moves that a snapshot lacks: a volume is where its newest task was found after the restore.
 /// Otherwise the next task would start with the old copy.
-pub(super) fn follow_lost_moves(apply: &mut Apply<'_>, restored: PendingRestore) {
+pub(super) fn follow_lost_moves(apply: &mut Apply<'_>, restored: Version, restored_at_ms: u64) {
     let state = &*apply.state;
     let is_in_use = |row: &&Volume| {
         let is_bound = |task: &&Task| {
@@ -254,9 +253,9 @@ pub(super) fn follow_lost_moves(apply: &mut Apply<'_>, restored: PendingRestore)
         let Some(task) = tasks.filter(is_bound).max_by_key(|task| task.fencing_token) else { return false };
         // A task of an unknown spec may not mount the copy that an earlier move has left.
         let is_evidence = row.left_at_ms == 0 || task.stop_cause != Some(Cause::Update);
-        task.node == Some(row.node) && task.readopted_version > restored.version && is_evidence
+        task.node == Some(row.node) && task.readopted_version > restored && is_evidence
     };
-    let unknown = state.volumes.after(None).filter(|row| row.is_spare || row.created_at_ms >= restored.at_ms);
+    let unknown = state.volumes.after(None).filter(|row| row.is_spare || row.created_at_ms >= restored_at_ms);
     for row in unknown.filter(is_in_use).cloned().collect::<Vec<_>>() {
         volumes::put(apply.state, apply.rows, Volume { is_spare: true, ..row.clone() });
         switch_node(apply, &row.name, row.node);
