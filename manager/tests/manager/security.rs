@@ -112,7 +112,7 @@ pub(crate) fn methods() -> Vec<String> {
     let services = set.file.iter().flat_map(|file| file.service.iter().map(move |service| (file.package(), service)));
     // Agents serve that one.
     services
-        .filter(|(_, service)| service.name() != "ImageStore")
+        .filter(|(_, service)| !["ImageStore", "VolumeSource"].contains(&service.name()))
         .flat_map(|(package, service)| {
             service.method.iter().map(move |method| format!("/{package}.{}/{}", service.name(), method.name()))
         })
