@@ -143,7 +143,7 @@ fn volumes_to_move(state: &State, request: &MoveRequest) -> Result<Vec<String>, 
                 service.spec.name
             ));
         }
-        let services: Vec<_> = state.services_mounting(name).map(|service| &service.spec.name).collect();
+        let services: BTreeSet<_> = state.services_mounting(name).map(|service| &service.spec.name).collect();
         if services.len() > 1 && !request.takes_all {
             return Err(format!(
                 "{name} is in use by {}, which would all stop and move; to allow that, add --all",

@@ -76,7 +76,9 @@ pub(crate) fn check_start(world: &mut World, worker: usize, id: TaskId, data: &T
         return world.fail(format!("{} starts on w{worker} as {id} without the data of {name}", data.service));
     }
     let is_left = |name: &&String| world.checker.data.copied.get(*name).is_some_and(|(_, source)| *source == worker);
-    if let Some(name) = data.stored.iter().find(is_left) {
+    // A service with a volume on each node uses that of its node, also if a user has moved it before the service existed.
+    let follows_volumes = state.spec_of(task).is_some_and(|spec| volume::binding_mounts(spec).next().is_some());
+    if let Some(name) = data.stored.iter().find(is_left).filter(|_| follows_volumes) {
         return world
             .fail(format!("{} starts on w{worker} as {id} with the copy of {name} that has moved", data.service));
     }
