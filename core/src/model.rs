@@ -1,5 +1,7 @@
 //! The domain's values: ids, specs, resources, tasks, nodes. Which value may follow which is decided in `state`.
 
+pub mod access;
+pub mod audit;
 pub mod backup;
 pub mod certificate;
 pub mod container;

@@ -3,10 +3,12 @@
 //! Only `apply` writes. It is total and deterministic: the same commands in the same order produce the same rows on
 //! every manager, and a stale or invalid command returns a refusal.
 
+mod access;
 mod actions;
 mod address_plan;
 mod addresses;
 mod apply;
+mod audit;
 mod backups;
 mod certificates;
 pub mod change;
@@ -72,8 +74,10 @@ use revisions::Revisions;
 use revocations::RevokedNode;
 use runs::Runs;
 
+pub use access::{Denial, grant_of, needs_role};
 pub use address_plan::{AddressPlan, AddressRow};
-pub use clients::{Client, MAX_CLIENT_NAME_BYTES, MAX_CLIENTS};
+pub use audit::AuditLog;
+pub use clients::{Client, FIRST_CLIENT_NAME, MAX_CLIENT_NAME_BYTES, MAX_CLIENTS};
 pub use cluster::{Freeze, Settings, SettingsChange};
 pub(crate) use handovers::{CRASH_LOOP_FAILURES, borrow_from, has_wanted_spec};
 pub use index::NodeUse;
@@ -183,6 +187,8 @@ pub struct State {
     security: Option<Security>,
     /// By name.
     clients: BTreeMap<String, Client>,
+    /// Shared with copies of the state until it changes.
+    audit: Arc<AuditLog>,
     files: Files,
     volumes: Volumes,
     transfers: transfers::Transfers,

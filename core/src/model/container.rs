@@ -1,5 +1,6 @@
 //! Settings of containers. Names and units are those of Docker.
 
+mod confined;
 mod options;
 
 use std::collections::BTreeMap;
@@ -8,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::is_default;
 
-pub use options::{CONTAINER_OPTIONS, ContainerOption, ContainerOptions, DockerField, Kind, Sensitivity};
+pub use options::{CONTAINER_OPTIONS, ContainerOption, ContainerOptions, DockerField, Kind, Sensitivity, Setter};
 
 /// The connection of a container to a network. Docker chooses the addresses that are empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

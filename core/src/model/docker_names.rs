@@ -24,6 +24,11 @@ impl Network {
 }
 
 impl ServiceSpec {
+    /// Returns the stack to which the service belongs.
+    pub fn stack(&self) -> Option<&str> {
+        self.labels.get(STACK_LABEL).map(String::as_str)
+    }
+
     pub fn docker_name(&self) -> &str {
         self.annotations.get(NAME_ANNOTATION).filter(|name| own_name(name) == self.name).unwrap_or(&self.name)
     }

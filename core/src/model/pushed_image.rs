@@ -23,7 +23,8 @@ pub const MAX_TAGS: usize = 16;
 pub const UNUSED_FOR_MS: u64 = 3_600_000;
 
 const PREFIX: &str = "pushed:";
-const HOST: &str = "goat.invalid/";
+/// The beginning of the references under which nodes store pushed images.
+pub const NODE_HOST: &str = "goat.invalid/";
 
 /// The row of an image.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +44,9 @@ pub struct PushedImage {
     pub keepers: BTreeSet<NodeId>,
     /// The nodes that have reported it.
     pub holders: BTreeSet<NodeId>,
+    /// The stacks of the deployer that pushed it first; empty for an administrator.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub stacks: BTreeSet<String>,
 }
 
 /// A change of the table of images.
@@ -89,12 +93,12 @@ pub fn parse_spec_digest(text: &str) -> Option<&str> {
 /// Returns the reference under which nodes store an image.
 pub fn node_reference(image: &str, digest: &str) -> String {
     let name = ImageReference::split(image).name;
-    format!("{HOST}{}:{digest}", name.rsplit('/').next().unwrap_or(name))
+    format!("{NODE_HOST}{}:{digest}", name.rsplit('/').next().unwrap_or(name))
 }
 
 /// Returns the digest in a [`node_reference`].
 pub fn parse_node_reference(image: &str) -> Option<&str> {
-    ImageReference::split(image).tag.filter(|digest| image.starts_with(HOST) && is_hex_digest(digest))
+    ImageReference::split(image).tag.filter(|digest| image.starts_with(NODE_HOST) && is_hex_digest(digest))
 }
 
 impl ServiceSpec {

@@ -60,6 +60,8 @@ pub(super) fn execute(apply: &mut Apply<'_>, action: &Action) -> ApplyResult {
         Action::AnnounceAuthority { authority } => security::announce_authority(apply, authority),
         Action::IssueClient { name, expires_at_ms } => clients::issue_client(apply, name, *expires_at_ms),
         Action::RevokeClient { name } => clients::revoke_client(apply, name),
+        Action::ChangeAccess(change) => clients::change_access(apply, change),
+        Action::Requested { by, action } => super::access::apply_request(apply, by, action, execute),
         Action::ChangeFiles(change) => files::change_files(apply, change),
         Action::ChangeNetworks(change) => networks::change_networks(apply, change),
         Action::ChangeImages(change) => super::images::change_images(apply, change),

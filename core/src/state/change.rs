@@ -22,7 +22,7 @@ pub struct ChangeSet {
     pub objects: Vec<ObjectChange>,
     /// Managers whose rows changed.
     pub managers: Vec<u64>,
-    /// Whether certificate authorities, join secrets, data keys or revocations changed.
+    /// Whether certificate authorities, join secrets, data keys, roles or revocations changed.
     pub security: bool,
     /// Whether a restore from a snapshot has finished, so that tasks can be placed again.
     pub restore_finished: bool,

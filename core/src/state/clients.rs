@@ -1,20 +1,24 @@
-//! Client certificates: names for which certificates were issued, and revoked names.
+//! Client certificates: names for which certificates were issued, their roles, and revoked names.
 //!
 //! A revoked name is rejected and no further certificate is issued for it. Rows do not expire by time. They are deleted
 //! when the authority that signed the certificates is removed, because the certificates are not trusted any more.
 
 use serde::{Deserialize, Serialize};
 
+use super::State;
 use super::apply::{Apply, ApplyResult};
 use super::change::RowChange;
-use super::command::{Answer, Refusal};
+use super::command::{AccessChange, Action, Answer, Refusal};
 use super::keys::client_key;
-use crate::codec::{self, SECOND_RELEASE_FORMAT, Versioned};
+use crate::codec::{self, SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned, is_default};
+use crate::model::access::{Grant, Requester, RequesterKind};
 
 /// Maximum number of client names in the table.
 pub const MAX_CLIENTS: usize = 10_000;
 /// Maximum length of a client's name.
 pub const MAX_CLIENT_NAME_BYTES: usize = 64;
+/// The name in the certificate that a new cluster gives its creator. It has no row until it is renewed.
+pub const FIRST_CLIENT_NAME: &str = "admin";
 
 /// A client's row.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,24 +34,85 @@ pub struct Client {
     /// Whether the certificates were signed by an authority that does not sign any more.
     #[serde(default)]
     predates_signer: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub grant: Grant,
 }
 
 impl Versioned for Client {
     fn format(&self) -> u8 {
-        SECOND_RELEASE_FORMAT
+        if self.grant.is_admin() { SECOND_RELEASE_FORMAT } else { SAFETY_FORMAT }
     }
 }
 
 pub(super) fn issue_client(apply: &mut Apply<'_>, name: &str, expires_at_ms: u64) -> ApplyResult {
-    let mut client = named_client(apply, name)?;
+    let client = named_client(apply, name)?;
+    record_certificate(apply, client, expires_at_ms)
+}
+
+fn record_certificate(apply: &mut Apply<'_>, mut client: Client, expires_at_ms: u64) -> ApplyResult {
+    let name = &client.name;
     if client.revoked_at_ms.is_some() {
         let what = format!("client {name} was revoked: issue a certificate for another name");
         return Err(Refusal::Impossible { what });
     }
     client.issued_at_ms = Some(apply.now_ms);
-    client.expires_at_ms = Some(expires_at_ms);
+    // An earlier certificate may outlast one with a short validity.
+    let earlier = client.expires_at_ms.filter(|_| apply.state.format() >= SAFETY_FORMAT && !client.predates_signer);
+    client.expires_at_ms = earlier.max(Some(expires_at_ms));
     client.predates_signer = false;
     put_client(apply, client)
+}
+
+pub(super) fn change_access(apply: &mut Apply<'_>, change: &AccessChange) -> ApplyResult {
+    let (name, grant) = match change {
+        AccessChange::IssueClient { name, grant, .. } | AccessChange::SetGrant { name, grant } => (name, grant),
+        AccessChange::Record(_) => return Err(Refusal::Impossible { what: "a record needs its requester".into() }),
+    };
+    if let Some((field, problem)) = grant.find_problem() {
+        return Err(Refusal::Invalid { field: field.into(), problem });
+    }
+    let client = Client { grant: grant.clone(), ..named_client(apply, name)? };
+    match change {
+        AccessChange::IssueClient { expires_at_ms, .. } => record_certificate(apply, client, *expires_at_ms),
+        _ if client.revoked_at_ms.is_some() => Err(Refusal::Impossible { what: format!("client {name} was revoked") }),
+        _ => put_client(apply, client),
+    }
+}
+
+/// Refuses a request that would leave no administrator, or whose new certificate would change the role of earlier ones.
+pub(super) fn check_request(state: &State, by: &Requester, action: &Action) -> Result<(), Refusal> {
+    let what = match action {
+        Action::ChangeAccess(AccessChange::IssueClient { name, grant, .. }) => {
+            let is_known = *name == by.name || name == FIRST_CLIENT_NAME;
+            let current =
+                state.client(name).map(|client| client.grant.clone()).or_else(|| is_known.then(Grant::default));
+            let Some(current) = current.filter(|current| current != grant) else { return Ok(()) };
+            format!(
+                "all certificates of {name} share a role, which is {current}: choose another name, or change it with \
+                 `goatctl cluster client set-role`"
+            )
+        }
+        Action::ChangeAccess(AccessChange::SetGrant { grant, .. }) if grant.is_admin() => return Ok(()),
+        Action::ChangeAccess(AccessChange::SetGrant { name, .. }) | Action::RevokeClient { name }
+            if is_last_admin(state, by, name) =>
+        {
+            format!(
+                "{name} is the last known admin: first create another with `goatctl cluster issue-client NAME --role admin`"
+            )
+        }
+        _ => return Ok(()),
+    };
+    Err(Refusal::Impossible { what })
+}
+
+/// Certificates from before the table have no row. The request of such an administrator shows that it exists.
+fn is_last_admin(state: &State, by: &Requester, name: &str) -> bool {
+    let is_admin = |client: &Client| client.grant.is_admin() && client.revoked_at_ms.is_none();
+    let is_valid = |client: &Client| client.expires_at_ms.is_some_and(|at_ms| at_ms > state.clock_ms());
+    let is_client = matches!(by.kind, RequesterKind::Client | RequesterKind::RestrictedClient);
+    let has_other = (is_client && by.name != name)
+        || state.clients().any(|other| other.name != name && is_admin(other) && is_valid(other));
+    !has_other && state.client(name).map_or(name == FIRST_CLIENT_NAME || name == by.name, is_admin)
 }
 
 /// Revokes a name. It may be missing in the table, because earlier versions did not record issued certificates.
@@ -100,6 +165,7 @@ fn named_client(apply: &Apply<'_>, name: &str) -> Result<Client, Refusal> {
         expires_at_ms: None,
         revoked_at_ms: None,
         predates_signer: false,
+        grant: Grant::default(),
     })
 }
 

@@ -38,6 +38,9 @@ pub struct Settings {
     /// Whether tasks on the machines of managers get the cluster's Docker API through a mount of Docker's socket.
     #[serde(skip_serializing_if = "is_default")]
     pub share_docker_api: bool,
+    /// Whether those tasks are viewers instead of administrators.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_docker_api_read_only: bool,
 }
 
 /// A change of [`Settings`]. `None` keeps a value.
@@ -48,6 +51,8 @@ pub struct SettingsChange {
     pub allow_privileged: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub share_docker_api: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub is_docker_api_read_only: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub routes: Option<Box<RouteSettingsChange>>,
 }
@@ -69,6 +74,8 @@ pub(super) fn change_settings(apply: &mut Apply<'_>, change: &SettingsChange) ->
     settings.auto_rebalance = change.auto_rebalance.unwrap_or(settings.auto_rebalance);
     settings.allow_privileged = change.allow_privileged.unwrap_or(settings.allow_privileged);
     settings.share_docker_api = change.share_docker_api.unwrap_or(settings.share_docker_api);
+    settings.is_docker_api_read_only = change.is_docker_api_read_only.unwrap_or(settings.is_docker_api_read_only);
+    apply.changes.security |= change.share_docker_api.or(change.is_docker_api_read_only).is_some();
     apply.rows.push(State::meta_row(&apply.state.meta));
     Ok(Answer::Nothing)
 }

@@ -1,6 +1,7 @@
 //! Commands, the only way to change the state. A command carries its time and the versions it was based on; `apply`
 //! returns a refusal if it is stale or invalid.
 
+mod access_change;
 mod outcome;
 mod report;
 mod size;
@@ -17,6 +18,7 @@ use crate::model::{
 };
 
 pub use crate::model::file::FileChange;
+pub use access_change::AccessChange;
 pub use outcome::{Answer, Outcome, Refusal};
 pub use report::{
     KnownTask, LeaseConfirmation, MAX_REPORT_AHEAD_MS, MAX_REPORT_ERROR_BYTES, MAX_REPORT_ID_BYTES, ReportCounts,
@@ -192,6 +194,12 @@ pub enum Action {
         name: String,
     },
 
+    ChangeAccess(AccessChange),
+    /// The action of a client, which is checked against its role and recorded in the audit log.
+    Requested {
+        by: Box<crate::model::access::Requester>,
+        action: Box<Action>,
+    },
     /// Changes secrets and configs.
     ChangeFiles(FileChange),
     ChangeNetworks(crate::model::network::NetworkChange),
@@ -335,6 +343,11 @@ pub struct ServiceChange {
 }
 
 impl Action {
+    /// Returns the action of a client's request, or else this one.
+    pub fn inner(&self) -> &Self {
+        if let Self::Requested { action, .. } = self { action } else { self }
+    }
+
     /// Returns an action that creates a service, without a note.
     pub fn create_service(id: ServiceId, spec: impl Into<Box<ServiceSpec>>) -> Self {
         Self::CreateService { id, spec: spec.into(), note: ChangeNote::default() }

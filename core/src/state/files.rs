@@ -13,6 +13,7 @@ use super::change::ObjectChange;
 use super::command::{Answer, FileChange, Refusal};
 use super::keys::{LoadError, file_key, file_key_key};
 use crate::codec::{self, SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned};
+use crate::model::docker_names::STACK_LABEL;
 use crate::model::file::{is_file_name, is_login_name};
 use crate::model::{
     FileKind, KeyRing, MAX_FILE_BYTES, MAX_FILE_LABELS_BYTES, MAX_FILES, MAX_FILES_BYTES, Revision, Secret, ServiceId,
@@ -176,7 +177,12 @@ fn create_file(apply: &mut Apply<'_>, file: &StoredFile) -> ApplyResult {
         );
         return Err(Refusal::Impossible { what });
     }
-    let file = StoredFile { created_at_ms: apply.now_ms, ..file.clone() };
+    let mut file = StoredFile { created_at_ms: apply.now_ms, ..file.clone() };
+    // A new password must not open the login of one stack to all others.
+    let stack = apply.state.file(kind, name).and_then(|replaced| replaced.labels.get(STACK_LABEL));
+    if let Some(stack) = stack.filter(|_| apply.state.format() >= SAFETY_FORMAT) {
+        file.labels.entry(STACK_LABEL.into()).or_insert_with(|| stack.clone());
+    }
     apply.changes.objects.push(change_of(&file, false));
     put_file(apply, file);
     Ok(Answer::Nothing)

@@ -95,7 +95,16 @@ use crate::codec::NEXT_FORMAT;
 
 impl Versioned for Command {
     fn format(&self) -> u8 {
-        match &self.action {
+        self.action.format()
+    }
+}
+
+impl Versioned for Action {
+    fn format(&self) -> u8 {
+        match self {
+            Action::Requested { action, .. } => action.format().max(SAFETY_FORMAT),
+            Action::ChangeAccess(_) => SAFETY_FORMAT,
+            Action::ChangeSettings(change) if change.is_docker_api_read_only.is_some() => SAFETY_FORMAT,
             #[cfg(debug_assertions)]
             Action::ProbeFormat { .. } => NEXT_FORMAT,
             Action::ReportVolumes { .. } | Action::ConfirmLeases { .. } | Action::ChangeImages(_) => SAFETY_FORMAT,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::State;
 use super::apply::{Apply, ApplyResult};
-use super::command::{Answer, Refusal};
+use super::command::{Action, Answer, Refusal};
 use super::keys::image_key;
 use crate::codec::{self, SAFETY_FORMAT, Versioned};
 use crate::model::image::{is_digest, listed_reference};
@@ -123,7 +123,7 @@ fn add(apply: &mut Apply<'_>, new: &PushedImage) -> Result<(), Refusal> {
         let what = format!("there can be {MAX_PUSHED_IMAGES} pushed images; remove some with `goatctl image rm`");
         return Err(Refusal::Impossible { what });
     }
-    let PushedImage { mut tags, keepers, holders, .. } = before.unwrap_or_default();
+    let PushedImage { mut tags, keepers, holders, stacks, .. } = before.unwrap_or_default();
     tags.extend(new.tags.iter().map(|tag| listed_reference(tag)));
     if tags.len() > MAX_TAGS {
         let what = format!("an image can have {MAX_TAGS} tags; remove some with `goatctl image rm`");
@@ -136,8 +136,20 @@ fn add(apply: &mut Apply<'_>, new: &PushedImage) -> Result<(), Refusal> {
         put(apply, PushedImage { tags: &other.tags - &tags, pushed_at_ms: apply.now_ms, ..other });
     }
     let (name, pushed_at_ms) = (listed_reference(&new.name), apply.now_ms);
-    put(apply, PushedImage { name, tags, keepers, holders, pushed_at_ms, ..new.clone() });
+    put(apply, PushedImage { name, tags, keepers, holders, stacks, pushed_at_ms, ..new.clone() });
     Ok(())
+}
+
+/// Returns the digest of the row that an action would create.
+pub(super) fn added_digest<'a>(state: &State, action: &'a Action) -> Option<&'a str> {
+    let Action::ChangeImages(ImageChange::Add { image }) = action else { return None };
+    state.pushed_image(&image.digest).is_none().then_some(&image.digest)
+}
+
+pub(super) fn set_stacks(apply: &mut Apply<'_>, digest: &str, stacks: BTreeSet<String>) {
+    if let Some(image) = apply.state.pushed_image(digest).cloned() {
+        put(apply, PushedImage { stacks, ..image });
+    }
 }
 
 fn remove(apply: &mut Apply<'_>, reference: &str) -> Result<(), Refusal> {

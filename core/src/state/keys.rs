@@ -11,7 +11,7 @@
 //! | `07` manager (8 bytes) | manager, removed ones included |
 //! | `08` | certificate authorities and join secrets |
 //! | `09` node | when the node was revoked (Unix ms, version) |
-//! | `0a` client name | the client's certificates, and whether they are revoked |
+//! | `0a` client name | the client's role, its certificates, and whether they are revoked |
 //! | `0b` service | the service's revisions |
 //! | `0c` service | the job's runs |
 //! | `0d` | the key that encrypts secrets and configs |
@@ -25,6 +25,7 @@
 //! | `15` volume name | the settings and the last result of its backups |
 //! | `16` | the webhook, if there is one |
 //! | `17` number (8 bytes) | a notice that waits for its delivery |
+//! | `18` number (8 bytes) | an entry of the audit log |
 //!
 //! Numbers are big-endian. Values are in [`crate::codec`]'s encoding.
 
@@ -54,6 +55,7 @@ pub(super) const TRANSFER: u8 = 20;
 pub(super) const BACKUPS: u8 = 21;
 pub(super) const WEBHOOK: u8 = 22;
 pub(super) const NOTICE: u8 = 23;
+pub(super) const AUDIT: u8 = 24;
 
 /// The table of a row, as far as other modules distinguish them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,9 +75,8 @@ impl Table {
             TASK => Some(Self::Task),
             NODE => Some(Self::Node),
             META | OLD_SPEC | REQUEST | MANAGER | SECURITY | REVOKED | CLIENT | REVISIONS | RUNS | FILE_KEY | FILE
-            | VOLUME | ADDRESS | IMAGE | ROUTE_SETTINGS | CERTIFICATE | TRANSFER | BACKUPS | WEBHOOK | NOTICE => {
-                Some(Self::Other)
-            }
+            | VOLUME | ADDRESS | IMAGE | ROUTE_SETTINGS | CERTIFICATE | TRANSFER | BACKUPS | WEBHOOK | NOTICE
+            | AUDIT => Some(Self::Other),
             _ => None,
         }
     }
@@ -192,4 +193,8 @@ pub(super) fn webhook_key() -> Vec<u8> {
 
 pub(super) fn notice_key(number: u64) -> Vec<u8> {
     key(NOTICE, number)
+}
+
+pub(super) fn audit_key(number: u64) -> Vec<u8> {
+    key(AUDIT, number)
 }

@@ -99,20 +99,20 @@ pub(super) fn roll_back_service(
 ) -> ApplyResult {
     check_note(note)?;
     let service = apply.live_service(id)?.clone();
-    let target = rollback_target(apply, &service, to)?.clone();
+    let target = rollback_target(apply.state, &service, to)?.clone();
     if let Some(spec) = apply.state.old_specs.get(&(id, target.spec_version)) {
         files::check_admission(apply, spec)?;
     }
     Ok(restore_revision(apply, service, &target, note.clone()))
 }
 
-fn rollback_target<'a>(apply: &'a Apply<'_>, service: &Service, to: Option<u32>) -> Result<&'a Revision, Refusal> {
-    let (name, revisions) = (&service.spec.name, apply.state.revisions(service.id));
-    let others = || revisions.iter().rev().skip(1).filter(|earlier| !apply.state.is_same_as_current(service, earlier));
+fn rollback_target<'a>(state: &'a State, service: &Service, to: Option<u32>) -> Result<&'a Revision, Refusal> {
+    let (name, revisions) = (&service.spec.name, state.revisions(service.id));
+    let others = || revisions.iter().rev().skip(1).filter(|earlier| !state.is_same_as_current(service, earlier));
     let target = match to {
         Some(number) => revisions.iter().find(|revision| revision.number == number),
         None => others()
-            .find(|earlier| earlier.has_worked(apply.state.format()))
+            .find(|earlier| earlier.has_worked(state.format()))
             .or_else(|| others().find(|earlier| earlier.state != UpdateState::Failed)),
     };
     let what = match (target, to) {
@@ -122,6 +122,12 @@ fn rollback_target<'a>(apply: &'a Apply<'_>, service: &Service, to: Option<u32>)
         (None, None) => format!("service {name:?} has no earlier revision that ran something else successfully"),
     };
     Err(Refusal::Impossible { what: format!("{what}; see `goatctl service history {name}`") })
+}
+
+/// Returns the spec that a rollback would restore; `None` if it would be refused.
+pub(super) fn rollback_spec(state: &State, id: ServiceId, to: Option<u32>) -> Option<&ServiceSpec> {
+    let target = rollback_target(state, state.service(id)?, to).ok()?;
+    state.spec(id, target.spec_version).map(AsRef::as_ref)
 }
 
 /// Starts a revision with the spec of an earlier one. The replica count stays as it is, and so do settings that were changed

@@ -8,7 +8,6 @@ use super::keys::route_settings_key;
 use super::networks::active_specs;
 use super::{Service, State};
 use crate::codec::{self, SAFETY_FORMAT, Versioned};
-use crate::model::docker_names::STACK_LABEL;
 use crate::model::network::INGRESS;
 use crate::model::route::{MAX_HOSTS, MAX_ROUTES, ProxySettings, Route, RouteSettings, RouteSettingsChange};
 use crate::model::validate::routes::validate_settings;
@@ -131,8 +130,8 @@ struct Claim<'a> {
 }
 
 impl Claim<'_> {
-    fn stack(&self) -> Option<&String> {
-        self.spec.labels.get(STACK_LABEL)
+    fn stack(&self) -> Option<&str> {
+        self.spec.stack()
     }
 
     /// Services of one stack may have the same route, so that `apply` can move it in any order.

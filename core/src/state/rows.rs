@@ -7,11 +7,11 @@ use serde::de::DeserializeOwned;
 
 use super::change::RowChange;
 use super::keys::{
-    ADDRESS, BACKUPS, CERTIFICATE, CLIENT, FILE, FILE_KEY, IMAGE, LoadError, MANAGER, META, NODE, NOTICE, OLD_SPEC,
-    REQUEST, REVISIONS, REVOKED, ROUTE_SETTINGS, RUNS, SECURITY, SERVICE, TASK, TRANSFER, VOLUME, WEBHOOK, address_key,
-    backups_key, certificate_row_key, file_key, file_key_key, image_key, manager_key, meta_key, node_key, notice_key,
-    old_spec_key, request_key, revisions_key, route_settings_key, runs_key, service_key, task_key, transfer_key,
-    volume_key, webhook_key,
+    ADDRESS, AUDIT, BACKUPS, CERTIFICATE, CLIENT, FILE, FILE_KEY, IMAGE, LoadError, MANAGER, META, NODE, NOTICE,
+    OLD_SPEC, REQUEST, REVISIONS, REVOKED, ROUTE_SETTINGS, RUNS, SECURITY, SERVICE, TASK, TRANSFER, VOLUME, WEBHOOK,
+    address_key, audit_key, backups_key, certificate_row_key, file_key, file_key_key, image_key, manager_key, meta_key,
+    node_key, notice_key, old_spec_key, request_key, revisions_key, route_settings_key, runs_key, service_key,
+    task_key, transfer_key, volume_key, webhook_key,
 };
 use super::requests::CachedResponse;
 use super::revocations::revoked_row;
@@ -54,6 +54,8 @@ impl State {
             old_specs: self.old_specs.clone(),
             revisions: self.revisions.clone(),
             nodes: self.nodes.clone(),
+            managers: self.managers.clone(),
+            clients: self.clients.clone(),
             files: self.files.clone(),
             images: self.images.clone(),
             route_settings: self.route_settings.clone(),
@@ -108,6 +110,7 @@ impl State {
             }
             Some((&WEBHOOK, [])) => self.notices.webhook = Some(codec::decode("webhook row", value)?),
             Some((&NOTICE, _)) => insert(&mut self.notices.queue, "notice row", value, |row: &Notice| row.number)?,
+            Some((&AUDIT, _)) => Arc::make_mut(&mut self.audit).insert(codec::decode("audit row", value)?),
             Some((&ADDRESS, &[a, b, c, d])) => self.load_address([a, b, c, d], value)?,
             Some((&SECURITY, [])) => self.security = Some(security::read(value)?),
             Some((&REQUEST, rest)) => {
@@ -185,6 +188,7 @@ impl State {
         rows.extend(self.all_backups().map(|backups| row(backups_key(&backups.volume), codec::encode(backups))));
         rows.extend(self.webhook().map(|webhook| row(webhook_key(), codec::encode(webhook))));
         rows.extend(self.notices().map(|notice| row(notice_key(notice.number), codec::encode(notice))));
+        rows.extend(self.audit.after(0).map(|entry| row(audit_key(entry.number), codec::encode(entry))));
         rows.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         rows
     }

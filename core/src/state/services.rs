@@ -108,11 +108,7 @@ pub(super) fn restart_task(apply: &mut Apply<'_>, id: TaskId) -> ApplyResult {
 }
 
 pub(super) fn remove_volume(apply: &mut Apply<'_>, name: &str, node: NodeId) -> ApplyResult {
-    if let Some(transfer) = apply.state.transfer_of(name) {
-        return Err(Refusal::Impossible {
-            what: format!("{} is in progress; wait for it, or cancel it", transfer.title()),
-        });
-    }
+    apply.state.check_no_transfer(name)?;
     let mounts_it = |task: &&Task| {
         task.holds_resources() && volumes::volumes_of(apply.state, task).iter().any(|other| other == name)
     };

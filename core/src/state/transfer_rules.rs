@@ -23,6 +23,12 @@ impl State {
         self.transfers.active.get(&id).or_else(|| self.transfers.ended.get(&id))
     }
 
+    /// Refuses a volume that a transfer in progress has.
+    pub fn check_no_transfer(&self, volume: &str) -> Result<(), Refusal> {
+        let Some(other) = self.transfer_of(volume) else { return Ok(()) };
+        refuse(format!("{} is in progress; wait for it, or run `goatctl volume cancel {volume}`", other.title()))
+    }
+
     /// Returns the transfer in progress that has a volume.
     pub fn transfer_of(&self, volume: &str) -> Option<&Transfer> {
         self.active_transfers().find(|transfer| transfer.volumes.iter().any(|name| name == volume))
@@ -96,12 +102,7 @@ impl State {
         }
         work.store().map_or(Ok(()), |store| self.check_secrets_of(store))?;
         for name in volumes {
-            if let Some(other) = self.transfer_of(name) {
-                return refuse(format!(
-                    "{} is in progress; wait for it, or run `goatctl volume cancel {name}`",
-                    other.title()
-                ));
-            }
+            self.check_no_transfer(name)?;
             self.check_node(node, name)?;
             match work {
                 TransferWork::Restore { overwrites: true, .. } => {}

@@ -4,6 +4,7 @@
 //! renamed in the code only if `#[serde(rename = "...")]` keeps its encoded name. `encoded_names.txt` holds the form
 //! that earlier versions write. Lines may be added to it; a line that changes or disappears breaks the format.
 
+mod access_samples;
 mod answer_samples;
 mod file_samples;
 mod handover_samples;
@@ -152,6 +153,8 @@ fn actual() -> String {
     section(&mut out, "rows of routes and certificates", route_samples::rows(), row);
     section(&mut out, "commands for transfers and notices", transfer_samples::actions(), command);
     section(&mut out, "rows of transfers and notices", transfer_samples::rows(), row);
+    section(&mut out, "commands for roles", access_samples::further_actions(), command);
+    section(&mut out, "rows of roles and the audit log", access_samples::rows(), row);
     out
 }
 
@@ -163,7 +166,7 @@ fn specs_with_modes() -> [ServiceSpec; 2] {
 
 fn all_actions() -> Vec<Action> {
     let actions = samples::actions().into_iter().chain(job_samples::user_actions());
-    actions.chain(file_samples::actions()).chain(later_samples::actions()).collect()
+    actions.chain(file_samples::actions()).chain(later_samples::actions()).chain(access_samples::actions()).collect()
 }
 
 fn changes() -> String {

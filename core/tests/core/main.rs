@@ -1,6 +1,8 @@
 //! Tests of commands, planner and leases together. They share one binary, because each binary has to be linked.
 
+mod access;
 mod archive;
+mod audit;
 mod backoff;
 mod bounded_work;
 mod cached_responses;
@@ -8,6 +10,7 @@ mod capacity;
 mod causes;
 mod checker;
 mod companions;
+mod confinement;
 mod disaster_recovery;
 mod drains;
 mod encoded_names;

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use goat_core::check::check_state;
 use goat_core::model::{Cause, Desired, NodeState, RequestId, ServiceId, TaskId, TaskState};
 use goat_core::state::change::{ChangeSet, TaskChange};
-use goat_core::state::command::{Action, Answer, Outcome};
+use goat_core::state::command::{Action, Answer, Command, Outcome};
 use goat_core::state::{LogPosition, State};
 
 use crate::world::{CommittedEntry, World, trace};
@@ -80,21 +80,25 @@ impl InvariantChecker {
 pub(crate) fn on_committed(world: &mut World, entry: &CommittedEntry) {
     world.checker.last_commit_ms = world.now_ms;
     let position = LogPosition { index: entry.index, term: entry.term };
+    let action = entry.command.action.inner();
+    let audited = world.checker.committed_state.audit().newest();
     let (outcome, changes) = world.checker.committed_state.apply(position, &entry.command, &mut Vec::new());
     if world.is_traced {
         trace::print_entry(world, entry, &outcome, &changes);
     }
-    data::observe(world, &entry.command.action, &outcome, &changes);
-    count_changes(world, &entry.command.action, &outcome, &changes);
+    data::observe(world, action, &outcome, &changes);
+    count_changes(world, action, &outcome, &changes);
     fencing::follow(world, &changes);
-    if !matches!(entry.command.action, Action::Plan { .. }) {
+    if !matches!(action, Action::Plan { .. }) {
         world.checker.consecutive_plans = 0;
     }
-    let problem = check_request(world, entry, &outcome, &changes).or_else(|| check_changes(world, &changes));
+    let problem = check_audit(world, &entry.command, audited);
+    let problem =
+        problem.or_else(|| check_request(world, entry, &outcome, &changes)).or_else(|| check_changes(world, &changes));
     let problem = problem.or_else(|| secrets::check(world, &changes));
     let problem = problem.or_else(|| endpoints::check(world, &changes));
-    let problem = problem.or_else(|| deploys::check(world, &entry.command.action, &changes));
-    let problem = problem.or_else(|| jobs::check(world, &entry.command.action, &changes));
+    let problem = problem.or_else(|| deploys::check(world, action, &changes));
+    let problem = problem.or_else(|| jobs::check(world, action, &changes));
     world.checker.outcomes.insert(entry.index, outcome);
     let problem = problem.or_else(|| {
         let is_full_check = world.random.once_in(COMMANDS_PER_FULL_CHECK);
@@ -104,6 +108,15 @@ pub(crate) fn on_committed(world: &mut World, entry: &CommittedEntry) {
     if let Some(problem) = problem {
         world.fail(format!("{problem}, after {:?}", entry.command));
     }
+}
+
+/// Checks that a client's request is in the audit log, and its retries are not. `before` is the newest entry before the command.
+fn check_audit(world: &World, command: &Command, before: u64) -> Option<String> {
+    let Action::Requested { action, .. } = &command.action else { return None };
+    let is_retry = world.checker.requests.contains_key(&command.request?);
+    let is_empty = matches!(&**action, Action::RestoreServices { changes, .. } if changes.is_empty());
+    let added = world.checker.committed_state.audit().newest() - before;
+    ((added == 0) != is_retry && !is_empty).then(|| format!("the audit log got {added} entries"))
 }
 
 /// Checks that a repeated request changes nothing and gets its first response again.

@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Device, NetworkAttachment, Ulimit};
+use super::{Device, NetworkAttachment, Ulimit, confined};
 use crate::codec::{FIRST_FORMAT, is_default};
 use DockerField::{Absent, Converted, Same};
 use Sensitivity::{Harmless, HarmlessParts, Secret};
+use Setter::{Admin, Deployer, DeployerIf};
 
 /// A row of [`CONTAINER_OPTIONS`].
 #[derive(Debug)]
@@ -26,6 +27,7 @@ pub struct ContainerOption {
     /// The name in `goatctl service inspect`; empty if another entry includes the option.
     pub label: &'static str,
     pub sensitivity: Sensitivity,
+    pub setter: Setter,
     /// The oldest released or coming [format](crate::codec) that can hold the option.
     pub format: u8,
     /// Whether the option differs from its default.
@@ -137,6 +139,15 @@ pub enum Sensitivity {
     HarmlessParts(&'static [&'static str]),
 }
 
+/// The weakest role that may set an option. Choose `Admin` unless no value can reach the node or another stack.
+#[derive(Debug, Clone, Copy)]
+pub enum Setter {
+    Admin,
+    Deployer,
+    /// A deployer if the function accepts the value, which the text describes.
+    DeployerIf(fn(&ContainerOptions) -> bool, &'static str),
+}
+
 impl ContainerOption {
     /// Returns the options that have a flag of their own.
     pub fn with_flags() -> impl Iterator<Item = &'static Self> {
@@ -184,77 +195,91 @@ container_options! {
         flag: flag("user", "USER[:GROUP]", "User, and optionally group, that runs the program").short('u'),
         compose_key: "user", docker: Same("ContainerSpec.User"),
         label: "User", sensitivity: Harmless, format: 12,
+        setter: Deployer,
     }
     groups: Vec<String> as Words {
         flag: flag("group", "GROUP", "Supplementary group of the user; can be repeated"),
         compose_key: "group_add", docker: Same("ContainerSpec.Groups"),
         label: "Groups", sensitivity: Harmless, format: 12,
+        setter: Deployer,
     }
     workdir: String as Text {
         flag: flag("workdir", "DIR", "Working directory in the container").short('w'),
         compose_key: "working_dir", docker: Same("ContainerSpec.Dir"),
         label: "Working directory", sensitivity: Harmless, format: 12,
+        setter: Deployer,
     }
     /// May contain [placeholders](crate::model::template).
     hostname: String as Text {
         flag: flag("hostname", "NAME", "Host name of the container, as in web-{{.Task.Slot}}"),
         compose_key: "hostname", docker: Same("ContainerSpec.Hostname"),
         label: "Host name", sensitivity: Harmless, format: 12,
+        setter: Deployer,
     }
     tty: bool as Switch("yes") {
         flag: flag("tty", "BOOL", "Allocate a pseudo terminal").short('t'),
         compose_key: "tty", docker: Same("ContainerSpec.TTY"),
         label: "Terminal", sensitivity: Harmless, format: 12,
+        setter: Deployer,
     }
     read_only: bool as Switch("yes") {
         flag: flag("read-only", "BOOL", "Mount the container's root file system read-only"),
         compose_key: "read_only", docker: Same("ContainerSpec.ReadOnly"),
         label: "Read-only root", sensitivity: Harmless, format: 12,
+        setter: Deployer,
     }
     stop_signal: String as Text {
         flag: flag("stop-signal", "SIGNAL", "Signal that asks the program to end [default: the image's, or SIGTERM]"),
         compose_key: "stop_signal", docker: Same("ContainerSpec.StopSignal"),
         label: "Stop signal", sensitivity: Harmless, format: 12,
+        setter: Deployer,
     }
     /// Size of /dev/shm; 0 selects Docker's default of 64 MiB.
     shm_bytes: u64 as Bytes {
         flag: flag("shm-size", "SIZE", "Size of /dev/shm [default: 64m]"),
         compose_key: "shm_size", docker: Absent,
         label: "Shared memory", sensitivity: Harmless, format: 12,
+        setter: Deployer,
     }
     cap_add: Vec<String> as Words {
         flag: flag("cap-add", "CAPABILITY",
             "Give the program a capability, as in NET_ADMIN; can be repeated").additive(),
         compose_key: "cap_add", docker: Same("ContainerSpec.CapabilityAdd"),
         label: "Capabilities added", sensitivity: Harmless, format: 12,
+        setter: Admin,
     }
     cap_drop: Vec<String> as Words {
         flag: flag("cap-drop", "CAPABILITY",
             "Take a capability from the program; ALL takes all of them; can be repeated").additive(),
         compose_key: "cap_drop", docker: Same("ContainerSpec.CapabilityDrop"),
         label: "Capabilities dropped", sensitivity: Harmless, format: 12,
+        setter: Deployer,
     }
     security_opts: Vec<String> as Lines {
         flag: flag("security-opt", "OPTION", "Set a security option, as in no-new-privileges; can be repeated"),
         compose_key: "security_opt", docker: Converted("ContainerSpec.Privileges"),
         label: "Security options", sensitivity: Secret, format: 12,
+        setter: DeployerIf(confined::has_only_restrictions, "no-new-privileges"),
     }
     sysctls: BTreeMap<String, String> as Pairs {
         flag: flag("sysctl", "NAME=VALUE", "Set a kernel parameter of the container; can be repeated"),
         compose_key: "sysctls", docker: Same("ContainerSpec.Sysctls"),
         label: "Kernel parameters", sensitivity: Secret, format: 12,
+        setter: Deployer,
     }
     ulimits: Vec<Ulimit> as Ulimits {
         flag: flag("ulimit", "NAME=SOFT[:HARD]",
             "Limit each process, as in nofile=1024:4096; -1 is no limit; can be repeated"),
         compose_key: "ulimits", docker: Converted("ContainerSpec.Ulimits"),
         label: "Process limits", sensitivity: HarmlessParts(&["name"]), format: 12,
+        setter: DeployerIf(confined::has_no_priorities, "limits other than nice, rtprio and rttime"),
     }
     devices: Vec<Device> as Devices {
         flag: flag("device", "PATH[:TARGET[:rwm]]",
             "Give the container access to a device of the node; can be repeated"),
         compose_key: "devices", docker: Absent,
         label: "Devices", sensitivity: HarmlessParts(&["source", "target", "permissions"]), format: 12,
+        setter: Admin,
     }
     /// From -1000 (the kernel kills the program last when memory runs out) to 1000 (first).
     oom_score_adj: i32 as Integer {
@@ -262,37 +287,44 @@ container_options! {
             "Likelihood that the kernel kills the program if memory runs out, from -1000 to 1000"),
         compose_key: "oom_score_adj", docker: Same("ContainerSpec.OomScoreAdj"),
         label: "OOM score", sensitivity: Harmless, format: 12,
+        setter: DeployerIf(confined::has_no_oom_protection, "0 to 1000"),
     }
     cpuset: String as Text {
         flag: flag("cpuset-cpus", "CPUS", "CPUs on which the program may run, as in 0-3,7"),
         compose_key: "cpuset", docker: Absent,
         label: "CPU set", sensitivity: Harmless, format: 12,
+        setter: Deployer,
     }
     runtime: String as Text {
         flag: flag("runtime", "NAME", "OCI runtime of the node's Docker daemon, as in runsc"),
         compose_key: "runtime", docker: Absent,
         label: "OCI runtime", sensitivity: Harmless, format: 12,
+        setter: Admin,
     }
     dns: Vec<String> as Words {
         flag: flag("dns", "IP", "DNS server; can be repeated"),
         compose_key: "dns", docker: Same("ContainerSpec.DNSConfig.Nameservers"),
         label: "DNS servers", sensitivity: Harmless, format: 12,
+        setter: DeployerIf(confined::has_no_local_dns, "addresses other than loopback"),
     }
     dns_search: Vec<String> as Words {
         flag: flag("dns-search", "DOMAIN", "DNS search domain; can be repeated"),
         compose_key: "dns_search", docker: Same("ContainerSpec.DNSConfig.Search"),
         label: "DNS search", sensitivity: Harmless, format: 12,
+        setter: Deployer,
     }
     dns_options: Vec<String> as Words {
         flag: flag("dns-option", "OPTION", "DNS resolver option; can be repeated"),
         compose_key: "dns_opt", docker: Same("ContainerSpec.DNSConfig.Options"),
         label: "DNS options", sensitivity: Harmless, format: 12,
+        setter: Deployer,
     }
     /// Lines for /etc/hosts: `NAME:IP`. The IP `host-gateway` is that of the node.
     hosts: Vec<String> as Hosts {
         flag: flag("host", "NAME:IP", "Add a line to /etc/hosts; can be repeated").alias("add-host"),
         compose_key: "extra_hosts", docker: Converted("ContainerSpec.Hosts"),
         label: "Hosts", sensitivity: Harmless, format: 12,
+        setter: Deployer,
     }
     /// Empty selects files on the node, which are rotated.
     log_driver: String as Text {
@@ -300,11 +332,13 @@ container_options! {
             "Docker's logging driver [default: files of 10 MB on the node, of which three are kept]"),
         compose_key: "logging.driver", docker: Same("LogDriver.Name"),
         label: "Log driver", sensitivity: Harmless, format: 12,
+        setter: DeployerIf(confined::has_local_log_driver, "json-file, local and none"),
     }
     log_options: BTreeMap<String, String> as Pairs {
         flag: flag("log-opt", "NAME=VALUE", "Option of the logging driver, as in max-size=10m; can be repeated"),
         compose_key: "logging.options", docker: Same("LogDriver.Options"),
         label: "Log options", sensitivity: Secret, format: 12,
+        setter: DeployerIf(confined::has_local_log_options, "options for the size, tags and buffer of files"),
     }
     #[serde(skip_serializing_if = "is_default")]
     privileged: bool as Switch("yes") {
@@ -313,6 +347,7 @@ container_options! {
             --allow-privileged`"),
         compose_key: "privileged", docker: Absent,
         label: "Privileged", sensitivity: Harmless, format: 12,
+        setter: Admin,
     }
     /// The modes of the namespaces `pid`, `ipc`, `uts`, `userns`, `cgroupns` and `net`. The cluster must allow `host`.
     #[serde(skip_serializing_if = "is_default")]
@@ -321,6 +356,7 @@ container_options! {
         compose_key: "", docker: Absent,
         label: "Namespaces", sensitivity: HarmlessParts(&["pid", "ipc", "uts", "userns", "cgroupns", "net"]),
         format: 12,
+        setter: DeployerIf(confined::has_own_namespaces, "private namespaces and those of its own services"),
     }
     /// The limit of memory and swap together; 0 allows no swap, and -1 any amount.
     #[serde(skip_serializing_if = "is_default")]
@@ -330,12 +366,14 @@ container_options! {
             with --limit-memory]"),
         compose_key: "memswap_limit", docker: Converted("Resources.SwapBytes"),
         label: "Memory and swap", sensitivity: Harmless, format: 12,
+        setter: Deployer,
     }
     #[serde(skip_serializing_if = "is_default")]
     memory_swappiness: Option<u32> as OptionalCount {
         flag: flag("memory-swappiness", "N", "How readily the kernel swaps the container's memory, from 0 to 100"),
         compose_key: "mem_swappiness", docker: Converted("Resources.MemorySwappiness"),
         label: "Swappiness", sensitivity: Harmless, format: 12,
+        setter: Deployer,
     }
     /// The weight when CPUs are scarce; 0 selects 1024.
     #[serde(skip_serializing_if = "is_default")]
@@ -343,6 +381,7 @@ container_options! {
         flag: flag("cpu-shares", "N", "Weight of the container when CPUs are scarce [default: 1024]"),
         compose_key: "cpu_shares", docker: Absent,
         label: "CPU shares", sensitivity: Harmless, format: 12,
+        setter: Deployer,
     }
     /// Whether the task's units of the kind `gpu` are requested from NVIDIA's container toolkit.
     #[serde(skip_serializing_if = "is_default")]
@@ -350,6 +389,7 @@ container_options! {
         flag: NO_FLAG,
         compose_key: "", docker: Absent,
         label: "", sensitivity: Harmless, format: 12,
+        setter: Admin,
     }
     /// Whether the image's `HEALTHCHECK` is ignored.
     #[serde(skip_serializing_if = "is_default")]
@@ -357,12 +397,14 @@ container_options! {
         flag: NO_FLAG,
         compose_key: "healthcheck.disable", docker: Converted("ContainerSpec.Healthcheck.Test"),
         label: "Check of the image", sensitivity: Harmless, format: 12,
+        setter: Deployer,
     }
     #[serde(skip_serializing_if = "is_default")]
     stdin_open: bool as Switch("open") {
         flag: flag("interactive", "BOOL", "Keep the program's standard input open"),
         compose_key: "stdin_open", docker: Same("ContainerSpec.OpenStdin"),
         label: "Standard input", sensitivity: Harmless, format: 12,
+        setter: Deployer,
     }
     /// Networks of the cluster, or one network of the node. Empty selects Docker's default bridge.
     #[serde(skip_serializing_if = "is_default")]
@@ -372,6 +414,7 @@ container_options! {
             node: host, none, or NAME,scope=local[,alias=NAME][,ip=IP][,mac-address=MAC] [default: bridge]"),
         compose_key: "networks", docker: Converted("Networks"),
         label: "Network", sensitivity: HarmlessParts(&["name", "aliases", "ip", "mac_address"]), format: 12,
+        setter: DeployerIf(confined::has_no_node_network, "networks of its stacks, bridge and none"),
     }
     #[serde(skip_serializing_if = "is_default")]
     storage_options: BTreeMap<String, String> as Pairs {
@@ -380,6 +423,7 @@ container_options! {
             adds to the existing ones").additive(),
         compose_key: "storage_opt", docker: Absent,
         label: "Storage options", sensitivity: Secret, format: 12,
+        setter: Admin,
     }
     /// Time from the managers' request to stop a task until its stop signal.
     #[serde(skip_serializing_if = "is_default")]
@@ -389,24 +433,28 @@ container_options! {
             [default: 0s]"),
         compose_key: "x-goat.stop_delay", docker: Absent,
         label: "Stop delay", sensitivity: Harmless, format: 12,
+        setter: Deployer,
     }
     #[serde(skip_serializing_if = "is_default")]
     domainname: String as Text {
         flag: flag("domainname", "NAME", "Domain name of the container"),
         compose_key: "domainname", docker: Absent,
         label: "Domain name", sensitivity: Harmless, format: 13,
+        setter: Deployer,
     }
     #[serde(skip_serializing_if = "is_default")]
     device_cgroup_rules: Vec<String> as Lines {
         flag: flag("device-cgroup-rule", "RULE", "Allow devices by their numbers, as in 'c 188:* rmw'; can be repeated"),
         compose_key: "device_cgroup_rules", docker: Absent,
         label: "Device rules", sensitivity: Harmless, format: 13,
+        setter: Admin,
     }
     #[serde(skip_serializing_if = "is_default")]
     oom_kill_disable: bool as Switch("disabled") {
         flag: flag("oom-kill-disable", "BOOL", "Suspend the program instead of killing it at its memory limit (cgroup v1)"),
         compose_key: "oom_kill_disable", docker: Absent,
         label: "OOM killer", sensitivity: Harmless, format: 13,
+        setter: Admin,
     }
     /// Mounts in memory that have other options than a size and a mode, by their targets.
     #[serde(skip_serializing_if = "is_default")]
@@ -415,5 +463,6 @@ container_options! {
             "Mount memory with options of mount(8), as in /run=exec,uid=1000; can be repeated"),
         compose_key: "x-goat.tmpfs_options", docker: Absent,
         label: "Memory mounts", sensitivity: Secret, format: 13,
+        setter: DeployerIf(confined::has_plain_tmpfs_options, "size, mode, uid, gid, exec, ro and restrictions"),
     }
 }

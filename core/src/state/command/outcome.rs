@@ -85,6 +85,8 @@ pub enum Refusal {
     Stale { seen: Version, found: Version },
     #[error("{field}: {problem}")]
     Invalid { field: String, problem: String },
+    #[error("permission denied for {client}: {reason}")]
+    Denied { client: String, reason: String },
     #[error("{what}")]
     Impossible { what: String },
 }

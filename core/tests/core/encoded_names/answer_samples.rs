@@ -37,5 +37,6 @@ pub fn refusals() -> Vec<Refusal> {
         Refusal::Stale { seen: Version(1), found: Version(2) },
         Refusal::Invalid { field: text("name"), problem: text("wrong") },
         Refusal::Impossible { what: text("no") },
+        Refusal::Denied { client: name(), reason: text("no") },
     ]
 }

@@ -103,7 +103,8 @@ impl<'a> Replay<'a> {
     fn apply(&mut self, at: LogPosition, command: &Command) -> Outcome {
         let mut rows = Vec::new();
         // A removed service may not exist any more after the command.
-        let must_be_requested = is_client_action(&command.action) && !self.is_foreign_action(&command.action);
+        let must_be_requested =
+            is_client_action(command.action.inner()) && !self.is_foreign_action(command.action.inner());
         let (outcome, changes) = self.state.apply(at, command, &mut rows);
         for row in rows {
             match row.value {
@@ -125,7 +126,7 @@ impl<'a> Replay<'a> {
                 None => {
                     self.findings.add(format!("no client requested the command at index {}: {command:?}", at.index))
                 }
-                Some(attempts) if !matches_call(&attempts[0].call, &command.action) => {
+                Some(attempts) if !matches_call(&attempts[0].call, command.action.inner()) => {
                     self.findings
                         .add(format!("{command:?} is at index {}, but the client requested {}", at.index, attempts[0]));
                 }

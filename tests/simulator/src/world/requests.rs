@@ -1,6 +1,7 @@
 //! Users' requests. A client sends each of them to some manager, which forwards it to the leader, and repeats it with
 //! the same id until it is answered. Requests and responses may be lost, delayed or duplicated.
 
+use goat_core::model::access::{Requester, RequesterKind};
 use goat_core::model::transfer::TransferChange;
 use goat_core::model::{ChangeNote, ManagerRole, NodeId, RequestId, ServiceId, ServiceSpec, TaskId, TransferId};
 use goat_core::scheduler::mix;
@@ -84,6 +85,7 @@ pub(super) fn receive_request(
         let is_fresh = world.has_bug(Bug::FreshRequestIds);
         let request = if is_fresh { RequestId::from_bits(mix(id.bits() ^ u64::from(attempt))) } else { id };
         let now_ms = world.managers[manager].wall_ms(world.now_ms);
+        let action = sign(&world.managers[manager].state, action);
         let command = Command { now_ms, request: Some(request), action };
         return log::propose(world, manager, term, command, Purpose::Request(request_index));
     }
@@ -99,6 +101,16 @@ pub(super) fn receive_request(
         let late_ms = delay_ms + world.random.below(6_000);
         world.schedule_in(late_ms, Event::Manager(leader, event()));
     }
+}
+
+/// Returns the action as an admin's request, if the format has those.
+fn sign(state: &State, action: Action) -> Action {
+    if state.format() < goat_core::codec::SAFETY_FORMAT {
+        return action;
+    }
+    let by =
+        Requester { name: "user".into(), kind: RequesterKind::Client, address: String::new(), uses_docker_api: false };
+    Action::Requested { by: Box::new(by), action: Box::new(action) }
 }
 
 /// The action that a manager derives from the request and its own state. `None` if the request names something that

@@ -7,7 +7,7 @@ use goat_core::state::command::{Action, Outcome};
 use super::{CommittedEntry, World};
 
 pub(crate) fn print_entry(world: &World, entry: &CommittedEntry, outcome: &Outcome, changes: &ChangeSet) {
-    let action = match &entry.command.action {
+    let action = match entry.command.action.inner() {
         Action::Plan { steps } => Plan { steps: steps.clone(), ..Plan::default() }.to_string().replace('\n', "; "),
         other => format!("{other:?}"),
     };
