@@ -1,6 +1,7 @@
 //! The control API for goatctl, on any manager. Reads are answered from the applied state after a read index; mutations
 //! are proposed at the leader. One file per resource.
 
+pub mod clients;
 mod cluster;
 pub mod connections;
 mod debug;
@@ -8,7 +9,7 @@ mod events;
 pub mod exec;
 pub mod files;
 pub mod images;
-mod logs;
+pub(crate) mod logs;
 pub(crate) mod lookup;
 mod managers;
 pub mod networks;
@@ -51,6 +52,7 @@ use crate::observability::events::Events as EventLog;
 use crate::raft::group_cell::GroupCell;
 use crate::raft::{Group, reads};
 use crate::rpc::quota::Quota;
+use crate::security::requester::{self, RequestContext};
 
 pub use lookup::MAX_REFERENCE_BYTES;
 pub(crate) use refusal_status::refusal_status;
@@ -118,12 +120,30 @@ impl Control {
         action: Action,
     ) -> Result<(Answer, u64), Status> {
         let request: RequestId = convert::parse("request_id", request_id)?;
-        let applied = group.propose(Some(request), action).await.map_err(|error| error.into_status(group))?;
+        let applied = requester::propose(group, Some(request), action).await?;
         match applied.outcome {
             Outcome::Done(answer) => Ok((answer, applied.index)),
             Outcome::Refused(refusal) => Err(with_index(refusal_status(&refusal), LOG_INDEX, applied.index)),
         }
     }
+}
+
+/// Proposes a client's change, and returns its refusal as an error.
+pub(crate) async fn propose(group: &Group, request_id: &str, action: Action) -> Result<Answer, Status> {
+    propose_as(group, Some(convert::parse("request_id", request_id)?), action).await
+}
+
+/// Like [`propose`], for a change that may have no request id.
+async fn propose_as(group: &Group, request: Option<RequestId>, action: Action) -> Result<Answer, Status> {
+    match requester::propose(group, request, action).await?.outcome {
+        Outcome::Done(answer) => Ok(answer),
+        Outcome::Refused(refusal) => Err(refusal_status(&refusal)),
+    }
+}
+
+/// Returns the response with a stream that ends when its client loses a right.
+fn guarded<T: Send + 'static>(stream: ReplyStream<T>) -> Reply<ReplyStream<T>> {
+    Ok(Response::new(Box::pin(RequestContext::current()?.while_allowed(stream))))
 }
 
 /// Returns the name in the caller's certificate; empty without one.
@@ -234,7 +254,7 @@ impl ControlService for Control {
     type TaskLogsStream = ReplyStream<v1::LogChunk>;
 
     async fn task_logs(&self, request: Request<v1::TaskLogsRequest>) -> Reply<Self::TaskLogsStream> {
-        logs::stream(self, request.into_inner()).await.map(Response::new)
+        logs::stream(self, request.into_inner()).await.and_then(guarded)
     }
 
     async fn list_nodes(&self, request: Request<v1::ListNodesRequest>) -> Reply<v1::ListNodesReply> {
@@ -284,19 +304,19 @@ impl ControlService for Control {
     type WatchEventsStream = ReplyStream<v1::Event>;
 
     async fn watch_events(&self, request: Request<v1::WatchEventsRequest>) -> Reply<Self::WatchEventsStream> {
-        events::watch(self, request.into_inner()).await.map(Response::new)
+        events::watch(self, request.into_inner()).await.and_then(guarded)
     }
 
     type SaveSnapshotStream = ReplyStream<v1::SnapshotPiece>;
 
     async fn save_snapshot(&self, _: Request<v1::SaveSnapshotRequest>) -> Reply<Self::SaveSnapshotStream> {
-        snapshot::save(self).await.map(Response::new)
+        snapshot::save(self).await.and_then(guarded)
     }
 
     type GetDebugStream = ReplyStream<v1::DebugReport>;
 
     async fn get_debug(&self, request: Request<v1::GetDebugRequest>) -> Reply<Self::GetDebugStream> {
-        debug::collect(self, request.into_inner()).await.map(Response::new)
+        debug::collect(self, request.into_inner()).await.and_then(guarded)
     }
 
     async fn restore_services(&self, request: Request<v1::RestoreServicesRequest>) -> Reply<v1::RestoreServicesReply> {

@@ -47,6 +47,7 @@ use crate::cluster::identity::Identity;
 use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
 use crate::rpc::quota::{Permit, Quota};
+use crate::security::gate::Gate;
 
 pub use listener::start;
 
@@ -64,6 +65,7 @@ const MAX_STREAMS: (usize, usize) = (256, 128);
 #[derive(Debug, Clone)]
 pub struct Backend {
     group_cell: GroupCell,
+    gate: Gate,
     control: Control,
     files: Files,
     identity: Arc<Identity>,
@@ -74,9 +76,18 @@ pub struct Backend {
 
 impl Backend {
     /// Connections and commands end when `tasks` is stopped.
-    pub fn new(group_cell: GroupCell, control: Control, identity: Identity, tasks: TaskSet) -> Self {
+    pub fn new(group_cell: GroupCell, gate: Gate, control: Control, identity: Identity, tasks: TaskSet) -> Self {
         let (files, streams) = (Files::new(group_cell.clone()), Quota::new(MAX_STREAMS.0, MAX_STREAMS.1));
-        Self { group_cell, control, files, identity: Arc::new(identity), commands: Default::default(), streams, tasks }
+        Self {
+            group_cell,
+            gate,
+            control,
+            files,
+            identity: Arc::new(identity),
+            commands: Default::default(),
+            streams,
+            tasks,
+        }
     }
 
     /// Returns the group, whose state may be outdated.

@@ -1,15 +1,15 @@
 //! Read models: the state as clients see it. They are plain functions of `&State`, without locks or transport, for all APIs.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::HashMap;
 
+use goat_core::model::access::Grant;
 use goat_core::model::{Node, Task, TaskId, TaskState, Volume};
 use goat_core::orchestrator::status::{Convergence, ServiceStatus};
 use goat_core::state::{Service, State};
 use goat_core::{orchestrator, scheduler};
 use goat_proto::{convert, v1};
-
-pub use goat_proto::convert::service;
 
 /// Groups of pending tasks on one page for which the nodes are counted; each count examines all nodes. Tasks of further
 /// groups are shown with the reason in their row, which has no counts.
@@ -34,6 +34,15 @@ impl PendingReasons {
     }
 }
 
+/// Returns a service with the spec that the client may see.
+pub fn service(state: &State, row: &Service, grant: &Grant) -> v1::Service {
+    let mut wire = convert::service(state, row);
+    if let Cow::Owned(visible) = grant.visible_spec(&row.spec) {
+        wire.spec = Some(visible.into());
+    }
+    wire
+}
+
 /// Returns a task with the names of its service and node, and with what it waits for.
 pub fn task(state: &State, task: &Task, reasons: &PendingReasons) -> v1::Task {
     let service = state.service(task.service).map_or("", |service| &service.spec.name);
@@ -49,7 +58,7 @@ pub fn task(state: &State, task: &Task, reasons: &PendingReasons) -> v1::Task {
 }
 
 /// Returns a task with its spec and the history of its slot.
-pub fn task_detail(state: &State, task: &Task) -> v1::TaskDetail {
+pub fn task_detail(state: &State, task: &Task, grant: &Grant) -> v1::TaskDetail {
     let reasons = PendingReasons::default();
     let filters = match task.node {
         None if !task.state.is_terminal() => scheduler::explain(state, task.id),
@@ -58,7 +67,7 @@ pub fn task_detail(state: &State, task: &Task) -> v1::TaskDetail {
     let earlier = state.slot(task.service, task.slot).iter().rev().filter_map(|id| state.task(*id));
     v1::TaskDetail {
         task: Some(self::task(state, task, &reasons)),
-        spec: state.spec_of(task).map(|spec| v1::ServiceSpec::from(&**spec)),
+        spec: state.spec_of(task).map(|spec| v1::ServiceSpec::from(&*grant.visible_spec(spec))),
         filters: filters
             .into_iter()
             .map(|count| v1::FilterCount { filter: count.filter.to_owned(), nodes: count.nodes, text: count.text })
@@ -77,7 +86,7 @@ pub fn node(state: &State, row: &Node) -> v1::Node {
 }
 
 /// Returns a service with its convergence. `status` contains all of its slots.
-pub fn service_status(state: &State, row: &Service, status: &ServiceStatus) -> v1::ServiceStatus {
+pub fn service_status(state: &State, row: &Service, status: &ServiceStatus, grant: &Grant) -> v1::ServiceStatus {
     let reasons = PendingReasons::default();
     let find = |id: TaskId| state.task(id).map(|row| task(state, row, &reasons));
     let (convergence, blocked_by) = match status.convergence(state) {
@@ -97,7 +106,7 @@ pub fn service_status(state: &State, row: &Service, status: &ServiceStatus) -> v
         last_failed: slot.last_failed.and_then(find),
     });
     v1::ServiceStatus {
-        service: Some(service(state, row)),
+        service: Some(service(state, row, grant)),
         convergence: convergence.into(),
         blocked_by: blocked_by.into(),
         desired: status.desired,

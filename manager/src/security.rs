@@ -4,7 +4,10 @@
 //! | --- | --- |
 //! | [`issue`] | signs certificates with the authority in the replicated state |
 //! | `data_keys` | encrypts and decrypts the contents of files |
-//! | [`gate`] | defines which role may call which method |
+//! | [`rules`] | defines who may call which method |
+//! | [`gate`] | enforces the rules |
+//! | [`requester`] | the client of a request: its grant, its commands, its entries in the audit log |
+//! | `refusals` | records refused requests |
 //! | [`join_rate_limit`] | limits attempts with wrong join secrets |
 //! | [`certificate_renewal`] | renews this manager's own certificate, also for each step of a rotation |
 //! | [`revocation`] | closes the connections of removed members and revoked clients |
@@ -15,6 +18,9 @@ pub(crate) mod data_keys;
 pub mod gate;
 pub mod issue;
 pub mod join_rate_limit;
+mod refusals;
+pub mod requester;
+pub mod rules;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

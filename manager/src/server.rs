@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use goat_observe::LogBuffer;
 use goat_proto::MAX_MESSAGE_BYTES;
+use goat_proto::v1::access_server::AccessServer;
 use goat_proto::v1::control_server::ControlServer;
 use goat_proto::v1::docker_server::DockerServer;
 use goat_proto::v1::exec_server::ExecServer;
@@ -32,6 +33,7 @@ use tonic::service::Routes;
 use tower_layer::Stack;
 use tracing::{info, warn};
 
+use crate::api::clients::{AccessControl, MAX_ACCESS_REQUEST_BYTES};
 use crate::api::exec::{Exec, MAX_EXEC_MESSAGE_BYTES};
 use crate::api::files::{Files, MAX_FILE_REQUEST_BYTES};
 use crate::api::images::{Images, MAX_IMAGE_REQUEST_BYTES};
@@ -58,7 +60,7 @@ use crate::raft::machine::View;
 use crate::raft::service::Service;
 use crate::raft::transport::peers::Peers;
 use crate::raft::{Error, Group, ManagerIdentity, membership};
-use crate::security::gate::GateLayer;
+use crate::security::gate::Gate;
 use crate::{api, backup, docker_api, inject, leader, security};
 
 /// The request, the vote and the first commit of the new leader: three round trips of up to 300 ms and fsyncs of up to
@@ -74,6 +76,7 @@ pub const MAX_PING_BYTES: usize = 4 << 10;
 #[derive(Debug, Clone)]
 struct Services {
     group_cell: GroupCell,
+    gate: Gate,
     sessions: SessionManager,
     events: Events,
     rpcs: RpcMetrics,
@@ -86,7 +89,7 @@ impl Services {
         let Self { group_cell, sessions, events, debug, .. } = self.clone();
         let identity = Identity::new(group_cell.clone(), sessions.clone());
         let control = Control::new(group_cell.clone(), sessions, events, debug, tasks.cancelled());
-        docker_api::Backend::new(group_cell, control, identity, tasks.clone())
+        docker_api::Backend::new(group_cell, self.gate.clone(), control, identity, tasks.clone())
     }
 }
 
@@ -132,6 +135,7 @@ pub async fn run(
     let debug = DebugReporter::new(config.clone(), registry.clone(), log);
     let services = Services {
         group_cell: group_cell.clone(),
+        gate: Gate::new(group_cell.clone(), tasks.clone()),
         sessions,
         events: Events::default(),
         rpcs,
@@ -258,7 +262,7 @@ async fn serve(
     stop: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {
     let group_cell = services.group_cell.clone();
-    let layer = Stack::new(GateLayer::new(group_cell.clone()), services.rpcs.clone());
+    let layer = Stack::new(services.gate.clone(), services.rpcs.clone());
     connections::serve(listener, transport, routes(services, docker, &stop), layer, group_cell, stop).await
 }
 
@@ -296,6 +300,9 @@ fn routes(services: Services, docker: docker_api::Backend, stop: &CancellationTo
         .add_service(routes)
         .add_service(transfers)
         .add_service(outlook)
+        .add_service(
+            AccessServer::new(AccessControl(group_cell.clone())).max_decoding_message_size(MAX_ACCESS_REQUEST_BYTES),
+        )
         .add_service(
             ImagesServer::new(Images::new(group_cell.clone())).max_decoding_message_size(MAX_IMAGE_REQUEST_BYTES),
         )

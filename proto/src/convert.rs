@@ -4,6 +4,7 @@
 //! Conversions into core's types may fail (`TryFrom`, with an [`Error`] that names the field); the opposite ones may
 //! not (`From`).
 
+mod access;
 mod container;
 mod health;
 mod job;

@@ -10,6 +10,7 @@ use crate::Error;
 use crate::authority::unix_s;
 use crate::connection_limit::{Key, source_network};
 use crate::subject::{Role, Subject, validity};
+use crate::terms::ClientTerms;
 
 /// Classes of callers, by the certificate presented in the handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,7 +39,7 @@ impl From<Role> for CallerClass {
 }
 
 /// The peer of a connection. Each request carries it in its extensions.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Caller {
     /// `None` if the caller presented no valid certificate, or if the connection is unencrypted.
     pub subject: Option<Arc<Subject>>,
@@ -46,16 +47,17 @@ pub struct Caller {
     pub expired: Option<Arc<Subject>>,
     pub is_plaintext: bool,
     pub address: Option<SocketAddr>,
+    pub terms: ClientTerms,
 }
 
 impl Caller {
-    pub(crate) const fn unauthenticated(address: SocketAddr, is_plaintext: bool) -> Self {
-        Self { subject: None, expired: None, is_plaintext, address: Some(address) }
+    pub(crate) fn unauthenticated(address: SocketAddr, is_plaintext: bool) -> Self {
+        Self { is_plaintext, address: Some(address), ..Self::default() }
     }
 
     /// The caller that presented this certificate, which the handshake has verified.
     pub(crate) fn from_certificate(certificate: &CertificateDer<'_>, address: SocketAddr) -> Result<Self, Error> {
-        let caller = Self::unauthenticated(address, false);
+        let caller = Self { terms: ClientTerms::of(certificate)?, ..Self::unauthenticated(address, false) };
         let subject = Some(Arc::new(Subject::of(certificate)?));
         let (from, to) = validity(certificate)?;
         let is_valid = (from..=to).contains(&unix_s(SystemTime::now()));

@@ -146,6 +146,11 @@ impl Credentials {
             .map_err(|source| Error::File { path: path.to_owned(), source })
     }
 
+    /// Whether a renewal would not extend the validity.
+    pub fn has_fixed_term(&self) -> bool {
+        crate::ClientTerms::of(&self.certificate).is_ok_and(|terms| terms.fixed_end_s.is_some())
+    }
+
     pub fn subject(&self) -> &Subject {
         &self.subject
     }

@@ -34,6 +34,7 @@ pub mod sealing;
 pub mod server_certificate;
 mod stream;
 pub mod subject;
+mod terms;
 pub mod token;
 pub mod transport;
 pub mod unverified;
@@ -47,6 +48,7 @@ pub use credentials::Credentials;
 pub use network::{Listener, Network};
 pub use sealing::{exclude_memory_from_core_dumps, new_sealing_key, open, seal};
 pub use subject::{Role, Subject};
+pub use terms::ClientTerms;
 pub use token::JoinToken;
 pub use transport::Transport;
 

@@ -112,7 +112,7 @@ pub(crate) fn issuer_and_subject(certificate: &CertificateDer<'_>) -> Result<(Ve
     Ok((raw(parsed.issuer()), raw(parsed.subject())))
 }
 
-fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Error> {
+pub(crate) fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Error> {
     let (rest, parsed) =
         X509Certificate::from_der(certificate).map_err(|error| Error::malformed("a certificate", error))?;
     if !rest.is_empty() {

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use goat_core::codec;
 use goat_core::model::RequestId;
+use goat_core::model::access::ClientRole;
+use goat_core::model::audit::AuditRecord;
 use goat_core::state::command::Action;
 use goat_core::state::{SettingsChange, State};
 use goat_proto::{convert, v1};
@@ -17,6 +19,7 @@ use super::{Control, lookup, node_warnings, read_info, service_warnings};
 use crate::raft::failover::leader_transfer;
 use crate::raft::machine::replicated_clock;
 use crate::raft::reads;
+use crate::security::requester::{self, RequestContext};
 
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -137,10 +140,13 @@ pub(super) async fn transfer_leader(
     let group = control.group()?;
     lookup::check_length("to", &request.to)?;
     let leader = group.leader().ok_or_else(|| crate::raft::proposer::Error::NoLeader.into_status(&group))?;
+    // Recorded first: afterwards this manager may have no leader for a moment.
+    let record = AuditRecord::new("operator raft transfer-leader", &request.to);
+    requester::record_for_admin(&group, record.with_detail(format!("from {}", leader.name))).await?;
     if !leader.is_self {
         let mut client =
             group.peers().control(&leader.address).map_err(|error| Status::unavailable(error.to_string()))?;
-        let call = tokio::time::timeout(TRANSFER_TIMEOUT, client.transfer_leader(request));
+        let call = tokio::time::timeout(TRANSFER_TIMEOUT, client.transfer_leader(requester::forwarded(request)));
         let reply = call.await.map_err(|_| {
             Status::deadline_exceeded("the leader does not answer; check `goatctl status` and try again")
         })?;
@@ -176,6 +182,9 @@ pub(super) async fn change_settings(
     }
     let change = SettingsChange::try_from(given)?;
     if change != SettingsChange::default() {
+        let context = RequestContext::current()?;
+        context.describe(AuditRecord::new("cluster settings", ""), true);
+        context.require(ClientRole::Admin)?;
         control.mutate(&control.group()?, &request.request_id, Action::ChangeSettings(change)).await?;
     }
     let (group, _) = control.group_for_read(None).await?;

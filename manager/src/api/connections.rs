@@ -21,7 +21,7 @@ use tracing::info;
 
 use crate::observability::metrics::rpc::RpcMetrics;
 use crate::raft::group_cell::GroupCell;
-use crate::security::gate::{GateLayer, is_revoked};
+use crate::security::gate::{Gate, is_revoked};
 
 /// Connections of each class.
 pub const LIMITS: Limits = Limits {
@@ -100,7 +100,7 @@ pub async fn serve(
     listener: Listener,
     transport: Transport,
     routes: Routes,
-    layer: Stack<GateLayer, RpcMetrics>,
+    layer: Stack<Gate, RpcMetrics>,
     group_cell: GroupCell,
     stop: CancellationToken,
 ) -> Result<(), Error> {

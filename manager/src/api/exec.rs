@@ -7,15 +7,14 @@
 //! The leader returns the worker's stream to the client, and the client's stream to the worker. There is no queue between
 //! them: a side that stops reading stops the other. Other managers relay both streams.
 
+pub(crate) mod admission;
+
 use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
-use goat_core::model::{NodeId, TaskId, TaskState};
-use goat_core::state::State;
-use goat_proto::convert;
 use goat_proto::v1::exec_input::Input;
 use goat_proto::v1::exec_output::Output;
 use goat_proto::v1::exec_server::Exec as ExecService;
@@ -26,14 +25,14 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 use tracing::info;
 
-use super::lookup::{self, Access};
 use super::{Reply, ReplyStream, author};
 use crate::leader::dispatcher::SessionManager;
 use crate::raft::group_cell::GroupCell;
 use crate::raft::{Group, reads};
-use crate::read_model;
 use crate::rpc::quota::{Permit, Quota};
 use crate::rpc::streams::until_stopped;
+use crate::security::requester::{RequestContext, forwarded};
+use admission::target_of;
 
 /// Largest message of both streams. Input and output are sent in parts of at most 64 KiB.
 pub const MAX_EXEC_MESSAGE_BYTES: usize = 256 << 10;
@@ -57,11 +56,16 @@ pub struct Exec {
 /// The clients whose workers have not opened their streams yet, by stream id.
 type WaitingClients = Arc<Mutex<HashMap<String, WaitingClient>>>;
 
-#[derive(Debug)]
 struct WaitingClient {
-    inputs: Streaming<ExecInput>,
+    inputs: ReplyStream<ExecInput>,
     /// Passes the worker's stream to the client.
     outputs: oneshot::Sender<Streaming<ExecOutput>>,
+}
+
+impl std::fmt::Debug for WaitingClient {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("WaitingClient").finish_non_exhaustive()
+    }
 }
 
 /// Removes a client from the waiting ones when its request ends.
@@ -88,7 +92,7 @@ impl Exec {
         &self,
         group: &Group,
         mut start: ExecStart,
-        inputs: Streaming<ExecInput>,
+        inputs: ReplyStream<ExecInput>,
     ) -> Result<(Streaming<ExecOutput>, Permit), Status> {
         reads::linearize(group).await.map_err(|error| error.into_status(group))?;
         let (task, node) = target_of(&group.view().read(), &start)?;
@@ -119,58 +123,6 @@ impl Exec {
     }
 }
 
-fn target_of(state: &State, start: &ExecStart) -> Result<(TaskId, NodeId), Status> {
-    match start.operation() {
-        Operation::RemoveVolume => {
-            let name = &start.target;
-            let row = state
-                .volumes()
-                .get(name, convert::parse("task", &start.task)?)
-                .ok_or_else(|| Status::not_found("there is no such volume"))?;
-            if let Some(transfer) = state.transfer_of(name) {
-                return Err(Status::failed_precondition(format!(
-                    "{} is in progress; wait for it, or cancel it",
-                    transfer.title()
-                )));
-            }
-            let volume = read_model::volume(state, row);
-            match volume.services.first().filter(|_| !volume.is_spare) {
-                None => Ok((TaskId::from_bits(0), row.node)),
-                Some(service) => Err(Status::failed_precondition(format!(
-                    "service {service} mounts the volume {name}; remove the mount or the service first"
-                ))),
-            }
-        }
-        // The files of a task that has ended can still be read.
-        Operation::CopyFrom => {
-            let task = lookup::task_with_output(state, &start.task)?;
-            task.node.map_or_else(|| running_task(state, &start.task), |node| Ok((task.id, node)))
-        }
-        Operation::TraceIngress
-        | Operation::NetworkState
-        | Operation::OfferImage
-        | Operation::UploadChunks
-        | Operation::ListBackups
-        | Operation::FindVolumes => Ok((TaskId::from_bits(0), lookup::node(state, &start.task, Access::Read)?.id)),
-        Operation::Command | Operation::CopyTo | Operation::Usage | Operation::ListProcesses | Operation::Trace => {
-            running_task(state, &start.task)
-        }
-    }
-}
-
-/// The newest running task that the reference names.
-fn running_task(state: &State, reference: &str) -> Result<(TaskId, NodeId), Status> {
-    let named = lookup::task(state, reference, Access::Read)?;
-    let of_slot = state.slot(named.service, named.slot).iter().rev().filter_map(|id| state.task(*id));
-    let is_id = reference == named.id.to_string();
-    let mut candidates = std::iter::once(named).chain(of_slot.filter(|_| !is_id));
-    let running = candidates.find_map(|task| Some((task.id, task.node.filter(|_| task.state == TaskState::Running)?)));
-    running.ok_or_else(|| {
-        let problem = format!("task {reference} does not run: its state is {}", named.state.as_str());
-        Status::failed_precondition(problem)
-    })
-}
-
 pub(crate) async fn first_message<T>(messages: &mut Streaming<T>) -> Result<T, Status> {
     let first = tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, messages.message()).await;
     let first = first.map_err(|_| Status::deadline_exceeded("the first message did not arrive in time"))??;
@@ -178,7 +130,10 @@ pub(crate) async fn first_message<T>(messages: &mut Streaming<T>) -> Result<T, S
 }
 
 /// The messages of a stream whose first one was already read, for the leader. They end if the connection breaks.
-fn relayed<T: Send + 'static>(first: T, rest: Streaming<T>) -> impl Stream<Item = T> + Send {
+fn relayed<T: Send + 'static>(
+    first: T,
+    rest: impl Stream<Item = Result<T, Status>> + Send + 'static,
+) -> impl Stream<Item = T> {
     stream::iter([first]).chain(tokio_stream::StreamExt::map_while(rest, Result::ok))
 }
 
@@ -192,30 +147,36 @@ impl ExecService for Exec {
             Status::resource_exhausted(format!("{MAX_COMMANDS} commands run through this manager, which is the limit"))
         })?;
         let (client, mut inputs) = (author(&request), request.into_inner());
-        let Some(Input::Start(start)) = first_message(&mut inputs).await?.input else {
+        let Some(Input::Start(mut start)) = first_message(&mut inputs).await?.input else {
             return Err(Status::invalid_argument("the first message must be the start of a command"));
         };
         let group = self.group_cell.joined()?;
         let leader = group.leader().ok_or_else(|| Status::unavailable("no manager leads at present; try again"))?;
+        let context = RequestContext::current()?;
+        if !context.is_forwarded() {
+            admission::admit(&group, &mut start).await?;
+        }
+        // The end of the input stops the command, also if the client reads no output.
+        let inputs = context.while_allowed(inputs);
         let (outputs, of_worker) = if leader.is_self {
             let program = start.command.first().cloned().unwrap_or_default();
             // `docker stats` measures each task every second.
             if start.operation() != Operation::Usage {
                 info!(client, task = start.task, program, operation = ?start.operation(), path = start.target, "a client runs a command next to a task");
             }
-            let (outputs, permit) = self.start(&group, start, inputs).await?;
+            let (outputs, permit) = self.start(&group, start, inputs.boxed()).await?;
             (outputs, Some(permit))
         } else {
             let first = ExecInput { input: Some(Input::Start(start)) };
             let peer = group.peers().exec_for_stream(&leader.address);
             let mut peer = peer.map_err(|error| Status::unavailable(error.to_string()))?;
-            (peer.run_command(relayed(first, inputs)).await?.into_inner(), None)
+            (peer.run_command(forwarded(relayed(first, inputs))).await?.into_inner(), None)
         };
         let outputs = outputs.map(move |output| {
             let _ = (&permit, &of_worker);
             output
         });
-        Ok(Response::new(until_stopped(outputs, self.stopping.clone()).boxed()))
+        Ok(Response::new(context.while_allowed(until_stopped(outputs, self.stopping.clone())).boxed()))
     }
 
     async fn attach_command(&self, request: Request<Streaming<ExecOutput>>) -> Reply<Self::AttachCommandStream> {
@@ -227,7 +188,7 @@ impl ExecService for Exec {
         let client = self.waiting.lock().remove(&id);
         if let Some(client) = client {
             client.outputs.send(outputs).map_err(|_| gone())?;
-            return Ok(Response::new(client.inputs.boxed()));
+            return Ok(Response::new(client.inputs));
         }
         let group = self.group_cell.joined()?;
         let leader = group.leader().filter(|leader| !leader.is_self).ok_or_else(gone)?;

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use crate::security::credentials::login_for;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
+use goat_core::model::audit::AuditRecord;
 use goat_core::model::{FileKind, MAX_FILE_BYTES, NodeId, ServiceSpec, StoredFile, TaskId};
 use goat_core::state::State;
 use goat_core::state::command::FileChange;
@@ -31,6 +32,7 @@ use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
 use crate::rpc::quota::{Permit, Quota};
 use crate::security::data_keys::{content, new_file};
+use crate::security::requester::RequestContext;
 
 /// Largest request: a content with a name and labels.
 pub const MAX_FILE_REQUEST_BYTES: usize = MAX_FILE_BYTES + (64 << 10);
@@ -78,6 +80,14 @@ impl Files {
     }
 }
 
+/// Returns the content of a file that the client may change.
+fn own_content(group: &Group, kind: FileKind, name: &str) -> Result<Vec<u8>, Status> {
+    let context = RequestContext::current()?;
+    context.describe(AuditRecord::new(format!("{kind} inspect"), name), false);
+    context.check(|grant| group.view().read().authorize_file(grant, kind, name))?;
+    content(group, kind, name)
+}
+
 /// Describes the files of a kind.
 fn describe(state: &State, kind: FileKind) -> Vec<FileInfo> {
     let mut users: BTreeMap<&str, Vec<String>> = BTreeMap::new();
@@ -117,7 +127,7 @@ impl FilesService for Files {
 
     async fn compare_file(&self, request: Request<CreateFileRequest>) -> Reply<CompareFileReply> {
         let CreateFileRequest { kind, name, data, .. } = request.into_inner();
-        let stored = content(&self.group_cell.linearized().await?, convert::parse_enum("kind", &kind)?, &name)?;
+        let stored = own_content(&self.group_cell.linearized().await?, convert::parse_enum("kind", &kind)?, &name)?;
         Ok(Response::new(CompareFileReply { is_equal: stored == data }))
     }
 
@@ -126,7 +136,10 @@ impl FilesService for Files {
     }
 
     async fn unlock(&self, request: Request<UnlockRequest>) -> Reply<LockStatus> {
-        keys::unlock(&self.group_cell.linearized().await?, request.into_inner()).await.map(Response::new)
+        let group = self.group_cell.linearized().await?;
+        let status = keys::unlock(&group, request.into_inner()).await?;
+        RequestContext::current()?.record(&group, AuditRecord::new("cluster unlock", "")).await?;
+        Ok(Response::new(status))
     }
 
     async fn list_files(&self, request: Request<ListFilesRequest>) -> Reply<ListFilesReply> {
@@ -138,7 +151,7 @@ impl FilesService for Files {
 
     async fn get_config(&self, request: Request<GetConfigRequest>) -> Reply<GetConfigReply> {
         let group = self.group_cell.linearized().await?;
-        let data = content(&group, FileKind::Config, &request.into_inner().name)?;
+        let data = own_content(&group, FileKind::Config, &request.into_inner().name)?;
         Ok(Response::new(GetConfigReply { data: data.into() }))
     }
 

@@ -9,13 +9,12 @@ use goat_core::model::node::ARCHITECTURE_LABEL;
 use goat_core::model::pushed_image::MAX_HOLDERS;
 use goat_core::model::{ImageChange, Node, NodeState, PushedImage};
 use goat_core::state::State;
-use goat_core::state::command::{Action, Outcome};
+use goat_core::state::command::Action;
+use goat_proto::v1;
 use goat_proto::v1::images_server::Images as ImagesService;
-use goat_proto::{convert, v1};
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Reply, refusal_status};
-use crate::raft::Group;
+use super::{Reply, propose};
 use crate::raft::group_cell::GroupCell;
 
 /// Largest request: a reference and two digests.
@@ -33,15 +32,6 @@ pub struct Images {
 impl Images {
     pub const fn new(group_cell: GroupCell) -> Self {
         Self { group_cell }
-    }
-}
-
-/// Proposes a client's change, and returns its refusal as an error.
-pub(super) async fn propose(group: &Group, request_id: &str, action: Action) -> Result<(), Status> {
-    let applied = group.propose(Some(convert::parse("request_id", request_id)?), action).await;
-    match applied.map_err(|error| error.into_status(group))?.outcome {
-        Outcome::Done(_) => Ok(()),
-        Outcome::Refused(refusal) => Err(refusal_status(&refusal)),
     }
 }
 

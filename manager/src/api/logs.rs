@@ -3,12 +3,16 @@
 use std::time::Duration;
 
 use futures::StreamExt;
+use goat_core::model::ServiceId;
+use goat_core::model::audit::AuditRecord;
 use goat_proto::v1;
 use tonic::Status;
 
 use super::{Control, ReplyStream, lookup};
+use crate::raft::Group;
 use crate::rpc::quota::Quota;
 use crate::rpc::streams::until_stopped;
+use crate::security::requester::{self, RequestContext};
 
 /// Timeout of the leader's first reply; the worker has ten seconds of it.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(12);
@@ -21,11 +25,31 @@ pub(super) fn relay_quota() -> Quota {
     Quota::new(MAX_RELAYED, MAX_RELAYED)
 }
 
+/// Checks that the client may read the output of a service's tasks.
+pub(crate) fn authorize(group: &Group, service: ServiceId) -> Result<(), Status> {
+    let spec = group.view().read().service(service).map(|row| row.spec.clone()).unwrap_or_default();
+    let context = RequestContext::current()?;
+    let stack = spec.stack().unwrap_or_default().into();
+    context.describe(AuditRecord { stack, ..AuditRecord::new("service logs", &spec.name) }, false);
+    let checked = context.check(|grant| match grant.may_read_logs(spec.stack()) {
+        true => Ok(()),
+        false if grant.has_logs => Err(format!("the service {} is outside the client's stacks", spec.name)),
+        false => Err("this needs the right logs".into()),
+    });
+    checked.map(drop)
+}
+
 pub(super) async fn stream(
     control: &Control,
-    request: v1::TaskLogsRequest,
+    mut request: v1::TaskLogsRequest,
 ) -> Result<ReplyStream<v1::LogChunk>, Status> {
     let (group, _) = control.group_for_read(None).await?;
+    if !requester::grant()?.is_admin() {
+        let task = lookup::task_with_output(&group.view().read(), &request.reference)?.clone();
+        authorize(&group, task.service)?;
+        // The leader must not find another task.
+        request.reference = task.id.to_string();
+    }
     let leader = group.leader().ok_or_else(|| Status::unavailable("no manager leads at present; try again"))?;
     let stopping = control.stopping.clone();
     if !leader.is_self {

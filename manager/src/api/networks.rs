@@ -7,12 +7,12 @@ use goat_core::model::Network;
 use goat_core::model::network::{NetworkChange, NewNetwork};
 use goat_core::model::validate::routing::validate_network;
 use goat_core::model::validate::validate_name;
-use goat_core::state::command::{Action, Outcome};
+use goat_core::state::command::Action;
 use goat_proto::v1::networks_server::Networks as NetworksService;
 use goat_proto::{convert, v1};
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Reply, refusal_status};
+use super::{Reply, propose_as};
 use crate::raft::group_cell::GroupCell;
 
 /// Largest request: a name with labels and options.
@@ -33,11 +33,7 @@ impl Networks {
 
     async fn change(&self, request_id: &str, change: NetworkChange) -> Result<(), Status> {
         let (request, group) = (convert::parse("request_id", request_id)?, self.group_cell.linearized().await?);
-        let applied = group.propose(Some(request), Action::ChangeNetworks(change)).await;
-        match applied.map_err(|error| error.into_status(&group))?.outcome {
-            Outcome::Done(_) => Ok(()),
-            Outcome::Refused(refusal) => Err(refusal_status(&refusal)),
-        }
+        propose_as(&group, Some(request), Action::ChangeNetworks(change)).await.map(drop)
     }
 }
 

@@ -1,7 +1,9 @@
 //! The gRPC service for predictions of losses, and for the webhook that reports real ones, on any manager.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::{Stream, StreamExt, stream};
 use goat_core::lease::LeasePolicy;
 use goat_core::model::FileKind;
 use goat_core::model::certificate::MAX_CHAIN_BYTES;
@@ -14,10 +16,15 @@ use goat_tls::server_certificate::read_certificates;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Control, Reply, what_if};
+use super::{Control, Reply, ReplyStream, guarded, what_if};
 use crate::leader::webhook::parse_url;
 use crate::raft::Group;
+use crate::rpc::streams::until_stopped;
 use crate::security::data_keys::new_file;
+
+/// The shortest and the longest time between two messages about this manager's progress.
+const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The service.
 #[derive(Debug, Clone)]
@@ -64,8 +71,37 @@ pub(super) fn webhook_warning(state: &State) -> Option<String> {
     ))
 }
 
+fn watch_progress(group: Group) -> impl Stream<Item = Result<v1::ManagerProgress, Status>> {
+    stream::unfold((group, None::<v1::ManagerProgress>), |(group, last)| async move {
+        let mut applied = group.view().applied();
+        if let Some(last) = last {
+            let known = group.leader();
+            tokio::time::sleep(MIN_PROGRESS_INTERVAL).await;
+            tokio::select! {
+                () = async { drop(applied.wait_for(|index| *index != last.applied_index).await) } => {}
+                _ = group.wait_for_leader(|leader| leader != known.as_ref()) => {}
+                () = tokio::time::sleep(MAX_PROGRESS_INTERVAL - MIN_PROGRESS_INTERVAL) => {}
+            }
+        }
+        let applied_index = *applied.borrow();
+        let progress = v1::ManagerProgress {
+            name: group.name(),
+            leader: group.live_leader().map(|leader| leader.name).unwrap_or_default(),
+            term: group.with_metrics(|metrics| metrics.current_term),
+            applied_index,
+        };
+        Some((Ok(progress.clone()), (group, Some(progress))))
+    })
+}
+
 #[async_trait]
 impl OutlookService for Outlook {
+    type WatchManagerStream = ReplyStream<v1::ManagerProgress>;
+
+    async fn watch_manager(&self, _: Request<v1::WatchManagerRequest>) -> Reply<Self::WatchManagerStream> {
+        guarded(until_stopped(watch_progress(self.control.group()?), self.control.stopping.clone()).boxed())
+    }
+
     async fn what_if(&self, request: Request<v1::WhatIfRequest>) -> Reply<v1::WhatIfReply> {
         let permit = self.turn.clone().acquire_owned().await.map_err(|error| Status::internal(error.to_string()))?;
         what_if::predict(&self.control, self.policy, request.into_inner(), permit).await.map(Response::new)

@@ -17,6 +17,7 @@ pub(crate) fn refusal_status(refusal: &Refusal) -> Status {
             Status::not_found(text)
         }
         Refusal::Stale { .. } => Status::aborted(text),
+        Refusal::Denied { .. } => Status::permission_denied(text),
         Refusal::Invalid { .. } => Status::invalid_argument(text),
         Refusal::ServiceRemoved { .. }
         | Refusal::NodeNotDown { .. }

@@ -16,6 +16,7 @@ use super::pages::{page, range_after};
 use super::{Control, read_info, with_index, with_read_index};
 use crate::raft::Group;
 use crate::read_model;
+use crate::security::requester;
 
 /// Slots that are examined while the state is locked once.
 const MAX_SLOTS_PER_LOCK: usize = 1_000;
@@ -184,8 +185,9 @@ pub(super) async fn remove(control: &Control, request: v1::RemoveServiceRequest)
 
 pub(super) async fn list(control: &Control, request: v1::ListServicesRequest) -> Result<v1::ListServicesReply, Status> {
     let (group, read) = control.group_for_read(request.read).await?;
+    let grant = requester::grant()?;
     let state = group.view().read();
-    let show = |row: &Service| read_model::service(&state, row);
+    let show = |row: &Service| read_model::service(&state, row, &grant);
     let rows = state.services_in(range_after::<ServiceId>(&request.page)?);
     let (services, next) = page(rows, show, |row: &Service| row.id.to_string());
     Ok(v1::ListServicesReply { read: Some(read_info(read, &state)), services, next })
@@ -193,9 +195,10 @@ pub(super) async fn list(control: &Control, request: v1::ListServicesRequest) ->
 
 pub(super) async fn get(control: &Control, request: v1::GetServiceRequest) -> Result<v1::Service, Status> {
     let (group, read) = control.group_for_read(request.read).await?;
+    let grant = requester::grant()?;
     let state = group.view().read();
     let row = with_read_index(lookup::service(&state, &request.reference, Access::Read), read, &state)?;
-    Ok(v1::Service { read: Some(read_info(read, &state)), ..read_model::service(&state, row) })
+    Ok(v1::Service { read: Some(read_info(read, &state)), ..read_model::service(&state, row, &grant) })
 }
 
 pub(super) async fn status(
@@ -203,13 +206,14 @@ pub(super) async fn status(
     request: v1::GetServiceStatusRequest,
 ) -> Result<v1::ServiceStatus, Status> {
     let (group, _) = control.group_for_read(None).await?;
+    let grant = requester::grant()?;
     let mut status = ServiceStatus::since(&group.view().read(), request.since_index);
     loop {
         {
             let state = group.view().read();
             let row = lookup::service(&state, &request.reference, Access::Read)?;
             if !status.add_slots(&state, row, MAX_SLOTS_PER_LOCK) {
-                return Ok(read_model::service_status(&state, row, &status));
+                return Ok(read_model::service_status(&state, row, &status, &grant));
             }
         }
         tokio::task::yield_now().await;
@@ -221,12 +225,13 @@ pub(super) async fn list_revisions(
     request: v1::ListRevisionsRequest,
 ) -> Result<v1::ListRevisionsReply, Status> {
     let (group, read) = control.group_for_read(request.read).await?;
+    let grant = requester::grant()?;
     let state = group.view().read();
     let id = with_read_index(lookup::service(&state, &request.reference, Access::Read), read, &state)?.id;
+    let visible = |version| state.spec(id, version).map(|spec| grant.visible_spec(spec));
     let revisions = state.revisions(id).iter();
-    let revisions = revisions
-        .map(|revision| convert::revision(revision, state.spec(id, revision.spec_version).map(AsRef::as_ref)))
-        .collect();
+    let revisions =
+        revisions.map(|revision| convert::revision(revision, visible(revision.spec_version).as_deref())).collect();
     Ok(v1::ListRevisionsReply { read: Some(read_info(read, &state)), revisions })
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use goat_core::model::audit::AuditRecord;
 use goat_core::model::{ServiceSpec, Version};
 use goat_core::service_restore::command_bytes;
 use goat_core::state::command::{Action, MAX_COMMAND_BYTES, ServiceChange};
@@ -15,6 +16,7 @@ use tonic::Status;
 use super::{Control, ReplyStream, services};
 use crate::backup;
 use crate::rpc::streams::{self, StreamEnd, until_stopped};
+use crate::security::requester;
 
 /// Chunks queued for a slow client. When the queue is full, reading pauses and keeps its view of the database.
 const CHUNK_QUEUE: usize = 8;
@@ -37,6 +39,7 @@ pub(super) async fn save(control: &Control) -> Result<ReplyStream<v1::SnapshotPi
             "this manager is saving {MAX_SNAPSHOTS} snapshots already, which is the limit: wait for one of them"
         ))
     })?;
+    requester::record_for_admin(&group, AuditRecord::new("operator snapshot save", "")).await?;
     let (sender, pieces) = mpsc::channel(CHUNK_QUEUE);
     let end = StreamEnd::new(Status::internal("the snapshot is incomplete"));
     let (ending, runtime) = (end.clone(), Handle::current());

@@ -10,11 +10,12 @@ use goat_core::state::command::{Action, Command, FileChange, Outcome, ServiceCha
 use goat_core::state::{LogPosition, State};
 use goat_proto::v1::stacks_server::Stacks as StacksService;
 use goat_proto::{convert, v1};
-use tonic::{Request, Response, Status, async_trait};
+use tonic::{Code, Request, Response, Status, async_trait};
 
-use super::{Reply, images, refusal_status, services, snapshot};
+use super::{Reply, propose, refusal_status, services, snapshot};
 use crate::raft::group_cell::GroupCell;
 use crate::raft::{Group, proposer};
+use crate::security::requester::RequestContext;
 
 /// The service.
 #[derive(Debug, Clone)]
@@ -41,8 +42,8 @@ fn create_file(state: &State, v1::PlannedFile { kind, name, size_bytes }: v1::Pl
     Ok(Action::ChangeFiles(FileChange::Create { file: Box::new(file) }))
 }
 
-fn add_image(spec: &ServiceSpec) -> Option<Action> {
-    let digest = spec.pushed_digest()?.to_owned();
+fn add_image(group: &Group, spec: &ServiceSpec) -> Option<Action> {
+    let digest = spec.pushed_digest().filter(|digest| group.view().read().pushed_image(digest).is_none())?.to_owned();
     let image =
         PushedImage { name: spec.image.clone(), source_id: format!("sha256:{digest}"), digest, ..Default::default() };
     Some(Action::ChangeImages(ImageChange::Add { image: Box::new(image) }))
@@ -68,7 +69,9 @@ pub(super) fn actions(group: &Group, request: v1::CheckStackRequest) -> Result<V
     changes.sort_by_key(|change| change.spec.is_some());
     for change in changes {
         let name = change.spec.as_ref().map(|spec| spec.name.clone());
-        actions.extend(change.spec.as_deref().and_then(add_image).map(|action| (name.clone(), action)));
+        actions.extend(
+            change.spec.as_deref().and_then(|spec| add_image(group, spec)).map(|action| (name.clone(), action)),
+        );
         actions.push((name, Action::restore_services(vec![change])));
     }
     Ok(actions)
@@ -77,8 +80,11 @@ pub(super) fn actions(group: &Group, request: v1::CheckStackRequest) -> Result<V
 fn check(group: &Group, request: v1::CheckStackRequest) -> Result<(), Status> {
     let actions = actions(group, request)?;
     let mut copy = group.view().read().rehearsal().map_err(|error| Status::internal(error.to_string()))?;
+    let context = RequestContext::current()?;
     actions.into_iter().try_for_each(|(service, action)| {
-        rehearse(group, &mut copy, action).map_err(|status| match service {
+        rehearse(group, &mut copy, context.sign(group, action)).map_err(|status| match service {
+            // A denial names its service.
+            _ if status.code() == Code::PermissionDenied => status,
             Some(name) => Status::new(status.code(), format!("{name}: {}", status.message())),
             None => status,
         })
@@ -111,7 +117,7 @@ impl StacksService for Stacks {
         }
         let node = convert::parse("node_id", &node_id)?;
         let found = vec![FoundVolume { name, creator: Some(node), is_empty: false }];
-        images::propose(&self.group_cell.joined()?, &request_id, Action::ReportVolumes { node, found }).await?;
+        propose(&self.group_cell.joined()?, &request_id, Action::ReportVolumes { node, found }).await?;
         Ok(Response::new(v1::RecordVolumeReply {}))
     }
 }

@@ -14,6 +14,7 @@ use super::pages::{Page, parse_slot, range_after, slot_token};
 use super::services::reply;
 use super::{Control, read_info, with_read_index};
 use crate::read_model::{self, PendingReasons};
+use crate::security::requester;
 
 /// Work while the state is locked once, in examined rows: well below a millisecond. A list whose filter matches few
 /// rows examines all of them for one page.
@@ -113,9 +114,10 @@ pub(super) async fn list(control: &Control, request: v1::ListTasksRequest) -> Re
 
 pub(super) async fn get(control: &Control, request: v1::GetTaskRequest) -> Result<v1::TaskDetail, Status> {
     let (group, _) = control.group_for_read(request.read).await?;
+    let grant = requester::grant()?;
     let state = group.view().read();
     let task = lookup::task(&state, &request.reference, Access::Read)?;
-    Ok(read_model::task_detail(&state, task))
+    Ok(read_model::task_detail(&state, task, &grant))
 }
 
 pub(super) async fn stop_task(control: &Control, request: v1::StopTaskRequest) -> Result<v1::ServiceReply, Status> {

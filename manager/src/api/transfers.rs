@@ -1,5 +1,6 @@
 //! The gRPC service for moves, backups and restores of volumes, on any manager.
 
+use goat_core::model::access::{Grant, HIDDEN};
 use goat_core::model::backup::{BackupSettings, BackupStore, VolumeBackups};
 use goat_core::model::text::rough_duration;
 use goat_core::model::transfer::{BackupReference, Transfer, TransferChange, TransferWork};
@@ -20,6 +21,7 @@ use super::lookup::{self, Access};
 use super::{Control, Reply, refusal_status};
 use crate::raft::Group;
 use crate::security::credentials::store_environment;
+use crate::security::requester;
 
 /// Largest request: the names of a move, or settings with their command.
 pub const MAX_TRANSFER_REQUEST_BYTES: usize = 32 << 10;
@@ -81,10 +83,15 @@ fn describe(state: &State, row: &Transfer) -> v1::Transfer {
     }
 }
 
-fn describe_backups(row: &VolumeBackups, now_ms: u64) -> v1::VolumeBackups {
+fn describe_backups(row: &VolumeBackups, now_ms: u64, grant: &Grant) -> v1::VolumeBackups {
+    let mut settings = v1::BackupSettings::from(row.settings.clone());
+    // The arguments of a dump often contain a password.
+    if !grant.has_stack(Some(&settings.stack)) && settings.dump_command.len() > 1 {
+        settings.dump_command.splice(1.., [HIDDEN.to_owned()]);
+    }
     v1::VolumeBackups {
         volume: row.volume.clone(),
-        settings: Some(row.settings.clone().into()),
+        settings: Some(settings),
         last_at_ms: row.last.as_ref().map_or(0, |last| last.at_ms),
         last_snapshot: row.last.as_ref().map(|last| last.snapshot.clone()).unwrap_or_default(),
         last_size_bytes: row.last.as_ref().map_or(0, |last| last.size_bytes),
@@ -239,9 +246,10 @@ impl TransfersService for Transfers {
         let page = request.into_inner().page;
         let group = self.0.group_cell.linearized().await?;
         let now_ms = group.view().now_ms();
+        let grant = requester::grant()?;
         let state = group.view().read();
         let mut rows = state.all_backups().skip_while(|row| row.volume < page);
-        let volumes = rows.by_ref().take(SETTINGS_PER_PAGE).map(|row| describe_backups(row, now_ms)).collect();
+        let volumes = rows.by_ref().take(SETTINGS_PER_PAGE).map(|row| describe_backups(row, now_ms, &grant)).collect();
         Ok(Response::new(v1::ListBackupSettingsReply {
             volumes,
             next: rows.next().map(|row| row.volume.clone()).unwrap_or_default(),

@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::Context as _;
 use goat_core::codec;
 use goat_core::model::{Authority, ClusterId, JoinSecrets, Secret};
+use goat_core::state::FIRST_CLIENT_NAME;
 use goat_core::state::Security;
 use goat_core::state::command::{Action, Outcome};
 use goat_raft_store::Storage;
@@ -30,9 +31,6 @@ use crate::security::issue::issue;
 const FIRST_MANAGER_ID: u64 = 1;
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// The name in the first user's certificate.
-const FIRST_CLIENT_NAME: &str = "admin";
 
 /// Creates the cluster and returns its id. `client`: the file for the first user's credentials.
 pub async fn bootstrap(manager: &NewManager, client: &Path) -> anyhow::Result<ClusterId> {

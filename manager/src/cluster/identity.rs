@@ -2,9 +2,10 @@
 
 use std::str::FromStr;
 
-use goat_core::model::{ClusterId, JoinRole, NodeId, RequestId, Secret};
-use goat_core::state::command::{Action, Answer, Outcome, Refusal};
-use goat_core::state::{Client, MAX_CLIENT_NAME_BYTES, Rotation, Security};
+use goat_core::model::audit::AuditRecord;
+use goat_core::model::{ClusterId, JoinRole, NodeId, Secret};
+use goat_core::state::command::{Action, Answer, Refusal};
+use goat_core::state::{Client, Rotation, Security};
 use goat_proto::v1::identity_server::Identity as IdentityService;
 use goat_proto::{convert, v1};
 use goat_tls::token::{is_same_secret, new_secret};
@@ -12,13 +13,14 @@ use goat_tls::{Authority, Caller, JoinToken, Role, Subject, credentials};
 use tonic::{Request, Response, Status, async_trait};
 use tracing::info;
 
-use crate::api::refusal_status;
+use crate::api::{clients, propose};
 use crate::leader::dispatcher::SessionManager;
 use crate::leader::rotation::members_behind;
 use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
-use crate::security::issue::{self, SignedCertificate, sign};
+use crate::security::issue::{SignedCertificate, sign};
 use crate::security::join_rate_limit::JoinRateLimiter;
+use crate::security::requester;
 
 type Reply<T> = Result<Response<T>, Status>;
 
@@ -126,27 +128,6 @@ fn sign_if_encrypted(
     }
 }
 
-async fn propose(group: &Group, request_id: &str, action: Action) -> Result<Answer, Status> {
-    propose_as(group, Some(convert::parse("request_id", request_id)?), action).await
-}
-
-/// Records a client's certificate, if the cluster's format supports that; refuses a revoked name.
-async fn list_client(group: &Group, name: &str) -> Result<(), Status> {
-    if group.view().read().has_first_format() {
-        return Ok(());
-    }
-    let expires_at_ms = issue::expires_at_ms(Role::Client);
-    propose_as(group, None, Action::IssueClient { name: name.to_owned(), expires_at_ms }).await.map(drop)
-}
-
-async fn propose_as(group: &Group, request: Option<RequestId>, action: Action) -> Result<Answer, Status> {
-    let applied = group.propose(request, action).await.map_err(|error| error.into_status(group))?;
-    match applied.outcome {
-        Outcome::Done(answer) => Ok(answer),
-        Outcome::Refused(refusal) => Err(refusal_status(&refusal)),
-    }
-}
-
 #[async_trait]
 impl IdentityService for Identity {
     async fn join_manager(&self, request: Request<v1::JoinManagerRequest>) -> Reply<v1::JoinManagerReply> {
@@ -221,28 +202,26 @@ impl IdentityService for Identity {
             check_not_removed(&group, subject)?;
         }
         let request = request.into_inner().certificate_request;
-        let issued =
-            sign(&security, group.cluster_id(), &request, subject.role, &subject.id).map_err(invalid_argument)?;
-        if subject.role == Role::Client {
-            list_client(&group, &subject.id).await?;
-        }
+        let issued = match subject.role {
+            Role::Client => {
+                let fixed_end_s = caller.as_ref().and_then(|caller| caller.terms.fixed_end_s);
+                clients::renew(&group, &security, &subject.id, &request, fixed_end_s).await?
+            }
+            role => sign(&security, group.cluster_id(), &request, role, &subject.id).map_err(invalid_argument)?,
+        };
         info!(role = %subject.role, id = subject.id, is_expired, "renewed a certificate");
-        Ok(Response::new(v1::RenewReply { certificate: issued.certificate, authorities: issued.authorities }))
+        Ok(Response::new(v1::RenewReply {
+            certificate: issued.certificate,
+            authorities: issued.authorities,
+            grant: None,
+        }))
     }
 
     async fn issue_client(&self, request: Request<v1::IssueClientRequest>) -> Reply<v1::RenewReply> {
-        let v1::IssueClientRequest { name, certificate_request } = request.into_inner();
-        let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte);
-        if name.is_empty() || name.len() > MAX_CLIENT_NAME_BYTES || !name.bytes().all(is_name) {
-            return Err(Status::invalid_argument("name: must have 1 to 64 characters of a-z, A-Z, 0-9, - _ . and @"));
-        }
+        let request = request.into_inner();
+        clients::check_name(&request.name)?;
         let (group, security) = self.read_security().await?;
-        let security = security.ok_or_else(no_encryption)?;
-        let issued =
-            sign(&security, group.cluster_id(), &certificate_request, Role::Client, &name).map_err(invalid_argument)?;
-        list_client(&group, &name).await?;
-        info!(name, "issued a client's certificate");
-        Ok(Response::new(v1::RenewReply { certificate: issued.certificate, authorities: issued.authorities }))
+        clients::issue(&group, &security.ok_or_else(no_encryption)?, request).await.map(Response::new)
     }
 
     async fn list_clients(&self, request: Request<v1::ListClientsRequest>) -> Reply<v1::ListClientsReply> {
@@ -280,6 +259,8 @@ impl IdentityService for Identity {
             info!(role = role_name(join_role), "replaced a join token");
             // The secret in the state counts, since this may be a retry.
             security = self.read_security().await?.1.ok_or_else(no_encryption)?;
+        } else {
+            requester::record_for_admin(&group, AuditRecord::new("cluster join-token", role_name(join_role))).await?;
         }
         let authority = digest(&security.signer().certificate)?;
         let token = JoinToken::new(role, authority, security.secrets.for_role(join_role).expose().to_owned());
@@ -322,6 +303,7 @@ fn client_to_wire(client: &Client) -> v1::Client {
         issued_at_ms: client.issued_at_ms.unwrap_or(0),
         expires_at_ms: client.expires_at_ms.unwrap_or(0),
         revoked_at_ms: client.revoked_at_ms.unwrap_or(0),
+        grant: Some((&client.grant).into()),
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use bollard_stubs::models as docker;
 use goat_core::endpoints::with_task_names;
+use goat_core::model::access::Grant;
 use goat_core::model::image::{ImageReference, listed_reference};
 use goat_core::model::{Mount, ServiceSpec, Task, TaskId, TaskState, volume};
 use goat_core::state::State;
@@ -133,8 +134,8 @@ impl<'a> Container<'a> {
         summary
     }
 
-    fn details(&self) -> Value {
-        let (task, spec) = (self.task, self.spec);
+    fn details(&self, grant: &Grant) -> Value {
+        let (task, spec) = (self.task, &*grant.visible_spec(self.spec));
         let [started_at, finished_at] =
             [task.started_at_ms, task.finished_at_ms].map(|at| at.map_or(NEVER.into(), time));
         let hostname = with_task_names(self.state, task, spec, |names| names.expand(&spec.container.hostname));
@@ -281,7 +282,8 @@ async fn newest(group: &Group, filters: &Filters, limit: usize) -> Reply {
 pub(super) async fn inspect(call: Call) -> Reply {
     let group = call.backend.group().await?;
     let task = find(&group, &call.reference).await?;
-    let details = Container::of(&group.view().read(), &task).map(|container| container.details());
+    let grant = call.context.grant()?;
+    let details = Container::of(&group.view().read(), &task).map(|container| container.details(&grant));
     response::ok(&details.ok_or_else(|| Status::not_found(format!("No such container: {}", call.reference)))?)
 }
 

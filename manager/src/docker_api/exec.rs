@@ -30,6 +30,8 @@ use tracing::info;
 use super::request::Call;
 use super::response::{self, Channel, Reply, put_frame, stream_type, value};
 use super::{Backend, containers, new_request_id, wait_while};
+use crate::api::exec::admission;
+use crate::security::requester::{RequestContext, forwarded};
 
 /// Commands that are remembered. Beyond it, the oldest one that does not run is forgotten.
 const MAX_COMMANDS: usize = 1_024;
@@ -100,7 +102,7 @@ pub(super) async fn create(call: Call) -> Reply {
         return Err(Status::unimplemented("Privileged: a command has the privileges of its task; remove the option"));
     }
     let task = running_task(&call).await?;
-    let start = ExecStart {
+    let mut start = ExecStart {
         task: task.id.to_string(),
         command: config.cmd.unwrap_or_default(),
         env: config.env.unwrap_or_default(),
@@ -112,6 +114,7 @@ pub(super) async fn create(call: Call) -> Reply {
     if start.command.is_empty() || start.encoded_len() > MAX_COMMAND_BYTES {
         return Err(Status::invalid_argument(format!("Cmd: expected a command of at most {MAX_COMMAND_BYTES} bytes")));
     }
+    admission::authorize(&call.backend.local_group()?, &mut start).await?;
     let attached = [config.attach_stdin, config.attach_stdout, config.attach_stderr].map(Option::unwrap_or_default);
     let (client, container, progress) =
         (call.client().into(), task.container_id.unwrap_or_default().into(), Progress::Created.into());
@@ -166,6 +169,10 @@ pub(super) async fn start(mut call: Call) -> Reply {
     if !command.begin() {
         return Err(Status::already_exists(format!("exec command {} has already run", call.reference)));
     }
+    if let Err(status) = admission::admit(&backend.local_group()?, &mut command.start.clone()).await {
+        *command.progress.lock() = Progress::Exited(FAILED);
+        return Err(status);
+    }
     info!(
         client = command.client,
         task = command.start.task,
@@ -178,11 +185,12 @@ pub(super) async fn start(mut call: Call) -> Reply {
         response.headers_mut().insert("connection", HeaderValue::from_static("Upgrade"));
         response.headers_mut().insert("upgrade", HeaderValue::from_static("tcp"));
     }
+    let context = call.context.clone();
     call.backend.tasks.spawn("docker exec", async move {
         let _permit = permit;
         match futures::future::OptionFuture::from(upgrade).await {
-            None => run(&backend, &command, tokio::io::join(tokio::io::empty(), tokio::io::sink())).await,
-            Some(Ok(connection)) => run(&backend, &command, TokioIo::new(connection)).await,
+            None => run(&backend, &command, &context, tokio::io::join(tokio::io::empty(), tokio::io::sink())).await,
+            Some(Ok(connection)) => run(&backend, &command, &context, TokioIo::new(connection)).await,
             Some(Err(_)) => *command.progress.lock() = Progress::Exited(FAILED),
         }
     });
@@ -190,12 +198,13 @@ pub(super) async fn start(mut call: Call) -> Reply {
 }
 
 /// Records the exit code before it closes the connection, because the client then asks for it.
-async fn run(backend: &Backend, command: &Command, connection: impl AsyncRead + AsyncWrite) {
+async fn run(backend: &Backend, command: &Command, context: &RequestContext, connection: impl AsyncRead + AsyncWrite) {
     let ((reader, mut writer), (inputs, queued)) = (tokio::io::split(connection), mpsc::channel(EXEC_INPUT_WINDOW));
     let window = Semaphore::new(EXEC_INPUT_WINDOW);
     let first = ExecInput { input: Some(Input::Start(command.start.clone())) };
     inputs.try_send(first).expect("the queue is empty");
     let ended = tokio::select! {
+        status = context.loss_of_rights() => Err(status),
         ended = send_output(backend, command, (queued, &window), &mut writer) => ended,
         () = send_input(command, reader, &inputs, &window) => Err(Status::cancelled("the client has disconnected")),
         () = send_sizes(command.size.subscribe(), &inputs) => Err(Status::unavailable("the connection was lost")),
@@ -225,7 +234,7 @@ pub(super) async fn open_stream(
     let leader = group.leader().ok_or_else(|| Status::unavailable("no manager leads at present; try again"))?;
     let mut client =
         group.peers().exec_for_stream(&leader.address).map_err(|error| Status::unavailable(error.to_string()))?;
-    Ok(client.run_command(inputs).await?.into_inner())
+    Ok(client.run_command(forwarded(inputs)).await?.into_inner())
 }
 
 async fn send_output(

@@ -3,6 +3,7 @@
 //! Docker's clients do not choose the unlock key: they read it after the change. A client that may read it could as well replace it.
 
 use goat_core::model::Secret;
+use goat_core::model::audit::AuditRecord;
 use goat_proto::v1;
 use goat_proto::v1::files_server::Files as _;
 use http::StatusCode;
@@ -14,6 +15,7 @@ use super::new_request_id;
 use super::request::Call;
 use super::response::{self, Reply};
 use crate::raft::Group;
+use crate::security::requester;
 
 /// Whether this manager lacks the unlock key.
 pub(super) fn is_locked(group: &Group) -> bool {
@@ -38,8 +40,10 @@ pub(super) async fn set_autolock(call: &Call, is_on: bool) -> Result<(), Status>
 }
 
 pub(super) async fn read(call: Call) -> Reply {
-    let key = unlock_key(&call.backend.group().await?)?;
+    let group = call.backend.group().await?;
+    let key = unlock_key(&group)?;
     if key.is_some() {
+        requester::record_for_admin(&group, AuditRecord::new("cluster unlock-key", "")).await?;
         info!(client = call.client(), "a Docker client reads the unlock key");
     }
     response::ok(&json!({ "UnlockKey": key.as_ref().map_or("", Secret::expose) }))

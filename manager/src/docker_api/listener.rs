@@ -68,7 +68,7 @@ async fn serve_socket(socket: PrivateSocket, backend: Backend) {
     let permits = Arc::new(Semaphore::new(MAX_SOCKET_CONNECTIONS));
     // Further connections wait in the kernel.
     while let Ok(permit) = permits.clone().acquire_owned().await {
-        let caller = Caller { subject: None, expired: None, is_plaintext: true, address: None };
+        let caller = Caller { is_plaintext: true, ..Caller::default() };
         spawn_connection(&backend, socket.accept().await, caller, permit);
     }
 }

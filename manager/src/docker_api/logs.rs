@@ -88,6 +88,11 @@ fn open(call: Call, group: Group, source: Source, is_tty: bool) -> Reply {
     if !call.flag("stdout") && !call.flag("stderr") {
         return Err(Status::invalid_argument("Bad parameters: you must choose at least one stream"));
     }
+    let service = match source {
+        Source::Service(id) => Some(id),
+        Source::Task(id) => group.view().read().task(id).map(|task| task.service),
+    };
+    service.into_iter().try_for_each(|service| crate::api::logs::authorize(&group, service))?;
     let since = call.time_ns("since")?.map(|at_ns| v1::LogPosition { at_ns, records: 0 });
     let request = v1::TaskLogsRequest {
         reference: String::new(),
@@ -208,7 +213,8 @@ impl LogStream {
     /// Moves the request's cursor past the output that was sent.
     async fn send_until_broken(&self, task: TaskId, request: &mut v1::TaskLogsRequest) -> Result<(), Status> {
         let details = self.details(task);
-        let mut chunks = self.call.backend.control.task_logs(tonic::Request::new(request.clone())).await?.into_inner();
+        let chunks = self.call.backend.control.task_logs(tonic::Request::new(request.clone()));
+        let mut chunks = self.call.context.clone().scope(chunks).await?.into_inner();
         let mut time = request.timestamps.then(Vec::new);
         while let Some(chunk) = chunks.next().await.transpose()? {
             if chunk.cursor.is_some() {

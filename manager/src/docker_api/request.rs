@@ -13,6 +13,7 @@ use tonic::Status;
 
 use super::filters::Filters;
 use super::{Backend, json, retry};
+use crate::security::requester::RequestContext;
 
 /// Fits the largest secret in base64.
 const MAX_BODY_BYTES: usize = 1 << 20;
@@ -23,6 +24,8 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) struct Call {
     pub backend: Backend,
     caller: Caller,
+    /// For the producer of a streamed body, which runs after the request's own future.
+    pub context: RequestContext,
     /// The minor version of the API.
     pub version: u32,
     /// The name or id in the path.
@@ -53,7 +56,8 @@ impl Call {
             Err(_) => return Err(Status::invalid_argument(format!("the body did not arrive within {BODY_TIMEOUT:?}"))),
         };
         let upgrade = parts.extensions.remove();
-        Ok(Self { backend, caller, version, reference, query, headers: parts.headers, body, upgrade })
+        let context = RequestContext::current()?;
+        Ok(Self { backend, caller, context, version, reference, query, headers: parts.headers, body, upgrade })
     }
 
     /// The name in the caller's certificate; empty on the Unix socket.
@@ -109,6 +113,6 @@ impl Call {
             request.extensions_mut().insert(self.caller.clone());
             method(request)
         };
-        retry(attempt).await.map(tonic::Response::into_inner)
+        self.context.clone().scope(retry(attempt)).await.map(tonic::Response::into_inner)
     }
 }

@@ -9,8 +9,8 @@ use goat_core::state::State;
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Full, StreamBody};
-use hyper::body::Frame;
+use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
+use hyper::body::{Body, Frame};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -18,6 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
 use crate::raft::Group;
+use crate::security::requester::RequestContext;
 
 pub(super) type Response = http::Response<UnsyncBoxBody<Bytes, Status>>;
 pub(super) type Reply = Result<Response, Status>;
@@ -84,6 +85,14 @@ where
     let failure = produce(BodySender(sender)).into_stream().filter_map(|end| std::future::ready(end.err().map(Err)));
     let frames = stream::select(ReceiverStream::new(parts).map(|part| Ok(Frame::data(part))), failure);
     Ok(bytes(StatusCode::OK, content_type, "").map(|_| StreamBody::new(frames).boxed_unsync()))
+}
+
+/// Returns the same response. If its body is a stream, that breaks off when the client loses a right.
+pub(super) fn while_allowed(response: Response, context: &RequestContext) -> Response {
+    response.map(|body| match body.size_hint().exact() {
+        Some(_) => body,
+        None => StreamBody::new(context.while_allowed(BodyStream::new(body))).boxed_unsync(),
+    })
 }
 
 /// The items that one lock of the state adds to a list, and the key of the last examined row if more rows follow.

@@ -14,6 +14,7 @@ use super::{
     usage, volumes,
 };
 use crate::security::gate;
+use crate::security::requester::RequestContext;
 use goat_core::model::FileKind::{Config, Secret};
 
 type Handler = fn(Call) -> BoxFuture<'static, Reply>;
@@ -35,7 +36,7 @@ pub const ROUTES: &[Route] = &[
     Route("GET /info", "Control/GetStatus", |call| swarm::info(call).boxed()),
     Route("POST /auth", "Control/CheckLogin", |call| logins::check(call).boxed()),
     Route("GET /events", "Control/WatchEvents", |call| events::watch(call).boxed()),
-    Route("GET /swarm", "Identity/GetJoinToken", |call| swarm::inspect(call).boxed()),
+    Route("GET /swarm", "Control/GetStatus", |call| swarm::inspect(call).boxed()),
     Route("POST /swarm/update", "Identity/GetJoinToken", |call| swarm::update(call).boxed()),
     Route("GET /swarm/unlockkey", "Files/RotateKey", |call| keys::read(call).boxed()),
     Route("POST /swarm/unlock", "Files/Unlock", |call| keys::unlock(call).boxed()),
@@ -57,12 +58,12 @@ pub const ROUTES: &[Route] = &[
     Route("GET /secrets", "Files/ListFiles", |call| files::list(call, Secret).boxed()),
     Route("POST /secrets/create", "Files/CreateFile", |call| files::create(call, Secret).boxed()),
     Route("GET /secrets/*", "Files/ListFiles", |call| files::inspect(call, Secret).boxed()),
-    Route("POST /secrets/*/update", "Files/CompareFile", |call| files::update(call, Secret).boxed()),
+    Route("POST /secrets/*/update", "Files/CreateFile", |call| files::update(call, Secret).boxed()),
     Route("DELETE /secrets/*", "Files/RemoveFile", |call| files::remove(call, Secret).boxed()),
-    Route("GET /configs", "Files/GetConfig", |call| files::list(call, Config).boxed()),
+    Route("GET /configs", "Files/ListFiles", |call| files::list(call, Config).boxed()),
     Route("POST /configs/create", "Files/CreateFile", |call| files::create(call, Config).boxed()),
-    Route("GET /configs/*", "Files/GetConfig", |call| files::inspect(call, Config).boxed()),
-    Route("POST /configs/*/update", "Files/CompareFile", |call| files::update(call, Config).boxed()),
+    Route("GET /configs/*", "Files/ListFiles", |call| files::inspect(call, Config).boxed()),
+    Route("POST /configs/*/update", "Files/CreateFile", |call| files::update(call, Config).boxed()),
     Route("DELETE /configs/*", "Files/RemoveFile", |call| files::remove(call, Config).boxed()),
     Route("GET /networks", "Networks/ListNetworks", |call| networks::list(call).boxed()),
     Route("POST /networks/create", "Networks/CreateNetwork", |call| networks::create(call).boxed()),
@@ -158,13 +159,25 @@ async fn dispatch(backend: Backend, caller: Caller, request: http::Request<Incom
     let (version, path) = split_version(request.uri().path())?;
     let (Route(_, rpc, handler), reference) = find(request.method().as_str(), path)?;
     let caller = gate::docker_caller(&caller, &backend.group_cell);
-    gate::authorize(&format!("/goat.v1.{rpc}"), &caller, &backend.group_cell)?;
-    handler(Call::read(backend, caller, (version, reference), request).await?).await
+    let context = RequestContext::new(&caller, backend.group_cell.clone()).for_docker_api();
+    let (path, gate, target) = (format!("/goat.v1.{rpc}"), backend.gate.clone(), reference.clone());
+    let reply = context.clone().scope(async {
+        gate.admit(&path, &caller, &context).await?;
+        handler(Call::read(backend, caller.clone(), (version, reference), request).await?).await
+    });
+    match reply.await {
+        Ok(response) => Ok(response::while_allowed(response, &context)),
+        Err(status) => {
+            gate.record_refusal(&path, &context, target, &status).await;
+            Err(status)
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::security::rules::{self, AllowedCallers};
 
     #[test]
     fn versions_outside_the_range_are_refused_with_the_words_of_docker() {
@@ -180,9 +193,7 @@ mod tests {
     #[test]
     fn each_endpoint_has_the_roles_of_clients() {
         for Route(line, rpc, _) in ROUTES {
-            let rule = gate::RULES.iter().find(|(path, _)| path.strip_prefix("/goat.v1.") == Some(*rpc));
-            let clients = gate::AllowedCallers::Roles(&[goat_tls::Role::Client, goat_tls::Role::Manager]);
-            assert_eq!(rule.map(|(_, allowed)| *allowed), Some(clients), "{line}");
+            assert!(matches!(rules::find(&format!("/goat.v1.{rpc}")), Some(AllowedCallers::Clients(_))), "{line}");
         }
     }
 

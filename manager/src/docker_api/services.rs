@@ -1,6 +1,7 @@
 //! `/services`, and `/distribution`, with which clients pin the image of a service.
 
 use bollard_stubs::models::{self as docker, ServiceUpdateStatusStateEnum as UpdateStatus};
+use goat_core::model::access::Grant;
 use goat_core::model::file::login_names;
 use goat_core::model::image::canonical_reference;
 use goat_core::model::pushed_image::parse_spec_digest;
@@ -78,7 +79,7 @@ fn task_counts(state: &State, row: &Service) -> docker::ServiceServiceStatus {
     }
 }
 
-fn describe(state: &State, row: &Service, spec: Value, has_counts: bool) -> Value {
+fn describe(state: &State, row: &Service, spec: Value, has_counts: bool, grant: &Grant) -> Value {
     let run = state.runs(row.id).last();
     let mut service = value(&docker::Service {
         id: Some(row.id.to_string()),
@@ -101,7 +102,7 @@ fn describe(state: &State, row: &Service, spec: Value, has_counts: bool) -> Valu
         Some(ServiceSpec { mode: row.spec.mode, ..(**previous).clone() })
     };
     if let Some(previous) = row.spec_before_settings().or_else(of_revision) {
-        service["PreviousSpec"] = spec::write(state, &previous);
+        service["PreviousSpec"] = spec::write(state, &grant.visible_spec(&previous));
     }
     service
 }
@@ -117,12 +118,14 @@ fn is_selected(filters: &Filters, row: &Service) -> bool {
 
 pub(super) async fn list(call: Call) -> Reply {
     let (filters, has_counts) = (call.filters(&["id", "label", "mode", "name", "runtime"])?, call.flag("status"));
-    response::list(call.backend.group().await?, ARRAY, move |state, last| {
+    let group = call.backend.group().await?;
+    let grant = call.context.grant()?;
+    response::list(group, ARRAY, move |state, last| {
         let selected = |row: &Service| {
-            let spec = is_selected(&filters, row).then(|| spec::write(state, &row.spec))?;
+            let spec = is_selected(&filters, row).then(|| spec::write(state, &grant.visible_spec(&row.spec)))?;
             // GOAT's labels include those of the containers.
             let has_labels = filters.labels("label", |key| spec["Labels"][key].as_str());
-            has_labels.then(|| describe(state, row, spec, has_counts))
+            has_labels.then(|| describe(state, row, spec, has_counts, &grant))
         };
         page(state.services_in(after(last)), |row| row.id, selected)
     })
@@ -130,10 +133,11 @@ pub(super) async fn list(call: Call) -> Reply {
 
 pub(super) async fn inspect(call: Call) -> Reply {
     let group = call.backend.group().await?;
+    let grant = call.context.grant()?;
     let state = group.view().read();
     let row = find(&state, &call.reference, Access::Read)?;
     let write = if call.flag("insertDefaults") { spec::write_with_defaults } else { spec::write };
-    response::ok(&describe(&state, row, write(&state, &row.spec), false))
+    response::ok(&describe(&state, row, write(&state, &grant.visible_spec(&row.spec)), false, &grant))
 }
 
 /// Returns the warnings of a valid spec, and stores the login that the request contains.

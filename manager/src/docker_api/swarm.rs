@@ -143,7 +143,7 @@ async fn join_token(call: &Call, role: &str, rotate: bool) -> Result<String, Sta
 pub(super) async fn inspect(call: Call) -> Reply {
     let group = call.backend.group().await?;
     let mut swarm = value(&cluster_info(&group.view().read()));
-    if group.view().read().security().is_some() {
+    if call.context.grant()?.is_admin() && group.view().read().security().is_some() {
         let (worker, manager) = (join_token(&call, "worker", false).await?, join_token(&call, "manager", false).await?);
         swarm["JoinTokens"] = json!({ "Worker": worker, "Manager": manager });
     }

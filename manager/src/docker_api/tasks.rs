@@ -11,6 +11,7 @@ use std::collections::{BTreeSet, HashMap};
 use bollard_stubs::models::{
     self as docker, EndpointPortConfigPublishModeEnum as PublishMode, TaskState as DockerState,
 };
+use goat_core::model::access::Grant;
 use goat_core::model::{Desired, Mode, NodeId, ServiceId, Task, TaskId, TaskState, Version};
 use goat_core::orchestrator::is_misplaced;
 use goat_core::state::{Service, State};
@@ -97,7 +98,7 @@ fn changed_at_ms(task: &Task) -> u64 {
 /// Translated specs, which the tasks of a page share.
 type Templates = HashMap<(ServiceId, Version), Value>;
 
-fn describe(state: &State, service: &Service, task: &Task, templates: &mut Templates) -> Value {
+fn describe(state: &State, service: &Service, task: &Task, templates: &mut Templates, grant: &Grant) -> Value {
     let mut described = value(&docker::Task {
         id: Some(task.id.to_string()),
         version: version(task.version.0),
@@ -113,7 +114,8 @@ fn describe(state: &State, service: &Service, task: &Task, templates: &mut Templ
         ..Default::default()
     });
     described["NetworksAttachments"] = networks::attachments(state, task).into();
-    let template = || spec::write(state, state.spec_of(task).unwrap_or(&service.spec))["TaskTemplate"].take();
+    let template =
+        || spec::write(state, &grant.visible_spec(state.spec_of(task).unwrap_or(&service.spec)))["TaskTemplate"].take();
     described["Spec"] = templates.entry((service.id, task.spec_version)).or_insert_with(template).clone();
     described
 }
@@ -123,6 +125,7 @@ struct Selection {
     filters: Filters,
     services: BTreeSet<ServiceId>,
     nodes: BTreeSet<String>,
+    grant: Grant,
 }
 
 /// The last task that a page has examined.
@@ -146,7 +149,7 @@ impl Selection {
         let position = |task: &Task| (task.service, task.slot, task.attempt, task.id);
         let selected = |task: &Task| {
             let service = state.service(task.service).filter(|service| self.contains(state, service, task))?;
-            Some(describe(state, service, task, &mut templates))
+            Some(describe(state, service, task, &mut templates, &self.grant))
         };
         if self.services.is_empty() {
             return page(state.tasks_in(after(last.map(|(.., id)| id))), position, selected);
@@ -165,15 +168,16 @@ pub(super) async fn list(call: Call) -> Reply {
     let services = filters.values("service").map(service).collect::<Result<_, Status>>()?;
     let node = |reference| Ok(nodes::find(&group.view().read(), reference, Access::Read)?.id);
     let nodes = filters.values("node").map(node).collect::<Result<_, Status>>()?;
-    let selection = Selection { filters, services, nodes };
+    let selection = Selection { filters, services, nodes, grant: call.context.grant()? };
     response::list(group, ARRAY, move |state, last| selection.page(state, last))
 }
 
 pub(super) async fn inspect(call: Call) -> Reply {
     let group = call.backend.group().await?;
+    let grant = call.context.grant()?;
     let state = group.view().read();
     let task = find(&state, &call.reference)?;
     let service =
         state.service(task.service).ok_or_else(|| Status::not_found(format!("task {} not found", task.id)))?;
-    response::ok(&describe(&state, service, task, &mut Templates::new()))
+    response::ok(&describe(&state, service, task, &mut Templates::new(), &grant))
 }

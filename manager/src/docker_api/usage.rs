@@ -15,18 +15,17 @@ use super::request::Call;
 use super::response::{self, JSON, NS_PER_MS, Reply, time};
 use super::{Backend, WAIT_TIMEOUT, exec, tasks};
 use crate::api::MAX_REFERENCE_BYTES;
+use crate::api::exec::admission;
 
 /// Largest result of a worker. It fits the 4,096 processes that a container may have by default.
 const MAX_RESULT_BYTES: usize = 2 << 20;
 
+fn start_of(task: &Task, operation: Operation, target: &str) -> ExecStart {
+    ExecStart { task: task.id.to_string(), operation: operation.into(), target: target.into(), ..Default::default() }
+}
+
 /// Returns the output of an operation on a task's worker.
-async fn operate(backend: &Backend, task: &Task, operation: Operation, target: &str) -> Result<Vec<u8>, Status> {
-    let start = ExecStart {
-        task: task.id.to_string(),
-        operation: operation.into(),
-        target: target.into(),
-        ..Default::default()
-    };
+async fn operate(backend: &Backend, start: ExecStart) -> Result<Vec<u8>, Status> {
     // The end of the input would cancel the operation.
     let inputs = stream::iter([ExecInput { input: Some(Input::Start(start)) }]).chain(stream::pending());
     let collect = async {
@@ -53,13 +52,15 @@ pub(super) async fn top(call: Call) -> Reply {
         return Err(Status::invalid_argument(problem));
     }
     let (_permit, task) = (call.backend.reserve_stream(call.client())?, exec::running_task(&call).await?);
-    let list = operate(&call.backend, &task, Operation::ListProcesses, arguments).await?;
+    let mut start = start_of(&task, Operation::ListProcesses, arguments);
+    admission::admit(&call.backend.local_group()?, &mut start).await?;
+    let list = operate(&call.backend, start).await?;
     Ok(response::bytes(StatusCode::OK, JSON, list))
 }
 
 /// Takes a second, over which the worker averages the use of CPUs.
 async fn measure(backend: &Backend, task: &Task) -> Result<Value, Status> {
-    let usage = TaskUsage::decode(&operate(backend, task, Operation::Usage, "").await?[..]);
+    let usage = TaskUsage::decode(&operate(backend, start_of(task, Operation::Usage, "")).await?[..]);
     let usage = usage.map_err(|error| Status::internal(format!("the worker's answer is invalid: {error}")))?;
     let group = backend.local_group()?;
     let state = group.view().read();

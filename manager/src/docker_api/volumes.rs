@@ -58,9 +58,7 @@ pub(super) async fn disk_usage(call: Call) -> Reply {
 pub(super) async fn inspect(call: Call) -> Reply {
     let group = call.backend.group().await?;
     let state = group.view().read();
-    let before = (call.reference.clone(), goat_core::model::NodeId::from_bits(0));
-    let copies = state.volumes().after(Some(before)).take_while(|row| row.name == call.reference);
-    let row = copies.min_by_key(|row| row.is_spare);
+    let row = state.volumes().copies(call.reference.clone()).min_by_key(|row| row.is_spare);
     response::ok(&describe(row.ok_or_else(|| Status::not_found(format!("get {}: no such volume", call.reference)))?))
 }
 

@@ -265,6 +265,15 @@ impl Group {
         })
     }
 
+    /// Returns the leader unless it is silent, or is this manager and has lost its majority. Without an election, Raft goes on
+    /// naming the last one.
+    pub(crate) fn live_leader(&self) -> Option<Leader> {
+        self.leader().filter(|leader| match leader.is_self {
+            true => self.quorum_silence(Instant::now()) < QUORUM_LOST_AFTER,
+            false => self.network().contact.is_leader_alive(goat_system::clock::boot_ms()),
+        })
+    }
+
     /// Returns once a majority has been silent for [`QUORUM_LOST_AFTER`].
     pub(super) async fn quorum_lost(&self) {
         let from = Instant::now();

@@ -1,206 +1,167 @@
-//! Defines which role may call which method. Methods that are not in the table are refused.
+//! Enforces the [rules](super::rules) for gRPC and for the Docker API, and records refusals of clients.
+
+mod request_target;
 
 use std::task::{Context, Poll};
+use std::time::Duration;
 
+use futures::FutureExt;
+use futures::future::{BoxFuture, Either};
+use goat_core::model::access::RequesterKind;
+use goat_core::model::audit::AuditRecord;
 use goat_core::state::command::Refusal;
+use goat_system::task_set::TaskSet;
 use goat_tls::{Caller, Role, Subject};
-use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::MetadataValue;
+use tonic::{Code, Status};
 use tower_layer::Layer;
 use tower_service::Service;
 use tracing::instrument::{Instrument as _, Instrumented};
 
+use super::refusals::RefusalLog;
+use super::requester::{NODE_PREFIX, RequestContext};
+use super::rules::{self, AllowedCallers, ClientRule};
 use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
 
-const MANAGER: &[Role] = &[Role::Manager];
-const WORKER: &[Role] = &[Role::Worker, Role::Manager];
-const CLIENT: &[Role] = &[Role::Client, Role::Manager];
-const MEMBER: &[Role] = &[Role::Manager, Role::Worker];
+/// Time that this manager gets to learn of a new role, before it denies a request by the earlier one.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The callers that may use a method.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AllowedCallers {
-    /// Callers with a certificate for one of these roles.
-    Roles(&'static [Role]),
-    /// Callers with any certificate, even an expired one.
-    AnyCertificate,
-    /// All callers: the method itself checks a join token.
-    Anyone,
-}
-
-/// Managers may also call the methods of workers and clients that they forward to the leader.
-pub const RULES: &[(&str, AllowedCallers)] = &[
-    ("/goat.v1.Raft/Append", AllowedCallers::Roles(MANAGER)),
-    ("/goat.v1.Raft/AppendStream", AllowedCallers::Roles(MANAGER)),
-    ("/goat.v1.Raft/Vote", AllowedCallers::Roles(MANAGER)),
-    ("/goat.v1.Raft/PreVote", AllowedCallers::Roles(MANAGER)),
-    ("/goat.v1.Raft/InstallSnapshot", AllowedCallers::Roles(MANAGER)),
-    ("/goat.v1.Raft/TransferLeader", AllowedCallers::Roles(MANAGER)),
-    ("/goat.v1.Raft/Propose", AllowedCallers::Roles(MANAGER)),
-    ("/goat.v1.Raft/ProposeBatch", AllowedCallers::Roles(MANAGER)),
-    ("/goat.v1.Raft/ProposeStream", AllowedCallers::Roles(MANAGER)),
-    ("/goat.v1.Raft/ReadIndex", AllowedCallers::Roles(MANAGER)),
-    ("/goat.v1.Raft/Progress", AllowedCallers::Roles(MANAGER)),
-    ("/goat.v1.Raft/FindCaller", AllowedCallers::Roles(MANAGER)),
-    ("/goat.v1.Raft/WatchProcess", AllowedCallers::Roles(MANAGER)),
-    ("/goat.v1.Dispatcher/Session", AllowedCallers::Roles(WORKER)),
-    ("/goat.v1.Dispatcher/PushLogs", AllowedCallers::Roles(WORKER)),
-    ("/goat.v1.Dispatcher/FindOrphans", AllowedCallers::Roles(WORKER)),
-    ("/goat.v1.Docker/OpenTunnel", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Exec/RunCommand", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Exec/AttachCommand", AllowedCallers::Roles(WORKER)),
-    ("/goat.v1.Files/CreateFile", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Files/ListFiles", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Files/GetConfig", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Files/RemoveFile", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Files/CompareFile", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Files/RotateKey", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Files/Unlock", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Files/GetTaskFiles", AllowedCallers::Roles(WORKER)),
-    ("/goat.v1.Files/GetTaskLogin", AllowedCallers::Roles(WORKER)),
-    ("/goat.v1.Images/PlanPush", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Images/AddImage", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Images/ListImages", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Images/RemoveImage", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Images/FindImage", AllowedCallers::Roles(WORKER)),
-    ("/goat.v1.Routes/ListRoutes", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Routes/ListCertificates", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Routes/AddCertificate", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Routes/RemoveCertificate", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Routes/RetryOrder", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Transfers/MoveVolumes", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Transfers/BackUpVolume", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Transfers/RestoreVolume", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Transfers/CancelTransfer", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Transfers/ListTransfers", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Transfers/SetBackups", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Transfers/ListBackupSettings", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Outlook/WhatIf", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Outlook/ChangeWebhook", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Stacks/CheckStack", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Stacks/RecordVolume", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Networks/CreateNetwork", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Networks/ListNetworks", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Networks/GetNetwork", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Networks/RemoveNetwork", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Presence/Ping", AllowedCallers::Roles(MEMBER)),
-    ("/goat.v1.Presence/PingFor", AllowedCallers::Roles(MANAGER)),
-    ("/goat.v1.Identity/JoinManager", AllowedCallers::Anyone),
-    ("/goat.v1.Identity/JoinWorker", AllowedCallers::Anyone),
-    ("/goat.v1.Identity/Renew", AllowedCallers::AnyCertificate),
-    ("/goat.v1.Identity/IssueClient", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Identity/ListClients", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Identity/RevokeClient", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Identity/GetJoinToken", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Identity/GetAuthority", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Identity/RotateAuthority", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/CreateService", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/UpdateService", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/ScaleService", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/RollBackService", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/SetUpdatePaused", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/ListRevisions", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/StopTask", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/PlanRebalance", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/StartRun", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/StopRun", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/ListRuns", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/RemoveService", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/ResolveImage", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/CheckLogin", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/ListServices", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/GetService", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/GetServiceStatus", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/ChangeSettings", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/ListVolumes", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/ForgetVolume", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/ListTasks", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/GetTask", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/TaskLogs", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/ListNodes", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/GetNode", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/SetNodeLabels", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/SetNodeAvailability", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/RemoveNode", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/Freeze", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/UpgradeCluster", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/GetStatus", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/WatchEvents", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/SaveSnapshot", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/GetDebug", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/RestoreServices", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/ListPeers", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/SetManager", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/SetManagerAddress", AllowedCallers::Roles(CLIENT)),
-    ("/goat.v1.Control/TransferLeader", AllowedCallers::Roles(CLIENT)),
-];
-
-/// Enforces [`RULES`].
+/// Admits or refuses requests. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct GateLayer {
+pub struct Gate {
     group_cell: GroupCell,
+    refusals: RefusalLog,
 }
 
-impl GateLayer {
-    pub const fn new(group_cell: GroupCell) -> Self {
-        Self { group_cell }
+impl Gate {
+    pub fn new(group_cell: GroupCell, tasks: TaskSet) -> Self {
+        Self { group_cell, refusals: RefusalLog::new(tasks) }
+    }
+
+    /// Checks that the caller is a member of the cluster whose kind of certificate allows the method.
+    fn check_certificate(&self, path: &str, caller: &Caller) -> Result<(), Status> {
+        if let (Some(subject), Some(group)) = (caller.certificate_subject(), self.group_cell.group()) {
+            check_member(path, subject, &group)?;
+        }
+        check(path, caller)
+    }
+
+    /// Checks the certificate, and then the client's role.
+    pub(crate) async fn admit(&self, path: &str, caller: &Caller, context: &RequestContext) -> Result<(), Status> {
+        self.check_certificate(path, caller)?;
+        let role = client_rule(path).role;
+        if context.require(role).is_ok() {
+            return Ok(());
+        }
+        // Without a leader, the state of this manager decides.
+        let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, self.group_cell.linearized()).await;
+        context.require(role).map(drop)
+    }
+
+    /// Records a request that was denied, or a change that has failed without a command. `target` is that of the request.
+    pub(crate) async fn record_refusal(&self, path: &str, context: &RequestContext, target: String, status: &Status) {
+        let rule = client_rule(path);
+        let (record, is_change) =
+            context.description().unwrap_or((AuditRecord::new(rule.action, target), rule.is_change));
+        let is_refused = match status.code() {
+            Code::PermissionDenied => true,
+            // Clients repeat these, and the outcome is not known.
+            Code::Ok | Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => false,
+            _ => is_change,
+        };
+        if let Some(group) = self.group_cell.group().filter(|_| is_refused && context.needs_record()) {
+            self.refusals.add(&group, context.requester(), record, status).await;
+        }
+    }
+
+    async fn serve<S>(self, mut inner: S, caller: Caller, request: http::Request<Body>) -> Result<S::Response, S::Error>
+    where
+        S: Service<http::Request<Body>, Response = http::Response<Body>>,
+    {
+        let path = request.uri().path().to_owned();
+        let context = RequestContext::new(&caller, self.group_cell.clone()).with_headers(request.headers());
+        if let Err(status) = self.admit(&path, &caller, &context).await {
+            if context.needs_record() {
+                let target = request_target::read(request.into_body(), client_rule(&path).target).await;
+                self.record_refusal(&path, &context, target, &status).await;
+            }
+            return Ok(status.into_http());
+        }
+        let span = request_span(&request);
+        let response = context.clone().scope(inner.call(request).instrument(span)).await?;
+        if let Some(status) = Status::from_header_map(response.headers()) {
+            self.record_refusal(&path, &context, String::new(), &status).await;
+        }
+        Ok(response)
     }
 }
 
-impl<S> Layer<S> for GateLayer {
-    type Service = Gate<S>;
-
-    fn layer(&self, inner: S) -> Gate<S> {
-        Gate { inner, group_cell: self.group_cell.clone() }
+fn client_rule(path: &str) -> ClientRule {
+    match rules::find(path) {
+        Some(AllowedCallers::Clients(rule)) => rule,
+        _ => ClientRule { action: "member request", ..ClientRule::ANY_ROLE },
     }
 }
 
-/// See [`GateLayer`].
+fn request_span(request: &http::Request<Body>) -> tracing::Span {
+    let header = goat_observe::traces::extract(request.headers());
+    let method = request.uri().path();
+    goat_observe::remote_span!(header, "request", "otel.name" = method, "otel.kind" = "server")
+}
+
+impl<S> Layer<S> for Gate {
+    type Service = GatedService<S>;
+
+    fn layer(&self, inner: S) -> GatedService<S> {
+        GatedService { inner, gate: self.clone() }
+    }
+}
+
+/// The service that [`Gate`] creates.
 #[derive(Debug, Clone)]
-pub struct Gate<S> {
+pub struct GatedService<S> {
     inner: S,
-    group_cell: GroupCell,
+    gate: Gate,
 }
 
-impl<S, B> Service<http::Request<B>> for Gate<S>
+impl<S> Service<http::Request<Body>> for GatedService<S>
 where
-    S: Service<http::Request<B>, Response = http::Response<Body>>,
+    S: Service<http::Request<Body>, Response = http::Response<Body>> + Clone + Send + 'static,
     S::Future: Send + 'static,
     S::Error: Send + 'static,
 {
     type Response = S::Response;
     type Error = S::Error;
-    type Future =
-        futures::future::Either<futures::future::Ready<Result<Self::Response, Self::Error>>, Instrumented<S::Future>>;
+    type Future = Either<BoxFuture<'static, Result<Self::Response, Self::Error>>, Instrumented<S::Future>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(cx)
     }
 
-    fn call(&mut self, request: http::Request<B>) -> Self::Future {
-        match self.authorize(&request) {
-            Ok(()) => {
-                let header = goat_observe::traces::extract(request.headers());
-                let method = request.uri().path();
-                let span = goat_observe::remote_span!(header, "request", "otel.name" = method, "otel.kind" = "server");
-                futures::future::Either::Right(self.inner.call(request).instrument(span))
-            }
-            Err(status) => futures::future::Either::Left(futures::future::ready(Ok(status.into_http()))),
-        }
-    }
-}
-
-impl<S> Gate<S> {
-    fn authorize<B>(&self, request: &http::Request<B>) -> Result<(), Status> {
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let refuse = |status: Status| Either::Left(std::future::ready(Ok(status.into_http())).boxed());
+        let Some(caller) = request.extensions().get::<Caller>() else {
+            return refuse(Status::internal("the caller's identity is missing"));
+        };
         let path = request.uri().path();
-        let caller = request.extensions().get::<Caller>();
-        let caller = caller.ok_or_else(|| Status::internal("the caller's identity is missing"))?;
-        if path == "/goat.v1.Docker/OpenTunnel" {
-            return authorize(path, &docker_caller(caller, &self.group_cell), &self.group_cell);
+        let is_client =
+            matches!(RequestContext::kind_of(caller), RequesterKind::Client | RequesterKind::RestrictedClient);
+        // The messages of Raft and of workers have no requester, and wait for nothing.
+        if !is_client && matches!(rules::find(path), None | Some(AllowedCallers::Roles(_))) {
+            if let Err(status) = self.gate.check_certificate(path, caller) {
+                return refuse(status);
+            }
+            let span = request_span(&request);
+            return Either::Right(self.inner.call(request).instrument(span));
         }
-        authorize(path, caller, &self.group_cell)
+        let is_tunnel = path == "/goat.v1.Docker/OpenTunnel";
+        let caller = if is_tunnel { docker_caller(caller, &self.gate.group_cell) } else { caller.clone() };
+        // The clone may not be ready.
+        let clone = self.inner.clone();
+        let ready = std::mem::replace(&mut self.inner, clone);
+        Either::Left(self.gate.clone().serve(ready, caller, request).boxed())
     }
 }
 
@@ -212,17 +173,12 @@ pub(crate) fn docker_caller(caller: &Caller, group_cell: &GroupCell) -> Caller {
         check_member("", worker, &group).ok()?;
         let state = group.view().read();
         let node = state.node(worker.id.parse().ok()?).filter(|node| state.shares_docker_api_with(node.id))?;
-        Some(Subject { role: Role::Client, id: format!("node:{}", node.name), cluster: worker.cluster.clone() }.into())
+        Some(
+            Subject { role: Role::Client, id: format!("{NODE_PREFIX}{}", node.name), cluster: worker.cluster.clone() }
+                .into(),
+        )
     };
     Caller { subject: as_client().or_else(|| caller.subject.clone()), ..caller.clone() }
-}
-
-/// Checks that the caller is a member of the cluster whose role allows the method.
-pub(crate) fn authorize(path: &str, caller: &Caller, group_cell: &GroupCell) -> Result<(), Status> {
-    if let (Some(subject), Some(group)) = (caller.certificate_subject(), group_cell.group()) {
-        check_member(path, subject, &group)?;
-    }
-    check(path, caller)
 }
 
 /// Checks that the caller belongs to this cluster and was neither removed nor revoked.
@@ -264,10 +220,9 @@ fn removed_node_status(id: &str) -> Status {
     status
 }
 
-/// Checks a call against the table.
+/// Checks the kind of the caller's certificate against the table.
 pub fn check(path: &str, caller: &Caller) -> Result<(), Status> {
-    let rule = RULES.iter().find(|(known, _)| *known == path).map(|(_, allowed)| *allowed);
-    let Some(allowed) = rule else {
+    let Some(allowed) = rules::find(path) else {
         return Err(Status::unimplemented(format!("there is no {path} on this manager")));
     };
     // Plaintext is allowed only on loopback, at the user's request.
@@ -278,6 +233,7 @@ pub fn check(path: &str, caller: &Caller) -> Result<(), Status> {
         (AllowedCallers::Anyone, _) => Ok(()),
         (AllowedCallers::AnyCertificate, _) if caller.certificate_subject().is_some() => Ok(()),
         (AllowedCallers::Roles(roles), Some(subject)) if roles.contains(&subject.role) => Ok(()),
+        (AllowedCallers::Clients(_), Some(subject)) if subject.role != Role::Worker => Ok(()),
         (_, Some(subject)) => {
             Err(Status::permission_denied(format!("a certificate for a {} does not allow {path}", subject.role)))
         }

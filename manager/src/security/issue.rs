@@ -4,14 +4,13 @@ use std::time::{Duration, SystemTime};
 
 use goat_core::model::ClusterId;
 use goat_core::state::Security;
-use goat_system::clock;
 use goat_tls::credentials::CertificateRequest;
-use goat_tls::{Authority, Credentials, Error, Role, Subject, Validity};
+use goat_tls::{Authority, ClientTerms, Credentials, Error, Role, Subject, Validity};
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
 /// Validity of a certificate. Members renew theirs automatically; a client's user has to do it.
-const fn lifetime(role: Role) -> Duration {
+pub const fn lifetime(role: Role) -> Duration {
     match role {
         Role::Manager | Role::Worker => Duration::from_secs(DAY.as_secs() * 90),
         Role::Client => Duration::from_secs(DAY.as_secs() * 365),
@@ -23,12 +22,6 @@ const fn lifetime(role: Role) -> Duration {
 pub struct SignedCertificate {
     pub certificate: String,
     pub authorities: String,
-}
-
-/// The expiry time of a certificate for that role if it is signed now (Unix ms).
-pub fn expires_at_ms(role: Role) -> u64 {
-    let lifetime = u64::try_from(lifetime(role).as_millis()).unwrap_or(u64::MAX);
-    clock::now_ms().saturating_add(lifetime)
 }
 
 /// Signs a request (PKCS #10, DER) for that role and id.
@@ -45,6 +38,23 @@ pub fn sign(
     let validity = Validity::for_duration(SystemTime::now(), lifetime(role));
     let certificate = authority.sign(request, &subject, validity)?;
     Ok(SignedCertificate { certificate, authorities: security.trusted_certificates() })
+}
+
+/// Signs a client's request with these terms. Returns the certificate and its end (Unix ms).
+pub fn sign_for_client(
+    security: &Security,
+    cluster: ClusterId,
+    request: &[u8],
+    name: &str,
+    terms: ClientTerms,
+) -> Result<(SignedCertificate, u64), Error> {
+    let signer = security.signer();
+    let authority = Authority::from_pem(&signer.certificate, signer.key.expose())?;
+    let subject = Subject { role: Role::Client, id: name.to_owned(), cluster: cluster.to_string() };
+    let usual = Validity::for_duration(SystemTime::now(), lifetime(Role::Client));
+    let validity = Validity { not_after: terms.fixed_end_s.unwrap_or(usual.not_after), ..usual };
+    let certificate = authority.sign_for_hosts(request, &subject, validity, &terms.names())?;
+    Ok((SignedCertificate { certificate, authorities: security.trusted_certificates() }, validity.not_after * 1_000))
 }
 
 /// Creates credentials with a new key.

@@ -96,7 +96,7 @@ mod tests {
 
     fn caller(address: &str) -> Caller {
         let address = Some(format!("{address}:1").parse().expect("the address is valid"));
-        Caller { subject: None, expired: None, is_plaintext: false, address }
+        Caller { address, ..Caller::default() }
     }
 
     #[tokio::test(start_paused = true)]

@@ -106,6 +106,8 @@ const SIMPLE_CALLS: &[(&str, &str)] = &[
     ("Identity/IssueClient", "IssueClientRequest"),
     ("Identity/ListClients", "ListClientsRequest"),
     ("Identity/RevokeClient", "RevokeClientRequest"),
+    ("Access/SetRole", "SetRoleRequest"),
+    ("Access/ListAudit", "ListAuditRequest"),
     ("Networks/CreateNetwork", "CreateNetworkRequest"),
     ("Networks/GetNetwork", "GetNetworkRequest"),
     ("Networks/RemoveNetwork", "RemoveNetworkRequest"),

@@ -27,6 +27,7 @@ mod released;
 mod restore;
 mod retries;
 mod revocation;
+mod roles;
 mod security;
 mod sessions;
 mod snapshot;

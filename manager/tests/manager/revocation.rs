@@ -18,7 +18,11 @@ use crate::security::{SecureManager, call, methods};
 /// Issues a certificate for this name; returns a channel that uses it.
 async fn issue(server: &SecureManager, name: &str) -> Result<Channel, Status> {
     let own = goat_tls::credentials::CertificateRequest::new().expect("the request is created");
-    let request = IssueClientRequest { name: name.into(), certificate_request: own.as_bytes().to_vec().into() };
+    let request = IssueClientRequest {
+        name: name.into(),
+        certificate_request: own.as_bytes().to_vec().into(),
+        ..Default::default()
+    };
     let manager = server.channel_of(&server.path("m1/identity.pem"));
     let reply = IdentityClient::new(manager).issue_client(request).await?.into_inner();
     let file = server.path(&format!("{name}.pem"));

@@ -55,6 +55,14 @@ impl TryFrom<v1::Settings> for SettingsChange {
             auto_rebalance: wire.auto_rebalance,
             allow_privileged: wire.allow_privileged,
             share_docker_api: wire.share_docker_api,
+            is_docker_api_read_only: match wire.docker_api_role.as_deref() {
+                None => None,
+                Some("viewer") => Some(true),
+                Some("admin") => Some(false),
+                Some(other) => {
+                    return Err(Error::new("docker_api_role", format!("\"{other:.40}\" is neither viewer nor admin")));
+                }
+            },
             routes: (routes != RouteSettingsChange::default()).then(|| Box::new(routes)),
         })
     }
@@ -69,6 +77,7 @@ pub fn settings(state: &State) -> v1::Settings {
         auto_rebalance: Some(general.auto_rebalance),
         allow_privileged: Some(general.allow_privileged),
         share_docker_api: Some(general.share_docker_api),
+        docker_api_role: Some(if general.is_docker_api_read_only { "viewer" } else { "admin" }.into()),
         acme_email: Some(acme.email.clone()),
         acme_directory: Some(acme.directory().to_owned()),
         acme_ca: Some(acme.authorities.clone()),

@@ -118,6 +118,7 @@ pub fn assignment(row: &Task, service: &str, desired: Desired) -> v1::Assignment
         lease_policy: String::new(),
         docker_name: String::new(),
         has_cluster_api: false,
+        is_api_for_viewers: false,
         unconfirmed_version: 0,
         fencing_token: row.fencing_token.0,
         spec: None,

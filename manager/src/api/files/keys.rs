@@ -14,21 +14,17 @@ use goat_proto::v1::{LockStatus, Peer, RotateKeyRequest, UnlockRequest};
 use tonic::Status;
 use tracing::info;
 
-use crate::api::refusal_status;
+use crate::api::{propose_as, refusal_status};
 use crate::autolock::wrap_key;
 use crate::raft::Group;
 use crate::security::data_keys::{decrypt, encrypt, key_ring, new_key, require_format};
+use crate::security::requester::forwarded;
 
 /// A new connection and a linearizable read, at a round trip of 300 ms.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn propose(group: &Group, request: Option<RequestId>, change: FileChange) -> Result<(), Status> {
-    let applied =
-        group.propose(request, Action::ChangeFiles(change)).await.map_err(|error| error.into_status(group))?;
-    match applied.outcome {
-        Outcome::Done(_) => Ok(()),
-        Outcome::Refused(refusal) => Err(refusal_status(&refusal)),
-    }
+    propose_as(group, request, Action::ChangeFiles(change)).await.map(drop)
 }
 
 pub(super) async fn rotate(group: &Group, request: RotateKeyRequest) -> Result<LockStatus, Status> {
@@ -55,7 +51,11 @@ pub(super) async fn rotate(group: &Group, request: RotateKeyRequest) -> Result<L
         group.view().read().all_files().filter(|file| file.key_generation < keys.generation).cloned().collect();
     for file in outdated {
         let file = encrypt(group, &keys, (*file).clone(), &decrypt(group, &keys, &file)?)?;
-        propose(group, None, FileChange::Reencrypt { file }).await?;
+        // A part of the rotation, which the audit log has once.
+        let applied = group.propose(None, Action::ChangeFiles(FileChange::Reencrypt { file })).await;
+        if let Outcome::Refused(refusal) = applied.map_err(|error| error.into_status(group))?.outcome {
+            return Err(refusal_status(&refusal));
+        }
     }
     Ok(status)
 }
@@ -91,7 +91,7 @@ pub(super) async fn unlock(group: &Group, request: UnlockRequest) -> Result<Lock
     let forwards = others.map(|member| {
         let request = UnlockRequest { is_forwarded: true, ..request.clone() };
         async move {
-            let forward = async { group.peers().files(&member.address).ok()?.unlock(request).await.ok() };
+            let forward = async { group.peers().files(&member.address).ok()?.unlock(forwarded(request)).await.ok() };
             let reply = tokio::time::timeout(FORWARD_TIMEOUT, forward).await.ok().flatten();
             reply.is_none().then_some(member.name)
         }

@@ -18,7 +18,7 @@ use tower_layer::Layer;
 use tower_service::Service;
 
 use crate::metric_names;
-use crate::security::gate::RULES;
+use crate::security::rules::RULES;
 
 const PACKAGE: &str = "/goat.v1.";
 /// Stands for all unknown methods, since callers can invent any number of names.

@@ -1,16 +1,16 @@
 //! The few facts of the replicated state that Raft's message path and access control need: which managers, nodes and
-//! clients were removed or revoked, the managers' names and addresses, and the format in use.
+//! clients were removed or revoked, the roles, the managers' names and addresses, and the format in use.
 //!
 //! Each incoming append, vote and heartbeat is checked against the removed managers. If that check took the state's
 //! lock, a long hold of the lock (a large command, a debug report, a plan) would delay Raft, and with it elections and
 //! leases. The state machine publishes a new directory when a command has changed one of these facts; readers clone a
 //! pointer.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use goat_core::model::{KeyRing, NodeId};
-use goat_core::state::State;
 use goat_core::state::change::ChangeSet;
+use goat_core::state::{Client, Settings, State};
 
 /// An immutable copy of these facts.
 #[derive(Debug)]
@@ -19,7 +19,8 @@ pub struct Directory {
     /// The next free id; all smaller ids have been assigned.
     next_manager: u64,
     revoked: HashSet<NodeId>,
-    revoked_clients: HashSet<String>,
+    clients: HashMap<String, Client>,
+    settings: Settings,
     format: u8,
     key_ring: Option<KeyRing>,
 }
@@ -38,12 +39,12 @@ impl Directory {
             let (name, address) = (manager.name.clone(), manager.address.clone());
             (manager.id, ManagerEntry { name, address, is_member: manager.is_member() })
         });
-        let revoked_clients = state.clients().filter(|client| client.revoked_at_ms.is_some());
         Self {
             managers: known.collect(),
             next_manager: state.next_manager_id(),
             revoked: state.revoked_nodes().collect(),
-            revoked_clients: revoked_clients.map(|client| client.name.clone()).collect(),
+            clients: state.clients().map(|client| (client.name.clone(), client.clone())).collect(),
+            settings: state.settings(),
             format: state.format(),
             key_ring: state.key_ring().cloned(),
         }
@@ -69,7 +70,16 @@ impl Directory {
 
     /// Equivalent to `State::is_client_revoked`.
     pub fn is_client_revoked(&self, name: &str) -> bool {
-        self.revoked_clients.contains(name)
+        self.client(name).is_some_and(|client| client.revoked_at_ms.is_some())
+    }
+
+    pub fn client(&self, name: &str) -> Option<&Client> {
+        self.clients.get(name)
+    }
+
+    /// The settings; only those of the Docker API are always current.
+    pub const fn settings(&self) -> Settings {
+        self.settings
     }
 
     /// A manager's name; `None` if the state does not know the manager.

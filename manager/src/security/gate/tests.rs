@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use prost::Message;
-use tonic::Code;
 
 use super::*;
+use crate::security::rules::RULES;
 
 /// Every method in the `.proto` files, except those that agents serve.
 fn methods() -> BTreeSet<String> {
@@ -25,7 +25,7 @@ fn methods() -> BTreeSet<String> {
 
 fn caller(role: Option<Role>) -> Caller {
     let subject = role.map(|role| Arc::new(Subject { role, id: "1".into(), cluster: "c".into() }));
-    Caller { subject, expired: None, is_plaintext: false, address: None }
+    Caller { subject, ..Caller::default() }
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn every_role_may_call_exactly_the_methods_of_its_services() {
             Some("Identity") if method.ends_with("/Renew") => [true, true, true, false],
             Some(
                 "Identity" | "Control" | "Files" | "Networks" | "Exec" | "Docker" | "Images" | "Routes" | "Stacks"
-                | "Transfers" | "Outlook",
+                | "Transfers" | "Outlook" | "Access",
             ) => [true, false, true, false],
             other => panic!("a service that is not in this test: {other:?}"),
         };

@@ -10,6 +10,7 @@ use goat_core::model::validate::node::{
 use goat_core::model::validate::routes::MAX_EMAIL_BYTES;
 use goat_core::model::{MAX_MESSAGE_BYTES, MAX_OPERATOR_LABELS};
 use goat_core::state::command::{MAX_REPORT_ERROR_BYTES, MAX_REPORT_ID_BYTES};
+use goat_manager::api::clients::MAX_ACCESS_REQUEST_BYTES;
 use goat_manager::api::exec::MAX_EXEC_MESSAGE_BYTES;
 use goat_manager::api::files::MAX_FILE_REQUEST_BYTES;
 use goat_manager::api::images::MAX_IMAGE_REQUEST_BYTES;
@@ -339,4 +340,15 @@ pub const BOUNDS: &[(&str, Bound)] = &[
     ("WhatIfRequest.label", Bound::MessageSize(MAX_REQUEST_BYTES)),
     ("WhatIfRequest.machines", Bound::MessageSize(MAX_REQUEST_BYTES)),
     ("WhatIfRequest.removed_manager", Bound::MessageSize(MAX_REQUEST_BYTES)),
+    ("SetRoleRequest.request_id", Bound::MessageSize(MAX_ACCESS_REQUEST_BYTES)),
+    ("SetRoleRequest.name", Bound::MessageSize(MAX_ACCESS_REQUEST_BYTES)),
+    ("ListAuditRequest.client", Bound::MessageSize(MAX_ACCESS_REQUEST_BYTES)),
+    ("ListAuditRequest.action", Bound::MessageSize(MAX_ACCESS_REQUEST_BYTES)),
+    ("ListAuditRequest.target", Bound::MessageSize(MAX_ACCESS_REQUEST_BYTES)),
+    ("ListAuditRequest.stack", Bound::MessageSize(MAX_ACCESS_REQUEST_BYTES)),
+    ("ListAuditRequest.outcome", Bound::MessageSize(MAX_ACCESS_REQUEST_BYTES)),
+    ("Grant.role", Bound::MessageSize(MAX_JOIN_BYTES)),
+    ("Grant.stacks", Bound::MessageSize(MAX_JOIN_BYTES)),
+    ("Grant.rights", Bound::MessageSize(MAX_JOIN_BYTES)),
+    ("Settings.docker_api_role", Bound::MaxBytes(WORD_BYTES)),
 ];

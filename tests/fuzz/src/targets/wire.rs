@@ -91,6 +91,7 @@ pub(super) fn manager_message_samples() -> Vec<Vec<u8>> {
         is_held: true,
         docker_name: "shop_web.1.000000000001".into(),
         has_cluster_api: true,
+        is_api_for_viewers: true,
         task_id: "000000000001".into(),
         service_id: "000000000002".into(),
         service: "web".into(),

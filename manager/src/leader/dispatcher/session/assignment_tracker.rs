@@ -193,6 +193,7 @@ fn items(state: &State, tasks: Vec<NodeTask<'_>>, trace_links: &TraceLinks) -> V
         assignment.docker_name = spec.unusual_task_name(task.slot, task.node, task.id).unwrap_or_default();
         assignment.has_cluster_api =
             spec.mounts_docker_socket() && task.node.is_some_and(|node| state.shares_docker_api_with(node));
+        assignment.is_api_for_viewers = assignment.has_cluster_api && state.settings().is_docker_api_read_only;
         assignment.addresses = addresses_of(state, task).into_iter().map(Into::into).collect();
         let required = goat_core::state::required_data(state, task).into_iter();
         assignment.required_data =
