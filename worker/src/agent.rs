@@ -101,7 +101,7 @@ pub async fn run(config: Config, supervisor: PathBuf, stop: CancellationToken) -
     let observed = observed?;
     let networks = network::duty::start(&identity, &config.docker_host, &runtimes, supervisor.clone(), &health, &tasks);
     let files = TaskFiles::new(&identity, connector.clone(), current_session.subscribe()).retain(observed.as_deref());
-    files.serve_docker_api(&config.docker_host, supervisor, &tasks);
+    files.serve_docker_api(&config.docker_host, &supervisor, &tasks);
     let node = reconciler::LocalNode { name: config.name.clone(), address: config.address, identity: identity.clone() };
     let deps = reconciler::ReconcilerDeps {
         files,

@@ -3,6 +3,7 @@
 
 mod peers;
 mod store;
+mod tags;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -119,7 +120,11 @@ impl Images {
         let shared = self.shared()?;
         shared.fetch(digest).await?;
         let store = shared.store.clone();
-        let manifest = blocking(move || ImageManifest::parse(&store.manifest(digest)?)).await?;
+        let manifest = blocking(move || {
+            let manifest = ImageManifest::parse(&store.manifest(digest)?)?;
+            tags::check(&manifest, |hash| Ok(store.chunk(hash)?.1)).map(|()| manifest)
+        });
+        let manifest = manifest.await?;
         let store = shared.store.clone();
         let files = stream::iter(manifest.files).flat_map(move |file| archived_file(store.clone(), &file));
         Ok(files.chain(stream::iter([Ok(vec![0; 2 * TAR_BLOCK_BYTES])])).map_ok(Bytes::from).boxed())

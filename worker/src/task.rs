@@ -76,7 +76,7 @@ pub struct Assignment {
     pub addresses: Vec<TaskAddress>,
     /// The task's name in Swarm, unless that is `SERVICE.SLOT.ID`.
     pub docker_name: Option<String>,
-    pub has_cluster_api: bool,
+    pub cluster_api: Option<files::ApiSocket>,
 }
 
 impl Assignment {
@@ -121,7 +121,10 @@ impl Assignment {
             traceparent,
             units: wire.units,
             docker_name: Some(wire.docker_name).filter(|name| !name.is_empty()),
-            has_cluster_api: wire.has_cluster_api,
+            cluster_api: wire.has_cluster_api.then_some(match wire.is_api_for_viewers {
+                true => files::ApiSocket::Viewer,
+                false => files::ApiSocket::Admin,
+            }),
             required_data: wire.required_data,
             addresses: wire.addresses.into_iter().map(Into::into).collect(),
         })

@@ -26,7 +26,9 @@ use crate::manager_connector::{CurrentSession, ManagerConnector};
 use crate::persistence::identity::Identity;
 use crate::runtime::{Error, ObservedTask};
 use crate::task::StartRequest;
-use crate::task::files::{API_DIR, MEMORY, NODE_DIR, PROXY_DIR, check_private, dir_of, node_dir, with_private_dir};
+use crate::task::files::{
+    API_DIR, ApiSocket, MEMORY, NODE_DIR, PROXY_DIR, check_private, dir_of, node_dir, with_private_dir,
+};
 
 /// Tasks whose files are fetched at the same time.
 const MAX_FETCHES: usize = 4;
@@ -37,7 +39,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(15);
 pub struct TaskFiles {
     node: NodeId,
     source: Option<Source>,
-    api: Arc<api_socket::Demand>,
+    api: Arc<[api_socket::Demand; ApiSocket::ALL.len()]>,
 }
 
 #[derive(Debug, Clone)]

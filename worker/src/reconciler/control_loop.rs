@@ -266,7 +266,7 @@ impl Reconciler {
             secret_env: Vec::new(),
             outgoing_address: None,
             docker_name: assignment.docker_name.clone(),
-            has_cluster_api: assignment.has_cluster_api,
+            cluster_api: assignment.cluster_api,
         };
         let published_at = adoption::published_at(&request);
         let record = TaskRecord { published_at, ..TaskRecord::new(request.meta.clone(), clock::now_ms()) };

@@ -78,8 +78,8 @@ impl Stages {
 #[async_trait]
 impl Stage for TaskFiles {
     async fn prepare(&self, request: &mut StartRequest) -> Result<(), Error> {
-        if request.has_cluster_api {
-            self.wait_for_docker_api().await?;
+        if let Some(socket) = request.cluster_api {
+            self.wait_for_docker_api(socket).await?;
         }
         if request.spec.files.is_empty() {
             return Ok(());

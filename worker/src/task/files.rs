@@ -45,8 +45,20 @@ pub(crate) fn with_private_dir<T>(dir: &Path, fill: impl FnOnce() -> io::Result<
     fill()
 }
 
-pub(crate) fn api_socket(node: NodeId) -> PathBuf {
-    node_dir(node).join(API_DIR).join("docker.sock")
+/// The sockets with the cluster's Docker API. A task keeps the one with which it has started.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ApiSocket {
+    /// Also leads to this machine's daemon, and so to root.
+    Admin,
+    Viewer,
+}
+
+impl ApiSocket {
+    pub(crate) const ALL: [Self; 2] = [Self::Admin, Self::Viewer];
+
+    pub(crate) fn path(self, node: NodeId) -> PathBuf {
+        node_dir(node).join(API_DIR).join(if self == Self::Admin { "docker.sock" } else { "viewer.sock" })
+    }
 }
 
 /// The directory of a task's files.

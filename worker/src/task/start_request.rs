@@ -24,8 +24,8 @@ pub struct StartRequest {
     pub address: IpAddr,
     /// See [`Assignment::docker_name`](super::Assignment::docker_name).
     pub docker_name: Option<String>,
-    /// Whether a mount of the daemon's socket gets the cluster's Docker API.
-    pub has_cluster_api: bool,
+    /// The socket that a mount of the daemon's gets instead.
+    pub cluster_api: Option<super::files::ApiSocket>,
     /// The trace that the start belongs to.
     pub traceparent: Option<String>,
     /// The generic resources of the task, as `KIND=ID`.

@@ -47,7 +47,7 @@ pub(crate) fn request(task: u64, spec: ServiceSpec) -> StartRequest {
         secret_env: Vec::new(),
         outgoing_address: None,
         docker_name: None,
-        has_cluster_api: false,
+        cluster_api: None,
         units: Vec::new(),
     }
 }

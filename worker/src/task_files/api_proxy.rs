@@ -1,5 +1,6 @@
 //! Answers on the socket of [`super::api_socket`] like the daemon of a Swarm's manager: managers get the requests about the
-//! cluster, and this machine's daemon all others. Managers decide for each request whether this worker may make it.
+//! cluster, and this machine's daemon all others. For a viewer, managers get all.
+//! Managers decide for each request whether this worker may make it.
 
 use std::io;
 use std::path::PathBuf;
@@ -34,7 +35,7 @@ const CLUSTER_EVENTS: [&str; 4] = ["config", "node", "secret", "service"];
 /// Further connections wait in the kernel.
 const MAX_CONNECTIONS: usize = 256;
 /// Each tunnel is a connection to a manager, which allows a worker 40.
-const MAX_TUNNELS: usize = 20;
+pub(super) const MAX_TUNNELS: usize = 20;
 const MAX_DATA_BYTES: usize = 32 << 10;
 const TUNNEL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after an error such as a lack of file descriptors.
@@ -53,14 +54,15 @@ fn is_for_cluster(uri: &Uri) -> bool {
 
 pub(super) struct Proxy {
     source: Source,
-    daemon: PathBuf,
+    /// `None` for a viewer.
+    daemon: Option<PathBuf>,
     tunnels: Arc<Semaphore>,
     tasks: TaskSet,
 }
 
 impl Proxy {
-    pub fn new(source: Source, daemon: PathBuf, tasks: TaskSet) -> Self {
-        Self { source, daemon, tunnels: Arc::new(Semaphore::new(MAX_TUNNELS)), tasks }
+    pub fn new(source: Source, daemon: Option<PathBuf>, tunnels: Arc<Semaphore>, tasks: TaskSet) -> Self {
+        Self { source, daemon, tunnels, tasks }
     }
 
     pub async fn serve(self: Arc<Self>, listener: UnixListener) {
@@ -102,7 +104,9 @@ impl Proxy {
         tunnel: &mut Option<Sender>,
     ) -> io::Result<Response<Incoming>> {
         let (client, is_ping) = (hyper::upgrade::on(&mut request), request.uri().path().ends_with("/_ping"));
-        let response = if is_for_cluster(request.uri()) {
+        let response = if let Some(daemon) = self.daemon.as_ref().filter(|_| !is_for_cluster(request.uri())) {
+            self.speak_http(UnixStream::connect(daemon).await?, ()).await?.send_request(request).await
+        } else {
             let is_usable = match tunnel {
                 Some(sender) => sender.ready().await.is_ok(),
                 None => false,
@@ -112,8 +116,6 @@ impl Proxy {
                 None => self.open_tunnel().await?,
             };
             tunnel.insert(sender).send_request(request).await
-        } else {
-            self.speak_http(UnixStream::connect(&self.daemon).await?, ()).await?.send_request(request).await
         };
         let mut response = response.map_err(io::Error::other)?;
         if is_ping {

@@ -17,14 +17,14 @@ use goat_core::model::NodeId;
 use goat_system::task_set::TaskSet;
 use nix::sys::signal::Signal;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tracing::warn;
 
 use super::{TaskFiles, api_proxy, remove_dir};
 use crate::persistence::durable;
 use crate::runtime::process::Process;
 use crate::runtime::{Error, agent_command};
-use crate::task::files::{API_DIR, api_socket, check_private, node_dir, with_private_dir};
+use crate::task::files::{API_DIR, ApiSocket, check_private, node_dir, with_private_dir};
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which the keeper looks for the socket's file.
@@ -38,32 +38,39 @@ pub(super) struct Demand {
 }
 
 impl TaskFiles {
-    /// Starts to serve the socket once it is needed. `daemon` is the socket of this machine's Docker, and `program` is
+    /// Starts to serve each socket once it is needed. `daemon` is the socket of this machine's Docker, and `program` is
     /// `goat-worker`.
-    pub fn serve_docker_api(&self, daemon: &str, program: PathBuf, tasks: &TaskSet) {
+    pub fn serve_docker_api(&self, daemon: &str, program: &Path, tasks: &TaskSet) {
         let Some(source) = self.source.clone() else { return };
-        let (path, demand, daemon) = (api_socket(self.node), self.api.clone(), PathBuf::from(daemon));
-        if path.exists() {
-            demand.is_needed.notify_one();
+        let tunnels = Arc::new(Semaphore::new(api_proxy::MAX_TUNNELS));
+        for socket in ApiSocket::ALL {
+            let (path, demands) = (socket.path(self.node), self.api.clone());
+            if path.exists() {
+                demands[socket as usize].is_needed.notify_one();
+            }
+            let (daemon, program) = (PathBuf::from(daemon), program.to_owned());
+            let reachable = (socket == ApiSocket::Admin).then(|| daemon.clone());
+            let proxy = api_proxy::Proxy::new(source.clone(), reachable, tunnels.clone(), tasks.child("docker-api"));
+            tasks.spawn_duty("docker-api", async move {
+                let demand = &demands[socket as usize];
+                let listener = loop {
+                    demand.is_needed.notified().await;
+                    match open(&path, &daemon, &program) {
+                        Ok(listener) => break listener,
+                        Err(error) => warn!(%error, "the socket with the cluster's Docker API cannot be opened"),
+                    }
+                };
+                demand.is_open.send_replace(true);
+                Arc::new(proxy).serve(listener).await;
+            });
         }
-        let connections = tasks.child("docker-api");
-        tasks.spawn_duty("docker-api", async move {
-            let listener = loop {
-                demand.is_needed.notified().await;
-                match open(&path, &daemon, &program) {
-                    Ok(listener) => break listener,
-                    Err(error) => warn!(%error, "the socket with the cluster's Docker API cannot be opened"),
-                }
-            };
-            demand.is_open.send_replace(true);
-            Arc::new(api_proxy::Proxy::new(source, daemon, connections)).serve(listener).await;
-        });
     }
 
     /// Waits until a container can mount the socket.
-    pub async fn wait_for_docker_api(&self) -> Result<(), Error> {
-        self.api.is_needed.notify_one();
-        let mut is_open = self.api.is_open.subscribe();
+    pub async fn wait_for_docker_api(&self, socket: ApiSocket) -> Result<(), Error> {
+        let demand = &self.api[socket as usize];
+        demand.is_needed.notify_one();
+        let mut is_open = demand.is_open.subscribe();
         let opened = tokio::time::timeout(OPEN_TIMEOUT, is_open.wait_for(|is_open| *is_open)).await;
         let problem = "the socket with the cluster's Docker API cannot be opened; see the agent's log";
         opened.map(drop).map_err(|_| Error::Unreachable { problem: problem.into() })
@@ -71,7 +78,7 @@ impl TaskFiles {
 }
 
 fn open(path: &Path, daemon: &Path, program: &Path) -> io::Result<tokio::net::UnixListener> {
-    let record = path.with_file_name("keeper.json");
+    let record = path.with_extension("json");
     let listener = with_private_dir(path.parent().expect("it is in a directory"), || {
         let keeper = durable::read::<Process>(&record).ok().flatten().filter(Process::exists);
         if let Some(listener) = keeper.as_ref().and_then(|keeper| copy_input(keeper.pid).ok()) {

@@ -104,7 +104,7 @@ fn request(number: u64, script: &str) -> StartRequest {
         secret_env: Vec::new(),
         outgoing_address: None,
         docker_name: None,
-        has_cluster_api: false,
+        cluster_api: None,
         units: Vec::new(),
     }
 }

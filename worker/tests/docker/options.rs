@@ -46,7 +46,7 @@ fn request(spec: ServiceSpec) -> StartRequest {
         secret_env: Vec::new(),
         outgoing_address: None,
         docker_name: None,
-        has_cluster_api: false,
+        cluster_api: None,
         units: Vec::new(),
     }
 }

@@ -190,6 +190,7 @@ impl Worker {
             is_held: false,
             docker_name: String::new(),
             has_cluster_api: false,
+            is_api_for_viewers: false,
             task_id: id.clone(),
             service_id: id.clone(),
             service: "web".into(),

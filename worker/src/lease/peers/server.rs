@@ -121,7 +121,7 @@ mod tests {
         let request = |role| {
             let mut request = Request::new(());
             let subject = Some(Arc::new(Subject { role, id: "2".into(), cluster: "c".into() }));
-            request.extensions_mut().insert(Caller { subject, expired: None, is_plaintext: false, address: None });
+            request.extensions_mut().insert(Caller { subject, ..Caller::default() });
             request
         };
         let admitted =

@@ -5,16 +5,16 @@ use std::path::Path;
 use bollard::models::{HostConfig, Mount};
 use goat_core::model::NodeId;
 
-use crate::task::files::{api_socket, node_dir};
+use crate::task::files::{API_DIR, node_dir};
 
 /// The paths of Docker's socket in other people's files.
 const USUAL_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 
 /// Mounts the socket with the cluster's Docker API instead of the daemon's.
-pub(super) fn replace_docker_socket(host: &mut HostConfig, node: NodeId, daemon_socket: &str) {
+pub(super) fn replace_docker_socket(host: &mut HostConfig, api_socket: &Path, daemon_socket: &str) {
     for source in host.mounts.iter_mut().flatten().filter_map(|mount| mount.source.as_mut()) {
         if USUAL_SOCKETS.iter().chain([&daemon_socket]).any(|socket| Path::new(socket) == Path::new(source)) {
-            *source = api_socket(node).display().to_string();
+            *source = api_socket.display().to_string();
         }
     }
 }
@@ -22,8 +22,9 @@ pub(super) fn replace_docker_socket(host: &mut HostConfig, node: NodeId, daemon_
 /// Lets the container read its secrets and configs under SELinux. Only `Binds` can ask for that, and its entries cannot
 /// contain a colon.
 pub(super) fn relabel_files(host: &mut HostConfig, node: NodeId) {
-    let is_file =
-        |source: &&str| Path::new(source).starts_with(node_dir(node)) && Path::new(source) != api_socket(node);
+    let is_file = |source: &&str| {
+        Path::new(source).starts_with(node_dir(node)) && !Path::new(source).starts_with(node_dir(node).join(API_DIR))
+    };
     let bind = |mount: &Mount| {
         let target = mount.target.as_deref().filter(|target| !target.contains(':'))?;
         Some(format!("{}:{target}:ro,Z", mount.source.as_deref().filter(is_file)?))
@@ -35,6 +36,7 @@ pub(super) fn relabel_files(host: &mut HostConfig, node: NodeId) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::task::files::ApiSocket;
 
     const NODE: NodeId = NodeId::from_bits(1);
 
@@ -54,8 +56,9 @@ mod tests {
 
     #[test]
     fn the_socket_of_another_daemon_is_not_replaced() {
-        let (mut config, own) = (host(&["/run/docker.sock", "/d/docker.sock", "/ci/docker.sock"]), api_socket(NODE));
-        replace_docker_socket(&mut config, NODE, "/d/docker.sock");
+        let (mut config, own) =
+            (host(&["/run/docker.sock", "/d/docker.sock", "/ci/docker.sock"]), ApiSocket::Admin.path(NODE));
+        replace_docker_socket(&mut config, &own, "/d/docker.sock");
         let own = own.to_str().expect("text");
         assert_eq!(config, host(&[own, own, "/ci/docker.sock"]));
     }

@@ -52,8 +52,8 @@ async fn configure(runtime: &DockerRuntime, request: &StartRequest) -> Result<Co
     let mut body = networks::with_first_network(container::body(request, runtime.node, cpus), request);
     followers::join_owners(runtime, request, &mut body).await?;
     let host = body.host_config.get_or_insert_default();
-    if request.has_cluster_api {
-        agent_mounts::replace_docker_socket(host, request.node_id, &runtime.socket);
+    if let Some(socket) = request.cluster_api {
+        agent_mounts::replace_docker_socket(host, &socket.path(request.node_id), &runtime.socket);
     }
     if !request.spec.files.is_empty() && daemon_info(runtime).await?.has_selinux {
         agent_mounts::relabel_files(host, request.node_id);
