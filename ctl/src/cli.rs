@@ -1,5 +1,6 @@
 //! The command-line arguments and their help texts. `cmd` implements the commands.
 
+mod access;
 mod cluster;
 mod container;
 mod machine;
@@ -23,6 +24,7 @@ use crate::exit::Failure;
 use crate::spec::SpecFlags;
 use crate::values;
 
+pub use access::{AuditArgs, GrantFlags, IssueClientArgs, UiArgs};
 pub use cluster::{
     CaCommand, ClientCommand, ClusterCommand, ContextCommand, JoinRole, ManagerCommand, OperatorCommand, RaftCommand,
     RestoreSafety, SettingsFlags, SnapshotCommand, WebhookCommand,
@@ -139,6 +141,16 @@ pub enum Command {
     WhatIf(WhatIfArgs),
     /// Show past events, or follow new ones
     Events(EventsArgs),
+    /// Show who has changed, entered or been denied what
+    ///
+    /// An admin sees the requests of all clients, and other clients see their own.
+    Audit(AuditArgs),
+    /// Open a live dashboard in the browser
+    ///
+    /// It is served on this machine until Ctrl-C, with your certificate and role. Each link works once; the next one is then printed.
+    Ui(UiArgs),
+    /// Show your name and role in the cluster
+    Whoami,
     /// Manage saved clusters: their addresses and credentials
     #[command(subcommand)]
     Context(ContextCommand),

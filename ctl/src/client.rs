@@ -18,6 +18,7 @@ use std::time::Duration;
 use address::{Address, Addresses};
 use goat_core::model::RequestId;
 use goat_proto::MAX_MESSAGE_BYTES;
+use goat_proto::v1::access_client::AccessClient;
 use goat_proto::v1::control_client::ControlClient;
 use goat_proto::v1::exec_client::ExecClient;
 use goat_proto::v1::files_client::FilesClient;
@@ -122,6 +123,32 @@ impl Client {
             // Long enough for a manager that restarts, short enough for a mistyped address.
             unreachable_timeout: Cell::new(timeout / 4),
         }
+    }
+
+    /// Returns a client for the same managers, with its own connections and this timeout.
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self::new(Addresses(self.addresses.clone()), self.transport.clone(), timeout)
+    }
+
+    /// Returns a client for each manager alone, in the order of their addresses.
+    pub fn split(&self) -> Vec<Self> {
+        let alone =
+            |address: &Address| Self::new(Addresses(vec![address.clone()]), self.transport.clone(), self.timeout);
+        self.addresses.iter().map(alone).collect()
+    }
+
+    /// Tries the manager with this position first.
+    pub fn prefer(&self, position: usize) {
+        self.preferred.set(position % self.addresses.len());
+    }
+
+    /// The end of the certificate (Unix ms); `None` without encryption.
+    pub fn expires_at_ms(&self) -> Option<u64> {
+        Some(self.transport.credentials()?.validity().1.saturating_mul(1_000))
+    }
+
+    pub fn has_expired(&self) -> bool {
+        self.expires_at_ms().is_some_and(|at_ms| at_ms < goat_system::clock::now_ms())
     }
 
     /// From now on, retries for the full timeout if no manager can be reached, since the managers are known to exist.
@@ -347,6 +374,7 @@ impl Client {
     }
 
     unary_for!(identity, IdentityClient, "manages certificates and tokens");
+    unary_for!(access, AccessClient, "has the roles and the audit log");
     unary_for!(files, FilesClient, "stores secrets and configs");
     unary_for!(images, ImagesClient, "records pushed images");
     unary_for!(routes, RoutesClient, "lists routes and stores certificates");

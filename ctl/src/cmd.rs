@@ -2,6 +2,7 @@
 //! dependencies and merge concurrent updates; the managers decide everything else.
 
 pub mod apply;
+mod audit;
 pub mod authority;
 mod backup;
 pub mod clients;
@@ -41,6 +42,7 @@ mod stats;
 pub mod status;
 pub mod task;
 mod transfer;
+mod ui;
 pub mod update;
 mod volume;
 mod webhook;
@@ -93,8 +95,12 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
     };
     let ResolvedTarget { addresses, transport, credentials } = resolve(&cli.globals)?;
     let own = transport.credentials().filter(|own| own.subject().role == Role::Client);
+    // No renewal would extend a fixed term.
+    let is_renewable = own.as_ref().is_some_and(|own| !own.has_fixed_term());
     let expires = credentials.as_ref().zip(own).map(|(file, own)| (own.validity().1, file.display().to_string()));
-    if let Some(warning) = expires.as_ref().and_then(|(until_s, file)| expiry::warning(*until_s, file)) {
+    if let Some(warning) =
+        expires.as_ref().filter(|_| is_renewable).and_then(|(until_s, file)| expiry::warning(*until_s, file))
+    {
         print_stderr(&warning);
     }
     let context = CommandContext { client: Client::new(addresses, transport, cli.globals.timeout), out };
@@ -136,6 +142,9 @@ async fn run_asking(context: &CommandContext, command: Command, credentials: Opt
         Command::Status(read) => status::status(context, &read).await,
         Command::WhatIf(args) => what_if::run(context, args).await,
         Command::Events(events) => events::events(context, events).await,
+        Command::Audit(args) => audit::audit(context, args).await,
+        Command::Ui(args) => ui::run(context, args).await,
+        Command::Whoami => clients::whoami(context).await,
         Command::Version { .. } => status::versions(context).await,
         Command::Completion { .. } | Command::Man { .. } | Command::Import(_) | Command::Machine(_) => {
             unreachable!("handled without a manager")
@@ -254,7 +263,7 @@ async fn run_cluster(context: &CommandContext, command: ClusterCommand, file: Op
     match command {
         ClusterCommand::JoinToken { role, rotate, quiet } => authority::join_token(context, role, rotate, quiet).await,
         ClusterCommand::Ca { command } => authority::ca(context, command, file).await,
-        ClusterCommand::IssueClient { name, file } => authority::issue_client(context, name, file).await,
+        ClusterCommand::IssueClient(args) => clients::issue(context, args).await,
         ClusterCommand::Freeze { length, .. } => cluster::freeze(context, length).await,
         ClusterCommand::Client(command) => clients::run(context, command).await,
         ClusterCommand::Leave { name, role, deadline, force, options, wait } => {

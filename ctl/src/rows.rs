@@ -215,6 +215,7 @@ pub fn spec_of(spec: Option<&v1::ServiceSpec>) -> Result<ServiceSpec, Failure> {
     })
 }
 
-fn non_empty(text: &str) -> Option<String> {
+/// Returns `None` for an empty text, which is null in JSON.
+pub fn non_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }

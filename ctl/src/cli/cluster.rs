@@ -29,14 +29,8 @@ pub enum ClusterCommand {
         command: Option<CaCommand>,
     },
     /// Create credentials for another user
-    IssueClient {
-        /// Name of the user
-        name: String,
-        /// File to write; keep it secret
-        #[arg(short, long, value_name = "FILE")]
-        file: PathBuf,
-    },
-    /// List and revoke user certificates
+    IssueClient(super::IssueClientArgs),
+    /// List users, change their roles, and revoke their certificates
     #[command(subcommand)]
     Client(ClientCommand),
     #[command(flatten)]
@@ -119,10 +113,20 @@ pub enum ClientCommand {
         #[arg(short, long, conflicts_with = "output")]
         quiet: bool,
     },
+    /// Replace the role of a user, with its stacks and rights
+    ///
+    /// It applies at once to all certificates of the name. Open commands and streams end if the user loses a right.
+    #[command(mut_arg("role", |role| role.required(true)))]
+    SetRole {
+        /// Name, as shown by `cluster client ls`
+        name: String,
+        #[command(flatten)]
+        grant: super::GrantFlags,
+    },
     /// Revoke all certificates of a user
     ///
-    /// The name cannot be used for new certificates until the certificate authority is rotated. Running requests are
-    /// not interrupted.
+    /// The name cannot be used for new certificates until the certificate authority is rotated. The last admin cannot be
+    /// revoked.
     Revoke {
         /// Name, as shown by `cluster client ls`
         name: String,
@@ -336,9 +340,12 @@ pub struct SettingsFlags {
     /// Accept services with --privileged or with namespaces of the host
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub allow_privileged: Option<bool>,
-    /// Give tasks that mount Docker's socket on a node with the label goat.manager the cluster's API, with all rights
+    /// Give tasks that mount Docker's socket on a node with the label goat.manager the cluster's API
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub share_docker_api: Option<bool>,
+    /// The role of those tasks; a viewer is enough for Traefik [default of a cluster: admin]
+    #[arg(long, value_name = "ROLE", value_parser = ["viewer", "admin"])]
+    pub docker_api_role: Option<String>,
     #[command(flatten)]
     pub routes: RouteSettingsFlags,
 }

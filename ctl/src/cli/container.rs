@@ -91,6 +91,9 @@ pub enum RegistryCommand {
         /// Name of the user at the registry
         #[arg(short, long)]
         username: String,
+        /// Let only deployers of this stack use the login [default: all deployers; a replaced login keeps its stack]
+        #[arg(long)]
+        stack: Option<String>,
         /// Accepted as in docker; the password is always read from standard input
         #[arg(long, hide = true)]
         password_stdin: bool,

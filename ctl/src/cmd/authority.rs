@@ -1,12 +1,9 @@
-//! `cluster join-token`, `cluster ca` and `cluster issue-client`.
+//! `cluster join-token` and `cluster ca`.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use goat_proto::v1::{
-    GetAuthorityReply, GetAuthorityRequest, GetJoinTokenRequest, IssueClientRequest, RotateAuthorityRequest,
-};
-use goat_tls::credentials::CertificateRequest;
+use goat_proto::v1::{GetAuthorityReply, GetAuthorityRequest, GetJoinTokenRequest, RotateAuthorityRequest};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -115,18 +112,4 @@ fn rotation_timeout(authority: &GetAuthorityReply) -> Failure {
     let message = format!("the rotation is still waiting for {}", authority.waiting_for.join(", "));
     Failure::new(Exit::TimedOut, message)
         .with_hint("it continues once they are back or removed; see `goatctl cluster ca`")
-}
-
-pub async fn issue_client(context: &CommandContext, name: String, file: PathBuf) -> Result<(), Failure> {
-    if file.exists() {
-        return Err(Failure::usage(format!("{} already exists", file.display())));
-    }
-    let failed = |error: goat_tls::Error| Failure::failed(error.to_string());
-    let own = CertificateRequest::new().map_err(failed)?;
-    let request = IssueClientRequest { name: name.clone(), certificate_request: own.as_bytes().to_vec().into() };
-    let reply =
-        context.client.identity(request, async |identity, request| identity.issue_client(request).await).await?;
-    let credentials = own.into_credentials(&reply.certificate, &reply.authorities).map_err(failed)?;
-    credentials.save(&file).map_err(failed)?;
-    context.out.line(format_args!("{name}  {}", file.display()))
 }

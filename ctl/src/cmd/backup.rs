@@ -15,6 +15,7 @@ use crate::cli::{BackupArgs, RestoreArgs, StoreFlags};
 use crate::client::{Client, new_request_id};
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, format_bytes, local_time, or_dash, rfc3339, time_until};
+use crate::rows::non_empty;
 
 async fn stored(client: &Client, name: &str) -> Result<Option<VolumeBackups>, Failure> {
     Ok(client.list_backup_settings().await?.volumes.into_iter().find(|row| row.volume == name))
@@ -196,26 +197,25 @@ fn retention(settings: &BackupSettings) -> [(&'static str, u32); 4] {
 }
 
 fn to_json(row: &VolumeBackups) -> serde_json::Value {
-    let text = |text: &String| (!text.is_empty()).then(|| text.clone());
     let settings = row.settings.clone().unwrap_or_default();
     let store = settings.store.clone().unwrap_or_default();
     json!({
         "volume": row.volume,
         "store": store.repository,
         "password_secret": store.password_secret,
-        "credentials_secret": text(&store.credentials_secret),
+        "credentials_secret": non_empty(&store.credentials_secret),
         "method": settings.method,
         "dump": settings.dump_command,
-        "schedule": text(&settings.schedule),
-        "time_zone": text(&settings.time_zone),
+        "schedule": non_empty(&settings.schedule),
+        "time_zone": non_empty(&settings.time_zone),
         "keep": std::collections::BTreeMap::from(retention(&settings)),
-        "stack": text(&settings.stack),
+        "stack": non_empty(&settings.stack),
         "last_at": rfc3339(row.last_at_ms),
-        "last_backup": text(&row.last_snapshot),
+        "last_backup": non_empty(&row.last_snapshot),
         "last_size_bytes": row.last_size_bytes,
         "next_at": rfc3339(row.next_at_ms),
         "late": row.is_late,
-        "error": text(&row.error),
+        "error": non_empty(&row.error),
     })
 }
 

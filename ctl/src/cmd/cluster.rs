@@ -115,13 +115,14 @@ async fn role_of(context: &CommandContext, name: &str, role: Option<JoinRole>) -
 }
 
 fn given_settings(
-    SettingsFlags { auto_rebalance, allow_privileged, share_docker_api, routes }: SettingsFlags,
+    SettingsFlags { auto_rebalance, allow_privileged, share_docker_api, docker_api_role, routes }: SettingsFlags,
 ) -> Result<v1::Settings, Failure> {
     let read = |file: String| if file.is_empty() { Ok(file) } else { super::route::read_pem(Path::new(&file)) };
     Ok(v1::Settings {
         auto_rebalance,
         allow_privileged,
         share_docker_api,
+        docker_api_role,
         acme_email: routes.acme_email,
         acme_directory: routes.acme_directory,
         acme_ca: routes.acme_ca.map(read).transpose()?,
@@ -137,10 +138,16 @@ pub async fn settings(context: &CommandContext, flags: SettingsFlags) -> Result<
     let given = given_settings(flags)?;
     let request = v1::ChangeSettingsRequest { request_id: new_request_id(), settings: Some(given.clone()) };
     let now = context.client.unary(request, async |control, request| control.change_settings(request).await).await?;
-    if given.share_docker_api.is_some() && now.share_docker_api.is_none() {
+    if (given.share_docker_api.is_some() || given.docker_api_role.is_some()) && now.docker_api_role.is_none() {
         return Err(Failure::failed("this manager does not know --share-docker-api").with_hint("upgrade the managers"));
     }
-    let of_routes = v1::Settings { auto_rebalance: None, allow_privileged: None, share_docker_api: None, ..given };
+    let of_routes = v1::Settings {
+        auto_rebalance: None,
+        allow_privileged: None,
+        share_docker_api: None,
+        docker_api_role: None,
+        ..given
+    };
     if of_routes != v1::Settings::default() && now.http_port.is_none() {
         return Err(
             Failure::failed("this manager does not know the settings of routes").with_hint("upgrade the managers")
@@ -151,6 +158,7 @@ pub async fn settings(context: &CommandContext, flags: SettingsFlags) -> Result<
             "auto_rebalance": now.auto_rebalance(),
             "allow_privileged": now.allow_privileged(),
             "share_docker_api": now.share_docker_api(),
+            "docker_api_role": now.docker_api_role,
             "acme_email": now.acme_email,
             "acme_directory": now.acme_directory,
             "acme_ca": now.acme_ca,
@@ -165,6 +173,7 @@ pub async fn settings(context: &CommandContext, flags: SettingsFlags) -> Result<
         ("auto-rebalance", now.auto_rebalance().to_string()),
         ("allow-privileged", now.allow_privileged().to_string()),
         ("share-docker-api", now.share_docker_api().to_string()),
+        ("docker-api-role", now.docker_api_role().into()),
         ("acme-email", now.acme_email().into()),
         ("acme-directory", now.acme_directory().into()),
         ("acme-ca", if now.acme_ca().is_empty() { "" } else { "set" }.into()),

@@ -113,6 +113,7 @@ fn list(contexts: &Contexts, out: &Output) -> Result<(), Failure> {
     for path in contexts.contexts.values().filter_map(|saved| saved.credentials.as_ref()) {
         let warning = context::load_credentials(path)
             .ok()
+            .filter(|own| !own.has_fixed_term())
             .and_then(|own| expiry::warning(own.validity().1, &path.display().to_string()));
         warning.iter().for_each(|warning| print_stderr(warning));
     }

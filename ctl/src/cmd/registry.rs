@@ -13,6 +13,7 @@ use serde_json::json;
 use super::CommandContext;
 use super::file;
 use crate::cli::RegistryCommand;
+use crate::compose::STACK_LABEL;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, rfc3339};
 
@@ -20,8 +21,8 @@ const USER_LABEL: &str = "username";
 
 pub async fn run(context: &CommandContext, command: RegistryCommand) -> Result<(), Failure> {
     match command {
-        RegistryCommand::Login { registry, username, .. } => {
-            store(context, &registry, RegistryLogin { username, password: read_password()? }).await?;
+        RegistryCommand::Login { registry, username, stack, .. } => {
+            store(context, &registry, RegistryLogin { username, password: read_password()? }, stack).await?;
             file::report(context, &registry, "stored")
         }
         RegistryCommand::Ls => ls(context).await,
@@ -52,24 +53,31 @@ pub async fn copy_docker_login(context: &CommandContext, image: &str) -> Result<
             return Ok(());
         }
     };
-    store(context, &repository, RegistryLogin { username, password }).await
+    store(context, &repository, RegistryLogin { username, password }, None).await
 }
 
-async fn store(context: &CommandContext, name: &str, login: RegistryLogin) -> Result<(), Failure> {
-    let content = (login.encode_to_vec(), vec![(USER_LABEL.to_owned(), login.username)]);
-    file::store(context, FileKind::Registry, name, content).await
+async fn store(
+    context: &CommandContext,
+    name: &str,
+    login: RegistryLogin,
+    stack: Option<String>,
+) -> Result<(), Failure> {
+    let mut labels = vec![(USER_LABEL.to_owned(), login.username.clone())];
+    labels.extend(stack.map(|stack| (STACK_LABEL.to_owned(), stack)));
+    file::store(context, FileKind::Registry, name, (login.encode_to_vec(), labels)).await
 }
 
 async fn ls(context: &CommandContext) -> Result<(), Failure> {
     let logins = file::list(context, FileKind::Registry).await?;
     let user = |login: &FileInfo| login.labels.get(USER_LABEL).cloned().unwrap_or_default();
     if context.out.is_json() {
-        let row =
-            |login| json!({ "username": user(login), "name": login.name, "stored_at": rfc3339(login.created_at_ms) });
+        let row = |login: &FileInfo| {
+            let stored_at = rfc3339(login.created_at_ms);
+            json!({ "username": user(login), "name": login.name, "stored_at": stored_at, "stack": login.labels.get(STACK_LABEL) })
+        };
         return context.out.json(&logins.iter().map(row).collect::<Vec<_>>());
     }
-    context.out.table(
-        &["REGISTRY", "USER", "STORED"],
-        logins.iter().map(|login| vec![login.name.clone(), user(login), age(login.created_at_ms)]).collect(),
-    )
+    let stack = |login: &FileInfo| login.labels.get(STACK_LABEL).map_or("-", String::as_str).to_owned();
+    let row = |login: &FileInfo| vec![login.name.clone(), user(login), age(login.created_at_ms), stack(login)];
+    context.out.table(&["REGISTRY", "USER", "STORED", "STACK"], logins.iter().map(row).collect())
 }

@@ -122,13 +122,13 @@ fn select_revisions<'a>(
 
 /// A field in which two specs differ, with the lines that only one of them has.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-struct Difference {
-    field: &'static str,
-    removed: Vec<String>,
-    added: Vec<String>,
+pub(super) struct Difference {
+    pub field: &'static str,
+    pub removed: Vec<String>,
+    pub added: Vec<String>,
 }
 
-fn differences(from: &ServiceSpec, to: &ServiceSpec) -> Vec<Difference> {
+pub(super) fn differences(from: &ServiceSpec, to: &ServiceSpec) -> Vec<Difference> {
     let lines = |spec: &ServiceSpec| -> BTreeMap<&'static str, Vec<String>> {
         let split = |(field, text): (_, String)| (field, text.lines().map(str::to_owned).collect());
         spec_page(spec).into_iter().map(split).collect()

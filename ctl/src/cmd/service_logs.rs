@@ -145,13 +145,15 @@ impl Reader<'_> {
         // A worker that is away must not delay the next attempt of the slot, so the client does not retry for it.
         let opened = self.client.unary(source.request.clone(), async |control, request| {
             match control.task_logs(request).await {
-                Err(status) if !status.metadata().contains_key(goat_proto::WORKER_AWAY) => Err(status),
+                Err(status) if !status.metadata().contains_key(goat_proto::WORKER_AWAY) && !is_denial(&status) => {
+                    Err(status)
+                }
                 reply => Ok(Response::new(reply.map(Response::into_inner))),
             }
         });
         let mut chunks = match opened.await {
             Ok(Ok(chunks)) => chunks,
-            Ok(Err(status)) => return Ok(source.is_final(&status, self.flags.follow)),
+            Ok(Err(status)) => return source.is_final(&status, self.flags.follow),
             Err(failure) => {
                 source.warn(&failure.message);
                 return Ok(false);
@@ -161,7 +163,7 @@ impl Reader<'_> {
             let chunk = match chunks.message().await {
                 Ok(Some(chunk)) => chunk,
                 Ok(None) => return Ok(true),
-                Err(status) => return Ok(source.is_final(&status, self.flags.follow)),
+                Err(status) => return source.is_final(&status, self.flags.follow),
             };
             advance(&mut source.request, &chunk, &source.output.prefix);
             let is_stderr = chunk.stream == "stderr";
@@ -188,13 +190,16 @@ impl Source {
         Self { request: flags.request(task.id.clone()), task, output, has_warned: false }
     }
 
-    /// Whether an error ends the output. It is printed then.
-    fn is_final(&mut self, status: &Status, is_followed: bool) -> bool {
+    /// Whether an error ends the output. It is printed then. A denial ends the command.
+    fn is_final(&mut self, status: &Status, is_followed: bool) -> Result<bool, Failure> {
+        if is_denial(status) {
+            return Err(Failure::from_status(status));
+        }
         let is_final = !is_followed || status.code() == Code::FailedPrecondition;
         if is_final {
             self.warn(status.message());
         }
-        is_final
+        Ok(is_final)
     }
 
     fn warn(&mut self, problem: &str) {
@@ -223,6 +228,10 @@ impl TaskOutput {
         let rest = std::mem::take(&mut self.partial[usize::from(is_stderr)]);
         (!rest.is_empty()).then(|| with_prefix(&self.prefix, &rest))
     }
+}
+
+fn is_denial(status: &Status) -> bool {
+    status.code() == Code::PermissionDenied
 }
 
 fn with_prefix(prefix: &str, lines: &[u8]) -> Vec<u8> {

@@ -10,24 +10,24 @@ use crate::client::new_request_id;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, or_dash, rfc3339};
 use crate::rows::name_of;
+use crate::rows::non_empty;
 use crate::wait::{Change, ChangeKind, ConvergenceWait, TransferWait, WaitOutcome, transfer_detail, wait};
 
 fn to_json(transfer: &Transfer) -> serde_json::Value {
-    let text = |text: &String| (!text.is_empty()).then(|| text.clone());
     let progress = transfer.progress.clone().unwrap_or_default();
     json!({
         "id": transfer.id,
         "kind": transfer.kind,
         "volumes": transfer.volumes,
         "node": transfer.node,
-        "from_node": text(&transfer.from_node),
+        "from_node": non_empty(&transfer.from_node),
         "phase": transfer.phase,
         "done_bytes": progress.done_bytes,
         "total_bytes": progress.total_bytes,
-        "note": text(&progress.note),
-        "backup": text(&progress.snapshot),
-        "waits_for": text(&transfer.waits_for),
-        "error": text(&transfer.error),
+        "note": non_empty(&progress.note),
+        "backup": non_empty(&progress.snapshot),
+        "waits_for": non_empty(&transfer.waits_for),
+        "error": non_empty(&transfer.error),
         "started_at": rfc3339(transfer.started_at_ms),
         "phase_since": rfc3339(transfer.phase_since_ms),
     })

@@ -10,6 +10,7 @@ use super::CommandContext;
 use crate::cli::WebhookCommand;
 use crate::client::{Client, new_request_id};
 use crate::exit::{Exit, Failure};
+use crate::rows::non_empty;
 
 /// Longer than the leader's limit for one delivery.
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -69,10 +70,9 @@ pub(super) async fn run(context: &CommandContext, command: Option<WebhookCommand
         }
     };
     if context.out.is_json() {
-        let text = |text: String| (!text.is_empty()).then_some(text);
         return context
             .out
-            .json(&json!({ "origin": text(origin), "waiting": waiting, "dropped": dropped, "error": text(error) }));
+            .json(&json!({ "origin": non_empty(&origin), "waiting": waiting, "dropped": dropped, "error": non_empty(&error) }));
     }
     if origin.is_empty() {
         return context.out.line("the cluster has no webhook");

@@ -33,7 +33,7 @@ async fn ask_briefly(client: &Client, request: WhatIfRequest) -> Option<WhatIfRe
         .ok()
 }
 
-fn is_survived(loss: &LossPrediction, is_strict: bool) -> bool {
+pub(super) fn is_survived(loss: &LossPrediction, is_strict: bool) -> bool {
     loss.keeps_quorum && loss.stopping == 0 && !(is_strict && loss.shrinking + loss.moving > 0)
 }
 
@@ -95,7 +95,7 @@ fn loss_json(loss: &LossPrediction, is_strict: bool) -> Value {
     })
 }
 
-fn nodes_text(nodes: &HashMap<String, u32>) -> String {
+pub(super) fn nodes_text(nodes: &HashMap<String, u32>) -> String {
     list(
         BTreeMap::from_iter(nodes)
             .into_iter()

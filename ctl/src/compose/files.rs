@@ -14,6 +14,8 @@ use crate::spec::files;
 
 /// Maximum length of a name that is made from a path. It leaves room for a version.
 const MAX_NAME_BYTES: usize = 56;
+/// The length of the hash at the end of a shortened name, with its separator.
+const HASH_BYTES: usize = 9;
 
 /// A secret or config whose content the project provides.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,7 +77,12 @@ impl<'a> Files<'a> {
         let name = same_path.iter().find(|file| file.data == data).map(|file| file.name.clone());
         let key = format!("{}/{path}{}", self.stack, "/".repeat(same_path.len()));
         let name = name.unwrap_or_else(|| {
-            let name = path_label(&key, MAX_NAME_BYTES).trim_start_matches(['-', '_']).to_owned();
+            let mut name = path_label(&key, MAX_NAME_BYTES).trim_start_matches(['-', '_']).to_owned();
+            // A shortened name has lost its beginning, by which the stack's deployers own the file.
+            let start = format!("{}.", self.stack);
+            if !name.starts_with(&start) && start.len() < MAX_NAME_BYTES - HASH_BYTES {
+                name = start.clone() + &path_label(&key, MAX_NAME_BYTES - start.len());
+            }
             contents.push(StackFile { kind: FileKind::Secret, name: name.clone(), data, path: Some(path.to_owned()) });
             name
         });
