@@ -17,6 +17,7 @@
 mod baselines;
 mod containers;
 mod control;
+mod dashboards;
 mod etcd;
 mod failover;
 mod leader_change;

@@ -3,6 +3,7 @@
 pub mod args;
 pub mod commands;
 pub mod control;
+pub mod dashboard;
 pub mod detach;
 pub mod supervisor;
 pub mod up;
@@ -109,6 +110,8 @@ pub enum Command {
         #[arg(long, value_name = "MANAGER", num_args = 0..=1, default_missing_value = "m1")]
         docker: Option<String>,
     },
+    /// Print a link to the dashboard, which has buttons to kill, cut and heal members; each link works once
+    Ui,
     /// Kill a member with SIGKILL
     Kill {
         /// m1, w1, ..., or: leader, follower, worker, random

@@ -146,6 +146,11 @@ impl Cluster {
         &self.layout
     }
 
+    /// The directory of GOAT's programs.
+    pub fn binaries(&self) -> &Path {
+        &self.options.binaries
+    }
+
     /// Marks the cluster as ready, for clients that wait for it.
     pub fn set_ready(&self) {
         self.is_ready.store(true, Ordering::SeqCst);

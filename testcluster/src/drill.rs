@@ -18,6 +18,7 @@ mod cut;
 mod deploys;
 mod disk;
 mod docker_daemon;
+mod drawing;
 mod failover;
 mod health;
 mod hosting;
@@ -84,12 +85,21 @@ pub struct DrillOptions {
     pub entries: Option<u64>,
     /// Whether the drill also fails if a measurement exceeds the project's target.
     pub is_strict: bool,
+    /// The file into which the drill is drawn.
+    pub report: Option<PathBuf>,
 }
 
 /// Runs one or all drills and prints the result. Returns whether they passed.
 pub async fn run(options: DrillOptions) -> Result<bool, Error> {
     if !(options.load_per_s > 0.0 && options.load_per_s <= 100_000.0) {
         return Err(Error::usage("--load must be more than 0 and at most 100000 writes per second"));
+    }
+    if let Some(file) = &options.report {
+        if matches!(options.drill, Drill::List | Drill::All) {
+            return Err(Error::usage("--report draws one drill; name it, as in `drill leader-kill`"));
+        }
+        // A wrong path is reported before the drill, not after it.
+        std::fs::write(file, "").map_err(Error::io("write", file))?;
     }
     match options.drill {
         Drill::List => {
@@ -128,8 +138,13 @@ async fn run_repeats(options: &DrillOptions) -> Result<Report, Error> {
         }
     }
     let keeps = !interrupted.is_cancelled() && (problem.is_some() || !report.is_passed());
+    ctx.finish_trace().await;
+    let traces = std::mem::take(&mut ctx.traces);
     let left = ctx.tear_down(keeps).await?;
     report.finish(problem.map(|error| error.to_string()), left);
+    if let Some(file) = &options.report {
+        std::fs::write(file, drawing::page(&report, &traces)).map_err(Error::io("write", file))?;
+    }
     Ok(report)
 }
 

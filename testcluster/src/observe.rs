@@ -12,6 +12,7 @@
 pub mod liveness;
 pub mod metrics;
 pub mod recorder;
+pub mod sampler;
 pub mod stall_detector;
 pub mod timeline;
 pub mod witness;

@@ -7,6 +7,7 @@ use goat_proto::v1;
 use tokio::time::{Instant, sleep};
 
 use super::control::{CLIENTS, cpu_seconds, largest_rss_mib};
+use super::dashboards::Dashboards;
 use super::plot::Chart;
 use super::write_load::WriteLoad;
 use super::{Baseline, Bound, Figure, Scale, failover, ms};
@@ -20,6 +21,9 @@ const PER_SERVICE: u32 = 1_000;
 const FAILOVERS: usize = 3;
 /// The time of `what-if` grows with the product of workers and tasks.
 const MAX_WHAT_IF_WORKERS: u32 = 500;
+const DASHBOARDS: usize = 20;
+/// Each dashboard lists all nodes, on the machine of the managers.
+const MAX_DASHBOARD_WORKERS: u32 = 1_000;
 const WRITERS: usize = 6;
 const WRITES_PER_S: f64 = 60.0;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -71,6 +75,9 @@ pub(super) async fn run(
     run.rest().await?;
     run.add("elections without a failure", (client.status().await?.term - term) as f64, "", Bound::AtMost(0.0));
     run.list_tasks().await?;
+    if scale.workers <= MAX_DASHBOARD_WORKERS {
+        run.dashboards().await?;
+    }
     if scale.workers <= MAX_WHAT_IF_WORKERS {
         run.what_if().await?;
     }
@@ -213,6 +220,27 @@ impl Run<'_> {
         let listed = recorder.first_write_after(Instant::now(), TIMEOUT).await?;
         self.client.tasks(false).await?;
         self.add("all tasks listed: longest write gap", ms(recorder.longest_gap(listed)), "ms", Bound::None);
+        super::finish(recorder).await
+    }
+
+    async fn dashboards(&mut self) -> Result<(), Error> {
+        let recorder = Recorder::start(self.client, WRITERS, WRITES_PER_S);
+        let began = recorder.first_write_after(Instant::now(), TIMEOUT).await?;
+        sleep(2 * self.period).await;
+        self.add("no dashboard: longest write gap", ms(recorder.longest_gap(began)), "ms", Bound::None);
+        let (mut dashboards, began) = (Dashboards::default(), Instant::now());
+        let all_tasks = format!("{0}<small> of {0}</small>", self.scale.tasks);
+        let mut views = Vec::new();
+        for _ in 0..DASHBOARDS {
+            views.push(dashboards.open(&self.supervised.cluster, &all_tasks).await?);
+        }
+        sleep(2 * self.period).await;
+        dashboards.check()?;
+        self.add("first view of a dashboard", ms(views[0]), "ms", Bound::AtMost(1_000.0));
+        let longest = views.into_iter().max().unwrap_or_default();
+        self.add(&format!("the same, longest of {DASHBOARDS}"), ms(longest), "ms", Bound::AtMost(1_000.0));
+        let what = format!("{DASHBOARDS} dashboards: longest write gap");
+        self.add(&what, ms(recorder.longest_gap(began)), "ms", Bound::AtMost(100.0));
         super::finish(recorder).await
     }
 

@@ -101,6 +101,9 @@ pub struct DrillArgs {
     /// Also fail if a measurement exceeds the project's target
     #[arg(long)]
     pub strict: bool,
+    /// Draw the drill into this file: a lane for each member and task, with the fault, the election, leases and the gap in writes
+    #[arg(long, value_name = "FILE.html")]
+    pub report: Option<PathBuf>,
 }
 
 impl DrillArgs {
@@ -116,6 +119,7 @@ impl DrillArgs {
             seconds: self.seconds,
             entries: self.entries,
             is_strict: self.strict,
+            report: self.report,
         }
     }
 }

@@ -23,6 +23,7 @@ pub async fn run(control: &ControlClient, command: Command) -> Result<(), Error>
         Command::Env { docker: Some(name) } => {
             print_line(launch::docker_environment(control.layout(), &name).await?.trim())
         }
+        Command::Ui => print_line(&super::dashboard::link(control.layout(), super::dashboard::OF_CLUSTER)?),
         Command::Logs { name, follow, tail } => logs(control, name, follow, tail).await?,
         Command::Down { keep } => {
             control.ask(&ControlRequest::Down { keep }).await?;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::dashboard;
 use super::supervisor::SupervisedCluster;
 use super::view::{self, print_line};
 use crate::Error;
@@ -88,6 +89,10 @@ async fn serve(supervised: &SupervisedCluster, options: &Options) -> Result<(), 
         // The first suggested command must work immediately.
         supervised.wait_for_service(&client, echo::SERVICE).await?;
     }
+    // The cluster is of use without it.
+    let _dashboard = dashboard::start(layout, &options.binaries, dashboard::OF_CLUSTER)
+        .await
+        .inspect_err(|error| print_line(&format!("dashboard {error}")));
     supervised.cluster.set_ready();
     view::show(&supervised.cluster, &client, &options.binaries).await
 }

@@ -150,7 +150,12 @@ pub fn hints(layout: &Layout, binaries: &Path) -> String {
     } else {
         format!(" --dir {}", layout.dir.display())
     };
-    let mut text = String::from("\nTry, in another terminal:\n");
+    let mut text = String::new();
+    if let Ok(link) = super::dashboard::link(layout, super::dashboard::OF_CLUSTER) {
+        let _ =
+            writeln!(text, "\nDashboard: {link}\n  The link works once; `testcluster{dir} ui` prints the next one.");
+    }
+    text.push_str("\nTry, in another terminal:\n");
     if let Some(front) = layout.front {
         let _ = writeln!(text, "  curl -X POST localhost:{}/ -d '{{\"Msg\":\"Hello, world!\"}}'", front.port());
     }

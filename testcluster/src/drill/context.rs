@@ -24,6 +24,7 @@ use crate::cli::view::print_line;
 use crate::client::{Client, request_id};
 use crate::cluster::{Options, echo};
 use crate::observe::recorder::Recorder;
+use crate::observe::sampler::{Sampler, Trace};
 use crate::observe::stall_detector::StallDetector;
 use crate::observe::timeline::Timeline;
 use crate::observe::witness::{TaskRun, Witness};
@@ -32,6 +33,8 @@ use crate::observe::witness::{TaskRun, Witness};
 const NOTABLE_STALL_MS: u64 = 250;
 const UNEXPECTED_ELECTION: &str = "unexpected election";
 const FIRST_WRITE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The repetitions that a report draws.
+const MAX_TRACES: usize = 20;
 
 /// A drill's cluster and the state of the current repetition.
 #[derive(Debug)]
@@ -44,6 +47,9 @@ pub struct DrillContext {
     pub(super) recorder: Option<Recorder>,
     witness: Option<Witness>,
     stall_detector: Option<StallDetector>,
+    /// Only with `--report`.
+    sampler: Option<Sampler>,
+    pub(super) traces: Vec<Trace>,
     /// Unix time of the start of the repetition.
     pub(super) began_ms: u64,
     pub exemptions: Exemptions,
@@ -107,6 +113,8 @@ impl DrillContext {
             recorder: None,
             witness: None,
             stall_detector: None,
+            sampler: None,
+            traces: Vec::new(),
             began_ms: 0,
             exemptions: Exemptions::default(),
             violations: Vec::new(),
@@ -201,6 +209,9 @@ impl DrillContext {
         let written = recorder.first_write_after(since, FIRST_WRITE_TIMEOUT).await;
         self.recorder = Some(recorder);
         written?;
+        if self.options.report.is_some() && self.traces.len() < MAX_TRACES {
+            self.sampler = Some(Sampler::start(self.control().layout()).await?);
+        }
         if self.options.output == Output::Text {
             print_line(&format!("\n{} {nth}/{} (seed {seed})", self.options.drill.name(), self.options.repeat));
         }
@@ -243,6 +254,7 @@ impl DrillContext {
         let measured = measured?;
         self.wait_until_healthy().await?;
         self.timeline.record("the cluster is healthy again");
+        self.finish_trace().await;
         let recorder = self.recorder.take().ok_or_else(|| Error::failed("the recorder is not running"))?;
         let witness = self.witness.take().ok_or_else(|| Error::failed("the witness is not running"))?;
         let record = recorder.finish().await?;
@@ -276,6 +288,14 @@ impl DrillContext {
             task_runs: notable(task_runs, &self.services, self.began_ms),
             timeline: self.timeline.entries(),
         })
+    }
+
+    /// Keeps what was observed in this repetition for the drawing, also if the repetition has failed.
+    pub(super) async fn finish_trace(&mut self) {
+        if let Some(sampler) = self.sampler.take() {
+            let trace = sampler.finish(&self.timeline, self.recorder.as_ref(), self.witness.as_ref()).await;
+            self.traces.push(trace);
+        }
     }
 
     /// Stops the stall detector and returns the longest stall. Long stalls are recorded in the timeline.

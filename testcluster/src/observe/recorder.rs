@@ -120,6 +120,11 @@ impl Recorder {
         self.write_log().acks.iter().rev().take_while(|(_, at)| *at >= since).count()
     }
 
+    /// Returns the times of all acknowledgements so far.
+    pub fn acknowledged_at(&self) -> Vec<Instant> {
+        self.write_log().acks.iter().map(|(_, at)| *at).collect()
+    }
+
     /// Returns the longest time without an acknowledgement between `since` and now.
     pub fn longest_gap(&self, since: Instant) -> Duration {
         let write_log = self.write_log();
