@@ -168,7 +168,7 @@ fn check_image(scope: &Scope<'_>, spec: &ServiceSpec, current: &ServiceSpec) -> 
 fn is_kept_port(port: &Port, spec: &ServiceSpec, current: &ServiceSpec) -> bool {
     let is_ingress = spec.routing.ingress_ports.contains(port);
     let kept = if is_ingress { &current.routing.ingress_ports } else { &current.ports };
-    kept.iter().any(|kept| Port { container_port: kept.container_port, ..*port } == *kept)
+    kept.iter().any(|kept| Port { container_port: port.container_port, ..*kept } == *port)
 }
 
 fn check_port(

@@ -302,6 +302,8 @@ pub const REPLY_FIELDS: &[&str] = &[
     "WhatIfReply.caveats",
     "WhatIfReply.losses",
     "WhatIfReply.placements",
+    "ManagerProgress.leader",
+    "ManagerProgress.name",
     "WhoAmIReply.name",
     "WhoAmIReply.address",
     "ListAuditReply.entries",

@@ -24,13 +24,13 @@ pub fn section(view: &View<'_>, managers: &[ManagerCard]) -> Markup {
     let (nodes, services, status) = (view.nodes().value, view.services().value, view.status().value);
     let mut warnings: Vec<&String> = status.iter().flat_map(|status| &status.warnings).collect();
     warnings.retain(|warning| !warning.starts_with(OF_MANAGERS));
-    let mut problems: Vec<Problem> = managers.iter().filter_map(of_manager).collect();
+    let has_leader = view.dashboard.source().is_some_and(|(_, source)| !source.leader.is_empty());
+    let mut problems: Vec<Problem> = managers.iter().filter_map(|it| of_manager(it, has_leader)).collect();
     problems.extend(nodes.iter().flat_map(|nodes| nodes.iter()).filter_map(of_node));
     problems
         .extend(services.iter().flat_map(|services| services.iter()).filter_map(|it| of_service(it, &mut warnings)));
     problems.extend(warnings.iter().map(|warning| of_warning(warning)));
     problems.sort_by_key(|problem| problem.tone != Tone::Bad);
-    let has_leader = view.dashboard.source().is_some_and(|(_, source)| !source.leader.is_empty());
     let item = |Problem { tone, text, remedy }: &Problem| {
         html! {
             li { span class={ "state " (tone.class()) } { span { (text) } } @if !remedy.is_empty() { p.remedy { (sentence(remedy)) } } }
@@ -53,8 +53,12 @@ pub fn section(view: &View<'_>, managers: &[ManagerCard]) -> Markup {
     }
 }
 
-fn of_manager(ManagerCard { name, state, .. }: &ManagerCard) -> Option<Problem> {
+fn of_manager(ManagerCard { name, state, .. }: &ManagerCard, has_leader: bool) -> Option<Problem> {
     let (text, remedy) = match state.as_str() {
+        "no answer" if !has_leader => (
+            "does not answer",
+            "Start it, or check its network. If most managers are lost permanently: `goat-manager recover`".to_owned(),
+        ),
         "no answer" => (
             "does not answer",
             format!("Start it, or check its network. If it is lost permanently: `goatctl manager rm {name}`"),
