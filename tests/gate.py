@@ -124,6 +124,8 @@ def other_jobs(built: Path) -> list[Job]:
         Job("routes/protocols", Group.PROCESSES, ["tests/routes/protocols.py", str(built)]),
         Job("routes/certificates", Group.PROCESSES, ["tests/routes/certificates.py", str(built)]),
         Job("volumes/features", Group.DOCKER, ["tests/volumes/features.py", str(built)]),
+        Job("team/dashboard", Group.PROCESSES, ["tests/team/dashboard.py", str(built)]),
+        Job("team/roles", Group.DOCKER, ["tests/team/roles.py", str(built)]),
         Job("manual", Group.DOCKER, ["tests/manual.py", str(built)]),
     ]
 
