@@ -94,6 +94,11 @@ impl Cache {
         self.notify();
     }
 
+    /// Returns the last answer without loading one.
+    pub fn peek<T: 'static>(&self, key: &str) -> Option<Rc<T>> {
+        self.0.entries.borrow().get(key)?.value.clone()?.downcast().ok()
+    }
+
     /// Returns the present answer, and starts `load` if that is outdated.
     pub fn get<T: 'static>(
         &self,
@@ -122,9 +127,11 @@ impl Cache {
             let pause = match entry.error {
                 // A denial is written to the audit log, which is a change.
                 Some(_) => RETRY_AFTER,
-                None => (entry.took * PAUSE_FACTOR).min(MAX_PAUSE).max(pace.min_pause),
+                None => (entry.took * PAUSE_FACTOR).max(pace.min_pause).min(MAX_PAUSE),
             };
-            let begin_at = if is_settled { entry.loaded_at + pause } else { now };
+            // All dashboards of a cluster learn of a change at once.
+            let spread = pace.min_pause.min(MAX_PAUSE).mul_f64(rand::random::<f64>() / 10.0);
+            let begin_at = if is_settled { now.max(entry.loaded_at + pause) + spread } else { now };
             tokio::task::spawn_local(self.clone().load(key, begin_at, self.0.restarted.subscribe(), load));
         }
         Loaded {

@@ -17,7 +17,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::actions::Action;
 use super::dashboard::Dashboard;
@@ -35,6 +35,8 @@ const FIRST_VIEW_TIMEOUT: Duration = Duration::from_millis(800);
 /// The shortest and the longest time between two renderings of an open page. Ages change without the cluster.
 const MIN_RENDER_INTERVAL: Duration = Duration::from_millis(30);
 const MAX_RENDER_INTERVAL: Duration = Duration::from_secs(1);
+/// Lengthens the shortest time for large pages, which also keep the browser busy.
+const RENDER_PAUSE_PER_KIB: Duration = Duration::from_millis(1);
 
 const HTML: &str = "text/html; charset=utf-8";
 const ASSETS: [(&str, &str, &str); 3] = [
@@ -145,21 +147,22 @@ async fn first_view(dashboard: &Rc<Dashboard>, location: &Location) -> Response 
 
 /// Sends the body of a page whenever it differs from the last one.
 fn live(dashboard: Rc<Dashboard>, location: Location) -> Events {
-    let changes = dashboard.changes();
-    let bodies = stream::unfold(
-        (dashboard, location, changes, String::new()),
-        |(dashboard, location, mut changes, last)| async move {
-            loop {
-                changes.mark_unchanged();
-                let body = pages::render(&dashboard, &location).body;
-                if body != last {
-                    let event = format!("data: {}\n\n", serde_json::Value::from(body.as_str()));
-                    return Some((Ok(Frame::data(event.into())), (dashboard, location, changes, body)));
-                }
-                let _ = tokio::join!(timeout(MAX_RENDER_INTERVAL, changes.changed()), sleep(MIN_RENDER_INTERVAL));
+    let start = (dashboard.changes(), String::new(), Instant::now());
+    let bodies = stream::unfold((dashboard, location, start), |(dashboard, location, state)| async move {
+        let (mut changes, last, mut not_before) = state;
+        loop {
+            sleep_until(not_before).await;
+            changes.mark_unchanged();
+            let body = pages::render(&dashboard, &location).body;
+            let pause = MIN_RENDER_INTERVAL + RENDER_PAUSE_PER_KIB * (body.len() >> 10) as u32;
+            not_before = Instant::now() + pause.min(MAX_RENDER_INTERVAL);
+            if body != last {
+                let event = format!("data: {}\n\n", serde_json::Value::from(body.as_str()));
+                return Some((Ok(Frame::data(event.into())), (dashboard, location, (changes, body, not_before))));
             }
-        },
-    );
+            let _ = timeout(MAX_RENDER_INTERVAL, changes.changed()).await;
+        }
+    });
     bodies.boxed_local()
 }
 

@@ -23,6 +23,8 @@ use crate::rows::name_of;
 
 /// For answers that follow from the replicated state.
 const LIVE: Pace = Pace { min_pause: Duration::from_millis(50), max_age: Duration::from_secs(10) };
+/// Long lists are loaded less often, however fast the managers answer.
+const PAUSE_PER_THOUSAND_ROWS: Duration = Duration::from_millis(1_500);
 /// For answers for which a manager asks others.
 const POLLED: Pace = Pace { min_pause: Duration::from_secs(1), max_age: Duration::from_secs(2) };
 const PREDICTED: Pace = Pace { min_pause: Duration::from_secs(2), max_age: Duration::from_secs(30) };
@@ -77,7 +79,27 @@ impl View<'_> {
         key: String,
         load: impl AsyncFnOnce(&Client) -> Result<T, Failure> + 'static,
     ) -> Loaded<T> {
-        let loaded = self.slow(key, LIVE, async move |dashboard| load(&dashboard.reader.client).await);
+        self.awaited(key, LIVE, load)
+    }
+
+    fn list<T: 'static>(
+        &self,
+        key: &str,
+        load: impl AsyncFnOnce(&Client) -> Result<Vec<T>, Failure> + 'static,
+    ) -> Loaded<Vec<T>> {
+        let rows = self.dashboard.cache.peek::<Vec<T>>(key).map_or(0, |rows| rows.len());
+        let min_pause = LIVE.min_pause.max(PAUSE_PER_THOUSAND_ROWS.mul_f64(rows as f64 / 1_000.0));
+        self.awaited(key.into(), Pace { min_pause, ..LIVE }, load)
+    }
+
+    /// Returns an answer for which the first view waits.
+    fn awaited<T: 'static>(
+        &self,
+        key: String,
+        pace: Pace,
+        load: impl AsyncFnOnce(&Client) -> Result<T, Failure> + 'static,
+    ) -> Loaded<T> {
+        let loaded = self.slow(key, pace, async move |dashboard| load(&dashboard.reader.client).await);
         self.is_waiting.set(self.is_waiting.get() || !loaded.is_settled);
         loaded
     }
@@ -116,7 +138,7 @@ impl View<'_> {
 
     /// Ordered by name, with `w2` before `w10`.
     pub fn nodes(&self) -> Loaded<Vec<v1::Node>> {
-        self.quick("nodes".into(), async |client| {
+        self.list("nodes", async |client| {
             let mut nodes = client.list_nodes(v1::ListNodesRequest { read: STALE, ..Default::default() }).await?.nodes;
             nodes.sort_by_cached_key(|node| {
                 let stem = node.name.trim_end_matches(|last: char| last.is_ascii_digit());
@@ -128,7 +150,7 @@ impl View<'_> {
 
     /// Ordered by name.
     pub fn services(&self) -> Loaded<Vec<v1::Service>> {
-        self.quick("services".into(), async |client| {
+        self.list("services", async |client| {
             let request = v1::ListServicesRequest { read: STALE, ..Default::default() };
             let mut services = client.list_services(request).await?.services;
             services.sort_by(|a, b| name_of(a).cmp(name_of(b)));
@@ -181,7 +203,7 @@ impl View<'_> {
     }
 
     pub fn events(&self) -> Loaded<Vec<v1::Event>> {
-        self.quick("events".into(), async |client| {
+        self.list("events", async |client| {
             let request = v1::WatchEventsRequest { tail: Some(MAX_EVENTS), ..Default::default() };
             let mut stream =
                 client.stream(request, async |control, request| control.watch_events(request).await).await?;

@@ -72,14 +72,15 @@ fn totals(view: &View<'_>, managers: &[ManagerCard], services: &[Service]) -> Ma
     }
 }
 
-fn selection(view: &View<'_>, name: &str) -> String {
-    format!("{}#what-if", view.at.current().with("lose", name))
+/// Returns the address of the overview with the loss of a machine. Large clusters need it for each node.
+fn selection(name: &str) -> Markup {
+    html! { "./?lose=" @for part in form_urlencoded::byte_serialize(name.as_bytes()) { (part) } "#what-if" }
 }
 
 fn card_footer(view: &View<'_>, name: &str, kill: Verb, test: Option<&TestStatus>) -> Markup {
     html! {
         footer {
-            a.what-if href=(selection(view, name)) aria-label={ "What if " (name) " fails?" } { "What if it fails?" }
+            a.what-if href=(selection(name)) aria-label={ "What if " (name) " fails?" } { "What if it fails?" }
             @if let Some((test, is_running)) = test.and_then(|test| Some((test, test.is_running(name)?))) {
                 .faults {
                     @if !is_running { (fault_button(view, &Action::new(Verb::Start, name), "Start")) }
@@ -117,7 +118,7 @@ fn node_cards(view: &View<'_>, nodes: &[Node], services: &[Service], test: Optio
         return empty("No worker has joined. `goatctl machine add HOST` sets one up.");
     }
     if nodes.len() > MAX_CARDS {
-        return html! { .tiles { @for node in nodes { (tile(view, node)) } } };
+        return html! { .tiles { @for node in nodes { (tile(node)) } } };
     }
     let held: u64 = nodes.iter().map(|node| u64::from(node.tasks)).sum();
     let wanted: u64 = services.iter().map(|service| u64::from(service.replicas_desired)).sum();
@@ -143,10 +144,10 @@ fn node_cards(view: &View<'_>, nodes: &[Node], services: &[Service], test: Optio
     }
 }
 
-fn tile(view: &View<'_>, node: &Node) -> Markup {
+fn tile(node: &Node) -> Markup {
     let word = node_state(node);
     html! {
-        a class={ "tile state " (Tone::of(word).class()) } href=(selection(view, &node.name)) title={ (word) ", " (node.tasks) " tasks" } {
+        a class={ "tile state " (Tone::of(word).class()) } href=(selection(&node.name)) title={ (word) ", " (node.tasks) " tasks" } {
             span { (node.name) } small { @if word == "ready" { (node.tasks) } @else { (word) } }
         }
     }
