@@ -75,7 +75,7 @@ class Browser:
         self.wait_until_loaded()
 
     def wait_until_loaded(self) -> None:
-        is_loaded = "document.documentElement.dataset.live && !document.querySelector('.loading')"
+        is_loaded = "document.documentElement.dataset.live && !!window.user && !document.querySelector('.loading')"
         wait_until("the page is live", lambda: self.evaluate(is_loaded))
 
     def texts(self, selector: str) -> list[str]:
@@ -94,8 +94,9 @@ class Browser:
         wait_until(f"the page has {selector}", lambda: self.texts(selector))
         return "/element/" + str(self.send("/element", {"using": "css selector", "value": selector})[ELEMENT])
 
-    def click(self, selector: str) -> None:
-        self.send(self.element(selector) + "/click")
+    def activate(self, selector: str) -> None:
+        """Presses Enter on an element. A live page may move it between the aim and the click of a mouse."""
+        self.send(self.element(selector) + "/value", {"text": KEYS["enter"]})
 
     def fill(self, selector: str, text: str) -> None:
         field = self.element(selector)
@@ -107,15 +108,15 @@ class Browser:
         self.send("/actions", {"actions": [{"type": "key", "id": "keyboard", "actions": strokes}]})
 
     def submit(self, button: str) -> str:
-        """Clicks the button of an action, and returns the notice on the next page."""
+        """Presses the button of an action, and returns the notice on the next page."""
         before = self.evaluate("location.href")
-        self.click(button)
+        self.activate(button)
         wait_until("the next page is shown", lambda: self.evaluate("location.href") != before)
         self.wait_until_loaded()
         return self.text("#notice")
 
     def act(self, verb: str, within: str = "") -> str:
-        self.click(f"{within} details[data-verb={verb}] summary")
+        self.activate(f"{within} details[data-verb={verb}] summary")
         return self.submit("details[open] button")
 
     def offered_actions(self) -> set[str]:

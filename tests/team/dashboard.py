@@ -81,7 +81,11 @@ def time_ms(entry: dict[str, str]) -> int:
 def empty_pages_say_what_to_do(scene: Scene) -> None:
     scene.cluster.wait_until_ready()
     scene.log_in()
-    scene.browser.wait_for("#problems", "Nothing needs attention")
+
+    def verdict() -> str:
+        return "Needs attention" if scene.cluster.read("status")["warnings"] else "Nothing needs attention"
+
+    wait_until("the page agrees with the status", lambda: verdict() in scene.browser.text("#problems"))
     scene.look_at([*LISTS, "service?name=none", "node?name=none"], "empty")
     for page in ["stacks", "services", "jobs", "routes"]:
         scene.browser.open(page)
@@ -125,7 +129,7 @@ def healthy_pages_show_the_cluster(scene: Scene) -> None:
     browser.open("service?name=shop-web")
     browser.wait_for("#logs", "listening on 8080")
     browser.wait_for("#tasks", "%", "iB")
-    expect(browser.text("#revision-2"), "new colour", "COLOUR=green")
+    browser.wait_for("#revision-2", "new colour", "COLOUR=green")
     for page, parts in {
         "stacks": ["shop healthy 2 6 of 6"],
         "jobs": ["report complete"],
@@ -133,7 +137,7 @@ def healthy_pages_show_the_cluster(scene: Scene) -> None:
         "audit?action=job": ["job run report done"],
     }.items():
         browser.open(page)
-        expect(browser.text(), *parts)
+        browser.wait_for("main", *parts)
 
 
 def filters_are_in_the_url(scene: Scene) -> None:

@@ -33,6 +33,7 @@ def main() -> None:
             browser.wait_for("#problems", "Node w3 is down")
             browser.wait_for("#totals", "11 of 11")
             browser.save_picture(PICTURES / "dashboard.png")
+            browser.go("about:blank")
         draw_drill(built, browser, "leader-and-worker", Path(directory))
         browser.save_picture(PICTURES / "drill.png")
 
