@@ -55,7 +55,8 @@ pub fn denial(leader: &mut Leader, action: Action) -> String {
         let rows = leader.rows.iter().filter(|(key, _)| !matches!(key[0], 0x00 | 0x01 | 0x18));
         rows.map(|(key, value)| (key.clone(), value.clone())).collect::<Vec<_>>()
     };
-    let (before, text) = (other_rows(leader), format!("{action:?}"));
+    let before = other_rows(leader);
+    let text = format!("{action:?}");
     let Outcome::Refused(Refusal::Denied { reason, .. }) = leader.apply(action) else { panic!("not denied: {text}") };
     assert!(before == other_rows(leader), "a denied request has changed rows: {text}");
     reason
@@ -115,7 +116,8 @@ fn one_foreign_service_refuses_a_whole_apply() {
         seen_version: Version(0),
         spec: Some(Box::new(of_stack("shop", "new"))),
     };
-    let (own, foreign) = (removal(SHOP), removal(BANK));
+    let own = removal(SHOP);
+    let foreign = removal(BANK);
     denial(&mut leader, by("dora", Action::restore_services(vec![new.clone(), own.clone(), foreign])));
     leader.done(by("dora", Action::restore_services(vec![new, own])));
 }

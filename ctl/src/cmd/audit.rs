@@ -33,7 +33,8 @@ pub async fn audit(context: &CommandContext, args: AuditArgs) -> Result<(), Fail
 
 /// Returns the entries that the request has not seen yet, and moves it past them.
 async fn next_entries(context: &CommandContext, request: &mut ListAuditRequest) -> Result<Vec<AuditEntry>, Failure> {
-    let (mut entries, mut next) = (Vec::new(), request.clone());
+    let mut entries = Vec::new();
+    let mut next = request.clone();
     loop {
         let page =
             context.client.access(next.clone(), async |access, request| access.list_audit(request).await).await?;

@@ -81,6 +81,11 @@ pub(super) fn grant_text(grant: &v1::Grant) -> String {
     Grant::try_from(grant.clone()).map_or_else(|_| grant.role.clone(), |known| known.to_string())
 }
 
+/// Returns the grant in a manager's answer. A role that this goatctl does not know counts as a viewer's.
+pub(super) fn known_grant(grant: Option<v1::Grant>) -> Grant {
+    grant.unwrap_or_default().try_into().unwrap_or_else(|_| Grant::viewer())
+}
+
 fn grant_json(name: &str, v1::Grant { role, stacks, rights }: &v1::Grant) -> serde_json::Value {
     json!({ "name": name, "role": role, "stacks": stacks, "rights": rights })
 }
@@ -133,7 +138,7 @@ async fn set_role(context: &CommandContext, name: String, flags: GrantFlags) -> 
 }
 
 /// Returns the user, as the managers know it.
-pub(super) async fn identify(client: &crate::client::Client) -> Result<goat_proto::v1::WhoAmIReply, Failure> {
+pub(super) async fn identify(client: &crate::client::Client) -> Result<v1::WhoAmIReply, Failure> {
     client.access(WhoAmIRequest {}, async |access, request| access.who_am_i(request).await).await
 }
 

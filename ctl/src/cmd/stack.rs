@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use goat_core::model::access::HIDDEN;
-use goat_proto::v1::{Grant, ListServicesRequest, ListTasksRequest, Service};
+use goat_proto::v1::{ListServicesRequest, ListTasksRequest, Service};
 use serde_json::json;
 
 use super::apply::versions;
@@ -87,9 +87,10 @@ async fn export(context: &CommandContext, stack: &str, read: &ReadFlags) -> Resu
     let services = services_of(context, stack, read).await?;
     let specs = services.iter().filter(|service| !service.removed).map(|service| spec_of(service.spec.as_ref()));
     let (file, mut warnings) = compose::export::export(stack, &specs.collect::<Result<Vec<_>, _>>()?);
-    let has_stack = |grant: Grant| grant.role == "admin" || grant.stacks.iter().any(|own| own == stack);
     // An `apply` of the file would replace the values.
-    if file.contains(HIDDEN) && !clients::identify(&context.client).await?.grant.is_some_and(has_stack) {
+    if file.contains(HIDDEN)
+        && !clients::known_grant(clients::identify(&context.client).await?.grant).has_stack(Some(stack))
+    {
         return Err(Failure::failed(format!("permission denied: your role hides values of the stack {stack}"))
             .with_hint("one of its deployers, or an admin, can export it"));
     }

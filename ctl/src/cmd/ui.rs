@@ -47,7 +47,8 @@ pub async fn run(context: &CommandContext, UiArgs { port, no_open, testcluster }
     let test_cluster = <[_; 2]>::try_from(testcluster).ok().map(|[program, dir]| TestCluster { program, dir });
     let has_parent = test_cluster.is_some();
     let serving = server::serve(listener, Rc::new(Dashboard::new(context, test_cluster)), Rc::new(session));
-    let (mut input, mut ignored) = (tokio::io::stdin(), tokio::io::sink());
+    let mut input = tokio::io::stdin();
+    let mut ignored = tokio::io::sink();
     // All connections and loads end with the set.
     let tasks = LocalSet::new();
     tokio::select! {

@@ -37,7 +37,8 @@ pub(crate) fn check_name(name: &str) -> Result<(), Status> {
 
 /// Returns the end (Unix seconds) of a validity that a user has chosen.
 fn fixed_end_s(valid_for_ms: u64) -> Result<Option<u64>, Status> {
-    let (wanted, most) = (Duration::from_millis(valid_for_ms), lifetime(Role::Client));
+    let wanted = Duration::from_millis(valid_for_ms);
+    let most = lifetime(Role::Client);
     if wanted > most {
         let problem =
             format!("{valid_for_ms} ms are over the limit of 365 days; leave it out for a renewable certificate");

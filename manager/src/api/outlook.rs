@@ -72,13 +72,13 @@ pub(super) fn webhook_warning(state: &State) -> Option<String> {
 }
 
 fn watch_progress(group: Group) -> impl Stream<Item = Result<v1::ManagerProgress, Status>> {
-    stream::unfold((group, None::<v1::ManagerProgress>), |(group, last)| async move {
+    stream::unfold((group, None::<u64>), |(group, last_index)| async move {
         let mut applied = group.view().applied();
-        if let Some(last) = last {
+        if let Some(last_index) = last_index {
             let known = group.leader();
             tokio::time::sleep(MIN_PROGRESS_INTERVAL).await;
             tokio::select! {
-                () = async { drop(applied.wait_for(|index| *index != last.applied_index).await) } => {}
+                () = async { drop(applied.wait_for(|index| *index != last_index).await) } => {}
                 _ = group.wait_for_leader(|leader| leader != known.as_ref()) => {}
                 () = tokio::time::sleep(MAX_PROGRESS_INTERVAL - MIN_PROGRESS_INTERVAL) => {}
             }
@@ -90,7 +90,7 @@ fn watch_progress(group: Group) -> impl Stream<Item = Result<v1::ManagerProgress
             term: group.with_metrics(|metrics| metrics.current_term),
             applied_index,
         };
-        Some((Ok(progress.clone()), (group, Some(progress))))
+        Some((Ok(progress), (group, Some(applied_index))))
     })
 }
 

@@ -135,7 +135,8 @@ impl<'a> Container<'a> {
     }
 
     fn details(&self, grant: &Grant) -> Value {
-        let (task, spec) = (self.task, &*grant.visible_spec(self.spec));
+        let task = self.task;
+        let spec = &*grant.visible_spec(self.spec);
         let [started_at, finished_at] =
             [task.started_at_ms, task.finished_at_ms].map(|at| at.map_or(NEVER.into(), time));
         let hostname = with_task_names(self.state, task, spec, |names| names.expand(&spec.container.hostname));

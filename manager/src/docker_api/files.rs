@@ -36,7 +36,8 @@ async fn describe(call: &Call, file: &StoredFile) -> Result<Value, Status> {
     let mut labels: HashMap<_, _> = file.labels.clone().into_iter().collect();
     let templating = labels.remove(TEMPLATE_LABEL).map(|name| docker::Driver { name, options: None });
     let mut data = None;
-    let (grant, group) = (call.context.grant()?, call.backend.local_group()?);
+    let grant = call.context.grant()?;
+    let group = call.backend.local_group()?;
     if file.kind == FileKind::Config && group.view().read().authorize_file(&grant, file.kind, &file.name).is_ok() {
         let request = v1::GetConfigRequest { name: file.name.clone() };
         data = Some(BASE64.encode(&call.rpc(request, |request| call.backend.files.get_config(request)).await?.data));

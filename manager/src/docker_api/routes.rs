@@ -160,7 +160,9 @@ async fn dispatch(backend: Backend, caller: Caller, request: http::Request<Incom
     let (Route(_, rpc, handler), reference) = find(request.method().as_str(), path)?;
     let caller = gate::docker_caller(&caller, &backend.group_cell);
     let context = RequestContext::new(&caller, backend.group_cell.clone()).for_docker_api();
-    let (path, gate, target) = (format!("/goat.v1.{rpc}"), backend.gate.clone(), reference.clone());
+    let path = format!("/goat.v1.{rpc}");
+    let gate = backend.gate.clone();
+    let target = reference.clone();
     let reply = context.clone().scope(async {
         gate.admit(&path, &caller, &context).await?;
         handler(Call::read(backend, caller.clone(), (version, reference), request).await?).await

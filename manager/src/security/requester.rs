@@ -173,7 +173,8 @@ impl RequestContext {
 
     /// Returns the error with which a stream ends, once the client has lost any of its present rights.
     pub(crate) fn loss_of_rights(&self) -> impl Future<Output = Status> + Send + use<> {
-        let (context, before) = (self.clone(), self.grant());
+        let context = self.clone();
+        let before = self.grant();
         async move {
             if context.by.kind == RequesterKind::Operator {
                 return std::future::pending().await;

@@ -54,7 +54,8 @@ async fn started(subnet: u8) -> SecureManager {
 
 /// Returns a connection of a new client, whose name is `the-ROLE`.
 async fn client(server: &SecureManager, role: &str, valid_for_ms: u64) -> Channel {
-    let (own, name) = (CertificateRequest::new().unwrap(), format!("the-{role}"));
+    let own = CertificateRequest::new().unwrap();
+    let name = format!("the-{role}");
     let file = server.path(&name);
     let certificate_request = own.as_bytes().to_vec().into();
     let request = IssueClientRequest { name, certificate_request, grant: grant(role), valid_for_ms };

@@ -228,7 +228,8 @@ impl Run<'_> {
         let began = recorder.first_write_after(Instant::now(), TIMEOUT).await?;
         sleep(2 * self.period).await;
         self.add("no dashboard: longest write gap", ms(recorder.longest_gap(began)), "ms", Bound::None);
-        let (mut dashboards, began) = (Dashboards::default(), Instant::now());
+        let mut dashboards = Dashboards::default();
+        let began = Instant::now();
         let all_tasks = format!("{0}<small> of {0}</small>", self.scale.tasks);
         let mut views = Vec::new();
         for _ in 0..DASHBOARDS {

@@ -19,7 +19,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts the dashboard. It ends with its standard input, and so with this process.
 pub async fn start(layout: &Layout, binaries: &Path, log_name: &str) -> Result<Child, Error> {
-    let (log, program) = (layout.log_path(log_name), binaries.join("goatctl"));
+    let log = layout.log_path(log_name);
+    let program = binaries.join("goatctl");
     let out = OpenOptions::new().create(true).append(true).mode(0o600).open(&log).map_err(Error::io("open", &log))?;
     let mut command = Command::new(&program);
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("GOAT_")) {

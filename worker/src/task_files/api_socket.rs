@@ -44,11 +44,13 @@ impl TaskFiles {
         let Some(source) = self.source.clone() else { return };
         let tunnels = Arc::new(Semaphore::new(api_proxy::MAX_TUNNELS));
         for socket in ApiSocket::ALL {
-            let (path, demands) = (socket.path(self.node), self.api.clone());
+            let path = socket.path(self.node);
+            let demands = self.api.clone();
             if path.exists() {
                 demands[socket as usize].is_needed.notify_one();
             }
-            let (daemon, program) = (PathBuf::from(daemon), program.to_owned());
+            let daemon = PathBuf::from(daemon);
+            let program = program.to_owned();
             let reachable = (socket == ApiSocket::Admin).then(|| daemon.clone());
             let proxy = api_proxy::Proxy::new(source.clone(), reachable, tunnels.clone(), tasks.child("docker-api"));
             tasks.spawn_duty("docker-api", async move {

@@ -94,7 +94,9 @@ impl Action {
 
     /// Returns the warnings as soon as the change is accepted. The page shows its progress.
     pub async fn run(&self, dashboard: &Dashboard) -> Result<Vec<String>, Failure> {
-        let (client, request_id, reference) = (&dashboard.writer, new_request_id(), self.name.clone());
+        let client = &dashboard.writer;
+        let request_id = new_request_id();
+        let reference = self.name.clone();
         Ok(match self.verb {
             Verb::Scale => {
                 let request = v1::ScaleServiceRequest { request_id, reference, replicas: self.number };

@@ -106,7 +106,8 @@ impl Cache {
         pace: Pace,
         load: impl Future<Output = Result<T, Failure>> + 'static,
     ) -> Loaded<T> {
-        let (now, counts) = (Instant::now(), self.0.counts.get());
+        let now = Instant::now();
+        let counts = self.0.counts.get();
         let mut entries = self.0.entries.borrow_mut();
         entries.retain(|_, entry| entry.is_loading || now - entry.used_at < UNUSED_FOR);
         let new = || Entry {

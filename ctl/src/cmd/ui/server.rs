@@ -68,7 +68,8 @@ pub async fn serve(listener: TcpListener, dashboard: Rc<Dashboard>, session: Rc<
             continue;
         };
         let _ = stream.set_nodelay(true);
-        let (dashboard, session) = (dashboard.clone(), session.clone());
+        let dashboard = dashboard.clone();
+        let session = session.clone();
         let service =
             service_fn(move |request| answer(dashboard.clone(), session.clone(), request).map(Ok::<_, Infallible>));
         let connection = http1::Builder::new()

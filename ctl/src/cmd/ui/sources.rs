@@ -107,10 +107,7 @@ impl View<'_> {
     pub fn user(&self) -> Loaded<User> {
         self.quick("user".into(), async |client| {
             let reply = clients::identify(client).await?;
-            Ok(User {
-                name: reply.name,
-                grant: reply.grant.unwrap_or_default().try_into().unwrap_or_else(|_| Grant::viewer()),
-            })
+            Ok(User { name: reply.name, grant: clients::known_grant(reply.grant) })
         })
     }
 

@@ -21,7 +21,9 @@ struct Problem {
 }
 
 pub fn section(view: &View<'_>, managers: &[ManagerCard]) -> Markup {
-    let (nodes, services, status) = (view.nodes().value, view.services().value, view.status().value);
+    let nodes = view.nodes().value;
+    let services = view.services().value;
+    let status = view.status().value;
     let mut warnings: Vec<&String> = status.iter().flat_map(|status| &status.warnings).collect();
     warnings.retain(|warning| !warning.starts_with(OF_MANAGERS));
     let has_leader = view.dashboard.source().is_some_and(|(_, source)| !source.leader.is_empty());
@@ -80,7 +82,8 @@ fn of_node(Node { name, state, .. }: &Node) -> Option<Problem> {
 
 /// Takes the managers' warning about the service out of `warnings`, since it has the reason.
 fn of_service(service: &Service, warnings: &mut Vec<&String>) -> Option<Problem> {
-    let (name, state) = (name_of(service), service_state(service));
+    let name = name_of(service);
+    let state = service_state(service);
     let Service { replicas_running: running, replicas_desired: desired, .. } = service;
     let (text, remedy) = match state {
         "down" | "degraded" => {

@@ -53,7 +53,8 @@ fn details(view: &View<'_>, service: &Service) -> Markup {
 }
 
 fn actions(view: &View<'_>, service: &Service) -> Markup {
-    let (name, stack) = (name_of(service), stack_of(service));
+    let name = name_of(service);
+    let stack = stack_of(service);
     let scale = Action { number: service.replicas_desired, ..Action::new(Verb::Scale, name) };
     html! {
         @if matches!(service_state(service), "canary" | "paused") {
