@@ -63,7 +63,7 @@ pub fn denial(leader: &mut Leader, action: Action) -> String {
 }
 
 fn changes_of(leader: &Leader, id: ServiceId) -> Vec<Action> {
-    let spec = ServiceSpec { args: vec!["-v".into()], ..(*leader.state.service(id).unwrap().spec).clone() };
+    let spec = ServiceSpec { args: vec!["-v".into()], ..leader.spec(id) };
     let task = leader.newest(id, 1).id;
     vec![
         Action::RestartTask { id: task },
@@ -110,7 +110,7 @@ fn the_cluster_itself_is_for_admins() {
 #[test]
 fn one_foreign_service_refuses_a_whole_apply() {
     let mut leader = team();
-    let removal = |id| ServiceChange { id, seen_version: leader.state.service(id).unwrap().version, spec: None };
+    let removal = |id| ServiceChange { id, seen_version: leader.service_row(id).version, spec: None };
     let new = ServiceChange {
         id: ServiceId::from_bits(3),
         seen_version: Version(0),
@@ -128,7 +128,7 @@ fn a_rollback_does_not_bring_back_what_an_admin_has_taken_away() {
     let root = Mount { source: "/".into(), target: "/node".into(), ..Mount::default() };
     leader.update(SHOP, |spec| spec.mounts = vec![root]);
     leader.run_workers();
-    let with_mount = (*leader.state.service(SHOP).unwrap().spec).clone();
+    let with_mount = leader.spec(SHOP);
     let entering = Grant { has_exec: true, ..deployer("shop") };
     assert!(leader.state.authorize_exec(&entering, leader.newest(SHOP, 1)).is_err());
     let other_image = ServiceSpec { image: "other:1".into(), ..with_mount };

@@ -28,7 +28,7 @@ fn changes_and_refusals_are_recorded_once_and_without_values() {
     leader.command(&repeated);
     leader.command(&repeated);
     leader.apply(by("dora", Action::RemoveService { id: BANK }));
-    let mut spec = (*leader.state.service(SHOP).unwrap().spec).clone();
+    let mut spec = leader.spec(SHOP);
     spec.env.insert("PASSWORD".into(), "hunter2".into());
     leader.done(by("dora", Action::update_service(SHOP, None, spec.clone())));
     spec.env.insert("TOKEN=hunter2".into(), String::new());

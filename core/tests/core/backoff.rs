@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use goat_core::model::{NodeId, ServiceId, Task, TaskState};
+use goat_core::model::{NodeId, Task, TaskState};
 use goat_core::plan::Plan;
 use goat_core::state::command::{Action, Answer, TaskReport};
 
-use crate::support::{Leader, Random, report_of, spec};
+use crate::support::{HOUR_MS, Leader, Random, WEB, report_of, spec};
 
-const WEB: ServiceId = ServiceId::from_bits(1);
 const TASKS: u32 = 1_000;
 const STEP_MS: u64 = 100;
 
@@ -30,11 +29,9 @@ fn report_all(leader: &mut Leader, state: TaskState, of: impl Fn(&Task) -> bool)
 /// Returns a leader with a thousand slots whose tasks failed twice in a row within a second, and when each slot may
 /// restart.
 fn in_backoff() -> (Leader, BTreeMap<u32, u64>) {
-    let mut leader = Leader::new();
-    leader.nodes(10);
     let mut wanted = spec("web", TASKS);
     wanted.restart.delay_ms = 5_000;
-    leader.service(1, wanted);
+    let mut leader = Leader::with_service(10, wanted);
     report_all(&mut leader, TaskState::Running, |_| true);
     report_all(&mut leader, TaskState::Failed, |_| true);
     report_all(&mut leader, TaskState::Running, |_| true);
@@ -107,18 +104,13 @@ fn changes_of_leader_neither_lose_nor_repeat_nor_hasten_waiting_restarts() {
     leader.assert_settled();
 }
 
-const HOUR_MS: u64 = 3_600_000;
-
 /// Returns a leader whose clock is an hour ahead, with a task whose restart time it has recorded.
 fn waiting_while_its_clock_is_ahead() -> Leader {
-    let mut leader = Leader::new();
-    leader.nodes(1);
-    leader.service(1, spec("web", 1));
+    let mut leader = Leader::with_service(1, spec("web", 1));
     leader.now_ms += HOUR_MS;
     for _ in 0..3 {
         leader.run_workers();
-        leader.report(leader.newest(WEB, 1).id, TaskState::Failed);
-        leader.settle();
+        leader.end_newest(WEB, 1, TaskState::Failed);
         leader.advance_clock(3_000);
     }
     assert_eq!(leader.newest(WEB, 1).state, TaskState::Pending, "it waits");
@@ -133,8 +125,7 @@ fn a_clock_that_is_set_back_by_an_hour_does_not_delay_restarts() {
     let plan = leader.plan();
     let wait_ms = plan.wake_at_ms.expect("it waits for a time") - leader.now_ms;
     assert!(plan.is_empty() && wait_ms < 10_000, "as long as it had to: {wait_ms} ms");
-    leader.advance_clock(wait_ms);
-    leader.run_workers();
+    leader.run_workers_after(wait_ms);
     assert_eq!(leader.newest(WEB, 1).state, TaskState::Running);
 }
 
@@ -147,10 +138,8 @@ fn a_new_leader_with_a_clock_an_hour_behind_does_not_delay_restarts() {
         leader.now_ms = leader.now_ms.min(1_100_000) + 60_000;
         leader.elect();
         leader.settle();
-        leader.advance_clock(10_000);
-        leader.run_workers();
+        leader.run_workers_after(10_000);
         assert_eq!(leader.newest(WEB, 1).state, TaskState::Running);
-        leader.report(leader.newest(WEB, 1).id, TaskState::Failed);
-        leader.settle();
+        leader.end_newest(WEB, 1, TaskState::Failed);
     }
 }

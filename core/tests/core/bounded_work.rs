@@ -7,12 +7,11 @@ use goat_core::model::{
 };
 use goat_core::orchestrator::{Planner, Policy};
 use goat_core::state::change::ChangeSet;
-use goat_core::state::command::{Action, Answer, Command, Refusal, ServiceChange, Step};
+use goat_core::state::command::{Action, Answer, Command, Refusal, Step};
 use goat_core::state::{LogPosition, State};
 
-use crate::support::{Leader, needing, roomy, sized, spec};
+use crate::support::{Leader, Registration, W1, WEB, on_node, report_of, roomy, sized, spec, using_cpu};
 
-const WEB: ServiceId = ServiceId::from_bits(1);
 const SMALL: ServiceId = ServiceId::from_bits(9);
 const POLICY: Policy =
     Policy { max_history_bytes: usize::MAX, history_per_slot: 5, max_steps: 50, max_evaluations: 200 };
@@ -54,14 +53,12 @@ impl Large {
 }
 
 fn stuck(name: &str, replicas: u32) -> ServiceSpec {
-    ServiceSpec { reservations: needing(64_000, 0), ..spec(name, replicas) }
+    using_cpu(name, replicas, 64_000)
 }
 
 #[test]
 fn a_large_service_is_removed_in_bounded_plans() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
-    leader.service(1, stuck("web", 3_000));
+    let leader = Leader::with_service(1, stuck("web", 3_000));
     let mut large = Large::new(&leader);
     large.settle();
     assert_eq!(large.state.tasks().len(), 3_000);
@@ -80,12 +77,11 @@ fn a_large_service_is_removed_in_bounded_plans() {
 
 #[test]
 fn an_entry_of_the_first_format_keeps_its_effect() {
-    let mut leader = Leader::of_the_first_format(Policy::default());
+    let mut leader = Leader::of_the_first_format();
     leader.nodes(1);
     leader.service(1, stuck("web", 20));
     leader.settle();
-    let command = Command { now_ms: leader.now_ms, request: None, action: Action::RemoveService { id: WEB } };
-    let (_, changes) = leader.command(&command);
+    let changes = leader.changes(Action::RemoveService { id: WEB });
     assert_eq!(changes.tasks.len(), 20);
     assert!(leader.state.tasks().all(|task| task.state == TaskState::Stopped));
     let refused = leader.refused(Action::create_service(SMALL, spec("web", 1)));
@@ -96,8 +92,7 @@ fn an_entry_of_the_first_format_keeps_its_effect() {
 fn a_service_being_removed_starts_no_tasks_and_keeps_its_name() {
     let mut leader = Leader::new();
     let node = leader.node(1, sized(1_000, 0));
-    leader.service(1, ServiceSpec { reservations: needing(1_000, 0), ..spec("web", 2) });
-    leader.run_workers();
+    leader.start(1, using_cpu("web", 2, 1_000));
     let waits = leader.newest(WEB, 2).clone();
     assert_eq!(waits.state, TaskState::Pending);
     leader.done(Action::RemoveService { id: WEB });
@@ -118,18 +113,13 @@ fn a_service_being_removed_starts_no_tasks_and_keeps_its_name() {
 fn a_cancelled_removal_keeps_the_tasks_that_were_not_stopped() {
     let mut leader = Leader::with(Policy { max_steps: 4, max_evaluations: 8, ..POLICY });
     leader.node(1, sized(64_000, 0));
-    leader.service(1, spec("web", 12));
-    leader.run_workers();
+    leader.start(1, spec("web", 12));
     leader.done(Action::RemoveService { id: WEB });
-    let plan = leader.plan();
-    leader.carry_out(plan);
+    leader.plan_once();
     let wanted = |leader: &Leader| leader.state.tasks().filter(|task| task.desired == Desired::Running).count();
     let left = wanted(&leader);
     assert!((1..12).contains(&left), "{left}");
-    let service = leader.state.service(WEB).expect("it is being removed");
-    let change =
-        ServiceChange { id: WEB, seen_version: service.version, spec: Some(Box::new((*service.spec).clone())) };
-    leader.done(Action::restore_services(vec![change]));
+    leader.cancel_removal(WEB);
     leader.settle();
     assert_eq!(wanted(&leader), left, "the others go on");
     leader.run_workers();
@@ -143,15 +133,8 @@ fn placement_is_checked_again_when_a_plan_is_applied() {
     let mut leader = Leader::new();
     let node = leader.nodes(1)[0];
     let constraint = Constraint::equality("zone", true, "a");
-    let in_zone = |inventory, zone: &str| Action::RegisterNode {
-        node,
-        name: "w1".into(),
-        address: "127.0.0.1".into(),
-        labels: [("zone".to_owned(), zone.to_owned())].into(),
-        inventory,
-        running: vec![],
-        unverified: Vec::new(),
-    };
+    let in_zone =
+        |inventory, zone| Registration { inventory, ..Registration::numbered(1) }.labelled("zone", zone).action();
     let placement = Placement { constraints: vec![constraint], max_per_node: 1, ..Placement::default() };
     let full = Inventory { conditions: ["disk-pressure".into()].into(), ..roomy() };
     let no_driver = Inventory { drivers: Default::default(), ..roomy() };
@@ -187,10 +170,7 @@ fn placement_is_checked_again_when_a_plan_is_applied() {
 fn a_large_drain_does_not_delay_other_services() {
     let mut leader = Leader::with(Policy { max_evaluations: 4, ..Policy::default() });
     let nodes: Vec<NodeId> = (1..=2).map(|number| leader.node(number, sized(4_000, 0))).collect();
-    let on = |node: &str| {
-        let constraint = Constraint::equality("node.name", true, node);
-        Placement { constraints: vec![constraint], ..Placement::default() }
-    };
+    let on = |node| Placement { constraints: vec![on_node(node)], ..Placement::default() };
     leader.service(1, ServiceSpec { placement: on("w1"), ..spec("web", 5) });
     leader.service(9, ServiceSpec { placement: on("w2"), ..spec("small", 1) });
     leader.run_workers();
@@ -200,8 +180,7 @@ fn a_large_drain_does_not_delay_other_services() {
     leader.report(failed, TaskState::Failed);
     for plans in 1.. {
         leader.done(Action::UpdateInventory { node: nodes[0], inventory: sized(4_000 + plans, 0) });
-        let plan = leader.plan();
-        leader.carry_out(plan);
+        leader.plan_once();
         if leader.newest(SMALL, 1).id != failed {
             break;
         }
@@ -226,7 +205,7 @@ fn the_planners_queues_do_not_starve_each_other() {
     large.settle();
     let small = large.state.slot(SMALL, 1)[0];
     let running: Vec<_> = large.state.tasks().filter(|task| task.node.is_some()).map(|task| task.id).collect();
-    let report = |task, state| crate::support::report_of(task, state, 2_000_000);
+    let report = |task, state| report_of(task, state, 2_000_000);
     let reports = running.iter().map(|id| report(*id, TaskState::Running)).collect();
     large.apply(Action::ReportTasks { node: first, reports });
     large.settle();
@@ -259,7 +238,7 @@ fn searching_for_nodes_counts_towards_a_plans_evaluations() {
         leader.node(number, sized(4_000, 0));
     }
     for number in 1..=100 {
-        let mut spec = ServiceSpec { reservations: needing(1_000, 0), ..spec(&format!("s{number}"), 1) };
+        let mut spec = using_cpu(&format!("s{number}"), 1, 1_000);
         spec.pull = goat_core::model::PullPolicy::Never;
         leader.service(number, spec);
     }
@@ -284,12 +263,9 @@ fn searching_for_nodes_counts_towards_a_plans_evaluations() {
 
 #[test]
 fn a_change_of_free_disk_space_does_not_evaluate_the_nodes_tasks() {
-    let mut leader = Leader::new();
-    let node = leader.nodes(1)[0];
-    leader.service(1, spec("web", 3));
-    leader.run_workers();
-    leader.done(Action::UpdateInventory { node, inventory: sized(5_000, 0) });
+    let mut leader = Leader::running(1, spec("web", 3));
+    leader.done(Action::UpdateInventory { node: W1, inventory: sized(5_000, 0) });
     assert!(!leader.planner.has_work(leader.now_ms));
-    leader.done(Action::SetAvailability { node, availability: Availability::Drain });
+    leader.done(Action::SetAvailability { node: W1, availability: Availability::Drain });
     assert!(leader.planner.has_work(leader.now_ms));
 }

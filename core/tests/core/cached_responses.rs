@@ -5,7 +5,7 @@ use goat_core::model::{RequestId, ServiceId};
 use goat_core::state::command::{Action, Command, Outcome};
 use goat_core::state::{CACHED_RESPONSE_TTL_MS, LogPosition, MAX_CACHED_RESPONSE_BYTES, MIN_CACHED_RESPONSES, State};
 
-use crate::support::spec;
+use crate::support::{reloaded, spec};
 
 const MOST: u64 = MIN_CACHED_RESPONSES as u64;
 
@@ -47,11 +47,6 @@ impl Requests {
         let is_request = |row: &goat_core::state::change::RowChange| row.key[0] == 6;
         self.state.rows().iter().filter(|row| is_request(row)).count() as u64
     }
-
-    fn reload(&mut self) {
-        let rows = self.state.rows().into_iter().filter_map(|row| Some((row.key, row.value?)));
-        self.state = State::from_rows(rows).expect("its own rows");
-    }
 }
 
 #[test]
@@ -74,7 +69,7 @@ fn a_recent_response_stays_cached_however_many_requests_follow() {
     for number in 2..=2 * MOST {
         requests.other(number);
     }
-    requests.reload();
+    requests.state = reloaded(&requests.state);
     requests.now_ms += CACHED_RESPONSE_TTL_MS - 1;
     assert_eq!(requests.create(1), first);
     assert_eq!(requests.remembered(), 2 * MOST);
@@ -100,7 +95,7 @@ fn cached_responses_are_limited_in_size_and_the_latest_are_kept() {
     }
     let kept = requests.remembered();
     assert!((100_000..many).contains(&kept), "{kept} of {many}");
-    requests.reload();
+    requests.state = reloaded(&requests.state);
     requests.other(many + 1);
     assert_eq!((requests.remembered(), requests.deleted), (kept, 1));
     let first_kept = many + 2 - kept;

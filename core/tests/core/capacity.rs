@@ -4,9 +4,8 @@ use goat_core::capacity::{MAX_TASKS_WITHOUT_NODES, capacity, check};
 use goat_core::model::{Inventory, MAX_NODE_TASKS, NodeState, Resources, ServiceId, default_task_limit};
 use goat_core::state::command::Action;
 
-use crate::support::{GIB, Leader, roomy, sized, spec};
+use crate::support::{GIB, Leader, WEB, roomy, sized, spec};
 
-const WEB: ServiceId = ServiceId::from_bits(1);
 const OTHER: ServiceId = ServiceId::from_bits(2);
 
 fn refused(leader: &Leader, id: ServiceId, replicas: u32) -> String {

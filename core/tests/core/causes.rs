@@ -1,18 +1,10 @@
 //! The causes in change sets, from which events are made.
 
-use goat_core::model::{
-    Availability, FailureReason, NodeState, OnDisconnect, ServiceId, ServiceSpec, TaskId, TaskState,
-};
+use goat_core::model::{Availability, FailureReason, NodeState, OnDisconnect, ServiceSpec, TaskId, TaskState};
 use goat_core::state::change::ChangeSet;
-use goat_core::state::command::{Action, Answer, Command, TaskReport};
+use goat_core::state::command::{Action, Answer, TaskReport};
 
-use crate::support::{Leader, report_of, roomy, spec};
-
-const WEB: ServiceId = ServiceId::from_bits(1);
-
-fn changes(leader: &mut Leader, action: Action) -> ChangeSet {
-    leader.command(&Command { now_ms: leader.now_ms, request: None, action }).1
-}
+use crate::support::{Leader, Registration, WEB, report_of, spec};
 
 /// Formats changes of state as `goatctl events` does.
 fn described(changes: &ChangeSet) -> Vec<String> {
@@ -24,28 +16,17 @@ fn described(changes: &ChangeSet) -> Vec<String> {
 fn report(leader: &mut Leader, task: TaskId, state: TaskState, why: Option<&str>) -> Vec<String> {
     let node = leader.state.task(task).and_then(|task| task.node).expect("it has a node");
     let report = TaskReport { reason: why.map(str::to_owned), ..report_of(task, state, leader.now_ms) };
-    described(&changes(leader, Action::ReportTasks { node, reports: vec![report] }))
+    described(&leader.changes(Action::ReportTasks { node, reports: vec![report] }))
 }
 
 fn planned(leader: &mut Leader) -> Vec<String> {
     let steps = leader.plan().steps;
-    described(&changes(leader, Action::Plan { steps }))
-}
-
-/// Returns a cluster of two nodes with a running task on each.
-fn running() -> Leader {
-    let mut leader = Leader::new();
-    leader.nodes(2);
-    leader.service(1, spec("web", 2));
-    leader.run_workers();
-    leader
+    described(&leader.changes(Action::Plan { steps }))
 }
 
 #[test]
 fn a_new_task_has_the_cause_of_its_creation() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
-    leader.service(1, spec("web", 1));
+    let mut leader = Leader::with_service(1, spec("web", 1));
     assert_eq!(planned(&mut leader), ["- assigned user"]);
     let task = leader.newest(WEB, 1).id;
     assert_eq!(report(&mut leader, task, TaskState::Running, None), ["assigned running user"]);
@@ -75,7 +56,7 @@ fn a_requested_stop_has_the_cause_of_the_request() {
         ),
     ];
     for (done, cause, next) in cases {
-        let mut leader = running();
+        let mut leader = Leader::running(2, spec("web", 2));
         done(&mut leader);
         leader.prepare_successors();
         let stopping = leader.state.tasks().filter(|task| task.stop_cause.is_some());
@@ -96,7 +77,7 @@ fn an_unrequested_end_has_the_cause_exit_health_or_node_lost() {
         (TaskState::Failed, Some(FailureReason::Unhealthy.as_str()), "health"),
         (TaskState::Stopped, Some("lease-expired"), "node-lost"),
     ] {
-        let mut leader = running();
+        let mut leader = Leader::running(2, spec("web", 2));
         let task = leader.newest(WEB, 2).id;
         let word = state.as_str();
         assert_eq!(report(&mut leader, task, state, why), [format!("running {word} {cause}")]);
@@ -106,28 +87,18 @@ fn an_unrequested_end_has_the_cause_exit_health_or_node_lost() {
 
 #[test]
 fn the_loss_and_return_of_a_node_are_causes() {
-    let mut leader = Leader::new();
-    leader.nodes(2);
-    leader.service(1, ServiceSpec { on_disconnect: Some(OnDisconnect::Keep), ..spec("web", 1) });
-    leader.run_workers();
+    let mut leader = Leader::running(2, ServiceSpec { on_disconnect: Some(OnDisconnect::Keep), ..spec("web", 1) });
     let task = leader.newest(WEB, 1).clone();
     let node = task.node.expect("it runs");
     let seen_version = leader.state.node(node).expect("it is there").version;
     let down = Action::SetNodeState { node, seen_version, state: NodeState::Down };
-    assert_eq!(described(&changes(&mut leader, down)), ["running lost node-lost"]);
+    assert_eq!(described(&leader.changes(down)), ["running lost node-lost"]);
     assert_eq!(planned(&mut leader), ["- assigned node-lost"]);
     let other = leader.newest(WEB, 1).id;
     assert_eq!(report(&mut leader, other, TaskState::Running, None), ["assigned running node-lost"]);
-    let register = Action::RegisterNode {
-        node,
-        name: leader.state.node(node).expect("it is there").name.clone(),
-        address: String::new(),
-        labels: Default::default(),
-        inventory: roomy(),
-        running: vec![task.id],
-        unverified: Vec::new(),
-    };
-    assert_eq!(described(&changes(&mut leader, register)), ["lost running node-back"]);
+    let register =
+        Registration { address: String::new(), running: vec![task.id], ..Registration::numbered(node.bits()) }.action();
+    assert_eq!(described(&leader.changes(register)), ["lost running node-back"]);
     assert_eq!(report(&mut leader, other, TaskState::Stopped, None), ["running stopped node-back"]);
     assert_eq!(planned(&mut leader), [""; 0]);
 }

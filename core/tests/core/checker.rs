@@ -2,25 +2,16 @@
 
 use goat_core::check::{Violation, check_plan, check_state};
 use goat_core::codec;
-use goat_core::model::{Desired, NodeState, ServiceId, Task, TaskId, TaskState, Version};
+use goat_core::model::{Desired, NodeState, ServiceSpec, Task, TaskId, TaskState, Version};
 use goat_core::plan::Plan;
 use goat_core::state::State;
 use goat_core::state::command::Step;
 
-use crate::support::{Leader, needing, sized, spec, tcp};
-
-const WEB: ServiceId = ServiceId::from_bits(1);
+use crate::support::{Leader, WEB, sized, tcp, using_cpu};
 
 /// Returns a valid state: two nodes, and a service with a port and a running task on each.
 fn valid_cluster() -> Leader {
-    let mut leader = Leader::new();
-    leader.nodes(2);
-    let mut wanted = spec("web", 2);
-    wanted.ports = vec![tcp(7777)];
-    wanted.reservations = needing(3_000, 0);
-    leader.service(1, wanted);
-    leader.run_workers();
-    leader
+    Leader::running(2, ServiceSpec { ports: vec![tcp(7777)], ..using_cpu("web", 2, 3_000) })
 }
 
 /// Returns the violations after `forge` has changed a task's row, or a copy of it with another id.
@@ -110,7 +101,7 @@ fn invalid_steps_are_violations() {
     let (id, seen_version) = (task.id, task.version);
     let node = leader.newest(WEB, 2).node.expect("it runs");
     let stop = Step::SetDesired { task: id, seen_version, desired: Desired::Stopped, cause: Default::default() };
-    let service_version = leader.state.service(WEB).expect("it is there").version;
+    let service_version = leader.service_row(WEB).version;
     let cases = [
         (vec![Step::Assign { task: id, seen_version, node }], "assigns a task that is not pending"),
         (vec![Step::DeleteTask { task: id, seen_version }], "deletes a task that may run"),

@@ -1,21 +1,15 @@
 //! Tasks whose start or node depends on another service.
 
-use goat_core::model::{Mount, NodeState, RestartCondition, ServiceSpec, TaskState};
+use goat_core::model::{NodeState, RestartCondition, ServiceSpec, TaskState};
 
-use crate::images::current_nodes;
-use crate::support::{Leader, plain_spec};
-
-fn cluster() -> Leader {
-    let mut leader = Leader::new();
-    current_nodes(&mut leader, 3);
-    leader
-}
+use crate::images::with_current_nodes;
+use crate::support::{data_mount, plain_spec, restarting};
 
 #[test]
 fn only_the_first_task_of_a_revision_waits_for_a_step() {
-    let mut leader = cluster();
-    let (mut once, mut web) = (plain_spec("step", 1), plain_spec("web", 1));
-    once.restart.condition = RestartCondition::No;
+    let mut leader = with_current_nodes(3);
+    let once = restarting(RestartCondition::No, plain_spec("step", 1));
+    let mut web = plain_spec("web", 1);
     web.placement.after = vec!["step".into()];
     let (step, web) = (leader.service(1, once), leader.service(2, web));
     leader.run_workers();
@@ -26,14 +20,13 @@ fn only_the_first_task_of_a_revision_waits_for_a_step() {
     leader.update(step, |spec| spec.args = vec!["again".into()]);
     leader.run_workers();
     leader.fail(leader.newest(web, 1).id, "exit");
-    leader.advance_clock(60_000);
-    leader.run_workers();
+    leader.run_workers_after(60_000);
     assert_eq!((leader.state.running(step), leader.state.running(web)), (1, 1));
 }
 
 #[test]
 fn a_task_in_the_namespace_of_another_follows_it() {
-    let mut leader = cluster();
+    let mut leader = with_current_nodes(3);
     let mut follower = plain_spec("app", 1);
     follower.container.namespaces.insert("net".into(), "service:vpn".into());
     let (app, vpn) = (leader.service(1, follower), leader.service(2, plain_spec("vpn", 1)));
@@ -50,10 +43,9 @@ fn a_task_in_the_namespace_of_another_follows_it() {
 
 #[test]
 fn volumes_that_a_third_service_will_mount_are_created_on_one_node() {
-    let mut leader = cluster();
+    let mut leader = with_current_nodes(3);
     let mounting = |own: &str, near: &str| {
-        let mount = Mount { source: own.into(), target: "/data".into(), ..Mount::default() };
-        let mut spec = ServiceSpec { mounts: vec![mount], ..plain_spec(own, 1) };
+        let mut spec = ServiceSpec { mounts: vec![data_mount(own)], ..plain_spec(own, 1) };
         spec.placement.near_volumes = vec![near.into()];
         spec
     };

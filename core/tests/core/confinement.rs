@@ -11,8 +11,8 @@ use goat_core::state::command::{Action, FileChange};
 use serde_json::{Value, json};
 
 use crate::access::{BANK, SHOP, by, denial, deployer, issue, of_stack, team};
-use crate::support::Leader;
-use crate::{images, networks};
+use crate::support::{Leader, stored_file};
+use crate::{files, images, networks};
 
 const NEW: ServiceId = ServiceId::from_bits(9);
 
@@ -65,16 +65,8 @@ const OPTIONS: &str = r#"{
 }"#;
 
 fn file(kind: FileKind, name: &str, stack: Option<&str>) -> Action {
-    let file = StoredFile {
-        kind,
-        name: name.into(),
-        labels: stack.map(|stack| (STACK_LABEL.into(), stack.into())).into_iter().collect(),
-        created_at_ms: 0,
-        size_bytes: 1,
-        key_generation: 0,
-        sealed: Secret::new("sealed".into()),
-    };
-    Action::ChangeFiles(FileChange::Create { file: Box::new(file) })
+    let labels = stack.map(|stack| (STACK_LABEL.into(), stack.into())).into_iter().collect();
+    files::add(StoredFile { labels, ..stored_file(kind, name) })
 }
 
 fn push(digit: char, tag: &str) -> Action {
@@ -132,7 +124,7 @@ fn neighbours() -> Leader {
 
 /// Checks that a change is denied in a new service and in an update, and returns the reason.
 fn denied(leader: &mut Leader, change: &Value) -> String {
-    let current = leader.state.service(SHOP).unwrap().spec.clone();
+    let current = leader.service_row(SHOP).spec.clone();
     denial(leader, by("dora", Action::update_service(SHOP, None, changed(&current, change.clone()))));
     denial(leader, by("dora", Action::create_service(NEW, changed(&of_stack("shop", "new"), change.clone()))))
 }
@@ -252,7 +244,7 @@ fn the_objects_of_other_stacks_cannot_be_changed() {
 fn what_an_admin_has_lent_to_a_service_may_stay() {
     let mut leader = neighbours();
     leader.update(SHOP, |spec| *spec = changed(spec, secret("shared")));
-    let next = changed(&leader.state.service(SHOP).unwrap().spec, json!({"image": "app:2"}));
+    let next = changed(&leader.service_row(SHOP).spec, json!({"image": "app:2"}));
     leader.done(by("dora", Action::update_service(SHOP, None, next)));
     denial(&mut leader, by("dora", Action::create_service(NEW, changed(&of_stack("shop", "new"), secret("shared")))));
 }

@@ -12,10 +12,9 @@ use goat_core::model::{
 use goat_core::state::State;
 use goat_core::state::command::{Action, KnownTask, Refusal, TaskOrigin};
 
-use crate::support::{Leader, Random, report_of, roomy, spec};
+use crate::support::{Leader, Random, W1, W2, W3, WEB, report_of, roomy, spec};
 use crate::transfers;
 
-const WEB: ServiceId = ServiceId::from_bits(1);
 const LEAP: u64 = 1_000_000;
 /// The first manager id that the three managers and any lost ones cannot have used.
 const NEXT: u64 = 103;
@@ -56,20 +55,12 @@ fn stopping(name: &str, replicas: u32) -> ServiceSpec {
     ServiceSpec { on_disconnect: Some(OnDisconnect::Stop), restart, ..spec(name, replicas) }
 }
 
-fn known(task: &Task) -> KnownTask {
-    KnownTask {
-        task: task.id,
-        origin: Some(TaskOrigin {
-            service: task.service,
-            slot: task.slot,
-            attempt: task.attempt,
-            spec_version: task.spec_version,
-            fencing_token: task.fencing_token,
-        }),
-        state: if task.state == TaskState::Lost { TaskState::Running } else { task.state },
-        container_id: None,
-        at_ms: 1,
-    }
+/// Returns the task as its worker reports it after a restore.
+pub fn known(task: &Task) -> KnownTask {
+    let Task { service, slot, attempt, spec_version, fencing_token, .. } = *task;
+    let origin = Some(TaskOrigin { service, slot, attempt, spec_version, fencing_token });
+    let state = if task.state == TaskState::Lost { TaskState::Running } else { task.state };
+    KnownTask { task: task.id, origin, state, container_id: None, at_ms: 1 }
 }
 
 /// Returns all tasks of a node, as the lost managers knew them.
@@ -89,20 +80,14 @@ fn returns(leader: &mut Leader, node: NodeId, known: Vec<KnownTask>) {
 }
 
 fn settle(leader: &mut Leader) {
-    let seen_version = leader.state.pending_restore().expect("it is restored").version;
-    leader.done(Action::FinishRestore { seen_version });
+    leader.finish_restore();
     leader.run_workers();
     leader.assert_settled();
 }
 
-const fn node(number: u64) -> NodeId {
-    NodeId::from_bits(number)
-}
-
 /// Returns the live tasks of a service that should run, by slot.
 fn wanted(leader: &Leader, service: ServiceId) -> Vec<(u32, TaskId)> {
-    let live = |task: &&Task| !task.state.is_terminal() && task.desired == Desired::Running;
-    leader.state.tasks_of_service(service).filter(live).map(|task| (task.slot, task.id)).collect()
+    leader.state.tasks_of_service(service).filter(|task| task.is_wanted()).map(|task| (task.slot, task.id)).collect()
 }
 
 #[test]
@@ -127,16 +112,14 @@ fn a_restored_cluster_continues_with_higher_versions_and_rejects_lost_managers()
 #[test]
 fn saved_tasks_keep_running_and_no_task_starts_before_the_restore_has_finished() {
     let mut truth = cluster(2);
-    truth.service(1, spec("web", 4));
-    truth.run_workers();
+    truth.start(1, spec("web", 4));
     let mut new = restored(&save(&truth));
     let before = wanted(&new, WEB);
     new.service(2, spec("later", 2));
     new.settle();
-    for number in [1, 2] {
-        let all = all_of(&truth, node(number));
-        returns(&mut new, node(number), all);
-        assert_eq!(wanted(&new, WEB), before, "node {number}");
+    for node in [W1, W2] {
+        returns(&mut new, node, all_of(&truth, node));
+        assert_eq!(wanted(&new, WEB), before, "node {node}");
     }
     let waiting = new.newest(ServiceId::from_bits(2), 1);
     assert_eq!(waiting.state, TaskState::Pending);
@@ -150,8 +133,7 @@ fn saved_tasks_keep_running_and_no_task_starts_before_the_restore_has_finished()
 #[test]
 fn an_unknown_running_task_is_adopted_in_any_order_of_reports() {
     let mut truth = cluster(2);
-    truth.service(1, stopping("web", 1));
-    truth.run_workers();
+    truth.start(1, stopping("web", 1));
     let saved = save(&truth);
     let old = truth.newest(WEB, 1).clone();
     let old_node = old.node.expect("it has one");
@@ -165,8 +147,7 @@ fn an_unknown_running_task_is_adopted_in_any_order_of_reports() {
         let mut new = restored(&saved);
         new.settle();
         for node in order {
-            let all = all_of(&truth, node);
-            returns(&mut new, node, all);
+            returns(&mut new, node, all_of(&truth, node));
         }
         assert_eq!(wanted(&new, WEB), [(1, moved.id)], "{order:?}");
         settle(&mut new);
@@ -183,20 +164,17 @@ fn an_unknown_running_task_is_adopted_in_any_order_of_reports() {
 #[test]
 fn an_adopted_task_of_another_spec_ends_before_its_slot_is_reused() {
     let mut truth = cluster(1);
-    truth.service(1, stopping("web", 1));
-    truth.run_workers();
+    truth.start(1, stopping("web", 1));
     let saved = save(&truth);
     truth.update(WEB, |spec| spec.image = "registry.example/app:2".into());
     truth.run_workers();
     let later = truth.newest(WEB, 1).clone();
 
     let mut new = restored(&saved);
-    let all = all_of(&truth, node(1));
-    returns(&mut new, node(1), all);
+    returns(&mut new, W1, all_of(&truth, W1));
     let row = new.state.task(later.id).expect("it is known while it runs");
     assert_eq!((row.state, row.desired), (TaskState::Running, Desired::Stopped));
-    let seen_version = new.state.pending_restore().expect("it is restored").version;
-    new.done(Action::FinishRestore { seen_version });
+    new.finish_restore();
     new.settle();
     assert_eq!(wanted(&new, WEB), [], "it may still run");
     new.report(later.id, TaskState::Stopped);
@@ -223,8 +201,7 @@ fn a_volume_that_has_moved_after_the_snapshot_stays_with_its_task() {
         }
         settle(&mut leader);
         leader.report(leader.newest(WEB, 1).id, TaskState::Failed);
-        leader.advance_clock(60_000);
-        leader.run_workers();
+        leader.run_workers_after(60_000);
         assert_eq!((transfers::home(&leader), leader.picture(WEB)), (transfers::TARGET, vec!["1 running w2".into()]));
     }
 }
@@ -232,11 +209,10 @@ fn a_volume_that_has_moved_after_the_snapshot_stays_with_its_task() {
 #[test]
 fn a_task_unknown_to_its_node_is_not_started_again() {
     let mut truth = cluster(1);
-    truth.service(1, stopping("web", 1));
-    truth.run_workers();
+    truth.start(1, stopping("web", 1));
     let old = truth.newest(WEB, 1).id;
     let mut new = restored(&save(&truth));
-    returns(&mut new, node(1), vec![]);
+    returns(&mut new, W1, vec![]);
     let row = new.state.task(old).expect("it is remembered");
     assert_eq!((row.state, row.reason.as_deref(), row.fenced), (TaskState::Lost, Some("not-there"), true));
     settle(&mut new);
@@ -247,12 +223,11 @@ fn a_task_unknown_to_its_node_is_not_started_again() {
 #[test]
 fn tasks_of_a_worker_that_reports_no_origin_keep_running() {
     let mut truth = cluster(1);
-    truth.service(1, stopping("web", 2));
-    truth.run_workers();
+    truth.start(1, stopping("web", 2));
     let mut new = restored(&save(&truth));
     let before = wanted(&new, WEB);
-    let bare = all_of(&truth, node(1)).into_iter().map(|task| KnownTask { origin: None, ..task });
-    returns(&mut new, node(1), bare.collect());
+    let bare = all_of(&truth, W1).into_iter().map(|task| KnownTask { origin: None, ..task });
+    returns(&mut new, W1, bare.collect());
     settle(&mut new);
     assert_eq!(wanted(&new, WEB), before);
 }
@@ -260,18 +235,15 @@ fn tasks_of_a_worker_that_reports_no_origin_keep_running() {
 #[test]
 fn after_the_restore_an_unknown_task_is_stopped() {
     let mut truth = cluster(2);
-    truth.service(1, spec("web", 1));
-    truth.run_workers();
+    truth.start(1, spec("web", 1));
     let saved = save(&truth);
-    truth.service(2, spec("later", 1));
-    truth.run_workers();
+    truth.start(2, spec("later", 1));
     let later = truth.newest(ServiceId::from_bits(2), 1).clone();
     let mut new = restored(&saved);
     let all = all_of(&truth, later.node.expect("it has one"));
     returns(&mut new, later.node.expect("it has one"), all.clone());
     assert!(new.state.task(later.id).is_none(), "its service is unknown");
-    let seen_version = new.state.pending_restore().expect("it is restored").version;
-    new.done(Action::FinishRestore { seen_version });
+    new.finish_restore();
     let tasks: BTreeSet<TaskId> = new.state.tasks().map(|task| task.id).collect();
     new.done(Action::ReconcileWorker { node: later.node.expect("it has one"), known: vec![] });
     assert!(tasks.iter().all(|id| new.state.task(*id).is_some_and(|task| task.state != TaskState::Lost)));
@@ -280,17 +252,15 @@ fn after_the_restore_an_unknown_task_is_stopped() {
 #[test]
 fn a_node_lost_during_a_restore_goes_down_as_usual() {
     let mut truth = cluster(2);
-    truth.service(1, stopping("web", 2));
-    truth.run_workers();
+    truth.start(1, stopping("web", 2));
     let mut new = restored(&save(&truth));
-    let all = all_of(&truth, node(1));
-    returns(&mut new, node(1), all);
-    new.set_state(node(2), NodeState::Down);
+    returns(&mut new, W1, all_of(&truth, W1));
+    new.set_state(W2, NodeState::Down);
     new.settle();
     assert_eq!(new.state.running(WEB), 1, "nothing is placed yet");
     settle(&mut new);
     assert_eq!(new.state.running(WEB), 2);
-    assert_eq!(new.nodes_of(WEB), [node(1)].into());
+    assert_eq!(new.nodes_of(WEB), [W1].into());
 }
 
 /// The tasks that workers actually run, whatever managers know.
@@ -353,8 +323,7 @@ fn disturb(truth: &mut Leader, random: &mut Random) {
             }
         }
     }
-    truth.advance_clock(60_000);
-    truth.run_workers();
+    truth.run_workers_after(60_000);
 }
 
 #[test]
@@ -381,7 +350,7 @@ fn after_a_restore_no_task_runs_twice_and_matching_tasks_keep_running() {
             task.spec_version == service.spec_version && task.slot <= service.spec.replicas()
         };
         let lasting: Vec<TaskId> = world.running.keys().filter(|task| fits(task, &new)).copied().collect();
-        let mut nodes: Vec<NodeId> = (1..=3).map(node).collect();
+        let mut nodes = vec![W1, W2, W3];
         while !nodes.is_empty() {
             let at = nodes.swap_remove(random.below(nodes.len() as u64) as usize);
             let mut all = all_of(&truth, at);
@@ -391,8 +360,8 @@ fn after_a_restore_no_task_runs_twice_and_matching_tasks_keep_running() {
             new.settle();
             world.assert_once(WEB, seed);
         }
-        for number in 1..=3 {
-            world.follow_assignments(&mut new, node(number), seed);
+        for node in [W1, W2, W3] {
+            world.follow_assignments(&mut new, node, seed);
         }
         assert!(lasting.iter().all(|task| world.running.contains_key(task)), "seed {seed}: something was stopped");
         settle(&mut new);

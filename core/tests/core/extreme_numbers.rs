@@ -1,7 +1,5 @@
 //! Commands with extreme numbers: nothing overflows, and the planner continues to work.
 
-use std::collections::BTreeMap;
-
 use goat_core::codec::FORMAT;
 use goat_core::model::{
     Availability, Cause, ClusterId, Desired, HealthCheck, HealthProbe, ImageInfo, Inventory, ManagerRole, Mode, NodeId,
@@ -14,7 +12,7 @@ use goat_core::state::command::{
 use goat_core::state::{LogPosition, State};
 use proptest::prelude::*;
 
-use crate::support::{Leader, report_of, roomy, spec};
+use crate::support::{Leader, Registration, W1, WEB, first_attempt, reloaded, report_of, roomy, spec};
 
 fn number() -> impl Strategy<Value = u64> {
     prop_oneof![
@@ -83,18 +81,12 @@ fn extreme_step(state: &State, (what, a, b, c, d): Numbers) -> Step {
         3 => Step::DeleteTask { task, seen_version },
         4 => Step::DeleteService { service, seen_version: Version(version) },
         _ => Step::CreateTask(NewTask {
-            id: TaskId::from_bits(b),
-            service,
-            seen_version: Version(version),
-            slot: c as u32,
             previous: state.slot(service, c as u32).last().copied(),
             attempt: d as u32,
             failures: d as u32,
             not_before_ms: d,
-            cause: Cause::User,
-            handover: None,
-            spec_version: None,
-            node: Some(NodeId::from_bits(1)),
+            node: Some(W1),
+            ..first_attempt(TaskId::from_bits(b), service, Version(version), c as u32)
         }),
     }
 }
@@ -135,15 +127,11 @@ fn action(state: &State, numbers: Numbers) -> Action {
         2 => Action::update_service(service, None, extreme_spec(a, b, c)),
         3 => Action::ScaleService { id: service, replicas: b as u32 },
         4 => Action::RemoveService { id: service },
-        5 | 6 => Action::RegisterNode {
-            node,
-            name: format!("w{}", a % 3),
-            address: "here".into(),
-            labels: BTreeMap::new(),
-            inventory: extreme_inventory(b, c),
-            running: state.tasks().map(|task| task.id).collect(),
-            unverified: Vec::new(),
-        },
+        5 | 6 => {
+            let running = state.tasks().map(|task| task.id).collect();
+            let worker = Registration::numbered(a % 3);
+            Registration { address: "here".into(), inventory: extreme_inventory(b, c), running, ..worker }.action()
+        }
         7 => Action::UpdateInventory { node, inventory: extreme_inventory(b, c) },
         8 | 9 => Action::ReconcileWorker { node, known: known(state, b, c, d) },
         10 => Action::Freeze { duration_ms: b },
@@ -211,10 +199,9 @@ proptest! {
         is_first in prop::bool::weighted(0.2),
     ) {
         let policy = Policy::default();
-        let mut leader = if is_first { Leader::of_the_first_format(policy) } else { Leader::new() };
+        let mut leader = if is_first { Leader::of_the_first_format() } else { Leader::new() };
         leader.nodes(2);
-        leader.service(1, spec("s1", 2));
-        leader.run_workers();
+        leader.start(1, spec("s1", 2));
         let mut state = restored(&leader, skipped);
         let mut planner = Planner::new(&state, policy);
         for (at, numbers) in commands.into_iter().enumerate() {
@@ -231,8 +218,7 @@ proptest! {
         for now_ms in [0, leader.now_ms, u64::MAX] {
             let _ = Planner::new(&state, policy).plan(&state, now_ms, 1);
         }
-        let rows = state.rows().into_iter().filter_map(|row| Some((row.key, row.value?)));
-        prop_assert_eq!(State::from_rows(rows).expect("its own rows").hash(), state.hash());
+        prop_assert_eq!(reloaded(&state).hash(), state.hash());
         prop_assert!(state.format() <= FORMAT);
     }
 }
@@ -241,23 +227,21 @@ proptest! {
 #[test]
 fn a_false_attempt_number_from_a_worker_does_not_stop_the_planner() {
     for attempt in [u32::MAX, u32::MAX - 1] {
-        let mut leader = Leader::new();
-        let node = leader.nodes(1)[0];
-        let web = leader.service(1, spec("web", 1));
+        let leader = Leader::with_service(1, spec("web", 1));
         let mut state = restored(&leader, 1_000_000);
         let mut planner = Planner::new(&state, Policy::default());
-        let spec_version = state.service(web).expect("it is there").spec_version;
-        let origin = TaskOrigin { service: web, slot: 1, attempt, spec_version, fencing_token: Version(500) };
+        let spec_version = state.service(WEB).expect("it is there").spec_version;
+        let origin = TaskOrigin { service: WEB, slot: 1, attempt, spec_version, fencing_token: Version(500) };
         let task = TaskId::from_bits(77);
         let known = KnownTask { task, origin: Some(origin), state: TaskState::Running, container_id: None, at_ms: 1 };
-        apply(&mut state, &mut planner, 1, Action::ReconcileWorker { node, known: vec![known] });
+        apply(&mut state, &mut planner, 1, Action::ReconcileWorker { node: W1, known: vec![known] });
         assert!(state.task(task).is_some(), "it is taken in");
         let seen_version = state.pending_restore().expect("it is not settled").version;
         apply(&mut state, &mut planner, 1, Action::FinishRestore { seen_version });
         for round in 1..=8 {
-            let newest = state.slot(web, 1).last().copied().expect("the slot has a task");
+            let newest = state.slot(WEB, 1).last().copied().expect("the slot has a task");
             let reports = vec![report_of(newest, TaskState::Failed, 1)];
-            apply(&mut state, &mut planner, 1, Action::ReportTasks { node, reports });
+            apply(&mut state, &mut planner, 1, Action::ReportTasks { node: W1, reports });
             // All waits are over by then.
             let now_ms = 1_000_000_000 * round;
             while planner.has_work(now_ms) {
@@ -265,7 +249,7 @@ fn a_false_attempt_number_from_a_worker_does_not_stop_the_planner() {
                 apply(&mut state, &mut planner, now_ms, Action::Plan { steps: plan.steps });
             }
         }
-        let newest = state.slot(web, 1).last().copied().expect("the slot has a task");
+        let newest = state.slot(WEB, 1).last().copied().expect("the slot has a task");
         let failures = state.task(newest).map_or(0, |task| task.failures);
         assert!(newest != task && failures >= 3, "{failures} attempts follow {attempt}");
     }

@@ -2,33 +2,29 @@
 
 use goat_core::codec::{FIRST_FORMAT, SECOND_RELEASE_FORMAT};
 use goat_core::model::{
-    Constraint, Driver, ImageInfo, Inventory, NodeId, OnDisconnect, Placement, RestartCondition, RestartPolicy,
-    ServiceId, ServiceSpec, Task, TaskState,
+    Driver, ImageInfo, Inventory, NodeId, OnDisconnect, Placement, RestartCondition, RestartPolicy, ServiceSpec, Task,
+    TaskState,
 };
 use goat_core::orchestrator::{Policy, RestartDecision, decide_restart};
-use goat_core::state::command::{Action, TaskReport};
+use goat_core::state::command::Action;
 
-use crate::support::{GIB, Leader, needing, report_of, roomy, spec};
+use crate::support::{GIB, Leader, WEB, needing, on_node, restarting, roomy, spec};
 
 const IMAGE: &str = "registry.example/app:1";
 
 /// Fails the slot's newest task with `reason`. Returns the next task and its restart delay.
-fn fail(leader: &mut Leader, service: ServiceId, reason: &str) -> (Task, u64) {
-    let task = leader.newest(service, 1).clone();
-    let report = report_of(task.id, TaskState::Failed, leader.now_ms);
-    let reports = vec![TaskReport { reason: Some(reason.into()), ..report }];
-    leader.done(Action::ReportTasks { node: task.node.expect("it has one"), reports });
+fn fail(leader: &mut Leader, reason: &str) -> (Task, u64) {
+    leader.fail(leader.newest(WEB, 1).id, reason);
     leader.settle();
-    let next = leader.newest(service, 1).clone();
+    let next = leader.newest(WEB, 1).clone();
     let wait_ms = next.not_before_ms.saturating_sub(leader.now_ms);
     (next, wait_ms)
 }
 
 /// Waits until the delay is over and returns the task's node.
-fn placed(leader: &mut Leader, service: ServiceId, wait_ms: u64) -> NodeId {
-    leader.advance_clock(wait_ms);
-    leader.settle();
-    leader.newest(service, 1).node.expect("it was placed")
+fn placed(leader: &mut Leader, wait_ms: u64) -> NodeId {
+    leader.settle_after(wait_ms);
+    leader.newest(WEB, 1).node.expect("it was placed")
 }
 
 fn condition(leader: &mut Leader, node: NodeId, conditions: &[&str]) {
@@ -37,24 +33,12 @@ fn condition(leader: &mut Leader, node: NodeId, conditions: &[&str]) {
     leader.settle();
 }
 
-fn one_instance(nodes: u64) -> (Leader, ServiceId) {
-    let mut leader = Leader::new();
-    leader.nodes(nodes);
-    let service = leader.service(1, spec("web", 1));
-    leader.settle();
-    (leader, service)
-}
-
 #[test]
 fn a_full_disk_or_a_failed_runtime_moves_the_task_regardless_of_its_restart_policy() {
     for reason in ["disk-full", "runtime-down"] {
-        let mut leader = Leader::new();
-        leader.nodes(3);
-        let restart = RestartPolicy { condition: RestartCondition::No, ..RestartPolicy::default() };
-        let service = leader.service(1, ServiceSpec { restart, ..spec("web", 1) });
-        leader.settle();
-        let before = leader.newest(service, 1).node;
-        let (next, wait_ms) = fail(&mut leader, service, reason);
+        let mut leader = Leader::assigned(3, restarting(RestartCondition::No, spec("web", 1)));
+        let before = leader.newest(WEB, 1).node;
+        let (next, wait_ms) = fail(&mut leader, reason);
         assert_eq!((wait_ms, next.attempt), (0, 2), "{reason}");
         assert!(next.node.is_some() && next.node != before, "{reason}: it stayed");
     }
@@ -62,24 +46,23 @@ fn a_full_disk_or_a_failed_runtime_moves_the_task_regardless_of_its_restart_poli
 
 #[test]
 fn no_task_is_placed_on_a_node_under_disk_pressure() {
-    let (mut leader, service) = one_instance(1);
-    let node = leader.newest(service, 1).node.expect("placed");
+    let mut leader = Leader::assigned(1, spec("web", 1));
+    let node = leader.newest(WEB, 1).node.expect("placed");
     condition(&mut leader, node, &["disk-pressure"]);
-    let (next, _) = fail(&mut leader, service, "disk-full");
+    let (next, _) = fail(&mut leader, "disk-full");
     assert_eq!((next.state, next.node), (TaskState::Pending, None));
     let error = next.error.expect("the error is recorded");
     assert!(error.contains("unhealthy"), "{error}");
     condition(&mut leader, node, &[]);
-    assert_eq!(leader.newest(service, 1).node, Some(node));
+    assert_eq!(leader.newest(WEB, 1).node, Some(node));
 }
 
 #[test]
 fn a_node_with_a_failed_runtime_keeps_its_tasks_and_gets_no_new_ones() {
-    let (mut leader, service) = one_instance(2);
-    leader.run_workers();
-    let node = leader.newest(service, 1).node.expect("placed");
+    let mut leader = Leader::running(2, spec("web", 1));
+    let node = leader.newest(WEB, 1).node.expect("placed");
     condition(&mut leader, node, &["runtime-down"]);
-    assert_eq!((leader.newest(service, 1).attempt, leader.newest(service, 1).state), (1, TaskState::Running));
+    assert_eq!((leader.newest(WEB, 1).attempt, leader.newest(WEB, 1).state), (1, TaskState::Running));
     let other = leader.service(2, spec("api", 4));
     leader.settle();
     assert!(!leader.nodes_of(other).contains(&node));
@@ -87,10 +70,7 @@ fn a_node_with_a_failed_runtime_keeps_its_tasks_and_gets_no_new_ones() {
 
 /// Returns which of three services are placed if the only node has this condition.
 fn placed_under(condition: &str, format: u8) -> Vec<String> {
-    let mut leader = Leader::of_the_first_format(Policy::default());
-    if format > FIRST_FORMAT {
-        leader.done(Action::SetFormat { format });
-    }
+    let mut leader = Leader::of_format(format, Policy::default());
     leader.node(1, Inventory { conditions: [condition.into()].into(), ..roomy() });
     let leased = ServiceSpec { on_disconnect: Some(OnDisconnect::Stop), ..spec("leased", 1) };
     let kept = ServiceSpec { on_disconnect: Some(OnDisconnect::Keep), ..spec("kept", 1) };
@@ -101,7 +81,7 @@ fn placed_under(condition: &str, format: u8) -> Vec<String> {
     leader.settle();
     leader.assert_settled();
     let placed = services.into_iter().filter(|service| leader.newest(*service, 1).node.is_some());
-    placed.map(|service| leader.state.service(service).expect("it is there").spec.name.clone()).collect()
+    placed.map(|service| leader.service_row(service).spec.name.clone()).collect()
 }
 
 #[test]
@@ -117,12 +97,12 @@ fn a_condition_excludes_only_the_tasks_that_it_affects() {
 
 #[test]
 fn an_unreachable_registry_is_retried_from_another_node_after_a_delay() {
-    let (mut leader, service) = one_instance(2);
-    let mut before = leader.newest(service, 1).node.expect("placed");
+    let mut leader = Leader::assigned(2, spec("web", 1));
+    let mut before = leader.newest(WEB, 1).node.expect("placed");
     for middle_ms in [1_000_u64, 2_000, 4_000] {
-        let (_, wait_ms) = fail(&mut leader, service, "registry-unreachable");
+        let (_, wait_ms) = fail(&mut leader, "registry-unreachable");
         assert!(wait_ms.abs_diff(middle_ms) <= middle_ms / 10, "{wait_ms} instead of {middle_ms}");
-        let node = placed(&mut leader, service, wait_ms);
+        let node = placed(&mut leader, wait_ms);
         assert_ne!(node, before);
         before = node;
     }
@@ -130,36 +110,36 @@ fn an_unreachable_registry_is_retried_from_another_node_after_a_delay() {
 
 #[test]
 fn an_image_of_another_platform_is_tried_on_another_node() {
-    let (mut leader, service) = one_instance(2);
-    let before = leader.newest(service, 1).node.expect("placed");
-    let (_, wait_ms) = fail(&mut leader, service, "wrong-platform");
-    assert_ne!(placed(&mut leader, service, wait_ms), before);
+    let mut leader = Leader::assigned(2, spec("web", 1));
+    let before = leader.newest(WEB, 1).node.expect("placed");
+    let (_, wait_ms) = fail(&mut leader, "wrong-platform");
+    assert_ne!(placed(&mut leader, wait_ms), before);
 }
 
 #[test]
 fn a_missing_image_is_retried_with_long_delays() {
     for reason in ["image-not-found", "pull-denied"] {
-        let (mut leader, service) = one_instance(3);
+        let mut leader = Leader::assigned(3, spec("web", 1));
         let (mut asked, begun_ms) = (1, leader.now_ms);
         while leader.now_ms < begun_ms + 3_600_000 {
-            let (_, wait_ms) = fail(&mut leader, service, reason);
+            let (_, wait_ms) = fail(&mut leader, reason);
             assert!(wait_ms >= 27_000, "{reason}: {wait_ms}");
-            placed(&mut leader, service, wait_ms);
+            placed(&mut leader, wait_ms);
             asked += 1;
         }
         assert!((8..=12).contains(&asked), "{reason}: {asked} times within an hour");
-        leader.update(service, |spec| spec.image = "registry.example/app:2".into());
+        leader.update(WEB, |spec| spec.image = "registry.example/app:2".into());
         leader.settle();
         leader.run_workers();
-        assert_eq!(leader.newest(service, 1).state, TaskState::Running, "a new spec does not wait for the old one");
+        assert_eq!(leader.newest(WEB, 1).state, TaskState::Running, "a new spec does not wait for the old one");
     }
 }
 
 #[test]
 fn the_restart_policy_applies_to_a_missing_image_and_a_wrong_platform() {
-    let (mut leader, service) = one_instance(1);
-    fail(&mut leader, service, "image-not-found");
-    let history: Vec<&Task> = leader.state.tasks_of_service(service).collect();
+    let mut leader = Leader::assigned(1, spec("web", 1));
+    fail(&mut leader, "image-not-found");
+    let history: Vec<&Task> = leader.state.tasks_of_service(WEB).collect();
     let failed = history.iter().find(|task| task.state == TaskState::Failed).expect("it is kept");
     let once = RestartPolicy { condition: RestartCondition::No, ..RestartPolicy::default() };
     assert_eq!(decide_restart(&once, failed, 0), RestartDecision::Leave);
@@ -182,30 +162,27 @@ fn an_images_size_counts_on_nodes_without_it_by_tag_and_by_digest() {
         let image = ImageInfo { reference: listed, size_bytes: 2 * GIB };
         let present = leader.node(1, Inventory { images: vec![image], disk_free_bytes: GIB, ..roomy() });
         leader.node(2, Inventory { disk_free_bytes: GIB, ..roomy() });
-        let service = leader.service(1, ServiceSpec { image: asked.clone(), ..spec("web", 3) });
+        leader.service(1, ServiceSpec { image: asked.clone(), ..spec("web", 3) });
         leader.settle();
-        assert_eq!(leader.nodes_of(service), [present].into(), "{asked}: 2 GiB do not fit into 1");
+        assert_eq!(leader.nodes_of(WEB), [present].into(), "{asked}: 2 GiB do not fit into 1");
     }
 }
 
 /// Fails the service on all nodes but the last, which is the most expensive one. Returns the number of attempts.
 fn attempts_until_the_last_node(nodes: u64, reason: &str) -> u32 {
-    let mut leader = Leader::new();
-    leader.nodes(nodes);
+    let mut leader = Leader::with_nodes(nodes);
     let last = NodeId::from_bits(nodes);
-    let constraints = vec![Constraint::equality("node.name", true, format!("w{nodes}"))];
-    let placement = Placement { constraints, ..Placement::default() };
+    let placement = Placement { constraints: vec![on_node(&format!("w{nodes}"))], ..Placement::default() };
     leader.service(2, ServiceSpec { placement, reservations: needing(3_000, 0), ..spec("other", 1) });
     leader.settle();
-    let service = leader.service(1, spec("web", 1));
+    leader.service(1, spec("web", 1));
     leader.settle();
-    while leader.newest(service, 1).node != Some(last) {
-        let (next, wait_ms) = fail(&mut leader, service, reason);
+    while leader.newest(WEB, 1).node != Some(last) {
+        let (next, wait_ms) = fail(&mut leader, reason);
         assert!(next.attempt < 500, "{reason}: the last of {nodes} nodes is never tried");
-        leader.advance_clock(wait_ms);
-        leader.settle();
+        leader.settle_after(wait_ms);
     }
-    leader.newest(service, 1).attempt
+    leader.newest(WEB, 1).attempt
 }
 
 #[test]

@@ -1,29 +1,19 @@
 //! Tests of secrets and configs.
 
-use goat_core::codec::{FORMAT, SECOND_RELEASE_FORMAT};
+use goat_core::codec::FORMAT;
 use goat_core::model::{
     FailureAction, FileKind, Job, KeyRing, MAX_FILE_BYTES, MAX_FILE_LABELS_BYTES, MAX_FILES_BYTES, RestartCondition,
-    Schedule, Secret, ServiceFile, ServiceId, ServiceSpec, StoredFile, UpdateState,
+    Secret, ServiceSpec, StoredFile, UpdateState,
 };
-use goat_core::state::State;
 use goat_core::state::command::{Action, FileChange, Refusal, Step};
 
-use crate::support::Leader;
-
-const WEB: ServiceId = ServiceId::from_bits(1);
+use crate::support::{Leader, WEB, in_utc, reloaded, secret_file, stored_file};
 
 pub fn create(name: &str, size_bytes: u64) -> Action {
-    let sealed = Secret::new("sealed".into());
-    let labels = Default::default();
-    let file = StoredFile {
-        kind: FileKind::Secret,
-        name: name.into(),
-        labels,
-        created_at_ms: 0,
-        size_bytes,
-        sealed,
-        key_generation: 0,
-    };
+    add(StoredFile { size_bytes, ..stored_file(FileKind::Secret, name) })
+}
+
+pub fn add(file: StoredFile) -> Action {
     Action::ChangeFiles(FileChange::Create { file: Box::new(file) })
 }
 
@@ -32,18 +22,7 @@ fn remove(name: &str, force: bool) -> Action {
 }
 
 fn with_secret(image: &str, name: Option<&str>) -> Box<ServiceSpec> {
-    let file = |name: &str| ServiceFile {
-        kind: FileKind::Secret,
-        name: name.into(),
-        target: "/run/secrets/db".into(),
-        user_id: 0,
-        group_id: 0,
-        mode: 0o400,
-        is_template: false,
-        is_archive: false,
-        is_variable: false,
-    };
-    let files = name.map(file).into_iter().collect();
+    let files = name.map(secret_file).into_iter().collect();
     Box::new(ServiceSpec { name: "web".into(), image: image.into(), files, ..ServiceSpec::default() })
 }
 
@@ -54,8 +33,7 @@ fn problem(leader: &mut Leader, action: Action) -> String {
 fn finish_update(leader: &mut Leader) {
     leader.nodes(1);
     leader.run_workers();
-    leader.advance_clock(10_000);
-    leader.run_workers();
+    leader.run_workers_after(10_000);
     assert_eq!(leader.state.revisions(WEB).last().map(|last| last.state), Some(UpdateState::Completed));
 }
 
@@ -80,8 +58,7 @@ fn a_secret_stays_as_long_as_a_service_or_its_revisions_use_it() {
 
 #[test]
 fn force_does_not_remove_the_secret_of_a_rollback_target_without_tasks() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
+    let mut leader = Leader::with_nodes(1);
     leader.done(create("db", 9));
     leader.done(Action::create_service(WEB, with_secret("a:1", Some("db"))));
     leader.run_workers();
@@ -97,9 +74,7 @@ fn force_does_not_remove_the_secret_of_a_rollback_target_without_tasks() {
 fn force_does_not_remove_the_secret_of_a_run_in_progress() {
     let mut leader = Leader::new();
     leader.done(create("db", 9));
-    let cron = "0 3 1 1 *".into();
-    let schedule =
-        Some(Schedule { cron, time_zone: "UTC".into(), overlap: Default::default(), start_deadline_ms: 60_000 });
+    let schedule = Some(in_utc("0 3 1 1 *"));
     let mut spec = ServiceSpec { job: Some(Job { schedule, ..Job::default() }), ..*with_secret("a:1", Some("db")) };
     spec.restart.condition = RestartCondition::No;
     leader.service(1, spec);
@@ -111,11 +86,7 @@ fn force_does_not_remove_the_secret_of_a_run_in_progress() {
 #[test]
 fn a_login_in_use_needs_force_and_stays_during_an_update() {
     let mut leader = Leader::new();
-    let Action::ChangeFiles(FileChange::Create { mut file }) = create("docker.io", 9) else {
-        unreachable!("a creation")
-    };
-    file.kind = FileKind::Registry;
-    leader.done(Action::ChangeFiles(FileChange::Create { file }));
+    leader.done(add(StoredFile { size_bytes: 9, ..stored_file(FileKind::Registry, "docker.io") }));
     let logout =
         |force| Action::ChangeFiles(FileChange::Remove { kind: FileKind::Registry, name: "docker.io".into(), force });
     leader.done(Action::create_service(WEB, with_secret("a:1", None)));
@@ -129,8 +100,7 @@ fn a_login_in_use_needs_force_and_stays_during_an_update() {
 
 #[test]
 fn no_automatic_rollback_restores_a_secret_that_an_earlier_format_has_removed() {
-    let mut leader = Leader::of_the_first_format(Default::default());
-    leader.done(Action::SetFormat { format: SECOND_RELEASE_FORMAT });
+    let mut leader = Leader::of_the_second_release();
     leader.done(create("db", 9));
     leader.done(Action::create_service(WEB, with_secret("a:1", Some("db"))));
     let mut spec = with_secret("a:2", None);
@@ -139,7 +109,7 @@ fn no_automatic_rollback_restores_a_secret_that_an_earlier_format_has_removed() 
     leader.done(remove("db", true));
     leader.done(Action::SetFormat { format: FORMAT });
     leader.done(Action::Plan { steps: vec![Step::FailUpdate { service: WEB, revision: 2, error: "failed".into() }] });
-    let last = leader.state.revisions(WEB).last().expect("there are revisions");
+    let last = leader.last_revision(WEB);
     assert_eq!((last.number, last.state), (2, UpdateState::Paused));
 }
 
@@ -157,9 +127,8 @@ fn limits_and_names_are_checked() {
         leader.done(create(&format!("s{number}"), MAX_FILE_BYTES as u64));
     }
     assert!(problem(&mut leader, create("last", MAX_FILE_BYTES as u64)).contains("remove unused ones"));
-    let mut labelled = create("labelled", 1);
-    let Action::ChangeFiles(FileChange::Create { file }) = &mut labelled else { unreachable!("created above") };
-    file.labels.insert("a".into(), "b".repeat(MAX_FILE_LABELS_BYTES));
+    let labels = [("a".into(), "b".repeat(MAX_FILE_LABELS_BYTES))].into();
+    let labelled = add(StoredFile { labels, ..stored_file(FileKind::Secret, "labelled") });
     assert!(problem(&mut leader, labelled).starts_with("labels: "));
 }
 
@@ -170,8 +139,7 @@ fn the_encryption_key_is_set_once_and_all_rows_are_loaded_again() {
     leader.done(key("first"));
     assert!(matches!(leader.refused(key("second")), Refusal::Impossible { .. }));
     leader.done(create("db", 9));
-    let rows = leader.state.rows().into_iter().filter_map(|row| Some((row.key, row.value?)));
-    let loaded = State::from_rows(rows).expect("the rows are valid");
+    let loaded = reloaded(&leader.state);
     assert_eq!(loaded.key_ring().map(|keys| keys.key.expose()), Some("first"));
     assert_eq!(loaded.files(FileKind::Secret).map(|file| file.name.as_str()).collect::<Vec<_>>(), ["db"]);
     assert_eq!(loaded.files(FileKind::Config).count(), 0);

@@ -2,32 +2,27 @@
 
 use goat_core::codec::{self, FIRST_FORMAT, FORMAT, SECOND_RELEASE_FORMAT, Versioned as _};
 use goat_core::model::{ChangeNote, ClusterId, ServiceId, ServiceSpec, UpdatePolicy, Version};
-use goat_core::orchestrator::Policy;
 use goat_core::state::command::{Action, Command, Outcome, Refusal, ServiceChange, Step};
 use goat_core::state::{Freeze, LogPosition, State};
 
-use crate::support::{Leader, plain_spec};
+use crate::support::{Leader, plain_spec, rows_of};
 
 fn command(action: Action) -> Command {
     Command { now_ms: 1, request: None, action }
-}
-
-fn rows_of(leader: &Leader) -> Vec<(Vec<u8>, Vec<u8>)> {
-    leader.state.rows().into_iter().filter_map(|row| Some((row.key, row.value?))).collect()
 }
 
 #[test]
 fn values_are_written_in_the_oldest_format_that_can_hold_them() {
     let bytes = codec::encode(&command(Action::InitCluster { id: ClusterId::from_bits(1) }));
     assert_eq!(bytes.first(), Some(&FIRST_FORMAT));
-    let leader = Leader::of_the_first_format(Policy::default());
+    let leader = Leader::of_the_first_format();
     assert_eq!(leader.state.format(), FIRST_FORMAT);
-    assert!(rows_of(&leader).iter().all(|(_, value)| value.first() == Some(&FIRST_FORMAT)));
+    assert!(rows_of(&leader.state).iter().all(|(_, value)| value.first() == Some(&FIRST_FORMAT)));
 }
 
 #[test]
 fn a_format_can_be_raised_but_not_lowered() {
-    let mut leader = Leader::of_the_first_format(Policy::default());
+    let mut leader = Leader::of_the_first_format();
     for format in [0, FIRST_FORMAT] {
         let refused = leader.refused(Action::SetFormat { format });
         assert!(matches!(refused, Refusal::Impossible { .. }), "{refused:?}");
@@ -42,16 +37,16 @@ fn a_format_can_be_raised_but_not_lowered() {
 fn rows_of_a_newer_format_are_refused_with_a_remedy() {
     let mut leader = Leader::new();
     leader.done(Action::SetFormat { format: FORMAT + 1 });
-    let error = State::from_rows(rows_of(&leader)).expect_err("it is too new").to_string();
+    let error = State::from_rows(rows_of(&leader.state)).expect_err("it is too new").to_string();
     assert!(error.contains("upgrade this manager"), "{error}");
 }
 
 #[test]
 fn rows_of_an_unreleased_format_are_refused_with_a_remedy() {
     for format in 2..=11 {
-        let mut leader = Leader::of_the_first_format(Policy::default());
+        let mut leader = Leader::of_the_first_format();
         leader.state.apply(LogPosition { index: 9, term: 1 }, &command(Action::SetFormat { format }), &mut Vec::new());
-        let error = State::from_rows(rows_of(&leader)).expect_err("the format was never released").to_string();
+        let error = State::from_rows(rows_of(&leader.state)).expect_err("the format was never released").to_string();
         assert!(error.contains(&format!("format {format},")) && error.contains("commit 6d4cfd95"), "{error}");
     }
 }
@@ -123,12 +118,10 @@ fn revisions_require_a_newer_format() {
 /// An older manager would apply such a command and lose the options that it does not know.
 #[test]
 fn a_command_needs_the_format_of_its_specs_whatever_else_it_contains() {
-    use goat_core::codec::Versioned as _;
     let (id, mut spec) = (ServiceId::from_bits(1), Box::<ServiceSpec>::default());
     spec.container.privileged = true;
     let (format, note) = (spec.format(), ChangeNote { author: "admin".into(), message: String::new() });
-    let changes =
-        vec![goat_core::state::command::ServiceChange { id, seen_version: Version(0), spec: Some(spec.clone()) }];
+    let changes = vec![ServiceChange { id, seen_version: Version(0), spec: Some(spec.clone()) }];
     for action in [
         Action::RestoreServices { changes, note: note.clone() },
         Action::UpdateService { id, seen_version: None, spec, force: true, note },

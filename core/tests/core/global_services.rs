@@ -5,7 +5,6 @@ use goat_core::model::{
     Availability, Constraint, Desired, FailureAction, Inventory, Mode, NodeId, NodeState, ServiceId, ServiceSpec,
     TaskState, UpdateState,
 };
-use goat_core::orchestrator::Policy;
 use goat_core::state::command::{Action, Refusal};
 
 use crate::support::{Leader, needing, plain_spec, roomy, sized, spec};
@@ -18,11 +17,7 @@ fn global(name: &str) -> ServiceSpec {
 }
 
 fn leader_with_nodes(count: u64) -> Leader {
-    let mut leader = Leader::new();
-    leader.nodes(count);
-    leader.service(1, ServiceSpec { mode: Mode::Global, ..plain_spec("agent", 0) });
-    leader.run_workers();
-    leader
+    Leader::running(count, ServiceSpec { mode: Mode::Global, ..plain_spec("agent", 0) })
 }
 
 #[test]
@@ -32,12 +27,11 @@ fn each_node_runs_one_task_and_new_nodes_follow() {
     leader.node(3, roomy());
     leader.run_workers();
     assert_eq!(leader.picture(AGENT), ["1 running w1", "2 running w2", "3 running w3"]);
-    let task = leader.newest(AGENT, 2).id;
-    leader.report(task, TaskState::Failed);
+    leader.report(leader.newest(AGENT, 2).id, TaskState::Failed);
     leader.run_workers();
     assert_eq!(leader.picture(AGENT), ["1 running w1", "2 running w2", "3 running w3"]);
     assert_eq!(leader.newest(AGENT, 2).attempt, 2);
-    assert_eq!(leader.state.desired_tasks(&leader.state.service(AGENT).expect("it exists").spec), 3);
+    assert_eq!(leader.state.desired_tasks(&leader.service_row(AGENT).spec), 3);
     leader.assert_settled();
 }
 
@@ -61,8 +55,7 @@ fn a_task_that_its_node_cannot_take_waits_for_that_node() {
     let mut leader = Leader::new();
     leader.node(1, sized(100, 0));
     leader.node(2, roomy());
-    leader.service(1, ServiceSpec { reservations: needing(500, 0), ..global("agent") });
-    leader.run_workers();
+    leader.start(1, ServiceSpec { reservations: needing(500, 0), ..global("agent") });
     assert_eq!(leader.picture(AGENT), ["1 pending -", "2 running w2"]);
     let reason = leader.newest(AGENT, 1).error.clone();
     assert_eq!(reason.as_deref(), Some("no node fits: lack CPU (need 0.500)"));
@@ -77,8 +70,7 @@ fn a_node_that_returns_keeps_its_task() {
     let mut leader = leader_with_nodes(2);
     let task = leader.newest(AGENT, 1).id;
     let node = NodeId::from_bits(1);
-    leader.set_state(node, NodeState::Disconnected);
-    leader.set_state(node, NodeState::Down);
+    leader.lose(node);
     leader.run_workers();
     assert_eq!(leader.picture(AGENT), ["1 lost w1", "2 running w2"], "no other node can take it");
     leader.assert_settled();
@@ -119,12 +111,10 @@ fn global_tasks_leave_a_drained_node_last() {
 #[test]
 fn a_drain_stops_global_tasks_at_its_deadline() {
     let mut leader = leader_with_nodes(1);
-    let web = leader.service(2, spec("web", 1));
-    leader.run_workers();
+    let web = leader.start(2, spec("web", 1));
     leader.done(Action::DrainNode { node: NodeId::from_bits(1), within_ms: WITHIN_MS });
     leader.run_workers();
-    leader.advance_clock(WITHIN_MS);
-    leader.run_workers();
+    leader.run_workers_after(WITHIN_MS);
     assert_eq!((leader.picture(AGENT), leader.picture(web)), (vec!["1 stopped w1".into()], vec!["1 pending -".into()]));
     leader.assert_settled();
 }
@@ -152,14 +142,10 @@ fn an_update_goes_from_node_to_node_without_those_that_are_down() {
     leader.prepare_successors();
     let leaving = leader.state.tasks().filter(|task| task.desired != Desired::Running).count();
     assert_eq!(leaving, 1);
-    for _ in 0..3 {
-        leader.run_workers();
-        leader.advance_clock(5_000);
-    }
-    leader.run_workers();
-    let revision = leader.state.revisions(AGENT).last().expect("the update is recorded");
+    leader.run_workers_for(15_000, 5_000);
+    let revision = leader.last_revision(AGENT);
     assert_eq!((revision.number, revision.state), (2, UpdateState::Completed));
-    let version = leader.state.service(AGENT).expect("it exists").spec_version;
+    let version = leader.service_row(AGENT).spec_version;
     assert!([1, 3].iter().all(|slot| leader.newest(AGENT, *slot).spec_version == version));
     leader.node(2, roomy());
     leader.run_workers();
@@ -172,14 +158,10 @@ fn a_paused_node_keeps_its_global_task_and_gets_the_new_spec_later() {
     let node = NodeId::from_bits(1);
     leader.done(Action::SetAvailability { node, availability: Availability::Pause });
     leader.update(AGENT, |spec| spec.image = "registry.example/app:2".into());
-    for _ in 0..3 {
-        leader.run_workers();
-        leader.advance_clock(5_000);
-    }
-    leader.run_workers();
+    leader.run_workers_for(15_000, 5_000);
     assert_eq!(leader.picture(AGENT), ["1 running w1", "2 running w2"]);
     assert_eq!([1, 2].map(|slot| leader.newest(AGENT, slot).attempt), [1, 2]);
-    let revision = leader.state.revisions(AGENT).last().expect("the update is recorded");
+    let revision = leader.last_revision(AGENT);
     assert_eq!(revision.state, UpdateState::Completed);
     leader.done(Action::SetAvailability { node, availability: Availability::Active });
     leader.run_workers();
@@ -194,8 +176,7 @@ fn a_failing_update_costs_one_node() {
         spec.update.failure_action = FailureAction::Rollback;
     });
     leader.run_workers();
-    let task = leader.newest(AGENT, 1).id;
-    leader.report(task, TaskState::Failed);
+    leader.report(leader.newest(AGENT, 1).id, TaskState::Failed);
     for _ in 0..5 {
         leader.run_workers();
         leader.advance_clock(5_000);
@@ -215,15 +196,14 @@ fn a_global_service_cannot_be_scaled_or_become_replicated() {
     assert_eq!(field(leader.refused(Action::ScaleService { id: AGENT, replicas: 3 })), "replicas");
     let replicated = Action::update_service(AGENT, None, spec("agent", 1));
     assert_eq!(field(leader.refused(replicated)), "mode");
-    let limited = |spec: &mut ServiceSpec| spec.placement.max_per_node = 1;
     let mut wrong = global("other");
-    limited(&mut wrong);
+    wrong.placement.max_per_node = 1;
     assert_eq!(field(leader.refused(Action::create_service(ServiceId::from_bits(9), wrong))), "max_per_node");
 }
 
 #[test]
 fn nodes_are_numbered_when_the_format_is_raised() {
-    let mut leader = Leader::of_the_first_format(Policy::default());
+    let mut leader = Leader::of_the_first_format();
     leader.nodes(3);
     let numbers = |leader: &Leader| leader.state.nodes().map(|node| node.number).collect::<Vec<_>>();
     assert_eq!(numbers(&leader), [0, 0, 0]);
@@ -231,7 +211,6 @@ fn nodes_are_numbered_when_the_format_is_raised() {
     leader.node(4, roomy());
     assert_eq!(numbers(&leader), [1, 2, 3, 4]);
     assert_eq!(leader.reload().rows(), leader.state.rows());
-    leader.service(1, global("agent"));
-    leader.run_workers();
+    leader.start(1, global("agent"));
     assert_eq!(leader.picture(AGENT).len(), 4);
 }

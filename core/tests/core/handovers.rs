@@ -3,26 +3,13 @@
 mod moves;
 mod start_first;
 
-use goat_core::codec::SECOND_RELEASE_FORMAT;
 use goat_core::model::{
-    Desired, FailureAction, Mode, NodeState, OnDisconnect, ServiceId, ServiceSpec, Task, TaskId, TaskState, UpdateState,
+    Desired, FailureAction, Mode, NodeState, OnDisconnect, ServiceSpec, Task, TaskId, TaskState, UpdateState,
 };
-use goat_core::orchestrator::Policy;
 use goat_core::orchestrator::status::{Convergence, ServiceStatus, SlotStatus};
 use goat_core::state::command::{Action, Answer};
 
-use crate::support::{GIB, Leader, needing, sized, spec, tcp};
-
-const WEB: ServiceId = ServiceId::from_bits(1);
-
-/// Returns a cluster in which all tasks of the service run.
-fn running(nodes: u64, spec: ServiceSpec) -> Leader {
-    let mut leader = Leader::new();
-    leader.nodes(nodes);
-    leader.service(1, spec);
-    leader.run_workers();
-    leader
-}
+use crate::support::{GIB, Leader, WEB, needing, restarting, sized, spec, tcp, using_cpu};
 
 fn update_image(leader: &mut Leader) {
     leader.update(WEB, |spec| spec.image.push('2'));
@@ -37,32 +24,24 @@ fn successor(leader: &Leader) -> Task {
     leader.state.successors(WEB).next().expect("the service has a successor").clone()
 }
 
-fn task(leader: &Leader, id: TaskId) -> &Task {
-    leader.state.task(id).expect("the task is in the state")
-}
-
 fn update_state(leader: &Leader) -> UpdateState {
-    leader.state.revisions(WEB).last().expect("the service has a revision").state
+    leader.last_revision(WEB).state
 }
 
 fn convergence(leader: &Leader) -> Convergence {
     let mut status = ServiceStatus::since(&leader.state, 0);
-    status.add_slots(&leader.state, leader.state.service(WEB).expect("the service exists"), usize::MAX);
+    status.add_slots(&leader.state, leader.service_row(WEB), usize::MAX);
     status.convergence(&leader.state)
 }
 
 /// Lets the workers work for some seconds.
 fn run_for(leader: &mut Leader, seconds: u64) {
-    for _ in 0..seconds {
-        leader.run_workers();
-        leader.advance_clock(1_000);
-    }
-    leader.run_workers();
+    leader.run_workers_for(seconds * 1_000, 1_000);
 }
 
 #[test]
 fn a_task_stops_when_its_successor_is_prepared_and_that_starts_when_it_has_ended() {
-    let mut leader = running(1, spec("web", 1));
+    let mut leader = Leader::running(1, spec("web", 1));
     let old = serving(&leader)[0];
     update_image(&mut leader);
     let new = successor(&leader).id;
@@ -71,10 +50,10 @@ fn a_task_stops_when_its_successor_is_prepared_and_that_starts_when_it_has_ended
     assert_eq!(serving(&leader), [old], "the pull stops nothing");
     leader.report(new, TaskState::Starting);
     leader.settle();
-    assert_eq!(task(&leader, old).desired, Desired::Stopped);
-    assert!(task(&leader, new).is_held());
+    assert_eq!(leader.task(old).desired, Desired::Stopped);
+    assert!(leader.task(new).is_held());
     leader.report(old, TaskState::Stopped);
-    assert_eq!(task(&leader, new).handover, None, "the report itself releases the successor");
+    assert_eq!(leader.task(new).handover, None, "the report itself releases the successor");
     run_for(&mut leader, 6);
     assert_eq!((serving(&leader), update_state(&leader)), (vec![new], UpdateState::Completed));
     leader.assert_settled();
@@ -85,7 +64,7 @@ fn a_missing_image_fails_the_update_and_stops_nothing() {
     for (action, revisions) in [(FailureAction::Pause, 2), (FailureAction::Rollback, 3)] {
         let mut web = spec("web", 1);
         web.update.failure_action = action;
-        let mut leader = running(1, web);
+        let mut leader = Leader::running(1, web);
         let old = serving(&leader);
         update_image(&mut leader);
         leader.fail(successor(&leader).id, "image-not-found");
@@ -99,7 +78,7 @@ fn a_missing_image_fails_the_update_and_stops_nothing() {
 
 #[test]
 fn an_update_waits_while_secrets_are_unavailable_and_continues_afterwards() {
-    let mut leader = running(1, spec("web", 1));
+    let mut leader = Leader::running(1, spec("web", 1));
     let old = serving(&leader);
     update_image(&mut leader);
     for _ in 0..6 {
@@ -118,8 +97,8 @@ fn a_spec_that_fits_nowhere_replaces_no_task_and_fails_by_the_deadline() {
     let mut web = spec("web", 3);
     web.update.failure_action = FailureAction::Rollback;
     web.update.progress_deadline_ms = Some(100_000);
-    let mut leader = running(1, web);
-    let first_spec = leader.state.service(WEB).expect("the service exists").spec_version;
+    let mut leader = Leader::running(1, web);
+    let first_spec = leader.service_row(WEB).spec_version;
     leader.update(WEB, |spec| spec.reservations = needing(0, 900 * GIB));
     leader.run_workers();
     assert_eq!(convergence(&leader), Convergence::Blocked(SlotStatus::Unplaceable));
@@ -128,7 +107,7 @@ fn a_spec_that_fits_nowhere_replaces_no_task_and_fails_by_the_deadline() {
     }
     run_for(&mut leader, 90);
     let restarted = serving(&leader);
-    assert_eq!(restarted.iter().map(|id| task(&leader, *id).spec_version).collect::<Vec<_>>(), [first_spec; 3]);
+    assert_eq!(restarted.iter().map(|id| leader.task(*id).spec_version).collect::<Vec<_>>(), [first_spec; 3]);
     assert_eq!(update_state(&leader), UpdateState::Updating);
     run_for(&mut leader, 40);
     let revisions = leader.state.revisions(WEB);
@@ -140,14 +119,13 @@ fn a_spec_that_fits_nowhere_replaces_no_task_and_fails_by_the_deadline() {
 
 #[test]
 fn a_new_leader_gives_an_update_time_before_its_deadline_applies() {
-    let mut leader = running(1, spec("web", 1));
+    let mut leader = Leader::running(1, spec("web", 1));
     update_image(&mut leader);
     leader.advance_clock(3_600_000);
     leader.elect();
     leader.settle();
     assert_eq!(update_state(&leader), UpdateState::Updating);
-    leader.advance_clock(60_000);
-    leader.settle();
+    leader.settle_after(60_000);
     assert_eq!(update_state(&leader), UpdateState::Paused);
 }
 
@@ -157,22 +135,21 @@ fn a_successor_borrows_the_room_of_its_incumbent_and_no_other_task_takes_it() {
     let node = leader.node(1, sized(1_000, GIB));
     let mut web = ServiceSpec { reservations: needing(600, 0), ports: vec![tcp(80)], ..spec("web", 1) };
     web.placement.max_per_node = 1;
-    leader.service(1, web);
-    leader.run_workers();
+    leader.start(1, web);
     leader.update(WEB, |spec| spec.reservations = needing(900, 0));
     leader.settle();
     assert_eq!(successor(&leader).node, Some(node));
     assert_eq!(leader.state.reserved_on(node).cpu_millis, 900);
-    let other = leader.service(2, ServiceSpec { reservations: needing(300, 0), ..spec("other", 1) });
+    let other = leader.service(2, using_cpu("other", 1, 300));
     run_for(&mut leader, 6);
     assert_eq!(leader.picture(other), ["1 pending -"]);
-    let new = task(&leader, serving(&leader)[0]);
+    let new = leader.task(serving(&leader)[0]);
     assert_eq!((new.reservations.cpu_millis, &new.ports[..]), (900, &[tcp(80)][..]));
 }
 
 #[test]
 fn a_successor_that_fails_after_the_plan_was_made_stops_nothing() {
-    let mut leader = running(1, spec("web", 1));
+    let mut leader = Leader::running(1, spec("web", 1));
     let old = serving(&leader);
     update_image(&mut leader);
     let new = successor(&leader).id;
@@ -185,16 +162,16 @@ fn a_successor_that_fails_after_the_plan_was_made_stops_nothing() {
 
 #[test]
 fn a_held_successor_does_not_start_because_its_incumbent_is_lost() {
-    let mut leader = running(1, ServiceSpec { on_disconnect: Some(OnDisconnect::Stop), ..spec("web", 1) });
+    let mut leader = Leader::running(1, ServiceSpec { on_disconnect: Some(OnDisconnect::Stop), ..spec("web", 1) });
     let old = serving(&leader)[0];
-    let first = task(&leader, old).node.expect("a running task has a node");
+    let first = leader.task(old).node.expect("a running task has a node");
     leader.node(2, sized(64_000, 64 * GIB));
     leader.update(WEB, |spec| spec.reservations = needing(50_000, 0));
     leader.settle();
     let new = successor(&leader).id;
     leader.report(new, TaskState::Starting);
     leader.set_state(first, NodeState::Down);
-    assert!(task(&leader, new).is_held());
+    assert!(leader.task(new).is_held());
     run_for(&mut leader, 12);
     assert_eq!((serving(&leader).len(), update_state(&leader)), (1, UpdateState::Completed));
 }
@@ -219,13 +196,8 @@ fn a_task_above_the_replica_count_holds_its_place_until_it_has_ended() {
         |_| [0, 1].map(|replicas| Action::ScaleService { id: WEB, replicas }).into(),
         |_| vec![Action::update_service(WEB, None, ServiceSpec { image: "other:1".into(), ..spec("web", 1) })],
     ];
-    let earlier_format = || {
-        let mut leader = Leader::of_the_first_format(Policy::default());
-        leader.done(Action::SetFormat { format: SECOND_RELEASE_FORMAT });
-        leader
-    };
     for change in changes {
-        for leader in [Leader::new(), earlier_format()] {
+        for leader in [Leader::new(), Leader::of_the_second_release()] {
             let (mut leader, old) = stand_in(leader);
             for action in change(old) {
                 leader.done(action);
@@ -242,11 +214,8 @@ fn a_task_above_the_replica_count_holds_its_place_until_it_has_ended() {
 #[test]
 fn a_port_that_other_programs_hold_leads_to_the_node_where_it_is_free() {
     for restart in [goat_core::model::RestartCondition::Always, goat_core::model::RestartCondition::No] {
-        let mut leader = Leader::new();
-        leader.nodes(5);
-        let mut web = ServiceSpec { ports: vec![tcp(80)], ..spec("web", 1) };
-        web.restart.condition = restart;
-        leader.service(1, web);
+        let web = ServiceSpec { ports: vec![tcp(80)], ..spec("web", 1) };
+        let mut leader = Leader::with_service(5, restarting(restart, web));
         let mut tried = Vec::new();
         for _ in 0..4 {
             leader.settle();
@@ -267,8 +236,8 @@ fn a_port_that_other_programs_hold_leads_to_the_node_where_it_is_free() {
 
 #[test]
 fn the_update_of_a_global_service_is_not_complete_while_its_only_node_is_down() {
-    let mut leader = running(1, ServiceSpec { mode: Mode::Global, ..spec("web", 0) });
-    let node = task(&leader, serving(&leader)[0]).node.expect("a running task has a node");
+    let mut leader = Leader::running(1, ServiceSpec { mode: Mode::Global, ..spec("web", 0) });
+    let node = leader.task(serving(&leader)[0]).node.expect("a running task has a node");
     leader.set_state(node, NodeState::Down);
     update_image(&mut leader);
     assert_eq!(update_state(&leader), UpdateState::Updating);

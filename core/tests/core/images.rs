@@ -1,12 +1,11 @@
 //! Pushed images: which nodes keep them, and when they go.
 
 use goat_core::image_copies::{must_keep, plan_keepers, plan_report};
-use goat_core::model::node::FORMAT_LABEL;
 use goat_core::model::pushed_image::{UNUSED_FOR_MS, spec_digest};
-use goat_core::model::{ImageChange, NodeId, NodeState, PushedImage, ServiceId, ServiceSpec};
+use goat_core::model::{ImageChange, NodeId, PushedImage, ServiceId, ServiceSpec};
 use goat_core::state::command::Action;
 
-use crate::support::{Leader, plain_spec, roomy};
+use crate::support::{Leader, Registration, plain_spec, roomy};
 
 fn digest(digit: char) -> String {
     digit.to_string().repeat(64)
@@ -17,19 +16,13 @@ pub fn image(digit: char, tags: &[&str]) -> PushedImage {
     PushedImage { digest: digest(digit), name: "app:1".into(), tags, source_id, ..Default::default() }
 }
 
-/// Registers nodes whose agents have this version.
-pub fn current_nodes(leader: &mut Leader, count: u64) {
+/// Returns a cluster whose agents have this version.
+pub fn with_current_nodes(count: u64) -> Leader {
+    let mut leader = Leader::new();
     for number in 1..=count {
-        leader.done(Action::RegisterNode {
-            node: NodeId::from_bits(number),
-            name: format!("w{number}"),
-            address: format!("127.0.0.{number}"),
-            labels: [(FORMAT_LABEL.into(), "13".into())].into(),
-            inventory: roomy(),
-            running: Vec::new(),
-            unverified: Vec::new(),
-        });
+        leader.register(Registration::current(number));
     }
+    leader
 }
 
 fn change(leader: &mut Leader, change: Option<ImageChange>) {
@@ -56,8 +49,7 @@ fn copy(leader: &mut Leader) {
 
 /// Returns a cluster in which the keepers have the image `a`.
 pub fn with_image(nodes: u64) -> Leader {
-    let mut leader = Leader::new();
-    current_nodes(&mut leader, nodes);
+    let mut leader = with_current_nodes(nodes);
     change(&mut leader, Some(ImageChange::Add { image: Box::new(image('a', &["app:1"])) }));
     choose_keepers(&mut leader);
     copy(&mut leader);
@@ -74,8 +66,7 @@ fn a_lost_copy_is_replaced_and_the_others_stay_meanwhile() {
     let before = row(&leader).holders;
     assert_eq!((before.len(), plan_keepers(&leader.state, &row(&leader))), (3, None));
     let lost = *before.first().expect("there are three");
-    leader.set_state(lost, NodeState::Disconnected);
-    leader.set_state(lost, NodeState::Down);
+    leader.lose(lost);
     choose_keepers(&mut leader);
     assert!(before.iter().all(|node| must_keep(&row(&leader), *node)));
     copy(&mut leader);
@@ -90,8 +81,7 @@ fn an_image_stays_as_long_as_a_tag_or_a_revision_has_it() {
     let mut leader = with_image(1);
     let refusal = leader.refused(Action::create_service(ServiceId::from_bits(1), running('b')));
     assert!(refusal.to_string().contains("goatctl image push app:1"), "{refusal}");
-    let web = leader.service(1, running('a'));
-    leader.run_workers();
+    let web = leader.start(1, running('a'));
     let refusal = leader.refused(Action::ChangeImages(ImageChange::Remove { reference: "app:1".into() }));
     assert!(refusal.to_string().contains("service web runs the image"), "{refusal}");
     for image in [image('b', &["app:1"]), image('c', &[])] {
@@ -113,8 +103,6 @@ fn an_image_stays_as_long_as_a_tag_or_a_revision_has_it() {
 fn an_older_agent_gets_no_task_with_a_pushed_image() {
     let mut leader = with_image(1);
     leader.node(2, roomy());
-    let web =
-        leader.service(1, ServiceSpec { mode: goat_core::model::Mode::Replicated { replicas: 4 }, ..running('a') });
-    leader.run_workers();
+    let web = leader.start(1, ServiceSpec { mode: goat_core::model::Mode::Replicated { replicas: 4 }, ..running('a') });
     assert_eq!((leader.nodes_of(web), leader.state.running(web)), ([NodeId::from_bits(1)].into(), 4));
 }

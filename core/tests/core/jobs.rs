@@ -8,28 +8,22 @@ mod verdicts;
 use std::collections::BTreeMap;
 
 use goat_core::model::{
-    ChangeNote, Job, MAX_ACTIVE_RUNS, MAX_RUNS, Mode, NodeId, Overlap, RestartCondition, RestartPolicy, RunState,
-    Schedule, ServiceId, ServiceSpec, TaskState, UpdateState,
+    ChangeNote, Job, MAX_ACTIVE_RUNS, MAX_RUNS, Mode, NodeId, Overlap, RestartCondition, RunState, Schedule, ServiceId,
+    ServiceSpec, TaskState, UpdateState,
 };
 use goat_core::schedule::Timetable;
-use goat_core::state::command::{Action, Refusal, ServiceChange, Step};
+use goat_core::state::command::{Action, Refusal, Step};
 
-use crate::support::{Leader, Random, plain_spec, roomy};
+use crate::support::{HOUR_MS, Leader, Random, plain_spec, restarting, roomy};
 
 const JOB: ServiceId = ServiceId::from_bits(1);
-const HOUR_MS: u64 = 3_600_000;
 
 fn job(replicas: u32, job: Job) -> ServiceSpec {
-    let restart = RestartPolicy { condition: RestartCondition::OnFailure, ..RestartPolicy::default() };
-    ServiceSpec { job: Some(job), restart, ..plain_spec("import", replicas) }
+    restarting(RestartCondition::OnFailure, ServiceSpec { job: Some(job), ..plain_spec("import", replicas) })
 }
 
 fn leader_with(spec: ServiceSpec) -> Leader {
-    let mut leader = Leader::new();
-    leader.nodes(3);
-    leader.service(1, spec);
-    leader.run_workers();
-    leader
+    Leader::running(3, spec)
 }
 
 fn start(leader: &mut Leader) {
@@ -39,8 +33,7 @@ fn start(leader: &mut Leader) {
 
 /// Reports the end of the newest task of a slot.
 fn end(leader: &mut Leader, slot: u32, state: TaskState) {
-    let task = leader.newest(JOB, slot).id;
-    leader.report(task, state);
+    leader.report(leader.newest(JOB, slot).id, state);
     leader.run_workers();
 }
 
@@ -72,10 +65,7 @@ fn a_cancelled_removal_repeats_no_work_of_the_run_that_was_in_progress() {
     end(&mut leader, 1, TaskState::Complete);
     leader.done(Action::RemoveService { id: JOB });
     leader.settle();
-    let service = leader.state.service(JOB).expect("a task is still stopping");
-    let change =
-        ServiceChange { id: JOB, seen_version: service.version, spec: Some(Box::new((*service.spec).clone())) };
-    leader.done(Action::restore_services(vec![change]));
+    leader.cancel_removal(JOB);
     leader.run_workers();
     assert_eq!((live(&leader), states(&leader)), (0, vec![RunState::Stopped]));
     leader.assert_settled();
@@ -163,8 +153,7 @@ fn a_drain_with_a_deadline_lets_the_tasks_of_jobs_complete() {
     leader.done(Action::DrainNode { node, within_ms: HOUR_MS });
     leader.run_workers();
     assert_eq!(leader.newest(JOB, 1).id, task);
-    leader.advance_clock(HOUR_MS);
-    leader.run_workers();
+    leader.run_workers_after(HOUR_MS);
     assert_ne!(leader.newest(JOB, 1).node, Some(node), "it starts again elsewhere");
     assert_eq!(live(&leader), 3);
 }
@@ -173,8 +162,7 @@ fn a_drain_with_a_deadline_lets_the_tasks_of_jobs_complete() {
 fn a_node_that_is_lost_does_not_end_a_run() {
     let mut leader = leader_with(job(1, Job::default()));
     let node = leader.newest(JOB, 1).node.expect("it is placed");
-    leader.set_state(node, goat_core::model::NodeState::Disconnected);
-    leader.set_state(node, goat_core::model::NodeState::Down);
+    leader.lose(node);
     leader.run_workers();
     assert_eq!((live(&leader), states(&leader)), (1, vec![RunState::Running]));
     assert_ne!(leader.newest(JOB, 1).node, Some(NodeId::from_bits(node.bits())));

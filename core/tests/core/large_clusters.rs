@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use goat_core::lease::{LeaderLeases, LeasePolicy};
-use goat_core::model::{NodeId, NodeState, ServiceId, ServiceSpec, Strategy, TaskState};
+use goat_core::model::{NodeId, NodeState, ServiceId, Strategy, TaskState};
 use goat_core::orchestrator::Policy;
 use goat_core::scheduler::{RecentFailures, Scheduler};
 use goat_core::state::command::Action;
 
-use crate::support::{Leader, needing, sized, spec};
+use crate::support::{Leader, sized, spec, using_cpu};
 
 fn cluster(nodes: u64) -> Leader {
     let mut leader = Leader::new();
@@ -16,10 +16,6 @@ fn cluster(nodes: u64) -> Leader {
         leader.node(number, sized(4_000, 0));
     }
     leader
-}
-
-fn using_cpu(name: &str, replicas: u32, cpu_millis: u64) -> ServiceSpec {
-    ServiceSpec { reservations: needing(cpu_millis, 0), ..spec(name, replicas) }
 }
 
 /// Returns how many nodes have each number of the service's tasks.
@@ -55,8 +51,7 @@ fn services_that_share_a_plan_fill_every_node_and_no_more() {
         spec.placement.strategy = strategy;
         leader.service(number, spec);
     }
-    let plan = leader.plan();
-    leader.carry_out(plan);
+    leader.plan_once();
     assert_eq!((leader.state.tasks().len(), leader.state.pending().len()), (483, 3));
 }
 
@@ -74,7 +69,7 @@ fn binpack_uses_as_few_nodes_as_possible() {
 fn a_small_zone_gets_as_many_tasks_as_a_large_one() {
     let (mut leader, mut spec) = (cluster(120), spec("web", 40));
     for node in [119, 120].map(NodeId::from_bits) {
-        leader.done(Action::SetNodeLabels { node, set: [("operator/zone".into(), "b".into())].into(), remove: vec![] });
+        leader.set_label(node, "operator/zone", "b");
     }
     spec.placement.spread_over = vec!["operator/zone".into()];
     let id = leader.service(1, spec);
@@ -116,10 +111,8 @@ fn the_history_is_limited_by_its_size() {
     leader.nodes(1);
     let id = leader.service(1, spec("web", 1));
     let kept = [(); 4].map(|()| {
-        leader.advance_clock(3_600_000);
-        leader.run_workers();
-        leader.report(leader.newest(id, 1).id, TaskState::Failed);
-        leader.settle();
+        leader.run_workers_after(3_600_000);
+        leader.end_newest(id, 1, TaskState::Failed);
         leader.state.slot(id, 1).len() - 1
     });
     assert_eq!(kept, [1, 2, 1, 2]);

@@ -9,17 +9,10 @@ use goat_core::lease::tracker::{GrantDecision, LeaseTracker};
 use goat_core::model::{NodeId, NodeState};
 use goat_core::state::command::{Action, Refusal};
 
-use crate::support::{Leader, roomy};
+use crate::support::{Leader, W1, roomy};
 
-const FIRST: NodeId = NodeId::from_bits(1);
 /// The number of the node with which the factor becomes 2.
 const LAST: u64 = NODES_PER_FACTOR as u64 + 1;
-
-fn cluster(nodes: u64) -> Leader {
-    let mut leader = Leader::new();
-    leader.nodes(nodes);
-    leader
-}
 
 fn remove_last(leader: &mut Leader) {
     let node = NodeId::from_bits(LAST);
@@ -41,29 +34,29 @@ fn wait_ms(factor: u32) -> u64 {
 
 #[test]
 fn a_leader_that_was_behind_waits_for_the_longer_leases_of_its_predecessor() {
-    let mut leader = cluster(LAST - 1);
+    let mut leader = Leader::with_nodes(LAST - 1);
     let mut tracker = tracker(&leader);
     leader.node(LAST, roomy());
     tracker.submit_due(&leader.state, 1, &mut QueuedProposals::new());
-    assert!(!tracker.leases.has_lease_ended(FIRST, wait_ms(2) - 1));
-    assert!(tracker.leases.has_lease_ended(FIRST, wait_ms(2)));
-    assert_eq!(grant(&mut tracker, &leader, FIRST, 2), GrantDecision::Grant { ttl_ms: 5_000 });
+    assert!(!tracker.leases.has_lease_ended(W1, wait_ms(2) - 1));
+    assert!(tracker.leases.has_lease_ended(W1, wait_ms(2)));
+    assert_eq!(grant(&mut tracker, &leader, W1, 2), GrantDecision::Grant { ttl_ms: 5_000 });
 }
 
 #[test]
 fn a_new_leader_of_a_cluster_that_has_shrunk_grants_short_leases_and_waits_for_long_ones() {
-    let mut leader = cluster(LAST);
+    let mut leader = Leader::with_nodes(LAST);
     remove_last(&mut leader);
     leader.state = leader.reload();
     let mut tracker = tracker(&leader);
-    assert!(!tracker.leases.has_lease_ended(FIRST, wait_ms(2) - 1));
-    assert_eq!(grant(&mut tracker, &leader, FIRST, 1), GrantDecision::Grant { ttl_ms: 2_500 });
+    assert!(!tracker.leases.has_lease_ended(W1, wait_ms(2) - 1));
+    assert_eq!(grant(&mut tracker, &leader, W1, 1), GrantDecision::Grant { ttl_ms: 2_500 });
 }
 
 #[test]
 fn waits_become_shorter_once_the_longer_leases_have_ended() {
     const REMOVED_AT_MS: u64 = 10_000;
-    let mut leader = cluster(LAST);
+    let mut leader = Leader::with_nodes(LAST);
     let (mut tracker, mut queue, mut now_ms) = (tracker(&leader), QueuedProposals::new(), 0);
     while !queue.contains_key(&ProposalKey::SettleLeaseScale) && now_ms < 60_000 {
         now_ms += 500;
@@ -77,13 +70,13 @@ fn waits_become_shorter_once_the_longer_leases_have_ended() {
     }
     assert_eq!(now_ms, REMOVED_AT_MS + wait_ms(2).next_multiple_of(500));
     leader.done(queue[&ProposalKey::SettleLeaseScale].action(ProposalKey::SettleLeaseScale));
-    grant(&mut tracker, &leader, FIRST, now_ms);
-    assert!(tracker.leases.has_lease_ended(FIRST, now_ms + wait_ms(1)));
+    grant(&mut tracker, &leader, W1, now_ms);
+    assert!(tracker.leases.has_lease_ended(W1, now_ms + wait_ms(1)));
 }
 
 #[test]
 fn a_late_proposal_does_not_shorten_the_wait_for_newer_leases() {
-    let mut leader = cluster(LAST);
+    let mut leader = Leader::with_nodes(LAST);
     remove_last(&mut leader);
     let seen_version = leader.state.lease_scale().version;
     leader.node(LAST, roomy());
@@ -93,7 +86,7 @@ fn a_late_proposal_does_not_shorten_the_wait_for_newer_leases() {
 
 #[test]
 fn leases_grow_only_when_all_managers_know_the_scale() {
-    let mut leader = Leader::of_the_first_format(Default::default());
+    let mut leader = Leader::of_the_first_format();
     leader.nodes(LAST);
     assert_eq!(leader.state.lease_scale().granted, 1);
     leader.done(Action::SetFormat { format: SECOND_RELEASE_FORMAT });
@@ -116,7 +109,7 @@ fn a_long_configured_interval_grows_only_as_far_as_necessary() {
 
 #[test]
 fn a_new_leader_waits_for_a_silent_worker_while_others_are_still_reconnecting() {
-    let leader = cluster(LAST);
+    let leader = Leader::with_nodes(LAST);
     let mut tracker = tracker(&leader);
     // Two workers per second reach the leader, which takes far longer than a lease. The last one never does.
     for number in 1..LAST + 10 {
@@ -131,9 +124,9 @@ fn a_new_leader_waits_for_a_silent_worker_while_others_are_still_reconnecting() 
 
 #[test]
 fn a_node_that_is_down_by_an_earlier_proposal_does_not_become_disconnected() {
-    let mut leader = cluster(2);
+    let mut leader = Leader::with_nodes(2);
     let (mut tracker, mut queue) = (tracker(&leader), QueuedProposals::new());
-    leader.set_state(FIRST, NodeState::Down);
+    leader.set_state(W1, NodeState::Down);
     tracker.submit_due(&leader.state, LeasePolicy::default().disconnected_after_ms, &mut queue);
     assert_eq!(queue.into_keys().collect::<Vec<_>>(), [ProposalKey::Node(NodeId::from_bits(2))]);
 }

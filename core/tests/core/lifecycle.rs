@@ -5,15 +5,11 @@ use goat_core::model::{
 };
 use goat_core::state::command::{Action, Answer, Command};
 
-use crate::support::{Leader, STALE, needing, report_of, roomy, spec, tcp};
-
-const WEB: ServiceId = ServiceId::from_bits(1);
+use crate::support::{Leader, Registration, STALE, W1, W2, WEB, on_node, report_of, roomy, spec, tcp, using_cpu};
 
 #[test]
 fn a_service_is_spread_over_the_nodes_in_one_plan() {
-    let mut leader = Leader::new();
-    leader.nodes(3);
-    leader.service(1, spec("web", 6));
+    let mut leader = Leader::with_service(3, spec("web", 6));
     let plan = leader.plan();
     assert_eq!(plan.steps.len(), 6, "created and assigned in one step each: {plan}");
     assert_eq!(leader.carry_out(plan), Answer::Counted { applied: 6, stale: 0 });
@@ -25,10 +21,7 @@ fn a_service_is_spread_over_the_nodes_in_one_plan() {
 
 #[test]
 fn tasks_of_a_lost_node_move_and_its_later_reports_are_stale() {
-    let mut leader = Leader::new();
-    let nodes = leader.nodes(2);
-    leader.service(1, spec("web", 2));
-    leader.run_workers();
+    let mut leader = Leader::running(2, spec("web", 2));
     let victim = leader.newest(WEB, 1).clone();
     let lost_on = victim.node.expect("it runs");
     leader.set_state(lost_on, NodeState::Disconnected);
@@ -46,7 +39,7 @@ fn tasks_of_a_lost_node_move_and_its_later_reports_are_stale() {
 
     let late = Action::ReportTasks { node: lost_on, reports: vec![report_of(victim.id, TaskState::Running, 1)] };
     assert_eq!(leader.done(late), STALE);
-    leader.node(if lost_on == nodes[0] { 1 } else { 2 }, roomy());
+    leader.node(lost_on.bits(), roomy());
     leader.run_workers();
     assert_eq!(leader.state.running(WEB), 2);
     leader.assert_settled();
@@ -54,13 +47,10 @@ fn tasks_of_a_lost_node_move_and_its_later_reports_are_stale() {
 
 #[test]
 fn a_draining_node_stops_each_task_before_its_replacement_starts() {
-    let mut leader = Leader::new();
-    let nodes = leader.nodes(2);
-    leader.service(1, spec("web", 4));
-    leader.run_workers();
-    leader.done(Action::SetAvailability { node: nodes[0], availability: Availability::Drain });
+    let mut leader = Leader::running(2, spec("web", 4));
+    leader.done(Action::SetAvailability { node: W1, availability: Availability::Drain });
     leader.prepare_successors();
-    let leaving: Vec<_> = leader.state.tasks_of_node(nodes[0]).map(|task| (task.desired, task.state)).collect();
+    let leaving: Vec<_> = leader.state.tasks_of_node(W1).map(|task| (task.desired, task.state)).collect();
     assert_eq!(leaving, [(Desired::Stopped, TaskState::Running); 2]);
     assert_eq!(
         leader.state.tasks().filter(|task| !task.is_held()).count(),
@@ -68,7 +58,7 @@ fn a_draining_node_stops_each_task_before_its_replacement_starts() {
         "no replacement starts while the old one may run"
     );
     leader.run_workers();
-    assert_eq!(leader.nodes_of(WEB), [nodes[1]].into());
+    assert_eq!(leader.nodes_of(WEB), [W2].into());
     assert_eq!(leader.state.running(WEB), 4);
     assert!(
         (1..=4)
@@ -81,10 +71,7 @@ fn a_draining_node_stops_each_task_before_its_replacement_starts() {
 
 #[test]
 fn scaling_keeps_running_tasks_and_removes_the_highest_slots_first() {
-    let mut leader = Leader::new();
-    leader.nodes(2);
-    leader.service(1, spec("web", 2));
-    leader.run_workers();
+    let mut leader = Leader::running(2, spec("web", 2));
     let first_two = [leader.newest(WEB, 1).id, leader.newest(WEB, 2).id];
     leader.done(Action::ScaleService { id: WEB, replicas: 5 });
     leader.run_workers();
@@ -100,48 +87,37 @@ fn scaling_keeps_running_tasks_and_removes_the_highest_slots_first() {
 
 #[test]
 fn a_removed_service_is_deleted_with_its_last_task() {
-    let mut leader = Leader::new();
-    leader.nodes(2);
-    leader.service(1, spec("web", 3));
-    leader.run_workers();
+    let mut leader = Leader::running(2, spec("web", 3));
     leader.done(Action::RemoveService { id: WEB });
     leader.settle();
     assert_eq!(leader.state.tasks().count(), 3, "workers still have to stop them");
     leader.run_workers();
     assert_eq!((leader.state.tasks().count(), leader.state.services().count()), (0, 0));
-    leader.service(2, spec("web", 1));
-    leader.run_workers();
+    leader.start(2, spec("web", 1));
     assert_eq!(leader.state.running(ServiceId::from_bits(2)), 1);
 }
 
 #[test]
 fn a_service_removed_while_its_node_is_silent_is_deleted_when_the_node_is_down() {
-    let mut leader = Leader::new();
-    let nodes = leader.nodes(1);
-    leader.service(1, spec("web", 2));
-    leader.run_workers();
-    leader.set_state(nodes[0], NodeState::Disconnected);
+    let mut leader = Leader::running(1, spec("web", 2));
+    leader.set_state(W1, NodeState::Disconnected);
     leader.done(Action::RemoveService { id: WEB });
     leader.settle();
     assert_eq!(leader.state.tasks().count(), 2);
-    leader.set_state(nodes[0], NodeState::Down);
+    leader.set_state(W1, NodeState::Down);
     leader.settle();
     assert_eq!((leader.state.tasks().count(), leader.state.services().count()), (0, 0));
-    leader.done(Action::RemoveNode { node: nodes[0] });
+    leader.done(Action::RemoveNode { node: W1 });
     assert_eq!(leader.state.nodes().count(), 0);
 }
 
 #[test]
 fn restart_delays_grow_and_survive_a_change_of_leader() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
-    leader.service(1, spec("web", 1));
+    let mut leader = Leader::with_service(1, spec("web", 1));
     let mut waits = Vec::new();
     for _ in 0..4 {
         leader.run_workers();
-        let running = leader.newest(WEB, 1).id;
-        leader.report(running, TaskState::Failed);
-        leader.settle();
+        leader.end_newest(WEB, 1, TaskState::Failed);
         leader.elect();
         leader.settle();
         let next = leader.newest(WEB, 1).clone();
@@ -159,15 +135,11 @@ fn restart_delays_grow_and_survive_a_change_of_leader() {
 
 #[test]
 fn a_stable_run_makes_the_next_restart_immediate_again() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
-    leader.service(1, spec("web", 1));
+    let mut leader = Leader::with_service(1, spec("web", 1));
     for (run_ms, failures) in [(10, 1), (10, 2), (60_000, 1), (59_999, 2)] {
         leader.run_workers();
         leader.advance_clock(run_ms);
-        let running = leader.newest(WEB, 1).id;
-        leader.report(running, TaskState::Failed);
-        leader.settle();
+        leader.end_newest(WEB, 1, TaskState::Failed);
         assert_eq!(leader.newest(WEB, 1).failures, failures, "after {run_ms} ms");
         leader.advance_clock(70_000);
     }
@@ -175,19 +147,13 @@ fn a_stable_run_makes_the_next_restart_immediate_again() {
 
 #[test]
 fn a_completed_job_is_not_restarted_and_a_failing_one_is_given_up() {
-    let mut leader = Leader::new();
-    leader.nodes(2);
     let restart =
         RestartPolicy { condition: RestartCondition::OnFailure, max_attempts: Some(2), ..RestartPolicy::default() };
-    leader.service(1, goat_core::model::ServiceSpec { restart, ..spec("job", 2) });
-    leader.run_workers();
-    let first = leader.newest(WEB, 1).id;
-    leader.report(first, TaskState::Complete);
+    let mut leader = Leader::running(2, goat_core::model::ServiceSpec { restart, ..spec("job", 2) });
+    leader.report(leader.newest(WEB, 1).id, TaskState::Complete);
     for _ in 0..3 {
         leader.run_workers();
-        let second = leader.newest(WEB, 2).id;
-        leader.report(second, TaskState::Failed);
-        leader.settle();
+        leader.end_newest(WEB, 2, TaskState::Failed);
         leader.advance_clock(10_000);
     }
     leader.settle();
@@ -198,25 +164,18 @@ fn a_completed_job_is_not_restarted_and_a_failing_one_is_given_up() {
 
 #[test]
 fn after_two_failures_on_one_node_another_is_tried() {
-    let mut leader = Leader::new();
-    leader.nodes(2);
     // The second service makes node 2 the worse choice, so that only the failures favour it.
-    leader.service(1, goat_core::model::ServiceSpec { reservations: needing(100, 0), ..spec("web", 1) });
-    leader.run_workers();
+    let mut leader = Leader::running(2, using_cpu("web", 1, 100));
     let bad = leader.newest(WEB, 1).node;
     let other = leader.state.nodes().map(|node| node.id).find(|id| Some(*id) != bad).expect("there are two");
     let name = leader.state.node(other).expect("it is there").name.clone();
-    let constraint = goat_core::model::Constraint::equality("node.name", true, name);
-    let mut ballast = spec("ballast", 1);
-    ballast.placement.constraints = vec![constraint];
-    ballast.reservations = needing(2_000, 0);
+    let mut ballast = using_cpu("ballast", 1, 2_000);
+    ballast.placement.constraints = vec![on_node(&name)];
     leader.service(2, ballast);
     for attempt in 1..=2 {
         leader.run_workers();
         assert_eq!((leader.newest(WEB, 1).attempt, leader.newest(WEB, 1).node), (attempt, bad));
-        let running = leader.newest(WEB, 1).id;
-        leader.report(running, TaskState::Failed);
-        leader.settle();
+        leader.end_newest(WEB, 1, TaskState::Failed);
         leader.advance_clock(5_000);
     }
     leader.run_workers();
@@ -225,14 +184,10 @@ fn after_two_failures_on_one_node_another_is_tried() {
 
 #[test]
 fn the_history_is_limited_to_five_tasks_per_slot() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
-    leader.service(1, spec("web", 1));
+    let mut leader = Leader::with_service(1, spec("web", 1));
     for _ in 0..9 {
         leader.run_workers();
-        let running = leader.newest(WEB, 1).id;
-        leader.report(running, TaskState::Failed);
-        leader.settle();
+        leader.end_newest(WEB, 1, TaskState::Failed);
         leader.advance_clock(120_000);
     }
     leader.run_workers();
@@ -242,17 +197,14 @@ fn the_history_is_limited_to_five_tasks_per_slot() {
 
 #[test]
 fn a_pending_task_is_placed_when_a_node_has_room() {
-    let mut leader = Leader::new();
-    let nodes = leader.nodes(1);
-    leader.service(1, goat_core::model::ServiceSpec { ports: vec![tcp(7777)], ..spec("web", 2) });
-    leader.run_workers();
+    let mut leader = Leader::running(1, goat_core::model::ServiceSpec { ports: vec![tcp(7777)], ..spec("web", 2) });
     assert_eq!(leader.picture(WEB), ["1 running w1", "2 pending -"]);
     leader.assert_settled();
     leader.node(2, roomy());
     leader.run_workers();
     assert_eq!(leader.picture(WEB), ["1 running w1", "2 running w2"]);
 
-    leader.set_state(nodes[0], NodeState::Down);
+    leader.set_state(W1, NodeState::Down);
     leader.run_workers();
     assert_eq!(leader.picture(WEB), ["1 pending -", "2 running w2"]);
     leader.node(1, roomy());
@@ -282,15 +234,7 @@ fn a_new_worker_can_only_take_the_name_of_one_that_is_down() {
     let mut leader = Leader::new();
     let old = leader.nodes(1)[0];
     let new = goat_core::model::NodeId::from_bits(50);
-    let register = |node, name: &str| Action::RegisterNode {
-        node,
-        name: name.into(),
-        address: "127.0.0.1".into(),
-        labels: Default::default(),
-        inventory: roomy(),
-        running: vec![],
-        unverified: Vec::new(),
-    };
+    let register = |node, name: &str| Registration::named(node, name).action();
     assert_eq!(
         leader.refused(register(new, "w1")).to_string(),
         "a node named \"w1\" exists already with another id and is not down; give this worker another name"

@@ -1,10 +1,9 @@
 //! Managers' rows: ids are never reused, and the last voter stays.
 
 use goat_core::model::ManagerRole;
-use goat_core::state::State;
 use goat_core::state::command::{Action, Refusal};
 
-use crate::support::Leader;
+use crate::support::{Leader, reloaded};
 
 fn add(name: &str) -> Action {
     Action::AddManager { name: name.into(), address: format!("{name}.example:7700") }
@@ -114,8 +113,7 @@ fn a_recovered_manager_skips_everything_that_lost_ones_may_have_assigned() {
     assert_eq!(numbers(&leader), [1, 103]);
     assert_eq!(leader.state.newest_version().0, before.0 + 2 + 1_000);
 
-    let rows = leader.state.rows().into_iter().map(|row| (row.key, row.value.expect("no row is deleted here")));
-    assert_eq!(State::from_rows(rows).expect("its own rows").newest_version(), leader.state.newest_version());
+    assert_eq!(reloaded(&leader.state).newest_version(), leader.state.newest_version());
 }
 
 #[test]
@@ -135,8 +133,7 @@ fn a_removed_or_unknown_manager_cannot_recover_the_cluster() {
 fn managers_are_restored_from_rows() {
     let mut leader = three();
     leader.done(set(2, ManagerRole::Removed));
-    let rows = leader.state.rows().into_iter().map(|row| (row.key, row.value.expect("no row is deleted here")));
-    let read = State::from_rows(rows).expect("its own rows");
+    let read = reloaded(&leader.state);
     assert_eq!(read.hash(), leader.state.hash());
     assert_eq!(read.managers().collect::<Vec<_>>(), leader.state.managers().collect::<Vec<_>>());
 }

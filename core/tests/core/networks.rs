@@ -8,24 +8,15 @@ mod proxies;
 use goat_core::codec::{SECOND_RELEASE_FORMAT, Versioned};
 use goat_core::model::network::{NETWORKS_LABEL, NetworkChange, NewNetwork};
 use goat_core::model::node::NETWORK_UNAVAILABLE;
-use goat_core::model::{
-    Inventory, NetworkAttachment, NodeId, NodeState, ServiceId, ServiceSpec, TaskId, TaskState, Version,
-};
+use goat_core::model::{Inventory, NetworkAttachment, NodeId, NodeState, ServiceId, ServiceSpec, TaskState, Version};
 use goat_core::state::command::{Action, Command, ServiceChange};
 
-use crate::support::{Leader, plain_spec, roomy, tcp};
+use crate::support::{Leader, Registration, WEB, plain_spec, roomy, tcp};
 
-const WEB: ServiceId = ServiceId::from_bits(1);
-
-fn register(number: u64, running: Vec<TaskId>) -> Action {
-    let (node, name, address) = (NodeId::from_bits(number), format!("w{number}"), format!("192.0.2.{number}"));
-    let labels = [(NETWORKS_LABEL.into(), "vxlan".into())].into();
-    Action::RegisterNode { node, name, address, labels, inventory: roomy(), running, unverified: Vec::new() }
-}
-
-pub fn add_node(leader: &mut Leader, number: u64, running: Vec<TaskId>) -> NodeId {
-    leader.done(register(number, running));
-    NodeId::from_bits(number)
+/// Returns the registration of a worker that can set up networks.
+pub fn worker(number: u64) -> Registration {
+    let address = format!("192.0.2.{number}");
+    Registration { address, ..Registration::numbered(number) }.labelled(NETWORKS_LABEL, "vxlan")
 }
 
 /// An empty subnet lets the cluster choose.
@@ -54,7 +45,7 @@ fn with_ingress(mut spec: ServiceSpec, port: u16) -> ServiceSpec {
 /// A cluster with the network `lan`, which has three slices with 13 addresses each.
 fn cluster(nodes: u64) -> Leader {
     let mut leader = Leader::new();
-    (1..=nodes).for_each(|number| _ = add_node(&mut leader, number, Vec::new()));
+    (1..=nodes).for_each(|number| _ = leader.register(worker(number)));
     let new = NewNetwork {
         name: "lan".into(),
         subnet: "10.9.0.0/26".parse().ok(),
@@ -86,8 +77,7 @@ fn a_subnet_is_refused_if_it_collides_and_chosen_so_that_it_does_not() {
 #[test]
 fn tasks_wait_if_slices_or_their_addresses_are_used_up() {
     let mut leader = cluster(4);
-    leader.service(1, attached("web", 41, &["lan"]));
-    leader.run_workers();
+    leader.start(1, attached("web", 41, &["lan"]));
     assert_eq!((leader.state.running(WEB), leader.nodes_of(WEB).len()), (39, 3));
     let waiting = leader.state.pending().filter_map(|id| leader.state.task(id)?.error.clone()).collect::<Vec<_>>();
     assert_eq!(waiting, ["no node fits: without support for networks, or without a free address in lan"; 2]);
@@ -143,20 +133,14 @@ fn only_nodes_that_can_set_up_networks_get_their_tasks() {
 #[test]
 fn a_network_stays_while_a_task_or_a_rollback_needs_it() {
     let mut leader = cluster(1);
-    assert!(
-        leader
-            .refused(Action::create_service(WEB, attached("web", 1, &["x"])))
-            .to_string()
-            .contains("no network named x")
-    );
-    leader.service(1, attached("web", 1, &["lan"]));
-    leader.run_workers();
+    let refusal = leader.refused(Action::create_service(WEB, attached("web", 1, &["x"])));
+    assert!(refusal.to_string().contains("no network named x"));
+    leader.start(1, attached("web", 1, &["lan"]));
     assert!(leader.refused(remove("lan")).to_string().contains("used by the service web; remove the service"));
     leader.update(WEB, |spec| spec.container.networks.clear());
     leader.run_workers();
     assert!(leader.refused(remove("lan")).to_string().contains("wait until its removal or update has finished"));
-    leader.advance_clock(60_000);
-    leader.run_workers();
+    leader.run_workers_after(60_000);
     leader.done(remove("lan"));
     assert_eq!(leader.state.address_plan().rows().count(), 0);
     let rollback = Action::RollBackService { id: WEB, to: None, note: Default::default() };
@@ -196,7 +180,7 @@ fn every_node_has_an_ingress_slice_while_an_ingress_port_exists() {
     assert_eq!(slices(&leader), None);
     leader.service(1, with_ingress(plain_spec("web", 1), 80));
     assert_eq!(slices(&leader), Some(2));
-    add_node(&mut leader, 3, Vec::new());
+    leader.register(worker(3));
     assert_eq!(slices(&leader), Some(3));
     leader.run_workers();
     leader.done(Action::RemoveService { id: WEB });
@@ -208,17 +192,16 @@ fn every_node_has_an_ingress_slice_while_an_ingress_port_exists() {
 fn a_lost_task_is_readopted_only_if_its_node_still_has_its_slice() {
     for is_removed in [false, true] {
         let mut leader = cluster(2);
-        leader.service(1, attached("web", 2, &["lan"]));
-        leader.run_workers();
+        leader.start(1, attached("web", 2, &["lan"]));
         let task = leader.newest(WEB, 1).clone();
         let node = task.node.expect("placed");
         leader.set_state(node, NodeState::Down);
         if is_removed {
             leader.done(Action::RemoveNode { node });
-            add_node(&mut leader, node.bits(), Vec::new());
+            leader.register(worker(node.bits()));
             leader.set_state(node, NodeState::Down);
         }
-        add_node(&mut leader, node.bits(), vec![task.id]);
+        leader.register(Registration { running: vec![task.id], ..worker(node.bits()) });
         let now = leader.state.task(task.id).expect("it is in the history");
         assert_eq!((now.state == TaskState::Running, &now.addresses), (!is_removed, &task.addresses));
     }

@@ -4,17 +4,14 @@ use goat_core::model::{NodeId, NodeState, OnDisconnect, ServiceId, ServiceSpec, 
 use goat_core::orphans::{LabeledContainer, is_orphaned};
 use goat_core::state::command::{Action, TaskReport};
 
-use crate::support::{Leader, report_of, roomy, spec};
+use crate::support::{Leader, Registration, report_of, spec};
 
 const OLD: NodeId = NodeId::from_bits(1);
 const MINUTE_MS: u64 = 60_000;
 
 /// Returns a cluster of two nodes, and the task that its first node runs in the container `own`.
 fn with_a_task(on_disconnect: OnDisconnect) -> (Leader, TaskId) {
-    let mut leader = Leader::new();
-    leader.nodes(2);
-    leader.service(1, ServiceSpec { on_disconnect: Some(on_disconnect), ..spec("web", 2) });
-    leader.run_workers();
+    let mut leader = Leader::running(2, ServiceSpec { on_disconnect: Some(on_disconnect), ..spec("web", 2) });
     let task = leader.state.tasks_of_node(OLD).next().expect("tasks are spread").id;
     let report = TaskReport { container_id: Some("own".into()), ..report_of(task, TaskState::Running, leader.now_ms) };
     leader.done(Action::ReportTasks { node: OLD, reports: vec![report] });
@@ -70,18 +67,7 @@ fn containers_of_a_node_are_orphans_once_another_worker_has_its_name() {
     leader.set_state(OLD, NodeState::Down);
     leader.run_workers();
     assert!(!orphaned(&leader, &container(task)), "it may return");
-    let (labels, running) = (Default::default(), Vec::new());
-    let node = NodeId::from_bits(77);
-    let (name, address) = ("w1".to_owned(), "127.0.0.1".to_owned());
-    leader.done(Action::RegisterNode {
-        node,
-        name,
-        address,
-        labels,
-        inventory: roomy(),
-        running,
-        unverified: Vec::new(),
-    });
+    leader.register(Registration::named(NodeId::from_bits(77), "w1"));
     assert!(orphaned(&leader, &container(task)), "its machine was reinstalled");
 }
 

@@ -1,16 +1,12 @@
 //! Placement by labels and availability. Tasks that their service's placement now excludes from their node are moved one
 //! at a time.
 
-use std::collections::BTreeMap;
-
 use goat_core::codec::SECOND_RELEASE_FORMAT;
-use goat_core::model::{Availability, Cause, Constraint, Desired, NodeId, ServiceId, Task, TaskState};
+use goat_core::model::{Availability, Cause, Constraint, Desired, NodeId, Task, TaskState};
 use goat_core::orchestrator::{drain_blocker, is_misplaced};
 use goat_core::state::command::Action;
 
-use crate::support::{Leader, roomy, spec};
-
-const WEB: ServiceId = ServiceId::from_bits(1);
+use crate::support::{Leader, Registration, WEB, on_node, roomy, spec};
 
 fn only_on(label: &str, value: &str) -> Constraint {
     Constraint::equality(label, true, value)
@@ -22,10 +18,7 @@ fn leaving(leader: &Leader) -> Vec<&Task> {
 
 /// Returns a cluster with three replicas, one on each of three nodes.
 fn spread() -> Leader {
-    let mut leader = Leader::new();
-    leader.nodes(3);
-    leader.service(1, spec("web", 3));
-    leader.run_workers();
+    let leader = Leader::running(3, spec("web", 3));
     assert_eq!(leader.nodes_of(WEB).len(), 3);
     leader
 }
@@ -33,7 +26,7 @@ fn spread() -> Leader {
 #[test]
 fn a_changed_constraint_moves_tasks_one_at_a_time() {
     let mut leader = spread();
-    leader.update(WEB, |spec| spec.placement.constraints = vec![only_on("node.name", "w2")]);
+    leader.update(WEB, |spec| spec.placement.constraints = vec![on_node("w2")]);
     for left in [2, 1, 0] {
         leader.prepare_successors();
         leader.assert_settled();
@@ -55,7 +48,7 @@ fn a_changed_constraint_moves_tasks_one_at_a_time() {
 #[test]
 fn a_misplaced_task_without_a_suitable_node_keeps_running() {
     let mut leader = spread();
-    leader.update(WEB, |spec| spec.placement.constraints = vec![only_on("node.name", "w9")]);
+    leader.update(WEB, |spec| spec.placement.constraints = vec![on_node("w9")]);
     leader.run_workers();
     leader.assert_settled();
     assert_eq!(leader.state.running(WEB), 3);
@@ -72,10 +65,7 @@ fn a_misplaced_task_without_a_suitable_node_keeps_running() {
 
 #[test]
 fn a_lower_max_per_node_moves_running_tasks() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
-    leader.service(1, spec("web", 3));
-    leader.run_workers();
+    let mut leader = Leader::running(1, spec("web", 3));
     leader.nodes(3);
     leader.update(WEB, |spec| spec.placement.max_per_node = 1);
     leader.run_workers();
@@ -85,19 +75,9 @@ fn a_lower_max_per_node_moves_running_tasks() {
 }
 
 fn register(leader: &mut Leader, number: u64, zone: &str) -> NodeId {
-    let node = NodeId::from_bits(number);
-    let running = leader.state.tasks_of_node(node).filter(|task| !task.state.is_terminal());
+    let running = leader.state.tasks_of_node(NodeId::from_bits(number)).filter(|task| !task.state.is_terminal());
     let running = running.map(|task| task.id).collect();
-    leader.done(Action::RegisterNode {
-        node,
-        name: format!("w{number}"),
-        address: format!("127.0.0.{number}"),
-        labels: BTreeMap::from([("zone".to_owned(), zone.to_owned())]),
-        inventory: roomy(),
-        running,
-        unverified: Vec::new(),
-    });
-    node
+    leader.register(Registration { running, ..Registration::numbered(number) }.labelled("zone", zone))
 }
 
 #[test]
@@ -108,8 +88,7 @@ fn tasks_are_spread_over_the_values_of_a_label() {
     }
     let mut web = spec("web", 4);
     web.placement.spread_over = vec!["zone".into()];
-    leader.service(1, web);
-    leader.run_workers();
+    leader.start(1, web);
     let in_b = leader.state.tasks_of_node(NodeId::from_bits(4)).count();
     assert_eq!((in_b, leader.nodes_of(WEB).len()), (2, 3), "two in each zone, and each on its own node if possible");
 }
@@ -142,7 +121,7 @@ fn a_constraint_on_the_id_of_a_node_needs_a_newer_format() {
     leader.update(WEB, |spec| spec.placement.constraints = vec![only_on("node.id", &node.to_string())]);
     leader.run_workers();
     assert_eq!(leader.nodes_of(WEB), [node].into());
-    let spec = &leader.state.service(WEB).expect("it exists").spec;
+    let spec = &leader.service_row(WEB).spec;
     assert_eq!(goat_core::codec::encode(&**spec)[0], SECOND_RELEASE_FORMAT);
 }
 
@@ -171,7 +150,6 @@ fn an_affinity_is_followed_until_its_nodes_are_full() {
     }
     let mut web = spec("web", 4);
     (web.placement.affinities, web.placement.max_per_node) = (vec![only_on("zone", "b")], 3);
-    leader.service(1, web);
-    leader.run_workers();
+    leader.start(1, web);
     assert_eq!((leader.state.tasks_of_node(NodeId::from_bits(3)).count(), leader.nodes_of(WEB).len()), (3, 2));
 }

@@ -5,18 +5,18 @@ mod random_commands;
 
 use goat_core::codec;
 use goat_core::model::{ClusterId, RequestId};
-use goat_core::orchestrator::{Planner, Policy};
+use goat_core::orchestrator::Planner;
 use goat_core::state::command::{Action, Command};
 use goat_core::state::{LogPosition, State};
 use proptest::prelude::*;
 
-use crate::support::Leader;
+use crate::support::{Leader, reloaded, rows_of};
 use random_commands::{any_command, apply_command};
 
 /// Checks that the rows written so far, the rows of the current state and those of a reloaded state are equal, and that
 /// a planner makes the same plan from both states.
 fn assert_rows_are_the_state(leader: &Leader) {
-    let live: Vec<_> = leader.state.rows().into_iter().filter_map(|row| Some((row.key, row.value?))).collect();
+    let live = rows_of(&leader.state);
     let written: Vec<_> = leader.rows.clone().into_iter().collect();
     assert_eq!(written, live);
     let loaded = leader.reload();
@@ -34,7 +34,7 @@ proptest! {
         random_commands in prop::collection::vec((any_command(), 0_u64..60), 1..120),
         is_first in prop::bool::weighted(0.2),
     ) {
-        let mut leader = if is_first { Leader::of_the_first_format(Policy::default()) } else { Leader::new() };
+        let mut leader = if is_first { Leader::of_the_first_format() } else { Leader::new() };
         leader.nodes(2);
         let mut log = Vec::new();
         for (number, (command, request)) in random_commands.iter().enumerate() {
@@ -65,8 +65,7 @@ proptest! {
         let raise = Command { action: Action::SetFormat { format: codec::FORMAT }, ..init.clone() };
         for (number, command) in [&init, &raise].into_iter().chain(&log).enumerate() {
             if number == restart_at {
-                let rows = follower.rows().into_iter().filter_map(|row| Some((row.key, row.value?)));
-                follower = State::from_rows(rows).expect("its own rows");
+                follower = reloaded(&follower);
             }
             let copied: Command = codec::decode("command", &codec::encode(command)).expect("what was encoded");
             prop_assert_eq!(&copied, command);

@@ -1,29 +1,19 @@
 //! Readopting tasks of a node that was down: which of a slot's two tasks is kept.
 
 use goat_core::model::{
-    Availability, Cause, Desired, NodeId, NodeState, OnDisconnect, RestartCondition, ServiceId, ServiceSpec, Task,
-    TaskId, TaskState,
+    Availability, Cause, Desired, NodeState, OnDisconnect, RestartCondition, ServiceSpec, TaskId, TaskState,
 };
 use goat_core::state::command::Action;
 
-use crate::support::{GIB, Leader, STALE, needing, report_of, roomy, sized, spec, tcp};
-
-const WEB: ServiceId = ServiceId::from_bits(1);
+use crate::support::{GIB, Leader, Registration, STALE, W1, W2, W3, WEB, needing, report_of, roomy, sized, spec, tcp};
 
 /// Returns a cluster of two nodes with a task each, after the first went down and before its task was replaced; and
 /// that task.
 fn after_node_loss(wanted: ServiceSpec) -> (Leader, TaskId) {
-    let mut leader = Leader::new();
-    leader.nodes(2);
-    leader.service(1, wanted);
-    leader.run_workers();
-    let task = leader.state.tasks_of_node(node(1)).next().expect("one is there").id;
-    leader.set_state(node(1), NodeState::Down);
+    let mut leader = Leader::running(2, wanted);
+    let task = leader.state.tasks_of_node(W1).next().expect("one is there").id;
+    leader.set_state(W1, NodeState::Down);
     (leader, task)
-}
-
-const fn node(number: u64) -> NodeId {
-    NodeId::from_bits(number)
 }
 
 /// Returns a service with a published port, so that each node can run only one of its tasks.
@@ -31,24 +21,20 @@ fn one_per_node(replicas: u32) -> ServiceSpec {
     ServiceSpec { ports: vec![tcp(7777)], ..spec("web", replicas) }
 }
 
-fn row(leader: &Leader, task: TaskId) -> Task {
-    leader.state.task(task).expect("it is remembered").clone()
-}
-
 #[test]
 fn a_running_task_is_readopted_and_its_pending_replacement_removed() {
     let (mut leader, task) = after_node_loss(one_per_node(2));
     leader.run_workers();
-    let slot = row(&leader, task).slot;
+    let slot = leader.task(task).slot;
     let waiting = leader.newest(WEB, slot).clone();
     assert_eq!((waiting.state, waiting.attempt), (TaskState::Pending, 2));
 
     leader.node_with(1, roomy(), vec![task]);
     leader.run_workers();
-    let back = row(&leader, task);
-    assert_eq!((back.state, back.desired, back.node), (TaskState::Running, Desired::Running, Some(node(1))));
-    assert_eq!((back.attempt, back.previous, back.reason), (3, Some(waiting.id), None));
-    let waiting = row(&leader, waiting.id);
+    let back = leader.task(task);
+    assert_eq!((back.state, back.desired, back.node), (TaskState::Running, Desired::Running, Some(W1)));
+    assert_eq!((back.attempt, back.previous, &back.reason), (3, Some(waiting.id), &None));
+    let waiting = leader.task(waiting.id);
     assert_eq!((waiting.state, waiting.stop_cause), (TaskState::Stopped, Some(Cause::NodeBack)));
     assert_eq!(leader.state.running(WEB), 2);
     leader.assert_settled();
@@ -63,13 +49,13 @@ fn a_running_task_is_readopted_and_its_pending_replacement_removed() {
 fn a_running_replacement_is_stopped_and_not_replaced() {
     let (mut leader, task) = after_node_loss(spec("web", 2));
     leader.run_workers();
-    let slot = row(&leader, task).slot;
+    let slot = leader.task(task).slot;
     let other = leader.newest(WEB, slot).clone();
-    assert_eq!((other.state, other.node), (TaskState::Running, Some(node(2))));
+    assert_eq!((other.state, other.node), (TaskState::Running, Some(W2)));
 
     leader.node_with(1, roomy(), vec![task]);
     leader.settle();
-    assert_eq!(row(&leader, other.id).desired, Desired::Stopped);
+    assert_eq!(leader.task(other.id).desired, Desired::Stopped);
     assert_eq!(leader.newest(WEB, slot).id, task);
     // The readopted task fails while its replacement is still stopping. It is replaced only after that has ended.
     leader.report(task, TaskState::Failed);
@@ -87,7 +73,7 @@ fn a_node_that_returns_before_tasks_are_replaced_keeps_them() {
     let (mut leader, task) = after_node_loss(spec("web", 2));
     leader.node_with(1, roomy(), vec![task]);
     leader.run_workers();
-    let back = row(&leader, task);
+    let back = leader.task(task);
     assert_eq!((back.state, back.attempt, leader.state.tasks().count()), (TaskState::Running, 1, 2));
     leader.assert_settled();
 }
@@ -95,55 +81,44 @@ fn a_node_that_returns_before_tasks_are_replaced_keeps_them() {
 #[test]
 fn failed_replacements_stay_in_the_history_and_do_not_count_as_failures() {
     let (mut leader, task) = after_node_loss(spec("web", 2));
-    let slot = row(&leader, task).slot;
+    let slot = leader.task(task).slot;
     for _ in 0..2 {
         leader.run_workers();
-        let stand_in = leader.newest(WEB, slot).id;
-        leader.report(stand_in, TaskState::Failed);
-        leader.settle();
+        leader.end_newest(WEB, slot, TaskState::Failed);
     }
     assert_eq!(leader.newest(WEB, slot).state, TaskState::Pending, "it waits for its backoff");
     leader.node_with(1, roomy(), vec![task]);
     leader.run_workers();
-    let attempts: Vec<(u32, TaskState)> = leader
-        .state
-        .slot(WEB, slot)
-        .iter()
-        .map(|id| row(&leader, *id))
-        .map(|task| (task.attempt, task.state))
-        .collect();
+    let tasks = leader.state.slot(WEB, slot).iter().map(|id| leader.task(*id));
+    let attempts: Vec<_> = tasks.map(|task| (task.attempt, task.state)).collect();
     let (failed, stopped, running) = (TaskState::Failed, TaskState::Stopped, TaskState::Running);
     assert_eq!(attempts, [(2, failed), (3, failed), (4, stopped), (5, running)]);
-    assert_eq!(row(&leader, task).failures, 0);
+    assert_eq!(leader.task(task).failures, 0);
     leader.assert_settled();
-    leader.advance_clock(600_000);
-    leader.settle();
-    assert_eq!(row(&leader, task).state, TaskState::Running, "the end of the wait brings nothing");
+    leader.settle_after(600_000);
+    assert_eq!(leader.task(task).state, TaskState::Running, "the end of the wait brings nothing");
     assert_eq!(leader.reload().slot(WEB, slot), leader.state.slot(WEB, slot), "in the same order after a restart");
 }
 
 #[test]
 fn the_oldest_of_several_returning_tasks_is_kept() {
     for order in [[1, 2], [2, 1]] {
-        let mut leader = Leader::new();
-        leader.nodes(1);
-        leader.service(1, ServiceSpec { on_disconnect: Some(OnDisconnect::Keep), ..spec("web", 1) });
-        leader.run_workers();
+        let mut leader = Leader::running(1, ServiceSpec { on_disconnect: Some(OnDisconnect::Keep), ..spec("web", 1) });
         let oldest = leader.newest(WEB, 1).id;
-        leader.set_state(node(1), NodeState::Down);
+        leader.set_state(W1, NodeState::Down);
         leader.node(2, roomy());
         leader.run_workers();
         let second = leader.newest(WEB, 1).id;
-        assert_eq!(row(&leader, second).node, Some(node(2)));
-        leader.set_state(node(2), NodeState::Down);
+        assert_eq!(leader.task(second).node, Some(W2));
+        leader.set_state(W2, NodeState::Down);
         leader.settle();
         for number in order {
             let running = if number == 1 { oldest } else { second };
             leader.node_with(number, roomy(), vec![running]);
             leader.run_workers();
         }
-        assert_eq!(row(&leader, oldest).state, TaskState::Running, "back in the order {order:?}");
-        assert!(matches!(row(&leader, second).state, TaskState::Lost | TaskState::Stopped));
+        assert_eq!(leader.task(oldest).state, TaskState::Running, "back in the order {order:?}");
+        assert!(matches!(leader.task(second).state, TaskState::Lost | TaskState::Stopped));
         assert_eq!(leader.newest(WEB, 1).id, oldest);
         leader.assert_settled();
     }
@@ -170,26 +145,23 @@ const MEANWHILE: [(&str, Meanwhile); 8] = [
         leader.update(WEB, |spec| spec.on_disconnect = Some(OnDisconnect::StopIfIsolated));
     }),
     ("its node drains", |leader, _| {
-        leader.done(Action::SetAvailability { node: node(1), availability: Availability::Drain });
+        leader.done(Action::SetAvailability { node: W1, availability: Availability::Drain });
     }),
     ("the slot is done", |leader, task| {
         leader.run_workers();
-        let done = leader.newest(WEB, row(leader, task).slot).id;
-        leader.report(done, TaskState::Complete);
+        leader.report(leader.newest(WEB, leader.task(task).slot).id, TaskState::Complete);
     }),
     ("the slot's history has forgotten it", |leader, task| {
-        let slot = row(leader, task).slot;
+        let slot = leader.task(task).slot;
         for _ in 0..7 {
             leader.run_workers();
-            let next = leader.newest(WEB, slot).id;
-            leader.report(next, TaskState::Failed);
-            leader.settle();
+            leader.end_newest(WEB, slot, TaskState::Failed);
             leader.advance_clock(120_000);
         }
     }),
     ("another worker reports it", |leader, task| {
         leader.node(3, roomy());
-        leader.set_state(node(3), NodeState::Down);
+        leader.set_state(W3, NodeState::Down);
         leader.node_with(3, roomy(), vec![task]);
     }),
 ];
@@ -217,7 +189,7 @@ fn a_task_returns_with_its_node_during_an_update_that_fits_nowhere() {
     leader.run_workers();
     leader.node_with(1, roomy(), vec![task]);
     leader.run_workers();
-    let back = row(&leader, task);
+    let back = leader.task(task);
     assert_eq!((back.state, back.desired), (TaskState::Running, Desired::Running));
     assert_eq!(leader.state.running(WEB), 2);
     leader.assert_settled();
@@ -228,8 +200,8 @@ fn a_worker_whose_daemon_does_not_answer_keeps_a_task_unless_it_was_replaced() {
     for (wanted, expected) in [(one_per_node(2), TaskState::Assigned), (spec("web", 2), TaskState::Lost)] {
         let (mut leader, task) = after_node_loss(wanted);
         leader.run_workers();
-        leader.node_with_unverified(1, vec![task]);
-        assert_eq!((row(&leader, task).state, row(&leader, task).desired), (expected, Desired::Running));
+        leader.register(Registration { unverified: vec![task], ..Registration::numbered(1) });
+        assert_eq!((leader.task(task).state, leader.task(task).desired), (expected, Desired::Running));
         leader.run_workers();
         assert_eq!(leader.state.running(WEB), 2);
         leader.assert_settled();
@@ -238,20 +210,17 @@ fn a_worker_whose_daemon_does_not_answer_keeps_a_task_unless_it_was_replaced() {
 
 #[test]
 fn a_task_not_reported_at_registration_stays_lost() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
-    leader.service(1, ServiceSpec { on_disconnect: Some(OnDisconnect::Keep), ..spec("web", 1) });
-    leader.run_workers();
+    let mut leader = Leader::running(1, ServiceSpec { on_disconnect: Some(OnDisconnect::Keep), ..spec("web", 1) });
     let older = leader.newest(WEB, 1).id;
-    leader.set_state(node(1), NodeState::Down);
+    leader.set_state(W1, NodeState::Down);
     // The node returns without its task, gets another one, goes down again, and then reports both.
     leader.node(1, roomy());
     leader.run_workers();
     let newer = leader.newest(WEB, 1).id;
-    leader.set_state(node(1), NodeState::Down);
+    leader.set_state(W1, NodeState::Down);
     leader.settle();
     leader.node_with(1, roomy(), vec![newer, older]);
-    assert_eq!([older, newer].map(|id| row(&leader, id).state), [TaskState::Lost, TaskState::Running]);
+    assert_eq!([older, newer].map(|id| leader.task(id).state), [TaskState::Lost, TaskState::Running]);
     leader.run_workers();
     leader.assert_settled();
 }
@@ -260,11 +229,11 @@ fn a_task_not_reported_at_registration_stays_lost() {
 fn a_leased_task_is_never_readopted_even_if_the_policy_changes() {
     for leased in [OnDisconnect::Stop, OnDisconnect::StopIfIsolated] {
         let (mut leader, task) = after_node_loss(ServiceSpec { on_disconnect: Some(leased), ..one_per_node(2) });
-        assert!(row(&leader, task).fenced);
+        assert!(leader.task(task).fenced);
         leader.update(WEB, |spec| spec.on_disconnect = Some(OnDisconnect::Keep));
         leader.run_workers();
         leader.node_with(1, roomy(), vec![task]);
-        assert_eq!(row(&leader, task).state, TaskState::Lost);
+        assert_eq!(leader.task(task).state, TaskState::Lost);
         leader.run_workers();
         assert_eq!(leader.state.running(WEB), 2);
         leader.assert_settled();
@@ -273,17 +242,14 @@ fn a_leased_task_is_never_readopted_even_if_the_policy_changes() {
 
 #[test]
 fn a_node_that_returns_with_fewer_resources_readopts_what_fits() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
-    leader.service(1, ServiceSpec { reservations: needing(1_500, GIB), ..spec("web", 2) });
-    leader.run_workers();
+    let mut leader = Leader::running(1, ServiceSpec { reservations: needing(1_500, GIB), ..spec("web", 2) });
     let both: Vec<TaskId> = leader.state.tasks().map(|task| task.id).collect();
-    leader.set_state(node(1), NodeState::Down);
+    leader.set_state(W1, NodeState::Down);
     leader.settle();
     leader.node_with(1, sized(2_000, 4 * GIB), both.clone());
-    let states: Vec<TaskState> = both.iter().map(|task| row(&leader, *task).state).collect();
+    let states: Vec<TaskState> = both.iter().map(|task| leader.task(*task).state).collect();
     assert_eq!(states, [TaskState::Running, TaskState::Lost]);
-    assert_eq!(leader.state.reserved_on(node(1)), needing(1_500, GIB));
+    assert_eq!(leader.state.reserved_on(W1), needing(1_500, GIB));
     leader.run_workers();
     leader.assert_settled();
 }
@@ -293,33 +259,28 @@ fn only_the_registration_of_a_node_that_was_down_readopts_tasks() {
     let (mut leader, task) = after_node_loss(spec("web", 2));
     leader.settle();
     let reports = vec![report_of(task, TaskState::Running, 1)];
-    assert_eq!(leader.done(Action::ReportTasks { node: node(1), reports }), STALE);
+    assert_eq!(leader.done(Action::ReportTasks { node: W1, reports }), STALE);
     leader.node(1, roomy());
     // By now the worker has been requested to stop it.
     leader.node_with(1, roomy(), vec![task]);
-    assert_eq!(row(&leader, task).state, TaskState::Lost);
+    assert_eq!(leader.task(task).state, TaskState::Lost);
     leader.run_workers();
     assert_eq!(leader.state.running(WEB), 2);
 }
 
 #[test]
 fn a_node_where_a_readopted_task_keeps_failing_is_avoided() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
-    leader.service(1, ServiceSpec { on_disconnect: Some(OnDisconnect::Keep), ..spec("web", 1) });
-    leader.run_workers();
-    let first = leader.newest(WEB, 1).id;
-    leader.report(first, TaskState::Failed);
+    let mut leader = Leader::running(1, ServiceSpec { on_disconnect: Some(OnDisconnect::Keep), ..spec("web", 1) });
+    leader.report(leader.newest(WEB, 1).id, TaskState::Failed);
     leader.run_workers();
     let second = leader.newest(WEB, 1).id;
-    leader.set_state(node(1), NodeState::Down);
+    leader.set_state(W1, NodeState::Down);
     leader.settle();
     leader.node_with(1, roomy(), vec![second]);
     leader.run_workers();
     leader.node(2, sized(500, GIB));
     leader.report(second, TaskState::Failed);
     leader.settle();
-    leader.advance_clock(120_000);
-    leader.run_workers();
-    assert_eq!(leader.newest(WEB, 1).node, Some(node(2)), "it failed twice in a row on the other");
+    leader.run_workers_after(120_000);
+    assert_eq!(leader.newest(WEB, 1).node, Some(W2), "it failed twice in a row on the other");
 }

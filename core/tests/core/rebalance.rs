@@ -2,14 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use goat_core::model::{NodeId, RestartCondition, ServiceId, ServiceSpec, Strategy, TaskState, UpdateState};
+use goat_core::model::{NodeId, RestartCondition, Strategy, TaskState, UpdateState};
 use goat_core::rebalance::{STABLE_MS, TaskMove, automatic_move, plan};
 use goat_core::state::command::Action;
 use goat_core::state::{SettingsChange, State};
 
-use crate::support::{Leader, roomy, spec};
-
-const WEB: ServiceId = ServiceId::from_bits(1);
+use crate::support::{Leader, WEB, restarting, roomy, spec};
 
 fn automatic_moves(state: &State, now_ms: u64) -> Vec<TaskMove> {
     state.services().filter_map(|service| automatic_move(state, service, now_ms)).collect()
@@ -24,10 +22,7 @@ fn tasks_by_node(leader: &Leader) -> Vec<usize> {
 
 #[test]
 fn a_node_that_joins_gets_its_share_of_the_tasks() {
-    let mut leader = Leader::new();
-    leader.nodes(2);
-    leader.service(1, spec("web", 7));
-    leader.run_workers();
+    let mut leader = Leader::running(2, spec("web", 7));
     assert_eq!(plan(&leader.state), []);
     leader.node(3, roomy());
     leader.run_workers();
@@ -44,12 +39,7 @@ fn a_node_that_joins_gets_its_share_of_the_tasks() {
 
 #[test]
 fn a_task_that_is_moved_is_replaced_whatever_its_restart_policy_is() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
-    let mut web = spec("web", 2);
-    web.restart.condition = RestartCondition::UnlessStopped;
-    leader.service(1, web);
-    leader.run_workers();
+    let mut leader = Leader::running(1, restarting(RestartCondition::UnlessStopped, spec("web", 2)));
     leader.node(2, roomy());
     let moves = plan(&leader.state);
     assert_eq!(moves.len(), 1);
@@ -60,8 +50,7 @@ fn a_task_that_is_moved_is_replaced_whatever_its_restart_policy_is() {
 
 #[test]
 fn a_service_can_rebalance_itself_one_task_at_a_time_once_it_is_stable() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
+    let mut leader = Leader::with_nodes(1);
     let mut web = spec("web", 5);
     web.placement.auto_rebalance = Some(true);
     leader.service(1, web);
@@ -88,24 +77,16 @@ fn a_service_can_rebalance_itself_one_task_at_a_time_once_it_is_stable() {
 
 #[test]
 fn tasks_that_are_packed_on_purpose_stay_together() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
     let mut packed = spec("web", 4);
     packed.placement.strategy = Strategy::Binpack;
-    leader.service(1, packed);
-    leader.run_workers();
+    let mut leader = Leader::running(1, packed);
     leader.node(2, roomy());
     assert_eq!(plan(&leader.state), []);
 }
 
 #[test]
 fn a_replica_that_a_user_has_stopped_holds_up_neither_updates_nor_drains() {
-    let mut leader = Leader::new();
-    leader.nodes(3);
-    let mut web = spec("web", 3);
-    web.restart.condition = RestartCondition::UnlessStopped;
-    leader.service(1, web);
-    leader.run_workers();
+    let mut leader = Leader::running(3, restarting(RestartCondition::UnlessStopped, spec("web", 3)));
     let stop = |leader: &mut Leader, slot| {
         let id = leader.newest(WEB, slot).id;
         leader.done(Action::StopTask { id, is_moved: false });
@@ -120,14 +101,13 @@ fn a_replica_that_a_user_has_stopped_holds_up_neither_updates_nor_drains() {
     leader.update(WEB, |spec| spec.image = "registry.example/app:2".into());
     leader.run_workers();
     let is_updated = |leader: &Leader, slot: u32| {
-        let version = leader.state.service(WEB).expect("it exists").spec_version;
+        let version = leader.service_row(WEB).spec_version;
         leader.newest(WEB, slot).spec_version == version
     };
     let updated = (1..=3).find(|slot| is_updated(&leader, *slot)).expect("the update has begun");
     stop(&mut leader, updated);
     for _ in 0..4 {
-        leader.advance_clock(5_000);
-        leader.run_workers();
+        leader.run_workers_after(5_000);
     }
     assert!((1..=3).all(|slot| is_updated(&leader, slot)));
     assert_eq!(leader.state.running(WEB), 2);
@@ -137,12 +117,7 @@ fn a_replica_that_a_user_has_stopped_holds_up_neither_updates_nor_drains() {
 #[test]
 fn a_task_that_a_user_stops_is_replaced_unless_its_policy_forbids_it() {
     for (condition, is_replaced) in [(RestartCondition::Always, true), (RestartCondition::UnlessStopped, false)] {
-        let mut leader = Leader::new();
-        leader.nodes(1);
-        let mut web: ServiceSpec = spec("web", 2);
-        web.restart.condition = condition;
-        leader.service(1, web);
-        leader.run_workers();
+        let mut leader = Leader::running(1, restarting(condition, spec("web", 2)));
         let stopped = leader.newest(WEB, 2).id;
         leader.done(Action::StopTask { id: stopped, is_moved: false });
         leader.run_workers();
@@ -157,7 +132,7 @@ fn a_task_that_a_user_stops_is_replaced_unless_its_policy_forbids_it() {
 
 fn join_zone(leader: &mut Leader, number: u64, zone: &str) {
     let node = leader.node(number, roomy());
-    leader.done(Action::SetNodeLabels { node, set: [("operator/zone".into(), zone.into())].into(), remove: vec![] });
+    leader.set_label(node, "operator/zone", zone);
 }
 
 #[test]
@@ -165,8 +140,7 @@ fn even_zones_take_precedence_over_even_nodes() {
     let (mut leader, mut web) = (Leader::new(), spec("web", 6));
     web.placement.spread_over = vec!["operator/zone".into()];
     (1..=6).for_each(|number| join_zone(&mut leader, number, "a"));
-    leader.service(1, web);
-    leader.run_workers();
+    leader.start(1, web);
     join_zone(&mut leader, 7, "b");
     for moved in plan(&leader.state) {
         leader.done(Action::StopTask { id: moved.task, is_moved: true });
@@ -178,10 +152,7 @@ fn even_zones_take_precedence_over_even_nodes() {
 
 #[test]
 fn the_setting_of_the_cluster_applies_unless_the_service_has_its_own() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
-    leader.service(1, spec("web", 2));
-    leader.run_workers();
+    let mut leader = Leader::running(1, spec("web", 2));
     leader.node(2, roomy());
     let moves = |leader: &Leader| automatic_moves(&leader.reload(), leader.now_ms + STABLE_MS).len();
     assert_eq!(moves(&leader), 0);
@@ -194,11 +165,7 @@ fn the_setting_of_the_cluster_applies_unless_the_service_has_its_own() {
 #[test]
 fn restarting_a_slot_ends_its_delay_and_its_giving_up() {
     for condition in [RestartCondition::No, RestartCondition::Always] {
-        let (mut leader, mut web) = (Leader::new(), spec("web", 2));
-        web.restart.condition = condition;
-        leader.nodes(1);
-        leader.service(1, web);
-        leader.run_workers();
+        let mut leader = Leader::running(1, restarting(condition, spec("web", 2)));
         leader.fail(leader.newest(WEB, 1).id, "image-not-found");
         leader.run_workers();
         assert_eq!(leader.state.running(WEB), 1);

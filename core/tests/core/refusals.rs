@@ -7,9 +7,7 @@ use goat_core::model::{
 use goat_core::scheduler::{MAX_REASON_BYTES, describe, describe_reasons, explain};
 use goat_core::state::command::Action;
 
-use crate::support::{GIB, Leader, needing, roomy, sized, spec, tcp};
-
-const WEB: ServiceId = ServiceId::from_bits(1);
+use crate::support::{GIB, Leader, W1, WEB, needing, roomy, sized, spec, tcp, using_cpu};
 
 /// Returns why the service's only task cannot be placed, with counts. The task's row contains the same text without
 /// counts.
@@ -55,18 +53,16 @@ fn constraints_and_drivers_are_named() {
     (process.driver, process.image, process.command) = (Driver::Process, String::new(), vec!["true".into()]);
     assert_eq!(why(&mut leader, process), "no node fits: 1 without the process driver");
 
-    let mut leader = Leader::new();
-    leader.nodes(2);
+    let mut leader = Leader::with_nodes(2);
     let mut wanted = spec("web", 1);
-    let constraint = |label: &str, equal, value: &str| Constraint::equality(label, equal, value);
-    wanted.placement.constraints = vec![constraint("zone", true, "a"), constraint("node.name", false, "w1")];
+    wanted.placement.constraints =
+        vec![Constraint::equality("zone", true, "a"), Constraint::equality("node.name", false, "w1")];
     assert_eq!(why(&mut leader, wanted), "no node fits: 2 excluded by the constraint zone==a, node.name!=w1");
 }
 
 #[test]
 fn used_ports_are_named_with_their_protocol() {
-    let mut leader = Leader::new();
-    leader.nodes(2);
+    let mut leader = Leader::with_nodes(2);
     let ports = vec![tcp(7777), goat_core::model::Port { protocol: Protocol::Udp, ..tcp(53) }];
     leader.service(9, ServiceSpec { ports: ports.clone(), ..spec("first", 2) });
     leader.settle();
@@ -83,12 +79,11 @@ fn the_size_of_a_missing_image_counts_as_disk() {
     leader.node(1, Inventory { images: vec![image], disk_free_bytes: GIB, ..sized(10, GIB) });
     leader.node(2, Inventory { disk_free_bytes: GIB, ..roomy() });
     assert_eq!(
-        why(&mut leader, ServiceSpec { reservations: needing(20, 0), ..spec("web", 1) }),
+        why(&mut leader, using_cpu("web", 1, 20)),
         "no node fits: 1 lack CPU (need 0.020), 1 lack disk (need 0 B, and 3.0 GiB for the image if it is missing)"
     );
 
-    let mut leader = Leader::new();
-    leader.nodes(1);
+    let mut leader = Leader::with_nodes(1);
     let reservations = Resources { disk_bytes: 11 * GIB, ..Resources::ZERO };
     assert_eq!(
         why(&mut leader, ServiceSpec { reservations, ..spec("web", 1) }),
@@ -98,12 +93,9 @@ fn the_size_of_a_missing_image_counts_as_disk() {
 
 #[test]
 fn the_limit_per_node_is_named() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
     let mut wanted = spec("web", 3);
     wanted.placement.max_per_node = 2;
-    leader.service(1, wanted);
-    leader.settle();
+    let leader = Leader::assigned(1, wanted);
     let pending = leader.state.pending().next().and_then(|id| leader.state.task(id));
     assert_eq!(
         pending.and_then(|task| task.error.as_deref()),
@@ -113,13 +105,10 @@ fn the_limit_per_node_is_named() {
 
 #[test]
 fn refusals_contain_a_remedy() {
-    let mut leader = Leader::new();
-    let node = leader.nodes(1)[0];
-    leader.service(1, spec("web", 1));
-    leader.run_workers();
+    let mut leader = Leader::running(1, spec("web", 1));
     let create = |id, spec| Action::create_service(ServiceId::from_bits(id), spec);
     let update = |seen_version, spec| Action::update_service(WEB, seen_version, spec);
-    let version = leader.state.service(WEB).expect("it is there").version;
+    let version = leader.service_row(WEB).version;
     let applied = leader.state.applied_index();
     let (nobody, nothing) = (NodeId::from_bits(77), ServiceId::from_bits(77));
     let cluster = ClusterId::from_bits(2);
@@ -153,7 +142,7 @@ fn refusals_contain_a_remedy() {
         (Action::RemoveService { id: nothing }, "no service 00000000002d".into()),
         (Action::RemoveNode { node: nobody }, "no node 00000000002d".into()),
         (
-            Action::RemoveNode { node },
+            Action::RemoveNode { node: W1 },
             "node \"w1\" is ready; only a node that is down, or drained and empty, can be removed".into(),
         ),
         (Action::SetAvailability { node: nobody, availability: Availability::Drain }, "no node 00000000002d".into()),
@@ -186,18 +175,13 @@ fn a_node_at_its_task_limit_gets_no_more_tasks() {
 /// Every pending task's row contains a reason, and a command up to 500.
 #[test]
 fn a_reason_truncates_long_texts_of_users() {
-    let constraint = |label: String, value: String| Constraint::equality(label, true, value);
     let mut wanted = spec("web", 1);
-    wanted.placement.constraints = vec![constraint("x".into(), "ä".repeat(10_000))];
-    let mut leader = Leader::new();
-    leader.nodes(2);
-    let text = why(&mut leader, wanted.clone());
+    wanted.placement.constraints = vec![Constraint::equality("x", true, "ä".repeat(10_000))];
+    let text = why(&mut Leader::with_nodes(2), wanted.clone());
     let expected = format!("no node fits: 2 excluded by the constraint x=={}…", "ä".repeat(30));
     assert_eq!(text, expected);
-    wanted.placement.constraints = vec![constraint("l".repeat(100), "v".repeat(100)); 50];
+    wanted.placement.constraints = vec![Constraint::equality("l".repeat(100), true, "v".repeat(100)); 50];
     wanted.ports = (1..=500).map(tcp).collect();
-    let mut leader = Leader::new();
-    leader.nodes(2);
-    let text = why(&mut leader, wanted);
+    let text = why(&mut Leader::with_nodes(2), wanted);
     assert!(text.len() <= MAX_REASON_BYTES && text.ends_with('…'), "{} bytes: {text}", text.len());
 }

@@ -1,15 +1,14 @@
 //! Reports of faulty or malicious workers. Every report is checked on its own and counted, and one that cannot be true
 //! changes nothing.
 
-use goat_core::model::{NodeId, ServiceId, Task, TaskId, TaskState};
+use goat_core::model::{NodeId, Task, TaskId, TaskState};
 use goat_core::state::command::{
     Action, Answer, MAX_REPORT_AHEAD_MS, MAX_REPORT_ERROR_BYTES, MAX_REPORT_ID_BYTES, ReportCounts, TaskReport,
 };
 use goat_core::state::is_new_report;
 
-use crate::support::{APPLIED, Leader, NOTHING_REPORTED, STALE, report_of, spec};
+use crate::support::{APPLIED, Leader, NOTHING_REPORTED, STALE, W1, W2, WEB, report_of, spec};
 
-const WEB: ServiceId = ServiceId::from_bits(1);
 const UNKNOWN: Answer = Answer::Reported(ReportCounts { unknown: 1, ..NOTHING_REPORTED });
 const WRONG_NODE: Answer = Answer::Reported(ReportCounts { wrong_node: 1, ..NOTHING_REPORTED });
 const BACKWARDS: Answer = Answer::Reported(ReportCounts { backwards: 1, ..NOTHING_REPORTED });
@@ -17,13 +16,10 @@ const MALFORMED: Answer = Answer::Reported(ReportCounts { malformed: 1, ..NOTHIN
 
 /// Returns a cluster with an assigned task, the task, its node and another node.
 fn assigned() -> (Leader, Task, NodeId, NodeId) {
-    let mut leader = Leader::new();
-    let nodes = leader.nodes(2);
-    leader.service(1, spec("web", 1));
-    leader.settle();
+    let leader = Leader::assigned(2, spec("web", 1));
     let task = leader.newest(WEB, 1).clone();
     let own = task.node.expect("it is assigned");
-    let other = nodes.into_iter().find(|node| *node != own).expect("there are two");
+    let other = if own == W1 { W2 } else { W1 };
     (leader, task, own, other)
 }
 
@@ -113,10 +109,7 @@ fn a_report_from_the_future_counts_as_now_unless_it_is_implausible() {
 
 #[test]
 fn an_invalid_report_does_not_affect_others() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
-    leader.service(1, spec("web", 3));
-    leader.settle();
+    let mut leader = Leader::assigned(1, spec("web", 3));
     let node = leader.newest(WEB, 1).node.expect("it is assigned");
     let id = |slot| leader.newest(WEB, slot).id;
     let reports = vec![

@@ -4,16 +4,12 @@ mod helpers;
 mod order;
 
 use goat_core::codec::SECOND_RELEASE_FORMAT;
-use goat_core::model::{
-    ChangeNote, FailureAction, MAX_REVISIONS, NodeState, ServiceId, TaskState, UpdatePolicy, UpdateState,
-};
-use goat_core::orchestrator::Policy;
+use goat_core::model::{ChangeNote, FailureAction, MAX_REVISIONS, NodeState, TaskState, UpdatePolicy, UpdateState};
 use goat_core::state::command::{Action, Refusal};
 
-use crate::support::{Leader, plain_spec};
+use crate::support::{Leader, WEB, plain_spec};
 use helpers::{crash_for, leader_with, policy, run_for, set_image, states, tags};
 
-const WEB: ServiceId = ServiceId::from_bits(1);
 const MONITOR_MS: u64 = 5_000;
 
 #[test]
@@ -22,14 +18,12 @@ fn the_next_task_is_replaced_after_the_new_one_has_run_for_the_monitor_time() {
     set_image(&mut leader, 2);
     leader.run_workers();
     assert_eq!(tags(&leader), ["2 running", "1 running", "1 running"]);
-    leader.advance_clock(MONITOR_MS - 1);
-    leader.run_workers();
+    leader.run_workers_after(MONITOR_MS - 1);
     assert_eq!(tags(&leader), ["2 running", "1 running", "1 running"]);
     // Another leader continues at the same place.
     leader.elect();
     leader.run_workers();
-    leader.advance_clock(1);
-    leader.run_workers();
+    leader.run_workers_after(1);
     assert_eq!(tags(&leader), ["2 running", "2 running", "1 running"]);
     run_for(&mut leader, 3 * MONITOR_MS);
     assert_eq!(states(&leader), [(1, UpdateState::Completed), (2, UpdateState::Completed)]);
@@ -42,7 +36,7 @@ fn an_update_whose_first_task_fails_is_paused_and_costs_one_task() {
     set_image(&mut leader, 2);
     crash_for(&mut leader, ":2", 60_000);
     assert_eq!(tags(&leader)[1..], ["1 running", "1 running", "1 running"]);
-    let current = leader.state.revisions(WEB).last().expect("the update is recorded");
+    let current = leader.last_revision(WEB);
     assert_eq!((current.number, current.state), (2, UpdateState::Paused));
     assert!(current.error.as_deref().is_some_and(|error| error.starts_with("web.1 failed on w")));
 }
@@ -82,8 +76,7 @@ fn a_task_that_fails_after_the_monitor_time_does_not_end_the_update() {
     let mut leader = leader_with(2, policy(FailureAction::Rollback));
     set_image(&mut leader, 2);
     run_for(&mut leader, MONITOR_MS + 1_000);
-    let updated = leader.newest(WEB, 1).id;
-    leader.report(updated, TaskState::Failed);
+    leader.report(leader.newest(WEB, 1).id, TaskState::Failed);
     run_for(&mut leader, 4 * MONITOR_MS);
     assert_eq!(states(&leader), [(1, UpdateState::Completed), (2, UpdateState::Completed)]);
 }
@@ -93,11 +86,8 @@ fn failures_of_nodes_do_not_end_an_update() {
     let mut leader = leader_with(2, policy(FailureAction::Rollback));
     set_image(&mut leader, 2);
     leader.settle();
-    let leaving = leader.newest(WEB, 1).id;
-    leader.report(leaving, TaskState::Stopped);
-    leader.settle();
-    let updated = leader.newest(WEB, 1).id;
-    leader.fail(updated, "disk-full");
+    leader.end_newest(WEB, 1, TaskState::Stopped);
+    leader.fail(leader.newest(WEB, 1).id, "disk-full");
     run_for(&mut leader, 4 * MONITOR_MS);
     assert_eq!(states(&leader).last(), Some(&(2, UpdateState::Completed)));
 }
@@ -110,8 +100,7 @@ fn an_update_fails_when_its_registry_is_unreachable_for_the_third_time() {
     leader.report(leader.newest(WEB, 1).id, TaskState::Stopped);
     for expected in [UpdateState::Updating, UpdateState::Updating, UpdateState::Failed] {
         leader.settle();
-        leader.advance_clock(MONITOR_MS);
-        leader.settle();
+        leader.settle_after(MONITOR_MS);
         leader.fail(leader.newest(WEB, 1).id, "registry-unreachable");
         leader.settle();
         assert_eq!(states(&leader)[1], (2, expected));
@@ -140,11 +129,9 @@ fn parallelism_and_delay_limit_how_fast_tasks_are_replaced() {
     let updated = |leader: &Leader| tags(leader).iter().filter(|tag| tag.starts_with('2')).count();
     leader.run_workers();
     assert_eq!(updated(&leader), 2);
-    leader.advance_clock(MONITOR_MS + 9_999);
-    leader.run_workers();
+    leader.run_workers_after(MONITOR_MS + 9_999);
     assert_eq!(updated(&leader), 2);
-    leader.advance_clock(1);
-    leader.run_workers();
+    leader.run_workers_after(1);
     assert_eq!(updated(&leader), 4);
     let mut all = leader_with(5, UpdatePolicy { parallelism: 0, ..UpdatePolicy::default() });
     set_image(&mut all, 2);
@@ -159,13 +146,11 @@ fn a_share_of_the_slots_may_fail() {
     set_image(&mut leader, 2);
     leader.run_workers();
     for slot in 1..=2 {
-        let task = leader.newest(WEB, slot).id;
-        leader.report(task, TaskState::Failed);
+        leader.report(leader.newest(WEB, slot).id, TaskState::Failed);
         leader.run_workers();
     }
     assert_eq!(states(&leader).last(), Some(&(2, UpdateState::Updating)));
-    let task = leader.newest(WEB, 3).id;
-    leader.report(task, TaskState::Failed);
+    leader.report(leader.newest(WEB, 3).id, TaskState::Failed);
     leader.run_workers();
     assert_eq!(states(&leader)[1..], [(2, UpdateState::Failed), (3, UpdateState::Updating)]);
 }
@@ -197,11 +182,9 @@ fn while_an_update_is_paused_lost_and_failed_tasks_keep_the_spec_of_their_slot()
     set_image(&mut leader, 2);
     crash_for(&mut leader, ":2", 20_000);
     assert_eq!(states(&leader).last(), Some(&(2, UpdateState::Paused)));
-    let failed = leader.newest(WEB, 4).id;
-    leader.report(failed, TaskState::Failed);
+    leader.report(leader.newest(WEB, 4).id, TaskState::Failed);
     let node = leader.newest(WEB, 2).node.expect("it runs");
-    let seen_version = leader.state.node(node).expect("it exists").version;
-    leader.done(Action::SetNodeState { node, seen_version, state: NodeState::Down });
+    leader.set_state(node, NodeState::Down);
     crash_for(&mut leader, ":2", 20_000);
     assert_eq!(tags(&leader)[1..], ["1 running", "1 running", "1 running"]);
     assert!([2, 4].iter().all(|slot| leader.newest(WEB, *slot).attempt > 1));
@@ -229,7 +212,7 @@ fn a_user_can_restore_an_earlier_revision_but_keeps_the_replica_count() {
     leader.done(roll_back(None));
     run_for(&mut leader, 4 * MONITOR_MS);
     assert_eq!(tags(&leader), ["2 running", "2 running"]);
-    let last = leader.state.revisions(WEB).last().expect("it is recorded");
+    let last = leader.last_revision(WEB);
     assert_eq!((last.number, last.restores, last.note.author.as_str()), (4, Some(2), "ann"));
     leader.done(roll_back(Some(1)));
     run_for(&mut leader, 4 * MONITOR_MS);
@@ -243,7 +226,7 @@ fn a_user_can_restore_an_earlier_revision_but_keeps_the_replica_count() {
 #[test]
 fn a_forced_update_replaces_all_tasks_and_is_no_rollback_target() {
     let mut leader = leader_with(2, policy(FailureAction::Rollback));
-    let spec = Box::new((*leader.state.service(WEB).expect("it exists").spec).clone());
+    let spec = Box::new(leader.spec(WEB));
     let note = ChangeNote::default();
     leader.done(Action::UpdateService { id: WEB, seen_version: None, spec, force: true, note });
     run_for(&mut leader, 3 * MONITOR_MS);
@@ -276,10 +259,9 @@ fn a_long_message_is_refused() {
 
 #[test]
 fn no_revision_is_recorded_before_all_managers_can_read_it() {
-    let mut leader = Leader::of_the_first_format(Policy::default());
+    let mut leader = Leader::of_the_first_format();
     leader.node(1, crate::support::roomy());
-    leader.service(1, plain_spec("web", 2));
-    leader.run_workers();
+    leader.start(1, plain_spec("web", 2));
     set_image(&mut leader, 2);
     leader.run_workers();
     assert_eq!(tags(&leader), ["2 running", "2 running"]);

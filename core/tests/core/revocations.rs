@@ -1,37 +1,23 @@
 //! Removed nodes are refused as long as their certificates may be valid.
 
-use std::collections::BTreeMap;
-
-use goat_core::model::{Availability, JoinRole, NodeId, NodeState, Version};
-use goat_core::orchestrator::Policy;
+use goat_core::model::{Availability, JoinRole, NodeId, Version};
 use goat_core::state::command::{Action, Command, Outcome, Refusal};
 use goat_core::state::{LogPosition, MAX_REVOKED_NODES, Rotation, State};
 
 use crate::security::{advance, authority, initialized, secret, secrets, security};
-use crate::support::{Leader, roomy};
+use crate::support::{HOUR_MS, Leader, Registration, roomy};
 
-const HOUR_MS: u64 = 3_600_000;
 const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 
 fn remove(leader: &mut Leader, number: u64) -> NodeId {
     let node = leader.node(number, roomy());
-    leader.set_state(node, NodeState::Disconnected);
-    leader.set_state(node, NodeState::Down);
+    leader.lose(node);
     leader.done(Action::RemoveNode { node });
     node
 }
 
 fn registers(node: NodeId) -> Action {
-    let (name, address) = ("w1".into(), "127.0.0.1".into());
-    Action::RegisterNode {
-        node,
-        name,
-        address,
-        labels: BTreeMap::new(),
-        inventory: roomy(),
-        running: Vec::new(),
-        unverified: Vec::new(),
-    }
+    Registration::named(node, "w1").action()
 }
 
 #[test]
@@ -76,7 +62,7 @@ fn a_rotation_deletes_revocations_from_before_the_new_signer() {
 
 #[test]
 fn the_first_format_deletes_revocations_after_four_months() {
-    let mut leader = Leader::of_the_first_format(Policy::default());
+    let mut leader = Leader::of_the_first_format();
     leader.done(Action::InitSecurity { authority: authority("one"), secrets: secrets() });
     let node = remove(&mut leader, 1);
     leader.advance_clock(121 * 24 * 3_600_000);

@@ -1,35 +1,23 @@
 //! A default task is leased only while another node could run it, and gets no rival before its worker has confirmed that.
 
 use goat_core::assignments::SentAssignments;
-use goat_core::codec::{SAFETY_FORMAT, SECOND_RELEASE_FORMAT};
+use goat_core::codec::SAFETY_FORMAT;
 use goat_core::model::OnDisconnect::{Keep, Stop, StopIfIsolated};
 use goat_core::model::{
-    Availability, Constraint, Desired, Job, Mode, Mount, NodeId, NodeState, RestartCondition, RunState, ServiceId,
-    ServiceSpec, TASK_LEASES_LABEL, Task, TaskId, TaskLease, TaskState,
+    Availability, Constraint, Desired, Job, Mode, NodeId, NodeState, RestartCondition, RunState, ServiceId,
+    ServiceSpec, TASK_LEASES_LABEL, TaskId, TaskLease, TaskState,
 };
 use goat_core::node_data::of_removal;
 use goat_core::state::command::{Action, Answer, LeaseConfirmation};
 
-use crate::support::{Leader, plain_spec, roomy};
+use crate::support::{Leader, Registration, W1, W2, W3, data_mount, on_node, plain_spec, restarting};
 
 const DB: ServiceId = ServiceId::from_bits(1);
-const W1: NodeId = NodeId::from_bits(1);
-const W2: NodeId = NodeId::from_bits(2);
 const EXEMPT: TaskLease = TaskLease::confirmed(Keep);
 const LEASED: TaskLease = TaskLease::confirmed(StopIfIsolated);
 
 fn register(leader: &mut Leader, node: NodeId, name: &str, running: Vec<TaskId>) {
-    let labels = [(TASK_LEASES_LABEL.into(), "true".into())].into();
-    let address = "127.0.0.1".into();
-    leader.done(Action::RegisterNode {
-        node,
-        name: name.into(),
-        address,
-        labels,
-        inventory: roomy(),
-        running,
-        unverified: Vec::new(),
-    });
+    leader.register(Registration { running, ..Registration::named(node, name) }.labelled(TASK_LEASES_LABEL, "true"));
     leader.settle();
 }
 
@@ -43,33 +31,25 @@ fn single() -> ServiceSpec {
 
 fn pinned() -> ServiceSpec {
     let mut spec = single();
-    spec.placement.constraints = vec![Constraint::equality("node.name", true, "w1")];
+    spec.placement.constraints = vec![on_node("w1")];
     spec
 }
 
 fn with_volume() -> ServiceSpec {
-    ServiceSpec {
-        mounts: vec![Mount { source: "data".into(), target: "/data".into(), ..Mount::default() }],
-        ..single()
-    }
+    ServiceSpec { mounts: vec![data_mount("data")], ..single() }
 }
 
 /// Returns a cluster of one node that runs the service, and its task.
 fn on_one_node(spec: ServiceSpec) -> (Leader, TaskId) {
     let mut leader = Leader::new();
     join(&mut leader, W1);
-    leader.service(1, spec);
-    leader.run_workers();
+    leader.start(1, spec);
     let task = leader.newest(DB, 1).id;
     (leader, task)
 }
 
-fn row(leader: &Leader, task: TaskId) -> &Task {
-    leader.state.task(task).expect("it is remembered")
-}
-
 fn confirmation(leader: &Leader, task: TaskId) -> Action {
-    let confirmations = vec![LeaseConfirmation { task, seen_version: row(leader, task).version }];
+    let confirmations = vec![LeaseConfirmation { task, seen_version: leader.task(task).version }];
     Action::ConfirmLeases { node: W1, confirmations }
 }
 
@@ -98,9 +78,9 @@ fn a_task_that_only_one_node_can_run_is_exempt() {
     let global = ServiceSpec { mode: Mode::Global, on_disconnect: Some(StopIfIsolated), ..single() };
     for spec in [pinned(), with_volume(), global] {
         let (mut leader, task) = on_one_node(spec);
-        assert_eq!(row(&leader, task).lease, EXEMPT);
+        assert_eq!(leader.task(task).lease, EXEMPT);
         join(&mut leader, W2);
-        assert_eq!(row(&leader, task).lease, EXEMPT);
+        assert_eq!(leader.task(task).lease, EXEMPT);
         leader.assert_settled();
     }
 }
@@ -108,37 +88,36 @@ fn a_task_that_only_one_node_can_run_is_exempt() {
 #[test]
 fn the_lease_follows_whether_another_node_is_usable() {
     let (mut leader, task) = on_one_node(single());
-    assert_eq!(row(&leader, task).lease, EXEMPT);
+    assert_eq!(leader.task(task).lease, EXEMPT);
     join(&mut leader, W2);
     confirm(&mut leader, task);
-    assert_eq!(row(&leader, task).lease, LEASED);
+    assert_eq!(leader.task(task).lease, LEASED);
     for availability in [Availability::Drain, Availability::Pause] {
         leader.done(Action::SetAvailability { node: W2, availability });
         leader.settle();
-        assert_eq!(row(&leader, task).lease, EXEMPT);
+        assert_eq!(leader.task(task).lease, EXEMPT);
         leader.done(Action::SetAvailability { node: W2, availability: Availability::Active });
         leader.settle();
         confirm(&mut leader, task);
     }
     leader.set_state(W2, NodeState::Disconnected);
     leader.settle();
-    assert_eq!(row(&leader, task).lease, LEASED);
+    assert_eq!(leader.task(task).lease, LEASED);
     leader.set_state(W2, NodeState::Down);
     leader.settle();
-    assert_eq!(row(&leader, task).lease, EXEMPT);
+    assert_eq!(leader.task(task).lease, EXEMPT);
 }
 
 #[test]
 fn a_node_without_the_units_of_a_task_is_no_place_for_a_rival() {
     let add_gpu = |leader: &mut Leader, node| {
-        let set = [("operator/resources.gpu".into(), "1".into())].into();
-        leader.done(Action::SetNodeLabels { node, set, remove: vec![] });
+        leader.set_label(node, "operator/resources.gpu", "1");
         leader.run_workers();
     };
     let (mut leader, task) = on_one_node(ServiceSpec { generic_resources: [("gpu".into(), 1)].into(), ..single() });
     join(&mut leader, W2);
     add_gpu(&mut leader, W1);
-    assert_eq!((row(&leader, task).state, row(&leader, task).lease), (TaskState::Running, EXEMPT));
+    assert_eq!((leader.task(task).state, leader.task(task).lease), (TaskState::Running, EXEMPT));
     add_gpu(&mut leader, W2);
     confirm(&mut leader, task);
 }
@@ -157,9 +136,9 @@ fn the_removal_of_a_silent_node_names_the_tasks_that_may_run_on() {
 #[test]
 fn an_explicit_stop_is_never_exempt() {
     let (mut leader, task) = on_one_node(ServiceSpec { on_disconnect: Some(Stop), ..with_volume() });
-    assert_eq!(row(&leader, task).lease, TaskLease::confirmed(Stop));
+    assert_eq!(leader.task(task).lease, TaskLease::confirmed(Stop));
     lose_first_node(&mut leader);
-    assert!(row(&leader, task).fenced);
+    assert!(leader.task(task).fenced);
 }
 
 #[test]
@@ -173,13 +152,9 @@ fn a_confirmed_task_is_replaced_when_its_node_is_lost() {
 
 #[test]
 fn a_rival_that_becomes_possible_while_the_worker_is_silent_waits() {
-    let label = |leader: &mut Leader, node| {
-        let set = [("operator/disk".into(), "ssd".into())].into();
-        leader.done(Action::SetNodeLabels { node, set, remove: vec![] });
-    };
     for (way, is_down_first) in (0..3).flat_map(|way| [(way, false), (way, true)]) {
         let (mut leader, task) = on_one_node(single());
-        label(&mut leader, W1);
+        leader.set_label(W1, "operator/disk", "ssd");
         if way > 0 {
             let on_ssd = Constraint::equality("operator/disk", true, "ssd");
             leader.update(DB, |spec| spec.placement.constraints = vec![on_ssd]);
@@ -190,7 +165,7 @@ fn a_rival_that_becomes_possible_while_the_worker_is_silent_waits() {
         match way {
             0 => join(&mut leader, W2),
             1 => leader.update(DB, |spec| spec.placement.constraints.clear()),
-            _ => label(&mut leader, W2),
+            _ => leader.set_label(W2, "operator/disk", "ssd"),
         }
         leader.settle();
         leader.set_state(W1, NodeState::Down);
@@ -209,15 +184,15 @@ fn a_prepared_successor_does_not_take_over_from_a_task_that_may_still_run() {
     join(&mut leader, W2);
     leader.update(DB, |spec| {
         spec.image.push('2');
-        spec.placement.constraints = vec![Constraint::equality("node.name", true, "w2")];
+        spec.placement.constraints = vec![on_node("w2")];
     });
     leader.prepare_successors();
-    assert_eq!((row(&leader, task).desired, leader.newest(DB, 1).node), (Desired::Stopped, Some(W2)));
+    assert_eq!((leader.task(task).desired, leader.newest(DB, 1).node), (Desired::Stopped, Some(W2)));
     lose_first_node(&mut leader);
     assert_waits(&mut leader);
     join(&mut leader, W1);
     leader.run_workers();
-    assert_eq!((row(&leader, task).state, leader.picture(DB)), (TaskState::Stopped, vec!["1 running w2".to_owned()]));
+    assert_eq!((leader.task(task).state, leader.picture(DB)), (TaskState::Stopped, vec!["1 running w2".to_owned()]));
 }
 
 #[test]
@@ -239,11 +214,11 @@ fn a_confirmation_of_an_earlier_lease_or_by_another_node_is_skipped() {
         leader.done(Action::SetAvailability { node: W2, availability });
         leader.settle();
     }
-    let confirmations = vec![LeaseConfirmation { task, seen_version: row(&leader, task).version }];
+    let confirmations = vec![LeaseConfirmation { task, seen_version: leader.task(task).version }];
     for action in [late, Action::ConfirmLeases { node: W2, confirmations }] {
         assert_eq!(leader.done(action), Answer::Counted { applied: 0, stale: 1 });
     }
-    assert!(row(&leader, task).lease.is_unconfirmed());
+    assert!(leader.task(task).lease.is_unconfirmed());
 }
 
 #[test]
@@ -262,7 +237,7 @@ fn an_operator_ends_the_wait() {
             leader.done(Action::RemoveNode { node: W1 });
         },
         |leader| leader.update(DB, |spec| spec.on_disconnect = Some(Keep)),
-        |leader| register(leader, NodeId::from_bits(3), "w1", Vec::new()),
+        |leader| register(leader, W3, "w1", Vec::new()),
     ];
     for remedy in remedies {
         let (mut leader, _) = on_one_node(single());
@@ -343,22 +318,19 @@ fn a_change_from_keep_to_stop_counts_when_the_worker_has_confirmed_it() {
         leader.update(DB, |spec| spec.on_disconnect = Some(Stop));
         leader.settle();
         let lease = SentAssignments::new(W1).full(&leader.state)[0].lease;
-        assert_eq!((lease.policy, lease.unconfirmed_version), (Some(Stop), Some(row(&leader, task).version)));
+        assert_eq!((lease.policy, lease.unconfirmed_version), (Some(Stop), Some(leader.task(task).version)));
         if is_confirmed {
             confirm(&mut leader, task);
         }
         lose_first_node(&mut leader);
-        assert_eq!(row(&leader, task).fenced, is_confirmed);
+        assert_eq!(leader.task(task).fenced, is_confirmed);
         assert_eq!(leader.picture(DB), [if is_confirmed { "1 running w2" } else { "1 pending -" }]);
     }
 }
 
 #[test]
 fn the_task_of_an_older_worker_stays_leased_and_is_replaced() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
-    leader.service(1, single());
-    leader.run_workers();
+    let mut leader = Leader::running(1, single());
     assert_eq!(leader.newest(DB, 1).lease, LEASED);
     lose_first_node(&mut leader);
     join(&mut leader, W2);
@@ -368,8 +340,7 @@ fn the_task_of_an_older_worker_stays_leased_and_is_replaced() {
 
 #[test]
 fn raising_the_format_exempts_running_tasks_and_keeps_the_leases_of_others() {
-    let mut leader = Leader::of_the_first_format(Default::default());
-    leader.done(Action::SetFormat { format: SECOND_RELEASE_FORMAT });
+    let mut leader = Leader::of_the_second_release();
     join(&mut leader, W1);
     join(&mut leader, W2);
     leader.service(1, pinned());
@@ -379,13 +350,13 @@ fn raising_the_format_exempts_running_tasks_and_keeps_the_leases_of_others() {
     assert!(SentAssignments::new(W1).full(&leader.state).iter().all(|assigned| assigned.lease.policy.is_none()));
     leader.done(Action::SetFormat { format: SAFETY_FORMAT });
     leader.settle();
-    assert_eq!((leader.newest(DB, 1).id, row(&leader, task).lease), (task, EXEMPT));
+    assert_eq!((leader.newest(DB, 1).id, leader.task(task).lease), (task, EXEMPT));
     assert_eq!(leader.newest(free, 1).lease, LEASED);
     assert_eq!(
         leader.state.services_without_a_third_worker().iter().map(|service| service.id).collect::<Vec<_>>(),
         [free]
     );
-    join(&mut leader, NodeId::from_bits(3));
+    join(&mut leader, W3);
     assert!(leader.state.services_without_a_third_worker().is_empty());
 }
 
@@ -394,9 +365,8 @@ fn a_job_that_ended_while_its_node_was_down_completes_and_does_not_run_again() {
     let cases =
         [(None, RestartCondition::No), (None, RestartCondition::OnFailure), (Some(Stop), RestartCondition::OnFailure)];
     for (on_disconnect, condition) in cases {
-        let mut job = ServiceSpec { job: Some(Job::default()), on_disconnect, ..single() };
-        job.restart.condition = condition;
-        let (mut leader, task) = on_one_node(job);
+        let job = ServiceSpec { job: Some(Job::default()), on_disconnect, ..single() };
+        let (mut leader, task) = on_one_node(restarting(condition, job));
         lose_first_node(&mut leader);
         register(&mut leader, W1, "w1", Vec::new());
         leader.report(task, TaskState::Complete);
@@ -418,7 +388,7 @@ fn a_lost_task_stays_assigned_for_its_logs() {
     confirm(&mut leader, task);
     lose_first_node(&mut leader);
     join(&mut leader, W1);
-    assert_eq!((row(&leader, task).state, desired(&leader)), (TaskState::Lost, vec![Desired::Stopped]));
+    assert_eq!((leader.task(task).state, desired(&leader)), (TaskState::Lost, vec![Desired::Stopped]));
 }
 
 #[test]

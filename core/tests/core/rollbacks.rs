@@ -1,22 +1,16 @@
 //! Back to what worked: the revision that a rollback restores, and the settings that it keeps.
 
-use goat_core::model::{Constraint, FailureAction, OnDisconnect, ServiceId, ServiceSpec, UpdateState};
+use goat_core::model::{FailureAction, OnDisconnect, ServiceSpec, UpdateState};
 use goat_core::state::command::Action;
 
-use crate::support::{GIB, Leader, needing, spec};
-
-const WEB: ServiceId = ServiceId::from_bits(1);
+use crate::support::{GIB, Leader, WEB, needing, on_node, spec};
 
 fn leader_with(change: impl FnOnce(&mut ServiceSpec)) -> Leader {
-    let mut leader = Leader::new();
-    leader.nodes(1);
     let mut web = spec("web", 1);
     web.update.failure_action = FailureAction::Rollback;
     web.update.monitor_ms = 5_000;
     change(&mut web);
-    leader.service(1, web);
-    leader.run_workers();
-    leader
+    Leader::running(1, web)
 }
 
 /// Updates the service to a spec that fits, and lets its first task fail.
@@ -32,7 +26,7 @@ fn deploy_and_fail(leader: &mut Leader) {
 
 fn roll_back(leader: &mut Leader) -> ServiceSpec {
     leader.done(Action::RollBackService { id: WEB, to: None, note: Default::default() });
-    (*leader.state.service(WEB).expect("the service exists").spec).clone()
+    leader.spec(WEB)
 }
 
 #[test]
@@ -62,7 +56,7 @@ fn a_rollback_keeps_settings_that_were_changed_on_their_own() {
         spec.restart.delay_ms = 7;
         spec.labels.insert("version".into(), "2".into());
     });
-    let constraints = vec![Constraint::equality("node.name", true, "w1")];
+    let constraints = vec![on_node("w1")];
     leader.update(WEB, |spec| {
         spec.on_disconnect = Some(OnDisconnect::Stop);
         spec.placement.constraints.clone_from(&constraints);

@@ -7,17 +7,15 @@ use goat_core::model::certificate::{
     CertificateChange, Challenge, IssuedCertificate, Order, OrderFailure, certificate_key, order_key,
 };
 use goat_core::model::docker_names::STACK_LABEL;
-use goat_core::model::network::NETWORKS_LABEL;
 use goat_core::model::node::FORMAT_LABEL;
 use goat_core::model::route::{DEFAULT_ACME_DIRECTORY, RouteSettingsChange};
-use goat_core::model::{FileKind, NodeId, Secret, ServiceFile, ServiceId, ServiceSpec, StoredFile, TaskId, Version};
+use goat_core::model::{FileKind, NodeId, ServiceFile, ServiceId, ServiceSpec, StoredFile, TaskId, Version};
 use goat_core::sites::{CertificateIndex, routes_by_host};
 use goat_core::state::SettingsChange;
 use goat_core::state::command::{Action, Refusal};
 
-use crate::support::{Leader, plain_spec, roomy, tcp};
+use crate::support::{Leader, WEB, plain_spec, secret_file, stored_file, tcp};
 
-const WEB: ServiceId = ServiceId::from_bits(1);
 const HOST: &str = "a.example";
 const DAY_MS: u64 = 24 * 3_600_000;
 
@@ -38,17 +36,8 @@ fn in_stack(stack: &str, mut spec: ServiceSpec) -> ServiceSpec {
 
 fn cluster(spec: ServiceSpec) -> Leader {
     let mut leader = Leader::new();
-    leader.done(Action::RegisterNode {
-        node: NodeId::from_bits(1),
-        name: "w1".into(),
-        address: "192.0.2.1".into(),
-        labels: [(NETWORKS_LABEL.into(), "vxlan".into()), (FORMAT_LABEL.into(), SAFETY_FORMAT.to_string())].into(),
-        inventory: roomy(),
-        running: Vec::new(),
-        unverified: Vec::new(),
-    });
-    leader.service(1, spec);
-    leader.run_workers();
+    leader.register(crate::networks::worker(1).labelled(FORMAT_LABEL, &SAFETY_FORMAT.to_string()));
+    leader.start(1, spec);
     leader
 }
 
@@ -182,17 +171,7 @@ fn a_rollback_keeps_a_host_that_was_added_on_its_own() {
 }
 
 pub fn key(name: String) -> Box<StoredFile> {
-    let sealed = Secret::new("sealed".into());
-    let labels = Default::default();
-    Box::new(StoredFile {
-        kind: FileKind::TlsKey,
-        name,
-        labels,
-        created_at_ms: 0,
-        size_bytes: 1,
-        sealed,
-        key_generation: 0,
-    })
+    Box::new(stored_file(FileKind::TlsKey, &name))
 }
 
 pub fn issued(host: &str, now_ms: u64, directory: Option<&str>) -> Box<IssuedCertificate> {
@@ -291,17 +270,7 @@ fn an_uploaded_wildcard_covers_one_label_and_no_task_gets_its_key() {
     assert!(due_after(&leader, 0).is_empty());
     let index = CertificateIndex::new(&leader.state);
     assert_eq!([HOST, "b.a.example", "example"].map(|host| index.of(host).is_some()), [true, false, false]);
-    let file = ServiceFile {
-        kind: FileKind::TlsKey,
-        name: "account".into(),
-        target: "/key".into(),
-        user_id: 0,
-        group_id: 0,
-        mode: 0o400,
-        is_variable: false,
-        is_template: false,
-        is_archive: false,
-    };
+    let file = ServiceFile { kind: FileKind::TlsKey, target: "/key".into(), ..secret_file("account") };
     leader.done(Action::ChangeCertificates(CertificateChange::SetAccountKey { key: key("account".into()) }));
     assert!(refusal(&mut leader, ServiceSpec { files: vec![file], ..plain_spec("x", 1) }).starts_with("files"));
 }

@@ -2,14 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use goat_core::model::{Availability, Cause, Desired, NodeId, ServiceId, TaskId, TaskState};
+use goat_core::model::{Availability, Cause, Desired, NodeId, RestartCondition, TaskId, TaskState};
 use goat_core::orchestrator::Policy;
 use goat_core::state::command::{Action, Step};
 use proptest::prelude::*;
 
-use crate::support::{GIB, Leader, Random, needing, sized, spec};
-
-const WEB: ServiceId = ServiceId::from_bits(1);
+use crate::support::{GIB, Leader, Random, WEB, restarting, sized, spec, using_cpu};
 
 fn scale(leader: &mut Leader, replicas: u32) {
     leader.done(Action::ScaleService { id: WEB, replicas });
@@ -21,12 +19,9 @@ fn drain(leader: &mut Leader, node: NodeId) {
 
 /// Returns three tasks, one per node. The first node drains, so its task is pending.
 fn one_of_three_is_pending() -> Leader {
-    let mut leader = Leader::new();
-    leader.nodes(3);
     let mut web = spec("web", 3);
     web.placement.max_per_node = 1;
-    leader.service(1, web);
-    leader.run_workers();
+    let mut leader = Leader::running(3, web);
     let first = leader.newest(WEB, 1).node.expect("it runs");
     drain(&mut leader, first);
     leader.run_workers();
@@ -54,8 +49,7 @@ fn an_ended_task_above_the_replica_count_is_replaced_below_it() {
     let mut leader = one_of_three_is_pending();
     scale(&mut leader, 2);
     leader.run_workers();
-    let above = leader.newest(WEB, 3).id;
-    leader.report(above, TaskState::Failed);
+    leader.report(leader.newest(WEB, 3).id, TaskState::Failed);
     leader.run_workers();
     leader.assert_settled();
     let slots: Vec<_> = leader.state.slots(WEB).map(|(slot, _)| slot).collect();
@@ -121,10 +115,7 @@ fn scaling_down_starts_on_the_node_with_most_tasks() {
     let mut leader = Leader::new();
     // Four of the five tasks fit on the first node, one on the second.
     leader.node(1, sized(4_000, 4 * GIB));
-    let mut web = spec("web", 4);
-    web.reservations = needing(1_000, 0);
-    leader.service(1, web);
-    leader.run_workers();
+    leader.start(1, using_cpu("web", 4, 1_000));
     leader.node(2, sized(4_000, 4 * GIB));
     scale(&mut leader, 5);
     leader.run_workers();
@@ -138,20 +129,13 @@ fn scaling_down_starts_on_the_node_with_most_tasks() {
 
 #[test]
 fn a_completed_task_is_not_run_again_in_another_slot() {
-    let mut leader = Leader::new();
-    leader.nodes(3);
-    let mut job = spec("web", 3);
-    job.restart.condition = goat_core::model::RestartCondition::No;
-    leader.service(1, job);
-    leader.run_workers();
-    let first = leader.newest(WEB, 1).id;
-    leader.report(first, TaskState::Failed);
+    let mut leader = Leader::running(3, restarting(RestartCondition::No, spec("web", 3)));
+    leader.report(leader.newest(WEB, 1).id, TaskState::Failed);
     scale(&mut leader, 2);
     leader.run_workers();
     assert_eq!(leader.state.slots(WEB).map(|(slot, _)| slot).collect::<Vec<_>>(), [2, 3], "{:?}", leader.picture(WEB));
     for slot in [2, 3] {
-        let id = leader.newest(WEB, slot).id;
-        leader.report(id, TaskState::Complete);
+        leader.report(leader.newest(WEB, slot).id, TaskState::Complete);
     }
     leader.run_workers();
     leader.assert_settled();
@@ -252,8 +236,7 @@ proptest! {
 
         // Planning again changes nothing, and as many tasks run as possible.
         leader.assert_settled();
-        leader.advance_clock(3_600_000);
-        leader.run_workers();
+        leader.run_workers_after(3_600_000);
         leader.assert_settled();
         let slots = leader.state.slots(WEB).count();
         prop_assert_eq!(slots, count as usize);
@@ -267,8 +250,7 @@ proptest! {
             leader.report(id, TaskState::Failed);
             leader.settle();
         }
-        leader.advance_clock(3_600_000);
-        leader.run_workers();
+        leader.run_workers_after(3_600_000);
         leader.assert_settled();
         let slots: Vec<u32> = leader.state.slots(WEB).map(|(slot, _)| slot).collect();
         prop_assert_eq!(slots, (1..=count).collect::<Vec<_>>());

@@ -6,26 +6,16 @@ use goat_core::model::{
     Authority, JoinRole, JoinSecrets, MANAGER_LABEL, MAX_OPERATOR_LABELS, NodeId, NodeState, Secret, Version,
 };
 use goat_core::state::command::{Action, Refusal};
-use goat_core::state::{MAX_CLIENT_NAME_BYTES, MAX_CLIENTS, Rotation, Security, State};
+use goat_core::state::{MAX_CLIENT_NAME_BYTES, MAX_CLIENTS, Rotation, Security};
 
-use crate::support::{Leader, roomy};
+use crate::support::{Leader, Registration, reloaded, roomy};
 
 fn labels<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {
     pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).into()
 }
 
-fn hello(number: u64, name: &str, declared: BTreeMap<String, String>) -> Action {
-    let (address, inventory) = ("127.0.0.1".to_owned(), roomy());
-    let node = NodeId::from_bits(number);
-    Action::RegisterNode {
-        node,
-        name: name.into(),
-        address,
-        labels: declared,
-        inventory,
-        running: Vec::new(),
-        unverified: Vec::new(),
-    }
+fn hello(number: u64, name: &str, labels: BTreeMap<String, String>) -> Action {
+    Registration { labels, ..Registration::named(NodeId::from_bits(number), name) }.action()
 }
 
 pub fn secret(text: &str) -> Secret {
@@ -120,8 +110,7 @@ fn a_plaintext_cluster_refuses_rotations() {
 #[test]
 fn the_security_row_is_restored_and_secrets_are_not_printed() {
     let leader = initialized();
-    let rows = leader.state.rows().into_iter().filter_map(|row| Some((row.key, row.value?)));
-    let read = State::from_rows(rows).expect("its own rows");
+    let read = reloaded(&leader.state);
     assert_eq!(read.security(), leader.state.security());
     assert_eq!(read.hash(), leader.state.hash());
     let printed =
@@ -229,7 +218,7 @@ fn only_an_operator_gives_a_worker_the_role_of_a_manager() {
         |leader: &Leader, role| leader.state.node(node).expect("known").attribute("node.role").as_deref() == Some(role);
     leader.done(hello(1, "m1", claims.into()));
     assert!(has_role(&leader, "worker"));
-    leader.done(Action::SetNodeLabels { node, set: [(MANAGER_LABEL.into(), "m1".into())].into(), remove: Vec::new() });
+    leader.set_label(node, MANAGER_LABEL, "m1");
     assert!(has_role(&leader, "manager"));
 }
 
@@ -257,8 +246,7 @@ fn a_node_can_be_revoked_while_ready_and_removed_when_down() {
     assert_eq!(leader.state.node(node).expect("its lease has not run out").state, NodeState::Ready);
     let refused = leader.refused(hello(1, "w1", BTreeMap::new()));
     assert!(matches!(refused, Refusal::NodeRemoved { .. }), "{refused:?}");
-    leader.set_state(node, NodeState::Disconnected);
-    leader.set_state(node, NodeState::Down);
+    leader.lose(node);
     leader.done(Action::RemoveNode { node });
     assert!(leader.state.is_revoked(node));
 }

@@ -1,6 +1,6 @@
 //! Restoring services from a saved state: planning the changes, and applying all of them or none.
 
-use goat_core::model::{Desired, ServiceId, ServiceSpec, TaskId, TaskState, Version};
+use goat_core::model::{ServiceId, ServiceSpec, TaskId, TaskState, Version};
 use goat_core::service_restore::{CurrentService, RestoreOptions, RestorePlan, plan};
 use goat_core::state::State;
 use goat_core::state::command::{Action, Command, Outcome, Refusal, ServiceChange};
@@ -29,8 +29,7 @@ fn restore(leader: &mut Leader, plan: &RestorePlan) {
 
 /// Returns a cluster with four running services.
 fn four_services() -> Leader {
-    let mut leader = Leader::new();
-    leader.nodes(3);
+    let mut leader = Leader::with_nodes(3);
     for (number, name) in (1..).zip(["a", "b", "c", "d"]) {
         leader.service(number, spec(name, 2));
     }
@@ -40,7 +39,7 @@ fn four_services() -> Leader {
 
 fn live(leader: &Leader, number: u64) -> Vec<TaskId> {
     let tasks = leader.state.tasks_of_service(ServiceId::from_bits(number));
-    tasks.filter(|task| task.desired == Desired::Running && !task.state.is_terminal()).map(|task| task.id).collect()
+    tasks.filter(|task| task.is_wanted()).map(|task| task.id).collect()
 }
 
 fn remove(leader: &mut Leader, number: u64) {
@@ -56,8 +55,7 @@ fn removed_and_changed_services_are_restored_and_others_unchanged() {
     leader.run_workers();
     leader.done(Action::ScaleService { id: ServiceId::from_bits(3), replicas: 0 });
     leader.update(ServiceId::from_bits(4), |spec| spec.image = "registry.example/app:2".into());
-    leader.service(9, spec("new", 1));
-    leader.run_workers();
+    leader.start(9, spec("new", 1));
 
     let restore_plan = planned(&saved, &leader, &RestoreOptions::default());
     assert_eq!(
@@ -122,8 +120,7 @@ fn a_service_created_again_under_its_name_is_reverted() {
     let saved = leader.reload();
     remove(&mut leader, 1);
     leader.run_workers();
-    leader.service(7, ServiceSpec { image: "registry.example/app:9".into(), ..spec("a", 1) });
-    leader.run_workers();
+    leader.start(7, ServiceSpec { image: "registry.example/app:9".into(), ..spec("a", 1) });
     let restore_plan = planned(&saved, &leader, &RestoreOptions::default());
     assert!(restore_plan.to_string().starts_with("a is reverted: image, replicas; "), "{restore_plan}");
     restore(&mut leader, &restore_plan);

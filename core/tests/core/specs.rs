@@ -1,6 +1,9 @@
-//! Specs of services and inventories of nodes.
+//! Specs of services, their parts, and inventories of nodes.
 
-use goat_core::model::{Driver, Inventory, Mode, OnDisconnect, Port, Protocol, Resources, ServiceSpec, UpdatePolicy};
+use goat_core::model::{
+    Constraint, Driver, FileKind, Inventory, Mode, Mount, OnDisconnect, Port, Protocol, Resources, RestartCondition,
+    Schedule, Secret, ServiceFile, ServiceSpec, StoredFile, UpdatePolicy,
+};
 
 use crate::support::GIB;
 
@@ -36,12 +39,61 @@ pub fn spec(name: &str, replicas: u32) -> ServiceSpec {
     }
 }
 
+pub fn restarting(condition: RestartCondition, mut spec: ServiceSpec) -> ServiceSpec {
+    spec.restart.condition = condition;
+    spec
+}
+
+pub fn using_cpu(name: &str, replicas: u32, cpu_millis: u64) -> ServiceSpec {
+    ServiceSpec { reservations: needing(cpu_millis, 0), ..spec(name, replicas) }
+}
+
 pub fn needing(cpu_millis: u64, memory_bytes: u64) -> Resources {
     Resources { cpu_millis, memory_bytes, disk_bytes: 0 }
 }
 
 pub const fn tcp(host_port: u16) -> Port {
     Port { host_port, container_port: 80, protocol: Protocol::Tcp, host_ip: None }
+}
+
+pub fn data_mount(source: &str) -> Mount {
+    Mount { source: source.into(), target: "/data".into(), ..Mount::default() }
+}
+
+pub fn on_node(name: &str) -> Constraint {
+    Constraint::equality("node.name", true, name)
+}
+
+/// Returns a schedule whose runs start up to a minute late, and do not overlap.
+pub fn in_utc(cron: &str) -> Schedule {
+    Schedule { cron: cron.into(), time_zone: "UTC".into(), start_deadline_ms: 60_000, ..Schedule::default() }
+}
+
+pub fn stored_file(kind: FileKind, name: &str) -> StoredFile {
+    StoredFile {
+        kind,
+        name: name.into(),
+        labels: Default::default(),
+        created_at_ms: 0,
+        size_bytes: 1,
+        key_generation: 0,
+        sealed: Secret::new("sealed".into()),
+    }
+}
+
+/// Returns a secret as a file that only root can read.
+pub fn secret_file(name: &str) -> ServiceFile {
+    ServiceFile {
+        kind: FileKind::Secret,
+        name: name.into(),
+        target: "/run/secrets/db".into(),
+        user_id: 0,
+        group_id: 0,
+        mode: 0o400,
+        is_variable: false,
+        is_template: false,
+        is_archive: false,
+    }
 }
 
 #[test]

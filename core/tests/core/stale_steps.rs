@@ -1,13 +1,12 @@
 //! Stale steps: a step that is based on an older version of its task or service has no effect, whatever the current row
 //! looks like.
 
-use goat_core::model::{Cause, Desired, NodeId, NodeState, ServiceId, TaskState, Version};
-use goat_core::state::command::{Action, Answer, Command, NewTask, Outcome, Step};
+use goat_core::model::{Cause, Desired, NodeId, NodeState, ServiceId, TaskId, TaskState, Version};
+use goat_core::state::command::{Action, Answer, Command, Outcome, Step};
 use goat_core::state::{LogPosition, State};
 
-use crate::support::{Leader, needing, roomy, spec};
+use crate::support::{GIB, Leader, WEB, first_attempt, roomy, sized, spec, using_cpu};
 
-const WEB: ServiceId = ServiceId::from_bits(1);
 const LARGE: ServiceId = ServiceId::from_bits(2);
 const NOT_CARRIED_OUT: Answer = Answer::Counted { applied: 0, stale: 1 };
 const CARRIED_OUT: Answer = Answer::Counted { applied: 1, stale: 0 };
@@ -36,12 +35,9 @@ fn counts_only_for(leader: &Leader, version: Version, step: impl Fn(Version) -> 
 
 /// Returns a cluster with a service whose task is running, and one whose task is pending.
 fn world() -> Leader {
-    let mut leader = Leader::new();
-    leader.nodes(1);
+    let mut leader = Leader::with_nodes(1);
     leader.service(1, spec("web", 1));
-    let mut large = spec("large", 1);
-    large.reservations = needing(64_000, 0);
-    leader.service(2, large);
+    leader.service(2, using_cpu("large", 1, 64_000));
     leader.run_workers();
     leader
 }
@@ -72,9 +68,7 @@ fn a_stale_step_neither_assigns_a_task_nor_sets_its_reason() {
         seen_version,
         error: "of another view".into(),
     });
-    let mut larger = crate::support::roomy();
-    larger.total.cpu_millis = 128_000;
-    let node = leader.node(2, larger);
+    let node = leader.node(2, sized(128_000, 4 * GIB));
     let version = leader.newest(LARGE, 1).version;
     counts_only_for(&leader, version, |seen_version| Step::Assign { task: task.id, seen_version, node });
 }
@@ -83,25 +77,12 @@ fn a_stale_step_neither_assigns_a_task_nor_sets_its_reason() {
 fn a_stale_step_neither_creates_a_task_nor_deletes_a_service() {
     let mut leader = world();
     leader.done(Action::ScaleService { id: WEB, replicas: 2 });
-    let version = leader.state.service(WEB).expect("it is there").version;
-    let new = |seen_version| NewTask {
-        id: goat_core::model::TaskId::from_bits(4_711),
-        service: WEB,
-        seen_version,
-        slot: 2,
-        previous: None,
-        attempt: 1,
-        failures: 0,
-        not_before_ms: 0,
-        cause: Cause::User,
-        handover: None,
-        spec_version: None,
-        node: None,
-    };
+    let version = leader.service_row(WEB).version;
+    let new = |seen_version| first_attempt(TaskId::from_bits(4_711), WEB, seen_version, 2);
     counts_only_for(&leader, version, |seen_version| Step::CreateTask(new(seen_version)));
     let empty = leader.service(3, spec("empty", 0));
     leader.done(Action::RemoveService { id: empty });
-    let version = leader.state.service(empty).expect("its row is there").version;
+    let version = leader.service_row(empty).version;
     counts_only_for(&leader, version, |seen_version| Step::DeleteService { service: empty, seen_version });
 }
 
@@ -126,10 +107,7 @@ fn steps_for_another_revision_have_no_effect() {
 
 #[test]
 fn a_task_whose_creation_was_made_stale_by_another_slot_is_planned_again() {
-    let mut leader = Leader::new();
-    leader.nodes(2);
-    leader.service(1, spec("web", 2));
-    leader.run_workers();
+    let mut leader = Leader::running(2, spec("web", 2));
     let task_on = |node| leader.state.tasks_of_node(NodeId::from_bits(node)).next().expect("each node has a task").id;
     let lost = task_on(1);
     let failed = task_on(2);

@@ -1,19 +1,16 @@
 //! The convergence of services, as managers report it.
 
-use goat_core::model::{Constraint, RestartCondition, ServiceId, ServiceSpec, TaskState, Version};
+use goat_core::model::{RestartCondition, ServiceSpec, TaskState, Version};
 use goat_core::orchestrator::status::Convergence::{self, Blocked, Converged, InProgress};
 use goat_core::orchestrator::status::{MAX_LISTED_SLOTS, ServiceStatus, SlotStatus};
 use goat_core::state::command::Action;
 
-use crate::support::{Leader, spec};
-
-const WEB: ServiceId = ServiceId::from_bits(1);
+use crate::support::{Leader, WEB, on_node, spec};
 
 fn running(replicas: u32, change: impl FnOnce(&mut ServiceSpec)) -> Leader {
-    let (mut leader, mut web) = (Leader::new(), spec("web", replicas));
+    let mut web = spec("web", replicas);
     change(&mut web);
-    leader.nodes(2);
-    leader.service(1, web);
+    let mut leader = Leader::with_service(2, web);
     assert_eq!(convergence(&leader), InProgress, "slots without a task");
     leader.run_workers();
     leader
@@ -21,7 +18,7 @@ fn running(replicas: u32, change: impl FnOnce(&mut ServiceSpec)) -> Leader {
 
 fn status(leader: &Leader, index: u64) -> ServiceStatus {
     let mut status = ServiceStatus::since(&leader.state, index);
-    while status.add_slots(&leader.state, leader.state.service(WEB).expect("created"), 2) {}
+    while status.add_slots(&leader.state, leader.service_row(WEB), 2) {}
     status
 }
 
@@ -30,10 +27,8 @@ fn convergence(leader: &Leader) -> Convergence {
 }
 
 fn end_newest(leader: &mut Leader, state: TaskState) {
-    leader.report(leader.newest(WEB, 1).id, state);
-    leader.settle();
-    leader.advance_clock(10_000);
-    leader.settle();
+    leader.end_newest(WEB, 1, state);
+    leader.settle_after(10_000);
 }
 
 #[test]
@@ -110,8 +105,7 @@ fn unplaceable_tasks_block_once_nothing_else_changes() {
 fn misplaced_tasks_block_only_if_no_node_has_room() {
     for (node, expected) in [("w1", InProgress), ("w9", Blocked(SlotStatus::Misplaced))] {
         let mut leader = running(2, |_| {});
-        let constraint = Constraint::equality("node.name", true, node);
-        leader.update(WEB, |web| web.placement.constraints.push(constraint));
+        leader.update(WEB, |web| web.placement.constraints.push(on_node(node)));
         assert_eq!(convergence(&leader), expected);
     }
 }

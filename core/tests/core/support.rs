@@ -1,20 +1,39 @@
 //! A leader without a network: state, planner and the rows of a store, with the checker run after every command.
 
+mod registration;
+
 use std::collections::{BTreeMap, BTreeSet};
 
+use goat_core::archive::Row;
 use goat_core::check::{check_plan, check_state};
-use goat_core::codec::FORMAT;
-use goat_core::model::{ClusterId, Inventory, NodeId, NodeState, ServiceId, ServiceSpec, Task, TaskId, TaskState};
+use goat_core::codec::{FIRST_FORMAT, FORMAT, SECOND_RELEASE_FORMAT};
+use goat_core::model::{
+    Cause, ClusterId, Desired, Inventory, NodeId, NodeState, Revision, ServiceId, ServiceSpec, Task, TaskId, TaskState,
+    Version,
+};
 use goat_core::orchestrator::{Planner, Policy};
 use goat_core::plan::Plan;
 use goat_core::scheduler::mix;
 use goat_core::state::change::ChangeSet;
-use goat_core::state::command::{Action, Answer, Command, Outcome, Refusal, ReportCounts, TaskReport};
-use goat_core::state::{LogPosition, State};
+use goat_core::state::command::{
+    Action, Answer, Command, NewTask, Outcome, Refusal, ReportCounts, ServiceChange, TaskReport,
+};
+use goat_core::state::{LogPosition, Service, State};
 
-pub use crate::specs::{needing, plain_spec, roomy, sized, spec, tcp};
+pub use crate::specs::{
+    data_mount, in_utc, needing, on_node, plain_spec, restarting, roomy, secret_file, sized, spec, stored_file, tcp,
+    using_cpu,
+};
+pub use registration::Registration;
 
 pub const GIB: u64 = 1 << 30;
+pub const HOUR_MS: u64 = 3_600_000;
+/// The first service of a cluster.
+pub const WEB: ServiceId = ServiceId::from_bits(1);
+/// The first nodes of a cluster.
+pub const W1: NodeId = NodeId::from_bits(1);
+pub const W2: NodeId = NodeId::from_bits(2);
+pub const W3: NodeId = NodeId::from_bits(3);
 /// Maximum number of consecutive plans without an external change. More means that the planner does not terminate.
 const MAX_PLANS: usize = 200;
 
@@ -59,17 +78,53 @@ impl Leader {
     }
 
     pub fn with(policy: Policy) -> Self {
-        let mut leader = Self::of_the_first_format(policy);
-        leader.done(Action::SetFormat { format: FORMAT });
-        leader
+        Self::of_format(FORMAT, policy)
     }
 
     /// Creates a cluster whose format was never raised.
-    pub fn of_the_first_format(policy: Policy) -> Self {
+    pub fn of_the_first_format() -> Self {
+        Self::of_format(FIRST_FORMAT, Policy::default())
+    }
+
+    pub fn of_the_second_release() -> Self {
+        Self::of_format(SECOND_RELEASE_FORMAT, Policy::default())
+    }
+
+    pub fn of_format(format: u8, policy: Policy) -> Self {
         let state = State::new();
         let planner = Planner::new(&state, policy);
         let mut leader = Self { state, planner, policy, now_ms: 1_000_000, rows: BTreeMap::new(), index: 0, plans: 0 };
         leader.done(Action::InitCluster { id: ClusterId::from_bits(1) });
+        if format > FIRST_FORMAT {
+            leader.done(Action::SetFormat { format });
+        }
+        leader
+    }
+
+    pub fn with_nodes(count: u64) -> Self {
+        let mut leader = Self::new();
+        leader.nodes(count);
+        leader
+    }
+
+    /// Creates a cluster with the service [`WEB`], for which nothing was planned yet.
+    pub fn with_service(nodes: u64, spec: ServiceSpec) -> Self {
+        let mut leader = Self::with_nodes(nodes);
+        leader.service(1, spec);
+        leader
+    }
+
+    /// Like `with_service`, after the tasks were assigned.
+    pub fn assigned(nodes: u64, spec: ServiceSpec) -> Self {
+        let mut leader = Self::with_service(nodes, spec);
+        leader.settle();
+        leader
+    }
+
+    /// Like `with_service`, after the workers have started the tasks.
+    pub fn running(nodes: u64, spec: ServiceSpec) -> Self {
+        let mut leader = Self::with_service(nodes, spec);
+        leader.run_workers();
         leader
     }
 
@@ -101,6 +156,10 @@ impl Leader {
         self.command(&Command { now_ms: self.now_ms, request: None, action }).0
     }
 
+    pub fn changes(&mut self, action: Action) -> ChangeSet {
+        self.command(&Command { now_ms: self.now_ms, request: None, action }).1
+    }
+
     pub fn done(&mut self, action: Action) -> Answer {
         match self.apply(action) {
             Outcome::Done(answer) => answer,
@@ -129,6 +188,12 @@ impl Leader {
             Outcome::Done(answer) => answer,
             Outcome::Refused(refusal) => panic!("refused: {refusal}"),
         }
+    }
+
+    /// Makes one plan and applies it.
+    pub fn plan_once(&mut self) {
+        let plan = self.plan();
+        self.carry_out(plan);
     }
 
     /// Plans and applies the plans until nothing is left to do now.
@@ -168,7 +233,36 @@ impl Leader {
         self.now_ms += ms;
     }
 
+    pub fn settle_after(&mut self, ms: u64) {
+        self.now_ms += ms;
+        self.settle();
+    }
+
+    pub fn run_workers_after(&mut self, ms: u64) {
+        self.now_ms += ms;
+        self.run_workers();
+    }
+
+    /// Lets the workers work now, and after each step until `ms` have passed.
+    pub fn run_workers_for(&mut self, ms: u64, step_ms: u64) {
+        self.run_workers();
+        for _ in 0..ms.div_ceil(step_ms) {
+            self.run_workers_after(step_ms);
+        }
+    }
+
+    pub fn finish_restore(&mut self) {
+        let seen_version = self.state.pending_restore().expect("a restore is pending").version;
+        self.done(Action::FinishRestore { seen_version });
+    }
+
     // Nodes, services and tasks.
+
+    pub fn register(&mut self, registration: Registration) -> NodeId {
+        let node = registration.node;
+        self.done(registration.action());
+        node
+    }
 
     pub fn node(&mut self, number: u64, inventory: Inventory) -> NodeId {
         self.node_with(number, inventory, vec![])
@@ -176,31 +270,7 @@ impl Leader {
 
     /// Registers a node that reports `running` tasks.
     pub fn node_with(&mut self, number: u64, inventory: Inventory, running: Vec<TaskId>) -> NodeId {
-        let node = NodeId::from_bits(number);
-        let (name, address) = (format!("w{number}"), format!("127.0.0.{number}"));
-        self.done(Action::RegisterNode {
-            node,
-            name,
-            address,
-            labels: BTreeMap::new(),
-            inventory,
-            running,
-            unverified: Vec::new(),
-        });
-        node
-    }
-
-    /// Registers a node whose runtime did not say whether the `unverified` tasks still run.
-    pub fn node_with_unverified(&mut self, number: u64, unverified: Vec<TaskId>) {
-        self.done(Action::RegisterNode {
-            node: NodeId::from_bits(number),
-            name: format!("w{number}"),
-            address: format!("127.0.0.{number}"),
-            labels: BTreeMap::new(),
-            inventory: roomy(),
-            running: Vec::new(),
-            unverified,
-        });
+        self.register(Registration { inventory, running, ..Registration::numbered(number) })
     }
 
     pub fn nodes(&mut self, count: u64) -> Vec<NodeId> {
@@ -213,10 +283,23 @@ impl Leader {
         id
     }
 
+    /// Creates a service, and lets the workers start its tasks.
+    pub fn start(&mut self, number: u64, spec: ServiceSpec) -> ServiceId {
+        let id = self.service(number, spec);
+        self.run_workers();
+        id
+    }
+
     pub fn update(&mut self, id: ServiceId, change: impl FnOnce(&mut ServiceSpec)) {
-        let mut spec = (*self.state.service(id).expect("it is there").spec).clone();
+        let mut spec = self.spec(id);
         change(&mut spec);
         self.done(Action::update_service(id, None, spec));
+    }
+
+    /// Restores a service that is being removed, with its present spec.
+    pub fn cancel_removal(&mut self, id: ServiceId) {
+        let change = ServiceChange { id, seen_version: self.service_row(id).version, spec: Some(self.spec(id).into()) };
+        self.done(Action::restore_services(vec![change]));
     }
 
     pub fn set_state(&mut self, node: NodeId, state: NodeState) {
@@ -224,10 +307,26 @@ impl Leader {
         self.done(Action::SetNodeState { node, seen_version, state });
     }
 
+    /// Marks a node as disconnected, and then as down.
+    pub fn lose(&mut self, node: NodeId) {
+        self.set_state(node, NodeState::Disconnected);
+        self.set_state(node, NodeState::Down);
+    }
+
+    pub fn set_label(&mut self, node: NodeId, key: &str, value: &str) {
+        self.done(Action::SetNodeLabels { node, set: [(key.into(), value.into())].into(), remove: Vec::new() });
+    }
+
     pub fn report(&mut self, task: TaskId, state: TaskState) -> Answer {
         let node = self.state.task(task).and_then(|task| task.node).expect("it has a node");
         let reports = vec![TaskReport { exit_code: exit_code(state), ..report_of(task, state, self.now_ms) }];
         self.done(Action::ReportTasks { node, reports })
+    }
+
+    /// Reports the end of a slot's newest task, and plans.
+    pub fn end_newest(&mut self, service: ServiceId, slot: u32, state: TaskState) {
+        self.report(self.newest(service, slot).id, state);
+        self.settle();
     }
 
     /// Reports that a task has failed for a reason.
@@ -257,10 +356,10 @@ impl Leader {
             };
             let next = self.state.tasks().filter(ready).find_map(|task| match (task.desired, task.state) {
                 (_, state) if state.is_terminal() => None,
-                (goat_core::model::Desired::Running, TaskState::Running) => None,
-                (goat_core::model::Desired::Running, TaskState::Starting) if task.is_held() => None,
-                (goat_core::model::Desired::Running, _) if task.is_held() => Some((task.id, TaskState::Starting)),
-                (goat_core::model::Desired::Running, _) => Some((task.id, TaskState::Running)),
+                (Desired::Running, TaskState::Running) => None,
+                (Desired::Running, TaskState::Starting) if task.is_held() => None,
+                (Desired::Running, _) if task.is_held() => Some((task.id, TaskState::Starting)),
+                (Desired::Running, _) => Some((task.id, TaskState::Running)),
                 _ => Some((task.id, TaskState::Stopped)),
             });
             match next {
@@ -272,6 +371,22 @@ impl Leader {
     }
 
     // Queries.
+
+    pub fn task(&self, id: TaskId) -> &Task {
+        self.state.task(id).expect("the task is in the state")
+    }
+
+    pub fn service_row(&self, id: ServiceId) -> &Service {
+        self.state.service(id).expect("the service is in the state")
+    }
+
+    pub fn spec(&self, id: ServiceId) -> ServiceSpec {
+        (*self.service_row(id).spec).clone()
+    }
+
+    pub fn last_revision(&self, id: ServiceId) -> &Revision {
+        self.state.revisions(id).last().expect("the service has a revision")
+    }
 
     /// Returns the newest task of a slot.
     pub fn newest(&self, service: ServiceId, slot: u32) -> &Task {
@@ -298,12 +413,39 @@ impl Leader {
     }
 }
 
+pub fn rows_of(state: &State) -> Vec<Row> {
+    state.rows().into_iter().map(|row| (row.key, row.value.expect("a state has no deleted rows"))).collect()
+}
+
+/// Returns the state that is loaded from all rows of a state, as from a snapshot.
+pub fn reloaded(state: &State) -> State {
+    State::from_rows(rows_of(state)).expect("its own rows")
+}
+
 const fn exit_code(state: TaskState) -> Option<i32> {
     match state {
         TaskState::Complete => Some(0),
         TaskState::Failed => Some(1),
         TaskState::Stopped => Some(143),
         _ => None,
+    }
+}
+
+/// Returns the first task of a slot, without a node.
+pub fn first_attempt(id: TaskId, service: ServiceId, seen_version: Version, slot: u32) -> NewTask {
+    NewTask {
+        id,
+        service,
+        seen_version,
+        slot,
+        previous: None,
+        attempt: 1,
+        failures: 0,
+        not_before_ms: 0,
+        cause: Cause::User,
+        handover: None,
+        spec_version: None,
+        node: None,
     }
 }
 

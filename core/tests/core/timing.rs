@@ -5,15 +5,11 @@ use goat_core::model::{Cause, FailureReason, NodeId, NodeState, RestartCondition
 use goat_core::orchestrator::{RestartDecision, decide_restart};
 use proptest::prelude::*;
 
-use crate::support::{Leader, spec};
+use crate::support::{Leader, WEB, spec};
 
 /// Returns a task that ran for `ran_ms` and ended in `state`, after `failures` consecutive restarts.
 fn ended(state: TaskState, failures: u32, ran_ms: u64) -> Task {
-    let mut leader = Leader::new();
-    leader.nodes(1);
-    let service = leader.service(1, spec("web", 1));
-    leader.run_workers();
-    let mut task = leader.newest(service, 1).clone();
+    let mut task = Leader::running(1, spec("web", 1)).newest(WEB, 1).clone();
     let started_ms = task.started_at_ms.expect("it runs");
     (task.state, task.failures, task.finished_at_ms) = (state, failures, Some(started_ms + ran_ms));
     task

@@ -2,18 +2,16 @@
 
 pub mod backups;
 
-use goat_core::model::node::FORMAT_LABEL;
 use goat_core::model::transfer::{TransferChange, TransferPhase};
 use goat_core::model::{
-    Availability, Constraint, Job, Mode, NodeId, NodeState, OnDisconnect, RestartCondition, ServiceId, ServiceSpec,
-    TaskId, TaskState, TransferId,
+    Availability, Job, Mode, NodeId, OnDisconnect, RestartCondition, ServiceId, ServiceSpec, TaskState, TransferId,
 };
 use goat_core::state::command::Action;
 use goat_core::transfers::{
     MoveRequest, NODE_WAIT_MS, TransferReport, plan_move, plan_report, plan_timed, restore_target,
 };
 
-use crate::support::{Leader, roomy};
+use crate::support::{Leader, Registration, on_node, restarting, roomy};
 use crate::volumes::mounting;
 
 pub const DB: ServiceId = ServiceId::from_bits(1);
@@ -21,25 +19,12 @@ pub const TRANSFER: TransferId = TransferId::from_bits(1);
 pub const SOURCE: NodeId = NodeId::from_bits(1);
 pub const TARGET: NodeId = NodeId::from_bits(2);
 
-pub fn register(leader: &mut Leader, node: NodeId, running: Vec<TaskId>) {
-    leader.done(Action::RegisterNode {
-        node,
-        name: format!("w{}", node.bits()),
-        address: format!("127.0.0.{}", node.bits()),
-        labels: [(FORMAT_LABEL.into(), "13".into())].into(),
-        inventory: roomy(),
-        running,
-        unverified: Vec::new(),
-    });
-}
-
 /// Returns a cluster of two nodes, in which the service runs on the first.
 pub fn running(spec: ServiceSpec) -> Leader {
     let mut leader = Leader::new();
-    register(&mut leader, SOURCE, Vec::new());
-    leader.service(1, spec);
-    leader.run_workers();
-    register(&mut leader, TARGET, Vec::new());
+    leader.register(Registration::current(SOURCE.bits()));
+    leader.start(1, spec);
+    leader.register(Registration::current(TARGET.bits()));
     leader
 }
 
@@ -91,8 +76,7 @@ pub fn advance_to(leader: &mut Leader, wanted: TransferPhase) {
 }
 
 pub fn lose(leader: &mut Leader, node: NodeId) {
-    leader.set_state(node, NodeState::Disconnected);
-    leader.set_state(node, NodeState::Down);
+    leader.lose(node);
     leader.run_workers();
 }
 
@@ -108,8 +92,7 @@ fn no_task_runs_between_the_stop_and_the_switch_whatever_users_ask_for() {
     assert_eq!(leader.picture(DB), ["1 running w1"]);
     advance_to(&mut leader, TransferPhase::Copying);
     leader.update(DB, |spec| spec.image = "app:2".into());
-    let reader = leader.service(2, ServiceSpec { name: "reader".into(), ..mounting("data", 1) });
-    leader.run_workers();
+    let reader = leader.start(2, ServiceSpec { name: "reader".into(), ..mounting("data", 1) });
     assert_eq!([DB, reader].map(|id| leader.picture(id)), [["1 pending -"], ["1 pending -"]]);
     assert_eq!(home(&leader), SOURCE);
     report(&mut leader, Ok(()));
@@ -165,7 +148,7 @@ fn a_move_is_refused_by_the_name_of_its_obstacle() {
     assert_eq!(refusal(&leader), "node w2 has an agent that is too old; upgrade it");
 
     let mut pinned = mounting("data", 1);
-    pinned.placement.constraints = vec![Constraint::equality("node.name", true, "w1")];
+    pinned.placement.constraints = vec![on_node("w1")];
     assert!(refusal(&running(pinned)).contains("node.name"));
     assert!(refusal(&running(ServiceSpec { mode: Mode::Global, ..mounting("data", 1) })).contains("does not follow"));
 
@@ -188,9 +171,8 @@ fn nothing_is_stopped_if_the_target_no_longer_fits_after_the_first_copy() {
 
 #[test]
 fn a_move_waits_for_the_end_of_a_job() {
-    let mut job = ServiceSpec { job: Some(Job::default()), ..mounting("data", 1) };
-    job.restart.condition = RestartCondition::No;
-    let mut leader = running(job);
+    let job = ServiceSpec { job: Some(Job::default()), ..mounting("data", 1) };
+    let mut leader = running(restarting(RestartCondition::No, job));
     start_move(&mut leader);
     report(&mut leader, Ok(()));
     assert_eq!(phase(&leader), TransferPhase::Preparing);
@@ -207,7 +189,7 @@ fn a_lost_task_that_returns_is_not_readopted_after_its_volume_was_restored_elsew
     assert!(leader.refused(backups::restore(TARGET, false)).to_string().contains("may still write it"));
     leader.done(backups::restore(TARGET, true));
     advance_to(&mut leader, TransferPhase::Done);
-    register(&mut leader, SOURCE, vec![lost]);
+    leader.register(Registration { running: vec![lost], ..Registration::current(SOURCE.bits()) });
     leader.run_workers();
     assert_eq!(leader.state.task(lost).map(|task| task.state), Some(TaskState::Lost));
     assert_eq!((home(&leader), leader.picture(DB)), (TARGET, vec!["1 running w2".into()]));
@@ -216,8 +198,7 @@ fn a_lost_task_that_returns_is_not_readopted_after_its_volume_was_restored_elsew
 #[test]
 fn the_volumes_of_a_lost_task_are_restored_on_one_node() {
     let mut leader = running(with_logs());
-    let third = NodeId::from_bits(3);
-    register(&mut leader, third, Vec::new());
+    let third = leader.register(Registration::current(3));
     leader.done(crate::files::create("password", 9));
     lose(&mut leader, SOURCE);
     assert_eq!(restore_target(&leader.state, "logs"), Ok(TARGET));

@@ -5,7 +5,6 @@ use goat_core::lease::LeasePolicy;
 use goat_core::lease::proposals::{ProposalKey, ProposalOutcome, ProposalResult, QueuedProposals};
 use goat_core::lease::tracker::{GrantDecision, LeaseTracker, ProbeResult};
 use goat_core::model::{Desired, NodeId, NodeState, OnDisconnect, ServiceSpec, TaskId, TaskState};
-use goat_core::orchestrator::Policy;
 use goat_core::state::command::{Action, Refusal};
 
 use crate::support::{Leader, plain_spec, roomy};
@@ -28,8 +27,7 @@ impl Outage {
         leader.node(1, roomy());
         let [kept, leased] = [(1, OnDisconnect::Keep), (2, OnDisconnect::Stop)].map(|(number, policy)| {
             let spec = ServiceSpec { on_disconnect: Some(policy), ..plain_spec(&format!("s{number}"), 1) };
-            let service = leader.service(number, spec);
-            leader.run_workers();
+            let service = leader.start(number, spec);
             leader.newest(service, 1).id
         });
         leader.node(2, roomy());
@@ -59,11 +57,7 @@ impl Outage {
             self.leader.settle();
             self.now_ms += STEP_MS;
         }
-        [self.kept, self.leased].map(|task| self.state_of(task))
-    }
-
-    fn state_of(&self, task: TaskId) -> TaskState {
-        self.leader.state.task(task).expect("it is remembered").state
+        [self.kept, self.leased].map(|task| self.leader.task(task).state)
     }
 
     fn live_elsewhere(&self) -> usize {
@@ -91,7 +85,7 @@ fn nothing_moves_early_while_peers_reach_the_node() {
 
 #[test]
 fn an_older_format_waits_for_the_lease() {
-    let mut outage = Outage::of(Leader::of_the_first_format(Policy::default()));
+    let mut outage = Outage::of(Leader::of_the_first_format());
     assert_eq!(outage.run_until(4_000), [TaskState::Running, TaskState::Running]);
     assert_eq!(outage.run_until(4_100), [TaskState::Lost, TaskState::Lost]);
 }
@@ -105,7 +99,7 @@ fn a_node_that_returns_before_its_lease_ends_registers_and_gets_its_tasks_back()
     assert_eq!(outage.heartbeat(SILENT), GrantDecision::EndSession);
     outage.leader.node_with(1, roomy(), vec![outage.kept, outage.leased]);
     outage.leader.settle();
-    assert_eq!([outage.kept, outage.leased].map(|task| outage.state_of(task)), [TaskState::Running; 2]);
+    assert_eq!([outage.kept, outage.leased].map(|task| outage.leader.task(task).state), [TaskState::Running; 2]);
     assert_eq!(outage.live_elsewhere(), 0);
     assert_eq!(outage.heartbeat(SILENT), GrantDecision::Grant { ttl_ms: 2_500 });
 }
@@ -121,5 +115,5 @@ fn a_late_proposal_takes_nothing_from_a_node_that_is_ready_again() {
     assert!(matches!(outage.leader.refused(queue[&key].action(key)), Refusal::Stale { .. }));
     let seen_version = outage.leader.state.node(SILENT).expect("it has registered").version;
     outage.leader.refused(Action::GiveUpUnleased { node: SILENT, seen_version });
-    assert_eq!(outage.state_of(outage.kept), TaskState::Running);
+    assert_eq!(outage.leader.task(outage.kept).state, TaskState::Running);
 }

@@ -1,27 +1,20 @@
 //! Service updates, and changes that happen between a plan and its application.
 
-use goat_core::model::{
-    Availability, Cause, Constraint, Inventory, Mode, RestartCondition, ServiceId, ServiceSpec, TaskState,
-};
+use goat_core::model::{Availability, Cause, Constraint, Inventory, Mode, RestartCondition, TaskState};
 use goat_core::orchestrator::Policy;
 use goat_core::state::command::{Action, Answer};
 
-use crate::support::{Leader, needing, roomy, sized, spec};
-
-const WEB: ServiceId = ServiceId::from_bits(1);
+use crate::support::{Leader, WEB, needing, restarting, roomy, sized, spec, using_cpu};
 
 #[test]
 fn an_update_replaces_one_task_at_a_time() {
-    let mut leader = Leader::new();
-    leader.nodes(3);
-    leader.service(1, spec("web", 3));
-    leader.run_workers();
+    let mut leader = Leader::running(3, spec("web", 3));
     leader.update(WEB, |spec| spec.image = "registry.example/app:2".into());
     leader.prepare_successors();
     let leaving = leader.state.tasks().filter(|task| task.desired != goat_core::model::Desired::Running).count();
     assert_eq!(leaving, 1);
     leader.run_workers();
-    let version = leader.state.service(WEB).expect("it is there").spec_version;
+    let version = leader.service_row(WEB).spec_version;
     for slot in 1..=3 {
         let task = leader.newest(WEB, slot);
         let seen = (task.state, task.spec_version, task.attempt, task.cause, task.failures);
@@ -33,10 +26,7 @@ fn an_update_replaces_one_task_at_a_time() {
 
 #[test]
 fn an_update_that_fits_nowhere_stops_no_task() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
-    leader.service(1, spec("web", 3));
-    leader.run_workers();
+    let mut leader = Leader::running(1, spec("web", 3));
     leader.update(WEB, |spec| spec.reservations = needing(99_000, 0));
     leader.run_workers();
     assert_eq!(leader.state.running(WEB), 3);
@@ -49,10 +39,7 @@ fn an_update_that_fits_nowhere_stops_no_task() {
 
 #[test]
 fn a_change_that_does_not_affect_tasks_restarts_none() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
-    leader.service(1, spec("web", 2));
-    leader.run_workers();
+    let mut leader = Leader::running(1, spec("web", 2));
     leader.update(WEB, |spec| {
         spec.mode = Mode::Replicated { replicas: 3 };
         spec.labels.insert("team".into(), "blue".into());
@@ -64,14 +51,8 @@ fn a_change_that_does_not_affect_tasks_restarts_none() {
 
 #[test]
 fn an_update_restarts_a_slot_that_was_given_up() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
-    let mut given_up = spec("web", 2);
-    given_up.restart.condition = RestartCondition::No;
-    leader.service(1, given_up);
-    leader.run_workers();
-    let first = leader.newest(WEB, 1).id;
-    leader.report(first, TaskState::Failed);
+    let mut leader = Leader::running(1, restarting(RestartCondition::No, spec("web", 2)));
+    leader.report(leader.newest(WEB, 1).id, TaskState::Failed);
     leader.run_workers();
     leader.assert_settled();
     leader.update(WEB, |spec| spec.image = "registry.example/app:2".into());
@@ -83,19 +64,13 @@ fn an_update_restarts_a_slot_that_was_given_up() {
 
 #[test]
 fn a_slot_that_completes_with_the_new_spec_does_not_block_the_update() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
-    let mut job = spec("job", 3);
-    job.restart.condition = RestartCondition::OnFailure;
-    leader.service(1, job);
-    leader.run_workers();
+    let mut leader = Leader::running(1, restarting(RestartCondition::OnFailure, spec("job", 3)));
     leader.update(WEB, |spec| spec.image = "registry.example/app:2".into());
     let leaving = leader.newest(WEB, 1).id;
     leader.prepare_successors();
     leader.report(leaving, TaskState::Stopped);
     leader.settle();
-    let updated = leader.newest(WEB, 1).id;
-    leader.report(updated, TaskState::Complete);
+    leader.report(leader.newest(WEB, 1).id, TaskState::Complete);
     leader.run_workers();
     assert_eq!(leader.picture(WEB), ["1 complete w1", "2 running w1", "3 running w1"]);
     assert!(!leader.state.is_updating(WEB));
@@ -104,12 +79,9 @@ fn a_slot_that_completes_with_the_new_spec_does_not_block_the_update() {
 
 #[test]
 fn a_relaxed_constraint_places_pending_tasks() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
     let mut strict = spec("web", 1);
     strict.placement.constraints = vec![Constraint::equality("zone", true, "a")];
-    leader.service(1, strict);
-    leader.run_workers();
+    let mut leader = Leader::running(1, strict);
     assert_eq!(leader.newest(WEB, 1).state, TaskState::Pending);
     leader.update(WEB, |spec| spec.placement.constraints.clear());
     leader.run_workers();
@@ -134,7 +106,7 @@ fn a_task_with_a_stale_assignment_is_placed_on_another_node() {
 #[test]
 fn a_task_whose_node_has_filled_up_is_placed_when_there_is_room() {
     let mut leader = Leader::new();
-    leader.service(1, ServiceSpec { reservations: needing(1_000, 0), ..spec("web", 1) });
+    leader.service(1, using_cpu("web", 1, 1_000));
     leader.settle();
     leader.node(1, roomy());
     let plan = leader.plan();
@@ -182,8 +154,7 @@ fn a_large_service_is_evaluated_completely_over_several_plans() {
     leader.run_workers();
     leader.done(Action::ScaleService { id: WEB, replicas: 3 });
     // Both change while the service is being evaluated.
-    let plan = leader.plan();
-    leader.carry_out(plan);
+    leader.plan_once();
     leader.done(Action::ScaleService { id: WEB, replicas: 20 });
     leader.run_workers();
     assert_eq!(leader.state.running(WEB), 20);
@@ -195,9 +166,7 @@ fn a_large_service_is_evaluated_completely_over_several_plans() {
 #[test]
 fn a_capacity_change_tries_only_one_pending_task_per_group() {
     let mut leader = Leader::with(Policy { max_evaluations: 5, ..Policy::default() });
-    let mut large = spec("web", 50);
-    large.reservations.cpu_millis = 100_000;
-    leader.service(1, large);
+    leader.service(1, using_cpu("web", 50, 100_000));
     leader.nodes(1);
     leader.settle();
     leader.node(1, roomy());
@@ -217,8 +186,7 @@ fn a_capacity_change_tries_only_one_pending_task_per_group() {
 fn removing_a_service_deletes_each_task_once() {
     let mut leader = Leader::with(Policy { max_steps: 7, ..Policy::default() });
     leader.nodes(3);
-    leader.service(1, spec("web", 30));
-    leader.run_workers();
+    leader.start(1, spec("web", 30));
     leader.done(Action::RemoveService { id: WEB });
     leader.run_workers();
     assert_eq!((leader.state.tasks().count(), leader.state.services().count()), (0, 0));
@@ -227,12 +195,8 @@ fn removing_a_service_deletes_each_task_once() {
 
 #[test]
 fn simultaneous_changes_of_a_slot_and_its_service_are_planned_once() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
-    leader.service(1, spec("web", 2));
-    leader.run_workers();
-    let first = leader.newest(WEB, 1).id;
-    leader.report(first, TaskState::Failed);
+    let mut leader = Leader::running(1, spec("web", 2));
+    leader.report(leader.newest(WEB, 1).id, TaskState::Failed);
     leader.done(Action::ScaleService { id: WEB, replicas: 3 });
     let plan = leader.plan();
     assert_eq!(plan.steps.len(), 2, "{plan}");
@@ -243,16 +207,9 @@ fn simultaneous_changes_of_a_slot_and_its_service_are_planned_once() {
 
 #[test]
 fn a_rejected_task_is_retried_regardless_of_the_restart_policy() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
-    let mut once = spec("job", 1);
-    once.restart.condition = RestartCondition::No;
-    leader.service(1, once);
-    leader.settle();
+    let mut leader = Leader::assigned(1, restarting(RestartCondition::No, spec("job", 1)));
     for failures in 1..=3 {
-        let task = leader.newest(WEB, 1).id;
-        leader.report(task, TaskState::Rejected);
-        leader.settle();
+        leader.end_newest(WEB, 1, TaskState::Rejected);
         let next = leader.newest(WEB, 1);
         assert_eq!((next.attempt, next.failures), (failures + 1, failures), "and waits in between");
         leader.now_ms = leader.now_ms.max(next.not_before_ms);
@@ -266,10 +223,7 @@ fn a_rejected_task_is_retried_regardless_of_the_restart_policy() {
 fn a_finished_job_is_not_run_again_without_a_history() {
     let mut leader = Leader::with(Policy { history_per_slot: 0, ..Policy::default() });
     leader.nodes(1);
-    let mut once = spec("job", 1);
-    once.restart.condition = RestartCondition::No;
-    leader.service(1, once);
-    leader.run_workers();
+    leader.start(1, restarting(RestartCondition::No, spec("job", 1)));
     let task = leader.newest(WEB, 1).id;
     leader.report(task, TaskState::Complete);
     leader.run_workers();

@@ -3,40 +3,30 @@
 mod node_data;
 
 use goat_core::codec::FORMAT;
-use goat_core::model::{Mount, NodeId, NodeState, ServiceId, ServiceSpec, TaskState, VolumeOptions};
+use goat_core::model::{Mount, NodeId, ServiceId, ServiceSpec, TaskState, VolumeOptions};
 use goat_core::state::command::{Action, Answer, Step};
 
-use crate::support::{Leader, roomy, spec};
+use crate::support::{Leader, W1, data_mount, roomy, spec};
 
 const DB: ServiceId = ServiceId::from_bits(1);
 
+/// An empty source stands for an anonymous volume.
 pub fn mounting(source: &str, replicas: u32) -> ServiceSpec {
-    ServiceSpec {
-        mounts: vec![Mount { source: source.into(), target: "/data".into(), ..Mount::default() }],
-        ..spec("db", replicas)
-    }
-}
-
-fn running(spec: ServiceSpec) -> Leader {
-    let mut leader = Leader::new();
-    leader.nodes(3);
-    leader.service(1, spec);
-    leader.run_workers();
-    leader
+    let volume = source.is_empty().then(VolumeOptions::default);
+    ServiceSpec { mounts: vec![Mount { volume, ..data_mount(source) }], ..spec("db", replicas) }
 }
 
 /// Declares the node of the first slot down, and returns it.
 fn lose_node(leader: &mut Leader) -> NodeId {
     let node = leader.newest(DB, 1).node.expect("placed");
-    leader.set_state(node, NodeState::Disconnected);
-    leader.set_state(node, NodeState::Down);
+    leader.lose(node);
     leader.run_workers();
     node
 }
 
 #[test]
 fn a_slot_waits_for_the_node_with_its_data_while_other_slots_start() {
-    let mut leader = running(mounting("data-{{.Task.Slot}}", 3));
+    let mut leader = Leader::running(3, mounting("data-{{.Task.Slot}}", 3));
     assert_eq!(leader.nodes_of(DB).len(), 3);
     let node = lose_node(&mut leader);
     assert_eq!(
@@ -56,13 +46,12 @@ fn a_slot_waits_for_the_node_with_its_data_while_other_slots_start() {
 
 #[test]
 fn all_tasks_with_one_volume_meet_on_its_node_also_after_the_service_was_removed() {
-    let mut leader = running(mounting("data", 3));
+    let mut leader = Leader::running(3, mounting("data", 3));
     let home = leader.nodes_of(DB);
     assert_eq!(home.len(), 1);
     leader.done(Action::RemoveService { id: DB });
     leader.run_workers();
-    let again = leader.service(2, mounting("data", 3));
-    leader.run_workers();
+    let again = leader.start(2, mounting("data", 3));
     assert_eq!(leader.nodes_of(again), home);
 }
 
@@ -73,7 +62,7 @@ fn a_task_moves_if_its_data_is_elsewhere_or_dispensable() {
         Some(VolumeOptions { options: [("type".into(), "nfs".into())].into(), ..Default::default() });
     cache.placement.allow_empty_volumes = true;
     for spec in [shared, cache, mounting("data-{{.Node.ID}}", 1), mounting("/srv", 1)] {
-        let mut leader = running(spec);
+        let mut leader = Leader::running(3, spec);
         lose_node(&mut leader);
         assert_eq!(leader.state.running(DB), 1);
     }
@@ -81,7 +70,7 @@ fn a_task_moves_if_its_data_is_elsewhere_or_dispensable() {
 
 #[test]
 fn only_a_user_gives_up_the_data_of_a_lost_node() {
-    let mut leader = running(mounting("data", 1));
+    let mut leader = Leader::running(3, mounting("data", 1));
     let remove = Action::RemoveVolume { name: "data".into(), node: leader.newest(DB, 1).node.expect("placed") };
     leader.refused(remove.clone());
     let node = lose_node(&mut leader);
@@ -97,16 +86,12 @@ fn only_a_user_gives_up_the_data_of_a_lost_node() {
 
 #[test]
 fn a_failed_start_frees_the_slot_only_if_no_task_has_used_the_volume() {
-    let mut leader = Leader::new();
-    leader.nodes(2);
-    leader.service(1, mounting("data", 1));
-    leader.settle();
+    let mut leader = Leader::assigned(2, mounting("data", 1));
     let fail_and_move = |leader: &mut Leader| {
         let before = leader.nodes_of(DB);
         leader.fail(leader.newest(DB, 1).id, "disk-full");
         leader.settle();
-        leader.advance_clock(60_000);
-        leader.settle();
+        leader.settle_after(60_000);
         leader.nodes_of(DB) != before
     };
     assert!(fail_and_move(&mut leader));
@@ -116,10 +101,9 @@ fn a_failed_start_frees_the_slot_only_if_no_task_has_used_the_volume() {
 
 #[test]
 fn after_an_upgrade_each_replica_keeps_the_copy_that_it_had() {
-    let mut leader = Leader::of_the_first_format(Default::default());
+    let mut leader = Leader::of_the_first_format();
     leader.nodes(3);
-    leader.service(1, mounting("data", 3));
-    leader.run_workers();
+    leader.start(1, mounting("data", 3));
     leader.done(Action::SetFormat { format: FORMAT });
     assert_eq!(leader.state.volumes().after(None).count(), 3);
     lose_node(&mut leader);
@@ -128,10 +112,9 @@ fn after_an_upgrade_each_replica_keeps_the_copy_that_it_had() {
 
 #[test]
 fn each_unit_of_a_generic_resource_belongs_to_one_task() {
-    let mut leader = running(ServiceSpec { generic_resources: [("gpu".into(), 2)].into(), ..spec("db", 3) });
+    let mut leader = Leader::running(3, ServiceSpec { generic_resources: [("gpu".into(), 2)].into(), ..spec("db", 3) });
     assert_eq!(leader.newest(DB, 1).error.as_deref(), Some("no node fits: lack generic resources (need gpu=2)"));
-    let set = [("operator/resources.gpu".into(), "a b c d e".into())].into();
-    leader.done(Action::SetNodeLabels { node: NodeId::from_bits(1), set, remove: vec![] });
+    leader.set_label(W1, "operator/resources.gpu", "a b c d e");
     leader.run_workers();
     assert_eq!(leader.state.running(DB), 2);
     let holder = leader.state.tasks().find(|task| task.units.len() == 2).expect("two tasks run").id;

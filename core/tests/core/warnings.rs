@@ -1,23 +1,15 @@
 //! The warnings about services in `goatctl status`.
 
-use goat_core::model::{
-    Availability, Job, Mode, NodeId, NodeState, RestartCondition, Schedule, ServiceId, ServiceSpec, TaskState,
-};
+use goat_core::model::{Availability, Job, Mode, NodeId, NodeState, RestartCondition, ServiceSpec, TaskState};
 use goat_core::orchestrator::warnings::{MAX_SERVICE_WARNINGS, MAX_WARNING_BYTES, ServiceWarnings};
 use goat_core::state::command::{Action, TaskReport};
 
-use crate::support::{Leader, plain_spec, report_of};
-
-const WEB: ServiceId = ServiceId::from_bits(1);
+use crate::support::{Leader, WEB, in_utc, plain_spec, report_of};
 
 fn leader_with(replicas: u32, change: impl FnOnce(&mut ServiceSpec)) -> Leader {
     let mut spec = plain_spec("web", replicas);
     change(&mut spec);
-    let mut leader = Leader::new();
-    leader.nodes(2);
-    leader.service(1, spec);
-    leader.run_workers();
-    leader
+    Leader::running(2, spec)
 }
 
 fn warnings(leader: &Leader) -> Vec<String> {
@@ -32,15 +24,10 @@ fn assert_warns(leader: &Leader, start: &str) {
     assert!(warnings.iter().any(|warning| warning.starts_with(start)), "{warnings:#?}");
 }
 
-fn end(leader: &mut Leader, state: TaskState) {
-    leader.report(leader.newest(WEB, 1).id, state);
-    leader.settle();
-}
-
 #[test]
 fn services_that_run_have_completed_or_are_starting_cause_no_warning() {
     let mut leader = leader_with(2, |spec| spec.restart.condition = RestartCondition::OnFailure);
-    end(&mut leader, TaskState::Complete);
+    leader.end_newest(WEB, 1, TaskState::Complete);
     leader.service(2, plain_spec("idle", 0));
     leader.service(3, plain_spec("new", 1));
     leader.settle();
@@ -54,7 +41,7 @@ fn a_missing_task_is_named_with_its_reason() {
     let leader = leader_with(1, |spec| spec.reservations.memory_bytes = 1 << 40);
     assert_warns(&leader, "service web is down (0 of 1 running): web.1 is pending: no node fits");
     let mut leader = leader_with(2, |_| {});
-    end(&mut leader, TaskState::Failed);
+    leader.end_newest(WEB, 1, TaskState::Failed);
     assert_warns(
         &leader,
         "service web lacks tasks (1 of 2 running): web.1 is restarted (attempt 2) after it failed on w",
@@ -66,7 +53,7 @@ fn a_paused_node_does_not_hide_a_missing_task_of_a_global_service() {
     let mut leader = leader_with(0, |spec| spec.mode = Mode::Global);
     leader.done(Action::SetAvailability { node: NodeId::from_bits(2), availability: Availability::Pause });
     assert_eq!(warnings(&leader), [""; 0]);
-    end(&mut leader, TaskState::Failed);
+    leader.end_newest(WEB, 1, TaskState::Failed);
     assert_warns(&leader, "service web is down (0 of 1 running): web.1 is restarted");
     (1..=2).for_each(|number| leader.set_state(NodeId::from_bits(number), NodeState::Down));
     assert_warns(&leader, "service web runs nowhere");
@@ -97,20 +84,11 @@ fn an_update_that_fits_nowhere_is_stalled_and_its_service_is_not_down() {
 
 #[test]
 fn a_schedule_that_fails_or_is_skipped_is_named_until_a_run_completes() {
-    let schedule = Schedule {
-        cron: "* * * * *".into(),
-        time_zone: "UTC".into(),
-        start_deadline_ms: 60_000,
-        ..Schedule::default()
-    };
     let mut leader = leader_with(1, |spec| {
-        spec.job = Some(Job { schedule: Some(schedule), ..Job::default() });
+        spec.job = Some(Job { schedule: Some(in_utc("* * * * *")), ..Job::default() });
         spec.restart.condition = RestartCondition::No;
     });
-    let next_minute = |leader: &mut Leader| {
-        leader.advance_clock(60_000);
-        leader.settle();
-    };
+    let next_minute = |leader: &mut Leader| leader.settle_after(60_000);
     next_minute(&mut leader);
     assert_eq!(warnings(&leader), [""; 0]);
     leader.fail(leader.newest(WEB, 1).id, "registry-unreachable");
@@ -118,12 +96,12 @@ fn a_schedule_that_fails_or_is_skipped_is_named_until_a_run_completes() {
     assert_warns(&leader, "job web is failing in run 1: web.1 is restarted (attempt 2) after it failed on w");
     next_minute(&mut leader);
     assert_warns(&leader, "job web needs attention: run 2 was skipped: run 1 was still in progress");
-    end(&mut leader, TaskState::Failed);
+    leader.end_newest(WEB, 1, TaskState::Failed);
     next_minute(&mut leader);
-    end(&mut leader, TaskState::Failed);
+    leader.end_newest(WEB, 1, TaskState::Failed);
     assert_warns(&leader, "job web needs attention: run 3 failed: web.1 failed on w");
     next_minute(&mut leader);
-    end(&mut leader, TaskState::Complete);
+    leader.end_newest(WEB, 1, TaskState::Complete);
     assert_eq!(warnings(&leader), [""; 0]);
 }
 

@@ -49,14 +49,12 @@ fn tasks_that_fit_nowhere_have_the_reason_of_the_scheduler() {
     for number in 1..=3 {
         leader.node(number, sized(1_000, 2 * GIB));
     }
-    leader.service(1, ServiceSpec { reservations: needing(100, GIB), ..spec("web", 5) });
-    leader.run_workers();
+    leader.start(1, ServiceSpec { reservations: needing(100, GIB), ..spec("web", 5) });
     let fullest = ["w1", "w2", "w3"].map(|name| without(&leader, name)).into_iter().next().expect("three");
     let [text] = texts(&fullest, FindingKind::Service)[..] else { panic!("{fullest:?}") };
     assert!(text.starts_with("web shrinks from 5 to 4 tasks: no node fits") && text.contains("memory"), "{text}");
     assert_eq!(predictor(&leader).caveats(), []);
-    leader.service(2, spec("unsized", 1));
-    leader.run_workers();
+    leader.start(2, spec("unsized", 1));
     assert!(predictor(&leader).caveats()[0].text.starts_with("no memory is reserved for unsized"));
 }
 
@@ -82,8 +80,7 @@ fn a_service_stops_with_the_only_copy_of_an_image_that_is_never_pulled() {
     let local = ServiceSpec { pull: PullPolicy::Never, ..spec("local", 1) };
     let image = goat_core::model::ImageInfo { reference: local.image.clone(), size_bytes: 1 };
     leader.node(1, goat_core::model::Inventory { images: vec![image], ..roomy() });
-    leader.service(1, local);
-    leader.run_workers();
+    leader.start(1, local);
     leader.node(2, roomy());
     let prediction = without(&leader, "w1");
     assert_eq!(prediction.services[0].effect, Effect::Stops);
@@ -94,11 +91,7 @@ fn a_service_stops_with_the_only_copy_of_an_image_that_is_never_pulled() {
 fn a_label_groups_machines_and_those_without_it_stand_alone() {
     let mut leader = Leader::new();
     for node in leader.nodes(3).into_iter().take(2) {
-        leader.done(Action::SetNodeLabels {
-            node,
-            set: [("operator/zone".into(), "a".into())].into(),
-            remove: Vec::new(),
-        });
+        leader.set_label(node, "operator/zone", "a");
     }
     let losses = losses_by_label(&leader.state, "zone").expect("nodes have it");
     assert_eq!(Vec::from_iter(losses.iter().map(|it| (&*it.name, it.nodes.len()))), [("zone=a", 2), ("w3", 1)]);

@@ -1,24 +1,15 @@
 //! Samples of commands and rows that concern secrets and configs.
 
-use goat_core::codec::SECOND_RELEASE_FORMAT;
 use goat_core::model::{FileKind, KeyRing, Secret, ServiceFile, ServiceSpec, StoredFile};
-use goat_core::orchestrator::Policy;
 use goat_core::state::command::{Action, FileChange};
 
 use super::samples::{SERVICE, spec, text};
-use crate::support::Leader;
+use crate::support::{Leader, rows_of, secret_file, stored_file};
 
 /// One sample of each action that users request for secrets and configs.
 pub fn actions() -> [Action; 6] {
-    let file = StoredFile {
-        kind: FileKind::Secret,
-        name: text("db"),
-        labels: [(text("team"), text("a"))].into(),
-        created_at_ms: 0,
-        size_bytes: 9,
-        key_generation: 0,
-        sealed: Secret::new(text("sealed")),
-    };
+    let file =
+        StoredFile { labels: [(text("team"), text("a"))].into(), size_bytes: 9, ..stored_file(FileKind::Secret, "db") };
     [
         FileChange::SetKey { key: Secret::new(text("key")) },
         FileChange::Create { file: Box::new(file.clone()) },
@@ -39,23 +30,11 @@ pub fn actions() -> [Action; 6] {
 
 /// The rows of a service with a secret.
 pub fn rows() -> Vec<(Vec<u8>, Vec<u8>)> {
-    let mut leader = Leader::of_the_first_format(Policy::default());
-    leader.done(Action::SetFormat { format: SECOND_RELEASE_FORMAT });
+    let mut leader = Leader::of_the_second_release();
     for action in actions().into_iter().take(2) {
         leader.done(action);
     }
-    let (kind, target) = (FileKind::Secret, text("/run/secrets/db"));
-    let file = ServiceFile {
-        kind,
-        name: text("db"),
-        target,
-        user_id: 1,
-        group_id: 2,
-        mode: 0o400,
-        is_template: false,
-        is_archive: false,
-        is_variable: false,
-    };
+    let file = ServiceFile { user_id: 1, group_id: 2, ..secret_file("db") };
     leader.done(Action::create_service(SERVICE, Box::new(ServiceSpec { files: vec![file], ..*spec("a:1") })));
-    leader.state.rows().into_iter().filter_map(|row| Some((row.key, row.value?))).collect()
+    rows_of(&leader.state)
 }

@@ -4,7 +4,7 @@ use goat_core::model::{Handover, OnDisconnect, TaskId, UpdateOrder, Version};
 use goat_core::state::command::{Action, NewTask, Step};
 
 use super::samples::{TASK, new_task, text};
-use crate::support::{Leader, plain_spec};
+use crate::support::{Leader, WEB, plain_spec};
 
 pub fn actions() -> [Action; 1] {
     let successor = TaskId::from_bits(21);
@@ -19,13 +19,10 @@ pub fn actions() -> [Action; 1] {
 
 /// The rows of a service whose update changes the image and settings, and has created a successor.
 pub fn rows() -> Vec<(Vec<u8>, Vec<u8>)> {
-    let mut leader = Leader::new();
-    leader.nodes(2);
     let mut spec = plain_spec("web", 1);
     spec.on_disconnect = Some(OnDisconnect::StopIfIsolated);
-    let service = leader.service(1, spec);
-    leader.run_workers();
-    leader.update(service, |spec| {
+    let mut leader = Leader::running(2, spec);
+    leader.update(WEB, |spec| {
         spec.image.push('2');
         spec.labels.insert(text("team"), text("a"));
         spec.update.progress_deadline_ms = Some(1_000);

@@ -1,21 +1,14 @@
 //! Samples of commands and rows that concern jobs.
 
-use goat_core::codec::SECOND_RELEASE_FORMAT;
 use goat_core::model::job::RunTiming;
 use goat_core::model::{Job, Mode, Overlap, Schedule, ServiceSpec};
-use goat_core::orchestrator::Policy;
 use goat_core::state::command::{Action, NewTask, Step};
 
 use super::samples::{SERVICE, TASK, new_task, note, spec, text};
-use crate::support::Leader;
+use crate::support::{HOUR_MS, Leader, in_utc, rows_of};
 
 fn job() -> Box<ServiceSpec> {
-    let schedule = Schedule {
-        cron: text("0 3 * * *"),
-        time_zone: text("UTC"),
-        overlap: Overlap::Replace,
-        start_deadline_ms: 3_600_000,
-    };
+    let schedule = Schedule { overlap: Overlap::Replace, start_deadline_ms: HOUR_MS, ..in_utc("0 3 * * *") };
     Box::new(ServiceSpec {
         job: Some(Job { max_concurrent: 2, schedule: Some(schedule), time_limit_ms: 0 }),
         ..*spec("a:1")
@@ -45,17 +38,16 @@ pub fn actions() -> Vec<Action> {
 
 /// The rows of a job with a failed run and one in progress.
 pub fn rows() -> Vec<(Vec<u8>, Vec<u8>)> {
-    let mut leader = Leader::of_the_first_format(Policy::default());
-    leader.done(Action::SetFormat { format: SECOND_RELEASE_FORMAT });
+    let mut leader = Leader::of_the_second_release();
     leader.done(Action::create_service(SERVICE, job()));
     let start = Action::StartRun { id: SERVICE, note: note() };
     leader.done(start.clone());
     let finish = Step::FinishRun { service: SERVICE, run: 1, error: Some(text("exit")) };
     leader.done(Action::Plan { steps: vec![finish] });
     leader.done(start);
-    let seen_version = leader.state.service(SERVICE).expect("it was created").version;
+    let seen_version = leader.service_row(SERVICE).version;
     leader.done(Action::Plan { steps: vec![Step::CreateTask(NewTask { node: None, ..new_task(seen_version) })] });
-    leader.state.rows().into_iter().filter_map(|row| Some((row.key, row.value?))).collect()
+    rows_of(&leader.state)
 }
 
 const FOLLOW: Step = Step::FollowSchedule {
@@ -70,8 +62,7 @@ pub fn schedule_actions() -> [Action; 1] {
 
 /// The row with the runs of a global job.
 pub fn restored_runs() -> Vec<(Vec<u8>, Vec<u8>)> {
-    let mut leader = Leader::new();
-    leader.nodes(2);
+    let mut leader = Leader::with_nodes(2);
     let mut spec = ServiceSpec { mode: Mode::Global, ..*job() };
     spec.placement = Default::default();
     leader.done(Action::create_service(SERVICE, spec));

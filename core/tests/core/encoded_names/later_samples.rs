@@ -1,47 +1,44 @@
 //! Samples of the commands and rows from the ninth format on.
 
 use goat_core::model::network::{NetworkChange, NewNetwork};
+use goat_core::model::volume::FoundVolume;
 use goat_core::model::{
-    Comparison, Constraint, ContainerOptions, HealthCheck, HealthProbe, ImageChange, Mount, NetworkAttachment, NodeId,
-    Port, ProbeRequest, TaskId, Version,
+    Comparison, Constraint, ContainerOptions, HealthCheck, HealthProbe, ImageChange, NetworkAttachment, Port,
+    ProbeRequest, TaskId, Version,
 };
 use goat_core::state::SettingsChange;
 use goat_core::state::command::{Action, LeaseConfirmation};
 
 use super::samples::{SERVICE, spec, text};
-use crate::support::{Leader, plain_spec, tcp};
+use crate::support::{Leader, W1, W2, data_mount, plain_spec, rows_of, tcp};
 use crate::{images, networks};
 
 pub fn actions() -> Vec<Action> {
     vec![
         Action::ChangeSettings(SettingsChange::default()),
         Action::ReportVolumes {
-            node: NodeId::from_bits(1),
-            found: vec![goat_core::model::volume::FoundVolume {
-                name: text("data"),
-                creator: Some(NodeId::from_bits(2)),
-                is_empty: false,
-            }],
+            node: W1,
+            found: vec![FoundVolume { name: text("data"), creator: Some(W2), is_empty: false }],
         },
         Action::RestartTask { id: TaskId::from_bits(1) },
         crate::transfers::backups::hourly(goat_core::model::backup::BackupMethod::Pause),
         Action::ChangeWebhook(goat_core::model::notice::WebhookChange::Test),
-        Action::RemoveVolume { name: "data".into(), node: NodeId::from_bits(1) },
-        Action::UpdateFreeDisk { node: NodeId::from_bits(1), bytes: 2 },
+        Action::RemoveVolume { name: "data".into(), node: W1 },
+        Action::UpdateFreeDisk { node: W1, bytes: 2 },
         Action::ConfirmLeases {
-            node: NodeId::from_bits(1),
+            node: W1,
             confirmations: vec![LeaseConfirmation { task: TaskId::from_bits(2), seen_version: Version(3) }],
         },
         Action::SettleLeaseScale { seen_version: Version(1) },
         network_with_all_options(),
         Action::ChangeImages(ImageChange::Add { image: Box::new(images::image('a', &["app:1"])) }),
-        Action::GiveUpUnleased { node: NodeId::from_bits(1), seen_version: Version(2) },
+        Action::GiveUpUnleased { node: W1, seen_version: Version(2) },
         crate::routes::begin(Version(1)),
     ]
 }
 
 pub fn image_actions() -> [Action; 4] {
-    let (digest, node) = ("a".repeat(64), NodeId::from_bits(1));
+    let (digest, node) = ("a".repeat(64), W1);
     [
         ImageChange::SetKeepers { digest: digest.clone(), keepers: [node].into() },
         ImageChange::Report { node, gained: vec![digest.clone()], lost: Vec::new() },
@@ -52,8 +49,7 @@ pub fn image_actions() -> [Action; 4] {
 }
 
 pub fn image_rows() -> Vec<(Vec<u8>, Vec<u8>)> {
-    let rows = images::with_image(1).state.rows().into_iter();
-    rows.filter(|row| row.key[0] == 0x11).filter_map(|row| Some((row.key, row.value?))).collect()
+    rows_of(&images::with_image(1).state).into_iter().filter(|(key, _)| key[0] == 0x11).collect()
 }
 
 fn network_with_all_options() -> Action {
@@ -65,17 +61,16 @@ fn network_with_all_options() -> Action {
 
 /// The rows of a running service with all options of this format.
 pub fn rows() -> Vec<(Vec<u8>, Vec<u8>)> {
-    let mut leader = Leader::of_the_first_format(Default::default());
-    leader.done(Action::SetFormat { format: goat_core::codec::SECOND_RELEASE_FORMAT });
+    let mut leader = Leader::of_the_second_release();
     leader.done(Action::ChangeSettings(SettingsChange {
         auto_rebalance: Some(true),
         allow_privileged: Some(true),
         ..Default::default()
     }));
-    let (node, set) = (leader.nodes(1)[0], [("operator/resources.gpu".into(), "1".into())].into());
-    leader.done(Action::SetNodeLabels { node, set, remove: vec![] });
+    leader.nodes(1);
+    leader.set_label(W1, "operator/resources.gpu", "1");
     let mut spec = plain_spec("db", 1);
-    spec.mounts = vec![Mount { source: "data".into(), target: "/data".into(), ..Mount::default() }];
+    spec.mounts = vec![data_mount("data")];
     spec.generic_resources = [("gpu".into(), 1)].into();
     spec.placement.allow_empty_volumes = true;
     spec.ports = vec![Port { host_ip: Some([127, 0, 0, 1].into()), ..tcp(80) }];
@@ -98,8 +93,7 @@ pub fn rows() -> Vec<(Vec<u8>, Vec<u8>)> {
         start_interval_ms: Some(1),
         request: ProbeRequest { tls: true, ..ProbeRequest::default() },
     });
-    leader.service(1, spec);
-    leader.run_workers();
+    leader.start(1, spec);
     leader.rows.into_iter().collect()
 }
 
@@ -130,14 +124,12 @@ fn spec_with_local_traffic() -> Action {
 
 /// The rows of a running service with a network of the cluster and an ingress port.
 pub fn network_rows() -> Vec<(Vec<u8>, Vec<u8>)> {
-    let mut leader = Leader::of_the_first_format(Default::default());
-    leader.done(Action::SetFormat { format: goat_core::codec::SECOND_RELEASE_FORMAT });
-    networks::add_node(&mut leader, 1, Vec::new());
+    let mut leader = Leader::of_the_second_release();
+    leader.register(networks::worker(1));
     leader.done(networks::create("lan", "10.9.0.0/24"));
     leader.done(network_with_all_options());
     let mut spec = networks::attached("db", 1, &["lan"]);
     (spec.routing.endpoint_mode, spec.routing.ingress_ports) = (goat_core::model::EndpointMode::Dnsrr, vec![tcp(80)]);
-    leader.service(1, spec);
-    leader.run_workers();
+    leader.start(1, spec);
     leader.rows.into_iter().collect()
 }

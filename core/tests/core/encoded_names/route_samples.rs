@@ -6,6 +6,7 @@ use goat_core::model::route::RouteSettingsChange;
 use goat_core::state::command::Action;
 
 use crate::routes::{begin, issued, key, settings, with_acme};
+use crate::support::rows_of;
 
 const HOST: &str = "a.example";
 
@@ -38,6 +39,5 @@ pub fn actions() -> Vec<Action> {
 pub fn rows() -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut leader = with_acme();
     leader.done(begin(Version(0)));
-    let rows = leader.state.rows().into_iter().filter(|row| [0x02, 0x0e, 0x12, 0x13].contains(&row.key[0]));
-    rows.filter_map(|row| Some((row.key, row.value?))).collect()
+    rows_of(&leader.state).into_iter().filter(|(key, _)| [0x02, 0x0e, 0x12, 0x13].contains(&key[0])).collect()
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use goat_core::codec::SECOND_RELEASE_FORMAT;
 use goat_core::model::{
     Authority, Availability, Cause, ChangeNote, ClusterId, Constraint, ContainerOptions, Desired, Device, Driver,
     FailureAction, HealthCheck, HealthProbe, ImageInfo, Inventory, JoinRole, JoinSecrets, ManagerRole, Mode, Mount,
@@ -10,10 +9,9 @@ use goat_core::model::{
     RestartPolicy, Secret, ServiceId, ServiceSpec, Strategy, TaskId, TaskState, Tmpfs, Ulimit, UpdatePolicy, Version,
     VolumeOptions,
 };
-use goat_core::orchestrator::Policy;
 use goat_core::state::command::{Action, Command, KnownTask, NewTask, ServiceChange, Step, TaskOrigin, TaskReport};
 
-use crate::support::Leader;
+use crate::support::{Leader, Registration, first_attempt, rows_of};
 
 pub const SERVICE: ServiceId = ServiceId::from_bits(10);
 pub const TASK: TaskId = TaskId::from_bits(20);
@@ -124,33 +122,12 @@ fn secrets() -> JoinSecrets {
 }
 
 fn register(node: NodeId, name: &str) -> Action {
-    let (name, address, labels) = (text(name), text("10.0.0.5"), map("disk", "ssd"));
-    Action::RegisterNode {
-        node,
-        name,
-        address,
-        labels,
-        inventory: inventory(),
-        running: vec![TASK],
-        unverified: Vec::new(),
-    }
+    let worker = Registration::named(node, name).labelled("disk", "ssd");
+    Registration { address: text("10.0.0.5"), inventory: inventory(), running: vec![TASK], ..worker }.action()
 }
 
 pub fn new_task(seen_version: Version) -> NewTask {
-    NewTask {
-        id: TASK,
-        service: SERVICE,
-        seen_version,
-        slot: 1,
-        previous: None,
-        attempt: 1,
-        failures: 0,
-        not_before_ms: 0,
-        cause: Cause::User,
-        handover: None,
-        spec_version: None,
-        node: Some(NODE),
-    }
+    NewTask { node: Some(NODE), ..first_attempt(TASK, SERVICE, seen_version, 1) }
 }
 
 fn report() -> TaskReport {
@@ -242,11 +219,10 @@ pub fn optional_actions() -> Vec<Action> {
 
 /// The rows of a service whose update was rolled back.
 pub fn revision_rows() -> Vec<(Vec<u8>, Vec<u8>)> {
-    let mut leader = Leader::of_the_first_format(Policy::default());
-    leader.done(Action::SetFormat { format: SECOND_RELEASE_FORMAT });
+    let mut leader = Leader::of_the_second_release();
     leader.done(register(NODE, "w1"));
     leader.done(Action::CreateService { id: SERVICE, spec: spec("a:1"), note: note() });
-    let seen_version = leader.state.service(SERVICE).expect("it was created").version;
+    let seen_version = leader.service_row(SERVICE).version;
     leader.done(Action::Plan { steps: vec![Step::CreateTask(new_task(seen_version))] });
     leader.done(Action::ReportTasks { node: NODE, reports: vec![report()] });
     let mut changed = spec("a:2");
@@ -261,13 +237,12 @@ pub fn revision_rows() -> Vec<(Vec<u8>, Vec<u8>)> {
     leader.done(action);
     let steps = vec![Step::FailUpdate { service: SERVICE, revision: 2, error: text("exit") }];
     leader.done(Action::Plan { steps });
-    leader.state.rows().into_iter().filter_map(|row| Some((row.key, row.value?))).collect()
+    rows_of(&leader.state)
 }
 
 /// The rows of a cluster after commands that set every field which is left out while it has its default.
 pub fn rows() -> Vec<(Vec<u8>, Vec<u8>)> {
-    let mut leader = Leader::of_the_first_format(Policy::default());
-    leader.done(Action::SetFormat { format: SECOND_RELEASE_FORMAT });
+    let mut leader = Leader::of_the_second_release();
     leader.done(Action::AddManager { name: text("m1"), address: text("10.0.0.1:7700") });
     leader.done(Action::InitSecurity { authority: authority("first"), secrets: secrets() });
     leader.done(Action::IssueClient { name: text("ann"), expires_at_ms: 9 });
@@ -278,7 +253,7 @@ pub fn rows() -> Vec<(Vec<u8>, Vec<u8>)> {
     leader.done(register(OTHER_NODE, "w2"));
     leader.done(Action::RevokeNode { node: OTHER_NODE });
     leader.done(Action::create_service(SERVICE, spec("a:1")));
-    let seen_version = leader.state.service(SERVICE).expect("it was created").version;
+    let seen_version = leader.service_row(SERVICE).version;
     leader.done(Action::Plan { steps: vec![Step::CreateTask(new_task(seen_version))] });
     leader.done(Action::ReportTasks { node: NODE, reports: vec![report()] });
     let action = Action::update_service(SERVICE, None, spec("a:2"));
@@ -293,5 +268,5 @@ pub fn rows() -> Vec<(Vec<u8>, Vec<u8>)> {
     });
     leader.done(Action::ReconcileWorker { node: NODE, known: vec![known(TASK), known(TaskId::from_bits(21))] });
     leader.done(Action::DrainNode { node: NODE, within_ms: 60_000 });
-    leader.state.rows().into_iter().filter_map(|row| Some((row.key, row.value?))).collect()
+    rows_of(&leader.state)
 }

@@ -5,11 +5,11 @@ use goat_core::orchestrator::status::{Convergence, SlotStatus};
 use goat_core::state::command::Action;
 
 use super::start_first::starting_first;
-use super::{WEB, convergence, run_for, running, serving, successor, task};
+use super::{WEB, convergence, run_for, serving, successor};
 use crate::support::{Leader, spec};
 
 fn node_of_task(leader: &Leader) -> NodeId {
-    task(leader, serving(leader)[0]).node.expect("a running task has a node")
+    leader.task(serving(leader)[0]).node.expect("a running task has a node")
 }
 
 fn drains(node: NodeId) -> [Action; 2] {
@@ -22,7 +22,7 @@ fn drains(node: NodeId) -> [Action; 2] {
 #[test]
 fn a_drain_starts_the_new_task_first_if_the_service_asks_for_that() {
     for kind in 0..2 {
-        let mut leader = running(2, starting_first(spec("web", 1)));
+        let mut leader = Leader::running(2, starting_first(spec("web", 1)));
         let old = serving(&leader)[0];
         leader.done(drains(node_of_task(&leader))[kind].clone());
         leader.run_workers();
@@ -36,7 +36,7 @@ fn a_drain_starts_the_new_task_first_if_the_service_asks_for_that() {
 #[test]
 fn a_drain_keeps_a_task_whose_image_the_other_node_cannot_pull() {
     for kind in 0..2 {
-        let mut leader = running(2, spec("web", 1));
+        let mut leader = Leader::running(2, spec("web", 1));
         let old = serving(&leader);
         leader.done(drains(node_of_task(&leader))[kind].clone());
         for _ in 0..4 {
@@ -47,15 +47,14 @@ fn a_drain_keeps_a_task_whose_image_the_other_node_cannot_pull() {
         }
         leader.settle();
         assert_eq!(serving(&leader), old);
-        leader.advance_clock(3_600_000);
-        leader.settle();
-        assert_eq!(task(&leader, old[0]).desired, Desired::Stopped, "each drain ends");
+        leader.settle_after(3_600_000);
+        assert_eq!(leader.task(old[0]).desired, Desired::Stopped, "each drain ends");
     }
 }
 
 #[test]
 fn a_cancelled_drain_cancels_the_successor() {
-    let mut leader = running(2, spec("web", 1));
+    let mut leader = Leader::running(2, spec("web", 1));
     let old = serving(&leader);
     let node = node_of_task(&leader);
     leader.done(Action::DrainNode { node, within_ms: 60_000 });
@@ -63,7 +62,7 @@ fn a_cancelled_drain_cancels_the_successor() {
     let new = successor(&leader).id;
     leader.done(Action::SetAvailability { node, availability: Availability::Active });
     leader.run_workers();
-    assert_eq!((serving(&leader), task(&leader, new).state), (old, TaskState::Stopped));
+    assert_eq!((serving(&leader), leader.task(new).state), (old, TaskState::Stopped));
     assert_eq!(convergence(&leader), Convergence::Converged);
 }
 
@@ -71,22 +70,21 @@ fn a_cancelled_drain_cancels_the_successor() {
 fn a_restart_or_a_move_that_no_node_can_take_stops_nothing_and_is_dropped() {
     let requests = [|id| Action::RestartTask { id }, |id| Action::StopTask { id, is_moved: true }];
     for request in requests {
-        let mut leader = running(1, spec("web", 1));
+        let mut leader = Leader::running(1, spec("web", 1));
         let old = serving(&leader);
         leader.done(Action::SetAvailability { node: node_of_task(&leader), availability: Availability::Pause });
         leader.done(request(old[0]));
         assert_eq!(convergence(&leader), Convergence::InProgress);
         leader.run_workers();
         assert_eq!(convergence(&leader), Convergence::Blocked(SlotStatus::Unplaceable));
-        leader.advance_clock(3_600_000);
-        leader.run_workers();
+        leader.run_workers_after(3_600_000);
         assert_eq!((serving(&leader), leader.state.successors(WEB).count()), (old, 0));
     }
 }
 
 #[test]
 fn a_restart_replaces_the_task_through_a_successor() {
-    let mut leader = running(1, spec("web", 1));
+    let mut leader = Leader::running(1, spec("web", 1));
     leader.done(Action::RestartTask { id: serving(&leader)[0] });
     let new = successor(&leader).id;
     leader.run_workers();
@@ -95,7 +93,7 @@ fn a_restart_replaces_the_task_through_a_successor() {
 
 #[test]
 fn a_restart_waits_for_the_tasks_that_were_scaled_away() {
-    let mut leader = running(1, spec("web", 2));
+    let mut leader = Leader::running(1, spec("web", 2));
     leader.done(Action::ScaleService { id: WEB, replicas: 1 });
     leader.settle();
     let (kept, surplus): (Vec<_>, Vec<_>) = leader.state.tasks_of_service(WEB).partition(|task| task.is_wanted());
@@ -104,8 +102,8 @@ fn a_restart_waits_for_the_tasks_that_were_scaled_away() {
     leader.settle();
     leader.report(successor(&leader).id, TaskState::Starting);
     leader.settle();
-    assert_eq!(task(&leader, kept).desired, Desired::Running);
+    assert_eq!(leader.task(kept).desired, Desired::Running);
     leader.report(surplus, TaskState::Stopped);
     leader.settle();
-    assert_eq!(task(&leader, kept).desired, Desired::Stopped);
+    assert_eq!(leader.task(kept).desired, Desired::Stopped);
 }

@@ -24,7 +24,7 @@ fn a_schedule_continues_after_a_clock_was_ahead_and_repeats_no_time() {
         assert_eq!(run_at(&mut leader, YEAR_MS + hour * HOUR_MS), Some(YEAR_MS + hour * HOUR_MS));
     }
     assert_eq!(run_at(&mut leader, HOUR_MS + 1), None);
-    let service = leader.state.service(JOB).expect("created");
+    let service = leader.service_row(JOB);
     assert_eq!(leader.state.next_run_ms(service), Some(2 * HOUR_MS));
     for hour in 2..30 {
         assert_eq!(run_at(&mut leader, hour * HOUR_MS), Some(hour * HOUR_MS));
@@ -40,13 +40,11 @@ fn a_job_that_is_created_while_the_replicated_clock_is_ahead_follows_the_wall_cl
     let mut leader = Leader::new();
     leader.now_ms = YEAR_MS;
     leader.nodes(1);
-    leader.service(1, scheduled("0 * * * *", Overlap::Forbid));
-    leader.run_workers();
+    leader.start(1, scheduled("0 * * * *", Overlap::Forbid));
     // The same leader continues, as a manager does: it plans with the replicated time, and knows the wall clock's lag.
     leader.planner.set_wall_clock_lag(YEAR_MS - HOUR_MS / 2);
     leader.run_workers();
     assert_eq!(states(&leader), []);
-    leader.advance_clock(HOUR_MS / 2);
-    leader.run_workers();
+    leader.run_workers_after(HOUR_MS / 2);
     assert_eq!(leader.state.active_run(JOB).and_then(|run| run.due_at_ms), Some(HOUR_MS));
 }

@@ -1,10 +1,10 @@
 //! Jobs after all managers were restored from a snapshot.
 
 use goat_core::model::Task;
-use goat_core::state::command::{KnownTask, TaskOrigin};
 
 use super::schedules::scheduled;
 use super::*;
+use crate::disaster_recovery::known;
 
 fn copy(leader: &Leader) -> Leader {
     Leader::over(&leader.rows, leader.state.applied_index(), leader.now_ms)
@@ -16,17 +16,11 @@ fn restore(mut saved: Leader, lost: &Leader, is_known: impl Fn(&Task) -> bool) -
     let id = saved.state.next_free_manager_id();
     saved.done(Action::BootstrapFromSnapshot { id, name: "m1".into(), address: "host:1".into(), skip_versions: 1_000 });
     saved.settle();
-    let known = |task: &Task| {
-        let Task { service, slot, attempt, spec_version, fencing_token, .. } = *task;
-        let origin = Some(TaskOrigin { service, slot, attempt, spec_version, fencing_token });
-        KnownTask { task: task.id, origin, state: task.state, container_id: None, at_ms: 1 }
-    };
     for node in lost.state.nodes().map(|node| node.id) {
         let known = lost.state.tasks_of_node(node).filter(|task| is_known(task)).map(known).collect();
         saved.done(Action::ReconcileWorker { node, known });
     }
-    let seen_version = saved.state.pending_restore().expect("it is pending").version;
-    saved.done(Action::FinishRestore { seen_version });
+    saved.finish_restore();
     saved.run_workers();
     saved
 }
@@ -35,14 +29,12 @@ fn restore(mut saved: Leader, lost: &Leader, is_known: impl Fn(&Task) -> bool) -
 fn a_scheduled_time_before_the_restore_gets_no_second_run() {
     let mut lost = leader_with(scheduled("0 * * * *", Overlap::Forbid));
     let saved = copy(&lost);
-    lost.advance_clock(HOUR_MS);
-    lost.run_workers();
+    lost.run_workers_after(HOUR_MS);
     end(&mut lost, 1, TaskState::Complete);
     let mut leader = restore(saved, &lost, |_| true);
     assert_eq!((leader.state.tasks().len(), states(&leader)), (0, vec![RunState::Missed]));
     assert!(leader.state.runs(JOB)[0].error.as_ref().is_some_and(|error| error.contains("unknown after the restore")));
-    leader.advance_clock(HOUR_MS);
-    leader.run_workers();
+    leader.run_workers_after(HOUR_MS);
     assert_eq!((live(&leader), states(&leader)), (1, vec![RunState::Missed, RunState::Running]));
 }
 
@@ -50,8 +42,7 @@ fn a_scheduled_time_before_the_restore_gets_no_second_run() {
 fn a_scheduled_run_that_began_after_the_snapshot_continues() {
     let mut lost = leader_with(scheduled("0 * * * *", Overlap::Forbid));
     let saved = copy(&lost);
-    lost.advance_clock(HOUR_MS);
-    lost.run_workers();
+    lost.run_workers_after(HOUR_MS);
     let mut leader = restore(saved, &lost, |_| true);
     assert_eq!((live(&leader), leader.newest(JOB, 1).id), (1, lost.newest(JOB, 1).id));
     end(&mut leader, 1, TaskState::Complete);

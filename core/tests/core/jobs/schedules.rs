@@ -25,8 +25,7 @@ fn a_scheduled_run_starts_once_whatever_leaders_propose() {
 #[test]
 fn a_run_that_is_late_is_made_up_for_within_its_deadline() {
     let mut leader = leader_with(scheduled("0 3 * * *", Overlap::Forbid));
-    leader.advance_clock(5 * 24 * HOUR_MS);
-    leader.run_workers();
+    leader.run_workers_after(5 * 24 * HOUR_MS);
     assert_eq!(states(&leader), [RunState::Missed], "only the last time counts");
     let due_ms = leader.state.runs(JOB)[0].due_at_ms.expect("it was scheduled");
     leader.now_ms = due_ms + 24 * HOUR_MS + HOUR_MS / 2;
@@ -43,13 +42,11 @@ fn a_schedule_skips_or_replaces_a_run_in_progress() {
     ] {
         let mut leader = leader_with(scheduled("0 * * * *", overlap));
         for _ in 0..2 {
-            leader.advance_clock(HOUR_MS);
-            leader.run_workers();
+            leader.run_workers_after(HOUR_MS);
         }
         assert_eq!((live(&leader), states(&leader)), (1, expected.to_vec()));
         for _ in 0..2 * MAX_RUNS {
-            leader.advance_clock(HOUR_MS);
-            leader.run_workers();
+            leader.run_workers_after(HOUR_MS);
         }
         assert_eq!(leader.state.runs(JOB).len(), MAX_RUNS);
         assert!(leader.state.active_run(JOB).is_some(), "the run in progress is kept");
@@ -59,8 +56,7 @@ fn a_schedule_skips_or_replaces_a_run_in_progress() {
 #[test]
 fn a_changed_schedule_counts_from_the_change_on() {
     let mut leader = leader_with(scheduled("0 * * * *", Overlap::Forbid));
-    leader.advance_clock(HOUR_MS);
-    leader.run_workers();
+    leader.run_workers_after(HOUR_MS);
     // This schedule was due five minutes ago, after the last run had started.
     let minute = (leader.now_ms / 60_000 - 5) % 60;
     leader.update(JOB, |spec| {
@@ -74,16 +70,14 @@ fn a_changed_schedule_counts_from_the_change_on() {
 #[test]
 fn all_tasks_of_a_run_have_the_same_spec() {
     let mut leader = leader_with(scheduled("0 * * * *", Overlap::Forbid));
-    leader.advance_clock(HOUR_MS);
-    leader.run_workers();
+    leader.run_workers_after(HOUR_MS);
     leader.update(JOB, |spec| drop(spec.env.insert("A".into(), "1".into())));
     leader.run_workers();
     end(&mut leader, 1, TaskState::Failed);
     let env = |leader: &Leader| leader.state.spec_of(leader.newest(JOB, 1)).expect("it is stored").env.len();
     assert_eq!((leader.newest(JOB, 1).attempt, env(&leader)), (2, 0));
     end(&mut leader, 1, TaskState::Complete);
-    leader.advance_clock(HOUR_MS);
-    leader.run_workers();
+    leader.run_workers_after(HOUR_MS);
     assert_eq!((leader.newest(JOB, 1).attempt, env(&leader)), (3, 1), "the next run uses the new spec");
 }
 

@@ -1,30 +1,21 @@
 //! A run is complete only if all of its work was done, and no work is repeated unasked.
 
-use goat_core::codec::SECOND_RELEASE_FORMAT;
 use goat_core::model::job::{DEFAULT_JOB_RESTARTS, NodeNumbers};
 use goat_core::model::{Availability, NodeState, OnDisconnect, Resources};
+use goat_core::orchestrator::LOST_TASK_WAIT_MS;
 use goat_core::orchestrator::status::{Convergence, ServiceStatus, SlotStatus};
-use goat_core::orchestrator::{LOST_TASK_WAIT_MS, Policy};
 use goat_core::state::command::encoded_bytes;
 
 use super::schedules::scheduled;
 use super::*;
-
-const W1: NodeId = NodeId::from_bits(1);
-const W2: NodeId = NodeId::from_bits(2);
+use crate::support::{W1, W2, W3};
 
 fn global() -> ServiceSpec {
     ServiceSpec { mode: Mode::Global, ..job(0, Job::default()) }
 }
 
-fn once(mut spec: ServiceSpec) -> ServiceSpec {
-    spec.restart.condition = RestartCondition::No;
-    spec
-}
-
-fn pass(leader: &mut Leader, ms: u64) {
-    leader.advance_clock(ms);
-    leader.run_workers();
+fn once(spec: ServiceSpec) -> ServiceSpec {
+    restarting(RestartCondition::No, spec)
 }
 
 fn set_availability(leader: &mut Leader, node: NodeId, availability: Availability) {
@@ -46,7 +37,7 @@ fn assert_failed(leader: &mut Leader, text: &str) {
 
 fn convergence(leader: &Leader) -> Convergence {
     let mut status = ServiceStatus::default();
-    while status.add_slots(&leader.state, leader.state.service(JOB).expect("created"), 2) {}
+    while status.add_slots(&leader.state, leader.service_row(JOB), 2) {}
     status.convergence(&leader.state)
 }
 
@@ -77,7 +68,7 @@ fn with_restart_no_an_interrupted_task_fails_the_run_and_is_not_repeated() {
         let mut leader = leader_with(once(job(1, Job::default())));
         let node = leader.newest(JOB, 1).node.expect("it is placed");
         interrupt(&mut leader, node);
-        pass(&mut leader, LOST_TASK_WAIT_MS);
+        leader.run_workers_after(LOST_TASK_WAIT_MS);
         assert_eq!(leader.newest(JOB, 1).attempt, 1);
         assert_failed(&mut leader, "import.1 failed on w");
     }
@@ -85,10 +76,7 @@ fn with_restart_no_an_interrupted_task_fails_the_run_and_is_not_repeated() {
 
 #[test]
 fn with_restart_no_a_task_that_could_not_start_is_tried_again() {
-    let mut leader = Leader::new();
-    leader.nodes(2);
-    leader.service(1, once(job(1, Job::default())));
-    leader.settle();
+    let mut leader = Leader::assigned(2, once(job(1, Job::default())));
     leader.fail(leader.newest(JOB, 1).id, "disk-full");
     leader.run_workers();
     end(&mut leader, 1, TaskState::Complete);
@@ -105,7 +93,7 @@ fn a_lost_task_that_returns_resumes_its_run_unless_another_has_begun() {
         lose(&mut leader, node);
         assert_eq!(states(&leader), [RunState::Running], "the node may return");
         assert_eq!(convergence(&leader), Convergence::InProgress);
-        pass(&mut leader, LOST_TASK_WAIT_MS);
+        leader.run_workers_after(LOST_TASK_WAIT_MS);
         assert_failed(&mut leader, "forbids a second execution");
         if has_next_run {
             start(&mut leader);
@@ -148,7 +136,7 @@ fn a_global_run_names_the_nodes_on_which_it_did_not_complete() {
         let mut leader = leader_with(global());
         fault(&mut leader);
         [1, 3].into_iter().for_each(|slot| end(&mut leader, slot, TaskState::Complete));
-        pass(&mut leader, LOST_TASK_WAIT_MS);
+        leader.run_workers_after(LOST_TASK_WAIT_MS);
         assert_failed(&mut leader, &format!("did not complete on 1 of 3 nodes: {text}"));
     }
 }
@@ -158,7 +146,7 @@ fn a_global_run_includes_nodes_that_are_down_but_not_those_that_a_user_has_taken
     let mut leader = leader_with(global());
     (1..=3).for_each(|slot| end(&mut leader, slot, TaskState::Complete));
     lose(&mut leader, W2);
-    set_availability(&mut leader, NodeId::from_bits(3), Availability::Pause);
+    set_availability(&mut leader, W3, Availability::Pause);
     start(&mut leader);
     end(&mut leader, 1, TaskState::Complete);
     assert_failed(&mut leader, "did not complete on 1 of 2 nodes: w2 is down");
@@ -197,11 +185,8 @@ fn a_drain_with_a_deadline_lets_the_task_of_a_global_job_complete() {
 
 #[test]
 fn a_run_that_ran_nowhere_is_not_complete_in_any_format() {
-    let mut older = Leader::of_the_first_format(Policy::default());
-    older.done(Action::SetFormat { format: SECOND_RELEASE_FORMAT });
-    for mut leader in [older, Leader::new()] {
-        leader.service(1, global());
-        leader.run_workers();
+    for mut leader in [Leader::of_the_second_release(), Leader::new()] {
+        leader.start(1, global());
         assert_failed(&mut leader, "it ran nowhere");
     }
     assert_eq!(states(&leader_with(job(0, Job::default()))), [RunState::Skipped]);
@@ -238,7 +223,7 @@ fn failures_count_however_long_the_task_ran() {
     spec.restart.max_attempts = Some(2);
     let mut leader = leader_with(spec);
     for _ in 0..3 {
-        pass(&mut leader, HOUR_MS);
+        leader.run_workers_after(HOUR_MS);
         end(&mut leader, 1, TaskState::Failed);
     }
     assert_failed(&mut leader, "import.1 failed on w");
@@ -250,9 +235,9 @@ fn a_run_fails_at_its_time_limit_whether_its_tasks_run_or_wait() {
         let reservations = Resources { memory_bytes, ..Resources::ZERO };
         let spec = ServiceSpec { reservations, ..job(2, Job { time_limit_ms: HOUR_MS, ..Job::default() }) };
         let mut leader = leader_with(spec);
-        pass(&mut leader, HOUR_MS - 1);
+        leader.run_workers_after(HOUR_MS - 1);
         assert_eq!(states(&leader), [RunState::Running]);
-        pass(&mut leader, 1);
+        leader.run_workers_after(1);
         assert_failed(&mut leader, "time limit of 3600s");
         assert_eq!(live(&leader), 0);
     }
@@ -272,7 +257,7 @@ fn a_changed_spec_ends_a_run_that_fails_or_fits_nowhere() {
         leader.update(JOB, |spec| spec.reservations.memory_bytes = 2);
         leader.run_workers();
         assert_failed(&mut leader, "the next run has the changed spec");
-        pass(&mut leader, HOUR_MS);
+        leader.run_workers_after(HOUR_MS);
         end(&mut leader, 1, TaskState::Complete);
         assert_eq!(states(&leader), [RunState::Failed, RunState::Complete]);
     }
@@ -293,10 +278,10 @@ fn a_change_is_judged_by_the_run_that_it_has_started() {
     let mut leader = leader_with(scheduled("0 * * * *", Overlap::Forbid));
     start(&mut leader);
     let status = ServiceStatus::since(&leader.state, leader.state.applied_index());
-    pass(&mut leader, HOUR_MS);
+    leader.run_workers_after(HOUR_MS);
     leader.done(Action::StopRun { id: JOB });
     start(&mut leader);
     assert_eq!(states(&leader), [RunState::Stopped, RunState::Skipped, RunState::Running]);
-    let service = leader.state.service(JOB).expect("created");
+    let service = leader.service_row(JOB);
     assert_eq!(status.requested_run(&leader.state, service).map(|run| run.number), Some(1));
 }

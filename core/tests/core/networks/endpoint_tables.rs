@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use goat_core::endpoints::{EndpointTable, Entry, entry_at, receivers, table_of};
 use goat_core::model::{NodeId, NodeState, ServiceId, TaskState};
-use goat_core::state::command::{Action, Command};
+use goat_core::state::command::Action;
 
-use super::{WEB, attached, cluster, create, register, remove, with_ingress};
-use crate::support::{Leader, Random, report_of, roomy};
+use super::{WEB, attached, cluster, create, remove, with_ingress, worker};
+use crate::support::{Leader, Random, Registration, report_of, roomy};
 
 const NODES: u64 = 4;
 
 /// Applies a command, and changes the workers' tables as the leader's sessions do.
 fn apply(leader: &mut Leader, tables: &mut BTreeMap<NodeId, EndpointTable>, action: Action) {
-    let (_, changes) = leader.command(&Command { now_ms: leader.now_ms, request: None, action });
+    let changes = leader.changes(action);
     for (nodes, addresses) in receivers(&leader.state, &changes.addresses) {
         for (node, address) in nodes.iter().flat_map(|node| addresses.iter().map(move |address| (node, address))) {
             let table = tables.entry(*node).or_default();
@@ -37,7 +37,10 @@ fn any_action(leader: &mut Leader, random: &mut Random) -> Option<Action> {
         3 => Action::update_service(id, None, spec),
         4 if random.once_in(3) => Action::RemoveService { id },
         4 => Action::RollBackService { id, to: None, note: Default::default() },
-        5 | 6 => register(node.bits(), leader.state.tasks_of_node(node).map(|task| task.id).collect()),
+        5 | 6 => {
+            let running = leader.state.tasks_of_node(node).map(|task| task.id).collect();
+            Registration { running, ..worker(node.bits()) }.action()
+        }
         7 => {
             let state = random.pick(&[NodeState::Disconnected, NodeState::Down])?;
             Action::SetNodeState { node, seen_version: leader.state.node(node)?.version, state }
@@ -100,7 +103,7 @@ fn changes_that_workers_do_not_need_name_no_address() {
     leader.settle();
     let (node, reports) = (NodeId::from_bits(1), vec![report_of(leader.newest(WEB, 1).id, TaskState::Starting, 1)]);
     for action in [Action::ReportTasks { node, reports }, Action::UpdateInventory { node, inventory: roomy() }] {
-        let (_, changes) = leader.command(&Command { now_ms: leader.now_ms, request: None, action });
+        let changes = leader.changes(action);
         assert!(!changes.is_empty() && changes.addresses.is_empty(), "{changes:?}");
     }
 }

@@ -1,26 +1,15 @@
 //! Small subnets, in which nodes and virtual IPs take further slices.
 
 use goat_core::endpoints::addresses_of;
-use goat_core::model::network::{FURTHER_SLICES_LABEL, NETWORKS_LABEL};
+use goat_core::model::network::FURTHER_SLICES_LABEL;
 use goat_core::model::{Availability, NodeId, NodeState, ServiceId};
 use goat_core::state::command::Action;
 
-use super::{WEB, add_node, attached, create};
-use crate::support::{Leader, roomy};
+use super::{WEB, attached, create, worker};
+use crate::support::Leader;
 
 fn add_current_node(leader: &mut Leader, number: u64) -> NodeId {
-    let node = NodeId::from_bits(number);
-    let labels = [(NETWORKS_LABEL.into(), "vxlan".into()), (FURTHER_SLICES_LABEL.into(), "true".into())].into();
-    leader.done(Action::RegisterNode {
-        node,
-        name: format!("w{number}"),
-        address: format!("192.0.2.{number}"),
-        labels,
-        inventory: roomy(),
-        running: Vec::new(),
-        unverified: Vec::new(),
-    });
-    node
+    leader.register(worker(number).labelled(FURTHER_SLICES_LABEL, "true"))
 }
 
 fn cluster(nodes: u64, subnet: &str) -> Leader {
@@ -40,8 +29,7 @@ fn a_subnet_of_256_addresses_holds_100_services_with_their_tasks() {
     for nodes in [1, 3] {
         let mut leader = cluster(nodes, "10.9.0.0/24");
         for number in 1..=100 {
-            leader.service(number, attached(&format!("s{number}"), 1, &["lan"]));
-            leader.run_workers();
+            leader.start(number, attached(&format!("s{number}"), 1, &["lan"]));
         }
         let (state, plan) = (&leader.state, leader.state.address_plan());
         assert!((1..=100).all(|number| state.running(ServiceId::from_bits(number)) == 1), "on {nodes} nodes");
@@ -65,9 +53,8 @@ fn virtual_ips_take_at_most_half_of_the_subnet() {
 #[test]
 fn an_older_agent_gets_no_further_slice_and_keeps_virtual_ips_in_their_range() {
     let mut leader = cluster(0, "10.9.0.0/24");
-    add_node(&mut leader, 1, Vec::new());
-    leader.service(1, attached("web", 14, &["lan"]));
-    leader.run_workers();
+    leader.register(worker(1));
+    leader.start(1, attached("web", 14, &["lan"]));
     assert_eq!(leader.state.running(WEB), 13);
     (2..=14).for_each(|number| _ = leader.service(number, attached(&format!("s{number}"), 0, &["lan"])));
     assert!(refusal_of_service(&mut leader, 15).ends_with("14 services; upgrade w1, or use a larger network"));
@@ -77,8 +64,7 @@ fn an_older_agent_gets_no_further_slice_and_keeps_virtual_ips_in_their_range() {
 fn the_further_slices_of_a_drained_node_go_to_another_one() {
     // Seven slices with five addresses each.
     let mut leader = cluster(1, "10.9.0.0/26");
-    leader.service(1, attached("web", 30, &["lan"]));
-    leader.run_workers();
+    leader.start(1, attached("web", 30, &["lan"]));
     let second = add_current_node(&mut leader, 2);
     leader.done(Action::SetAvailability { node: NodeId::from_bits(1), availability: Availability::Drain });
     leader.run_workers();
@@ -88,8 +74,7 @@ fn the_further_slices_of_a_drained_node_go_to_another_one() {
 #[test]
 fn the_further_slices_of_a_lost_node_stay_until_it_is_removed() {
     let mut leader = cluster(1, "10.9.0.0/26");
-    leader.service(1, attached("web", 30, &["lan"]));
-    leader.run_workers();
+    leader.start(1, attached("web", 30, &["lan"]));
     add_current_node(&mut leader, 2);
     leader.set_state(NodeId::from_bits(1), NodeState::Down);
     leader.run_workers();

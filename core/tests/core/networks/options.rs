@@ -14,14 +14,6 @@ fn request(name: &str, change: impl FnOnce(&mut NewNetwork)) -> Action {
     Action::ChangeNetworks(NetworkChange::Create(new))
 }
 
-fn add_labelled_node(leader: &mut Leader, number: u64, further: &[(&str, &str)]) {
-    let mut action = register(number, Vec::new());
-    if let Action::RegisterNode { labels, .. } = &mut action {
-        labels.extend(further.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
-    }
-    leader.done(action);
-}
-
 fn network(leader: &Leader, name: &str) -> Network {
     leader.state.address_plan().network(name).expect("it exists").clone()
 }
@@ -35,13 +27,12 @@ fn only_nodes_with_a_valid_key_join_an_encrypted_network() {
     let mut leader = cluster(1);
     let injection = "AAAA\nAllowedIPs=0.0.0.0/0\n#AAAAAAAAAAAAAAAA=";
     for (number, key) in (2..).zip([injection, &KEY[1..], &KEY.replace("E=", "F=")]) {
-        add_labelled_node(&mut leader, number, &[(WIREGUARD_KEY_LABEL, key)]);
+        leader.register(worker(number).labelled(WIREGUARD_KEY_LABEL, key));
     }
     leader.done(request("safe", |new| new.is_encrypted = true));
-    leader.service(1, attached("web", 4, &["safe"]));
-    leader.run_workers();
+    leader.start(1, attached("web", 4, &["safe"]));
     assert_eq!(nodes_with_slices(&leader, "safe"), [0; 0]);
-    add_labelled_node(&mut leader, 9, &[(WIREGUARD_KEY_LABEL, KEY), (WIREGUARD_PORT_LABEL, "5000")]);
+    leader.register(worker(9).labelled(WIREGUARD_KEY_LABEL, KEY).labelled(WIREGUARD_PORT_LABEL, "5000"));
     leader.run_workers();
     assert_eq!(nodes_with_slices(&leader, "safe"), [9]);
     let peer = table_of(&leader.state, NodeId::from_bits(9)).into_values().find_map(|entry| match entry {
@@ -54,8 +45,8 @@ fn only_nodes_with_a_valid_key_join_an_encrypted_network() {
 #[test]
 fn an_encrypted_ingress_network_is_never_served_by_the_proxy() {
     let mut leader = cluster(1);
-    add_labelled_node(&mut leader, 2, &[(WIREGUARD_KEY_LABEL, KEY)]);
-    add_labelled_node(&mut leader, 3, &[(WIREGUARD_KEY_LABEL, KEY), (NETWORKS_LABEL, "proxy")]);
+    leader.register(worker(2).labelled(WIREGUARD_KEY_LABEL, KEY));
+    leader.register(worker(3).labelled(WIREGUARD_KEY_LABEL, KEY).labelled(NETWORKS_LABEL, "proxy"));
     leader.done(request(INGRESS, |new| new.is_encrypted = true));
     leader.service(1, with_ingress(plain_spec("web", 1), 80));
     assert_eq!(nodes_with_slices(&leader, INGRESS), [2]);
@@ -75,12 +66,11 @@ fn each_node_has_a_slice_of_an_attachable_network_whose_last_quarter_no_task_get
     let mut leader = cluster(1);
     leader.done(request("open", |new| (new.is_attachable, new.subnet) = (true, "10.8.0.0/24".parse().ok())));
     assert_eq!(nodes_with_slices(&leader, "open"), [1]);
-    leader.service(1, attached("web", 13, &["open"]));
-    leader.run_workers();
+    leader.start(1, attached("web", 13, &["open"]));
     let hosts = leader.state.tasks().flat_map(|task| &task.addresses).map(|address| address.octets()[3]);
     assert_eq!(hosts.collect::<std::collections::BTreeSet<_>>(), (18..28).collect());
     assert_eq!(network(&leader, "open").attached_range([10, 8, 0, 17].into()), "10.8.0.28/30".parse().ok());
-    add_node(&mut leader, 2, Vec::new());
+    leader.register(worker(2));
     assert_eq!(nodes_with_slices(&leader, "open"), [1, 2]);
 }
 
@@ -102,8 +92,7 @@ fn an_ipv6_address_ends_with_the_ipv4_address_and_ipv6_subnets_do_not_overlap() 
         let refusal = leader.refused(dual("d", subnet)).to_string();
         assert!(refusal.contains(expected), "{refusal}");
     }
-    leader.service(1, attached("web", 1, &["a"]));
-    leader.run_workers();
+    leader.start(1, attached("web", 1, &["a"]));
     let found = addresses_of(&leader.state, leader.state.tasks().next().expect("a task")).remove(0);
     assert_eq!(found.ipv6_address, format!("fd00:9::{}", found.address).parse().ok());
 }
@@ -111,9 +100,9 @@ fn an_ipv6_address_ends_with_the_ipv4_address_and_ipv6_subnets_do_not_overlap() 
 #[test]
 fn a_chosen_subnet_is_not_one_that_a_machine_uses_unless_all_are() {
     let mut leader = cluster(1);
-    add_labelled_node(&mut leader, 2, &[(USED_SUBNETS_LABEL, "10.128.0.0/9,nonsense,10.127.3.0/24")]);
+    leader.register(worker(2).labelled(USED_SUBNETS_LABEL, "10.128.0.0/9,nonsense,10.127.3.0/24"));
     leader.done(create("first", ""));
     assert_eq!(network(&leader, "first").subnet.to_string(), "10.126.0.0/16");
-    add_labelled_node(&mut leader, 3, &[(USED_SUBNETS_LABEL, "0.0.0.0/0")]);
+    leader.register(worker(3).labelled(USED_SUBNETS_LABEL, "0.0.0.0/0"));
     leader.done(create("second", ""));
 }

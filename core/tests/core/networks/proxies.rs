@@ -2,26 +2,14 @@
 
 use goat_core::endpoints::addresses_of;
 use goat_core::model::network::{NETWORKS_LABEL, PROXY_ONLY};
-use goat_core::model::{Driver, Inventory, NodeId, Port, Protocol, ServiceId, ServiceSpec};
+use goat_core::model::{Driver, NodeId, Port, Protocol, ServiceId, ServiceSpec};
 use goat_core::state::command::Action;
 
-use super::{WEB, attached, cluster, with_ingress};
-use crate::support::{Leader, plain_spec, roomy, tcp};
+use super::{WEB, attached, cluster, with_ingress, worker};
+use crate::support::{Leader, plain_spec, tcp};
 
 fn add_proxy_node(leader: &mut Leader, number: u64) -> NodeId {
-    let (node, name, address) = (NodeId::from_bits(number), format!("w{number}"), format!("192.0.2.{number}"));
-    let labels = [(NETWORKS_LABEL.into(), PROXY_ONLY.into())].into();
-    let inventory = Inventory { drivers: [Driver::Docker, Driver::Process].into(), ..roomy() };
-    leader.done(Action::RegisterNode {
-        node,
-        name,
-        address,
-        labels,
-        inventory,
-        running: Vec::new(),
-        unverified: Vec::new(),
-    });
-    node
+    leader.register(worker(number).labelled(NETWORKS_LABEL, PROXY_ONLY))
 }
 
 fn process(name: &str, replicas: u32, published: u16, target: u16) -> ServiceSpec {
@@ -35,8 +23,7 @@ fn process(name: &str, replicas: u32, published: u16, target: u16) -> ServiceSpe
 fn a_process_occupies_the_target_of_its_ingress_port() {
     let mut leader = cluster(0);
     (1..=2).for_each(|number| _ = add_proxy_node(&mut leader, number));
-    leader.service(1, process("web", 3, 80, 8_080));
-    leader.run_workers();
+    leader.start(1, process("web", 3, 80, 8_080));
     assert_eq!((leader.state.running(WEB), leader.nodes_of(WEB).len()), (2, 2));
     for (spec, expected) in [
         (process("x", 1, 81, 81), "a process cannot listen on the ingress port 81"),

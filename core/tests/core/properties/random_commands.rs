@@ -119,6 +119,7 @@ fn node_action(leader: &Leader, number: u64, what: u8, variant: u8) -> Action {
         _ => String::new(),
     };
     let state = [NodeState::Ready, NodeState::Disconnected, NodeState::Down][usize::from(variant % 3)];
+    let seen_version = leader.state.node(node).map_or(Version(0), |node| node.version);
     match what % 8 {
         0..=2 => Action::RegisterNode {
             node,
@@ -131,19 +132,10 @@ fn node_action(leader: &Leader, number: u64, what: u8, variant: u8) -> Action {
         },
         3 => Action::UpdateInventory { node, inventory: inventory() },
         5 if variant.is_multiple_of(4) && leader.state.format() >= goat_core::codec::SAFETY_FORMAT => {
-            Action::GiveUpUnleased {
-                node,
-                seen_version: leader.state.node(node).map_or(Version(0), |node| node.version),
-            }
+            Action::GiveUpUnleased { node, seen_version }
         }
-        4 | 5 => {
-            let version = leader.state.node(node).map_or(0, |node| node.version.0);
-            Action::SetNodeState {
-                node,
-                seen_version: if what > 200 { Version(u64::from(variant)) } else { Version(version) },
-                state,
-            }
-        }
+        4 | 5 if what > 200 => Action::SetNodeState { node, seen_version: Version(u64::from(variant)), state },
+        4 | 5 => Action::SetNodeState { node, seen_version, state },
         6 => Action::RemoveNode { node },
         _ => {
             let availability = if variant.is_multiple_of(2) { Availability::Active } else { Availability::Drain };
@@ -161,19 +153,6 @@ fn claims(leader: &Leader, node: NodeId, variant: u8) -> Vec<TaskId> {
     }
 }
 
-const STATES: [TaskState; 10] = [
-    TaskState::Pending,
-    TaskState::Assigned,
-    TaskState::Preparing,
-    TaskState::Starting,
-    TaskState::Running,
-    TaskState::Complete,
-    TaskState::Failed,
-    TaskState::Stopped,
-    TaskState::Rejected,
-    TaskState::Lost,
-];
-
 fn some_task(leader: &Leader, pick: u8) -> TaskId {
     let count = leader.state.tasks().len();
     let at = usize::from(pick) % (count + 1);
@@ -185,7 +164,7 @@ fn report_action(leader: &Leader, task: u8, own_node: bool, state: u8, at_ms: u6
     let own = leader.state.task(id).and_then(|task| task.node).filter(|_| own_node);
     let report = TaskReport {
         task: id,
-        state: STATES[usize::from(state) % STATES.len()],
+        state: TaskState::ALL[usize::from(state) % TaskState::ALL.len()],
         exit_code: (state > 128).then_some(i32::from(state)),
         reason: state.is_multiple_of(2).then(|| "exit".to_owned()),
         error: None,
@@ -201,26 +180,22 @@ fn report_action(leader: &Leader, task: u8, own_node: bool, state: u8, at_ms: u6
 fn some_step(leader: &Leader, what: u8, pick: u8, node: u64, sees: Sees, variant: u8) -> Step {
     let id = some_task(leader, pick);
     let task = leader.state.task(id);
-    let version = |now: Option<u64>| match sees {
-        Sees::Now => now.unwrap_or(0),
-        Sees::Version(version) => version,
+    let version = |now: Option<Version>| match sees {
+        Sees::Now => now.unwrap_or(Version(0)),
+        Sees::Version(version) => Version(version),
     };
-    let (node, seen_version) = (NodeId::from_bits(node), version(task.map(|task| task.version.0)));
+    let (node, seen_version) = (NodeId::from_bits(node), version(task.map(|task| task.version)));
     let service = task.map_or(ServiceId::from_bits(u64::from(pick % 5)), |task| task.service);
-    let service_version = version(leader.state.service(service).map(|service| service.version.0));
+    let service_version = version(leader.state.service(service).map(|service| service.version));
     match what % 6 {
-        0 => Step::Assign { task: id, seen_version: Version(seen_version), node },
-        1 => Step::SetPendingReason {
-            task: id,
-            seen_version: Version(seen_version),
-            error: format!("because {variant}"),
-        },
+        0 => Step::Assign { task: id, seen_version, node },
+        1 => Step::SetPendingReason { task: id, seen_version, error: format!("because {variant}") },
         2 => {
             let desired = [Desired::Running, Desired::Stopped, Desired::Removed][usize::from(variant % 3)];
-            Step::SetDesired { task: id, seen_version: Version(seen_version), desired, cause: Cause::Health }
+            Step::SetDesired { task: id, seen_version, desired, cause: Cause::Health }
         }
-        3 => Step::DeleteTask { task: id, seen_version: Version(seen_version) },
-        4 => Step::DeleteService { service, seen_version: Version(service_version) },
+        3 => Step::DeleteTask { task: id, seen_version },
+        4 => Step::DeleteService { service, seen_version: service_version },
         _ => {
             let slot = u32::from(variant % 7);
             let previous = leader.state.slot(service, slot).last().copied();
@@ -229,7 +204,7 @@ fn some_step(leader: &Leader, what: u8, pick: u8, node: u64, sees: Sees, variant
             Step::CreateTask(NewTask {
                 id: TaskId::from_bits(mix(u64::from(what) << 16 | u64::from(variant) << 8 | u64::from(pick))),
                 service,
-                seen_version: Version(service_version),
+                seen_version: service_version,
                 slot,
                 previous: if variant > 240 { Some(id) } else { previous },
                 attempt: if variant % 16 == 5 { u32::MAX } else { attempt },

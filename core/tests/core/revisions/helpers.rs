@@ -11,11 +11,7 @@ pub fn policy(failure_action: FailureAction) -> UpdatePolicy {
 
 /// Starts a service whose tasks all run.
 pub fn leader_with(replicas: u32, update: UpdatePolicy) -> Leader {
-    let mut leader = Leader::new();
-    leader.nodes(3);
-    leader.service(1, ServiceSpec { update, rollback: UpdatePolicy::default(), ..spec("web", replicas) });
-    leader.run_workers();
-    leader
+    Leader::running(3, ServiceSpec { update, rollback: UpdatePolicy::default(), ..spec("web", replicas) })
 }
 
 pub fn set_image(leader: &mut Leader, tag: u32) {
@@ -34,12 +30,7 @@ pub fn tags(leader: &Leader) -> Vec<String> {
 
 /// Lets the workers run their tasks for some time, in steps that are shorter than the monitor time.
 pub fn run_for(leader: &mut Leader, ms: u64) {
-    let until_ms = leader.now_ms + ms;
-    while leader.now_ms < until_ms {
-        leader.run_workers();
-        leader.advance_clock(500);
-    }
-    leader.run_workers();
+    leader.run_workers_for(ms, 500);
 }
 
 /// Ends all running tasks of an image, and starts those that follow, for some time.

@@ -24,8 +24,7 @@ fn old_tasks_stop_after_as_many_new_ones_have_run_for_the_monitor_time() {
         let additional = if parallelism == 0 { 3 } else { parallelism as usize };
         assert_eq!(running(&leader), 3 + additional, "{:?}", tags(&leader));
         while states(&leader).last() != Some(&(2, UpdateState::Completed)) {
-            leader.advance_clock(500);
-            leader.run_workers();
+            leader.run_workers_after(500);
             assert!((3..=3 + additional).contains(&running(&leader)), "{:?}", tags(&leader));
             assert!(leader.now_ms < 1_200_000, "the update never ends: {:?}", tags(&leader));
         }
@@ -76,8 +75,7 @@ fn an_update_with_canaries_waits_until_a_user_continues_it() {
     assert_eq!((updated(&leader), states(&leader).last()), (2, Some(&(2, UpdateState::Paused))));
     // A task that fails meanwhile keeps what its slot runs.
     for slot in [1, 5] {
-        let task = leader.newest(WEB, slot).id;
-        leader.report(task, TaskState::Failed);
+        leader.report(leader.newest(WEB, slot).id, TaskState::Failed);
     }
     leader.run_workers();
     assert_eq!((updated(&leader), running(&leader)), (2, 5));
@@ -103,7 +101,7 @@ fn annotations_need_a_newer_format_and_replace_no_task() {
     let mut leader = leader_with(1, policy(FailureAction::Pause));
     leader.update(WEB, |spec| drop(spec.annotations.insert("a".into(), "b".into())));
     assert_eq!(states(&leader), [(1, UpdateState::Completed)]);
-    let encoded = goat_core::codec::encode(&*leader.state.service(WEB).expect("it exists").spec);
+    let encoded = goat_core::codec::encode(&*leader.service_row(WEB).spec);
     assert_eq!(encoded[0], goat_core::codec::SECOND_RELEASE_FORMAT);
     assert!(encoded.ends_with(b"annotations\x81\xa1a\xa1b"), "the encoded name must not change");
 }

@@ -3,28 +3,21 @@
 use goat_core::model::backup::{BackupMethod, BackupSettings, BackupStore, LATE_AFTER_MS, Retention};
 use goat_core::model::notice::NoticeKind;
 use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferWork};
-use goat_core::model::{FileKind, NodeId, Overlap, Schedule};
+use goat_core::model::{FileKind, NodeId};
 use goat_core::state::command::{Action, FileChange};
 use goat_core::transfers::plan_timed;
 
 use super::{DB, SOURCE, TRANSFER, advance_to, lose, phase, report, running};
 use crate::notices::{announce, set_webhook, waiting};
-use crate::support::Leader;
+use crate::support::{HOUR_MS, Leader, Registration, in_utc};
 use crate::volumes::mounting;
-
-const HOUR_MS: u64 = 3_600_000;
 
 fn store() -> BackupStore {
     BackupStore { repository: "/srv/backups".into(), password_secret: "password".into(), ..Default::default() }
 }
 
 pub fn hourly(method: BackupMethod) -> Action {
-    let schedule = Schedule {
-        cron: "0 * * * *".into(),
-        time_zone: "UTC".into(),
-        overlap: Overlap::Forbid,
-        start_deadline_ms: 60_000,
-    };
+    let schedule = in_utc("0 * * * *");
     let retention = Retention { last: 1, daily: 2, weekly: 3, monthly: 4 };
     let settings = BackupSettings { store: store(), method, schedule: Some(schedule), retention, stack: String::new() };
     Action::ChangeTransfers(TransferChange::SetBackups { volume: "data".into(), settings: Some(Box::new(settings)) })
@@ -116,7 +109,7 @@ fn tasks_wait_while_a_silent_node_may_be_replacing_their_files() {
     advance_to(&mut leader, TransferPhase::Copying);
     lose(&mut leader, SOURCE);
     leader.refused(Action::ChangeTransfers(TransferChange::Cancel { id: TRANSFER }));
-    super::register(&mut leader, SOURCE, Vec::new());
+    leader.register(Registration::current(SOURCE.bits()));
     leader.run_workers();
     assert_eq!(leader.state.running(DB), 0);
     advance_to(&mut leader, TransferPhase::Done);

@@ -1,25 +1,16 @@
 //! Data that existed is found or missed aloud, has one writer, and is named before a node goes.
 
-use goat_core::codec::{FORMAT, SECOND_RELEASE_FORMAT};
+use goat_core::codec::FORMAT;
 use goat_core::model::validate::{data_warnings, validate_writers};
 use goat_core::model::volume::{self, FoundVolume, MAX_REPORTED};
-use goat_core::model::{
-    Mode, Mount, NodeId, NodeState, OnDisconnect, ServiceId, ServiceSpec, TaskState, UpdateOrder, VolumeOptions,
-};
+use goat_core::model::{Mode, Mount, NodeId, OnDisconnect, ServiceSpec, TaskState, UpdateOrder};
 use goat_core::node_data::{self, DataAtStake};
 use goat_core::orphans::{LabeledContainer, is_orphaned};
 use goat_core::state::command::Action;
 use goat_core::state::required_data;
 
-use crate::support::{Leader, roomy, spec};
-
-const DB: ServiceId = ServiceId::from_bits(1);
-
-fn mounting(source: &str, replicas: u32) -> ServiceSpec {
-    let volume = source.is_empty().then(VolumeOptions::default);
-    let mount = Mount { source: source.into(), target: "/data".into(), volume, ..Mount::default() };
-    ServiceSpec { mounts: vec![mount], ..spec("db", replicas) }
-}
+use super::{DB, mounting};
+use crate::support::{Leader, Registration, roomy, spec};
 
 fn starting_first(mut spec: ServiceSpec) -> ServiceSpec {
     spec.update.order = UpdateOrder::StartFirst;
@@ -28,17 +19,13 @@ fn starting_first(mut spec: ServiceSpec) -> ServiceSpec {
 
 /// Returns a cluster of three nodes that runs the service, and the node of its first slot.
 fn running(spec: ServiceSpec) -> (Leader, NodeId) {
-    let mut leader = Leader::new();
-    leader.nodes(3);
-    leader.service(1, spec);
-    leader.run_workers();
+    let leader = Leader::running(3, spec);
     let node = leader.newest(DB, 1).node.expect("placed");
     (leader, node)
 }
 
 fn lose(leader: &mut Leader, node: NodeId) {
-    leader.set_state(node, NodeState::Disconnected);
-    leader.set_state(node, NodeState::Down);
+    leader.lose(node);
     leader.settle();
 }
 
@@ -51,26 +38,13 @@ fn report(leader: &mut Leader, node: NodeId, name: &str, creator: Option<NodeId>
 /// Registers a worker with a new identity under the name of an earlier node.
 fn join_as(leader: &mut Leader, former: NodeId) -> NodeId {
     let node = NodeId::from_bits(100 + former.bits());
-    leader.done(Action::RegisterNode {
-        node,
-        name: format!("w{}", former.bits()),
-        address: "127.0.0.1".into(),
-        labels: Default::default(),
-        inventory: roomy(),
-        running: vec![],
-        unverified: Vec::new(),
-    });
+    leader.register(Registration::named(node, &format!("w{}", former.bits())));
     leader.settle();
     node
 }
 
 fn required(leader: &Leader, slot: u32) -> Vec<String> {
     required_data(&leader.state, leader.newest(DB, slot)).into_iter().map(|data| data.source).collect()
-}
-
-fn restart(leader: &mut Leader) {
-    leader.report(leader.newest(DB, 1).id, TaskState::Failed);
-    leader.settle();
 }
 
 #[test]
@@ -118,13 +92,10 @@ fn several_writers_and_anonymous_volumes_cause_a_warning() {
 
 #[test]
 fn a_volume_must_exist_once_a_task_has_had_it() {
-    let mut leader = Leader::new();
-    leader.nodes(1);
-    leader.service(1, mounting("pg", 2));
-    leader.settle();
+    let mut leader = Leader::assigned(1, mounting("pg", 2));
     assert!(required(&leader, 1).is_empty() && required(&leader, 2).is_empty());
     leader.run_workers();
-    restart(&mut leader);
+    leader.end_newest(DB, 1, TaskState::Failed);
     assert_eq!(required(&leader, 1), ["pg"]);
     assert_eq!(leader.reload().rows(), leader.state.rows());
     leader.update(DB, |spec| spec.placement.allow_empty_volumes = true);
@@ -133,13 +104,11 @@ fn a_volume_must_exist_once_a_task_has_had_it() {
 
 #[test]
 fn a_volume_of_the_previous_format_must_exist_after_the_upgrade() {
-    let mut leader = Leader::of_the_first_format(Default::default());
-    leader.done(Action::SetFormat { format: SECOND_RELEASE_FORMAT });
+    let mut leader = Leader::of_the_second_release();
     leader.nodes(1);
-    leader.service(1, mounting("pg", 1));
-    leader.run_workers();
+    leader.start(1, mounting("pg", 1));
     leader.done(Action::SetFormat { format: FORMAT });
-    restart(&mut leader);
+    leader.end_newest(DB, 1, TaskState::Failed);
     assert_eq!(required(&leader, 1), ["pg"]);
 }
 
@@ -222,11 +191,9 @@ fn a_path_without_data_or_of_an_older_service_holds_up_no_task() {
     lose(&mut leader, home);
     assert!(leader.newest(DB, 1).node.is_some() && required(&leader, 1).is_empty());
 
-    let mut leader = Leader::of_the_first_format(Default::default());
-    leader.done(Action::SetFormat { format: SECOND_RELEASE_FORMAT });
+    let mut leader = Leader::of_the_second_release();
     leader.nodes(3);
-    leader.service(1, mounting("/srv", 1));
-    leader.run_workers();
+    leader.start(1, mounting("/srv", 1));
     leader.done(Action::SetFormat { format: FORMAT });
     let home = leader.newest(DB, 1).node.expect("placed");
     report(&mut leader, home, "/srv:db", None);
@@ -274,7 +241,6 @@ fn a_volume_counts_as_mounted_until_the_update_that_removes_the_mount_has_finish
     leader.settle();
     assert_eq!(leader.state.services_mounting("pg").count(), 1);
     leader.run_workers();
-    leader.advance_clock(60_000);
-    leader.run_workers();
+    leader.run_workers_after(60_000);
     assert_eq!(leader.state.services_mounting("pg").count(), 0);
 }
