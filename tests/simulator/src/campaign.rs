@@ -11,7 +11,7 @@ use goat_simulator::predictions;
 use goat_simulator::script::{Bug, Script};
 use goat_simulator::world::{RunResult, World};
 
-use crate::{Options, jobs, report_failure, with_bug};
+use crate::{Options, jobs, report_failure};
 
 const YEAR_MS: f64 = 365.25 * 86_400_000.0;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
@@ -113,7 +113,8 @@ fn report_result(sum: &Sum, options: &Options) -> anyhow::Result<bool> {
 pub(crate) fn find_bugs(bugs: &[Bug], from: u64, runs: u64) -> anyhow::Result<bool> {
     let mut are_all_detected = true;
     for bug in bugs {
-        let found = (from..from + runs).find_map(|seed| Some((seed, World::new(with_bug(seed, *bug)).run().failure?)));
+        let found =
+            (from..from + runs).find_map(|seed| Some((seed, World::new(Script::with_bug(seed, *bug)).run().failure?)));
         match found {
             Some((seed, failure)) => println!("{bug:?}: detected after {} seeds: {failure}", seed - from + 1),
             None => {

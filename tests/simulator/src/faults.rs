@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 pub use deploys::{Defect, updated_spec};
 pub use host::Host;
+pub(crate) use networks::{create_network, remove_network};
 pub(crate) use restores::restore_action;
 pub use secrets::SecretRequest;
 pub use users::{ServiceParameters, UserRequest};
@@ -139,6 +140,10 @@ pub fn generate(parameters: &Parameters) -> Vec<ScheduledAction> {
     actions
 }
 
+fn schedule(actions: &mut Vec<ScheduledAction>, at_ms: u64, action: FaultAction) {
+    actions.push(ScheduledAction { at_ms, action, number: actions.len() as u64 + 1 });
+}
+
 struct FaultGenerator<'a> {
     parameters: &'a Parameters,
     random: Random,
@@ -150,8 +155,13 @@ struct FaultGenerator<'a> {
 
 impl FaultGenerator<'_> {
     fn push(&mut self, at_ms: u64, action: FaultAction) {
-        let number = self.actions.len() as u64 + 1;
-        self.actions.push(ScheduledAction { at_ms, action, number });
+        schedule(&mut self.actions, at_ms, action);
+    }
+
+    /// Adds a cut of a link, and its end.
+    fn cut(&mut self, now_ms: u64, duration_ms: u64, from: Host, to: Host) {
+        self.push(now_ms, FaultAction::Cut { from, to });
+        self.push(now_ms + duration_ms, FaultAction::Heal { from, to });
     }
 
     fn add_initial_services(&mut self) {
@@ -163,7 +173,7 @@ impl FaultGenerator<'_> {
     }
 
     fn random_manager(&mut self) -> usize {
-        self.random.below(self.parameters.managers as u64) as usize
+        self.random.index(self.parameters.managers)
     }
 
     /// The duration of a fault: usually short, sometimes longer than any lease.
@@ -202,7 +212,7 @@ impl FaultGenerator<'_> {
         }
         for _ in 0..self.random.between(1, 6) {
             let (at_ms, manager) = (self.random.between(3_000, self.parameters.heal_at_ms), self.random_manager());
-            let max_ahead_ms = [1_000, 60_000, 3 * 3_600_000][self.random.below(3) as usize];
+            let max_ahead_ms = self.random.pick(&[1_000, 60_000, 3 * 3_600_000]);
             let ahead_ms = self.random.below(max_ahead_ms);
             self.push(at_ms, FaultAction::SetClock { manager, ahead_ms });
         }
@@ -214,10 +224,10 @@ impl FaultGenerator<'_> {
         if !self.random.once_in(4) {
             return;
         }
-        let worker = self.random.below(self.parameters.workers as u64) as usize;
+        let worker = self.random.index(self.parameters.workers);
         for _ in 0..self.random.between(1, 12) {
             let at_ms = self.random.between(3_000, self.parameters.heal_at_ms);
-            let kind = FalseReport::ALL[self.random.below(FalseReport::ALL.len() as u64) as usize];
+            let kind = self.random.pick(&FalseReport::ALL);
             self.push(at_ms, FaultAction::FalseReports { worker, kind });
         }
     }
@@ -225,38 +235,33 @@ impl FaultGenerator<'_> {
     fn add_manager_fault(&mut self, now_ms: u64, duration_ms: u64) {
         let manager = self.random_manager();
         let (first, last) = match self.random.below(6) {
+            0 => (FaultAction::CrashManager(manager), FaultAction::StartManager(manager)),
+            1 => (FaultAction::FreezeManager(manager), FaultAction::ThawManager(manager)),
+            2 => (FaultAction::Isolate(Host::Manager(manager)), FaultAction::Rejoin(Host::Manager(manager))),
             5 => return self.cut_manager_from_others(now_ms, duration_ms, manager),
-            0 => (FaultAction::CrashManager(manager), Some(FaultAction::StartManager(manager))),
-            1 => (FaultAction::FreezeManager(manager), Some(FaultAction::ThawManager(manager))),
-            2 => (FaultAction::Isolate(Host::Manager(manager)), Some(FaultAction::Rejoin(Host::Manager(manager)))),
-            _ => (FaultAction::Elect(manager), None),
+            _ => return self.push(now_ms, FaultAction::Elect(manager)),
         };
         self.push(now_ms, first);
-        if let Some(last) = last {
-            self.push(now_ms + duration_ms, last);
-        }
+        self.push(now_ms + duration_ms, last);
     }
 
     /// Cuts a manager off from all other managers. Workers still reach it.
     fn cut_manager_from_others(&mut self, now_ms: u64, duration_ms: u64, manager: usize) {
         for other in (0..MAX_MANAGERS).filter(|other| *other != manager) {
             let (one, other) = (Host::Manager(manager), Host::Manager(other));
-            for (from, to) in [(one, other), (other, one)] {
-                self.push(now_ms, FaultAction::Cut { from, to });
-                self.push(now_ms + duration_ms, FaultAction::Heal { from, to });
-            }
+            self.cut(now_ms, duration_ms, one, other);
+            self.cut(now_ms, duration_ms, other, one);
         }
     }
 
     fn cut_manager_link(&mut self, now_ms: u64, duration_ms: u64) {
         let (from, to) = (Host::Manager(self.random_manager()), Host::Manager(self.random_manager()));
-        self.push(now_ms, FaultAction::Cut { from, to });
-        self.push(now_ms + duration_ms, FaultAction::Heal { from, to });
+        self.cut(now_ms, duration_ms, from, to);
     }
 
     /// Picks the worker for a fault. `None` if only one worker may have faults, and another one has.
     fn pick_worker(&mut self, now_ms: u64, duration_ms: u64) -> Option<usize> {
-        let worker = self.random.below(self.parameters.workers as u64) as usize;
+        let worker = self.random.index(self.parameters.workers);
         if self.parameters.fault_model == FaultModel::SingleWorker {
             // Includes the time until the worker is declared down and has registered again.
             if self.faulty_until_ms > now_ms && self.faulty_worker != worker {
@@ -272,16 +277,16 @@ impl FaultGenerator<'_> {
         let Some(worker) = self.pick_worker(now_ms, duration_ms) else { return };
         let this = Host::Worker(worker);
         let manager = Host::Manager(self.random_manager());
-        let other = Host::Worker(self.random.below(self.parameters.workers as u64) as usize);
+        let other = Host::Worker(self.random.index(self.parameters.workers));
         let (first, last) = match self.random.below(14) {
             0 | 1 => (FaultAction::CrashMachine(worker), FaultAction::StartMachine(worker)),
             2 | 3 => (FaultAction::KillAgent(worker), FaultAction::StartAgent(worker)),
             4 => (FaultAction::FreezeAgent(worker), FaultAction::ThawAgent(worker)),
             5 => (FaultAction::Suspend(worker), FaultAction::Resume(worker)),
             6 => (FaultAction::Isolate(this), FaultAction::Rejoin(this)),
-            7 => (FaultAction::Cut { from: this, to: manager }, FaultAction::Heal { from: this, to: manager }),
-            8 => (FaultAction::Cut { from: manager, to: this }, FaultAction::Heal { from: manager, to: this }),
-            9 => (FaultAction::Cut { from: this, to: other }, FaultAction::Heal { from: this, to: other }),
+            7 => return self.cut(now_ms, duration_ms, this, manager),
+            8 => return self.cut(now_ms, duration_ms, manager, this),
+            9 => return self.cut(now_ms, duration_ms, this, other),
             10 => return self.push(now_ms, FaultAction::KillWatchdog(worker)),
             11 | 12 if self.parameters.fault_model != FaultModel::SingleWorker => {
                 return self.delay_last_grant(now_ms, duration_ms, worker);
@@ -319,12 +324,11 @@ impl FaultGenerator<'_> {
         let directions = self.random.below(3);
         for index in 0..self.parameters.managers {
             let manager = Host::Manager(index);
-            for (from, to) in [(worker, manager), (manager, worker)].into_iter().skip(usize::from(directions == 1)) {
-                self.push(now_ms, FaultAction::Cut { from, to });
-                self.push(now_ms + duration_ms, FaultAction::Heal { from, to });
-                if directions == 2 {
-                    break;
-                }
+            if directions != 1 {
+                self.cut(now_ms, duration_ms, worker, manager);
+            }
+            if directions != 2 {
+                self.cut(now_ms, duration_ms, manager, worker);
             }
         }
     }

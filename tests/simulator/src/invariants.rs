@@ -25,7 +25,7 @@ use crate::world::{CommittedEntry, World, trace};
 /// time.
 const COMMANDS_PER_FULL_CHECK: u64 = 6;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct InvariantChecker {
     pub committed_state: State,
     pub failure: Option<String>,
@@ -52,30 +52,6 @@ pub(crate) struct InvariantChecker {
     transitions: Vec<(u64, TaskId, Option<TaskState>, Cause)>,
 }
 
-impl InvariantChecker {
-    pub fn new() -> Self {
-        Self {
-            committed_state: State::new(),
-            failure: None,
-            is_finished: false,
-            consecutive_plans: 0,
-            last_commit_ms: 0,
-            outcomes: HashMap::new(),
-            requests: BTreeMap::new(),
-            acknowledged: BTreeSet::new(),
-            fencing_tokens: HashMap::new(),
-            last_states: HashMap::new(),
-            started: BTreeSet::new(),
-            endpoints: Default::default(),
-            data: Default::default(),
-            fencing: Default::default(),
-            deploys: Default::default(),
-            jobs: Default::default(),
-            transitions: Vec::new(),
-        }
-    }
-}
-
 /// Applies a committed entry to the checker's state, and checks the result.
 pub(crate) fn on_committed(world: &mut World, entry: &CommittedEntry) {
     world.checker.last_commit_ms = world.now_ms;
@@ -93,8 +69,8 @@ pub(crate) fn on_committed(world: &mut World, entry: &CommittedEntry) {
         world.checker.consecutive_plans = 0;
     }
     let problem = check_audit(world, &entry.command, audited);
-    let problem =
-        problem.or_else(|| check_request(world, entry, &outcome, &changes)).or_else(|| check_changes(world, &changes));
+    let problem = problem.or_else(|| check_request(world, entry, &outcome, &changes));
+    let problem = problem.or_else(|| changes.tasks.iter().find_map(|change| check_change(world, change)));
     let problem = problem.or_else(|| secrets::check(world, &changes));
     let problem = problem.or_else(|| endpoints::check(world, &changes));
     let problem = problem.or_else(|| deploys::check(world, action, &changes));
@@ -131,10 +107,6 @@ fn check_request(world: &mut World, entry: &CommittedEntry, outcome: &Outcome, c
         return Some(format!("request {id} took effect twice"));
     }
     (first != outcome).then(|| format!("request {id} got the response {first:?}, and after a retry {outcome:?}"))
-}
-
-fn check_changes(world: &mut World, changes: &ChangeSet) -> Option<String> {
-    changes.tasks.iter().find_map(|change| check_change(world, change))
 }
 
 fn check_change(world: &mut World, change: &TaskChange) -> Option<String> {
@@ -250,11 +222,10 @@ fn count_changes(world: &mut World, action: &Action, outcome: &Outcome, changes:
             (Some(TaskState::Lost), Some(TaskState::Running)) => world.coverage.count("tasks readopted"),
             (from, Some(TaskState::Lost)) if from != Some(TaskState::Lost) => {
                 world.coverage.count("tasks lost");
-                let is_fenced = world.checker.committed_state.task(change.task).is_some_and(|task| task.fenced);
-                let is_awaited =
-                    world.checker.committed_state.task(change.task).is_some_and(|task| task.lease.is_awaited);
-                world.coverage.add("tasks awaited", u64::from(is_awaited));
-                world.coverage.add("tasks fenced", u64::from(is_fenced));
+                if let Some(task) = world.checker.committed_state.task(change.task) {
+                    world.coverage.add("tasks awaited", u64::from(task.lease.is_awaited));
+                    world.coverage.add("tasks fenced", u64::from(task.fenced));
+                }
             }
             _ => {}
         }

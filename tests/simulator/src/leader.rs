@@ -25,7 +25,7 @@ use goat_core::state::change::ChangeSet;
 use goat_core::state::command::{Action, Outcome};
 
 use crate::script::Bug;
-use crate::world::{Event, ManagerEvent, Purpose, World, elections, false_reports, log};
+use crate::world::{Event, LeaderEvent, Purpose, World, elections, false_reports, log};
 use leases::LeaseLoop;
 use sessions::Session;
 
@@ -79,7 +79,7 @@ fn lease_policy(world: &World) -> LeasePolicy {
 /// Starts the leader's loops.
 pub(crate) fn become_leader(world: &mut World, manager: usize, term: u64) {
     let replica = &world.managers[manager];
-    if !replica.is_up || replica.is_frozen || (world.raft.term, world.raft.leader) != (term, manager) {
+    if !replica.is_responsive() || (world.raft.term, world.raft.leader) != (term, manager) {
         // A frozen manager notices its election later. If another term has begun, it never does.
         if (world.raft.term, world.raft.leader) == (term, manager) && replica.is_up {
             world.schedule_in(500, Event::BecomeLeader { manager, term });
@@ -104,8 +104,8 @@ pub(crate) fn become_leader(world: &mut World, manager: usize, term: u64) {
     if is_first {
         bootstrap_cluster(world, manager, term);
     }
-    for event in [ManagerEvent::Leases { term }, ManagerEvent::Planner { term }, ManagerEvent::Membership { term }] {
-        world.schedule_in(1, Event::Manager(manager, event));
+    for event in [LeaderEvent::Leases, LeaderEvent::Planner, LeaderEvent::Membership] {
+        world.schedule_for_leader(manager, 1, event);
     }
 }
 

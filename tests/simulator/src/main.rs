@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use clap::Parser;
-use goat_simulator::script::{Bug, Parameters, Script};
+use goat_simulator::script::{Bug, Script};
 use goat_simulator::shrink::shrink;
 use goat_simulator::world::World;
 
@@ -149,11 +149,6 @@ fn write(dir: &Path, script: &Script, failure: &str) -> anyhow::Result<PathBuf> 
     let comment: String = failure.lines().map(|line| format!("# {line}\n")).collect();
     fs::write(&path, comment + &script.to_text()).with_context(|| format!("{}", path.display()))?;
     Ok(path)
-}
-
-/// The script of a seed, with a planted bug.
-fn with_bug(seed: u64, bug: Bug) -> Script {
-    Script::new(Parameters { bug: Some(bug), ..Parameters::from_seed(seed) })
 }
 
 /// The number of parallel runs.

@@ -34,10 +34,9 @@ fn random_service(random: &mut Random, service: u64) -> UserRequest {
     let UserRequest::Create(mut parameters) = UserRequest::random_service(random) else { unreachable!() };
     parameters.service = service;
     parameters.job = None;
-    parameters.replicas = [1, 1, 2, 3, 5][random.below(5) as usize];
-    parameters.cpu_millis = [100, 100, 500, 1_000, 1_500][random.below(5) as usize];
-    parameters.mount =
-        random.once_in(3).then(|| MountKind::CHOICES[random.below(MountKind::CHOICES.len() as u64) as usize]);
+    parameters.replicas = random.pick(&[1, 1, 2, 3, 5]);
+    parameters.cpu_millis = random.pick(&[100, 100, 500, 1_000, 1_500]);
+    parameters.mount = random.once_in(3).then(|| random.pick(&MountKind::CHOICES));
     parameters.starts_first &= parameters.mount != Some(MountKind::PerSlot);
     UserRequest::Create(parameters)
 }
@@ -51,7 +50,7 @@ fn script(seed: u64) -> (Script, Vec<usize>) {
         ..Parameters::from_seed(seed)
     };
     let mut random = Random::new(seed, 30);
-    let worker = |random: &mut Random| random.below(parameters.workers as u64) as usize;
+    let worker = |random: &mut Random| random.index(parameters.workers);
     let mut requests = vec![UserRequest::RaiseFormat];
     for service in 1..=random.between(2, 8) {
         let request = random_service(&mut random, service);

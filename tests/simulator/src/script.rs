@@ -96,15 +96,15 @@ impl Parameters {
             _ => FaultModel::Unrestricted,
         };
         // From many faults at once to rare ones.
-        let gap_ms = [250, 700, 2_000, 6_000][random.below(4) as usize];
-        let (managers, workers) = ([1, 3, 3, 3, 5][random.below(5) as usize], random.between(2, 7) as usize);
+        let gap_ms = random.pick(&[250, 700, 2_000, 6_000]);
+        let (managers, workers) = (random.pick(&[1, 3, 3, 3, 5]), random.between(2, 7) as usize);
         Self {
             seed,
             managers,
             workers: if Random::new(seed, 22).once_in(8) { 1 } else { workers },
-            rate_error_ppm: [1_000, 1_000, 20_000][random.below(3) as usize],
+            rate_error_ppm: random.pick(&[1_000, 1_000, 20_000]),
             // In one run of four, some clocks were never set.
-            wall_error_ms: [20, 20, 3_000, 3_600_000][random.below(4) as usize],
+            wall_error_ms: random.pick(&[20, 20, 3_000, 3_600_000]),
             fault_model,
             gap_ms,
             heal_at_ms: (gap_ms * 150).clamp(60_000, 400_000),
@@ -138,7 +138,12 @@ impl Script {
         Self::new(Parameters::from_seed(seed))
     }
 
-    pub fn new(parameters: Parameters) -> Self {
+    /// The script of a seed, with a planted bug.
+    pub fn with_bug(seed: u64, bug: Bug) -> Self {
+        Self::new(Parameters { bug: Some(bug), ..Parameters::from_seed(seed) })
+    }
+
+    fn new(parameters: Parameters) -> Self {
         let actions = crate::faults::generate(&parameters);
         Self { parameters, actions }
     }

@@ -113,7 +113,7 @@ enum Session {
     Open(OpenSession),
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct OpenSession {
     connection: u32,
     received_ms: u64,
@@ -173,6 +173,10 @@ impl Machine {
         self.is_up && !self.is_suspended && self.agent.is_some() && !self.is_agent_frozen
     }
 
+    fn assignment(&self, task: TaskId) -> Option<&Assignment> {
+        self.agent.as_ref()?.assigned.as_ref()?.get(&task)
+    }
+
     /// When a task with this policy must stop, by the machine's clock.
     fn lease_ends_ms(&self, on_disconnect: OnDisconnect) -> u64 {
         let lease_ms = self.lease.map_or(0, |lease| lease.deadline_ms());
@@ -225,16 +229,11 @@ impl Machine {
     }
 }
 
-impl OpenSession {
-    fn new(connection: u32, now_ms: u64) -> Self {
-        Self {
-            connection,
-            received_ms: now_ms,
-            heartbeat_due_ms: now_ms,
-            last_heartbeat: 0,
-            sent: BTreeMap::new(),
-            lease_sequence: 0,
-            sequence: None,
+impl Session {
+    fn connection(&self) -> Option<u32> {
+        match self {
+            Self::None { .. } => None,
+            Self::Connecting { connection, .. } | Self::Open(OpenSession { connection, .. }) => Some(*connection),
         }
     }
 }

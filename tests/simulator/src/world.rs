@@ -80,41 +80,38 @@ pub(crate) enum ManagerEvent {
     Timeout {
         proposal: u64,
     },
-    CheckQuorum {
+    /// Dropped unless the manager still leads in this term.
+    Leader {
         term: u64,
-    },
-    QuorumResult {
-        term: u64,
-        is_confirmed: bool,
-    },
-    Leases {
-        term: u64,
-    },
-    Planner {
-        term: u64,
-    },
-    IndirectProbe {
-        term: u64,
-    },
-    Membership {
-        term: u64,
-    },
-    RefreshPeers {
-        term: u64,
-        session: u64,
-    },
-    /// The next message of a session whose last increment was lost. `sends_full_set` if the leader has noticed the
-    /// loss.
-    AfterLostMessage {
-        term: u64,
-        connection: u32,
-        sends_full_set: bool,
+        event: LeaderEvent,
     },
     /// A user's request arrives, from its client or forwarded by another manager.
     Request {
         request: usize,
         attempt: u32,
         is_forwarded: bool,
+    },
+}
+
+/// An event of a leader's loops.
+#[derive(Debug)]
+pub(crate) enum LeaderEvent {
+    CheckQuorum,
+    QuorumResult {
+        is_confirmed: bool,
+    },
+    Leases,
+    Planner,
+    IndirectProbe,
+    Membership,
+    RefreshPeers {
+        session: u64,
+    },
+    /// The next message of a session whose last increment was lost. `sends_full_set` if the leader has noticed the
+    /// loss.
+    AfterLostMessage {
+        connection: u32,
+        sends_full_set: bool,
     },
 }
 
@@ -178,7 +175,7 @@ impl World {
             requests: Vec::new(),
             snapshot: None,
             waiters: BTreeMap::new(),
-            checker: InvariantChecker::new(),
+            checker: InvariantChecker::default(),
             coverage: Coverage::default(),
             is_traced: false,
             script,
@@ -202,7 +199,7 @@ impl World {
             let Some((at_ms, event)) = self.queue.next(&self.script) else { break };
             self.now_ms = at_ms;
             if self.now_ms > until_ms {
-                let blocker = faults::describe_recovery_blocker(&mut self);
+                let blocker = recovery::recovery_blocker(&self).unwrap_or_else(|| "nodes are not ready".into());
                 self.fail(format!("not recovered {RECOVERY_LIMIT_MS} ms after the last fault ended: {blocker}"));
                 break;
             }
@@ -247,6 +244,13 @@ impl World {
 
     pub(crate) fn schedule_in(&mut self, wait_ms: u64, event: Event) {
         self.schedule_at(self.now_ms + wait_ms, event);
+    }
+
+    /// Schedules an event for the manager's present term as leader, if it leads.
+    pub(crate) fn schedule_for_leader(&mut self, manager: usize, wait_ms: u64, event: LeaderEvent) {
+        if let Some(term) = self.managers[manager].led_term() {
+            self.schedule_in(wait_ms, Event::Manager(manager, ManagerEvent::Leader { term, event }));
+        }
     }
 
     pub(crate) fn has_bug(&self, bug: Bug) -> bool {
@@ -297,17 +301,14 @@ impl World {
 
     /// Whether the manager exchanges messages with a majority of the voters, itself included.
     pub(crate) fn has_quorum(&self, manager: usize) -> bool {
-        let replica = &self.managers[manager];
-        if !replica.is_up || replica.is_frozen {
-            return false;
-        }
-        let reaches = |other: &&usize| {
-            let peer = &self.managers[**other];
-            peer.is_up
-                && !peer.is_frozen
-                && self.network.is_open_both_ways(Host::Manager(manager), Host::Manager(**other))
-        };
-        is_quorum(self.raft.voters.iter().filter(reaches).count(), self.raft.voters.len())
+        let reached = self.raft.voters.iter().filter(|voter| self.reaches(manager, **voter));
+        self.managers[manager].is_responsive() && is_quorum(reached.count(), self.raft.voters.len())
+    }
+
+    /// Whether another manager answers the messages of this one.
+    pub(crate) fn reaches(&self, manager: usize, other: usize) -> bool {
+        self.managers[other].is_responsive()
+            && self.network.is_open_both_ways(Host::Manager(manager), Host::Manager(other))
     }
 
     /// The state after all committed entries.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use goat_simulator::coverage::Coverage;
 use goat_simulator::predictions;
-use goat_simulator::script::{Bug, Parameters, Script};
+use goat_simulator::script::{Bug, Script};
 use goat_simulator::shrink::shrink;
 use goat_simulator::world::{RunResult, World};
 
@@ -55,10 +55,7 @@ fn planted_bugs_are_detected() {
     // The excluded bugs need more seeds than a test has time for; the campaign covers them.
     let is_detected_soon = |bug: &Bug| !matches!(bug, Bug::GapNotNoticed | Bug::NoQuorumCheck);
     for bug in Bug::ALL.into_iter().filter(is_detected_soon) {
-        let fails = |seed: &u64| {
-            let parameters = Parameters { bug: Some(bug), ..Parameters::from_seed(*seed) };
-            World::new(Script::new(parameters)).run().failure.is_some()
-        };
+        let fails = |seed: &u64| World::new(Script::with_bug(*seed, bug)).run().failure.is_some();
         let found = (1..=1_000).find(fails);
         println!("{bug:?}: detected by seed {found:?}");
         assert!(found.is_some(), "{bug:?}");
@@ -67,7 +64,7 @@ fn planted_bugs_are_detected() {
 
 #[test]
 fn a_failing_script_is_shrunk_to_a_shorter_one_with_the_same_failure() {
-    let failing = |seed: u64| Script::new(Parameters { bug: Some(Bug::NoWatchdog), ..Parameters::from_seed(seed) });
+    let failing = |seed: u64| Script::with_bug(seed, Bug::NoWatchdog);
     let script = (1..=400).map(failing).find(|script| World::new(script.clone()).run().failure.is_some());
     let script = script.expect("a seed detects the bug");
     let (short, failure) = shrink(&script, |_, _| {}).expect("the script fails");

@@ -4,7 +4,7 @@
 use goat_core::model::{OnDisconnect, ServiceSpec};
 use serde::{Deserialize, Serialize};
 
-use super::{FaultAction, ServiceParameters, UserRequest};
+use super::{FaultAction, ServiceParameters, UserRequest, schedule};
 use crate::random::Random;
 use crate::script::{Parameters, ScheduledAction};
 
@@ -62,8 +62,7 @@ pub(super) fn add_deploys(parameters: &Parameters, actions: &mut Vec<ScheduledAc
         }
     }
     for (at_ms, request) in requests {
-        let action = FaultAction::Ask { via: random.below(parameters.managers as u64) as usize, request };
-        actions.push(ScheduledAction { at_ms, action, number: actions.len() as u64 + 1 });
+        schedule(actions, at_ms, FaultAction::Ask { via: random.index(parameters.managers), request });
     }
 }
 

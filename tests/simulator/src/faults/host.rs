@@ -1,7 +1,6 @@
 //! Names of simulated hosts.
 
 use std::fmt;
-use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
@@ -40,10 +39,10 @@ impl From<Host> for String {
     }
 }
 
-impl FromStr for Host {
-    type Err = String;
+impl TryFrom<String> for Host {
+    type Error = String;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, String> {
         let invalid = || format!("{text:?} is not a host: expected a manager such as m0 or a worker such as w0");
         let number = text.get(1..).and_then(|number| number.parse().ok()).ok_or_else(invalid)?;
         match text.as_bytes()[0] {
@@ -51,13 +50,5 @@ impl FromStr for Host {
             b'w' if number < 64 - MAX_MANAGERS => Ok(Self::Worker(number)),
             _ => Err(invalid()),
         }
-    }
-}
-
-impl TryFrom<String> for Host {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        text.parse()
     }
 }

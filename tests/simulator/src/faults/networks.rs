@@ -5,7 +5,7 @@ use goat_core::model::{NetworkAttachment, Port, Protocol, Route, ServiceSpec};
 use goat_core::state::command::Action;
 use serde::{Deserialize, Serialize};
 
-use super::{FaultAction, UserRequest};
+use super::{FaultAction, UserRequest, schedule};
 use crate::random::Random;
 use crate::script::{Parameters, ScheduledAction};
 
@@ -37,13 +37,13 @@ fn name(network: u8) -> String {
 }
 
 /// The first network has seven slices with five addresses each, the second three with 13. Both therefore run out.
-pub(super) fn create(network: u8) -> Action {
+pub(crate) fn create_network(network: u8) -> Action {
     let (subnet, slice_prefix) = (format!("10.{}.0.0/26", 100 + network).parse().ok(), 29 - network);
     let new = NewNetwork { name: name(network), subnet, slice_prefix: Some(slice_prefix), ..NewNetwork::default() };
     Action::ChangeNetworks(NetworkChange::Create(new))
 }
 
-pub(super) fn remove(network: u8) -> Action {
+pub(crate) fn remove_network(network: u8) -> Action {
     Action::ChangeNetworks(NetworkChange::Remove { name: name(network) })
 }
 
@@ -71,7 +71,6 @@ pub(super) fn add_networks(parameters: &Parameters, actions: &mut Vec<ScheduledA
         requests.push((at_ms + random.below(3_000), UserRequest::CreateNetwork { network }));
     }
     for (at_ms, request) in requests {
-        let action = FaultAction::Ask { via: random.below(parameters.managers as u64) as usize, request };
-        actions.push(ScheduledAction { at_ms, action, number: actions.len() as u64 + 1 });
+        schedule(actions, at_ms, FaultAction::Ask { via: random.index(parameters.managers), request });
     }
 }

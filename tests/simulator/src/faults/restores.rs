@@ -5,7 +5,7 @@ use goat_core::service_restore::{CurrentService, RestoreOptions, plan};
 use goat_core::state::State;
 use goat_core::state::command::Action;
 
-use super::{FaultAction, UserRequest};
+use super::{FaultAction, UserRequest, schedule};
 use crate::random::Random;
 use crate::script::{Parameters, ScheduledAction};
 
@@ -18,10 +18,9 @@ pub(super) fn add_restores(parameters: &Parameters, actions: &mut Vec<ScheduledA
         let saved_ms = random.between(3_000, parameters.heal_at_ms);
         let restored_ms = saved_ms + random.below(30 * parameters.gap_ms);
         let request = UserRequest::Restore { is_exact: random.once_in(2) };
-        let restore = FaultAction::Ask { via: random.below(parameters.managers as u64) as usize, request };
-        for (at_ms, action) in [(saved_ms, FaultAction::SaveSnapshot), (restored_ms, restore)] {
-            actions.push(ScheduledAction { at_ms, action, number: actions.len() as u64 + 1 });
-        }
+        let restore = FaultAction::Ask { via: random.index(parameters.managers), request };
+        schedule(actions, saved_ms, FaultAction::SaveSnapshot);
+        schedule(actions, restored_ms, restore);
     }
 }
 

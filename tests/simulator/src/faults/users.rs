@@ -1,14 +1,12 @@
 //! Requests of users, and their generation.
 
 use goat_core::model::{
-    Authority, Availability, Driver, FailureAction, HealthCheck, HealthProbe, Job, JoinRole, ManagerRole, Mode,
-    OnDisconnect, Overlap, Placement, Port, Protocol, Resources, RestartCondition, RestartPolicy, Schedule, Secret,
-    ServiceId, ServiceSpec, Strategy, UpdateOrder, UpdatePolicy,
+    Driver, FailureAction, HealthCheck, HealthProbe, Job, ManagerRole, Mode, OnDisconnect, Overlap, Placement, Port,
+    Protocol, Resources, RestartCondition, RestartPolicy, Schedule, ServiceSpec, Strategy, UpdateOrder, UpdatePolicy,
 };
-use goat_core::state::command::Action;
 use serde::{Deserialize, Serialize};
 
-use super::networks::{self, Membership};
+use super::networks::Membership;
 use super::{Defect, MAX_MANAGERS};
 use crate::random::Random;
 use crate::script::Parameters;
@@ -250,11 +248,11 @@ impl ServiceParameters {
 impl UserRequest {
     pub fn random_service(random: &mut Random) -> Self {
         use RestartCondition::{Always, No, OnFailure, UnlessStopped};
-        let restart = [Always, Always, Always, OnFailure, OnFailure, UnlessStopped, No][random.below(7) as usize];
+        let restart = random.pick(&[Always, Always, Always, OnFailure, OnFailure, UnlessStopped, No]);
         let job =
             matches!(restart, OnFailure | No).then(|| JobParameters::random(random)).filter(|_| random.once_in(2));
-        let leased = [OnDisconnect::Keep, OnDisconnect::Stop, OnDisconnect::Stop, OnDisconnect::StopIfIsolated];
-        let on_disconnect = leased[random.below(4) as usize];
+        let on_disconnect =
+            random.pick(&[OnDisconnect::Keep, OnDisconnect::Stop, OnDisconnect::Stop, OnDisconnect::StopIfIsolated]);
         let is_global = random.once_in(4);
         let starts_first = !is_global && on_disconnect != OnDisconnect::Stop && random.once_in(2);
         Self::Create(Box::new(ServiceParameters {
@@ -266,11 +264,11 @@ impl UserRequest {
             port: random.once_in(4).then(|| 7_000 + random.below(2) as u16),
             cpu_millis: random.between(50, 600),
             has_health: random.once_in(3),
-            max_per_node: if is_global { 0 } else { [0, 0, 0, 2][random.below(4) as usize] },
-            strategy: [Strategy::Spread, Strategy::Binpack, Strategy::Epvm][random.below(3) as usize],
+            max_per_node: if is_global { 0 } else { random.pick(&[0, 0, 0, 2]) },
+            strategy: random.pick(&[Strategy::Spread, Strategy::Binpack, Strategy::Epvm]),
             is_global,
             starts_first,
-            canary: if starts_first { 0 } else { [0, 0, 1][random.below(3) as usize] },
+            canary: if starts_first { 0 } else { random.pick(&[0, 0, 1]) },
             progress_deadline_ms: None,
             job,
             membership: None,
@@ -279,7 +277,7 @@ impl UserRequest {
     }
 
     pub fn random(random: &mut Random, parameters: &Parameters) -> Self {
-        let (service, worker) = (random.between(1, MAX_SERVICES), random.below(parameters.workers as u64) as usize);
+        let (service, worker) = (random.between(1, MAX_SERVICES), random.index(parameters.workers));
         match random.below(37) {
             0..=3 => Self::random_service(random),
             4..=7 => Self::Update { service, image: random.below(3), defect: None },
@@ -289,10 +287,10 @@ impl UserRequest {
             15 | 16 => Self::Activate { worker },
             17 => Self::RemoveNode { worker },
             18 => Self::Freeze { for_ms: random.between(500, 12_000) },
-            19 => Self::AddManager { manager: random.below(MAX_MANAGERS as u64) as usize },
+            19 => Self::AddManager { manager: random.index(MAX_MANAGERS) },
             20 => {
-                let role = [ManagerRole::Voter, ManagerRole::Learner, ManagerRole::Removed][random.below(3) as usize];
-                Self::SetManager { manager: random.below(MAX_MANAGERS as u64) as usize, role }
+                let role = random.pick(&[ManagerRole::Voter, ManagerRole::Learner, ManagerRole::Removed]);
+                Self::SetManager { manager: random.index(MAX_MANAGERS), role }
             }
             21 => Self::RotateSecret,
             22 => Self::RotateAuthority,
@@ -306,42 +304,9 @@ impl UserRequest {
             33 | 34 => Self::Pin { service, worker: random.once_in(2).then_some(worker) },
             35 | 36 => {
                 let policies = [OnDisconnect::Keep, OnDisconnect::Stop, OnDisconnect::StopIfIsolated];
-                Self::SetOnDisconnect { service, policy: policies[random.below(3) as usize] }
+                Self::SetOnDisconnect { service, policy: random.pick(&policies) }
             }
             _ => Self::RaiseFormat,
-        }
-    }
-
-    /// The command's action. `None` if it depends on the state, such as a node's id.
-    pub fn action(&self, number: u64) -> Option<Action> {
-        let secret = || Secret::new(format!("secret-{number}"));
-        Some(match self {
-            Self::Create(service) => Action::create_service(ServiceId::from_bits(1_000 + number), service.spec()),
-            Self::Freeze { for_ms } => Action::Freeze { duration_ms: *for_ms },
-            Self::StopFreeze => Action::StopFreeze,
-            Self::AddManager { manager } => {
-                Action::AddManager { name: format!("m{manager}"), address: format!("10.0.0.{}:7700", manager + 1) }
-            }
-            Self::RotateSecret => Action::RotateJoinSecret { role: JoinRole::Worker, secret: secret() },
-            Self::RotateAuthority => {
-                let authority = Authority { certificate: format!("certificate-{number}"), key: secret() };
-                Action::AnnounceAuthority { authority }
-            }
-            Self::RaiseFormat => Action::SetFormat { format: goat_core::codec::FORMAT },
-            Self::CreateNetwork { network } => networks::create(*network),
-            Self::RemoveNetwork { network } => networks::remove(*network),
-            _ => return None,
-        })
-    }
-
-    /// The worker whose node the request changes, with its new availability; `None` removes the node.
-    pub fn node_change(&self) -> Option<(usize, Option<Availability>)> {
-        match self {
-            Self::Drain { worker } => Some((*worker, Some(Availability::Drain))),
-            Self::Pause { worker } => Some((*worker, Some(Availability::Pause))),
-            Self::Activate { worker } => Some((*worker, Some(Availability::Active))),
-            Self::RemoveNode { worker } => Some((*worker, None)),
-            _ => None,
         }
     }
 }

@@ -3,7 +3,7 @@
 use goat_core::model::{Mode, Mount, ServiceSpec, VolumeOptions};
 use serde::{Deserialize, Serialize};
 
-use super::{FaultAction, UserRequest};
+use super::{FaultAction, UserRequest, schedule};
 use crate::random::Random;
 use crate::script::{FaultModel, Parameters, ScheduledAction};
 
@@ -95,37 +95,34 @@ pub(super) fn add_volumes(parameters: &Parameters, actions: &mut Vec<ScheduledAc
         if let FaultAction::Ask { request: UserRequest::Create(service), .. } = &mut scheduled.action
             && !random.once_in(5)
         {
-            let kind = MountKind::CHOICES[random.below(MountKind::CHOICES.len() as u64) as usize];
+            let kind = random.pick(&MountKind::CHOICES);
             service.mount = Some(kind);
             service.replicas = if random.once_in(2) { 1 } else { service.replicas };
             // No version has accepted this combination.
             service.starts_first &= kind != MountKind::PerSlot;
         }
     }
-    let mut added = vec![(200, FaultAction::Ask { via: 0, request: UserRequest::RaiseFormat })];
+    schedule(actions, 200, FaultAction::Ask { via: 0, request: UserRequest::RaiseFormat });
     for _ in 0..random.below(12) {
         let at_ms = random.between(3_000, parameters.heal_at_ms);
-        let worker = random.below(parameters.workers as u64) as usize;
-        let fault =
-            [DataFault::Prune, DataFault::Prune, DataFault::Remove, DataFault::Reinstall][random.below(4) as usize];
+        let worker = random.index(parameters.workers);
+        let fault = random.pick(&[DataFault::Prune, DataFault::Prune, DataFault::Remove, DataFault::Reinstall]);
         if fault != DataFault::Reinstall {
-            added.push((at_ms, FaultAction::Data { worker, fault }));
+            schedule(actions, at_ms, FaultAction::Data { worker, fault });
         } else if parameters.fault_model != FaultModel::SingleWorker {
-            added.push((at_ms, FaultAction::CrashMachine(worker)));
-            added.push((at_ms + 1, FaultAction::Data { worker, fault }));
-            added.push((at_ms + random.between(100, 20_000), FaultAction::StartMachine(worker)));
+            schedule(actions, at_ms, FaultAction::CrashMachine(worker));
+            schedule(actions, at_ms + 1, FaultAction::Data { worker, fault });
+            schedule(actions, at_ms + random.between(100, 20_000), FaultAction::StartMachine(worker));
         }
     }
     for _ in 0..random.below(24) {
         let at_ms = random.between(3_000, parameters.heal_at_ms);
-        let worker = random.below(parameters.workers as u64) as usize;
+        let worker = random.index(parameters.workers);
         let request = UserRequest::MoveVolume { choice: random.below(16) as usize, worker };
-        added.push((at_ms, FaultAction::Ask { via: 0, request }));
+        schedule(actions, at_ms, FaultAction::Ask { via: 0, request });
         if random.once_in(5) {
-            added.push((at_ms + random.below(3_000), FaultAction::Ask { via: 0, request: UserRequest::CancelMove }));
+            let cancelled_ms = at_ms + random.below(3_000);
+            schedule(actions, cancelled_ms, FaultAction::Ask { via: 0, request: UserRequest::CancelMove });
         }
-    }
-    for (at_ms, action) in added {
-        actions.push(ScheduledAction { at_ms, action, number: actions.len() as u64 + 1 });
     }
 }

@@ -18,8 +18,7 @@ impl AssignmentTracker {
     }
 
     pub fn full_set(&mut self, state: &State) -> ManagerMessage {
-        let tasks = self.sent.full(state).into_iter().map(assignment).collect();
-        let tasks = super::task_data::with_data(state, tasks);
+        let tasks = self.sent.full(state).into_iter().map(|task| assignment(state, task)).collect();
         self.sequence += 1;
         ManagerMessage::Assignments { sequence: self.sequence, tasks }
     }
@@ -33,8 +32,7 @@ impl AssignmentTracker {
     /// The next increment. `None` if nothing has changed for the worker.
     pub fn changes(&mut self, state: &State, changed: impl IntoIterator<Item = TaskId>) -> Option<ManagerMessage> {
         let (set, removed) = self.sent.changes(state, changed);
-        let set: Vec<_> = set.into_iter().map(assignment).collect();
-        let set = super::task_data::with_data(state, set);
+        let set: Vec<_> = set.into_iter().map(|task| assignment(state, task)).collect();
         if set.is_empty() && removed.is_empty() {
             return None;
         }
@@ -43,7 +41,7 @@ impl AssignmentTracker {
     }
 }
 
-fn assignment(NodeTask { task, spec, desired, lease, .. }: NodeTask<'_>) -> Assignment {
+fn assignment(state: &State, NodeTask { task, spec, desired, lease, .. }: NodeTask<'_>) -> Assignment {
     Assignment {
         task: task.id,
         service: task.service,
@@ -53,7 +51,7 @@ fn assignment(NodeTask { task, spec, desired, lease, .. }: NodeTask<'_>) -> Assi
         on_disconnect: spec.on_disconnect(),
         lease,
         has_health: spec.health.is_some(),
-        data: Default::default(),
+        data: super::task_data::task_data(state, task).unwrap_or_default(),
         stop_grace_ms: spec.stop_grace_ms,
     }
 }

@@ -5,15 +5,15 @@ use goat_core::model::NodeId;
 
 use super::leases;
 use crate::faults::Host;
-use crate::world::{Event, ManagerEvent, World};
+use crate::world::{LeaderEvent, World};
 
 const PROBE_INTERVAL_MS: u64 = 400;
 
 /// Asks the other managers and two workers to probe each silent worker.
 pub(crate) fn probe_suspects(world: &mut World, manager: usize) {
-    let (now_ms, clock_ms) = (world.now_ms, world.clock_ms(manager));
+    let clock_ms = world.clock_ms(manager);
     let Some(leadership) = world.leadership(manager) else { return };
-    let (suspects, term) = (leadership.leases.tracker.leases.suspects(clock_ms), leadership.term);
+    let suspects = leadership.leases.tracker.leases.suspects(clock_ms);
     if suspects.is_empty() {
         leadership.leases.is_probing = false;
         return;
@@ -25,7 +25,7 @@ pub(crate) fn probe_suspects(world: &mut World, manager: usize) {
         }
     }
     leases::wake_leases(world, manager);
-    world.schedule_at(now_ms + PROBE_INTERVAL_MS, Event::Manager(manager, ManagerEvent::IndirectProbe { term }));
+    world.schedule_for_leader(manager, PROBE_INTERVAL_MS, LeaderEvent::IndirectProbe);
 }
 
 fn is_reached_by_other_member(world: &mut World, manager: usize, node: NodeId) -> bool {
@@ -34,10 +34,8 @@ fn is_reached_by_other_member(world: &mut World, manager: usize, node: NodeId) -
     };
     let target = Host::Worker(worker);
     let by_manager = |other: usize| {
-        let peer = &world.managers[other];
-        let can_probe = other != manager && peer.is_up && !peer.is_frozen;
-        can_probe
-            && world.network.is_open_both_ways(Host::Manager(manager), Host::Manager(other))
+        other != manager
+            && world.reaches(manager, other)
             && world.network.is_open_both_ways(Host::Manager(other), target)
     };
     let by_worker = |other: usize| {

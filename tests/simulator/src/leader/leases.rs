@@ -10,7 +10,7 @@ use goat_core::state::change::NodeChange;
 use super::sessions;
 use crate::script::Bug;
 use crate::wire::ManagerMessage;
-use crate::world::{Event, ManagerEvent, Purpose, World, log};
+use crate::world::{LeaderEvent, Purpose, World, log};
 
 const QUORUM_TIMEOUT_MS: u64 = 1_800;
 
@@ -57,8 +57,7 @@ fn schedule_turn(world: &mut World, manager: usize, at_ms: u64) {
     let Some(leadership) = world.leadership(manager) else { return };
     if at_ms < leadership.leases.next_turn_ms {
         leadership.leases.next_turn_ms = at_ms;
-        let term = leadership.term;
-        world.schedule_at(at_ms, Event::Manager(manager, ManagerEvent::Leases { term }));
+        world.schedule_for_leader(manager, at_ms - world.now_ms, LeaderEvent::Leases);
     }
 }
 
@@ -78,12 +77,12 @@ pub(crate) fn run_lease_turn(world: &mut World, manager: usize) {
     start_turn(world, manager);
     let replica = &mut world.managers[manager];
     let Some(leadership) = replica.leadership.as_deref_mut() else { return };
-    let (leases, term) = (&mut leadership.leases, leadership.term);
+    let leases = &mut leadership.leases;
     leases.next_turn_ms = u64::MAX;
     if leases.confirming.is_empty() && !leases.heartbeats.is_empty() {
         leases.confirming = std::mem::take(&mut leases.heartbeats);
         let wait_ms = world.network.delay_ms(now_ms);
-        world.schedule_in(wait_ms, Event::Manager(manager, ManagerEvent::CheckQuorum { term }));
+        world.schedule_for_leader(manager, wait_ms, LeaderEvent::CheckQuorum);
     } else if (takes_results_first || leases.node_changes.is_empty())
         && let Some(result) = leases.results.pop_front()
     {
@@ -129,7 +128,7 @@ fn end_turn(world: &mut World, manager: usize) {
         log::propose_action(world, manager, term, proposal.action(key), Purpose::Lease { key, proposal });
     }
     if starts_probe {
-        world.schedule_in(1, Event::Manager(manager, ManagerEvent::IndirectProbe { term }));
+        world.schedule_for_leader(manager, 1, LeaderEvent::IndirectProbe);
     }
     if let Some(next_ms) = next_ms {
         schedule_turn(world, manager, world.managers[manager].real_ms(next_ms).max(world.now_ms));
@@ -138,15 +137,15 @@ fn end_turn(world: &mut World, manager: usize) {
 
 /// Whether a majority would confirm that this manager leads.
 pub(super) fn is_confirmed_leader(world: &World, manager: usize) -> bool {
-    let term = world.managers[manager].leadership.as_ref().map(|leadership| leadership.term);
+    let term = world.managers[manager].led_term();
     (world.raft.leader, Some(world.raft.term)) == (manager, term) && world.has_quorum(manager)
 }
 
 /// Asks a majority whether this manager still leads.
-pub(crate) fn check_quorum(world: &mut World, manager: usize, term: u64) {
+pub(crate) fn check_quorum(world: &mut World, manager: usize) {
     let is_confirmed = is_confirmed_leader(world, manager) || world.has_bug(Bug::NoQuorumCheck);
     let wait_ms = if is_confirmed { world.network.delay_ms(world.now_ms) } else { QUORUM_TIMEOUT_MS };
-    world.schedule_in(wait_ms, Event::Manager(manager, ManagerEvent::QuorumResult { term, is_confirmed }));
+    world.schedule_for_leader(manager, wait_ms, LeaderEvent::QuorumResult { is_confirmed });
 }
 
 pub(crate) fn on_quorum_result(world: &mut World, manager: usize, is_confirmed: bool) {

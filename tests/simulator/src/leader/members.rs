@@ -7,8 +7,8 @@ use goat_core::membership::{MembershipChange, RaftMembers, next_change};
 use goat_core::state::Rotation;
 use goat_core::state::command::Action;
 
-use crate::faults::{Host, MAX_MANAGERS};
-use crate::world::{Event, ManagerEvent, Purpose, World, elections, log, manager};
+use crate::faults::MAX_MANAGERS;
+use crate::world::{LeaderEvent, Purpose, World, elections, log, manager};
 
 const INTERVAL_MS: u64 = 400;
 
@@ -23,9 +23,8 @@ fn manager_with_id(world: &World, manager: usize, id: u64) -> Option<usize> {
 }
 
 pub(crate) fn update_membership(world: &mut World, manager: usize) {
-    let Some(leadership) = world.leadership(manager) else { return };
-    let term = leadership.term;
-    world.schedule_in(INTERVAL_MS, Event::Manager(manager, ManagerEvent::Membership { term }));
+    let Some(term) = world.managers[manager].led_term() else { return };
+    world.schedule_for_leader(manager, INTERVAL_MS, LeaderEvent::Membership);
     if (world.raft.leader, world.raft.term) != (manager, term) || !world.has_quorum(manager) {
         return;
     }
@@ -47,12 +46,8 @@ fn raft_members(world: &World, manager: usize) -> Option<RaftMembers> {
     };
     let row_ids =
         |members: &BTreeSet<usize>| members.iter().map(|index| row_id(*index)).collect::<Option<BTreeSet<u64>>>();
-    let is_reached = |index: &usize| {
-        let peer = &world.managers[*index];
-        peer.is_up && !peer.is_frozen && world.network.is_open_both_ways(Host::Manager(manager), Host::Manager(*index))
-    };
     let members = world.raft.voters.iter().chain(&world.raft.learners).copied();
-    let reached: BTreeSet<usize> = members.filter(is_reached).collect();
+    let reached: BTreeSet<usize> = members.filter(|index| world.reaches(manager, *index)).collect();
     let is_caught_up = |index: &usize| world.raft.log.len() - world.managers[*index].applied < 20;
     Some(RaftMembers {
         leader: row_id(manager)?,

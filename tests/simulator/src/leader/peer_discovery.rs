@@ -4,19 +4,15 @@
 use goat_core::model::{NodeId, NodeState};
 
 use crate::wire::ManagerMessage;
-use crate::world::{Event, ManagerEvent, World};
+use crate::world::{LeaderEvent, World};
 
 const PEER_WORKERS: usize = 5;
 const REFRESH_INTERVAL_MS: u64 = 2_000;
 
 /// Sends the peers now, and again at intervals.
 pub(super) fn start_peer_discovery(world: &mut World, manager: usize, number: u64) {
-    let Some(term) = world.leadership(manager).map(|leadership| leadership.term) else { return };
     send_peers(world, manager, number);
-    world.schedule_in(
-        REFRESH_INTERVAL_MS,
-        Event::Manager(manager, ManagerEvent::RefreshPeers { term, session: number }),
-    );
+    world.schedule_for_leader(manager, REFRESH_INTERVAL_MS, LeaderEvent::RefreshPeers { session: number });
 }
 
 /// Sends the peers again, if the session still exists.
@@ -28,11 +24,8 @@ pub(crate) fn refresh_peers(world: &mut World, manager: usize, number: u64) {
 
 /// Sends the peers to all workers, because a node has registered.
 pub(super) fn send_peers_to_all(world: &mut World, manager: usize) {
-    let numbers: Vec<u64> = match world.leadership(manager) {
-        Some(leadership) => leadership.sessions.keys().copied().collect(),
-        None => return,
-    };
-    for number in numbers {
+    let Some(leadership) = world.leadership(manager) else { return };
+    for number in Vec::from_iter(leadership.sessions.keys().copied()) {
         send_peers(world, manager, number);
     }
 }

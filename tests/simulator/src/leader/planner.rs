@@ -5,7 +5,7 @@ use goat_core::orchestrator::Planner;
 use goat_core::state::command::{Action, Answer, Command, Outcome, Step};
 
 use crate::leader;
-use crate::world::{Event, ManagerEvent, Purpose, World, log};
+use crate::world::{LeaderEvent, Purpose, World, log};
 
 const RETRY_MS: u64 = 100;
 /// Maximum number of consecutive plans without any other command. More of them mean that the planner never finishes.
@@ -20,8 +20,7 @@ pub(crate) fn wake_planner(world: &mut World, manager: usize, wait_ms: u64) {
         return;
     }
     leadership.next_plan_ms = at_ms;
-    let term = leadership.term;
-    world.schedule_at(at_ms, Event::Manager(manager, ManagerEvent::Planner { term }));
+    world.schedule_for_leader(manager, wait_ms, LeaderEvent::Planner);
 }
 
 pub(crate) fn run_planner(world: &mut World, manager: usize) {
@@ -42,11 +41,8 @@ pub(crate) fn run_planner(world: &mut World, manager: usize) {
         return sleep_until(world, manager, plan.wake_at_ms);
     }
     let (is_checked, term) = (world.random.once_in(PLANS_PER_CHECK), leadership.term);
-    if is_checked {
-        let found = check_plan(&replica.state, &plan);
-        if !found.is_empty() {
-            return world.fail(format!("m{manager} made an invalid plan: {}", found[0]));
-        }
+    if is_checked && let Some(violation) = check_plan(&replica.state, &plan).first() {
+        return world.fail(format!("m{manager} made an invalid plan: {violation}"));
     }
     if plan.is_empty() {
         return sleep_until(world, manager, plan.wake_at_ms);
@@ -119,8 +115,7 @@ fn count_steps(world: &mut World, steps: &[Step]) {
             Step::SetDesired { cause: Cause::Drain, .. } => world.coverage.count("tasks drained"),
             Step::SetDesired { cause: Cause::Update, .. } => world.coverage.count("tasks replaced by an update"),
             Step::CompleteUpdate { .. } => world.coverage.count("updates completed"),
-            Step::StartRun { .. } => world.coverage.count("scheduled runs started"),
-            Step::FollowSchedule { .. } => world.coverage.count("scheduled runs started"),
+            Step::StartRun { .. } | Step::FollowSchedule { .. } => world.coverage.count("scheduled runs started"),
             Step::FinishRun { .. } => world.coverage.count("runs finished"),
             Step::FailUpdate { error, .. } if error.starts_with("no progress") => {
                 world.coverage.count("updates past their deadline")

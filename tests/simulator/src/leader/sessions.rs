@@ -18,7 +18,7 @@ use super::assignment_tracker::AssignmentTracker;
 use super::{leases, peer_discovery};
 use crate::faults::Host;
 use crate::wire::{Hello, ManagerMessage, WorkerMessage};
-use crate::world::{Event, ManagerEvent, Purpose, World, elections, log};
+use crate::world::{LeaderEvent, Purpose, World, elections, log};
 
 #[derive(Debug)]
 pub(super) struct Session {
@@ -232,16 +232,11 @@ pub(super) fn on_reports_applied(world: &mut World, manager: usize, number: u64,
 /// Sends each worker the changes of its assignments.
 pub(super) fn send_assignment_changes(world: &mut World, manager: usize, changes: &ChangeSet) {
     let mut changed_tasks: BTreeMap<NodeId, BTreeSet<TaskId>> = BTreeMap::new();
-    for change in &changes.tasks {
-        if let Some(node) = change.node {
-            changed_tasks.entry(node).or_default().insert(change.task);
-        }
-    }
     let replica = &mut world.managers[manager];
-    for task in changes.services.iter().flat_map(|service| replica.state.tasks_of_service(*service)) {
-        if let Some(node) = task.node {
-            changed_tasks.entry(node).or_default().insert(task.id);
-        }
+    let of_services = changes.services.iter().flat_map(|service| replica.state.tasks_of_service(*service));
+    let of_services = of_services.filter_map(|task| Some((task.node?, task.id)));
+    for (node, task) in changes.tasks.iter().filter_map(|change| Some((change.node?, change.task))).chain(of_services) {
+        changed_tasks.entry(node).or_default().insert(task);
     }
     let Some(leadership) = replica.leadership.as_deref_mut() else { return };
     let term = leadership.term;
@@ -263,10 +258,7 @@ pub(super) fn send_assignment_changes(world: &mut World, manager: usize, changes
             // the next increment.
             let wait_ms = world.random.between(500, 8_000);
             let sends_full_set = world.random.once_in(2);
-            world.schedule_in(
-                wait_ms,
-                Event::Manager(manager, ManagerEvent::AfterLostMessage { term, connection, sends_full_set }),
-            );
+            world.schedule_for_leader(manager, wait_ms, LeaderEvent::AfterLostMessage { connection, sends_full_set });
         }
     }
 }

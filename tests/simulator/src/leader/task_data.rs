@@ -1,18 +1,11 @@
-//! Adds the mounts of tasks to their assignments.
+//! The mounts of tasks, for their assignments.
 
 use goat_core::model::{Task, volume};
 use goat_core::state::{State, required_data, volumes_of};
 
-use crate::wire::{Assignment, TaskData};
+use crate::wire::TaskData;
 
-pub(super) fn with_data(state: &State, mut assignments: Vec<Assignment>) -> Vec<Assignment> {
-    for assignment in &mut assignments {
-        assignment.data = state.task(assignment.task).and_then(|task| task_data(state, task)).unwrap_or_default();
-    }
-    assignments
-}
-
-fn task_data(state: &State, task: &Task) -> Option<TaskData> {
+pub(super) fn task_data(state: &State, task: &Task) -> Option<TaskData> {
     let spec = state.spec_of(task).filter(|spec| !spec.mounts.is_empty())?;
     let source = |mount| volume::name_of(mount, spec, task, task.node.and_then(|id| state.node(id)));
     let on_disk =

@@ -29,12 +29,11 @@ impl Machine {
     }
 
     fn assigned_data(&self, task: TaskId) -> Option<&TaskData> {
-        Some(&self.agent.as_ref()?.assigned.as_ref()?.get(&task)?.data)
+        Some(&self.assignment(task)?.data)
     }
 
     fn is_wanted(&self, task: TaskId) -> bool {
-        let assigned = self.agent.as_ref().and_then(|agent| agent.assigned.as_ref()?.get(&task));
-        assigned.is_some_and(|assignment| assignment.desired == Desired::Running)
+        self.assignment(task).is_some_and(|assignment| assignment.desired == Desired::Running)
     }
 
     /// Whether the task waits for the end of an earlier writer, or task of its slot, that should not run, as in the real reconciler.
@@ -43,8 +42,7 @@ impl Machine {
             self.assigned_data(task).filter(|data| !data.exclusive.is_empty()).is_some_and(|data| {
                 self.mounted_data().any(|(other, its)| its.service == data.service && !self.is_wanted(other))
             });
-        let assignment = self.agent.as_ref().and_then(|agent| agent.assigned.as_ref()?.get(&task));
-        let slot = assignment.map(|assignment| (assignment.service, assignment.slot));
+        let slot = self.assignment(task).map(|assignment| (assignment.service, assignment.slot));
         let mut of_slot = self.local_tasks.iter().filter(|(_, local)| Some((local.service, local.slot)) == slot);
         has_former_writer || of_slot.any(|(other, local)| local.is_alive && !self.is_wanted(*other))
     }
@@ -106,13 +104,7 @@ pub(crate) fn apply_fault(world: &mut World, worker: usize, fault: DataFault) {
             let Some(name) = unused.pop() else { return };
             let node = machine.id;
             world.machines[worker].disk.contents.remove(&name);
-            log::propose_action(
-                world,
-                world.raft.leader,
-                world.raft.term,
-                Action::RemoveVolume { name, node },
-                Purpose::Unwatched,
-            );
+            log::propose_at_leader(world, Action::RemoveVolume { name, node }, Purpose::Unwatched);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use goat_core::model::{OnDisconnect, TaskState};
 
-use super::{Activity, Agent, Session, TrackedTask, watchdog};
+use super::{Activity, Agent, TrackedTask, watchdog};
 use crate::faults::Host;
 use crate::script::Bug;
 use crate::wire::WorkerMessage;
@@ -46,8 +46,7 @@ pub(crate) fn kill_agent(world: &mut World, worker: usize) {
     for local in machine.local_tasks.values_mut() {
         local.tracked = None;
     }
-    if let Session::Connecting { connection, .. } | Session::Open(super::OpenSession { connection, .. }) = agent.session
-    {
+    if let Some(connection) = agent.session.connection() {
         world.send_to_manager(connection, WorkerMessage::Close);
         world.connections.close_worker_end(connection);
     }

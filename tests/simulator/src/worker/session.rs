@@ -96,7 +96,7 @@ pub(super) fn drop_session(world: &mut World, worker: usize, wait_ms: u64) {
     let Some(agent) = &mut world.machines[worker].agent else { return };
     let dial_at_ms = now_ms + 1 + random;
     let before = std::mem::replace(&mut agent.session, Session::None { dial_at_ms });
-    if let Session::Connecting { connection, .. } | Session::Open(OpenSession { connection, .. }) = before {
+    if let Some(connection) = before.connection() {
         world.send_to_manager(connection, WorkerMessage::Close);
         world.connections.close_worker_end(connection);
     }
@@ -123,13 +123,7 @@ fn send_reports(world: &mut World, worker: usize) {
 }
 
 pub(crate) fn agent_receives(world: &mut World, worker: usize, connection: u32, term: u64, message: ManagerMessage) {
-    let is_current = match world.machines[worker].agent.as_ref().map(|agent| &agent.session) {
-        Some(
-            Session::Connecting { connection: current, .. } | Session::Open(OpenSession { connection: current, .. }),
-        ) => *current == connection,
-        _ => false,
-    };
-    if !is_current {
+    if world.machines[worker].agent.as_ref().and_then(|agent| agent.session.connection()) != Some(connection) {
         return;
     }
     match message {
@@ -157,7 +151,8 @@ fn handle_message(world: &mut World, worker: usize, connection: u32, message: Ma
     let Some(agent) = &mut machine.agent else { return };
     if matches!(message, ManagerMessage::Welcome) {
         agent.outbox.begin_session();
-        (agent.session, agent.tried_hint) = (Session::Open(OpenSession::new(connection, now_ms)), None);
+        let open = OpenSession { connection, received_ms: now_ms, heartbeat_due_ms: now_ms, ..Default::default() };
+        (agent.session, agent.tried_hint) = (Session::Open(open), None);
         return;
     }
     let Session::Open(open) = &mut agent.session else { return };

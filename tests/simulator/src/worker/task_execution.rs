@@ -43,9 +43,7 @@ pub(super) fn run_tasks(world: &mut World, worker: usize) {
 fn add_local_task(world: &mut World, worker: usize, task: TaskId, state: TaskState, activity: Activity) {
     let now_ms = world.now_ms;
     let machine = &mut world.machines[worker];
-    let Some(assignment) = machine.agent.as_ref().and_then(|agent| agent.assigned.as_ref()?.get(&task)) else {
-        return;
-    };
+    let Some(assignment) = machine.assignment(task) else { return };
     let tracked = TrackedTask { state, activity, next_ms: now_ms, at_ms: now_ms };
     let local = LocalTask {
         service: assignment.service,
@@ -132,8 +130,7 @@ fn advance_tasks(world: &mut World, worker: usize) {
 
 /// Whether the task's assignment lets it start.
 fn is_released(machine: &Machine, task: TaskId) -> bool {
-    let assignment = machine.agent.as_ref().and_then(|agent| agent.assigned.as_ref()?.get(&task));
-    assignment.is_some_and(|assignment| assignment.desired == Desired::Running && !assignment.is_held)
+    machine.assignment(task).is_some_and(|assignment| assignment.desired == Desired::Running && !assignment.is_held)
 }
 
 /// Moves a task to its next state.

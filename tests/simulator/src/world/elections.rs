@@ -13,10 +13,7 @@ pub(crate) fn update_raft(world: &mut World) {
         let wait_ms = 150 + world.raft.random.below(900);
         world.schedule_in(wait_ms, Event::Election);
     }
-    for manager in 0..world.managers.len() {
-        log::schedule_apply(world, manager);
-        schedule_leader_notice(world, manager);
-    }
+    notify_managers(world);
 }
 
 pub(super) fn hold_election(world: &mut World) {
@@ -25,11 +22,10 @@ pub(super) fn hold_election(world: &mut World) {
         return;
     }
     let electable: Vec<usize> = world.raft.voters.iter().copied().filter(|voter| world.has_quorum(*voter)).collect();
-    match world.raft.random.pick(&electable) {
-        Some(winner) => elect(world, winner),
-        None => {
-            // No manager has a quorum. The next change of a manager or link schedules another election.
-        }
+    // If no manager has a quorum, the next change of a manager or link schedules another election.
+    if !electable.is_empty() {
+        let winner = world.raft.random.pick(&electable);
+        elect(world, winner);
     }
 }
 
@@ -49,12 +45,16 @@ pub(crate) fn elect(world: &mut World, winner: usize) {
     (raft.term, raft.leader, raft.is_leaderless, raft.last_index) = (raft.term + 1, winner, false, raft.last_index + 1);
     let (term, wait_ms) = (raft.term, 1 + raft.random.below(40));
     world.schedule_in(wait_ms, Event::BecomeLeader { manager: winner, term });
+    notify_managers(world);
+    if before != winner && world.managers[before].leadership.is_some() {
+        world.coverage.count("deposed leaders that continued");
+    }
+}
+
+fn notify_managers(world: &mut World) {
     for manager in 0..world.managers.len() {
         log::schedule_apply(world, manager);
         schedule_leader_notice(world, manager);
-    }
-    if before != winner && world.managers[before].leadership.is_some() {
-        world.coverage.count("deposed leaders that continued");
     }
 }
 
@@ -63,9 +63,8 @@ fn schedule_leader_notice(world: &mut World, manager: usize) {
     let (leader, term) = (world.raft.leader, world.raft.term);
     let replica = &world.managers[manager];
     let is_new_term = replica.known_leader.is_none_or(|(_, known_term)| known_term < term);
-    let is_reached = world.managers[leader].is_up
-        && !world.managers[leader].is_frozen
-        && world.network.is_open(Host::Manager(leader), Host::Manager(manager));
+    let is_reached =
+        world.managers[leader].is_responsive() && world.network.is_open(Host::Manager(leader), Host::Manager(manager));
     if replica.is_up && is_new_term && is_reached && world.raft.is_member(manager) {
         let wait_ms = 5 + world.raft.random.below(300);
         world.schedule_in(wait_ms, Event::LearnLeader { manager, term });
@@ -77,7 +76,7 @@ pub(super) fn learn_leader(world: &mut World, manager: usize, term: u64) {
     let leader = world.raft.leader;
     let is_reached = world.network.is_open(Host::Manager(leader), Host::Manager(manager));
     let replica = &mut world.managers[manager];
-    if !replica.is_up || replica.is_frozen || !is_reached || term != world.raft.term {
+    if !replica.is_responsive() || !is_reached || term != world.raft.term {
         // Scheduled again with the next change of a manager or link.
         return;
     }

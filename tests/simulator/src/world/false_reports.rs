@@ -25,8 +25,7 @@ pub(super) fn send_false_reports(world: &mut World, worker: usize, kind: FalseRe
     if reports.is_empty() {
         return;
     }
-    let (leader, term) = (world.raft.leader, world.raft.term);
-    log::propose_action(world, leader, term, Action::ReportTasks { node, reports }, Purpose::FalseReports);
+    log::propose_at_leader(world, Action::ReportTasks { node, reports }, Purpose::FalseReports);
 }
 
 pub(crate) fn check_false_reports(world: &mut World, outcome: &Outcome) {

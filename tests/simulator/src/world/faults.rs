@@ -40,12 +40,6 @@ pub(super) fn apply_action(world: &mut World, index: usize) {
         FaultAction::Ask { via, request } => {
             requests::submit_request(world, ClientRequest::new(scheduled.number, via, request))
         }
-        action => apply_machine_action(world, &action),
-    }
-}
-
-fn apply_machine_action(world: &mut World, action: &FaultAction) {
-    match *action {
         FaultAction::CrashMachine(worker) => lifecycle::crash_machine(world, worker),
         FaultAction::StartMachine(worker) => lifecycle::start_machine(world, worker),
         FaultAction::KillAgent(worker) => lifecycle::kill_agent(world, worker),
@@ -56,7 +50,6 @@ fn apply_machine_action(world: &mut World, action: &FaultAction) {
         FaultAction::Data { worker, fault } => crate::worker::disk::apply_fault(world, worker, fault),
         FaultAction::Suspend(worker) => lifecycle::suspend(world, worker),
         FaultAction::Resume(worker) => lifecycle::resume(world, worker),
-        _ => {}
     }
 }
 
@@ -107,26 +100,19 @@ pub(super) fn heal(world: &mut World) {
 fn activate_all(world: &mut World) {
     let drained = world.committed_state().nodes().filter(|node| node.availability != Availability::Active);
     let nodes: Vec<NodeId> = drained.map(|node| node.id).collect();
-    let (leader, term) = (world.raft.leader, world.raft.term);
     for node in nodes {
         let action = Action::SetAvailability { node, availability: Availability::Active };
-        log::propose_action(world, leader, term, action, Purpose::Unwatched);
+        log::propose_at_leader(world, action, Purpose::Unwatched);
     }
 }
 
 /// Whether the cluster has recovered.
 pub(super) fn is_recovered(world: &mut World) -> bool {
-    if world.committed_state().nodes().any(|node| node.availability != Availability::Active) {
-        activate_all(world);
-    }
+    activate_all(world);
     // A node whose machine has joined again with another id never returns.
     let is_ready = |node: &goat_core::model::Node| {
         node.state == NodeState::Ready || !world.machines.iter().any(|machine| machine.id == node.id)
     };
     let all_ready = world.committed_state().nodes().all(is_ready);
     all_ready && recovery::recovery_blocker(world).is_none()
-}
-
-pub(super) fn describe_recovery_blocker(world: &mut World) -> String {
-    recovery::recovery_blocker(world).unwrap_or_else(|| "nodes are not ready".into())
 }

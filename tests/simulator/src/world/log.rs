@@ -9,7 +9,6 @@ use goat_core::lease::proposals::{Proposal, ProposalKey};
 use goat_core::state::LogPosition;
 use goat_core::state::command::{Action, Command, Outcome};
 
-use super::manager::Manager;
 use super::{Event, ManagerEvent, World, requests};
 use crate::faults::Host;
 use crate::random::Random;
@@ -124,6 +123,11 @@ pub(crate) fn propose_action(world: &mut World, manager: usize, term: u64, actio
     propose(world, manager, term, Command { now_ms, request: None, action }, purpose);
 }
 
+/// Proposes an action at the winner of the last election.
+pub(crate) fn propose_at_leader(world: &mut World, action: Action, purpose: Purpose) {
+    propose_action(world, world.raft.leader, world.raft.term, action, purpose);
+}
+
 pub(super) fn commit(world: &mut World) {
     while world.raft.pending.front().is_some_and(|first| first.ready_ms <= world.now_ms) {
         if !is_led(world) {
@@ -151,7 +155,7 @@ pub(super) fn append(world: &mut World, pending: UncommittedEntry) {
 pub(crate) fn schedule_apply(world: &mut World, manager: usize) {
     let leader = world.raft.leader;
     let replica = &world.managers[manager];
-    let is_behind = replica.applied < world.raft.log.len() && replica.can_apply(world.raft.is_member(manager));
+    let is_behind = replica.applied < world.raft.log.len() && replica.is_responsive() && world.raft.is_member(manager);
     if !is_behind || replica.is_apply_due || !world.network.is_open(Host::Manager(leader), Host::Manager(manager)) {
         return;
     }
@@ -162,8 +166,10 @@ pub(crate) fn schedule_apply(world: &mut World, manager: usize) {
 }
 
 pub(super) fn timed_out(world: &mut World, proposal: u64) {
-    if let Some(waiter) = world.waiters.remove(&proposal) {
-        fail_proposal(world, waiter);
+    if let Some(waiter) = world.waiters.remove(&proposal)
+        && world.managers[waiter.manager].led_term() == Some(waiter.term)
+    {
+        leader::proposal_failed(world, waiter.manager, waiter.purpose);
     }
 }
 
@@ -194,16 +200,7 @@ fn deliver_outcome(world: &mut World, waiter: ProposalWaiter, index: u64, outcom
     if let Purpose::Request(request) = waiter.purpose {
         return requests::respond(world, request, index, outcome);
     }
-    let is_led =
-        |manager: &Manager| manager.leadership.as_ref().is_some_and(|leadership| leadership.term == waiter.term);
-    if is_led(&world.managers[waiter.manager]) {
+    if world.managers[waiter.manager].led_term() == Some(waiter.term) {
         leader::proposal_done(world, waiter.manager, waiter.purpose, outcome);
-    }
-}
-
-pub(super) fn fail_proposal(world: &mut World, waiter: ProposalWaiter) {
-    let leadership = world.managers[waiter.manager].leadership.as_ref();
-    if leadership.is_some_and(|leadership| leadership.term == waiter.term) {
-        leader::proposal_failed(world, waiter.manager, waiter.purpose);
     }
 }

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use goat_core::state::State;
 use goat_core::state::change::RowChange;
 
-use super::{Event, ManagerEvent, World, elections, log, requests};
+use super::{Event, LeaderEvent, ManagerEvent, World, elections, log, requests};
 use crate::faults::Host;
 use crate::leader::{Leadership, indirect_probe, leases, members, peer_discovery, planner, sessions};
 use crate::random::Random;
 use crate::script::Parameters;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Manager {
     /// Whether the process runs.
     pub is_up: bool,
@@ -45,19 +45,10 @@ impl Manager {
         let error = parameters.rate_error_ppm;
         Self {
             is_up: index < parameters.managers,
-            is_frozen: false,
-            frozen_at_ms: 0,
-            stalled_ms: 0,
-            state: State::new(),
-            rows: BTreeMap::new(),
-            applied: 0,
-            is_apply_due: false,
-            max_apply_delay_ms: [3, 20, 200, 2_000][random.below(4) as usize],
+            max_apply_delay_ms: random.pick(&[3, 20, 200, 2_000]),
             rate_ppm: 1_000_000 - error + random.below(2 * error + 1),
             wall_offset_ms: random.below(parameters.wall_error_ms + 1),
-            leadership: None,
-            known_leader: None,
-            deferred_events: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -81,8 +72,14 @@ impl Manager {
         wall_ms.saturating_sub(EPOCH_MS + self.wall_offset_ms)
     }
 
-    pub(super) fn can_apply(&self, is_member: bool) -> bool {
-        self.is_up && !self.is_frozen && is_member
+    /// Whether the process runs and is not frozen.
+    pub(crate) fn is_responsive(&self) -> bool {
+        self.is_up && !self.is_frozen
+    }
+
+    /// The term in which the manager believes that it leads.
+    pub(crate) fn led_term(&self) -> Option<u64> {
+        self.leadership.as_ref().map(|leadership| leadership.term)
     }
 
     pub(super) fn write(&mut self, rows: Vec<RowChange>) {
@@ -112,28 +109,24 @@ pub(super) fn manager_event(world: &mut World, manager: usize, event: ManagerEve
         ManagerEvent::Request { request, attempt, is_forwarded } => {
             requests::receive_request(world, manager, request, attempt, is_forwarded);
         }
-        ManagerEvent::CheckQuorum { term } if leads(world, manager, term) => leases::check_quorum(world, manager, term),
-        ManagerEvent::QuorumResult { term, is_confirmed } if leads(world, manager, term) => {
-            leases::on_quorum_result(world, manager, is_confirmed);
-        }
-        ManagerEvent::Leases { term } if leads(world, manager, term) => leases::run_lease_turn(world, manager),
-        ManagerEvent::Planner { term } if leads(world, manager, term) => planner::run_planner(world, manager),
-        ManagerEvent::IndirectProbe { term } if leads(world, manager, term) => {
-            indirect_probe::probe_suspects(world, manager)
-        }
-        ManagerEvent::AfterLostMessage { term, connection, sends_full_set } if leads(world, manager, term) => {
-            sessions::send_after_loss(world, manager, connection, sends_full_set);
-        }
-        ManagerEvent::Membership { term } if leads(world, manager, term) => members::update_membership(world, manager),
-        ManagerEvent::RefreshPeers { term, session } if leads(world, manager, term) => {
-            peer_discovery::refresh_peers(world, manager, session);
-        }
-        _ => {}
+        ManagerEvent::Leader { term, event } if replica.led_term() == Some(term) => leader_event(world, manager, event),
+        ManagerEvent::Leader { .. } => {}
     }
 }
 
-fn leads(world: &World, manager: usize, term: u64) -> bool {
-    world.managers[manager].leadership.as_ref().is_some_and(|leadership| leadership.term == term)
+fn leader_event(world: &mut World, manager: usize, event: LeaderEvent) {
+    match event {
+        LeaderEvent::CheckQuorum => leases::check_quorum(world, manager),
+        LeaderEvent::QuorumResult { is_confirmed } => leases::on_quorum_result(world, manager, is_confirmed),
+        LeaderEvent::Leases => leases::run_lease_turn(world, manager),
+        LeaderEvent::Planner => planner::run_planner(world, manager),
+        LeaderEvent::IndirectProbe => indirect_probe::probe_suspects(world, manager),
+        LeaderEvent::Membership => members::update_membership(world, manager),
+        LeaderEvent::RefreshPeers { session } => peer_discovery::refresh_peers(world, manager, session),
+        LeaderEvent::AfterLostMessage { connection, sends_full_set } => {
+            sessions::send_after_loss(world, manager, connection, sends_full_set);
+        }
+    }
 }
 
 fn apply(world: &mut World, manager: usize) {
@@ -201,7 +194,7 @@ pub(crate) fn start_joining_manager(world: &mut World, manager: usize, from: usi
 
 pub(super) fn freeze_manager(world: &mut World, manager: usize) {
     let replica = &mut world.managers[manager];
-    if replica.is_up && !replica.is_frozen {
+    if replica.is_responsive() {
         (replica.is_frozen, replica.frozen_at_ms) = (true, world.now_ms);
         elections::update_raft(world);
     }

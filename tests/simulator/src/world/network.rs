@@ -105,9 +105,7 @@ impl World {
         match via {
             None => is_open(worker, manager),
             Some(via) => {
-                let relay = &self.managers[via];
-                relay.is_up
-                    && !relay.is_frozen
+                self.managers[via].is_responsive()
                     && is_open(worker, Host::Manager(via))
                     && is_open(Host::Manager(via), manager)
             }
@@ -159,20 +157,12 @@ impl World {
 
     /// Schedules delayed messages again, after a link was healed or a process continues.
     pub(crate) fn resume_streams(&mut self) {
-        let pending_streams = |connection: &crate::wire::Connection| {
-            let (to_manager, to_worker) = (&connection.to_manager.messages, &connection.to_worker.messages);
-            [(!to_manager.is_empty(), true), (!to_worker.is_empty(), false)]
-        };
-        let numbers: Vec<(u32, bool)> = self
-            .connections
-            .all
-            .iter()
-            .flat_map(|(number, connection)| {
-                pending_streams(connection).map(|(is_pending, is_to_manager)| (*number, is_pending, is_to_manager))
-            })
-            .filter_map(|(number, is_pending, is_to_manager)| is_pending.then_some((number, is_to_manager)))
-            .collect();
-        for (connection, is_to_manager) in numbers {
+        let mut pending = Vec::new();
+        for (number, connection) in &self.connections.all {
+            pending.extend(connection.to_manager.messages.front().map(|_| (*number, true)));
+            pending.extend(connection.to_worker.messages.front().map(|_| (*number, false)));
+        }
+        for (connection, is_to_manager) in pending {
             self.schedule_in(1, Event::Deliver { connection, is_to_manager });
         }
     }

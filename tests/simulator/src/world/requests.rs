@@ -3,14 +3,19 @@
 
 use goat_core::model::access::{Requester, RequesterKind};
 use goat_core::model::transfer::TransferChange;
-use goat_core::model::{ChangeNote, ManagerRole, NodeId, RequestId, ServiceId, ServiceSpec, TaskId, TransferId};
+use goat_core::model::{
+    Authority, Availability, ChangeNote, Constraint, JoinRole, ManagerRole, NodeId, RequestId, Secret, ServiceId,
+    ServiceSpec, TaskId, TransferId,
+};
 use goat_core::scheduler::mix;
-use goat_core::state::State;
 use goat_core::state::command::{Action, Command, Outcome};
+use goat_core::state::{Service, State};
 use goat_core::transfers::{MoveRequest, plan_move};
 
 use super::{Event, ManagerEvent, Purpose, World, elections, log};
-use crate::faults::{Host, ServiceParameters, UserRequest, restore_action, updated_spec};
+use crate::faults::{
+    Host, ServiceParameters, UserRequest, create_network, remove_network, restore_action, updated_spec,
+};
 use crate::invariants;
 use crate::script::Bug;
 
@@ -79,7 +84,7 @@ pub(super) fn receive_request(
     if !world.managers[manager].is_up {
         return;
     }
-    if let Some(term) = world.managers[manager].leadership.as_ref().map(|leadership| leadership.term) {
+    if let Some(term) = world.managers[manager].led_term() {
         let Some(action) = build_action(world, manager, request_index) else { return };
         let id = world.requests[request_index].id;
         let is_fresh = world.has_bug(Bug::FreshRequestIds);
@@ -117,66 +122,63 @@ fn sign(state: &State, action: Action) -> Action {
 /// does not exist.
 fn build_action(world: &World, manager: usize, request_index: usize) -> Option<Action> {
     let state = &world.managers[manager].state;
-    let ClientRequest { request, number, .. } = &world.requests[request_index];
-    if let Some((worker, availability)) = request.node_change() {
-        let node = world.machines.get(worker)?.id;
-        return match availability {
-            Some(availability) => Some(Action::SetAvailability { node, availability }),
-            None => Some(Action::RemoveNode { node }),
-        };
-    }
-    let find_service = |service: u64| {
-        let found = state.service_by_name(&ServiceParameters::name(service));
-        found.map(|service| (service.id, service.spec.clone()))
-    };
-    match request {
+    let ClientRequest { ref request, number, .. } = world.requests[request_index];
+    let find = |service| state.service_by_name(&ServiceParameters::name(service));
+    let node = |worker: usize| world.machines.get(worker).map(|machine| machine.id);
+    let set_availability = |worker, availability| Some(Action::SetAvailability { node: node(worker)?, availability });
+    let secret = || Secret::new(format!("secret-{number}"));
+    Some(match *request {
+        UserRequest::Create(ref service) => {
+            Action::create_service(ServiceId::from_bits(1_000 + number), service.spec())
+        }
         UserRequest::Update { service, image, defect } => {
-            let (id, spec) = find_service(*service)?;
-            Some(Action::update_service(id, None, updated_spec(&spec, *image, *defect)))
-        }
-        UserRequest::DrainWithin { worker, within_ms } => {
-            Some(Action::DrainNode { node: world.machines.get(*worker)?.id, within_ms: *within_ms })
-        }
-        UserRequest::RestartTask { service } => {
-            find_service(*service).and_then(|(id, _)| running_task(state, id)).map(|id| Action::RestartTask { id })
+            update(find(service)?, |spec| *spec = updated_spec(spec, image, defect))
         }
         UserRequest::SetOnDisconnect { service, policy } => {
-            let (id, spec) = find_service(*service)?;
-            Some(Action::update_service(id, None, ServiceSpec { on_disconnect: Some(*policy), ..(*spec).clone() }))
+            update(find(service)?, |spec| spec.on_disconnect = Some(policy))
         }
         UserRequest::Pin { service, worker } => {
-            let (id, spec) = find_service(*service)?;
-            let mut spec = (*spec).clone();
-            let to_constraint =
-                |worker| goat_core::model::Constraint::equality("node.name", true, format!("w{worker}"));
-            spec.placement.constraints = worker.iter().map(to_constraint).collect();
-            Some(Action::update_service(id, None, spec))
+            let constraint = worker.map(|worker| Constraint::equality("node.name", true, format!("w{worker}")));
+            update(find(service)?, |spec| spec.placement.constraints = Vec::from_iter(constraint))
         }
-        UserRequest::MoveVolume { choice, worker } => move_volume(state, *choice, world.machines[*worker].id, *number),
-        UserRequest::CancelMove => {
-            Some(Action::ChangeTransfers(TransferChange::Cancel { id: state.active_transfers().next()?.id }))
-        }
-        UserRequest::ChangeSecret(request) => request.action(state),
-        UserRequest::Restore { is_exact } => restore_action(world.snapshot.as_ref()?, state, *is_exact),
-        UserRequest::RollBack { service } => find_service(*service).map(|(id, _)| roll_back(id)),
-        UserRequest::SetUpdatePaused { service, paused } => {
-            find_service(*service).map(|(id, _)| Action::SetUpdatePaused { id, paused: *paused })
-        }
-        UserRequest::StartRun { service } => find_service(*service).map(|(id, _)| start_run(id)),
-        UserRequest::StopRun { service } => find_service(*service).map(|(id, _)| Action::StopRun { id }),
+        UserRequest::RollBack { service } => roll_back(find(service)?.id),
+        UserRequest::SetUpdatePaused { service, paused } => Action::SetUpdatePaused { id: find(service)?.id, paused },
+        UserRequest::StartRun { service } => Action::StartRun { id: find(service)?.id, note: ChangeNote::default() },
+        UserRequest::StopRun { service } => Action::StopRun { id: find(service)?.id },
         UserRequest::StopTask { service, is_moved } => {
-            let id = running_task(state, find_service(*service)?.0)?;
-            Some(Action::StopTask { id, is_moved: *is_moved })
+            Action::StopTask { id: running_task(state, find(service)?.id)?, is_moved }
         }
-        UserRequest::Scale { service, replicas } => {
-            find_service(*service).map(|(id, _)| Action::ScaleService { id, replicas: *replicas })
-        }
-        UserRequest::Remove { service } => find_service(*service).map(|(id, _)| Action::RemoveService { id }),
+        UserRequest::RestartTask { service } => Action::RestartTask { id: running_task(state, find(service)?.id)? },
+        UserRequest::Scale { service, replicas } => Action::ScaleService { id: find(service)?.id, replicas },
+        UserRequest::Remove { service } => Action::RemoveService { id: find(service)?.id },
+        UserRequest::Drain { worker } => set_availability(worker, Availability::Drain)?,
+        UserRequest::Pause { worker } => set_availability(worker, Availability::Pause)?,
+        UserRequest::Activate { worker } => set_availability(worker, Availability::Active)?,
+        UserRequest::DrainWithin { worker, within_ms } => Action::DrainNode { node: node(worker)?, within_ms },
+        UserRequest::RemoveNode { worker } => Action::RemoveNode { node: node(worker)? },
+        UserRequest::Freeze { for_ms } => Action::Freeze { duration_ms: for_ms },
+        UserRequest::StopFreeze => Action::StopFreeze,
         // A manager that is being removed can join again once it is gone.
-        UserRequest::AddManager { manager } if world.raft.is_member(*manager) => None,
-        UserRequest::SetManager { manager, role } => set_manager(state, *manager, *role),
-        request => request.action(*number),
-    }
+        UserRequest::AddManager { manager } if world.raft.is_member(manager) => return None,
+        UserRequest::AddManager { manager } => {
+            Action::AddManager { name: format!("m{manager}"), address: format!("10.0.0.{}:7700", manager + 1) }
+        }
+        UserRequest::SetManager { manager, role } => set_manager(state, manager, role)?,
+        UserRequest::MoveVolume { choice, worker } => move_volume(state, choice, world.machines[worker].id, number)?,
+        UserRequest::CancelMove => {
+            Action::ChangeTransfers(TransferChange::Cancel { id: state.active_transfers().next()?.id })
+        }
+        UserRequest::ChangeSecret(request) => request.action(state)?,
+        UserRequest::Restore { is_exact } => restore_action(world.snapshot.as_ref()?, state, is_exact)?,
+        UserRequest::RotateSecret => Action::RotateJoinSecret { role: JoinRole::Worker, secret: secret() },
+        UserRequest::RotateAuthority => {
+            let authority = Authority { certificate: format!("certificate-{number}"), key: secret() };
+            Action::AnnounceAuthority { authority }
+        }
+        UserRequest::RaiseFormat => Action::SetFormat { format: goat_core::codec::FORMAT },
+        UserRequest::CreateNetwork { network } => create_network(network),
+        UserRequest::RemoveNetwork { network } => remove_network(network),
+    })
 }
 
 pub(super) fn respond(world: &mut World, request_index: usize, index: u64, outcome: Outcome) {
@@ -193,12 +195,11 @@ pub(super) fn respond(world: &mut World, request_index: usize, index: u64, outco
 }
 
 pub(super) fn on_response(world: &mut World, request_index: usize) {
-    if !std::mem::replace(&mut world.requests[request_index].is_answered, true) {
+    let request = &mut world.requests[request_index];
+    if !std::mem::replace(&mut request.is_answered, true) {
         world.coverage.count("requests acknowledged");
-        if let (id, Some((_, Outcome::Done(_)))) =
-            (world.requests[request_index].id, &world.requests[request_index].outcome)
-        {
-            world.checker.acknowledged.insert(id);
+        if let Some((_, Outcome::Done(_))) = request.outcome {
+            world.checker.acknowledged.insert(request.id);
         }
     }
 }
@@ -214,8 +215,10 @@ fn roll_back(id: ServiceId) -> Action {
     Action::RollBackService { id, to: None, note }
 }
 
-fn start_run(id: ServiceId) -> Action {
-    Action::StartRun { id, note: ChangeNote::default() }
+fn update(service: &Service, change: impl FnOnce(&mut ServiceSpec)) -> Action {
+    let mut spec = (*service.spec).clone();
+    change(&mut spec);
+    Action::update_service(service.id, None, spec)
 }
 
 fn running_task(state: &State, service: ServiceId) -> Option<TaskId> {
