@@ -25,7 +25,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::engine::{self, Batch, BlockingExecutor, Engine, Family, TokioBlocking};
+use crate::engine::{self, Batch, BlockingExecutor, Engine, Family, Read, TokioBlocking};
 use crate::error::Error;
 use crate::rocks::{DirLock, RocksEngine};
 
@@ -57,12 +57,8 @@ pub(crate) struct Db {
 
 impl Db {
     pub(crate) fn open(path: PathBuf, lock: DirLock) -> Result<Self, Error> {
-        Ok(Self {
-            engine: Arc::new(RocksEngine::open(&path, lock)?),
-            executor: Arc::new(TokioBlocking),
-            path,
-            _lock: None,
-        })
+        let engine = Arc::new(RocksEngine::open(&path, lock)?);
+        Ok(Self { engine, executor: Arc::new(TokioBlocking), path, _lock: None })
     }
 
     /// Uses a database that is already open.
@@ -86,8 +82,19 @@ impl Db {
     }
 
     pub(crate) fn meta<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, Error> {
-        let bytes = self.engine.get(Family::Meta, key.as_bytes())?;
+        self.meta_in(&*self.engine, key)
+    }
+
+    /// Like [`Self::meta`], but reads from a view of this database.
+    pub(crate) fn meta_in<T: DeserializeOwned>(&self, view: &dyn Read, key: &str) -> Result<Option<T>, Error> {
+        let bytes = view.get(Family::Meta, key.as_bytes())?;
         bytes.map(|bytes| decode(key, &self.path, &bytes)).transpose()
+    }
+
+    /// The file name of the snapshot whose installation has begun and not ended.
+    pub(crate) fn installing(&self) -> Result<Option<String>, Error> {
+        let name = self.engine.get(Family::Meta, INSTALLING.as_bytes())?;
+        Ok(name.map(|name| String::from_utf8_lossy(&name).into_owned()))
     }
 
     /// The executor for blocking work on this database.
@@ -120,12 +127,13 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 /// Decodes a record that [`encode`] wrote. `what` and `path` are for the error message.
 pub(crate) fn decode<T: DeserializeOwned>(what: &str, path: &Path, bytes: &[u8]) -> Result<T, Error> {
     match bytes.split_first() {
-        Some((&VERSION, body)) => rmp_serde::from_slice(body)
-            .map_err(|error| Error::Corrupt { path: path.to_path_buf(), reason: format!("{what}: {error}") }),
+        Some((&VERSION, body)) => {
+            rmp_serde::from_slice(body).map_err(|error| Error::corrupt(path, format!("{what}: {error}")))
+        }
         Some((&version, _)) if version > VERSION => {
             Err(Error::NewerFormat { path: path.to_path_buf(), found: version.into(), supported: VERSION.into() })
         }
-        _ => Err(Error::Corrupt { path: path.to_path_buf(), reason: format!("{what}: no format version") }),
+        _ => Err(Error::corrupt(path, format!("{what}: no format version"))),
     }
 }
 

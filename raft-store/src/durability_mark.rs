@@ -61,8 +61,7 @@ impl AckedPosition {
     /// Returns the position of the database itself.
     pub(crate) fn read_from(db: &Db) -> Result<Self, Error> {
         let vote: Option<Vote> = db.meta(db::VOTE)?;
-        let purged: Option<LogId> = db.meta(db::PURGED)?;
-        let last = disk::last(db)?.map(|entry| entry.log_id).or(purged);
+        let last = disk::last_id(db)?;
         Ok(Self { term: vote.map_or(0, |vote| vote.leader_id.term), last: last.as_ref().map(EntryId::of) })
     }
 }
@@ -251,7 +250,7 @@ pub(crate) fn verify_rows_cover_log(db: &Db, last: Option<u64>, applied: Option<
         if matches!(entry.payload, EntryPayload::Normal(_)) {
             let lacking = EntryId::of(&entry.log_id);
             let reason = format!("its rows end with entry {last}, though {lacking} was applied to them");
-            return Err(Error::Corrupt { path: db.path().to_path_buf(), reason });
+            return Err(Error::corrupt(db.path(), reason));
         }
     }
     Ok(())

@@ -109,6 +109,10 @@ impl Error {
         move |source| Self::Io { action, path: path.to_path_buf(), source }
     }
 
+    pub(crate) fn corrupt(path: &Path, reason: impl Into<String>) -> Self {
+        Self::Corrupt { path: path.to_path_buf(), reason: reason.into() }
+    }
+
     pub(crate) fn snapshot(path: &Path, reason: impl Into<String>) -> Self {
         Self::Snapshot { path: path.to_path_buf(), reason: reason.into() }
     }

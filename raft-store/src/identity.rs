@@ -51,7 +51,10 @@ impl IdentityFile {
         }
         let path = dir.join(IDENTITY_FILE);
         let current = match read(&path)? {
-            Some(found) => verify_matches(&path, found, wanted)?,
+            Some(found) if found.node_id != wanted.node_id => {
+                return Err(Error::WrongNode { path, found: found.node_id, wanted: wanted.node_id });
+            }
+            Some(found) => found,
             None => {
                 write(&path, wanted)?;
                 wanted.clone()
@@ -74,7 +77,9 @@ impl IdentityFile {
         let mut current = self.current.lock();
         match &current.cluster_id {
             Some(found) if found == id => Ok(()),
-            Some(found) => Err(self.other_cluster(found, id)),
+            Some(found) => {
+                Err(Error::WrongCluster { path: self.path.clone(), found: found.clone(), wanted: id.into() })
+            }
             None => {
                 let named = Identity { cluster_id: Some(id.to_owned()), node_id: current.node_id };
                 write(&self.path, &named)?;
@@ -93,27 +98,11 @@ impl IdentityFile {
             _ => Ok(()),
         }
     }
-
-    fn other_cluster(&self, found: &str, wanted: &str) -> Error {
-        Error::WrongCluster { path: self.path.clone(), found: found.into(), wanted: wanted.into() }
-    }
 }
 
 fn check_cluster_id(id: &str) -> Result<(), Error> {
     let is_fine = (1..=128).contains(&id.len()) && id != UNKNOWN_CLUSTER && id.bytes().all(|b| b.is_ascii_graphic());
     if is_fine { Ok(()) } else { Err(Error::InvalidClusterId { id: id.to_owned() }) }
-}
-
-fn verify_matches(path: &Path, found: Identity, wanted: &Identity) -> Result<Identity, Error> {
-    if found.node_id != wanted.node_id {
-        return Err(Error::WrongNode { path: path.into(), found: found.node_id, wanted: wanted.node_id });
-    }
-    match (&found.cluster_id, &wanted.cluster_id) {
-        (Some(on_disk), Some(asked)) if on_disk != asked => {
-            Err(Error::WrongCluster { path: path.into(), found: on_disk.clone(), wanted: asked.clone() })
-        }
-        _ => Ok(found),
-    }
 }
 
 pub(crate) fn read(path: &Path) -> Result<Option<Identity>, Error> {
@@ -128,20 +117,12 @@ pub(crate) fn read(path: &Path) -> Result<Option<Identity>, Error> {
     }
     let bytes = fs::read(path).map_err(Error::io("read", path))?;
     let text = String::from_utf8(bytes).map_err(|_| damaged("it is not UTF-8".into()))?;
-    match parse(&text) {
-        Ok(identity) => Ok(Some(identity)),
-        Err(ParseError::Newer(found)) => Err(Error::NewerFormat { path: path.to_path_buf(), found, supported: FORMAT }),
-        Err(ParseError::Damaged(reason)) => Err(damaged(reason)),
-    }
+    parse(path, &text).map(Some)
 }
 
-enum ParseError {
-    Newer(u32),
-    Damaged(String),
-}
-
-fn parse(text: &str) -> Result<Identity, ParseError> {
-    let damaged = |reason: &str| ParseError::Damaged(reason.to_owned());
+/// `path` is for the error message.
+fn parse(path: &Path, text: &str) -> Result<Identity, Error> {
+    let damaged = |reason: &str| Error::IdentityDamaged { path: path.to_path_buf(), reason: reason.to_owned() };
     let mut lines = text.lines();
     let format = lines
         .next()
@@ -150,9 +131,9 @@ fn parse(text: &str) -> Result<Identity, ParseError> {
         .ok_or_else(|| damaged("its first line is wrong"))?;
     // Checked before the checksum, since a newer format may use a different checksum.
     if format > FORMAT {
-        return Err(ParseError::Newer(format));
+        return Err(Error::NewerFormat { path: path.to_path_buf(), found: format, supported: FORMAT });
     }
-    let mut field = |name: &str| -> Result<String, ParseError> {
+    let mut field = |name: &str| -> Result<String, Error> {
         let value = lines.next().and_then(|line| line.strip_prefix(name)).and_then(|rest| rest.strip_prefix(": "));
         value.map(str::to_owned).ok_or_else(|| damaged(&format!("its line \"{name}\" is missing")))
     };
@@ -187,7 +168,7 @@ mod tests {
     fn a_written_identity_is_read_back() {
         for cluster_id in [None, Some("c-1".to_owned())] {
             let identity = Identity { cluster_id, node_id: u64::MAX };
-            assert!(matches!(parse(&render(&identity)), Ok(read) if read == identity));
+            assert!(matches!(parse(Path::new(IDENTITY_FILE), &render(&identity)), Ok(read) if read == identity));
         }
     }
 
@@ -200,7 +181,7 @@ mod tests {
                 let mut flipped = text.clone();
                 flipped[at] ^= 1 << bit;
                 let text = String::from_utf8(flipped).expect("seven-bit bytes are valid UTF-8");
-                assert!(parse(&text).is_err(), "bit {bit} of byte {at}");
+                assert!(parse(Path::new(IDENTITY_FILE), &text).is_err(), "bit {bit} of byte {at}");
             }
         }
     }

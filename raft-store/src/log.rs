@@ -141,10 +141,7 @@ impl LogStore {
         if found == Some(expected) || is_purged {
             return Ok(());
         }
-        Err(Error::Corrupt {
-            path: self.inner.db.path().to_path_buf(),
-            reason: format!("the log has no entry {expected} (next is {found:?})"),
-        })
+        Err(Error::corrupt(self.inner.db.path(), format!("the log has no entry {expected} (next is {found:?})")))
     }
 
     async fn reserve_request(&self) -> Result<mpsc::Permit<'_, WriteRequest>, Error> {
@@ -189,10 +186,7 @@ fn join_reads(
         }
         // The limit was reached; the caller reads the rest next.
         Some(_) if read.len() >= limit.entries || limit.bytes != usize::MAX => Ok(read),
-        Some(next) => Err(Error::Corrupt {
-            path: path.to_path_buf(),
-            reason: format!("the log has nothing from {next} to {}", on_disk.end),
-        }),
+        Some(next) => Err(Error::corrupt(path, format!("the log has nothing from {next} to {}", on_disk.end))),
         None => Ok(cached),
     }
 }

@@ -74,7 +74,7 @@ impl<S: StateMachine> StateMachineStore<S> {
     ) -> Result<Self, Error> {
         let machine = Mutex::new(AppliedState { state, applied: None, membership: StoredMembership::default() });
         let inner = Inner { db, identity, snapshots, machine };
-        if let Some(name) = inner.interrupted_install()? {
+        if let Some(name) = inner.db.installing()? {
             tracing::info!(snapshot = name, "finishing the installation of a snapshot");
             let snapshot = inner.snapshots.open_named(&name)?;
             inner.replace_rows(&snapshot)?;
@@ -93,14 +93,8 @@ impl<S: StateMachine> Inner<S> {
     /// Restores the state machine from the database.
     fn load(&self, machine: &mut AppliedState<S>) -> Result<(), Error> {
         let mut failed = None;
-        let mut items = self.db.engine().scan(Family::Rows, &[], None);
-        let mut rows = std::iter::from_fn(|| match items.next()? {
-            Ok(row) => Some(row),
-            Err(error) => {
-                failed = Some(error);
-                None
-            }
-        });
+        let scan = self.db.engine().scan(Family::Rows, &[], None);
+        let mut rows = scan.map_while(|row| row.map_err(|error| failed = Some(error)).ok());
         let restored = machine.state.restore(&mut rows);
         // If reading failed, the error of the state machine is only a consequence.
         if let Some(error) = failed {
@@ -159,11 +153,6 @@ impl<S: StateMachine> Inner<S> {
         self.db.engine().write(begin, true)?;
         self.replace_rows(&snapshot)?;
         self.load(&mut machine)
-    }
-
-    fn interrupted_install(&self) -> Result<Option<String>, Error> {
-        let name = self.db.engine().get(Family::Meta, db::INSTALLING.as_bytes())?;
-        Ok(name.map(|name| String::from_utf8_lossy(&name).into_owned()))
     }
 
     /// Replaces all rows, `applied` and `membership`. Can be repeated.
@@ -262,11 +251,9 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 
 #[cfg(test)]
 mod tests {
-    use openraft::storage::RaftStateMachine;
-
     use super::*;
     use crate::types::Payload;
-    use crate::{Identity, Options, RestoreResult};
+    use crate::{Options, RestoreResult};
 
     /// Stores no state. For each command it writes a row with the command as key and value.
     #[derive(Default)]
@@ -289,8 +276,7 @@ mod tests {
     }
 
     fn try_open(dir: &std::path::Path) -> Result<StateMachineStore<Echo>, Error> {
-        let identity = Identity { cluster_id: None, node_id: 1 };
-        let options = Options { dir: dir.to_path_buf(), identity, ..Options::default() };
+        let options = Options { dir: dir.to_path_buf(), ..Options::default() };
         crate::open(options, Echo::default()).map(|(_, machine)| machine)
     }
 
@@ -327,7 +313,7 @@ mod tests {
         let store = open(dir.path());
         assert_eq!(store.inner.machine.lock().state.restored, [b"a", b"b", b"c"]);
         assert_eq!(store.applied(), Some(EntryId { term: 1, index: 2 }));
-        assert_eq!(store.inner.interrupted_install().unwrap(), None);
+        assert_eq!(store.inner.db.installing().unwrap(), None);
         drop(store);
         // The same without the file: the store must not open with an incomplete state.
         {

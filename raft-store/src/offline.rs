@@ -2,7 +2,6 @@
 //!
 //! RocksDB verifies the checksums of blocks as it reads them, so reading all blocks verifies them all.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -16,7 +15,7 @@ use crate::error::Error;
 use crate::identity::{self, Identity};
 use crate::log::disk;
 use crate::rocks::{self, DirLock};
-use crate::snapshot::SnapshotFile;
+use crate::snapshot::{SnapshotFile, file_names};
 use crate::types::{Entry, EntryId, LogId, Member, StoredMembership};
 
 /// The key and the value of a row.
@@ -119,7 +118,7 @@ impl OfflineStore {
     /// If a record cannot be read.
     pub fn meta(&self) -> Result<Meta, Error> {
         let id = |key| -> Result<Option<EntryId>, Error> { Ok(self.db.meta::<LogId>(key)?.as_ref().map(EntryId::of)) };
-        let installing = self.db.engine().get(Family::Meta, db::INSTALLING.as_bytes())?;
+        let installing = self.db.installing()?;
         let members: Option<StoredMembership> = self.db.meta(db::MEMBERSHIP)?;
         let vote: Option<crate::types::Vote> = self.db.meta(db::VOTE)?;
         Ok(Meta {
@@ -132,7 +131,7 @@ impl OfflineStore {
             committed: id(db::COMMITTED)?,
             applied: id(db::APPLIED)?,
             members: members.as_ref().map(Members::of).unwrap_or_default(),
-            installing: installing.map(|name| String::from_utf8_lossy(&name).into_owned()),
+            installing,
         })
     }
 
@@ -178,7 +177,7 @@ impl OfflineStore {
         } else {
             return Ok(());
         };
-        Err(Error::Corrupt { path: self.db.path().to_path_buf(), reason })
+        Err(Error::corrupt(self.db.path(), reason))
     }
 
     /// Returns all applied rows, in key order.
@@ -195,10 +194,7 @@ impl OfflineStore {
         if !dir.exists() {
             return Ok(Vec::new());
         }
-        let mut names = Vec::new();
-        for entry in fs::read_dir(&dir).map_err(Error::io("list", &dir))? {
-            names.push(entry.map_err(Error::io("list", &dir))?.file_name().to_string_lossy().into_owned());
-        }
+        let mut names = file_names(&dir)?;
         names.retain(|name| name.starts_with("snapshot-"));
         names.sort_unstable();
         let look = |name: String| {
@@ -265,9 +261,7 @@ impl<'a> RowsView<'a> {
     /// # Errors
     /// If the record cannot be read.
     pub fn applied(&self) -> Result<Option<EntryId>, Error> {
-        let applied = self.view.get(Family::Meta, db::APPLIED.as_bytes())?;
-        let id = applied.map(|bytes| db::decode::<LogId>(db::APPLIED, self.db.path(), &bytes)).transpose()?;
-        Ok(id.as_ref().map(EntryId::of))
+        Ok(self.db.meta_in::<LogId>(self.view, db::APPLIED)?.as_ref().map(EntryId::of))
     }
 
     /// Every row, in key order.

@@ -46,8 +46,7 @@ pub fn force_single_node(dir: &Path, recovery: SingleNodeRecovery) -> Result<Ent
     let identity = read_identity(dir)?;
     let lock = DirLock::take(dir)?;
     let db = Db::open(dir.join(crate::DB_DIR), lock)?;
-    let purged: Option<LogId> = db.meta(db::PURGED)?;
-    let last = disk::last(&db)?.map(|entry| entry.log_id).or(purged);
+    let last = disk::last_id(&db)?;
     if last.as_ref().map(EntryId::of) != recovery.expected_last {
         return Err(Error::DirChanged { dir: dir.to_path_buf() });
     }

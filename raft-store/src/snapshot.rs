@@ -28,7 +28,7 @@ use crate::error::Error;
 use crate::types::SnapshotMeta;
 use format::{Header, Writer};
 
-pub(crate) use dir::SnapshotDir;
+pub(crate) use dir::{SnapshotDir, file_names};
 pub use incoming::IncomingSnapshot;
 
 /// A complete, verified snapshot. Cheap to clone. It stays readable after a newer snapshot replaces it in the
@@ -114,6 +114,14 @@ impl SnapshotFile {
     {
         format::read(&self.inner.file, &self.path(), visit).map(drop)
     }
+
+    fn chunk_at(&self, offset: u64, max_bytes: usize) -> Result<Bytes, Error> {
+        let left = usize::try_from(self.inner.len_bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let mut chunk = vec![0; left.min(max_bytes)];
+        let read = self.inner.file.read_exact_at(&mut chunk, offset);
+        read.map_err(|error| Error::Io { action: "read", path: self.path(), source: error })?;
+        Ok(chunk.into())
+    }
 }
 
 /// Reads a snapshot in chunks, to send it. Several readers can read one file at the same time.
@@ -131,23 +139,6 @@ impl SnapshotReader {
         let chunk = engine::offload(&*self.file.inner.executor, move || file.chunk_at(offset, max_bytes)).await?;
         self.offset += chunk.len() as u64;
         Ok(chunk)
-    }
-
-    /// Like [`Self::read_chunk`], but blocks.
-    pub fn read_chunk_blocking(&mut self, max_bytes: usize) -> Result<Bytes, Error> {
-        let chunk = self.file.chunk_at(self.offset, max_bytes)?;
-        self.offset += chunk.len() as u64;
-        Ok(chunk)
-    }
-}
-
-impl SnapshotFile {
-    fn chunk_at(&self, offset: u64, max_bytes: usize) -> Result<Bytes, Error> {
-        let left = usize::try_from(self.inner.len_bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
-        let mut chunk = vec![0; left.min(max_bytes)];
-        let read = self.inner.file.read_exact_at(&mut chunk, offset);
-        read.map_err(|error| Error::Io { action: "read", path: self.path(), source: error })?;
-        Ok(chunk.into())
     }
 }
 
@@ -218,14 +209,7 @@ pub(crate) fn write_rows<'a>(
 /// The position of the view. It is read from the view itself, so that it matches the rows even if entries are applied
 /// meanwhile.
 fn applied_meta(db: &Db, view: &dyn Read) -> Result<SnapshotMeta, Error> {
-    let get = |key: &str| view.get(Family::Meta, key.as_bytes());
-    let last_log_id = match get(db::APPLIED)? {
-        Some(bytes) => Some(db::decode(db::APPLIED, db.path(), &bytes)?),
-        None => None,
-    };
-    let last_membership = match get(db::MEMBERSHIP)? {
-        Some(bytes) => db::decode(db::MEMBERSHIP, db.path(), &bytes)?,
-        None => Default::default(),
-    };
+    let last_log_id = db.meta_in(view, db::APPLIED)?;
+    let last_membership = db.meta_in(view, db::MEMBERSHIP)?.unwrap_or_default();
     Ok(SnapshotMeta { last_log_id, last_membership })
 }

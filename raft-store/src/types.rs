@@ -143,9 +143,4 @@ impl RowChanges {
         self.changes.dedup_by(|earlier, later| earlier.0 == later.0);
         self.changes
     }
-
-    /// The changes so far: key and new value, or `None` if the row is deleted.
-    pub fn iter(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
-        self.changes.iter().map(|(key, value)| (key.as_slice(), value.as_deref()))
-    }
 }

@@ -6,7 +6,7 @@ use super::size::{LogSize, ReadLimit, size_bytes};
 use crate::db::{self, Db};
 use crate::engine::{Family, KeyValue};
 use crate::error::Error;
-use crate::types::{Entry, EntryId};
+use crate::types::{Entry, EntryId, LogId};
 
 pub(crate) fn key(index: u64) -> [u8; 8] {
     index.to_be_bytes()
@@ -14,7 +14,7 @@ pub(crate) fn key(index: u64) -> [u8; 8] {
 
 /// Decodes one entry of the log and checks that its index matches its key.
 pub(crate) fn decode(db: &Db, key: &[u8], value: &[u8]) -> Result<Entry, Error> {
-    let corrupt = |reason: String| Error::Corrupt { path: db.path().to_path_buf(), reason };
+    let corrupt = |reason: String| Error::corrupt(db.path(), reason);
     let index = <[u8; 8]>::try_from(key)
         .map(u64::from_be_bytes)
         .map_err(|_| corrupt(format!("a log key has {} bytes instead of 8", key.len())))?;
@@ -25,8 +25,10 @@ pub(crate) fn decode(db: &Db, key: &[u8], value: &[u8]) -> Result<Entry, Error> 
     Ok(entry)
 }
 
-pub(crate) fn last(db: &Db) -> Result<Option<Entry>, Error> {
-    decode_pair(db, db.engine().last(Family::Log)?)
+/// Returns the id of the last entry, or of the last purged one if the log is empty.
+pub(crate) fn last_id(db: &Db) -> Result<Option<LogId>, Error> {
+    let purged = db.meta(db::PURGED)?;
+    Ok(decode_pair(db, db.engine().last(Family::Log)?)?.map(|entry| entry.log_id).or(purged))
 }
 
 pub(super) fn decode_pair(db: &Db, pair: Option<KeyValue>) -> Result<Option<Entry>, Error> {
@@ -46,10 +48,8 @@ pub(super) fn read(db: &Db, range: Range<u64>, limit: ReadLimit) -> Result<Vec<E
             break;
         }
         if let Some(before) = entries.last().filter(|before| before.log_id.index() + 1 != entry.log_id.index()) {
-            return Err(Error::Corrupt {
-                path: db.path().to_path_buf(),
-                reason: format!("the log has no entries between {} and {}", before.log_id, entry.log_id),
-            });
+            let reason = format!("the log has no entries between {} and {}", before.log_id, entry.log_id);
+            return Err(Error::corrupt(db.path(), reason));
         }
         entries.push(entry);
     }
@@ -65,7 +65,7 @@ pub(super) fn check_contiguous(db: &Db, first: u64) -> Result<(Option<Entry>, Lo
         if *pair.0 != key(next) {
             let found = EntryId::of(&decode(db, &pair.0, &pair.1)?.log_id);
             let reason = format!("the log has no entries from {next} to {found}");
-            return Err(Error::Corrupt { path: db.path().to_path_buf(), reason });
+            return Err(Error::corrupt(db.path(), reason));
         }
         size.add(next, pair.1.len());
         (next, last) = (next + 1, Some(pair));

@@ -5,15 +5,13 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::disk::check_contiguous;
-use super::size::{ReadLimit, size_bytes};
+use super::size::{LogSize, ReadLimit, size_bytes};
 use crate::db::{self, Db};
 use crate::error::Error;
 use crate::types::{Entry, LogId, Vote};
 
-pub(super) use super::size::LogSize;
-
 /// The maximum number and size of cached entries.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct CacheLimit {
     pub(super) entries: usize,
     pub(super) bytes: usize,
@@ -28,7 +26,7 @@ pub(super) struct ReadPlan {
     pub(super) truncations: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct TailCache {
     pub(super) vote: Option<Vote>,
     pub(super) committed: Option<LogId>,
@@ -49,17 +47,9 @@ impl TailCache {
         let purged: Option<LogId> = db.meta(db::PURGED)?;
         let (last, size) = check_contiguous(db, purged.map_or(0, |id| id.index() + 1))?;
         let last = last.map(|entry| entry.log_id).or(purged);
-        Ok(Self {
-            vote: db.meta(db::VOTE)?,
-            committed: db.meta(db::COMMITTED)?,
-            purged,
-            last,
-            truncations: 0,
-            size,
-            limit,
-            cache: VecDeque::new(),
-            cache_bytes: 0,
-        })
+        let vote = db.meta(db::VOTE)?;
+        let committed = db.meta(db::COMMITTED)?;
+        Ok(Self { vote, committed, purged, last, size, limit, ..Self::default() })
     }
 
     /// Adds entries, which can be read from then on.
@@ -137,11 +127,6 @@ impl TailCache {
         }
         ReadPlan { on_disk, cached, truncations: self.truncations }
     }
-
-    #[cfg(test)]
-    fn cached(&self) -> usize {
-        self.cache.len()
-    }
 }
 
 pub(super) fn next_index(id: Option<LogId>) -> u64 {
@@ -153,18 +138,8 @@ mod tests {
     use super::*;
     use crate::types::Payload;
 
-    fn tail(limit: CacheLimit) -> TailCache {
-        TailCache {
-            vote: None,
-            committed: None,
-            purged: None,
-            last: None,
-            truncations: 0,
-            size: LogSize::default(),
-            limit,
-            cache: VecDeque::new(),
-            cache_bytes: 0,
-        }
+    fn small_tail() -> TailCache {
+        TailCache { limit: CacheLimit { entries: 4, bytes: 10_000 }, ..TailCache::default() }
     }
 
     fn entries(range: Range<u64>, payload_bytes: usize) -> Vec<Entry> {
@@ -176,29 +151,27 @@ mod tests {
             .collect()
     }
 
-    const SMALL: CacheLimit = CacheLimit { entries: 4, bytes: 10_000 };
-
     #[test]
     fn unwritten_entries_stay_cached_beyond_the_limit() {
-        let mut tail = tail(SMALL);
+        let mut tail = small_tail();
         tail.append(&entries(0..10, 1)).unwrap();
         tail.mark_written(3);
-        assert_eq!(tail.cached(), 7, "only entries 0, 1 and 2 are on disk and may be evicted");
+        assert_eq!(tail.cache.len(), 7, "only entries 0, 1 and 2 are on disk and may be evicted");
         tail.mark_written(10);
-        assert_eq!(tail.cached(), 4);
+        assert_eq!(tail.cache.len(), 4);
     }
 
     #[test]
     fn the_byte_limit_evicts_large_entries() {
-        let mut tail = tail(SMALL);
+        let mut tail = small_tail();
         tail.append(&entries(0..3, 6_000)).unwrap();
         tail.mark_written(3);
-        assert_eq!(tail.cached(), 1);
+        assert_eq!(tail.cache.len(), 1);
     }
 
     #[test]
     fn an_append_with_a_gap_or_an_overlap_is_refused_and_changes_nothing() {
-        let mut tail = tail(SMALL);
+        let mut tail = small_tail();
         tail.append(&entries(0..2, 1)).unwrap();
         tail.append(&entries(3..4, 1)).unwrap_err();
         tail.append(&entries(1..2, 1)).unwrap_err();
@@ -207,7 +180,7 @@ mod tests {
 
     #[test]
     fn a_plan_reads_uncached_entries_from_disk() {
-        let mut tail = tail(SMALL);
+        let mut tail = small_tail();
         tail.append(&entries(0..10, 1)).unwrap();
         tail.mark_written(10);
         let plan = tail.plan(2..8, ReadLimit::NONE);
@@ -222,7 +195,7 @@ mod tests {
 
     #[test]
     fn a_limited_plan_returns_at_least_one_entry() {
-        let mut tail = tail(SMALL);
+        let mut tail = small_tail();
         tail.append(&entries(0..4, 1_000)).unwrap();
         assert_eq!(tail.plan(0..4, ReadLimit { entries: 3, bytes: 1 }).cached.len(), 1);
         assert_eq!(tail.plan(0..4, ReadLimit { entries: 3, bytes: 1 << 20 }).cached.len(), 3);

@@ -72,6 +72,7 @@ enum Completion {
     Done(CompletionSender),
 }
 
+#[derive(Default)]
 struct GroupCommit {
     batch: Batch,
     needs_sync: bool,
@@ -98,7 +99,7 @@ pub(super) async fn run(
         Err(error) => (None, Some(Arc::new(error))),
     };
     while let Some(request) = requests.recv().await {
-        let mut group = GroupCommit::new();
+        let mut group = GroupCommit::default();
         group.add(request);
         while group.batch.size_bytes() < MAX_GROUP_COMMIT_BYTES {
             let Ok(request) = requests.try_recv() else { break };
@@ -125,19 +126,6 @@ pub(super) async fn run(
 }
 
 impl GroupCommit {
-    fn new() -> Self {
-        Self {
-            batch: Batch::default(),
-            needs_sync: false,
-            committed: None,
-            written_end: None,
-            term: None,
-            last: None,
-            truncated_to: None,
-            completions: Vec::new(),
-        }
-    }
-
     fn add(&mut self, request: WriteRequest) {
         match request {
             WriteRequest::Append { entries, committed, flushed, budget } => {

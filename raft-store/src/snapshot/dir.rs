@@ -49,7 +49,7 @@ impl SnapshotDir {
             finalizing: Mutex::new(()),
         };
         let mut newest: Option<SnapshotFile> = None;
-        for name in dir.file_names()? {
+        for name in file_names(&dir.path)? {
             let path = dir.path.join(&name);
             if TEMP_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
                 fs::remove_file(&path).map_err(Error::io("remove", &path))?;
@@ -143,21 +143,19 @@ impl SnapshotDir {
     }
 
     fn remove_others(&self, keep: Option<&str>) -> Result<(), Error> {
-        for name in self.file_names()? {
+        for name in file_names(&self.path)? {
             if name.starts_with(FINAL_PREFIX) && Some(name.as_str()) != keep {
                 remove_leftover(&self.path.join(name));
             }
         }
         Ok(())
     }
+}
 
-    fn file_names(&self) -> Result<Vec<String>, Error> {
-        let read = || -> io::Result<Vec<String>> {
-            let entries = fs::read_dir(&self.path)?;
-            entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
-        };
-        read().map_err(Error::io("list", &self.path))
-    }
+/// Returns the names of the files in a directory.
+pub(crate) fn file_names(dir: &Path) -> Result<Vec<String>, Error> {
+    let name = |entry: io::Result<fs::DirEntry>| entry.map(|entry| entry.file_name().to_string_lossy().into_owned());
+    fs::read_dir(dir).and_then(|entries| entries.map(name).collect()).map_err(Error::io("list", dir))
 }
 
 fn is_newer(this: &SnapshotFile, that: &SnapshotFile) -> bool {

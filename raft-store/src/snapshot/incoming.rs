@@ -18,22 +18,11 @@ pub struct IncomingSnapshot {
     identity: Arc<IdentityFile>,
     /// `None` while a chunk is being written, and permanently if that call was cancelled.
     file: Option<TempSnapshot>,
-    len_bytes: u64,
 }
 
 impl IncomingSnapshot {
     pub(crate) fn create(snapshots: &SnapshotDir, identity: Arc<IdentityFile>) -> Result<Self, Error> {
-        Ok(Self {
-            executor: snapshots.executor().clone(),
-            identity,
-            file: Some(snapshots.create("incoming")?),
-            len_bytes: 0,
-        })
-    }
-
-    /// Number of bytes received so far.
-    pub fn len_bytes(&self) -> u64 {
-        self.len_bytes
+        Ok(Self { executor: snapshots.executor().clone(), identity, file: Some(snapshots.create("incoming")?) })
     }
 
     /// Appends the next chunk.
@@ -44,13 +33,11 @@ impl IncomingSnapshot {
     pub async fn append(&mut self, chunk: &[u8]) -> Result<(), Error> {
         let file = self.file.take().ok_or_else(interrupted)?;
         let chunk = Bytes::copy_from_slice(chunk);
-        let len_bytes = chunk.len() as u64;
         let writing = engine::offload(&*self.executor, move || {
             file.file().write_all(&chunk).map_err(Error::io("write", file.path()))?;
             Ok(file)
         });
         self.file = Some(writing.await?);
-        self.len_bytes += len_bytes;
         Ok(())
     }
 
@@ -64,9 +51,8 @@ impl IncomingSnapshot {
         let executor = self.executor.clone();
         let finishing = engine::offload(&*self.executor, move || {
             file.file().sync_all().map_err(Error::io("sync", file.path()))?;
-            let (path, path_for_error) = (file.path().to_path_buf(), file.path().to_path_buf());
-            let snapshot = SnapshotFile::open_checked(path, false, executor)?;
-            identity.check_cluster(&path_for_error, snapshot.cluster_id())?;
+            let snapshot = SnapshotFile::open_checked(file.path().to_path_buf(), false, executor)?;
+            identity.check_cluster(file.path(), snapshot.cluster_id())?;
             snapshot.inner.location.lock().is_temporary = true;
             file.into_path();
             Ok(snapshot)
