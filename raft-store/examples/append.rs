@@ -18,8 +18,8 @@ use futures::StreamExt;
 use goat_raft_store::TypeConfig;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
-use store::common::cluster::{TestNetwork, members, start, stop, wait_for_leader, write};
-use store::common::{Store, put, try_open};
+use store::common::cluster::{TestNetwork, start_all, stop_all, wait_for_leader, write};
+use store::common::{Store, members, put, try_open};
 use tempfile::TempDir;
 
 const PAYLOAD_BYTES: usize = 512;
@@ -85,19 +85,14 @@ async fn appends(store: &mut Store, in_flight: usize) -> f64 {
 
 async fn group(dir: &Path) -> f64 {
     let net = TestNetwork::default();
-    let mut managers = Vec::new();
-    for id in 1..=3 {
-        managers.push(start(&net, dir, id).await);
-    }
+    let managers = start_all(&net, dir, 3).await;
     managers[0].raft.initialize(members(1..=3)).await.expect("a new group");
-    let at = usize::try_from(wait_for_leader(&managers[0]).await).expect("small") - 1;
-    write(&managers[at].raft, 64, 5, PAYLOAD_BYTES).await;
+    let leader = wait_for_leader(&managers).await;
+    write(&leader, 64, 5, PAYLOAD_BYTES).await;
     let started = Instant::now();
-    write(&managers[at].raft, 64, 150, PAYLOAD_BYTES).await;
+    write(&leader, 64, 150, PAYLOAD_BYTES).await;
     let per_s = per_s(64 * 150, started);
-    for (id, manager) in (1..).zip(managers) {
-        stop(&net, id, manager).await;
-    }
+    stop_all(&net, managers).await;
     per_s
 }
 

@@ -9,8 +9,8 @@ use openraft::raft::linearizable_read::LinearizerOption;
 use openraft::raft::{AppendEntriesRequest, AppendError, ConflictHint, TransferLeaderRequest, VoteRequest};
 use tokio::time::{advance, timeout};
 
-use crate::common::scripted::{HEARTBEAT_DEADLINE, LAST, Node, TICK, VOTE_DEADLINE, Vote, former_leader, unless_idle};
-use crate::common::{Entry, LogId, log_id, put};
+use crate::common::scripted::{HEARTBEAT_DEADLINE, LAST, Node, TICK, VOTE_DEADLINE, former_leader, unless_idle};
+use crate::common::{Entry, LogId, Vote, log_id, put};
 
 const LONG: Duration = Duration::from_secs(3_600);
 

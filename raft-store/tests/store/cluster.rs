@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use crate::common::cluster::{TestNetwork, members, start, stop, wait_for_leader, write};
+use crate::common::cluster::{TestNetwork, start, start_all, stop_all, wait_for_leader, write};
+use crate::common::members;
 use tempfile::TempDir;
 
 const LONG: Option<Duration> = Some(Duration::from_secs(20));
@@ -12,16 +13,12 @@ const LONG: Option<Duration> = Some(Duration::from_secs(20));
 async fn a_group_replicates_sends_a_snapshot_to_a_new_member_and_restarts_from_disk() {
     let dir = TempDir::new().unwrap();
     let net = TestNetwork::default();
-    let mut managers = Vec::new();
-    for id in 1..=3 {
-        managers.push(start(&net, dir.path(), id).await);
-    }
+    let mut managers = start_all(&net, dir.path(), 3).await;
     managers[0].raft.initialize(members(1..=3)).await.unwrap();
-    let at = usize::try_from(wait_for_leader(&managers[0]).await).unwrap() - 1;
-    let written = write(&managers[at].raft, 16, 50, 200).await;
+    let leading = wait_for_leader(&managers).await;
+    let written = write(&leading, 16, 50, 200).await;
 
     // The leader has purged its log, so the new member needs the snapshot.
-    let leading = managers[at].raft.clone();
     leading.trigger().snapshot().await.unwrap();
     let snapshot_at =
         leading.wait(LONG).metrics(|metrics| metrics.snapshot.is_some(), "a snapshot").await.unwrap().snapshot.unwrap();
@@ -39,20 +36,13 @@ async fn a_group_replicates_sends_a_snapshot_to_a_new_member_and_restarts_from_d
     assert_eq!(new_member.unwrap().snapshot, Some(snapshot_at), "the new member received the snapshot");
 
     let rows = managers[0].state_machine.rows();
-    for (id, manager) in (1..).zip(managers) {
-        stop(&net, id, manager).await;
-    }
-    let mut managers = Vec::new();
-    for id in 1..=4 {
-        managers.push(start(&net, dir.path(), id).await);
-    }
-    wait_for_leader(&managers[0]).await;
+    stop_all(&net, managers).await;
+    let managers = start_all(&net, dir.path(), 4).await;
+    wait_for_leader(&managers).await;
     for manager in &managers {
         manager.raft.wait(LONG).applied_index_at_least(Some(written), "all of it").await.unwrap();
         assert_eq!(manager.state_machine.rows(), rows);
         assert_eq!(manager.state_machine.0.lock().restored, 1);
     }
-    for (id, manager) in (1..).zip(managers) {
-        stop(&net, id, manager).await;
-    }
+    stop_all(&net, managers).await;
 }

@@ -15,13 +15,15 @@ use goat_raft_store::{
     StateMachineStore, TypeConfig,
 };
 use openraft::EntryPayload;
-use openraft::alias::{EntryOf, LogIdOf};
+use openraft::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::entry::RaftEntry;
 use openraft::storage::{RaftLogStorageExt, RaftStateMachine};
 use parking_lot::Mutex;
+use tempfile::TempDir;
 
 pub type Entry = EntryOf<TypeConfig>;
 pub type LogId = LogIdOf<TypeConfig>;
+pub type Vote = VoteOf<TypeConfig>;
 pub type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// The calls that a [`KeyValueMachine`] received, and its rows.
@@ -84,9 +86,12 @@ pub fn put(term: u64, index: u64, command: impl Into<Vec<u8>>) -> Entry {
     Entry::new(log_id(term, index), EntryPayload::Normal(Payload(command.into().into())))
 }
 
+pub fn members(ids: std::ops::RangeInclusive<u64>) -> BTreeMap<u64, Member> {
+    ids.map(|id| (id, Member { name: format!("m{id}"), address: format!("127.0.0.1:{id}") })).collect()
+}
+
 pub fn membership(term: u64, index: u64) -> Entry {
-    let member = |id: u64| (id, Member { name: format!("m{id}"), address: format!("127.0.0.1:{id}") });
-    let members: BTreeMap<u64, Member> = (1..=3).map(member).collect();
+    let members = members(1..=3);
     let voters: std::collections::BTreeSet<u64> = members.keys().copied().collect();
     let membership = openraft::Membership::new(vec![voters], members).expect("every voter is a member");
     Entry::new(log_id(term, index), EntryPayload::Membership(membership))
@@ -110,11 +115,20 @@ pub struct Store {
 
 pub fn try_open(dir: &Path) -> Result<Store, Error> {
     let state_machine = KeyValueMachine::default();
-    goat_raft_store::open(options(dir), state_machine.clone()).map(|(log, machine)| Store {
-        log,
-        machine,
-        state_machine,
-    })
+    let (log, machine) = goat_raft_store::open(options(dir), state_machine.clone())?;
+    Ok(Store { log, machine, state_machine })
+}
+
+/// Returns a new directory, and an empty store in it.
+pub fn new_store() -> (TempDir, Store) {
+    let dir = TempDir::new().expect("a temporary directory");
+    let store = try_open(dir.path()).expect("a new store");
+    (dir, store)
+}
+
+/// Returns the error of a directory that must not open.
+pub fn refusal(dir: &Path) -> Error {
+    try_open(dir).err().expect("the store does not open")
 }
 
 /// Opens a directory that this process has just closed, and retries while background work still holds the lock.
@@ -138,12 +152,15 @@ impl Store {
         self.machine.apply(entries).await.expect("an apply on a healthy disk");
     }
 
-    /// Appends and applies `put`s of `key-I=value-I` for a range of indexes.
-    pub async fn fill(&mut self, range: std::ops::Range<u64>) {
-        let entries: Vec<Entry> =
-            range.map(|index| put(1, index, format!("key-{:03}=value-{index}", index % 100))).collect();
+    pub async fn append_and_apply(&mut self, entries: Vec<Entry>) {
         self.append(entries.clone()).await;
         self.apply(entries).await;
+    }
+
+    /// Appends and applies `put`s of `key-I=value-I` for a range of indexes.
+    pub async fn fill(&mut self, range: std::ops::Range<u64>) {
+        let entries = range.map(|index| put(1, index, format!("key-{:03}=value-{index}", index % 100)));
+        self.append_and_apply(entries.collect()).await;
     }
 
     pub async fn snapshot(&mut self) -> openraft::alias::SnapshotOf<TypeConfig, goat_raft_store::SnapshotFile> {

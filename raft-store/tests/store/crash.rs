@@ -9,9 +9,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::common::{Entry, Store, put, reopen};
+use crate::common::{Entry, Store, Vote, put, reopen};
 use goat_raft_store::TypeConfig;
-use openraft::alias::VoteOf;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage, RaftStateMachine};
 use openraft::type_config::TypeConfigExt;
 use rand::rngs::SmallRng;
@@ -165,10 +164,8 @@ async fn child(dir: &Path) {
             }
         }
     });
-    let vote = store.log.read_vote().await.unwrap();
-    let mut term = vote.map_or(0, |vote| vote.leader_id.term) + 1;
-    store.log.save_vote(&VoteOf::<TypeConfig>::new(term, 1)).await.unwrap();
-    report(&format!("voted {term}"));
+    let mut term = store.log.vote_term();
+    begin_next_term(&mut store, &mut term).await;
     loop {
         let next = store.log.ends().last.map_or(0, |last| last.index + 1);
         let end = next + random.random_range(1..12);
@@ -177,11 +174,7 @@ async fn child(dir: &Path) {
         store.log.append(entries, IOFlushed::signal(done)).await.unwrap();
         reports.send(Report::When(flushed, format!("appended {term} {next} {end}"))).await.ok().unwrap();
         match random.random_range(0..40) {
-            0 => {
-                term += 1;
-                store.log.save_vote(&VoteOf::<TypeConfig>::new(term, 1)).await.unwrap();
-                report(&format!("voted {term}"));
-            }
+            0 => begin_next_term(&mut store, &mut term).await,
             1 => truncate(&mut store, &reports).await,
             2..5 => apply_some(&mut store).await,
             5 => purge(&mut store, &reports).await,
@@ -205,12 +198,16 @@ async fn wait_until_reported(reports: &mpsc::Sender<Report>) {
     settled.await.unwrap();
 }
 
+async fn begin_next_term(store: &mut Store, term: &mut u64) {
+    *term += 1;
+    store.log.save_vote(&Vote::new(*term, 1)).await.unwrap();
+    report(&format!("voted {term}"));
+}
+
 /// Truncates all entries that are not applied.
 async fn truncate(store: &mut Store, reports: &mpsc::Sender<Report>) {
     wait_until_reported(reports).await;
-    let Some(applied) = store.machine.applied_state().await.unwrap().0 else {
-        return;
-    };
+    let Some(applied) = store.machine.applied_state().await.unwrap().0 else { return };
     report(&format!("truncating {}", applied.index() + 1));
     store.log.truncate_after(Some(applied)).await.unwrap();
 }
@@ -218,24 +215,16 @@ async fn truncate(store: &mut Store, reports: &mpsc::Sender<Report>) {
 async fn apply_some(store: &mut Store) {
     let from = store.machine.applied_state().await.unwrap().0.map_or(0, |id| id.index() + 1);
     let entries = store.log.try_get_log_entries(from..from + 40).await.unwrap();
-    let Some(last) = entries.last().map(|entry| entry.log_id.index()) else {
-        return;
-    };
+    let Some(last) = entries.last().map(|entry| entry.log_id.index()) else { return };
     store.apply(entries).await;
     report(&format!("applied {last}"));
 }
 
 async fn purge(store: &mut Store, reports: &mpsc::Sender<Report>) {
     wait_until_reported(reports).await;
-    let Some(applied) = store.machine.applied_state().await.unwrap().0 else {
-        return;
-    };
-    let Some(upto) = applied.index().checked_sub(30) else {
-        return;
-    };
-    let Some(entry) = store.log.try_get_log_entries(upto..=upto).await.unwrap().pop() else {
-        return;
-    };
+    let Some(applied) = store.machine.applied_state().await.unwrap().0 else { return };
+    let Some(upto) = applied.index().checked_sub(30) else { return };
+    let Some(entry) = store.log.try_get_log_entries(upto..=upto).await.unwrap().pop() else { return };
     report(&format!("purging {upto}"));
     store.log.purge(entry.log_id).await.unwrap();
 }

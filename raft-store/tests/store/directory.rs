@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::common::{KeyValueMachine, options, reopen, try_open};
+use crate::common::{KeyValueMachine, new_store, options, refusal, reopen, try_open};
 use goat_raft_store::{Error, Identity, exists};
 use tempfile::TempDir;
 
@@ -15,17 +15,16 @@ fn open_as(dir: &Path, cluster_id: Option<&str>, node_id: u64) -> Result<(), Err
 
 /// A data directory that was used and closed.
 fn used() -> TempDir {
-    let dir = TempDir::new().unwrap();
-    drop(try_open(dir.path()).unwrap());
+    let (dir, store) = new_store();
+    drop(store);
     drop(reopen(dir.path()));
     dir
 }
 
 #[test]
 fn a_directory_in_use_is_refused_until_it_is_closed() {
-    let dir = TempDir::new().unwrap();
-    let store = try_open(dir.path()).unwrap();
-    let error = try_open(dir.path()).err().expect("the store does not open");
+    let (dir, store) = new_store();
+    let error = refusal(dir.path());
     assert!(matches!(error, Error::Locked { .. }), "{error}");
     assert!(error.to_string().contains("in use by another process"), "{error}");
     drop(store);
@@ -36,7 +35,7 @@ fn a_directory_in_use_is_refused_until_it_is_closed() {
 fn a_directory_with_foreign_files_is_refused_and_not_changed() {
     let dir = TempDir::new().unwrap();
     fs::write(dir.path().join("holiday.jpg"), "x").unwrap();
-    let error = try_open(dir.path()).err().expect("the store does not open");
+    let error = refusal(dir.path());
     assert!(matches!(&error, Error::ForeignFiles { found, .. } if found == "holiday.jpg"), "{error}");
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     assert!(!exists(dir.path()));
@@ -57,7 +56,7 @@ fn the_error_for_a_damaged_identity_names_the_path_and_the_remedy() {
     let whole = fs::read_to_string(&path).unwrap();
     for damaged in ["", "goat", &whole[..whole.len() / 2], &whole.replace("node-id: 1", "node-id: 2")] {
         fs::write(&path, damaged).unwrap();
-        let error = try_open(dir.path()).err().expect("the store does not open");
+        let error = refusal(dir.path());
         assert!(matches!(error, Error::IdentityDamaged { .. }), "{damaged:?}: {error}");
         let message = error.to_string();
         assert!(message.contains("IDENTITY") && message.contains("restore it from a backup"), "{message}");
@@ -74,7 +73,7 @@ fn a_directory_of_a_newer_format_is_refused_and_not_changed() {
     let path = dir.path().join("IDENTITY");
     let newer = fs::read_to_string(&path).unwrap().replace("format 1", "format 2");
     fs::write(&path, &newer).unwrap();
-    let error = try_open(dir.path()).err().expect("the store does not open");
+    let error = refusal(dir.path());
     assert!(matches!(error, Error::NewerFormat { found: 2, supported: 1, .. }), "{error}");
     assert_eq!(fs::read_to_string(&path).unwrap(), newer);
 }
@@ -92,8 +91,7 @@ fn the_directory_of_another_manager_or_cluster_is_refused() {
 
 #[test]
 fn a_cluster_id_can_be_set_once_and_is_persistent() {
-    let dir = TempDir::new().unwrap();
-    let store = try_open(dir.path()).unwrap();
+    let (dir, store) = new_store();
     assert_eq!(store.log.cluster_id(), None);
     store.log.set_cluster_id("c1").unwrap();
     store.log.set_cluster_id("c1").unwrap();
@@ -115,8 +113,7 @@ fn an_interrupted_first_start_can_be_repeated() {
 
 #[tokio::test]
 async fn a_damaged_database_is_reported_as_corrupt() {
-    let dir = TempDir::new().unwrap();
-    let mut store = try_open(dir.path()).unwrap();
+    let (dir, mut store) = new_store();
     store.fill(0..100).await;
     drop(store);
     drop(reopen(dir.path()));
@@ -128,7 +125,7 @@ async fn a_damaged_database_is_reported_as_corrupt() {
             fs::write(&path, vec![0x5a; usize::try_from(len).unwrap()]).unwrap();
         }
     }
-    let error = try_open(dir.path()).err().expect("the store does not open");
+    let error = refusal(dir.path());
     assert!(matches!(&error, Error::Corrupt { path, .. } if *path == db), "{error}");
     assert!(error.to_string().contains("move the data directory away"), "{error}");
 }
@@ -136,6 +133,6 @@ async fn a_damaged_database_is_reported_as_corrupt() {
 #[test]
 fn the_error_for_a_directory_that_cannot_be_created_names_it() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    let error = try_open(&file.path().join("data")).err().expect("the store does not open");
+    let error = refusal(&file.path().join("data"));
     assert!(error.to_string().contains(&*file.path().to_string_lossy()), "{error}");
 }

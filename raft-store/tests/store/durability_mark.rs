@@ -4,16 +4,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::common::{Store, log_id, put, reopen, try_open};
-use goat_raft_store::{AckedPosition, EntryId, Error, OfflineStore, TypeConfig};
-use openraft::alias::VoteOf;
+use crate::common::{Store, Vote, log_id, new_store, put, refusal, reopen};
+use goat_raft_store::{AckedPosition, EntryId, Error, OfflineStore};
 use openraft::storage::RaftLogStorage;
 use tempfile::TempDir;
 
 /// A closed store in which entries 0 to 19 were acknowledged.
 async fn used() -> TempDir {
-    let dir = TempDir::new().unwrap();
-    let mut store = try_open(dir.path()).unwrap();
+    let (dir, mut store) = new_store();
     store.fill(0..10).await;
     store.fill(10..20).await;
     close(store, dir.path());
@@ -36,8 +34,8 @@ fn write_ahead_log(dir: &Path) -> PathBuf {
     logs.max_by_key(|path| path.metadata().unwrap().len()).expect("there is a write-ahead log")
 }
 
-fn refusal(dir: &Path) -> String {
-    let error = try_open(dir).err().expect("refused");
+fn loss_message(dir: &Path) -> String {
+    let error = refusal(dir);
     assert!(matches!(error, Error::LostAcknowledged { .. }), "{error}");
     error.to_string()
 }
@@ -53,7 +51,7 @@ async fn a_write_ahead_log_without_its_middle_or_end_is_refused() {
         let dir = used().await;
         let path = write_ahead_log(dir.path());
         fs::write(&path, damaged).unwrap();
-        let message = refusal(dir.path());
+        let message = loss_message(dir.path());
         assert!(message.contains("had acknowledged everything up to T1.19"), "{message}");
         assert!(message.contains("db is damaged: it has") && message.contains("join the cluster again"), "{message}");
         let (promised, held) = OfflineStore::open(dir.path()).unwrap().acked_positions().unwrap();
@@ -64,13 +62,12 @@ async fn a_write_ahead_log_without_its_middle_or_end_is_refused() {
 #[tokio::test]
 async fn an_older_database_is_refused() {
     let dir = used().await;
-    let other = TempDir::new().unwrap();
-    let mut store = try_open(other.path()).unwrap();
+    let (other, mut store) = new_store();
     store.fill(0..10).await;
     close(store, other.path());
     fs::remove_dir_all(dir.path().join("db")).unwrap();
     fs::rename(other.path().join("db"), dir.path().join("db")).unwrap();
-    assert!(refusal(dir.path()).contains("it has everything up to T1.9"));
+    assert!(loss_message(dir.path()).contains("it has everything up to T1.9"));
 }
 
 #[tokio::test]
@@ -84,7 +81,7 @@ async fn truncated_entries_do_not_count_as_lost() {
     assert_eq!(promised(), Some(AckedPosition { term: 0, last: last(4, 1) }));
     let mut store = reopen(dir.path());
     store.append(vec![put(2, 5, "a=b")]).await;
-    store.log.save_vote(&VoteOf::<TypeConfig>::new(3, 1)).await.unwrap();
+    store.log.save_vote(&Vote::new(3, 1)).await.unwrap();
     close(store, dir.path());
     assert_eq!(promised(), Some(AckedPosition { term: 3, last: last(5, 2) }));
     drop(reopen(dir.path()));

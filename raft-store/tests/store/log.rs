@@ -1,12 +1,10 @@
 //! Tests of the log in addition to openraft's suite: reads across memory and disk, order, and the state after a
 //! restart.
 
-use crate::common::{Entry, log_id, put, reopen, try_open};
+use crate::common::{Entry, Vote, log_id, membership, new_store, put, reopen};
 use futures::StreamExt;
 use goat_raft_store::{EntryId, LogEnds, TypeConfig};
-use openraft::alias::VoteOf;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
-use tempfile::TempDir;
 
 fn entries(range: std::ops::Range<u64>) -> Vec<Entry> {
     range.map(|index| put(1, index, format!("k{index}=v{index}"))).collect()
@@ -14,8 +12,7 @@ fn entries(range: std::ops::Range<u64>) -> Vec<Entry> {
 
 #[tokio::test]
 async fn a_read_joins_entries_from_disk_and_memory() {
-    let dir = TempDir::new().unwrap();
-    let mut store = try_open(dir.path()).unwrap();
+    let (_dir, mut store) = new_store();
     for start in (0..1_000).step_by(10) {
         store.append(entries(start..start + 10)).await;
     }
@@ -29,8 +26,7 @@ async fn a_read_joins_entries_from_disk_and_memory() {
 
 #[tokio::test]
 async fn entries_can_be_read_before_they_are_synced() {
-    let dir = TempDir::new().unwrap();
-    let mut store = try_open(dir.path()).unwrap();
+    let (_dir, mut store) = new_store();
     for index in 0..500 {
         store.log.append(entries(index..index + 1), IOFlushed::noop()).await.unwrap();
         let read = store.log.try_get_log_entries(index..=index).await.unwrap();
@@ -40,8 +36,7 @@ async fn entries_can_be_read_before_they_are_synced() {
 
 #[tokio::test]
 async fn a_log_larger_than_one_chunk_is_streamed_completely() {
-    let dir = TempDir::new().unwrap();
-    let mut store = try_open(dir.path()).unwrap();
+    let (_dir, mut store) = new_store();
     let large = |index| put(1, index, vec![b'x'; 100_000]);
     for index in 0..100 {
         store.append(vec![large(index)]).await;
@@ -58,8 +53,7 @@ async fn a_log_larger_than_one_chunk_is_streamed_completely() {
 
 #[tokio::test]
 async fn an_append_with_a_gap_or_an_overlap_is_refused() {
-    let dir = TempDir::new().unwrap();
-    let mut store = try_open(dir.path()).unwrap();
+    let (_dir, mut store) = new_store();
     store.append(entries(0..3)).await;
     assert!(store.log.blocking_append(entries(4..5)).await.is_err());
     assert!(store.log.blocking_append(entries(2..3)).await.is_err());
@@ -68,14 +62,12 @@ async fn an_append_with_a_gap_or_an_overlap_is_refused() {
 
 #[tokio::test]
 async fn truncated_entries_do_not_return_after_a_restart() {
-    let dir = TempDir::new().unwrap();
-    {
-        let mut store = try_open(dir.path()).unwrap();
-        store.append(entries(0..3_000)).await;
-        store.log.truncate_after(Some(log_id(1, 99))).await.unwrap();
-        store.append(vec![put(2, 100, "new=1"), put(2, 101, "new=2")]).await;
-        store.log.truncate_after(Some(log_id(2, 100))).await.unwrap();
-    }
+    let (dir, mut store) = new_store();
+    store.append(entries(0..3_000)).await;
+    store.log.truncate_after(Some(log_id(1, 99))).await.unwrap();
+    store.append(vec![put(2, 100, "new=1"), put(2, 101, "new=2")]).await;
+    store.log.truncate_after(Some(log_id(2, 100))).await.unwrap();
+    drop(store);
     let mut store = reopen(dir.path());
     assert_eq!(store.log.ends(), LogEnds { purged: None, last: Some(EntryId { term: 2, index: 100 }) });
     let mut expected = entries(0..100);
@@ -85,15 +77,13 @@ async fn truncated_entries_do_not_return_after_a_restart() {
 
 #[tokio::test]
 async fn a_restart_restores_the_vote_the_committed_position_and_both_ends_of_the_log() {
-    let dir = TempDir::new().unwrap();
-    let vote = VoteOf::<TypeConfig>::new_committed(7, 3);
-    {
-        let mut store = try_open(dir.path()).unwrap();
-        store.append(entries(0..2_500)).await;
-        store.log.save_vote(&vote).await.unwrap();
-        store.log.purge(log_id(1, 1_999)).await.unwrap();
-        store.log.save_committed(Some(log_id(1, 2_300))).await.unwrap();
-    }
+    let (dir, mut store) = new_store();
+    let vote = Vote::new_committed(7, 3);
+    store.append(entries(0..2_500)).await;
+    store.log.save_vote(&vote).await.unwrap();
+    store.log.purge(log_id(1, 1_999)).await.unwrap();
+    store.log.save_committed(Some(log_id(1, 2_300))).await.unwrap();
+    drop(store);
     let mut store = reopen(dir.path());
     assert_eq!(store.log.read_vote().await.unwrap(), Some(vote));
     assert_eq!(store.log.read_committed().await.unwrap(), Some(log_id(1, 2_300)));
@@ -105,29 +95,24 @@ async fn a_restart_restores_the_vote_the_committed_position_and_both_ends_of_the
 
 #[tokio::test]
 async fn a_log_purged_beyond_its_end_continues_after_the_purged_position() {
-    let dir = TempDir::new().unwrap();
-    {
-        let mut store = try_open(dir.path()).unwrap();
-        store.append(entries(0..10)).await;
-        store.log.purge(log_id(1, 50)).await.unwrap();
-        store.append(entries(51..53)).await;
-    }
+    let (dir, mut store) = new_store();
+    store.append(entries(0..10)).await;
+    store.log.purge(log_id(1, 50)).await.unwrap();
+    store.append(entries(51..53)).await;
+    drop(store);
     let mut store = reopen(dir.path());
     assert_eq!(store.log.try_get_log_entries(0..).await.unwrap(), entries(51..53));
 }
 
 #[tokio::test]
 async fn a_restart_reads_the_rows_and_applies_only_later_entries() {
-    let dir = TempDir::new().unwrap();
-    {
-        let mut store = try_open(dir.path()).unwrap();
-        store.append(vec![crate::common::membership(1, 0)]).await;
-        store.apply(vec![crate::common::membership(1, 0)]).await;
-        store.fill(1..1_000).await;
-        store.append((1_000..1_020).map(|index| put(1, index, format!("late-{index}=1"))).collect()).await;
-        store.log.save_vote(&VoteOf::<TypeConfig>::new_committed(1, 1)).await.unwrap();
-        store.log.save_committed(Some(log_id(1, 1_009))).await.unwrap();
-    }
+    let (dir, mut store) = new_store();
+    store.append_and_apply(vec![membership(1, 0)]).await;
+    store.fill(1..1_000).await;
+    store.append((1_000..1_020).map(|index| put(1, index, format!("late-{index}=1"))).collect()).await;
+    store.log.save_vote(&Vote::new_committed(1, 1)).await.unwrap();
+    store.log.save_committed(Some(log_id(1, 1_009))).await.unwrap();
+    drop(store);
     let mut store = reopen(dir.path());
     assert_eq!(store.state_machine.rows().len(), 100);
     assert_eq!(store.state_machine.0.lock().published, Some(EntryId { term: 1, index: 999 }));
@@ -146,11 +131,9 @@ async fn a_restart_reads_the_rows_and_applies_only_later_entries() {
 #[tokio::test]
 async fn the_size_of_the_log_is_known_after_a_restart_and_shrinks_with_a_purge() {
     const LARGE: usize = 100_000;
-    let dir = TempDir::new().unwrap();
-    {
-        let mut store = try_open(dir.path()).unwrap();
-        store.append((0..20).map(|index| put(1, index, vec![b'x'; LARGE])).collect()).await;
-    }
+    let (dir, mut store) = new_store();
+    store.append((0..20).map(|index| put(1, index, vec![b'x'; LARGE])).collect()).await;
+    drop(store);
     let mut store = reopen(dir.path());
     let before = store.log.size_bytes();
     assert!((20 * LARGE as u64..21 * LARGE as u64).contains(&before), "{before}");

@@ -4,9 +4,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::common::{reopen, try_open};
-use goat_raft_store::{Error, OfflineStore, TypeConfig};
-use openraft::alias::VoteOf;
+use crate::common::{Vote, reopen, try_open};
+use goat_raft_store::{Error, OfflineStore};
 use openraft::storage::RaftLogStorage;
 use tempfile::TempDir;
 
@@ -16,7 +15,7 @@ const STEP: usize = 17;
 /// Opens the store and writes to it. Opening moves the write-ahead log of the previous run into tables.
 async fn run_once(dir: &Path, run: u64) {
     let mut store = reopen(dir);
-    store.log.save_vote(&VoteOf::<TypeConfig>::new(1, 1)).await.unwrap();
+    store.log.save_vote(&Vote::new(1, 1)).await.unwrap();
     store.fill(run * 10..run * 10 + 10).await;
 }
 

@@ -1,12 +1,10 @@
 //! A database with missing data does not open, even if the rest can be read.
 
-use crate::common::disk::{MemoryDisk, Tables, storage};
-use crate::common::{KeyValueMachine, options, put};
+use crate::common::disk::{MemoryDisk, Tables};
+use crate::common::{KeyValueMachine, put};
 use goat_raft_store::engine::Family;
 use goat_raft_store::{EntryId, Reply, RestoreResult, RowChanges, StateMachine};
 use openraft::storage::{RaftLogStorageExt, RaftStateMachine};
-use tempfile::TempDir;
-use tokio::sync::Semaphore;
 
 const LAST: &[u8] = b"last";
 
@@ -33,10 +31,8 @@ impl StateMachine for TrackingMachine {
 
 /// The tables of a store that has applied entries 0 to 19.
 async fn used() -> Tables {
-    let disk = MemoryDisk::with_tables(Tables::default(), Semaphore::MAX_PERMITS);
-    let dir = TempDir::new().unwrap();
-    let (mut log, mut machine) =
-        goat_raft_store::open_with_storage(options(dir.path()), TrackingMachine::default(), storage(&disk)).unwrap();
+    let disk = MemoryDisk::new(Tables::default());
+    let (_dir, mut log, mut machine) = disk.open(TrackingMachine::default()).unwrap();
     let entries: Vec<_> = (0..20).map(|index| put(1, index, format!("key-{index}=value"))).collect();
     log.blocking_append(entries.clone()).await.unwrap();
     machine.apply(futures::stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await.unwrap();
@@ -45,10 +41,7 @@ async fn used() -> Tables {
 
 /// The error when a store is opened on `tables`, or `None` if it opens.
 fn refusal(tables: Tables) -> Option<String> {
-    let disk = MemoryDisk::with_tables(tables, Semaphore::MAX_PERMITS);
-    let dir = TempDir::new().unwrap();
-    let opened = goat_raft_store::open_with_storage(options(dir.path()), TrackingMachine::default(), storage(&disk));
-    opened.err().map(|error| error.to_string())
+    MemoryDisk::new(tables).open(TrackingMachine::default()).err().map(|error| error.to_string())
 }
 
 #[tokio::test]
@@ -66,12 +59,9 @@ async fn a_log_with_a_gap_does_not_open() {
 #[tokio::test]
 async fn rows_without_the_last_applied_command_do_not_open() {
     let whole = used().await;
-    let last = |tables: &mut Tables, last: &str| {
-        tables.0.insert((Family::Rows, LAST.to_vec()), last.into());
-    };
     for (index, is_refused) in [("19", false), ("18", true), ("3", true)] {
         let mut tables = whole.clone();
-        last(&mut tables, index);
+        tables.0.insert((Family::Rows, LAST.to_vec()), index.into());
         let message = refusal(tables);
         assert_eq!(message.is_some(), is_refused, "{index}: {message:?}");
         assert!(message.is_none_or(|message| message.contains(&format!("its rows end with entry {index}"))));

@@ -1,10 +1,9 @@
 //! A manager of a larger group becomes a group with a single member: the whole log is kept, and a directory that has
 //! changed is refused.
 
-use crate::common::{membership, put, reopen, try_open};
+use crate::common::{membership, new_store, put, reopen};
 use goat_raft_store::{EntryId, Error, Member, OfflineStore, SingleNodeRecovery, force_single_node};
 use openraft::storage::{RaftLogReader, RaftLogStorage};
-use tempfile::TempDir;
 
 fn single_node_recovery(last: u64) -> SingleNodeRecovery {
     SingleNodeRecovery {
@@ -17,8 +16,7 @@ fn single_node_recovery(last: u64) -> SingleNodeRecovery {
 
 #[tokio::test]
 async fn uncommitted_entries_are_kept_and_committed() {
-    let dir = TempDir::new().unwrap();
-    let mut store = try_open(dir.path()).unwrap();
+    let (dir, mut store) = new_store();
     let entries = vec![membership(1, 0), put(1, 1, "a=1"), put(2, 2, "b=2")];
     store.append(entries.clone()).await;
     store.apply(entries[..2].to_vec()).await;
@@ -27,17 +25,12 @@ async fn uncommitted_entries_are_kept_and_committed() {
 
     let before = OfflineStore::open(dir.path()).unwrap();
     assert_eq!(before.visit_log(&mut |_, _| {}).unwrap().last, single_node_recovery(2).expected_last);
-    assert!(
-        matches!(force_single_node(dir.path(), single_node_recovery(2)), Err(Error::Locked { .. })),
-        "the directory is open for reading"
-    );
+    let recover = |last| force_single_node(dir.path(), single_node_recovery(last));
+    assert!(matches!(recover(2), Err(Error::Locked { .. })), "the directory is open for reading");
     drop(before);
-    assert!(matches!(force_single_node(dir.path(), single_node_recovery(1)), Err(Error::DirChanged { .. })));
-    assert_eq!(force_single_node(dir.path(), single_node_recovery(2)).unwrap(), EntryId { term: 1_002, index: 4 });
-    assert!(
-        matches!(force_single_node(dir.path(), single_node_recovery(2)), Err(Error::DirChanged { .. })),
-        "the recovery has changed the directory"
-    );
+    assert!(matches!(recover(1), Err(Error::DirChanged { .. })));
+    assert_eq!(recover(2).unwrap(), EntryId { term: 1_002, index: 4 });
+    assert!(matches!(recover(2), Err(Error::DirChanged { .. })), "the recovery has changed the directory");
 
     let after = OfflineStore::open(dir.path()).unwrap();
     let mut commands = Vec::new();

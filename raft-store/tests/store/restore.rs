@@ -1,6 +1,6 @@
 //! A group with a single member is created from saved rows, as if it had received a snapshot and then the commands.
 
-use crate::common::reopen;
+use crate::common::{Rows, reopen};
 use goat_raft_store::{EntryId, Error, Identity, Member, OfflineStore, StoreRestore, has_log, init_data_dir, restore};
 use tempfile::TempDir;
 
@@ -33,9 +33,7 @@ async fn a_restored_store_contains_the_rows_and_appends_the_commands() {
 
     // The first start installs the rows.
     let store = reopen(dir.path());
-    let rows: Vec<_> = store.state_machine.rows().into_iter().collect();
-    let expected: Vec<(Vec<u8>, Vec<u8>)> = ROWS.map(|(key, value)| (key.to_vec(), value.to_vec())).into();
-    assert_eq!(rows.into_iter().map(|(key, value)| (key.to_vec(), value.to_vec())).collect::<Vec<_>>(), expected);
+    assert_eq!(store.state_machine.rows(), Rows::from(ROWS.map(|(key, value)| (key.to_vec(), value.to_vec()))));
     assert_eq!(store.machine.applied(), Some(EntryId { term: 3, index: 90 }));
     drop(store);
     drop(reopen(dir.path()));

@@ -4,10 +4,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::common::{Store, log_id, put, reopen, try_open};
+use crate::common::{Store, log_id, membership, new_store, put, reopen, try_open};
 use goat_raft_store::{EntryId, Error, SnapshotFile};
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftSnapshotBuilder, RaftStateMachine};
-use tempfile::TempDir;
 
 fn files(dir: &Path) -> Vec<PathBuf> {
     let read = fs::read_dir(dir.join("snapshots")).unwrap();
@@ -38,8 +37,7 @@ async fn receive(store: &Store, bytes: &[u8]) -> Result<SnapshotFile, Error> {
 
 #[tokio::test]
 async fn a_snapshot_has_the_state_at_the_time_of_its_request() {
-    let dir = TempDir::new().unwrap();
-    let mut store = try_open(dir.path()).unwrap();
+    let (_dir, mut store) = new_store();
     store.fill(0..50).await;
     let before = store.state_machine.rows();
     let mut builder = store.machine.try_create_snapshot_builder(true).await.unwrap();
@@ -49,8 +47,7 @@ async fn a_snapshot_has_the_state_at_the_time_of_its_request() {
     let snapshot = building.await.unwrap();
     assert_eq!(snapshot.meta.last_log_id, Some(log_id(1, 49)));
 
-    let other = TempDir::new().unwrap();
-    let mut receiver = try_open(other.path()).unwrap();
+    let (_other, mut receiver) = new_store();
     let received = receive(&receiver, &bytes_of(&snapshot.snapshot).await).await.unwrap();
     receiver.machine.install_snapshot(&snapshot.meta, received).await.unwrap();
     assert_eq!(receiver.state_machine.rows(), before);
@@ -58,17 +55,13 @@ async fn a_snapshot_has_the_state_at_the_time_of_its_request() {
 
 #[tokio::test]
 async fn an_installed_snapshot_replaces_all_rows_and_survives_a_restart() {
-    let (from, to) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-    let mut sender = try_open(from.path()).unwrap();
-    sender.append(vec![crate::common::membership(1, 0)]).await;
-    sender.apply(vec![crate::common::membership(1, 0)]).await;
+    let (_from, mut sender) = new_store();
+    sender.append_and_apply(vec![membership(1, 0)]).await;
     sender.fill(1..2_000).await;
     let snapshot = sender.snapshot().await;
 
-    let mut receiver = try_open(to.path()).unwrap();
-    let stale: Vec<_> = (0..20).map(|index| put(1, index, format!("stale-{index}=1"))).collect();
-    receiver.append(stale.clone()).await;
-    receiver.apply(stale).await;
+    let (to, mut receiver) = new_store();
+    receiver.append_and_apply((0..20).map(|index| put(1, index, format!("stale-{index}=1"))).collect()).await;
     let received = receive(&receiver, &bytes_of(&snapshot.snapshot).await).await.unwrap();
     receiver.machine.install_snapshot(&snapshot.meta, received).await.unwrap();
     assert_eq!(receiver.state_machine.rows(), sender.state_machine.rows());
@@ -94,14 +87,13 @@ async fn an_installed_snapshot_replaces_all_rows_and_survives_a_restart() {
 
 #[tokio::test]
 async fn a_truncated_or_changed_snapshot_is_refused_and_its_file_is_deleted() {
-    let (from, to) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-    let mut sender = try_open(from.path()).unwrap();
+    let (_from, mut sender) = new_store();
     sender.fill(0..30).await;
     let snapshot = sender.snapshot().await;
     let whole = bytes_of(&snapshot.snapshot).await;
     assert_eq!(whole.len() as u64, snapshot.snapshot.len_bytes());
 
-    let mut receiver = try_open(to.path()).unwrap();
+    let (to, mut receiver) = new_store();
     receiver.fill(0..3).await;
     let before = receiver.state_machine.rows();
     for len in [0, 1, 4, 11, 40, whole.len() - 13, whole.len() - 4, whole.len() - 1] {
@@ -120,18 +112,15 @@ async fn a_truncated_or_changed_snapshot_is_refused_and_its_file_is_deleted() {
 
 #[tokio::test]
 async fn a_damaged_snapshot_is_ignored_and_can_be_written_again() {
-    let dir = TempDir::new().unwrap();
-    let mut store = try_open(dir.path()).unwrap();
+    let (dir, mut store) = new_store();
     store.fill(0..300).await;
     let snapshot = store.snapshot().await;
     let path = snapshot.snapshot.path();
     drop((snapshot, store));
     let whole = fs::read(&path).unwrap();
-    for damaged in [whole[..whole.len() / 2].to_vec(), {
-        let mut flipped = whole.clone();
-        flipped[whole.len() / 2] ^= 1;
-        flipped
-    }] {
+    let mut flipped = whole.clone();
+    flipped[whole.len() / 2] ^= 1;
+    for damaged in [&whole[..whole.len() / 2], &flipped[..]] {
         fs::write(&path, damaged).unwrap();
         let mut store = reopen(dir.path());
         assert!(store.machine.get_current_snapshot().await.unwrap().is_none());
@@ -144,8 +133,7 @@ async fn a_damaged_snapshot_is_ignored_and_can_be_written_again() {
 
 #[tokio::test]
 async fn only_the_newest_snapshot_is_kept_and_a_reader_of_the_older_one_can_finish() {
-    let dir = TempDir::new().unwrap();
-    let mut store = try_open(dir.path()).unwrap();
+    let (dir, mut store) = new_store();
     store.fill(0..10).await;
     let older = store.snapshot().await;
     let mut reader = older.snapshot.open().await.unwrap();
@@ -160,8 +148,7 @@ async fn only_the_newest_snapshot_is_kept_and_a_reader_of_the_older_one_can_fini
 
 #[tokio::test]
 async fn incomplete_files_left_by_a_crash_are_deleted() {
-    let dir = TempDir::new().unwrap();
-    let mut store = try_open(dir.path()).unwrap();
+    let (dir, mut store) = new_store();
     store.fill(0..10).await;
     let kept = store.snapshot().await.snapshot.path();
     drop(store);
@@ -174,13 +161,12 @@ async fn incomplete_files_left_by_a_crash_are_deleted() {
 
 #[tokio::test]
 async fn a_snapshot_of_another_cluster_is_refused() {
-    let (from, to) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-    let mut sender = try_open(from.path()).unwrap();
+    let (_from, mut sender) = new_store();
     sender.log.set_cluster_id("c1").unwrap();
     sender.fill(0..10).await;
     let snapshot = sender.snapshot().await;
     assert_eq!(snapshot.snapshot.cluster_id(), Some("c1"));
-    let mut receiver = try_open(to.path()).unwrap();
+    let (to, mut receiver) = new_store();
     receiver.log.set_cluster_id("c2").unwrap();
     let bytes = bytes_of(&snapshot.snapshot).await;
     let error = receive(&receiver, &bytes).await.expect_err("the snapshot is of another cluster");
@@ -191,11 +177,10 @@ async fn a_snapshot_of_another_cluster_is_refused() {
 
 #[tokio::test]
 async fn a_snapshot_that_is_not_installed_is_deleted_with_its_last_handle() {
-    let (from, to) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-    let mut sender = try_open(from.path()).unwrap();
+    let (_from, mut sender) = new_store();
     sender.fill(0..10).await;
     let bytes = bytes_of(&sender.snapshot().await.snapshot).await;
-    let receiver = try_open(to.path()).unwrap();
+    let (to, receiver) = new_store();
     let received = receive(&receiver, &bytes).await.unwrap();
     assert_eq!(files(to.path()).len(), 1);
     drop(received);
@@ -208,8 +193,7 @@ async fn a_snapshot_that_is_not_installed_is_deleted_with_its_last_handle() {
 
 #[tokio::test]
 async fn a_store_with_invalid_rows_does_not_open() {
-    let dir = TempDir::new().unwrap();
-    let mut store = try_open(dir.path()).unwrap();
+    let (dir, mut store) = new_store();
     store.apply(vec![put(1, 0, "poison=1")]).await;
     drop(store);
     let error = loop {
@@ -223,8 +207,7 @@ async fn a_store_with_invalid_rows_does_not_open() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_view_returns_the_rows_of_one_point_in_time_in_key_order() {
-    let dir = TempDir::new().unwrap();
-    let mut store = try_open(dir.path()).unwrap();
+    let (_dir, mut store) = new_store();
     store.fill(0..100).await;
     let log = store.log.clone();
     let keys = log.with_rows(|view| {

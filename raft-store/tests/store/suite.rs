@@ -1,6 +1,6 @@
 //! Runs openraft's own test suite for stores.
 
-use crate::common::KeyValueMachine;
+use crate::common::{KeyValueMachine, new_store};
 use goat_raft_store::{LogStore, StateMachineStore, TypeConfig};
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -10,10 +10,8 @@ struct Builder;
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachineStore<KeyValueMachine>, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, LogStore, StateMachineStore<KeyValueMachine>), StorageError<TypeConfig>> {
-        let dir = TempDir::new().expect("a temporary directory");
-        let (log, machine) =
-            goat_raft_store::open(crate::common::options(dir.path()), KeyValueMachine::default()).expect("a new store");
-        Ok((dir, log, machine))
+        let (dir, store) = new_store();
+        Ok((dir, store.log, store.machine))
     }
 }
 

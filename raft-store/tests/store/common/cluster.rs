@@ -6,7 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use goat_raft_store::{Member, Payload, SnapshotFile, StateMachineStore, TypeConfig};
+use futures::StreamExt as _;
+use goat_raft_store::{Error, LogStore, Member, Payload, SnapshotFile, StateMachineStore, TypeConfig};
 use openraft::alias::{SnapshotOf, VoteOf};
 use openraft::errors::{
     ClientWriteError, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
@@ -22,7 +23,7 @@ pub type Raft = openraft::Raft<TypeConfig, StateMachineStore<KeyValueMachine>>;
 
 /// The running managers, by id.
 #[derive(Clone, Default)]
-pub struct TestNetwork(Arc<Mutex<BTreeMap<u64, (Raft, goat_raft_store::LogStore)>>>);
+pub struct TestNetwork(Arc<Mutex<BTreeMap<u64, (Raft, LogStore)>>>);
 
 pub struct TestConnection {
     net: TestNetwork,
@@ -34,7 +35,7 @@ pub struct TestConnection {
 struct NotRunning(u64);
 
 impl TestConnection {
-    fn target(&self) -> Result<(Raft, goat_raft_store::LogStore), Unreachable<TypeConfig>> {
+    fn target(&self) -> Result<(Raft, LogStore), Unreachable<TypeConfig>> {
         self.net.0.lock().get(&self.target).cloned().ok_or_else(|| Unreachable::new(&NotRunning(self.target)))
     }
 }
@@ -82,10 +83,7 @@ impl RaftNetworkV2<TypeConfig> for TestConnection {
     }
 }
 
-async fn receive(
-    log: &goat_raft_store::LogStore,
-    snapshot: &SnapshotFile,
-) -> Result<SnapshotFile, goat_raft_store::Error> {
+async fn receive(log: &LogStore, snapshot: &SnapshotFile) -> Result<SnapshotFile, Error> {
     let mut incoming = log.receive_snapshot().await?;
     let mut reader = snapshot.open().await?;
     loop {
@@ -123,21 +121,25 @@ pub async fn start(net: &TestNetwork, dir: &Path, id: u64) -> Manager {
     Manager { raft, state_machine }
 }
 
-/// Stops a manager and removes it from the network.
-pub async fn stop(net: &TestNetwork, id: u64, manager: Manager) {
-    net.0.lock().remove(&id);
-    manager.raft.shutdown().await.expect("raft stops");
+/// Starts the managers 1 to `count`.
+pub async fn start_all(net: &TestNetwork, dir: &Path, count: u64) -> Vec<Manager> {
+    futures::stream::iter(1..=count).then(|id| start(net, dir, id)).collect().await
 }
 
-pub fn members(ids: std::ops::RangeInclusive<u64>) -> BTreeMap<u64, Member> {
-    ids.map(|id| (id, Member { name: format!("m{id}"), address: format!("127.0.0.1:{id}") })).collect()
+/// Stops the managers, whose ids start at 1, and removes them from the network.
+pub async fn stop_all(net: &TestNetwork, managers: Vec<Manager>) {
+    for (id, manager) in (1..).zip(managers) {
+        net.0.lock().remove(&id);
+        manager.raft.shutdown().await.expect("raft stops");
+    }
 }
 
-/// Waits until there is a leader and returns its id.
-pub async fn wait_for_leader(manager: &Manager) -> u64 {
-    let metrics = manager.raft.wait(Some(Duration::from_secs(20)));
+/// Waits until the first manager knows a leader, and returns that leader.
+pub async fn wait_for_leader(managers: &[Manager]) -> Raft {
+    let metrics = managers[0].raft.wait(Some(Duration::from_secs(20)));
     let metrics = metrics.metrics(|metrics| metrics.current_leader.is_some(), "a leader").await;
-    metrics.expect("a leader is elected in time").current_leader.expect("there is a leader")
+    let id = metrics.expect("a leader is elected in time").current_leader.expect("there is a leader");
+    managers[id as usize - 1].raft.clone()
 }
 
 /// Sends `count` writes from each of `clients` concurrent clients; returns the last index.

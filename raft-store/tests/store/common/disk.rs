@@ -10,9 +10,12 @@ use futures::future::BoxFuture;
 use goat_raft_store::engine::{
     Batch, BlockingExecutor, BlockingTask, Change, Engine, Family, KeyValue, KeyValues, Read,
 };
-use goat_raft_store::{Error, Storage};
+use goat_raft_store::{Error, LogStore, StateMachine, StateMachineStore, Storage};
 use parking_lot::Mutex;
+use tempfile::TempDir;
 use tokio::sync::Semaphore;
+
+use super::options;
 
 #[derive(Debug, Default, Clone)]
 pub struct Tables(pub BTreeMap<(Family, Vec<u8>), Vec<u8>>);
@@ -61,14 +64,25 @@ pub struct MemoryDisk {
 }
 
 impl MemoryDisk {
-    pub fn with_tables(tables: Tables, writes: usize) -> Arc<Self> {
-        let (commits_started, commit_permits) = (Semaphore::new(0), Semaphore::new(writes));
+    /// A disk with these contents, on which all writes proceed.
+    pub fn new(tables: Tables) -> Arc<Self> {
         Arc::new(Self {
             current: Mutex::new(tables.clone()),
             synced: Mutex::new(tables),
-            commits_started,
-            commit_permits,
+            commits_started: Semaphore::new(0),
+            commit_permits: Semaphore::new(Semaphore::MAX_PERMITS),
         })
+    }
+
+    /// Opens a store on this disk. The directory holds its other files.
+    pub fn open<S: StateMachine>(
+        self: &Arc<Self>,
+        state: S,
+    ) -> Result<(TempDir, LogStore, StateMachineStore<S>), Error> {
+        let dir = TempDir::new().expect("a temporary directory");
+        let storage = Storage { engine: self.clone(), executor: Arc::new(InlineExecutor) };
+        let (log, machine) = goat_raft_store::open_with_storage(options(dir.path()), state, storage)?;
+        Ok((dir, log, machine))
     }
 }
 
@@ -123,9 +137,4 @@ impl BlockingExecutor for InlineExecutor {
         drop(tokio::spawn(writer));
         Ok(None)
     }
-}
-
-/// The storage for [`goat_raft_store::open_with_storage`].
-pub fn storage(disk: &Arc<MemoryDisk>) -> Storage {
-    Storage { engine: disk.clone(), executor: Arc::new(InlineExecutor) }
 }

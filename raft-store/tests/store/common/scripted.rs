@@ -8,20 +8,18 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use goat_raft_store::{Member, SnapshotFile, TypeConfig};
-use openraft::alias::{SnapshotOf, VoteOf};
+use openraft::alias::SnapshotOf;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
 use openraft::{Config, SnapshotPolicy};
 use tempfile::TempDir;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 
 use super::cluster::Raft;
-use super::disk::{MemoryDisk, Tables, storage};
-use super::{KeyValueMachine, membership, options, put};
-
-pub type Vote = VoteOf<TypeConfig>;
+use super::disk::{MemoryDisk, Tables};
+use super::{KeyValueMachine, Vote, membership, put};
 
 /// Longer than the lease, which `Config::validate` would refuse.
 pub const HEARTBEAT_DEADLINE: Duration = Duration::from_millis(2_000);
@@ -143,11 +141,8 @@ pub fn former_leader() -> Vote {
 
 impl Node {
     pub async fn follower() -> Self {
-        let dir = TempDir::new().unwrap();
-        let disk = MemoryDisk::with_tables(Tables::default(), Semaphore::MAX_PERMITS);
-        let (mut log, machine) =
-            goat_raft_store::open_with_storage(options(dir.path()), KeyValueMachine::default(), storage(&disk))
-                .unwrap();
+        let disk = MemoryDisk::new(Tables::default());
+        let (dir, mut log, machine) = disk.open(KeyValueMachine::default()).unwrap();
         log.save_vote(&former_leader()).await.unwrap();
         let entries = std::iter::once(membership(1, 0)).chain((1..=LAST).map(|index| put(1, index, "key=value")));
         log.blocking_append(entries.collect::<Vec<_>>()).await.unwrap();
