@@ -194,15 +194,13 @@ mod tests {
         }
     }
 
+    fn endpoints() -> HttpEndpoints {
+        HttpEndpoints { program: "a", version: "1", readiness: Arc::new(AlwaysReady), registry: Arc::default() }
+    }
+
     #[tokio::test]
     async fn metrics_are_rendered_for_one_request_at_a_time() {
-        let registry = Arc::new(Registry::default());
-        let state = EndpointState::new(HttpEndpoints {
-            program: "a",
-            version: "1",
-            readiness: Arc::new(AlwaysReady),
-            registry,
-        });
+        let state = EndpointState::new(endpoints());
         let render_permit = state.render_permit.clone().acquire_owned().await.expect("the semaphore is never closed");
         let mut readers = JoinSet::new();
         for _ in 0..8 {
@@ -230,9 +228,7 @@ mod tests {
     async fn silent_connections_do_not_block_other_clients() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("it is bound");
-        let registry = Arc::new(Registry::default());
-        let endpoints = HttpEndpoints { program: "a", version: "1", readiness: Arc::new(AlwaysReady), registry };
-        let server = tokio::spawn(serve(listener, endpoints));
+        let server = tokio::spawn(serve(listener, endpoints()));
         let mut silent = Vec::new();
         for _ in 0..2 * MAX_CONNECTIONS {
             silent.push(TcpStream::connect(address).await.expect("it listens"));

@@ -105,11 +105,7 @@ impl From<f64> for Value {
 #[derive(Debug)]
 pub struct MetricWriter<'a>(DescriptorEncoder<'a>);
 
-impl<'a> MetricWriter<'a> {
-    pub const fn new(encoder: DescriptorEncoder<'a>) -> Self {
-        Self(encoder)
-    }
-
+impl MetricWriter<'_> {
     fn begin(&mut self, metric: &'static Metric) -> Result<MetricEncoder<'_>, fmt::Error> {
         let kind = match metric.kind {
             MetricKind::Counter => MetricType::Counter,
@@ -174,7 +170,7 @@ struct SourceCollector<T>(T);
 
 impl<T: MetricSource> Collector for SourceCollector<T> {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        self.0.write_metrics(&mut MetricWriter::new(encoder))
+        self.0.write_metrics(&mut MetricWriter(encoder))
     }
 }
 

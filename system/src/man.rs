@@ -91,10 +91,9 @@ mod tests {
         let command = Command::new("goat-x").version("1.2.3").about("X").subcommand(hidden);
         let command = command.subcommand(Command::new("run").about("Runs").arg(clap::arg!(--fast "Runs faster")));
         write(command, &MAN_PAGES, dir.path()).expect("written");
-        let mut names: Vec<_> =
-            std::fs::read_dir(dir.path()).expect("listed").map(|entry| entry.expect("read")).collect();
-        names.sort_by_key(|entry| entry.file_name());
-        let names: Vec<_> = names.iter().map(|entry| entry.file_name().into_string().expect("a name")).collect();
+        let entries = std::fs::read_dir(dir.path()).expect("listed");
+        let mut names: Vec<_> = entries.map(|entry| entry.expect("read").file_name()).collect();
+        names.sort();
         assert_eq!(names, ["goat-x-run.8", "goat-x.8"]);
         let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).expect("read");
         let (whole, run) = (read("goat-x.8"), read("goat-x-run.8"));

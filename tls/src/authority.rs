@@ -108,7 +108,7 @@ impl Authority {
 
     /// The digest of the authority's certificate, as used in join tokens.
     pub fn digest(&self) -> String {
-        fingerprint(digest(&SHA256, &self.der).as_ref())
+        digest_of(&self.der)
     }
 
     /// Signs a request for `subject`. Only the public key of the request is used; its name is ignored. Returns the

@@ -1,12 +1,12 @@
 //! Outgoing connections.
 
 use std::future::Future;
+use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use std::{fmt, io};
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
@@ -96,14 +96,11 @@ impl Connector {
                 }
             }
         };
-        match tokio::time::timeout(self.timeout, connecting).await {
-            Ok(Ok(stream)) => Ok(stream),
-            Ok(Err(source)) => Err(Error::new(&address, self.role, source)),
-            Err(_) => {
-                let problem = format!("not connected within {} ms", self.timeout.as_millis());
-                Err(Error::new(&address, self.role, io::Error::new(io::ErrorKind::TimedOut, problem)))
-            }
-        }
+        let connected = tokio::time::timeout(self.timeout, connecting).await.unwrap_or_else(|_| {
+            let problem = format!("not connected within {} ms", self.timeout.as_millis());
+            Err(io::Error::new(io::ErrorKind::TimedOut, problem))
+        });
+        connected.map_err(|source| Error::new(&address, self.role, source))
     }
 
     async fn open_connection(&self, uri: &Uri) -> io::Result<Connection> {
@@ -145,41 +142,25 @@ impl tower_service::Service<Uri> for Connector {
 pub type Stream = Either<Connection, Box<TlsStream<Connection>>>;
 
 /// A failed connection. The text names the address, the cause and the remedy.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
 pub struct Error {
     text: String,
-    role: Role,
+    tls: Option<String>,
     source: io::Error,
 }
 
 impl Error {
     fn new(address: &str, role: Role, source: io::Error) -> Self {
         let tls = source.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
-        let text = match tls {
-            Some(error) => format!("{address}: {}", explain_tls_error(error, role)),
-            None => format!("{address}: {source}"),
-        };
-        Self { text, role, source }
+        let tls = tls.map(|error| explain_tls_error(error, role));
+        let text = format!("{address}: {}", tls.clone().unwrap_or_else(|| source.to_string()));
+        Self { text, tls, source }
     }
-}
 
-impl Error {
     /// Describes the TLS error without the address. `None` if the error is not a TLS error.
     pub fn tls(&self) -> Option<String> {
-        let inner = self.source.get_ref()?;
-        Some(explain_tls_error(inner.downcast_ref::<rustls::Error>()?, self.role))
-    }
-}
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
-impl std::error::Error for Error {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        Some(&self.source)
+        self.tls.clone()
     }
 }
 

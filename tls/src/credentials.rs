@@ -3,7 +3,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 use std::{fmt, fs, io};
 
@@ -51,8 +51,9 @@ impl CertificateRequest {
 }
 
 /// A key, its certificate, and the authorities to trust.
+#[derive(Clone)]
 pub struct Credentials {
-    key: PrivateKeyDer<'static>,
+    key: Arc<PrivateKeyDer<'static>>,
     certificate: CertificateDer<'static>,
     authorities: Vec<CertificateDer<'static>>,
     subject: Subject,
@@ -71,19 +72,6 @@ impl fmt::Debug for Credentials {
     }
 }
 
-impl Clone for Credentials {
-    fn clone(&self) -> Self {
-        Self {
-            key: self.key.clone_key(),
-            certificate: self.certificate.clone(),
-            authorities: self.authorities.clone(),
-            subject: self.subject.clone(),
-            validity: self.validity,
-            trust_digest: self.trust_digest.clone(),
-        }
-    }
-}
-
 impl Credentials {
     /// Parses a private key, followed by its certificate and the certificates of the authorities.
     pub fn from_pem(text: &str) -> Result<Self, Error> {
@@ -98,7 +86,7 @@ impl Credentials {
         }
         let subject = Subject::of(&certificate)?;
         let validity = validity(&certificate)?;
-        Ok(Self { key, certificate, authorities, subject, validity, trust_digest: OnceLock::new() })
+        Ok(Self { key: Arc::new(key), certificate, authorities, subject, validity, trust_digest: OnceLock::new() })
     }
 
     /// Returns the form that [`Credentials::from_pem`] reads. Includes the private key.

@@ -18,30 +18,24 @@ where
     F::Output: Send,
 {
     let others = Handle::current();
-    let runtime = Builder::new_current_thread().enable_time().build();
     let task = Box::pin(task);
-    let (task, error) = match runtime {
-        Ok(runtime) => {
-            let (give, take) = std::sync::mpsc::channel();
-            let work = move || {
-                if let Err(error) = nice(ADDED_NICENESS) {
-                    warn!(error = %std::io::Error::from(error), "cannot lower the priority of the handshake thread");
-                }
-                if let Ok(task) = take.recv() {
-                    runtime.block_on(task);
-                }
-            };
-            match thread::Builder::new().name("handshakes".into()).spawn(work) {
-                Ok(_) => {
-                    // The thread is waiting for the task.
-                    let _ = give.send(task);
-                    return;
-                }
-                Err(error) => (task, error),
+    let (give, take) = std::sync::mpsc::channel();
+    let started = Builder::new_current_thread().enable_time().build().and_then(|runtime| {
+        thread::Builder::new().name("handshakes".into()).spawn(move || {
+            if let Err(error) = nice(ADDED_NICENESS) {
+                warn!(error = %std::io::Error::from(error), "cannot lower the priority of the handshake thread");
             }
+            if let Ok(task) = take.recv() {
+                runtime.block_on(task);
+            }
+        })
+    });
+    match started {
+        // The thread is waiting for the task.
+        Ok(_) => drop(give.send(task)),
+        Err(error) => {
+            warn!(%error, "cannot start the handshake thread; handshakes use the main runtime");
+            others.spawn(async move { drop(task.await) });
         }
-        Err(error) => (task, error),
-    };
-    warn!(%error, "cannot start the handshake thread; handshakes use the main runtime");
-    others.spawn(async move { drop(task.await) });
+    }
 }

@@ -2,7 +2,6 @@
 
 use data_encoding::BASE64;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use ring::rand::{SecureRandom, SystemRandom};
 
 const KEY_BYTES: usize = 32;
 
@@ -52,9 +51,7 @@ fn cipher(key: &str) -> Result<LessSafeKey, SealingError> {
 }
 
 fn random<const N: usize>() -> Result<[u8; N], SealingError> {
-    let mut bytes = [0; N];
-    SystemRandom::new().fill(&mut bytes).map_err(|_| SealingError)?;
-    Ok(bytes)
+    crate::authority::random().map_err(|_| SealingError)
 }
 
 #[cfg(test)]

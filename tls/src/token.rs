@@ -56,13 +56,12 @@ impl JoinToken {
 /// Reads a token from the first line of a file; `-` is standard input.
 pub fn read_file(path: &Path) -> Result<JoinToken, Error> {
     let file = |source| Error::File { path: path.to_owned(), source };
-    let text = match path.as_os_str() == "-" {
-        true => io::read_to_string(io::stdin().take(MAX_FILE_BYTES)).map_err(file)?,
-        false => {
-            let opened = std::fs::File::open(path).map_err(file)?;
-            io::read_to_string(opened.take(MAX_FILE_BYTES)).map_err(file)?
-        }
+    let input: Box<dyn io::Read> = if path.as_os_str() == "-" {
+        Box::new(io::stdin())
+    } else {
+        Box::new(std::fs::File::open(path).map_err(file)?)
     };
+    let text = io::read_to_string(input.take(MAX_FILE_BYTES)).map_err(file)?;
     text.lines().next().unwrap_or_default().parse()
 }
 

@@ -146,7 +146,8 @@ impl CurrentConfig {
 /// The TLS settings of a joining member: no certificate of its own, and trust in one authority only, identified by its
 /// digest.
 pub(crate) fn joining_client_config(authority: &str) -> Result<Arc<ClientConfig>, Error> {
-    let verifier = PinnedCaVerifier::new(authority);
+    let algorithms = provider().signature_verification_algorithms;
+    let verifier = PinnedCaVerifier { authority: authority.to_owned(), algorithms };
     let mut client = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
@@ -160,15 +161,9 @@ pub(crate) fn joining_client_config(authority: &str) -> Result<Arc<ClientConfig>
 /// Trusts only the authority whose certificate has the given digest. The server sends that certificate in the
 /// handshake.
 #[derive(Debug)]
-pub(crate) struct PinnedCaVerifier {
+struct PinnedCaVerifier {
     authority: String,
     algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl PinnedCaVerifier {
-    pub(crate) fn new(authority: &str) -> Self {
-        Self { authority: authority.to_owned(), algorithms: provider().signature_verification_algorithms }
-    }
 }
 
 impl ServerCertVerifier for PinnedCaVerifier {

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
+use goat_tls::connect::Stream;
 use goat_tls::credentials::CertificateRequest;
 use goat_tls::{
     Authority, ConnectionLimit, Connector, Credentials, Incoming, JoinToken, Limits, Role, Subject, Transport, Validity,
@@ -47,11 +48,14 @@ fn transport(authority: &Authority, role: Role) -> Transport {
     Transport::new(credentials(authority, role)).expect("valid")
 }
 
+async fn listen(transport: Transport, limits: Limits) -> (SocketAddr, Incoming) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    (listener.local_addr().expect("it is bound"), Incoming::new(listener, transport, limits))
+}
+
 /// Sends each caller the identity that the server sees.
 async fn serve(transport: Transport) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("it is bound");
-    let mut incoming = Incoming::new(listener, transport, LIMITS);
+    let (address, mut incoming) = listen(transport, LIMITS).await;
     tokio::spawn(async move {
         while let Some(Ok(mut stream)) = incoming.next().await {
             let caller = stream.connect_info();
@@ -67,11 +71,14 @@ async fn serve(transport: Transport) -> SocketAddr {
     address
 }
 
-async fn greet(connector: &Connector, address: SocketAddr) -> Result<String, String> {
+async fn connect(connector: &Connector, address: SocketAddr) -> Result<Stream, String> {
     let uri = format!("http://{address}").parse().expect("an address");
-    let stream = connector.clone().call(uri).await.map_err(|error| error.to_string())?;
+    Ok(connector.clone().call(uri).await.map_err(|error| error.to_string())?.into_inner())
+}
+
+async fn greet(connector: &Connector, address: SocketAddr) -> Result<String, String> {
     let mut answer = String::new();
-    stream.into_inner().read_to_string(&mut answer).await.map_err(|error| error.to_string())?;
+    connect(connector, address).await?.read_to_string(&mut answer).await.map_err(|error| error.to_string())?;
     Ok(answer)
 }
 
@@ -79,12 +86,17 @@ fn connector(transport: Transport, role: Role) -> Connector {
     Connector::new(transport, role, None, WITHIN)
 }
 
+/// Returns a connector to managers for a new member of this role.
+fn member(authority: &Authority, role: Role) -> Connector {
+    connector(transport(authority, role), Role::Manager)
+}
+
 #[tokio::test]
 async fn members_identify_each_other() {
     let authority = authority();
     let manager = serve(transport(&authority, Role::Manager)).await;
     for role in Role::ALL {
-        let answer = greet(&connector(transport(&authority, role), Role::Manager), manager).await;
+        let answer = greet(&member(&authority, role), manager).await;
         assert_eq!(answer.expect("a member"), format!("{role} 7 of cluster c1"));
     }
 }
@@ -93,8 +105,7 @@ async fn members_identify_each_other() {
 async fn a_worker_cannot_impersonate_a_manager() {
     let authority = authority();
     let worker = serve(transport(&authority, Role::Worker)).await;
-    let error =
-        greet(&connector(transport(&authority, Role::Client), Role::Manager), worker).await.expect_err("refused");
+    let error = greet(&member(&authority, Role::Client), worker).await.expect_err("refused");
     assert!(error.contains("not a manager's"), "{error}");
 }
 
@@ -102,7 +113,7 @@ async fn a_worker_cannot_impersonate_a_manager() {
 async fn members_of_another_cluster_are_refused_by_both_sides() {
     let (authority, other) = (authority(), authority());
     let manager = serve(transport(&authority, Role::Manager)).await;
-    let error = greet(&connector(transport(&other, Role::Manager), Role::Manager), manager).await.expect_err("refused");
+    let error = greet(&member(&other, Role::Manager), manager).await.expect_err("refused");
     assert!(error.contains("another cluster's authority"), "{error}");
     // A member that trusts both authorities, but whose certificate was signed by the wrong one.
     let both = format!("{}{}", authority.certificate(), other.certificate());
@@ -120,8 +131,7 @@ async fn certificates_are_accepted_only_during_their_validity() {
     for (now, what) in [(past, "has expired"), (future, "not valid yet")] {
         let old = Transport::new(credentials_at(&authority, Role::Manager, now, HOUR)).expect("valid");
         let manager = serve(old.clone()).await;
-        let client = transport(&authority, Role::Client);
-        let error = greet(&connector(client, Role::Manager), manager).await.expect_err("refused");
+        let error = greet(&member(&authority, Role::Client), manager).await.expect_err("refused");
         assert!(error.contains(what), "{error}");
 
         let manager = serve(transport(&authority, Role::Manager)).await;
@@ -158,14 +168,8 @@ async fn of_all_members_with_expired_certificates_only_workers_are_accepted() {
 async fn a_joining_member_trusts_only_the_authority_of_its_token() {
     let authority = authority();
     let manager = serve(transport(&authority, Role::Manager)).await;
-    let secret = goat_tls::token::new_secret().expect("a secret is generated");
-    let token = JoinToken::new(Role::Worker, authority.digest(), secret.clone());
-    let joining = Connector::for_joining(&token, None, WITHIN).expect("the token is valid");
-    assert_eq!(greet(&joining, manager).await.expect("the right authority"), "unauthenticated");
-
-    let wrong = JoinToken::new(Role::Worker, self::authority().digest(), secret);
-    let joining = Connector::for_joining(&wrong, None, WITHIN).expect("the token is valid");
-    let error = greet(&joining, manager).await.expect_err("refused");
+    assert_eq!(greet(&joining_connector(&authority), manager).await.expect("the right authority"), "unauthenticated");
+    let error = greet(&joining_connector(&self::authority()), manager).await.expect_err("refused");
     assert!(error.contains("join-token"), "{error}");
 }
 
@@ -174,7 +178,7 @@ async fn a_listener_uses_replaced_credentials() {
     let (old, new) = (authority(), authority());
     let server = transport(&old, Role::Manager);
     let manager = serve(server.clone()).await;
-    let client = connector(transport(&new, Role::Client), Role::Manager);
+    let client = member(&new, Role::Client);
     greet(&client, manager).await.expect_err("another authority");
     server.replace(credentials(&new, Role::Manager)).expect("valid");
     greet(&client, manager).await.expect("the same authority");
@@ -183,7 +187,7 @@ async fn a_listener_uses_replaced_credentials() {
 #[tokio::test]
 async fn an_unencrypted_peer_is_refused_with_an_explanation() {
     let authority = authority();
-    let client = connector(transport(&authority, Role::Client), Role::Manager);
+    let client = member(&authority, Role::Client);
     let plain = serve(Transport::plaintext()).await;
     let error = greet(&client, plain).await.expect_err("refused");
     assert!(error.contains("--plaintext"), "{error}");
@@ -200,9 +204,7 @@ async fn an_unencrypted_peer_is_refused_with_an_explanation() {
 
 /// Sends two bytes on each connection and keeps it open.
 async fn serve_open(transport: Transport, limits: Limits) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("it is bound");
-    let mut incoming = Incoming::new(listener, transport, limits);
+    let (address, mut incoming) = listen(transport, limits).await;
     tokio::spawn(async move {
         while let Some(Ok(mut stream)) = incoming.next().await {
             tokio::spawn(async move {
@@ -216,12 +218,9 @@ async fn serve_open(transport: Transport, limits: Limits) -> SocketAddr {
 }
 
 /// Opens a connection and waits until the server has sent data.
-async fn open(connector: &Connector, address: SocketAddr) -> Result<goat_tls::connect::Stream, String> {
-    let uri = format!("http://{address}").parse().expect("an address");
-    let stream = connector.clone().call(uri).await.map_err(|error| error.to_string())?;
-    let mut stream = stream.into_inner();
-    let mut word = [0; 2];
-    stream.read_exact(&mut word).await.map_err(|error| error.to_string())?;
+async fn open(connector: &Connector, address: SocketAddr) -> Result<Stream, String> {
+    let mut stream = connect(connector, address).await?;
+    stream.read_exact(&mut [0; 2]).await.map_err(|error| error.to_string())?;
     Ok(stream)
 }
 
@@ -232,7 +231,7 @@ fn joining_connector(authority: &Authority) -> Connector {
 }
 
 /// Waits until the server has closed the connection.
-async fn wait_until_closed(stream: &mut goat_tls::connect::Stream) {
+async fn wait_until_closed(stream: &mut Stream) {
     let ended = tokio::time::timeout(WITHIN, stream.read_to_end(&mut Vec::new())).await;
     drop(ended.expect("it is closed"));
 }
@@ -247,7 +246,7 @@ async fn silent_connections_do_not_block_other_callers() {
     for _ in 0..4 {
         silent.push(tokio::net::TcpStream::connect(address).await.expect("it listens"));
     }
-    let client = connector(transport(&authority, Role::Client), Role::Manager);
+    let client = member(&authority, Role::Client);
     open(&client, address).await.expect("accepted");
 }
 
@@ -274,7 +273,7 @@ async fn callers_without_a_certificate_do_not_use_up_connections_of_members() {
         wait_until_closed(closed).await;
     }
     for role in Role::ALL {
-        open(&connector(transport(&authority, role), Role::Manager), address).await.expect("a member is accepted");
+        open(&member(&authority, role), address).await.expect("a member is accepted");
     }
 }
 
@@ -302,7 +301,7 @@ async fn a_member_with_too_many_connections_loses_its_oldest_one() {
     let authority = authority();
     let limits = Limits { workers: ConnectionLimit::refusing_new(8, 2), ..LIMITS };
     let address = serve_open(transport(&authority, Role::Manager), limits).await;
-    let worker = connector(transport(&authority, Role::Worker), Role::Manager);
+    let worker = member(&authority, Role::Worker);
     let mut oldest = open(&worker, address).await.expect("accepted");
     let mut newer = [open(&worker, address).await.expect("accepted"), open(&worker, address).await.expect("accepted")];
     wait_until_closed(&mut oldest).await;
