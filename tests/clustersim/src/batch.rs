@@ -100,21 +100,15 @@ impl Summary {
     }
 }
 
-struct Running {
-    seed: u64,
-    child: Child,
-}
-
-fn start(seed: u64, batch: &Batch) -> anyhow::Result<Running> {
+fn start(seed: u64, batch: &Batch) -> anyhow::Result<Child> {
     let program = std::env::current_exe().context("cannot determine the path of this program")?;
-    let child = Command::new(program)
+    Command::new(program)
         .arg(format!("--seed={seed}"))
         .args(&batch.arguments)
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()
-        .context("cannot start a process for a seed")?;
-    Ok(Running { seed, child })
+        .context("cannot start a process for a seed")
 }
 
 /// Runs all seeds and prints a summary. Returns whether all have passed.
@@ -129,9 +123,9 @@ pub fn run(batch: &Batch) -> anyhow::Result<bool> {
     loop {
         while running < batch.jobs.max(1) {
             let Some(seed) = waiting.next() else { break };
-            let one = start(seed, batch)?;
+            let child = start(seed, batch)?;
             let done = done.clone();
-            std::thread::spawn(move || drop(done.send((one.seed, one.child.wait_with_output()))));
+            std::thread::spawn(move || drop(done.send((seed, child.wait_with_output()))));
             running += 1;
         }
         if running == 0 {

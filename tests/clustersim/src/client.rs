@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use goat_core::model::{ManagerRole, RequestId};
+use goat_core::model::{ManagerRole, NodeId, RequestId};
 use goat_proto::v1::control_client::ControlClient;
 use goat_proto::v1::{
-    CreateServiceRequest, RemoveServiceRequest, ScaleServiceRequest, ServiceReply, ServiceSpec, SetManagerRequest,
+    self, CreateServiceRequest, RemoveServiceRequest, ScaleServiceRequest, ServiceReply, ServiceSpec, SetManagerRequest,
 };
 use goat_tls::{Connector, Network, Role, Transport};
 use parking_lot::Mutex;
@@ -34,7 +34,7 @@ const DEMOTION_PROBABILITY: f64 = 0.05;
 const PROMOTION_PROBABILITY: f64 = 0.2;
 
 /// State shared by all clients and the checks. Clones share it.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Workload {
     pub invariants: InvariantChecker,
     pub trace: Trace,
@@ -55,18 +55,7 @@ pub struct Workload {
 
 impl Workload {
     pub fn new(invariants: InvariantChecker, trace: Trace) -> Self {
-        Self {
-            invariants,
-            trace,
-            expected: Arc::default(),
-            is_paused: Arc::default(),
-            allows_demotions: Arc::default(),
-            demoted: Arc::default(),
-            pending: Arc::default(),
-            answered: Arc::default(),
-            change: Arc::default(),
-            changes: Arc::default(),
-        }
+        Self { invariants, trace, ..Self::default() }
     }
 
     /// Stops new requests for services, or allows them again.
@@ -99,7 +88,7 @@ impl Workload {
     }
 
     pub(crate) fn begin_change(&self, change: String) {
-        self.trace.event(self.trace.now(), format_args!("the deployer begins {change}"));
+        self.trace.event(format_args!("the deployer begins {change}"));
         *self.change.lock() = Some(change);
     }
 
@@ -167,7 +156,11 @@ impl Client {
         loop {
             let wait_ms = rand::rng().random_range(1..=self.pace_ms * 2);
             tokio::time::sleep(Duration::from_millis(wait_ms)).await;
-            let Some(request) = self.next_manager_request().or_else(|| self.next_service_request()) else { continue };
+            let request = match self.next_manager_request() {
+                Some(request) => request,
+                None if self.workload.is_paused() => continue,
+                None => self.random_service_request(),
+            };
             self.workload.pending.fetch_add(1, Ordering::Relaxed);
             self.send_until_answered(&request).await;
             self.workload.pending.fetch_sub(1, Ordering::Relaxed);
@@ -196,23 +189,18 @@ impl Client {
         Some(Request::SetManager { manager, role: LEARNER })
     }
 
-    fn next_service_request(&mut self) -> Option<Request> {
-        (!self.workload.is_paused()).then(|| self.random_service_request())
-    }
-
     fn random_service_request(&mut self) -> Request {
         let random = &mut rand::rng();
         let replicas = random.random_range(1..=3);
         let chosen = self.own.keys().nth(random.random_range(0..SERVICES)).cloned();
         match (chosen, random.random_range(0..10)) {
             (Some(name), 0..=1) => Request::Remove { name },
-            (Some(name), 2..) => Request::Scale { name, replicas: random.random_range(0..=3) },
+            (Some(name), _) => Request::Scale { name, replicas: random.random_range(0..=3) },
             (None, _) => {
                 self.created += 1;
                 let policy = POLICIES[random.random_range(0..POLICIES.len())];
                 Request::Create { name: format!("c{}-{}", self.number, self.created), replicas, policy }
             }
-            (Some(_), ..0) => unreachable!("a random number is not negative"),
         }
     }
 
@@ -225,8 +213,7 @@ impl Client {
             let reply = tokio::time::timeout(REQUEST_TIMEOUT, send(self.channels[at].clone(), &id, request)).await;
             match reply {
                 Ok(Ok(index)) => {
-                    let now = self.workload.trace.now();
-                    self.workload.trace.event(now, format_args!("client {} {request:?} at {index}", self.number));
+                    self.workload.trace.event(format_args!("client {} {request:?} at {index}", self.number));
                     self.workload.invariants.acknowledge(before, index);
                     return self.record_result(request);
                 }
@@ -278,6 +265,14 @@ pub(crate) fn channels(managers: &[String], network: Network) -> Vec<Channel> {
         connector.channel(&endpoint.http2_keep_alive_interval(Duration::from_secs(2)))
     };
     managers.iter().map(channel).collect()
+}
+
+/// Returns the first message of an agent that only registers its node.
+pub(crate) fn hello(node: NodeId, name: String, address: &str, instance_id: String) -> v1::worker_message::Message {
+    let node_id = node.to_string();
+    let inventory = Some(v1::Inventory::default());
+    let hello = v1::Hello { node_id, name, address: address.into(), instance_id, inventory, ..v1::Hello::default() };
+    v1::worker_message::Message::Hello(hello)
 }
 
 /// Whether an error is a manager's final answer, and not a sign that the request must be repeated.

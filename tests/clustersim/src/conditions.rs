@@ -77,9 +77,7 @@ pub fn apply(world: &mut World) {
     for (from, to) in (0..managers).flat_map(|from| (0..managers).map(move |to| (from, to))) {
         world.net.set_link(from, to, world.normal_link(from, to));
     }
-    for disk in &world.disks {
-        disk.set_conditions(world.normal_disk);
-    }
+    world.set_disks(world.normal_disk);
 }
 
 impl World {

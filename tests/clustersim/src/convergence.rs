@@ -62,7 +62,7 @@ pub fn first_difference(world: &World) -> Option<String> {
 
 fn first_service_difference(world: &World, state: &State) -> Option<String> {
     let mut running: BTreeMap<ServiceId, u32> = BTreeMap::new();
-    for (service, _, _) in world.machines.running() {
+    for service in world.machines.running() {
         *running.entry(service).or_default() += 1;
     }
     let mut expected = world.workload.expected_services();

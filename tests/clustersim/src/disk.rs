@@ -58,6 +58,14 @@ struct Inner {
     random: StdRng,
 }
 
+impl Inner {
+    /// Makes the oldest `count` unsynced batches durable.
+    fn persist(&mut self, count: usize) {
+        self.unsynced.drain(..count).for_each(|batch| self.durable.apply(&batch));
+        self.synced += count as u64;
+    }
+}
+
 /// A disk, which outlives its host's programs. Clones share it.
 #[derive(Debug, Clone)]
 pub struct Disk {
@@ -93,12 +101,10 @@ impl Disk {
     pub fn lose_power(&self) {
         let mut inner = self.inner.lock();
         inner.generation += 1;
-        let unsynced = std::mem::take(&mut inner.unsynced);
-        let surviving = inner.random.random_range(0..=unsynced.len());
-        for batch in &unsynced[..surviving] {
-            inner.durable.apply(batch);
-        }
-        inner.synced += surviving as u64;
+        let unsynced = inner.unsynced.len();
+        let surviving = inner.random.random_range(0..=unsynced);
+        inner.persist(surviving);
+        inner.unsynced.clear();
         inner.current = inner.durable.clone();
         self.invariants.power_lost(self.host, inner.current.meta.get(b"applied".as_slice()).map(Vec::as_slice));
     }
@@ -108,9 +114,8 @@ impl Disk {
     pub fn storage(&self) -> Storage {
         let mut inner = self.inner.lock();
         inner.generation += 1;
-        let unsynced = std::mem::take(&mut inner.unsynced);
-        unsynced.iter().for_each(|batch| inner.durable.apply(batch));
-        inner.synced += unsynced.len() as u64;
+        let unsynced = inner.unsynced.len();
+        inner.persist(unsynced);
         let handle = Arc::new(Handle { disk: self.clone(), generation: inner.generation });
         Storage { engine: handle.clone(), executor: handle }
     }
@@ -164,9 +169,7 @@ impl Handle {
                 return Ok(());
             }
             let count = usize::try_from(upto.saturating_sub(inner.synced)).unwrap_or(0).min(inner.unsynced.len());
-            let synced: Vec<Batch> = inner.unsynced.drain(..count).collect();
-            synced.iter().for_each(|batch| inner.durable.apply(batch));
-            inner.synced += count as u64;
+            inner.persist(count);
             Ok(())
         })?
     }

@@ -239,8 +239,6 @@ pub fn heal(world: &mut World) {
         }
         world.kernel.freeze(from, false);
     }
-    for disk in &world.disks {
-        disk.set_conditions(world.normal_disk);
-    }
-    (0..world.spec.hosts()).for_each(|host| world.start(host));
+    world.set_disks(world.normal_disk);
+    world.start_all();
 }

@@ -30,7 +30,6 @@ struct Inner {
     /// Digest of the state after each index, with the first host that reached it.
     states: BTreeMap<u64, (HostId, u64)>,
     applied: BTreeMap<HostId, u64>,
-    terms: BTreeMap<HostId, u64>,
     highest_applied: u64,
     highest_term: u64,
     /// The term of the newest applied entry, and the host that applied an entry of this term first.
@@ -74,14 +73,14 @@ impl Inner {
     }
 }
 
-fn digest(bytes: &[u8]) -> u64 {
+pub(crate) fn digest(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
-    bytes.hash(&mut hasher);
+    value.hash(&mut hasher);
     hasher.finish()
 }
 
 /// The checks of one run. Clones share them.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct InvariantChecker {
     inner: Arc<Mutex<Inner>>,
     promises: Arc<Mutex<Promises>>,
@@ -99,9 +98,8 @@ impl InvariantChecker {
 
     /// Reports the violation of an invariant.
     pub fn violation(&self, problem: String) {
-        let now = self.trace.now();
-        self.trace.event(now, format_args!("VIOLATION: {problem}"));
-        self.inner.lock().violations.push(format!("{} {problem}", format_time(now)));
+        self.trace.event(format_args!("VIOLATION: {problem}"));
+        self.inner.lock().violations.push(format!("{} {problem}", format_time(self.trace.now())));
     }
 
     pub fn violations(&self) -> Vec<String> {
@@ -148,13 +146,10 @@ impl InvariantChecker {
 
     /// Checks the index of an acknowledged change. `before`: value of [`Self::acknowledged`] when the request began.
     pub fn acknowledge(&self, before: u64, index: u64) {
-        let problem = {
-            let mut inner = self.inner.lock();
-            inner.acknowledged = inner.acknowledged.max(index);
-            (index <= before).then(|| format!("a change was acknowledged at index {index}, after one at {before}"))
-        };
-        if let Some(problem) = problem {
-            self.violation(problem);
+        let highest = self.acknowledged().max(index);
+        self.inner.lock().acknowledged = highest;
+        if index <= before {
+            self.violation(format!("a change was acknowledged at index {index}, after one at {before}"));
         }
     }
 
@@ -209,16 +204,14 @@ impl InvariantChecker {
     fn check_vote(&self, host: HostId, value: &[u8]) {
         let Ok(vote) = rmp_serde::from_slice::<VoteOf<TypeConfig>>(&value[1..]) else { return };
         let term = vote.leader_id.term;
-        let (is_new, is_steady) = {
+        let is_violation = {
             let mut inner = self.inner.lock();
-            let before = inner.terms.insert(host, term).unwrap_or(0);
             let is_new = term > inner.highest_term;
             inner.highest_term = inner.highest_term.max(term);
-            (is_new && term > before, inner.is_steady)
+            is_new && inner.is_steady
         };
-        let now = self.trace.now();
-        self.trace.event(now, format_args!("host {host} votes {vote}"));
-        if is_new && is_steady {
+        self.trace.event(format_args!("host {host} votes {vote}"));
+        if is_violation {
             self.violation(format!("term {term} begins on host {host} without a fault"));
         }
     }
@@ -236,8 +229,7 @@ impl InvariantChecker {
         let first = if has_installed { index + 1 } else { first };
         let entries = (first..=index).filter_map(|at| Some((at, digest(entry(&at.to_be_bytes())?))));
         let problems = self.inner.lock().compare(host, index, state, entries);
-        let now = self.trace.now();
-        self.trace.event(now, format_args!("host {host} has applied {index}, state {state:016x}"));
+        self.trace.event(format_args!("host {host} has applied {index}, state {state:016x}"));
         problems.into_iter().for_each(|problem| self.violation(problem));
     }
 }

@@ -33,7 +33,7 @@ pub type HostId = usize;
 pub type HostMain = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A clock whose rate may be wrong.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 struct Clock {
     /// True time at which the clock read `reading`.
     set_at: u64,
@@ -55,7 +55,7 @@ impl Clock {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Host {
     runtime: Option<Runtime>,
     main: Option<JoinHandle<()>>,
@@ -74,8 +74,6 @@ struct Host {
 pub struct Kernel {
     now: u64,
     hosts: Vec<Host>,
-    /// Number of host runs.
-    pub steps: u64,
 }
 
 impl Kernel {
@@ -83,16 +81,8 @@ impl Kernel {
     pub fn new(hosts: usize, seed: u64) -> Self {
         interpose::attach_thread(seed);
         let clock = Clock { set_at: 0, reading: BOOT, rate: MILLION as u64 };
-        let host = || Host {
-            runtime: None,
-            main: None,
-            clock,
-            time_of_day_offset: 0,
-            timer_due: NEVER,
-            wakers: Vec::new(),
-            is_frozen: false,
-        };
-        Self { now: 0, hosts: (0..hosts).map(|_| host()).collect(), steps: 0 }
+        let host = || Host { clock, timer_due: NEVER, ..Host::default() };
+        Self { now: 0, hosts: (0..hosts).map(|_| host()).collect() }
     }
 
     /// The true time, from the start of the simulation.
@@ -197,7 +187,6 @@ impl Kernel {
     /// Runs a host until it has no more work at the current time.
     fn run(&mut self, id: HostId) {
         self.set_clocks(id);
-        self.steps += 1;
         let host = &mut self.hosts[id];
         let Some(runtime) = &host.runtime else { return };
         let mut wakers = std::mem::take(&mut host.wakers);

@@ -107,11 +107,10 @@ impl Machines {
         Arc::new(SimulatedRuntime { machines: self.clone(), host })
     }
 
-    /// Returns service, slot and host of every running container.
-    pub fn running(&self) -> Vec<(ServiceId, u32, HostId)> {
+    /// Returns the service of every running container.
+    pub fn running(&self) -> Vec<ServiceId> {
         let table = self.table.lock();
-        let running = table.containers.iter().filter(|(_, container)| container.is_running());
-        running.map(|((host, _), container)| (container.meta.service_id, container.meta.slot, *host)).collect()
+        table.containers.values().filter(|one| one.is_running()).map(|one| one.meta.service_id).collect()
     }
 
     /// Number of containers started so far.
@@ -166,12 +165,11 @@ impl Machines {
     }
 
     fn end(&self, host: HostId, task: TaskId, code: i32) -> bool {
-        let now = self.trace.now();
         let mut table = self.table.lock();
         let Some(container) = table.containers.get_mut(&(host, task)).filter(|container| container.is_running()) else {
             return false;
         };
-        self.trace.event(now, format_args!("host {host} task {task} ends with {code}"));
+        self.trace.event(format_args!("host {host} task {task} ends with {code}"));
         if [TERMINATED, KILLED].contains(&code) {
             let problem = self.invariants.promises().check_stop(&container.instance);
             problem.into_iter().for_each(|problem| self.invariants.violation(problem));
@@ -231,14 +229,10 @@ impl Machines {
         };
         container.state = State::Running { started_at_ms };
         table.started_count += 1;
-        let now = self.trace.now();
-        self.trace.event(
-            now,
-            format_args!(
-                "host {host} task {} of {}.{} starts, {:?}",
-                meta.task, meta.service, meta.slot, meta.on_disconnect
-            ),
-        );
+        self.trace.event(format_args!(
+            "host {host} task {} of {}.{} starts, {:?}",
+            meta.task, meta.service, meta.slot, meta.on_disconnect
+        ));
         Ok(Started { container_id: id_of(meta), started_at_ms })
     }
 }

@@ -155,15 +155,13 @@ fn run_seed(cli: &Cli) -> anyhow::Result<bool> {
 
 /// Formats a result as `key=value` pairs, which [`batch`] parses.
 fn result_line(verdict: &Verdict) -> String {
-    let Verdict { seed, violations, simulated_s, real_s, digest, events, .. } = verdict;
-    let Verdict { faults, requests, changes, entries, terms, tasks, redirects, longest_lock, duty_faults, .. } =
-        verdict;
+    let Verdict { seed, violations, simulated_s, real_s, digest, counts, longest_lock, duty_faults, .. } = verdict;
+    let counts = counts.map(|(name, count)| format!("{name}={count}")).join(" ");
     let duties = duty_faults.iter().map(|(duty, count)| format!(" duty:{}={count}", duty.replace(' ', "-")));
     let duties: String = duties.collect();
     format!(
-        "seed={seed} violations={} simulated_s={simulated_s:.0} real_s={real_s:.2} ratio={:.0} digest={digest:016x} events={events} \
-         faults={faults} requests={requests} changes={changes} entries={entries} terms={terms} tasks={tasks} \
-         redirects={redirects} longest_lock_us={}{duties}",
+        "seed={seed} violations={} simulated_s={simulated_s:.0} real_s={real_s:.2} ratio={:.0} digest={digest:016x} \
+         {counts} longest_lock_us={}{duties}",
         violations.len(),
         simulated_s / real_s.max(0.001),
         longest_lock.as_micros()

@@ -205,10 +205,7 @@ impl Net {
     /// Resets all connections between two hosts, as the restart of a firewall does.
     pub fn reset_between(&self, one: HostId, other: HostId) {
         let mut inner = self.0.lock();
-        let is_between = |connection: &Connection| {
-            (connection.hosts[0] == one && connection.hosts[1] == other)
-                || (connection.hosts[0] == other && connection.hosts[1] == one)
-        };
+        let is_between = |connection: &Connection| [[one, other], [other, one]].contains(&connection.hosts);
         let broken: Vec<ConnectionId> =
             inner.connections.iter().filter(|(_, connection)| is_between(connection)).map(|(id, _)| *id).collect();
         for connection in broken {

@@ -16,7 +16,7 @@ use goat_tls::Network;
 use rand::RngExt;
 use tonic::transport::Channel;
 
-use crate::client::{Workload, channels};
+use crate::client::{Workload, channels, hello};
 
 /// Name of their node.
 pub const NAME: &str = "shared-identity";
@@ -54,20 +54,13 @@ async fn sessions(agent: usize, channels: Vec<Channel>, workload: &Workload, red
 
 /// Holds a session until the manager ends it.
 async fn session(agent: usize, channel: Channel, redirects: &Redirects) {
-    let hello = v1::Hello {
-        node_id: NODE.to_string(),
-        name: NAME.into(),
-        address: "10.0.0.250".into(),
-        instance_id: format!("agent-{agent}"),
-        inventory: Some(v1::Inventory::default()),
-        ..v1::Hello::default()
-    };
+    let hello = hello(NODE, NAME.into(), "10.0.0.250", format!("agent-{agent}"));
     let heartbeats = stream::unfold(1, |sequence| async move {
         tokio::time::sleep(HEARTBEAT_INTERVAL).await;
         let heartbeat = v1::Heartbeat { sequence, ..v1::Heartbeat::default() };
         Some((worker_message::Message::Heartbeat(heartbeat), sequence + 1))
     });
-    let messages = stream::once(async move { worker_message::Message::Hello(hello) }).chain(heartbeats);
+    let messages = stream::once(async move { hello }).chain(heartbeats);
     let outbound = messages.map(|message| v1::WorkerMessage { message: Some(message) });
     let Ok(answer) = DispatcherClient::new(channel).session(outbound).await else { return };
     let mut inbound = answer.into_inner();

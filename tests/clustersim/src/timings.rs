@@ -85,8 +85,7 @@ fn fail_over(world: &mut World, failover: &Failover) -> u64 {
 
 fn measure_writes(world: &mut World, Writes { sync_ms, duration, limit }: Writes) -> (String, bool) {
     world.run_for(REST);
-    let steady = DiskConditions { sync_ms, is_steady: true, ..world.normal_disk };
-    world.disks.iter().for_each(|disk| disk.set_conditions(steady));
+    world.set_disks(DiskConditions { sync_ms, is_steady: true, ..world.normal_disk });
     let before = world.workload.answered();
     let mut waited_ms = 0;
     world.workload.pause(false);

@@ -38,14 +38,14 @@ impl Trace {
         }
     }
 
-    /// Records an event.
-    pub fn event(&self, now: u64, event: Arguments<'_>) {
+    /// Records an event at the current time.
+    pub fn event(&self, event: Arguments<'_>) {
         let mut inner = self.0.lock();
         let text = event.to_string();
-        (now, &text).hash(&mut inner.digest);
+        (inner.now, &text).hash(&mut inner.digest);
         inner.events += 1;
         if inner.is_shown {
-            eprintln!("{} {text}", format_time(now));
+            eprintln!("{} {text}", format_time(inner.now));
         }
     }
 

@@ -104,9 +104,14 @@ impl World {
         host < self.spec.managers
     }
 
+    /// Sets the conditions of all managers' disks.
+    pub fn set_disks(&self, conditions: DiskConditions) {
+        self.disks.iter().for_each(|disk| disk.set_conditions(conditions));
+    }
+
     /// Adds an event to the trace.
     pub fn log(&self, event: std::fmt::Arguments<'_>) {
-        self.trace.event(self.kernel.now(), event);
+        self.trace.event(event);
     }
 
     /// Schedules an action after a delay.
@@ -248,7 +253,7 @@ impl World {
         };
         Box::pin(async move {
             if let Err(error) = manager::run(options).await {
-                trace.event(trace.now(), format_args!("host {host} ends: {error:#}"));
+                trace.event(format_args!("host {host} ends: {error:#}"));
                 manager::check_exit(&invariants, host, &error);
             }
         })
@@ -266,7 +271,7 @@ impl World {
         };
         Box::pin(async move {
             if let Err(error) = worker::run(options).await {
-                trace.event(trace.now(), format_args!("host {host} ends: {error:#}"));
+                trace.event(format_args!("host {host} ends: {error:#}"));
             }
         })
     }

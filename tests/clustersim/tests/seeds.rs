@@ -8,23 +8,29 @@ fn clustersim(arguments: &[&str]) -> (bool, String) {
     (output.status.success(), text + &String::from_utf8_lossy(&output.stderr))
 }
 
+/// Runs the simulator, requires success, and returns its output.
+#[track_caller]
+fn passes(arguments: &[&str]) -> String {
+    let (has_passed, output) = clustersim(arguments);
+    assert!(has_passed, "{output}");
+    output
+}
+
 #[test]
 fn the_first_seeds_violate_no_invariant() {
-    let (has_passed, output) = clustersim(&["--seeds=1..5", "--minutes=4"]);
-    assert!(has_passed, "{output}");
+    passes(&["--seeds=1..5", "--minutes=4"]);
 }
 
 #[test]
 fn a_seed_gives_the_same_trace_in_every_run() {
-    let (has_passed, output) = clustersim(&["--seeds=100..103", "--minutes=2", "--twice"]);
-    assert!(has_passed, "{output}");
+    let output = passes(&["--seeds=100..103", "--minutes=2", "--twice"]);
     assert!(output.contains("3 of 3 seeds gave the same trace twice"), "{output}");
 }
 
 #[test]
 fn failovers_and_writes_stay_within_their_limits_in_simulated_time() {
-    let (has_passed, output) = clustersim(&["--timings"]);
-    assert!(has_passed && output.contains("leader killed: next commit after"), "{output}");
+    let output = passes(&["--timings"]);
+    assert!(output.contains("leader killed: next commit after"), "{output}");
 }
 
 /// Proves that the simulation can detect violations.
@@ -37,22 +43,16 @@ fn disks_that_ignore_syncs_cause_violations() {
 
 #[test]
 fn a_manager_without_a_duty_exits_and_redirects_interrupt_nothing() {
-    let (has_passed, output) = clustersim(&["--seeds=1..4", "--minutes=4", "--duty-faults"]);
-    assert!(has_passed, "{output}");
+    let output = passes(&["--seeds=1..4", "--minutes=4", "--duty-faults"]);
     assert!(output.contains("duty:planner") && !output.contains("redirects 0,"), "{output}");
 }
 
 #[test]
 fn different_seeds_give_different_traces() {
     let digest = |seed: &str| {
-        let (has_passed, output) = clustersim(&[seed, "--minutes=1"]);
-        assert!(has_passed, "{output}");
-        output
-            .split("digest=")
-            .nth(1)
-            .and_then(|rest| rest.split(' ').next())
-            .expect("the output contains a digest")
-            .to_owned()
+        let output = passes(&[seed, "--minutes=1"]);
+        let digest = output.split_whitespace().find(|word| word.starts_with("digest="));
+        digest.expect("the output contains a digest").to_owned()
     };
     assert_ne!(digest("--seed=7"), digest("--seed=8"));
 }

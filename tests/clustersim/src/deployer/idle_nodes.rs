@@ -5,11 +5,11 @@ use futures::{StreamExt, stream};
 use goat_core::lease::scale::NODES_PER_FACTOR;
 use goat_core::model::NodeId;
 use goat_proto::v1::dispatcher_client::DispatcherClient;
-use goat_proto::v1::{self, manager_message, worker_message};
+use goat_proto::v1::{self, manager_message};
 use tonic::transport::Channel;
 
 use super::{Deployer, call, pause, request_id};
-use crate::client::REQUEST_TIMEOUT;
+use crate::client::{REQUEST_TIMEOUT, hello};
 
 /// Beginning of their names.
 pub const NAME_PREFIX: &str = "idle-";
@@ -48,15 +48,8 @@ impl Deployer {
 
 /// Opens a session, and returns whether the manager has registered the node.
 async fn is_welcomed(channel: Channel, number: u64) -> bool {
-    let hello = v1::Hello {
-        node_id: NodeId::from_bits(number << 8).to_string(),
-        name: format!("{NAME_PREFIX}{number}"),
-        address: "10.0.0.251".into(),
-        instance_id: "idle".into(),
-        inventory: Some(v1::Inventory::default()),
-        ..v1::Hello::default()
-    };
-    let hello = v1::WorkerMessage { message: Some(worker_message::Message::Hello(hello)) };
+    let hello = hello(NodeId::from_bits(number << 8), format!("{NAME_PREFIX}{number}"), "10.0.0.251", "idle".into());
+    let hello = v1::WorkerMessage { message: Some(hello) };
     let outbound = stream::iter([hello]).chain(stream::pending());
     let Ok(answer) = DispatcherClient::new(channel).session(outbound).await else { return false };
     let mut inbound = answer.into_inner();

@@ -1,11 +1,12 @@
 //! The database's column families in memory.
 
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Bound;
 
 use goat_raft_store::Error;
 use goat_raft_store::engine::{Batch, Change, Family, KeyValue, KeyValues, Read};
+
+use crate::invariants::digest;
 
 /// The contents of a disk.
 #[derive(Debug, Clone, Default)]
@@ -38,7 +39,7 @@ impl Tables {
         };
         if family == Family::Rows {
             self.digest ^=
-                before.map_or(0, |before| digest(key, &before)) ^ value.map_or(0, |value| digest(key, value));
+                before.map_or(0, |before| digest((key, &before[..]))) ^ value.map_or(0, |value| digest((key, value)));
         }
     }
 
@@ -55,12 +56,6 @@ impl Tables {
             }
         }
     }
-}
-
-fn digest(key: &[u8], value: &[u8]) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    (key, value).hash(&mut hasher);
-    hasher.finish()
 }
 
 impl Read for Tables {

@@ -31,7 +31,7 @@ pub(super) struct Pipe {
 }
 
 /// A connection. Side 0 is the client, side 1 the server.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Connection {
     pub(super) hosts: [HostId; 2],
     /// Generation of each host when the connection was made.
@@ -42,27 +42,5 @@ pub(super) struct Connection {
     pub(super) is_accepted: bool,
     pub(super) is_reset: bool,
     /// Sides whose process or machine died without closing the connection.
-    is_dead: [bool; 2],
-}
-
-impl Connection {
-    pub(super) fn new(hosts: [HostId; 2], generations: [u64; 2]) -> Self {
-        Self {
-            hosts,
-            generations,
-            pipes: Default::default(),
-            is_open: false,
-            is_accepted: false,
-            is_reset: false,
-            is_dead: [false; 2],
-        }
-    }
-
-    pub(super) const fn is_side_dead(&self, side: usize) -> bool {
-        self.is_dead[side]
-    }
-
-    pub(super) const fn mark_dead(&mut self, side: usize) {
-        self.is_dead[side] = true;
-    }
+    pub(super) is_dead: [bool; 2],
 }

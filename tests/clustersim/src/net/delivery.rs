@@ -5,7 +5,7 @@ use std::task::Waker;
 
 use rand::RngExt;
 
-use super::connection::{Connection, Pipe};
+use super::connection::Connection;
 use super::{ConnectionId, Direction, Inner, LinkConditions, MAX_RETRANSMIT_INTERVAL, Packet, Segment, ip};
 use crate::kernel::{HostId, MS, SECOND, US};
 
@@ -29,9 +29,9 @@ impl Inner {
             for side in [0, 1] {
                 if connection.hosts[side] == host
                     && connection.generations[side] < generation
-                    && !connection.is_side_dead(side)
+                    && !connection.is_dead[side]
                 {
-                    connection.mark_dead(side);
+                    connection.is_dead[side] = true;
                     resets.push((*id, side));
                 }
             }
@@ -166,21 +166,12 @@ impl Inner {
     }
 
     pub(super) fn remove_finished(&mut self, id: ConnectionId) {
-        let is_gone = |pipe: &Pipe| pipe.is_reader_gone && pipe.is_writer_gone;
-        let is_finished = |connection: &Connection| {
-            let is_invalid = |side: usize| {
-                self.generations[connection.hosts[side]] != connection.generations[side]
-                    && connection.is_side_dead(side)
-            };
-            let ends: Vec<bool> = [0, 1]
-                .map(|side| {
-                    is_invalid(side)
-                        || (connection.pipes[side].is_writer_gone && connection.pipes[1 - side].is_reader_gone)
-                })
-                .into();
-            (is_gone(&connection.pipes[0]) && is_gone(&connection.pipes[1])) || (ends[0] && ends[1])
+        let has_ended = |connection: &Connection, side: usize| {
+            let is_invalid =
+                connection.is_dead[side] && !self.is_current(connection.hosts[side], connection.generations[side]);
+            is_invalid || (connection.pipes[side].is_writer_gone && connection.pipes[1 - side].is_reader_gone)
         };
-        if self.connections.get(&id).is_some_and(is_finished) {
+        if self.connections.get(&id).is_some_and(|connection| has_ended(connection, 0) && has_ended(connection, 1)) {
             self.connections.remove(&id);
         }
     }

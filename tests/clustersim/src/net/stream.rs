@@ -8,10 +8,11 @@ use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
 use goat_tls::network::{self, BoxFuture};
+use parking_lot::MutexGuard;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::connection::Connection;
-use super::{ConnectionId, ListeningPort, Net, Segment, host_at};
+use super::{ConnectionId, Inner, ListeningPort, Net, Segment, host_at};
 use crate::kernel::HostId;
 
 /// The network of one host, valid for one generation of the host.
@@ -30,6 +31,14 @@ impl Net {
     }
 }
 
+impl HostNetwork {
+    /// Locks the network. Fails if this generation of the host has ended.
+    fn lock(&self) -> io::Result<MutexGuard<'_, Inner>> {
+        let inner = self.net.0.lock();
+        if inner.is_current(self.host, self.generation) { Ok(inner) } else { Err(host_off()) }
+    }
+}
+
 fn error(kind: io::ErrorKind, text: &str) -> io::Error {
     io::Error::new(kind, text)
 }
@@ -45,14 +54,16 @@ impl network::NetworkBackend for HostNetwork {
                 return Err(error(io::ErrorKind::HostUnreachable, "no such host"));
             };
             let id = {
-                let mut inner = self.net.0.lock();
-                if !inner.is_current(self.host, self.generation) || to >= inner.generations.len() {
+                let mut inner = self.lock()?;
+                if to >= inner.generations.len() {
                     return Err(host_off());
                 }
                 inner.last_number += 1;
                 let id = inner.last_number;
-                let generation = inner.generations[to];
-                inner.connections.insert(id, Connection::new([self.host, to], [self.generation, generation]));
+                let generations = [self.generation, inner.generations[to]];
+                inner
+                    .connections
+                    .insert(id, Connection { hosts: [self.host, to], generations, ..Connection::default() });
                 inner.send(id, 0, Segment::Syn { port: address.port() });
                 id
             };
@@ -64,10 +75,7 @@ impl network::NetworkBackend for HostNetwork {
     }
 
     fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn network::BackendListener>> {
-        let mut inner = self.net.0.lock();
-        if !inner.is_current(self.host, self.generation) {
-            return Err(host_off());
-        }
+        let mut inner = self.lock()?;
         let listeners = inner.listeners[self.host].as_mut().ok_or_else(host_off)?;
         if listeners.contains_key(&address.port()) {
             return Err(error(io::ErrorKind::AddrInUse, "the port is in use"));
@@ -86,10 +94,7 @@ struct Listener {
 
 impl Listener {
     fn poll_accept(&self, context: &Context<'_>) -> Poll<io::Result<(ConnectionId, SocketAddr)>> {
-        let mut inner = self.network.net.0.lock();
-        if !inner.is_current(self.network.host, self.network.generation) {
-            return Poll::Ready(Err(host_off()));
-        }
+        let mut inner = self.network.lock()?;
         let listener = inner.listeners[self.network.host].as_mut().and_then(|ports| ports.get_mut(&self.port));
         let Some(listener) = listener else { return Poll::Ready(Err(host_off())) };
         match listener.waiting.pop_front() {
@@ -114,8 +119,7 @@ impl network::BackendListener for Listener {
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        let mut inner = self.network.net.0.lock();
-        if inner.is_current(self.network.host, self.network.generation)
+        if let Ok(mut inner) = self.network.lock()
             && let Some(ports) = inner.listeners[self.network.host].as_mut()
         {
             ports.remove(&self.port);
@@ -133,20 +137,17 @@ struct Stream {
 
 impl Stream {
     /// Calls `action` unless the connection was reset or belongs to an earlier generation.
-    fn with<T>(&self, action: impl FnOnce(&mut super::Inner, &Self) -> Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        let mut inner = self.network.net.0.lock();
-        if !inner.is_current(self.network.host, self.network.generation) {
-            return Poll::Ready(Err(host_off()));
-        }
+    fn with<T>(&self, action: impl FnOnce(&mut Inner) -> Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        let mut inner = self.network.lock()?;
         match inner.connections.get(&self.id) {
-            Some(connection) if !connection.is_reset => action(&mut inner, self),
+            Some(connection) if !connection.is_reset => action(&mut inner),
             _ => Poll::Ready(Err(error(io::ErrorKind::ConnectionReset, "connection reset by peer"))),
         }
     }
 
     fn poll_open(&self, context: &Context<'_>) -> Poll<io::Result<()>> {
-        let polled = self.with(|inner, stream| {
-            let Some(connection) = inner.connections.get_mut(&stream.id) else { return Poll::Ready(Err(host_off())) };
+        let polled = self.with(|inner| {
+            let Some(connection) = inner.connections.get_mut(&self.id) else { return Poll::Ready(Err(host_off())) };
             if connection.is_open {
                 return Poll::Ready(Ok(()));
             }
@@ -162,10 +163,10 @@ impl Stream {
 
 impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.with(|inner, stream| {
-            let Some(connection) = inner.connections.get_mut(&stream.id) else { return Poll::Ready(Err(host_off())) };
-            let from = connection.hosts[1 - stream.side];
-            let pipe = &mut connection.pipes[1 - stream.side];
+        self.with(|inner| {
+            let Some(connection) = inner.connections.get_mut(&self.id) else { return Poll::Ready(Err(host_off())) };
+            let from = connection.hosts[1 - self.side];
+            let pipe = &mut connection.pipes[1 - self.side];
             let mut read = 0;
             while buffer.remaining() > 0
                 && let Some(first) = pipe.arrived.front_mut()
@@ -192,14 +193,11 @@ impl AsyncRead for Stream {
 
 impl AsyncWrite for Stream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.with(|inner, stream| {
-            let hosts = inner
-                .connections
-                .get(&stream.id)
-                .map(|connection| (connection.hosts[stream.side], connection.hosts[1 - stream.side]));
-            let window = hosts.map_or(0, |(from, to)| inner.window(from, to));
-            let Some(connection) = inner.connections.get_mut(&stream.id) else { return Poll::Ready(Err(host_off())) };
-            let pipe = &mut connection.pipes[stream.side];
+        self.with(|inner| {
+            let hosts = inner.connections[&self.id].hosts;
+            let window = inner.window(hosts[self.side], hosts[1 - self.side]);
+            let Some(connection) = inner.connections.get_mut(&self.id) else { return Poll::Ready(Err(host_off())) };
+            let pipe = &mut connection.pipes[self.side];
             let room = window.saturating_sub(pipe.unread);
             if pipe.is_shut {
                 return Poll::Ready(Err(error(io::ErrorKind::BrokenPipe, "write after shutdown")));
@@ -210,7 +208,7 @@ impl AsyncWrite for Stream {
             }
             let take = bytes.len().min(room);
             pipe.unread += take;
-            inner.send(stream.id, stream.side, Segment::Data(Bytes::copy_from_slice(&bytes[..take])));
+            inner.send(self.id, self.side, Segment::Data(Bytes::copy_from_slice(&bytes[..take])));
             Poll::Ready(Ok(take))
         })
     }
@@ -220,10 +218,10 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.with(|inner, stream| {
-            let Some(connection) = inner.connections.get_mut(&stream.id) else { return Poll::Ready(Err(host_off())) };
-            if !std::mem::replace(&mut connection.pipes[stream.side].is_shut, true) {
-                inner.send(stream.id, stream.side, Segment::Fin);
+        self.with(|inner| {
+            let Some(connection) = inner.connections.get_mut(&self.id) else { return Poll::Ready(Err(host_off())) };
+            if !std::mem::replace(&mut connection.pipes[self.side].is_shut, true) {
+                inner.send(self.id, self.side, Segment::Fin);
             }
             Poll::Ready(Ok(()))
         })
@@ -232,10 +230,7 @@ impl AsyncWrite for Stream {
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        let mut inner = self.network.net.0.lock();
-        if !inner.is_current(self.network.host, self.network.generation) {
-            return;
-        }
+        let Ok(mut inner) = self.network.lock() else { return };
         let Some(connection) = inner.connections.get_mut(&self.id) else { return };
         connection.pipes[1 - self.side].is_reader_gone = true;
         let own = &mut connection.pipes[self.side];
