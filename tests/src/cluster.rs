@@ -1,8 +1,10 @@
 //! A cluster of real processes for end-to-end tests: started with `testcluster`, used through `goatctl`, and removed
 //! when dropped.
+//!
+//! Arguments are given as one line, which is split at white space. Text in single quotes is one argument.
 
 use std::path::PathBuf;
-use std::process::{Command, Output};
+use std::process::{Child, Command};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -10,15 +12,69 @@ use serde_json::Value;
 
 /// Held while a cluster exists: on a small machine, two clusters at the same time would lack CPU and hold elections.
 static CLUSTER_LOCK: Mutex<()> = Mutex::new(());
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The result of a program that has ended.
 #[derive(Debug)]
-pub struct Cluster {
-    dir: PathBuf,
-    addresses: String,
-    credentials: String,
-    _parent: tempfile::TempDir,
-    _lock: MutexGuard<'static, ()>,
+pub struct Output {
+    /// The command, for the message of a failed check.
+    pub command: String,
+    /// -1 if a signal has ended the program.
+    pub code: i32,
+    pub out: String,
+    pub err: String,
+}
+
+impl Output {
+    /// Runs a command to its end.
+    pub fn of(command: &mut Command) -> Self {
+        let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+        let [out, err] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        Self { command: format!("{command:?}"), code: output.status.code().unwrap_or(-1), out, err }
+    }
+
+    /// Removes the white space at the ends of both texts.
+    pub fn trimmed(self) -> Self {
+        Self { out: self.out.trim().to_owned(), err: self.err.trim().to_owned(), ..self }
+    }
+
+    /// Requires success, and returns standard output.
+    #[track_caller]
+    pub fn ok(self) -> String {
+        self.exits(0, "").out
+    }
+
+    /// Requires the exit code, and a text in standard error.
+    #[track_caller]
+    pub fn exits(self, code: i32, text: &str) -> Self {
+        let Self { command, out, err, .. } = &self;
+        assert_eq!(self.code, code, "{command}: {out}\n{err}");
+        assert!(err.contains(text), "{command}: no {text:?} in {err}");
+        self
+    }
+
+    /// Requires any failure, and a text in standard error.
+    #[track_caller]
+    pub fn refused(&self, text: &str) {
+        assert!(self.code != 0 && self.err.contains(text), "expected a failure with {text:?}, got {self:#?}");
+    }
+}
+
+/// A process of the test, which is killed with this value.
+#[derive(Debug)]
+pub struct Background(pub Child);
+
+impl Background {
+    pub fn start(command: &mut Command) -> Self {
+        Self(command.spawn().expect("the program starts"))
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        // An error means that it has ended already.
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
 }
 
 /// Returns the path of a program of this workspace. `tests/run` builds the programs next to the tests.
@@ -29,130 +85,187 @@ pub fn program(name: &str) -> PathBuf {
     path
 }
 
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
+/// Returns a command with the arguments of a line.
+pub fn command(program: impl Into<PathBuf>, line: &str) -> Command {
+    let mut command = Command::new(program.into());
+    for (nth, part) in line.split('\'').enumerate() {
+        let is_quoted = nth % 2 == 1;
+        command.args(if is_quoted { vec![part] } else { part.split_whitespace().collect() });
+    }
+    command
 }
 
-fn succeeded(what: &str, output: &Output) -> String {
-    assert!(output.status.success(), "{what}: {}{}", text(&output.stdout), text(&output.stderr));
-    text(&output.stdout)
+/// Runs a program with the arguments of a line.
+pub fn run(program: impl Into<PathBuf>, line: &str) -> Output {
+    Output::of(&mut command(program, line))
 }
 
-/// Whether a Docker daemon responds. `tests/run` has then also built the image of echo.
+/// Returns the text of a JSON string.
+#[track_caller]
+pub fn text(value: &Value) -> String {
+    value.as_str().expect("the value is a string").to_owned()
+}
+
+/// Whether a Docker daemon responds. `tests/run` has then also built the image of echo. Otherwise reports the test as
+/// not run.
 pub fn has_docker() -> bool {
-    Command::new("docker").args(["version"]).output().is_ok_and(|output| output.status.success())
+    let responds = command("docker", "version").output().is_ok_and(|output| output.status.success());
+    if !responds {
+        eprintln!("not run: no Docker daemon responds");
+    }
+    responds
 }
 
-pub fn docker(args: &[&str]) -> String {
-    succeeded("docker", &Command::new("docker").args(args).output().expect("the docker client is installed"))
+/// Calls `check` until it returns a value; fails after [`WAIT_TIMEOUT`].
+pub fn wait_for<T>(condition: &str, mut check: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    loop {
+        if let Some(value) = check() {
+            return value;
+        }
+        assert!(Instant::now() < deadline, "not within {} s: {condition}", WAIT_TIMEOUT.as_secs());
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// Waits until `holds` returns `true`; fails after [`WAIT_TIMEOUT`].
+pub fn until(condition: &str, mut holds: impl FnMut() -> bool) {
+    wait_for(condition, || holds().then_some(()));
+}
+
+#[derive(Debug)]
+pub struct Cluster {
+    /// The addresses of the managers in the form of `GOAT_ADDR`.
+    pub addresses: String,
+    credentials: String,
+    workers: usize,
+    dir: PathBuf,
+    _parent: tempfile::TempDir,
+    _lock: MutexGuard<'static, ()>,
 }
 
 impl Cluster {
+    /// Starts a cluster with the process runtime.
+    pub fn up(managers: usize, workers: usize) -> Self {
+        Self::up_with(managers, workers, "--runtime process")
+    }
+
     /// Starts a cluster without the service echo and waits until its workers are ready. `options` are passed to
     /// `testcluster up`.
-    pub fn up(runtime: &str, options: &[&str]) -> Self {
+    pub fn up_with(managers: usize, workers: usize, options: &str) -> Self {
         let lock = CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let parent = tempfile::tempdir().expect("a directory");
-        let mut cluster = Self {
-            dir: parent.path().join("cluster"),
-            addresses: String::new(),
-            credentials: String::new(),
-            _parent: parent,
-            _lock: lock,
-        };
-        cluster.testcluster(&[&["up", "-d", "--no-echo", "--runtime", runtime], options].concat());
-        let env = cluster.testcluster(&["env"]);
+        let dir = parent.path().join("cluster");
+        let mut cluster =
+            Self { addresses: String::new(), credentials: String::new(), workers, dir, _parent: parent, _lock: lock };
+        cluster.testcluster(&format!("up -d --no-echo --managers {managers} --workers {workers} {options}"));
+        let env = cluster.testcluster("env");
         let set = |name: &str| env.split_whitespace().find_map(|word| word.strip_prefix(name)).expect(&env).to_owned();
         (cluster.addresses, cluster.credentials) = (set("GOAT_ADDR="), set("GOAT_CREDENTIALS="));
-        cluster.until("all workers are ready", || {
-            let nodes = cluster.json(&["node", "ls"]);
-            let nodes = nodes.as_array().expect("a list");
-            let wanted = options
-                .iter()
-                .skip_while(|word| **word != "--workers")
-                .nth(1)
-                .map_or(3, |n| n.parse().expect("a number"));
-            (nodes.iter().filter(|node| node["state"] == "ready").count() == wanted).then_some(())
-        });
+        until("all workers are ready", || cluster.are_workers_ready());
         cluster
     }
 
     /// Returns the path of a file in the cluster's directory.
-    pub fn path(&self, name: &str) -> PathBuf {
-        self.dir.join(name)
+    pub fn path(&self, name: &str) -> String {
+        self.dir.join(name).display().to_string()
     }
 
-    /// Returns the addresses of the managers in the form of `GOAT_ADDR`.
-    pub fn addresses(&self) -> &str {
-        &self.addresses
+    /// Writes a file in the cluster's directory, and returns its path.
+    pub fn write(&self, name: &str, content: &str) -> String {
+        std::fs::write(self.path(name), content).expect("the directory is writable");
+        self.path(name)
+    }
+
+    /// Returns the IP address of a member, derived from its number in the cluster's subnet.
+    pub fn ip(&self, name: &str) -> String {
+        let first = self.addresses.split(',').next().expect("there is a manager");
+        let subnet = first.rsplit_once('.').expect("an IPv4 address").0;
+        let number: u8 = name[1..].parse().expect("a member's number");
+        format!("{subnet}.{}", if name.starts_with('w') { 10 + number } else { number })
     }
 
     /// Runs testcluster for this cluster, requires success, and returns standard output.
-    pub fn testcluster(&self, args: &[&str]) -> String {
-        let output = Command::new(program("testcluster")).arg("--dir").arg(&self.dir).args(args).output();
-        succeeded(&format!("testcluster {args:?}"), &output.expect("the program starts"))
+    pub fn testcluster(&self, line: &str) -> String {
+        run(program("testcluster"), &format!("--dir '{}' {line}", self.dir.display())).ok()
     }
 
-    /// Runs goatctl and returns the exit code, standard output and standard error.
-    pub fn run(&self, args: &[&str]) -> (i32, String, String) {
-        self.run_at(&self.addresses, args)
+    /// Returns goatctl for this cluster as a command.
+    pub fn goatctl(&self, line: &str) -> Command {
+        let mut command = command(program("goatctl"), line);
+        command.env("GOAT_ADDR", &self.addresses).env("GOAT_CREDENTIALS", &self.credentials);
+        command
+    }
+
+    /// Runs goatctl.
+    pub fn run(&self, line: &str) -> Output {
+        self.run_at(&self.addresses, line)
     }
 
     /// Runs goatctl with other manager addresses.
-    pub fn run_at(&self, addresses: &str, args: &[&str]) -> (i32, String, String) {
-        let output = self.goatctl(addresses).args(args).output().expect("the program starts");
-        (output.status.code().unwrap_or(-1), text(&output.stdout), text(&output.stderr))
-    }
-
-    /// Returns goatctl as a command without arguments.
-    pub fn goatctl(&self, addresses: &str) -> Command {
-        let mut command = Command::new(program("goatctl"));
-        command.env("GOAT_ADDR", addresses).env("GOAT_CREDENTIALS", &self.credentials);
-        command
+    pub fn run_at(&self, addresses: &str, line: &str) -> Output {
+        Output::of(self.goatctl(line).env("GOAT_ADDR", addresses))
     }
 
     /// Runs goatctl, requires success, and returns standard output. Commands that start tasks get `--monitor 0`, so
     /// that they return as soon as the tasks run.
-    pub fn ok(&self, args: &[&str]) -> String {
-        let words = || args.iter().enumerate().filter(|(_, word)| ["run", "create", "update", "scale"].contains(*word));
-        let mut args = args.to_vec();
-        if let Some((at, _)) = words().next().filter(|(at, _)| *at < 4 && !args.contains(&"--monitor")) {
-            args.splice(at + 1..at + 1, ["--monitor", "0"]);
+    #[track_caller]
+    pub fn ok(&self, line: &str) -> String {
+        let starters = ["run ", "service create ", "service update ", "service scale "];
+        match starters.iter().find(|starter| line.starts_with(*starter) && !line.contains("--monitor")) {
+            Some(starter) => self.run(&line.replacen(starter, &format!("{starter}--monitor 0 "), 1)).ok(),
+            None => self.run(line).ok(),
         }
-        let args = &args[..];
-        let (code, out, err) = self.run(args);
-        assert_eq!(code, 0, "goatctl {args:?}: {out}{err}");
-        out
     }
 
     /// Runs goatctl with `-o json`, requires success, and returns the parsed output.
-    pub fn json(&self, args: &[&str]) -> Value {
-        serde_json::from_str(&self.ok(&[&["-o", "json"], args].concat())).expect("the output is JSON")
+    pub fn json(&self, line: &str) -> Value {
+        serde_json::from_str(&self.ok(&format!("-o json {line}"))).expect("the output is JSON")
     }
 
-    /// Calls `check` until it returns a value; fails after [`WAIT_TIMEOUT`].
-    pub fn until<T>(&self, condition: &str, mut check: impl FnMut() -> Option<T>) -> T {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        loop {
-            if let Some(value) = check() {
-                return value;
-            }
-            assert!(Instant::now() < deadline, "not within {} s: {condition}", WAIT_TIMEOUT.as_secs());
-            std::thread::sleep(Duration::from_millis(50));
-        }
+    /// Like [`Self::json`], for a command that prints a list.
+    pub fn list(&self, line: &str) -> Vec<Value> {
+        serde_json::from_value(self.json(line)).expect("the output is a list")
     }
 
-    /// Kills a task of the process runtime by its `container_id`.
-    pub fn kill_task(&self, container_id: &str) {
-        let pid = container_id.trim_start_matches("pid:");
-        let killed = Command::new("kill").args(["-9", pid]).status().expect("kill is installed");
-        assert!(killed.success(), "{container_id}");
+    /// Returns the name of the leader.
+    pub fn leader(&self) -> String {
+        text(&self.json("status")["leader"])
+    }
+
+    /// Returns the sorted ids of the running tasks that a command lists.
+    pub fn running(&self, line: &str) -> Vec<String> {
+        let running = self.list(line).into_iter().filter(|task| task["state"] == "running");
+        let mut ids: Vec<_> = running.map(|task| text(&task["id"])).collect();
+        ids.sort();
+        ids
+    }
+
+    pub fn are_workers_ready(&self) -> bool {
+        self.list("node ls").iter().filter(|node| node["state"] == "ready").count() == self.workers
+    }
+
+    pub fn until_node_is(&self, node: &str, state: &str) {
+        until(&format!("{node} is {state}"), || self.json(&format!("node inspect {node}"))["state"] == state);
+    }
+
+    /// Starts the agent of a worker again, and waits until it is ready.
+    pub fn start_agent(&self, worker: &str) {
+        self.testcluster(&format!("start {worker}"));
+        until("the agent is back", || self.are_workers_ready());
     }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
         // The result is ignored: if the test has failed, only its own error matters.
-        let _ = Command::new(program("testcluster")).arg("--dir").arg(&self.dir).arg("down").output();
+        let _ = command(program("testcluster"), &format!("--dir '{}' down", self.dir.display())).output();
     }
+}
+
+/// Kills a task of the process runtime, and returns the id of its process.
+pub fn kill_task(task: &Value) -> String {
+    let pid = text(&task["container_id"]).trim_start_matches("pid:").to_owned();
+    run("kill", &format!("-9 {pid}")).ok();
+    pid
 }

@@ -1,36 +1,23 @@
 //! Error messages for invalid config files.
 
-use std::process::Command;
+use goat_tests::cluster::{program, run};
 
 #[test]
 fn an_invalid_config_file_is_reported_with_the_remedy() {
     let dir = tempfile::tempdir().expect("a directory");
     for name in ["goat-manager", "goat-worker"] {
         let path = dir.path().join(name).with_extension("toml");
-        let error_text = || {
-            let output = Command::new(goat_tests::cluster::program(name)).args(["run", "--config"]).arg(&path).output();
-            let output = output.expect("the program starts");
-            let text = String::from_utf8(output.stderr).expect("the output is UTF-8");
-            assert_eq!(output.status.code(), Some(2), "{text}");
-            text
+        let fails_with = |parts: &[&str]| {
+            let text = run(program(name), &format!("run --config '{}'", path.display())).exits(2, "").err;
+            assert!(parts.iter().all(|part| text.contains(part)), "{parts:?} in {text}");
         };
-        let text = error_text();
-        assert!(
-            text.contains("cannot read the config file") && text.contains("pass another file with --config"),
-            "{text}"
-        );
+        fails_with(&["cannot read the config file", "pass another file with --config"]);
         let wrong = [("listne = 1", "unknown field `listne`"), ("log_level = 1", "invalid type: integer `1`")];
         for (line, problem) in wrong {
             std::fs::write(&path, format!("# first\n{line}\n")).expect("written");
-            let text = error_text();
-            assert!(
-                text.contains("line 2") && text.contains(problem) && text.contains("correct or remove that line"),
-                "{text}"
-            );
+            fails_with(&["line 2", problem, "correct or remove that line"]);
         }
         std::fs::write(&path, "log_level = \"info\"\n").expect("written");
-        let text = error_text();
-        let missing = "data_dir is missing: set it in the config file, with --data-dir or with GOAT_";
-        assert!(text.contains(missing), "{text}");
+        fails_with(&["data_dir is missing: set it in the config file, with --data-dir or with GOAT_"]);
     }
 }

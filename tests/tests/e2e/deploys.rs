@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use goat_tests::cluster::Cluster;
+use goat_tests::cluster::{Cluster, Output};
 
 /// Number of concurrent deployments.
 const CONCURRENCY: usize = 6;
@@ -33,13 +33,13 @@ fn deploy(cluster: &Cluster, number: usize) -> Result<(), String> {
     let (name, run_time) = (format!("d{number}"), RUN_TIMES_S[number % RUN_TIMES_S.len()]);
     let is_update = number / RUN_TIMES_S.len() % 2 == 1;
     let program = program(run_time);
-    let (code, out, err) = if is_update {
-        cluster.ok(&["run", "--name", &name, "--driver", "process", "/bin/sh", "-c", "exec sleep 100000"]);
-        cluster.run(&["service", "update", &name, "--", "-c", &program])
+    let Output { code, out, err, .. } = if is_update {
+        cluster.ok(&format!("run --name {name} --driver process /bin/sh -c 'exec sleep 100000'"));
+        cluster.run(&format!("service update {name} -- -c '{program}'"))
     } else {
-        cluster.run(&["run", "--name", &name, "--driver", "process", "/bin/sh", "-c", &program])
+        cluster.run(&format!("run --name {name} --driver process /bin/sh -c '{program}'"))
     };
-    cluster.ok(&["service", "rm", "-d", &name]);
+    cluster.ok(&format!("service rm -d {name}"));
     let expected = if run_time.is_some() { TASKS_FAIL } else { SUCCEEDED };
     if code != expected {
         return Err(format!("{name} (run time {run_time:?}, update {is_update}): exit code {code}: {out}{err}"));
@@ -56,7 +56,7 @@ fn deploy(cluster: &Cluster, number: usize) -> Result<(), String> {
 
 #[test]
 fn every_deployment_gets_the_right_exit_code() {
-    let cluster = Cluster::up("process", &["--managers", "3", "--workers", "2"]);
+    let cluster = Cluster::up(3, 2);
     let (next, wrong, took) = (AtomicUsize::new(0), Mutex::new(Vec::new()), Mutex::new(BTreeMap::new()));
     std::thread::scope(|scope| {
         for _ in 0..CONCURRENCY {

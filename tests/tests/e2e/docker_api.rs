@@ -3,10 +3,12 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use goat_tests::cluster::{Cluster, has_docker};
+use goat_tests::cluster::{Background, Cluster, Output, has_docker, until};
 use serde_json::Value;
+
+use crate::containers::Scratch;
 
 /// `docker` with the environment for one manager.
 struct Client(Vec<(String, String)>);
@@ -24,52 +26,25 @@ impl Client {
         command
     }
 
-    fn run(&self, line: &str) -> (Option<i32>, String, String) {
-        let output = self.command(line).output().expect("a shell starts");
-        let [out, err] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned());
-        (output.status.code(), out, err)
+    fn run(&self, line: &str) -> Output {
+        Output::of(&mut self.command(line)).trimmed()
     }
 
+    #[track_caller]
     fn ok(&self, line: &str) -> String {
-        let (code, out, err) = self.run(line);
-        assert_eq!(code, Some(0), "{line}: {out}{err}");
-        out
-    }
-
-    fn refused(&self, line: &str, why: &str) {
-        let (code, _, err) = self.run(line);
-        assert!(code != Some(0) && err.contains(why), "{line}: {code:?} {err}");
-    }
-}
-
-/// An image with a shell, which is removed with this value.
-struct Image(String);
-
-impl Image {
-    fn build() -> Self {
-        let (dir, name) = (tempfile::tempdir().expect("a directory"), format!("goat-api-{}:1", std::process::id()));
-        std::fs::copy("/bin/busybox", dir.path().join("busybox")).expect("tests/deps has installed it");
-        let file = "FROM scratch\nCOPY busybox /bin/\nRUN [\"/bin/busybox\", \"--install\", \"/bin\"]\n";
-        std::fs::write(dir.path().join("Dockerfile"), file).expect("written");
-        goat_tests::cluster::docker(&["build", "-q", "-t", &name, &dir.path().display().to_string()]);
-        Self(name)
-    }
-}
-
-impl Drop for Image {
-    fn drop(&mut self) {
-        let _ = Command::new("docker").args(["image", "rm", "-f", &self.0]).output();
+        self.run(line).ok()
     }
 }
 
 #[test]
 fn docker_deploys_updates_and_removes_a_service_while_the_leader_is_killed() {
     if !has_docker() {
-        return eprintln!("not run: no Docker daemon answers");
+        return;
     }
-    let (image, cluster) = (Image::build(), &Cluster::up("docker", &["--workers", "1"]));
-    let follower = if cluster.json(&["status"])["leader"] == "m1" { "m2" } else { "m1" };
-    let docker = &Client::from_exports(&cluster.testcluster(&["env", "--docker", follower]));
+    let image = Scratch::build(format!("goat-api-{}:1", std::process::id()), "");
+    let cluster = &Cluster::up_with(3, 1, "--runtime docker");
+    let follower = if cluster.leader() == "m1" { "m2" } else { "m1" };
+    let docker = &Client::from_exports(&cluster.testcluster(&format!("env --docker {follower}")));
     docker.ok("printf canary | docker secret create key - && docker node update --label-add zone=a w1");
     let options =
         "--stop-grace-period 0s --update-monitor 500ms --rollback-monitor 500ms --no-resolve-image --secret key";
@@ -79,16 +54,18 @@ fn docker_deploys_updates_and_removes_a_service_while_the_leader_is_killed() {
         image.0
     ));
     assert_eq!(docker.ok("docker service ls --format '{{.Name}} {{.Replicas}}'"), "My_web 1/1");
-    assert_eq!(docker.run("docker service logs --raw My_web"), (Some(0), "out-1".into(), "err".into()));
+    let logs = docker.run("docker service logs --raw My_web");
+    assert_eq!((logs.code, &*logs.out, &*logs.err), (0, "out-1", "err"));
     let exec = "echo in | docker exec -i $(docker ps -q -f name=My_web) sh -c 'cat - /run/secrets/key; exit 3'";
-    assert_eq!(docker.run(exec), (Some(3), "in\ncanary".into(), String::new()));
-    docker.refused("docker secret rm key", "is used by service my-web");
+    let exec = docker.run(exec);
+    assert_eq!((exec.code, &*exec.out, &*exec.err), (3, "in\ncanary", ""));
+    docker.run("docker secret rm key").refused("is used by service my-web");
 
     let mut update =
         docker.command("docker service update --env-add V=2 My_web").stdout(Stdio::piped()).spawn().expect("it starts");
     let mut progress = BufReader::new(update.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
     assert!(progress.any(|line| line.contains("overall progress")));
-    cluster.testcluster(&["kill", "leader"]);
+    cluster.testcluster("kill leader");
     let progress: Vec<_> = progress.collect();
     assert!(update.wait().expect("it has started").success(), "{progress:?}");
     assert_eq!(docker.ok("docker exec My_web.1 sh -c 'echo $V'"), "2");
@@ -100,14 +77,14 @@ fn docker_deploys_updates_and_removes_a_service_while_the_leader_is_killed() {
         "My_web.1 w1\nMy_web.2 w1"
     );
     docker.ok("docker service rm My_web && docker secret rm key");
-    check_events(cluster, docker);
+    check_events(docker);
 }
 
-fn check_events(cluster: &Cluster, docker: &Client) {
+fn check_events(docker: &Client) {
     let events =
         |filter: &str| docker.ok(&format!("docker events --since 1 --until 0s -f {filter} --format '{{{{.Action}}}}'"));
     // The event log follows the state with a delay, and docker rounds the time down to a second.
-    cluster.until("the last change is an event", || (events("secret=key") == "create\nremove").then_some(()));
+    until("the last change is an event", || events("secret=key") == "create\nremove");
     let of_service = events("service=My_web");
     assert!(of_service.starts_with("create\nupdate") && of_service.contains("remove"), "{of_service}");
 }
@@ -121,14 +98,12 @@ configs:
 
 /// The stack has no tasks, because they would need networks on this machine.
 fn deploy_stack(cluster: &Cluster, docker: &Client) {
-    std::fs::write(cluster.path("stack.yaml"), STACK).expect("written");
-    let deploy =
-        format!("docker stack deploy -d --resolve-image never -c {} shop", cluster.path("stack.yaml").display());
+    let deploy = format!("docker stack deploy -d --resolve-image never -c {} shop", cluster.write("stack.yaml", STACK));
     docker.ok(&deploy);
-    cluster.ok(&["service", "update", "shop-web", "--on-disconnect", "keep"]);
-    let before = cluster.json(&["service", "inspect", "shop-web"]);
+    cluster.ok("service update shop-web --on-disconnect keep");
+    let before = cluster.json("service inspect shop-web");
     docker.ok(&deploy);
-    assert_eq!(cluster.json(&["service", "inspect", "shop-web"])["spec"], before["spec"]);
+    assert_eq!(cluster.json("service inspect shop-web")["spec"], before["spec"]);
     assert_eq!(docker.ok("docker stack services shop --format '{{.Name}} {{.Ports}}'"), "shop_web *:8080->80/tcp");
     assert_eq!(
         docker.ok("docker network ls -f label=com.docker.stack.namespace=shop --format '{{.Name}}'"),
@@ -144,23 +119,23 @@ fn deploy_stack(cluster: &Cluster, docker: &Client) {
 fn check_roles(cluster: &Cluster, docker: &Client) {
     let host = &docker.0.iter().find(|(name, _)| name == "DOCKER_HOST").expect("a host").1;
     let client_with = |credentials: &str, dir: &str| {
-        let [credentials, dir] = [credentials, dir].map(|name| cluster.path(name).display().to_string());
-        let args = ["context", "export-docker", "--credentials", &credentials, "--docker-address", host, "--dir", &dir];
-        Client::from_exports(&cluster.ok(&args))
+        let [credentials, dir] = [credentials, dir].map(|name| cluster.path(name));
+        let line = format!("context export-docker --credentials {credentials} --docker-address {host} --dir {dir}");
+        Client::from_exports(&cluster.ok(&line))
     };
     let (worker, anonymous) = (client_with("w1/identity.pem", "worker"), client_with("client.pem", "anonymous"));
     anonymous.ok("rm $DOCKER_CERT_PATH/cert.pem $DOCKER_CERT_PATH/key.pem");
-    cluster.ok(&["cluster", "issue-client", "guest", "--file", &cluster.path("guest.pem").display().to_string()]);
+    cluster.ok(&format!("cluster issue-client guest --file {}", cluster.path("guest.pem")));
     let guest = client_with("guest.pem", "guest");
     guest.ok("docker node ls");
-    cluster.ok(&["cluster", "client", "revoke", "guest"]);
+    cluster.ok("cluster client revoke guest");
     // The manager has applied the revocation after a read.
     docker.ok("docker node ls");
     for (client, why) in
         [(worker, "for a worker does not allow"), (anonymous, "has no certificate"), (guest, "was revoked")]
     {
         for line in ["docker node ls", "docker service rm web", "docker config ls", "docker events"] {
-            client.refused(line, why);
+            client.run(line).refused(why);
         }
     }
 }
@@ -203,50 +178,39 @@ fn check_hostile_input(cluster: &Cluster) {
     assert_eq!(followers.iter().filter(|(status, _)| *status == 429).count(), 2);
     assert_eq!(request(cluster, "GET /services", "").0, 200);
     drop(followers);
-    cluster.until("the streams are released", || (request(cluster, "GET /events", "").0 == 200).then_some(()));
+    until("the streams are released", || request(cluster, "GET /events", "").0 == 200);
 }
 
-/// `goatctl context serve-docker`, which ends with this value.
-struct Socket(Child);
-
-impl Socket {
-    fn serve(cluster: &Cluster) -> (Self, Client) {
-        let mut goatctl = cluster.goatctl(cluster.addresses());
-        goatctl.args(["context", "serve-docker"]).arg(cluster.path("docker.sock")).stdout(Stdio::piped());
-        let (mut socket, mut exports) = (Self(goatctl.spawn().expect("it starts")), String::new());
-        BufReader::new(socket.0.stdout.as_mut().expect("a pipe")).read_line(&mut exports).expect("it prints a line");
-        // Without it, docker would use this machine's daemon.
-        assert!(exports.contains("DOCKER_HOST="), "{exports}");
-        (socket, Client::from_exports(&exports))
-    }
-}
-
-impl Drop for Socket {
-    fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
+/// Starts `goatctl context serve-docker`, and returns a client for its socket.
+fn serve_socket(cluster: &Cluster) -> (Background, Client) {
+    let mut goatctl = cluster.goatctl(&format!("context serve-docker {}", cluster.path("docker.sock")));
+    let (mut socket, mut exports) = (Background::start(goatctl.stdout(Stdio::piped())), String::new());
+    BufReader::new(socket.0.stdout.as_mut().expect("a pipe")).read_line(&mut exports).expect("it prints a line");
+    // Without it, docker would use this machine's daemon.
+    assert!(exports.contains("DOCKER_HOST="), "{exports}");
+    (socket, Client::from_exports(&exports))
 }
 
 #[test]
 fn the_local_socket_outlasts_its_manager_which_is_then_unlocked_with_docker() {
     if !has_docker() {
-        return eprintln!("not run: no Docker daemon answers");
+        return;
     }
-    let cluster = &Cluster::up("process", &["--workers", "1"]);
-    let (_socket, docker) = Socket::serve(cluster);
+    let cluster = &Cluster::up(3, 1);
+    let (_socket, docker) = serve_socket(cluster);
     docker.ok("docker node update --label-add goat.manager=m3 w1 && docker swarm update --autolock");
     assert_eq!(docker.ok("docker node ls -f role=manager --format '{{.Hostname}}'"), "m1\nm2\nw1");
     let (key, first) = (docker.ok("docker swarm unlock-key -q"), docker.ok("docker info -f '{{.Name}}'"));
-    cluster.testcluster(&["kill", &first]);
+    cluster.testcluster(&format!("kill {first}"));
     assert_ne!(docker.ok("docker info -f '{{.Name}}'"), first);
     docker.ok("docker node ls");
 
-    cluster.testcluster(&["start", &first]);
-    let restarted = Client::from_exports(&cluster.testcluster(&["env", "--docker", &first]));
-    let state = || restarted.run("docker info -f '{{.Swarm.LocalNodeState}}'").1;
-    cluster.until("the manager reports that it is locked", || (state() == "locked").then_some(()));
-    restarted.refused("docker swarm unlock-key", "this manager is locked");
-    restarted.refused("echo wrong | docker swarm unlock", "the unlock key is wrong");
+    cluster.testcluster(&format!("start {first}"));
+    let restarted = Client::from_exports(&cluster.testcluster(&format!("env --docker {first}")));
+    let state = || restarted.run("docker info -f '{{.Swarm.LocalNodeState}}'").out;
+    until("the manager reports that it is locked", || state() == "locked");
+    restarted.run("docker swarm unlock-key").refused("this manager is locked");
+    restarted.run("echo wrong | docker swarm unlock").refused("the unlock key is wrong");
     restarted.ok(&format!("echo {key} | docker swarm unlock"));
     assert_eq!(state(), "active");
 }
@@ -254,10 +218,10 @@ fn the_local_socket_outlasts_its_manager_which_is_then_unlocked_with_docker() {
 #[test]
 fn stacks_are_deployed_roles_apply_and_hostile_input_is_refused() {
     if !has_docker() {
-        return eprintln!("not run: no Docker daemon answers");
+        return;
     }
-    let cluster = &Cluster::up("process", &["--managers", "1", "--workers", "1"]);
-    let docker = &Client::from_exports(&cluster.testcluster(&["env", "--docker"]));
+    let cluster = &Cluster::up(1, 1);
+    let docker = &Client::from_exports(&cluster.testcluster("env --docker"));
     let socket = std::fs::metadata(cluster.path("m1.sock")).expect("the socket exists");
     assert_eq!(socket.permissions().mode() & 0o777, 0o600);
     deploy_stack(cluster, docker);

@@ -1,42 +1,30 @@
 //! Notifications of managers and workers to systemd. The tests listen on the notification socket of real processes.
 
 use std::os::unix::net::UnixDatagram;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use goat_tests::cluster::program;
+use goat_tests::cluster::{Background, WAIT_TIMEOUT, command, program, run, until};
 
 const WATCHDOG_INTERVAL: Duration = Duration::from_millis(600);
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A process and its notification socket. The process is killed when this value is dropped.
 struct NotifyingProcess {
-    child: Child,
+    child: Background,
     socket: UnixDatagram,
     /// Received lines that were not examined yet.
     lines: Vec<String>,
 }
 
-impl Drop for NotifyingProcess {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 impl NotifyingProcess {
-    fn start(name: &str, args: &[&str], dir: &Path) -> Self {
-        let path = dir.join(format!("{name}-{}.notify", args.len()));
+    fn start(name: &str, line: &str, dir: &Path) -> Self {
+        let path = dir.join(format!("{name}-{}.notify", line.split_whitespace().count()));
         let _ = std::fs::remove_file(&path);
         let socket = UnixDatagram::bind(&path).expect("the socket can be created");
-        let child = Command::new(program(name))
-            .args(args)
-            .env("NOTIFY_SOCKET", &path)
-            .env("WATCHDOG_USEC", WATCHDOG_INTERVAL.as_micros().to_string())
-            .stderr(std::fs::File::create(dir.join(format!("{name}.log"))).expect("the log can be created"))
-            .spawn();
-        Self { child: child.expect("the program starts"), socket, lines: Vec::new() }
+        let mut command = command(program(name), line);
+        command.env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", WATCHDOG_INTERVAL.as_micros().to_string());
+        command.stderr(std::fs::File::create(dir.join(format!("{name}.log"))).expect("the log can be created"));
+        Self { child: Background::start(&mut command), socket, lines: Vec::new() }
     }
 
     /// Returns the next line that matches and drops the lines before it. Returns `None` if nothing is received for
@@ -64,14 +52,12 @@ impl NotifyingProcess {
     }
 
     fn signal(&self, signal: &str) {
-        let sent =
-            Command::new("kill").args([signal, &self.child.id().to_string()]).status().expect("kill is installed");
-        assert!(sent.success(), "{signal}");
+        run("kill", &format!("{signal} {}", self.child.0.id())).ok();
     }
 
     /// Whether all threads of the process are stopped.
     fn is_stopped(&self) -> bool {
-        let tasks = std::fs::read_dir(format!("/proc/{}/task", self.child.id())).expect("the process exists");
+        let tasks = std::fs::read_dir(format!("/proc/{}/task", self.child.0.id())).expect("the process exists");
         let stats = tasks.flatten().filter_map(|task| std::fs::read_to_string(task.path().join("stat")).ok());
         stats.into_iter().all(|stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('T')))
     }
@@ -81,7 +67,7 @@ impl NotifyingProcess {
         self.expect_line("WATCHDOG=1");
         self.expect_line("WATCHDOG=1");
         self.signal("-STOP");
-        until("the process is stopped", || self.is_stopped().then_some(()));
+        until("the process is stopped", || self.is_stopped());
         // Discard the lines that were sent before.
         while self.next_line(Duration::from_millis(1), |_| true).is_some() {}
         assert_eq!(self.next_line(WATCHDOG_INTERVAL * 2, |_| true), None);
@@ -93,28 +79,8 @@ impl NotifyingProcess {
     fn check_stop(&mut self) {
         self.signal("-TERM");
         self.expect_line("STOPPING=1");
-        assert!(self.child.wait().expect("the process was started").success());
+        assert!(self.child.0.wait().expect("the process was started").success());
     }
-}
-
-fn until<T>(condition: &str, mut check: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        match check() {
-            Some(value) => return value,
-            None => assert!(Instant::now() < deadline, "not in time: {condition}"),
-        }
-        std::thread::yield_now();
-    }
-}
-
-fn run(name: &str, args: &[&str]) -> Output {
-    Command::new(program(name)).args(args).output().expect("the program starts")
-}
-
-fn succeeded(name: &str, args: &[&str]) {
-    let output = run(name, args);
-    assert!(output.status.success(), "{name} {args:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
 /// Returns a free port on a loopback address that only this test uses.
@@ -123,27 +89,33 @@ fn free_address(host: u8) -> String {
     listener.local_addr().expect("the listener is bound").to_string()
 }
 
-/// Initializes a cluster with one manager, without starting it. Returns the manager's address and data directory.
-fn init_cluster(dir: &Path, host: u8) -> (String, PathBuf) {
-    let (address, data) = (free_address(host), dir.join("m"));
-    let options = ["--name", "m", "--advertise", &address, "--data-dir", data.to_str().expect("text"), "--plaintext"];
-    succeeded("goat-manager", &[&["init"], &options[..]].concat());
-    (address, data)
+/// Creates a manager in `dir` with `init` or `join ADDRESS`, without starting it. Returns its address.
+fn create_manager(subcommand: &str, name: &str, dir: &Path, host: u8) -> String {
+    let address = free_address(host);
+    let options = format!("--name {name} --advertise {address} --data-dir '{}' --plaintext", dir.join(name).display());
+    run(program("goat-manager"), &format!("{subcommand} {options}")).ok();
+    address
 }
 
-fn start_manager(address: &str, data: &Path, dir: &Path) -> NotifyingProcess {
-    let data = data.to_str().expect("text");
-    NotifyingProcess::start("goat-manager", &["run", "--plaintext", "--listen", address, "--data-dir", data], dir)
+/// Starts a manager, and waits until it is ready.
+fn start_manager(name: &str, address: &str, dir: &Path, options: &str) -> NotifyingProcess {
+    let line = format!("run --plaintext --listen {address} --data-dir '{}' {options}", dir.join(name).display());
+    let mut manager = NotifyingProcess::start("goat-manager", &line, dir);
+    manager.expect_line("READY=1");
+    manager
+}
+
+fn goatctl(address: &str, line: &str) {
+    run(program("goatctl"), &format!("--plaintext -H {address} {line}")).ok();
 }
 
 #[test]
 fn a_manager_notifies_systemd_when_it_is_ready_alive_and_stopping() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (address, data) = init_cluster(dir.path(), 1);
-    let mut manager = start_manager(&address, &data, dir.path());
-    manager.expect_line("READY=1");
+    let address = create_manager("init", "m", dir.path(), 1);
+    let mut manager = start_manager("m", &address, dir.path(), "");
     // The manager answers requests.
-    succeeded("goatctl", &["--plaintext", "-H", &address, "status"]);
+    goatctl(&address, "status");
     assert_eq!(manager.expect_line("STATUS=leader"), "STATUS=leader in term 2, one of 1 manager");
     manager.check_watchdog();
     manager.check_stop();
@@ -152,20 +124,13 @@ fn a_manager_notifies_systemd_when_it_is_ready_alive_and_stopping() {
 #[test]
 fn a_manager_without_a_quorum_is_ready_and_its_status_names_the_cause() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (first, data) = init_cluster(dir.path(), 2);
-    let mut alone = start_manager(&first, &data, dir.path());
-    alone.expect_line("READY=1");
-    let (second, data_2) = (free_address(3), dir.path().join("m2"));
-    let data_2 = data_2.to_str().expect("text");
-    let options = ["--name", "m2", "--advertise", &second, "--data-dir", data_2, "--plaintext"];
-    succeeded("goat-manager", &[&["join", first.as_str()], &options[..]].concat());
-    let run = ["run", "--plaintext", "--listen", &second, "--data-dir", data_2, "--log-level", "info"];
-    let mut joined = NotifyingProcess::start("goat-manager", &run, dir.path());
-    joined.expect_line("READY=1");
+    let first = create_manager("init", "m", dir.path(), 2);
+    let alone = start_manager("m", &first, dir.path(), "");
+    let second = create_manager(&format!("join {first}"), "m2", dir.path(), 3);
+    let mut joined = start_manager("m2", &second, dir.path(), "--log-level info");
     joined.expect_line("STATUS=follower of m in term");
     drop((alone, joined));
-    let mut back = start_manager(&first, &data, dir.path());
-    back.expect_line("READY=1");
+    let mut back = start_manager("m", &first, dir.path(), "");
     back.expect_line("STATUS=no leader: waiting for a majority of 2 managers");
     back.expect_line("WATCHDOG=1");
 }
@@ -173,25 +138,18 @@ fn a_manager_without_a_quorum_is_ready_and_its_status_names_the_cause() {
 #[test]
 fn a_worker_notifies_systemd_and_its_watchdog_and_supervisors_do_not() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (manager_address, data) = init_cluster(dir.path(), 4);
-    let own = dir.path().join("w");
-    let (own_text, listen) = (own.to_str().expect("text"), free_address(5));
-    let options = ["--data-dir", own_text, "--listen", &listen, "--runtimes", "process", "--name", "w", "--plaintext"];
-    let mut worker = NotifyingProcess::start(
-        "goat-worker",
-        &[&["run", "--managers", &manager_address], &options[..]].concat(),
-        dir.path(),
-    );
+    let manager_address = create_manager("init", "m", dir.path(), 4);
+    let own = dir.path().join("w").display().to_string();
+    let options = format!("--data-dir '{own}' --listen {} --runtimes process --name w --plaintext", free_address(5));
+    let line = format!("run --managers {manager_address} {options}");
+    let mut worker = NotifyingProcess::start("goat-worker", &line, dir.path());
     worker.expect_line("READY=1");
     assert_eq!(worker.expect_line("STATUS="), "STATUS=no session, looking for a manager, 0 tasks");
-    let mut manager = start_manager(&manager_address, &data, dir.path());
-    manager.expect_line("READY=1");
+    let _manager = start_manager("m", &manager_address, dir.path(), "");
     worker.expect_line(&format!("STATUS=session with {manager_address} in term 2"));
-    let goatctl = ["--plaintext", "-H", &manager_address];
-    let task = ["run", "--driver", "process", "--name", "web", "sleep", "600"];
-    succeeded("goatctl", &[&goatctl[..], &task[..]].concat());
+    goatctl(&manager_address, "run --driver process --name web sleep 600");
     worker.expect_line(&format!("STATUS=session with {manager_address} in term 2, 1 task"));
-    let helpers = helper_processes(worker.child.id(), own_text);
+    let helpers = helper_processes(worker.child.0.id(), &own);
     assert_eq!(helpers.len(), 2, "the watchdog and a supervisor: {helpers:?}");
     for pid in helpers {
         let environment = std::fs::read(format!("/proc/{pid}/environ")).expect("the process belongs to this user");
@@ -199,7 +157,7 @@ fn a_worker_notifies_systemd_and_its_watchdog_and_supervisors_do_not() {
         assert!(!environment.contains("NOTIFY_SOCKET") && !environment.contains("WATCHDOG_"), "{environment}");
     }
     worker.check_watchdog();
-    succeeded("goatctl", &[&goatctl[..], &["service", "rm", "web"]].concat());
+    goatctl(&manager_address, "service rm web");
     worker.check_stop();
 }
 

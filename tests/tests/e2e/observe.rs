@@ -4,27 +4,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
-use goat_tests::cluster::Cluster;
-use goat_tests::tree::root;
+use goat_tests::cluster::{Cluster, run, until, wait_for};
 use serde_json::Value;
+
+use crate::ROOT;
 
 const MANAGERS: [&str; 3] = ["m1", "m2", "m3"];
 const PORT: u16 = 7790;
+/// The command that creates the service of these tests, without its program.
+const CREATE: &str = "service create --name web --driver process --on-disconnect keep";
 
-/// Returns the HTTP address of a member, derived from its number in the cluster's subnet.
-fn http_address(cluster: &Cluster, name: &str) -> String {
-    let first = cluster.addresses().split(',').next().expect("there is a manager");
-    let subnet = first.rsplit_once('.').expect("an IPv4 address").0;
-    let number: u8 = name[1..].parse().expect("a member's number");
-    format!("{subnet}.{}:{PORT}", if name.starts_with('w') { 10 + number } else { number })
+fn read_source(path: &str) -> String {
+    std::fs::read_to_string(format!("{ROOT}/{path}")).expect("the file is in the source tree")
 }
 
 /// Requests a page and returns its status and text.
 fn get(cluster: &Cluster, name: &str, page: &str) -> (u16, String) {
-    let address = http_address(cluster, name);
+    let address = format!("{}:{PORT}", cluster.ip(name));
     let mut stream = TcpStream::connect(&address).unwrap_or_else(|error| panic!("{name} at {address}: {error}"));
     stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a socket");
     write!(stream, "GET {page} HTTP/1.1\r\nHost: {address}\r\n\r\n").expect("the member accepts the request");
@@ -32,19 +30,7 @@ fn get(cluster: &Cluster, name: &str, page: &str) -> (u16, String) {
     stream.read_to_string(&mut response).expect("the connection ends after one response");
     let (head, body) = response.split_once("\r\n\r\n").expect("an HTTP response");
     let status = head.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status");
-    let body =
-        if head.to_lowercase().contains("transfer-encoding: chunked") { decode_chunked(body) } else { body.into() };
-    (status, body)
-}
-
-fn decode_chunked(mut rest: &str) -> String {
-    let mut text = String::new();
-    while let Some((size, after)) = rest.split_once("\r\n") {
-        let size = usize::from_str_radix(size, 16).expect("a chunk's size");
-        text.push_str(&after[..size]);
-        rest = after[size..].strip_prefix("\r\n").unwrap_or_default();
-    }
-    text
+    (status, body.to_owned())
 }
 
 /// Type and labels by the name of the metric.
@@ -52,7 +38,7 @@ type Metrics = BTreeMap<String, (String, BTreeSet<String>)>;
 
 /// Reads the tables of docs/metrics.md below these headings.
 fn documented_metrics(headings: &[&str]) -> Metrics {
-    let page = std::fs::read_to_string(root().join("docs/metrics.md")).expect("the file is in the source tree");
+    let page = read_source("docs/metrics.md");
     let words = |cell: &str| cell.split('`').skip(1).step_by(2).map(str::to_owned).collect::<Vec<_>>();
     let mut found = Metrics::new();
     let sections = page.split("\n## ").filter(|section| headings.iter().any(|heading| section.starts_with(heading)));
@@ -103,9 +89,8 @@ fn value(text: &str, sample: &str) -> Option<f64> {
 
 #[test]
 fn members_report_the_documented_metrics_and_whether_they_are_ready() {
-    let cluster = Cluster::up("process", &["--managers", "3", "--workers", "1"]);
-    let create = ["service", "create", "--name", "web", "--driver", "process", "--on-disconnect", "keep"];
-    cluster.ok(&[&create[..], &["/bin/sleep", "1000"]].concat());
+    let cluster = Cluster::up(3, 1);
+    cluster.ok(&format!("{CREATE} /bin/sleep 1000"));
     let manager_metrics = MANAGERS.map(|name| get(&cluster, name, "/metrics").1);
     for (name, text) in MANAGERS.iter().zip(&manager_metrics) {
         assert_documented(name, text, &["Managers", "Every process"]);
@@ -122,25 +107,25 @@ fn members_report_the_documented_metrics_and_whether_they_are_ready() {
     assert_eq!(value(&worker_metrics, "goat_worker_starts_total{outcome=\"started\"}"), Some(1.0));
     for name in [&MANAGERS[..], &["w1"]].concat() {
         assert_eq!(get(&cluster, name, "/healthz").0, 200, "{name}");
-        cluster.until("the member is ready", || (get(&cluster, name, "/readyz").0 == 200).then_some(()));
+        until("the member is ready", || get(&cluster, name, "/readyz").0 == 200);
         assert_eq!(get(&cluster, name, "/other").0, 404);
     }
 
-    cluster.testcluster(&["kill", "m2"]);
-    cluster.testcluster(&["kill", "m3"]);
-    let text = cluster.until("m1 is not ready and names the missing managers", || {
+    cluster.testcluster("kill m2");
+    cluster.testcluster("kill m3");
+    let text = wait_for("m1 is not ready and names the missing managers", || {
         let (status, text) = get(&cluster, "m1", "/readyz");
         (status == 503 && ["m2", "m3"].iter().all(|name| text.contains(name))).then_some(text)
     });
     assert!(text.starts_with("not ready: ") && text.contains("no quorum"), "{text}");
     assert_eq!(get(&cluster, "m1", "/healthz").0, 200, "the process itself is healthy");
-    let text = cluster.until("the worker has no session", || {
+    let text = wait_for("the worker has no session", || {
         let (status, text) = get(&cluster, "w1", "/readyz");
         (status == 503).then_some(text)
     });
     assert_eq!(text, "not ready: no session with a leader\n");
-    cluster.testcluster(&["start", "m2"]);
-    cluster.until("two of three managers are ready", || (get(&cluster, "m1", "/readyz").0 == 200).then_some(()));
+    cluster.testcluster("start m2");
+    until("two of three managers are ready", || get(&cluster, "m1", "/readyz").0 == 200);
 }
 
 /// Returns the names of metrics in an expression.
@@ -164,13 +149,12 @@ fn expressions(value: &Value, found: &mut Vec<String>) {
 #[test]
 fn the_dashboard_and_the_documentation_use_only_existing_metrics() {
     let documented = documented_metrics(&["Managers", "Workers", "Every process"]);
-    let text =
-        std::fs::read_to_string(root().join("deploy/grafana/goat.json")).expect("the file is in the source tree");
+    let text = read_source("deploy/grafana/goat.json");
     let dashboard: Value = serde_json::from_str(&text).expect("it is JSON");
     let mut used = Vec::new();
     expressions(&dashboard, &mut used);
     assert!(used.len() > 30, "{} expressions", used.len());
-    let page = std::fs::read_to_string(root().join("docs/metrics.md")).expect("the file is in the source tree");
+    let page = read_source("docs/metrics.md");
     used.extend(page.split("## What to watch").nth(1).expect("the page has it").lines().map(str::to_owned));
     for expression in used {
         for name in metrics_in(&expression) {
@@ -181,11 +165,6 @@ fn the_dashboard_and_the_documentation_use_only_existing_metrics() {
             assert!(is_known, "no metric {name}: {expression}");
         }
     }
-}
-
-fn unpack(archive: &Path, dir: &Path) {
-    let status = Command::new("tar").arg("xzf").arg(archive).arg("-C").arg(dir).status().expect("tar is installed");
-    assert!(status.success());
 }
 
 /// Returns the path and text of every file below a directory.
@@ -217,12 +196,10 @@ const SECRET_VALUE: &str = "planted-secret-7c1f";
 /// Creates a service with a secret in its environment. Returns all texts that a debug bundle must not contain: that
 /// secret, the join tokens and every private key.
 fn plant_secrets(cluster: &Cluster) -> Vec<String> {
-    let create = ["service", "create", "--name", "web", "--driver", "process", "--on-disconnect", "keep"];
-    let env = format!("PASSWORD={SECRET_VALUE}");
-    cluster.ok(&[&create[..], &["--env", &env, "/bin/sleep", "1000"]].concat());
-    let tokens = ["manager", "worker"].map(|role| cluster.ok(&["cluster", "join-token", role, "-q"]));
+    cluster.ok(&format!("{CREATE} --env PASSWORD={SECRET_VALUE} /bin/sleep 1000"));
+    let tokens = ["manager", "worker"].map(|role| cluster.ok(&format!("cluster join-token {role} -q")));
     let saved = cluster.path("saved");
-    cluster.ok(&["operator", "snapshot", "save", &saved.display().to_string()]);
+    cluster.ok(&format!("operator snapshot save {saved}"));
     let authority = key_lines(&std::fs::read(saved).expect("it was saved"));
     assert!(!authority.is_empty(), "the authority's key is in the state");
     let secret_of = |token: &String| token.trim().rsplit('-').next().expect("it has parts").to_owned();
@@ -237,15 +214,14 @@ fn plant_secrets(cluster: &Cluster) -> Vec<String> {
 
 #[test]
 fn a_debug_bundle_covers_every_responding_manager_and_contains_no_secret() {
-    let cluster = Cluster::up("process", &["--managers", "3", "--workers", "1"]);
+    let cluster = Cluster::up(3, 1);
     let secrets = plant_secrets(&cluster);
-    cluster.testcluster(&["kill", "m3"]);
+    cluster.testcluster("kill m3");
     let archive = cluster.path("report.tar.gz");
-    let (code, out, err) = cluster.run(&["operator", "debug", "-f", &archive.display().to_string()]);
-    assert_eq!(code, 0, "{out}{err}");
-    assert!(out.contains("2 of 3 managers") && err.contains("m3"), "{out}{err}");
+    let debug = cluster.run(&format!("operator debug -f {archive}")).exits(0, "m3");
+    assert!(debug.out.contains("2 of 3 managers"), "{debug:#?}");
     let dir = tempfile::tempdir().expect("there is room");
-    unpack(&archive, dir.path());
+    run("tar", &format!("xzf {archive} -C '{}'", dir.path().display())).ok();
     let texts = texts(dir.path());
     let text = |name: &str| {
         let found = texts.iter().find(|(path, _)| path.ends_with(&format!("goat-debug/{name}")));
@@ -272,11 +248,9 @@ fn a_debug_bundle_covers_every_responding_manager_and_contains_no_secret() {
 
 #[test]
 fn a_debug_bundle_can_be_created_without_a_leader() {
-    let cluster = Cluster::up("process", &["--managers", "3", "--workers", "1"]);
-    cluster.testcluster(&["kill", "m2"]);
-    cluster.testcluster(&["kill", "m3"]);
-    let archive = cluster.path("alone.tar.gz");
-    let (code, out, err) = cluster.run(&["operator", "debug", "-f", &archive.display().to_string()]);
-    assert!(code == 0 && out.contains("1 of 3 managers"), "{out}{err}");
-    assert!(err.contains("m2") && err.contains("m3"), "{err}");
+    let cluster = Cluster::up(3, 1);
+    cluster.testcluster("kill m2");
+    cluster.testcluster("kill m3");
+    let debug = cluster.run(&format!("operator debug -f {}", cluster.path("alone.tar.gz"))).exits(0, "m2");
+    assert!(debug.out.contains("1 of 3 managers") && debug.err.contains("m3"), "{debug:#?}");
 }

@@ -1,74 +1,53 @@
 //! Certificates of a running cluster: rotation of the certificate authority, removed workers, and stolen credentials.
 
-use goat_tests::cluster::Cluster;
+use goat_tests::cluster::{Cluster, until};
 use serde_json::Value;
-
-/// Returns the sorted ids of all running tasks.
-fn running_tasks(cluster: &Cluster) -> Vec<String> {
-    let tasks = cluster.json(&["task", "ls"]);
-    let id = |task: &Value| task["id"].as_str().expect("a task has an id").to_owned();
-    let mut ids: Vec<_> =
-        tasks.as_array().expect("a list").iter().filter(|task| task["state"] == "running").map(id).collect();
-    ids.sort();
-    ids
-}
 
 #[test]
 fn a_rotation_of_the_authority_restarts_no_task_and_causes_no_election() {
-    let cluster = Cluster::up("process", &["--spare-managers", "1"]);
-    cluster.ok(&["run", "--name", "web", "--driver", "process", "--replicas", "3", "/bin/sleep", "1000"]);
-    let before = running_tasks(&cluster);
-    let (old, term) = (cluster.json(&["cluster", "ca"]), cluster.json(&["status"])["term"].clone());
-    let old_token = cluster.ok(&["cluster", "join-token", "manager", "-q"]);
+    let cluster = Cluster::up_with(3, 3, "--runtime process --spare-managers 1");
+    cluster.ok("run --name web --driver process --replicas 3 /bin/sleep 1000");
+    let before = cluster.running("task ls");
+    let (old, term) = (cluster.json("cluster ca"), cluster.json("status")["term"].clone());
+    let old_token = cluster.ok("cluster join-token manager -q");
     // A second client, which sends no request during the rotation.
-    let other = cluster.path("other.pem").display().to_string();
-    cluster.ok(&["cluster", "issue-client", "other", "-f", &other]);
-    cluster.ok(&["--credentials", &other, "status"]);
+    let other = cluster.path("other.pem");
+    cluster.ok(&format!("cluster issue-client other -f {other}"));
+    cluster.ok(&format!("--credentials {other} status"));
 
-    cluster.ok(&["cluster", "ca", "rotate"]);
-    let new = cluster.json(&["cluster", "ca"]);
+    cluster.ok("cluster ca rotate");
+    let new = cluster.json("cluster ca");
     assert_ne!(new["signer"], old["signer"]);
     assert_eq!((&new["rotation"], new["believed"].as_array().map(Vec::len)), (&"none".into(), Some(1)));
-    let (code, _, text) = cluster.run(&["--credentials", &other, "--timeout", "2s", "status"]);
-    assert_eq!(code, 5, "{text}");
-    assert!(text.contains("has been rotated out"), "{text}");
-    assert_ne!(cluster.ok(&["cluster", "join-token", "manager", "-q"]), old_token);
+    cluster.run(&format!("--credentials {other} --timeout 2s status")).exits(5, "has been rotated out");
+    assert_ne!(cluster.ok("cluster join-token manager -q"), old_token);
 
     // New connections use the new certificates: of managers, agents and a joining manager.
-    cluster.testcluster(&["restart", "m2"]);
-    cluster.testcluster(&["restart", "w1"]);
-    cluster.testcluster(&["join", "m4"]);
-    cluster.until("all managers vote and all workers are ready", || {
-        let peers = cluster.json(&["manager", "ls"]);
-        let votes =
-            |peer: &&Value| peer["reachable"] == true && (peer["role"] == "leader" || peer["role"] == "follower");
-        let managers = peers.as_array().expect("a list").iter().filter(votes).count();
-        let nodes = cluster.json(&["node", "ls"]);
-        let ready = nodes.as_array().expect("a list").iter().filter(|node| node["state"] == "ready").count();
-        (managers == 4 && ready == 3).then_some(())
-    });
-    assert_eq!(running_tasks(&cluster), before, "a task was restarted");
-    assert_eq!(cluster.json(&["status"])["term"], term, "there was an election");
+    cluster.testcluster("restart m2");
+    cluster.testcluster("restart w1");
+    cluster.testcluster("join m4");
+    let votes = |peer: &&Value| peer["reachable"] == true && (peer["role"] == "leader" || peer["role"] == "follower");
+    let voters = || cluster.list("manager ls").iter().filter(votes).count();
+    until("all managers vote and all workers are ready", || voters() == 4 && cluster.are_workers_ready());
+    assert_eq!(cluster.running("task ls"), before, "a task was restarted");
+    assert_eq!(cluster.json("status")["term"], term, "there was an election");
 }
 
 #[test]
 fn a_removed_worker_stops_its_tasks_and_asks_for_a_new_join() {
-    let cluster = Cluster::up("process", &["--workers", "2"]);
-    cluster.ok(&["run", "--name", "web", "--driver", "process", "--replicas", "2", "/bin/sleep", "98761"]);
-    cluster.testcluster(&["pause", "w2"]);
-    cluster.until("the worker is down", || {
-        let node = cluster.json(&["node", "inspect", "w2"]);
-        (node["state"] == "down").then_some(())
-    });
-    cluster.until("its task also runs on the other worker", || (sleepers() == 3).then_some(()));
-    cluster.ok(&["node", "rm", "w2"]);
-    cluster.testcluster(&["resume", "w2"]);
+    let cluster = Cluster::up(3, 2);
+    cluster.ok("run --name web --driver process --replicas 2 /bin/sleep 98761");
+    cluster.testcluster("pause w2");
+    cluster.until_node_is("w2", "down");
+    until("its task also runs on the other worker", || sleepers() == 3);
+    cluster.ok("node rm w2");
+    cluster.testcluster("resume w2");
     let log = cluster.path("logs/w2.log");
-    cluster.until("the removed worker ends", || {
+    until("the removed worker ends", || {
         let log = std::fs::read_to_string(&log).expect("the worker has a log");
-        log.contains("and its tasks were stopped: to add this machine again").then_some(())
+        log.contains("and its tasks were stopped: to add this machine again")
     });
-    let status = cluster.testcluster(&["status", "--json"]);
+    let status = cluster.testcluster("status --json");
     let status: Value = serde_json::from_str(&status).expect("it is JSON");
     let members = status["members"].as_array().expect("a list");
     let w2 = members.iter().find(|member| member["name"] == "w2").expect("w2 is listed");
@@ -78,29 +57,25 @@ fn a_removed_worker_stops_its_tasks_and_asks_for_a_new_join() {
 
 #[test]
 fn removing_a_compromised_manager_invalidates_its_credentials_and_all_join_tokens() {
-    let cluster = Cluster::up("process", &[]);
-    let secret = ["run", "--name", "vault", "--driver", "process", "--env", "KEY=1", "/bin/sleep", "1000"];
-    cluster.ok(&secret);
-    cluster.ok(&["run", "--name", "web", "--driver", "process", "/bin/sleep", "1000"]);
-    let before = running_tasks(&cluster);
-    let tokens = || ["manager", "worker"].map(|role| cluster.ok(&["cluster", "join-token", role, "-q"]));
-    let (old_tokens, old_authority) = (tokens(), cluster.json(&["cluster", "ca"]));
-    let leader = cluster.json(&["status"])["leader"].clone();
+    let cluster = Cluster::up(3, 3);
+    cluster.ok("run --name vault --driver process --env KEY=1 /bin/sleep 1000");
+    cluster.ok("run --name web --driver process /bin/sleep 1000");
+    let before = cluster.running("task ls");
+    let tokens = || ["manager", "worker"].map(|role| cluster.ok(&format!("cluster join-token {role} -q")));
+    let (old_tokens, old_authority) = (tokens(), cluster.json("cluster ca"));
+    let leader = cluster.json("status")["leader"].clone();
     let removed = ["m1", "m2", "m3"].into_iter().find(|name| leader != *name).expect("two others");
     let stolen = cluster.path("stolen.pem");
     std::fs::copy(cluster.path(&format!("{removed}/identity.pem")), &stolen).expect("the manager has credentials");
-    let stolen = stolen.display().to_string();
-    cluster.ok(&["--credentials", &stolen, "status"]);
+    cluster.ok(&format!("--credentials {stolen} status"));
 
-    let (code, _, err) = cluster.run(&["manager", "rm", "--compromised", removed]);
-    assert_eq!(code, 0, "{err}");
+    let err = cluster.run(&format!("manager rm --compromised {removed}")).exits(0, "").err;
     assert!(err.contains("vault") && !err.contains("web"), "only services with an environment must be named: {err}");
-    assert_ne!(cluster.json(&["cluster", "ca"])["signer"], old_authority["signer"]);
+    assert_ne!(cluster.json("cluster ca")["signer"], old_authority["signer"]);
     let new_tokens = tokens();
     assert!(old_tokens.iter().zip(&new_tokens).all(|(old, new)| old != new));
-    let (code, _, refused) = cluster.run(&["--credentials", &stolen, "--timeout", "2s", "status"]);
-    assert_eq!(code, 5, "{refused}");
-    assert_eq!(running_tasks(&cluster), before, "a task was restarted");
+    cluster.run(&format!("--credentials {stolen} --timeout 2s status")).exits(5, "");
+    assert_eq!(cluster.running("task ls"), before, "a task was restarted");
 }
 
 /// Counts the processes of this test's service.

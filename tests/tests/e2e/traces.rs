@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use goat_tests::cluster::Cluster;
+use goat_tests::cluster::{Cluster, text, until, wait_for};
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{TraceService, TraceServiceServer};
 use opentelemetry_proto::tonic::collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse};
 use tonic::transport::server::TcpIncoming;
@@ -82,22 +82,17 @@ fn a_trace_leads_from_goatctl_through_commit_to_the_start_of_the_task() {
     let endpoint = format!("http://{}", listener.local_addr().expect("it is bound"));
     let server = tonic::transport::Server::builder().add_service(TraceServiceServer::new(collector.clone()));
     let server = runtime.spawn(server.serve_with_incoming(listener));
-    let cluster = Cluster::up("process", &["--managers", "3", "--workers", "1", "--otlp-endpoint", &endpoint]);
+    let cluster = Cluster::up_with(3, 1, &format!("--runtime process --otlp-endpoint {endpoint}"));
     // A follower receives the request and forwards it to the leader.
-    let leader = cluster.json(&["status"])["leader"].as_str().expect("the cluster has a leader").to_owned();
-    let managers = cluster.json(&["manager", "ls"]);
-    let follower = managers.as_array().expect("a list").iter().find(|manager| manager["name"] != leader.as_str());
-    let follower =
-        follower.expect("there are two followers")["address"].as_str().expect("a manager has an address").to_owned();
-    let create = ["--otlp-endpoint", &endpoint, "service", "create", "--name", "traced", "--driver", "process"];
-    let (code, out, err) =
-        cluster.run_at(&follower, &[&create[..], &["--on-disconnect", "keep", "/bin/sleep", "1000"]].concat());
-    assert_eq!(code, 0, "{out}{err}");
+    let leader = cluster.leader();
+    let follower = cluster.list("manager ls").into_iter().find(|manager| manager["name"] != leader);
+    let follower = text(&follower.expect("there are two followers")["address"]);
+    let create = "service create --name traced --driver process --on-disconnect keep /bin/sleep 1000";
+    cluster.run_at(&follower, &format!("--otlp-endpoint {endpoint} {create}")).ok();
 
-    let start = cluster
-        .until("the span of the worker arrives", || collector.spans().into_iter().find(|span| span.name == "start"));
-    cluster
-        .until("the other spans arrive", || (ancestry(&collector.spans(), &start) == EXPECTED_ANCESTRY).then_some(()));
+    let find_start = || collector.spans().into_iter().find(|span| span.name == "start");
+    let start = wait_for("the span of the worker arrives", find_start);
+    until("the other spans arrive", || ancestry(&collector.spans(), &start) == EXPECTED_ANCESTRY);
     let spans = collector.spans();
     for program in ["goatctl", "goat-manager", "goat-worker"] {
         assert!(spans.iter().any(|span| span.program.contains(program)), "{program} in {spans:?}");
@@ -107,5 +102,5 @@ fn a_trace_leads_from_goatctl_through_commit_to_the_start_of_the_task() {
 
     // Commands succeed without the collector.
     server.abort();
-    cluster.ok(&["--otlp-endpoint", &endpoint, "service", "rm", "traced"]);
+    cluster.ok(&format!("--otlp-endpoint {endpoint} service rm traced"));
 }

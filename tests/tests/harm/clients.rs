@@ -1,16 +1,8 @@
 //! goatctl and the Docker API change only what they were asked to, and their exit codes describe the cluster.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::site::Site;
-
-fn spec(site: &Site, service: &str) -> Value {
-    site.cluster.json(&["service", "inspect", service])["spec"].clone()
-}
-
-fn write(site: &Site, name: &str, text: &str) {
-    std::fs::write(site.path(name), text).expect("the directory is writable");
-}
 
 #[test]
 fn commands_change_only_what_they_name_and_report_the_state_of_the_cluster() {
@@ -44,11 +36,10 @@ services:
     command: [sleep, "9999"]
     depends_on: {migrate: {condition: service_completed_successfully}}
 "#;
-    write(site, "shop.yaml", file);
+    site.write("shop.yaml", file);
     let apply = "goatctl apply -f shop.yaml --stack shop";
     for options in ["--monitor 0", "--monitor 0", "--detach"] {
-        let output = site.run(&format!("{apply} {options}"));
-        assert_eq!(output.code, 6, "{output:#?}");
+        site.fails(&format!("{apply} {options}"), 6, "");
         assert_eq!(site.ok("goatctl stack services shop -o json | jq -r '.[].name'"), "shop-migrate");
     }
     site.ok(&format!("touch schema; goatctl job run shop-migrate; {apply} --monitor 0"));
@@ -61,7 +52,7 @@ fn a_repeated_command_fails_while_its_service_does(site: &Site) {
     let file = |app: &str| {
         let common = "image: 'bb:1', pull_policy: never, network_mode: bridge, stop_grace_period: 0s";
         let db = format!("db: {{{common}, command: ['false'], restart: 'no'}}");
-        write(site, "down.yaml", &format!("services:\n  {db}\n  {}\n", app.replace("COMMON", common)));
+        site.write("down.yaml", &format!("services:\n  {db}\n  {}\n", app.replace("COMMON", common)));
     };
     file("");
     site.ok("goatctl apply -f down.yaml --stack down --detach");
@@ -84,21 +75,21 @@ fn docker_changes_only_what_it_names(site: &Site) {
          create --name files --replicas 0 --secret source=pw1,target=pw --config site --health-http 80/ready bb:1
          goatctl service update files -d --secret-rm pw1 --secret-add source=pw2,target=pw
          api service update -d --secret-rm pw2 --health-interval 20s files");
-    let files = spec(site, "files");
+    let files = &site.inspect("files")["spec"];
     assert_eq!(Vec::from_iter(files["files"].as_array().expect("a list").iter().map(|file| &file["name"])), ["site"]);
     assert_eq!(files["health"]["probe"], json!({ "http": { "port": 80, "path": "/ready" } }));
     assert_eq!(files["health"]["interval_ms"], 20_000);
 
     site.ok("create --name mounts --stop-grace 0s --mount zz:/z --mount aa:/a bb:1 -- sleep 9999");
-    let version = || site.cluster.json(&["service", "inspect", "mounts"])["spec_version"].clone();
+    let version = || site.inspect("mounts")["spec_version"].clone();
     let before = version();
     site.ok("api service update -d --label-add team=a mounts");
-    assert_eq!(spec(site, "mounts")["labels"]["team"], "a");
+    assert_eq!(site.inspect("mounts")["spec"]["labels"]["team"], "a");
     assert_eq!(version(), before, "the tasks are not replaced");
 }
 
 fn an_exported_stack_keeps_its_names_for_docker(site: &Site) {
-    write(site, "mix.yaml", "services:\n  web: {image: 'bb:1', deploy: {replicas: 0}, ports: ['8089:80']}\n");
+    site.write("mix.yaml", "services:\n  web: {image: 'bb:1', deploy: {replicas: 0}, ports: ['8089:80']}\n");
     let deploy = "api stack deploy -d --resolve-image never -c mix.yaml mix";
     let applied =
         site.ok(&format!("{deploy}; goatctl stack export mix >exported.yaml; goatctl apply -d -f exported.yaml"));
@@ -121,7 +112,7 @@ fn force_keeps_the_secret_that_a_rollback_needs(site: &Site) {
     site.fails("goatctl secret rm --force key1", 1, "still needed by service rotated");
     site.ok("touch fail");
     site.until("the rollback has completed", || {
-        let service = site.cluster.json(&["service", "inspect", "rotated"]);
+        let service = site.inspect("rotated");
         service["revision"] == 3 && service["update_state"] == "completed" && service["replicas_running"] == 1
     });
     site.fails("goatctl secret rm key2", 1, "rotated (revision 2)");
@@ -195,8 +186,8 @@ fn a_mistyped_tag_or_a_registry_outage_replaces_no_task() {
     let registry = site.start_registry(None);
     site.ok(&format!("daemon 1 tag bb:1 {IMAGE}; daemon 1 push {IMAGE}; daemon 1 rmi {IMAGE} bb:1"));
     let file = |image: &str| format!("services:\n  web: {{image: '{image}', init: true, command: [sleep, '9999']}}\n");
-    write(&site, "stack.yaml", &file(IMAGE));
-    write(&site, "typo.yaml", &file(&format!("{IMAGE}x")));
+    site.write("stack.yaml", &file(IMAGE));
+    site.write("typo.yaml", &file(&format!("{IMAGE}x")));
     let create = format!("goatctl service create --monitor 0 --init {IMAGE}");
     let deploy = "api stack deploy -d -c stack.yaml docker";
     site.ok(&format!(
@@ -204,7 +195,7 @@ fn a_mistyped_tag_or_a_registry_outage_replaces_no_task() {
     ));
     let state = || {
         ["app", "docker-web", "own-web"].map(|name| {
-            let service = site.cluster.json(&["service", "inspect", name]);
+            let service = site.inspect(name);
             assert!(service["spec"]["image_digest"].is_string(), "{service}");
             (service["spec_version"].clone(), site.running(name))
         })

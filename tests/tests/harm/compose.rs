@@ -72,7 +72,7 @@ fn a_project_runs_at_once_and_its_changes_roll_out_and_back() {
     site.ok("goatctl service rollback --monitor 0 shop-proxy; goatctl service rollback --monitor 0 shop-app");
     assert_eq!(inside("proxy", "wget -qO- http://app/version; cat /www/conf"), "one\nfirst");
 
-    let first = site.tasks("shop-app", "running")[0]["node"].as_str().expect("it has a node").to_owned();
+    let first = site.node_of("shop-app");
     site.ok(&format!("testcluster kill {first}"));
     site.until("the built image runs on another node", || {
         site.tasks("shop-app", "running").iter().any(|task| task["node"] != *first)
@@ -136,7 +136,6 @@ fn a_push_sends_only_what_has_changed() {
 fn a_project_survives_a_failover_a_drain_and_dockers_tools() {
     let Some(site) = Site::up(3, 2) else { return };
     let served = || site.ok("goatctl exec site-web.1 -- sh -c 'cat /version /etc/site/page /etc/one'");
-    let node = || site.tasks("site-web", "running")[0]["node"].as_str().expect("it has a node").to_owned();
     site.ok(&format!(
         r#"mkdir -p site/conf gate; cd site; echo built > version; echo page > conf/page; echo one > one
 printf 'FROM bb:1\nCOPY version /' > Dockerfile
@@ -152,7 +151,7 @@ END
 {BUILDER}; {APPLY} --detach"#
     ));
     site.until("the step runs", || site.running("site-web-pre-start-1").len() == 1);
-    let leader = site.cluster.json(&["status"])["leader"].as_str().expect("there is a leader").to_owned();
+    let leader = site.cluster.leader();
     site.ok(&format!("testcluster kill {leader}"));
     assert_eq!(site.running("site-web").len(), 0);
     site.ok("touch gate/open");
@@ -160,7 +159,7 @@ END
     assert_eq!(served(), "built\npage\none");
     site.ok(&format!("testcluster start {leader}"));
 
-    let first = node();
+    let first = site.node_of("site-web");
     let other = if first == "w1" { 2 } else { 1 };
     site.ok(&format!("daemon {other} container prune -f; daemon {other} image prune -af; goatctl node drain {first}"));
     site.until("the task has moved", || site.tasks("site-web", "running").iter().any(|task| task["node"] != *first));

@@ -32,10 +32,6 @@ fn containers(site: &Site, worker: u32, service: &str) -> usize {
     site.ok(&format!("daemon {worker} ps -q --filter label=io.goat.service={service}")).lines().count()
 }
 
-fn until_node_is(site: &Site, node: &str, state: &str) {
-    site.until(&format!("{node} is {state}"), || site.cluster.json(&["node", "inspect", node])["state"] == state);
-}
-
 /// Waits until the first worker's watchdog knows this many leased tasks, and managers have had their confirmations.
 fn until_leased(site: &Site, service: &str, tasks: usize) {
     let leased = || site.ok(r#"find "$GOAT_TESTCLUSTER_DIR" -path '*/w1/fence/*.json'"#).lines().count();
@@ -71,9 +67,9 @@ fn a_node_returns_with_a_slow_daemon(site: &Site) {
     let kept = site.running("kept");
     until_outlived_a_lease(site, "kept.w1");
     site.ok("testcluster isolate w1");
-    until_node_is(site, "w1", "down");
+    site.cluster.until_node_is("w1", "down");
     site.ok("testcluster pause d1; testcluster heal");
-    until_node_is(site, "w1", "ready");
+    site.cluster.until_node_is("w1", "ready");
     site.ok("testcluster resume d1");
     until_outlived_a_lease(site, "kept.w1");
     assert_eq!(site.running("kept"), kept);
@@ -86,9 +82,9 @@ fn a_job_that_ends_without_its_agent_runs_once(site: &Site) {
     // A leader declares its only worker down only after five seconds of heartbeats from it.
     until_outlived_a_lease(site, "solo.w1");
     site.ok("testcluster stop w1; touch go");
-    until_node_is(site, "w1", "down");
+    site.cluster.until_node_is("w1", "down");
     site.ok("testcluster start w1");
-    let run = || site.cluster.json(&["job", "runs", "migrate"])[0]["state"].clone();
+    let run = || site.cluster.json("job runs migrate")[0]["state"].clone();
     site.until("the run has ended", || run() != "running");
     assert_eq!((run(), ticks(site, "migrated")), ("complete".into(), 1));
 }
@@ -129,7 +125,7 @@ fn two_machines_fence_only_the_tasks_that_the_other_one_could_run() {
 
 fn a_cut_moves_leased_tasks_and_a_late_rival_waits(site: &Site) {
     site.ok("testcluster isolate w1");
-    until_node_is(site, "w1", "down");
+    site.cluster.until_node_is("w1", "down");
     assert_eq!(["free", "changed", "pinned", "data"].map(|service| containers(site, 1, service)), [0, 0, 1, 1]);
     site.until("the leased tasks have moved", || ticks(site, "free.w2") > 0 && ticks(site, "changed.w2") > 0);
     let logs = site.run("api service logs free");

@@ -2,24 +2,21 @@
 
 use std::thread;
 
+use goat_tests::cluster::wait_for;
 use serde_json::Value;
 
 use crate::site::Site;
 
-fn runs(site: &Site, job: &str) -> Vec<Value> {
-    site.cluster.json(&["job", "runs", job]).as_array().expect("a list").clone()
-}
-
 /// Waits until a run has this state, and returns its error.
 fn await_run(site: &Site, job: &str, state: &str) -> String {
-    let find = || runs(site, job).into_iter().find(|run| run["state"] == state);
-    let run = site.cluster.until(&format!("a run of {job} is {state}"), find);
+    let find = || site.cluster.list(&format!("job runs {job}")).into_iter().find(|run| run["state"] == state);
+    let run = wait_for(&format!("a run of {job} is {state}"), find);
     run["error"].as_str().unwrap_or_default().to_owned()
 }
 
 fn await_warning(site: &Site, start: &str) {
     site.until(&format!("status warns: {start}"), || {
-        let status = site.cluster.json(&["status"]);
+        let status = site.cluster.json("status");
         status["warnings"].as_array().expect("a list").iter().filter_map(Value::as_str).any(|it| it.starts_with(start))
     });
 }

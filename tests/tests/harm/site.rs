@@ -1,11 +1,11 @@
 //! A cluster whose workers have their own Docker daemons and the image `bb:1`, and a shell in which to use it.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-use goat_tests::cluster::{Cluster, program};
+use goat_tests::cluster::{Background, Cluster, Output, program, text, until};
 
 /// Shell functions that every script can use.
 const PRELUDE: &str = r#"
@@ -24,26 +24,6 @@ on() { local n=$1; shift; nsenter "--net=/run/netns/goat-$NET-d$n" "$@"; }
 outside() { nsenter "--net=/run/netns/goat-$NET-switch" "$@"; }
 "#;
 
-/// The result of a script.
-#[derive(Debug)]
-pub struct Output {
-    pub code: i32,
-    /// Standard output, without white space at its ends.
-    pub out: String,
-    pub err: String,
-}
-
-/// A process of the test, which is killed with this value.
-pub struct Background(Child);
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        // An error means that it has ended already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 pub struct Site {
     pub cluster: Cluster,
     /// The working directory of scripts, `$W` in them. Tasks can mount it.
@@ -52,14 +32,14 @@ pub struct Site {
 
 impl Site {
     /// Starts a cluster. Returns `None` without root or Docker.
-    pub fn up(managers: u32, workers: u32) -> Option<Self> {
+    pub fn up(managers: usize, workers: usize) -> Option<Self> {
         let check = r#"[ "$(id -u)" = 0 ] && command -v dockerd && [ -x /bin/busybox ]"#;
         if !Command::new("sh").args(["-c", check]).output().is_ok_and(|output| output.status.success()) {
             eprintln!("not run: requires root, dockerd and busybox");
             return None;
         }
-        let options = ["--daemons", "--managers", &managers.to_string(), "--workers", &workers.to_string()];
-        let site = Self { cluster: Cluster::up("docker", &options), work: tempfile::tempdir().expect("a directory") };
+        let cluster = Cluster::up_with(managers, workers, "--runtime docker --daemons");
+        let site = Self { cluster, work: tempfile::tempdir().expect("a directory") };
         site.ok(&format!(
             "chmod 777 .; mkdir -p image/bin image/tmp image/www; cp /bin/busybox image/bin/
              for name in $(/bin/busybox --list | grep -vx busybox); do ln -s busybox image/bin/$name; done
@@ -73,8 +53,13 @@ impl Site {
         self.work.path().join(name)
     }
 
+    /// Writes a file in the working directory.
+    pub fn write(&self, name: &str, content: &str) {
+        std::fs::write(self.path(name), content).expect("the directory is writable");
+    }
+
     /// Returns a command that runs a bash script with GOAT's programs and the functions of [`PRELUDE`].
-    pub fn command(&self, script: &str) -> Command {
+    fn command(&self, script: &str) -> Command {
         let programs = program("goatctl").parent().expect("a program is in a directory").display().to_string();
         let mut command = Command::new("bash");
         command
@@ -87,41 +72,30 @@ impl Site {
         command
     }
 
-    /// Starts a script without waiting for it. Only its own process is killed, so its last command should be `exec`.
-    pub fn start(&self, script: &str) -> Background {
-        Background(self.command(script).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("bash starts"))
-    }
-
     /// Starts a registry at 127.0.0.1:5000 in the network of worker 1. With `users`, the lines of an htpasswd file, it requires a login.
     pub fn start_registry(&self, users: Option<&str>) -> Background {
         let storage = json!({ "filesystem": { "rootdirectory": self.path("registry") } });
         let mut config = json!({ "version": "0.1", "storage": storage, "http": { "addr": "127.0.0.1:5000" } });
         if let Some(users) = users {
-            std::fs::write(self.path("htpasswd"), users).expect("the directory is writable");
+            self.write("htpasswd", users);
             config["auth"] = json!({ "htpasswd": { "realm": "test", "path": "htpasswd" } });
         }
-        std::fs::write(self.path("registry.yml"), config.to_string()).expect("the directory is writable");
-        let registry = self.start("exec nsenter --net=/run/netns/goat-$NET-d1 docker-registry serve registry.yml");
+        self.write("registry.yml", &config.to_string());
+        let mut serve = self.command("exec nsenter --net=/run/netns/goat-$NET-d1 docker-registry serve registry.yml");
+        let registry = Background::start(serve.stdout(Stdio::null()).stderr(Stdio::null()));
         self.until("the registry listens", || self.run("on 1 curl -s 127.0.0.1:5000").code == 0);
         registry
     }
 
     /// Runs a script, which ends with the first command that fails.
     pub fn run(&self, script: &str) -> Output {
-        let output = self.command(script).output().expect("bash starts");
-        Output {
-            code: output.status.code().unwrap_or(-1),
-            out: String::from_utf8_lossy(&output.stdout).trim().to_owned(),
-            err: String::from_utf8_lossy(&output.stderr).into_owned(),
-        }
+        Output { command: script.to_owned(), ..Output::of(&mut self.command(script)).trimmed() }
     }
 
     /// Runs a script, requires success, and returns standard output.
     #[track_caller]
     pub fn ok(&self, script: &str) -> String {
-        let output = self.run(script);
-        assert_eq!(output.code, 0, "{script}: {}\n{}", output.out, output.err);
-        output.out
+        self.run(script).ok()
     }
 
     /// Runs a script, and requires the exit code and a text in its output.
@@ -129,25 +103,31 @@ impl Site {
     pub fn fails(&self, script: &str, code: i32, text: &str) {
         let output = self.run(script);
         let has_text = output.err.contains(text) || output.out.contains(text);
-        assert!(output.code == code && has_text, "{script}: expected exit code {code} and {text:?}, got {output:#?}");
+        assert!(output.code == code && has_text, "expected exit code {code} and {text:?}, got {output:#?}");
     }
 
     /// Returns the tasks of a service that are in `state`, as `service ps` prints them in JSON.
     pub fn tasks(&self, service: &str, state: &str) -> Vec<Value> {
-        let tasks = self.cluster.json(&["service", "ps", service]);
-        tasks.as_array().expect("a list").iter().filter(|task| task["state"] == state).cloned().collect()
+        self.cluster.list(&format!("service ps {service}")).into_iter().filter(|task| task["state"] == state).collect()
     }
 
     /// Returns the sorted ids of the running tasks of a service.
     pub fn running(&self, service: &str) -> Vec<String> {
-        let tasks = self.tasks(service, "running");
-        let mut ids: Vec<String> = tasks.iter().map(|task| task["id"].as_str().expect("an id").to_owned()).collect();
-        ids.sort();
-        ids
+        self.cluster.running(&format!("service ps {service}"))
+    }
+
+    /// Returns the node of the first running task of a service.
+    pub fn node_of(&self, service: &str) -> String {
+        text(&self.tasks(service, "running")[0]["node"])
+    }
+
+    /// Returns a service as `service inspect` prints it in JSON.
+    pub fn inspect(&self, service: &str) -> Value {
+        self.cluster.json(&format!("service inspect {service}"))
     }
 
     /// Waits until `holds` returns `true`.
-    pub fn until(&self, condition: &str, mut holds: impl FnMut() -> bool) {
-        self.cluster.until(condition, || holds().then_some(()));
+    pub fn until(&self, condition: &str, holds: impl FnMut() -> bool) {
+        until(condition, holds);
     }
 }

@@ -37,7 +37,7 @@ fn inspect(site: &Site, path: &str) -> Value {
 #[test]
 fn a_stack_looks_and_behaves_as_in_swarm() {
     let Some(site) = Site::up(1, 1) else { return };
-    std::fs::write(site.path("stack.yaml"), STACK).expect("written");
+    site.write("stack.yaml", STACK);
     site.ok("api node update --label-add goat.manager=m1 w1");
     let options = "--replicas 0 --mount /var/run/docker.sock:/s bb:1";
     site.fails(&format!("create --name early {options}"), 0, "goatctl cluster settings --share-docker-api");

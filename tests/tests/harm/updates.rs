@@ -72,7 +72,7 @@ fn a_rollback_keeps_later_settings(site: &Site) {
              goatctl service rollback purge -d");
     let page = site.ok("goatctl service inspect pol");
     assert!(page.contains("node.name") && !page.contains("V=2"), "{page}");
-    assert_eq!(site.cluster.json(&["service", "inspect", "pol"])["spec"]["on_disconnect"], "stop");
+    assert_eq!(site.inspect("pol")["spec"]["on_disconnect"], "stop");
     assert!(site.ok("goatctl service inspect purge").contains("0 4 2 2 *"));
 }
 
@@ -124,7 +124,7 @@ fn new_tasks_start_first_and_find_a_free_port_on_three_machines() {
     }
     site.ok(&format!("create --name moved {START_FIRST} bb:1 -- {}", writer("moved")));
     let before = site.running("moved");
-    let node = site.tasks("moved", "running")[0]["node"].as_str().expect("a name").to_owned();
+    let node = site.node_of("moved");
     site.ok(&format!("goatctl service rm front port; goatctl node drain {node}"));
     assert_overlap(site, "moved", &before, &site.running("moved"));
 }

@@ -8,15 +8,11 @@ fn database(site: &Site, name: &str, options: &str) -> String {
         "create --name {name} --stop-grace 0s {options} bb:1 -- sleep 9999
          goatctl exec {name}.1 sh -c 'echo rows >/data/db'"
     ));
-    site.tasks(name, "running")[0]["node"].as_str().expect("a node").to_owned()
+    site.node_of(name)
 }
 
 fn has_its_data(site: &Site, name: &str) -> bool {
     site.run(&format!("goatctl exec {name}.1 cat /data/db")).out == "rows"
-}
-
-fn until_node_is(site: &Site, node: &str, state: &str) {
-    site.until(&format!("{node} is {state}"), || site.cluster.json(&["node", "inspect", node])["state"] == state);
 }
 
 #[test]
@@ -114,7 +110,7 @@ fn an_empty_path_on_another_node_fails_its_task(site: &Site) {
     );
     site.ok(&format!("mv db srv/db; testcluster start {node}; goatctl node activate {node}"));
     site.until("the task finds the copied data", || has_its_data(site, "bound"));
-    until_node_is(site, &node, "ready");
+    site.cluster.until_node_is(&node, "ready");
     site.ok("goatctl service rm bound");
 }
 
@@ -149,9 +145,9 @@ fn data_is_found_after_a_restore_and_after_a_worker_has_joined_again() {
     assert!(has_its_data(&site, "late"));
 
     site.ok(&format!("testcluster stop {node}"));
-    until_node_is(&site, &node, "down");
+    site.cluster.until_node_is(&node, "down");
     site.ok(&format!("testcluster join {node}"));
     site.until("the new worker has the service", || has_its_data(&site, "late"));
     assert_eq!(site.ok(&format!("daemon {} ps -q -f volume=late", &node[1..])).lines().count(), 1);
-    assert_eq!(site.cluster.json(&["volume", "ls"]).as_array().expect("a list").len(), 1);
+    assert_eq!(site.cluster.list("volume ls").len(), 1);
 }
