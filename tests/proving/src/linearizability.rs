@@ -9,23 +9,16 @@ pub mod service;
 
 use std::collections::HashSet;
 
-/// A sequential object. A step may have several outcomes if the object also changes by itself.
-pub trait Model {
-    type State: Clone + Eq + std::hash::Hash;
-    type Call;
-    fn initial(&self) -> Self::State;
-    /// Returns the possible states after a call with its response; empty if this response is impossible.
-    fn step(&self, state: &Self::State, call: &Self::Call) -> Vec<Self::State>;
-}
+use service::{Call, State, step};
 
 /// One operation of a history.
 #[derive(Debug, Clone)]
-pub struct Operation<C> {
+pub struct Operation {
     pub invoked: u64,
     /// `None` if there was no response: the operation may take effect at any time after its invocation, or never.
     pub returned: Option<u64>,
     /// The call including its response.
-    pub call: C,
+    pub call: Call,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,15 +29,35 @@ pub enum Verdict {
     Undecided,
 }
 
-/// Searches for an order in at most `budget` steps.
-pub fn check<M: Model>(model: &M, operations: &[Operation<M::Call>], budget: usize) -> Verdict {
-    let mut search = Search { model, operations, visited: HashSet::new(), budget };
-    let done = OperationSet::none(operations.len());
-    match search.explore(done, model.initial()) {
-        Some(true) => Verdict::Linearizable,
-        Some(false) => Verdict::Violated,
-        None => Verdict::Undecided,
+/// Searches for an order in at most `budget` steps. The search is depth-first with an explicit stack, because histories are
+/// too long for recursion.
+pub fn check(operations: &[Operation], mut budget: usize) -> Verdict {
+    let mut visited = HashSet::new();
+    let mut stack = vec![(OperationSet::none(operations.len()), State::Absent)];
+    while let Some((done, state)) = stack.pop() {
+        let remaining = |at: &usize| !done.has(*at);
+        // Operations that were invoked after the earliest remaining response come later.
+        let open = (0..operations.len()).filter(remaining);
+        let Some(horizon) = open.clone().filter_map(|at| operations[at].returned).min() else {
+            return Verdict::Linearizable;
+        };
+        let mut ready: Vec<usize> = open.filter(|at| operations[*at].invoked <= horizon).collect();
+        // The last element is tried first: the earliest response first, and operations without a response last.
+        ready.sort_by_key(|at| std::cmp::Reverse(operations[*at].returned.unwrap_or(u64::MAX)));
+        for at in ready {
+            for next in step(&state, &operations[at].call) {
+                let done = done.with(at);
+                if visited.contains(&(done.clone(), next.clone())) {
+                    continue;
+                }
+                let Some(left) = budget.checked_sub(1) else { return Verdict::Undecided };
+                budget = left;
+                visited.insert((done.clone(), next.clone()));
+                stack.push((done, next));
+            }
+        }
     }
+    Verdict::Violated
 }
 
 /// The set of operations that have taken effect.
@@ -64,42 +77,5 @@ impl OperationSet {
         let mut more = self.clone();
         more.0[at / 64] |= 1 << (at % 64);
         more
-    }
-}
-
-struct Search<'a, M: Model> {
-    model: &'a M,
-    operations: &'a [Operation<M::Call>],
-    visited: HashSet<(OperationSet, M::State)>,
-    budget: usize,
-}
-
-impl<M: Model> Search<'_, M> {
-    /// Depth-first search with an explicit stack, because histories are too long for recursion.
-    fn explore(&mut self, done: OperationSet, state: M::State) -> Option<bool> {
-        let mut stack = vec![(done, state)];
-        while let Some((done, state)) = stack.pop() {
-            let remaining = |at: &usize| !done.has(*at);
-            // Operations that were invoked after the earliest remaining response come later.
-            let open = (0..self.operations.len()).filter(remaining);
-            let Some(horizon) = open.clone().filter_map(|at| self.operations[at].returned).min() else {
-                return Some(true);
-            };
-            let mut ready: Vec<usize> = open.filter(|at| self.operations[*at].invoked <= horizon).collect();
-            // The last element is tried first: the earliest response first, and operations without a response last.
-            ready.sort_by_key(|at| std::cmp::Reverse(self.operations[*at].returned.unwrap_or(u64::MAX)));
-            for at in ready {
-                for next in self.model.step(&state, &self.operations[at].call) {
-                    let done = done.with(at);
-                    if self.visited.contains(&(done.clone(), next.clone())) {
-                        continue;
-                    }
-                    self.budget = self.budget.checked_sub(1)?;
-                    self.visited.insert((done.clone(), next.clone()));
-                    stack.push((done, next));
-                }
-            }
-        }
-        Some(false)
     }
 }

@@ -1,15 +1,15 @@
 //! Tests the linearizability checker with histories that are known to be correct or incorrect.
 
-use goat_proving::linearizability::service::{Call, Service, State};
+use goat_proving::linearizability::service::{Call, State};
 use goat_proving::linearizability::{Operation, Verdict, check};
 
 const BUDGET: usize = 100_000;
 
-fn operation(invoked: u64, returned: u64, call: Call) -> Operation<Call> {
+fn operation(invoked: u64, returned: u64, call: Call) -> Operation {
     Operation { invoked, returned: Some(returned), call }
 }
 
-fn unanswered(invoked: u64, call: Call) -> Operation<Call> {
+fn unanswered(invoked: u64, call: Call) -> Operation {
     Operation { invoked, returned: None, call: Call::Unacknowledged(Box::new(call)) }
 }
 
@@ -21,16 +21,17 @@ fn update(value: &str) -> Call {
     Call::Update { value: value.into(), replicas: 1 }
 }
 
-fn live(value: &str) -> State {
-    State::Live { value: value.into(), replicas: 1 }
-}
-
 fn read(value: &str) -> Call {
-    Call::Read(live(value))
+    Call::Read(State::Live { value: value.into(), replicas: 1 })
 }
 
-fn verdict(operations: &[Operation<Call>]) -> Verdict {
-    check(&Service, operations, BUDGET)
+/// Returns a history that begins with the creation of the value `a`, from 0 to 1.
+fn after_creation(operations: &[Operation]) -> Vec<Operation> {
+    [&[operation(0, 1, create("a"))], operations].concat()
+}
+
+fn verdict(operations: &[Operation]) -> Verdict {
+    check(operations, BUDGET)
 }
 
 #[test]
@@ -39,41 +40,24 @@ fn linearizable_histories_are_accepted() {
         vec![],
         vec![operation(0, 1, Call::Read(State::Absent)), operation(2, 3, create("a")), operation(4, 5, read("a"))],
         // Concurrent operations may take effect in any order: one read is before the update and one after it.
-        vec![
-            operation(0, 1, create("a")),
-            operation(2, 9, update("b")),
-            operation(3, 4, read("a")),
-            operation(5, 6, read("b")),
-        ],
+        after_creation(&[operation(2, 9, update("b")), operation(3, 4, read("a")), operation(5, 6, read("b"))]),
         // A write without a response may take effect late, or never.
-        vec![
-            operation(0, 1, create("a")),
-            unanswered(2, update("b")),
-            operation(3, 4, read("a")),
-            operation(50, 51, read("b")),
-        ],
-        vec![
-            operation(0, 1, create("a")),
-            unanswered(2, update("b")),
-            operation(3, 4, read("a")),
-            operation(50, 51, read("a")),
-        ],
+        after_creation(&[unanswered(2, update("b")), operation(3, 4, read("a")), operation(50, 51, read("b"))]),
+        after_creation(&[unanswered(2, update("b")), operation(3, 4, read("a")), operation(50, 51, read("a"))]),
         // Two clients create at once: one of them is refused because the name is in use.
         vec![operation(0, 9, create("a")), operation(1, 8, Call::NameTaken), operation(10, 11, read("a"))],
         // A removed service disappears by itself and can be created again.
-        vec![
-            operation(0, 1, create("a")),
+        after_creation(&[
             operation(2, 3, Call::Remove),
             operation(4, 5, Call::NameTaken),
             operation(6, 7, create("b")),
-        ],
-        vec![
-            operation(0, 1, create("a")),
+        ]),
+        after_creation(&[
             operation(2, 3, Call::Remove),
             operation(4, 5, Call::BeingRemoved),
             operation(6, 7, Call::NotFound),
-        ],
-        vec![operation(0, 1, create("a")), operation(2, 3, Call::Scale { replicas: 2 }), operation(4, 5, Call::Remove)],
+        ]),
+        after_creation(&[operation(2, 3, Call::Scale { replicas: 2 }), operation(4, 5, Call::Remove)]),
     ];
     for (number, operations) in valid.iter().enumerate() {
         assert_eq!(verdict(operations), Verdict::Linearizable, "history {number}");
@@ -84,41 +68,30 @@ fn linearizable_histories_are_accepted() {
 fn histories_without_a_valid_order_are_rejected() {
     let invalid = [
         // A lost write, a stale read, and a read of a value that was never written.
-        vec![operation(0, 1, create("a")), operation(2, 3, Call::Read(State::Absent))],
-        vec![operation(0, 1, create("a")), operation(2, 3, update("b")), operation(4, 5, read("a"))],
-        vec![operation(0, 1, create("a")), operation(4, 5, read("b"))],
+        after_creation(&[operation(2, 3, Call::Read(State::Absent))]),
+        after_creation(&[operation(2, 3, update("b")), operation(4, 5, read("a"))]),
+        after_creation(&[operation(4, 5, read("b"))]),
         // Two readers observe two writes in different orders.
-        vec![
-            operation(0, 1, create("a")),
+        after_creation(&[
             operation(2, 20, update("b")),
             operation(2, 20, update("c")),
             operation(21, 22, read("b")),
             operation(23, 24, read("c")),
-        ],
+        ]),
         // A value is read, and then an older one, while the write is still in progress.
-        vec![
-            operation(0, 1, create("a")),
-            operation(2, 30, update("b")),
-            operation(3, 4, read("b")),
-            operation(5, 6, read("a")),
-        ],
+        after_creation(&[operation(2, 30, update("b")), operation(3, 4, read("b")), operation(5, 6, read("a"))]),
         // A repeated request took effect twice.
-        vec![
-            operation(0, 1, create("a")),
-            operation(2, 3, update("b")),
-            operation(4, 5, update("c")),
-            operation(6, 7, read("b")),
-        ],
+        after_creation(&[operation(2, 3, update("b")), operation(4, 5, update("c")), operation(6, 7, read("b"))]),
         // Two clients created the same service.
         vec![operation(0, 9, create("a")), operation(1, 8, create("b"))],
         // Refusals without a reason.
         vec![operation(0, 1, Call::NameTaken)],
-        vec![operation(0, 1, create("a")), operation(2, 3, Call::NotFound)],
-        vec![operation(0, 1, create("a")), operation(2, 3, Call::BeingRemoved)],
+        after_creation(&[operation(2, 3, Call::NotFound)]),
+        after_creation(&[operation(2, 3, Call::BeingRemoved)]),
         // A removed service exists again.
-        vec![operation(0, 1, create("a")), operation(2, 3, Call::Remove), operation(4, 5, read("a"))],
+        after_creation(&[operation(2, 3, Call::Remove), operation(4, 5, read("a"))]),
         // A request cannot take effect before it was sent.
-        vec![operation(0, 1, create("a")), operation(2, 3, read("b")), unanswered(4, update("b"))],
+        after_creation(&[operation(2, 3, read("b")), unanswered(4, update("b"))]),
     ];
     for (number, operations) in invalid.iter().enumerate() {
         assert_eq!(verdict(operations), Verdict::Violated, "history {number}");

@@ -7,7 +7,7 @@ use goat_proto::v1;
 
 use super::Findings;
 use crate::history::{Attempt, Call, Response};
-use crate::linearizability::service::{Call as ModelCall, Service, State};
+use crate::linearizability::service::{Call as ModelCall, State};
 use crate::linearizability::{self, Operation, Verdict};
 use crate::workload::VALUE;
 
@@ -25,7 +25,7 @@ pub struct ServiceCounts {
 pub fn check(history: &[Attempt], findings: &mut Findings) -> ServiceCounts {
     let mut counts = ServiceCounts::default();
     for (name, operations) in operations_by_service(history) {
-        match linearizability::check(&Service, &operations, BUDGET) {
+        match linearizability::check(&operations, BUDGET) {
             Verdict::Linearizable => counts.services += 1,
             Verdict::Undecided => counts.undecided += 1,
             Verdict::Violated => {
@@ -37,14 +37,14 @@ pub fn check(history: &[Attempt], findings: &mut Findings) -> ServiceCounts {
     counts
 }
 
-fn describe(operation: &Operation<ModelCall>) -> String {
+fn describe(operation: &Operation) -> String {
     let end = operation.returned.map_or_else(|| "...".into(), |us| us.to_string());
     format!("{}..{end} us: {:?}", operation.invoked, operation.call)
 }
 
 /// Returns the operations on each service.
-pub fn operations_by_service(history: &[Attempt]) -> BTreeMap<String, Vec<Operation<ModelCall>>> {
-    let mut found: BTreeMap<String, Vec<Operation<ModelCall>>> = BTreeMap::new();
+pub fn operations_by_service(history: &[Attempt]) -> BTreeMap<String, Vec<Operation>> {
+    let mut found: BTreeMap<String, Vec<Operation>> = BTreeMap::new();
     let mut by_request: HashMap<&str, Vec<&Attempt>> = HashMap::new();
     for attempt in history {
         match (&attempt.request_id, &attempt.call) {
@@ -90,7 +90,7 @@ fn value_of(service: &v1::Service) -> &str {
 
 /// Combines all attempts of a request. It is acknowledged only once, and the first response is the earliest possible
 /// end.
-fn merge_attempts(attempts: &[&Attempt]) -> Option<Operation<ModelCall>> {
+fn merge_attempts(attempts: &[&Attempt]) -> Option<Operation> {
     let invoked = attempts.iter().map(|attempt| attempt.invoked_us).min()?;
     let has_entry = |attempt: &&&Attempt| attempt.response.belongs_to_entry();
     let first_response = attempts.iter().filter(has_entry).min_by_key(|attempt| attempt.responded_us);

@@ -1,8 +1,6 @@
 //! A model of one service as users see it: either absent, or present with a value and a number of replicas. A removed
 //! service keeps its name until its tasks have ended, and then disappears by itself.
 
-use super::Model;
-
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum State {
     Absent,
@@ -44,25 +42,13 @@ pub enum Call {
     Unacknowledged(Box<Call>),
 }
 
-/// The model of a service that does not exist at first.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Service;
-
-impl Model for Service {
-    type State = State;
-    type Call = Call;
-
-    fn initial(&self) -> State {
-        State::Absent
+/// Returns the possible states after a call with its response; empty if this response is impossible.
+pub(super) fn step(state: &State, call: &Call) -> Vec<State> {
+    let mut from = vec![state.clone()];
+    if matches!(state, State::Removing { .. }) {
+        from.push(State::Absent);
     }
-
-    fn step(&self, state: &State, call: &Call) -> Vec<State> {
-        let mut from = vec![state.clone()];
-        if matches!(state, State::Removing { .. }) {
-            from.push(State::Absent);
-        }
-        from.into_iter().filter_map(|state| apply(state, call)).collect()
-    }
+    from.into_iter().filter_map(|state| apply(state, call)).collect()
 }
 
 fn apply(state: State, call: &Call) -> Option<State> {
