@@ -90,8 +90,7 @@ fn processes_of_a_killed_supervisor_are_ended_by_the_next_up() {
     cluster.up(&["--managers", "1", "--workers", "1"]);
     wait_for("echo responds", || cluster.echoes("hello"));
     let left = cluster.pids();
-    let supervisor = cluster.status()["pid"].as_i64().expect("a number");
-    cluster.kill(supervisor);
+    cluster.kill_supervisor();
     assert!(left.iter().all(|pid| is_running(*pid)), "the killed supervisor cannot stop its processes");
     cluster.up(&["--managers", "1", "--workers", "0", "--no-echo"]);
     assert!(left.into_iter().all(|pid| !is_running(pid)));
@@ -104,7 +103,7 @@ fn processes_of_a_killed_supervisor_are_ended_by_down() {
     let cluster = TestCluster::new();
     cluster.up(&["--managers", "1", "--workers", "1"]);
     let left = cluster.pids();
-    cluster.kill(cluster.status()["pid"].as_i64().expect("a number"));
+    cluster.kill_supervisor();
     let stderr = cluster.fails(&["status"], 1);
     assert!(
         stderr.contains("was killed; run `testcluster --dir") && stderr.contains("down` to end its processes"),

@@ -28,26 +28,24 @@ fn machine_socket() -> PathBuf {
 }
 
 /// A proxy that forwards connections to the machine's daemon.
+#[derive(Default)]
 struct Proxy {
-    socket: PathBuf,
-    requests: Arc<Mutex<Vec<String>>>,
-    create_delay_ms: Arc<AtomicU64>,
-    late: Arc<AtomicUsize>,
+    requests: Mutex<Vec<String>>,
+    create_delay_ms: AtomicU64,
+    late: AtomicUsize,
 }
 
 impl Proxy {
-    fn start(socket: PathBuf) -> Self {
+    fn start(socket: &Path) -> Arc<Self> {
         std::fs::create_dir_all(socket.parent().expect("a path in a directory")).expect("made");
-        let listener = UnixListener::bind(&socket).expect("nobody else has it");
-        let proxy = Self { socket, requests: Arc::default(), create_delay_ms: Arc::default(), late: Arc::default() };
-        let (requests, delay, late) = (proxy.requests.clone(), proxy.create_delay_ms.clone(), proxy.late.clone());
+        let listener = UnixListener::bind(socket).expect("nobody else has it");
+        let proxy = Arc::new(Self::default());
+        let shared = proxy.clone();
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                let (requests, delay, late) = (requests.clone(), delay.clone(), late.clone());
-                std::thread::spawn(move || {
-                    // The client may disconnect at any time.
-                    let _ = serve(client, &requests, &delay, &late);
-                });
+                let proxy = shared.clone();
+                // An error is ignored, since the client may disconnect at any time.
+                std::thread::spawn(move || serve(client, &proxy));
             }
         });
         proxy
@@ -60,12 +58,7 @@ impl Proxy {
 
 /// Forwards one request and its response. A delayed request is forwarded even if its client has disconnected, since a
 /// real daemon also completes requests that it has started.
-fn serve(
-    mut client: UnixStream,
-    requests: &Mutex<Vec<String>>,
-    create_delay_ms: &AtomicU64,
-    late: &AtomicUsize,
-) -> std::io::Result<()> {
+fn serve(mut client: UnixStream, proxy: &Proxy) -> std::io::Result<()> {
     let (mut bytes, mut part) = (Vec::new(), [0; 4096]);
     let end = loop {
         if let Some(at) = bytes.windows(4).position(|window| window == b"\r\n\r\n") {
@@ -79,7 +72,7 @@ fn serve(
     };
     let head = text(&bytes[..end]).to_lowercase();
     let line = head.lines().next().unwrap_or_default().to_owned();
-    requests.lock().expect("nobody panics with it").push(line.clone());
+    proxy.requests.lock().expect("nobody panics with it").push(line.clone());
     let is_create = line.contains("/containers/create");
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse::<usize>().ok());
     while is_create && bytes.len() < end + length.unwrap_or(0) {
@@ -89,9 +82,9 @@ fn serve(
         }
         bytes.extend_from_slice(&part[..read]);
     }
-    let delay = create_delay_ms.load(Ordering::SeqCst);
+    let delay = proxy.create_delay_ms.load(Ordering::SeqCst);
     if is_create && delay > 0 {
-        late.fetch_add(1, Ordering::SeqCst);
+        proxy.late.fetch_add(1, Ordering::SeqCst);
         std::thread::sleep(Duration::from_millis(delay));
     }
     pass_on(client, &bytes, is_create)
@@ -115,14 +108,15 @@ fn pass_on(mut client: UnixStream, request: &[u8], is_kept: bool) -> std::io::Re
 }
 
 /// Starts a cluster with workers that use a daemon at a user's socket.
-fn cluster() -> Option<(TestCluster, Proxy)> {
+fn cluster() -> Option<(TestCluster, Arc<Proxy>)> {
     if UnixStream::connect(machine_socket()).is_err() {
         let _ = std::io::stderr().write_all(b"SKIPPED a test with Docker: no daemon is running\n");
         return None;
     }
     let cluster = TestCluster::new();
-    let proxy = Proxy::start(cluster.dir.with_file_name("user").join("docker.sock"));
-    let (port, host) = (cluster.port.to_string(), format!("unix://{}", proxy.socket.display()));
+    let socket = cluster.dir.with_file_name("user").join("docker.sock");
+    let proxy = Proxy::start(&socket);
+    let (port, host) = (cluster.port.to_string(), format!("unix://{}", socket.display()));
     let args = ["up", "-d", "--managers", "1", "--workers", "2", "--port", &port];
     let output = cluster.command(&args).env("DOCKER_HOST", host).output().expect("testcluster can be started");
     assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
@@ -167,8 +161,7 @@ async fn workers_use_the_daemon_of_docker_host_and_down_removes_all_containers()
 
     // A killed supervisor leaves its containers running. `down` reads the address of the daemon from the cluster's
     // directory, without DOCKER_HOST.
-    let supervisor = cluster.status()["pid"].as_i64().expect("a number");
-    cluster.kill(supervisor);
+    cluster.kill_supervisor();
     assert!(containers(&nodes).await > 0);
     cluster.ok(&["down"]);
     assert_eq!(containers(&nodes).await, 0);

@@ -13,18 +13,12 @@ use goat_testcluster::{ControlClient, Recorder};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use common::{TestCluster, lock_machine, testcluster, text};
+use common::{SOON, TestCluster, lock_machine, testcluster, text};
 
-const SOON: Duration = Duration::from_secs(60);
-
+/// `drill` is a name, which options may follow. The report may contain further measurements.
 fn passes(drill: &str, measures: &[&str]) {
-    passes_with(drill, &[], measures);
-}
-
-/// The report may contain further measurements.
-fn passes_with(drill: &str, options: &[&str], measures: &[&str]) {
     let _lock = lock_machine();
-    let output = testcluster(&[&["drill", drill, "--runtime", "process", "-o", "json"], options].concat());
+    let output = testcluster(&format!("drill {drill} --runtime process -o json").split(' ').collect::<Vec<_>>());
     let report: Value = serde_json::from_slice(&output.stdout)
         .unwrap_or_else(|error| panic!("{error}: {}{}", text(&output.stdout), text(&output.stderr)));
     assert!(output.status.success(), "{report:#}");
@@ -44,9 +38,8 @@ fn a_killed_leader_is_replaced_and_no_write_is_lost() {
 
 #[test]
 fn managers_with_slow_links_keep_their_leader_and_leases_and_can_replace_it() {
-    passes_with(
-        "slow-links",
-        &["--seconds", "5"],
+    passes(
+        "slow-links --seconds 5",
         &[
             "write gap of a leadership transfer at a round trip of 300 ms",
             "write gap after SIGKILL of the leader at a round trip of 300 ms",
@@ -56,16 +49,12 @@ fn managers_with_slow_links_keep_their_leader_and_leases_and_can_replace_it() {
 
 #[test]
 fn managers_with_slow_disks_accept_all_writes() {
-    passes_with("slow-disks", &["--seconds", "10"], &["write gap at an fsync of 200 ms"]);
+    passes("slow-disks --seconds 10", &["write gap at an fsync of 200 ms"]);
 }
 
 #[test]
 fn unauthenticated_clients_block_neither_members_nor_writes() {
-    passes_with(
-        "stranger",
-        &["--seconds", "3"],
-        &["members connected, requests held", "members connected, connections held"],
-    );
+    passes("stranger --seconds 3", &["members connected, requests held", "members connected, connections held"]);
 }
 
 #[test]
@@ -90,7 +79,7 @@ fn leased_tasks_of_a_dead_agent_stop_before_they_are_replaced() {
 
 #[test]
 fn tasks_of_an_isolated_worker_never_run_twice() {
-    passes_with("worker-cut", &["--seconds", "6"], &["fault removed to healthy"]);
+    passes("worker-cut --seconds 6", &["fault removed to healthy"]);
 }
 
 #[test]

@@ -66,8 +66,9 @@ impl TestCluster {
         self.command(args).output().expect("testcluster can be started")
     }
 
-    /// Kills a process with SIGKILL and waits until it has exited.
-    pub fn kill(&self, pid: i64) {
+    /// Kills the supervisor with SIGKILL and waits until it has exited.
+    pub fn kill_supervisor(&self) {
+        let pid = self.status()["pid"].as_i64().expect("a number");
         let killed = Command::new("kill").args(["-9", &pid.to_string()]).status().expect("there is kill");
         assert!(killed.success());
         wait_for("the process is gone", || !is_running(pid));

@@ -61,7 +61,7 @@ impl Options {
                 Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
                 None => (name.to_owned(), None),
             };
-            if !OPTIONS.contains(&name.as_str()) {
+            if !is_option(&name) {
                 return Err(format!("there is no option --{name}"));
             }
             let value = value.or_else(|| args.next()).ok_or_else(|| format!("--{name} needs a value"))?;
@@ -92,20 +92,10 @@ impl Options {
     }
 }
 
-const OPTIONS: [&str; 12] = [
-    "append-to",
-    "complete-after-ms",
-    "linger-ms",
-    "host",
-    "port",
-    "wait-for",
-    "crash-at-start",
-    "crash-after",
-    "crash-after-ms",
-    "hang-after",
-    "eat-memory",
-    "terminate",
-];
+/// Whether the help lists an option of that name.
+fn is_option(name: &str) -> bool {
+    HELP.lines().filter_map(|line| line.strip_prefix("  --")?.split(' ').next()).any(|listed| listed == name)
+}
 
 fn number<T: std::str::FromStr>(name: &str, value: Option<String>) -> Result<Option<T>, String> {
     value.map(|text| text.parse().map_err(|_| format!("--{name}: {text:?} is not a valid number"))).transpose()
