@@ -100,6 +100,11 @@ impl Figure {
         }
     }
 
+    /// The largest of several measurements.
+    fn largest(part: &'static str, what: String, samples: Vec<f64>, unit: &'static str, bound: Bound) -> Self {
+        Self::absolute(part, what, largest(&samples), unit, bound).with_samples(samples)
+    }
+
     fn compared(
         part: &'static str,
         what: String,
@@ -183,6 +188,10 @@ async fn finish(recorder: Recorder) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::failed(format!("writes failed or were lost: {:?} {:?}", report.failures, report.violations)))
+}
+
+fn largest(samples: &[f64]) -> f64 {
+    samples.iter().copied().fold(f64::NAN, f64::max)
 }
 
 fn median(samples: &[f64]) -> f64 {

@@ -11,11 +11,12 @@ pub mod view;
 
 use std::path::PathBuf;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, Parser, Subcommand};
 
-use crate::cluster::layout::{self, RuntimeKind};
-use crate::drill::Output;
-use args::{DrillArgs, LinkArgs, SlowDiskArgs};
+use crate::cluster::layout;
+use crate::cluster::runtime::RuntimeArg;
+use crate::drill::{DrillOptions, Output};
+use args::{LinkArgs, SlowDiskArgs};
 
 pub use args::UpArgs;
 
@@ -49,34 +50,6 @@ impl Cli {
     pub fn named_dir(&self) -> Option<PathBuf> {
         let tagged = || self.tag.as_ref().map(|tag| layout::tagged_dir(tag));
         self.dir.clone().or_else(tagged)
-    }
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
-pub enum RuntimeArg {
-    /// docker if a daemon responds, otherwise process
-    #[default]
-    Auto,
-    Docker,
-    /// Plain processes, without isolation
-    Process,
-}
-
-impl RuntimeArg {
-    pub const fn kind(self) -> Option<RuntimeKind> {
-        match self {
-            Self::Auto => None,
-            Self::Docker => Some(RuntimeKind::Docker),
-            Self::Process => Some(RuntimeKind::Process),
-        }
-    }
-
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Auto => "auto",
-            Self::Docker => "docker",
-            Self::Process => "process",
-        }
     }
 }
 
@@ -200,7 +173,7 @@ pub enum Command {
         keep: bool,
     },
     /// Run a failure drill: inject a failure, measure the recovery, and check that no data was lost
-    Drill(DrillArgs),
+    Drill(DrillOptions),
     /// Run benchmarks on a new cluster, each compared with a baseline of the same run
     Bench(BenchArgs),
 }

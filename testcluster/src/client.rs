@@ -4,7 +4,6 @@
 
 mod user_requests;
 
-use std::future::Future;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -39,7 +38,7 @@ pub fn request_id() -> String {
 /// A client of all managers. Clones share connections.
 #[derive(Debug, Clone)]
 pub struct Client {
-    controls: Arc<Vec<(String, Control)>>,
+    controls: Arc<Vec<Control>>,
     identities: Arc<Vec<IdentityClient<Channel>>>,
     preferred: Arc<AtomicUsize>,
     /// Timeout of one attempt at one manager.
@@ -68,8 +67,7 @@ macro_rules! all_pages {
     ($client:ident, $request:ident, $call:ident, $rows:ident, $what:literal) => {{
         let (mut request, mut rows) = ($request, Vec::new());
         loop {
-            let call = |mut control: Control, request| async move { control.$call(request).await };
-            let page = $client.call($what, request.clone(), call).await?;
+            let page = $client.call($what, request.clone(), Control::$call).await?;
             rows.extend(page.$rows);
             if page.next.is_empty() {
                 return Ok(rows);
@@ -94,10 +92,9 @@ impl Client {
             let control = ControlClient::new(channel.clone())
                 .max_decoding_message_size(MAX_MESSAGE_BYTES)
                 .max_encoding_message_size(MAX_MESSAGE_BYTES);
-            Ok(((address.clone(), control), IdentityClient::new(channel)))
+            Ok((control, IdentityClient::new(channel)))
         });
-        let clients = controls.collect::<Result<Vec<_>, Error>>()?;
-        let (controls, identities): (Vec<_>, Vec<_>) = clients.into_iter().unzip();
+        let (controls, identities): (Vec<_>, Vec<_>) = controls.collect::<Result<_, Error>>()?;
         if controls.is_empty() {
             return Err(Error::usage("no manager address was given"));
         }
@@ -121,16 +118,15 @@ impl Client {
         self.controls.len()
     }
 
-    /// Makes one attempt at the manager with the given index, counted from 0.
-    pub async fn once<R, T, F, Fut>(&self, at: usize, request: R, call: F) -> Result<T, Status>
+    /// Makes one attempt at the manager with the given index, counted from 0. `call` is a method such as `Control::get_status`.
+    pub async fn once<R, T, F>(&self, at: usize, request: R, call: F) -> Result<T, Status>
     where
-        F: Fn(Control, Request<R>) -> Fut,
-        Fut: Future<Output = Result<Response<T>, Status>>,
+        F: AsyncFnOnce(&mut Control, Request<R>) -> Result<Response<T>, Status>,
     {
-        let (_, control) = &self.controls[at % self.controls.len()];
+        let control = &self.controls[at % self.controls.len()];
         let mut request = Request::new(request);
         request.set_timeout(self.attempt_timeout);
-        match tokio::time::timeout(self.attempt_timeout, call(control.clone(), request)).await {
+        match tokio::time::timeout(self.attempt_timeout, call(&mut control.clone(), request)).await {
             Ok(answer) => answer.map(Response::into_inner),
             Err(_) => {
                 Err(Status::deadline_exceeded(format!("no answer within {} ms", self.attempt_timeout.as_millis())))
@@ -139,17 +135,15 @@ impl Client {
     }
 
     /// Tries one manager after the other until one answers.
-    pub async fn call<R, T, F, Fut>(&self, what: &'static str, request: R, call: F) -> Result<T, Error>
+    pub async fn call<R: Clone, T, F>(&self, what: &'static str, request: R, call: F) -> Result<T, Error>
     where
-        R: Clone,
-        F: Fn(Control, Request<R>) -> Fut,
-        Fut: Future<Output = Result<Response<T>, Status>>,
+        F: AsyncFnOnce(&mut Control, Request<R>) -> Result<Response<T>, Status> + Copy,
     {
         let deadline = Instant::now() + self.timeout;
         let (mut backoff, mut failures) = (BACKOFF, 0);
         loop {
             let at = self.preferred.load(Ordering::Relaxed);
-            match self.once(at, request.clone(), &call).await {
+            match self.once(at, request.clone(), call).await {
                 Ok(answer) => return Ok(answer),
                 Err(status) if is_transient(&status) => {
                     if Instant::now() >= deadline {
@@ -181,12 +175,12 @@ impl Client {
     /// Returns the status according to one manager's local state (a stale read).
     pub async fn status_of(&self, at: usize) -> Result<v1::Status, Status> {
         let request = v1::GetStatusRequest { read: Some(v1::ReadOptions { stale: true }) };
-        self.once(at, request, |mut control, request| async move { control.get_status(request).await }).await
+        self.once(at, request, Control::get_status).await
     }
 
     pub async fn status(&self) -> Result<v1::Status, Error> {
         let request = v1::GetStatusRequest::default();
-        self.call("status", request, |mut control, request| async move { control.get_status(request).await }).await
+        self.call("status", request, Control::get_status).await
     }
 
     /// Returns all current tasks, with `all` also those that have ended.
@@ -205,49 +199,33 @@ impl Client {
     }
 
     pub async fn peers(&self) -> Result<Vec<v1::Peer>, Error> {
-        let reply = self.call("list peers", v1::ListPeersRequest {}, |mut control, request| async move {
-            control.list_peers(request).await
-        });
-        Ok(reply.await?.peers)
+        Ok(self.call("list peers", v1::ListPeersRequest {}, Control::list_peers).await?.peers)
     }
 
     pub async fn create_service(&self, spec: v1::ServiceSpec) -> Result<v1::ServiceReply, Error> {
         let request = v1::CreateServiceRequest { request_id: request_id(), spec: Some(spec) };
-        self.call(
-            "create the service",
-            request,
-            |mut control, request| async move { control.create_service(request).await },
-        )
-        .await
+        self.call("create the service", request, Control::create_service).await
     }
 
     pub async fn remove_service(&self, reference: &str) -> Result<v1::ServiceReply, Error> {
         let request = v1::RemoveServiceRequest { request_id: request_id(), reference: reference.to_owned() };
-        self.call(
-            "remove the service",
-            request,
-            |mut control, request| async move { control.remove_service(request).await },
-        )
-        .await
+        self.call("remove the service", request, Control::remove_service).await
     }
 
     pub async fn scale_service(&self, reference: &str, replicas: u32) -> Result<v1::ServiceReply, Error> {
         let request = v1::ScaleServiceRequest { request_id: request_id(), reference: reference.to_owned(), replicas };
-        let call = self.call("scale the service", request, |mut control, request| async move {
-            control.scale_service(request).await
-        });
-        call.await
+        self.call("scale the service", request, Control::scale_service).await
     }
 
     /// Returns a task with its history, and while it is pending with the reason.
     pub async fn task(&self, reference: &str) -> Result<v1::TaskDetail, Error> {
         let request = v1::GetTaskRequest { reference: reference.to_owned(), ..Default::default() };
-        self.call("get the task", request, |mut control, request| async move { control.get_task(request).await }).await
+        self.call("get the task", request, Control::get_task).await
     }
 
     /// Returns the first chunk of a task's output, which its agent provides, or `None` if there is no output.
     pub async fn first_log(&self, request: v1::TaskLogsRequest) -> Result<Option<v1::LogChunk>, Error> {
-        let call = self.call("read a task's output", request, |mut control, request| async move {
+        let call = self.call("read a task's output", request, async |control, request| {
             let mut chunks = control.task_logs(request).await?.into_inner();
             chunks.message().await.map(Response::new)
         });
@@ -258,17 +236,13 @@ impl Client {
     /// option is.
     pub async fn freeze(&self, length: Duration) -> Result<v1::FreezeReply, Error> {
         let request = v1::FreezeRequest { request_id: request_id(), for_ms: length.as_millis() as u64, stop: false };
-        self.call("freeze the cluster", request, |mut control, request| async move { control.freeze(request).await })
-            .await
+        self.call("freeze the cluster", request, Control::freeze).await
     }
 
     /// Upgrades the cluster to the newest format that all managers can read.
     pub async fn upgrade_cluster(&self) -> Result<v1::UpgradeClusterReply, Error> {
         let request = v1::UpgradeClusterRequest { request_id: request_id() };
-        self.call("upgrade the cluster", request, |mut control, request| async move {
-            control.upgrade_cluster(request).await
-        })
-        .await
+        self.call("upgrade the cluster", request, Control::upgrade_cluster).await
     }
 
     /// Changes the role of a manager; `standing` is voter, learner or removed.
@@ -279,18 +253,14 @@ impl Client {
             standing: standing.to_owned(),
             force: false,
         };
-        self.call("set manager", request, |mut control, request| async move { control.set_manager(request).await })
-            .await
+        self.call("set manager", request, Control::set_manager).await
     }
 
     /// Transfers leadership. If `to` is empty, the most up-to-date manager becomes the leader.
     pub async fn transfer_leader(&self, to: &str) -> Result<v1::TransferLeaderReply, Error> {
         let request = v1::TransferLeaderRequest { to: to.to_owned() };
         let patient = self.with_limits(Duration::from_secs(5), self.timeout);
-        let call = patient.call("transfer leadership", request, |mut control, request| async move {
-            control.transfer_leader(request).await
-        });
-        call.await
+        patient.call("transfer leadership", request, Control::transfer_leader).await
     }
 
     pub async fn list_tasks(&self, request: v1::ListTasksRequest) -> Result<Vec<v1::Task>, Error> {

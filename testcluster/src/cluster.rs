@@ -38,6 +38,7 @@ use tokio::sync::Mutex;
 
 use crate::Error;
 use crate::client::Client;
+use crate::patience::Patience;
 use launch::Launch;
 use layout::{Layout, Member, Part};
 use network_proxy::NetworkProxy;
@@ -198,15 +199,17 @@ impl Cluster {
             Part::Member(member) => launch::command(&self.layout, &self.options, launch, member),
             Part::Daemon(n) => daemons::command(&self.layout, self.options.daemons.unwrap_or_default(), n),
         };
-        if let Some(member) = part.member()
-            && !self.layout.is_direct
-        {
-            self.links.open(member).await?;
+        if let Some(member) = part.member() {
+            self.open_link(member).await?;
         }
         let running = Running::start(&program, &args, self.options.env_of(name), &self.layout.log_path(name))?;
         self.pid_file.lock().await.add(running.id.clone())?;
         members.insert(name.to_owned(), running);
         Ok(())
+    }
+
+    async fn open_link(&self, member: Member) -> Result<(), Error> {
+        if self.layout.is_direct { Ok(()) } else { self.links.open(member).await }
     }
 
     /// Kills a member with SIGKILL. With `with_tasks`, also kills a worker's containers or processes, as if its machine
@@ -289,6 +292,21 @@ impl Cluster {
             MemberStatus { name, condition, pid, address }
         });
         statuses.collect()
+    }
+
+    /// Returns the id of a member's process, or `None` if it is not running.
+    pub async fn pid(&self, name: &str) -> Option<i32> {
+        self.status().await.into_iter().find(|member| member.name == name)?.pid
+    }
+
+    /// Returns the exit status of a member that has exited by itself.
+    pub async fn exit_status(&self, name: &str) -> Option<String> {
+        self.members.lock().await.get_mut(name)?.ended()
+    }
+
+    /// Waits until a member has exited by itself, and returns its exit status. Returns `None` if it runs when the time is up.
+    pub async fn wait_for_exit(&self, name: &str, patience: Patience) -> Option<String> {
+        patience.retry(async || self.exit_status(name).await.ok_or(())).await.ok()
     }
 
     /// Stops everything that was started, and deletes the directory unless `keep`.

@@ -45,15 +45,15 @@ use std::path::PathBuf;
 use clap::ValueEnum;
 
 use crate::Error;
-use crate::cluster::layout::RuntimeKind;
-use crate::cluster::runtime;
+use crate::cluster::runtime::{self, RuntimeArg};
 
 pub use catalogue::Drill;
 pub use checks::Checks;
 pub use context::DrillContext;
+pub use hosting::listen_for_signals;
 pub use report::{Measurements, Outcome, Report};
 pub use requirement::{Category, Requirement};
-pub use topology::{ClusterSpec, OnDisconnect};
+pub use topology::OnDisconnect;
 
 /// The error of a drill that was interrupted by a signal.
 const INTERRUPTED: &str = "interrupted";
@@ -67,26 +67,41 @@ pub enum Output {
     Json,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, clap::Args)]
 pub struct DrillOptions {
+    /// The drill to run; `list` shows all drills, `all` runs them
+    #[arg(value_enum)]
     pub drill: Drill,
+    /// Number of repetitions
+    #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub repeat: u32,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
     pub output: Output,
-    pub runtime: Option<RuntimeKind>,
-    /// Write rate of the recorder.
+    /// Runtime of the tasks, if the drill starts its own cluster
+    #[arg(long, value_enum, default_value_t)]
+    pub runtime: RuntimeArg,
+    /// Writes per second during the drill
+    #[arg(long = "load", default_value_t = 50.0, value_name = "WPS")]
     pub load_per_s: f64,
-    /// The directory of a running cluster to use. `None` starts a new one.
-    pub dir: Option<PathBuf>,
-    /// Random seed of the first repetition. Each following one uses the next number.
+    /// Seed of random choices, to repeat a run [default: random]
+    #[arg(long, value_name = "N", default_value_t = rand::random_range(0..1_000_000), hide_default_value = true)]
     pub seed: u64,
-    /// Duration of the fault, if the drill can control it. `None` uses the drill's default.
+    /// Duration of the fault in seconds [default: depends on the drill]
+    #[arg(long, visible_alias = "down", value_name = "S", value_parser = clap::value_parser!(u64).range(1..=3_600))]
     pub seconds: Option<u64>,
-    /// Number of log entries that a follower lags behind, if the drill uses one. `None` uses the drill's default.
+    /// Number of log entries that a follower lags behind in `thin-links` [default: 2000]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     pub entries: Option<u64>,
-    /// Whether the drill also fails if a measurement exceeds the project's target.
+    /// Also fail if a measurement exceeds the project's target
+    #[arg(long = "strict")]
     pub is_strict: bool,
-    /// The file into which the drill is drawn.
+    /// Draw the drill into this file: a lane for each member and task, with the fault, the election, leases and the gap in writes
+    #[arg(long, value_name = "FILE.html")]
     pub report: Option<PathBuf>,
+    /// The directory of a running cluster to use. `None` starts a new one.
+    #[arg(skip)]
+    pub dir: Option<PathBuf>,
 }
 
 /// Runs one or all drills and prints the result. Returns whether they passed.
@@ -168,18 +183,24 @@ async fn attempt(ctx: &mut DrillContext, options: &DrillOptions, nth: u32) -> Re
 
 async fn run_drill(ctx: &mut DrillContext, drill: Drill) -> Result<Measurements, Error> {
     match drill {
-        drill if drill.category() == Some(Category::Application) => application::run(ctx, drill).await,
+        Drill::CrashLoop => application::crash_loop(ctx).await,
+        Drill::Hang => health::hang(ctx).await,
+        Drill::NeverReady => health::never_ready(ctx).await,
+        Drill::BadUpdate | Drill::RollbackCut => bad_update::run(ctx, drill == Drill::RollbackCut).await,
+        Drill::UpdateDrain => deploys::drain_during_update(ctx).await,
+        Drill::UpdateLoad => deploys::update_under_load(ctx).await,
+        Drill::GlobalService => deploys::global_service(ctx).await,
         Drill::Oom => application::oom(ctx).await,
         Drill::NoRoom => application::no_room(ctx).await,
         Drill::RegistryDown => images::registry_down(ctx).await,
         Drill::WorkerDiskFull => images::disk_full(ctx).await,
         Drill::DockerByHand => manual_docker::run(ctx).await,
-        drill if drill.category() == Some(Category::Docker) => docker_daemon::run(ctx, drill).await,
-        drill if drill.category() == Some(Category::Bounds) => bounds::run(ctx, drill).await,
-        drill if drill.category() == Some(Category::Agent) => agent::run(ctx, drill).await,
-        drill if drill.category() == Some(Category::Networks) => networks::run(ctx, drill).await,
+        Drill::AgentRestart => agent::restart(ctx).await,
+        Drill::AgentKill => agent::kill(ctx).await,
+        Drill::AgentFreeze => agent::freeze(ctx).await,
+        Drill::AgentUpgrade => agent::upgrade(ctx).await,
         Drill::WorkerKill => failover::kill_worker(ctx).await,
-        drill @ (Drill::WorkerCut | Drill::WorkerCutOutbound | Drill::WorkerCutInbound | Drill::RandomCuts) => {
+        Drill::WorkerCut | Drill::WorkerCutOutbound | Drill::WorkerCutInbound | Drill::RandomCuts => {
             cut::worker(ctx, drill).await
         }
         Drill::WorkerCutLeader => cut::worker_from_leader(ctx).await,
@@ -187,7 +208,8 @@ async fn run_drill(ctx: &mut DrillContext, drill: Drill) -> Result<Measurements,
         Drill::WorkersCut => cut::workers(ctx).await,
         Drill::Minority => cut::minority(ctx).await,
         Drill::LeaderAndWorker => failover::kill_worker_and_leader(ctx).await,
-        drill @ (Drill::PurgedWorker | Drill::ReimagedWorkers) => reinstalled::run(ctx, drill).await,
+        Drill::PurgedWorker => reinstalled::purged(ctx).await,
+        Drill::ReimagedWorkers => reinstalled::reimaged(ctx).await,
         Drill::ClonedWorker => cloned_worker::run(ctx).await,
         Drill::MovedWorker => moved_worker::run(ctx).await,
         Drill::Load => failover::overload(ctx).await,
@@ -197,16 +219,22 @@ async fn run_drill(ctx: &mut DrillContext, drill: Drill) -> Result<Measurements,
         Drill::LeaderFreeze => managers::leader_freeze(ctx).await,
         Drill::LeaderCut => cut::leader(ctx, false).await,
         Drill::LeaderCutWorkers => cut::leader(ctx, true).await,
-        drill @ (Drill::ManagerRestart | Drill::ManagersRollingRestart) => manager_restart::run(ctx, drill).await,
+        Drill::ManagerRestart | Drill::ManagersRollingRestart => manager_restart::run(ctx, drill).await,
         Drill::ManagerUpgrade => manager_upgrade::run(ctx).await,
-        drill @ (Drill::ManagersGrowShrink | Drill::ManagerReplace) => membership::run(ctx, drill).await,
+        Drill::ManagersGrowShrink => membership::grow_shrink(ctx).await,
+        Drill::ManagerReplace => membership::replace(ctx).await,
         Drill::QuorumRecover => quorum_recover::run(ctx).await,
-        drill @ (Drill::SnapshotRestore | Drill::SnapshotUndo) => snapshot::run(ctx, drill).await,
-        Drill::TwoManagersKill | Drill::AllManagersKill | Drill::PlannedOutage | Drill::ManagersRollingKill => {
-            managers::kill(ctx, drill).await
-        }
+        Drill::SnapshotRestore => snapshot::restore(ctx).await,
+        Drill::SnapshotUndo => snapshot::undo(ctx).await,
+        Drill::TwoManagersKill => managers::kill_two(ctx).await,
+        Drill::AllManagersKill => managers::kill_all(ctx).await,
+        Drill::PlannedOutage => managers::planned_outage(ctx).await,
+        Drill::ManagersRollingKill => managers::kill_one_by_one(ctx).await,
         Drill::ManagerDiskFull => disk::full(ctx).await,
         Drill::ManagerFsyncFails => disk::fsync_fails(ctx).await,
+        _ if drill.category() == Some(Category::Docker) => docker_daemon::run(ctx, drill).await,
+        _ if drill.category() == Some(Category::Bounds) => bounds::run(ctx, drill).await,
+        _ if drill.category() == Some(Category::Networks) => networks::run(ctx, drill).await,
         _ => Err(Error::usage("not a single drill")),
     }
 }

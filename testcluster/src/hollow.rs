@@ -16,10 +16,10 @@ use goat_tls::{Connector, JoinToken, Role, Transport};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::client::{Client, request_id};
+use crate::patience::Patience;
 use crate::{Error, Layout};
 use session::HollowWorker;
 
@@ -137,12 +137,10 @@ impl HollowWorkers {
 
     /// Waits until the workers have caught up with the joins. With a longer backlog, managers would close handshakes.
     async fn wait_for_first_sessions(&self) -> Result<(), Error> {
-        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        let patience = Patience::new(CATCH_UP_TIMEOUT, POLL_INTERVAL);
         while self.sessions() as usize + JOINS_PER_CONNECTION < self.workers.len() {
-            if Instant::now() > deadline {
-                return Err(failed(format!("only {} of {} have a session", self.sessions(), self.workers.len())));
-            }
-            sleep(POLL_INTERVAL).await;
+            let problem = format!("only {} of {} have a session", self.sessions(), self.workers.len());
+            patience.pause(problem).await.map_err(failed)?;
         }
         Ok(())
     }

@@ -9,12 +9,10 @@ use clap::Parser;
 use goat_testcluster::Error;
 use goat_testcluster::bench::{self, Bench, Scale};
 use goat_testcluster::cli::control::ControlClient;
-use goat_testcluster::cli::up::{self, UpOptions};
 use goat_testcluster::cli::view::print_line;
-use goat_testcluster::cli::{BenchArgs, Cli, Command, UpArgs, commands, detach};
-use goat_testcluster::cluster::daemons::DaemonOptions;
+use goat_testcluster::cli::{BenchArgs, Cli, Command, UpArgs, commands, detach, up};
 use goat_testcluster::cluster::{directory, layout, runtime};
-use goat_testcluster::drill::{self, Output};
+use goat_testcluster::drill::{self, DrillOptions, Output};
 
 /// Hollow workers and the clients of benchmarks share the processor with the managers that they measure.
 #[global_allocator]
@@ -47,17 +45,17 @@ fn main() -> ExitCode {
 async fn run(cli: Cli) -> Result<ExitCode, Error> {
     let named = cli.named_dir();
     let dir = named.clone().unwrap_or_else(layout::default_dir);
-    match cli.command.unwrap_or_else(|| Command::Up(UpArgs::default())) {
+    match cli.command.unwrap_or_else(|| Command::Up(UpArgs::parse_from(["up"]))) {
         Command::Up(args) if args.detach => detach::up(&dir, &args).await?,
         Command::Up(args) => {
             if args.is_detached {
                 // From here on, Ctrl-C and closing the terminal do not affect this process.
                 let _ = nix::unistd::setsid();
             }
-            up::run(up_options(dir, &args)).await?;
+            up::run(dir, args).await?;
         }
         Command::Drill(args) => {
-            let is_passed = drill::run(args.into_options(named)).await?;
+            let is_passed = drill::run(DrillOptions { dir: named, ..args }).await?;
             return Ok(if is_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
         Command::Bench(args) => return bench_it(named, args).await,
@@ -70,7 +68,7 @@ async fn run(cli: Cli) -> Result<ExitCode, Error> {
 }
 
 async fn bench_it(dir: Option<PathBuf>, args: BenchArgs) -> Result<ExitCode, Error> {
-    let (runtime, why) = runtime::choose(args.runtime.kind()).await?;
+    let (runtime, why) = runtime::choose(args.runtime).await?;
     eprintln!("runtime   {why}");
     let dir = dir.unwrap_or_else(|| layout::default_dir().with_extension("bench"));
     let repeat = args.repeat.max(1);
@@ -85,20 +83,4 @@ async fn bench_it(dir: Option<PathBuf>, args: BenchArgs) -> Result<ExitCode, Err
     }
     let are_met = figures.iter().all(|figure| figure.is_met);
     Ok(if are_met { ExitCode::SUCCESS } else { ExitCode::from(TARGET_MISSED) })
-}
-
-fn up_options(dir: PathBuf, args: &UpArgs) -> UpOptions {
-    UpOptions {
-        dir,
-        managers: args.managers,
-        spares: args.spare_managers,
-        workers: args.workers,
-        runtime: args.runtime.kind(),
-        port: args.port,
-        has_echo: !args.no_echo,
-        keep: args.keep,
-        daemons: args.daemons.then_some(DaemonOptions { is_live_restore: args.live_restore, disk_mib: None }),
-        slow_disks: args.slow_disks,
-        otlp_endpoint: args.otlp_endpoint.clone(),
-    }
 }

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use crate::Error;
 
-/// A time limit that begins when it is made.
+/// A time limit, and the interval between two attempts.
 #[derive(Debug, Clone, Copy)]
 pub struct Patience {
     deadline: Instant,
@@ -14,8 +14,23 @@ pub struct Patience {
 }
 
 impl Patience {
+    /// The time limit begins now.
     pub fn new(timeout: Duration, interval: Duration) -> Self {
-        Self { deadline: Instant::now() + timeout, interval }
+        Self::until(Instant::now() + timeout, interval)
+    }
+
+    pub const fn until(deadline: Instant, interval: Duration) -> Self {
+        Self { deadline, interval }
+    }
+
+    /// Repeats an attempt until it succeeds. Returns its last error if the time is up.
+    pub async fn retry<T, E>(self, attempt: impl AsyncFn() -> Result<T, E>) -> Result<T, E> {
+        loop {
+            match attempt().await {
+                Err(_) if Instant::now() < self.deadline => tokio::time::sleep(self.interval).await,
+                result => return result,
+            }
+        }
     }
 
     /// Waits for one interval.

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::Error;
 use crate::client::request_id;
-use crate::cluster::runtime::docker;
+use crate::cluster::runtime::{docker, remove_container};
 use crate::cluster::{echo, programs};
 
 const RUN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -30,14 +30,11 @@ pub(super) async fn docker_run() -> Result<f64, Error> {
         .output();
     let output = tokio::time::timeout(RUN_TIMEOUT, run).await;
     let took = started.elapsed().as_secs_f64();
-    let remove = query::RemoveContainerOptionsBuilder::default().force(true).v(true).build();
-    let removed = docker()?.remove_container(&name, Some(remove)).await;
+    let removed = remove_container(&docker()?, &name).await;
     let output = output
         .map_err(|_| Error::failed(format!("docker run did not complete within {} s", RUN_TIMEOUT.as_secs())))?
         .map_err(|error| Error::failed(format!("cannot run docker for the baseline: {error}")))?;
-    if !output.status.success() {
-        return Err(Error::failed(format!("docker run failed: {}", String::from_utf8_lossy(&output.stderr).trim())));
-    }
+    programs::stdout_of("docker run", &output)?;
     removed.map_err(Error::docker("remove a container"))?;
     Ok(took)
 }
@@ -54,17 +51,10 @@ pub(super) async fn containers_per_second(count: usize, concurrency: usize) -> R
         .try_collect()
         .await;
     let took = started.elapsed().as_secs_f64();
-    let remove = query::RemoveContainerOptionsBuilder::default().force(true).v(true).build();
     let names = (0..count).map(|number| format!("goat-bench-{run}-{number}"));
-    stream::iter(names)
-        .for_each_concurrent(concurrency, |name| {
-            let (client, remove) = (&client, remove.clone());
-            async move {
-                // The container may not have been created.
-                let _ = client.remove_container(&name, Some(remove)).await;
-            }
-        })
-        .await;
+    // A container may not have been created.
+    let remove = async |name: String| drop(remove_container(&client, &name).await);
+    stream::iter(names).for_each_concurrent(concurrency, &remove).await;
     made?;
     Ok(count as f64 / took)
 }
@@ -109,10 +99,9 @@ pub(super) async fn restart_through_api(settle: Duration) -> Result<f64, Error> 
         again
     };
     let result = result.await;
-    let remove = query::RemoveContainerOptionsBuilder::default().force(true).v(true).build();
     for name in &names {
         // The container may not have been created.
-        let _ = client.remove_container(name, Some(remove.clone())).await;
+        let _ = remove_container(&client, name).await;
     }
     result
 }

@@ -10,10 +10,11 @@ use tokio::time::Instant;
 use super::{Baseline, Bound, Figure, baselines, median};
 use crate::Error;
 use crate::cli::supervisor::SupervisedCluster;
-use crate::client::Client;
+use crate::client::{Client, Control};
 use crate::cluster::echo;
 use crate::cluster::layout::RuntimeKind;
 use crate::cluster::runtime::docker;
+use crate::patience::Patience;
 
 const REPLICAS: u32 = 60;
 const PAIRS: usize = 5;
@@ -34,18 +35,23 @@ fn spec(name: &str, replicas: u32) -> v1::ServiceSpec {
     echo::spec(name, RuntimeKind::Docker, replicas, std::path::Path::new("/echo"))
 }
 
+/// Returns the seconds from the creation of a service until its tasks run. The service is removed.
+async fn time_to_running(client: &Client, name: &str, replicas: u32) -> Result<f64, Error> {
+    let started = Instant::now();
+    client.create_service(spec(name, replicas)).await?;
+    wait_until_running(client, name, replicas).await?;
+    let seconds = started.elapsed().as_secs_f64();
+    remove_service(client, name).await?;
+    Ok(seconds)
+}
+
 /// Creates services one after the other and measures the time from the request to the running task, alternating with
 /// `docker run -d`.
 pub(super) async fn create(client: &Client, repeat: usize) -> Result<Figure, Error> {
     let (mut samples, mut baseline_samples) = (Vec::new(), Vec::new());
     for number in 0..repeat {
         baseline_samples.push(baselines::docker_run().await?);
-        let name = format!("bench-create-{number}");
-        let started = Instant::now();
-        client.create_service(spec(&name, 1)).await?;
-        wait_until_running(client, &name, 1).await?;
-        samples.push(started.elapsed().as_secs_f64());
-        remove_service(client, &name).await?;
+        samples.push(time_to_running(client, &format!("bench-create-{number}"), 1).await?);
     }
     let baseline = Baseline { what: "docker run -d".into(), value: median(&baseline_samples) };
     let what = format!("service create to running (median of {repeat})");
@@ -60,12 +66,8 @@ pub(super) async fn many(supervised: &SupervisedCluster, client: &Client) -> Res
     // In pairs, since the daemon's speed changes over time.
     for number in 0..PAIRS {
         let alone = baselines::containers_per_second(REPLICAS as usize, concurrency).await?;
-        let name = format!("bench-many-{number}");
-        let started = Instant::now();
-        client.create_service(spec(&name, REPLICAS)).await?;
-        wait_until_running(client, &name, REPLICAS).await?;
-        pairs.push((f64::from(REPLICAS) / started.elapsed().as_secs_f64(), alone));
-        remove_service(client, &name).await?;
+        let seconds = time_to_running(client, &format!("bench-many-{number}"), REPLICAS).await?;
+        pairs.push((f64::from(REPLICAS) / seconds, alone));
     }
     let ratio = |(rate, alone): &(f64, f64)| rate / alone;
     pairs.sort_by(|a, b| ratio(a).total_cmp(&ratio(b)));
@@ -101,11 +103,7 @@ pub(super) async fn restart(client: &Client, repeat: usize) -> Result<Vec<Figure
         let kill = query::KillContainerOptionsBuilder::default().signal("SIGKILL").build();
         let started = Instant::now();
         daemon.kill_container(&container, Some(kill)).await.map_err(Error::docker("kill a container"))?;
-        loop {
-            let now = wait_until_running(client, &name, 1).await?;
-            if !now.contains(&container) {
-                break;
-            }
+        while wait_until_running(client, &name, 1).await?.contains(&container) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         samples.push(started.elapsed().as_secs_f64());
@@ -131,14 +129,10 @@ async fn wait_until_running(client: &Client, service: &str, replicas: u32) -> Re
         if running.len() >= replicas as usize {
             return Ok(running);
         }
-        if Instant::now() > deadline {
-            return Err(Error::failed(format!(
-                "only {} of {replicas} tasks of {service} are running after the timeout",
-                running.len()
-            )));
-        }
         // Listing 60 tasks 200 times a second would take 9 % of two cores from Docker.
-        tokio::time::sleep(POLL_INTERVAL * (replicas - running.len() as u32)).await;
+        let patience = Patience::until(deadline, POLL_INTERVAL * (replicas - running.len() as u32));
+        let count = running.len();
+        patience.pause(format!("only {count} of {replicas} tasks of {service} are running after the timeout")).await?;
     }
 }
 
@@ -147,8 +141,7 @@ async fn wait_until_running(client: &Client, service: &str, replicas: u32) -> Re
 async fn tasks(client: &Client, service: &str) -> Result<Vec<v1::Task>, Error> {
     let read = Some(v1::ReadOptions { stale: true });
     let request = v1::ListTasksRequest { read, service: service.to_owned(), ..Default::default() };
-    let call = |mut control: crate::client::Control, request| async move { control.list_tasks(request).await };
-    match client.once(0, request, call).await {
+    match client.once(0, request, Control::list_tasks).await {
         Ok(reply) => Ok(reply.tasks),
         // The service does not exist there yet.
         Err(status) if status.code() == tonic::Code::NotFound => Ok(Vec::new()),
@@ -159,15 +152,10 @@ async fn tasks(client: &Client, service: &str) -> Result<Vec<v1::Task>, Error> {
 /// Removes the service and waits until it is gone, so that it does not affect the next measurement.
 async fn remove_service(client: &Client, service: &str) -> Result<(), Error> {
     client.remove_service(service).await?;
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let services = client.list_services(v1::ListServicesRequest::default()).await?;
-        if !services.iter().any(|known| known.spec.as_ref().is_some_and(|spec| spec.name == service)) {
-            return Ok(());
-        }
-        if Instant::now() > deadline {
-            return Err(Error::failed(format!("{service} was not removed in time")));
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
+    let patience = Patience::new(TIMEOUT, Duration::from_millis(50));
+    let is_it = |known: &v1::Service| known.spec.as_ref().is_some_and(|spec| spec.name == service);
+    while client.list_services(v1::ListServicesRequest::default()).await?.iter().any(is_it) {
+        patience.pause(format!("{service} was not removed in time")).await?;
     }
+    Ok(())
 }

@@ -11,6 +11,7 @@ use super::write_load::{Call, WriteLoad};
 use super::{Baseline, Bound, Figure};
 use crate::Error;
 use crate::cli::supervisor::SupervisedCluster;
+use crate::cluster::process::memory_kib;
 
 pub(super) const CLIENTS: usize = 64;
 /// Time after the start until a manager is considered idle.
@@ -21,11 +22,10 @@ const IDLE_TIME: Duration = Duration::from_secs(20);
 /// Measures the memory of the largest idle manager, and the processor time of the leader.
 pub(super) async fn idle(supervised: &SupervisedCluster) -> Result<Vec<Figure>, Error> {
     let leader = supervised.cluster.client()?.status().await?.leader;
-    let members = supervised.cluster.status().await;
-    let pid = members.iter().find(|member| member.name == leader).and_then(|member| member.pid);
+    let pid = supervised.cluster.pid(&leader).await;
     let pid = pid.ok_or_else(|| Error::failed(format!("the leader {leader} does not run")))?;
     tokio::time::sleep(SETTLE_TIME).await;
-    let (largest, samples) = largest_rss_mib(supervised).await;
+    let samples = resident_mib(supervised).await;
     let before = cpu_seconds(pid)?;
     let since = Instant::now();
     tokio::time::sleep(IDLE_TIME).await;
@@ -33,17 +33,16 @@ pub(super) async fn idle(supervised: &SupervisedCluster) -> Result<Vec<Figure>, 
     let memory = "idle manager, resident (largest of three)".into();
     let processor = format!("idle leader with {} workers, processor", supervised.cluster.layout().workers);
     Ok(vec![
-        Figure::absolute("idle", memory, largest, "MiB", Bound::AtMost(40.0)).with_samples(samples),
+        Figure::largest("idle", memory, samples, "MiB", Bound::AtMost(40.0)),
         Figure::absolute("idle", processor, percent, "% of a core", Bound::AtMost(1.0)),
     ])
 }
 
-/// Returns the largest resident size of the managers, and the size of each.
-pub(super) async fn largest_rss_mib(supervised: &SupervisedCluster) -> (f64, Vec<f64>) {
+/// Returns the resident size of each manager.
+pub(super) async fn resident_mib(supervised: &SupervisedCluster) -> Vec<f64> {
     let members = supervised.cluster.status().await;
     let managers = members.iter().filter(|member| member.name.starts_with('m'));
-    let samples: Vec<f64> = managers.filter_map(|manager| rss_mib(manager.pid?)).collect();
-    (samples.iter().copied().fold(f64::NAN, f64::max), samples)
+    managers.filter_map(|manager| Some(memory_kib(manager.pid?, "VmRSS:")? as f64 / 1024.0)).collect()
 }
 
 pub(super) fn cpu_seconds(pid: i32) -> Result<f64, Error> {
@@ -51,13 +50,6 @@ pub(super) fn cpu_seconds(pid: i32) -> Result<f64, Error> {
     let stat =
         stat.map_err(|error| Error::failed(format!("cannot read the processor time of process {pid}: {error}")))?;
     Ok((stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64)
-}
-
-fn rss_mib(pid: i32) -> Option<f64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find(|line| line.starts_with("VmRSS:"))?;
-    let kib: f64 = line.split_whitespace().nth(1)?.parse().ok()?;
-    Some(kib / 1024.0)
 }
 
 /// Returns the calls in each second of clients that are spread over the managers.

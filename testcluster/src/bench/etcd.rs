@@ -11,7 +11,7 @@ use futures::future::try_join_all;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::process::{Child, Command};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
@@ -22,6 +22,7 @@ use super::leader_change::{Change, SETTLE_TIME, WRITERS, WRITES_PER_S};
 use super::write_load::{Caller, WriteLoad};
 use crate::cluster::layout::Member;
 use crate::cluster::programs;
+use crate::patience::Patience;
 use crate::{Error, Layout};
 
 /// About the size of the command that GOAT's clients cause.
@@ -107,13 +108,7 @@ async fn put(channel: &Channel, key: usize) -> Result<(), Status> {
 async fn connect(url: String) -> Result<Channel, Error> {
     let endpoint = Endpoint::from_shared(url).map_err(|error| Error::failed(error.to_string()))?;
     let channel = endpoint.timeout(TIMEOUT).connect_lazy();
-    let began = Instant::now();
-    while let Err(status) = put(&channel, 0).await {
-        if began.elapsed() > TIMEOUT {
-            return Err(failed(status));
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+    Patience::new(TIMEOUT, POLL_INTERVAL).retry(async || put(&channel, 0).await).await.map_err(failed)?;
     Ok(channel)
 }
 
@@ -213,12 +208,9 @@ impl<'a> Etcd<'a> {
         }
         // One write of each client may still be the old leader's.
         let enough = load.counters.accepted() + 2 * WRITERS as u64;
-        let began = Instant::now();
+        let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
         while load.counters.accepted() < enough {
-            if began.elapsed() > TIMEOUT {
-                return Err(Error::failed(format!("etcd has accepted no write for {} s", TIMEOUT.as_secs())));
-            }
-            sleep(POLL_INTERVAL).await;
+            patience.pause(format!("etcd has accepted no write for {} s", TIMEOUT.as_secs())).await?;
         }
         let gap = load.counters.take_gap();
         load.stop_clients().await;

@@ -9,14 +9,15 @@ use std::time::Duration;
 use goat_proto::v1;
 use tokio::time::Instant;
 
-use super::control::{CLIENTS, largest_rss_mib};
+use super::control::{CLIENTS, resident_mib};
 use super::write_load::WriteLoad;
 use super::{Baseline, Bound, Figure, ms};
 use crate::Error;
 use crate::cli::supervisor::SupervisedCluster;
-use crate::client::{Client, is_transient};
-use crate::cluster::launch;
+use crate::client::{Client, Control, is_transient};
+use crate::cluster::{launch, layout};
 use crate::observe::recorder::Recorder;
+use crate::patience::Patience;
 
 const PART: &str = "scale";
 const PER_SERVICE: u32 = 1_000;
@@ -71,6 +72,7 @@ async fn fill(client: &Client, tasks: u32) -> Result<Figure, Error> {
         client.create_service(spec).await?;
     }
     let mut last = (0, Instant::now());
+    let patience = Patience::until(started + TIMEOUT, POLL_INTERVAL * 10);
     loop {
         let status = client.status().await?;
         let index = status.read.map_or(0, |read| read.index);
@@ -81,10 +83,7 @@ async fn fill(client: &Client, tasks: u32) -> Result<Figure, Error> {
         if pending >= tasks && last.1.elapsed() >= QUIET_TIME {
             break;
         }
-        if started.elapsed() > TIMEOUT {
-            return Err(Error::failed(format!("only {pending} of {tasks} tasks exist after {} s", TIMEOUT.as_secs())));
-        }
-        tokio::time::sleep(POLL_INTERVAL * 10).await;
+        patience.pause(format!("only {pending} of {tasks} tasks exist after {} s", TIMEOUT.as_secs())).await?;
     }
     let per_s = f64::from(tasks) / (last.1 - started).as_secs_f64();
     let what = format!("{tasks} tasks of {services} services created, evaluated, and explained");
@@ -92,8 +91,7 @@ async fn fill(client: &Client, tasks: u32) -> Result<Figure, Error> {
 }
 
 async fn memory(supervised: &SupervisedCluster, what: String) -> Figure {
-    let (largest, samples) = largest_rss_mib(supervised).await;
-    Figure::absolute(PART, what, largest, "MiB", Bound::None).with_samples(samples)
+    Figure::largest(PART, what, resident_mib(supervised).await, "MiB", Bound::None)
 }
 
 /// Measures the write gaps that are caused by operations on a cluster with many tasks.
@@ -106,11 +104,8 @@ async fn gaps(
     let idle_since = Instant::now();
     tokio::time::sleep(OBSERVATION_TIME).await;
     let baseline = Baseline { what: "idle cluster".into(), value: ms(recorder.longest_gap(idle_since)) };
-    let figure = |what: String, samples: Vec<f64>, bound| {
-        let longest = samples.iter().copied().fold(f64::NAN, f64::max);
-        let figure = Figure::absolute(PART, what, longest, "ms", bound).with_samples(samples);
-        Figure { ratio: Some(longest / baseline.value), baseline: Some(baseline.clone()), ..figure }
-    };
+    let figure =
+        |what, samples, bound| Figure::largest(PART, what, samples, "ms", bound).with_baseline(Some(baseline.clone()));
     let mut saves = Vec::new();
     for round in 0..ROUNDS {
         let since = Instant::now();
@@ -182,12 +177,11 @@ async fn grow(supervised: &SupervisedCluster, client: &Client, entries: u64) -> 
     }
     let per_s = (reached - first) as f64 / started.elapsed().as_secs_f64();
     let failed = write_load.stop(client).await? as f64;
-    let longest = gaps.iter().copied().fold(f64::NAN, f64::max);
     let what = format!("{CLIENTS} clients, Raft's own snapshots in between: longest write gap");
     Ok(vec![
         Figure::absolute(PART, "of these writes failed".into(), failed, "", Bound::AtMost(0.0)),
         Figure::absolute(PART, format!("log entries written by {CLIENTS} clients"), per_s, "/s", Bound::None),
-        Figure::absolute(PART, what, longest, "ms", Bound::AtMost(MAX_GAP_MS)).with_samples(gaps),
+        Figure::largest(PART, what, gaps, "ms", Bound::AtMost(MAX_GAP_MS)),
     ])
 }
 
@@ -203,23 +197,20 @@ async fn restarts(supervised: &SupervisedCluster, client: &Client, scale: Scale)
         after_kill.push(start(supervised, name).await?);
     }
     let figure = |how: &str, samples: Vec<f64>| {
-        let longest = samples.iter().copied().fold(f64::NAN, f64::max);
         let what =
             format!("manager started after {how}, {} tasks, {} log entries: to ready", scale.tasks, scale.entries);
-        Figure::absolute(PART, what, longest, "s", Bound::AtMost(MAX_START_S)).with_samples(samples)
+        Figure::largest(PART, what, samples, "s", Bound::AtMost(MAX_START_S))
     };
     Ok(vec![figure("SIGTERM", after_stop), figure("SIGKILL", after_kill)])
 }
 
 async fn start(supervised: &SupervisedCluster, name: &str) -> Result<f64, Error> {
-    let at = name.trim_start_matches('m').parse::<usize>().map_or(0, |number| number - 1);
+    let at = layout::manager_index(name)?;
     let client = supervised.cluster.client()?;
     let started = Instant::now();
     supervised.cluster.start(name).await?;
     loop {
-        let request = v1::GetStatusRequest::default();
-        let asked = client.once(at, request, |mut control, request| async move { control.get_status(request).await });
-        match asked.await {
+        match client.once(at, v1::GetStatusRequest::default(), Control::get_status).await {
             Ok(_) => break,
             Err(status) if is_transient(&status) && started.elapsed() < TIMEOUT => {
                 tokio::time::sleep(POLL_INTERVAL).await

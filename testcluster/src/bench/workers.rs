@@ -6,11 +6,11 @@ use std::time::Duration;
 use goat_proto::v1;
 use tokio::time::{Instant, sleep};
 
-use super::control::{CLIENTS, cpu_seconds, largest_rss_mib};
+use super::control::{CLIENTS, cpu_seconds, resident_mib};
 use super::dashboards::Dashboards;
 use super::plot::Chart;
 use super::write_load::WriteLoad;
-use super::{Baseline, Bound, Figure, Scale, failover, ms};
+use super::{Baseline, Bound, Figure, Scale, failover, largest, ms};
 use crate::cli::supervisor::SupervisedCluster;
 use crate::cluster::launch;
 use crate::hollow::{self, Churn, HollowWorkers};
@@ -85,12 +85,7 @@ pub(super) async fn run(
     run.add("leases lost", run.hollow.lost_leases() as f64, "", Bound::AtMost(0.0));
     run.add("tasks started again", run.hollow.started_tasks() as f64 - f64::from(scale.tasks), "", Bound::AtMost(0.0));
     run.churn().await?;
-    run.add(
-        "manager, resident, at the end (largest)",
-        largest_rss_mib(supervised).await.0,
-        "MiB",
-        Bound::AtMost(1_536.0),
-    );
+    run.add_memory("manager, resident, at the end (largest)").await;
     Ok(run.figures)
 }
 
@@ -98,6 +93,17 @@ impl Run<'_> {
     fn add(&mut self, what: &str, value: f64, unit: &'static str, bound: Bound) {
         eprintln!("{what}: {value:.2} {unit}");
         self.figures.push(Figure::absolute(PART, what.into(), value, unit, bound));
+    }
+
+    async fn add_memory(&mut self, what: &str) {
+        self.add(what, largest(&resident_mib(self.supervised).await), "MiB", Bound::AtMost(1_536.0));
+    }
+
+    /// Starts a recorder, and returns it with the time of its first accepted write.
+    async fn start_writes(&self) -> Result<(Recorder, Instant), Error> {
+        let recorder = Recorder::start(self.client, WRITERS, WRITES_PER_S);
+        let accepted = recorder.first_write_after(Instant::now(), TIMEOUT).await?;
+        Ok((recorder, accepted))
     }
 
     /// Returns the processor time since `before`.
@@ -206,26 +212,19 @@ impl Run<'_> {
         let (time, seconds) = (self.cpu_time(before).await?, began.elapsed().as_secs_f64());
         self.add("idle: leader", time.leader / seconds, "cores", Bound::AtMost(0.3));
         self.add("idle: hollow workers", time.harness / seconds, "cores", Bound::None);
-        self.add(
-            "manager, resident (largest)",
-            largest_rss_mib(self.supervised).await.0,
-            "MiB",
-            Bound::AtMost(1_536.0),
-        );
+        self.add_memory("manager, resident (largest)").await;
         Ok(())
     }
 
     async fn list_tasks(&mut self) -> Result<(), Error> {
-        let recorder = Recorder::start(self.client, WRITERS, WRITES_PER_S);
-        let listed = recorder.first_write_after(Instant::now(), TIMEOUT).await?;
+        let (recorder, listed) = self.start_writes().await?;
         self.client.tasks(false).await?;
         self.add("all tasks listed: longest write gap", ms(recorder.longest_gap(listed)), "ms", Bound::None);
         super::finish(recorder).await
     }
 
     async fn dashboards(&mut self) -> Result<(), Error> {
-        let recorder = Recorder::start(self.client, WRITERS, WRITES_PER_S);
-        let began = recorder.first_write_after(Instant::now(), TIMEOUT).await?;
+        let (recorder, began) = self.start_writes().await?;
         sleep(2 * self.period).await;
         self.add("no dashboard: longest write gap", ms(recorder.longest_gap(began)), "ms", Bound::None);
         let mut dashboards = Dashboards::default();
@@ -246,8 +245,7 @@ impl Run<'_> {
     }
 
     async fn what_if(&mut self) -> Result<(), Error> {
-        let recorder = Recorder::start(self.client, WRITERS, WRITES_PER_S);
-        let began = recorder.first_write_after(Instant::now(), TIMEOUT).await?;
+        let (recorder, began) = self.start_writes().await?;
         launch::goatctl(self.supervised.cluster.layout(), &["what-if"]).await?;
         let limit_s = if self.scale.workers <= MAX_WHAT_IF_WORKERS / 10 { 1.0 } else { 60.0 };
         self.add("what-if, each machine in turn", began.elapsed().as_secs_f64(), "s", Bound::AtMost(limit_s));
@@ -270,9 +268,8 @@ impl Run<'_> {
 
     /// Returns when the killed manager takes part again.
     async fn kill_leader(&self) -> Result<Failover, Error> {
-        let (leader, recorder) =
-            (self.client.status().await?.leader, Recorder::start(self.client, WRITERS, WRITES_PER_S));
-        recorder.first_write_after(Instant::now(), TIMEOUT).await?;
+        let leader = self.client.status().await?.leader;
+        let (recorder, _) = self.start_writes().await?;
         let killed = Instant::now();
         self.supervised.cluster.kill(&leader, false).await?;
         let accepted = recorder.first_write_after(Instant::now(), TIMEOUT).await?;

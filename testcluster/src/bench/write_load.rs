@@ -217,14 +217,14 @@ impl Writer {
             spec: Some(self.spec.clone()),
             ..Default::default()
         };
-        let call = |mut control: Control, request| async move { control.update_service(declare(request)).await };
-        Ok(self.client.once(self.at, request, call).await?.version)
+        let call =
+            self.client.once(self.at, request, async |control, request| control.update_service(declare(request)).await);
+        Ok(call.await?.version)
     }
 
     /// Returns the service's version.
     async fn read(&self) -> Result<u64, Status> {
         let request = v1::GetServiceRequest { read: Some(v1::ReadOptions { stale: true }), reference: self.id.clone() };
-        let call = |mut control: Control, request| async move { control.get_service(request).await };
-        Ok(self.client.once(self.at, request, call).await?.version)
+        Ok(self.client.once(self.at, request, Control::get_service).await?.version)
     }
 }

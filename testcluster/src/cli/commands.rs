@@ -259,16 +259,14 @@ async fn parse_partition(control: &ControlClient, groups: &[String]) -> Result<(
     let wrong =
         || Error::usage(format!("{text:?} must be two groups, for example: testcluster partition m1,w1 / m2,m3"));
     let (one, other) = text.split_once('/').filter(|(_, other)| !other.contains('/')).ok_or_else(wrong)?;
-    let mut parsed = Vec::new();
-    for group in [one, other] {
+    let resolve = async |group: &str| {
         let mut names = Vec::new();
         for name in group.split([',', ' ']).filter(|name| !name.is_empty()) {
             names.push(control.resolve(name).await?);
         }
-        parsed.push(names);
-    }
-    let other = parsed.pop().unwrap_or_default();
-    let one = parsed.pop().unwrap_or_default();
+        Ok::<_, Error>(names)
+    };
+    let (one, other) = (resolve(one).await?, resolve(other).await?);
     if one.is_empty() || other.is_empty() {
         return Err(wrong());
     }

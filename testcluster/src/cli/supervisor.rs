@@ -51,55 +51,32 @@ impl SupervisedCluster {
     /// Waits until there is a leader. Fails immediately if a manager exits by itself, with the end of its log.
     pub async fn wait_for_leader(&self) -> Result<Client, Error> {
         let client = self.cluster.client()?.with_limits(Duration::from_millis(500), Duration::from_secs(1));
-        let wait_for_leader = async {
-            loop {
-                if let Ok(status) = client.status().await
-                    && !status.leader.is_empty()
-                {
-                    return Ok(());
-                }
-                self.check_members().await?;
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
-        match tokio::time::timeout(LEADER_TIMEOUT, wait_for_leader).await {
-            Ok(result) => result?,
-            Err(_) => {
-                let logs = self.dir().join("logs");
-                let seconds = LEADER_TIMEOUT.as_secs();
-                return Err(Error::failed(format!(
-                    "no leader was elected within {seconds} s; see the logs in {}",
-                    logs.display()
-                )));
-            }
-        }
+        let has_leader = async || Ok(client.status().await.is_ok_and(|status| !status.leader.is_empty()));
+        self.wait_for_members("no leader was elected", has_leader).await?;
         self.cluster.client()
     }
 
     /// Waits until all workers are ready, so that new tasks are spread over all of them.
     pub async fn wait_for_workers(&self, client: &Client) -> Result<(), Error> {
         let workers = usize::from(self.cluster.layout().workers);
-        let ready = async {
-            loop {
-                let nodes = client.nodes().await?;
-                if nodes.iter().filter(|node| node.state == "ready").count() >= workers {
-                    return Ok(());
-                }
+        let are_ready =
+            async || Ok(client.nodes().await?.iter().filter(|node| node.state == "ready").count() >= workers);
+        self.wait_for_members("not all workers were ready", are_ready).await
+    }
+
+    /// Waits until a condition holds, while no member exits. `problem` is the beginning of the error after the timeout.
+    async fn wait_for_members(&self, problem: &str, holds: impl AsyncFn() -> Result<bool, Error>) -> Result<(), Error> {
+        let wait = async {
+            while !holds().await? {
                 self.check_members().await?;
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
+            Ok(())
         };
-        match tokio::time::timeout(LEADER_TIMEOUT, ready).await {
-            Ok(result) => result,
-            Err(_) => {
-                let logs = self.dir().join("logs");
-                let seconds = LEADER_TIMEOUT.as_secs();
-                Err(Error::failed(format!(
-                    "not all workers were ready within {seconds} s; see the logs in {}",
-                    logs.display()
-                )))
-            }
-        }
+        tokio::time::timeout(LEADER_TIMEOUT, wait).await.unwrap_or_else(|_| {
+            let (seconds, logs) = (LEADER_TIMEOUT.as_secs(), self.dir().join("logs"));
+            Err(Error::failed(format!("{problem} within {seconds} s; see the logs in {}", logs.display())))
+        })
     }
 
     /// Waits until all replicas of a service are running.
@@ -134,7 +111,7 @@ impl SupervisedCluster {
         if lines.is_empty() {
             lines.push("it has no tasks".into());
         }
-        for worker in (1..=self.cluster.layout().workers).map(|n| Member::Worker(n).name()) {
+        for worker in self.cluster.layout().all_workers().map(Member::name) {
             lines.push(format!("log of {worker}:"));
             lines.extend(self.log_end(&worker).into_iter().map(|line| format!("  {line}")));
         }
@@ -160,12 +137,9 @@ impl SupervisedCluster {
 
     /// Stops the cluster, unless it was already stopped through the socket.
     pub async fn end(self, keep: bool) -> Result<(), Error> {
-        if self.down.is_cancelled() {
-            self.tasks.stop(STOP_GRACE).await;
-            return Ok(());
-        }
+        let is_down = self.down.is_cancelled();
         self.tasks.stop(STOP_GRACE).await;
-        self.cluster.down(keep).await
+        if is_down { Ok(()) } else { self.cluster.down(keep).await }
     }
 }
 

@@ -5,37 +5,15 @@ use std::path::PathBuf;
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::dashboard;
 use super::supervisor::SupervisedCluster;
 use super::view::{self, print_line};
+use super::{UpArgs, dashboard};
 use crate::Error;
 use crate::cluster::daemons::DaemonOptions;
-use crate::cluster::layout::RuntimeKind;
 use crate::cluster::{Options, echo, load_balancer, runtime};
 
-/// Options of `testcluster up`.
-#[derive(Debug, Clone)]
-pub struct UpOptions {
-    pub dir: PathBuf,
-    pub managers: u8,
-    /// Number of managers that do not run until they join.
-    pub spares: u8,
-    pub workers: u8,
-    /// `None` selects docker if a daemon responds, otherwise process.
-    pub runtime: Option<RuntimeKind>,
-    pub port: u16,
-    pub has_echo: bool,
-    pub keep: bool,
-    /// Starts a separate Docker daemon for each worker.
-    pub daemons: Option<DaemonOptions>,
-    /// Allows the managers' disks to be slowed down.
-    pub slow_disks: bool,
-    /// The collector to which members export traces.
-    pub otlp_endpoint: Option<String>,
-}
-
 /// Runs the cluster until it is stopped.
-pub async fn run(up: UpOptions) -> Result<(), Error> {
+pub async fn run(dir: PathBuf, up: UpArgs) -> Result<(), Error> {
     let io = |source| Error::Io { what: "cannot listen for signals".into(), source };
     let mut terminate = signal(SignalKind::terminate()).map_err(io)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(io)?;
@@ -43,12 +21,16 @@ pub async fn run(up: UpOptions) -> Result<(), Error> {
     let mut hangup = signal(SignalKind::hangup()).map_err(io)?;
     let (kind, why) = runtime::choose(up.runtime).await?;
     print_line(&format!("runtime   {why}"));
-    let mut options = Options::new(up.dir.clone(), kind)?;
-    (options.managers, options.spares) = (up.managers, up.spares);
-    (options.workers, options.daemons) = (up.workers, up.daemons);
-    options.slow_disks = up.slow_disks;
-    options.otlp_endpoint = up.otlp_endpoint.clone();
-    options.front = up.has_echo.then(|| SocketAddr::from((Ipv4Addr::LOCALHOST, up.port)));
+    let options = Options {
+        managers: up.managers,
+        spares: up.spare_managers,
+        workers: up.workers,
+        daemons: up.daemons.then_some(DaemonOptions { is_live_restore: up.live_restore, disk_mib: None }),
+        slow_disks: up.slow_disks,
+        otlp_endpoint: up.otlp_endpoint,
+        front: (!up.no_echo).then(|| SocketAddr::from((Ipv4Addr::LOCALHOST, up.port))),
+        ..Options::new(dir, kind)?
+    };
     let supervised = SupervisedCluster::start(options.clone()).await?;
     let down = supervised.down.clone();
     let outcome = tokio::select! {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use goat_proto::v1;
 
 use crate::Error;
-use crate::client::Client;
+use crate::client::{Client, Control};
 use crate::cluster::layout::{Layout, Member};
 use crate::cluster::{Cluster, Condition, MemberStatus};
 
@@ -54,8 +54,7 @@ pub async fn show(cluster: &Cluster, client: &Client, binaries: &Path) -> Result
 async fn fetch_manager_view(client: &Client) -> Option<ManagerView> {
     let read = Some(v1::ReadOptions { stale: true });
     let request = v1::GetStatusRequest { read };
-    let status =
-        client.call("status", request, |mut control, request| async move { control.get_status(request).await });
+    let status = client.call("status", request, Control::get_status);
     let tasks = client.list_tasks(v1::ListTasksRequest { read, ..Default::default() });
     let nodes = client.list_nodes(v1::ListNodesRequest { read, ..Default::default() });
     let (status, mut tasks, nodes) = tokio::try_join!(status, tasks, nodes).ok()?;

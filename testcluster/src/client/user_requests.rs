@@ -16,19 +16,14 @@ impl Client {
             spec: Some(spec),
             ..Default::default()
         };
-        let call = self.call("update the service", request, |mut control, request| async move {
-            control.update_service(request).await
-        });
-        call.await
+        self.call("update the service", request, Control::update_service).await
     }
 
     /// Removes a node that is down.
     pub async fn remove_node(&self, name: &str) -> Result<v1::NodeReply, Error> {
         let request =
             v1::RemoveNodeRequest { request_id: request_id(), reference: name.to_owned(), ..Default::default() };
-        let call = self
-            .call("remove the node", request, |mut control, request| async move { control.remove_node(request).await });
-        call.await
+        self.call("remove the node", request, Control::remove_node).await
     }
 
     /// Sets the availability of a node: active or drain.
@@ -50,24 +45,19 @@ impl Client {
             within_ms,
             ..Default::default()
         };
-        let call = self.call("set the node's availability", request, |mut control, request| async move {
-            control.set_node_availability(request).await
-        });
-        call.await
+        self.call("set the node's availability", request, Control::set_node_availability).await
     }
 
     /// Returns the runs of a job, oldest first.
     pub async fn runs(&self, job: &str) -> Result<Vec<v1::Run>, Error> {
         let request = v1::ListRunsRequest { reference: job.to_owned(), ..Default::default() };
-        let call =
-            self.call("list the runs", request, |mut control, request| async move { control.list_runs(request).await });
-        Ok(call.await?.runs)
+        Ok(self.call("list the runs", request, Control::list_runs).await?.runs)
     }
 
     /// Returns the debug report of the manager with the given index, counted from 0.
     pub async fn debug_of(&self, at: usize) -> Result<v1::DebugReport, Status> {
         let request = v1::GetDebugRequest { own_only: true };
-        let report = self.once(at, request, |mut control: Control, request| async move {
+        let report = self.once(at, request, async |control, request| {
             let mut reports = control.get_debug(request).await?.into_inner();
             reports.message().await.map(Response::new)
         });
@@ -76,9 +66,6 @@ impl Client {
 
     /// Returns the members known to the manager with the given index, counted from 0.
     pub async fn peers_of(&self, at: usize) -> Result<Vec<v1::Peer>, Status> {
-        let reply = self.once(at, v1::ListPeersRequest {}, |mut control: Control, request| async move {
-            control.list_peers(request).await
-        });
-        Ok(reply.await?.peers)
+        Ok(self.once(at, v1::ListPeersRequest {}, Control::list_peers).await?.peers)
     }
 }

@@ -254,9 +254,5 @@ async fn ip(args: &[&str]) -> Result<(), Error> {
     let output = ran
         .map_err(|_| Error::failed(format!("`ip {}` timed out", args.join(" "))))?
         .map_err(Error::io("run", Path::new("ip")))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let problem = String::from_utf8_lossy(&output.stderr);
-    Err(Error::failed(format!("`ip {}` failed: {}", args.join(" "), problem.trim())))
+    programs::stdout_of(&format!("`ip {}`", args.join(" ")), &output).map(drop)
 }

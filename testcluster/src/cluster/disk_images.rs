@@ -21,7 +21,7 @@ const MOUNT_TRIES: u32 = 20;
 const MOUNT_RETRY_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);
 
 /// The file system of an image.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum FileSystem {
     Ext4,
     Xfs,
@@ -100,9 +100,5 @@ pub fn unmount(dir: &Path) -> Result<(), Error> {
 fn run(command: &mut Command) -> Result<(), Error> {
     let program = command.get_program().to_owned();
     let output = command.output().map_err(Error::io("start", Path::new(&program)))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    Err(Error::failed(format!("`{}` failed: {}", program.display(), stderr.trim())))
+    programs::stdout_of(&format!("`{}`", program.display()), &output).map(drop)
 }

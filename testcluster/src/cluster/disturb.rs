@@ -16,8 +16,7 @@ pub(super) fn prepare_disks(layout: &Layout, options: &mut Options) -> Result<()
     if !options.slow_disks {
         return Ok(());
     }
-    for n in 1..=layout.managers {
-        let manager = Member::Manager(n);
+    for manager in layout.all_managers() {
         let env = options.env.entry(manager.name()).or_default();
         let preloaded = env.iter().position(|(name, _)| name == PRELOAD).map(|at| env.remove(at).1);
         env.extend(slow_disk::prepare(layout, &options.binaries, manager, preloaded.as_deref())?);
@@ -79,9 +78,7 @@ impl Cluster {
     pub fn heal(&self) -> Result<(), Error> {
         self.links.heal();
         if self.options.slow_disks {
-            for n in 1..=self.layout.managers {
-                slow_disk::set(&self.layout, Member::Manager(n), Duration::ZERO)?;
-            }
+            slow_disk::set_all(&self.layout, Duration::ZERO)?;
         }
         Ok(())
     }
@@ -91,8 +88,7 @@ impl Cluster {
         if !self.options.slow_disks {
             return Vec::new();
         }
-        let managers = (1..=self.layout.managers).map(Member::Manager);
-        let slow = managers.filter_map(|manager| {
+        let slow = self.layout.all_managers().filter_map(|manager| {
             let delay = slow_disk::get(&self.layout, manager).filter(|delay| !delay.is_zero())?;
             Some(format!("{}: {} ms", manager.name(), delay.as_secs_f64() * 1e3))
         });

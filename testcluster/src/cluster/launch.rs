@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::process::Command;
 
-use super::daemons;
 use super::layout::{Layout, Member};
+use super::{daemons, programs};
 use crate::Error;
 use crate::cluster::Options;
 
@@ -163,9 +163,5 @@ pub async fn goatctl(layout: &Layout, args: &[&str]) -> Result<String, Error> {
         .await
         .map_err(|_| Error::failed(format!("goatctl {} timed out", args.join(" "))))?
         .map_err(|source| Error::Io { what: "cannot start goatctl".into(), source })?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-    }
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    Err(Error::failed(format!("goatctl {} failed: {}", args.join(" "), stderr.trim())))
+    programs::stdout_of(&format!("goatctl {}", args.join(" ")), &output)
 }

@@ -38,7 +38,7 @@ pub const MAX_MANAGERS: u8 = 9;
 pub const MAX_WORKERS: u8 = 100;
 
 /// The static description of a cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layout {
     pub dir: PathBuf,
     pub subnet: u8,
@@ -102,6 +102,21 @@ impl Part {
     }
 }
 
+/// Returns the number in a member's name.
+pub fn number_of(name: &str) -> Result<u8, Error> {
+    name[1..].parse().map_err(|_| Error::failed(format!("the name {name} contains no number")))
+}
+
+/// Returns a manager's index in [`Layout::addresses`].
+pub fn manager_index(name: &str) -> Result<usize, Error> {
+    Ok(usize::from(number_of(name)?).saturating_sub(1))
+}
+
+/// Returns the name of a worker's own Docker daemon.
+pub fn daemon_of(worker: &str) -> String {
+    worker.replacen('w', "d", 1)
+}
+
 /// The default directory of a cluster.
 pub fn default_dir() -> PathBuf {
     PathBuf::from(format!("/tmp/goat-testcluster-{}", nix::unistd::getuid()))
@@ -161,7 +176,16 @@ impl Layout {
     }
 
     pub fn members(&self) -> impl Iterator<Item = Member> + Clone + use<> {
-        (1..=self.managers).map(Member::Manager).chain((1..=self.workers).map(Member::Worker))
+        self.all_managers().chain(self.all_workers())
+    }
+
+    /// The managers, including spare ones.
+    pub fn all_managers(&self) -> impl Iterator<Item = Member> + Clone + use<> {
+        (1..=self.managers).map(Member::Manager)
+    }
+
+    pub fn all_workers(&self) -> impl Iterator<Item = Member> + Clone + use<> {
+        (1..=self.workers).map(Member::Worker)
     }
 
     /// The managers that run from the start.
@@ -195,6 +219,11 @@ impl Layout {
 
     pub fn data_dir(&self, member: Member) -> PathBuf {
         self.dir.join(member.name())
+    }
+
+    /// Returns the data directory of the member with that name.
+    pub fn data_dir_of(&self, name: &str) -> Result<PathBuf, Error> {
+        self.find(name).map(|member| self.data_dir(member))
     }
 
     /// The address of the Docker daemon that the worker uses; `None` without Docker.
@@ -261,10 +290,11 @@ pub fn control_socket(dir: &Path) -> PathBuf {
     dir.join("control.sock")
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RuntimeKind {
     Docker,
+    #[default]
     Process,
 }
 
@@ -284,18 +314,7 @@ mod tests {
 
     #[test]
     fn every_member_has_a_unique_address_that_identifies_it() {
-        let layout = Layout {
-            dir: "/tmp/x".into(),
-            subnet: 33,
-            managers: MAX_MANAGERS,
-            spares: 0,
-            workers: MAX_WORKERS,
-            runtime: RuntimeKind::Process,
-            front: None,
-            is_direct: false,
-            has_daemons: false,
-            docker_host: None,
-        };
+        let layout = Layout { subnet: 33, managers: MAX_MANAGERS, workers: MAX_WORKERS, ..Layout::default() };
         for member in layout.members() {
             assert_eq!(layout.name_of(layout.member_ip(member).into()), member.name());
             assert_eq!(layout.find(&member.name()).expect("the member exists"), member);

@@ -13,7 +13,7 @@ use serde::Deserialize;
 
 use super::layout::{Layout, Member, RuntimeKind};
 use super::process::{ProcessId, command_lines};
-use super::runtime::docker_of;
+use super::runtime::{docker_of, remove_container};
 use crate::Error;
 
 /// Poll interval for the exit of killed processes.
@@ -50,39 +50,37 @@ pub async fn live(layout: &Layout) -> Result<Vec<LiveTask>, Error> {
 }
 
 /// Kills all tasks of a worker. Its agent must already be dead, or it would start new ones.
-pub async fn kill(layout: &Layout, worker: Member) -> Result<usize, Error> {
+pub async fn kill(layout: &Layout, worker: Member) -> Result<(), Error> {
     kill_helpers(&layout.data_dir(worker));
     match layout.runtime {
-        RuntimeKind::Docker => kill_containers(layout, worker).await,
-        RuntimeKind::Process => Ok(kill_processes(&layout.data_dir(worker))),
+        RuntimeKind::Docker => kill_containers(layout, worker).await?,
+        RuntimeKind::Process => kill_processes(&layout.data_dir(worker)),
     }
+    Ok(())
 }
 
 /// Removes all tasks of all workers, including exited containers.
-pub async fn remove_all(layout: &Layout) -> Result<usize, Error> {
-    let workers = layout.members().filter(|member| matches!(member, Member::Worker(_)));
-    for worker in workers.clone() {
+pub async fn remove_all(layout: &Layout) -> Result<(), Error> {
+    for worker in layout.all_workers() {
         kill_helpers(&layout.data_dir(worker));
         // The secrets and configs of its tasks, in memory. Most workers have none.
         let node = node_id(&layout.data_dir(worker));
         let _ = node.map(|node| std::fs::remove_dir_all(format!("/dev/shm/goat-{node}")));
     }
     match layout.runtime {
-        RuntimeKind::Process => Ok(workers.map(|worker| kill_processes(&layout.data_dir(worker))).sum()),
-        RuntimeKind::Docker => {
-            let workers: Vec<_> = workers.collect();
-            remove_containers(layout, &workers).await
-        }
+        RuntimeKind::Docker => remove_containers(layout).await?,
+        RuntimeKind::Process => layout.all_workers().for_each(|worker| kill_processes(&layout.data_dir(worker))),
     }
+    Ok(())
 }
 
 /// Removes containers until none is left. A Docker daemon completes the creation of a container even if the agent that
 /// requested it was killed, and lists the container only afterwards. A single check that finds none is therefore not
 /// sufficient.
-async fn remove_containers(layout: &Layout, workers: &[Member]) -> Result<usize, Error> {
-    let (mut removed, mut empty_checks, deadline) = (0, 0, Instant::now() + REMOVAL_TIMEOUT);
+async fn remove_containers(layout: &Layout) -> Result<(), Error> {
+    let (mut empty_checks, deadline) = (0, Instant::now() + REMOVAL_TIMEOUT);
     while empty_checks < REQUIRED_EMPTY_CHECKS {
-        let round = join_all(workers.iter().map(|worker| remove_containers_of(layout, *worker))).await;
+        let round = join_all(layout.all_workers().map(|worker| remove_containers_of(layout, worker))).await;
         let found = round.into_iter().sum::<Result<usize, Error>>()?;
         if found > 0 && Instant::now() >= deadline {
             let seconds = REMOVAL_TIMEOUT.as_secs();
@@ -90,13 +88,12 @@ async fn remove_containers(layout: &Layout, workers: &[Member]) -> Result<usize,
                 "containers are still being created after {seconds} s of removing them"
             )));
         }
-        removed += found;
         empty_checks = if found == 0 { empty_checks + 1 } else { 0 };
         if empty_checks < REQUIRED_EMPTY_CHECKS {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
-    Ok(removed)
+    Ok(())
 }
 
 async fn remove_containers_of(layout: &Layout, worker: Member) -> Result<usize, Error> {
@@ -105,9 +102,7 @@ async fn remove_containers_of(layout: &Layout, worker: Member) -> Result<usize, 
     for node in std::fs::read_to_string(layout.dir.join(FORMER_NODES)).unwrap_or_default().lines() {
         containers.extend(containers_of_node(layout, worker, node, true).await?);
     }
-    let options = query::RemoveContainerOptionsBuilder::default().force(true).v(true).build();
-    let removals = containers.iter().map(|(id, _)| client.remove_container(id, Some(options.clone())));
-    for result in join_all(removals).await {
+    for result in join_all(containers.iter().map(|(id, _)| remove_container(&client, id))).await {
         result.or_else(ignore_missing).map_err(Error::docker("remove a container"))?;
     }
     Ok(containers.len())
@@ -150,7 +145,7 @@ async fn containers_of_node(
 
 async fn live_containers(layout: &Layout) -> Result<Vec<LiveTask>, Error> {
     let mut live = Vec::new();
-    for worker in layout.members().filter(|member| matches!(member, Member::Worker(_))) {
+    for worker in layout.all_workers() {
         let client = docker_of(layout, worker)?;
         for (id, labels) in containers_of(layout, worker, false).await? {
             if is_container_running(&client, &id).await? {
@@ -179,7 +174,7 @@ async fn is_container_running(client: &Docker, id: &str) -> Result<bool, Error> 
     }
 }
 
-async fn kill_containers(layout: &Layout, worker: Member) -> Result<usize, Error> {
+async fn kill_containers(layout: &Layout, worker: Member) -> Result<(), Error> {
     let client = docker_of(layout, worker)?;
     let containers = containers_of(layout, worker, false).await?;
     let options = query::KillContainerOptionsBuilder::default().signal("SIGKILL").build();
@@ -187,7 +182,7 @@ async fn kill_containers(layout: &Layout, worker: Member) -> Result<usize, Error
     for result in join_all(kills).await {
         result.or_else(ignore_missing).map_err(Error::docker("kill a container"))?;
     }
-    Ok(containers.len())
+    Ok(())
 }
 
 /// Returns the node id with which the worker labels its tasks, or `None` before its first start.
@@ -289,12 +284,11 @@ fn wait_until_dead(processes: &[ProcessId], deadline: Instant) {
 }
 
 /// Kills the tasks themselves, and waits until they have ended. Their supervisors must already be dead.
-fn kill_processes(data_dir: &Path) -> usize {
+fn kill_processes(data_dir: &Path) {
     let states = task_dirs(data_dir).into_iter().filter_map(|dir| read::<State>(&dir.join("state.json")));
     let live: Vec<_> = states.map(|state| state.process).filter(ProcessId::is_alive).collect();
     for process in &live {
         process.signal_group(Signal::SIGKILL);
     }
     wait_until_dead(&live, Instant::now() + EXIT_TIMEOUT);
-    live.len()
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::layout::{Member, Part};
-use super::{Cluster, launch};
+use super::{Cluster, launch, programs};
 use crate::Error;
 use crate::patience::Patience;
 
@@ -29,8 +29,7 @@ impl Cluster {
 
     /// Joins all workers to the cluster and starts them.
     pub(super) async fn start_workers(&self) -> Result<(), Error> {
-        for n in 1..=self.layout.workers {
-            let member = Member::Worker(n);
+        for member in self.layout.all_workers() {
             self.enter(member, false).await?;
             self.start(&member.name()).await?;
         }
@@ -57,9 +56,7 @@ impl Cluster {
     pub async fn restore(&self, name: &str, file: &Path) -> Result<(), Error> {
         let member = self.stopped_manager(name).await?;
         empty(&self.layout.data_dir(member))?;
-        if !self.layout.is_direct {
-            self.links.open(member).await?;
-        }
+        self.open_link(member).await?;
         let (program, args) = launch::restore(&self.layout, &self.options.binaries, member, file);
         finished(&program, &args, None, name).await?;
         self.start(name).await
@@ -83,15 +80,12 @@ impl Cluster {
     }
 
     async fn enter(&self, member: Member, is_first: bool) -> Result<(), Error> {
-        if !self.layout.is_direct {
-            self.links.open(member).await?;
-        }
+        self.open_link(member).await?;
         let binaries = &self.options.binaries;
-        let (program, args) = match is_first {
-            true => launch::init(&self.layout, binaries, member),
-            false => launch::join(&self.layout, binaries, member),
+        let ((program, args), token) = match is_first {
+            true => (launch::init(&self.layout, binaries, member), None),
+            false => (launch::join(&self.layout, binaries, member), Some(self.token(member).await?)),
         };
-        let token = if is_first { None } else { Some(self.token(member).await?) };
         finished(&program, &args, token, &member.name()).await
     }
 
@@ -131,11 +125,7 @@ async fn finished(program: &Path, args: &[String], token: Option<String>, name: 
         .await
         .map_err(|_| Error::failed(format!("`goat-manager {what}` for {name} did not exit in time")))?
         .map_err(Error::io("start", program))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    Err(Error::failed(format!("`goat-manager {what}` for {name} failed: {}", stderr.trim())))
+    programs::stdout_of(&format!("`goat-manager {what}` for {name}"), &output).map(drop)
 }
 
 /// Deletes the content of a directory, but not the directory itself, since it may be a mount point.

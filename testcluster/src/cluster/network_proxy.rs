@@ -155,7 +155,6 @@ mod tests {
 
     use super::shape::Shape;
     use super::*;
-    use crate::cluster::layout::RuntimeKind;
     use crate::cluster::subnet::{SubnetLock, take_subnet};
 
     const M1: Member = Member::Manager(1);
@@ -173,18 +172,7 @@ mod tests {
 
     async fn fixture() -> Fixture {
         let subnet = take_subnet().expect("a subnet");
-        let layout = Layout {
-            dir: "/nowhere".into(),
-            subnet: subnet.subnet,
-            managers: 1,
-            spares: 0,
-            workers: 2,
-            runtime: RuntimeKind::Process,
-            front: None,
-            is_direct: false,
-            has_daemons: false,
-            docker_host: None,
-        };
+        let layout = Layout { subnet: subnet.subnet, managers: 1, workers: 2, ..Layout::default() };
         let links = NetworkProxy::new(layout.clone());
         links.open(M1).await.expect("opened");
         let listener = TcpListener::bind(layout.listen(M1)).await.expect("free");

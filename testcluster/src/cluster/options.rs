@@ -10,7 +10,7 @@ use super::runtime::docker_socket;
 use crate::Error;
 
 /// The options of a cluster.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Options {
     /// The cluster's directory. Files of an earlier cluster are deleted.
     pub dir: PathBuf,
@@ -73,25 +73,13 @@ impl Options {
         Ok(Self {
             dir,
             managers: 3,
-            spares: 0,
             workers: 3,
             runtime,
             binaries: Self::binaries()?,
-            front: None,
-            manager_args: Vec::new(),
-            env: BTreeMap::new(),
             cpu_millis: 16_000,
             log_level: "info".into(),
-            otlp_endpoint: None,
-            is_direct: false,
-            manager_disk_mib: None,
-            worker_disk_mib: None,
-            manager_image: None,
             docker_host: if runtime == RuntimeKind::Docker { Some(docker_socket()?) } else { None },
-            daemons: None,
-            slow_disks: false,
-            is_backed_up: false,
-            max_tasks: None,
+            ..Self::default()
         })
     }
 }

@@ -3,7 +3,9 @@
 
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Output};
+
+use crate::Error;
 
 /// Debian's directories of system programs.
 const SYSTEM_DIRS: [&str; 3] = ["/usr/local/sbin", "/usr/sbin", "/sbin"];
@@ -32,6 +34,14 @@ pub fn command(name: &str) -> Command {
     let mut command = Command::new(name);
     command.env("PATH", search_path());
     command
+}
+
+/// Returns the standard output of a command that has succeeded. `what` names the command in the error.
+pub fn stdout_of(what: &str, output: &Output) -> Result<String, Error> {
+    if !output.status.success() {
+        return Err(Error::failed(format!("{what} failed: {}", String::from_utf8_lossy(&output.stderr).trim())));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bollard::{BollardRequest, Docker};
+use bollard::{BollardRequest, Docker, query_parameters as query};
 use hyper::Uri;
 
 use super::layout::{Layout, Member, RuntimeKind};
@@ -16,6 +16,26 @@ const CALL_SECS: u64 = 60;
 /// The socket of the system's daemon.
 const SYSTEM_SOCKET: &str = "/var/run/docker.sock";
 const DOCKER_HOST: &str = "DOCKER_HOST";
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum RuntimeArg {
+    /// docker if a daemon responds, otherwise process
+    #[default]
+    Auto,
+    Docker,
+    /// Plain processes, without isolation
+    Process,
+}
+
+impl RuntimeArg {
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Auto => "auto",
+            Self::Docker => "docker",
+            Self::Process => "process",
+        }
+    }
+}
 
 /// Returns the Unix socket of the Docker daemon that this user's docker client would use: the one in DOCKER_HOST;
 /// otherwise the system's, or the user's own (rootless Docker) if only that one responds.
@@ -62,6 +82,11 @@ fn docker_at(socket: &Path) -> Result<Docker, Error> {
     let socket = socket.display().to_string();
     let client = Docker::connect_with_unix(&socket, CALL_SECS, bollard::API_DEFAULT_VERSION);
     Ok(client.map_err(Error::docker("connect"))?.with_request_modifier(unversioned))
+}
+
+/// Removes a container with its volumes, also if it is running.
+pub async fn remove_container(client: &Docker, id: &str) -> Result<(), bollard::errors::Error> {
+    client.remove_container(id, Some(query::RemoveContainerOptionsBuilder::default().force(true).v(true).build())).await
 }
 
 /// Removes the API version from the path of a request, so that the daemon uses its newest version. bollard 0.21.1 sends
@@ -111,15 +136,15 @@ pub async fn probe() -> Result<String, String> {
     }
 }
 
-/// Selects the runtime and returns it with the reason. `asked` is `None` if any runtime is acceptable.
-pub async fn choose(asked: Option<RuntimeKind>) -> Result<(RuntimeKind, String), Error> {
+/// Selects the runtime and returns it with the reason.
+pub async fn choose(asked: RuntimeArg) -> Result<(RuntimeKind, String), Error> {
     match asked {
-        Some(RuntimeKind::Process) => Ok((RuntimeKind::Process, "process, as requested".into())),
-        Some(RuntimeKind::Docker) => match probe().await {
+        RuntimeArg::Process => Ok((RuntimeKind::Process, "process, as requested".into())),
+        RuntimeArg::Docker => match probe().await {
             Ok(why) => Ok((RuntimeKind::Docker, format!("docker, as requested: {why}"))),
             Err(why) => Err(Error::failed(format!("{why}; start docker, or use --runtime process"))),
         },
-        None => Ok(match probe().await {
+        RuntimeArg::Auto => Ok(match probe().await {
             Ok(why) => (RuntimeKind::Docker, format!("docker: {why}")),
             Err(why) => (RuntimeKind::Process, format!("process (without isolation): {why}")),
         }),

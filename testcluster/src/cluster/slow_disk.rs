@@ -67,6 +67,11 @@ pub fn set(layout: &Layout, manager: Member, delay: Duration) -> Result<(), Erro
     write().map_err(Error::io("write", &path))
 }
 
+/// Sets the same delay for all managers.
+pub fn set_all(layout: &Layout, delay: Duration) -> Result<(), Error> {
+    layout.all_managers().try_for_each(|manager| set(layout, manager, delay))
+}
+
 /// Returns the delay of each sync of the manager, or `None` if the cluster was started without the library.
 pub fn get(layout: &Layout, manager: Member) -> Option<Duration> {
     let bytes = std::fs::read(delay_file(layout, manager)).ok()?;

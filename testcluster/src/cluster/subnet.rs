@@ -3,10 +3,12 @@
 //! A subnet is reserved by a Unix socket in the kernel's abstract namespace. Such a socket creates no file, disappears
 //! with its process, and has the same scope as loopback: all users of a network namespace.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::Path;
+
+use procfs::net::TcpState;
 
 use super::layout::{ADVERTISED_PORT, LISTEN_PORT};
 use crate::Error;
@@ -43,20 +45,10 @@ pub fn take_subnet() -> Result<SubnetLock, Error> {
 /// Returns all listening sockets. They are looked up instead of tested by binding: a process that is started at that
 /// moment would inherit the bound socket, which would then still be bound when the cluster needs the address.
 fn listeners() -> impl Iterator<Item = (Ipv4Addr, u16)> {
-    let text = std::fs::read_to_string("/proc/net/tcp").unwrap_or_default();
-    let found: Vec<_> = text.lines().skip(1).filter_map(listener).collect();
-    found.into_iter()
-}
-
-/// Parses a line of /proc/net/tcp: number, local address, remote address, state, in hexadecimal digits. The address has
-/// the machine's byte order.
-fn listener(line: &str) -> Option<(Ipv4Addr, u16)> {
-    const LISTENS: &str = "0A";
-    let mut fields = line.split_whitespace().skip(1);
-    let (ip, port) = fields.next()?.split_once(':')?;
-    let state = fields.nth(1)?;
-    let ip = Ipv4Addr::from(u32::from_str_radix(ip, 16).ok()?.to_ne_bytes());
-    (state == LISTENS).then_some((ip, u16::from_str_radix(port, 16).ok()?))
+    procfs::net::tcp().unwrap_or_default().into_iter().filter_map(|socket| match socket.local_address.ip() {
+        IpAddr::V4(ip) if socket.state == TcpState::Listen => Some((ip, socket.local_address.port())),
+        _ => None,
+    })
 }
 
 #[cfg(test)]

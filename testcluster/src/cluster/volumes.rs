@@ -9,7 +9,7 @@ use nix::sys::statvfs::statvfs;
 
 use super::Options;
 use super::disk_images;
-use super::layout::{Layout, Member};
+use super::layout::Layout;
 use crate::Error;
 
 /// Creates the directory and mounts a file system of that size on it.
@@ -23,11 +23,11 @@ pub fn mount(dir: &Path, mib: u32) -> Result<(), Error> {
 /// Mounts a separate file system for each member's data, if the options ask for it.
 pub fn mount_all(layout: &Layout, options: &Options) -> Result<(), Error> {
     if let Some(mib) = options.worker_disk_mib {
-        for worker in layout.members().filter(|member| matches!(member, Member::Worker(_))) {
+        for worker in layout.all_workers() {
             mount(&layout.data_dir(worker), mib)?;
         }
     }
-    for manager in layout.members().filter(|member| matches!(member, Member::Manager(_))) {
+    for manager in layout.all_managers() {
         let dir = layout.data_dir(manager);
         if let Some(mib) = options.manager_disk_mib {
             mount(&dir, mib)?;

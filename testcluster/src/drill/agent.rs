@@ -5,30 +5,19 @@ use std::time::Duration;
 use goat_proto::v1;
 use tokio::time::Instant;
 
-use super::Drill;
 use super::context::DrillContext;
 use super::probes::TIMEOUT;
 use super::report::Measurements;
 use super::topology::OnDisconnect;
 use crate::Error;
-use crate::cli::control::ControlRequest;
-use crate::observe::witness::TaskRun;
+use crate::patience::Patience;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 const FROZEN_S: u64 = 10;
 
-pub(super) async fn run(ctx: &mut DrillContext, drill: Drill) -> Result<Measurements, Error> {
-    match drill {
-        Drill::AgentKill => kill(ctx).await,
-        Drill::AgentFreeze => freeze(ctx).await,
-        Drill::AgentUpgrade => upgrade(ctx).await,
-        _ => restart(ctx).await,
-    }
-}
-
 /// Kills an agent and restarts it immediately: the new agent must adopt the running tasks.
-async fn restart(ctx: &mut DrillContext) -> Result<Measurements, Error> {
+pub(super) async fn restart(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let victim = ctx.pick_worker()?;
     let killed = ctx.restart_clock();
     ctx.control().kill(&victim, false).await?;
@@ -39,15 +28,15 @@ async fn restart(ctx: &mut DrillContext) -> Result<Measurements, Error> {
 }
 
 /// Stops an agent with SIGTERM and starts it from a different program file.
-async fn upgrade(ctx: &mut DrillContext) -> Result<Measurements, Error> {
+pub(super) async fn upgrade(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let victim = ctx.pick_worker()?;
     let layout = ctx.control().layout();
     let binaries = layout.dir.join("upgrade").join(format!("{victim}-{}", ctx.nth));
-    copy_program(&crate::cluster::Options::new(layout.dir.clone(), layout.runtime)?.binaries, &binaries)?;
+    copy_program(&crate::cluster::Options::binaries()?, &binaries)?;
     let began = ctx.restart_clock();
     ctx.control().stop(&victim).await?;
     ctx.timeline.record(format!("SIGTERM the agent of {victim}, which exited"));
-    ctx.control().ask(&ControlRequest::Start { name: victim.clone(), binaries: Some(binaries) }).await?;
+    ctx.control().start_from(&binaries, &victim).await?;
     ctx.timeline.record(format!("the agent of {victim} started from a new file"));
     Ok(vec![("SIGTERM to adopted", wait_until_adopted(ctx, &victim, began).await?)])
 }
@@ -59,14 +48,14 @@ fn copy_program(from: &std::path::Path, to: &std::path::Path) -> Result<(), Erro
 }
 
 /// Kills an agent and leaves it down, while its machine and tasks keep running.
-async fn kill(ctx: &mut DrillContext) -> Result<Measurements, Error> {
+pub(super) async fn kill(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let victim = ctx.pick_worker()?;
     let lost = vec![victim.clone()];
     ctx.exemptions.lost_nodes.clone_from(&lost);
     let killed = ctx.restart_clock();
     ctx.control().kill(&victim, false).await?;
     ctx.timeline.record_at(killed, format!("SIGKILL the agent of {victim}, without a restart"));
-    let measured = wait_until_fenced(ctx, &lost).await?;
+    let measured = wait_until_fenced(ctx).await?;
     ctx.check_kept_tasks(&lost)?;
     ctx.control().start(&victim).await?;
     ctx.timeline.record(format!("the agent of {victim} started again"));
@@ -74,14 +63,14 @@ async fn kill(ctx: &mut DrillContext) -> Result<Measurements, Error> {
 }
 
 /// Pauses an agent for longer than its lease, then resumes it.
-async fn freeze(ctx: &mut DrillContext) -> Result<Measurements, Error> {
+pub(super) async fn freeze(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let victim = ctx.pick_worker()?;
     let lost = vec![victim.clone()];
     ctx.exemptions.lost_nodes.clone_from(&lost);
     let thaw_at = ctx.restart_clock() + ctx.failure_duration(FROZEN_S);
     ctx.control().freeze(&victim).await?;
     ctx.timeline.record(format!("SIGSTOP the agent of {victim}"));
-    let measured = wait_until_fenced(ctx, &lost).await;
+    let measured = wait_until_fenced(ctx).await;
     tokio::time::sleep_until(thaw_at).await;
     let kept = ctx.check_kept_tasks(&lost);
     ctx.control().thaw(&victim).await?;
@@ -90,21 +79,15 @@ async fn freeze(ctx: &mut DrillContext) -> Result<Measurements, Error> {
 }
 
 /// Waits until leased tasks have stopped on the nodes without agents and all tasks are running on other nodes.
-async fn wait_until_fenced(ctx: &DrillContext, lost: &[String]) -> Result<Measurements, Error> {
-    let (stop, one, keep, stop_back, one_back) = tokio::try_join!(
-        ctx.wait_until_stopped(OnDisconnect::Stop, lost),
-        ctx.wait_until_stopped(OnDisconnect::Isolated, lost),
-        ctx.wait_until_replaced(OnDisconnect::Keep, lost),
-        ctx.wait_until_replaced(OnDisconnect::Stop, lost),
-        ctx.wait_until_replaced(OnDisconnect::Isolated, lost),
+async fn wait_until_fenced(ctx: &DrillContext) -> Result<Measurements, Error> {
+    let measured = tokio::try_join!(
+        ctx.wait_until_replaced(OnDisconnect::Stop),
+        ctx.wait_until_stopped(OnDisconnect::Stop),
+        ctx.wait_until_replaced(OnDisconnect::Isolated),
+        ctx.wait_until_stopped(OnDisconnect::Isolated),
+        ctx.wait_until_replaced(OnDisconnect::Keep),
     )?;
-    Ok(vec![
-        (OnDisconnect::Stop.replaced_label(), stop_back),
-        (OnDisconnect::Stop.stopped_label(), stop),
-        (OnDisconnect::Isolated.replaced_label(), one_back),
-        (OnDisconnect::Isolated.stopped_label(), one),
-        (OnDisconnect::Keep.replaced_label(), keep),
-    ])
+    Ok(<[_; 5]>::from(measured).into())
 }
 
 /// Waits until the new agent serves the output of every task that was running on the node. Returns the milliseconds
@@ -113,20 +96,14 @@ async fn wait_until_adopted(ctx: &DrillContext, node: &str, since: Instant) -> R
     let task_runs = ctx.witness()?.task_runs().into_iter();
     let tasks: Vec<_> = task_runs
         .filter(|task_run| task_run.node == node && task_run.is_alive())
-        .map(|task_run: TaskRun| task_run.task)
+        .map(|task_run| task_run.task)
         .collect();
     let client = ctx.client().with_limits(REQUEST_TIMEOUT, REQUEST_TIMEOUT);
+    let patience = Patience::until(since + TIMEOUT, POLL_INTERVAL);
     for task in &tasks {
-        loop {
-            let request = v1::TaskLogsRequest { reference: task.clone(), tail: Some(1), ..Default::default() };
-            if client.first_log(request).await.is_ok() {
-                break;
-            }
-            if since.elapsed() > TIMEOUT {
-                let seconds = TIMEOUT.as_secs();
-                return Err(Error::failed(format!("task {task} on {node} was not adopted within {seconds} s")));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+        let request = v1::TaskLogsRequest { reference: task.clone(), tail: Some(1), ..Default::default() };
+        while client.first_log(request.clone()).await.is_err() {
+            patience.pause(format!("task {task} on {node} was not adopted within {} s", TIMEOUT.as_secs())).await?;
         }
     }
     ctx.timeline.record(format!("it has adopted all {} tasks", tasks.len()));

@@ -14,12 +14,9 @@ use crate::cluster::runtime;
 
 /// Prints all drills by category, one per line.
 pub(super) fn list() {
-    for category in Category::ALL {
-        let drills: Vec<_> = Drill::iter_all().filter(|drill| drill.category() == Some(category)).collect();
-        if drills.is_empty() {
-            continue;
-        }
-        print_line(category.title());
+    let all: Vec<_> = Drill::iter_all().collect();
+    for drills in all.chunk_by(|one, next| one.category() == next.category()) {
+        print_line(drills[0].category().map_or("", Category::title));
         for drill in drills {
             let help = drill.to_possible_value().and_then(|value| value.get_help().map(ToString::to_string));
             let requirements: Vec<_> = drill.requirements().iter().map(|requirement| requirement.text()).collect();

@@ -8,7 +8,6 @@ use tokio::time::Instant;
 use super::context::DrillContext;
 use super::probes::TIMEOUT;
 use super::report::Measurements;
-use super::{Drill, bad_update, deploys, health};
 use crate::Error;
 use crate::observe::witness::{TaskRun, overlaps};
 use crate::patience::Patience;
@@ -23,36 +22,21 @@ const TASK_CPU_MILLIS: u64 = 15_000;
 /// How long a task without capacity is observed.
 const PENDING_TIME: Duration = Duration::from_secs(2);
 
-pub(super) async fn run(ctx: &mut DrillContext, drill: Drill) -> Result<Measurements, Error> {
-    match drill {
-        Drill::Hang => health::hang(ctx).await,
-        Drill::NeverReady => health::never_ready(ctx).await,
-        Drill::BadUpdate | Drill::RollbackCut => bad_update::run(ctx, drill == Drill::RollbackCut).await,
-        Drill::UpdateDrain => deploys::drain_during_update(ctx).await,
-        Drill::UpdateLoad => deploys::update_under_load(ctx).await,
-        Drill::GlobalService => deploys::global_service(ctx).await,
-        _ => crash_loop(ctx).await,
-    }
-}
-
 /// A service that exits immediately after its start. The delay between attempts must grow, also across a leader change.
-async fn crash_loop(ctx: &mut DrillContext) -> Result<Measurements, Error> {
+pub(super) async fn crash_loop(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let mut spec = ctx.extra_spec("crash", 1)?;
     spec.args = vec!["--crash-at-start".into(), "3".into()];
     let restart = v1::RestartPolicy { condition: "always".into(), delay_ms: Some(FIRST_WAIT_MS), ..Default::default() };
     spec.restart = Some(restart);
-    let name = spec.name.clone();
     ctx.restart_clock();
-    ctx.client().create_service(spec).await?;
+    let name = ctx.client().create_service(spec).await?.name;
     ctx.timeline.record("created a service that crashes at its start");
     wait_for_attempts(ctx, &name, ATTEMPTS[0]).await?;
     let status = ctx.client().status().await?;
     let killed = Instant::now();
     ctx.control().kill(&status.leader, false).await?;
     ctx.timeline.record(format!("SIGKILL {} (leader) before attempt {}", status.leader, ATTEMPTS[0] + 1));
-    let (_, (_, term)) =
-        tokio::try_join!(ctx.wait_for_accepted_write(killed), ctx.wait_for_new_leader(&status.leader, status.term))?;
-    ctx.term = term;
+    ctx.wait_for_failover(&status, killed).await?;
     wait_for_attempts(ctx, &name, ATTEMPTS[1]).await?;
     ctx.control().start(&status.leader).await?;
     let tasks = ctx.tasks_of(&name).await?;
@@ -117,22 +101,27 @@ fn check_attempts(tasks: &[v1::Task], task_runs: &[TaskRun]) -> (f64, Vec<String
     (late_ms as f64, violations)
 }
 
+/// Creates a service that is restarted once, and waits until both attempts have failed. Returns them, and the time in ms.
+pub(super) async fn fail_twice(ctx: &mut DrillContext, spec: v1::ServiceSpec) -> Result<(Vec<v1::Task>, f64), Error> {
+    let restart = v1::RestartPolicy { condition: "on-failure".into(), max_attempts: Some(1), ..Default::default() };
+    let began = ctx.restart_clock();
+    let name = ctx.client().create_service(v1::ServiceSpec { restart: Some(restart), ..spec }).await?.name;
+    let given_up = |tasks: &[v1::Task]| {
+        let ended: Vec<_> = tasks.iter().filter(|task| task.state == "failed").cloned().collect();
+        (ended.len() >= 2).then_some(ended)
+    };
+    let failed = ctx.wait_for_tasks(&name, "has not failed twice", given_up).await?;
+    Ok((failed, began.elapsed().as_secs_f64() * 1e3))
+}
+
 /// A task that exceeds its memory limit. It must be killed, reported as such, restarted once, and then given up.
 pub(super) async fn oom(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let mut spec = ctx.extra_spec("oom", 1)?;
     spec.args = vec!["--eat-memory".into(), "256".into()];
     spec.limits = Some(v1::Resources { memory_bytes: 64 * MIB, ..Default::default() });
-    let restart = v1::RestartPolicy { condition: "on-failure".into(), max_attempts: Some(1), ..Default::default() };
-    spec.restart = Some(restart);
     let name = spec.name.clone();
-    let began = ctx.restart_clock();
-    ctx.client().create_service(spec).await?;
-    let killed = |tasks: &[v1::Task]| {
-        let ended: Vec<_> = tasks.iter().filter(|task| task.state == "failed").collect();
-        (ended.len() >= 2).then(|| ended.iter().map(|task| task.reason.clone()).collect::<Vec<_>>())
-    };
-    let reasons = ctx.wait_for_tasks(&name, "has not failed twice", killed).await?;
-    let took_ms = began.elapsed().as_secs_f64() * 1e3;
+    let (failed, took_ms) = fail_twice(ctx, spec).await?;
+    let reasons: Vec<_> = failed.into_iter().map(|task| task.reason).collect();
     ctx.timeline.record(format!("failed twice: {}", reasons.join(", ")));
     if reasons.iter().any(|reason| reason != "oom-killed") {
         ctx.violations.push(format!("the reasons are {} instead of oom-killed", reasons.join(" and ")));

@@ -10,10 +10,9 @@ use tokio::time::Instant;
 
 use super::context::DrillContext;
 use super::deploys::{wait_for_revision, wait_until_running};
-use super::health::health_check;
+use super::health::make_unhealthy;
 use super::report::Measurements;
 use crate::Error;
-use crate::cluster::echo;
 use crate::observe::witness::TaskRun;
 
 const REPLICAS: usize = 10;
@@ -36,11 +35,7 @@ impl ProgramFault {
         match self {
             Self::CrashesAtStart => spec.args = vec!["--crash-at-start".into(), "3".into()],
             Self::CrashesLater => spec.args = vec!["--crash-after-ms".into(), "3000".into()],
-            Self::NeverHealthy => {
-                // Nothing is listening on that address.
-                spec.args = vec!["--port".into(), echo::PORT.to_string(), "--wait-for".into(), "127.0.0.1:1".into()];
-                spec.health = Some(health_check(1_000, 2));
-            }
+            Self::NeverHealthy => make_unhealthy(spec, 1_000),
             Self::Missing if !spec.image.is_empty() => {
                 (spec.image, spec.pull) = ("goat-missing:1".into(), "never".into())
             }
@@ -52,8 +47,7 @@ impl ProgramFault {
 pub(super) async fn run(ctx: &mut DrillContext, is_cut: bool) -> Result<Measurements, Error> {
     let mut spec = ctx.extra_spec("update", REPLICAS as u32)?;
     spec.update = Some(v1::UpdatePolicy { failure_action: "rollback".into(), ..Default::default() });
-    let name = spec.name.clone();
-    ctx.client().create_service(spec.clone()).await?;
+    let name = ctx.client().create_service(spec.clone()).await?.name;
     let before = wait_until_running(ctx, &name, REPLICAS).await?;
     let fault = ProgramFault::ALL[(ctx.nth as usize).saturating_sub(1) % ProgramFault::ALL.len()];
     fault.apply(&mut spec);
@@ -89,8 +83,6 @@ async fn replace_leader(ctx: &mut DrillContext, is_cut: bool) -> Result<(), Erro
         false => ctx.control().kill(&status.leader, false).await?,
     }
     ctx.timeline.record(format!("{} {} (leader)", if is_cut { "isolated" } else { "SIGKILL" }, status.leader));
-    let (_, (_, term)) =
-        tokio::try_join!(ctx.wait_for_accepted_write(lost), ctx.wait_for_new_leader(&status.leader, status.term))?;
-    ctx.term = term;
+    ctx.wait_for_failover(&status, lost).await?;
     if is_cut { Ok(()) } else { ctx.control().start(&status.leader).await }
 }

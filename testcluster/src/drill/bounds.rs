@@ -26,6 +26,7 @@ use super::Drill;
 use super::context::DrillContext;
 use super::report::Measurements;
 use crate::Error;
+use crate::cluster::process::memory_kib;
 use crate::observe::liveness;
 
 /// Memory that all unauthenticated clients together, or one worker, may occupy in a manager.
@@ -119,7 +120,7 @@ impl Memory {
         for (name, pid) in managers.filter_map(|member| Some((member.name, member.pid?))) {
             let path = PathBuf::from(format!("/proc/{pid}/clear_refs"));
             std::fs::write(&path, "5").map_err(Error::io("reset the peak of", &path))?;
-            starts.push(Start { kib: field(pid, "VmRSS:").unwrap_or_default(), name, pid });
+            starts.push(Start { kib: memory_kib(pid, "VmRSS:").unwrap_or_default(), name, pid });
         }
         Ok(Self(starts))
     }
@@ -127,7 +128,7 @@ impl Memory {
     /// Adds a violation for every manager that exceeds the limit. Managers that have exited are ignored.
     pub fn check(&self, ctx: &mut DrillContext, what: &str) {
         for Start { name, pid, kib } in &self.0 {
-            let Some(peak) = field(*pid, "VmHWM:") else { continue };
+            let Some(peak) = memory_kib(*pid, "VmHWM:") else { continue };
             let grown = peak.saturating_sub(*kib);
             ctx.timeline.record(format!("{what}: {name} grew from {} MiB by {} MiB", kib >> 10, grown >> 10));
             if grown > MAX_GROWTH_KIB {
@@ -136,11 +137,4 @@ impl Memory {
             }
         }
     }
-}
-
-/// Returns a field of `/proc/PID/status` in KiB.
-fn field(pid: i32, name: &str) -> Option<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix(name))?;
-    line.split_whitespace().next()?.parse().ok()
 }

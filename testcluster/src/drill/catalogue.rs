@@ -3,7 +3,8 @@
 use clap::ValueEnum;
 
 use super::requirement::{Category, Requirement};
-use super::topology::ClusterSpec;
+use super::topology::OnDisconnect;
+use crate::cluster::Options;
 use crate::cluster::daemons::DaemonOptions;
 use crate::cluster::layout::RuntimeKind;
 
@@ -189,9 +190,7 @@ impl Drill {
 
     /// Returns all drills in the order of the catalogue.
     pub fn iter_all() -> impl Iterator<Item = Self> {
-        Category::ALL.into_iter().flat_map(|category| {
-            Self::value_variants().iter().copied().filter(move |drill| drill.category() == Some(category))
-        })
+        Self::value_variants().iter().copied().filter(|drill| drill.category().is_some())
     }
 
     /// Returns `None` for `list` and `all`.
@@ -254,33 +253,32 @@ impl Drill {
             .map(|requirement| requirement.text())
     }
 
-    /// Returns the cluster that the drill runs on.
-    pub fn cluster_spec(self) -> ClusterSpec {
+    /// Returns the options of the cluster that the drill runs on. Most drills use the `usual` ones.
+    pub fn cluster_options(self, usual: Options) -> Options {
+        let daemons = DaemonOptions {
+            is_live_restore: matches!(self, Self::DockerKillLive | Self::DockerRestartLive),
+            disk_mib: (self == Self::WorkerDiskFull).then_some(SMALL_DISK_MIB),
+        };
         match self {
-            Self::ManagersGrowShrink => ClusterSpec { managers: 1, spares: 4, ..ClusterSpec::default() },
-            Self::SnapshotRestore => ClusterSpec { is_backed_up: true, ..ClusterSpec::default() },
-            Self::ManagersRollingKill => ClusterSpec { keep_replicas: 46, ..ClusterSpec::default() },
-            Self::RegistryDown | Self::DockerKill | Self::DockerRestart | Self::DockerFreeze | Self::ClonedWorker => {
-                ClusterSpec { daemons: Some(DaemonOptions::default()), ..ClusterSpec::default() }
-            }
-            _ if self.category() == Some(Category::Networks) => {
-                ClusterSpec { daemons: Some(DaemonOptions::default()), ..ClusterSpec::default() }
-            }
-            Self::DockerKillLive | Self::DockerRestartLive => {
-                let daemons = DaemonOptions { is_live_restore: true, ..DaemonOptions::default() };
-                ClusterSpec { daemons: Some(daemons), ..ClusterSpec::default() }
-            }
-            Self::WorkerDiskFull => {
-                let daemons = DaemonOptions { disk_mib: Some(SMALL_DISK_MIB), ..DaemonOptions::default() };
-                ClusterSpec { daemons: Some(daemons), ..ClusterSpec::default() }
-            }
-            Self::SlowDisks => ClusterSpec { slow_disks: true, ..ClusterSpec::default() },
+            _ if self.requirements().contains(&Requirement::Daemons) => Options { daemons: Some(daemons), ..usual },
+            Self::ManagersGrowShrink => Options { managers: 1, spares: 4, ..usual },
+            Self::SnapshotRestore => Options { is_backed_up: true, ..usual },
+            Self::SlowDisks => Options { slow_disks: true, ..usual },
             // The workers share one daemon, whose bridge has at most 1,023 containers.
-            Self::ManyTasks => ClusterSpec { max_tasks: Some(64), ..ClusterSpec::default() },
+            Self::ManyTasks => Options { max_tasks: Some(64), ..usual },
             // Capacity for 105,000 tasks.
-            Self::BusyLeader => ClusterSpec { workers: 21, max_tasks: Some(5_000), ..ClusterSpec::default() },
-            Self::ManagerDiskFull => ClusterSpec { manager_disk_mib: Some(SMALL_DISK_MIB), ..ClusterSpec::default() },
-            _ => ClusterSpec::default(),
+            Self::BusyLeader => Options { workers: 21, max_tasks: Some(5_000), ..usual },
+            Self::ManagerDiskFull => Options { manager_disk_mib: Some(SMALL_DISK_MIB), ..usual },
+            _ => usual,
+        }
+    }
+
+    /// Returns the replicas of one of the drill's three services.
+    pub const fn replicas(self, on_disconnect: OnDisconnect) -> u32 {
+        match (self, on_disconnect) {
+            (Self::ManagersRollingKill, OnDisconnect::Keep) => 46,
+            (_, OnDisconnect::Keep | OnDisconnect::Stop) => 3,
+            (_, OnDisconnect::Isolated) => 1,
         }
     }
 

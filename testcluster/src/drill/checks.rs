@@ -1,6 +1,7 @@
 //! Checks of the cluster's state through the managers and the runtime.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use goat_proto::v1;
 
@@ -10,9 +11,12 @@ use crate::client::Client;
 use crate::cluster::Condition;
 use crate::cluster::layout::Member;
 use crate::cluster::leftovers::{self, LiveTask};
+use crate::patience::Patience;
 
 /// Name prefix of the recorders' services, which have no tasks and are ignored.
 const RECORDER: &str = "rec-";
+/// Interval between full health checks.
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Checks of one cluster.
 #[derive(Debug, Clone)]
@@ -22,6 +26,13 @@ pub struct Checks {
 }
 
 impl Checks {
+    /// Waits until the cluster is healthy.
+    pub async fn wait_until_healthy(&self, within: Duration) -> Result<(), Error> {
+        let check = async || self.find_unhealthy().await?.map_or(Ok(()), |why| Err(Error::failed(why)));
+        let healthy = Patience::new(within, HEALTH_CHECK_INTERVAL).retry(check).await;
+        healthy.map_err(|why| Error::failed(format!("the cluster is not healthy after {} s: {why}", within.as_secs())))
+    }
+
     /// Returns the reason why the cluster is not healthy, or `None` if it is. It is healthy if every member is running
     /// and up to date and every slot has exactly one task.
     pub async fn find_unhealthy(&self) -> Result<Option<String>, Error> {

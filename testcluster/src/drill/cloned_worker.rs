@@ -14,6 +14,7 @@ use super::reinstalled::remove_old_nodes;
 use super::report::Measurements;
 use crate::Error;
 use crate::cluster::empty;
+use crate::patience::Patience;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -48,8 +49,7 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
 /// Copies the data directory while its agent stands still, as a snapshot of a disk does.
 async fn clone_data_dir(ctx: &DrillContext, original: &str, copy: &str) -> Result<(), Error> {
     let layout = ctx.control().layout();
-    let [from, to] = [original, copy].map(|name| layout.find(name).map(|member| layout.data_dir(member)));
-    let (from, to) = (from?, to?);
+    let (from, to) = (layout.data_dir_of(original)?, layout.data_dir_of(copy)?);
     empty(&to)?;
     ctx.control().freeze(original).await?;
     let copied = copy_tree(&from, &to).await;
@@ -69,15 +69,10 @@ async fn copy_tree(from: &Path, to: &Path) -> Result<(), Error> {
 /// Waits until the managers' status reports the copy. Returns the time since `since` in ms.
 async fn wait_until_refused(ctx: &DrillContext, original: &str, since: Instant) -> Result<f64, Error> {
     let expected = format!("worker {original} has two agents");
-    loop {
-        let warnings = ctx.client().status().await?.warnings;
-        if warnings.iter().any(|warning| warning.contains(&expected)) {
-            ctx.timeline.record("the managers report the copy");
-            return Ok(since.elapsed().as_secs_f64() * 1e3);
-        }
-        if since.elapsed() > TIMEOUT {
-            return Err(Error::failed(format!("no warning about two agents after {} s", TIMEOUT.as_secs())));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+    let patience = Patience::until(since + TIMEOUT, POLL_INTERVAL);
+    while !ctx.client().status().await?.warnings.iter().any(|warning| warning.contains(&expected)) {
+        patience.pause(format!("no warning about two agents after {} s", TIMEOUT.as_secs())).await?;
     }
+    ctx.timeline.record("the managers report the copy");
+    Ok(since.elapsed().as_secs_f64() * 1e3)
 }

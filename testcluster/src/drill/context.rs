@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::checks::Checks;
-use super::hosting::{host, listen};
+use super::hosting::{host, listen_for_signals};
 use super::report::{Measurements, Outcome};
 use super::run_checks::{Exemptions, check_instances, check_task_runs, doubled, notable};
 use super::topology::OnDisconnect;
@@ -23,7 +23,7 @@ use crate::cli::supervisor::SupervisedCluster;
 use crate::cli::view::print_line;
 use crate::client::{Client, request_id};
 use crate::cluster::{Options, echo};
-use crate::observe::recorder::Recorder;
+use crate::observe::recorder::{self, Recorder};
 use crate::observe::sampler::{Sampler, Trace};
 use crate::observe::stall_detector::StallDetector;
 use crate::observe::timeline::Timeline;
@@ -70,7 +70,7 @@ impl DrillContext {
     /// Starts a cluster, or connects to the given one, and creates the drill's services.
     pub async fn set_up(options: &DrillOptions) -> Result<Self, Error> {
         let interrupted = CancellationToken::new();
-        let signals = listen(&interrupted)?;
+        let signals = listen_for_signals(&interrupted)?;
         let (supervised, control) = match &options.dir {
             Some(dir) => (None, ControlClient::open(dir).await?),
             None => {
@@ -151,32 +151,18 @@ impl DrillContext {
         self.interrupted.clone()
     }
 
-    /// The number of repetitions.
-    pub const fn repeats(&self) -> u32 {
-        self.options.repeat
-    }
-
     /// The duration of the fault.
     pub fn failure_duration(&self, default_s: u64) -> Duration {
         Duration::from_secs(self.options.seconds.unwrap_or(default_s))
-    }
-
-    fn replicas(&self, on_disconnect: OnDisconnect) -> u32 {
-        let cluster_spec = self.options.drill.cluster_spec();
-        match on_disconnect {
-            OnDisconnect::Keep => cluster_spec.keep_replicas,
-            OnDisconnect::Stop => cluster_spec.stop_replicas,
-            OnDisconnect::Isolated => 1,
-        }
     }
 
     async fn create_services(&self) -> Result<(), Error> {
         // Once all workers are ready, new tasks are spread over all of them.
         self.wait_until_healthy().await?;
         let layout = self.control().layout();
-        let program = Options::new(layout.dir.clone(), layout.runtime)?.binaries.join("echo");
+        let program = Options::binaries()?.join("echo");
         for (on_disconnect, name) in &self.services {
-            let mut spec = echo::spec(name, layout.runtime, self.replicas(*on_disconnect), &program);
+            let mut spec = echo::spec(name, layout.runtime, self.options.drill.replicas(*on_disconnect), &program);
             spec.on_disconnect = on_disconnect.as_str().into();
             self.client().create_service(spec).await?;
         }
@@ -234,8 +220,7 @@ impl DrillContext {
     /// Checks the task runs so far with the current exemptions.
     pub fn checkpoint(&mut self) -> Result<(), Error> {
         let task_runs = self.witness()?.task_runs();
-        let found = self.check_services(&task_runs);
-        self.violations.extend(found);
+        self.violations.extend(self.check_services(&task_runs));
         Ok(())
     }
 
@@ -243,7 +228,7 @@ impl DrillContext {
     fn check_services(&self, task_runs: &[TaskRun]) -> Vec<String> {
         let mut found = check_task_runs(task_runs, &self.exemptions, &self.services, self.began_ms, now_ms());
         for (on_disconnect, name) in &self.services {
-            let limit = self.replicas(*on_disconnect) as usize;
+            let limit = self.options.drill.replicas(*on_disconnect) as usize;
             found.extend(check_instances(task_runs, &self.exemptions, (*on_disconnect, name), limit, self.began_ms));
         }
         found
@@ -255,22 +240,13 @@ impl DrillContext {
         self.wait_until_healthy().await?;
         self.timeline.record("the cluster is healthy again");
         self.finish_trace().await;
-        let recorder = self.recorder.take().ok_or_else(|| Error::failed("the recorder is not running"))?;
+        let record = self.stop_writes().await?;
         let witness = self.witness.take().ok_or_else(|| Error::failed("the witness is not running"))?;
-        let record = recorder.finish().await?;
         let task_runs = witness.finish().await?;
+        self.violations.extend(self.check_services(&task_runs));
+        self.violations.extend(self.checks.find_unfilled_slot().await?);
+        self.check_term().await?;
         let mut violations = std::mem::take(&mut self.violations);
-        violations.extend(record.violations.iter().cloned());
-        if !self.exemptions.may_fail_requests {
-            violations.extend(record.failures.iter().map(|failure| format!("a request failed: {failure}")));
-        }
-        violations.extend(self.check_services(&task_runs));
-        violations.extend(self.checks.find_unfilled_slot().await?);
-        let term = self.client().status().await?.term;
-        if term != self.term {
-            violations.push(format!("{UNEXPECTED_ELECTION}: the term changed from {} to {term}", self.term));
-            self.term = term;
-        }
         let mut unique = std::collections::HashSet::new();
         violations.retain(|violation| unique.insert(violation.clone()));
         let longest_stall_ms = self.stop_stall_detector().await;
@@ -288,6 +264,16 @@ impl DrillContext {
             task_runs: notable(task_runs, &self.services, self.began_ms),
             timeline: self.timeline.entries(),
         })
+    }
+
+    /// Adds a violation if there was an election that the drill did not expect.
+    pub(super) async fn check_term(&mut self) -> Result<(), Error> {
+        let term = self.client().status().await?.term;
+        if term != self.term {
+            self.violations.push(format!("{UNEXPECTED_ELECTION}: the term changed from {} to {term}", self.term));
+            self.term = term;
+        }
+        Ok(())
     }
 
     /// Keeps what was observed in this repetition for the drawing, also if the repetition has failed.
@@ -311,9 +297,7 @@ impl DrillContext {
     /// Removes everything that the drill set up. If `keeps` is set, the directory of its cluster is kept and returned.
     pub async fn tear_down(mut self, keeps: bool) -> Result<Option<PathBuf>, Error> {
         self.stop_stall_detector().await;
-        if let Some(recorder) = self.recorder.take() {
-            recorder.abandon().await;
-        }
+        self.abandon().await;
         if let Some(witness) = self.witness.take() {
             witness.stop().await;
         }
@@ -330,12 +314,14 @@ impl DrillContext {
     }
 
     /// Stops the writes and verifies all acknowledged ones.
-    pub(super) async fn stop_writes(&mut self) -> Result<(), Error> {
-        let Some(recorder) = self.recorder.take() else { return Ok(()) };
+    pub(super) async fn stop_writes(&mut self) -> Result<recorder::Report, Error> {
+        let recorder = self.recorder.take().ok_or_else(|| Error::failed("the recorder is not running"))?;
         let report = recorder.finish().await?;
-        self.violations.extend(report.violations);
-        self.violations.extend(report.failures.iter().map(|failure| format!("a request failed: {failure}")));
-        Ok(())
+        self.violations.extend(report.violations.iter().cloned());
+        if !self.exemptions.may_fail_requests {
+            self.violations.extend(report.failures.iter().map(|failure| format!("a request failed: {failure}")));
+        }
+        Ok(report)
     }
 
     /// Stops the writes without verification.

@@ -126,9 +126,7 @@ async fn with_leader(ctx: &mut DrillContext, companions: Vec<String>, default_s:
     let others = ctx.others(&ones);
     let until = cut(ctx, (&ones, &others), CutDirection::Both, ctx.failure_duration(default_s)).await?;
     let began = ctx.timeline.started_at();
-    let (accepted, (_, term)) =
-        tokio::try_join!(ctx.wait_for_accepted_write(began), ctx.wait_for_new_leader(&status.leader, status.term))?;
-    ctx.term = term;
+    let accepted = ctx.wait_for_failover(&status, began).await?;
     let mut measured = vec![("cut to next accepted write", accepted)];
     measured.extend(measure_and_heal(ctx, &companions, until).await?);
     Ok(measured)

@@ -16,6 +16,7 @@ use super::health::health_check;
 use super::probes::TIMEOUT;
 use super::report::Measurements;
 use crate::Error;
+use crate::client::Control;
 use crate::cluster::echo;
 use crate::cluster::load_balancer::running_replicas;
 use crate::patience::Patience;
@@ -171,9 +172,7 @@ pub(super) async fn wait_for_revision(ctx: &DrillContext, name: &str) -> Result<
     let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
     loop {
         let request = v1::GetServiceRequest { read: None, reference: name.to_owned() };
-        let service = ctx.client().call("read the service", request, |mut control, request| async move {
-            control.get_service(request).await
-        });
+        let service = ctx.client().call("read the service", request, Control::get_service);
         let revision = service.await?.revision.unwrap_or_default();
         if revision.state == "completed" {
             return Ok(revision);

@@ -1,7 +1,6 @@
 //! Drills in which the leader's disk fails. The leader must not acknowledge writes that were not persisted, and the
 //! others must continue without it.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use goat_proto::v1;
@@ -11,9 +10,8 @@ use super::context::DrillContext;
 use super::report::Measurements;
 use crate::Error;
 use crate::client::Client;
-use crate::cluster::layout::Layout;
 use crate::cluster::tracer::{attach, detach};
-use crate::cluster::{Condition, volumes};
+use crate::cluster::volumes;
 
 const FAILING_S: u64 = 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -24,15 +22,14 @@ const BULK_BYTES: usize = 60_000;
 /// Fills the leader's file system, and frees the space again.
 pub(super) async fn full(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let status = ctx.client().status().await?;
-    let layout = ctx.control().layout();
-    let data_dir = data_dir(layout, &status.leader)?;
+    let data_dir = ctx.control().layout().data_dir_of(&status.leader)?;
     let began = ctx.restart_clock();
     let filled = volumes::fill(&data_dir, 0)?;
     ctx.timeline.record(format!("filled the disk of {} (leader) with {filled} bytes", status.leader));
     let bulk = ctx.extra_spec("bulk", 0)?;
     let client = ctx.client().clone();
     let failing = tokio::select! {
-        failing = measure_failure(ctx, &status.leader, status.term, began) => failing,
+        failing = measure_failure(ctx, &status, began) => failing,
         never = fill_preallocated_blocks(&client, bulk) => never,
     };
     volumes::empty(&data_dir)?;
@@ -50,15 +47,11 @@ pub(super) async fn fsync_fails(ctx: &mut DrillContext) -> Result<Measurements, 
     let began = ctx.restart_clock();
     let mut strace = attach(pid).await?;
     ctx.timeline.record(format!("every fsync of {} (leader) fails from now on", status.leader));
-    let failing = measure_failure(ctx, &status.leader, status.term, began).await;
+    let failing = measure_failure(ctx, &status, began).await;
     detach(&mut strace).await?;
     ctx.timeline.record("its disk works again");
     restart_if_exited(ctx, &status.leader).await?;
     failing
-}
-
-fn data_dir(layout: &Layout, manager: &str) -> Result<PathBuf, Error> {
-    Ok(layout.data_dir(layout.find(manager)?))
 }
 
 /// A full disk still accepts writes to preallocated blocks. This writes until those are used up.
@@ -73,14 +66,8 @@ async fn fill_preallocated_blocks(client: &Client, mut bulk: v1::ServiceSpec) ->
 
 /// Waits until another manager is the leader and accepts writes, and then until the end of the fault. Returns the write
 /// gap.
-async fn measure_failure(
-    ctx: &mut DrillContext,
-    leader: &str,
-    term: u64,
-    began: Instant,
-) -> Result<Measurements, Error> {
-    let (_, term) = ctx.wait_for_new_leader(leader, term).await?;
-    ctx.term = term;
+async fn measure_failure(ctx: &mut DrillContext, before: &v1::Status, began: Instant) -> Result<Measurements, Error> {
+    ctx.term = ctx.wait_for_new_leader(&before.leader, before.term).await?;
     ctx.wait_for_accepted_write(Instant::now()).await?;
     tokio::time::sleep_until(began + ctx.failure_duration(FAILING_S)).await;
     // The exact time of the first failed disk write is unknown; writes were accepted until then.
@@ -93,9 +80,7 @@ async fn measure_failure(
 async fn restart_if_exited(ctx: &DrillContext, name: &str) -> Result<(), Error> {
     let deadline = Instant::now() + EXIT_TIMEOUT;
     loop {
-        let members = ctx.control().status().await?.members;
-        let condition = members.into_iter().find(|member| member.name == name).map(|member| member.condition);
-        if let Some(Condition::Ended(how)) = condition {
+        if let Some(how) = ctx.control().exit_status(name).await? {
             ctx.timeline.record(format!("{name} had exited by itself ({how}); restarted"));
             return ctx.control().start(name).await;
         }

@@ -6,6 +6,7 @@ use super::Drill;
 use super::context::DrillContext;
 use super::report::Measurements;
 use crate::Error;
+use crate::cluster::layout::daemon_of;
 
 const DOWN_S: u64 = 5;
 const FROZEN_S: u64 = 10;
@@ -14,7 +15,7 @@ const RUNTIME_DOWN: &str = "runtime-down";
 
 pub(super) async fn run(ctx: &mut DrillContext, drill: Drill) -> Result<Measurements, Error> {
     let victim = ctx.pick_worker()?;
-    let daemon = victim.replacen('w', "d", 1);
+    let daemon = daemon_of(&victim);
     let is_halted = drill == Drill::DockerFreeze;
     if matches!(drill, Drill::DockerKill | Drill::DockerRestart) {
         ctx.exemptions.lost_nodes.push(victim.clone());

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use tokio::process::Command;
 use tokio::time::Instant;
 
@@ -25,10 +26,7 @@ pub(super) async fn kill_leader(ctx: &mut DrillContext) -> Result<Measurements, 
     let killed = ctx.restart_clock();
     ctx.control().kill(&leader, false).await?;
     ctx.timeline.record_at(killed, format!("SIGKILL {leader} (leader, term {term})"));
-    let found = async {
-        let found = ctx.wait_for_new_leader(&leader, term).await?;
-        Ok::<_, Error>((found.1, killed.elapsed()))
-    };
+    let found = async { Ok((ctx.wait_for_new_leader(&leader, term).await?, killed.elapsed())) };
     let ((new_term, elected), accepted) = tokio::try_join!(found, ctx.wait_for_accepted_write(killed))?;
     ctx.control().start(&leader).await?;
     ctx.timeline.record(format!("{leader} restarted"));
@@ -78,7 +76,7 @@ pub(super) async fn kill_worker_and_leader(ctx: &mut DrillContext) -> Result<Mea
     let killed = ctx.restart_clock();
     tokio::try_join!(ctx.control().kill(&status.leader, false), ctx.control().kill(&victim, true))?;
     ctx.timeline.record_at(killed, format!("SIGKILL {} (leader), {victim} and its tasks", status.leader));
-    let (measured, accepted, (_, term)) = tokio::try_join!(
+    let (measured, accepted, term) = tokio::try_join!(
         wait_for_replacements(ctx),
         ctx.wait_for_accepted_write(killed),
         ctx.wait_for_new_leader(&status.leader, status.term)
@@ -90,17 +88,7 @@ pub(super) async fn kill_worker_and_leader(ctx: &mut DrillContext) -> Result<Mea
 }
 
 pub(super) async fn wait_for_replacements(ctx: &DrillContext) -> Result<Measurements, Error> {
-    let lost = &ctx.exemptions.lost_nodes;
-    let (keep, stop, one) = tokio::try_join!(
-        ctx.wait_until_replaced(OnDisconnect::Keep, lost),
-        ctx.wait_until_replaced(OnDisconnect::Stop, lost),
-        ctx.wait_until_replaced(OnDisconnect::Isolated, lost),
-    )?;
-    Ok(vec![
-        (OnDisconnect::Keep.replaced_label(), keep),
-        (OnDisconnect::Stop.replaced_label(), stop),
-        (OnDisconnect::Isolated.replaced_label(), one),
-    ])
+    try_join_all(OnDisconnect::ALL.map(|on_disconnect| ctx.wait_until_replaced(on_disconnect))).await
 }
 
 /// Saturates the machine's CPU and disk for a while, which no member may mistake for a failure.

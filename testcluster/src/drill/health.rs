@@ -7,6 +7,7 @@ use goat_proto::v1;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
+use super::application::fail_twice;
 use super::context::DrillContext;
 use super::probes::TIMEOUT;
 use super::report::Measurements;
@@ -22,9 +23,8 @@ pub(super) async fn hang(ctx: &mut DrillContext) -> Result<Measurements, Error> 
     let mut spec = ctx.extra_spec("hang", 1)?;
     spec.ports = vec![echo::port()];
     spec.health = Some(health_check(30_000, 3));
-    let name = spec.name.clone();
     ctx.restart_clock();
-    ctx.client().create_service(spec).await?;
+    let name = ctx.client().create_service(spec).await?.name;
     let ready = |tasks: &[v1::Task]| tasks.iter().find(|task| task.state == "running").cloned();
     let task = ctx.wait_for_tasks(&name, "has no task that is ready", ready).await?;
     let node = ctx.control().layout().find(&task.node)?;
@@ -61,20 +61,9 @@ pub(super) async fn hang(ctx: &mut DrillContext) -> Result<Measurements, Error> 
 /// be retried once.
 pub(super) async fn never_ready(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let mut spec = ctx.extra_spec("unready", 1)?;
-    // Nothing is listening on that address.
-    spec.args = vec!["--port".into(), echo::PORT.to_string(), "--wait-for".into(), "127.0.0.1:1".into()];
-    spec.health = Some(health_check(2_000, 2));
-    let restart = v1::RestartPolicy { condition: "on-failure".into(), max_attempts: Some(1), ..Default::default() };
-    spec.restart = Some(restart);
+    make_unhealthy(&mut spec, 2_000);
     let name = spec.name.clone();
-    let began = ctx.restart_clock();
-    ctx.client().create_service(spec).await?;
-    let given_up = |tasks: &[v1::Task]| {
-        let ended: Vec<_> = tasks.iter().filter(|task| task.state == "failed").cloned().collect();
-        (ended.len() >= 2).then_some(ended)
-    };
-    let failed = ctx.wait_for_tasks(&name, "has not failed twice", given_up).await?;
-    let took_ms = began.elapsed().as_secs_f64() * 1e3;
+    let (failed, took_ms) = fail_twice(ctx, spec).await?;
     for task in failed {
         ctx.timeline.record(format!("attempt {} failed: {}", task.attempt, task.reason));
         if task.reason != "never-ready" {
@@ -88,6 +77,13 @@ pub(super) async fn never_ready(ctx: &mut DrillContext) -> Result<Measurements, 
     }
     ctx.client().remove_service(&name).await?;
     Ok(vec![("created to failed twice", took_ms)])
+}
+
+/// Changes a spec of echo so that its tasks never pass their health check.
+pub(super) fn make_unhealthy(spec: &mut v1::ServiceSpec, start_period_ms: u64) {
+    // Nothing is listening on that address.
+    spec.args = vec!["--port".into(), echo::PORT.to_string(), "--wait-for".into(), "127.0.0.1:1".into()];
+    spec.health = Some(health_check(start_period_ms, 2));
 }
 
 /// Returns a health check of echo over HTTP.

@@ -20,18 +20,7 @@ pub(super) async fn host(options: &DrillOptions) -> Result<SupervisedCluster, Er
         print_line(&format!("runtime   {why}"));
     }
     let dir = PathBuf::from(format!("/tmp/goat-drill-{}-{}", std::process::id(), &request_id()[..4]));
-    let cluster_spec = options.drill.cluster_spec();
-    let options = Options {
-        managers: cluster_spec.managers,
-        spares: cluster_spec.spares,
-        workers: cluster_spec.workers,
-        manager_disk_mib: cluster_spec.manager_disk_mib,
-        daemons: cluster_spec.daemons,
-        slow_disks: cluster_spec.slow_disks,
-        is_backed_up: cluster_spec.is_backed_up,
-        max_tasks: cluster_spec.max_tasks,
-        ..Options::new(dir, kind)?
-    };
+    let options = options.drill.cluster_options(Options::new(dir, kind)?);
     let supervised = SupervisedCluster::start(options.clone()).await?;
     let begun = match echo::provide_image(supervised.cluster.layout(), &options.binaries).await {
         Ok(()) => supervised.wait_for_leader().await,
@@ -47,7 +36,7 @@ pub(super) async fn host(options: &DrillOptions) -> Result<SupervisedCluster, Er
 }
 
 /// Cancels the token on SIGINT and SIGTERM.
-pub(super) fn listen(interrupted: &CancellationToken) -> Result<TaskSet, Error> {
+pub fn listen_for_signals(interrupted: &CancellationToken) -> Result<TaskSet, Error> {
     let io = |source| Error::Io { what: "cannot listen for signals".into(), source };
     let mut terminate = signal(SignalKind::terminate()).map_err(io)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(io)?;

@@ -94,9 +94,7 @@ pub(super) async fn disk_full(ctx: &mut DrillContext) -> Result<Measurements, Er
 /// Creates a service with the given image and returns its name.
 async fn create(ctx: &DrillContext, what: &str, replicas: u32, image: String) -> Result<String, Error> {
     let spec = v1::ServiceSpec { image, ..ctx.extra_spec(what, replicas)? };
-    let name = spec.name.clone();
-    ctx.client().create_service(spec).await?;
-    Ok(name)
+    Ok(ctx.client().create_service(spec).await?.name)
 }
 
 fn has_failed(tasks: &[v1::Task], reason: &str) -> bool {

@@ -13,8 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn run(ctx: &mut DrillContext, drill: Drill) -> Result<Measurements, Error> {
     let status = ctx.client().status().await?;
-    let members = (1..=ctx.control().layout().managers).map(|n| format!("m{n}"));
-    let mut followers: Vec<_> = members.filter(|name| *name != status.leader).collect();
+    let mut followers: Vec<_> = ctx.managers().into_iter().filter(|name| *name != status.leader).collect();
     if followers.is_empty() {
         return Err(Error::failed("this drill requires at least two managers"));
     }
@@ -24,7 +23,7 @@ pub(super) async fn run(ctx: &mut DrillContext, drill: Drill) -> Result<Measurem
     let zero = ctx.restart_clock();
     let mut follower_gap = Duration::ZERO;
     for follower in &followers {
-        follower_gap = follower_gap.max(restart(ctx, follower, "follower").await?);
+        follower_gap = follower_gap.max(restart_follower(ctx, follower).await?);
     }
     let leader_gap = restart_leader(ctx, &status.leader, status.term).await?;
     let ms = |time: Duration| time.as_secs_f64() * 1e3;
@@ -44,24 +43,24 @@ async fn restart_leader(ctx: &mut DrillContext, leader: &str, term: u64) -> Resu
     ctx.control().stop(leader).await?;
     ctx.timeline.record_at(began, format!("SIGTERM {leader} (leader, term {term})"));
     ctx.timeline.record(format!("{leader} exited"));
-    let (_, term) = ctx.wait_for_new_leader(leader, term).await?;
-    ctx.term = term;
+    ctx.term = ctx.wait_for_new_leader(leader, term).await?;
     ctx.recorder()?.first_write_after(Instant::now(), TIMEOUT).await?;
     ctx.control().start(leader).await?;
-    ctx.wait_until_healthy().await?;
-    let gap = ctx.recorder()?.longest_gap(began);
-    ctx.timeline
-        .record(format!("{leader} is back; longest time without an accepted write {:.0} ms", gap.as_secs_f64() * 1e3));
-    Ok(gap)
+    wait_until_back(ctx, leader, began).await
 }
 
-async fn restart(ctx: &DrillContext, name: &str, what: &str) -> Result<Duration, Error> {
+async fn restart_follower(ctx: &DrillContext, name: &str) -> Result<Duration, Error> {
     let began = Instant::now();
-    ctx.timeline.record(format!("SIGTERM {name} ({what})"));
+    ctx.timeline.record(format!("SIGTERM {name} (follower)"));
     ctx.control().stop(name).await?;
     ctx.timeline.record(format!("{name} exited"));
     ctx.control().start(name).await?;
     ctx.timeline.record(format!("{name} restarted"));
+    wait_until_back(ctx, name, began).await
+}
+
+/// Waits until the cluster is healthy. Returns the longest time without an accepted write since `began`.
+async fn wait_until_back(ctx: &DrillContext, name: &str, began: Instant) -> Result<Duration, Error> {
     ctx.wait_until_healthy().await?;
     let gap = ctx.recorder()?.longest_gap(began);
     ctx.timeline

@@ -13,8 +13,7 @@ use super::context::DrillContext;
 use super::probes::TIMEOUT;
 use super::report::Measurements;
 use crate::Error;
-use crate::cli::control::ControlRequest;
-use crate::cluster::{Condition, Options};
+use crate::cluster::Options;
 use crate::patience::Patience;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -26,7 +25,7 @@ const REFUSED: &str = "upgrade this manager";
 pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let this = Options::binaries()?;
     let next = write_next_version(&this, ctx.control().layout().dir.join("next"))?;
-    let is_last = ctx.nth == ctx.repeats();
+    let is_last = ctx.nth == ctx.options.repeat;
     let began = ctx.restart_clock();
     replace_all(ctx, &next, "the next version").await?;
     let there = ctx.recorder()?.longest_gap(began);
@@ -76,15 +75,10 @@ async fn replace(ctx: &mut DrillContext, name: &str, binaries: &Path) -> Result<
     let status = ctx.client().status().await?;
     ctx.control().stop(name).await?;
     if status.leader == name {
-        let (_, term) = ctx.wait_for_new_leader(name, status.term).await?;
-        ctx.term = term;
+        ctx.term = ctx.wait_for_new_leader(name, status.term).await?;
     }
-    start(ctx, name, binaries).await?;
+    ctx.control().start_from(binaries, name).await?;
     ctx.wait_until_healthy().await
-}
-
-async fn start(ctx: &DrillContext, name: &str, binaries: &Path) -> Result<(), Error> {
-    ctx.control().ask(&ControlRequest::Start { name: name.to_owned(), binaries: Some(PathBuf::from(binaries)) }).await
 }
 
 /// Upgrades the cluster to the new format, and checks that an older manager refuses to run without harming the cluster.
@@ -96,23 +90,17 @@ async fn upgrade_permanently(ctx: &mut DrillContext, this: &Path, next: &Path) -
         patience.pause("the leader does not use the new format").await?;
     }
     let leader = ctx.client().status().await?.leader;
-    let follower = ctx.managers().into_iter().find(|name| *name != leader);
-    let follower = follower.ok_or_else(|| Error::failed("the cluster has no follower"))?;
+    let follower = ctx.follower(&leader)?;
     ctx.control().stop(&follower).await?;
-    start(ctx, &follower, this).await?;
-    while !has_exited(ctx, &follower).await? {
+    ctx.control().start_from(this, &follower).await?;
+    while ctx.control().exit_status(&follower).await?.is_none() {
         patience.pause(format!("{follower} keeps running although its version cannot read the log")).await?;
     }
     if !any_log_contains(ctx, REFUSED) {
         ctx.violations.push(format!("{follower} exited without reporting that it must be upgraded"));
     }
     ctx.timeline.record(format!("{follower} refused to run this version"));
-    start(ctx, &follower, next).await
-}
-
-async fn has_exited(ctx: &DrillContext, name: &str) -> Result<bool, Error> {
-    let members = ctx.control().status().await?.members;
-    Ok(members.iter().any(|member| member.name == name && matches!(member.condition, Condition::Ended(_))))
+    ctx.control().start_from(next, &follower).await
 }
 
 /// Whether the log of any manager contains the text.

@@ -7,12 +7,11 @@ use goat_proto::v1;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use super::catalogue::Drill;
 use super::context::DrillContext;
 use super::report::Measurements;
 use super::topology::OnDisconnect;
 use crate::Error;
-use crate::client::request_id;
+use crate::client::{Control, request_id};
 
 const FROZEN_S: u64 = 10;
 const DOWN_S: u64 = 20;
@@ -30,41 +29,29 @@ pub(super) async fn leader_freeze(ctx: &mut DrillContext) -> Result<Measurements
     let thaw_at = frozen + ctx.failure_duration(FROZEN_S);
     ctx.control().freeze(&status.leader).await?;
     ctx.timeline.record_at(frozen, format!("SIGSTOP {} (leader, term {})", status.leader, status.term));
-    let followed =
-        tokio::try_join!(ctx.wait_for_accepted_write(frozen), ctx.wait_for_new_leader(&status.leader, status.term));
+    let accepted = ctx.wait_for_failover(&status, frozen).await;
     tokio::time::sleep_until(thaw_at).await;
     ctx.control().thaw(&status.leader).await?;
     ctx.timeline.record(format!("SIGCONT {}", status.leader));
-    let (accepted, (_, term)) = followed?;
-    ctx.term = term;
-    Ok(vec![("SIGSTOP to next accepted write", accepted)])
-}
-
-pub(super) async fn kill(ctx: &mut DrillContext, drill: Drill) -> Result<Measurements, Error> {
-    match drill {
-        Drill::TwoManagersKill => kill_two(ctx).await,
-        Drill::AllManagersKill => kill_all(ctx).await,
-        Drill::PlannedOutage => planned_outage(ctx).await,
-        _ => kill_one_by_one(ctx).await,
-    }
+    Ok(vec![("SIGSTOP to next accepted write", accepted?)])
 }
 
 /// Kills the leader and a follower. The third manager must notice that it has no quorum.
-async fn kill_two(ctx: &mut DrillContext) -> Result<Measurements, Error> {
+pub(super) async fn kill_two(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let leader = ctx.client().status().await?.leader;
     let follower = ctx.managers().into_iter().find(|name| *name != leader);
     let victims: Vec<_> = [Some(leader), follower].into_iter().flatten().collect();
-    without_quorum(ctx, &victims, DOWN_S).await
+    without_quorum(ctx, &victims).await
 }
 
 /// Kills all managers simultaneously.
-async fn kill_all(ctx: &mut DrillContext) -> Result<Measurements, Error> {
+pub(super) async fn kill_all(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let victims = ctx.managers();
-    without_quorum(ctx, &victims, DOWN_S).await
+    without_quorum(ctx, &victims).await
 }
 
 /// Kills the managers one after the other, and then all at once. Tasks must be unaffected.
-async fn kill_one_by_one(ctx: &mut DrillContext) -> Result<Measurements, Error> {
+pub(super) async fn kill_one_by_one(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let mut longest_ms: f64 = 0.0;
     for name in ctx.managers() {
         let killed = Instant::now();
@@ -79,12 +66,12 @@ async fn kill_one_by_one(ctx: &mut DrillContext) -> Result<Measurements, Error> 
     ctx.checkpoint()?;
     let victims = ctx.managers();
     let mut measured = vec![("SIGKILL to next accepted write, one by one", longest_ms)];
-    measured.extend(without_quorum(ctx, &victims, DOWN_S).await?);
+    measured.extend(without_quorum(ctx, &victims).await?);
     Ok(measured)
 }
 
 /// Kills all managers after `goatctl cluster freeze`. No task may stop, whatever its `on_disconnect` option is.
-async fn planned_outage(ctx: &mut DrillContext) -> Result<Measurements, Error> {
+pub(super) async fn planned_outage(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let length = ctx.failure_duration(DOWN_S);
     ctx.client().freeze(length + FREEZE_MARGIN).await?;
     ctx.timeline.record(format!("the cluster is frozen for {} s", (length + FREEZE_MARGIN).as_secs()));
@@ -94,10 +81,10 @@ async fn planned_outage(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     outage(ctx, &victims, length).await
 }
 
-async fn without_quorum(ctx: &mut DrillContext, victims: &[String], default_s: u64) -> Result<Measurements, Error> {
+async fn without_quorum(ctx: &mut DrillContext, victims: &[String]) -> Result<Measurements, Error> {
     // The outage exceeds every lease, so tasks with `stop` must stop.
     ctx.exemptions.may_stop.push(OnDisconnect::Stop);
-    outage(ctx, victims, ctx.failure_duration(default_s)).await
+    outage(ctx, victims, ctx.failure_duration(DOWN_S)).await
 }
 
 async fn outage(ctx: &mut DrillContext, victims: &[String], length: Duration) -> Result<Measurements, Error> {
@@ -128,18 +115,11 @@ async fn check_refusals(ctx: &mut DrillContext, name: &str, missing: &[String]) 
     let at = ctx.managers().iter().position(|manager| manager == name).unwrap_or_default();
     let began = Instant::now();
     let read = async {
-        let asked = client.once(at, v1::GetStatusRequest::default(), |mut control, request| async move {
-            control.get_status(request).await
-        });
-        (asked.await.map(drop), began.elapsed())
+        (client.once(at, v1::GetStatusRequest::default(), Control::get_status).await.map(drop), began.elapsed())
     };
     // The service does not exist. A manager with a quorum would report that.
     let request = v1::RemoveServiceRequest { request_id: request_id(), reference: "drill-missing".into() };
-    let write = async {
-        let asked =
-            client.once(at, request, |mut control, request| async move { control.remove_service(request).await });
-        (asked.await.map(drop), began.elapsed())
-    };
+    let write = async { (client.once(at, request, Control::remove_service).await.map(drop), began.elapsed()) };
     let ((read, read_took), (write, write_took)) = tokio::join!(read, write);
     let responder = ctx.control().layout().addresses().into_iter().nth(at).unwrap_or_default();
     let mut violations = Vec::new();

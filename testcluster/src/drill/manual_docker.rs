@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::context::DrillContext;
 use super::report::Measurements;
 use crate::Error;
-use crate::cluster::layout::{Layout, Member};
+use crate::cluster::layout::Layout;
 use crate::cluster::runtime::docker_of;
 use crate::observe::witness::overlaps;
 use crate::patience::Patience;
@@ -101,8 +101,7 @@ async fn perform_actions(
 
 /// All workers share one daemon in this drill.
 fn docker(layout: &Layout) -> Result<Docker, Error> {
-    let worker = layout.members().find(|member| matches!(member, Member::Worker(_)));
-    let worker = worker.ok_or_else(|| Error::failed("the cluster has no workers"))?;
+    let worker = layout.all_workers().next().ok_or_else(|| Error::failed("the cluster has no workers"))?;
     docker_of(layout, worker)
 }
 

@@ -5,12 +5,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::catalogue::Drill;
 use super::context::DrillContext;
 use super::probes::TIMEOUT;
 use super::report::Measurements;
 use crate::Error;
-use crate::cluster::Condition;
 use crate::patience::Patience;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -21,16 +19,9 @@ const WRITE_GAP_MEASURE: &str = "longest write gap";
 const JOIN_MEASURE: &str = "join to voter, maximum";
 const REMOVAL_MEASURE: &str = "removal to process exit, maximum";
 
-pub(super) async fn run(ctx: &mut DrillContext, drill: Drill) -> Result<Measurements, Error> {
-    match drill {
-        Drill::ManagerReplace => replace(ctx).await,
-        _ => grow_shrink(ctx).await,
-    }
-}
-
 /// Grows from one to five managers, demotes and promotes one, replaces the first leader, and shrinks to one. Twelve
 /// changes in total.
-async fn grow_shrink(ctx: &mut DrillContext) -> Result<Measurements, Error> {
+pub(super) async fn grow_shrink(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let began = ctx.restart_clock();
     let first = ctx.client().status().await?.leader;
     let mut others = ctx.managers();
@@ -60,14 +51,13 @@ async fn grow_shrink(ctx: &mut DrillContext) -> Result<Measurements, Error> {
 }
 
 /// The leader fails permanently with its disk. It is removed, and a new manager with the same name joins.
-async fn replace(ctx: &mut DrillContext) -> Result<Measurements, Error> {
+pub(super) async fn replace(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let status = ctx.client().status().await?;
     let killed = ctx.restart_clock();
     ctx.control().kill(&status.leader, false).await?;
     ctx.timeline.record_at(killed, format!("SIGKILL {}, permanently", status.leader));
     let accepted = ctx.wait_for_accepted_write(killed).await?;
-    let (_, term) = ctx.wait_for_new_leader(&status.leader, status.term).await?;
-    ctx.term = term;
+    ctx.term = ctx.wait_for_new_leader(&status.leader, status.term).await?;
     let began = Instant::now();
     set_role(ctx, &status.leader, "removed").await?;
     wait_until_removed(ctx, &status.leader).await?;
@@ -86,7 +76,7 @@ async fn join(ctx: &mut DrillContext, name: &str) -> Result<f64, Error> {
     ctx.control().join(name).await?;
     wait_for_role(ctx, name, &["follower"]).await?;
     ctx.timeline.record(format!("{name} has joined as a voter"));
-    check_term(ctx).await?;
+    ctx.check_term().await?;
     Ok(began.elapsed().as_secs_f64() * 1e3)
 }
 
@@ -97,10 +87,9 @@ async fn remove(ctx: &mut DrillContext, name: &str) -> Result<f64, Error> {
     set_role(ctx, name, "removed").await?;
     wait_until_removed(ctx, name).await?;
     if before.leader == name {
-        let (_, term) = ctx.wait_for_new_leader(name, before.term).await?;
-        ctx.term = term;
+        ctx.term = ctx.wait_for_new_leader(name, before.term).await?;
     } else {
-        check_term(ctx).await?;
+        ctx.check_term().await?;
     }
     wait_for_exit(ctx, name).await?;
     ctx.timeline.record(format!("{name} was removed and has exited"));
@@ -110,16 +99,6 @@ async fn remove(ctx: &mut DrillContext, name: &str) -> Result<f64, Error> {
 async fn set_role(ctx: &DrillContext, name: &str, standing: &str) -> Result<(), Error> {
     let reply = ctx.client().set_manager(name, standing).await?;
     ctx.timeline.record(format!("changing {} (number {}) to {standing}", reply.name, reply.id));
-    Ok(())
-}
-
-/// Checks that a membership change did not cause an election.
-async fn check_term(ctx: &mut DrillContext) -> Result<(), Error> {
-    let term = ctx.client().status().await?.term;
-    if term != ctx.term {
-        ctx.violations.push(format!("unexpected election: the term changed from {} to {term}", ctx.term));
-        ctx.term = term;
-    }
     Ok(())
 }
 
@@ -147,11 +126,7 @@ async fn wait_until_removed(ctx: &DrillContext, name: &str) -> Result<(), Error>
 /// Waits until the process has exited by itself, and checks that it logged the reason.
 async fn wait_for_exit(ctx: &mut DrillContext, name: &str) -> Result<(), Error> {
     let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
-    loop {
-        let members = ctx.control().status().await?.members;
-        if members.iter().any(|member| member.name == name && matches!(member.condition, Condition::Ended(_))) {
-            break;
-        }
+    while ctx.control().exit_status(name).await?.is_none() {
         patience.pause(format!("{name} was removed but is still running after {} s", TIMEOUT.as_secs())).await?;
     }
     let log = std::fs::read_to_string(ctx.control().layout().log_path(name)).unwrap_or_default();

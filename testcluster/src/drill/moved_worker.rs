@@ -10,23 +10,25 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use super::context::DrillContext;
+use super::health::health_check;
 use super::probes::TIMEOUT;
 use super::report::Measurements;
 use crate::Error;
 use crate::cluster::echo;
 use crate::cluster::layout::Member;
+use crate::patience::Patience;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-const PROBE_MS: u64 = 500;
 
 /// Moves a worker to its second address and back. Each worker runs one task with a published port and a health check.
 pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let layout = ctx.control().layout().clone();
     let replicas = u32::from(layout.workers);
-    let service = published_spec(ctx, replicas)?;
-    let name = service.name.clone();
-    ctx.client().create_service(service).await?;
+    let mut spec = ctx.extra_spec("published", replicas)?;
+    spec.ports = vec![echo::port()];
+    spec.health = Some(health_check(10_000, 3));
+    let name = ctx.client().create_service(spec).await?.name;
     wait_until_ready(ctx, &name, replicas).await?;
     let victim = ctx.pick_worker()?;
     let Member::Worker(n) = layout.find(&victim)? else {
@@ -54,20 +56,6 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     Ok(vec![("new address to published port reachable, slower of two", slowest_ms)])
 }
 
-fn published_spec(ctx: &DrillContext, replicas: u32) -> Result<v1::ServiceSpec, Error> {
-    let port = echo::port();
-    let http = v1::HttpProbe { port: echo::PORT.into(), path: "/healthz".into() };
-    let health = v1::HealthCheck {
-        probe: Some(v1::health_check::Probe::Http(http)),
-        interval_ms: Some(PROBE_MS),
-        timeout_ms: Some(PROBE_MS),
-        start_period_ms: Some(10_000),
-        retries: Some(3),
-        ..Default::default()
-    };
-    Ok(v1::ServiceSpec { ports: vec![port], health: Some(health), ..ctx.extra_spec("published", replicas)? })
-}
-
 /// Waits until each slot has a task whose health check has passed.
 async fn wait_until_ready(ctx: &DrillContext, service: &str, replicas: u32) -> Result<(), Error> {
     let count = |tasks: &[v1::Task]| tasks.iter().filter(|task| task.state == "running").count();
@@ -75,11 +63,9 @@ async fn wait_until_ready(ctx: &DrillContext, service: &str, replicas: u32) -> R
 }
 
 async fn wait_until_responding(ctx: &DrillContext, at: SocketAddr, since: Instant) -> Result<(), Error> {
+    let patience = Patience::until(since + TIMEOUT, POLL_INTERVAL);
     while !is_responding(at).await {
-        if since.elapsed() > TIMEOUT {
-            return Err(Error::failed(format!("echo does not respond at {at} after {} s", TIMEOUT.as_secs())));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        patience.pause(format!("echo does not respond at {at} after {} s", TIMEOUT.as_secs())).await?;
     }
     ctx.timeline.record(format!("echo responds at {at}"));
     Ok(())

@@ -12,6 +12,7 @@ use goat_system::clock::now_ms;
 use tokio::time::Instant;
 
 use super::context::DrillContext;
+use super::report::Measurement;
 use super::run_checks::ended_between;
 use super::topology::OnDisconnect;
 use crate::Error;
@@ -22,23 +23,13 @@ use crate::patience::Patience;
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(90);
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(120);
-/// Interval between full health checks.
-const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl DrillContext {
     /// Waits until the cluster is healthy.
     pub async fn wait_until_healthy(&self) -> Result<(), Error> {
-        let patience = Patience::new(HEALTHY_TIMEOUT, HEALTH_CHECK_INTERVAL);
-        loop {
-            let why = match self.checks.find_unhealthy().await {
-                Ok(None) => return Ok(()),
-                Ok(Some(why)) => why,
-                Err(error) => error.to_string(),
-            };
-            patience.pause(format!("the cluster is not healthy after {} s: {why}", HEALTHY_TIMEOUT.as_secs())).await?;
-        }
+        self.checks.wait_until_healthy(HEALTHY_TIMEOUT).await
     }
 
     /// Records the violations so far, for a drill that ends early.
@@ -82,52 +73,45 @@ impl DrillContext {
     }
 
     pub(super) fn managers(&self) -> Vec<String> {
-        self.others(&[]).into_iter().filter(|name| name.starts_with('m')).collect()
+        self.control().layout().all_managers().map(Member::name).collect()
+    }
+
+    /// Returns the first manager that is not the leader.
+    pub(super) fn follower(&self, leader: &str) -> Result<String, Error> {
+        let follower = self.managers().into_iter().find(|name| name != leader);
+        follower.ok_or_else(|| Error::failed("the cluster has no follower"))
     }
 
     pub(super) fn workers(&self) -> Vec<String> {
-        self.others(&[]).into_iter().filter(|name| name.starts_with('w')).collect()
+        self.control().layout().all_workers().map(Member::name).collect()
     }
 
-    /// Waits until all slots that were on the nodes at the start of the timeline are running on other nodes. Returns
-    /// the elapsed time in ms.
-    pub(super) async fn wait_until_replaced(
-        &self,
-        on_disconnect: OnDisconnect,
-        nodes: &[String],
-    ) -> Result<f64, Error> {
-        let start_ms = self.timeline.start_unix_ms();
-        let at_ms = self
-            .wait_for_task_runs(on_disconnect, "are not all running on other nodes", |task_runs| {
-                refilled_ms(task_runs, nodes, start_ms)
-            })
-            .await?;
+    /// Waits until all slots that were on lost nodes at the start of the timeline are running on other nodes.
+    pub(super) async fn wait_until_replaced(&self, on_disconnect: OnDisconnect) -> Result<Measurement, Error> {
+        let at_ms = self.wait_for_task_runs(on_disconnect, "are not all running on other nodes", refilled_ms).await?;
         self.timeline.record_unix_ms(at_ms, format!("all slots are running on other nodes ({on_disconnect})"));
-        Ok(self.since_ms(at_ms))
+        Ok((on_disconnect.replaced_label(), self.since_ms(at_ms)))
     }
 
-    /// Waits until all task runs that were on the nodes at the start of the timeline have ended. Returns the elapsed
-    /// time in ms.
-    pub(super) async fn wait_until_stopped(&self, on_disconnect: OnDisconnect, nodes: &[String]) -> Result<f64, Error> {
-        let start_ms = self.timeline.start_unix_ms();
-        let at_ms = self
-            .wait_for_task_runs(on_disconnect, "have not all ended", |task_runs| ended_ms(task_runs, nodes, start_ms))
-            .await?;
+    /// Waits until all task runs that were on lost nodes at the start of the timeline have ended.
+    pub(super) async fn wait_until_stopped(&self, on_disconnect: OnDisconnect) -> Result<Measurement, Error> {
+        let at_ms = self.wait_for_task_runs(on_disconnect, "have not all ended", ended_ms).await?;
         self.timeline.record_unix_ms(at_ms, format!("all old instances have ended ({on_disconnect})"));
-        Ok(self.since_ms(at_ms))
+        Ok((on_disconnect.stopped_label(), self.since_ms(at_ms)))
     }
 
     async fn wait_for_task_runs(
         &self,
         on_disconnect: OnDisconnect,
         not_yet: &str,
-        ask: impl Fn(&[TaskRun]) -> Option<u64>,
+        ask: fn(&[TaskRun], &[String], u64) -> Option<u64>,
     ) -> Result<u64, Error> {
         let service = self.service(on_disconnect);
         let own = |task_runs: &[TaskRun]| {
             task_runs.iter().filter(|task_run| task_run.service == service).cloned().collect::<Vec<_>>()
         };
-        let answer = self.witness()?.until(TIMEOUT, |task_runs| ask(&own(task_runs))).await;
+        let (lost, start_ms) = (&self.exemptions.lost_nodes, self.timeline.start_unix_ms());
+        let answer = self.witness()?.until(TIMEOUT, |task_runs| ask(&own(task_runs), lost, start_ms)).await;
         answer.ok_or_else(|| {
             Error::failed(format!("after {} s the tasks of {service} ({on_disconnect}) {not_yet}", TIMEOUT.as_secs()))
         })
@@ -140,8 +124,8 @@ impl DrillContext {
         Ok((at - since).as_secs_f64() * 1e3)
     }
 
-    /// Polls all managers until one of them reports a leader with a higher term. Returns the leader and its term.
-    pub(super) async fn wait_for_new_leader(&self, old: &str, term: u64) -> Result<(String, u64), Error> {
+    /// Polls all managers until one of them reports a leader with a higher term. Returns that term.
+    pub(super) async fn wait_for_new_leader(&self, old: &str, term: u64) -> Result<u64, Error> {
         let client = self.client().with_limits(REQUEST_TIMEOUT, REQUEST_TIMEOUT);
         let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
         loop {
@@ -154,11 +138,22 @@ impl DrillContext {
                     && status.leader != old
                 {
                     self.timeline.record(format!("{} leads, term {}", status.leader, status.term));
-                    return Ok((status.leader, status.term));
+                    return Ok(status.term);
                 }
             }
             patience.pause(format!("there is no new leader {} s after {old} was lost", TIMEOUT.as_secs())).await?;
         }
+    }
+
+    /// Waits for an accepted write and for the successor of the leader in `before`, whose term is expected from then on.
+    /// Returns the time from `since` to the write in ms.
+    pub(super) async fn wait_for_failover(&mut self, before: &v1::Status, since: Instant) -> Result<f64, Error> {
+        let (accepted_ms, term) = tokio::try_join!(
+            self.wait_for_accepted_write(since),
+            self.wait_for_new_leader(&before.leader, before.term)
+        )?;
+        self.term = term;
+        Ok(accepted_ms)
     }
 
     /// Waits until the node reports the condition, or no longer reports it. Returns the time since `since` in ms.
@@ -195,7 +190,7 @@ impl DrillContext {
     /// Returns the spec of an echo service with a name that is unique to this repetition.
     pub(super) fn extra_spec(&self, what: &str, replicas: u32) -> Result<v1::ServiceSpec, Error> {
         let layout = self.control().layout();
-        let program = Options::new(layout.dir.clone(), layout.runtime)?.binaries.join("echo");
+        let program = Options::binaries()?.join("echo");
         let first = self.services.first().map_or("drill", |(_, name)| name.trim_end_matches("-keep"));
         Ok(echo::spec(&format!("{first}-{what}-{}", self.nth), layout.runtime, replicas, &program))
     }

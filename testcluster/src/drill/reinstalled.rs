@@ -8,7 +8,6 @@ use bollard::query_parameters as query;
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
-use super::Drill;
 use super::context::DrillContext;
 use super::probes::TIMEOUT;
 use super::report::Measurements;
@@ -21,51 +20,35 @@ use crate::patience::Patience;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(super) async fn run(ctx: &mut DrillContext, drill: Drill) -> Result<Measurements, Error> {
-    if drill == Drill::PurgedWorker { purged(ctx).await } else { reimaged(ctx).await }
-}
-
 /// Stops one worker's agent and removes its data directory, as `apt-get purge` does, or empties it in every second
 /// repetition. After its watchdog has stopped all tasks, the worker joins again.
-async fn purged(ctx: &mut DrillContext) -> Result<Measurements, Error> {
+pub(super) async fn purged(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let victim = ctx.pick_worker()?;
     let lost = vec![victim.clone()];
     ctx.exemptions.lost_nodes.clone_from(&lost);
-    let layout = ctx.control().layout().clone();
-    let dir = layout.data_dir(layout.find(&victim)?);
+    let dir = ctx.control().layout().data_dir_of(&victim)?;
     ctx.control().stop(&victim).await?;
     ctx.restart_clock();
     let is_emptied = ctx.nth.is_multiple_of(2);
     if is_emptied { empty(&dir) } else { std::fs::remove_dir_all(&dir).map_err(Error::io("remove", &dir)) }?;
     let what = if is_emptied { "emptied" } else { "removed" };
     ctx.timeline.record(format!("stopped the agent of {victim} and {what} its data directory"));
-    let (stop, one, keep, stop_back, one_back, keep_back) = tokio::try_join!(
-        ctx.wait_until_stopped(OnDisconnect::Stop, &lost),
-        ctx.wait_until_stopped(OnDisconnect::Isolated, &lost),
-        ctx.wait_until_stopped(OnDisconnect::Keep, &lost),
-        ctx.wait_until_replaced(OnDisconnect::Stop, &lost),
-        ctx.wait_until_replaced(OnDisconnect::Isolated, &lost),
-        ctx.wait_until_replaced(OnDisconnect::Keep, &lost),
+    let order = [OnDisconnect::Stop, OnDisconnect::Isolated, OnDisconnect::Keep];
+    let (stopped, replaced) = tokio::try_join!(
+        try_join_all(order.map(|on_disconnect| ctx.wait_until_stopped(on_disconnect))),
+        try_join_all(order.map(|on_disconnect| ctx.wait_until_replaced(on_disconnect))),
     )?;
     let joined = Instant::now();
     ctx.control().join(&victim).await?;
     ctx.timeline.record(format!("{victim} joined again"));
     let owned = wait_until_owned(ctx, joined).await?;
     remove_old_nodes(ctx, &lost).await?;
-    Ok(vec![
-        (OnDisconnect::Stop.stopped_label(), stop),
-        (OnDisconnect::Isolated.stopped_label(), one),
-        (OnDisconnect::Keep.stopped_label(), keep),
-        (OnDisconnect::Stop.replaced_label(), stop_back),
-        (OnDisconnect::Isolated.replaced_label(), one_back),
-        (OnDisconnect::Keep.replaced_label(), keep_back),
-        ("joined to no orphaned container", owned),
-    ])
+    Ok([stopped, replaced, vec![("joined to no orphaned container", owned)]].concat())
 }
 
 /// Reinstalls all workers at once. Docker's data survives, and the containers of the `keep` service are started again, as
 /// by a boot script: no agent and no watchdog knows them.
-async fn reimaged(ctx: &mut DrillContext) -> Result<Measurements, Error> {
+pub(super) async fn reimaged(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let workers = ctx.workers();
     ctx.exemptions.lost_nodes.clone_from(&workers);
     let killed = ctx.restart_clock();
@@ -93,7 +76,7 @@ async fn reimaged(ctx: &mut DrillContext) -> Result<Measurements, Error> {
 async fn containers_of(ctx: &DrillContext, on_disconnect: OnDisconnect) -> Result<Vec<(Member, String)>, Error> {
     let layout = ctx.control().layout();
     let mut found = Vec::new();
-    for worker in layout.members().filter(|member| matches!(member, Member::Worker(_))) {
+    for worker in layout.all_workers() {
         let containers = leftovers::containers_of(layout, worker, false).await?.into_iter();
         let own = containers
             .filter(|(_, labels)| labels.get("io.goat.service").is_some_and(|name| name == ctx.service(on_disconnect)));
@@ -104,30 +87,22 @@ async fn containers_of(ctx: &DrillContext, on_disconnect: OnDisconnect) -> Resul
 
 /// Waits until every slot has a running task. Returns the time since `since` in ms.
 async fn wait_until_filled(ctx: &DrillContext, since: Instant) -> Result<f64, Error> {
-    loop {
-        let problem = match ctx.checks.find_unfilled_slot().await {
-            Ok(None) => {
-                ctx.timeline.record("every slot is running");
-                return Ok(since.elapsed().as_secs_f64() * 1e3);
-            }
-            Ok(Some(problem)) => problem,
-            Err(error) => error.to_string(),
-        };
-        if since.elapsed() > TIMEOUT {
-            return Err(Error::failed(format!("after {} s: {problem}", TIMEOUT.as_secs())));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let filled = Patience::until(since + TIMEOUT, POLL_INTERVAL)
+        .retry(async || ctx.checks.find_unfilled_slot().await?.map_or(Ok(()), |problem| Err(Error::failed(problem))));
+    filled.await.map_err(|problem| Error::failed(format!("after {} s: {problem}", TIMEOUT.as_secs())))?;
+    ctx.timeline.record("every slot is running");
+    Ok(since.elapsed().as_secs_f64() * 1e3)
 }
 
 /// Waits until every running container with the cluster's label, of any node, belongs to a running task. Returns the time
 /// since `since` in ms.
 async fn wait_until_owned(ctx: &DrillContext, since: Instant) -> Result<f64, Error> {
     let cluster = ctx.client().status().await?.cluster_id;
+    let patience = Patience::until(since + TIMEOUT, POLL_INTERVAL);
     loop {
         let mut running = BTreeSet::new();
         let layout = ctx.control().layout();
-        for worker in layout.members().filter(|member| matches!(member, Member::Worker(_))) {
+        for worker in layout.all_workers() {
             let filters = HashMap::from([("label", vec![format!("io.goat.cluster={cluster}")])]);
             let options = query::ListContainersOptionsBuilder::default().filters(&filters).build();
             let listed = docker_of(layout, worker)?.list_containers(Some(options)).await;
@@ -141,11 +116,7 @@ async fn wait_until_owned(ctx: &DrillContext, since: Instant) -> Result<f64, Err
             ctx.timeline.record("every container belongs to a running task");
             return Ok(since.elapsed().as_secs_f64() * 1e3);
         }
-        if since.elapsed() > TIMEOUT {
-            let problem = format!("orphaned containers after {} s: {}", TIMEOUT.as_secs(), orphaned.join(", "));
-            return Err(Error::failed(problem));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        patience.pause(format!("orphaned containers after {} s: {}", TIMEOUT.as_secs(), orphaned.join(", "))).await?;
     }
 }
 

@@ -187,5 +187,7 @@ impl Report {
     }
 }
 
-/// The measurements of one repetition: name and milliseconds.
-pub type Measurements = Vec<(&'static str, f64)>;
+/// A name and milliseconds.
+pub type Measurement = (&'static str, f64);
+/// The measurements of one repetition.
+pub type Measurements = Vec<Measurement>;

@@ -17,17 +17,6 @@ pub enum Category {
 }
 
 impl Category {
-    pub const ALL: [Self; 8] = [
-        Self::Application,
-        Self::Resources,
-        Self::Docker,
-        Self::Agent,
-        Self::Machine,
-        Self::Managers,
-        Self::Bounds,
-        Self::Networks,
-    ];
-
     pub const fn title(self) -> &'static str {
         match self {
             Self::Application => "application",

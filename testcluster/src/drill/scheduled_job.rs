@@ -28,10 +28,9 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     spec.health = None;
     let schedule = v1::Schedule { cron: "* * * * *".into(), ..Default::default() };
     spec.job = Some(v1::Job { schedule: Some(schedule), ..Default::default() });
-    let name = spec.name.clone();
     let due_ms = (now_ms() + PREPARATION_MS).next_multiple_of(MINUTE_MS);
     sleep_until(due_ms - PREPARATION_MS).await;
-    ctx.client().create_service(spec).await?;
+    let name = ctx.client().create_service(spec).await?.name;
     sleep_until(due_ms - 1_000 + ctx.rng.random_range(KILL_AFTER_MS)).await;
     let status = ctx.client().status().await?;
     let killed = ctx.restart_clock();
@@ -43,9 +42,7 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
         status.leader,
         now_ms.abs_diff(due_ms)
     ));
-    let (_, (_, term)) =
-        tokio::try_join!(ctx.wait_for_accepted_write(killed), ctx.wait_for_new_leader(&status.leader, status.term))?;
-    ctx.term = term;
+    ctx.wait_for_failover(&status, killed).await?;
     ctx.control().start(&status.leader).await?;
     let started_at_ms = wait_for_run(ctx, &name, due_ms).await?;
     let runs = ctx.client().runs(&name).await?;

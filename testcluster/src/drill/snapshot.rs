@@ -6,25 +6,21 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::catalogue::Drill;
 use super::context::DrillContext;
 use super::probes::TIMEOUT;
 use super::report::Measurements;
 use super::topology::OnDisconnect;
 use crate::Error;
 use crate::cluster::launch;
+use crate::patience::Patience;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const DOWN_S: u64 = 10;
 /// Number of replicas after the mistaken scaling.
 const REDUCED_REPLICAS: u32 = 1;
 
-pub(super) async fn run(ctx: &mut DrillContext, drill: Drill) -> Result<Measurements, Error> {
-    if drill == Drill::SnapshotUndo { undo(ctx).await } else { restore(ctx).await }
-}
-
 /// Kills all managers and deletes their data. Only an automatic snapshot remains.
-async fn restore(ctx: &mut DrillContext) -> Result<Measurements, Error> {
+pub(super) async fn restore(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let file = copy_automatic_snapshot(ctx).await?;
     // Replaces a task, so that the snapshot does not contain its successor.
     replace_task(ctx).await?;
@@ -65,20 +61,14 @@ async fn restore(ctx: &mut DrillContext) -> Result<Measurements, Error> {
 async fn copy_automatic_snapshot(ctx: &mut DrillContext) -> Result<PathBuf, Error> {
     ctx.stop_writes().await?;
     let index = ctx.client().status().await?.read.unwrap_or_default().index;
-    let deadline = Instant::now() + TIMEOUT;
+    let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
     let dir = ctx.control().layout().backups();
     let (name, from) = loop {
-        match newest_snapshot(&dir)? {
-            Some((found, name)) if found >= index => break (name.clone(), dir.join(name)),
-            _ if Instant::now() >= deadline => {
-                return Err(Error::failed(format!(
-                    "no snapshot with index {index} in {} after {} s",
-                    dir.display(),
-                    TIMEOUT.as_secs()
-                )));
-            }
-            _ => tokio::time::sleep(POLL_INTERVAL).await,
+        if let Some((_, name)) = newest_snapshot(&dir)?.filter(|(found, _)| *found >= index) {
+            break (name.clone(), dir.join(name));
         }
+        let seconds = TIMEOUT.as_secs();
+        patience.pause(format!("no snapshot with index {index} in {} after {seconds} s", dir.display())).await?;
     };
     // Older automatic snapshots are deleted.
     let copy = ctx.control().layout().dir.join("load").join(name);
@@ -119,7 +109,7 @@ async fn replicas(ctx: &DrillContext, name: &str) -> Result<u32, Error> {
 
 /// Removes one service and scales another by mistake, and restores both: once after the removal has completed, and once
 /// while it is in progress.
-async fn undo(ctx: &mut DrillContext) -> Result<Measurements, Error> {
+pub(super) async fn undo(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     ctx.exemptions.may_stop.extend([OnDisconnect::Keep, OnDisconnect::Stop]);
     let layout = ctx.control().layout().clone();
     let file = layout.dir.join("load").join("before.snapshot");

@@ -10,7 +10,7 @@ use super::metrics::Page;
 use super::recorder::Recorder;
 use crate::Error;
 use crate::client::Client;
-use crate::cluster::layout::{Layout, Member};
+use crate::cluster::layout::Layout;
 use crate::patience::Patience;
 
 /// Minimum rate of lease renewals per worker. A worker sends two heartbeats per second, and the leader may combine
@@ -27,7 +27,7 @@ const RELAY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub async fn wait_for_direct_sessions(layout: &Layout) -> Result<(), Error> {
     let patience = Patience::new(RELAY_TIMEOUT, RELAY_CHECK_INTERVAL);
     let is_direct = |page: &Page| page.sum("goat_worker_session_up") > page.sum("goat_worker_session_relayed");
-    for worker in (1..=layout.workers).map(Member::Worker) {
+    for worker in layout.all_workers() {
         while Page::read(layout.http(worker)).await.is_ok_and(|page| !is_direct(&page)) {
             patience.pause(format!("{} has no direct session after {RELAY_TIMEOUT:?}", worker.name())).await?;
         }
@@ -90,7 +90,7 @@ impl Period {
     /// If one of the managers is not part of the layout, or a worker keeps its relay.
     pub async fn begin(client: &Client, layout: &Layout, managers: &[String]) -> Result<Self, Error> {
         let managers = managers.iter().map(|name| layout.find(name)).collect::<Result<Vec<_>, _>>()?;
-        let members = managers.into_iter().chain((1..=layout.workers).map(Member::Worker));
+        let members = managers.into_iter().chain(layout.all_workers());
         let members: Vec<SocketAddr> = members.map(|member| layout.http(member)).collect();
         wait_for_direct_sessions(layout).await?;
         let counters = Counters::read(&members, false).await?;

@@ -50,10 +50,6 @@ impl Timeline {
         self.record_at(self.started_at + Duration::from_millis(at_unix_ms.saturating_sub(self.start_unix_ms)), text);
     }
 
-    pub fn elapsed(&self) -> Duration {
-        self.started_at.elapsed()
-    }
-
     /// Records an event that happens now.
     pub fn record(&self, text: impl Into<String>) {
         self.record_at(Instant::now(), text);

@@ -22,10 +22,10 @@ use goat_system::task_set::TaskSet;
 use tokio::sync::watch;
 
 use crate::Error;
-use crate::cluster::layout::{Layout, Member, RuntimeKind};
+use crate::cluster::layout::{Layout, RuntimeKind};
 
 pub use excess::{Excess, excesses};
-pub use task_run::{Overlap, TaskRun, ended_ms, most_at_once, overlaps, refilled_ms};
+pub use task_run::{Overlap, TaskRun, ended_ms, overlaps, refilled_ms};
 
 const STOP_GRACE: Duration = Duration::from_secs(2);
 /// Start times of a container that differ by less belong to the same start. The time of an event is slightly later than
@@ -110,10 +110,6 @@ struct Observations {
 }
 
 impl Observations {
-    fn since_ms(&self) -> u64 {
-        self.since_ms
-    }
-
     fn note(&self, instance: &str, task_run: TaskRun) {
         // Ignore instances that ended before this witness started.
         if task_run.until_ms.is_none_or(|until| until > self.since_ms) {
@@ -213,25 +209,17 @@ impl Witness {
     }
 }
 
-fn workers(layout: &Layout) -> impl Iterator<Item = Member> + use<> {
-    layout.members().filter(|member| matches!(member, Member::Worker(_)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn task_run(from_ms: u64, until_ms: Option<u64>) -> TaskRun {
+        TaskRun { service: "web".into(), slot: 1, node: "w1".into(), task: "t".into(), from_ms, until_ms }
+    }
+
     #[test]
     fn reports_about_one_instance_are_merged_into_one_run() {
         let mut run_log = RunLog::default();
-        let task_run = |from_ms, until_ms| TaskRun {
-            service: "web".into(),
-            slot: 1,
-            node: "w1".into(),
-            task: "t".into(),
-            from_ms,
-            until_ms,
-        };
         assert!(run_log.note("c", task_run(10, None)));
         assert!(!run_log.note("c", task_run(10, None)), "nothing has changed");
         assert!(run_log.note("c", task_run(8, None)));
@@ -245,23 +233,15 @@ mod tests {
     #[test]
     fn each_start_of_a_container_is_a_separate_run() {
         let mut run_log = RunLog::default();
-        let run = |from_ms, until_ms| TaskRun {
-            service: "web".into(),
-            slot: 1,
-            node: "w1".into(),
-            task: "t".into(),
-            from_ms,
-            until_ms,
-        };
-        assert!(run_log.note_container("c", run(1_000, None)));
-        assert!(!run_log.note_container("c", run(1_100, None)), "an event of the same start");
+        assert!(run_log.note_container("c", task_run(1_000, None)));
+        assert!(!run_log.note_container("c", task_run(1_100, None)), "an event of the same start");
         assert!(run_log.end("c", 5_000));
-        assert!(run_log.note_container("c", run(6_000, None)));
-        assert!(!run_log.note_container("c", run(1_000, Some(5_000))), "late information about the first run");
-        assert!(run_log.note_container("c", run(9_000, None)), "the end of the second run was missed");
+        assert!(run_log.note_container("c", task_run(6_000, None)));
+        assert!(!run_log.note_container("c", task_run(1_000, Some(5_000))), "late information about the first run");
+        assert!(run_log.note_container("c", task_run(9_000, None)), "the end of the second run was missed");
         assert!(run_log.date_end("c", 8_000), "and is reported later");
         let mut runs: Vec<_> = run_log.task_runs.into_values().collect();
         runs.sort_by_key(|run| run.from_ms);
-        assert_eq!(runs, [run(1_000, Some(5_000)), run(6_000, Some(8_000)), run(9_000, None)]);
+        assert_eq!(runs, [task_run(1_000, Some(5_000)), task_run(6_000, Some(8_000)), task_run(9_000, None)]);
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use goat_testcluster::cluster::{Condition, tracer};
+use goat_testcluster::patience::Patience;
 use goat_testcluster::{Client, Cluster};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -122,15 +123,14 @@ impl<'a> FaultInjector<'a> {
     }
 
     async fn leader(&self) -> anyhow::Result<String> {
-        let deadline = Instant::now() + TIMEOUT;
+        let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
         loop {
             // A manager that has just lost its leadership may not know the next leader.
             let leader = self.client.status().await?.leader;
             if !leader.is_empty() {
                 return Ok(leader);
             }
-            anyhow::ensure!(Instant::now() < deadline, "there is no leader");
-            tokio::time::sleep(POLL_INTERVAL).await;
+            patience.pause("there is no leader").await?;
         }
     }
 
@@ -150,10 +150,16 @@ impl<'a> FaultInjector<'a> {
 
     /// Reads the log of a stopped manager.
     pub fn read_log(&mut self, name: &str) -> anyhow::Result<()> {
-        let layout = self.cluster.layout();
-        self.committed_log.add(name, &layout.data_dir(layout.find(name)?))?;
+        self.committed_log.add(name, &self.cluster.layout().data_dir_of(name)?)?;
         self.log_read_at = Instant::now();
         Ok(())
+    }
+
+    /// Restarts a manager to read its log.
+    pub async fn restart_to_read_log(&mut self, name: &str) -> anyhow::Result<()> {
+        self.cluster.kill(name, false).await?;
+        self.read_log(name)?;
+        Ok(self.cluster.start(name).await?)
     }
 
     async fn freeze(&mut self, names: &[String], duration: Duration) -> anyhow::Result<()> {
@@ -188,8 +194,7 @@ impl<'a> FaultInjector<'a> {
     }
 
     async fn fail_fsync(&mut self, name: &str, duration: Duration) -> anyhow::Result<()> {
-        let status = self.cluster.status().await;
-        let pid = status.iter().find(|member| member.name == name).and_then(|member| member.pid);
+        let pid = self.cluster.pid(name).await;
         let mut strace = match tracer::attach(pid.with_context(|| format!("{name} is not running"))?).await {
             Ok(strace) => strace,
             Err(error) => {
@@ -200,13 +205,8 @@ impl<'a> FaultInjector<'a> {
         tokio::time::sleep(duration).await;
         tracer::detach(&mut strace).await?;
         // The manager exits if it had anything to write.
-        let deadline = Instant::now() + EXIT_TIMEOUT;
-        while Instant::now() < deadline {
-            let status = self.cluster.status().await;
-            if status.iter().any(|member| member.name == name && matches!(member.condition, Condition::Ended(_))) {
-                return Ok(self.cluster.start(name).await?);
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+        if self.cluster.wait_for_exit(name, Patience::new(EXIT_TIMEOUT, POLL_INTERVAL)).await.is_some() {
+            self.cluster.start(name).await?;
         }
         Ok(())
     }
@@ -222,10 +222,9 @@ impl<'a> FaultInjector<'a> {
 
     /// Waits until a write that was sent after `since_us` is accepted, and checks that all managers are running.
     pub async fn wait_for_write(&mut self, since_us: u64) -> anyhow::Result<()> {
-        let deadline = Instant::now() + TIMEOUT;
+        let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
         while !self.recorder.has_acknowledged_since(since_us) {
-            anyhow::ensure!(Instant::now() < deadline, "no write was accepted within {} s", TIMEOUT.as_secs());
-            tokio::time::sleep(POLL_INTERVAL).await;
+            patience.pause(format!("no write was accepted within {} s", TIMEOUT.as_secs())).await?;
         }
         self.check_all_running().await
     }

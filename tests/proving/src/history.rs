@@ -116,6 +116,14 @@ pub struct Attempt {
     pub response: Response,
 }
 
+impl Attempt {
+    /// Returns an attempt that has not been sent yet.
+    pub const fn new(client: usize, manager: usize, request_id: Option<String>, call: Call) -> Self {
+        let response = Response::Unknown { why: String::new() };
+        Self { client, manager, request_id, call, invoked_us: 0, responded_us: 0, response }
+    }
+}
+
 impl fmt::Display for Attempt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { client, manager, invoked_us, responded_us, call, response, .. } = self;
@@ -151,21 +159,11 @@ impl HistoryRecorder {
         self.attempts.lock().expect("no panic holds it").push(attempt);
     }
 
-    pub fn len(&self) -> usize {
-        self.attempts.lock().expect("no panic holds it").len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
     /// Whether a mutation that was sent after `since_us` was acknowledged.
     pub fn has_acknowledged_since(&self, since_us: u64) -> bool {
         let attempts = self.attempts.lock().expect("no panic holds it");
-        let recent = attempts.iter().rev().take_while(|attempt| attempt.responded_us >= since_us);
-        recent
-            .into_iter()
-            .any(|attempt| attempt.invoked_us >= since_us && matches!(attempt.response, Response::Done { .. }))
+        let mut recent = attempts.iter().rev().take_while(|attempt| attempt.responded_us >= since_us);
+        recent.any(|attempt| attempt.invoked_us >= since_us && matches!(attempt.response, Response::Done { .. }))
     }
 
     /// Returns all attempts so far, ordered by the time of their invocation.

@@ -10,8 +10,7 @@ use goat_proving::power::damage::{DamageRound, Tally};
 use goat_proving::power::{self, FileSystem, PowerFailures};
 use goat_proving::report::Report;
 use goat_proving::round::Round;
-use goat_system::task_set::TaskSet;
-use tokio::signal::unix::{SignalKind, signal};
+use goat_testcluster::drill::listen_for_signals;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -74,7 +73,7 @@ struct PowerOptions {
     per_round: usize,
     /// File systems for the managers' data; rounds alternate between several
     #[arg(long, value_delimiter = ',', default_value = "ext4")]
-    system: Vec<System>,
+    system: Vec<FileSystem>,
     /// Positive control: managers do not sync their logs. Every round must detect lost writes
     #[arg(long)]
     control: bool,
@@ -103,21 +102,6 @@ struct ChaosOptions {
     common: CommonOptions,
 }
 
-#[derive(Debug, Clone, Copy, clap::ValueEnum)]
-enum System {
-    Ext4,
-    Xfs,
-}
-
-impl From<System> for FileSystem {
-    fn from(system: System) -> Self {
-        match system {
-            System::Ext4 => Self::Ext4,
-            System::Xfs => Self::Xfs,
-        }
-    }
-}
-
 impl CommonOptions {
     fn dir(&self) -> PathBuf {
         self.dir.clone().unwrap_or_else(|| PathBuf::from(format!("/tmp/goat-proving-{}", nix::unistd::getuid())))
@@ -137,7 +121,7 @@ fn main() -> ExitCode {
     let outcome = runtime.map_err(Into::into).and_then(|runtime| {
         runtime.block_on(async {
             let interrupted = CancellationToken::new();
-            let signals = listen(&interrupted)?;
+            let signals = listen_for_signals(&interrupted)?;
             let outcome = run(command, &interrupted).await;
             signals.stop(Duration::from_secs(1)).await;
             outcome
@@ -151,20 +135,6 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-fn listen(interrupted: &CancellationToken) -> anyhow::Result<TaskSet> {
-    let tasks = TaskSet::new("signals");
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    let interrupted = interrupted.clone();
-    tasks.spawn("signals", async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-        interrupted.cancel();
-    });
-    Ok(tasks)
 }
 
 async fn run(command: Command, interrupted: &CancellationToken) -> anyhow::Result<bool> {
@@ -202,8 +172,7 @@ async fn run_chaos(options: ChaosOptions, interrupted: &CancellationToken) -> an
 }
 
 async fn run_power(options: PowerOptions, interrupted: &CancellationToken) -> anyhow::Result<bool> {
-    let PowerOptions { cycles, per_round, system, control, common } = options;
-    let systems: Vec<FileSystem> = system.into_iter().map(FileSystem::from).collect();
+    let PowerOptions { cycles, per_round, system: systems, control, common } = options;
     if let Some(missing) = systems.iter().find_map(|system| system.missing()) {
         println!("not run: needs {missing}");
         return Ok(true);

@@ -8,8 +8,6 @@ pub mod positive_control;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Context as _;
-use goat_testcluster::Cluster;
 use goat_testcluster::cluster::layout::RuntimeKind;
 use goat_testcluster::cluster::{Options, disk_images};
 use nix::mount::{MsFlags, mount};
@@ -19,14 +17,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::fault_injector::{FaultInjector, Target};
 use crate::report::Report;
-use crate::round::{RoundRecords, check_and_clean_up, finish};
-use crate::workload::{Workload, WorkloadOptions};
+use crate::round::{repeat, run_round, snapshot_args};
+use crate::workload::WorkloadOptions;
 
 pub use goat_testcluster::cluster::disk_images::FileSystem;
 
 /// Snapshot interval in rounds with snapshots.
 const SNAPSHOT_ENTRIES: u64 = 300;
-const NO_SNAPSHOTS: u64 = 100_000_000;
 /// Short election timeouts, since a test cycle mostly waits for a leader.
 const TIMING: [&str; 6] =
     ["--heartbeat-interval-ms", "50", "--election-timeout-min-ms", "120", "--election-timeout-max-ms", "240"];
@@ -63,9 +60,8 @@ impl PowerFailures {
     fn options(&self) -> anyhow::Result<Options> {
         let mut options = Options::new(self.dir.clone(), RuntimeKind::Process)?;
         (options.workers, options.manager_image) = (0, Some(self.system));
-        let entries = if self.has_snapshots() { SNAPSHOT_ENTRIES } else { NO_SNAPSHOTS };
         options.manager_args = TIMING.map(str::to_owned).into();
-        options.manager_args.extend(["--snapshot-entries".into(), entries.to_string()]);
+        options.manager_args.extend(snapshot_args(self.has_snapshots().then_some(SNAPSHOT_ENTRIES)));
         options.binaries = self.binaries.clone().unwrap_or(options.binaries);
         Ok(options)
     }
@@ -75,32 +71,17 @@ impl PowerFailures {
     /// # Errors
     /// If the cluster does not start, or the round is interrupted.
     pub async fn run(&self, interrupted: &CancellationToken) -> anyhow::Result<Report> {
-        let cluster = Cluster::up(self.options()?).await?;
-        let records = tokio::select! {
-            records = self.run_on(&cluster) => records,
-            () = interrupted.cancelled() => Err(anyhow::anyhow!("interrupted")),
-        };
-        check_and_clean_up(&cluster, &self.dir, self.seed, self.binaries.is_none(), records).await
-    }
-
-    async fn run_on(&self, cluster: &Cluster) -> anyhow::Result<RoundRecords> {
-        let client = cluster.client()?;
-        let options = WorkloadOptions {
+        let workload = WorkloadOptions {
             clients: 6,
             pause: Duration::from_millis(8),
             service_lifetime: Duration::from_secs(4),
             services: 3,
             replicas: 3,
         };
-        let workload = Workload::start(&client, options, self.seed);
-        let mut injector = FaultInjector::new(cluster, client, workload.recorder.clone(), self.seed);
-        let mut cycles = 0;
-        let mut outcome = Ok(());
-        while cycles < self.cycles && outcome.is_ok() {
-            outcome = self.cycle(&mut injector).await.with_context(|| format!("cycle {}", cycles + 1));
-            cycles += 1;
-        }
-        Ok(finish(injector, workload, outcome, cycles).await)
+        let inject = async |injector: &mut FaultInjector<'_>| {
+            Ok(repeat("cycle", self.cycles, async || self.cycle(injector).await).await)
+        };
+        run_round(self.options()?, workload, self.seed, self.binaries.is_none(), interrupted, inject).await
     }
 
     async fn cycle(&self, injector: &mut FaultInjector<'_>) -> anyhow::Result<()> {

@@ -1,4 +1,5 @@
-//! One round of histories: creates a cluster, runs clients and faults, and checks the result.
+//! One round of histories: creates a cluster, runs clients and faults, and checks the result. Rounds of power failures and
+//! of damage differ only in their faults.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,15 +8,16 @@ use anyhow::Context as _;
 use goat_testcluster::Cluster;
 use goat_testcluster::cluster::layout::RuntimeKind;
 use goat_testcluster::cluster::{Options, volumes};
+use goat_testcluster::patience::Patience;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::checks::{order, replay, services};
 use crate::committed_log::CommittedLog;
 use crate::fault_injector::{Fault, FaultInjector, Target};
-use crate::history::{Attempt, Call, Response};
+use crate::history::{Attempt, Call};
 use crate::report::Report;
-use crate::workload::{Workload, WorkloadOptions, send_attempt};
+use crate::workload::{Workload, WorkloadOptions};
 
 /// Snapshot interval in rounds with snapshots. The log keeps as many entries in addition.
 const SNAPSHOT_ENTRIES: u64 = 1_500;
@@ -24,6 +26,7 @@ const NO_SNAPSHOTS: u64 = 100_000_000;
 /// Interval for reading the logs in rounds with snapshots. Managers do not purge newer entries in this time.
 const READ_LOG_INTERVAL: Duration = Duration::from_secs(4);
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A round of faults.
 #[derive(Debug, Clone)]
@@ -42,8 +45,7 @@ impl Round {
     fn options(&self) -> anyhow::Result<Options> {
         let mut options = Options::new(self.dir.clone(), RuntimeKind::Process)?;
         (options.spares, options.workers) = (1, 0);
-        let entries = if self.has_snapshots() { SNAPSHOT_ENTRIES } else { NO_SNAPSHOTS };
-        options.manager_args = vec!["--snapshot-entries".into(), entries.to_string()];
+        options.manager_args = snapshot_args(self.has_snapshots().then_some(SNAPSHOT_ENTRIES));
         Ok(options)
     }
 
@@ -52,147 +54,120 @@ impl Round {
     /// # Errors
     /// If the cluster does not start, or the round is interrupted.
     pub async fn run(&self, interrupted: &CancellationToken) -> anyhow::Result<Report> {
-        let cluster = Cluster::up(self.options()?).await?;
-        let records = tokio::select! {
-            records = self.run_on(&cluster) => records,
-            () = interrupted.cancelled() => Err(anyhow::anyhow!("interrupted")),
-        };
-        check_and_clean_up(&cluster, &self.dir, self.seed, true, records).await
+        let inject = async |injector: &mut FaultInjector<'_>| self.inject(injector).await;
+        run_round(self.options()?, WorkloadOptions::default(), self.seed, true, interrupted, inject).await
     }
 
-    async fn run_on(&self, cluster: &Cluster) -> anyhow::Result<RoundRecords> {
-        let client = cluster.client()?;
-        let workload = Workload::start(&client, WorkloadOptions::default(), self.seed);
-        let mut injector = FaultInjector::new(cluster, client, workload.recorder.clone(), self.seed);
+    async fn inject(&self, injector: &mut FaultInjector<'_>) -> anyhow::Result<Progress> {
         let mut faults = 0;
         let until = Instant::now() + self.length;
-        let outcome = loop {
-            if Instant::now() >= until {
-                break Ok(());
-            }
+        while Instant::now() < until {
             if let Err(error) = injector.run_random_fault().await {
-                break Err(error);
+                return Ok(Progress { faults, outcome: Err(error) });
             }
             faults += 1;
             if self.has_snapshots() && injector.log_read_at.elapsed() >= READ_LOG_INTERVAL {
                 let name = injector.select(Target::Follower).await?.remove(0);
+                injector.record(format!("{:?} {name}, to read its log", Fault::Kill(Target::Follower)));
                 injector.restart_to_read_log(&name).await?;
             }
-        };
-        Ok(finish(injector, workload, outcome, faults).await)
+        }
+        Ok(Progress { faults, outcome: Ok(()) })
     }
 }
 
-/// The records of a round, before they are checked.
+/// Returns the arguments of managers that take a snapshot after so many entries, or never.
+pub fn snapshot_args(entries: Option<u64>) -> Vec<String> {
+    vec!["--snapshot-entries".into(), entries.unwrap_or(NO_SNAPSHOTS).to_string()]
+}
+
+/// The result of injecting a round's faults.
 #[derive(Debug)]
-pub struct RoundRecords {
-    pub history: Vec<Attempt>,
-    pub committed_log: CommittedLog,
-    pub events: Vec<String>,
-    pub faults: usize,
-    /// An error if the cluster did not make the expected progress.
-    pub outcome: anyhow::Result<()>,
-}
-
-/// Reads the list of services once more through every manager, kills all managers, and reads their logs.
-pub async fn finish(
-    mut injector: FaultInjector<'_>,
-    workload: Workload,
-    outcome: anyhow::Result<()>,
+pub struct Progress {
     faults: usize,
-) -> RoundRecords {
-    let finished = workload.finish().await;
-    let ended = async {
-        outcome?;
-        finished?;
-        injector.read_through_all_managers().await?;
-        injector.check_all_running().await?;
-        for name in injector.members.clone() {
-            injector.cluster.kill(&name, false).await?;
-        }
-        for name in injector.members.clone() {
-            injector.read_log(&name)?;
-        }
-        anyhow::Ok(())
-    };
-    let outcome = ended.await;
-    RoundRecords {
-        history: injector.recorder.history(),
-        committed_log: injector.committed_log,
-        events: injector.events,
-        faults,
-        outcome,
-    }
+    /// An error if the cluster did not make the expected progress.
+    outcome: anyhow::Result<()>,
 }
 
-impl FaultInjector<'_> {
-    /// Restarts a manager to read its log.
-    pub async fn restart_to_read_log(&mut self, name: &str) -> anyhow::Result<()> {
-        self.record(format!("{:?} {name}, to read its log", Fault::Kill(Target::Follower)));
-        self.cluster.kill(name, false).await?;
-        self.read_log(name)?;
-        self.cluster.start(name).await?;
-        Ok(())
-    }
-
-    async fn read_through_all_managers(&mut self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + READ_TIMEOUT;
-        for name in self.members.clone() {
-            let manager: usize = name[1..].parse::<usize>().context("the names of managers contain a number")? - 1;
-            let attempt = || Attempt {
-                client: usize::MAX,
-                manager,
-                request_id: None,
-                call: Call::List { is_stale: false },
-                invoked_us: 0,
-                responded_us: 0,
-                response: Response::Unknown { why: String::new() },
-            };
-            while send_attempt(&self.client, &self.recorder, attempt()).await.is_unknown() {
-                anyhow::ensure!(Instant::now() < deadline, "{name} does not answer a read after everything was healed");
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
+/// Injects a fault `count` times, or until the cluster makes no progress. `what` names a repetition in the error.
+pub async fn repeat(what: &str, count: usize, mut inject: impl AsyncFnMut() -> anyhow::Result<()>) -> Progress {
+    for faults in 1..=count {
+        if let Err(error) = inject().await {
+            return Progress { faults, outcome: Err(error.context(format!("{what} {faults}"))) };
         }
-        Ok(())
     }
+    Progress { faults: count, outcome: Ok(()) }
 }
 
-/// Checks the records and stops the cluster. With `keeps_files`, keeps the files of a failed round.
+/// Starts a cluster and its clients, injects faults, checks the records and stops the cluster. With `keeps_files`, keeps the
+/// files of a failed round.
 ///
 /// # Errors
 /// As [`Round::run`].
-pub async fn check_and_clean_up(
-    cluster: &Cluster,
-    dir: &Path,
+pub async fn run_round(
+    options: Options,
+    workload: WorkloadOptions,
     seed: u64,
     keeps_files: bool,
-    records: anyhow::Result<RoundRecords>,
+    interrupted: &CancellationToken,
+    inject: impl AsyncFnOnce(&mut FaultInjector<'_>) -> anyhow::Result<Progress>,
 ) -> anyhow::Result<Report> {
-    let records = match records {
-        Ok(records) => records,
-        Err(error) => {
-            cluster.down(false).await?;
-            return Err(error);
-        }
+    let dir = options.dir.clone();
+    let cluster = Cluster::up(options).await?;
+    let run = async {
+        let client = cluster.client()?;
+        let workload = Workload::start(&client, workload, seed);
+        let mut injector = FaultInjector::new(&cluster, client, workload.recorder.clone(), seed);
+        let Progress { faults, outcome } = inject(&mut injector).await?;
+        let outcome = match outcome.and(workload.finish().await) {
+            Ok(()) => read_final_state(&mut injector, &workload).await,
+            stalled => stalled,
+        };
+        let history = workload.recorder.history();
+        let mut report = Report { events: injector.events, faults, ..Report::of(seed, &history) };
+        check(&history, &injector.committed_log, outcome, &mut report);
+        anyhow::Ok((report, history))
     };
-    let report = check(seed, &records);
-    if report.findings.is_empty() || !keeps_files {
-        cluster.down(false).await?;
-    } else {
-        cluster.down(true).await?;
-        volumes::unmount_all(dir)?;
-        report.keep(dir, &records.history).context("the history cannot be saved")?;
-        let kept = dir.with_extension(format!("failed-{seed}"));
-        let _ = std::fs::remove_dir_all(&kept);
-        std::fs::rename(dir, &kept).context("the directory cannot be renamed")?;
+    let checked = tokio::select! {
+        checked = run => checked,
+        () = interrupted.cancelled() => Err(anyhow::anyhow!("interrupted")),
+    };
+    let keeps_files = keeps_files && checked.as_ref().is_ok_and(|(report, _)| !report.findings.is_empty());
+    cluster.down(keeps_files).await?;
+    let (report, history) = checked?;
+    if keeps_files {
+        let kept = keep_failed(&dir, seed)?;
+        report.keep(&kept, &history).context("the history cannot be saved")?;
         println!("kept in {}", kept.display());
     }
     Ok(report)
 }
 
-fn check(seed: u64, records: &RoundRecords) -> Report {
-    let RoundRecords { history, committed_log, events, faults, outcome } = records;
-    let mut report = Report { events: events.clone(), faults: *faults, ..Report::of(seed, history) };
+/// Renames the directory of a failed round's stopped cluster, so that the next round does not clear it. Returns the new path.
+pub fn keep_failed(dir: &Path, seed: u64) -> anyhow::Result<PathBuf> {
+    volumes::unmount_all(dir)?;
+    let kept = dir.with_extension(format!("failed-{seed}"));
+    let _ = std::fs::remove_dir_all(&kept);
+    std::fs::rename(dir, &kept).context("the directory cannot be renamed")?;
+    Ok(kept)
+}
+
+/// Reads the list of services once more through every manager, kills all managers, and reads their logs.
+async fn read_final_state(injector: &mut FaultInjector<'_>, workload: &Workload) -> anyhow::Result<()> {
+    let members = injector.members.clone();
+    let patience = Patience::new(READ_TIMEOUT, POLL_INTERVAL);
+    for name in &members {
+        workload.read_at(&injector.client, name, &Call::List { is_stale: false }, patience).await?;
+    }
+    injector.check_all_running().await?;
+    for name in &members {
+        injector.cluster.kill(name, false).await?;
+    }
+    members.iter().try_for_each(|name| injector.read_log(name))
+}
+
+/// Adds the results of all checks to the report. `outcome` is an error if the cluster did not make the expected progress.
+fn check(history: &[Attempt], committed_log: &CommittedLog, outcome: anyhow::Result<()>, report: &mut Report) {
     order::check(history, &mut report.findings);
     report.services = services::check(history, &mut report.findings);
     match (outcome, committed_log.first_gap()) {
@@ -206,5 +181,4 @@ fn check(seed: u64, records: &RoundRecords) -> Report {
         }
         (Ok(()), None) => report.entries = replay::check(committed_log, history, &mut report.findings),
     }
-    report
 }

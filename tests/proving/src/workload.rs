@@ -1,12 +1,13 @@
 //! Clients that send requests to all managers. They retry requests without a response at another manager, and
 //! deliberately repeat some answered requests. They record everything and check nothing.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use goat_proto::{LOG_INDEX, READ_INDEX, v1};
 use goat_system::task_set::TaskSet;
 use goat_testcluster::client::{Client, Control, is_transient};
+use goat_testcluster::cluster::layout::manager_index;
+use goat_testcluster::patience::Patience;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
@@ -61,7 +62,7 @@ impl Workload {
     pub fn start(client: &Client, options: WorkloadOptions, seed: u64) -> Self {
         let (stop, stopped) = watch::channel(false);
         let (recorder, tasks) = (HistoryRecorder::default(), TaskSet::new("clients"));
-        let client = Arc::new(client.with_limits(ATTEMPT_TIMEOUT, ATTEMPT_TIMEOUT));
+        let client = client.with_limits(ATTEMPT_TIMEOUT, ATTEMPT_TIMEOUT);
         for number in 0..options.clients {
             let rng = StdRng::seed_from_u64(seed.wrapping_mul(1_000).wrapping_add(number as u64));
             let client_loop = WorkloadClient {
@@ -79,14 +80,22 @@ impl Workload {
     }
 
     /// Waits until every client has completed its current request.
-    pub async fn finish(self) -> anyhow::Result<HistoryRecorder> {
+    pub async fn finish(&self) -> anyhow::Result<()> {
         self.stop.send_replace(true);
-        let deadline = tokio::time::Instant::now() + STOP_GRACE;
+        let patience = Patience::new(STOP_GRACE, RETRY_INTERVAL);
         while self.tasks.running() > 0 {
-            anyhow::ensure!(tokio::time::Instant::now() < deadline, "the clients do not finish");
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            patience.pause("the clients do not finish").await?;
         }
-        Ok(self.recorder.clone())
+        Ok(())
+    }
+
+    /// Repeats a read at one manager until it is answered. For the end of a round.
+    pub async fn read_at(&self, client: &Client, manager: &str, call: &Call, patience: Patience) -> anyhow::Result<()> {
+        let attempt = Attempt::new(usize::MAX, manager_index(manager)?, None, call.clone());
+        while send_attempt(client, &self.recorder, attempt.clone()).await.is_unknown() {
+            patience.pause(format!("{manager} does not answer a read after everything was healed")).await?;
+        }
+        Ok(())
     }
 }
 
@@ -97,7 +106,7 @@ impl Drop for Workload {
 }
 
 /// Sends one attempt and records the response.
-pub async fn send_attempt(client: &Client, recorder: &HistoryRecorder, mut attempt: Attempt) -> Response {
+async fn send_attempt(client: &Client, recorder: &HistoryRecorder, mut attempt: Attempt) -> Response {
     attempt.invoked_us = recorder.now_us();
     let result = send(client, attempt.manager, attempt.request_id.clone().unwrap_or_default(), &attempt.call).await;
     attempt.responded_us = recorder.now_us();
@@ -142,42 +151,30 @@ async fn send(client: &Client, manager: usize, request_id: String, call: &Call) 
     let reply = match call.clone() {
         Call::Create { name, value, replicas } => {
             let request = v1::CreateServiceRequest { request_id, spec: Some(spec(&name, &value, replicas)) };
-            client
-                .once(manager, request, |mut to: Control, request| async move { to.create_service(request).await })
-                .await?
+            client.once(manager, request, Control::create_service).await?
         }
         Call::Update { name, value, replicas } => {
             let spec = Some(spec(&name, &value, replicas));
             let request = v1::UpdateServiceRequest { request_id, reference: name, spec, ..Default::default() };
-            client
-                .once(manager, request, |mut to: Control, request| async move { to.update_service(request).await })
-                .await?
+            client.once(manager, request, Control::update_service).await?
         }
         Call::Scale { name, replicas } => {
             let request = v1::ScaleServiceRequest { request_id, reference: name, replicas };
-            client
-                .once(manager, request, |mut to: Control, request| async move { to.scale_service(request).await })
-                .await?
+            client.once(manager, request, Control::scale_service).await?
         }
         Call::Remove { name } => {
             let request = v1::RemoveServiceRequest { request_id, reference: name };
-            client
-                .once(manager, request, |mut to: Control, request| async move { to.remove_service(request).await })
-                .await?
+            client.once(manager, request, Control::remove_service).await?
         }
         Call::Get { name, .. } => {
             let request = v1::GetServiceRequest { read, reference: name };
-            let mut service = client
-                .once(manager, request, |mut to: Control, request| async move { to.get_service(request).await })
-                .await?;
+            let mut service = client.once(manager, request, Control::get_service).await?;
             let index = service.read.take().map_or(0, |read| read.index);
             return Ok(Response::Service { index, service: Box::new(service) });
         }
         Call::List { .. } => {
             let request = v1::ListServicesRequest { read, ..Default::default() };
-            let reply = client
-                .once(manager, request, |mut to: Control, request| async move { to.list_services(request).await })
-                .await?;
+            let reply = client.once(manager, request, Control::list_services).await?;
             return Ok(Response::Services { index: reply.read.map_or(0, |read| read.index), services: reply.services });
         }
     };
@@ -187,7 +184,7 @@ async fn send(client: &Client, manager: usize, request_id: String, call: &Call) 
 /// One client.
 #[derive(Debug)]
 struct WorkloadClient {
-    client: Arc<Client>,
+    client: Client,
     number: usize,
     options: WorkloadOptions,
     rng: StdRng,
@@ -231,15 +228,8 @@ impl WorkloadClient {
     }
 
     fn attempt(&mut self, call: &Call, request_id: Option<&str>) -> Attempt {
-        Attempt {
-            client: self.number,
-            manager: self.rng.random_range(0..self.client.managers()),
-            request_id: request_id.map(str::to_owned),
-            call: call.clone(),
-            invoked_us: 0,
-            responded_us: 0,
-            response: Response::Unknown { why: String::new() },
-        }
+        let manager = self.rng.random_range(0..self.client.managers());
+        Attempt::new(self.number, manager, request_id.map(str::to_owned), call.clone())
     }
 
     /// Repeats the request until it is answered or its time is over. Some requests are sent to two managers at once,

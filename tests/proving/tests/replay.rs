@@ -40,23 +40,18 @@ fn scale(replicas: u32) -> (Call, Action) {
 
 impl Recording {
     fn new() -> Self {
-        let (state, rows, log) = (State::new(), Rows::new(), CommittedLog::default());
-        let mut recording = Self { state, rows, log, history: Vec::new(), next: 0 };
-        recording.log.add_entry("m1", EntryId { term: 1, index: 0 }, None);
-        recording.next = 1;
-        recording
+        let mut log = CommittedLog::default();
+        log.add_entry("m1", EntryId { term: 1, index: 0 }, None);
+        Self { state: State::new(), rows: Rows::new(), log, history: Vec::new(), next: 1 }
     }
 
     fn attempt(&mut self, request_id: Option<String>, call: Call, response: Response) {
         let at = self.next * 10;
         self.history.push(Attempt {
-            client: 0,
-            manager: 0,
-            request_id,
-            call,
             invoked_us: at,
             responded_us: at + 5,
             response,
+            ..Attempt::new(0, 0, request_id, call)
         });
     }
 

@@ -11,7 +11,7 @@ use crate::Error;
 use crate::client::Client;
 use crate::cluster::layout::{self, Layout};
 use crate::cluster::network_proxy::shape::Shape;
-use crate::cluster::{JOIN_TIMEOUT, STOP_GRACE, directory};
+use crate::cluster::{Condition, JOIN_TIMEOUT, STOP_GRACE, directory};
 
 /// Maximum waiting time before a request is executed: another membership change may have to complete first.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,10 +33,7 @@ impl ControlClient {
             // The response is trusted: it contains the path of the credentials and text that a shell evaluates.
             directory::check_owner(dir)?;
         }
-        match ask(&socket, &ControlRequest::Status).await? {
-            ControlResponse::Status(status) => Ok(Self { socket, layout: status.layout }),
-            other => Err(Error::failed(format!("unexpected response from the supervisor: {other:?}"))),
-        }
+        Ok(Self { layout: status(&socket).await?.layout, socket })
     }
 
     pub const fn layout(&self) -> &Layout {
@@ -48,10 +45,15 @@ impl ControlClient {
     }
 
     pub async fn status(&self) -> Result<Status, Error> {
-        match ask(&self.socket, &ControlRequest::Status).await? {
-            ControlResponse::Status(status) => Ok(*status),
-            other => Err(Error::failed(format!("unexpected response from the supervisor: {other:?}"))),
-        }
+        status(&self.socket).await
+    }
+
+    /// Returns the exit status of a member that has exited by itself.
+    pub async fn exit_status(&self, name: &str) -> Result<Option<String>, Error> {
+        Ok(self.status().await?.members.into_iter().find_map(|member| match member.condition {
+            Condition::Ended(how) if member.name == name => Some(how),
+            _ => None,
+        }))
     }
 
     /// Sends a request and waits until it is completed.
@@ -69,6 +71,11 @@ impl ControlClient {
 
     pub async fn start(&self, name: &str) -> Result<(), Error> {
         self.ask(&ControlRequest::Start { name: name.to_owned(), binaries: None }).await
+    }
+
+    /// Starts a stopped member with the programs of another directory.
+    pub async fn start_from(&self, binaries: &Path, name: &str) -> Result<(), Error> {
+        self.ask(&ControlRequest::Start { name: name.to_owned(), binaries: Some(binaries.to_owned()) }).await
     }
 
     /// Starts a stopped worker at its second address.
@@ -130,6 +137,13 @@ impl ControlClient {
     /// Removes all cuts, link shapes and disk delays.
     pub async fn heal(&self) -> Result<(), Error> {
         self.ask(&ControlRequest::Heal).await
+    }
+}
+
+async fn status(socket: &Path) -> Result<Status, Error> {
+    match ask(socket, &ControlRequest::Status).await? {
+        ControlResponse::Status(status) => Ok(*status),
+        other => Err(Error::failed(format!("unexpected response from the supervisor: {other:?}"))),
     }
 }
 

@@ -27,10 +27,9 @@ const STOP_GRACE: Duration = Duration::from_secs(10);
 pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let mut spec = ctx.extra_spec("waiting", TASKS)?;
     spec.constraints.push(v1::Constraint::equality("node.name", true, "nowhere"));
-    let name = spec.name.clone();
     let others = tasks(ctx).await?;
     let began = Instant::now();
-    ctx.client().create_service(spec).await?;
+    let name = ctx.client().create_service(spec).await?.name;
     until(ctx, "waiting until all tasks exist", |count| count >= others + TASKS).await?;
     ctx.timeline.record(format!("{TASKS} tasks exist after {} s", began.elapsed().as_secs()));
 

@@ -17,8 +17,8 @@ use tonic::transport::{Channel, Endpoint};
 use super::{Memory, Period, incomplete_request};
 use crate::Error;
 use crate::client::Client;
-use crate::cluster::Options;
 use crate::cluster::layout::Layout;
+use crate::cluster::{Options, programs};
 use crate::drill::context::DrillContext;
 use crate::drill::report::Measurements;
 
@@ -84,7 +84,18 @@ impl HostileWorker {
     /// # Errors
     /// If the node is not reported as down within a minute.
     pub async fn remove(client: &Client) -> Result<(), Error> {
-        remove_node(client).await
+        let deadline = Instant::now() + REMOVAL_TIMEOUT;
+        loop {
+            match client.remove_node(NAME).await {
+                Err(Error::Refused { status, .. })
+                    if status.code() == Code::FailedPrecondition && Instant::now() < deadline =>
+                {
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+                Err(Error::Refused { status, .. }) if status.code() == Code::NotFound => return Ok(()),
+                result => return result.map(drop),
+            }
+        }
     }
 }
 
@@ -107,7 +118,7 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
 /// Joins a worker without starting it. Returns the path of its identity file.
 async fn join_worker(client: &Client, layout: &Layout, dir: &Path) -> Result<PathBuf, Error> {
     let token = client.join_token("worker").await?;
-    let program = Options::new(layout.dir.clone(), layout.runtime)?.binaries.join("goat-worker");
+    let program = Options::binaries()?.join("goat-worker");
     let join = Command::new(&program)
         .args(["join", "--data-dir"])
         .arg(dir)
@@ -118,10 +129,7 @@ async fn join_worker(client: &Client, layout: &Layout, dir: &Path) -> Result<Pat
     let output = tokio::time::timeout(JOIN_TIMEOUT, join).await;
     let output = output.map_err(|_| Error::failed("`goat-worker join` timed out"))?;
     let output = output.map_err(Error::io("start", &program))?;
-    if !output.status.success() {
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        return Err(Error::failed(format!("`goat-worker join` failed: {}", stderr.trim())));
-    }
+    programs::stdout_of("`goat-worker join`", &output)?;
     Ok(dir.join("identity.pem"))
 }
 
@@ -179,21 +187,5 @@ async fn open_sessions(channel: Channel, messages: Vec<v1::WorkerMessage>) {
             while let Ok(Some(_)) = inbound.message().await {}
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
-    }
-}
-
-/// Removes the node from the cluster, if the managers know it.
-async fn remove_node(client: &Client) -> Result<(), Error> {
-    let deadline = Instant::now() + REMOVAL_TIMEOUT;
-    loop {
-        match client.remove_node(NAME).await {
-            Err(Error::Refused { status, .. })
-                if status.code() == Code::FailedPrecondition && Instant::now() < deadline =>
-            {
-                tokio::time::sleep(RETRY_INTERVAL).await;
-            }
-            Err(Error::Refused { status, .. }) if status.code() == Code::NotFound => return Ok(()),
-            result => return result.map(drop),
-        }
     }
 }

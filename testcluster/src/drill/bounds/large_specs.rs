@@ -8,7 +8,6 @@ use tonic::Code;
 
 use super::Period;
 use crate::Error;
-use crate::cluster::layout::Member;
 use crate::drill::context::DrillContext;
 use crate::drill::report::Measurements;
 
@@ -107,8 +106,7 @@ pub(super) fn names_limit(status: &tonic::Status) -> bool {
 /// Returns the size of each manager's data directory.
 fn disk_bytes(ctx: &DrillContext) -> Vec<(String, u64)> {
     let layout = ctx.control().layout();
-    let managers = (1..=layout.managers).map(Member::Manager);
-    managers.map(|member| (member.name(), bytes_below(&layout.data_dir(member)))).collect()
+    layout.all_managers().map(|member| (member.name(), bytes_below(&layout.data_dir(member)))).collect()
 }
 
 fn bytes_below(dir: &Path) -> u64 {

@@ -23,8 +23,7 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     // The service fits on no node, so that a cluster without a limit does not overload the machine.
     let mut nowhere = ctx.extra_spec("nowhere", 1)?;
     nowhere.constraints.push(v1::Constraint::equality("node.name", true, "nowhere"));
-    let name = nowhere.name.clone();
-    ctx.client().create_service(nowhere).await?;
+    let name = ctx.client().create_service(nowhere).await?.name;
     let limit = match ctx.client().scale_service(&name, BEYOND).await {
         Err(Error::Refused { status, .. }) if names_limit(&status) => {
             ctx.timeline.record(format!("{BEYOND} replicas refused: {}", status.message()));
@@ -58,8 +57,7 @@ async fn scale_to_limit(ctx: &mut DrillContext, limit: u32) -> Result<Measuremen
     let own = ctx.client().tasks(false).await?.len();
     let left = limit.saturating_sub(u32::try_from(own).unwrap_or(u32::MAX));
     let spec = v1::ServiceSpec { on_disconnect: "keep".into(), ..ctx.extra_spec("many", 1)? };
-    let name = spec.name.clone();
-    ctx.client().create_service(spec).await?;
+    let name = ctx.client().create_service(spec).await?.name;
     let began = Instant::now();
     // The limit may refer to all tasks or to the free capacity.
     let accepted = match ctx.client().scale_service(&name, limit).await {

@@ -26,8 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let mut spec = ctx.extra_spec("lines", 1)?;
     spec.command = vec!["/bin/sh".into(), "-c".into(), format!("seq 1 {LINES}; exec sleep 3600")];
-    let name = spec.name.clone();
-    ctx.client().create_service(spec).await?;
+    let name = ctx.client().create_service(spec).await?.name;
     let task = format!("{name}.1");
     wait_for_last_line(ctx, &task).await?;
     ctx.timeline.record(format!("{task} has printed {LINES} lines"));

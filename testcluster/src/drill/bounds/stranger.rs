@@ -207,8 +207,7 @@ async fn connect_members(ctx: &DrillContext, leader: &str) -> Result<(), Error> 
     let worker = ctx.pick_worker()?;
     ctx.control().kill(&worker, false).await?;
     ctx.control().start(&worker).await?;
-    let follower = ctx.managers().into_iter().find(|name| name != leader);
-    let follower = follower.ok_or_else(|| Error::failed("the cluster has no follower"))?;
+    let follower = ctx.follower(leader)?;
     ctx.control().stop(&follower).await?;
     ctx.control().start(&follower).await?;
     ctx.wait_until_healthy().await?;

@@ -31,8 +31,7 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let entries = ctx.options.entries.unwrap_or(ENTRIES);
     let leader = ctx.client().status().await?.leader;
     let managers = ctx.managers();
-    let lagging = managers.iter().find(|name| **name != leader).cloned();
-    let lagging = lagging.ok_or_else(|| Error::failed("the cluster has no follower"))?;
+    let lagging = ctx.follower(&leader)?;
     ctx.control().stop(&lagging).await?;
     fall_behind(ctx, &lagging, entries).await?;
     let shape = Shape { bytes_per_s: BYTES_PER_S, ..Shape::default() };

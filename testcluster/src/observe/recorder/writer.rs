@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tonic::Code;
 
-use crate::client::{Client, is_transient, request_id};
+use crate::client::{Client, Control, is_transient, request_id};
 
 /// Timeout of a request with all its attempts, the same as goatctl's.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -121,36 +121,25 @@ impl Writer {
             ..Default::default()
         };
         let request = v1::CreateServiceRequest { request_id: request_id(), spec: Some(spec) };
-        self.call_with_retries(
-            name,
-            request,
-            |mut control, request| async move { control.create_service(request).await },
-        )
-        .await
+        self.call_with_retries(name, request, Control::create_service).await
     }
 
     async fn remove(&self, name: &str) -> Option<u64> {
         let request = v1::RemoveServiceRequest { request_id: request_id(), reference: name.to_owned() };
-        self.call_with_retries(
-            name,
-            request,
-            |mut control, request| async move { control.remove_service(request).await },
-        )
-        .await
+        self.call_with_retries(name, request, Control::remove_service).await
     }
 
     /// Sends a request until it is answered. Returns the log index at which it took effect, or `None` if it failed.
-    async fn call_with_retries<R, F, Fut>(&self, name: &str, request: R, call: F) -> Option<u64>
+    async fn call_with_retries<R: Clone, F>(&self, name: &str, request: R, call: F) -> Option<u64>
     where
-        R: Clone,
-        F: Fn(crate::client::Control, tonic::Request<R>) -> Fut,
-        Fut: Future<Output = Result<tonic::Response<v1::ServiceReply>, tonic::Status>>,
+        F: AsyncFnOnce(&mut Control, tonic::Request<R>) -> Result<tonic::Response<v1::ServiceReply>, tonic::Status>
+            + Copy,
     {
         let started = Instant::now();
         let mut at = self.at;
         loop {
             let attempt = Instant::now();
-            let status = match self.client.once(at, request.clone(), &call).await {
+            let status = match self.client.once(at, request.clone(), call).await {
                 Ok(reply) => {
                     let now = Instant::now();
                     let mut write_log = self.write_log();

@@ -13,7 +13,7 @@ use futures::StreamExt;
 use goat_system::clock::{now_ms, parse_time_ms};
 use goat_system::task_set::TaskSet;
 
-use super::{Observations, TaskRun, workers};
+use super::{Observations, TaskRun};
 use crate::Error;
 use crate::cluster::layout::{Layout, Member};
 use crate::cluster::leftovers::{self, Labels};
@@ -65,9 +65,9 @@ pub(super) fn watch(
             sampled.ended().iter().for_each(|container| ends.date_end(container, now_ms));
         }
     });
-    let daemons: BTreeSet<Option<PathBuf>> = workers(layout).map(|worker| layout.docker_socket(worker)).collect();
+    let daemons: BTreeSet<Option<PathBuf>> = layout.all_workers().map(|worker| layout.docker_socket(worker)).collect();
     for socket in daemons {
-        let mine: Vec<_> = workers(layout).filter(|worker| layout.docker_socket(*worker) == socket).collect();
+        let mine: Vec<_> = layout.all_workers().filter(|worker| layout.docker_socket(*worker) == socket).collect();
         let Some(first) = mine.first() else { continue };
         let daemon = Daemon {
             client: docker_of(layout, *first)?,
@@ -83,7 +83,7 @@ pub(super) fn watch(
 
 /// Inspects all containers once.
 pub(super) async fn look(layout: &Layout, observations: &Observations, processes: &Processes) -> Result<(), Error> {
-    for worker in workers(layout) {
+    for worker in layout.all_workers() {
         look_at(&docker_of(layout, worker)?, layout, worker, (observations, processes)).await?;
     }
     Ok(())
@@ -122,7 +122,7 @@ struct Daemon {
 
 impl Daemon {
     async fn watch(self) {
-        let mut since_ms = self.observations.since_ms();
+        let mut since_ms = self.observations.since_ms;
         loop {
             self.listen(since_ms).await;
             since_ms = now_ms().saturating_sub(AGAIN_MS);
@@ -169,9 +169,7 @@ impl Daemon {
             Some(task_run) => self.observations.note_container(&id, task_run),
             // The time of an end says nothing about the start.
             None if is_end => self.observations.note(&id, TaskRun { from_ms: at_ms, ..labelled(&mut labels, &node)? }),
-            None => {
-                self.observations.note_container(&id, TaskRun { from_ms: at_ms, ..labelled(&mut labels, &node)? });
-            }
+            None => self.observations.note_container(&id, TaskRun { from_ms: at_ms, ..labelled(&mut labels, &node)? }),
         }
         if is_end {
             self.observations.date_end(&id, at_ms);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use goat_system::clock::now_ms;
 use goat_system::task_set::TaskSet;
 
-use super::{Observations, TaskRun, workers};
+use super::{Observations, TaskRun};
 use crate::cluster::layout::Layout;
 use crate::cluster::leftovers::{self, TaskFiles};
 use crate::cluster::process::ProcessId;
@@ -39,7 +39,7 @@ pub(super) fn watch(layout: &Layout, observations: &Observations, tasks: &TaskSe
 
 /// Inspects all tasks of all workers once.
 pub(super) fn look(layout: &Layout, observations: &Observations, known: &mut KnownProcesses) {
-    for worker in workers(layout) {
+    for worker in layout.all_workers() {
         for dir in leftovers::task_dirs(&layout.data_dir(worker)) {
             look_at(&worker.name(), dir, observations, known);
         }
@@ -78,7 +78,7 @@ fn look_at(node: &str, dir: PathBuf, observations: &Observations, known: &mut Kn
                 (Some(exit_ms), _) => Some(exit_ms),
                 (None, true) => None,
                 // No exit time was recorded. The end of an instance that is older than this witness is irrelevant.
-                (None, false) if found.started_ms < observations.since_ms() => Some(found.started_ms),
+                (None, false) if found.started_ms < observations.since_ms => Some(found.started_ms),
                 (None, false) => Some(now_ms),
             };
             let task_run = TaskRun {

@@ -66,15 +66,6 @@ pub fn overlaps(task_runs: &[TaskRun], now_ms: u64) -> Vec<Overlap<'_>> {
     found
 }
 
-/// Returns the maximum number of instances of one slot that were running at the same time.
-pub fn most_at_once(task_runs: &[TaskRun]) -> usize {
-    let at_starts = |slot: &Vec<&TaskRun>| {
-        let alive = |at_ms| slot.iter().filter(|task_run| task_run.is_alive_at(at_ms)).count();
-        slot.iter().map(|task_run| alive(task_run.from_ms)).max()
-    };
-    by_slot(task_runs).values().filter_map(at_starts).max().unwrap_or(0)
-}
-
 /// Returns the time at which every slot that was on `nodes` at `since_ms` had a new instance elsewhere, or `None` if
 /// some slots have none.
 pub fn refilled_ms(task_runs: &[TaskRun], nodes: &[String], since_ms: u64) -> Option<u64> {
@@ -122,17 +113,17 @@ mod tests {
     #[test]
     fn concurrent_instances_of_a_slot_overlap_and_consecutive_ones_do_not() {
         let task_runs = [task_run(1, "w1", 0, Some(100)), task_run(1, "w2", 100, None), task_run(2, "w1", 0, None)];
-        assert_eq!((overlaps(&task_runs, 500), most_at_once(&task_runs)), (vec![], 1));
+        assert_eq!(overlaps(&task_runs, 500), []);
         let task_runs = [task_run(1, "w2", 90, None), task_run(1, "w1", 0, Some(100)), task_run(1, "w3", 95, None)];
         let found: Vec<_> = overlaps(&task_runs, 500).iter().map(|overlap| overlap.ms).collect();
-        assert_eq!((found, most_at_once(&task_runs)), (vec![10, 5, 405], 3));
+        assert_eq!(found, [10, 5, 405]);
     }
 
     #[test]
     fn instances_of_different_slots_or_services_do_not_overlap() {
         let other = TaskRun { service: "other".into(), ..task_run(1, "w2", 0, None) };
-        assert_eq!(most_at_once(&[task_run(1, "w1", 0, None), other, task_run(2, "w1", 0, None)]), 1);
-        assert_eq!(most_at_once(&[]), 0);
+        assert_eq!(overlaps(&[task_run(1, "w1", 0, None), other, task_run(2, "w1", 0, None)], 500), []);
+        assert_eq!(overlaps(&[], 500), []);
     }
 
     #[test]

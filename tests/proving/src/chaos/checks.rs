@@ -11,7 +11,6 @@ pub mod runs;
 pub mod specs;
 pub mod task_runs;
 
-use goat_testcluster::drill::OnDisconnect;
 use goat_testcluster::observe::stall_detector::Stall;
 use goat_testcluster::observe::witness::TaskRun;
 
@@ -28,8 +27,6 @@ pub struct Observations {
     pub causes: Vec<Cause>,
     /// Periods in which this process, which forwards all links, did not run.
     pub stalls: Vec<Stall>,
-    /// The `on-disconnect` setting of each service.
-    pub on_disconnect: Vec<(String, OnDisconnect)>,
     pub expectations: Expectations,
     /// Time at which the faults began, and time of the last observation.
     pub began_ms: u64,
@@ -42,10 +39,4 @@ pub struct Verdict {
     pub violations: Vec<String>,
     /// Observations that would be violations without the exception that is given with them.
     pub excused: Vec<String>,
-}
-
-impl Observations {
-    fn on_disconnect(&self, service: &str) -> Option<OnDisconnect> {
-        self.on_disconnect.iter().find(|(name, _)| name == service).map(|(_, on_disconnect)| *on_disconnect)
-    }
 }

@@ -16,7 +16,7 @@ use super::clocks::Clocks;
 use super::deployments::Deployments;
 use super::fault::{Fault, LEADER};
 use super::fault_schedule::ScheduledFault;
-use super::network_conditions::NetworkConditions;
+use super::network_conditions::{LinkRules, NetworkConditions};
 use super::services::Users;
 use super::{fault_actions, manual_actions, membership, stress};
 
@@ -165,7 +165,8 @@ impl Environment<'_> {
             Fault::FillDaemonDisk(name) => fault_actions::fill_daemon_disk(self, name, until).await,
             Fault::FillAgentDisk(name) => fault_actions::fill_agent_disk(self, name, until).await,
             Fault::Cut(..) | Fault::Bridge(_) | Fault::Delay(..) => {
-                fault_actions::disturb_links(self, nth, fault, until).await
+                self.disturb_links(nth, fault_actions::link_rules(fault), self.hold_until(until)).await;
+                Ok(())
             }
             Fault::StepClock(name, ms) => self.clocks.step(name, *ms),
             Fault::FarClock(name, days) => fault_actions::set_far_clock(self, name, *days, until).await,
@@ -174,6 +175,16 @@ impl Environment<'_> {
             Fault::Drain(name) => fault_actions::drain(self, name, nth % 2 == 1, until).await,
             Fault::Scale(_) | Fault::Update | Fault::Recreate => self.users.change(self, fault).await,
         }
+    }
+
+    /// Sets the link rules of the fault `nth` until `end` is ready.
+    pub async fn disturb_links(&self, nth: usize, rules: LinkRules, end: impl Future<Output = ()>) {
+        let affected: BTreeSet<_> = rules.iter().flat_map(|((from, to), _)| [from, to]).collect();
+        let causes: Vec<_> = affected.into_iter().map(|name| self.causes.begin(CauseKind::Links, name)).collect();
+        self.network.change(self.cluster.links(), nth, rules);
+        end.await;
+        self.network.change(self.cluster.links(), nth, Vec::new());
+        causes.into_iter().for_each(|cause| self.causes.end(cause));
     }
 
     /// Waits until `until`, or until all faults must end.

@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use goat_testcluster::cluster::layout::daemon_of;
 use goat_testcluster::drill::manual_docker::ManualAction;
 
 use super::stress::Stress;
@@ -108,16 +109,15 @@ impl Fault {
 
     /// Resources that only one fault at a time may use.
     pub fn resources(&self) -> Vec<String> {
-        let daemon = |worker: &str| worker.replacen('w', "d", 1);
         match self {
             Self::KillManagers(names) => names.clone(),
             Self::FreezeManager(name) | Self::FailFsync(name) | Self::FillManagerDisk(name) => vec![name.clone()],
             Self::TransferLeader | Self::Resize | Self::Demote(_) => vec!["membership".into()],
             Self::Replace(name) => vec!["membership".into(), name.clone()],
             Self::KillAgent(name) | Self::FreezeAgent(name) | Self::FillAgentDisk(name) => vec![name.clone()],
-            Self::KillMachine(name) => vec![name.clone(), daemon(name)],
+            Self::KillMachine(name) => vec![name.clone(), daemon_of(name)],
             Self::KillDaemon(name) | Self::StopDaemon(name) | Self::FreezeDaemon(name) | Self::FillDaemonDisk(name) => {
-                vec![daemon(name)]
+                vec![daemon_of(name)]
             }
             Self::Cut(..) | Self::Bridge(_) | Self::Delay(..) => Vec::new(),
             Self::StepClock(name, _) | Self::FarClock(name, _) => vec![format!("clock of {name}")],

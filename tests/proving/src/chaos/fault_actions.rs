@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use goat_system::clock::now_ms;
+use goat_testcluster::cluster::layout::{daemon_of, number_of};
 use goat_testcluster::cluster::network_proxy::LinkRule;
-use goat_testcluster::cluster::{Condition, daemons, tracer, volumes};
+use goat_testcluster::cluster::{daemons, tracer, volumes};
+use goat_testcluster::patience::Patience;
 use tokio::time::Instant;
 
 use super::causes::CauseKind;
@@ -50,8 +52,7 @@ pub(super) async fn freeze(env: &Environment<'_>, name: &str, kind: CauseKind, u
 }
 
 pub(super) async fn fail_fsync(env: &Environment<'_>, name: &str, until: Instant) -> anyhow::Result<()> {
-    let status = env.cluster.status().await;
-    let pid = status.iter().find(|member| member.name == name).and_then(|member| member.pid);
+    let pid = env.cluster.pid(name).await;
     let cause = env.causes.begin(CauseKind::Disk, name);
     let mut strace = tracer::attach(pid.with_context(|| format!("{name} is not running"))?).await?;
     env.hold_until(until).await;
@@ -62,15 +63,13 @@ pub(super) async fn fail_fsync(env: &Environment<'_>, name: &str, until: Instant
 }
 
 pub(super) async fn fill_manager_disk(env: &Environment<'_>, name: &str, until: Instant) -> anyhow::Result<()> {
-    let layout = env.cluster.layout();
-    let dir = layout.data_dir(layout.find(name)?);
+    let dir = env.cluster.layout().data_dir_of(name)?;
     fill_disk(env, &dir, (CauseKind::Disk, name), until).await?;
     restart_if_exited(env, name).await
 }
 
 pub(super) async fn fill_agent_disk(env: &Environment<'_>, name: &str, until: Instant) -> anyhow::Result<()> {
-    let layout = env.cluster.layout();
-    let dir = layout.data_dir(layout.find(name)?);
+    let dir = env.cluster.layout().data_dir_of(name)?;
     let cause = env.causes.begin(CauseKind::Disk, name);
     fill_disk(env, &dir, (CauseKind::Agent, name), until).await?;
     restart_if_exited(env, name).await?;
@@ -79,7 +78,7 @@ pub(super) async fn fill_agent_disk(env: &Environment<'_>, name: &str, until: In
 }
 
 pub(super) async fn fill_daemon_disk(env: &Environment<'_>, worker: &str, until: Instant) -> anyhow::Result<()> {
-    let dir = daemons::data_root(env.cluster.layout(), number(worker)?);
+    let dir = daemons::data_root(env.cluster.layout(), number_of(worker)?);
     fill_disk(env, &dir, (CauseKind::DaemonOnly, worker), until).await
 }
 
@@ -99,16 +98,10 @@ async fn fill_disk(
 
 /// Restarts a member that exited because its disk failed. A member may exit then, or keep running.
 async fn restart_if_exited(env: &Environment<'_>, name: &str) -> anyhow::Result<()> {
-    let deadline = Instant::now() + EXIT_TIMEOUT;
-    while Instant::now() < deadline {
-        for member in env.cluster.status().await.into_iter().filter(|member| member.name == name) {
-            if let Condition::Ended(status) = member.condition {
-                env.record(format!("{name} exited by itself ({status}) and is restarted"));
-                env.state().exits.push(UnexpectedExit { name: name.to_owned(), status, at_ms: now_ms() });
-                return Ok(env.cluster.start(name).await?);
-            }
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+    if let Some(status) = env.cluster.wait_for_exit(name, Patience::new(EXIT_TIMEOUT, POLL_INTERVAL)).await {
+        env.record(format!("{name} exited by itself ({status}) and is restarted"));
+        env.state().exits.push(UnexpectedExit { name: name.to_owned(), status, at_ms: now_ms() });
+        env.cluster.start(name).await?;
     }
     Ok(())
 }
@@ -128,7 +121,7 @@ pub(super) async fn kill_machine(env: &Environment<'_>, name: &str, until: Insta
     let cause = env.causes.begin(CauseKind::Machine, name);
     let killed = env.cluster.kill(name, true).await;
     env.cluster.kill(&daemon, false).await?;
-    daemons::power_off(env.cluster.layout(), number(name)?).await;
+    daemons::power_off(env.cluster.layout(), number_of(name)?).await;
     killed?;
     env.hold_until(until).await;
     env.cluster.start(&daemon).await?;
@@ -173,25 +166,7 @@ pub(super) async fn freeze_daemon(env: &Environment<'_>, worker: &str, until: In
 }
 
 async fn wait_for_daemon(env: &Environment<'_>, worker: &str) -> anyhow::Result<()> {
-    Ok(daemons::wait_until_ready(env.cluster.layout(), number(worker)?).await?)
-}
-
-pub(super) async fn disturb_links(
-    env: &Environment<'_>,
-    nth: usize,
-    fault: &Fault,
-    until: Instant,
-) -> anyhow::Result<()> {
-    let rules = link_rules(fault);
-    let mut affected: Vec<&String> = rules.iter().flat_map(|((from, to), _)| [from, to]).collect();
-    affected.sort();
-    affected.dedup();
-    let causes: Vec<_> = affected.into_iter().map(|name| env.causes.begin(CauseKind::Links, name)).collect();
-    env.network.change(env.cluster.links(), nth, rules);
-    env.hold_until(until).await;
-    env.network.change(env.cluster.links(), nth, Vec::new());
-    causes.into_iter().for_each(|cause| env.causes.end(cause));
-    Ok(())
+    Ok(daemons::wait_until_ready(env.cluster.layout(), number_of(worker)?).await?)
 }
 
 /// Sets a machine's clock wrong by several days. In this time, the machine and the others reject each other's
@@ -219,14 +194,8 @@ pub(super) async fn drain(
         env.record(format!("the drain of {worker} was not confirmed: {error}"));
     }
     env.hold_until(until).await;
-    let deadline = Instant::now() + ACTIVATE_TIMEOUT;
-    loop {
-        match env.client.set_availability(worker, "active").await {
-            Ok(_) => break,
-            Err(error) if Instant::now() >= deadline => return Err(error.into()),
-            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
-        }
-    }
+    let activate = async || env.client.set_availability(worker, "active").await;
+    Patience::new(ACTIVATE_TIMEOUT, POLL_INTERVAL).retry(activate).await?;
     env.causes.end(cause);
     Ok(())
 }
@@ -241,12 +210,4 @@ pub(super) fn link_rules(fault: &Fault) -> LinkRules {
         Fault::Delay(partition, ms) => both_ways(&partition.left, &partition.right, delay_rule(*ms)),
         _ => LinkRules::new(),
     }
-}
-
-pub(super) fn daemon_of(worker: &str) -> String {
-    worker.replacen('w', "d", 1)
-}
-
-pub(super) fn number(worker: &str) -> anyhow::Result<u8> {
-    worker[1..].parse().with_context(|| format!("the name {worker} contains no number"))
 }

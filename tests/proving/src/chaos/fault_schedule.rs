@@ -262,27 +262,24 @@ mod tests {
 
     const LENGTH_MS: u64 = 60_000;
 
+    fn schedule(seed: u64) -> Vec<ScheduledFault> {
+        generate(seed, LENGTH_MS, &ClusterMembers::of(3, 3), MAX_CONCURRENT_FAULTS)
+    }
+
     #[test]
     fn a_seed_always_gives_the_same_schedule() {
         let members = ClusterMembers::of(3, 3);
-        assert_eq!(
-            generate(7, LENGTH_MS, &members, MAX_CONCURRENT_FAULTS),
-            generate(7, LENGTH_MS, &members, MAX_CONCURRENT_FAULTS)
-        );
-        assert_ne!(
-            generate(7, LENGTH_MS, &members, MAX_CONCURRENT_FAULTS),
-            generate(8, LENGTH_MS, &members, MAX_CONCURRENT_FAULTS)
-        );
+        assert_eq!(schedule(7), schedule(7));
+        assert_ne!(schedule(7), schedule(8));
         assert_eq!(cluster_variant(7, &members, 1), cluster_variant(7, &members, 1));
         assert_eq!(cluster_variant(7, &members, 1).ppm.len(), 7);
     }
 
     #[test]
     fn faults_overlap_but_never_use_the_same_resource() {
-        let members = ClusterMembers::of(3, 3);
         let mut max_active = 0;
         for seed in 0..200 {
-            let schedule = generate(seed, LENGTH_MS, &members, MAX_CONCURRENT_FAULTS);
+            let schedule = schedule(seed);
             assert!(schedule.len() > 10, "{seed}: {}", schedule.len());
             for (nth, scheduled) in schedule.iter().enumerate() {
                 assert!(scheduled.at_ms + scheduled.duration_ms <= LENGTH_MS);
@@ -310,11 +307,8 @@ mod tests {
 
     #[test]
     fn a_hundred_seeds_contain_every_kind_of_fault() {
-        let members = ClusterMembers::of(3, 3);
-        let kinds: std::collections::BTreeSet<_> = (0..100)
-            .flat_map(|seed| generate(seed, LENGTH_MS, &members, MAX_CONCURRENT_FAULTS))
-            .map(|scheduled| scheduled.fault.kind())
-            .collect();
+        let kinds: std::collections::BTreeSet<_> =
+            (0..100).flat_map(schedule).map(|scheduled| scheduled.fault.kind()).collect();
         assert_eq!(kinds.len(), 43, "{kinds:?}");
     }
 }

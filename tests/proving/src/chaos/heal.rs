@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use goat_testcluster::cluster::{Condition, daemons, volumes};
-use tokio::time::Instant;
+use goat_testcluster::patience::Patience;
 
 use super::environment::Environment;
 use super::{membership, stress};
@@ -24,14 +24,14 @@ pub async fn heal(env: &Environment<'_>) -> anyhow::Result<()> {
     env.record_exits(false).await;
     let layout = env.cluster.layout();
     for n in 1..=layout.workers {
-        let worker = layout.data_dir(layout.find(&format!("w{n}"))?);
+        let worker = layout.data_dir_of(&format!("w{n}"))?;
         for dir in [daemons::data_root(layout, n), worker] {
             // Usually the disk was not filled.
             let _ = volumes::empty(&dir);
         }
     }
     for manager in env.members() {
-        let _ = volumes::empty(&layout.data_dir(layout.find(&manager)?));
+        let _ = volumes::empty(&layout.data_dir_of(&manager)?);
     }
     for member in env.cluster.status().await {
         let is_spare = member.name.starts_with('m') && !env.state().members.contains(&member.name);
@@ -41,14 +41,8 @@ pub async fn heal(env: &Environment<'_>) -> anyhow::Result<()> {
             _ => {}
         }
     }
-    let deadline = Instant::now() + MEMBERS_TIMEOUT;
-    loop {
-        let Err(why) = restore_membership(env).await else { break };
-        if Instant::now() >= deadline {
-            return Err(why.context("the membership was not restored after everything was healed"));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let restored = Patience::new(MEMBERS_TIMEOUT, POLL_INTERVAL).retry(async || restore_membership(env).await).await;
+    restored.context("the membership was not restored after everything was healed")?;
     stress::end_stress(env).await?;
     for n in 1..=layout.workers {
         env.client.set_availability(&format!("w{n}"), "active").await?;

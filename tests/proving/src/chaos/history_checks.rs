@@ -4,16 +4,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use tokio::time::Instant;
+use goat_testcluster::patience::Patience;
 
 use super::environment::Environment;
 use super::fault_schedule::ClusterVariant;
-use super::membership::manager_index;
 use super::replica_state::{self, ReplicaState};
 use crate::checks::{Findings, order, replay, services};
 use crate::committed_log::CommittedLog;
-use crate::history::{Attempt, Call, HistoryRecorder, Response};
-use crate::workload::{Workload, is_workload_service, send_attempt};
+use crate::history::{Attempt, Call};
+use crate::workload::{Workload, is_workload_service};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -21,38 +20,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Stops the writers, reads everything once more through every manager, and returns the managers' states.
 pub(super) async fn read_final_state(
     environment: &Environment<'_>,
-    workload: Workload,
-    recorder: &HistoryRecorder,
+    workload: &Workload,
 ) -> anyhow::Result<Vec<ReplicaState>> {
     workload.finish().await?;
     let members = environment.members();
     let mut calls: Vec<Call> = vec![Call::List { is_stale: false }];
     let names: BTreeSet<String> =
-        recorder.history().iter().filter_map(|attempt| attempt.call.name().map(str::to_owned)).collect();
+        workload.recorder.history().iter().filter_map(|attempt| attempt.call.name().map(str::to_owned)).collect();
     calls.extend(names.into_iter().map(|name| Call::Get { name, is_stale: false }));
-    let deadline = Instant::now() + READ_TIMEOUT;
+    let patience = Patience::new(READ_TIMEOUT, POLL_INTERVAL);
     for (nth, call) in calls.into_iter().enumerate() {
         // Each manager returns the list; the single services are distributed over the managers.
         let readers: &[String] = if nth == 0 { &members } else { &members[nth % members.len()..][..1] };
         for manager in readers {
-            let index = manager_index(manager)?;
-            let (call, response) = (call.clone(), Response::Unknown { why: String::new() });
-            let attempt = Attempt {
-                client: usize::MAX,
-                manager: index,
-                request_id: None,
-                call,
-                invoked_us: 0,
-                responded_us: 0,
-                response,
-            };
-            while send_attempt(&environment.client, recorder, attempt.clone()).await.is_unknown() {
-                anyhow::ensure!(
-                    Instant::now() < deadline,
-                    "{manager} does not answer a read after everything was healed"
-                );
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
+            workload.read_at(&environment.client, manager, &call, patience).await?;
         }
     }
     replica_state::wait_for_same_index(&environment.client, &members).await
@@ -63,7 +44,7 @@ pub(super) async fn read_logs(environment: &Environment<'_>) -> anyhow::Result<C
     let (layout, mut committed_log) = (environment.cluster.layout(), CommittedLog::default());
     for name in environment.members() {
         environment.cluster.kill(&name, false).await?;
-        committed_log.add(&name, &layout.data_dir(layout.find(&name)?)).context("after the round")?;
+        committed_log.add(&name, &layout.data_dir_of(&name)?).context("after the round")?;
     }
     Ok(committed_log)
 }

@@ -12,7 +12,6 @@ use goat_testcluster::observe::witness::{TaskRun, Witness};
 use tokio::time::Instant;
 
 use super::environment::Environment;
-use super::recovery_checks::wait_until_healthy;
 use super::stress::{self, Stress};
 use super::{PositiveControl, fault_schedule, positive_control};
 
@@ -50,7 +49,7 @@ impl LivenessChecks<'_> {
         let report = recorder.finish().await?;
         let mut violations = observed?;
         violations.extend(report.violations);
-        wait_until_healthy(self.checks, RECOVERY_TIMEOUT).await?;
+        self.checks.wait_until_healthy(RECOVERY_TIMEOUT).await?;
         Ok(violations)
     }
 

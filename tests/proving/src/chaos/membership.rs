@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
-use tokio::time::Instant;
+use goat_testcluster::cluster::layout::manager_index;
+use goat_testcluster::patience::Patience;
 
 use super::causes::CauseKind;
 use super::environment::Environment;
@@ -69,10 +70,9 @@ pub(super) async fn remove(env: &Environment<'_>, name: &str) -> anyhow::Result<
 }
 
 async fn wait_until_removed(env: &Environment<'_>, name: &str) -> anyhow::Result<()> {
-    let deadline = Instant::now() + TIMEOUT;
+    let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
     while !is_removed_everywhere(env, name).await? {
-        anyhow::ensure!(Instant::now() < deadline, "some managers still have {name} as a member");
-        tokio::time::sleep(POLL_INTERVAL).await;
+        patience.pause(format!("some managers still have {name} as a member")).await?;
     }
     Ok(())
 }
@@ -91,20 +91,13 @@ async fn is_removed_everywhere(env: &Environment<'_>, name: &str) -> anyhow::Res
 
 /// Waits until the leader reports the manager in one of the roles.
 async fn wait_for_role(env: &Environment<'_>, name: &str, roles: &[&str]) -> anyhow::Result<()> {
-    let deadline = Instant::now() + TIMEOUT;
+    let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
     let client = env.client.with_limits(RPC_TIMEOUT, RPC_TIMEOUT);
     loop {
         let peers = client.peers().await.unwrap_or_default();
         if peers.iter().any(|peer| peer.name == name && roles.contains(&peer.role.as_str())) {
             return Ok(());
         }
-        anyhow::ensure!(Instant::now() < deadline, "{name} is not yet a {}", roles.join(" or "));
-        tokio::time::sleep(POLL_INTERVAL).await;
+        patience.pause(format!("{name} is not yet a {}", roles.join(" or "))).await?;
     }
-}
-
-/// Returns a manager's index in the list of the client's managers.
-pub(super) fn manager_index(manager: &str) -> anyhow::Result<usize> {
-    let number: usize = manager[1..].parse().with_context(|| format!("the name {manager} contains no number"))?;
-    Ok(number.saturating_sub(1))
 }

@@ -74,28 +74,12 @@ pub fn delay_rule(ms: u64) -> LinkRule {
 #[cfg(test)]
 mod tests {
     use goat_testcluster::Layout;
-    use goat_testcluster::cluster::layout::RuntimeKind;
 
     use super::*;
 
-    fn links() -> NetworkProxy {
-        NetworkProxy::new(Layout {
-            dir: "/nowhere".into(),
-            subnet: 1,
-            managers: 3,
-            spares: 0,
-            workers: 1,
-            runtime: RuntimeKind::Process,
-            front: None,
-            is_direct: false,
-            has_daemons: false,
-            docker_host: None,
-        })
-    }
-
     #[test]
     fn the_end_of_one_fault_does_not_end_others() {
-        let (links, conditions) = (links(), NetworkConditions::default());
+        let (links, conditions) = (NetworkProxy::new(Layout::default()), NetworkConditions::default());
         let name = |name: &str| vec![name.to_owned()];
         conditions.change(&links, 1, both_ways(&name("m1"), &name("m2"), LinkRule::Cut));
         conditions.change(&links, 2, one_way(&name("m1"), &name("m2"), delay_rule(30)));

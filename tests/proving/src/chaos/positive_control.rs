@@ -9,8 +9,8 @@ use goat_testcluster::cluster::layout::Member;
 use goat_testcluster::cluster::process::{ProcessId, command_lines};
 use goat_testcluster::cluster::runtime::docker_of;
 use goat_testcluster::cluster::{echo, leftovers};
+use goat_testcluster::patience::Patience;
 use nix::sys::signal::Signal;
-use tokio::time::Instant;
 
 use super::PositiveControl;
 use super::causes::CauseKind;
@@ -57,26 +57,24 @@ pub(super) async fn freeze_leader(env: &Environment<'_>) -> anyhow::Result<()> {
 
 /// Finds a running instance of the service that must never have two instances of a slot.
 async fn instance(env: &Environment<'_>) -> anyhow::Result<(Member, leftovers::Labels)> {
-    let deadline = Instant::now() + INSTANCE_TIMEOUT;
+    let patience = Patience::new(INSTANCE_TIMEOUT, POLL_INTERVAL);
     let layout = env.cluster.layout();
     loop {
-        for worker in layout.members().filter(|member| matches!(member, Member::Worker(_))) {
+        for worker in layout.all_workers() {
             let containers = leftovers::containers_of(layout, worker, false).await.unwrap_or_default();
             let is_stop = |labels: &leftovers::Labels| labels.get("io.goat.service").is_some_and(|name| name == STOP);
             if let Some((_, labels)) = containers.into_iter().find(|(_, labels)| is_stop(labels)) {
                 return Ok((worker, labels));
             }
         }
-        anyhow::ensure!(Instant::now() < deadline, "no instance of {STOP} is running");
-        tokio::time::sleep(POLL_INTERVAL).await;
+        patience.pause(format!("no instance of {STOP} is running")).await?;
     }
 }
 
 async fn second_container(env: &Environment<'_>) -> anyhow::Result<()> {
     let layout = env.cluster.layout();
     let (worker, mut labels) = instance(env).await?;
-    let other = layout.members().find(|member| matches!(member, Member::Worker(_)) && *member != worker);
-    let other = other.context("the cluster has only one worker")?;
+    let other = layout.all_workers().find(|other| *other != worker).context("the cluster has only one worker")?;
     let node = leftovers::node_id(&layout.data_dir(other)).context("the worker has not joined")?;
     labels.insert("io.goat.node".into(), node);
     let body = ContainerCreateBody { image: Some(echo::image().into()), labels: Some(labels), ..Default::default() };
@@ -88,17 +86,13 @@ async fn second_container(env: &Environment<'_>) -> anyhow::Result<()> {
 }
 
 async fn no_fence(env: &Environment<'_>) -> anyhow::Result<()> {
-    let deadline = Instant::now() + INSTANCE_TIMEOUT;
+    let patience = Patience::new(INSTANCE_TIMEOUT, POLL_INTERVAL);
     let (worker, resources) = loop {
         let (worker, _) = instance(env).await?;
         if let Some(resources) = env.reserve(&Fault::KillMachine(worker.name())) {
             break (worker, resources);
         }
-        anyhow::ensure!(
-            Instant::now() < deadline,
-            "every worker with an instance of {STOP} is in use by another fault"
-        );
-        tokio::time::sleep(POLL_INTERVAL).await;
+        patience.pause(format!("every worker with an instance of {STOP} is in use by another fault")).await?;
     };
     let name = worker.name();
     let cause = env.causes.begin(CauseKind::Agent, &name);

@@ -6,6 +6,7 @@ use goat_system::clock::now_ms;
 use goat_testcluster::drill::Checks;
 use goat_testcluster::observe::stall_detector::StallDetector;
 use goat_testcluster::observe::witness::{TaskRun, Witness};
+use goat_testcluster::patience::Patience;
 use tokio::time::Instant;
 
 use super::causes::CauseKind;
@@ -14,7 +15,7 @@ use super::environment::{Environment, UnexpectedExit};
 use super::fault_schedule::ClusterVariant;
 use super::history_checks::{check_history, read_final_state, read_logs};
 use super::liveness_checks::LivenessChecks;
-use super::services::{CRASHING, ON_DISCONNECT};
+use super::services::CRASHING;
 use super::{PositiveControl, Report, heal, replica_state};
 use crate::history::Response;
 use crate::workload::Workload;
@@ -29,20 +30,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const AFTER_DISK_MS: u64 = 10_000;
 /// Exit status of a manager that was removed from the cluster.
 const REMOVED: &str = "code 3";
-
-/// Waits until all probes report a healthy cluster.
-pub async fn wait_until_healthy(checks: &Checks, within: Duration) -> anyhow::Result<()> {
-    let deadline = Instant::now() + within;
-    loop {
-        let why = match checks.find_unhealthy().await {
-            Ok(None) => return Ok(()),
-            Ok(Some(why)) => why,
-            Err(error) => error.to_string(),
-        };
-        anyhow::ensure!(Instant::now() < deadline, "the cluster is not healthy after {} s: {why}", within.as_secs());
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
 
 /// The parts of a round whose faults are over.
 pub struct RecoveryChecks<'a> {
@@ -77,8 +64,7 @@ impl RecoveryChecks<'_> {
             }
             Err(error) => violations.push(format!("{error:#}")),
         }
-        let recorder = workload.recorder.clone();
-        let states = read_final_state(environment, workload, &recorder)
+        let states = read_final_state(environment, &workload)
             .await
             .unwrap_or_else(|error| record_error(&mut violations, &error));
         violations.extend(replica_state::describe_differences(&states));
@@ -95,7 +81,7 @@ impl RecoveryChecks<'_> {
         violations.extend(verdict.violations);
         violations.extend(unexpected_exits(environment));
         violations.extend(find_panics(environment));
-        report.history = recorder.history();
+        report.history = workload.recorder.history();
         let committed_log = read_logs(environment).await.unwrap_or_else(|error| record_error(&mut violations, &error));
         report.replayed = check_history(&report.history, &committed_log, &states, variant, &mut violations);
         (report.excused, report.violations) = (verdict.excused, violations);
@@ -125,7 +111,7 @@ async fn wait_for_recovery(
             futures::future::join(wait_for_crash_loop(environment), wait_for_changes(environment, changes)).await;
         violations.extend(crashes?);
         changed?;
-        wait_until_healthy(checks, RECOVERY_TIMEOUT).await
+        anyhow::Ok(checks.wait_until_healthy(RECOVERY_TIMEOUT).await?)
     };
     tokio::select! {
         result = recovered => result?,
@@ -157,12 +143,8 @@ async fn wait_for_crash_loop(environment: &Environment<'_>) -> anyhow::Result<Ve
             environment.client.remove_service(CRASHING).await?;
             return Ok(found);
         }
-        anyhow::ensure!(
-            Instant::now() < deadline,
-            "{CRASHING} still has attempts after {} s",
-            CRASH_LOOP_TIMEOUT.as_secs()
-        );
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let problem = format!("{CRASHING} still has attempts after {} s", CRASH_LOOP_TIMEOUT.as_secs());
+        Patience::until(deadline, POLL_INTERVAL).pause(problem).await?;
     }
 }
 
@@ -175,7 +157,6 @@ fn check_task_runs(
         task_runs: observed,
         causes: environment.causes.all(),
         stalls: stall_detector.stalls(),
-        on_disconnect: ON_DISCONNECT.iter().map(|(name, on_disconnect)| ((*name).to_owned(), *on_disconnect)).collect(),
         expectations: environment.deployments.findings().expectations.clone(),
         began_ms: environment.timeline.start_unix_ms(),
         now_ms: now_ms(),

@@ -3,13 +3,12 @@
 
 use std::time::Duration;
 
-use anyhow::Context as _;
 use goat_core::check::check_state;
 use goat_core::state::State;
 use goat_testcluster::Client;
-use tokio::time::Instant;
+use goat_testcluster::cluster::layout::manager_index;
+use goat_testcluster::patience::Patience;
 
-use super::membership::manager_index;
 use crate::committed_log::DiskState;
 
 /// Time limit for all managers to apply the last entry when there are no more writes.
@@ -32,12 +31,11 @@ pub struct ReplicaState {
 /// If they do not reach the same index in time.
 pub async fn wait_for_same_index(client: &Client, managers: &[String]) -> anyhow::Result<Vec<ReplicaState>> {
     let client = client.with_limits(RPC_TIMEOUT, RPC_TIMEOUT);
-    let deadline = Instant::now() + TIMEOUT;
+    let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
     loop {
         let mut states = Vec::new();
         for manager in managers {
             let report = client.debug_of(manager_index(manager)?).await;
-            let report = report.with_context(|| format!("{manager} does not report its state"));
             states.extend(report.map(|report| ReplicaState {
                 manager: manager.clone(),
                 index: report.state_index,
@@ -47,8 +45,7 @@ pub async fn wait_for_same_index(client: &Client, managers: &[String]) -> anyhow
         if states.len() == managers.len() && states.iter().all(|state| state.index == states[0].index) {
             return Ok(states);
         }
-        anyhow::ensure!(Instant::now() < deadline, "the managers do not reach the same index: {states:?}");
-        tokio::time::sleep(POLL_INTERVAL).await;
+        patience.pause(format!("the managers do not reach the same index: {states:?}")).await?;
     }
 }
 

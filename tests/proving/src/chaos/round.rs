@@ -7,9 +7,9 @@ use anyhow::Context as _;
 use futures::FutureExt as _;
 use futures::future::{join_all, join3, pending};
 use goat_testcluster::cli::supervisor::SupervisedCluster;
+use goat_testcluster::cluster::Options;
 use goat_testcluster::cluster::daemons::DaemonOptions;
 use goat_testcluster::cluster::layout::RuntimeKind;
-use goat_testcluster::cluster::{Options, volumes};
 use goat_testcluster::drill::Checks;
 use goat_testcluster::observe::stall_detector::StallDetector;
 use goat_testcluster::observe::witness::Witness;
@@ -25,9 +25,10 @@ use super::deployments::Deployments;
 use super::environment::{Environment, RoundState};
 use super::fault_schedule::{self, ClusterMembers, ClusterVariant, ScheduledFault};
 use super::network_conditions::NetworkConditions;
-use super::recovery_checks::{RecoveryChecks, wait_until_healthy};
+use super::recovery_checks::RecoveryChecks;
 use super::services::{self, Users};
 use super::{Chaos, Report, positive_control};
+use crate::round::{keep_failed, snapshot_args};
 use crate::workload::{Workload, WorkloadOptions};
 
 const MANAGERS: u8 = 3;
@@ -36,8 +37,6 @@ const SPARES: u8 = 1;
 const CONTROL_WORKERS: u8 = 3;
 /// Snapshot interval in rounds with snapshots.
 const SNAPSHOT_ENTRIES: u64 = 400;
-/// Snapshot interval that is never reached, in all other rounds.
-const NO_SNAPSHOTS: u64 = 100_000_000;
 /// Disk sizes for the data of managers, for images, and for the data of agents. The disks are in memory.
 const MANAGER_MIB: u32 = 256;
 const DAEMON_MIB: u32 = 256;
@@ -62,8 +61,7 @@ impl Chaos {
         options.daemons = Some(daemons);
         (options.manager_disk_mib, options.worker_disk_mib) = (Some(MANAGER_MIB), Some(AGENT_MIB));
         options.slow_disks = true;
-        let entries = if variant.has_snapshots { SNAPSHOT_ENTRIES } else { NO_SNAPSHOTS };
-        options.manager_args = vec!["--snapshot-entries".into(), entries.to_string()];
+        options.manager_args = snapshot_args(variant.has_snapshots.then_some(SNAPSHOT_ENTRIES));
         Ok(options)
     }
 
@@ -95,16 +93,10 @@ impl Chaos {
         };
         let keeps_files = report.as_ref().map_or(!interrupted.is_cancelled(), |report| !report.violations.is_empty());
         supervised.end(keeps_files).await?;
-        let kept = self.dir.with_extension(format!("failed-{}", self.seed));
-        if keeps_files {
-            volumes::unmount_all(&self.dir)?;
-            let _ = std::fs::remove_dir_all(&kept);
-            std::fs::rename(&self.dir, &kept).context("the directory cannot be renamed")?;
-        }
-        let mut report = report.with_context(|| format!("seed {}", self.seed))?;
-        if keeps_files {
-            report.keep(&kept).context("the results cannot be saved")?;
-            report.kept = Some(kept);
+        let kept = keeps_files.then(|| keep_failed(&self.dir, self.seed)).transpose()?;
+        let report = Report { kept, ..report.with_context(|| format!("seed {}", self.seed))? };
+        if let Some(kept) = &report.kept {
+            report.keep(kept).context("the results cannot be saved")?;
         }
         Ok(report)
     }
@@ -118,12 +110,12 @@ impl Chaos {
     ) -> anyhow::Result<Report> {
         let client = supervised.wait_for_leader().await?;
         supervised.wait_for_workers(&client).await?;
-        let users = Users::new(Options::binaries()?.join("echo"));
+        let users = Users::default();
         users.create(&client).await?;
         let deployments = Deployments::create(supervised.cluster.layout(), variant.has_autolock).await?;
         services::set_limits(&mut deployments.findings().expectations);
         let checks = Checks { control: ControlClient::open(&supervised.dir()).await?, client: client.clone() };
-        wait_until_healthy(&checks, START_TIMEOUT).await?;
+        checks.wait_until_healthy(START_TIMEOUT).await?;
         let witness = Witness::start(supervised.cluster.layout()).await?;
         let stall_detector = StallDetector::start();
         let options =

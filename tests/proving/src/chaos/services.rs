@@ -9,7 +9,7 @@
 //! | `recreated` | stop | removed and created again with the same name |
 //! | `crashing` | keep | fails at its start until its attempts are used up |
 
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use goat_testcluster::Client;
 use goat_testcluster::cluster::echo;
 use goat_testcluster::cluster::layout::RuntimeKind;
 use goat_testcluster::drill::OnDisconnect;
-use tokio::time::Instant;
+use goat_testcluster::patience::Patience;
 
 use super::deployments::{BATCH, ONE, SWEEP};
 use super::environment::Environment;
@@ -33,7 +33,7 @@ pub const RECREATED: &str = "recreated";
 pub const CRASHING: &str = "crashing";
 
 /// The `on-disconnect` setting of each service.
-pub const ON_DISCONNECT: &[(&str, OnDisconnect)] = &[
+const ON_DISCONNECT: &[(&str, OnDisconnect)] = &[
     (STABLE, OnDisconnect::Keep),
     (STOP, OnDisconnect::Stop),
     (SINGLE, OnDisconnect::Isolated),
@@ -44,6 +44,16 @@ pub const ON_DISCONNECT: &[(&str, OnDisconnect)] = &[
     (BATCH, OnDisconnect::Stop),
     (SWEEP, OnDisconnect::Stop),
 ];
+
+/// Returns the `on-disconnect` setting of a service, if it is listed.
+pub fn on_disconnect(service: &str) -> Option<OnDisconnect> {
+    ON_DISCONNECT.iter().find(|(name, _)| *name == service).map(|(_, on_disconnect)| *on_disconnect)
+}
+
+pub(super) fn spec(name: &str, replicas: u32) -> v1::ServiceSpec {
+    let on_disconnect = on_disconnect(name).unwrap_or(OnDisconnect::Keep).as_str().into();
+    v1::ServiceSpec { on_disconnect, ..echo::spec(name, RuntimeKind::Docker, replicas, Path::new("/echo")) }
+}
 
 /// The services whose replica count never changes.
 const CONSTANT_SERVICES: [(&str, u32, Mobility); 4] = [
@@ -83,33 +93,23 @@ struct ExpectedService {
 /// The users that change services.
 #[derive(Debug)]
 pub struct Users {
-    program: PathBuf,
     expected: Mutex<ExpectedService>,
 }
 
-impl Users {
-    /// `program`: path of the echo program, for the specs.
-    pub fn new(program: PathBuf) -> Self {
+impl Default for Users {
+    fn default() -> Self {
         let expected = ExpectedService { replicas: Some(INITIAL_REPLICAS), revision: Some(0), requested: 0 };
-        Self { program, expected: Mutex::new(expected) }
+        Self { expected: Mutex::new(expected) }
     }
+}
 
+impl Users {
     fn expected(&self) -> std::sync::MutexGuard<'_, ExpectedService> {
         self.expected.lock().expect("no panic holds it")
     }
 
-    pub(super) fn spec(&self, name: &str, replicas: u32) -> v1::ServiceSpec {
-        let on_disconnect = ON_DISCONNECT
-            .iter()
-            .find(|(service, _)| *service == name)
-            .map_or(OnDisconnect::Keep, |(_, on_disconnect)| *on_disconnect);
-        let mut spec = echo::spec(name, RuntimeKind::Docker, replicas, &self.program);
-        spec.on_disconnect = on_disconnect.as_str().into();
-        spec
-    }
-
     fn changing_spec(&self, replicas: u32, revision: u64) -> v1::ServiceSpec {
-        let mut spec = self.spec(CHANGING, replicas);
+        let mut spec = spec(CHANGING, replicas);
         spec.env.insert(REVISION.into(), revision.to_string());
         // Tasks also fail because of the faults.
         let failure_action = "continue".into();
@@ -120,7 +120,7 @@ impl Users {
     /// Creates all services except the failing one.
     pub async fn create(&self, client: &Client) -> anyhow::Result<()> {
         for (name, replicas, _) in CONSTANT_SERVICES {
-            client.create_service(self.spec(name, replicas)).await?;
+            client.create_service(spec(name, replicas)).await?;
         }
         client.create_service(self.changing_spec(INITIAL_REPLICAS, 0)).await?;
         Ok(())
@@ -128,7 +128,7 @@ impl Users {
 
     /// Creates the failing service.
     pub async fn create_crashing(&self, client: &Client) -> anyhow::Result<()> {
-        let mut spec = self.spec(CRASHING, 1);
+        let mut spec = spec(CRASHING, 1);
         spec.env.insert("ECHO_CRASH_AT_START".into(), CRASH_CODE.to_string());
         spec.restart = Some(v1::RestartPolicy {
             condition: "on-failure".into(),
@@ -169,15 +169,10 @@ impl Users {
 
     async fn recreate(&self, client: &Client) -> anyhow::Result<()> {
         client.remove_service(RECREATED).await?;
-        let deadline = Instant::now() + NAME_TIMEOUT;
-        loop {
-            // The name is in use until the last task of the removed service has ended.
-            match client.create_service(self.spec(RECREATED, 1)).await {
-                Ok(_) => return Ok(()),
-                Err(error) if Instant::now() >= deadline => return Err(error.into()),
-                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
-            }
-        }
+        // The name is in use until the last task of the removed service has ended.
+        let create = async || client.create_service(spec(RECREATED, 1)).await;
+        Patience::new(NAME_TIMEOUT, POLL_INTERVAL).retry(create).await?;
+        Ok(())
     }
 
     /// Compares the changing service with its last acknowledged spec.

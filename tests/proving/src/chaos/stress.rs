@@ -2,26 +2,23 @@
 //! applied next to faults. After everything was healed, the cluster has to stay live under two kinds of stress at once.
 
 use std::fmt;
-use std::future::Future;
 use std::time::Duration;
 
 use goat_proto::v1;
 use goat_system::task_set::TaskSet;
 use goat_testcluster::client::connector;
-use goat_testcluster::cluster::layout::Member;
 use goat_testcluster::cluster::network_proxy::LinkRule;
 use goat_testcluster::cluster::network_proxy::shape::Shape;
 use goat_testcluster::cluster::slow_disk;
 use goat_testcluster::drill::bounds::{HostileWorker, send_unauthenticated_requests};
+use goat_testcluster::patience::Patience;
 use goat_testcluster::{Client, Error};
-use tokio::time::Instant;
 use tonic::Code;
 use tonic::transport::Endpoint;
 
-use super::causes::CauseKind;
 use super::environment::Environment;
 use super::network_conditions::both_ways;
-use super::services::STABLE;
+use super::services::{self, STABLE};
 
 /// A service at the limits of size and number. No worker satisfies its constraint.
 pub const LARGE: &str = "large";
@@ -87,64 +84,46 @@ pub(super) async fn apply_stress(
 ) -> anyhow::Result<()> {
     match stress {
         Stress::ManagerLinks(shape) => {
-            shape_manager_links(env, nth, shape, end).await;
-            Ok(())
+            let managers = env.members();
+            let mut rules = both_ways(&managers, &managers, LinkRule::Shape(shape));
+            rules.retain(|((from, to), _)| from != to);
+            env.disturb_links(nth, rules, end).await;
         }
         Stress::SlowDisks(ms) => {
-            slow_disks(env, Duration::from_millis(ms))?;
+            slow_disk::set_all(env.cluster.layout(), Duration::from_millis(ms))?;
             end.await;
-            slow_disks(env, Duration::ZERO)
+            slow_disk::set_all(env.cluster.layout(), Duration::ZERO)?;
         }
         Stress::LargeService => {
             env.client.create_service(large_spec(env)).await?;
             end.await;
-            remove_large_service(&env.client).await
+            remove_large_service(&env.client).await?;
         }
         Stress::HostileWorker => {
             let worker = HostileWorker::join(&env.client, env.cluster.layout()).await?;
             let attacks = worker.attack();
             end.await;
             attacks.stop(STOP_GRACE).await;
-            Ok(HostileWorker::remove(&env.client).await?)
+            HostileWorker::remove(&env.client).await?;
         }
         Stress::UnauthenticatedClients => {
             let leader = env.client.status().await?.leader;
             let load = send_unauthenticated_requests(&env.client, env.cluster.layout(), &leader).await?;
             end.await;
             load.stop().await;
-            Ok(())
         }
         Stress::StoppedReaders => {
             let readers = start_readers(env)?;
             end.await;
             readers.stop(STOP_GRACE).await;
-            Ok(())
         }
-    }
-}
-
-async fn shape_manager_links(env: &Environment<'_>, nth: usize, shape: Shape, end: impl Future<Output = ()>) {
-    let managers = env.members();
-    let causes: Vec<_> = managers.iter().map(|name| env.causes.begin(CauseKind::Links, name)).collect();
-    let mut rules = both_ways(&managers, &managers, LinkRule::Shape(shape));
-    rules.retain(|((from, to), _)| from != to);
-    env.network.change(env.cluster.links(), nth, rules);
-    end.await;
-    env.network.change(env.cluster.links(), nth, Vec::new());
-    causes.into_iter().for_each(|cause| env.causes.end(cause));
-}
-
-fn slow_disks(env: &Environment<'_>, delay: Duration) -> anyhow::Result<()> {
-    let layout = env.cluster.layout();
-    for n in 1..=layout.managers {
-        slow_disk::set(layout, Member::Manager(n), delay)?;
     }
     Ok(())
 }
 
 fn large_spec(env: &Environment<'_>) -> v1::ServiceSpec {
     let workers = usize::from(env.cluster.layout().workers).min(LARGE_REPLICAS.len());
-    let mut spec = env.users.spec(LARGE, LARGE_REPLICAS[workers - 1]);
+    let mut spec = services::spec(LARGE, LARGE_REPLICAS[workers - 1]);
     let value = "a".repeat(CONSTRAINT_BYTES);
     spec.constraints.push(v1::Constraint::equality("x", true, value));
     spec.env.insert("LARGE".into(), "a".repeat(ENV_BYTES));
@@ -180,7 +159,7 @@ fn start_readers(env: &Environment<'_>) -> anyhow::Result<TaskSet> {
 
 /// Removes what an interrupted stress may have left.
 pub(super) async fn end_stress(env: &Environment<'_>) -> anyhow::Result<()> {
-    slow_disks(env, Duration::ZERO)?;
+    slow_disk::set_all(env.cluster.layout(), Duration::ZERO)?;
     remove_large_service(&env.client).await?;
     Ok(HostileWorker::remove(&env.client).await?)
 }
@@ -191,14 +170,11 @@ async fn remove_large_service(client: &Client) -> anyhow::Result<()> {
         Err(Error::Refused { status, .. }) if status.code() == Code::NotFound => return Ok(()),
         result => drop(result?),
     }
-    let deadline = Instant::now() + REMOVAL_TIMEOUT;
+    let patience = Patience::new(REMOVAL_TIMEOUT, POLL_INTERVAL);
     while client.tasks(false).await?.iter().any(|task| task.service == LARGE) {
-        anyhow::ensure!(
-            Instant::now() < deadline,
-            "the removed service {LARGE} still has tasks after {} s",
-            REMOVAL_TIMEOUT.as_secs()
-        );
-        tokio::time::sleep(POLL_INTERVAL).await;
+        patience
+            .pause(format!("the removed service {LARGE} still has tasks after {} s", REMOVAL_TIMEOUT.as_secs()))
+            .await?;
     }
     Ok(())
 }

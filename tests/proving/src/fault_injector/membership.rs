@@ -1,6 +1,6 @@
 //! Membership changes while clients write: demote and promote, replace, add, remove.
 
-use tokio::time::Instant;
+use goat_testcluster::patience::Patience;
 
 use super::{FaultInjector, POLL_INTERVAL, TIMEOUT, Target};
 
@@ -44,10 +44,8 @@ impl FaultInjector<'_> {
         let spare = (1..=layout.managers).map(|n| format!("m{n}")).find(|name| !self.members.contains(name));
         match spare {
             Some(name) => {
-                self.cluster.join(&name).await?;
-                self.wait_for_role(&name, &["follower", "leader"]).await?;
+                self.rejoin(&name).await?;
                 self.record(format!("{name} has joined"));
-                self.members.push(name);
             }
             None => {
                 let name = self.select(Target::Follower).await?.remove(0);
@@ -60,10 +58,9 @@ impl FaultInjector<'_> {
 
     async fn remove(&mut self, name: &str) -> anyhow::Result<()> {
         self.client.set_manager(name, "removed").await?;
-        let deadline = Instant::now() + TIMEOUT;
+        let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
         while self.client.peers().await?.iter().any(|peer| peer.name == name) {
-            anyhow::ensure!(Instant::now() < deadline, "{name} is still a member");
-            tokio::time::sleep(POLL_INTERVAL).await;
+            patience.pause(format!("{name} is still a member")).await?;
         }
         self.members.retain(|member| member != name);
         // The manager may have exited by itself.
@@ -73,14 +70,13 @@ impl FaultInjector<'_> {
     }
 
     async fn wait_for_role(&self, name: &str, roles: &[&str]) -> anyhow::Result<()> {
-        let deadline = Instant::now() + TIMEOUT;
+        let patience = Patience::new(TIMEOUT, POLL_INTERVAL);
         loop {
             let peers = self.client.peers().await?;
             if peers.iter().any(|peer| peer.name == name && peer.reachable && roles.contains(&peer.role.as_str())) {
                 return Ok(());
             }
-            anyhow::ensure!(Instant::now() < deadline, "{name} is not a {}", roles.join(" or "));
-            tokio::time::sleep(POLL_INTERVAL).await;
+            patience.pause(format!("{name} is not a {}", roles.join(" or "))).await?;
         }
     }
 }

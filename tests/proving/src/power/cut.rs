@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use goat_testcluster::Cluster;
 use goat_testcluster::cluster::disk_images;
-use tokio::time::Instant;
+use goat_testcluster::patience::Patience;
 
 /// `EXT4_GOING_FLAGS_NOLOGFLUSH`; XFS uses the same value.
 const NO_LOG_FLUSH: u32 = 2;
@@ -32,14 +32,11 @@ pub async fn cut(cluster: &Cluster, names: &[String]) -> anyhow::Result<()> {
     for name in names {
         cluster.freeze(name).await?;
     }
-    let deadline = Instant::now() + STOPS_TIMEOUT;
+    let patience = Patience::new(STOPS_TIMEOUT, POLL_INTERVAL);
     while !pids.iter().all(|pid| has_stopped(*pid)) {
-        anyhow::ensure!(Instant::now() < deadline, "a manager does not stop on SIGSTOP");
-        tokio::time::sleep(POLL_INTERVAL).await;
+        patience.pause("a manager does not stop on SIGSTOP").await?;
     }
-    let layout = cluster.layout();
-    let dirs = names.iter().map(|name| Ok(layout.data_dir(layout.find(name)?)));
-    let dirs = dirs.collect::<anyhow::Result<Vec<_>>>()?;
+    let dirs = names.iter().map(|name| cluster.layout().data_dir_of(name)).collect::<Result<Vec<_>, _>>()?;
     for dir in &dirs {
         shut_down(dir).with_context(|| format!("the file system of {} cannot be shut down", dir.display()))?;
     }

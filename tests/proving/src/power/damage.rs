@@ -14,19 +14,18 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use goat_raft_store::{AckedPosition, OfflineStore};
-use goat_testcluster::Cluster;
+use goat_testcluster::cluster::Options;
 use goat_testcluster::cluster::layout::RuntimeKind;
-use goat_testcluster::cluster::{Condition, Options};
+use goat_testcluster::patience::Patience;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::fault_injector::{FaultInjector, Target};
 use crate::report::Report;
-use crate::round::{RoundRecords, check_and_clean_up, finish};
-use crate::workload::{Workload, WorkloadOptions};
+use crate::round::{repeat, run_round, snapshot_args};
+use crate::workload::WorkloadOptions;
 
 const START_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -107,26 +106,12 @@ impl DamageRound {
     pub async fn run(&self, tally: &mut Tally, interrupted: &CancellationToken) -> anyhow::Result<Report> {
         let mut options = Options::new(self.dir.clone(), RuntimeKind::Process)?;
         options.workers = 0;
-        options.manager_args = vec!["--snapshot-entries".into(), "600".into()];
+        options.manager_args = snapshot_args(Some(600));
         let program = options.binaries.join("goat-manager");
-        let cluster = Cluster::up(options).await?;
-        let records = tokio::select! {
-            records = self.run_on(&cluster, &program, tally) => records,
-            () = interrupted.cancelled() => Err(anyhow::anyhow!("interrupted")),
+        let inject = async |injector: &mut FaultInjector<'_>| {
+            Ok(repeat("case", self.cases, async || case(injector, &program, tally).await).await)
         };
-        check_and_clean_up(&cluster, &self.dir, self.seed, true, records).await
-    }
-
-    async fn run_on(&self, cluster: &Cluster, program: &Path, tally: &mut Tally) -> anyhow::Result<RoundRecords> {
-        let client = cluster.client()?;
-        let workload = Workload::start(&client, WorkloadOptions::default(), self.seed);
-        let mut injector = FaultInjector::new(cluster, client, workload.recorder.clone(), self.seed);
-        let (mut cases, mut outcome) = (0, Ok(()));
-        while cases < self.cases && outcome.is_ok() {
-            outcome = case(&mut injector, program, tally).await.with_context(|| format!("case {}", cases + 1));
-            cases += 1;
-        }
-        Ok(finish(injector, workload, outcome, cases).await)
+        run_round(options, WorkloadOptions::default(), self.seed, true, interrupted, inject).await
     }
 }
 
@@ -137,9 +122,7 @@ async fn kill_random_manager(injector: &mut FaultInjector<'_>) -> anyhow::Result
     let name = injector.select(target).await?.remove(0);
     if injector.rng.random_bool(0.5) {
         // A start moves the content of the write-ahead log to tables. Without a restart there are no tables to damage.
-        injector.cluster.kill(&name, false).await?;
-        injector.read_log(&name)?;
-        injector.cluster.start(&name).await?;
+        injector.restart_to_read_log(&name).await?;
         injector.wait_until_all_vote().await?;
     }
     injector.cluster.kill(&name, false).await?;
@@ -150,7 +133,7 @@ async fn kill_random_manager(injector: &mut FaultInjector<'_>) -> anyhow::Result
 async fn case(injector: &mut FaultInjector<'_>, program: &Path, tally: &mut Tally) -> anyhow::Result<()> {
     let name = kill_random_manager(injector).await?;
     let layout = injector.cluster.layout();
-    let dir = layout.data_dir(layout.find(&name)?);
+    let dir = layout.data_dir_of(&name)?;
     let before = acked_position(&dir)?;
     let (file, corruption) = damage_random_file(&dir, &mut injector.rng)?;
     injector.record(format!("{corruption:?} {} of {name}", file.display()));
@@ -241,10 +224,9 @@ fn file_kind(path: &Path) -> String {
 
 /// Waits until the manager has exited (`true`) or is a member again (`false`).
 async fn has_exited(injector: &FaultInjector<'_>, name: &str) -> anyhow::Result<bool> {
-    let deadline = Instant::now() + START_TIMEOUT;
+    let patience = Patience::new(START_TIMEOUT, POLL_INTERVAL);
     loop {
-        let status = injector.cluster.status().await;
-        if status.iter().any(|member| member.name == name && matches!(member.condition, Condition::Ended(_))) {
+        if injector.cluster.exit_status(name).await.is_some() {
             return Ok(true);
         }
         let peers = injector.client.peers().await?;
@@ -254,8 +236,7 @@ async fn has_exited(injector: &FaultInjector<'_>, name: &str) -> anyhow::Result<
         if peers.iter().any(|peer| is_back(peer) && (peer.role == "follower" || peer.role == "leader")) {
             return Ok(false);
         }
-        anyhow::ensure!(Instant::now() < deadline, "{name} neither exits nor becomes a member again");
-        tokio::time::sleep(POLL_INTERVAL).await;
+        patience.pause(format!("{name} neither exits nor becomes a member again")).await?;
     }
 }
 

@@ -12,13 +12,13 @@
 //! Overlaps are excused if this process was stalled for longer than fencing can tolerate: the machine's other programs
 //! were stalled as well, and among them the watchdogs that stop tasks in time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use goat_testcluster::drill::OnDisconnect;
 use goat_testcluster::observe::witness::{TaskRun, overlaps};
 
 use super::super::causes::{Cause, CauseKind};
-use super::super::services::STABLE;
+use super::super::services::{self, STABLE};
 use super::{Observations, STALLED, Verdict};
 
 /// Remaining part of the time to kill a task (1.5 s): the watchdog starts 0.8 s after the end of a lease.
@@ -38,7 +38,7 @@ pub fn check(observations: &Observations, verdict: &mut Verdict) {
         services.entry(&task_run.service).or_default().push(task_run.clone());
     }
     for (service, task_runs) in &services {
-        match observations.on_disconnect(service) {
+        match services::on_disconnect(service) {
             Some(on_disconnect @ (OnDisconnect::Stop | OnDisconnect::Isolated)) => {
                 check_single_instance(observations, on_disconnect, task_runs, verdict)
             }
@@ -78,10 +78,7 @@ pub(super) fn longest_stall(observations: &Observations, (from_ms, to_ms): (u64,
 fn were_links_disturbed_together(observations: &Observations, span: (u64, u64)) -> bool {
     let is_workers = |cause: &&Cause| cause.kind == CauseKind::Links && cause.member.starts_with('w');
     let causes = observations.causes.iter().filter(is_workers).filter(|cause| cause.affects(span, AFTER_MS));
-    let mut workers: Vec<&str> = causes.map(|cause| cause.member.as_str()).collect();
-    workers.sort_unstable();
-    workers.dedup();
-    workers.len() > 1
+    causes.map(|cause| &cause.member).collect::<BTreeSet<_>>().len() > 1
 }
 
 fn check_keep(observations: &Observations, task_runs: &[TaskRun], verdict: &mut Verdict) {
@@ -165,7 +162,6 @@ fn check_started_once(observations: &Observations, verdict: &mut Verdict) {
 mod tests {
     use goat_testcluster::observe::stall_detector::Stall;
 
-    use super::super::super::services::ON_DISCONNECT;
     use super::*;
 
     const BEGAN: u64 = 100_000;
@@ -185,10 +181,6 @@ mod tests {
             task_runs: task_runs.into(),
             causes: causes.into(),
             stalls: stalls.into(),
-            on_disconnect: ON_DISCONNECT
-                .iter()
-                .map(|(name, on_disconnect)| ((*name).to_owned(), *on_disconnect))
-                .collect(),
             expectations: Default::default(),
             began_ms: BEGAN,
             now_ms: BEGAN + 90_000,
@@ -230,25 +222,15 @@ mod tests {
     fn a_kept_instance_ends_only_with_a_cause_or_if_another_one_runs() {
         let ended = [task_run("stable", "w1", 0, Some(20_000)), task_run("stable", "w2", 21_000, None)];
         assert_eq!(violations_and_excused(&ended, &[], &[]), (1, 0));
-        assert_eq!(
-            violations_and_excused(&ended, &[cause(CauseKind::Agent, "w1", 15_000, 19_000)], &[]),
-            (1, 0),
-            "it keeps running without its agent"
-        );
-        assert_eq!(
-            violations_and_excused(&ended, &[cause(CauseKind::DaemonAndContainers, "w2", 15_000, 19_000)], &[]),
-            (1, 0),
-            "the fault affected another worker"
-        );
-        assert_eq!(
-            violations_and_excused(&ended, &[cause(CauseKind::DaemonOnly, "w1", 15_000, 19_000)], &[]),
-            (1, 0),
-            "it keeps running without its daemon"
-        );
-        assert_eq!(
-            violations_and_excused(&ended, &[cause(CauseKind::DaemonAndContainers, "w1", 15_000, 19_000)], &[]),
-            (0, 0)
-        );
+        for (kind, member, violations, why) in [
+            (CauseKind::Agent, "w1", 1, "it keeps running without its agent"),
+            (CauseKind::DaemonAndContainers, "w2", 1, "the fault affected another worker"),
+            (CauseKind::DaemonOnly, "w1", 1, "it keeps running without its daemon"),
+            (CauseKind::DaemonAndContainers, "w1", 0, "it ends with its daemon"),
+        ] {
+            let causes = [cause(kind, member, 15_000, 19_000)];
+            assert_eq!(violations_and_excused(&ended, &causes, &[]), (violations, 0), "{why}");
+        }
         let redundant = [task_run("stable", "w1", 0, Some(20_000)), task_run("stable", "w2", 15_000, None)];
         assert_eq!(violations_and_excused(&redundant, &[cause(CauseKind::Agent, "w1", 10_000, 19_000)], &[]), (0, 0));
         let late = [task_run("stable", "w1", 0, Some(18_000)), task_run("stable", "w2", 15_000, Some(20_000))];

@@ -2,7 +2,7 @@
 
 use goat_proto::v1;
 use goat_system::clock::now_ms;
-use goat_testcluster::client::{is_transient, request_id};
+use goat_testcluster::client::{Control, is_transient, request_id};
 use goat_testcluster::cluster::echo;
 use rand::seq::SliceRandom;
 
@@ -251,9 +251,7 @@ impl ServiceUser<'_> {
     /// Moves a task as `goatctl rebalance` does. That command would also move the services that nobody may change.
     async fn rebalance(&self) -> anyhow::Result<()> {
         let client = &self.owner.env.client;
-        let plan = client.call("plan moves", v1::PlanRebalanceRequest::default(), |mut control, request| async move {
-            control.plan_rebalance(request).await
-        });
+        let plan = client.call("plan moves", v1::PlanRebalanceRequest::default(), Control::plan_rebalance);
         let Some(next) = plan.await?.moves.into_iter().find(|next| next.service == self.deployment.name) else {
             return Ok(());
         };
@@ -265,11 +263,8 @@ impl ServiceUser<'_> {
             ..Default::default()
         };
         let stop = async || {
-            let call = client.call("move a task", request.clone(), |mut control, request| async move {
-                control.stop_task(request).await
-            });
             // Without an answer, the task might be stopped after the change is over.
-            match call.await {
+            match client.call("move a task", request.clone(), Control::stop_task).await {
                 Err(goat_testcluster::Error::Refused { status, .. }) if is_transient(&status) => Err((*status).into()),
                 _ => Ok(()),
             }

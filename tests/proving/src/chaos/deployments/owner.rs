@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use goat_proto::v1;
+use goat_testcluster::client::Control;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -89,10 +90,7 @@ impl<'a> Owner<'a> {
     pub async fn settle(&self) -> SettledService {
         self.wait_for(async || {
             let request = v1::GetServiceStatusRequest { reference: self.service.into(), since_index: 0 };
-            let call = self.env.client.call("get the status", request, |mut control, request| async move {
-                control.get_service_status(request).await
-            });
-            let status = call.await?;
+            let status = self.env.client.call("get the status", request, Control::get_service_status).await?;
             let service = status.service.clone().unwrap_or_default();
             let revision = service.revision.unwrap_or_default();
             if revision.state == "paused" {
