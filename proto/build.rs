@@ -70,7 +70,7 @@ fn spec_messages() -> Result<String, protox::Error> {
     Ok(format!("&[{source}]"))
 }
 
-/// Returns a call of `convert_container_options!` with the fields of `ContainerOptions`.
+/// Returns a call of `convert_fields!` with the fields of `ContainerOptions`.
 fn container_fields() -> Result<String, Box<dyn std::error::Error>> {
     let pool = protox::Compiler::new(["."])?.open_files(FILES)?.descriptor_pool();
     let message = pool.get_message_by_name("goat.v1.ContainerOptions").ok_or("ContainerOptions is missing")?;
@@ -79,5 +79,6 @@ fn container_fields() -> Result<String, Box<dyn std::error::Error>> {
         let names = if field.is_list() || field.is_map() { &mut collections } else { &mut values };
         names.push(field.name().to_owned());
     }
-    Ok(format!("convert_container_options!({}; {});", values.join(", "), collections.join(", ")))
+    let parts = format!("same: {}; collections: {};", values.join(", "), collections.join(", "));
+    Ok(format!("convert_fields!(ContainerOptions = v1::ContainerOptions {{ {parts} }});"))
 }

@@ -6,6 +6,7 @@
 
 mod access;
 mod container;
+mod fields;
 mod health;
 mod job;
 mod network;
@@ -23,6 +24,7 @@ use std::str::FromStr;
 use goat_core::model::Resources;
 
 use crate::v1;
+use fields::convert_fields;
 
 pub use health::DEFAULT_HEALTH_INTERVAL_MS;
 pub use job::{DEFAULT_START_DEADLINE_MS, DEFAULT_TIME_ZONE, run};
@@ -87,17 +89,7 @@ fn port(field: impl Into<String>, number: u32) -> Result<u16, Error> {
     u16::try_from(number).map_err(|_| Error::new(field, format!("port {number} is above the maximum of 65535")))
 }
 
-impl From<v1::Resources> for Resources {
-    fn from(wire: v1::Resources) -> Self {
-        Self { cpu_millis: wire.cpu_millis, memory_bytes: wire.memory_bytes, disk_bytes: wire.disk_bytes }
-    }
-}
-
-impl From<Resources> for v1::Resources {
-    fn from(core: Resources) -> Self {
-        Self { cpu_millis: core.cpu_millis, memory_bytes: core.memory_bytes, disk_bytes: core.disk_bytes }
-    }
-}
+convert_fields!(Resources = v1::Resources { same: cpu_millis, memory_bytes, disk_bytes; });
 
 #[cfg(test)]
 mod tests {

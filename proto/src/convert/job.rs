@@ -3,8 +3,9 @@
 use goat_core::model::{Job, Overlap, Run, Schedule};
 use goat_core::state::{Service, State};
 
+use super::fields::convert_fields;
 use super::wire_enum::WireEnum;
-use super::{Error, parse_enum_or};
+use super::{Error, non_empty, parse_enum_or};
 use crate::v1;
 
 /// Default time after a scheduled time in which the run can still be started.
@@ -26,28 +27,23 @@ pub(super) fn read(is_job: bool, wire: Option<v1::Job>) -> Result<Option<Job>, E
     }
 }
 
-impl TryFrom<v1::Schedule> for Schedule {
-    type Error = Error;
-
-    fn try_from(wire: v1::Schedule) -> Result<Self, Error> {
-        let time_zone = if wire.time_zone.is_empty() { DEFAULT_TIME_ZONE.into() } else { wire.time_zone };
-        Ok(Self {
-            cron: wire.cron,
-            time_zone,
-            overlap: parse_enum_or("overlap", &wire.overlap, Overlap::default())?,
-            start_deadline_ms: wire.start_deadline_ms.unwrap_or(DEFAULT_START_DEADLINE_MS),
-        })
+convert_fields! {
+    Schedule = v1::Schedule { same: cron; }
+    try_read(wire) {
+        time_zone: non_empty(wire.time_zone).unwrap_or_else(|| DEFAULT_TIME_ZONE.into()),
+        overlap: parse_enum_or("overlap", &wire.overlap, Overlap::default())?,
+        start_deadline_ms: wire.start_deadline_ms.unwrap_or(DEFAULT_START_DEADLINE_MS),
+    }
+    write(core) {
+        time_zone: core.time_zone,
+        overlap: core.overlap.wire_name().into(),
+        start_deadline_ms: Some(core.start_deadline_ms),
     }
 }
 
 impl From<&Job> for v1::Job {
     fn from(core: &Job) -> Self {
-        let schedule = core.schedule.as_ref().map(|schedule| v1::Schedule {
-            cron: schedule.cron.clone(),
-            time_zone: schedule.time_zone.clone(),
-            overlap: schedule.overlap.wire_name().into(),
-            start_deadline_ms: Some(schedule.start_deadline_ms),
-        });
+        let schedule = core.schedule.as_ref().map(Into::into);
         Self { max_concurrent: core.max_concurrent, schedule, time_limit_ms: core.time_limit_ms }
     }
 }

@@ -6,6 +6,7 @@ use goat_core::endpoints::{Endpoint, Entry, ServiceEntry, SliceEntry};
 use goat_core::model::network::{Ipv4Net, Ipv6Net, NewNetwork, Routing, TaskAddress, WireGuardPeer};
 use goat_core::model::{EndpointMode, Network, Port, Protocol, Route, ServiceSpec, Version};
 
+use super::fields::convert_fields;
 use super::wire_enum::WireEnum;
 use super::{Error, first_chars, parse, parse_enum_or, port};
 use crate::v1::{self, address_entry};
@@ -53,7 +54,7 @@ pub(super) fn read_ports(wire: &v1::ServiceSpec) -> Result<(Vec<Port>, Routing),
             "external-traffic=local must be set for all ingress ports of a service or for none, and for no host port";
         return Err(Error::new(format!("ports[{at}]"), problem));
     }
-    let routes = wire.routes.iter().map(Route::try_from).collect::<Result<_, _>>()?;
+    let routes = wire.routes.iter().cloned().map(Route::try_from).collect::<Result<_, _>>()?;
     Ok((of_mode(false)?, Routing { endpoint_mode, ingress_ports: of_mode(true)?, is_traffic_local, routes }))
 }
 
@@ -134,39 +135,63 @@ impl TryFrom<v1::CreateNetworkRequest> for NewNetwork {
     }
 }
 
-impl From<Network> for v1::Network {
-    fn from(core: Network) -> Self {
-        Self {
-            name: core.name,
-            subnet: core.subnet.to_string(),
-            slice_prefix: core.slice_prefix.into(),
-            internal: core.is_internal,
-            mtu: core.mtu,
-            labels: core.labels.into_iter().collect(),
-            created_at_ms: core.created_at_ms,
-            encrypted: core.is_encrypted,
-            attachable: core.is_attachable,
-            ipv6_subnet: core.ipv6_subnet.map(|subnet| subnet.to_string()).unwrap_or_default(),
-        }
+convert_fields! {
+    Network = v1::Network {
+        same: name, mtu, created_at_ms;
+        collections: labels;
+        renamed: is_internal = internal, is_encrypted = encrypted, is_attachable = attachable;
+    }
+    try_read(wire) {
+        subnet: subnet(&wire.subnet)?,
+        slice_prefix: wire.slice_prefix.try_into().map_err(|_| Error::new("slice_prefix", "is above 255"))?,
+        ipv6_subnet: ipv6_subnet(&wire.ipv6_subnet)?,
+    }
+    write(core) {
+        subnet: core.subnet.to_string(),
+        slice_prefix: core.slice_prefix.into(),
+        ipv6_subnet: core.ipv6_subnet.map(|subnet| subnet.to_string()).unwrap_or_default(),
     }
 }
 
-impl TryFrom<v1::Network> for Network {
-    type Error = Error;
+convert_fields! {
+    ServiceEntry = v1::ServiceEntry { same: name, aliases, stack; }
+    try_read(wire) {
+        mode: parse_enum_or("endpoint_mode", &wire.endpoint_mode, EndpointMode::default())?,
+        ports: wire.ports.iter().enumerate().map(read_port).collect::<Result<_, _>>()?,
+    }
+    write(core) { endpoint_mode: core.mode.wire_name().into(), ports: core.ports.into_iter().map(Into::into).collect(), }
+}
 
-    fn try_from(wire: v1::Network) -> Result<Self, Error> {
-        Ok(Self {
-            name: wire.name,
-            subnet: subnet(&wire.subnet)?,
-            slice_prefix: wire.slice_prefix.try_into().map_err(|_| Error::new("slice_prefix", "is above 255"))?,
-            is_internal: wire.internal,
-            mtu: wire.mtu,
-            labels: wire.labels.into_iter().collect(),
-            created_at_ms: wire.created_at_ms,
-            is_encrypted: wire.encrypted,
-            is_attachable: wire.attachable,
-            ipv6_subnet: ipv6_subnet(&wire.ipv6_subnet)?,
-        })
+convert_fields! {
+    SliceEntry = v1::SliceEntry {
+        same: tunnel_address, answers_probes;
+        renamed: node_name = node, is_connected = connected, is_proxied = proxied, is_further = further;
+    }
+    try_read(wire) {
+        node: parse("node_id", &wire.node_id)?,
+        wireguard: wireguard_peer(wire.wireguard_key, wire.wireguard_port)?,
+    }
+    write(core) {
+        node_id: core.node.to_string(),
+        wireguard_port: core.wireguard.as_ref().map_or(0, |peer| peer.port.into()),
+        wireguard_key: core.wireguard.map(|peer| peer.public_key).unwrap_or_default(),
+    }
+}
+
+convert_fields! {
+    Endpoint = v1::EndpointEntry {
+        same: service, slot, forwards_names, names;
+        renamed: is_ready = ready, is_traffic_local = local_traffic, is_process = process;
+    }
+    try_read(wire) {
+        task: parse("task_id", &wire.task_id)?,
+        ports: wire.ports.iter().enumerate().map(read_port).collect::<Result<_, _>>()?,
+        routed_version: Version(wire.routed_version),
+    }
+    write(core) {
+        task_id: core.task.to_string(),
+        ports: core.ports.into_iter().map(Into::into).collect(),
+        routed_version: core.routed_version.0,
     }
 }
 
@@ -174,33 +199,9 @@ impl TryFrom<v1::Network> for Network {
 pub fn address_entry(address: Ipv4Addr, entry: Option<Entry>) -> v1::AddressEntry {
     let entry = entry.map(|entry| match entry {
         Entry::Network(network) => address_entry::Entry::Network(network.into()),
-        Entry::Service(ServiceEntry { name, aliases, mode, ports, stack }) => {
-            let (endpoint_mode, ports) = (mode.wire_name().into(), ports.into_iter().map(Into::into).collect());
-            address_entry::Entry::Service(v1::ServiceEntry { name, aliases, endpoint_mode, ports, stack })
-        }
-        Entry::Slice(slice) => address_entry::Entry::Slice(v1::SliceEntry {
-            node_id: slice.node.to_string(),
-            node: slice.node_name,
-            tunnel_address: slice.tunnel_address.to_bits(),
-            connected: slice.is_connected,
-            proxied: slice.is_proxied,
-            further: slice.is_further,
-            answers_probes: slice.answers_probes,
-            wireguard_port: slice.wireguard.as_ref().map_or(0, |peer| peer.port.into()),
-            wireguard_key: slice.wireguard.map(|peer| peer.public_key).unwrap_or_default(),
-        }),
-        Entry::Endpoint(endpoint) => address_entry::Entry::Endpoint(v1::EndpointEntry {
-            task_id: endpoint.task.to_string(),
-            service: endpoint.service,
-            slot: endpoint.slot,
-            ready: endpoint.is_ready,
-            forwards_names: endpoint.forwards_names,
-            ports: endpoint.ports.into_iter().map(Into::into).collect(),
-            local_traffic: endpoint.is_traffic_local,
-            process: endpoint.is_process,
-            names: endpoint.names,
-            routed_version: endpoint.routed_version.0,
-        }),
+        Entry::Service(service) => address_entry::Entry::Service(service.into()),
+        Entry::Slice(slice) => address_entry::Entry::Slice(slice.into()),
+        Entry::Endpoint(endpoint) => address_entry::Entry::Endpoint(endpoint.into()),
     });
     v1::AddressEntry { address: address.to_bits(), entry }
 }
@@ -217,47 +218,15 @@ pub fn read_address_entry(wire: v1::AddressEntry) -> Result<(Ipv4Addr, Option<En
     let entry = match wire.entry {
         None => return Ok((address, None)),
         Some(address_entry::Entry::Network(network)) => Entry::Network(network.try_into()?),
-        Some(address_entry::Entry::Service(v1::ServiceEntry { name, aliases, endpoint_mode, ports, stack })) => {
-            let mode = parse_enum_or("endpoint_mode", &endpoint_mode, EndpointMode::default())?;
-            let ports = ports.iter().enumerate().map(read_port).collect::<Result<_, _>>()?;
-            Entry::Service(ServiceEntry { name, aliases, mode, ports, stack })
-        }
-        Some(address_entry::Entry::Slice(slice)) => Entry::Slice(SliceEntry {
-            node: parse("node_id", &slice.node_id)?,
-            node_name: slice.node,
-            tunnel_address: Ipv4Addr::from_bits(slice.tunnel_address),
-            is_connected: slice.connected,
-            is_proxied: slice.proxied,
-            is_further: slice.further,
-            answers_probes: slice.answers_probes,
-            wireguard: wireguard_peer(slice.wireguard_key, slice.wireguard_port)?,
-        }),
-        Some(address_entry::Entry::Endpoint(endpoint)) => Entry::Endpoint(Endpoint {
-            task: parse("task_id", &endpoint.task_id)?,
-            service: endpoint.service,
-            slot: endpoint.slot,
-            is_ready: endpoint.ready,
-            forwards_names: endpoint.forwards_names,
-            ports: endpoint.ports.iter().enumerate().map(read_port).collect::<Result<_, _>>()?,
-            is_traffic_local: endpoint.local_traffic,
-            is_process: endpoint.process,
-            names: endpoint.names,
-            routed_version: Version(endpoint.routed_version),
-        }),
+        Some(address_entry::Entry::Service(service)) => Entry::Service(service.try_into()?),
+        Some(address_entry::Entry::Slice(slice)) => Entry::Slice(slice.try_into()?),
+        Some(address_entry::Entry::Endpoint(endpoint)) => Entry::Endpoint(endpoint.try_into()?),
     };
     Ok((address, Some(entry)))
 }
 
-impl From<TaskAddress> for v1::TaskAddress {
-    fn from(TaskAddress { network, address, gateway, ipv6_address, is_attachable }: TaskAddress) -> Self {
-        let ipv6_address = ipv6_address.map(|address| address.octets().to_vec()).unwrap_or_default().into();
-        Self { network, address: address.into(), gateway: gateway.into(), ipv6_address, attachable: is_attachable }
-    }
-}
-
-impl From<v1::TaskAddress> for TaskAddress {
-    fn from(v1::TaskAddress { network, address, gateway, ipv6_address, attachable }: v1::TaskAddress) -> Self {
-        let ipv6_address = <[u8; 16]>::try_from(&ipv6_address[..]).ok().map(Ipv6Addr::from);
-        Self { network, address: address.into(), gateway: gateway.into(), ipv6_address, is_attachable: attachable }
-    }
+convert_fields! {
+    TaskAddress = v1::TaskAddress { same: network, address, gateway; renamed: is_attachable = attachable; }
+    read(wire) { ipv6_address: <[u8; 16]>::try_from(&wire.ipv6_address[..]).ok().map(Ipv6Addr::from), }
+    write(core) { ipv6_address: core.ipv6_address.map(|address| address.octets().to_vec()).unwrap_or_default().into(), }
 }

@@ -2,6 +2,7 @@
 
 use goat_core::model::{Comparison, Constraint, RestartCondition, RestartPolicy, UpdatePolicy};
 
+use super::fields::convert_fields;
 use super::wire_enum::WireEnum;
 use super::{Error, parse_enum_or};
 use crate::v1;
@@ -69,38 +70,30 @@ impl From<UpdatePolicy> for v1::UpdatePolicy {
     }
 }
 
-impl TryFrom<v1::Constraint> for Constraint {
-    type Error = Error;
-
-    fn try_from(wire: v1::Constraint) -> Result<Self, Error> {
-        let comparison = match v1::Comparison::try_from(wire.comparison) {
+convert_fields! {
+    Constraint = v1::Constraint { same: label, equal, value; }
+    try_read(wire) {
+        comparison: match v1::Comparison::try_from(wire.comparison) {
             Ok(v1::Comparison::Equal) => Comparison::Equal,
             Ok(v1::Comparison::Less) => Comparison::Less,
             Ok(v1::Comparison::Greater) => Comparison::Greater,
             Ok(v1::Comparison::Matches) => Comparison::Matches,
-            Err(unknown) => {
-                return Err(Error::new("constraints.comparison", format!("{unknown}; upgrade this program")));
-            }
-        };
-        Ok(Self { label: wire.label, equal: wire.equal, value: wire.value, comparison })
+            Err(unknown) => return Err(Error::new("constraints.comparison", format!("{unknown}; upgrade this program"))),
+        },
     }
-}
-
-impl From<&Constraint> for v1::Constraint {
-    fn from(core: &Constraint) -> Self {
-        let comparison = match core.comparison {
+    write(core) {
+        comparison: i32::from(match core.comparison {
             Comparison::Equal => v1::Comparison::Equal,
             Comparison::Less => v1::Comparison::Less,
             Comparison::Greater => v1::Comparison::Greater,
             Comparison::Matches => v1::Comparison::Matches,
-        };
-        Self { label: core.label.clone(), equal: core.equal, value: core.value.clone(), comparison: comparison.into() }
+        }),
     }
 }
 
 impl v1::Constraint {
     /// Returns `label == value`, or `label != value`.
     pub fn equality(label: impl Into<String>, equal: bool, value: impl Into<String>) -> Self {
-        (&Constraint::equality(label, equal, value)).into()
+        Constraint::equality(label, equal, value).into()
     }
 }

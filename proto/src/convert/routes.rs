@@ -8,26 +8,14 @@ use goat_core::model::{Route, Secret, Version};
 use goat_core::sites::{Site, SiteCertificate, SiteRoute, SiteSettings};
 use goat_core::state::{SettingsChange, State};
 
+use super::fields::convert_fields;
 use super::{Error, first_chars, port};
 use crate::v1;
 
-impl TryFrom<&v1::Route> for Route {
-    type Error = Error;
-
-    fn try_from(v1::Route { host, path, port: number, plain_http }: &v1::Route) -> Result<Self, Error> {
-        Ok(Self {
-            host: host.clone(),
-            path: path.clone(),
-            port: port("routes".to_owned(), *number)?,
-            is_plain: *plain_http,
-        })
-    }
-}
-
-impl From<Route> for v1::Route {
-    fn from(Route { host, path, port, is_plain }: Route) -> Self {
-        Self { host, path, port: port.into(), plain_http: is_plain }
-    }
+convert_fields! {
+    Route = v1::Route { same: host, path; renamed: is_plain = plain_http; }
+    try_read(wire) { port: port("routes", wire.port)?, }
+    write(core) { port: core.port.into(), }
 }
 
 fn subnet(text: &str) -> Result<IpNet, Error> {

@@ -97,7 +97,7 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
             limits: Some(core.limits.into()),
             ports: network::ports(core),
             endpoint_mode: network::endpoint_mode(core),
-            routes: core.routing.routes.iter().cloned().map(Into::into).collect(),
+            routes: core.routing.routes.iter().map(Into::into).collect(),
             mounts: core.mounts.iter().map(v1::Mount::from).collect(),
             restart: Some((&core.restart).into()),
             strategy: core.placement.strategy.wire_name().into(),
@@ -129,7 +129,7 @@ impl From<ServiceSpec> for v1::ServiceSpec {
     }
 }
 
-pub(super) fn cloned<'a>(map: impl IntoIterator<Item = (&'a String, &'a String)>) -> HashMap<String, String> {
+fn cloned<'a>(map: impl IntoIterator<Item = (&'a String, &'a String)>) -> HashMap<String, String> {
     map.into_iter().map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 

@@ -6,6 +6,7 @@ use goat_core::model::text::truncated;
 use goat_core::model::transfer::{MAX_TRANSFER_TEXT_BYTES, TransferProgress};
 use goat_core::transfers::TransferReport;
 
+use super::fields::convert_fields;
 use super::{DEFAULT_TIME_ZONE, Error, first_chars, non_empty, parse, parse_enum};
 use crate::v1;
 
@@ -14,17 +15,8 @@ pub const STOP_METHOD: &str = "stop";
 pub const PAUSE_METHOD: &str = "pause";
 pub const DUMP_METHOD: &str = "dump";
 
-impl From<v1::BackupStore> for BackupStore {
-    fn from(v1::BackupStore { repository, password_secret, credentials_secret }: v1::BackupStore) -> Self {
-        Self { repository, password_secret, credentials_secret }
-    }
-}
-
-impl From<BackupStore> for v1::BackupStore {
-    fn from(BackupStore { repository, password_secret, credentials_secret }: BackupStore) -> Self {
-        Self { repository, password_secret, credentials_secret }
-    }
-}
+convert_fields!(BackupStore = v1::BackupStore { same: repository, password_secret, credentials_secret; });
+convert_fields!(TransferProgress = v1::TransferProgress { same: done_bytes, total_bytes, note, snapshot; });
 
 impl TryFrom<v1::BackupSettings> for BackupSettings {
     type Error = Error;
@@ -77,12 +69,6 @@ impl From<BackupSettings> for v1::BackupSettings {
             keep_monthly: retention.monthly,
             stack,
         }
-    }
-}
-
-impl From<TransferProgress> for v1::TransferProgress {
-    fn from(TransferProgress { done_bytes, total_bytes, note, snapshot }: TransferProgress) -> Self {
-        Self { done_bytes, total_bytes, note, snapshot }
     }
 }
 

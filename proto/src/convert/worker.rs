@@ -3,63 +3,46 @@
 use goat_core::model::{Driver, ImageInfo, Inventory, TaskState};
 use goat_core::state::command::{MAX_REPORT_ERROR_BYTES, TaskReport};
 
+use super::fields::convert_fields;
 use super::wire_enum::WireEnum;
-use super::{Error, non_empty, parse, parse_enum};
+use super::{non_empty, parse, parse_enum};
 use crate::v1;
 
-impl From<v1::Inventory> for Inventory {
-    /// Drivers that this version does not know are ignored. No valid spec can request them, and refusing the inventory
-    /// would exclude all newer workers during an upgrade.
-    fn from(wire: v1::Inventory) -> Self {
-        Self {
-            total: wire.total.unwrap_or_default().into(),
-            drivers: wire.drivers.iter().filter_map(|text| parse_enum::<Driver>("drivers", text).ok()).collect(),
-            images: wire
-                .images
-                .into_iter()
-                .map(|image| ImageInfo { reference: image.reference, size_bytes: image.size_bytes })
-                .collect(),
-            disk_free_bytes: wire.disk_free_bytes,
-            agent_version: wire.agent_version,
-            conditions: wire.conditions.into_iter().collect(),
-            agent_address: wire.agent_address,
-            max_tasks: wire.max_tasks,
-        }
+convert_fields!(ImageInfo = v1::ImageInfo { same: reference, size_bytes; });
+
+convert_fields! {
+    Inventory = v1::Inventory {
+        same: disk_free_bytes, agent_version, agent_address, max_tasks;
+        collections: images, conditions;
+    }
+    read(wire) {
+        total: wire.total.unwrap_or_default().into(),
+        // Drivers that this version does not know are ignored. No valid spec can request them, and refusing the inventory
+        // would exclude all newer workers during an upgrade.
+        drivers: wire.drivers.iter().filter_map(|text| parse_enum::<Driver>("drivers", text).ok()).collect(),
+    }
+    write(core) {
+        total: Some(core.total.into()),
+        drivers: core.drivers.iter().map(|driver| driver.wire_name().into()).collect(),
     }
 }
 
-impl From<&Inventory> for v1::Inventory {
-    fn from(core: &Inventory) -> Self {
-        Self {
-            total: Some(core.total.into()),
-            drivers: core.drivers.iter().map(|driver| driver.wire_name().into()).collect(),
-            images: core
-                .images
-                .iter()
-                .map(|image| v1::ImageInfo { reference: image.reference.clone(), size_bytes: image.size_bytes })
-                .collect(),
-            disk_free_bytes: core.disk_free_bytes,
-            agent_version: core.agent_version.clone(),
-            conditions: core.conditions.iter().cloned().collect(),
-            agent_address: core.agent_address.clone(),
-            max_tasks: core.max_tasks,
-        }
+convert_fields! {
+    TaskReport = v1::TaskReport { same: exit_code, at_ms; }
+    try_read(wire) {
+        task: parse("task_id", &wire.task_id)?,
+        state: parse_enum::<TaskState>("state", &wire.state)?,
+        reason: non_empty(wire.reason),
+        error: non_empty(truncate(wire.error, MAX_REPORT_ERROR_BYTES)),
+        container_id: non_empty(wire.container_id),
     }
-}
-
-impl TryFrom<v1::TaskReport> for TaskReport {
-    type Error = Error;
-
-    fn try_from(wire: v1::TaskReport) -> Result<Self, Error> {
-        Ok(Self {
-            task: parse("task_id", &wire.task_id)?,
-            state: parse_enum::<TaskState>("state", &wire.state)?,
-            exit_code: wire.exit_code,
-            reason: non_empty(wire.reason),
-            error: non_empty(truncate(wire.error, MAX_REPORT_ERROR_BYTES)),
-            container_id: non_empty(wire.container_id),
-            at_ms: wire.at_ms,
-        })
+    write(core) {
+        task_id: core.task.to_string(),
+        state: core.state.wire_name().into(),
+        reason: core.reason.unwrap_or_default(),
+        error: core.error.unwrap_or_default(),
+        container_id: core.container_id.unwrap_or_default(),
+        confirmed_version: 0,
     }
 }
 
@@ -72,21 +55,6 @@ pub fn truncate(mut text: String, most: usize) -> String {
         text.push_str(MARK);
     }
     text
-}
-
-impl From<&TaskReport> for v1::TaskReport {
-    fn from(core: &TaskReport) -> Self {
-        Self {
-            task_id: core.task.to_string(),
-            state: core.state.wire_name().into(),
-            exit_code: core.exit_code,
-            reason: core.reason.clone().unwrap_or_default(),
-            error: core.error.clone().unwrap_or_default(),
-            container_id: core.container_id.clone().unwrap_or_default(),
-            at_ms: core.at_ms,
-            confirmed_version: 0,
-        }
-    }
 }
 
 #[cfg(test)]
