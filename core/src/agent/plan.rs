@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use crate::model::names::named_enum;
 use crate::model::{Desired, Driver, OnDisconnect, TaskId, TaskState};
 
 /// An assignment, as far as the plan needs it.
@@ -54,29 +55,18 @@ pub struct PlanInput<'a> {
     pub lease_stop_grace_ms: u64,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StopReason {
-    /// The managers want the task stopped.
-    Requested,
-    /// The task is no longer assigned to this worker.
-    NotAssigned,
-    LeaseExpired,
-    /// The task's container was paused from outside GOAT for too long.
-    Paused,
-    /// The task's published ports are bound to a former address of the worker.
-    AddressChanged,
-}
-
-impl StopReason {
-    /// The reason as it is reported.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Requested => "stop-requested",
-            Self::NotAssigned => "not-assigned",
-            Self::LeaseExpired => "lease-expired",
-            Self::Paused => "paused",
-            Self::AddressChanged => "address-changed",
-        }
+named_enum! {
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum StopReason {
+        /// The managers want the task stopped.
+        Requested = "stop-requested",
+        /// The task is no longer assigned to this worker.
+        NotAssigned = "not-assigned",
+        LeaseExpired = "lease-expired",
+        /// The task's container was paused from outside GOAT for too long.
+        Paused = "paused",
+        /// The task's published ports are bound to a former address of the worker.
+        AddressChanged = "address-changed",
     }
 }
 

@@ -7,6 +7,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::docker_names::NAME_ANNOTATION;
+use super::names::named_enum;
 use super::{ServiceSpec, text};
 
 /// Maximum number of stacks of one deployer.
@@ -16,27 +17,17 @@ const MAX_STACK_NAME_BYTES: usize = 63;
 /// The text in place of a value that the client may not see.
 pub const HIDDEN: &str = "<hidden>";
 
-/// The roles, from the weakest to the strongest.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum ClientRole {
-    /// Reads everything except the values that may be secret.
-    Viewer,
-    /// Also changes the stacks of its grant.
-    Deployer,
-    #[default]
-    Admin,
-}
-
-impl ClientRole {
-    pub const ALL: [Self; 3] = [Self::Viewer, Self::Deployer, Self::Admin];
-
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Viewer => "viewer",
-            Self::Deployer => "deployer",
-            Self::Admin => "admin",
-        }
+named_enum! {
+    /// The roles, from the weakest to the strongest.
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    pub enum ClientRole {
+        /// Reads everything except the values that may be secret.
+        Viewer = "viewer",
+        /// Also changes the stacks of its grant.
+        Deployer = "deployer",
+        #[default]
+        Admin = "admin",
     }
 }
 

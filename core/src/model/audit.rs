@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::access::Requester;
+use super::names::named_enum;
 use super::text::truncated;
 use crate::codec::is_default;
 
@@ -13,26 +14,16 @@ pub const MAX_REFUSED_ENTRIES: usize = 2_000;
 /// Maximum size of each text of an entry.
 pub const MAX_AUDIT_TEXT_BYTES: usize = 256;
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum AuditOutcome {
-    #[default]
-    Done,
-    /// The request was invalid, or did not fit the state.
-    Failed,
-    /// The client lacks the right.
-    Denied,
-}
-
-impl AuditOutcome {
-    pub const ALL: [Self; 3] = [Self::Done, Self::Failed, Self::Denied];
-
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Done => "done",
-            Self::Failed => "failed",
-            Self::Denied => "denied",
-        }
+named_enum! {
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    pub enum AuditOutcome {
+        #[default]
+        Done = "done",
+        /// The request was invalid, or did not fit the state.
+        Failed = "failed",
+        /// The client lacks the right.
+        Denied = "denied",
     }
 }
 

@@ -1,29 +1,13 @@
 //! Why tasks fail, as workers report it. Rows, messages and files contain the names, so that a manager keeps a reason that
 //! only newer workers know.
 
-/// Defines the reasons with their names.
-macro_rules! failure_reasons {
-    ($($(#[$doc:meta])* $variant:ident = $name:literal,)+) => {
-        /// The reason for the failure of a task, or of an operation on it.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-        pub enum FailureReason {
-            $($(#[$doc])* $variant,)+
-        }
+use super::names::named_enum;
 
-        impl FailureReason {
-            pub const ALL: &'static [Self] = &[$(Self::$variant),+];
-
-            /// Returns the name used in rows, output, JSON and the wire protocol.
-            pub const fn as_str(self) -> &'static str {
-                match self {
-                    $(Self::$variant => $name,)+
-                }
-            }
-        }
-    };
-}
-
-failure_reasons! {
+// The generator of the manual finds the rows by their indentation.
+named_enum! {
+/// The reason for the failure of a task, or of an operation on it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum FailureReason {
     /// The program ended with another exit code than 0.
     Exit = "exit",
     ExitUnknown = "exit-unknown",
@@ -76,11 +60,12 @@ failure_reasons! {
     ExecFailed = "exec-failed",
     LogsUnreadable = "logs-unreadable",
 }
+}
 
 impl FailureReason {
     /// Returns the reason with this name; `None` if only another version knows it.
     pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.iter().copied().find(|reason| reason.as_str() == name)
+        Self::ALL.into_iter().find(|reason| reason.as_str() == name)
     }
 }
 

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Secret;
 use super::image::ImageReference;
+use super::names::named_enum;
 use crate::codec::is_default;
 
 /// Largest content, as in Docker.
@@ -21,28 +22,19 @@ pub const MAX_FILES: usize = 1_000;
 pub const MAX_FILE_LABELS_BYTES: usize = 4 << 10;
 const MAX_NAME_BYTES: usize = 64;
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum FileKind {
-    /// Managers give the content only to nodes that run a task with it.
-    #[default]
-    Secret,
-    /// Users can read the content, too.
-    Config,
-    /// A login, named after its registry or repository. Nodes get it to pull the image of a task. It can be replaced.
-    Registry,
-    /// A private key for the [certificates](super::certificate) of routes, or the webhook's URL. No user and no task gets it.
-    TlsKey,
-}
-
-impl FileKind {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Secret => "secret",
-            Self::Config => "config",
-            Self::Registry => "registry login",
-            Self::TlsKey => "TLS key",
-        }
+named_enum! {
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    pub enum FileKind {
+        /// Managers give the content only to nodes that run a task with it.
+        #[default]
+        Secret = "secret",
+        /// Users can read the content, too.
+        Config = "config",
+        /// A login, named after its registry or repository. Nodes get it to pull the image of a task. It can be replaced.
+        Registry = "registry login",
+        /// A private key for the [certificates](super::certificate) of routes, or the webhook's URL. No user and no task gets it.
+        TlsKey = "TLS key",
     }
 }
 

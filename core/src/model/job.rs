@@ -15,6 +15,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use super::names::named_enum;
 use super::{ChangeNote, RestartCondition, RestartPolicy};
 use crate::codec::is_default;
 use crate::model::Version;
@@ -186,30 +187,17 @@ impl HandledTimes {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum RunState {
-    Running,
-    Complete,
-    Failed,
-    Stopped,
-    Replaced,
-    Skipped,
-    Missed,
-}
-
-impl RunState {
-    /// Returns the name used in output, JSON and the wire protocol.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Running => "running",
-            Self::Complete => "complete",
-            Self::Failed => "failed",
-            Self::Stopped => "stopped",
-            Self::Replaced => "replaced",
-            Self::Skipped => "skipped",
-            Self::Missed => "missed",
-        }
+named_enum! {
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    pub enum RunState {
+        Running = "running",
+        Complete = "complete",
+        Failed = "failed",
+        Stopped = "stopped",
+        Replaced = "replaced",
+        Skipped = "skipped",
+        Missed = "missed",
     }
 }
 

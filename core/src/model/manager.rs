@@ -2,27 +2,20 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::names::named_enum;
 use crate::model::Version;
 
-/// The role that a manager should have in the Raft group.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ManagerRole {
-    /// Votes once it has caught up with the log.
-    Voter,
-    /// Receives the log and does not vote.
-    Learner,
-    /// Not a member any more. The row stays so that a removed manager that reconnects can be rejected, and so that its
-    /// id is not reused.
-    Removed,
-}
-
-impl ManagerRole {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Voter => "voter",
-            Self::Learner => "learner",
-            Self::Removed => "removed",
-        }
+named_enum! {
+    /// The role that a manager should have in the Raft group.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+    pub enum ManagerRole {
+        /// Votes once it has caught up with the log.
+        Voter = "voter",
+        /// Receives the log and does not vote.
+        Learner = "learner",
+        /// Not a member any more. The row stays so that a removed manager that reconnects can be rejected, and so that its
+        /// id is not reused.
+        Removed = "removed",
     }
 }
 

@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
+use super::names::named_enum;
 use super::{Driver, NodeId, Resources, ServiceSpec};
 use crate::codec::{SECOND_RELEASE_FORMAT, is_default};
 use crate::model::Version;
@@ -111,48 +112,30 @@ impl Node {
     }
 }
 
-/// The state of a worker as managers see it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum NodeState {
-    Ready,
-    /// Heartbeats are missing. No new task is placed on the node, and none is moved away yet.
-    Disconnected,
-    /// The node is fenced. Its tasks are lost and will be replaced.
-    Down,
-}
-
-impl NodeState {
-    /// Returns the name used in output, JSON and the wire protocol.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Ready => "ready",
-            Self::Disconnected => "disconnected",
-            Self::Down => "down",
-        }
+named_enum! {
+    /// The state of a worker as managers see it.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    pub enum NodeState {
+        Ready = "ready",
+        /// Heartbeats are missing. No new task is placed on the node, and none is moved away yet.
+        Disconnected = "disconnected",
+        /// The node is fenced. Its tasks are lost and will be replaced.
+        Down = "down",
     }
 }
 
-/// The availability that an operator has set for a node.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Availability {
-    #[default]
-    Active,
-    /// The node keeps its tasks and gets no new ones.
-    Pause,
-    /// The node runs no tasks: they are moved elsewhere, immediately or until a deadline.
-    Drain,
-}
-
-impl Availability {
-    /// Returns the name used in output, JSON and the wire protocol.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Active => "active",
-            Self::Pause => "pause",
-            Self::Drain => "drain",
-        }
+named_enum! {
+    /// The availability that an operator has set for a node.
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    pub enum Availability {
+        #[default]
+        Active = "active",
+        /// The node keeps its tasks and gets no new ones.
+        Pause = "pause",
+        /// The node runs no tasks: they are moved elsewhere, immediately or until a deadline.
+        Drain = "drain",
     }
 }
 

@@ -1,31 +1,34 @@
 //! The filters, in the order in which they are applied. A node is counted for the first filter that rejects it.
 
 use super::{Candidate, PlacementRequest, companions};
+use crate::model::names::named_enum;
 use crate::model::text::truncated;
 use crate::model::{Availability, Constraint, Driver, NodeState, Port, Protocol, PushedImage};
 
-/// A reason to reject a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Filter {
-    After,
-    Volume,
-    Ready,
-    Active,
-    Unpaused,
-    Condition,
-    Driver,
-    Agent,
-    Architecture,
-    Owner,
-    Constraint,
-    Cpu,
-    Memory,
-    Disk,
-    Units,
-    Port,
-    Network,
-    MaxPerNode,
-    MaxTasks,
+named_enum! {
+    /// A reason to reject a node.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    enum Filter {
+        After = "after",
+        Volume = "volume",
+        Ready = "ready",
+        Active = "active",
+        Unpaused = "unpaused",
+        Condition = "condition",
+        Driver = "driver",
+        Agent = "agent",
+        Architecture = "architecture",
+        Owner = "namespace",
+        Constraint = "constraint",
+        Cpu = "cpu",
+        Memory = "memory",
+        Disk = "disk",
+        Units = "generic-resource",
+        Port = "port",
+        Network = "network",
+        MaxPerNode = "max-per-node",
+        MaxTasks = "max-tasks",
+    }
 }
 
 /// Maximum length of the reason why a task is pending. Every pending task's row contains one, and a plan up to 500.
@@ -34,28 +37,6 @@ pub const MAX_REASON_BYTES: usize = 1_024;
 const MAX_FILTER_TEXT_BYTES: usize = 240;
 /// Maximum length of a user's text that is quoted in a filter's text.
 const MAX_QUOTED_BYTES: usize = 64;
-
-const FILTERS: [Filter; 19] = [
-    Filter::After,
-    Filter::Volume,
-    Filter::Ready,
-    Filter::Active,
-    Filter::Unpaused,
-    Filter::Condition,
-    Filter::Driver,
-    Filter::Agent,
-    Filter::Architecture,
-    Filter::Owner,
-    Filter::Constraint,
-    Filter::Cpu,
-    Filter::Memory,
-    Filter::Disk,
-    Filter::Units,
-    Filter::Port,
-    Filter::Network,
-    Filter::MaxPerNode,
-    Filter::MaxTasks,
-];
 
 /// The number of nodes that a filter rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,7 +57,7 @@ pub fn describe(counts: &[FilterCount]) -> String {
 /// an event does not rewrite every pending task.
 pub fn describe_reasons(counts: &[FilterCount]) -> String {
     let is_passing = |count: &FilterCount| {
-        [Filter::Ready, Filter::Active, Filter::Unpaused].map(Filter::name).contains(&count.filter)
+        [Filter::Ready, Filter::Active, Filter::Unpaused].map(Filter::as_str).contains(&count.filter)
     };
     let mut lasting: Vec<FilterCount> = counts.iter().filter(|count| !is_passing(count)).cloned().collect();
     if lasting.is_empty() {
@@ -97,23 +78,23 @@ fn join_reasons(counts: &[FilterCount], part: impl Fn(&FilterCount) -> String) -
 }
 
 pub(super) fn first_refusal(candidate: &Candidate<'_>, request: &PlacementRequest<'_>) -> Option<usize> {
-    FILTERS.iter().position(|filter| !filter.passes(candidate, request))
+    Filter::ALL.iter().position(|filter| !filter.passes(candidate, request))
 }
 
 pub(super) fn count<'a>(
     candidates: impl Iterator<Item = Candidate<'a>>,
     request: &PlacementRequest<'_>,
 ) -> Vec<FilterCount> {
-    let mut nodes = [0; FILTERS.len()];
+    let mut nodes = [0; Filter::ALL.len()];
     for candidate in candidates {
         if let Some(filter) = first_refusal(&candidate, request) {
             nodes[filter] += 1;
         }
     }
-    let refused = FILTERS.iter().zip(nodes).filter(|(_, nodes)| *nodes > 0);
+    let refused = Filter::ALL.iter().zip(nodes).filter(|(_, nodes)| *nodes > 0);
     refused
         .map(|(filter, nodes)| FilterCount {
-            filter: filter.name(),
+            filter: filter.as_str(),
             nodes,
             text: truncated(filter.explain(request), MAX_FILTER_TEXT_BYTES),
         })
@@ -121,30 +102,6 @@ pub(super) fn count<'a>(
 }
 
 impl Filter {
-    const fn name(self) -> &'static str {
-        match self {
-            Self::After => "after",
-            Self::Agent => "agent",
-            Self::Architecture => "architecture",
-            Self::Owner => "namespace",
-            Self::Volume => "volume",
-            Self::Units => "generic-resource",
-            Self::Ready => "ready",
-            Self::Active => "active",
-            Self::Unpaused => "unpaused",
-            Self::Condition => "condition",
-            Self::Driver => "driver",
-            Self::Constraint => "constraint",
-            Self::Cpu => "cpu",
-            Self::Memory => "memory",
-            Self::Disk => "disk",
-            Self::Port => "port",
-            Self::Network => "network",
-            Self::MaxPerNode => "max-per-node",
-            Self::MaxTasks => "max-tasks",
-        }
-    }
-
     fn passes(self, candidate: &Candidate<'_>, request: &PlacementRequest<'_>) -> bool {
         let (node, used) = (candidate.node, candidate.used);
         let free = node.inventory.total.minus(used.reserved);
