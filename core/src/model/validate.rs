@@ -60,14 +60,19 @@ fn ensure(holds: bool, field: &'static str, problem: impl FnOnce() -> String) ->
     if holds { Ok(()) } else { Err(Invalid { field, problem: problem() }) }
 }
 
+/// Refuses a number of `units` that is over its limit. `remedy` is empty, or begins with a semicolon.
+fn ensure_within(field: &'static str, count: usize, units: &str, limit: usize, remedy: &str) -> Result<(), Invalid> {
+    ensure(count <= limit, field, || format!("{count} {units} are over the limit of {limit}{remedy}"))
+}
+
+fn ensure_within_a_day(field: &'static str, value_ms: u64) -> Result<(), Invalid> {
+    ensure(value_ms <= MAX_WAIT_MS, field, || format!("{value_ms} ms is over the limit of one day"))
+}
+
 /// Validates a spec with the rules that also apply when a command is applied.
 pub fn validate(spec: &ServiceSpec) -> Result<(), Invalid> {
     let size = codec::encode(spec).len();
-    ensure(size <= MAX_SPEC_BYTES, "spec", || {
-        format!(
-            "{size} bytes are over the limit of {MAX_SPEC_BYTES}; move large values out of the environment and labels"
-        )
-    })?;
+    ensure_within("spec", size, "bytes", MAX_SPEC_BYTES, "; move large values out of the environment and labels")?;
     validate_name(&spec.name)?;
     validate_program(spec)?;
     let replicas = spec.replicas();
@@ -208,20 +213,14 @@ fn validate_placement(spec: &ServiceSpec) -> Result<(), Invalid> {
         validate_name(name).map_err(|invalid| Invalid { field: "after", ..invalid })?;
         ensure(*name != spec.name, "after", || "a service cannot wait for itself".into())?;
     }
-    let count = placement.spread_over.len();
-    ensure(count <= MAX_SPREAD_LABELS, "spread_over", || {
-        format!("{count} labels are over the limit of {MAX_SPREAD_LABELS}; remove some")
-    })?;
+    ensure_within("spread_over", placement.spread_over.len(), "labels", MAX_SPREAD_LABELS, "; remove some")?;
     let is_empty = placement.spread_over.iter().any(String::is_empty);
     ensure(!is_empty, "spread_over", || "a label is empty; name one, as in spread=zone".into())
 }
 
 /// Validates what a user has written about a change.
 pub fn validate_note(note: &ChangeNote) -> Result<(), Invalid> {
-    let length = note.message.len();
-    ensure(length <= MAX_MESSAGE_BYTES, "message", || {
-        format!("{length} bytes are over the limit of {MAX_MESSAGE_BYTES}; shorten it")
-    })
+    ensure_within("message", note.message.len(), "bytes", MAX_MESSAGE_BYTES, "; shorten it")
 }
 
 #[cfg(test)]

@@ -1,20 +1,16 @@
 //! Validation of health checks.
 
-use super::{Invalid, MAX_WAIT_MS, ensure};
+use super::{Invalid, ensure, ensure_within_a_day};
 use crate::model::{HealthCheck, HealthProbe, ProbeRequest};
 
 pub(super) fn validate(health: Option<&HealthCheck>) -> Result<(), Invalid> {
     let Some(health) = health else { return Ok(()) };
     let HealthCheck { interval_ms, timeout_ms, start_period_ms, .. } = *health;
     ensure(interval_ms > 0, "health.interval_ms", || "must be above 0".into())?;
-    ensure(interval_ms <= MAX_WAIT_MS, "health.interval_ms", || {
-        format!("{interval_ms} ms is over the limit of one day")
-    })?;
+    ensure_within_a_day("health.interval_ms", interval_ms)?;
     ensure(timeout_ms > 0, "health.timeout_ms", || "0 ms must be above 0".into())?;
-    ensure(timeout_ms <= MAX_WAIT_MS, "health.timeout_ms", || format!("{timeout_ms} ms is over the limit of one day"))?;
-    ensure(start_period_ms <= MAX_WAIT_MS, "health.start_period_ms", || {
-        format!("{start_period_ms} ms is over the limit of one day")
-    })?;
+    ensure_within_a_day("health.timeout_ms", timeout_ms)?;
+    ensure_within_a_day("health.start_period_ms", start_period_ms)?;
     ensure(health.retries > 0, "health.retries", || "must be at least 1".into())?;
     ensure(health.start_interval_ms != Some(0), "health.start_interval_ms", || "must be above 0".into())?;
     validate_request(health)?;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Invalid, ensure};
+use super::{Invalid, ensure, ensure_within};
 use crate::model::file::is_file_name;
 use crate::model::volume::PROPAGATIONS;
 use crate::model::{Driver, FileKind, ServiceFile, ServiceSpec, template, volume};
@@ -28,9 +28,7 @@ pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Invalid> {
 /// see [`super::validate_submitted`].
 pub(super) fn validate_sources(spec: &ServiceSpec) -> Result<(), Invalid> {
     let (count, most) = (volume::local_mounts(spec).count(), volume::MAX_PER_SERVICE);
-    ensure(count <= most, "mounts", || {
-        format!("{count} local volumes are over the limit of {most}; use directories of one volume")
-    })?;
+    ensure_within("mounts", count, "local volumes", most, "; use directories of one volume")?;
     for mount in &spec.mounts {
         let is_known = PROPAGATIONS.contains(&mount.propagation.as_str()) && mount.source.starts_with('/');
         ensure(mount.propagation.is_empty() || is_known, "mounts", || {

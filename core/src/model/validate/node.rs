@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Invalid, ensure};
+use super::{Invalid, ensure, ensure_within};
 use crate::model::{ImageInfo, Inventory, MAX_NODE_TASKS};
 
 /// Maximum number of labels of a node.
@@ -39,10 +39,7 @@ fn at_most(field: &'static str, what: &str, bytes: usize, max_bytes: usize) -> R
 /// # Errors
 /// [`Invalid`], which names the label.
 pub fn validate_labels(labels: &BTreeMap<String, String>) -> Result<(), Invalid> {
-    let count = labels.len();
-    ensure(count <= MAX_LABELS, "labels", || {
-        format!("{count} labels are over the limit of {MAX_LABELS}; remove some from the worker's configuration")
-    })?;
+    ensure_within("labels", labels.len(), "labels", MAX_LABELS, "; remove some from the worker's configuration")?;
     for (key, value) in labels {
         ensure(!key.is_empty(), "labels", || "a label needs a name".into())?;
         let shown: String = key.chars().take(40).collect();
@@ -77,15 +74,12 @@ pub fn validate_max_tasks(max_tasks: u32) -> Result<(), Invalid> {
 pub fn validate_inventory(inventory: &Inventory) -> Result<(), Invalid> {
     at_most("inventory.agent_version", "the version", inventory.agent_version.len(), MAX_VERSION_BYTES)?;
     validate_address("inventory.agent_address", &inventory.agent_address)?;
-    let conditions = inventory.conditions.len();
-    ensure(conditions <= MAX_CONDITIONS, "inventory.conditions", || {
-        format!("{conditions} conditions are over the limit of {MAX_CONDITIONS}; this is a bug of the worker")
-    })?;
+    let count = inventory.conditions.len();
+    ensure_within("inventory.conditions", count, "conditions", MAX_CONDITIONS, "; this is a bug of the worker")?;
     for condition in &inventory.conditions {
         at_most("inventory.conditions", "a condition", condition.len(), MAX_CONDITION_BYTES)?;
     }
-    let images = inventory.images.len();
-    ensure(images <= MAX_IMAGES, "inventory.images", || format!("{images} images are over the limit of {MAX_IMAGES}"))
+    ensure_within("inventory.images", inventory.images.len(), "images", MAX_IMAGES, "")
 }
 
 /// Returns the images that a node reports: the [`MAX_IMAGES`] largest, which take the longest to pull. Omits references

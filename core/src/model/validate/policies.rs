@@ -1,6 +1,6 @@
 //! Validation of the policies for restarts, runs and updates.
 
-use super::{Invalid, MAX_CRON_CHARS, MAX_REPLICAS, MAX_TIME_ZONE_CHARS, MAX_WAIT_MS, ensure};
+use super::{Invalid, MAX_CRON_CHARS, MAX_REPLICAS, MAX_TIME_ZONE_CHARS, ensure, ensure_within, ensure_within_a_day};
 use crate::model::{FailureAction, Mode, OnDisconnect, UpdateOrder, UpdatePolicy};
 use crate::model::{RestartCondition, ServiceSpec};
 
@@ -11,15 +11,11 @@ pub(super) fn validate_restart(spec: &ServiceSpec) -> Result<(), Invalid> {
         "restart.max_attempts",
         || "is only valid with the condition on-failure".into(),
     )?;
-    ensure(restart.max_delay_ms <= MAX_WAIT_MS, "restart.max_delay_ms", || {
-        format!("{} ms is over the limit of one day", restart.max_delay_ms)
-    })?;
+    ensure_within_a_day("restart.max_delay_ms", restart.max_delay_ms)?;
     ensure(restart.delay_ms <= restart.max_delay_ms, "restart.delay_ms", || {
         format!("{} ms is above restart.max_delay_ms ({} ms)", restart.delay_ms, restart.max_delay_ms)
     })?;
-    ensure(restart.stable_after_ms <= MAX_WAIT_MS, "restart.stable_after_ms", || {
-        format!("{} ms is over the limit of one day", restart.stable_after_ms)
-    })
+    ensure_within_a_day("restart.stable_after_ms", restart.stable_after_ms)
 }
 
 pub(super) fn validate_job(spec: &ServiceSpec) -> Result<(), Invalid> {
@@ -33,13 +29,9 @@ pub(super) fn validate_job(spec: &ServiceSpec) -> Result<(), Invalid> {
     ensure(spec.mode != Mode::Global || !spec.allows_overlap(), "overlap", || {
         "a global job has one task on each node, so its runs cannot overlap; use forbid or replace".into()
     })?;
-    let too_long = |chars: usize, most: usize| format!("{chars} characters are over the limit of {most}");
-    let (cron, zone) = (schedule.cron.chars().count(), schedule.time_zone.chars().count());
-    ensure(cron <= MAX_CRON_CHARS, "schedule", || too_long(cron, MAX_CRON_CHARS))?;
-    ensure(zone <= MAX_TIME_ZONE_CHARS, "time_zone", || too_long(zone, MAX_TIME_ZONE_CHARS))?;
-    ensure(schedule.start_deadline_ms <= MAX_WAIT_MS, "start_deadline", || {
-        format!("{} ms is over the limit of one day", schedule.start_deadline_ms)
-    })
+    ensure_within("schedule", schedule.cron.chars().count(), "characters", MAX_CRON_CHARS, "")?;
+    ensure_within("time_zone", schedule.time_zone.chars().count(), "characters", MAX_TIME_ZONE_CHARS, "")?;
+    ensure_within_a_day("start_deadline", schedule.start_deadline_ms)
 }
 
 pub(super) fn validate_update(spec: &ServiceSpec) -> Result<(), Invalid> {
@@ -87,11 +79,9 @@ fn validate_policy(policy: UpdatePolicy, fields: [&'static str; 5]) -> Result<()
     ensure(policy.parallelism <= MAX_REPLICAS, parallelism, || {
         format!("{} is over the limit of {MAX_REPLICAS}; 0 means all tasks", policy.parallelism)
     })?;
-    for (field, value_ms) in
-        [(delay, policy.delay_ms), (monitor, policy.monitor_ms), (deadline, policy.progress_deadline_ms())]
-    {
-        ensure(value_ms <= MAX_WAIT_MS, field, || format!("{value_ms} ms is over the limit of one day"))?;
-    }
+    ensure_within_a_day(delay, policy.delay_ms)?;
+    ensure_within_a_day(monitor, policy.monitor_ms)?;
+    ensure_within_a_day(deadline, policy.progress_deadline_ms())?;
     ensure(policy.max_failure_permille <= 1_000, share, || {
         format!("{} is over the limit of 1", f64::from(policy.max_failure_permille) / 1_000.0)
     })

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Invalid, ensure, validate_name};
+use super::{Invalid, ensure, ensure_within, validate_name};
 use crate::model::ServiceSpec;
 use crate::model::certificate::{MAX_ACME_TEXT_BYTES, MAX_CHAIN_BYTES};
 use crate::model::network::PEER_PORT;
@@ -17,9 +17,7 @@ const MAX_TRUSTED_PROXIES: usize = 256;
 
 pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Invalid> {
     let routes = &spec.routing.routes;
-    ensure(routes.len() <= MAX_ROUTES, "routes", || {
-        format!("{} routes are over the limit of {MAX_ROUTES}; remove some", routes.len())
-    })?;
+    ensure_within("routes", routes.len(), "routes", MAX_ROUTES, "; remove some")?;
     let mut locations = BTreeSet::new();
     for route in routes {
         validate_route(route)?;
@@ -67,9 +65,7 @@ pub fn validate_settings(RouteSettings { proxy, acme }: &RouteSettings) -> Resul
     ensure(proxy.http_port != proxy.https_port, "https_port", || {
         format!("{} is the port of HTTP, too; choose another", proxy.https_port)
     })?;
-    ensure(proxy.trusted_proxies.len() <= MAX_TRUSTED_PROXIES, "trusted_proxies", || {
-        format!("{} entries are over the limit of {MAX_TRUSTED_PROXIES}; use subnets", proxy.trusted_proxies.len())
-    })?;
+    ensure_within("trusted_proxies", proxy.trusted_proxies.len(), "entries", MAX_TRUSTED_PROXIES, "; use subnets")?;
     let is_printable = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic());
     let is_email = acme.email.split_once('@').is_some_and(|(user, host)| {
         !user.is_empty() && is_printable(user) && !user.contains([',', '?']) && is_host(&host.to_ascii_lowercase())
@@ -83,7 +79,5 @@ pub fn validate_settings(RouteSettings { proxy, acme }: &RouteSettings) -> Resul
         "acme_directory",
         || format!("\"{url:.80}\" is not a URL with https:// of at most {MAX_ACME_TEXT_BYTES} bytes"),
     )?;
-    ensure(acme.authorities.len() <= MAX_CHAIN_BYTES, "acme_ca", || {
-        format!("{} bytes are over the limit of {MAX_CHAIN_BYTES}; give only the root", acme.authorities.len())
-    })
+    ensure_within("acme_ca", acme.authorities.len(), "bytes", MAX_CHAIN_BYTES, "; give only the root")
 }

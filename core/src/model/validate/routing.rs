@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Invalid, ensure, validate_name};
+use super::{Invalid, ensure, ensure_within, validate_name};
 use crate::model::network::{
     BUILT_IN_NETWORKS, INGRESS, Ipv4Net, Ipv6Net, MAX_SLICE_BITS, NewNetwork, PEER_PORT, VXLAN_PORT, WIREGUARD_PORT,
     overlaps,
@@ -41,9 +41,7 @@ pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Invalid> {
         "a network of the node cannot be combined with networks of the cluster or with ingress ports or routes; remove one"
             .into()
     })?;
-    ensure(count <= MAX_ATTACHMENTS, "networks", || {
-        format!("{count} networks are over the limit of {MAX_ATTACHMENTS}")
-    })?;
+    ensure_within("networks", count, "networks", MAX_ATTACHMENTS, "")?;
     let mut names = BTreeSet::new();
     for attachment in spec.attachments() {
         validate_attachment(attachment)?;
@@ -91,9 +89,7 @@ fn validate_attachment(attachment: &NetworkAttachment) -> Result<(), Invalid> {
 
 fn validate_ingress_ports(spec: &ServiceSpec) -> Result<(), Invalid> {
     let ports = &spec.routing.ingress_ports;
-    ensure(ports.len() <= MAX_INGRESS_PORTS, "ports", || {
-        format!("{} ingress ports are over the limit of {MAX_INGRESS_PORTS}; use mode=host", ports.len())
-    })?;
+    ensure_within("ports", ports.len(), "ingress ports", MAX_INGRESS_PORTS, "; use mode=host")?;
     for port in ports {
         ensure(port.host_ip.is_none(), "ports", || {
             format!("the ingress port {} answers on all addresses of all nodes; remove the address", port.host_port)
@@ -128,9 +124,7 @@ pub fn validate_network(new: &NewNetwork) -> Result<(), Invalid> {
     })?;
     new.ipv6_subnet.into_iter().try_for_each(|subnet| validate_ipv6_subnet(subnet, new.has_ipv6))?;
     let bytes: usize = new.labels.iter().map(|(key, value)| key.len() + value.len() + 16).sum();
-    ensure(bytes <= MAX_NETWORK_LABELS_BYTES, "labels", || {
-        format!("{bytes} bytes are over the limit of {MAX_NETWORK_LABELS_BYTES}; remove some")
-    })
+    ensure_within("labels", bytes, "bytes", MAX_NETWORK_LABELS_BYTES, "; remove some")
 }
 
 fn validate_ipv6_subnet(subnet: Ipv6Net, has_ipv6: bool) -> Result<(), Invalid> {

@@ -1,6 +1,6 @@
 //! The limits of transfers, and of the settings of backups.
 
-use super::{Invalid, ensure};
+use super::{Invalid, ensure, ensure_within};
 use crate::model::backup::{BackupMethod, BackupSettings, BackupStore};
 use crate::model::file::is_file_name;
 use crate::model::transfer::{BackupReference, TransferWork};
@@ -23,9 +23,7 @@ pub fn validate_store(
     BackupStore { repository, password_secret, credentials_secret }: &BackupStore,
 ) -> Result<(), Invalid> {
     let bytes = repository.len();
-    ensure(bytes <= MAX_REPOSITORY_BYTES, "store", || {
-        format!("{bytes} bytes are over the limit of {MAX_REPOSITORY_BYTES}")
-    })?;
+    ensure_within("store", bytes, "bytes", MAX_REPOSITORY_BYTES, "")?;
     let url = repository.strip_prefix("s3:");
     // The text may contain a key, so it is not repeated.
     ensure(url.is_none_or(|url| !url.contains('@')), "store", || {
@@ -52,9 +50,7 @@ pub fn validate_store(
 fn validate_command(field: &'static str, command: &[String], service: &str) -> Result<(), Invalid> {
     let bytes: usize = command.iter().map(|word| word.len() + 1).sum();
     ensure(command.first().is_some_and(|program| !program.is_empty()), field, || "the command is empty".into())?;
-    ensure(bytes <= MAX_DUMP_COMMAND_BYTES, field, || {
-        format!("{bytes} bytes are over the limit of {MAX_DUMP_COMMAND_BYTES}; use a script of the image, or a config")
-    })?;
+    ensure_within(field, bytes, "bytes", MAX_DUMP_COMMAND_BYTES, "; use a script of the image, or a config")?;
     ensure(command.iter().all(|word| !word.contains('\0')), field, || "contains a NUL character".into())?;
     validate_optional_name("service", service)
 }
@@ -71,9 +67,7 @@ pub fn validate_backup_settings(settings: &BackupSettings) -> Result<(), Invalid
     }
     let Some(times) = &settings.schedule else { return Ok(()) };
     let bytes = times.cron.len() + times.time_zone.len();
-    ensure(bytes <= MAX_SCHEDULE_BYTES, "schedule", || {
-        format!("{bytes} bytes are over the limit of {MAX_SCHEDULE_BYTES}")
-    })?;
+    ensure_within("schedule", bytes, "bytes", MAX_SCHEDULE_BYTES, "")?;
     schedule::check(times).map_err(|error| Invalid { field: "schedule", problem: error.to_string() })
 }
 
