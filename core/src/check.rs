@@ -127,6 +127,14 @@ impl<'a> Rows<'a> {
     fn of_service(&self, service: ServiceId) -> impl Iterator<Item = (u32, &[&'a Task])> {
         self.by_slot.range((service, 0)..=(service, u32::MAX)).map(|((_, slot), tasks)| (*slot, tasks.as_slice()))
     }
+
+    fn tasks_of(&self, service: ServiceId) -> impl Iterator<Item = &'a Task> {
+        self.of_service(service).flat_map(|(_, tasks)| tasks).copied()
+    }
+
+    fn of_slot(&self, service: ServiceId, slot: u32) -> impl Iterator<Item = &'a Task> {
+        self.by_slot.get(&(service, slot)).into_iter().flatten().copied()
+    }
 }
 
 type CheckResult = Result<(), &'static str>;

@@ -7,12 +7,8 @@ use crate::model::{Cause, Desired, Mode, OnDisconnect, ServiceId, Task, TaskId, 
 use crate::state::command::NewTask;
 use crate::state::{Service, State};
 
-fn of_slot<'a>(rows: &Rows<'a>, service: ServiceId, slot: u32) -> impl Iterator<Item = &'a Task> {
-    rows.by_slot.get(&(service, slot)).into_iter().flatten().copied()
-}
-
-fn incumbent<'a>(rows: &Rows<'a>, service: ServiceId, slot: u32) -> Option<&'a Task> {
-    of_slot(rows, service, slot).filter(|task| task.handover.is_none()).max_by_key(|task| task.attempt)
+pub(super) fn incumbent<'a>(rows: &Rows<'a>, service: ServiceId, slot: u32) -> Option<&'a Task> {
+    rows.of_slot(service, slot).filter(|task| task.handover.is_none()).max_by_key(|task| task.attempt)
 }
 
 pub(super) fn live_incumbent<'a>(rows: &Rows<'a>, service: ServiceId, slot: u32) -> Option<&'a Task> {
@@ -27,7 +23,7 @@ pub(super) fn leaving_incumbents(rows: &Rows<'_>) -> BTreeSet<TaskId> {
 
 /// Whether a slot above the replica count may get further tasks.
 pub(super) fn is_stand_in(state: &State, rows: &Rows<'_>, service: &Service, slot: u32) -> bool {
-    let newest = || of_slot(rows, service.id, slot).max_by_key(|task| task.attempt);
+    let newest = || rows.of_slot(service.id, slot).max_by_key(|task| task.attempt);
     let is_kept =
         incumbent(rows, service.id, slot).or_else(newest).is_some_and(|task| task.desired != Desired::Removed);
     state.has_handovers() && service.spec.mode != Mode::Global && service.spec.job.is_none() && is_kept
@@ -42,10 +38,9 @@ pub(super) fn check_creation(
     new: &NewTask,
     created: usize,
 ) -> CheckResult {
-    let live_in_slot: Vec<&Task> = of_slot(rows, service.id, new.slot).filter(|task| !has_ended(task)).collect();
+    let live_in_slot: Vec<&Task> = rows.of_slot(service.id, new.slot).filter(|task| !has_ended(task)).collect();
     let live = |is_successor: bool| {
-        let tasks = rows.of_service(service.id).flat_map(|(_, tasks)| tasks);
-        tasks.filter(|task| !has_ended(task) && task.handover.is_some() == is_successor).count()
+        rows.tasks_of(service.id).filter(|task| !has_ended(task) && task.handover.is_some() == is_successor).count()
     };
     let Some(handover) = new.handover else {
         ensure(live_in_slot.is_empty(), "creates a task although another of its slot may run")?;
@@ -71,7 +66,7 @@ pub(super) fn check_creation(
 pub(super) fn check_takeover(rows: &Rows<'_>, task: &Task, successor: TaskId) -> CheckResult {
     let is_incumbent = live_incumbent(rows, task.service, task.slot).is_some_and(|incumbent| incumbent.id == task.id);
     ensure(is_incumbent && task.desired == Desired::Running, "hands over from a task that is not an incumbent")?;
-    let successor = of_slot(rows, task.service, task.slot).find(|other| other.id == successor);
+    let successor = rows.of_slot(task.service, task.slot).find(|other| other.id == successor);
     let successor = successor.filter(|other| other.handover.is_some() && other.desired == Desired::Running);
     let is_ready = |other: &Task| match other.state {
         TaskState::Starting => other.is_held(),

@@ -46,7 +46,7 @@ fn check_services(state: &State, rows: &Rows<'_>, wrong: &mut impl FnMut(String)
         if !state.slots(id).map(|(slot, tasks)| (slot, tasks.to_vec())).eq(counted) {
             wrong(format!("the slots of service {id}"));
         }
-        let tasks = || rows.of_service(id).flat_map(|(_, tasks)| tasks);
+        let tasks = || rows.tasks_of(id);
         let running = tasks().filter(|task| task.state == TaskState::Running).count();
         if state.running(id) as usize != running {
             wrong(format!("running tasks of service {id}"));

@@ -72,12 +72,7 @@ fn could_run_on(state: &State, task: &Task, spec: &ServiceSpec, node: &Node) -> 
 /// Whether the last instance of a slot may still run on a lost node that no operator has given up, although the service
 /// promises one instance.
 pub(super) fn may_still_run(state: &State, rows: &Rows<'_>, service: ServiceId, slot: u32) -> bool {
-    let placed = rows
-        .by_slot
-        .get(&(service, slot))
-        .into_iter()
-        .flatten()
-        .filter(|task| task.node.is_some() && task.handover.is_none());
+    let placed = rows.of_slot(service, slot).filter(|task| task.node.is_some() && task.handover.is_none());
     let Some(last) = placed.max_by_key(|task| task.attempt).filter(|last| last.lease.is_awaited) else { return false };
     let Some(node) = last.node.and_then(|node| rows.nodes.get(&node)) else { return false };
     let volumes = volumes_of(state, last);

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::runs::active_runs;
 use super::{AMOUNTS, CheckResult, Rows, Violation, ensure, handovers, has_ended, sum};
 use crate::model::{
-    Availability, Desired, Mode, Node, NodeId, NodeState, Port, Protocol, Resources, Run, RunState, ServiceId,
-    ServiceSpec, Task, TaskId, TaskState, UpdateOrder, UpdateState, Version,
+    Availability, Desired, Mode, Node, NodeId, NodeState, Port, Protocol, Resources, ServiceId, ServiceSpec, Task,
+    TaskId, TaskState, UpdateOrder, UpdateState, Version,
 };
 use crate::plan::Plan;
 use crate::state::command::{NewTask, Step};
@@ -127,7 +128,7 @@ impl<'a> PlanChecker<'a> {
         let row = self.rows.services.get(&service).ok_or("deletes a service that does not exist")?;
         ensure(row.removed, "deletes a service that was not removed")?;
         ensure(row.version == seen_version, "is based on another version")?;
-        let mut left = self.rows.of_service(service).flat_map(|(_, tasks)| tasks);
+        let mut left = self.rows.tasks_of(service);
         ensure(
             left.all(|task| self.touched.contains(&task.id) && has_ended(task)),
             "deletes a service before its tasks",
@@ -137,17 +138,13 @@ impl<'a> PlanChecker<'a> {
     fn complete_update(&self, service: ServiceId, revision: u32) -> CheckResult {
         self.update(service, revision)?;
         let row = *self.rows.services.get(&service).ok_or("ends the update of a service that does not exist")?;
-        let mut tasks = self.rows.of_service(service).flat_map(|(_, tasks)| tasks);
+        let mut tasks = self.rows.tasks_of(service);
         // Nodes that are drained do not take part in the update of a global service.
         let is_left_out = |task: &Task| row.spec.mode == Mode::Global && !self.is_slot_of(row, task.slot);
         ensure(
             tasks.all(|task| has_ended(task) || task.spec_version == row.spec_version || is_left_out(task)),
             "completes an update before all tasks were replaced",
         )
-    }
-
-    fn active_runs(&self, service: ServiceId) -> impl Iterator<Item = &'a Run> + use<'a> {
-        self.state.runs(service).iter().filter(|run| run.state == RunState::Running)
     }
 
     fn start_run(&self, service: ServiceId, due_at_ms: u64) -> CheckResult {
@@ -159,9 +156,10 @@ impl<'a> PlanChecker<'a> {
     }
 
     fn finish_run(&self, service: ServiceId, run: u32) -> CheckResult {
-        ensure(self.active_runs(service).any(|active| active.number == run), "ends a run that is not in progress")?;
+        let is_active = active_runs(self.state, service).any(|active| active.number == run);
+        ensure(is_active, "ends a run that is not in progress")?;
         let row = *self.rows.services.get(&service).ok_or("ends a run of a service that does not exist")?;
-        let mut tasks = self.rows.of_service(service).flat_map(|(_, tasks)| tasks);
+        let mut tasks = self.rows.tasks_of(service);
         ensure(
             tasks.all(|task| has_ended(task) || task.run != run || !self.is_slot_of(row, task.slot)),
             "ends a run before its tasks",
@@ -197,19 +195,18 @@ impl<'a> PlanChecker<'a> {
         self.check_job(row)?;
         let is_taken = self.tasks.contains_key(&new.id) || !self.touched.insert(new.id);
         ensure(!is_taken, "creates a task with an id that is in use")?;
-        let of_slot = || self.rows.by_slot.get(&(new.service, new.slot)).into_iter().flatten().copied();
         let created = self.created.entry((new.service, new.handover.is_some())).or_default();
         *created += 1;
         handovers::check_creation(self.state, &self.rows, row, new, *created)?;
-        let newest = of_slot().max_by_key(|task| task.attempt);
+        let newest = self.rows.of_slot(new.service, new.slot).max_by_key(|task| task.attempt);
         ensure(newest.map(|task| task.id) == new.previous, "does not follow the newest task of its slot")?;
         ensure(
             newest.map_or(0, |task| task.attempt).checked_add(1) == Some(new.attempt),
             "has a wrong attempt number",
         )?;
         let revisions = self.state.revisions(new.service);
-        let run = self.active_runs(new.service).find(|run| run.has_slot(new.slot));
-        let incumbent = of_slot().filter(|task| task.handover.is_none()).max_by_key(|task| task.attempt);
+        let run = active_runs(self.state, new.service).find(|run| run.has_slot(new.slot));
+        let incumbent = handovers::incumbent(&self.rows, new.service, new.slot);
         let is_known = |version: Version| match incumbent.or(newest) {
             _ if row.spec.job.is_some() => run.is_some_and(|run| run.spec_version == version),
             Some(newest) => newest.spec_version == version,
@@ -227,9 +224,8 @@ impl<'a> PlanChecker<'a> {
     /// Checks that a job may have one more task, in addition to those that the plan creates.
     fn check_job(&self, service: &Service) -> CheckResult {
         let Some(job) = &service.spec.job else { return Ok(()) };
-        ensure(self.active_runs(service.id).next().is_some(), "creates a task of a job without a run")?;
-        let live =
-            self.rows.of_service(service.id).flat_map(|(_, tasks)| tasks).filter(|task| !has_ended(task)).count();
+        ensure(active_runs(self.state, service.id).next().is_some(), "creates a task of a job without a run")?;
+        let live = self.rows.tasks_of(service.id).filter(|task| !has_ended(task)).count();
         let created = self.slots.iter().filter(|(other, _)| *other == service.id).count();
         ensure(
             job.max_concurrent == 0 || live + created <= job.max_concurrent as usize,
@@ -239,8 +235,8 @@ impl<'a> PlanChecker<'a> {
 
     /// Whether the service may have a new task in the slot.
     fn is_slot_of(&self, service: &Service, slot: u32) -> bool {
-        if self.active_runs(service.id).any(|run| run.slots.is_some()) {
-            return self.active_runs(service.id).filter(|run| run.has_slot(slot)).count() == 1;
+        if active_runs(self.state, service.id).any(|run| run.slots.is_some()) {
+            return active_runs(self.state, service.id).filter(|run| run.has_slot(slot)).count() == 1;
         }
         let Mode::Replicated { replicas } = service.spec.mode else {
             let spec = &service.spec;
@@ -255,11 +251,10 @@ impl<'a> PlanChecker<'a> {
         let current = self.state.revisions(service.id).last();
         let policy = current.filter(|current| current.state == UpdateState::Updating);
         let policy = policy.map(|current| current.policy(&service.spec));
-        let is_outdated = |task: &&&Task| !has_ended(task) && task.spec_version != service.spec_version;
+        let is_outdated = |task: &&Task| !has_ended(task) && task.spec_version != service.spec_version;
         let additional = match policy {
             Some(policy) if policy.order == UpdateOrder::StartFirst && !self.state.has_handovers() => {
-                let outdated =
-                    self.rows.of_service(service.id).flat_map(|(_, tasks)| tasks).filter(is_outdated).count();
+                let outdated = self.rows.tasks_of(service.id).filter(is_outdated).count();
                 if policy.parallelism == 0 { outdated } else { outdated.min(policy.parallelism as usize) }
             }
             _ => 0,

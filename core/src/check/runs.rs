@@ -28,19 +28,18 @@ pub(super) fn step_problem(state: &State, rows: &Rows<'_>, step: &Step) -> Optio
 pub(super) fn may_fail_early(state: &State, rows: &Rows<'_>, service: ServiceId, number: u32) -> bool {
     let run = active_runs(state, service).find(|run| run.number == number);
     let Some((run, row)) = run.zip(rows.services.get(&service)) else { return false };
-    let mut tasks = rows.of_service(service).flat_map(|(_, tasks)| tasks).filter(|task| task.run == number);
+    let mut tasks = rows.tasks_of(service).filter(|task| task.run == number);
     let is_superseded = run.spec_version != row.spec_version;
     row.spec.job.as_ref().is_some_and(|job| job.time_limit_ms > 0)
         || (is_superseded && tasks.all(|task| has_ended(task) || task.state == TaskState::Pending))
 }
 
-fn active_runs(state: &State, service: ServiceId) -> impl Iterator<Item = &Run> {
+pub(super) fn active_runs(state: &State, service: ServiceId) -> impl Iterator<Item = &Run> {
     state.runs(service).iter().filter(|run| run.state == RunState::Running)
 }
 
 fn tasks_of<'a>(rows: &Rows<'a>, service: &Service, run: &Run, slot: u32) -> Vec<&'a Task> {
-    let of_slot = rows.by_slot.get(&(service.id, slot)).into_iter().flatten().copied();
-    let mut tasks: Vec<&Task> = of_slot.filter(|task| task.run == run.number).collect();
+    let mut tasks: Vec<&Task> = rows.of_slot(service.id, slot).filter(|task| task.run == run.number).collect();
     tasks.sort_by_key(|task| task.attempt);
     tasks
 }
