@@ -33,6 +33,8 @@ pub mod proposals;
 pub mod scale;
 pub mod tracker;
 
+use crate::model::validate::Invalid;
+
 pub use leader::LeaderLeases;
 
 /// Time that a running agent gives tasks to exit after their lease has expired.
@@ -84,14 +86,6 @@ impl Default for LeasePolicy {
             scale: 1,
         }
     }
-}
-
-/// The error for inconsistent timing.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{field}: {problem}")]
-pub struct Invalid {
-    pub field: &'static str,
-    pub problem: String,
 }
 
 impl LeasePolicy {

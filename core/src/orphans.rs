@@ -58,7 +58,7 @@ fn is_needed(state: &State, task: &Task) -> bool {
     }
     let service = state.service(task.service).filter(|service| !service.removed);
     let is_wanted = service.is_some_and(|service| state.requires_slot(service, task.slot));
-    let mut others = state.slot(task.service, task.slot).iter().filter_map(|id| state.task(*id));
+    let mut others = state.tasks_of_slot(task.service, task.slot);
     is_wanted && !others.any(|other| matches!(other.state, TaskState::Running | TaskState::Complete))
 }
 

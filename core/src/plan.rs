@@ -25,14 +25,6 @@ impl Plan {
     pub fn wake_at(&mut self, at_ms: u64) {
         self.wake_at_ms = Some(self.wake_at_ms.map_or(at_ms, |earlier| earlier.min(at_ms)));
     }
-
-    /// Appends another plan.
-    pub fn extend(&mut self, other: Self) {
-        self.steps.extend(other.steps);
-        if let Some(at_ms) = other.wake_at_ms {
-            self.wake_at(at_ms);
-        }
-    }
 }
 
 impl fmt::Display for Plan {
@@ -40,13 +32,7 @@ impl fmt::Display for Plan {
         if self.steps.is_empty() {
             return f.write_str("nothing");
         }
-        for (i, step) in self.steps.iter().enumerate() {
-            if i > 0 {
-                f.write_str("; ")?;
-            }
-            step.fmt(f)?;
-        }
-        Ok(())
+        f.write_str(&Vec::from_iter(self.steps.iter().map(Step::to_string)).join("; "))
     }
 }
 

@@ -11,7 +11,6 @@ mod shortlist;
 use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use crate::codec::SECOND_RELEASE_FORMAT;
 use crate::model::image::listed_reference;
 use crate::model::{
     ImageInfo, Mode, Node, NodeId, PullPolicy, ResourceUnit, ServiceId, ServiceSpec, Task, TaskId, Version, volume,
@@ -116,7 +115,6 @@ pub struct Scheduler<'a> {
     candidates: Candidates<'a>,
     shortlists: HashMap<PlacementGroup, Shortlist<'a>>,
     seed: u64,
-    format: u8,
     /// The volumes that the tasks of this plan create.
     new_volumes: BTreeMap<String, VolumeHome>,
     /// Volumes that count as being on another node.
@@ -135,7 +133,6 @@ impl<'a> Scheduler<'a> {
             candidates,
             shortlists: HashMap::new(),
             seed,
-            format: state.format(),
             new_volumes: BTreeMap::new(),
             moved_volumes: Vec::new(),
             addresses: AddressClaims::default(),
@@ -304,7 +301,7 @@ impl<'a> Scheduler<'a> {
     }
 
     fn claim_volumes(&mut self, task: &Task, spec: &ServiceSpec, node: &Node) {
-        for mount in volume::local_mounts(spec).filter(|_| self.format >= SECOND_RELEASE_FORMAT) {
+        for mount in volume::local_mounts(spec).filter(|_| !self.state.has_first_format()) {
             let volume = volume::name_of(mount, spec, task, Some(node));
             self.new_volumes
                 .insert(volume.clone(), VolumeHome { volume, nodes: [node.id].into(), node_name: node.name.clone() });

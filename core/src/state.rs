@@ -297,6 +297,15 @@ impl State {
         self.index.slots.get(&service).and_then(|slots| slots.get(&slot)).map_or(&[], Vec::as_slice)
     }
 
+    /// Like [`Self::slot`], with the rows.
+    pub(crate) fn tasks_of_slot(
+        &self,
+        service: ServiceId,
+        slot: u32,
+    ) -> impl DoubleEndedIterator<Item = &Task> + Clone {
+        self.slot(service, slot).iter().filter_map(|id| self.task(*id))
+    }
+
     /// Returns the tasks of a service ordered by slot, each slot's from oldest to newest.
     pub fn tasks_of_service(&self, service: ServiceId) -> impl Iterator<Item = &Task> {
         self.slots(service).flat_map(|(_, tasks)| tasks).filter_map(|id| self.task(*id))

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::names::named_enum;
 use super::{ServiceSpec, Setting, UpdatePolicy};
 use crate::codec;
 use crate::model::Version;
@@ -33,37 +34,19 @@ pub struct ChangeNote {
     pub message: String,
 }
 
-impl ChangeNote {
-    /// Whether there is nothing to record. Older builds know only changes without a note.
-    pub(crate) fn is_empty(&self) -> bool {
-        *self == Self::default()
-    }
-}
-
-/// The state of an update.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum UpdateState {
-    /// Tasks are being replaced, or the new ones have not run for the monitor time.
-    Updating,
-    Paused,
-    Completed,
-    /// Too many new tasks failed, and another revision has followed.
-    Failed,
-    /// Another revision has followed before all tasks were replaced.
-    Superseded,
-}
-
-impl UpdateState {
-    /// Returns the name used in output, JSON and the wire protocol.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Updating => "updating",
-            Self::Paused => "paused",
-            Self::Completed => "completed",
-            Self::Failed => "failed",
-            Self::Superseded => "superseded",
-        }
+named_enum! {
+    /// The state of an update.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    pub enum UpdateState {
+        /// Tasks are being replaced, or the new ones have not run for the monitor time.
+        Updating = "updating",
+        Paused = "paused",
+        Completed = "completed",
+        /// Too many new tasks failed, and another revision has followed.
+        Failed = "failed",
+        /// Another revision has followed before all tasks were replaced.
+        Superseded = "superseded",
     }
 }
 

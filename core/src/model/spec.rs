@@ -68,10 +68,10 @@ pub struct ServiceSpec {
     #[serde(skip_serializing_if = "is_default")]
     pub files: Vec<ServiceFile>,
     /// How tasks are replaced after a change of the spec.
-    #[serde(skip_serializing_if = "UpdatePolicy::is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub update: UpdatePolicy,
     /// How tasks are replaced after a rollback. Its failure action is not `rollback`.
-    #[serde(skip_serializing_if = "UpdatePolicy::is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub rollback: UpdatePolicy,
     /// Data that clients keep with the service. It has no effect on tasks, and workers do not receive it.
     #[serde(skip_serializing_if = "is_default")]

@@ -15,6 +15,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::names::named_enum;
 use super::{FailureReason, NodeId, Port, Resources, ServiceId, TaskId};
 use crate::codec::is_default;
 use crate::model::Version;
@@ -103,6 +104,11 @@ impl Task {
         self.state == TaskState::Running && self.desired == Desired::Running
     }
 
+    /// Returns for how long a task that has ended was running, by its worker's clock.
+    pub(crate) fn ran_ms(&self) -> Option<u64> {
+        Some(self.finished_at_ms?.saturating_sub(self.started_at_ms?))
+    }
+
     /// Returns the reason if it is one that workers report and this version knows.
     pub fn failure_reason(&self) -> Option<FailureReason> {
         self.reason.as_deref().and_then(FailureReason::parse)
@@ -125,62 +131,34 @@ pub enum Desired {
     Removed,
 }
 
-/// The observed state of a task.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum TaskState {
-    Pending,
-    Assigned,
-    /// The node is pulling the image.
-    Preparing,
-    Starting,
-    Running,
-    /// Exited with code 0.
-    Complete,
-    /// Exited with another code, or could not be started.
-    Failed,
-    /// Stopped at the request of managers.
-    Stopped,
-    /// Rejected by the node without an attempt to start it.
-    Rejected,
-    /// The node is down. Leased tasks have stopped; others may still be running.
-    Lost,
+named_enum! {
+    /// The observed state of a task.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    pub enum TaskState {
+        Pending = "pending",
+        Assigned = "assigned",
+        /// The node is pulling the image.
+        Preparing = "preparing",
+        Starting = "starting",
+        Running = "running",
+        /// Exited with code 0.
+        Complete = "complete",
+        /// Exited with another code, or could not be started.
+        Failed = "failed",
+        /// Stopped at the request of managers.
+        Stopped = "stopped",
+        /// Rejected by the node without an attempt to start it.
+        Rejected = "rejected",
+        /// The node is down. Leased tasks have stopped; others may still be running.
+        Lost = "lost",
+    }
 }
 
 impl TaskState {
-    /// All states in the order of a task's life.
-    pub const ALL: [Self; 10] = [
-        Self::Pending,
-        Self::Assigned,
-        Self::Preparing,
-        Self::Starting,
-        Self::Running,
-        Self::Complete,
-        Self::Failed,
-        Self::Stopped,
-        Self::Rejected,
-        Self::Lost,
-    ];
-
     /// Whether the task has ended.
     pub const fn is_terminal(self) -> bool {
         matches!(self, Self::Complete | Self::Failed | Self::Stopped | Self::Rejected | Self::Lost)
-    }
-
-    /// Returns the name used in output, JSON and the wire protocol.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Pending => "pending",
-            Self::Assigned => "assigned",
-            Self::Preparing => "preparing",
-            Self::Starting => "starting",
-            Self::Running => "running",
-            Self::Complete => "complete",
-            Self::Failed => "failed",
-            Self::Stopped => "stopped",
-            Self::Rejected => "rejected",
-            Self::Lost => "lost",
-        }
     }
 }
 
@@ -192,41 +170,26 @@ pub mod reason {
     pub const NOT_ON_NODE: &str = "not-there";
 }
 
-/// The cause of a task's creation or change.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Cause {
-    /// A user's request.
-    #[default]
-    User,
-    /// The previous task ended.
-    Exit,
-    /// The previous task was unhealthy.
-    Health,
-    NodeLost,
-    Drain,
-    Update,
-    /// The replica count changed.
-    Scale,
-    /// A node that was down has returned with its task.
-    NodeBack,
-    /// A volume of the task is moved, saved or restored.
-    Transfer,
-}
-
-impl Cause {
-    /// Returns the name used in output, JSON and the wire protocol.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::User => "user",
-            Self::Exit => "exit",
-            Self::Health => "health",
-            Self::NodeLost => "node-lost",
-            Self::Drain => "drain",
-            Self::Update => "update",
-            Self::Scale => "scale",
-            Self::NodeBack => "node-back",
-            Self::Transfer => "transfer",
-        }
+named_enum! {
+    /// The cause of a task's creation or change.
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    pub enum Cause {
+        /// A user's request.
+        #[default]
+        User = "user",
+        /// The previous task ended.
+        Exit = "exit",
+        /// The previous task was unhealthy.
+        Health = "health",
+        NodeLost = "node-lost",
+        Drain = "drain",
+        Update = "update",
+        /// The replica count changed.
+        Scale = "scale",
+        /// A node that was down has returned with its task.
+        NodeBack = "node-back",
+        /// A volume of the task is moved, saved or restored.
+        Transfer = "transfer",
     }
 }

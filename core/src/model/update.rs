@@ -74,11 +74,6 @@ impl UpdatePolicy {
         waits_ms.into_iter().fold(self.progress_deadline_ms(), u64::saturating_add)
     }
 
-    /// Whether this is the default. Older builds know only specs without a policy.
-    pub(super) fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
-
     /// Whether an update of `slots` slots can fail at all.
     pub fn can_fail(&self, slots: u32) -> bool {
         self.is_exceeded(slots.max(1), slots)

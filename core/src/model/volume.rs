@@ -91,6 +91,20 @@ pub fn split_path_record(name: &str) -> Option<(&str, &str)> {
 }
 
 impl Volume {
+    /// Returns the row of a volume that exists on its node, and that tasks use.
+    pub(crate) const fn confirmed(name: String, node: NodeId, node_name: String, created_at_ms: u64) -> Self {
+        Self {
+            name,
+            node,
+            node_name,
+            created_at_ms,
+            claimed_by: None,
+            is_unconfirmed: false,
+            is_spare: false,
+            left_at_ms: 0,
+        }
+    }
+
     pub fn key(&self) -> (String, NodeId) {
         (self.name.clone(), self.node)
     }

@@ -57,7 +57,7 @@ pub(super) fn expires_at_ms(state: &State, service: &Service, successor: &Task) 
     if successor.failures >= MAX_FAILED_SUCCESSORS {
         return 0;
     }
-    let newest_first = state.slot(successor.service, successor.slot).iter().rev().filter_map(|id| state.task(*id));
+    let newest_first = state.tasks_of_slot(successor.service, successor.slot).rev();
     let attempts = newest_first.take_while(|task| task.handover.is_some()).take(successor.failures as usize + 1);
     let began_ms = attempts.last().unwrap_or(successor).created_at_ms;
     began_ms.saturating_add(service.spec.update.max_stall_ms(&service.spec))
@@ -168,8 +168,8 @@ pub(super) fn new_successor(
     cause: Cause,
 ) -> Option<NewTask> {
     let state = builder.state;
-    let mut others = state.slot(service.id, incumbent.slot).iter().filter(|id| **id != incumbent.id);
-    let is_alone = others.all(|id| state.task(*id).is_none_or(|task| task.state.is_terminal()));
+    let is_alone =
+        state.tasks_of_slot(service.id, incumbent.slot).all(|task| task.id == incumbent.id || task.state.is_terminal());
     let order = state.handover_order(service, incumbent, state.spec(service.id, spec_version)?);
     let has_surge =
         order == UpdateOrder::StopFirst || state.has_free_surge(service, builder.new_successors_of(service) + 1);
@@ -189,7 +189,7 @@ pub(super) fn blocker(state: &State, task: &Task) -> Option<String> {
     }
     let successor =
         current_successor(state, task).filter(|next| task.is_wanted() && next.desired == Desired::Running)?;
-    let newest_first = state.slot(task.service, task.slot).iter().rev().filter_map(|id| state.task(*id));
+    let newest_first = state.tasks_of_slot(task.service, task.slot).rev();
     let mut attempts = newest_first.take_while(|attempt| attempt.handover.is_some()).take(2);
     let problem = attempts.find_map(|attempt| attempt.error.as_deref()).filter(|_| successor.failures > 0);
     Some(match (successor.state, successor.error.as_deref().or(problem)) {

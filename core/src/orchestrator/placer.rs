@@ -86,8 +86,8 @@ const ATTEMPTS_ON_BEST_NODES: u32 = 5;
 /// Returns the failures of the slot's last tasks. A node is avoided after two failures there, or after one that another node
 /// may prevent. Tasks that only stood in for a readopted one are ignored.
 fn recent_failures(state: &State, task: &Task) -> RecentFailures {
-    let earlier = state.slot(task.service, task.slot).iter().rev().filter(|id| **id != task.id);
-    let tried = earlier.filter_map(|id| state.task(*id)).filter(|task| task.stop_cause != Some(Cause::NodeBack));
+    let earlier = state.tasks_of_slot(task.service, task.slot).rev().filter(|other| other.id != task.id);
+    let tried = earlier.filter(|task| task.stop_cause != Some(Cause::NodeBack));
     let failed = tried.take_while(|task| matches!(task.state, TaskState::Failed | TaskState::Rejected));
     let lacks_image = failed
         .clone()

@@ -57,7 +57,8 @@ pub fn decide_restart(policy: &RestartPolicy, ended: &Task, random: u64) -> Rest
         RestartCondition::OnFailure => has_failed,
         RestartCondition::Always | RestartCondition::UnlessStopped => true,
     };
-    let failures = if was_stable(policy, ended) { 1 } else { ended.failures.saturating_add(1) };
+    let was_stable = ended.ran_ms().is_some_and(|ran_ms| ran_ms >= policy.stable_after_ms);
+    let failures = if was_stable { 1 } else { ended.failures.saturating_add(1) };
     if !should_restart || (!must_retry && policy.max_attempts.is_some_and(|max| failures > max)) {
         return RestartDecision::Leave;
     }
@@ -70,13 +71,6 @@ pub(super) fn was_stopped_by_user(policy: &RestartPolicy, task: &Task) -> bool {
     task.state.is_terminal()
         && policy.condition == RestartCondition::UnlessStopped
         && task.stop_cause == Some(Cause::User)
-}
-
-fn was_stable(policy: &RestartPolicy, ended: &Task) -> bool {
-    match (ended.started_at_ms, ended.finished_at_ms) {
-        (Some(started_ms), Some(finished_ms)) => finished_ms.saturating_sub(started_ms) >= policy.stable_after_ms,
-        _ => false,
-    }
 }
 
 /// Returns the delay before the n-th consecutive restart: none for the first, then the policy's delay, doubled each
@@ -153,7 +147,7 @@ impl FailureClass {
 /// Whether a task has failed because of another program on its node, and its slot had not tried that node before.
 pub(super) fn is_first_conflict_on_node(state: &State, task: &Task) -> bool {
     let is_conflict = |task: &Task| FailureClass::of(task) == FailureClass::Conflict;
-    let newest_first = state.slot(task.service, task.slot).iter().rev().filter_map(|id| state.task(*id));
+    let newest_first = state.tasks_of_slot(task.service, task.slot).rev();
     let mut earlier = newest_first.filter(|other| other.attempt < task.attempt).take(task.failures as usize);
     is_conflict(task)
         && task.failures < CONFLICT_ATTEMPTS

@@ -49,7 +49,7 @@ fn active_run_of<'a>(state: &'a State, task: &Task) -> Option<&'a Run> {
 
 /// Whether a task of the same slot and run has completed. A lost task can report that after it was replaced.
 fn is_done(state: &State, task: &Task) -> bool {
-    let of_slot = state.slot(task.service, task.slot).iter().filter_map(|id| state.task(*id));
+    let of_slot = state.tasks_of_slot(task.service, task.slot);
     let mut since_restart = of_slot.rev().take_while(|other| !is_restart_requested(other));
     since_restart.any(|other| other.run == task.run && other.state == TaskState::Complete)
 }

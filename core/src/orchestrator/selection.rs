@@ -118,7 +118,7 @@ fn surplus_slot(state: &State, service: &Service, slot: u32, now_ms: u64) -> Opt
 
 /// Ranks a slot up to the replica count.
 fn required_slot(state: &State, service: &Service, slot: u32, now_ms: u64) -> RankedSlot {
-    let tasks = || state.slot(service.id, slot).iter().filter_map(|id| state.task(*id));
+    let tasks = || state.tasks_of_slot(service.id, slot);
     let is_stopping = || tasks().any(|task| !task.state.is_terminal());
     match state.incumbent(service.id, slot) {
         None => RankedSlot { slot, priority: SlotPriority::Empty, node: None },

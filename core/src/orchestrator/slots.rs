@@ -122,7 +122,7 @@ fn plan_slot(builder: &mut PlanBuilder<'_>, service: &Service, slot: u32) {
         return;
     }
     let state = builder.state;
-    let tasks: Vec<&Task> = state.slot(service.id, slot).iter().filter_map(|id| state.task(*id)).collect();
+    let tasks: Vec<&Task> = state.tasks_of_slot(service.id, slot).collect();
     // The row of an awaited task keeps its rivals from starting.
     let is_deletable = |task: &&Task| !state.is_awaited(task);
     let demand = demand(state, service, slot, || is_selected(builder, service, slot));
@@ -203,18 +203,12 @@ fn plan_replacement(builder: &mut PlanBuilder<'_>, service: &Service, newest: &T
         return;
     };
     let new = NewTask {
-        id,
-        service: service.id,
-        seen_version: service.version,
-        slot: newest.slot,
         previous: Some(previous.id),
         attempt,
         failures,
         not_before_ms: if wait_ms == 0 { 0 } else { builder.now_ms.saturating_add(wait_ms) },
-        cause,
         spec_version: kept_spec_version,
-        handover: None,
-        node: None,
+        ..NewTask::first(service, newest.slot, id, cause)
     };
     create_within_replicas(builder, service, new);
 }
@@ -274,7 +268,7 @@ pub(super) fn plan_removed(
 pub(super) fn clear_slot(builder: &mut PlanBuilder<'_>, service: ServiceId, slot: u32) -> bool {
     let is_first_look = builder.begin_slot(service, slot);
     let mut is_clear = true;
-    for task in builder.state.slot(service, slot).iter().filter_map(|id| builder.state.task(*id)) {
+    for task in builder.state.tasks_of_slot(service, slot) {
         match task.state.is_terminal() {
             true if !is_first_look => {}
             true => builder.plan.steps.push(Step::DeleteTask { task: task.id, seen_version: task.version }),
@@ -297,18 +291,8 @@ fn first_task(state: &State, service: &Service, slot: u32, id: TaskId) -> NewTas
     // Scaling changes the service's version but not the spec's.
     let cause = if service.version == service.spec_version { Cause::User } else { Cause::Scale };
     NewTask {
-        id,
-        service: service.id,
-        seen_version: service.version,
-        slot,
-        previous: None,
-        attempt: 1,
-        failures: 0,
-        not_before_ms: 0,
-        cause,
         spec_version: spec_version_before_pause(state, service, slot),
-        handover: None,
-        node: None,
+        ..NewTask::first(service, slot, id, cause)
     }
 }
 

@@ -53,7 +53,7 @@ pub(super) fn kept_spec_version(state: &State, task: &Task) -> Option<Version> {
 /// Whether the spec of a task could serve again in its slot: it has run there, its revision has not failed, and the restart
 /// policy allows another task.
 fn is_worth_keeping(state: &State, service: &Service, task: &Task) -> bool {
-    let mut of_slot = state.slot(task.service, task.slot).iter().filter_map(|id| state.task(*id));
+    let mut of_slot = state.tasks_of_slot(task.service, task.slot);
     let has_run = of_slot.any(|other| other.spec_version == task.spec_version && other.started_at_ms.is_some());
     let revisions = || state.revisions(task.service).iter().filter(|other| other.spec_version == task.spec_version);
     // A rollback to a spec that has worked may fail because nodes are missing.

@@ -63,12 +63,7 @@ fn has_failed_update(state: &State, service: &Service, revision: &Revision, task
         TaskState::Complete => !is_finished(service, task),
         _ => false,
     };
-    has_failed && ran_ms(task).is_none_or(|ran_ms| ran_ms < revision.policy(&service.spec).monitor_ms)
-}
-
-/// Returns for how long a task that has ended was running.
-fn ran_ms(task: &Task) -> Option<u64> {
-    task.started_at_ms.zip(task.finished_at_ms).map(|(from_ms, to_ms)| to_ms.saturating_sub(from_ms))
+    has_failed && task.ran_ms().is_none_or(|ran_ms| ran_ms < revision.policy(&service.spec).monitor_ms)
 }
 
 /// Ends an update that has not updated a slot within its progress deadline, or sets the time at which it would.
@@ -95,7 +90,7 @@ pub(super) fn plan_deadline(builder: &mut PlanBuilder<'_>, service: &Service, re
 fn last_progress_ms(state: &State, service: &Service, policy: UpdatePolicy, now_ms: u64) -> u64 {
     let monitored_ms = |task: &Task| {
         let at_ms = task.running_since_ms?.saturating_add(policy.monitor_ms);
-        let has_passed = ran_ms(task).map_or(at_ms <= now_ms, |ran_ms| ran_ms >= policy.monitor_ms);
+        let has_passed = task.ran_ms().map_or(at_ms <= now_ms, |ran_ms| ran_ms >= policy.monitor_ms);
         has_passed
             .then_some(at_ms)
             .or(task.finished_at_ms.filter(|_| task.state == TaskState::Complete && is_finished(service, task)))
@@ -112,7 +107,7 @@ fn obstacle(state: &State, service: &Service) -> String {
     let name = &service.spec.name;
     let incumbents = || state.slots(service.id).filter_map(|(slot, _)| state.incumbent(service.id, slot));
     let not_running = incumbents().find(|task| !task.is_ready() && task.state != TaskState::Complete).map(|task| {
-        let newest_first = state.slot(service.id, task.slot).iter().rev().filter_map(|id| state.task(*id));
+        let newest_first = state.tasks_of_slot(service.id, task.slot).rev();
         let problem = newest_first.take(2).find_map(|attempt| attempt.error.as_deref());
         format!(
             "{name}.{} is {}{}",

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::status::{Convergence, ServiceStatus, SlotReport, SlotStatus};
 use crate::model::text::truncated;
-use crate::model::{Availability, Mode, Revision, Run, RunState, ServiceId, Task, TaskState, UpdateState};
+use crate::model::{Availability, Mode, Run, RunState, ServiceId, Task, TaskState, UpdateState};
 use crate::state::{Service, State};
 
 /// Maximum number of warnings about single services. One more line counts the others.
@@ -131,14 +131,9 @@ fn needs_examination(state: &State, service: &Service) -> bool {
     // Tasks on paused and draining nodes run in addition to the wanted ones, and can hide missing ones.
     let is_count_uncertain = || state.nodes().any(|node| node.availability != Availability::Active);
     let running = state.running(service.id);
-    open_revision(state, service).is_some()
+    state.open_revision(service.id).is_some()
         || running < state.wanted_tasks(service)
         || (service.spec.mode == Mode::Global && (running == 0 || is_count_uncertain()))
-}
-
-fn open_revision<'a>(state: &'a State, service: &Service) -> Option<&'a Revision> {
-    let current = state.revisions(service.id).last();
-    current.filter(|current| matches!(current.state, UpdateState::Updating | UpdateState::Paused))
 }
 
 /// Whether the slot's task runs, or is not meant to run any more.
@@ -206,7 +201,7 @@ fn slow_start(state: &State, service: &Service, status: &ServiceStatus, now_ms: 
 }
 
 fn update_warning(state: &State, service: &Service, status: &ServiceStatus, now_ms: u64) -> Option<String> {
-    let revision = open_revision(state, service)?;
+    let revision = state.open_revision(service.id)?;
     let name = &service.spec.name;
     let kind = if revision.restores.is_some() { "rollback" } else { "update" };
     let subject = |condition: &str| format!("has a {condition} {kind} (revision {})", revision.number);

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use super::address_plan::AddressRow;
 use super::apply::Apply;
-use super::keys::address_key;
+use super::keys::Key;
 use super::slices::{free_slices, slices_in_use, virtual_slices};
 use super::{Service, State};
 use crate::codec;
@@ -19,14 +19,14 @@ pub(super) fn put_row(apply: &mut Apply<'_>, address: Ipv4Addr, row: AddressRow)
     if apply.state.address_plan.row(address).is_none() {
         record_change(apply, address, &row);
     }
-    apply.write(address_key(address), codec::encode(&row));
+    apply.write(Key::Address(address), &row);
     apply.state.address_plan.insert(address, row);
 }
 
 pub(super) fn delete_row(apply: &mut Apply<'_>, address: Ipv4Addr) {
     if let Some(row) = apply.state.address_plan.remove(address) {
         record_change(apply, address, &row);
-        apply.delete(address_key(address));
+        apply.delete(Key::Address(address));
     }
 }
 

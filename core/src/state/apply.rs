@@ -1,13 +1,14 @@
 //! The context of applying one command, and the changes of rows that several subjects share. [`super::actions`] leads from
 //! each action to its subject.
 
+use serde::Serialize;
+
 use super::change::{ChangeSet, RowChange, TaskChange};
 use super::command::{Answer, Refusal};
-use super::keys::{old_spec_key, service_key, task_key};
+use super::keys::Key;
 use super::{Service, State, volumes};
-use crate::codec;
-use crate::model::validate::{Invalid, validate_note};
-use crate::model::{Cause, ChangeNote, Desired, Node, NodeId, ServiceId, Task, TaskId, TaskState, Version};
+use crate::codec::Versioned;
+use crate::model::{Cause, Desired, Node, NodeId, ServiceId, Task, TaskId, TaskState, Version};
 
 pub(super) type ApplyResult = Result<Answer, Refusal>;
 
@@ -48,7 +49,7 @@ impl Apply<'_> {
             && self.state.index.advance_task(row, &task)
         {
             self.changes.tasks.push(task_change(Some(row.state), &task, cause));
-            self.rows.push(RowChange { key: task_key(task.id), value: Some(codec::encode(&task)) });
+            self.rows.push(Key::Task(task.id).write(&task));
             **row = task;
             return;
         }
@@ -63,15 +64,20 @@ impl Apply<'_> {
         }
         let has_ended = task.state.is_terminal() && before.as_ref().is_some_and(|before| !before.state.is_terminal());
         self.changes.tasks.push(task_change(before.map(|before| before.state), &task, cause));
-        self.write(task_key(task.id), codec::encode(&task));
+        self.write(Key::Task(task.id), &task);
         let tasks = &self.state.tasks;
         self.state.index.add_task(&task, |id| tasks.get(&id).map_or(0, |task| task.attempt));
         let id = task.id;
         self.state.tasks.insert(id, Box::new(task));
         if has_ended && let Some(successor) = self.state.promoted_successor(id) {
-            let cause = successor.cause;
-            self.put_task(successor, cause);
+            self.update_task(successor);
         }
+    }
+
+    /// Like [`Self::put_task`], for a change that has no other cause than the task's own.
+    pub(super) fn update_task(&mut self, task: Task) {
+        let cause = task.cause;
+        self.put_task(task, cause);
     }
 
     pub(super) fn delete_task(&mut self, id: TaskId) {
@@ -79,19 +85,10 @@ impl Apply<'_> {
             return;
         };
         self.state.index.remove_task(&task);
-        self.delete(task_key(id));
+        self.delete(Key::Task(id));
         delete_unused_spec(self, task.service, task.spec_version);
-        self.changes.tasks.push(TaskChange {
-            task: id,
-            service: task.service,
-            slot: task.slot,
-            node: task.node,
-            from: Some(task.state),
-            to: None,
-            desired: task.desired,
-            cause: task.stop_cause.unwrap_or(task.cause),
-            detail: None,
-        });
+        let change = task_change(Some(task.state), &task, task.stop_cause.unwrap_or(task.cause));
+        self.changes.tasks.push(TaskChange { to: None, detail: None, ..change });
     }
 
     /// Adapts the lease scale to the number of nodes.
@@ -103,12 +100,12 @@ impl Apply<'_> {
         }
     }
 
-    pub(super) fn write(&mut self, key: Vec<u8>, value: Vec<u8>) {
-        self.rows.push(RowChange { key, value: Some(value) });
+    pub(super) fn write(&mut self, key: Key<'_>, value: &(impl Serialize + Versioned)) {
+        self.rows.push(key.write(value));
     }
 
-    pub(super) fn delete(&mut self, key: Vec<u8>) {
-        self.rows.push(RowChange { key, value: None });
+    pub(super) fn delete(&mut self, key: Key<'_>) {
+        self.rows.push(key.delete());
     }
 
     pub(super) fn live_service(&self, id: ServiceId) -> Result<&Service, Refusal> {
@@ -123,7 +120,7 @@ impl Apply<'_> {
         service.version = self.version;
         service.updated_at_ms = self.now_ms;
         let answer = Answer::Service { id: service.id, version: service.version };
-        self.write(service_key(service.id), codec::encode(&service));
+        self.write(Key::Service(service.id), &service);
         self.changes.add_service(service.id);
         self.state.index.add_service(&service);
         self.state.services.insert(service.id, service);
@@ -158,7 +155,7 @@ pub(super) fn delete_unused_spec(apply: &mut Apply<'_>, id: ServiceId, version: 
 
 pub(super) fn delete_old_spec(apply: &mut Apply<'_>, key: (ServiceId, Version)) {
     if apply.state.old_specs.remove(&key).is_some() {
-        apply.delete(old_spec_key(key.0, key.1));
+        apply.delete(Key::OldSpec(key.0, key.1));
     }
 }
 
@@ -167,10 +164,7 @@ pub(super) fn is_spec_used(apply: &Apply<'_>, id: ServiceId, version: Version) -
         || apply.state.revisions(id).iter().any(|revision| revision.spec_version == version)
 }
 
-pub(super) fn check_note(note: &ChangeNote) -> Result<(), Refusal> {
-    validate_note(note).map_err(invalid)
-}
-
-pub(super) fn invalid(invalid: Invalid) -> Refusal {
-    Refusal::Invalid { field: invalid.field.into(), problem: invalid.problem }
+/// Refuses a command that is based on another version of a row.
+pub(super) fn check_version(seen: Version, found: Version) -> Result<(), Refusal> {
+    if seen == found { Ok(()) } else { Err(Refusal::Stale { seen, found }) }
 }

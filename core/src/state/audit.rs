@@ -10,8 +10,7 @@ use std::sync::Arc;
 
 use super::State;
 use super::apply::Apply;
-use super::keys::audit_key;
-use crate::codec::{self, SAFETY_FORMAT, Versioned};
+use super::keys::Key;
 use crate::model::access::Requester;
 use crate::model::audit::{AuditEntry, AuditOutcome, AuditRecord, MAX_DONE_ENTRIES, MAX_REFUSED_ENTRIES};
 pub(super) use summary::summarize;
@@ -29,12 +28,6 @@ pub struct AuditLog {
 struct Part {
     all: BTreeSet<u64>,
     by_client: BTreeMap<String, BTreeSet<u64>>,
-}
-
-impl Versioned for AuditEntry {
-    fn format(&self) -> u8 {
-        SAFETY_FORMAT
-    }
 }
 
 impl AuditLog {
@@ -90,11 +83,11 @@ impl State {
 pub(super) fn append(apply: &mut Apply<'_>, by: &Requester, record: AuditRecord) {
     let number = apply.state.audit.newest() + 1;
     let entry = AuditEntry { number, at_ms: apply.now_ms, by: by.clone(), record: record.shortened() };
-    apply.write(audit_key(number), codec::encode(&entry));
+    apply.write(Key::Audit(number), &entry);
     let log = Arc::make_mut(&mut apply.state.audit);
     let dropped = log.make_room(&by.name, entry.record.outcome);
     log.insert(entry);
     if let Some(number) = dropped {
-        apply.delete(audit_key(number));
+        apply.delete(Key::Audit(number));
     }
 }

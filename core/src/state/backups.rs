@@ -1,22 +1,15 @@
 //! The table of [backups](crate::model::backup): their settings, and the result of the last one of each volume.
 
-use super::apply::{Apply, ApplyResult, invalid};
+use super::apply::{Apply, ApplyResult};
 use super::command::{Answer, Refusal};
-use super::keys::backups_key;
+use super::keys::Key;
 use super::{State, notices};
-use crate::codec::{self, SAFETY_FORMAT, Versioned};
 use crate::model::FileKind;
 use crate::model::backup::{
     BackupFailure, BackupSettings, BackupStore, CompletedBackup, MAX_BACKUP_SETTINGS, VolumeBackups,
 };
 use crate::model::notice::NoticeKind;
 use crate::model::validate::transfers::{validate_backup_settings, validate_volume_name};
-
-impl Versioned for VolumeBackups {
-    fn format(&self) -> u8 {
-        SAFETY_FORMAT
-    }
-}
 
 impl State {
     /// Returns the volumes with settings for backups, ordered by name.
@@ -49,13 +42,13 @@ impl State {
 }
 
 pub(super) fn set_backups(apply: &mut Apply<'_>, volume: &str, settings: Option<&BackupSettings>) -> ApplyResult {
-    validate_volume_name(volume).map_err(invalid)?;
+    validate_volume_name(volume)?;
     let Some(settings) = settings else {
-        apply.delete(backups_key(volume));
+        apply.delete(Key::Backups(volume));
         apply.state.backups.remove(volume);
         return Ok(Answer::Nothing);
     };
-    validate_backup_settings(settings).map_err(invalid)?;
+    validate_backup_settings(settings)?;
     apply.state.check_secrets_of(&settings.store)?;
     let before = apply.state.backups_of(volume);
     if before.is_none() && apply.state.backups.len() >= MAX_BACKUP_SETTINGS {
@@ -79,7 +72,7 @@ pub(super) fn set_backups(apply: &mut Apply<'_>, volume: &str, settings: Option<
 }
 
 pub(super) fn put(apply: &mut Apply<'_>, row: VolumeBackups) {
-    apply.write(backups_key(&row.volume), codec::encode(&row));
+    apply.write(Key::Backups(&row.volume), &row);
     apply.state.backups.insert(row.volume.clone(), row);
 }
 

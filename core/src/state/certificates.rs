@@ -1,21 +1,14 @@
 //! The table of [certificates](crate::model::certificate).
 
-use super::apply::{Apply, ApplyResult};
+use super::apply::{Apply, ApplyResult, check_version};
 use super::command::{Answer, Refusal};
-use super::keys::certificate_row_key;
+use super::keys::Key;
 use super::{State, files};
-use crate::codec::{self, SAFETY_FORMAT, Versioned};
 use crate::model::certificate::{
     ACCOUNT_KEY, Certificate, CertificateChange, IssuedCertificate, MAX_CERTIFICATES, certificate_key, order_key,
 };
 use crate::model::validate::routes::is_host;
 use crate::model::{FileKind, StoredFile, Version};
-
-impl Versioned for Certificate {
-    fn format(&self) -> u8 {
-        SAFETY_FORMAT
-    }
-}
 
 impl State {
     /// Returns the certificates and their orders, ordered by name.
@@ -64,7 +57,7 @@ pub(super) fn change_certificates(apply: &mut Apply<'_>, change: &CertificateCha
             existing_row(apply, name, *seen_version)?;
             files::delete_tls_key(apply, &order_key(name));
             files::delete_tls_key(apply, &certificate_key(name));
-            apply.delete(certificate_row_key(name));
+            apply.delete(Key::Certificate(name));
             apply.state.certificates.remove(name);
         }
     }
@@ -98,10 +91,8 @@ fn row(apply: &Apply<'_>, name: &str, seen: Option<Version>) -> Result<Certifica
         return Err(Refusal::Impossible { what });
     }
     let row = stored.cloned().unwrap_or_else(|| Certificate { name: name.to_owned(), ..Certificate::default() });
-    match seen {
-        Some(seen) if seen != row.version => Err(Refusal::Stale { seen, found: row.version }),
-        _ => Ok(row),
-    }
+    check_version(seen.unwrap_or(row.version), row.version)?;
+    Ok(row)
 }
 
 fn set_issued(
@@ -118,6 +109,6 @@ fn set_issued(
 
 fn put(apply: &mut Apply<'_>, row: Certificate) {
     let row = Certificate { changed_at_ms: apply.now_ms, version: apply.version, ..row };
-    apply.write(certificate_row_key(&row.name), codec::encode(&row));
+    apply.write(Key::Certificate(&row.name), &row);
     apply.state.certificates.insert(row.name.clone(), row);
 }

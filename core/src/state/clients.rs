@@ -7,10 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::State;
 use super::apply::{Apply, ApplyResult};
-use super::change::RowChange;
 use super::command::{AccessChange, Action, Answer, Refusal};
-use super::keys::client_key;
-use crate::codec::{self, SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned, is_default};
+use super::keys::Key;
+use crate::codec::{SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned, is_default};
 use crate::model::access::{Grant, Requester, RequesterKind};
 
 /// Maximum number of client names in the table.
@@ -21,7 +20,7 @@ pub const MAX_CLIENT_NAME_BYTES: usize = 64;
 pub const FIRST_CLIENT_NAME: &str = "admin";
 
 /// A client's row.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Client {
     pub name: String,
     /// When the newest certificate of this name was issued (Unix ms); `None` if it was issued before managers recorded
@@ -140,7 +139,7 @@ pub(super) fn prune_clients_before_signer(apply: &mut Apply<'_>) {
         .map(|client| client.name.clone())
         .collect();
     for name in names {
-        apply.delete(client_key(&name));
+        apply.delete(Key::Client(&name));
         apply.state.clients.remove(&name);
     }
 }
@@ -159,14 +158,7 @@ fn named_client(apply: &Apply<'_>, name: &str) -> Result<Client, Refusal> {
         );
         return Err(Refusal::Impossible { what });
     }
-    Ok(Client {
-        name: name.to_owned(),
-        issued_at_ms: None,
-        expires_at_ms: None,
-        revoked_at_ms: None,
-        predates_signer: false,
-        grant: Grant::default(),
-    })
+    Ok(Client { name: name.to_owned(), ..Client::default() })
 }
 
 fn put_client(apply: &mut Apply<'_>, client: Client) -> ApplyResult {
@@ -176,10 +168,6 @@ fn put_client(apply: &mut Apply<'_>, client: Client) -> ApplyResult {
 }
 
 fn write_client(apply: &mut Apply<'_>, client: Client) {
-    apply.rows.push(row(&client));
+    apply.write(Key::Client(&client.name), &client);
     apply.state.clients.insert(client.name.clone(), client);
-}
-
-pub(super) fn row(client: &Client) -> RowChange {
-    RowChange { key: client_key(&client.name), value: Some(codec::encode(client)) }
 }

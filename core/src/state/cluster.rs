@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::apply::{Apply, ApplyResult};
+use super::apply::{Apply, ApplyResult, check_version};
 use super::command::{Answer, Refusal};
 use super::{State, nodes};
 use crate::codec::{SAFETY_FORMAT, SECOND_RELEASE_FORMAT, is_default};
@@ -124,18 +124,17 @@ pub(super) fn freeze(apply: &mut Apply<'_>, duration_ms: u64) -> ApplyResult {
 }
 
 pub(super) fn stop_freeze(apply: &mut Apply<'_>) -> ApplyResult {
-    match apply.state.meta.freeze {
-        Some(freeze) => set_freeze(apply, Some(Freeze { stopped: true, ..freeze })),
-        None => Err(Refusal::Impossible { what: "the cluster is not frozen".into() }),
-    }
+    let freeze = current_freeze(apply.state)?;
+    set_freeze(apply, Some(Freeze { stopped: true, ..freeze }))
 }
 
 pub(super) fn end_freeze(apply: &mut Apply<'_>, seen: Version) -> ApplyResult {
-    match apply.state.meta.freeze {
-        Some(freeze) if freeze.version == seen => set_freeze(apply, None),
-        Some(freeze) => Err(Refusal::Stale { seen, found: freeze.version }),
-        None => Err(Refusal::Impossible { what: "the cluster is not frozen".into() }),
-    }
+    check_version(seen, current_freeze(apply.state)?.version)?;
+    set_freeze(apply, None)
+}
+
+fn current_freeze(state: &State) -> Result<Freeze, Refusal> {
+    state.freeze().ok_or_else(|| Refusal::Impossible { what: "the cluster is not frozen".into() })
 }
 
 fn set_freeze(apply: &mut Apply<'_>, freeze: Option<Freeze>) -> ApplyResult {
@@ -146,9 +145,7 @@ fn set_freeze(apply: &mut Apply<'_>, freeze: Option<Freeze>) -> ApplyResult {
 
 pub(super) fn settle_lease_scale(apply: &mut Apply<'_>, seen: Version) -> ApplyResult {
     let scale = &mut apply.state.meta.lease_scale;
-    if scale.version != seen {
-        return Err(Refusal::Stale { seen, found: scale.version });
-    }
+    check_version(seen, scale.version)?;
     scale.awaited = scale.granted;
     apply.rows.push(State::meta_row(&apply.state.meta));
     Ok(Answer::Nothing)

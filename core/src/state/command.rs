@@ -51,7 +51,7 @@ pub enum Action {
     CreateService {
         id: ServiceId,
         spec: Box<ServiceSpec>,
-        #[serde(default, skip_serializing_if = "ChangeNote::is_empty")]
+        #[serde(default, skip_serializing_if = "is_default")]
         note: ChangeNote,
     },
     /// Refused if the service's version is not `seen_version`.
@@ -62,7 +62,7 @@ pub enum Action {
         /// Replaces the tasks even if they could be kept.
         #[serde(default, skip_serializing_if = "is_default")]
         force: bool,
-        #[serde(default, skip_serializing_if = "ChangeNote::is_empty")]
+        #[serde(default, skip_serializing_if = "is_default")]
         note: ChangeNote,
     },
     /// Restores the spec of an earlier revision, except for the replica count. Without a revision, the newest earlier
@@ -104,7 +104,7 @@ pub enum Action {
     /// refused.
     RestoreServices {
         changes: Vec<ServiceChange>,
-        #[serde(default, skip_serializing_if = "ChangeNote::is_empty")]
+        #[serde(default, skip_serializing_if = "is_default")]
         note: ChangeNote,
     },
     SetAvailability {

@@ -11,8 +11,8 @@ use super::State;
 use super::apply::{Apply, ApplyResult};
 use super::change::ObjectChange;
 use super::command::{Answer, FileChange, Refusal};
-use super::keys::{LoadError, file_key, file_key_key};
-use crate::codec::{self, SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned};
+use super::keys::Key;
+use crate::codec::{SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned};
 use crate::model::docker_names::STACK_LABEL;
 use crate::model::file::{is_file_name, is_login_name};
 use crate::model::{
@@ -28,25 +28,6 @@ const MAX_SEALED_BYTES: usize = MAX_FILE_BYTES / 3 * 4 + 64;
 pub(super) struct Files {
     pub key: Option<KeyRing>,
     pub by_name: BTreeMap<(FileKind, String), Arc<StoredFile>>,
-}
-
-impl Files {
-    /// Loads the key's row or a file's.
-    pub fn load(&mut self, key: &[u8], value: &[u8]) -> Result<(), LoadError> {
-        if key == file_key_key() {
-            self.key = Some(codec::decode("key row", value)?);
-            return Ok(());
-        }
-        let file: StoredFile = codec::decode("file row", value)?;
-        self.by_name.insert((file.kind, file.name.clone()), Arc::new(file));
-        Ok(())
-    }
-}
-
-impl Versioned for KeyRing {
-    fn format(&self) -> u8 {
-        SECOND_RELEASE_FORMAT
-    }
 }
 
 impl Versioned for StoredFile {
@@ -78,13 +59,13 @@ fn set_file_key(apply: &mut Apply<'_>, key: &Secret) -> ApplyResult {
 }
 
 fn put_keys(apply: &mut Apply<'_>, keys: KeyRing) {
-    apply.write(file_key_key(), codec::encode(&keys));
+    apply.write(Key::KeyRing, &keys);
     apply.state.files.key = Some(keys);
     apply.changes.security = true;
 }
 
 fn put_file(apply: &mut Apply<'_>, file: StoredFile) {
-    apply.write(file_key(file.kind, &file.name), codec::encode(&file));
+    apply.write(Key::File(file.kind, &file.name), &file);
     apply.state.files.by_name.insert((file.kind, file.name.clone()), Arc::new(file));
 }
 
@@ -202,7 +183,7 @@ pub(super) fn put_tls_key(apply: &mut Apply<'_>, name: &str, file: &StoredFile) 
 
 pub(super) fn delete_tls_key(apply: &mut Apply<'_>, name: &str) {
     if apply.state.files.by_name.remove(&(FileKind::TlsKey, name.to_owned())).is_some() {
-        apply.delete(file_key(FileKind::TlsKey, name));
+        apply.delete(Key::File(FileKind::TlsKey, name));
         prune_keys(apply);
     }
 }
@@ -223,7 +204,7 @@ fn remove_file(apply: &mut Apply<'_>, kind: FileKind, name: &str, force: bool) -
     if let Some(what) = obstacle {
         return Err(Refusal::Impossible { what });
     }
-    apply.delete(file_key(kind, name));
+    apply.delete(Key::File(kind, name));
     let removed = apply.state.files.by_name.remove(&(kind, name.to_owned()));
     apply.changes.objects.extend(removed.map(|file| change_of(&file, true)));
     Ok(Answer::Nothing)

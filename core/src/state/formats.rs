@@ -1,11 +1,31 @@
 //! The oldest format that can hold a row or a command.
 
 use super::command::{Action, Command, FileChange, Outcome, Step};
-use crate::codec::{FIRST_FORMAT, SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned};
+use crate::codec::{FIRST_FORMAT, SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned, is_default};
+use crate::model::audit::AuditEntry;
+use crate::model::backup::VolumeBackups;
+use crate::model::certificate::Certificate;
+use crate::model::notice::{Notice, Webhook};
+use crate::model::route::RouteSettings;
+use crate::model::transfer::Transfer;
 use crate::model::{
-    Availability, Cause, ChangeNote, Comparison, Constraint, ContainerOptions, HealthCheck, Mode, Mount, Node,
-    Placement, Protocol, PullPolicy, ServiceSpec, Task, UpdateOrder, UpdatePolicy, Volume, volume,
+    Availability, Cause, ChangeNote, Comparison, Constraint, ContainerOptions, HealthCheck, KeyRing, Mode, Mount, Node,
+    Placement, Protocol, PullPolicy, PushedImage, ServiceSpec, Task, UpdateOrder, UpdatePolicy, Volume, volume,
 };
+
+/// Implements [`Versioned`] for rows that need the same format whatever they contain.
+macro_rules! fixed_format {
+    ($format:ident: $($row:ty),+) => {$(
+        impl Versioned for $row {
+            fn format(&self) -> u8 {
+                $format
+            }
+        }
+    )+};
+}
+
+fixed_format!(SECOND_RELEASE_FORMAT: KeyRing);
+fixed_format!(SAFETY_FORMAT: AuditEntry, Certificate, Notice, PushedImage, RouteSettings, Transfer, VolumeBackups, Webhook);
 
 impl Versioned for ServiceSpec {
     /// Older builds would lose options that they do not know.
@@ -161,6 +181,6 @@ impl Versioned for Step {
 
 impl Versioned for ChangeNote {
     fn format(&self) -> u8 {
-        if self.is_empty() { FIRST_FORMAT } else { SECOND_RELEASE_FORMAT }
+        if is_default(self) { FIRST_FORMAT } else { SECOND_RELEASE_FORMAT }
     }
 }

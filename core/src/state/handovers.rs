@@ -26,7 +26,7 @@ impl State {
 
     /// Returns the task that stands for a slot: the newest one that is not a successor, or else the newest.
     pub fn incumbent(&self, service: ServiceId, slot: u32) -> Option<&Task> {
-        let newest_first = || self.slot(service, slot).iter().rev().filter_map(|id| self.task(*id));
+        let newest_first = || self.tasks_of_slot(service, slot).rev();
         newest_first().find(|task| task.handover.is_none()).or_else(|| newest_first().next())
     }
 
@@ -183,8 +183,7 @@ pub(crate) fn borrow_from(task: &mut Task, lender: &Task) {
 
 /// Whether the slot can get this successor: its incumbent should run, and is its only live task.
 pub(super) fn can_create_successor(state: &State, service: &Service, slot: u32, handover: Handover) -> bool {
-    let mut live =
-        state.slot(service.id, slot).iter().filter_map(|id| state.task(*id)).filter(|task| !task.state.is_terminal());
+    let mut live = state.tasks_of_slot(service.id, slot).filter(|task| !task.state.is_terminal());
     let is_incumbent = |task: &Task| {
         task.is_wanted()
             && task.handover.is_none()

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use super::State;
 use super::apply::{Apply, ApplyResult};
 use super::command::{Action, Answer, Refusal};
-use super::keys::image_key;
-use crate::codec::{self, SAFETY_FORMAT, Versioned};
+use super::keys::Key;
 use crate::model::image::{is_digest, listed_reference};
 use crate::model::pushed_image::{MAX_HOLDERS, MAX_PUSHED_IMAGES, MAX_TAGS, UNUSED_FOR_MS, is_hex_digest};
 use crate::model::validate::check_reference;
@@ -15,12 +14,6 @@ use crate::model::{ImageChange, NodeId, PushedImage, ServiceSpec};
 const MAX_ARCHITECTURE_BYTES: usize = 32;
 /// The shortest beginning of a digest that identifies an image.
 const MIN_PREFIX_CHARS: usize = 6;
-
-impl Versioned for PushedImage {
-    fn format(&self) -> u8 {
-        SAFETY_FORMAT
-    }
-}
 
 impl State {
     /// Returns the pushed images, ordered by digest.
@@ -87,13 +80,13 @@ pub(super) fn change_images(apply: &mut Apply<'_>, change: &ImageChange) -> Appl
 }
 
 fn put(apply: &mut Apply<'_>, image: PushedImage) {
-    apply.write(image_key(&image.digest), codec::encode(&image));
+    apply.write(Key::Image(&image.digest), &image);
     apply.state.images.insert(image.digest.clone(), image);
     apply.changes.images = true;
 }
 
 fn delete(apply: &mut Apply<'_>, digest: &str) {
-    apply.delete(image_key(digest));
+    apply.delete(Key::Image(digest));
     apply.state.images.remove(digest);
     apply.changes.images = true;
 }

@@ -29,7 +29,12 @@
 //!
 //! Numbers are big-endian. Values are in [`crate::codec`]'s encoding.
 
-use crate::codec;
+use std::net::Ipv4Addr;
+
+use serde::Serialize;
+
+use super::change::RowChange;
+use crate::codec::{self, Versioned};
 use crate::model::{FileKind, NodeId, RequestId, ServiceId, TaskId, TransferId, Version};
 
 pub(super) const META: u8 = 1;
@@ -93,108 +98,74 @@ pub enum LoadError {
     Inconsistent(String),
 }
 
-pub(super) fn meta_key() -> Vec<u8> {
-    vec![META]
+/// The key of a row.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Key<'a> {
+    Meta,
+    Service(ServiceId),
+    OldSpec(ServiceId, Version),
+    Task(TaskId),
+    Node(NodeId),
+    Request(RequestId),
+    Manager(u64),
+    Security,
+    Revoked(NodeId),
+    Client(&'a str),
+    Revisions(ServiceId),
+    Runs(ServiceId),
+    KeyRing,
+    File(FileKind, &'a str),
+    Volume(&'a str, NodeId),
+    Address(Ipv4Addr),
+    Image(&'a str),
+    RouteSettings,
+    Certificate(&'a str),
+    Transfer(TransferId),
+    Backups(&'a str),
+    Webhook,
+    Notice(u64),
+    Audit(u64),
 }
 
-pub(super) fn key(table: u8, id: u64) -> Vec<u8> {
-    let mut key = Vec::with_capacity(9);
-    key.push(table);
-    key.extend(id.to_be_bytes());
-    key
-}
+impl Key<'_> {
+    pub fn bytes(self) -> Vec<u8> {
+        let numbered = |table: u8, number: u64| [&[table][..], &number.to_be_bytes()].concat();
+        let named = |prefix: &[u8], name: &str| [prefix, name.as_bytes()].concat();
+        match self {
+            Self::Meta => vec![META],
+            Self::Service(id) => numbered(SERVICE, id.bits()),
+            Self::OldSpec(id, version) => [numbered(OLD_SPEC, id.bits()), version.0.to_be_bytes().into()].concat(),
+            Self::Task(id) => numbered(TASK, id.bits()),
+            Self::Node(id) => numbered(NODE, id.bits()),
+            Self::Request(id) => numbered(REQUEST, id.bits()),
+            Self::Manager(id) => numbered(MANAGER, id),
+            Self::Security => vec![SECURITY],
+            Self::Revoked(id) => numbered(REVOKED, id.bits()),
+            Self::Client(name) => named(&[CLIENT], name),
+            Self::Revisions(id) => numbered(REVISIONS, id.bits()),
+            Self::Runs(id) => numbered(RUNS, id.bits()),
+            Self::KeyRing => vec![FILE_KEY],
+            Self::File(kind, name) => named(&[FILE, kind as u8], name),
+            Self::Volume(name, node) => named(&numbered(VOLUME, node.bits()), name),
+            Self::Address(address) => [&[ADDRESS][..], &address.octets()].concat(),
+            Self::Image(digest) => named(&[IMAGE], digest),
+            Self::RouteSettings => vec![ROUTE_SETTINGS],
+            Self::Certificate(name) => named(&[CERTIFICATE], name),
+            Self::Transfer(id) => numbered(TRANSFER, id.bits()),
+            Self::Backups(volume) => named(&[BACKUPS], volume),
+            Self::Webhook => vec![WEBHOOK],
+            Self::Notice(number) => numbered(NOTICE, number),
+            Self::Audit(number) => numbered(AUDIT, number),
+        }
+    }
 
-pub(super) fn service_key(id: ServiceId) -> Vec<u8> {
-    key(SERVICE, id.bits())
-}
+    /// Returns the change that writes the row.
+    pub fn write(self, value: &(impl Serialize + Versioned)) -> RowChange {
+        RowChange { key: self.bytes(), value: Some(codec::encode(value)) }
+    }
 
-pub(super) fn old_spec_key(id: ServiceId, version: Version) -> Vec<u8> {
-    let mut key = key(OLD_SPEC, id.bits());
-    key.extend(version.0.to_be_bytes());
-    key
-}
-
-pub(super) fn task_key(id: TaskId) -> Vec<u8> {
-    key(TASK, id.bits())
-}
-
-pub(super) fn node_key(id: NodeId) -> Vec<u8> {
-    key(NODE, id.bits())
-}
-
-pub(super) fn request_key(id: RequestId) -> Vec<u8> {
-    key(REQUEST, id.bits())
-}
-
-pub(super) fn manager_key(id: u64) -> Vec<u8> {
-    key(MANAGER, id)
-}
-
-pub(super) fn revoked_key(id: NodeId) -> Vec<u8> {
-    key(REVOKED, id.bits())
-}
-
-pub(super) fn client_key(name: &str) -> Vec<u8> {
-    [&[CLIENT], name.as_bytes()].concat()
-}
-
-pub(super) fn revisions_key(id: ServiceId) -> Vec<u8> {
-    key(REVISIONS, id.bits())
-}
-
-pub(super) fn runs_key(id: ServiceId) -> Vec<u8> {
-    key(RUNS, id.bits())
-}
-
-/// The key of the row that contains the encryption key.
-pub(super) fn file_key_key() -> Vec<u8> {
-    vec![FILE_KEY]
-}
-
-pub(super) fn file_key(kind: FileKind, name: &str) -> Vec<u8> {
-    [&[FILE, kind as u8], name.as_bytes()].concat()
-}
-
-pub(super) fn volume_key(name: &str, node: NodeId) -> Vec<u8> {
-    [&key(VOLUME, node.bits()), name.as_bytes()].concat()
-}
-
-pub(super) fn address_key(address: std::net::Ipv4Addr) -> Vec<u8> {
-    [&[ADDRESS][..], &address.octets()].concat()
-}
-
-pub(super) fn image_key(digest: &str) -> Vec<u8> {
-    [&[IMAGE], digest.as_bytes()].concat()
-}
-
-pub(super) fn security_key() -> Vec<u8> {
-    vec![SECURITY]
-}
-
-pub(super) fn route_settings_key() -> Vec<u8> {
-    vec![ROUTE_SETTINGS]
-}
-
-pub(super) fn certificate_row_key(name: &str) -> Vec<u8> {
-    [&[CERTIFICATE], name.as_bytes()].concat()
-}
-
-pub(super) fn transfer_key(id: TransferId) -> Vec<u8> {
-    key(TRANSFER, id.bits())
-}
-
-pub(super) fn backups_key(volume: &str) -> Vec<u8> {
-    [&[BACKUPS], volume.as_bytes()].concat()
-}
-
-pub(super) fn webhook_key() -> Vec<u8> {
-    vec![WEBHOOK]
-}
-
-pub(super) fn notice_key(number: u64) -> Vec<u8> {
-    key(NOTICE, number)
-}
-
-pub(super) fn audit_key(number: u64) -> Vec<u8> {
-    key(AUDIT, number)
+    /// Returns the change that deletes the row.
+    pub fn delete(self) -> RowChange {
+        RowChange { key: self.bytes(), value: None }
+    }
 }

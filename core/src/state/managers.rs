@@ -3,8 +3,8 @@
 use super::State;
 use super::apply::{Apply, ApplyResult};
 use super::command::{Answer, Refusal};
-use super::keys::manager_key;
-use crate::codec::{self, Versioned};
+use super::keys::Key;
+use crate::codec::Versioned;
 use crate::model::validate::validate_name;
 use crate::model::{Manager, ManagerRole, Version};
 
@@ -19,7 +19,7 @@ const MAX_ADDRESS_BYTES: usize = 300;
 impl Versioned for Manager {}
 
 pub(super) fn add_manager(apply: &mut Apply<'_>, name: &str, address: &str) -> ApplyResult {
-    validate_name(name).map_err(|invalid| Refusal::Invalid { field: "name".into(), problem: invalid.problem })?;
+    validate_name(name)?;
     check_address(address)?;
     let mut count = 0;
     for member in apply.state.managers.values().filter(|manager| manager.is_member()) {
@@ -38,18 +38,21 @@ pub(super) fn add_manager(apply: &mut Apply<'_>, name: &str, address: &str) -> A
     }
     let id = apply.state.managers.last_key_value().map_or(Some(1), |(last, _)| last.checked_add(1));
     let id = id.ok_or_else(|| Refusal::Impossible { what: "the numbers of managers have run out".into() })?;
-    let id = id.max(apply.state.meta.next_manager_id);
+    put_voter(apply, id.max(apply.state.meta.next_manager_id), name, address)
+}
+
+/// Writes the row of a manager that joins now.
+pub(super) fn put_voter(apply: &mut Apply<'_>, id: u64, name: &str, address: &str) -> ApplyResult {
+    let (name, address) = (name.to_owned(), address.to_owned());
     put_manager(
         apply,
-        Manager {
-            id,
-            name: name.to_owned(),
-            address: address.to_owned(),
-            role: ManagerRole::Voter,
-            joined_at_ms: apply.now_ms,
-            version: Version(0),
-        },
+        Manager { id, name, address, role: ManagerRole::Voter, joined_at_ms: apply.now_ms, version: Version(0) },
     )
+}
+
+fn member(state: &State, id: u64) -> Result<&Manager, Refusal> {
+    let manager = state.manager(id).ok_or(Refusal::NoSuchManager { id })?;
+    if manager.is_member() { Ok(manager) } else { Err(Refusal::ManagerRemoved { name: manager.name.clone() }) }
 }
 
 pub(super) fn set_manager(apply: &mut Apply<'_>, id: u64, standing: ManagerRole) -> ApplyResult {
@@ -73,10 +76,7 @@ pub(super) fn set_manager(apply: &mut Apply<'_>, id: u64, standing: ManagerRole)
 
 pub(super) fn set_manager_address(apply: &mut Apply<'_>, id: u64, address: &str) -> ApplyResult {
     check_address(address)?;
-    let manager = apply.state.managers.get(&id).ok_or(Refusal::NoSuchManager { id })?;
-    if !manager.is_member() {
-        return Err(Refusal::ManagerRemoved { name: manager.name.clone() });
-    }
+    let manager = member(apply.state, id)?;
     let mut others = apply.state.managers.values().filter(|other| other.is_member() && other.id != id);
     if let Some(holder) = others.find(|other| other.address == address) {
         return Err(Refusal::ManagerAddressTaken { address: address.to_owned(), name: holder.name.clone() });
@@ -88,10 +88,7 @@ pub(super) fn set_manager_address(apply: &mut Apply<'_>, id: u64, address: &str)
 /// Makes one manager the only one. Skips the versions and manager ids that lost managers may have assigned, and
 /// removes those managers, so that they are rejected if they return.
 pub(super) fn recover(apply: &mut Apply<'_>, survivor: u64, address: Option<&str>, skip_versions: u64) -> ApplyResult {
-    let own = apply.state.managers.get(&survivor).ok_or(Refusal::NoSuchManager { id: survivor })?.clone();
-    if !own.is_member() {
-        return Err(Refusal::ManagerRemoved { name: own.name });
-    }
+    let own = member(apply.state, survivor)?.clone();
     if let Some(address) = address {
         check_address(address)?;
     }
@@ -131,14 +128,14 @@ fn prune_removed_managers(apply: &mut Apply<'_>) {
     let surplus = removed.len().saturating_sub(MAX_REMOVED_MANAGERS);
     for id in removed.into_iter().take(surplus).filter(|id| Some(*id) != highest) {
         apply.state.managers.remove(&id);
-        apply.delete(manager_key(id));
+        apply.delete(Key::Manager(id));
     }
 }
 
-pub(super) fn put_manager(apply: &mut Apply<'_>, mut manager: Manager) -> ApplyResult {
+fn put_manager(apply: &mut Apply<'_>, mut manager: Manager) -> ApplyResult {
     let (id, version) = (manager.id, apply.version);
     manager.version = version;
-    apply.write(manager_key(id), codec::encode(&manager));
+    apply.write(Key::Manager(id), &manager);
     apply.state.managers.insert(id, manager);
     apply.changes.managers.push(id);
     Ok(Answer::Manager { id, version })

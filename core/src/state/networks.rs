@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
 
 use super::address_plan::AddressRow;
 use super::addresses::{self, delete_row, put_row};
-use super::apply::{Apply, ApplyResult, invalid};
+use super::apply::{Apply, ApplyResult};
 use super::change::ObjectChange;
 use super::command::{Answer, Refusal};
 use super::{Service, State, slices};
@@ -41,7 +41,7 @@ fn change_of(network: &Network, is_removed: bool) -> ObjectChange {
 
 /// Returns the row that a request would create.
 fn resolve_network(state: &State, new: &NewNetwork) -> Result<Network, Refusal> {
-    validate_network(new).map_err(invalid)?;
+    validate_network(new)?;
     let (plan, NewNetwork { name, is_internal, mtu, labels, is_encrypted, is_attachable, .. }) =
         (&state.address_plan, new.clone());
     if plan.network(&name).is_some() {
@@ -57,7 +57,7 @@ fn resolve_network(state: &State, new: &NewNetwork) -> Result<Network, Refusal> 
     let subnet = new.subnet.map_or_else(|| choose_subnet(state, &machines), Ok)?;
     let even = (subnet.prefix_len() + 32) / 2;
     let slice_prefix = new.slice_prefix.unwrap_or(even.min(subnet.prefix_len() + MAX_SLICE_BITS));
-    validate_subnet(subnet, slice_prefix, is_attachable).map_err(invalid)?;
+    validate_subnet(subnet, slice_prefix, is_attachable)?;
     if let Some(problem) = find_collision(state, &machines, subnet) {
         return Err(Refusal::Invalid { field: "subnet".into(), problem });
     }

@@ -9,13 +9,13 @@
 
 use std::collections::BTreeMap;
 
-use super::apply::{Apply, ApplyResult};
+use super::apply::{Apply, ApplyResult, check_version};
 use super::change::NodeChange;
 use super::command::{Answer, Refusal};
-use super::keys::node_key;
+use super::keys::Key;
 use super::revocations::revoke;
 use super::{State, addresses, notices};
-use crate::codec::{self, SAFETY_FORMAT};
+use crate::codec::SAFETY_FORMAT;
 use crate::model::notice::NoticeKind;
 use crate::model::validate::validate_name;
 use crate::model::{
@@ -74,7 +74,7 @@ pub(super) fn remove_node(apply: &mut Apply<'_>, id: NodeId) -> ApplyResult {
     let node = node.clone();
     apply.state.nodes.remove(&id);
     apply.state.index.remove_node(&node);
-    apply.delete(node_key(id));
+    apply.delete(Key::Node(id));
     addresses::on_node_deleted(apply, id);
     apply.scale_leases();
     apply.changes.nodes.push(NodeChange { node: id, from: Some(node.state), to: None });
@@ -92,7 +92,7 @@ pub(super) fn register_node(
     labels: &BTreeMap<String, String>,
     inventory: &Inventory,
 ) -> ApplyResult {
-    validate_name(name).map_err(|invalid| Refusal::Invalid { field: "name".into(), problem: invalid.problem })?;
+    validate_name(name)?;
     if apply.state.is_revoked(id) {
         return Err(Refusal::NodeRemoved { id });
     }
@@ -207,9 +207,7 @@ pub(super) fn set_node_state(
     state: NodeState,
 ) -> ApplyResult {
     let mut node = apply.node(id)?.clone();
-    if node.version != seen_version {
-        return Err(Refusal::Stale { seen: seen_version, found: node.version });
-    }
+    check_version(seen_version, node.version)?;
     if node.state != state && state == NodeState::Down {
         let text = format!("node {} is down; it had {} tasks", node.name, apply.state.node_use(id).tasks);
         notices::notify(apply, NoticeKind::NodeLost, &node.name, text);
@@ -229,9 +227,7 @@ pub(super) fn set_node_state(
 
 pub(super) fn give_up_unleased(apply: &mut Apply<'_>, id: NodeId, seen_version: Version) -> ApplyResult {
     let mut node = apply.node(id)?.clone();
-    if node.version != seen_version {
-        return Err(Refusal::Stale { seen: seen_version, found: node.version });
-    }
+    check_version(seen_version, node.version)?;
     if node.state != NodeState::Disconnected {
         return Err(Refusal::Impossible { what: format!("node {} is not disconnected", node.name) });
     }
@@ -317,7 +313,7 @@ pub(super) fn put_node(apply: &mut Apply<'_>, mut node: Node) -> Answer {
     }
     let change = NodeChange { node: node.id, from: before.map(|before| before.state), to: Some(node.state) };
     apply.changes.nodes.push(change);
-    apply.write(node_key(node.id), codec::encode(&node));
+    apply.write(Key::Node(node.id), &node);
     let answer = Answer::Node { id: node.id, version: node.version };
     apply.state.index.add_node(&node);
     apply.state.nodes.insert(node.id, node);

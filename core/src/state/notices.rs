@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 
 use super::apply::{Apply, ApplyResult};
 use super::command::{Answer, Refusal};
-use super::keys::{notice_key, webhook_key};
+use super::keys::Key;
 use super::{State, files};
-use crate::codec::{self, SAFETY_FORMAT, Versioned};
 use crate::model::notice::{
     Alert, MAX_NOTICE_TEXT_BYTES, MAX_NOTICES, Notice, NoticeKind, WEBHOOK_URL, Webhook, WebhookChange,
 };
@@ -18,18 +17,6 @@ use crate::model::text::truncated;
 pub(super) struct Notices {
     pub webhook: Option<Webhook>,
     pub queue: BTreeMap<u64, Notice>,
-}
-
-impl Versioned for Webhook {
-    fn format(&self) -> u8 {
-        SAFETY_FORMAT
-    }
-}
-
-impl Versioned for Notice {
-    fn format(&self) -> u8 {
-        SAFETY_FORMAT
-    }
 }
 
 impl State {
@@ -67,18 +54,18 @@ fn enqueue(apply: &mut Apply<'_>, webhook: &mut Webhook, alert: Alert) {
         at_ms: apply.now_ms,
         alert: Alert { text: truncated(alert.text, MAX_NOTICE_TEXT_BYTES), ..alert },
     };
-    apply.write(notice_key(number), codec::encode(&notice));
+    apply.write(Key::Notice(number), &notice);
     apply.state.notices.queue.insert(number, notice);
 }
 
 /// Returns whether the notice was waiting.
 fn dequeue(apply: &mut Apply<'_>, number: u64) -> bool {
-    apply.delete(notice_key(number));
+    apply.delete(Key::Notice(number));
     apply.state.notices.queue.remove(&number).is_some()
 }
 
 fn put(apply: &mut Apply<'_>, webhook: Webhook) {
-    apply.write(webhook_key(), codec::encode(&webhook));
+    apply.write(Key::Webhook, &webhook);
     apply.state.notices.webhook = Some(webhook);
 }
 
@@ -87,7 +74,7 @@ fn remove(apply: &mut Apply<'_>) {
         dequeue(apply, number);
     }
     files::delete_tls_key(apply, WEBHOOK_URL);
-    apply.delete(webhook_key());
+    apply.delete(Key::Webhook);
     apply.state.notices.webhook = None;
 }
 

@@ -60,10 +60,7 @@ fn set_pending_reason(apply: &mut Apply<'_>, id: TaskId, seen_version: Version, 
     if task.state != TaskState::Pending || task.error.as_deref() == Some(error) {
         return false;
     }
-    let mut task = task.clone();
-    task.error = Some(error.to_owned());
-    let cause = task.cause;
-    apply.put_task(task, cause);
+    apply.update_task(Task { error: Some(error.to_owned()), ..task.clone() });
     true
 }
 
@@ -110,9 +107,8 @@ fn assign(apply: &mut Apply<'_>, id: TaskId, seen_version: Version, node: NodeId
         return false;
     }
     let mut task = task.clone();
-    let cause = task.cause;
     assign_to(apply, &mut task, node);
-    apply.put_task(task, cause);
+    apply.update_task(task);
     true
 }
 

@@ -130,8 +130,7 @@ fn fence_lost(apply: &mut Apply<'_>, node: NodeId) {
     for mut task in left.collect::<Vec<_>>() {
         task.fenced = true;
         task.lease.is_awaited = false;
-        let cause = task.cause;
-        apply.put_task(task, cause);
+        apply.update_task(task);
     }
 }
 

@@ -5,8 +5,9 @@ use std::collections::{HashMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use super::apply::Apply;
+use super::change::RowChange;
 use super::command::Outcome;
-use super::keys::request_key;
+use super::keys::Key;
 use crate::codec::{self, Versioned, is_default};
 use crate::model::RequestId;
 
@@ -100,10 +101,10 @@ pub(super) fn cache_response(apply: &mut Apply<'_>, request: RequestId, outcome:
     let response = CachedResponse { index: apply.version.0, outcome, at_ms };
     let row = codec::encode(&response);
     apply.state.requests.insert(request, response, row.len());
-    apply.write(request_key(request), row);
+    apply.rows.push(RowChange { key: Key::Request(request).bytes(), value: Some(row) });
     let mut dropped = 0;
     while let Some(id) = apply.state.requests.pop_surplus(is_by_time, apply.now_ms, dropped) {
-        apply.delete(request_key(id));
+        apply.delete(Key::Request(id));
         dropped += 1;
     }
 }

@@ -12,14 +12,12 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::apply::{Apply, ApplyResult};
-use super::command::{Answer, KnownTask, Refusal, TaskOrigin};
+use super::apply::{Apply, ApplyResult, check_version};
+use super::command::{Answer, KnownTask, NewTask, Refusal, TaskOrigin};
 use super::managers::{self, check_address};
 use super::{State, nodes, plan_steps};
 use crate::model::validate::validate_name;
-use crate::model::{
-    Cause, Desired, Manager, ManagerRole, NodeId, NodeState, Resources, Task, TaskId, TaskState, Version, reason,
-};
+use crate::model::{Cause, Desired, NodeId, NodeState, Resources, Task, TaskId, TaskState, Version, reason};
 
 /// Maximum attempt number accepted from a worker. It leaves room for one restart per second for 68 years.
 const MAX_ATTEMPT: u32 = u32::MAX / 2;
@@ -42,7 +40,7 @@ pub(super) fn bootstrap_from_snapshot(
     address: &str,
     skip_versions: u64,
 ) -> ApplyResult {
-    validate_name(name).map_err(|invalid| Refusal::Invalid { field: "name".into(), problem: invalid.problem })?;
+    validate_name(name)?;
     check_address(address)?;
     let first_free = apply.state.next_free_manager_id();
     if id < first_free {
@@ -53,30 +51,18 @@ pub(super) fn bootstrap_from_snapshot(
     let (version, at_ms) = (apply.version, apply.now_ms);
     set_pending_restore(apply, Some(PendingRestore { version, at_ms }));
     managers::remove_other_managers(apply, id)?;
-    managers::put_manager(
-        apply,
-        Manager {
-            id,
-            name: name.to_owned(),
-            address: address.to_owned(),
-            role: ManagerRole::Voter,
-            joined_at_ms: at_ms,
-            version: Version(0),
-        },
-    )
+    managers::put_voter(apply, id, name, address)
 }
 
 pub(super) fn finish_restore(apply: &mut Apply<'_>, seen: Version) -> ApplyResult {
-    match apply.state.meta.pending_restore {
-        Some(restored) if restored.version == seen => {
-            set_pending_restore(apply, None);
-            super::transfers::follow_lost_moves(apply, restored.version, restored.at_ms);
-            apply.changes.restore_finished = true;
-            Ok(Answer::Nothing)
-        }
-        Some(restored) => Err(Refusal::Stale { seen, found: restored.version }),
-        None => Err(Refusal::Impossible { what: "no restore from a snapshot is in progress".into() }),
-    }
+    let Some(restored) = apply.state.meta.pending_restore else {
+        return Err(Refusal::Impossible { what: "no restore from a snapshot is in progress".into() });
+    };
+    check_version(seen, restored.version)?;
+    set_pending_restore(apply, None);
+    super::transfers::follow_lost_moves(apply, restored.version, restored.at_ms);
+    apply.changes.restore_finished = true;
+    Ok(Answer::Nothing)
 }
 
 fn set_pending_restore(apply: &mut Apply<'_>, restored: Option<PendingRestore>) {
@@ -129,9 +115,9 @@ fn adopt_reported_task(apply: &mut Apply<'_>, node: NodeId, known: &KnownTask, o
         && apply.state.is_slot_of_node(&service.spec, origin.slot, node)
         && origin.spec_version == service.spec_version;
     let Some(mut task) = task_from_report(apply, node, known, origin) else { return };
-    let (newest, keeper) = (newest_in_slot_of(apply, &task), confirmed_in_slot_of(apply, &task));
+    let keeper = confirmed_in_slot_of(apply, &task);
     let keeps = is_as_wanted && keeper.is_none() && can_keep(apply, node, &task);
-    if let Some(newest) = &newest {
+    if let Some(newest) = apply.state.tasks_of_slot(task.service, task.slot).next_back() {
         let Some(attempt) = newest.attempt.checked_add(1) else { return };
         (task.attempt, task.previous) = (attempt.max(task.attempt), Some(newest.id));
     }
@@ -170,40 +156,18 @@ fn can_keep(apply: &Apply<'_>, node: NodeId, task: &Task) -> bool {
 fn task_from_report(apply: &Apply<'_>, node: NodeId, known: &KnownTask, origin: TaskOrigin) -> Option<Task> {
     let service = apply.state.service(origin.service)?;
     let running = (known.state == TaskState::Running).then_some(known.at_ms.min(apply.now_ms));
+    // If the task runs another spec than the current one, it will be stopped, and its exact spec does not matter.
+    let row = NewTask::first(service, origin.slot, known.task, Cause::NodeBack).row(apply.state, apply.now_ms)?;
     (origin.slot > 0 && known.state != TaskState::Pending).then(|| Task {
-        id: known.task,
-        service: origin.service,
-        slot: origin.slot,
-        // If the task runs another spec, it will be stopped, and its exact spec does not matter.
-        spec_version: service.spec_version,
-        run: apply.state.run_of_slot(origin.service, origin.slot).map_or(0, |run| run.number),
         node: Some(node),
-        desired: Desired::Running,
         state: known.state,
         attempt: plausible_attempt(apply, origin.attempt),
-        failures: 0,
-        not_before_ms: 0,
-        cause: Cause::NodeBack,
-        previous: None,
-        created_at_ms: apply.now_ms,
         started_at_ms: running,
-        finished_at_ms: None,
         running_since_ms: running.filter(|_| !apply.state.has_first_format()).map(|_| apply.now_ms),
-        exit_code: None,
-        reason: None,
-        error: None,
         container_id: known.container_id.as_deref().map(Into::into),
-        reservations: service.spec.reservations,
-        ports: service.spec.host_ports().into(),
         fencing_token: origin.fencing_token,
-        stop_cause: None,
-        fenced: false,
-        lease: Default::default(),
-        handover: None,
         readopted_version: apply.version,
-        version: Version(0),
-        units: Box::default(),
-        addresses: Box::default(),
+        ..row
     })
 }
 
@@ -213,13 +177,9 @@ fn plausible_attempt(apply: &Apply<'_>, attempt: u32) -> u32 {
     attempt.clamp(1, most)
 }
 
-fn newest_in_slot_of(apply: &Apply<'_>, task: &Task) -> Option<Task> {
-    apply.state.slot(task.service, task.slot).last().and_then(|id| apply.state.task(*id)).cloned()
-}
-
 /// Returns another task of the same slot that should run and that its node has reported as alive.
 fn confirmed_in_slot_of(apply: &Apply<'_>, task: &Task) -> Option<TaskId> {
-    let others = apply.state.slot(task.service, task.slot).iter().filter_map(|id| apply.state.task(*id));
+    let others = apply.state.tasks_of_slot(task.service, task.slot);
     let since = apply.state.meta.pending_restore.map_or(Version(0), |restored| restored.version);
     let is_responsive = |node: NodeId| apply.state.node(node).is_some_and(|node| node.reconciled_version > since);
     let mut alive = others.filter(|other| other.is_wanted() && other.handover.is_none());

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use super::apply::{Apply, ApplyResult, check_note};
+use super::apply::{Apply, ApplyResult, check_version};
 use super::command::{Answer, Refusal, ServiceChange};
-use super::services::{self, check_permanent_fields, check_spec};
+use super::services::{self, check_permanent_fields};
 use super::{Service, files, networks, revisions};
+use crate::model::validate::{validate, validate_note};
 use crate::model::{ChangeNote, ServiceId, ServiceSpec, Version};
 
 pub(super) fn restore_services(apply: &mut Apply<'_>, changes: &[ServiceChange], note: &ChangeNote) -> ApplyResult {
-    check_note(note)?;
+    validate_note(note)?;
     let (mut ids, mut names) = (BTreeSet::new(), BTreeSet::new());
     for change in changes {
         check_change(apply, change)?;
@@ -35,14 +36,11 @@ pub(super) fn restore_services(apply: &mut Apply<'_>, changes: &[ServiceChange],
 fn check_change(apply: &Apply<'_>, change: &ServiceChange) -> Result<(), Refusal> {
     let ServiceChange { id, seen_version: seen, spec } = change;
     let now = apply.state.service(*id);
-    let found = now.map_or(Version(0), |service| service.version);
-    if found != *seen {
-        return Err(Refusal::Stale { seen: *seen, found });
-    }
+    check_version(*seen, now.map_or(Version(0), |service| service.version))?;
     let Some(spec) = spec else {
         return now.map(drop).ok_or(Refusal::NoSuchService { id: *id });
     };
-    check_spec(spec)?;
+    validate(spec)?;
     files::check_admission(apply, spec)?;
     match now {
         Some(service) => check_permanent_fields(&service.spec, spec),

@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::apply::{Apply, ApplyResult, check_note, delete_old_spec, delete_unused_spec, is_spec_used};
+use super::apply::{Apply, ApplyResult, delete_old_spec, delete_unused_spec, is_spec_used};
 use super::command::{Answer, Refusal};
-use super::keys::{old_spec_key, revisions_key};
+use super::keys::Key;
 use super::{Service, State, files, networks, runs};
-use crate::codec::{self, SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned};
+use crate::codec::{SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned};
 use crate::model::network::Routing;
 use crate::model::revision::drop_oldest_revisions;
-use crate::model::validate::validate;
+use crate::model::validate::{validate, validate_note};
 use crate::model::{ChangeNote, Revision, ServiceId, ServiceSpec, Setting, Task, TaskState, UpdateState};
 
 /// Slots that are examined to find out whether the first revision of a service has ever run.
@@ -56,7 +56,7 @@ pub(super) fn set_spec(
     force: bool,
     note: &ChangeNote,
 ) -> Result<Answer, Refusal> {
-    check_note(note)?;
+    validate_note(note)?;
     let (before, needs_new_tasks) = (service.clone(), force || !can_keep_tasks(spec, &service.spec));
     if needs_new_tasks {
         let revision = Revision { note: note.clone(), ..Revision::new(apply.version, spec, apply.now_ms) };
@@ -97,7 +97,7 @@ pub(super) fn roll_back_service(
     to: Option<u32>,
     note: &ChangeNote,
 ) -> ApplyResult {
-    check_note(note)?;
+    validate_note(note)?;
     let service = apply.live_service(id)?.clone();
     let target = rollback_target(apply.state, &service, to)?.clone();
     if let Some(spec) = apply.state.old_specs.get(&(id, target.spec_version)) {
@@ -187,7 +187,7 @@ fn route_ports(spec: &ServiceSpec) -> BTreeSet<u16> {
 /// Whether the history shows all tasks that a service has had, and none of them has worked.
 fn has_never_run(state: &State, service: &Service) -> bool {
     let has_worked = |task: &Task| {
-        let ran_ms = task.started_at_ms.zip(task.finished_at_ms).map(|(from_ms, to_ms)| to_ms.saturating_sub(from_ms));
+        let ran_ms = task.ran_ms();
         matches!(task.state, TaskState::Running | TaskState::Complete)
             || ran_ms.is_some_and(|ran_ms| task.state != TaskState::Failed || ran_ms >= service.spec.update.monitor_ms)
     };
@@ -234,7 +234,7 @@ fn add_revision(apply: &mut Apply<'_>, service: &Service, spec: &ServiceSpec, re
 
 pub(super) fn put_revisions(apply: &mut Apply<'_>, id: ServiceId, list: Vec<Revision>) {
     let revisions = Revisions { list };
-    apply.write(revisions_key(id), codec::encode(&revisions));
+    apply.write(Key::Revisions(id), &revisions);
     apply.changes.add_service(id);
     apply.state.revisions.insert(id, revisions);
 }
@@ -243,7 +243,7 @@ pub(super) fn put_revisions(apply: &mut Apply<'_>, id: ServiceId, list: Vec<Revi
 fn archive_spec(apply: &mut Apply<'_>, service: &Service) {
     let (id, version) = (service.id, service.spec_version);
     if is_spec_used(apply, id, version) {
-        apply.write(old_spec_key(id, version), codec::encode(&*service.spec));
+        apply.write(Key::OldSpec(id, version), &*service.spec);
         apply.state.old_specs.insert((id, version), service.spec.clone());
     }
 }
@@ -251,7 +251,7 @@ fn archive_spec(apply: &mut Apply<'_>, service: &Service) {
 /// Deletes the revisions of a deleted service.
 pub(super) fn delete_revisions(apply: &mut Apply<'_>, id: ServiceId) {
     let Some(revisions) = apply.state.revisions.remove(&id) else { return };
-    apply.delete(revisions_key(id));
+    apply.delete(Key::Revisions(id));
     for revision in revisions.list {
         delete_unused_spec(apply, id, revision.spec_version);
     }

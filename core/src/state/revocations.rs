@@ -1,13 +1,10 @@
 //! Removed nodes, whose certificates may still be valid.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use super::apply::Apply;
-use super::change::RowChange;
-use super::keys::revoked_key;
-use crate::codec::{self, Versioned, is_default};
+use super::keys::Key;
+use crate::codec::{Versioned, is_default};
 use crate::model::{NodeId, Version};
 
 /// Longer than a worker's certificate is valid. Under the first format, revocations are deleted after this time.
@@ -31,12 +28,13 @@ impl Versioned for RevokedNode {}
 /// certificate is not considered, because clocks may be wrong.
 pub(super) fn revoke(apply: &mut Apply<'_>, id: NodeId) {
     if apply.state.has_first_format() {
-        prune_expired(apply);
+        let expired_ms = apply.now_ms.saturating_sub(REVOKED_TTL_MS);
+        prune(apply, |row| row.at_ms < expired_ms);
     }
     let version = if apply.state.has_first_format() { Version(0) } else { apply.version };
     let revoked = RevokedNode { at_ms: apply.now_ms, version };
     apply.state.revoked.insert(id, revoked);
-    apply.rows.push(revoked_row(id, revoked));
+    apply.write(Key::Revoked(id), &revoked);
     apply.changes.security = true;
 }
 
@@ -45,25 +43,15 @@ pub(super) fn revoke(apply: &mut Apply<'_>, id: NodeId) {
 /// manager that was stopped or cut off may still propose the registration of a removed node.
 pub(super) fn prune_revoked_before(apply: &mut Apply<'_>, version: Version) {
     let keeps_recent = !apply.state.has_first_format();
-    let is_recent = |row: &RevokedNode| keeps_recent && apply.now_ms.saturating_sub(row.at_ms) < LATE_REGISTRATION_MS;
-    let (before, left) = std::mem::take(&mut apply.state.revoked)
-        .into_iter()
-        .partition(|(_, row)| row.version < version && !is_recent(row));
-    apply.state.revoked = left;
-    let before: BTreeMap<NodeId, RevokedNode> = before;
-    before.into_keys().for_each(|id| apply.delete(revoked_key(id)));
+    let now_ms = apply.now_ms;
+    let is_recent = |row: &RevokedNode| keeps_recent && now_ms.saturating_sub(row.at_ms) < LATE_REGISTRATION_MS;
+    prune(apply, |row| row.version < version && !is_recent(row));
 }
 
-fn prune_expired(apply: &mut Apply<'_>) {
-    let expired_ms = apply.now_ms.saturating_sub(REVOKED_TTL_MS);
-    let expired: Vec<NodeId> =
-        apply.state.revoked.iter().filter(|(_, row)| row.at_ms < expired_ms).map(|(id, _)| *id).collect();
-    for old in expired {
-        apply.state.revoked.remove(&old);
-        apply.delete(revoked_key(old));
+fn prune(apply: &mut Apply<'_>, is_over: impl Fn(&RevokedNode) -> bool) {
+    let over: Vec<NodeId> = apply.state.revoked.iter().filter(|(_, row)| is_over(row)).map(|(id, _)| *id).collect();
+    for id in over {
+        apply.state.revoked.remove(&id);
+        apply.delete(Key::Revoked(id));
     }
-}
-
-pub(super) fn revoked_row(id: NodeId, revoked: RevokedNode) -> RowChange {
-    RowChange { key: revoked_key(id), value: Some(codec::encode(&revoked)) }
 }

@@ -89,7 +89,7 @@ impl State {
     /// fencing token were readopted, and are no replacement of the task.
     pub(super) fn placed_after(&self, task: &Task) -> impl Iterator<Item = &Task> {
         let id = task.id;
-        let newest_first = self.slot(task.service, task.slot).iter().rev().filter_map(|id| self.task(*id));
+        let newest_first = self.tasks_of_slot(task.service, task.slot).rev();
         newest_first
             .take_while(move |other| other.id != id)
             .filter(|later| later.node.is_some() && later.handover.is_none())
@@ -98,8 +98,7 @@ impl State {
     /// Returns the awaited task whose rival `task` would be if it got a node.
     pub fn awaited_before(&self, task: &Task) -> Option<&Task> {
         let service = self.service(task.service).filter(|service| promises_one_instance(service))?;
-        let tasks = |ids| self.tasks_with_ids(ids);
-        if let Some(awaited) = tasks(self.slot(task.service, task.slot)).find(|other| self.is_awaited(other)) {
+        if let Some(awaited) = self.tasks_of_slot(task.service, task.slot).find(|other| self.is_awaited(other)) {
             return Some(awaited);
         }
         let spec = &service.spec;
@@ -107,15 +106,12 @@ impl State {
             return None;
         }
         // A task in a slot above the replica count may have stood in for this one.
-        let above = self.slots_in(service.id, spec.replicas().saturating_add(1)..).flat_map(|(_, ids)| tasks(ids));
+        let above = self.slots_in(service.id, spec.replicas().saturating_add(1)..).flat_map(|(_, ids)| ids);
+        let above = above.filter_map(|id| self.task(*id));
         let awaited = above.filter(|other| other.lease.is_awaited).find(|other| self.is_awaited(other))?;
         let may_run = |other: &&Task| other.holds_resources() || self.is_awaited(other);
         let most = spec.replicas().saturating_add(self.additional_tasks(service));
         (self.tasks_of_service(service.id).filter(may_run).count() >= most as usize).then_some(awaited)
-    }
-
-    fn tasks_with_ids<'a>(&'a self, ids: &'a [crate::model::TaskId]) -> impl Iterator<Item = &'a Task> {
-        ids.iter().filter_map(|id| self.task(*id))
     }
 
     /// Returns why a pending task gets no node although one may fit, and what an operator can do.

@@ -2,22 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use super::apply::{Apply, invalid};
+use super::apply::Apply;
 use super::command::Refusal;
-use super::keys::route_settings_key;
+use super::keys::Key;
 use super::networks::active_specs;
 use super::{Service, State};
-use crate::codec::{self, SAFETY_FORMAT, Versioned};
 use crate::model::network::INGRESS;
 use crate::model::route::{MAX_HOSTS, MAX_ROUTES, ProxySettings, Route, RouteSettings, RouteSettingsChange};
 use crate::model::validate::routes::validate_settings;
 use crate::model::{Protocol, ServiceSpec};
-
-impl Versioned for RouteSettings {
-    fn format(&self) -> u8 {
-        SAFETY_FORMAT
-    }
-}
 
 impl State {
     pub const fn route_settings(&self) -> &RouteSettings {
@@ -47,14 +40,14 @@ pub(super) fn change_settings(apply: &mut Apply<'_>, change: &RouteSettingsChang
         acme.version = apply.version;
     }
     let settings = RouteSettings { proxy, acme };
-    validate_settings(&settings).map_err(invalid)?;
+    validate_settings(&settings)?;
     if stored_specs(apply.state).any(|spec| !spec.routing.routes.is_empty()) {
         check_proxy_ports(&settings.proxy, stored_specs(apply.state), "ports")?;
     }
     // The defaults have no row.
     match settings == RouteSettings::default() {
-        true => apply.delete(route_settings_key()),
-        false => apply.write(route_settings_key(), codec::encode(&settings)),
+        true => apply.delete(Key::RouteSettings),
+        false => apply.write(Key::RouteSettings, &settings),
     }
     apply.state.route_settings = settings;
     Ok(())

@@ -7,20 +7,17 @@ use serde::de::DeserializeOwned;
 
 use super::change::RowChange;
 use super::keys::{
-    ADDRESS, AUDIT, BACKUPS, CERTIFICATE, CLIENT, FILE, FILE_KEY, IMAGE, LoadError, MANAGER, META, NODE, NOTICE,
+    ADDRESS, AUDIT, BACKUPS, CERTIFICATE, CLIENT, FILE, FILE_KEY, IMAGE, Key, LoadError, MANAGER, META, NODE, NOTICE,
     OLD_SPEC, REQUEST, REVISIONS, REVOKED, ROUTE_SETTINGS, RUNS, SECURITY, SERVICE, TASK, TRANSFER, VOLUME, WEBHOOK,
-    address_key, audit_key, backups_key, certificate_row_key, file_key, file_key_key, image_key, manager_key, meta_key,
-    node_key, notice_key, old_spec_key, request_key, revisions_key, route_settings_key, runs_key, service_key,
-    task_key, transfer_key, volume_key, webhook_key,
 };
-use super::requests::CachedResponse;
-use super::revocations::revoked_row;
-use super::{Client, Meta, Service, State, clients, security};
+use super::{Client, Meta, Service, State, security};
 use crate::codec;
 use crate::model::backup::VolumeBackups;
 use crate::model::certificate::Certificate;
 use crate::model::notice::Notice;
-use crate::model::{Manager, Node, NodeId, PushedImage, RequestId, ServiceId, ServiceSpec, Version, Volume};
+use crate::model::{
+    Manager, Node, NodeId, PushedImage, RequestId, ServiceId, ServiceSpec, StoredFile, Version, Volume,
+};
 
 fn parse_u64(bytes: &[u8]) -> Option<u64> {
     bytes.try_into().ok().map(u64::from_be_bytes)
@@ -28,7 +25,7 @@ fn parse_u64(bytes: &[u8]) -> Option<u64> {
 
 /// Returns [`State::newest_version`] if this row contains it.
 pub fn newest_version_in(key: &[u8], value: &[u8]) -> Option<Version> {
-    (key == meta_key()).then_some(())?;
+    (key == [META]).then_some(())?;
     let meta: Meta = codec::decode("meta row", value).ok()?;
     Some(Version(meta.index_base.saturating_add(meta.applied_index)))
 }
@@ -59,11 +56,9 @@ impl State {
             files: self.files.clone(),
             images: self.images.clone(),
             route_settings: self.route_settings.clone(),
+            address_plan: self.address_plan.clone(),
             ..Self::default()
         };
-        for (address, row) in self.address_plan.rows() {
-            copy.address_plan.insert(address, row.clone());
-        }
         copy.build_indexes()?;
         Ok(copy)
     }
@@ -97,7 +92,11 @@ impl State {
                 let id = ServiceId::from_bits(parse_u64(rest).ok_or_else(unknown)?);
                 self.runs.insert(id, codec::decode("runs row", value)?);
             }
-            Some((&(FILE_KEY | FILE), _)) => self.files.load(key, value)?,
+            Some((&FILE_KEY, [])) => self.files.key = Some(codec::decode("key row", value)?),
+            Some((&(FILE_KEY | FILE), _)) => {
+                let file: StoredFile = codec::decode("file row", value)?;
+                self.files.by_name.insert((file.kind, file.name.clone()), Arc::new(file));
+            }
             Some((&VOLUME, _)) => insert(&mut self.volumes.0, "volume row", value, Volume::key)?,
             Some((&IMAGE, _)) => insert(&mut self.images, "image row", value, |row: &PushedImage| row.digest.clone())?,
             Some((&ROUTE_SETTINGS, [])) => self.route_settings = codec::decode("route settings row", value)?,
@@ -111,24 +110,16 @@ impl State {
             Some((&WEBHOOK, [])) => self.notices.webhook = Some(codec::decode("webhook row", value)?),
             Some((&NOTICE, _)) => insert(&mut self.notices.queue, "notice row", value, |row: &Notice| row.number)?,
             Some((&AUDIT, _)) => Arc::make_mut(&mut self.audit).insert(codec::decode("audit row", value)?),
-            Some((&ADDRESS, &[a, b, c, d])) => self.load_address([a, b, c, d], value)?,
+            Some((&ADDRESS, &[a, b, c, d])) => {
+                self.address_plan.insert([a, b, c, d].into(), codec::decode("address row", value)?)
+            }
             Some((&SECURITY, [])) => self.security = Some(security::read(value)?),
             Some((&REQUEST, rest)) => {
-                self.load_request(RequestId::from_bits(parse_u64(rest).ok_or_else(unknown)?), value)?;
+                let id = RequestId::from_bits(parse_u64(rest).ok_or_else(unknown)?);
+                self.requests.insert(id, codec::decode("request row", value)?, value.len());
             }
             _ => return Err(unknown()),
         }
-        Ok(())
-    }
-
-    fn load_address(&mut self, address: [u8; 4], value: &[u8]) -> Result<(), LoadError> {
-        self.address_plan.insert(address.into(), codec::decode("address row", value)?);
-        Ok(())
-    }
-
-    fn load_request(&mut self, id: RequestId, value: &[u8]) -> Result<(), LoadError> {
-        let response: CachedResponse = codec::decode("request row", value)?;
-        self.requests.insert(id, response, value.len());
         Ok(())
     }
 
@@ -156,45 +147,38 @@ impl State {
 
     /// Returns all rows in key order.
     pub fn rows(&self) -> Vec<RowChange> {
-        let row = |key, value| RowChange { key, value: Some(value) };
-        let mut rows = vec![row(meta_key(), codec::encode(&self.meta))];
-        rows.extend(self.services.values().map(|service| row(service_key(service.id), codec::encode(service))));
-        rows.extend(
-            self.old_specs
-                .iter()
-                .map(|((service, version), old)| row(old_spec_key(*service, *version), codec::encode(&**old))),
-        );
-        rows.extend(self.revisions.iter().map(|(id, revisions)| row(revisions_key(*id), codec::encode(revisions))));
-        rows.extend(self.runs.iter().map(|(id, runs)| row(runs_key(*id), codec::encode(runs))));
-        rows.extend(self.tasks.values().map(|task| row(task_key(task.id), codec::encode(&**task))));
-        rows.extend(self.nodes.values().map(|node| row(node_key(node.id), codec::encode(node))));
-        rows.extend(self.managers.values().map(|manager| row(manager_key(manager.id), codec::encode(manager))));
-        rows.extend(self.revoked.iter().map(|(id, revoked)| revoked_row(*id, *revoked)));
-        rows.extend(self.security.iter().map(security::row));
-        rows.extend(self.clients.values().map(clients::row));
-        rows.extend(self.files.key.iter().map(|key| row(file_key_key(), codec::encode(key))));
-        let files = self.files.by_name.iter();
-        rows.extend(files.map(|((kind, name), file)| row(file_key(*kind, name), codec::encode(&**file))));
-        rows.extend(self.requests.iter().map(|(id, response)| row(request_key(*id), codec::encode(response))));
-        let volumes = self.volumes.0.values();
-        rows.extend(volumes.map(|volume| row(volume_key(&volume.name, volume.node), codec::encode(volume))));
-        rows.extend(self.address_plan.rows().map(|(address, value)| row(address_key(address), codec::encode(value))));
-        rows.extend(self.images.values().map(|image| row(image_key(&image.digest), codec::encode(image))));
+        let mut rows = vec![Key::Meta.write(&self.meta)];
+        rows.extend(self.services().map(|service| Key::Service(service.id).write(service)));
+        rows.extend(self.old_specs.iter().map(|((id, version), old)| Key::OldSpec(*id, *version).write(&**old)));
+        rows.extend(self.revisions.iter().map(|(id, revisions)| Key::Revisions(*id).write(revisions)));
+        rows.extend(self.runs.iter().map(|(id, runs)| Key::Runs(*id).write(runs)));
+        rows.extend(self.tasks().map(|task| Key::Task(task.id).write(task)));
+        rows.extend(self.nodes().map(|node| Key::Node(node.id).write(node)));
+        rows.extend(self.managers().map(|manager| Key::Manager(manager.id).write(manager)));
+        rows.extend(self.revoked.iter().map(|(id, revoked)| Key::Revoked(*id).write(revoked)));
+        rows.extend(self.security().map(|security| Key::Security.write(security)));
+        rows.extend(self.clients().map(|client| Key::Client(&client.name).write(client)));
+        rows.extend(self.key_ring().map(|keys| Key::KeyRing.write(keys)));
+        rows.extend(self.files.by_name.iter().map(|((kind, name), file)| Key::File(*kind, name).write(&**file)));
+        rows.extend(self.requests.iter().map(|(id, response)| Key::Request(*id).write(response)));
+        rows.extend(self.volumes.0.values().map(|volume| Key::Volume(&volume.name, volume.node).write(volume)));
+        rows.extend(self.address_plan.rows().map(|(address, value)| Key::Address(address).write(value)));
+        rows.extend(self.pushed_images().map(|image| Key::Image(&image.digest).write(image)));
         if !codec::is_default(&self.route_settings) {
-            rows.push(row(route_settings_key(), codec::encode(&self.route_settings)));
+            rows.push(Key::RouteSettings.write(&self.route_settings));
         }
-        rows.extend(self.certificates().map(|found| row(certificate_row_key(&found.name), codec::encode(found))));
-        rows.extend(self.transfers().map(|transfer| row(transfer_key(transfer.id), codec::encode(transfer))));
-        rows.extend(self.all_backups().map(|backups| row(backups_key(&backups.volume), codec::encode(backups))));
-        rows.extend(self.webhook().map(|webhook| row(webhook_key(), codec::encode(webhook))));
-        rows.extend(self.notices().map(|notice| row(notice_key(notice.number), codec::encode(notice))));
-        rows.extend(self.audit.after(0).map(|entry| row(audit_key(entry.number), codec::encode(entry))));
+        rows.extend(self.certificates().map(|found| Key::Certificate(&found.name).write(found)));
+        rows.extend(self.transfers().map(|transfer| Key::Transfer(transfer.id).write(transfer)));
+        rows.extend(self.all_backups().map(|backups| Key::Backups(&backups.volume).write(backups)));
+        rows.extend(self.webhook().map(|webhook| Key::Webhook.write(webhook)));
+        rows.extend(self.notices().map(|notice| Key::Notice(notice.number).write(notice)));
+        rows.extend(self.audit.after(0).map(|entry| Key::Audit(entry.number).write(entry)));
         rows.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         rows
     }
 
     pub(super) fn meta_row(meta: &Meta) -> RowChange {
-        RowChange { key: meta_key(), value: Some(codec::encode(meta)) }
+        Key::Meta.write(meta)
     }
 
     /// Returns a hash of all rows (FNV-1a). It is equal on managers that have applied the same commands.

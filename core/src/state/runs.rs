@@ -7,13 +7,13 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::apply::{Apply, ApplyResult, check_note};
+use super::apply::{Apply, ApplyResult};
 use super::command::{Action, Answer, Command, Outcome, Refusal};
-use super::keys::runs_key;
+use super::keys::Key;
 use super::{Service, State, allows_node};
-use crate::codec::{self, SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned, is_default};
+use crate::codec::{SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned, is_default};
 use crate::model::job::{HandledTimes, RunTiming, drop_oldest_runs};
-use crate::model::validate::MAX_REPLICAS;
+use crate::model::validate::{MAX_REPLICAS, validate_note};
 use crate::model::{
     Availability, ChangeNote, MAX_ACTIVE_RUNS, Mode, Node, Overlap, Run, RunState, ServiceId, Task, TaskState, Version,
 };
@@ -228,7 +228,7 @@ pub(super) fn record_job_removal(apply: &mut Apply<'_>, id: ServiceId) {
 }
 
 pub(super) fn start_run(apply: &mut Apply<'_>, id: ServiceId, note: &ChangeNote) -> ApplyResult {
-    check_note(note)?;
+    validate_note(note)?;
     let service = live_job(apply, id)?;
     let (name, version) = (&service.spec.name, service.version);
     let runs = apply.state.runs.get(&id).cloned().unwrap_or_default();
@@ -379,7 +379,7 @@ fn new_run(apply: &Apply<'_>, service: &Service, runs: &Runs, due_at_ms: Option<
 
 fn put_runs(apply: &mut Apply<'_>, id: ServiceId, mut runs: Runs) {
     drop_oldest_runs(&mut runs.list);
-    apply.write(runs_key(id), codec::encode(&runs));
+    apply.write(Key::Runs(id), &runs);
     apply.changes.add_service(id);
     apply.state.runs.insert(id, runs);
 }
@@ -387,6 +387,6 @@ fn put_runs(apply: &mut Apply<'_>, id: ServiceId, mut runs: Runs) {
 /// Deletes the runs of a deleted service.
 pub(super) fn delete_runs(apply: &mut Apply<'_>, id: ServiceId) {
     if apply.state.runs.remove(&id).is_some() {
-        apply.delete(runs_key(id));
+        apply.delete(Key::Runs(id));
     }
 }

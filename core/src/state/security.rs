@@ -9,10 +9,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::apply::{Apply, ApplyResult};
-use super::change::RowChange;
+use super::apply::{Apply, ApplyResult, check_version};
 use super::command::{Answer, Refusal};
-use super::keys::{LoadError, security_key};
+use super::keys::{Key, LoadError};
 use super::{clients, revocations};
 use crate::codec::{self, Versioned, is_default};
 use crate::model::{Authority, JoinRole, JoinSecrets, Secret, Version};
@@ -105,9 +104,7 @@ pub(super) fn announce_authority(apply: &mut Apply<'_>, authority: &Authority) -
 /// `seen`: the version that the request is based on, so that it cannot advance a different rotation.
 pub(super) fn advance_rotation(apply: &mut Apply<'_>, seen: Version) -> ApplyResult {
     let mut security = security(apply)?;
-    if security.version != seen {
-        return Err(Refusal::Stale { seen, found: security.version });
-    }
+    check_version(seen, security.version)?;
     match security.rotation() {
         Rotation::None => {
             return Err(Refusal::Impossible { what: "the certificate authority is not being rotated".into() });
@@ -135,14 +132,10 @@ fn security(apply: &Apply<'_>) -> Result<Security, Refusal> {
 
 fn put_security(apply: &mut Apply<'_>, mut security: Security) -> ApplyResult {
     security.version = apply.version;
-    apply.rows.push(row(&security));
+    apply.write(Key::Security, &security);
     apply.state.security = Some(security);
     apply.changes.security = true;
     Ok(Answer::Nothing)
-}
-
-pub(super) fn row(security: &Security) -> RowChange {
-    RowChange { key: security_key(), value: Some(codec::encode(security)) }
 }
 
 pub(super) fn read(value: &[u8]) -> Result<Security, LoadError> {

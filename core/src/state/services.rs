@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use super::apply::{Apply, ApplyResult, invalid};
+use super::apply::{Apply, ApplyResult, check_version};
 use super::command::{Answer, Refusal};
-use super::keys::service_key;
+use super::keys::Key;
 use super::{Service, addresses, files, handovers, networks, revisions, runs, volumes};
 use crate::model::validate::validate;
 use crate::model::{
@@ -17,7 +17,7 @@ pub(super) fn create_service(
     spec: &ServiceSpec,
     note: &ChangeNote,
 ) -> ApplyResult {
-    check_spec(spec)?;
+    validate(spec)?;
     files::check_admission(apply, spec)?;
     if let Some(holder) = apply.state.service_by_name(&spec.name) {
         let name = spec.name.clone();
@@ -51,12 +51,8 @@ pub(super) fn update_service(
     (force, note): (bool, &ChangeNote),
 ) -> ApplyResult {
     let service = apply.live_service(id)?.clone();
-    if let Some(seen) = seen_version
-        && seen != service.version
-    {
-        return Err(Refusal::Stale { seen, found: service.version });
-    }
-    check_spec(spec)?;
+    check_version(seen_version.unwrap_or(service.version), service.version)?;
+    validate(spec)?;
     files::check_admission(apply, spec)?;
     check_permanent_fields(&service.spec, spec)?;
     revisions::set_spec(apply, service, spec, force, note)
@@ -70,7 +66,7 @@ pub(super) fn scale_service(apply: &mut Apply<'_>, id: ServiceId, replicas: u32)
         return Err(Refusal::Invalid { field: "replicas".into(), problem });
     }
     let spec = ServiceSpec { mode: Mode::Replicated { replicas }, ..(*service.spec).clone() };
-    check_spec(&spec)?;
+    validate(&spec)?;
     revisions::remember_settings(apply, &mut service);
     service.spec = Arc::new(spec);
     Ok(apply.put_service(service))
@@ -148,16 +144,12 @@ pub(super) fn remove_service(apply: &mut Apply<'_>, id: ServiceId) -> ApplyResul
 pub(super) fn delete_service(apply: &mut Apply<'_>, id: ServiceId) {
     if let Some(service) = apply.state.services.remove(&id) {
         apply.state.index.remove_service(&service);
-        apply.delete(service_key(id));
+        apply.delete(Key::Service(id));
         revisions::delete_revisions(apply, id);
         runs::delete_runs(apply, id);
         addresses::on_service_deleted(apply, id);
         apply.changes.add_service(id);
     }
-}
-
-pub(super) fn check_spec(spec: &ServiceSpec) -> Result<(), Refusal> {
-    validate(spec).map_err(invalid)
 }
 
 /// Checks the fields that cannot change during the life of a service.

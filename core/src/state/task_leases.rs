@@ -46,7 +46,7 @@ pub(super) fn record_existing(apply: &mut Apply<'_>) {
         (policy.is_leased() || may_be_outdated).then(|| Task { lease: TaskLease::confirmed(policy), ..task.clone() })
     });
     for task in leased.collect::<Vec<_>>() {
-        put_lease(apply, task);
+        apply.update_task(task);
     }
 }
 
@@ -54,7 +54,7 @@ pub(super) fn set_policy(apply: &mut Apply<'_>, id: TaskId, policy: OnDisconnect
     let task = apply.state.task(id).filter(|task| task.holds_resources() && task.lease.policy != policy);
     let Some(task) = task.filter(|_| apply.state.format() >= SAFETY_FORMAT) else { return false };
     let lease = TaskLease { policy, confirmed: task.lease.confirmed.weaker(policy), is_awaited: false };
-    put_lease(apply, Task { lease, ..task.clone() });
+    apply.update_task(Task { lease, ..task.clone() });
     true
 }
 
@@ -63,7 +63,7 @@ pub(super) fn confirm(apply: &mut Apply<'_>, node: NodeId, confirmations: &[Leas
     let mut applied = 0;
     for confirmation in confirmations {
         if let Some(task) = confirmed_task(apply.state, node, *confirmation) {
-            put_lease(apply, Task { lease: TaskLease::confirmed(task.lease.policy), ..task.clone() });
+            apply.update_task(Task { lease: TaskLease::confirmed(task.lease.policy), ..task.clone() });
             applied += 1;
         }
     }
@@ -82,9 +82,4 @@ pub fn confirmed_task(state: &State, node: NodeId, confirmation: LeaseConfirmati
             && task.holds_resources()
             && task.lease.is_unconfirmed()
     })
-}
-
-fn put_lease(apply: &mut Apply<'_>, task: Task) {
-    let cause = task.cause;
-    apply.put_task(task, cause);
 }

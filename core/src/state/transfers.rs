@@ -4,11 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::apply::{Apply, ApplyResult, invalid};
+use super::apply::{Apply, ApplyResult};
 use super::command::{Answer, Refusal};
-use super::keys::transfer_key;
+use super::keys::Key;
 use super::{State, backups, volumes};
-use crate::codec::{self, SAFETY_FORMAT, Versioned};
 use crate::model::backup::{CompletedBackup, VolumeBackups};
 use crate::model::text::truncated;
 use crate::model::transfer::{
@@ -28,12 +27,6 @@ impl Transfers {
     pub fn insert(&mut self, row: Transfer) {
         self.active.remove(&row.id);
         if row.is_active() { &mut self.active } else { &mut self.ended }.insert(row.id, row);
-    }
-}
-
-impl Versioned for Transfer {
-    fn format(&self) -> u8 {
-        SAFETY_FORMAT
     }
 }
 
@@ -72,7 +65,7 @@ fn start(
     node: NodeId,
     work: &TransferWork,
 ) -> Result<(), Refusal> {
-    validate_transfer(volumes, work).map_err(invalid)?;
+    validate_transfer(volumes, work)?;
     if apply.state.transfer(id).is_some() {
         return Err(Refusal::Impossible { what: format!("the id {id} is taken; repeat the request with a new one") });
     }
@@ -153,17 +146,8 @@ fn switch_node(apply: &mut Apply<'_>, name: &str, node: NodeId) {
             volumes::put(apply.state, apply.rows, left);
         }
     }
-    let row = Volume {
-        name: name.to_owned(),
-        node,
-        node_name: apply.state.node(node).map(|node| node.name.clone()).unwrap_or_default(),
-        created_at_ms,
-        claimed_by: None,
-        is_unconfirmed: false,
-        is_spare: false,
-        left_at_ms: 0,
-    };
-    volumes::put(apply.state, apply.rows, row);
+    let node_name = apply.state.node(node).map(|node| node.name.clone()).unwrap_or_default();
+    volumes::put(apply.state, apply.rows, Volume::confirmed(name.to_owned(), node, node_name, created_at_ms));
 }
 
 fn fail(apply: &mut Apply<'_>, row: Transfer, error: String) {
@@ -192,12 +176,12 @@ fn enter(apply: &mut Apply<'_>, before: Transfer, phase: TransferPhase) {
         && let Some(oldest) = ended.values().min_by_key(|row| row.phase_since_ms).map(|row| row.id)
     {
         ended.remove(&oldest);
-        apply.delete(transfer_key(oldest));
+        apply.delete(Key::Transfer(oldest));
     }
 }
 
 fn write(apply: &mut Apply<'_>, row: Transfer) {
-    apply.write(transfer_key(row.id), codec::encode(&row));
+    apply.write(Key::Transfer(row.id), &row);
     apply.changes.transfer_nodes.extend(row.nodes());
     apply.state.transfers.insert(row);
 }

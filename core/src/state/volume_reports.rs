@@ -65,14 +65,8 @@ pub(super) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found: &[FoundVo
     for found in found {
         let is_path = split_path_record(&found.name).is_some();
         let confirmed = |created_at_ms, is_spare| Volume {
-            name: found.name.clone(),
-            node: id,
-            node_name: node.name.clone(),
-            created_at_ms,
-            claimed_by: None,
-            is_unconfirmed: false,
             is_spare,
-            left_at_ms: 0,
+            ..Volume::confirmed(found.name.clone(), id, node.name.clone(), created_at_ms)
         };
         let row = match effect(apply.state, &node, found) {
             Some(Effect::TakeOver(former)) => {

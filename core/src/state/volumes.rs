@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use super::change::RowChange;
-use super::keys::volume_key;
+use super::keys::Key;
 use super::{Service, State};
-use crate::codec::{self, SAFETY_FORMAT};
+use crate::codec::SAFETY_FORMAT;
 use crate::model::volume::RequiredData;
 use crate::model::{Availability, Mount, NodeId, NodeState, ServiceSpec, Task, TaskState, Version, Volume, volume};
 
@@ -155,10 +155,10 @@ pub fn required_data(state: &State, task: &Task) -> Vec<RequiredData> {
 /// Returns the nodes of the tasks of a task's slot, newest first. Successors do not count.
 pub(crate) fn earlier_nodes(state: &State, task: &Task) -> impl Iterator<Item = NodeId> {
     state
-        .slot(task.service, task.slot)
-        .iter()
+        .tasks_of_slot(task.service, task.slot)
         .rev()
-        .filter_map(|id| state.task(*id).filter(|task| task.handover.is_none())?.node)
+        .filter(|task| task.handover.is_none())
+        .filter_map(|task| task.node)
 }
 
 /// Returns the names of the local volumes of a task that has a node.
@@ -180,14 +180,9 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
             Some(row) if row.claimed_by.is_none() && !row.is_spare => continue,
             Some(row) => Volume { claimed_by: None, is_spare: false, left_at_ms: 0, ..row.clone() },
             None => Volume {
-                name,
-                node: node.id,
-                node_name: node.name.clone(),
-                created_at_ms: state.clock_ms(),
                 claimed_by: is_new.then_some(task.id),
                 is_unconfirmed: is_new && state.format() >= SAFETY_FORMAT,
-                is_spare: false,
-                left_at_ms: 0,
+                ..Volume::confirmed(name, node.id, node.name.clone(), state.clock_ms())
             },
         };
         put(state, rows, row);
@@ -206,7 +201,7 @@ pub(super) fn confirm(state: &mut State, rows: &mut Vec<RowChange>, task: &Task)
 }
 
 pub(super) fn put(state: &mut State, rows: &mut Vec<RowChange>, row: Volume) {
-    rows.push(RowChange { key: volume_key(&row.name, row.node), value: Some(codec::encode(&row)) });
+    rows.push(Key::Volume(&row.name, row.node).write(&row));
     state.volumes.0.insert(row.key(), row);
 }
 
@@ -225,7 +220,7 @@ pub(super) fn release_unused(state: &mut State, rows: &mut Vec<RowChange>, task:
 }
 
 pub(super) fn delete(state: &mut State, rows: &mut Vec<RowChange>, name: String, node: NodeId) {
-    rows.push(RowChange { key: volume_key(&name, node), value: None });
+    rows.push(Key::Volume(&name, node).delete());
     state.volumes.0.remove(&(name, node));
 }
 

@@ -30,8 +30,17 @@ pub trait WireEnum: Copy + PartialEq + Send + Sync + 'static {
     fn wire_name(self) -> &'static str;
 }
 
-/// Implements [`WireEnum`]. A new value in core causes a compile error until it has a name here.
+/// Implements [`WireEnum`]. A new value in core causes a compile error until it has a name.
 macro_rules! wire_enum {
+    ($($type:ident),+ with the names of core) => {$(
+        impl WireEnum for $type {
+            const ALL: &'static [Self] = &$type::ALL;
+
+            fn wire_name(self) -> &'static str {
+                self.as_str()
+            }
+        }
+    )+};
     ($type:ident { $($variant:ident = $name:literal),+ $(,)? }) => {
         impl WireEnum for $type {
             const ALL: &'static [Self] = &[$(Self::$variant),+];
@@ -45,6 +54,7 @@ macro_rules! wire_enum {
     };
 }
 
+wire_enum!(Availability, Cause, NodeState, RunState, TaskState, UpdateState with the names of core);
 wire_enum!(Driver { Docker = "docker", Process = "process" });
 wire_enum!(PullPolicy { Missing = "missing", Always = "always", Never = "never" });
 wire_enum!(EndpointMode { Vip = "vip", Dnsrr = "dnsrr" });
@@ -71,8 +81,6 @@ impl WireEnum for FileKind {
 }
 
 wire_enum!(Overlap { Forbid = "forbid", Replace = "replace", Allow = "allow" });
-wire_enum!(NodeState { Ready = "ready", Disconnected = "disconnected", Down = "down" });
-wire_enum!(Availability { Active = "active", Pause = "pause", Drain = "drain" });
 wire_enum!(Effect { GoesOn = "goes-on", Moves = "moves", Shrinks = "shrinks", Stops = "stops" });
 wire_enum!(FindingKind {
     Quorum = "quorum",
@@ -102,46 +110,7 @@ wire_enum!(TransferPhase {
     Done = "done",
     Failed = "failed",
 });
-wire_enum!(UpdateState {
-    Updating = "updating",
-    Paused = "paused",
-    Completed = "completed",
-    Failed = "failed",
-    Superseded = "superseded",
-});
-wire_enum!(RunState {
-    Running = "running",
-    Complete = "complete",
-    Failed = "failed",
-    Stopped = "stopped",
-    Replaced = "replaced",
-    Skipped = "skipped",
-    Missed = "missed",
-});
 wire_enum!(Desired { Running = "running", Stopped = "stopped", Removed = "removed" });
-wire_enum!(TaskState {
-    Pending = "pending",
-    Assigned = "assigned",
-    Preparing = "preparing",
-    Starting = "starting",
-    Running = "running",
-    Complete = "complete",
-    Failed = "failed",
-    Stopped = "stopped",
-    Rejected = "rejected",
-    Lost = "lost",
-});
-wire_enum!(Cause {
-    User = "user",
-    Exit = "exit",
-    Health = "health",
-    NodeLost = "node-lost",
-    Drain = "drain",
-    Update = "update",
-    Scale = "scale",
-    NodeBack = "node-back",
-    Transfer = "transfer",
-});
 
 /// Gives the text fields that contain states an accessor with their type, as protobuf's enums have.
 macro_rules! typed_fields {

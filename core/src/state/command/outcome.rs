@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::ReportCounts;
+use crate::model::validate::Invalid;
 use crate::model::{ClusterId, NodeId, NodeState, ServiceId, Version};
 
 /// The result of a command, the same on every manager.
@@ -89,6 +90,12 @@ pub enum Refusal {
     Denied { client: String, reason: String },
     #[error("{what}")]
     Impossible { what: String },
+}
+
+impl From<Invalid> for Refusal {
+    fn from(Invalid { field, problem }: Invalid) -> Self {
+        Self::Invalid { field: field.into(), problem }
+    }
 }
 
 /// Returns a hint on how a silent node goes down.

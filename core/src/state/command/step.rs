@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Cause, Desired, Handover, NodeId, ServiceId, Task, TaskId, TaskState, Version};
-use crate::state::State;
+use crate::state::{Service, State};
 
 /// One decision of a planner.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -68,6 +68,24 @@ pub struct NewTask {
 }
 
 impl NewTask {
+    /// Returns the first task of a slot, with the service's current spec and without a node.
+    pub(crate) const fn first(service: &Service, slot: u32, id: TaskId, cause: Cause) -> Self {
+        Self {
+            id,
+            service: service.id,
+            seen_version: service.version,
+            slot,
+            previous: None,
+            attempt: 1,
+            failures: 0,
+            not_before_ms: 0,
+            cause,
+            spec_version: None,
+            handover: None,
+            node: None,
+        }
+    }
+
     /// Returns the first attempt of a handover; `None` if the slot cannot have a further task.
     pub(crate) fn successor(
         state: &State,
@@ -80,18 +98,11 @@ impl NewTask {
         let service = state.service(incumbent.service)?;
         let newest = state.successor_of(incumbent).unwrap_or(incumbent);
         Some(Self {
-            id,
-            service: service.id,
-            seen_version: service.version,
-            slot: incumbent.slot,
             previous: Some(newest.id),
             attempt: newest.attempt.checked_add(1)?,
-            failures: 0,
-            not_before_ms: 0,
-            cause,
             spec_version: Some(spec_version).filter(|version| *version != service.spec_version),
             handover: Some(handover),
-            node: None,
+            ..Self::first(service, incumbent.slot, id, cause)
         })
     }
 
