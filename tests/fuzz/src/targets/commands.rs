@@ -16,19 +16,6 @@ use goat_core::state::{LogPosition, State};
 
 use super::samples;
 
-const STATES: [TaskState; 10] = [
-    TaskState::Pending,
-    TaskState::Assigned,
-    TaskState::Preparing,
-    TaskState::Starting,
-    TaskState::Running,
-    TaskState::Complete,
-    TaskState::Failed,
-    TaskState::Stopped,
-    TaskState::Rejected,
-    TaskState::Lost,
-];
-
 pub(super) fn samples() -> Vec<Vec<u8>> {
     // Registers nodes, creates services, plans and reports. Then a node disconnects and returns, and an update, a drain
     // and a removal follow.
@@ -92,7 +79,7 @@ fn action(state: &State, [kind, target, a, b]: [u8; 4]) -> Option<Action> {
         6 => Action::RemoveNode { node },
         7 => {
             let task = pick(state.tasks().map(|task| (task.id, task.node)), target)?;
-            let report = samples::report(task.0.bits(), STATES[usize::from(a) % STATES.len()]);
+            let report = samples::report(task.0.bits(), TaskState::ALL[usize::from(a) % TaskState::ALL.len()]);
             Action::ReportTasks { node: task.1.filter(|_| b < 250).unwrap_or(node), reports: vec![report] }
         }
         8 => {
@@ -168,11 +155,8 @@ fn steps(state: &State, target: u8, a: u8, b: u8) -> Vec<Step> {
             previous: Some(id),
             attempt: task.attempt.saturating_add(1),
             failures: u32::from(b),
-            not_before_ms: 0,
-            cause: Cause::User,
-            handover: None,
-            spec_version: None,
             node: Some(node),
+            ..samples::new_task()
         }),
     }]
 }
@@ -189,8 +173,7 @@ pub(super) fn apply(bytes: &[u8]) {
         let outcome = one.apply(at, &command, &mut Vec::new());
         assert_eq!(outcome, other.apply(at, &command, &mut Vec::new()), "{command:?}");
         if number == restart_at {
-            let rows = other.rows().into_iter().filter_map(|row| Some((row.key, row.value?)));
-            other = State::from_rows(rows).expect("its own rows make a state");
+            other = State::from_rows(samples::rows_of(&other)).expect("its own rows make a state");
         }
         if number % 16 == 0 {
             assert_eq!(check_state(&one), [], "after {command:?}");

@@ -2,7 +2,6 @@
 
 use std::fs;
 
-use goat_core::lease::WorkerLease;
 use goat_core::model::{Driver, OnDisconnect, ServiceId, TaskId};
 use goat_worker::lease::{Lease, LeaseFile};
 use goat_worker::task::{TaskMeta, TaskRecord};
@@ -75,8 +74,7 @@ pub(super) fn journal(bytes: &[u8]) {
 pub(super) fn lease_samples() -> Vec<Vec<u8>> {
     DIR.with(|dir| {
         let lease = Lease::open(dir.path()).expect("an empty directory can be opened");
-        let WorkerLease { sent_ms, ttl_ms } = WorkerLease { sent_ms: 1_000, ttl_ms: 2_500 };
-        lease.record_grant(sent_ms, ttl_ms);
+        lease.record_grant(1_000, 2_500);
         vec![fs::read(dir.path().join("lease.json")).expect("the file can be read")]
     })
 }

@@ -1,5 +1,6 @@
 //! Encoded commands, outcomes and rows, and saved snapshots.
 
+use goat_core::archive::Row;
 use goat_core::model::{NodeId, TaskId, Version};
 use goat_core::state::command::{Answer, Command, Outcome, Refusal};
 use goat_core::state::{LogPosition, State};
@@ -62,18 +63,9 @@ pub(super) fn id(bytes: &[u8]) {
 
 /// Encodes rows: length of the key, length of the value (two bytes each), key, value.
 pub(super) fn row_samples() -> Vec<Vec<u8>> {
-    let rows: Vec<Vec<u8>> = sample_state()
-        .rows()
-        .into_iter()
-        .filter_map(|row| Some((row.key, row.value?)))
-        .map(|(key, value)| {
-            let mut bytes = vec![];
-            bytes.extend((key.len() as u16).to_le_bytes());
-            bytes.extend((value.len() as u16).to_le_bytes());
-            bytes.extend([key, value].concat());
-            bytes
-        })
-        .collect();
+    let length = |part: &[u8]| (part.len() as u16).to_le_bytes();
+    let encode = |(key, value): Row| [&length(&key)[..], &length(&value), &key, &value].concat();
+    let rows: Vec<Vec<u8>> = samples::rows_of(&sample_state()).map(encode).collect();
     let all = rows.concat();
     rows.into_iter().chain([all]).collect()
 }
@@ -96,8 +88,7 @@ fn split(mut bytes: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
 /// that state. So a manager can start from rows that another manager wrote.
 pub(super) fn rows(bytes: &[u8]) {
     let Ok(mut state) = State::from_rows(split(bytes)) else { return };
-    let written = state.rows().into_iter().filter_map(|row| Some((row.key, row.value?)));
-    let again = State::from_rows(written).expect("rows written by a state are valid");
+    let again = State::from_rows(samples::rows_of(&state)).expect("rows written by a state are valid");
     assert_eq!(again.hash(), state.hash());
     for command in samples::commands() {
         let at = LogPosition { index: state.applied_index().saturating_add(1), term: 1 };

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use goat_core::archive::Row;
 use goat_core::model::{
     Authority, Availability, Cause, ClusterId, Constraint, Desired, Driver, HealthCheck, HealthProbe, Inventory,
     JoinRole, JoinSecrets, ManagerRole, Mode, Mount, NodeId, NodeState, OnDisconnect, Port, Protocol, RequestId,
     Resources, RestartCondition, Secret, ServiceId, ServiceSpec, TaskId, TaskState, Version,
 };
+use goat_core::state::State;
 use goat_core::state::command::{Action, Command, NewTask, Step, TaskReport};
 
 pub(super) fn spec() -> ServiceSpec {
@@ -64,7 +66,7 @@ pub(super) fn inventory() -> Inventory {
     }
 }
 
-fn new_task() -> NewTask {
+pub(super) fn new_task() -> NewTask {
     NewTask {
         id: TaskId::from_bits(1),
         service: ServiceId::from_bits(1),
@@ -82,18 +84,14 @@ fn new_task() -> NewTask {
 }
 
 fn steps() -> Vec<Step> {
-    let (task, seen_version) = (TaskId::from_bits(1), 4);
+    let (task, seen_version) = (TaskId::from_bits(1), Version(4));
     vec![
         Step::CreateTask(new_task()),
-        Step::Assign { task, seen_version: Version(seen_version), node: NodeId::from_bits(1) },
-        Step::SetPendingReason {
-            task,
-            seen_version: Version(seen_version),
-            error: "no node fits: there is no node".into(),
-        },
-        Step::SetDesired { task, seen_version: Version(seen_version), desired: Desired::Stopped, cause: Cause::Drain },
-        Step::DeleteTask { task, seen_version: Version(seen_version) },
-        Step::DeleteService { service: ServiceId::from_bits(1), seen_version: Version(seen_version) },
+        Step::Assign { task, seen_version, node: NodeId::from_bits(1) },
+        Step::SetPendingReason { task, seen_version, error: "no node fits: there is no node".into() },
+        Step::SetDesired { task, seen_version, desired: Desired::Stopped, cause: Cause::Drain },
+        Step::DeleteTask { task, seen_version },
+        Step::DeleteService { service: ServiceId::from_bits(1), seen_version },
     ]
 }
 
@@ -135,6 +133,10 @@ pub(super) fn actions() -> Vec<Action> {
         Action::SetFormat { format: 1 },
         Action::RemoveService { id: service },
     ]
+}
+
+pub(super) fn rows_of(state: &State) -> impl Iterator<Item = Row> + use<> {
+    state.rows().into_iter().filter_map(|row| Some((row.key, row.value?)))
 }
 
 pub(super) fn commands() -> Vec<Command> {

@@ -156,40 +156,29 @@ pub(super) fn control_samples() -> Vec<Vec<u8>> {
 
 /// Decodes requests of the control service and validates their text fields.
 pub(super) fn control(bytes: &[u8]) {
-    let Some((kind, bytes)) = bytes.split_first() else { return };
+    let _ = bytes.split_first().map(|(kind, bytes)| control_request(*kind, bytes));
+}
+
+fn control_request(kind: u8, bytes: &[u8]) -> Result<(), prost::DecodeError> {
     let request_id = |text: &str| drop(convert::parse::<RequestId>("request_id", text));
     match kind % 6 {
         0 => {
-            if let Ok(request) = v1::CreateServiceRequest::decode(bytes) {
-                request_id(&request.request_id);
-                spec(&request.spec.unwrap_or_default().encode_to_vec());
-            }
+            let request = v1::CreateServiceRequest::decode(bytes)?;
+            request_id(&request.request_id);
+            spec(&request.spec.unwrap_or_default().encode_to_vec());
         }
         1 => {
-            if let Ok(request) = v1::UpdateServiceRequest::decode(bytes) {
-                request_id(&request.request_id);
-                spec(&request.spec.unwrap_or_default().encode_to_vec());
-            }
+            let request = v1::UpdateServiceRequest::decode(bytes)?;
+            request_id(&request.request_id);
+            spec(&request.spec.unwrap_or_default().encode_to_vec());
         }
         2 => {
-            if let Ok(request) = v1::SetNodeAvailabilityRequest::decode(bytes) {
-                let _ = convert::parse_enum::<Availability>("availability", &request.availability);
-            }
+            let request = v1::SetNodeAvailabilityRequest::decode(bytes)?;
+            let _ = convert::parse_enum::<Availability>("availability", &request.availability);
         }
-        3 => {
-            if let Ok(request) = v1::ScaleServiceRequest::decode(bytes) {
-                request_id(&request.request_id);
-            }
-        }
-        4 => {
-            if let Ok(node) = v1::Node::decode(bytes) {
-                let _ = convert::parse_enum::<NodeState>("state", &node.state);
-            }
-        }
-        _ => {
-            if let Ok(task) = v1::Task::decode(bytes) {
-                let _ = convert::parse_enum::<TaskState>("state", &task.state);
-            }
-        }
+        3 => request_id(&v1::ScaleServiceRequest::decode(bytes)?.request_id),
+        4 => drop(convert::parse_enum::<NodeState>("state", &v1::Node::decode(bytes)?.state)),
+        _ => drop(convert::parse_enum::<TaskState>("state", &v1::Task::decode(bytes)?.state)),
     }
+    Ok(())
 }
