@@ -19,13 +19,14 @@ mod stream;
 mod volumes;
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use goat_core::model::Inventory;
 use goat_core::model::node::is_unreachable;
 use goat_core::state::command::TaskReport;
-use goat_proto::v1::{self, WorkerMessage};
+use goat_proto::v1::{self, WorkerMessage, worker_message};
 use goat_system::task_set::TaskSet;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
@@ -33,15 +34,13 @@ use tracing::{info, warn};
 
 use crate::images::Images;
 use crate::lease::Lease;
-use crate::manager_connector::CurrentSession;
+use crate::manager_connector::{CurrentSession, ManagerConnector};
 use crate::meters::Meters;
 use crate::network::Networks;
 use crate::persistence::outbox::Outbox;
 use crate::reconciler::{Handle, LocalNode, ReconcilerClosed};
 use crate::runtime::Runtimes;
 use crate::transfers::Transfers;
-
-use crate::manager_connector::ManagerConnector;
 
 /// Interval of warnings while tasks of a removed node are still running.
 const EVICTION_WARN_INTERVAL: Duration = Duration::from_secs(60);
@@ -143,9 +142,17 @@ impl From<ReconcilerClosed> for SessionEnd {
     }
 }
 
+/// The result of a loop of a session, which returns only to end the session.
+type LoopResult = Result<Infallible, SessionEnd>;
+
+async fn send(to_leader: &mpsc::Sender<WorkerMessage>, message: worker_message::Message) -> Result<(), SessionEnd> {
+    let message = WorkerMessage { message: Some(message) };
+    to_leader.send(message).await.map_err(|_| SessionEnd::Lost("the leader closed the stream".into()))
+}
+
 /// Establishes and runs sessions until the agent stops. Dropping the future ends the session and nothing else.
 pub async fn run(deps: SessionDeps) {
-    let mut dialer = connect::Dialer::new(&deps);
+    let mut dialer = connect::Dialer::default();
     let mut direct_attempts = direct_route::Attempts::new();
     let mut has_warned = false;
     loop {

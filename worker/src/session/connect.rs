@@ -36,16 +36,14 @@ const ELECTION_BACKOFF_MS: u64 = 100;
 /// Maximum backoff while no manager answers, or all reject this worker. With jitter up to a second.
 const UNREACHABLE_BACKOFF_MS: u64 = 500;
 
-/// Keeps the managers' addresses and the order in which to try them.
-#[derive(Debug)]
+/// Keeps the order in which to try the managers.
+#[derive(Debug, Default)]
 pub(super) struct Dialer {
-    configured: Vec<String>,
     /// Address to try first.
     leader_hint: Option<String>,
     /// The manager whose session was lost. It is tried last, and only through a relay if other managers name it as the
     /// leader.
     lost_manager: Option<String>,
-    rounds: u32,
     reported_problem: Option<String>,
 }
 
@@ -73,16 +71,6 @@ pub(super) enum ConnectError {
 }
 
 impl Dialer {
-    pub(super) fn new(deps: &SessionDeps) -> Self {
-        Self {
-            configured: deps.managers.clone(),
-            leader_hint: None,
-            lost_manager: None,
-            rounds: 0,
-            reported_problem: None,
-        }
-    }
-
     /// Records that the session with `address` was lost, so that other managers are tried first.
     pub(super) fn mark_lost(&mut self, address: &str) {
         self.lost_manager = Some(address.to_owned());
@@ -101,7 +89,7 @@ impl Dialer {
 
     /// Retries until a leader has accepted this worker.
     pub(super) async fn connect(&mut self, deps: &SessionDeps) -> Result<OpenSession, ConnectError> {
-        self.rounds = 0;
+        let mut rounds: u32 = 0;
         loop {
             match self.try_all_managers(deps).await {
                 Ok(opened) => {
@@ -113,14 +101,14 @@ impl Dialer {
                 Err(RoundEnd::Removed) => return Err(ConnectError::Removed),
                 Err(RoundEnd::NoneReached(summary)) => {
                     self.report_problem(&summary);
-                    self.rounds += 1;
+                    rounds += 1;
                     // In a large cluster, quick retries would keep an overloaded leader from ever catching up.
                     let cap_ms = if summary.has_answer && deps.lease.scale() == 1 {
                         ELECTION_BACKOFF_MS
                     } else {
                         UNREACHABLE_BACKOFF_MS
                     };
-                    let wait_ms = (FIRST_BACKOFF_MS << self.rounds.min(10)).min(cap_ms);
+                    let wait_ms = (FIRST_BACKOFF_MS << rounds.min(10)).min(cap_ms);
                     tokio::time::sleep(backoff::jittered(wait_ms) * deps.lease.scale()).await;
                 }
             }
@@ -151,7 +139,7 @@ impl Dialer {
     /// The configured addresses and those received from managers, in the order in which to try them.
     fn addresses(&self, deps: &SessionDeps) -> VecDeque<String> {
         let learned = deps.node.identity.managers();
-        let mut addresses: Vec<&String> = self.configured.iter().chain(&learned).collect();
+        let mut addresses: Vec<&String> = deps.managers.iter().chain(&learned).collect();
         let rank = |address: &&String| match *address {
             address if Some(address) == self.leader_hint.as_ref() => 0,
             address if Some(address) == self.lost_manager.as_ref() => 2,

@@ -24,7 +24,7 @@ pub(super) async fn answer(query: ImageQuery, runtimes: Runtimes, to_leader: mps
     });
     let message = worker_message::Message::Image(ImageAnswer { id, ..answer });
     // Without a session, nobody waits for the answer.
-    let _ = to_leader.send(WorkerMessage { message: Some(message) }).await;
+    let _ = super::send(&to_leader, message).await;
 }
 
 async fn ask(query: ImageQuery, runtimes: &Runtimes) -> Result<ImageAnswer, Error> {

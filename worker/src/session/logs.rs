@@ -6,7 +6,6 @@ mod cursor;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use goat_proto::MAX_MESSAGE_BYTES;
@@ -38,16 +37,11 @@ type Chunks = BoxStream<'static, Result<v1::LogChunk, String>>;
 pub(super) async fn push(wanted: LogsWanted, manager: String, deps: SessionDeps) {
     let stream_id = wanted.stream_id.clone();
     let first = PushLogsMessage { stream_id: stream_id.clone(), ..Default::default() };
-    let messages = match tokio::time::timeout(OPEN_TIMEOUT, boxed_output(wanted, deps.clone())).await {
-        Ok(Ok(output)) => messages(stream_id.clone(), output),
-        Ok(Err(problem)) => futures::stream::iter([PushLogsMessage { error: problem, ..first.clone() }]).boxed(),
-        Err(_) => {
-            let error = "the runtime does not answer".to_owned();
-            futures::stream::iter([PushLogsMessage { error, ..first.clone() }]).boxed()
-        }
-    };
+    let output = tokio::time::timeout(OPEN_TIMEOUT, open_output(wanted, deps.clone()).boxed()).await;
+    let output = output.unwrap_or_else(|_| Err("the runtime does not answer".to_owned()));
+    let output = output.unwrap_or_else(|problem| futures::stream::iter([Err(problem)]).boxed());
     // The first message is empty, so that the leader knows the stream before there is any output.
-    let messages = futures::stream::iter([first]).chain(messages).boxed();
+    let messages = futures::stream::iter([first]).chain(messages(stream_id.clone(), output)).boxed();
     let sent = match deps.connector.open(&manager).await {
         Ok(channel) => send(channel, messages).await.map_err(|status| status.message().to_owned()),
         Err(problem) => Err(problem),
@@ -76,10 +70,6 @@ async fn send(channel: Channel, mut messages: BoxStream<'static, PushLogsMessage
         () = forward => pushed.await,
     };
     answer.map(|_| ())
-}
-
-fn boxed_output(wanted: LogsWanted, deps: SessionDeps) -> BoxFuture<'static, Result<Chunks, String>> {
-    open_output(wanted, deps).boxed()
 }
 
 /// Returns a task of this worker with its runtime.
@@ -122,31 +112,19 @@ pub(super) fn chunks(output: LogStream) -> Chunks {
 
 /// Merges consecutive chunks of the same stream, since a runtime may return each line separately.
 fn merge_chunks(pieces: Vec<Result<LogChunk, Error>>) -> Vec<Result<LogChunk, String>> {
-    let mut merge_chunks: Vec<Result<LogChunk, String>> = Vec::new();
-    let mut joined = Vec::new();
+    let mut merged: Vec<Result<LogChunk, String>> = Vec::new();
     for piece in pieces {
-        match (piece, merge_chunks.last_mut()) {
+        match (piece, merged.last_mut()) {
             (Ok(next), Some(Ok(last))) if next.is_stderr == last.is_stderr => {
-                if joined.is_empty() {
-                    joined.extend_from_slice(&last.data);
-                }
-                joined.extend_from_slice(&next.data);
+                // Both conversions keep the buffer.
+                let mut data = Vec::from(std::mem::take(&mut last.data));
+                data.extend_from_slice(&next.data);
+                last.data = data.into();
             }
-            (next, _) => {
-                flush_joined(&mut joined, &mut merge_chunks);
-                merge_chunks.push(next.map_err(|error| error.to_string()));
-            }
+            (next, _) => merged.push(next.map_err(|error| error.to_string())),
         }
     }
-    flush_joined(&mut joined, &mut merge_chunks);
-    merge_chunks
-}
-
-/// Moves the joined data into the last chunk.
-fn flush_joined(joined: &mut Vec<u8>, merge_chunks: &mut [Result<LogChunk, String>]) {
-    if let (false, Some(Ok(last))) = (joined.is_empty(), merge_chunks.last_mut()) {
-        last.data = std::mem::take(joined).into();
-    }
+    merged
 }
 
 fn split_chunk(mut chunk: LogChunk) -> impl Iterator<Item = v1::LogChunk> {

@@ -17,9 +17,8 @@ use tonic::{Code, Status};
 use tracing::{info, warn};
 
 use super::{OpenSession, SessionDeps};
-use crate::persistence::identity;
 use crate::reconciler::ReconcilerClosed;
-use crate::runtime::{ObservedState, Runtimes};
+use crate::runtime::{ObservedTask, Runtimes};
 
 /// Time limit from connecting to the leader's welcome. Connecting, confirming leadership and two commits take about ten
 /// round trips of up to 300 ms and eight fsyncs of up to 200 ms.
@@ -150,11 +149,8 @@ fn accept_welcome(
     let rejected = |problem: String| RegistrationError::Rejected(format!("{address}: {problem}"));
     let cluster = convert::parse("cluster_id", &welcome.cluster_id).map_err(|error| rejected(error.to_string()))?;
     identity.join(cluster).map_err(|error| rejected(error.to_string()))?;
-    match identity.accept_term(term, authorities) {
-        Ok(true) => {}
-        Ok(false) => return Err(RegistrationError::NoLeader),
-        Err(error @ identity::Error::File(_)) => return Err(rejected(error.to_string())),
-        Err(error) => return Err(rejected(error.to_string())),
+    if !identity.accept_term(term, authorities).map_err(|error| rejected(error.to_string()))? {
+        return Err(RegistrationError::NoLeader);
     }
     if let Err(error) = identity.confirm_place() {
         warn!(%error, "the place of the data directory could not be saved");
@@ -239,7 +235,7 @@ fn truncate_errors(tasks: &mut [v1::TaskReport]) {
 async fn list_running_tasks(runtimes: &Runtimes) -> BTreeMap<Driver, BTreeSet<TaskId>> {
     let listings = runtimes.iter().map(|runtime| async move {
         let observed = tokio::time::timeout(LIST_TIMEOUT, runtime.list()).await.ok()?.ok()?;
-        let running = observed.into_iter().filter(|observed| matches!(observed.state, ObservedState::Running { .. }));
+        let running = observed.into_iter().filter(ObservedTask::is_running);
         Some((runtime.driver(), running.map(|observed| observed.meta.task).collect()))
     });
     futures::future::join_all(listings).await.into_iter().flatten().collect()

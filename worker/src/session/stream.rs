@@ -16,7 +16,7 @@ use tracing::{debug, warn};
 
 use super::assignments::AssignmentAssembler;
 use super::direct_route::{DirectRoute, QUICK};
-use super::{OpenSession, SessionDeps, SessionEnd, exec, image_queries, logs};
+use super::{LoopResult, OpenSession, SessionDeps, SessionEnd, exec, image_queries, logs, send};
 use crate::persistence::identity::PeerWorker;
 
 /// Number of unanswered heartbeats after which the session ends and the worker connects again. It must reach a leader,
@@ -77,7 +77,7 @@ pub(super) async fn run(opened: OpenSession, direct_route: Option<DirectRoute>, 
         requests: deps.tasks.child("session-requests"),
     };
     deps.outbox.begin_session();
-    let end = tokio::select! {
+    let Err(end) = tokio::select! {
         end = session.receive(opened.from_leader) => end,
         end = session.send_heartbeats() => end,
         end = session.send_reports() => end,
@@ -92,16 +92,11 @@ pub(super) async fn run(opened: OpenSession, direct_route: Option<DirectRoute>, 
 }
 
 impl Session<'_> {
-    async fn send(&self, message: worker_message::Message) -> Result<(), SessionEnd> {
-        let message = v1::WorkerMessage { message: Some(message) };
-        self.to_leader.send(message).await.map_err(|_| SessionEnd::Lost("the leader closed the stream".into()))
-    }
-
-    async fn send_heartbeats(&self) -> SessionEnd {
+    async fn send_heartbeats(&self) -> LoopResult {
         for sequence in 1.. {
             let interval = tokio::time::sleep(self.heartbeat_interval * self.deps.lease.scale());
             if self.is_authority_removed() {
-                return SessionEnd::AuthorityRemoved;
+                return Err(SessionEnd::AuthorityRemoved);
             }
             {
                 let mut sent_heartbeats = self.sent_heartbeats.lock();
@@ -117,15 +112,13 @@ impl Session<'_> {
             let blocked_tunnel = self.deps.signals.networks.blocked_tunnel();
             let proxy = self.deps.signals.networks.routes.proxy_status();
             let heartbeat = v1::Heartbeat { sequence, stance, lease_sequence, blocked_tunnel, proxy };
-            if let Err(end) = self.send(worker_message::Message::Heartbeat(heartbeat)).await {
-                return end;
-            }
+            send(&self.to_leader, worker_message::Message::Heartbeat(heartbeat)).await?;
             tokio::select! {
                 () = interval => {}
                 () = self.heartbeat_due.notified() => {}
             }
         }
-        SessionEnd::Stopping
+        Err(SessionEnd::Stopping)
     }
 
     /// Whether the manager at the other end may have identified itself with a certificate that is not valid any more.
@@ -135,40 +128,34 @@ impl Session<'_> {
         self.authorities.iter().any(|authority| !trusted.contains(authority))
     }
 
-    async fn leave_relay(&self, direct_route: Option<DirectRoute>) -> SessionEnd {
+    async fn leave_relay(&self, direct_route: Option<DirectRoute>) -> LoopResult {
         let Some(mut route) = direct_route else { return std::future::pending().await };
         loop {
             route.wait_until_open(self.deps).await;
             let grant_delay = Duration::from_millis(self.grant_delay_ms.load(Ordering::Relaxed));
             if self.granted_heartbeat.load(Ordering::Acquire) > 0 && grant_delay <= QUICK {
-                return SessionEnd::DirectRoute { leader: route.leader };
+                return Err(SessionEnd::DirectRoute { leader: route.leader });
             }
         }
     }
 
-    async fn send_reports(&self) -> SessionEnd {
+    async fn send_reports(&self) -> LoopResult {
         loop {
             let batch = self.deps.outbox.next_batch().await;
-            if let Err(end) = self.send(worker_message::Message::Reports(batch)).await {
-                return end;
-            }
+            send(&self.to_leader, worker_message::Message::Reports(batch)).await?;
         }
     }
 
-    async fn send_held_images(&self) -> SessionEnd {
+    async fn send_held_images(&self) -> LoopResult {
         let Some(mut held) = self.deps.signals.images.held() else { return std::future::pending().await };
         loop {
             let digests = held.borrow_and_update().iter().map(ToString::to_string).collect();
-            if let Err(end) = self.send(worker_message::Message::HeldImages(v1::ImageDigests { digests })).await {
-                return end;
-            }
-            if held.changed().await.is_err() {
-                return SessionEnd::Stopping;
-            }
+            send(&self.to_leader, worker_message::Message::HeldImages(v1::ImageDigests { digests })).await?;
+            held.changed().await.map_err(|_| SessionEnd::Stopping)?;
         }
     }
 
-    async fn send_inventory(&self, accepts_free_disk: bool) -> SessionEnd {
+    async fn send_inventory(&self, accepts_free_disk: bool) -> LoopResult {
         let mut inventory = self.deps.inventory.clone();
         // The inventory in the hello may be outdated by now, so it is sent again.
         let mut last_sent: Option<Inventory> = None;
@@ -180,36 +167,28 @@ impl Session<'_> {
                         true => worker_message::Message::DiskFreeBytes(now.disk_free_bytes),
                         false => worker_message::Message::Inventory((&now).into()),
                     };
-                if let Err(end) = self.send(message).await {
-                    return end;
-                }
+                send(&self.to_leader, message).await?;
                 last_sent = Some(now);
                 tokio::time::sleep(INVENTORY_INTERVAL).await;
             }
-            if inventory.changed().await.is_err() {
-                return SessionEnd::Stopping;
-            }
+            inventory.changed().await.map_err(|_| SessionEnd::Stopping)?;
         }
     }
 
-    async fn receive(&self, mut from_leader: tonic::Streaming<v1::ManagerMessage>) -> SessionEnd {
+    async fn receive(&self, mut from_leader: tonic::Streaming<v1::ManagerMessage>) -> LoopResult {
         let mut assembler = AssignmentAssembler::default();
         loop {
             let interval = self.heartbeat_interval * self.deps.lease.scale();
             let silence_limit = silence_limit(interval, self.grant_delay_ms.load(Ordering::Relaxed));
             let message = match tokio::time::timeout(silence_limit, from_leader.message()).await {
-                Err(_) => return SessionEnd::Timeout(silence_limit.as_millis() as u64),
-                Ok(Err(status)) => return SessionEnd::Lost(status.message().to_owned()),
-                Ok(Ok(None)) => return SessionEnd::Lost("the leader ended the session".into()),
+                Err(_) => return Err(SessionEnd::Timeout(silence_limit.as_millis() as u64)),
+                Ok(Err(status)) => return Err(SessionEnd::Lost(status.message().to_owned())),
+                Ok(Ok(None)) => return Err(SessionEnd::Lost("the leader ended the session".into())),
                 Ok(Ok(Some(message))) => message,
             };
-            if let Err(end) = self.check_term(message.term) {
-                return end;
-            }
+            self.check_term(message.term)?;
             let Some(message) = message.message else { continue };
-            if let Err(end) = self.handle_message(message, &mut assembler).await {
-                return end;
-            }
+            self.handle_message(message, &mut assembler).await?;
         }
     }
 
@@ -234,11 +213,7 @@ impl Session<'_> {
 
     /// Passes on the trust digest that the leader wants this worker's certificate to have.
     fn set_desired_trust_digest(&self, wanted: String) {
-        self.deps.signals.desired_trust_digest.send_if_modified(|known| {
-            let is_new = *known != wanted;
-            *known = wanted;
-            is_new
-        });
+        self.deps.signals.desired_trust_digest.send_if_modified(|known| std::mem::replace(known, wanted) != *known);
     }
 
     async fn handle_message(&self, message: Message, assembler: &mut AssignmentAssembler) -> Result<(), SessionEnd> {

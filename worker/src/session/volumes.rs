@@ -6,7 +6,7 @@ use goat_core::model::Driver;
 use goat_proto::v1::{self, worker_message};
 use tokio::sync::{mpsc, watch};
 
-use super::{SessionDeps, SessionEnd};
+use super::{LoopResult, SessionDeps, SessionEnd, send};
 
 /// Time for which an agent that has just started waits for its first listing.
 const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,21 +26,14 @@ pub(super) async fn current_report(deps: &SessionDeps) -> Option<v1::VolumeRepor
 }
 
 /// Sends each new report. The first one is sent, too, since the one in the hello may be outdated by now.
-pub(super) async fn send_reports(deps: &SessionDeps, to_leader: &mpsc::Sender<v1::WorkerMessage>) -> SessionEnd {
+pub(super) async fn send_reports(deps: &SessionDeps, to_leader: &mpsc::Sender<v1::WorkerMessage>) -> LoopResult {
     let Some(mut reports) = reports(deps) else { return std::future::pending().await };
     loop {
         let report = reports.borrow_and_update().clone();
-        if let Some(report) = report
-            && to_leader
-                .send(v1::WorkerMessage { message: Some(worker_message::Message::Volumes(report)) })
-                .await
-                .is_err()
-        {
-            return SessionEnd::Lost("the leader closed the stream".into());
+        if let Some(report) = report {
+            send(to_leader, worker_message::Message::Volumes(report)).await?;
         }
-        if reports.changed().await.is_err() {
-            return SessionEnd::Stopping;
-        }
+        reports.changed().await.map_err(|_| SessionEnd::Stopping)?;
     }
 }
 
@@ -48,7 +41,7 @@ pub(super) async fn send_reports(deps: &SessionDeps, to_leader: &mpsc::Sender<v1
 pub(super) async fn send_transfer_reports(
     deps: &SessionDeps,
     to_leader: &mpsc::Sender<v1::WorkerMessage>,
-) -> SessionEnd {
+) -> LoopResult {
     let result_of = |report: &v1::TransferReport| v1::TransferReport { progress: None, ..report.clone() };
     let mut changes = deps.signals.transfers.reports();
     let mut sent = Vec::new();
@@ -56,14 +49,11 @@ pub(super) async fn send_transfer_reports(
         let reports: Vec<v1::TransferReport> = changes.borrow_and_update().values().cloned().collect();
         if reports != sent {
             sent.clone_from(&reports);
-            let message = Some(worker_message::Message::Transfers(v1::TransferReports { reports }));
-            if to_leader.send(v1::WorkerMessage { message }).await.is_err() {
-                return SessionEnd::Lost("the leader closed the stream".into());
-            }
+            send(to_leader, worker_message::Message::Transfers(v1::TransferReports { reports })).await?;
             let has_result = changes.wait_for(|now| now.values().map(result_of).ne(sent.iter().map(result_of)));
             let _ = tokio::time::timeout(PROGRESS_INTERVAL, has_result).await;
-        } else if changes.changed().await.is_err() {
-            return SessionEnd::Stopping;
+        } else {
+            changes.changed().await.map_err(|_| SessionEnd::Stopping)?;
         }
     }
 }
