@@ -195,7 +195,7 @@ impl FenceList {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::task::tests::meta;
+    use crate::task::samples::meta;
 
     #[test]
     fn leased_tasks_are_listed_until_they_end() {

@@ -142,28 +142,18 @@ impl TokenArgs {
 
 fn main() -> ExitCode {
     match Cli::parse().command {
-        Command::Supervise { dir } => {
-            let code = goat_worker::runtime::process::supervise::run(&dir);
-            ExitCode::from(u8::from(code != 0))
-        }
-        Command::Hold { dir } => {
-            let code = goat_worker::runtime::process::blocked_child::run(&dir);
-            ExitCode::from(u8::from(code != 0))
-        }
+        Command::Supervise { dir } => goat_worker::runtime::process::supervise::run(&dir),
+        Command::Hold { dir } => goat_worker::runtime::process::blocked_child::run(&dir),
         Command::Watchdog { dir, node, docker_host, docker_unused } => {
             watchdog(&dir, node, &DockerDaemon { socket: docker_host, is_used: !docker_unused })
         }
-        Command::Relay { pid, address } => exit_code(relay::run(pid, address).map_err(anyhow::Error::from)),
-        Command::DnsStandby { dir, node, gateways } => {
-            exit_code(standby::run(&dir, node, &gateways).map_err(anyhow::Error::from))
-        }
-        Command::Proxy { dir, owner } => exit_code(goat_proxy::run(&dir, &owner).map_err(anyhow::Error::from)),
+        Command::Relay { pid, address } => exit_code(relay::run(pid, address)),
+        Command::DnsStandby { dir, node, gateways } => exit_code(standby::run(&dir, node, &gateways)),
+        Command::Proxy { dir, owner } => exit_code(goat_proxy::run(&dir, &owner)),
         Command::Join { managers, data_dir, token, bind_source } => {
             exit_code(join(&managers, &data_dir, &token, bind_source))
         }
-        Command::Man { dir } => {
-            exit_code(goat_system::man::write(Cli::command(), &man::MAN_PAGES, &dir).map_err(anyhow::Error::from))
-        }
+        Command::Man { dir } => exit_code(goat_system::man::write(Cli::command(), &man::MAN_PAGES, &dir)),
         Command::KeepSocket { path } => {
             goat_worker::task_files::api_socket::keep_open(&path);
             ExitCode::SUCCESS
@@ -229,8 +219,8 @@ fn run(config: Config) -> ExitCode {
     exit_code(result)
 }
 
-fn exit_code(outcome: anyhow::Result<()>) -> ExitCode {
-    match outcome {
+fn exit_code(outcome: Result<(), impl Into<anyhow::Error>>) -> ExitCode {
+    match outcome.map_err(Into::<anyhow::Error>::into) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("goat-worker: {}", error_chain::error_chain(error.as_ref()));

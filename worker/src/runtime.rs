@@ -56,6 +56,10 @@ impl Error {
         Self::Failed { reason, problem: problem.into() }
     }
 
+    pub fn unreachable(problem: impl ToString) -> Self {
+        Self::Unreachable { problem: problem.to_string() }
+    }
+
     /// The reason why an image that is on this node has no digest.
     pub fn local_image() -> Self {
         Self::failed(FailureReason::ImageNotFound, "it was built or loaded on a worker, not pulled from a registry")
@@ -90,6 +94,19 @@ pub enum CreateOutcome {
     Running(Started),
     /// The task has already ended; nothing was changed.
     Ended { container_id: String, exit: Exit },
+}
+
+impl CreateOutcome {
+    /// The outcome for a task that exists already; `None` if it was never started.
+    fn of_existing(ObservedTask { container_id, state, .. }: ObservedTask) -> Option<Self> {
+        match state {
+            ObservedState::Created => None,
+            ObservedState::Running { started_at_ms, .. } => {
+                Some(Self::Running(Started { container_id, started_at_ms }))
+            }
+            ObservedState::Ended(exit) => Some(Self::Ended { container_id, exit: exit.unwrap_or_else(Exit::unknown) }),
+        }
+    }
 }
 
 /// A container or process of this node, as its runtime reports it.
@@ -158,15 +175,6 @@ pub enum Event {
     ImagesChanged,
 }
 
-/// The result of sealing an ended task's container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SealResult {
-    /// Whether it is certain that nobody can start the container again.
-    pub is_permanent: bool,
-    /// Whether the container had been started again and was killed.
-    pub was_restarted: bool,
-}
-
 /// Options for reading a task's output.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LogOptions {
@@ -189,17 +197,22 @@ pub struct LogChunk {
 
 pub type LogStream = BoxStream<'static, Result<LogChunk, Error>>;
 
-/// A runtime. The module documentation has the guarantees that all implementations give.
+/// A runtime. The module documentation has the guarantees that all implementations give. The defaults are for a runtime
+/// without a daemon, images and containers.
 #[async_trait::async_trait]
 pub trait Runtime: Access + fmt::Debug + Send + Sync {
     fn driver(&self) -> Driver;
 
     /// Checks that the runtime answers and can be used.
-    async fn ping(&self) -> Result<(), Error>;
+    async fn ping(&self) -> Result<(), Error> {
+        Ok(())
+    }
 
     /// Pulls the image as the spec's pull policy says. Needed after `create` has returned `ImageMissing`, and before it for
     /// the policy `always`. `login` takes precedence over the node's own credentials.
-    async fn pull_image(&self, spec: &ServiceSpec, login: Option<RegistryLogin>) -> Result<(), Error>;
+    async fn pull_image(&self, _spec: &ServiceSpec, _login: Option<RegistryLogin>) -> Result<(), Error> {
+        Ok(())
+    }
 
     /// Returns the digest that the tag of an image has in its registry.
     async fn resolve_image(&self, _image: &str, _login: Option<RegistryLogin>) -> Result<String, Error> {
@@ -251,9 +264,10 @@ pub trait Runtime: Access + fmt::Debug + Send + Sync {
     async fn inspect(&self, meta: &TaskMeta) -> Result<Option<ObservedTask>, Error>;
 
     /// Makes sure that an ended task's container does not run and cannot be started again, as far as the runtime can
-    /// prevent that. The default is for runtimes whose ended tasks cannot be restarted.
-    async fn seal(&self, _container_id: &str) -> Result<SealResult, Error> {
-        Ok(SealResult { is_permanent: true, was_restarted: false })
+    /// prevent that. Returns whether it had been started again and was killed. The default is for runtimes whose ended
+    /// tasks cannot be restarted.
+    async fn seal(&self, _container_id: &str) -> Result<bool, Error> {
+        Ok(false)
     }
 
     /// Stops a container that must not run. Returns whether it was running.
@@ -271,10 +285,14 @@ pub trait Runtime: Access + fmt::Debug + Send + Sync {
     async fn watch(&self, events: mpsc::Sender<(Driver, Event)>);
 
     /// The images that are present.
-    async fn images(&self) -> Result<Vec<ImageInfo>, Error>;
+    async fn images(&self) -> Result<Vec<ImageInfo>, Error> {
+        Ok(Vec::new())
+    }
 
     /// The directories in which the runtime keeps its data, for measuring their disks. The main one is first.
-    async fn data_directories(&self) -> Result<Vec<PathBuf>, Error>;
+    async fn data_directories(&self) -> Result<Vec<PathBuf>, Error> {
+        Ok(Vec::new())
+    }
 
     /// Removes images that this worker pulled and that have not been used for the given time. Returns their names.
     async fn prune_images(&self, _unused_for: Duration) -> Result<Vec<String>, Error> {

@@ -5,6 +5,7 @@
 pub mod archive;
 mod exit;
 pub mod files;
+pub mod samples;
 mod start_request;
 
 use std::net::IpAddr;
@@ -284,4 +285,4 @@ impl StopInProgress {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

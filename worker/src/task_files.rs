@@ -244,7 +244,7 @@ mod tests {
 
     use super::*;
     use crate::runtime::ObservedState;
-    use crate::task::tests::meta;
+    use crate::task::samples::meta;
 
     #[test]
     fn a_link_or_an_open_directory_in_place_of_the_nodes_directory_is_not_used() {

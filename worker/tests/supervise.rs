@@ -2,51 +2,18 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use goat_core::model::{Driver, NodeId, OnDisconnect, ServiceId, ServiceSpec, TaskId};
+use goat_core::model::{Driver, ServiceSpec};
 use goat_system::task_set::TaskSet;
 use goat_worker::runtime::Runtime;
 use goat_worker::runtime::process::ProcessRuntime;
-use goat_worker::task::{StartRequest, TaskMeta};
+use goat_worker::task::{StartRequest, TaskMeta, samples};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn meta() -> TaskMeta {
-    TaskMeta {
-        task: TaskId::from_bits(1),
-        service_id: ServiceId::from_bits(1),
-        service: "web".into(),
-        slot: 1,
-        attempt: 1,
-        fencing_token: 1,
-        spec_version: 1,
-        driver: Driver::Process,
-        on_disconnect: OnDisconnect::Keep,
-        stop_grace_ms: 1_000,
-        stop_delay_ms: 0,
-        health: None,
-    }
-}
-
 fn request(task: u64, spec: ServiceSpec) -> StartRequest {
-    StartRequest {
-        meta: TaskMeta { task: TaskId::from_bits(task), ..meta() },
-        spec: Arc::new(spec),
-        cluster: None,
-        node_id: NodeId::from_bits(1),
-        node: "w1".into(),
-        address: [127, 0, 0, 1].into(),
-        traceparent: None,
-        addresses: Vec::new(),
-        required_data: Vec::new(),
-        secret_env: Vec::new(),
-        outgoing_address: None,
-        docker_name: None,
-        cluster_api: None,
-        units: Vec::new(),
-    }
+    StartRequest { meta: TaskMeta { driver: Driver::Process, ..samples::meta(task) }, ..samples::request(task, spec) }
 }
 
 /// A task's directory, with a program that creates a file when it runs.
@@ -57,7 +24,8 @@ struct TaskDir {
 impl TaskDir {
     fn new(argv: &[&str]) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let launch = serde_json::json!({ "version": 1, "meta": meta(), "argv": argv, "env": { "WORD": "said" } });
+        let meta = request(1, ServiceSpec::default()).meta;
+        let launch = serde_json::json!({ "version": 1, "meta": meta, "argv": argv, "env": { "WORD": "said" } });
         std::fs::create_dir(dir.path().join("work")).expect("made");
         std::fs::write(dir.path().join("spec.json"), launch.to_string()).expect("written");
         make_fifo(&dir.path().join("alive"));

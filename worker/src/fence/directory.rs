@@ -198,7 +198,7 @@ mod tests {
 
     use super::*;
     use crate::task::TaskMeta;
-    use crate::task::tests::meta;
+    use crate::task::samples::meta;
 
     #[test]
     fn a_moved_or_removed_directory_is_not_confused_with_its_successor() {

@@ -108,18 +108,11 @@ mod tests {
     use goat_core::model::HealthProbe;
 
     use super::*;
+    use crate::task::samples::health_check;
 
     fn check(interval_ms: u64, start_period_ms: u64, retries: u32) -> HealthCheck {
         let probe = HealthProbe::Tcp { port: 80 };
-        HealthCheck {
-            probe,
-            interval_ms,
-            timeout_ms: interval_ms,
-            start_period_ms,
-            retries,
-            request: Default::default(),
-            start_interval_ms: None,
-        }
+        HealthCheck { interval_ms, timeout_ms: interval_ms, start_period_ms, retries, ..health_check(probe) }
     }
 
     /// Runs scripted probes (`+` passes, `-` fails, `?` is unknown) and returns the start time and the transition of

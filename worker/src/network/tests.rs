@@ -94,6 +94,17 @@ fn table() -> EndpointTable {
     table
 }
 
+fn network_mut(table: &mut EndpointTable, number: u8) -> &mut Network {
+    let Some(Entry::Network(network)) = table.get_mut(&address(number, 0, 0)) else { panic!("no network {number}") };
+    network
+}
+
+fn query(name: &str, kind: TYPE) -> Vec<u8> {
+    let mut query = Packet::new_query(7);
+    query.questions.push(Question::new(Name::new_unchecked(name), kind.into(), CLASS::IN.into(), false));
+    query.build_bytes_vec().expect("valid")
+}
+
 fn naming() -> Naming {
     Naming::new(ClusterId::from_bits(7), NODE)
 }
@@ -178,9 +189,8 @@ fn a_disconnected_node_gets_connections_only_if_no_other_can() {
 fn a_long_answer_is_truncated_for_udp_only() {
     let mut table = table();
     table.extend((10..250).map(|host| (address(1, 17, host), endpoint(host.into(), "web", host.into(), true))));
-    let (view, mut query) = (View::of(&table, NODE), Packet::new_query(7));
-    query.questions.push(Question::new(Name::new_unchecked("tasks.web"), TYPE::A.into(), CLASS::IN.into(), false));
-    let query = query.build_bytes_vec().expect("valid");
+    let view = View::of(&table, NODE);
+    let query = query("tasks.web", TYPE::A);
     for (is_udp, answers) in [(true, 30), (false, 242)] {
         let Some(Reaction::Reply(bytes)) = react(&view, FRONT_CLIENT, &query, is_udp) else { panic!("no reply") };
         let reply = Packet::parse(&bytes).expect("valid");
@@ -253,6 +263,11 @@ impl Host {
     async fn run_line(&self, line: &str, input: &str) -> Result<String, String> {
         self.run(&Vec::from_iter(line.split(' ')), input).await.map_err(|error| error.to_string())
     }
+
+    /// Runs a command line that must succeed, and returns its output.
+    async fn must_run(&self, line: &str) -> String {
+        self.run_line(line, "").await.expect(line)
+    }
 }
 
 fn new_namespace() -> Option<Host> {
@@ -266,18 +281,14 @@ fn new_namespace() -> Option<Host> {
 /// Returns a new network namespace with the address of the first node; `None` if this machine cannot have one.
 async fn new_host() -> Option<Host> {
     let setup = "link add eth0 up type bridge\naddress add 192.0.2.1/24 dev eth0\n";
-    match new_namespace() {
-        Some(host)
-            if host.run_line("nft list tables", "").await.is_ok()
-                && host.run_line("ip -batch -", setup).await.is_ok() =>
-        {
-            Some(host)
-        }
-        _ => {
-            eprintln!("not run: needs root, ip and nft");
-            None
-        }
+    if let Some(host) = new_namespace()
+        && host.run_line("nft list tables", "").await.is_ok()
+        && host.run_line("ip -batch -", setup).await.is_ok()
+    {
+        return Some(host);
     }
+    eprintln!("not run: needs root, ip and nft");
+    None
 }
 
 /// With handles, a rule that was replaced by an equal one is a difference. With indexes, so is an interface.
@@ -285,7 +296,7 @@ async fn listing(host: &Host, has_handles: bool) -> String {
     let rules = if has_handles { "nft --handle list ruleset" } else { "nft list tables" };
     let mut text = String::new();
     for line in [rules, "ip -4 -oneline address", "ip route", "ip -4 neighbour show nud permanent"] {
-        text += &host.run_line(line, "").await.expect(line);
+        text += &host.must_run(line).await;
     }
     // The kernel lists neighbours by a hash of their interface's address in memory, and reports a missing carrier with a delay.
     let mut lines: Vec<_> = text.lines().map(|line| line.replace(" linkdown", "") + "\n").collect();
@@ -307,11 +318,11 @@ async fn the_kernel_is_set_up_adopted_repaired_and_left_without_a_trace() {
     for damage in
         [format!("ip link delete {}", naming.tunnel()), format!("nft flush chain ip {} goat_isolate", naming.table)]
     {
-        host.run_line(&damage, "").await.expect("damaged");
+        host.must_run(&damage).await;
     }
     kernel.apply(&view, true).await.expect("repaired");
     assert_eq!(listing(&host, false).await, complete);
-    let isolate = host.run_line(&format!("nft list chain ip {} goat_isolate", naming.table), "").await.expect("listed");
+    let isolate = host.must_run(&format!("nft list chain ip {} goat_isolate", naming.table)).await;
     assert!(isolate.contains("drop"), "{isolate}");
     assert!(kernel.apply(&View::default(), false).await.expect("removed").is_clean);
     assert_eq!(
@@ -325,13 +336,12 @@ async fn the_kernel_is_set_up_adopted_repaired_and_left_without_a_trace() {
 async fn a_network_that_does_not_fit_the_machine_is_left_out_with_the_reason() {
     let Some(host) = new_host().await else { return };
     let (naming, mut table) = (naming(), table());
-    host.run_line("ip route add 10.2.7.0/24 dev eth0", "").await.expect("added");
+    host.must_run("ip route add 10.2.7.0/24 dev eth0").await;
     let mut kernel = Kernel::new(&host, &naming);
     let progress = kernel.apply(&View::of(&table, NODE), true).await.expect("applied");
     assert_eq!(progress.ready, [address(1, 16, 1)].into());
     assert!(progress.problem.expect("a conflict").contains("n2 overlaps this machine's route 10.2.7.0/24 on eth0"));
-    let Some(Entry::Network(first)) = table.get_mut(&address(1, 0, 0)) else { panic!("no network") };
-    first.mtu = 1_451;
+    network_mut(&mut table, 1).mtu = 1_451;
     let progress = kernel.apply(&View::of(&table, NODE), true).await.expect("applied");
     assert!(progress.problem.expect("a conflict").contains("mtu 1451 of the network n1 is over the 1450"));
 }
@@ -367,7 +377,6 @@ async fn a_table_with_5000_endpoints_is_applied_and_changed() {
         kernel.apply(&View::of(&table, NODE), is_audit).await.expect("applied");
         println!("audit {is_audit}: {:?}", began.elapsed());
     }
-    let rule =
-        host.run_line(&format!("nft list chain ip {} goat_service_0a070001", naming.table), "").await.expect("listed");
+    let rule = host.must_run(&format!("nft list chain ip {} goat_service_0a070001", naming.table)).await;
     assert!(rule.contains("mod 3 map { 0 : 10.7.17.9, 1 : 10.7.17.10, 2 : 10.7.17.11 }"), "{rule}");
 }

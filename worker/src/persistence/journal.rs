@@ -93,7 +93,7 @@ mod tests {
     use goat_core::model::FailureReason;
 
     use super::*;
-    use crate::task::tests::meta;
+    use crate::task::samples::meta;
 
     #[tokio::test]
     async fn records_are_loaded_until_they_are_buried() {

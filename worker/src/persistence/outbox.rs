@@ -68,7 +68,7 @@ mod tests {
     use goat_core::model::TaskState;
 
     use super::*;
-    use crate::task::tests::meta;
+    use crate::task::samples::meta;
 
     fn push(outbox: &Outbox, task: u64, state: TaskState) {
         outbox.push(&TaskRecord { state, ..TaskRecord::new(meta(task), 1) });

@@ -115,7 +115,9 @@ mod tests {
 
     use super::*;
     use crate::task::TaskMeta;
-    use crate::task::tests::{health_check, meta};
+    use crate::task::samples::{health_check, meta};
+
+    const RUNNING: ObservedState = ObservedState::Running { started_at_ms: 9, is_paused: false };
 
     fn record(task: u64, state: TaskState) -> TaskRecord {
         TaskRecord { state, ..TaskRecord::new(meta(task), 1) }
@@ -143,17 +145,13 @@ mod tests {
         for container in [None, Some(vec![]), Some(vec![observed(1, ObservedState::Ended(None))])] {
             assert_eq!(adopt_text(vec![record(1, TaskState::Failed)], container), "ended failed");
         }
-        let running = ObservedState::Running { started_at_ms: 1, is_paused: false };
-        let again = adopt_text(vec![record(1, TaskState::Failed)], Some(vec![observed(1, running)]));
+        let again = adopt_text(vec![record(1, TaskState::Failed)], Some(vec![observed(1, RUNNING)]));
         assert_eq!(again, "ended failed and restarted");
     }
 
     #[test]
     fn a_container_is_identified_by_its_id_and_an_unknown_task_has_the_oldest() {
-        let container = |id: &str| {
-            let state = ObservedState::Running { started_at_ms: 9, is_paused: false };
-            ObservedTask { container_id: id.into(), ..observed(1, state) }
-        };
+        let container = |id: &str| ObservedTask { container_id: id.into(), ..observed(1, RUNNING) };
         let ended = ObservedTask { container_id: "c".into(), ..observed(1, ObservedState::Ended(None)) };
         let both = || Some(vec![container("a"), container("b"), ended.clone()]);
         let known = |id: &str| TaskRecord { container_id: Some(id.into()), ..record(1, TaskState::Running) };
@@ -164,7 +162,7 @@ mod tests {
 
     #[test]
     fn running_containers_are_adopted_with_or_without_a_journal() {
-        let running = || Some(vec![observed(1, ObservedState::Running { started_at_ms: 9, is_paused: false })]);
+        let running = || Some(vec![observed(1, RUNNING)]);
         assert_eq!(adopt_text(vec![record(1, TaskState::Running)], running()), "watch running");
         assert_eq!(adopt_text(vec![], running()), "watch running");
     }
@@ -175,8 +173,7 @@ mod tests {
         let health = health_check(probe);
         let checked = TaskMeta { health: Some(health), ..meta(1) };
         let adopted = |journal: Vec<TaskRecord>| {
-            let state = ObservedState::Running { started_at_ms: 9, is_paused: false };
-            let observed = ObservedTask { meta: checked.clone(), container_id: "c".into(), state };
+            let observed = ObservedTask { meta: checked.clone(), ..observed(1, RUNNING) };
             match adopt(journal, Some(vec![observed])).pop() {
                 Some(Adoption::Supervise(record)) => (record.state, record.started_at_ms, record.container_id),
                 other => panic!("{other:?}"),

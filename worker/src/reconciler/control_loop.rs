@@ -177,14 +177,13 @@ impl Reconciler {
         }
     }
 
-    fn is_assigned(&self, task: TaskId) -> bool {
-        self.assigned.as_ref().is_some_and(|assigned| assigned.contains_key(&task))
+    fn assignment(&self, task: TaskId) -> Option<&Assignment> {
+        self.assigned.as_ref()?.get(&task)
     }
 
     /// Whether the managers want the task to run now.
     fn is_released(&self, task: TaskId) -> bool {
-        let assignment = self.assigned.as_ref().and_then(|assigned| assigned.get(&task));
-        assignment.is_some_and(|assignment| assignment.desired == Desired::Running && !assignment.is_held)
+        self.assignment(task).is_some_and(|assignment| assignment.desired == Desired::Running && !assignment.is_held)
     }
 
     /// Makes the next plan examine all tasks.
@@ -250,7 +249,7 @@ impl Reconciler {
     }
 
     fn start_task(&mut self, task: TaskId) {
-        let Some(assignment) = self.assigned.as_ref().and_then(|tasks| tasks.get(&task)) else { return };
+        let Some(assignment) = self.assignment(task) else { return };
         let Ok(spec) = &assignment.spec else { return };
         let request = StartRequest {
             meta: assignment.meta.clone(),
@@ -276,7 +275,7 @@ impl Reconciler {
     /// Records a task as ended that never started. It is not journaled: if it is assigned again, the result is the
     /// same.
     fn finish_unstarted(&mut self, task: TaskId, state: TaskState, reason: &str, error: Option<String>) {
-        let Some(assignment) = self.assigned.as_ref().and_then(|tasks| tasks.get(&task)) else { return };
+        let Some(assignment) = self.assignment(task) else { return };
         let mut record = TaskRecord::new(assignment.meta.clone(), clock::now_ms());
         record.state = state;
         record.reason = Some(reason.to_owned());

@@ -41,10 +41,7 @@ impl StopRequest {
 pub(super) async fn wait_for_stop(desired_action: &mut watch::Receiver<DesiredAction>, below_ms: u64) -> StopRequest {
     let is_wanted =
         |action: &DesiredAction| matches!(action, DesiredAction::Stop { grace_ms, .. } if *grace_ms < below_ms);
-    let wanted = match desired_action.wait_for(is_wanted).await {
-        Ok(desired_action) => Some(*desired_action),
-        Err(_) => None,
-    };
+    let wanted = desired_action.wait_for(is_wanted).await.ok().map(|action| *action);
     match wanted {
         Some(DesiredAction::Stop { reason, grace_ms }) => StopRequest { reason, grace_ms },
         _ => std::future::pending().await,
@@ -53,10 +50,7 @@ pub(super) async fn wait_for_stop(desired_action: &mut watch::Receiver<DesiredAc
 
 /// Waits until the task's exit has been observed. Waits forever if the control loop has ended.
 pub(super) async fn wait_for_exit(exit: &mut watch::Receiver<Option<Exit>>) -> Exit {
-    let seen = match exit.wait_for(Option::is_some).await {
-        Ok(exit) => exit.clone(),
-        Err(_) => None,
-    };
+    let seen = exit.wait_for(Option::is_some).await.ok().and_then(|exit| exit.clone());
     match seen {
         Some(exit) => exit,
         None => std::future::pending().await,

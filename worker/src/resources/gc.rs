@@ -118,7 +118,7 @@ async fn prune(runtimes: &Runtimes, unused_for: Duration) {
 mod tests {
     use super::*;
     use crate::task::TaskMeta;
-    use crate::task::tests::meta;
+    use crate::task::samples::meta;
 
     #[test]
     fn the_last_ended_task_of_each_slot_is_kept() {

@@ -134,11 +134,7 @@ impl Collector {
             }
             self.find_disk_root().await;
             let now = self.inventory();
-            inventory.send_if_modified(|current| {
-                let has_changed = *current != now;
-                *current = now;
-                has_changed
-            });
+            inventory.send_if_modified(|current| std::mem::replace(current, now) != *current);
         }
     }
 
@@ -242,18 +238,26 @@ fn memory_bytes() -> u64 {
 mod tests {
     use super::*;
 
+    fn collector(advertised: AdvertisedResources, health: NodeHealth) -> Collector {
+        let health = watch::channel(health).1;
+        Collector::new(
+            Runtimes::default(),
+            advertised,
+            String::new(),
+            DiskMonitor::new(Some(0)),
+            health,
+            Path::new("/"),
+        )
+    }
+
     #[tokio::test]
     async fn the_inventory_has_the_configured_resources_minus_the_reserved_ones() {
-        let (_health, seen) = watch::channel(NodeHealth::default());
         let advertised = AdvertisedResources {
             cpu_millis: Some(1_500),
             reserved: Resources { cpu_millis: 500, memory_bytes: 1 << 20, disk_bytes: 0 },
             ..AdvertisedResources::default()
         };
-        let disk_monitor = DiskMonitor::new(Some(0));
-        let mut collector =
-            Collector::new(Runtimes::default(), advertised, String::new(), disk_monitor, seen, Path::new("/"));
-        let inventory = collector.collect().await;
+        let inventory = collector(advertised, NodeHealth::default()).collect().await;
         assert_eq!(inventory.total.cpu_millis, 1_000);
         assert_eq!(inventory.total.memory_bytes, memory_bytes() - (1 << 20));
         assert!(inventory.total.disk_bytes > 0 && inventory.disk_free_bytes % DISK_STEP_BYTES == 0);
@@ -277,19 +281,9 @@ mod tests {
 
     #[tokio::test]
     async fn conditions_are_constants() {
-        let (health, seen) = watch::channel(NodeHealth::default());
-        let mut collector = Collector::new(
-            Runtimes::default(),
-            AdvertisedResources::default(),
-            String::new(),
-            DiskMonitor::new(Some(0)),
-            seen,
-            Path::new("/"),
-        );
-        health.send_modify(|health| {
-            health.runtimes_down.insert(Driver::Docker);
-            health.disk_full_failures += 1;
-        });
+        let health =
+            NodeHealth { runtimes_down: [Driver::Docker].into(), disk_full_failures: 1, ..NodeHealth::default() };
+        let mut collector = collector(AdvertisedResources::default(), health);
         let words: Vec<String> = collector.collect().await.conditions.into_iter().collect();
         assert_eq!(words, ["disk-pressure", "runtime-down"]);
     }

@@ -29,13 +29,13 @@ use tokio::sync::{OnceCell, mpsc};
 
 use super::{
     CreateOutcome, Error, Event, ForeignContainer, LogChunk, LogOptions, LogStream, ObservedState, ObservedTask,
-    Runtime, SealResult, Started,
+    Runtime, Started,
 };
 use crate::images::Images;
 use crate::task::{Exit, StartRequest, TaskMeta};
 use container::{create, fence, followers, foreign, inspect, seeds, stop};
 use daemon::error::DockerError;
-use daemon::timeouts::with_timeout;
+use daemon::timeouts::{call_daemon, with_timeout};
 use daemon::{api_version, daemon_info, outage, timeouts, unseen_restart};
 use exec::data;
 use images::pulled_images;
@@ -43,9 +43,6 @@ use images::registry_credentials::RegistryCredentials;
 
 pub(crate) use daemon::daemon_info::can_deadlock;
 pub use daemon::proc_scan::container_processes;
-
-/// Upper limit for the start of any response; each request has a shorter limit of its own (`timeouts`).
-const REQUEST_TIMEOUT_S: u64 = 180;
 
 const CONTAINERD_ROOT: &str = "/var/lib/containerd";
 
@@ -55,11 +52,10 @@ pub async fn describe_daemon(
     containerd_root: Option<&Path>,
 ) -> Result<(SystemInfo, Vec<PathBuf>), Error> {
     let version = api_version::NegotiatedVersion::default();
-    let client = version.client(socket, REQUEST_TIMEOUT_S);
-    let client = client.map_err(|error| Error::Unreachable { problem: error.to_string() })?;
-    let versions = with_timeout(timeouts::PING, client.version()).await.map_err(DockerError::into_unreachable)?;
+    let client = version.client(socket)?;
+    let versions = call_daemon(timeouts::PING, client.version()).await?;
     version.negotiate(&versions).map_err(|problem| Error::Unsupported { problem: format!("the daemon {problem}") })?;
-    let info = with_timeout(timeouts::INSPECT, client.info()).await.map_err(DockerError::into_unreachable)?;
+    let info = call_daemon(timeouts::INSPECT, client.info()).await?;
     let directories = daemon_info::data_directories(&info, containerd_root.unwrap_or(Path::new(CONTAINERD_ROOT)));
     Ok((info, directories))
 }
@@ -164,15 +160,12 @@ impl DockerRuntime {
         if let Some(client) = &*client {
             return Ok(client.clone());
         }
-        let new = self.version.client(&self.socket, REQUEST_TIMEOUT_S);
-        let new = new.map_err(|error| Error::Unreachable { problem: error.to_string() })?;
-        Ok(client.insert(new).clone())
+        Ok(client.insert(self.version.client(&self.socket)?).clone())
     }
 
     /// Whether the daemon answers at all; `ping` also checks its version.
     async fn ping_daemon(&self) -> Result<(), Error> {
-        let client = self.client()?;
-        with_timeout(timeouts::PING, client.ping()).await.map(drop).map_err(DockerError::into_unreachable)
+        call_daemon(timeouts::PING, self.client()?.ping()).await.map(drop)
     }
 
     /// Returns whether the container existed.
@@ -197,7 +190,7 @@ impl Runtime for DockerRuntime {
 
     async fn ping(&self) -> Result<(), Error> {
         let client = self.client()?;
-        let version = with_timeout(timeouts::PING, client.version()).await.map_err(DockerError::into_unreachable)?;
+        let version = call_daemon(timeouts::PING, client.version()).await?;
         self.can_deadlock.store(version.version.as_deref().is_some_and(can_deadlock), Ordering::Relaxed);
         self.version.negotiate(&version).map_err(|problem| Error::Unsupported {
             problem: format!("the Docker daemon at {} {problem}", self.socket),
@@ -291,7 +284,7 @@ impl Runtime for DockerRuntime {
         inspect::find_container(self, meta).await
     }
 
-    async fn seal(&self, container_id: &str) -> Result<SealResult, Error> {
+    async fn seal(&self, container_id: &str) -> Result<bool, Error> {
         fence::seal_container(self, container_id).await
     }
 
@@ -320,8 +313,7 @@ impl Runtime for DockerRuntime {
     }
 
     async fn data_directories(&self) -> Result<Vec<PathBuf>, Error> {
-        let info =
-            with_timeout(timeouts::INSPECT, self.client()?.info()).await.map_err(DockerError::into_unreachable)?;
+        let info = call_daemon(timeouts::INSPECT, self.client()?.info()).await?;
         Ok(daemon_info::data_directories(&info, &self.containerd_root))
     }
 

@@ -29,7 +29,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use goat_core::model::{Driver, FailureReason, ImageInfo, ServiceSpec, TaskId};
+use goat_core::model::{Driver, FailureReason, TaskId};
 use goat_system::task_set::TaskSet;
 use nix::sys::signal::Signal;
 use parking_lot::Mutex;
@@ -209,29 +209,12 @@ impl Runtime for ProcessRuntime {
         Driver::Process
     }
 
-    async fn ping(&self) -> Result<(), Error> {
-        Ok(())
-    }
-
-    async fn pull_image(&self, _spec: &ServiceSpec, _: Option<goat_proto::v1::RegistryLogin>) -> Result<(), Error> {
-        Ok(())
-    }
-
     async fn create(&self, request: &StartRequest) -> Result<CreateOutcome, Error> {
         if request.spec.command.first().is_none_or(String::is_empty) {
             return Err(Error::failed(FailureReason::CommandNotFound, "the command is empty"));
         }
-        match self.observe(request.meta.task).await? {
-            None | Some(ObservedTask { state: ObservedState::Created, .. }) => {
-                Ok(CreateOutcome::Created { handle: String::new() })
-            }
-            Some(ObservedTask { state: ObservedState::Running { started_at_ms, .. }, container_id, .. }) => {
-                Ok(CreateOutcome::Running(Started { container_id, started_at_ms }))
-            }
-            Some(ObservedTask { state: ObservedState::Ended(exit), container_id, .. }) => {
-                Ok(CreateOutcome::Ended { container_id, exit: exit.unwrap_or_else(Exit::unknown) })
-            }
-        }
+        let existing = self.observe(request.meta.task).await?.and_then(CreateOutcome::of_existing);
+        Ok(existing.unwrap_or(CreateOutcome::Created { handle: String::new() }))
     }
 
     async fn start(&self, request: &StartRequest, _handle: &str) -> Result<Started, Error> {
@@ -286,7 +269,7 @@ impl Runtime for ProcessRuntime {
         let _guard = lock.lock().await;
         let dir = self.dir(meta.task);
         let removed = tokio::task::spawn_blocking(move || LaunchSpec::remove_dir(&dir));
-        join_blocking(removed).await.map_err(|error| Error::Unreachable { problem: error.to_string() })?;
+        join_blocking(removed).await.map_err(Error::unreachable)?;
         self.exit_receivers.lock().remove(&meta.task);
         self.stop_signalled.lock().remove(&meta.task);
         self.locks.lock().remove(&meta.task);
@@ -298,10 +281,9 @@ impl Runtime for ProcessRuntime {
     }
 
     async fn list(&self) -> Result<Vec<ObservedTask>, Error> {
-        let failed = |error: std::io::Error| Error::Unreachable { problem: error.to_string() };
-        let mut dirs = tokio::fs::read_dir(&self.root).await.map_err(failed)?;
+        let mut dirs = tokio::fs::read_dir(&self.root).await.map_err(Error::unreachable)?;
         let mut observed = Vec::new();
-        while let Some(entry) = dirs.next_entry().await.map_err(failed)? {
+        while let Some(entry) = dirs.next_entry().await.map_err(Error::unreachable)? {
             let Some(task) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else {
                 continue;
             };
@@ -350,13 +332,5 @@ impl Runtime for ProcessRuntime {
                 return;
             }
         }
-    }
-
-    async fn images(&self) -> Result<Vec<ImageInfo>, Error> {
-        Ok(Vec::new())
-    }
-
-    async fn data_directories(&self) -> Result<Vec<PathBuf>, Error> {
-        Ok(vec![self.root.clone()])
     }
 }

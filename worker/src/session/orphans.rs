@@ -98,7 +98,7 @@ async fn stop(runtime: &dyn Runtime, ForeignContainer { container_id, node, meta
     let mut stopped = runtime.stop_container(container_id, grace).await;
     if is_leased && stopped.is_ok() {
         // Its slot may run elsewhere, so nobody may start it again.
-        stopped = runtime.seal(container_id).await.map(|_| true);
+        stopped = runtime.seal(container_id).await;
     }
     match stopped {
         Ok(_) => {

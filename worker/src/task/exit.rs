@@ -48,7 +48,7 @@ mod tests {
 
     use super::*;
     use crate::task::TaskRecord;
-    use crate::task::tests::meta;
+    use crate::task::samples::meta;
 
     #[test]
     fn an_exit_becomes_the_state_and_the_reason() {

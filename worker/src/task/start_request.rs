@@ -111,7 +111,7 @@ mod tests {
     use goat_core::model::Port;
 
     use super::*;
-    use crate::task::tests::request;
+    use crate::task::samples::request;
 
     #[test]
     fn the_environment_says_where_to_listen() {

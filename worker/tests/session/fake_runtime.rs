@@ -1,11 +1,10 @@
 //! A fake runtime for tests: its tasks end when the test allows it, and it reports the foreign containers that the test
 //! has set.
 
-use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use goat_core::model::{ClusterId, Driver, ImageInfo, ServiceSpec};
+use goat_core::model::{ClusterId, Driver};
 use goat_worker::runtime::relay::TaskAddress;
 use goat_worker::runtime::{
     Access, CreateOutcome, Error, Event, ExecOutput, ForeignContainer, LogOptions, LogStream, ObservedTask, Runtime,
@@ -46,14 +45,6 @@ impl Runtime for FakeRuntime {
         Driver::Docker
     }
 
-    async fn ping(&self) -> Result<(), Error> {
-        Ok(())
-    }
-
-    async fn pull_image(&self, _: &ServiceSpec, _: Option<goat_proto::v1::RegistryLogin>) -> Result<(), Error> {
-        unavailable()
-    }
-
     async fn create(&self, _: &StartRequest) -> Result<CreateOutcome, Error> {
         Err(Error::Unsupported { problem: "the fake runtime creates nothing".into() })
     }
@@ -92,14 +83,6 @@ impl Runtime for FakeRuntime {
     }
 
     async fn watch(&self, _: mpsc::Sender<(Driver, Event)>) {}
-
-    async fn images(&self) -> Result<Vec<ImageInfo>, Error> {
-        Ok(Vec::new())
-    }
-
-    async fn data_directories(&self) -> Result<Vec<PathBuf>, Error> {
-        unavailable()
-    }
 
     async fn foreign_containers(&self, _: ClusterId) -> Result<Vec<ForeignContainer>, Error> {
         Ok(self.foreign.lock().expect("not poisoned").clone())

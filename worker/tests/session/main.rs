@@ -8,11 +8,11 @@ mod worker;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use goat_core::model::{Driver, NodeId, OnDisconnect, ServiceId, ServiceSpec, TaskId, TaskState};
+use goat_core::model::{NodeId, OnDisconnect, ServiceSpec, TaskId, TaskState};
 use goat_proto::v1::{self, manager_message, worker_message};
 use goat_tls::Authority;
 use goat_worker::runtime::ForeignContainer;
-use goat_worker::task::{TaskMeta, TaskRecord};
+use goat_worker::task::{TaskMeta, TaskRecord, samples};
 
 use fake_leader::{HEARTBEAT_MS, TIMEOUT};
 use fake_runtime::FakeRuntime;
@@ -31,9 +31,7 @@ async fn a_lease_is_counted_from_its_heartbeat_and_not_from_the_grant() {
         last = session.heartbeat().await;
     }
     session.grant(1, first).await;
-    let mut status = worker.lease.status();
-    let leased = tokio::time::timeout(TIMEOUT, status.wait_for(|status| status.is_leased)).await;
-    leased.expect("in time").expect("the lease lives");
+    worker.until_leased().await;
     let age_ms = worker.lease.grant_age_ms().expect("granted");
     // The heartbeat was sent at least this many intervals before the last one; timers may fire slightly early.
     assert!(age_ms >= 5 * HEARTBEAT_MS - 20, "{age_ms} ms after it was sent");
@@ -94,20 +92,7 @@ async fn a_gap_in_the_assignments_ends_the_session() {
 }
 
 fn meta() -> TaskMeta {
-    TaskMeta {
-        task: TaskId::from_bits(1),
-        service_id: ServiceId::from_bits(1),
-        service: "web".into(),
-        slot: 1,
-        attempt: 1,
-        fencing_token: 1,
-        spec_version: 1,
-        driver: Driver::Docker,
-        on_disconnect: OnDisconnect::Keep,
-        stop_grace_ms: 0,
-        stop_delay_ms: 0,
-        health: None,
-    }
+    TaskMeta { stop_grace_ms: 0, ..samples::meta(1) }
 }
 
 /// Returns the record of a running task.
@@ -130,9 +115,7 @@ async fn a_worker_without_a_lease_claims_only_tasks_that_were_found_running() {
     session.welcome(1).await;
     let heartbeat = session.heartbeat().await;
     session.grant(1, heartbeat).await;
-    let mut status = worker.lease.status();
-    let leased = tokio::time::timeout(TIMEOUT, status.wait_for(|status| status.is_leased)).await;
-    leased.expect("in time").expect("the lease lives");
+    worker.until_leased().await;
     drop(session);
     // Within its lease the worker's tasks have not been replaced, so the runtimes are not asked.
     let hello = worker.session().await.hello().await;

@@ -2,24 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use goat_core::model::{Driver, Inventory};
+use goat_core::model::Inventory;
 use goat_system::task_set::TaskSet;
 use goat_tls::credentials::CertificateRequest;
 use goat_tls::{Authority, Credentials, Role, Subject, Transport, Validity};
 use goat_worker::fence::FenceList;
 use goat_worker::lease::Lease;
 use goat_worker::manager_connector::ManagerConnector;
-use goat_worker::meters::Meters;
 use goat_worker::persistence::identity::Identity;
 use goat_worker::persistence::journal::Journal;
 use goat_worker::persistence::outbox::Outbox;
 use goat_worker::reconciler::{self, adopt};
-use goat_worker::resources::inventory::NodeHealth;
-use goat_worker::runtime::{Event, Runtime, Runtimes};
+use goat_worker::runtime::{Runtime, Runtimes};
 use goat_worker::session;
 use goat_worker::task::TaskRecord;
 use goat_worker::task_files::TaskFiles;
@@ -69,9 +66,7 @@ pub struct Worker {
     pub lease: Arc<Lease>,
     pub arrivals: Arrivals,
     tasks: TaskSet,
-    _events: mpsc::Sender<(Driver, Event)>,
     _inventory: watch::Sender<Inventory>,
-    _watched: watch::Sender<bool>,
     _dir: TempDir,
 }
 
@@ -100,13 +95,25 @@ impl Worker {
         let (manager, arrivals) = start_leader(members.leader, &tasks).await;
         let identity = Arc::new(Identity::open(dir.path()).expect("an empty directory"));
         let lease = Arc::new(Lease::open(identity.root()).expect("opened"));
-        let (outbox, meters) = (Arc::new(Outbox::default()), Arc::new(Meters::default()));
-        let (watched, has_watchdog) = watch::channel(true);
-        let deps = reconciler_deps(dir.path(), &identity, &lease, &outbox, has_watchdog, &tasks);
-        let deps = reconciler::ReconcilerDeps { runtimes: runtimes.clone(), ..deps };
+        let outbox = Arc::new(Outbox::default());
+        let has_watchdog = watch::channel(true).1;
+        let fence = FenceList::open(dir.path()).expect("opened");
+        let node = reconciler::LocalNode { name: "w".into(), address: IpAddr::from(Ipv4Addr::LOCALHOST), identity };
+        let health = watch::Sender::default();
+        let deps = reconciler::ReconcilerDeps {
+            networks: Default::default(),
+            node: node.clone(),
+            runtimes: runtimes.clone(),
+            files: TaskFiles::without_managers(node.identity.node_id()),
+            journal: Journal::inline(dir.path()),
+            limits: reconciler::Limits { max_concurrent_starts: 1, runtime_down_after: Duration::from_secs(60) },
+            fencing: reconciler::Fencing { lease: lease.clone(), has_watchdog, fence },
+            tasks: tasks.child("tasks"),
+            outputs: reconciler::Outputs { outbox: outbox.clone(), health, meters: Arc::default() },
+        };
         let (control_loop, reconciler) = reconciler::Reconciler::new(deps, adopt::adopt(journal, None), Vec::new());
-        let (events, to_reconciler) = mpsc::channel(16);
-        tasks.spawn("reconciler", control_loop.run(to_reconciler));
+        let (_, no_events) = mpsc::channel(1);
+        tasks.spawn("reconciler", control_loop.run(no_events));
         let (inventory_tx, inventory) = watch::channel(Inventory::default());
         let node_removed = Arc::new(Notify::new());
         let deps = session::SessionDeps {
@@ -114,11 +121,11 @@ impl Worker {
             managers: vec![manager],
             connector: ManagerConnector::new(members.worker, None),
             signals: session::SessionSignals { node_removed: node_removed.clone(), ..Default::default() },
-            node: reconciler::LocalNode { name: "w".into(), address: IpAddr::from(Ipv4Addr::LOCALHOST), identity },
+            node,
             reconciler,
             outbox,
             lease: lease.clone(),
-            meters,
+            meters: Arc::default(),
             inventory,
             runtimes,
             tasks: tasks.clone(),
@@ -127,16 +134,7 @@ impl Worker {
         tasks.spawn("session", session::run(deps));
         let kept = lease.clone();
         tasks.spawn("lease", async move { kept.watch_expiry().await });
-        Self {
-            node_removed,
-            lease,
-            arrivals,
-            tasks,
-            _events: events,
-            _inventory: inventory_tx,
-            _watched: watched,
-            _dir: dir,
-        }
+        Self { node_removed, lease, arrivals, tasks, _inventory: inventory_tx, _dir: dir }
     }
 
     pub async fn session(&mut self) -> Session {
@@ -145,40 +143,13 @@ impl Worker {
         session.expect("the leader runs")
     }
 
+    pub async fn until_leased(&self) {
+        let mut status = self.lease.status();
+        let leased = tokio::time::timeout(TIMEOUT, status.wait_for(|status| status.is_leased)).await;
+        leased.expect("in time").expect("the lease lives");
+    }
+
     pub async fn stop(self) {
         self.tasks.stop(Duration::from_secs(1)).await;
-    }
-}
-
-fn reconciler_deps(
-    root: &Path,
-    identity: &Arc<Identity>,
-    lease: &Arc<Lease>,
-    outbox: &Arc<Outbox>,
-    has_watchdog: watch::Receiver<bool>,
-    tasks: &TaskSet,
-) -> reconciler::ReconcilerDeps {
-    reconciler::ReconcilerDeps {
-        networks: Default::default(),
-        node: reconciler::LocalNode {
-            name: "w".into(),
-            address: IpAddr::from(Ipv4Addr::LOCALHOST),
-            identity: identity.clone(),
-        },
-        runtimes: Runtimes::new([]),
-        files: TaskFiles::without_managers(identity.node_id()),
-        journal: Journal::inline(root),
-        limits: reconciler::Limits { max_concurrent_starts: 1, runtime_down_after: Duration::from_secs(60) },
-        fencing: reconciler::Fencing {
-            lease: lease.clone(),
-            has_watchdog,
-            fence: FenceList::open(root).expect("opened"),
-        },
-        tasks: tasks.child("tasks"),
-        outputs: reconciler::Outputs {
-            outbox: outbox.clone(),
-            health: watch::channel(NodeHealth::default()).0,
-            meters: Arc::default(),
-        },
     }
 }

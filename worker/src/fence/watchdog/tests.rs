@@ -12,7 +12,7 @@ use super::*;
 use crate::persistence::identity::{self, Identity};
 use crate::runtime::process::Process;
 use crate::task::TaskMeta;
-use crate::task::tests::meta;
+use crate::task::samples::meta;
 
 /// Time between two ticks, so long that each of them checks whether the watchdog can exit.
 const STEP_MS: u64 = TASKS_INTERVAL_MS;

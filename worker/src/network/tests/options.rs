@@ -14,10 +14,9 @@ const PACKET_TIMEOUT: Duration = Duration::from_secs(30);
 /// Gives the first network all options.
 fn table_with(keys: &[KeyPair]) -> EndpointTable {
     let mut table = table();
-    if let Some(Entry::Network(network)) = table.get_mut(&address(1, 0, 0)) {
-        (network.is_encrypted, network.is_attachable) = (!keys.is_empty(), true);
-        network.ipv6_subnet = "fd00:1::/64".parse().ok();
-    }
+    let network = network_mut(&mut table, 1);
+    (network.is_encrypted, network.is_attachable) = (!keys.is_empty(), true);
+    network.ipv6_subnet = "fd00:1::/64".parse().ok();
     for (number, key) in (16..).zip(keys) {
         if let Some(Entry::Slice(slice)) = table.get_mut(&address(1, number, 1)) {
             slice.wireguard = Some(WireGuardPeer { public_key: key.public.clone(), port: WIREGUARD_PORT });
@@ -30,9 +29,7 @@ fn table_with(keys: &[KeyPair]) -> EndpointTable {
 fn names_have_ipv6_addresses_only_in_networks_with_ipv6() {
     let view = View::of(&table_with(&[]), NODE);
     let ipv6_addresses = |name| {
-        let mut query = Packet::new_query(7);
-        query.questions.push(Question::new(Name::new_unchecked(name), TYPE::AAAA.into(), CLASS::IN.into(), false));
-        let reaction = react(&view, BOTH_CLIENT, &query.build_bytes_vec().expect("valid"), true);
+        let reaction = react(&view, BOTH_CLIENT, &query(name, TYPE::AAAA), true);
         let Some(Reaction::Reply(bytes)) = reaction else { panic!("no reply") };
         let answers = Packet::parse(&bytes).expect("valid").answers.into_iter();
         answers
@@ -62,9 +59,7 @@ fn an_attached_container_resolves_the_names_of_its_network_only() {
 #[tokio::test]
 async fn without_a_key_an_encrypted_network_is_left_out_and_the_others_work() {
     let (Some(host), naming, mut table) = (new_host().await, naming(), table()) else { return };
-    if let Some(Entry::Network(network)) = table.get_mut(&address(1, 0, 0)) {
-        network.is_encrypted = true;
-    }
+    network_mut(&mut table, 1).is_encrypted = true;
     let progress = Kernel::new(&host, &naming).apply(&View::of(&table, NODE), true).await.expect("applied");
     assert_eq!(progress.ready, [address(2, 16, 1)].into());
     assert!(progress.problem.expect("a problem").contains("install wireguard-tools"));
@@ -75,9 +70,7 @@ async fn connect_namespace(host: &Host, bridge: &str, addresses: &[&str]) -> (Ho
     let (other, mut command) = (new_namespace().expect("root"), tokio::process::Command::new("sleep"));
     let process = other.enter(|| command.arg("600").kill_on_drop(true).spawn()).expect("started");
     let pid = process.id().expect("it runs");
-    host.run_line(&format!("ip link add v{pid} up master {bridge} type veth peer eth0 netns {pid}"), "")
-        .await
-        .expect("added");
+    host.must_run(&format!("ip link add v{pid} up master {bridge} type veth peer eth0 netns {pid}")).await;
     let lines = addresses
         .iter()
         .map(|address| format!("address add {address} dev eth0{}", if address.contains(':') { " nodad" } else { "" }));
@@ -120,11 +113,11 @@ async fn assert_upgrade_keeps_connection(
     server.bind((Ipv4Addr::UNSPECIFIED, 80).into()).expect("bound");
     let listener = server.listen(1).expect("listening");
     let list = format!("nft list table ip {}", naming.table);
-    let rules = host.run_line(&list, "").await.expect("listed");
+    let rules = host.must_run(&list).await;
     let earlier = format!("flush table ip {}\n{}", naming.table, rules.replace("comment \"", "comment \"01234567"));
     host.run_line("nft -f -", &earlier).await.expect("replaced");
-    assert!(host.run_line(&list, "").await.expect("listed").contains("comment \"01234567"));
-    let addresses = host.run_line("ip -4 -oneline address", "").await.expect("listed");
+    assert!(host.must_run(&list).await.contains("comment \"01234567"));
+    let addresses = host.must_run("ip -4 -oneline address").await;
 
     let upgrade = async {
         let mut sender = client.connect((address(1, 0, 1), 80).into()).await?;
@@ -135,12 +128,8 @@ async fn assert_upgrade_keeps_connection(
         std::io::Result::Ok([receiver.read_u8().await?, sender.read_u8().await?])
     };
     assert_eq!(tokio::time::timeout(PACKET_TIMEOUT, upgrade).await.expect("in time").expect("still connected"), [7, 8]);
-    assert_eq!(host.run_line(&list, "").await.expect("listed"), rules);
-    assert_eq!(
-        host.run_line("ip -4 -oneline address", "").await.expect("listed"),
-        addresses,
-        "no interface is replaced"
-    );
+    assert_eq!(host.must_run(&list).await, rules);
+    assert_eq!(host.must_run("ip -4 -oneline address").await, addresses, "no interface is replaced");
 }
 
 /// Sets up the network on two machines, and sends packets of both versions from a task to a virtual IP. Returns whether any
@@ -155,9 +144,7 @@ async fn uses_vxlan(first: &Host, keys: &[KeyPair]) -> bool {
     for (at, host) in [first, &second].into_iter().enumerate() {
         let (view, mut kernel) = (View::of(&table, NodeId::from_bits(at as u64 + 1)), Kernel::new(host, &namings[at]));
         kernel.key = keys.get(at).cloned();
-        host.run_line("sysctl -w net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1", "")
-            .await
-            .expect("as Docker does");
+        host.must_run("sysctl -w net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1").await;
         assert_eq!(kernel.apply(&view, true).await.expect("applied").problem, None);
         let own = [format!("10.1.{}.2/16", 16 + at), format!("fd00:1::10.1.{}.2/112", 16 + at)];
         tasks.push(connect_namespace(host, &namings[at].bridge(&view.networks[0]), &[&own[0], &own[1]]).await);
@@ -179,10 +166,10 @@ async fn uses_vxlan(first: &Host, keys: &[KeyPair]) -> bool {
         [&tasks[0].0, &tasks[1].0],
     )
     .await;
-    let count = second.run_line("nft list table ip count", "").await.expect("listed");
+    let count = second.must_run("nft list table ip count").await;
     for (mut kernel, host) in kernels.into_iter().zip([first, &second]) {
         assert!(kernel.apply(&View::default(), false).await.expect("removed").is_clean);
-        let left = listing(host, false).await + &host.run_line("ip link", "").await.expect("listed");
+        let left = listing(host, false).await + &host.must_run("ip link").await;
         assert!(!left.contains("goat_") && !left.contains(" gt"), "{left}");
     }
     assert_eq!(sources, ["10.1.16.2", "fd00:1::a01:1002"]);

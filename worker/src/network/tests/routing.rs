@@ -14,9 +14,7 @@ const PORT: Port = Port { host_port: 80, container_port: 8_080, protocol: Protoc
 fn with_ingress(change: impl Fn(&mut Endpoint)) -> EndpointTable {
     let mut table = table();
     add_network(&mut table, 9);
-    if let Some(Entry::Network(network)) = table.get_mut(&address(9, 0, 0)) {
-        network.name = "ingress".into();
-    }
+    network_mut(&mut table, 9).name = "ingress".into();
     for (slice, task) in [(16, 2), (17, 7)] {
         let Entry::Endpoint(mut found) = endpoint(task, "api", task as u32, true) else { unreachable!() };
         found.ports.push(PORT);
@@ -67,9 +65,7 @@ fn local_traffic_keeps_its_address_and_enters_the_network_with_the_default_route
     );
     let mut table = with_ingress(|endpoint| endpoint.is_traffic_local = true);
     assert!(rules(&table).0["port_tcp_80"][0].ends_with("{ 0 : 10.9.16.2 . 8080 }") && !is_translated(&rules(&table)));
-    if let Some(Entry::Network(network)) = table.get_mut(&address(2, 0, 0)) {
-        network.name = "front".into();
-    }
+    network_mut(&mut table, 2).name = "front".into();
     assert!(rules(&table).0["port_tcp_80"][0].ends_with("{ 0 : 10.2.16.2 . 8080 }"));
     table.remove(&address(9, 16, 2));
     assert!(!rules(&table).0.contains_key("port_tcp_80"), "the task on the other node is not used");
@@ -123,10 +119,7 @@ fn a_name_without_records_of_a_type_has_an_empty_answer() {
     for (name, kind, answers) in
         [("web", TYPE::AAAA, 0), ("1.web", TYPE::SRV, 0), ("_a._tcp.web", TYPE::A, 0), ("web", TYPE::SRV, 2)]
     {
-        let mut query = Packet::new_query(7);
-        query.questions.push(Question::new(Name::new_unchecked(name), kind.into(), CLASS::IN.into(), false));
-        let query = query.build_bytes_vec().expect("valid");
-        let Some(Reaction::Reply(bytes)) = react(&view, FRONT_CLIENT, &query, true) else {
+        let Some(Reaction::Reply(bytes)) = react(&view, FRONT_CLIENT, &query(name, kind), true) else {
             panic!("{name} is forwarded")
         };
         let reply = Packet::parse(&bytes).expect("valid");

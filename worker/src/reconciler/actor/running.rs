@@ -14,7 +14,7 @@ use tracing::{info, warn};
 use super::super::desired_action::{StopRequest, delay_stop, wait_for_exit, wait_for_stop};
 use super::{Actor, BACKOFF, RUNTIME_TIMEOUT};
 use crate::health::{HealthProber, HealthTransition};
-use crate::runtime::{ObservedState, SealResult, Started};
+use crate::runtime::{ObservedState, Started};
 use crate::task::{Exit, SIGKILL_EXIT_CODE, StopInProgress, StopOutcome};
 
 /// A stop is journaled if it takes longer. Most tasks end sooner, and a node may stop hundreds at a time.
@@ -172,7 +172,8 @@ impl Actor {
         let mut backoff = BACKOFF;
         let error = loop {
             match self.runtime.seal(&container_id).await {
-                Ok(seal) => return self.record_seal(seal),
+                Ok(true) => return self.record_restart(),
+                Ok(false) => return,
                 Err(error) if Instant::now() >= deadline => break error,
                 Err(_) => backoff.wait().await,
             }
@@ -185,14 +186,11 @@ impl Actor {
         );
     }
 
-    fn record_seal(&mut self, seal: SealResult) {
-        if seal.was_restarted {
-            let problem = "its container was restarted outside GOAT (docker restart, docker start) and was killed";
-            warn!(task_id = %self.record.meta.task, error = problem, "an ended task's container was restarted");
-            let earlier = self.record.error.take();
-            self.record.error =
-                Some(earlier.map_or_else(|| problem.to_owned(), |earlier| format!("{earlier}; {problem}")));
-        }
+    fn record_restart(&mut self) {
+        let problem = "its container was restarted outside GOAT (docker restart, docker start) and was killed";
+        warn!(task_id = %self.record.meta.task, error = problem, "an ended task's container was restarted");
+        let earlier = self.record.error.take();
+        self.record.error = Some(earlier.map_or_else(|| problem.to_owned(), |earlier| format!("{earlier}; {problem}")));
     }
 
     /// Stops the task, however long that takes. A request with a shorter grace period takes precedence; the last such

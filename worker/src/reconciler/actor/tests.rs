@@ -11,7 +11,7 @@ use super::*;
 use crate::fence::FenceList;
 use crate::lease::Lease;
 use crate::task::TaskMeta;
-use crate::task::tests::{health_check, meta, request};
+use crate::task::samples::{health_check, meta, request};
 use crate::task_files::TaskFiles;
 use fake_runtime::{FakeRuntime, STARTED_MS};
 
@@ -81,8 +81,22 @@ impl Harness {
         published
     }
 
-    async fn until_a_call_hangs(&self) {
-        self.runtime.hangs.subscribe().wait_for(|hangs| *hangs).await.expect("the runtime lives");
+    /// Runs the actor to its end, and calls `interrupt` as soon as a call of the runtime hangs.
+    async fn run_interrupted(&self, actor: Actor, interrupt: impl FnOnce(&Self)) {
+        let interrupted = async {
+            self.runtime.hangs.subscribe().wait_for(|hangs| *hangs).await.expect("the runtime lives");
+            interrupt(self);
+        };
+        let both = async { tokio::join!(actor.run(), interrupted) };
+        tokio::time::timeout(Duration::from_secs(60), both).await.expect("the actor ends");
+    }
+
+    fn request_stop(&self) {
+        self.desired_action.send_replace(DesiredAction::Stop { reason: StopReason::Requested, grace_ms: 10_000 });
+    }
+
+    fn report_exit(&self, code: i32) {
+        self.exit.send_replace(Some(Exit { code: Some(code), at_ms: 99, ..Exit::default() }));
     }
 }
 
@@ -97,11 +111,7 @@ fn reason(published: &[TaskRecord]) -> &str {
 #[tokio::test(start_paused = true)]
 async fn a_task_with_a_health_check_is_starting_until_a_probe_passes() {
     let (harness, actor) = harness(None, "--+", 10_000);
-    let exit = async {
-        harness.until_a_call_hangs().await;
-        harness.exit.send_replace(Some(Exit { code: Some(0), at_ms: 99, ..Exit::default() }));
-    };
-    tokio::join!(actor.run(), exit);
+    harness.run_interrupted(actor, |harness| harness.report_exit(0)).await;
     let published = harness.published().await;
     assert_eq!(states(&published), ["starting", "starting", "running", "complete"]);
     assert_eq!(published[1].container_id.as_deref(), Some("c"), "the container is published before the task is ready");
@@ -152,20 +162,12 @@ async fn an_adopted_task_continues_from_its_state() {
 #[tokio::test(start_paused = true)]
 async fn a_stop_request_and_an_exit_do_not_wait_for_a_hanging_probe() {
     let (waiting, actor) = harness(None, "", 10_000);
-    let stop = async {
-        waiting.until_a_call_hangs().await;
-        waiting.desired_action.send_replace(DesiredAction::Stop { reason: StopReason::Requested, grace_ms: 10_000 });
-    };
-    tokio::join!(actor.run(), stop);
+    waiting.run_interrupted(actor, Harness::request_stop).await;
     let published = waiting.published().await;
     assert_eq!((states(&published), reason(&published)), (vec!["starting", "starting", "stopped"], "stop-requested"));
 
     let (waiting, actor) = harness(None, "", 10_000);
-    let end = async {
-        waiting.until_a_call_hangs().await;
-        waiting.exit.send_replace(Some(Exit { code: Some(3), ..Exit::default() }));
-    };
-    tokio::join!(actor.run(), end);
+    waiting.run_interrupted(actor, |harness| harness.report_exit(3)).await;
     let published = waiting.published().await;
     assert_eq!((states(&published), reason(&published)), (vec!["starting", "starting", "failed"], "exit"));
 }
@@ -174,11 +176,7 @@ async fn a_stop_request_and_an_exit_do_not_wait_for_a_hanging_probe() {
 async fn a_stop_request_does_not_wait_for_the_creation_of_a_container() {
     let (waiting, actor) = harness(None, "", 10_000);
     *waiting.runtime.hangs_in_create.lock() = true;
-    let stop = async {
-        waiting.until_a_call_hangs().await;
-        waiting.desired_action.send_replace(DesiredAction::Stop { reason: StopReason::Requested, grace_ms: 10_000 });
-    };
-    tokio::time::timeout(Duration::from_secs(60), async { tokio::join!(actor.run(), stop) }).await.expect("it ends");
+    waiting.run_interrupted(actor, Harness::request_stop).await;
     let published = waiting.published().await;
     assert_eq!((states(&published), reason(&published)), (vec!["stopped"], "stop-requested"));
 }
@@ -190,7 +188,7 @@ async fn an_expired_lease_shortens_the_stop_of_an_unhealthy_task() {
         let mut stops = harness.runtime.stops.subscribe();
         stops.wait_for(|stops| !stops.is_empty()).await.expect("the runtime lives");
         // The same grace period changes nothing, a shorter one does.
-        harness.desired_action.send_replace(DesiredAction::Stop { reason: StopReason::Requested, grace_ms: 10_000 });
+        harness.request_stop();
         tokio::task::yield_now().await;
         harness.desired_action.send_replace(DesiredAction::Stop { reason: StopReason::LeaseExpired, grace_ms: 500 });
     };

@@ -101,7 +101,7 @@ pub(super) fn resync(reconciler: &mut Reconciler, driver: Driver, requested_at: 
         let was_removed_since = reconciler.tombstones.was_added_since(task, requested_at);
         let (is_known, is_late_start) =
             (reconciler.tracked.contains_key(&task), outage::is_late_start(reconciler, &stray, requested_at));
-        if !is_late_start && (is_known || reconciler.is_assigned(task) || was_removed_since) {
+        if !is_late_start && (is_known || reconciler.assignment(task).is_some() || was_removed_since) {
             continue;
         }
         match stray.state {

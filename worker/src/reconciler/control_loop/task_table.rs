@@ -95,7 +95,7 @@ mod tests {
     use goat_core::model::FailureReason;
 
     use super::*;
-    use crate::task::tests::meta;
+    use crate::task::samples::meta;
 
     #[test]
     fn the_next_plan_examines_what_has_changed() {

@@ -106,7 +106,7 @@ mod tests {
     use goat_core::model::FailureReason;
 
     use super::*;
-    use crate::task::tests::meta;
+    use crate::task::samples::meta;
 
     #[test]
     fn an_exit_that_is_reported_late_after_a_reboot_is_not_a_completion() {

@@ -11,14 +11,8 @@ use super::Reconciler;
 /// Whether a task of a service with the same name runs here although it should not, and has the same slot or may have this task's
 /// exclusive data.
 pub(super) fn must_wait(reconciler: &Reconciler, task: TaskId) -> bool {
-    let Some(assignment) = reconciler.assigned.as_ref().and_then(|tasks| tasks.get(&task)) else { return false };
-    let is_wanted = |task| {
-        reconciler
-            .assigned
-            .as_ref()
-            .and_then(|tasks| tasks.get(&task))
-            .is_some_and(|its| its.desired == Desired::Running)
-    };
+    let Some(assignment) = reconciler.assignment(task) else { return false };
+    let is_wanted = |task| reconciler.assignment(task).is_some_and(|its| its.desired == Desired::Running);
     let mut live =
         reconciler.tracked.values().filter(|other| !other.record.state.is_terminal()).map(|other| &other.record.meta);
     let has_exclusive_data = assignment.spec.as_ref().is_ok_and(|spec| volume::has_exclusive_data(spec));

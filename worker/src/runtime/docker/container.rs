@@ -15,7 +15,7 @@ pub(super) mod stop;
 
 use bollard::models::{
     ContainerCreateBody, ContainerInspectResponse, ContainerState, ContainerStateStatusEnum, ContainerSummary,
-    ContainerSummaryStateEnum, HealthConfig, HostConfig, PortBinding, PortMap, RestartPolicy, RestartPolicyNameEnum,
+    ContainerSummaryStateEnum, HealthConfig, HostConfig, PortBinding, PortMap,
 };
 use goat_core::model::{NodeId, Resources};
 use goat_proto::convert::WireEnum;
@@ -24,7 +24,7 @@ use goat_system::clock;
 use super::super::{Error, ObservedState, ObservedTask};
 use super::daemon::clamp_end_ms;
 use super::daemon::daemon_info;
-use super::options::{self, non_empty};
+use super::options::{self, non_empty, non_empty_list};
 use super::{DockerRuntime, volumes};
 use crate::task::{Exit, StartRequest, TaskMeta, files};
 use labels::Limits;
@@ -44,7 +44,6 @@ pub(super) fn own_name(meta: &TaskMeta) -> String {
 /// limit, which would not limit anything.
 pub(super) fn body(request: &StartRequest, node: NodeId, cpus: Option<u64>) -> ContainerCreateBody {
     let spec = &request.spec;
-    let words = |words: &Vec<String>| (!words.is_empty()).then(|| words.clone());
     let ports =
         spec.ports.iter().map(|port| format!("{}/{}", port.container_port, port.protocol.wire_name())).collect();
     let host_config = host_config(request, cpus);
@@ -62,8 +61,8 @@ pub(super) fn body(request: &StartRequest, node: NodeId, cpus: Option<u64>) -> C
         networking_config: options::networking_config(options),
         stop_signal: non_empty(&options.stop_signal),
         image: Some(spec.image.clone()),
-        entrypoint: words(&spec.command),
-        cmd: words(&spec.args),
+        entrypoint: non_empty_list(&spec.command),
+        cmd: non_empty_list(&spec.args),
         env: Some(request.environment().iter().map(|(key, value)| format!("{key}={value}")).collect()),
         labels: Some(labels),
         exposed_ports: (!spec.ports.is_empty()).then_some(ports),
@@ -91,7 +90,7 @@ fn host_config(request: &StartRequest, cpus: Option<u64>) -> HostConfig {
     let memory = (memory_bytes > 0).then(|| i64::try_from(memory_bytes).unwrap_or(i64::MAX));
     let files = files::dir_of(request.node_id, request.meta.task);
     let mounted = spec.files.iter().enumerate().filter(|(_, file)| !file.is_variable && !request.is_seed(file));
-    let files = mounted.map(|(at, file)| options::file_mount(&files.join(at.to_string()), file));
+    let files = mounted.map(|(at, file)| options::file_mount(&files.join(at.to_string()), &file.target));
     let mounts = spec
         .mounts
         .iter()
@@ -107,7 +106,7 @@ fn host_config(request: &StartRequest, cpus: Option<u64>) -> HostConfig {
         mounts: Some(mounts.collect::<Vec<_>>()).filter(|mounts| !mounts.is_empty()),
         init: spec.init.then_some(true),
         pids_limit: (spec.pids_limit() > 0).then(|| spec.pids_limit().into()),
-        restart_policy: Some(RestartPolicy { name: Some(RestartPolicyNameEnum::NO), maximum_retry_count: None }),
+        restart_policy: Some(fence::NO_RESTARTS),
         ..options::host_config(&spec.container)
     }
 }
@@ -172,10 +171,11 @@ fn time_ms(text: Option<&str>) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use bollard::models::RestartPolicyNameEnum;
     use goat_core::model::{Port, Protocol, ServiceSpec};
 
     use super::*;
-    use crate::task::tests::request;
+    use crate::task::samples::request;
 
     #[test]
     fn only_a_service_with_a_name_of_docker_has_containers_with_the_names_of_swarm() {

@@ -16,8 +16,7 @@ use goat_system::clock;
 
 use super::DockerRuntime;
 use crate::runtime::Error;
-use error::DockerError;
-use timeouts::with_timeout;
+use timeouts::call_daemon;
 
 /// The containers that have all these labels, the newest first.
 pub(super) async fn list_containers(
@@ -27,8 +26,7 @@ pub(super) async fn list_containers(
 ) -> Result<Vec<ContainerSummary>, Error> {
     let filters = HashMap::from([("label", labels)]);
     let options = query::ListContainersOptionsBuilder::default().all(with_ended).filters(&filters).build();
-    let listed = with_timeout(timeouts::LIST, runtime.client()?.list_containers(Some(options))).await;
-    listed.map_err(DockerError::into_unreachable)
+    call_daemon(timeouts::LIST, runtime.client()?.list_containers(Some(options))).await
 }
 
 /// Limits the time at which a container ended to the agent's present time. Starts have the agent's time: if the daemon's

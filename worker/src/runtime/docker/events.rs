@@ -301,7 +301,7 @@ fn stream_end(error: Option<bollard::errors::Error>) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::task::tests::meta;
+    use crate::task::samples::meta;
 
     #[test]
     fn a_container_that_a_restarted_daemon_stopped_failed_because_of_the_runtime() {

@@ -24,7 +24,7 @@ use super::DockerRuntime;
 use super::container::inspect;
 use super::daemon::daemon_info;
 use super::daemon::error::{DockerError, into_exec_error};
-use super::daemon::timeouts::{self, with_timeout};
+use super::daemon::timeouts::{self, call_daemon, with_timeout};
 use crate::runtime::host::Host;
 use crate::runtime::relay::{Relay, TaskAddress};
 use crate::runtime::{Access, AttachedCommand, Error, ExecOutput, LogStream, UserCommand};
@@ -66,11 +66,7 @@ impl Access for DockerRuntime {
             cmd: Some(argv.to_vec()),
             ..ExecConfig::default()
         };
-        let create = |name: String| {
-            let (client, config) = (&client, config.clone());
-            async move { with_timeout(timeouts::INSPECT, client.create_exec(&name, config)).await }
-        };
-        let id = inspect::request_container(self, meta, create).await.map_err(into_exec_error)?.id;
+        let id = create_command(self, meta, config).await?;
         let mut output = Vec::new();
         match tokio::time::timeout(limit, run_attached(&client, &id, &mut output)).await {
             Ok(Ok(())) => {}
@@ -139,6 +135,16 @@ fn address(inspected: ContainerInspectResponse) -> Option<IpAddr> {
     addresses.into_iter().next().map(|(_, address)| address)
 }
 
+/// Creates a command in the task's container, and returns its id.
+async fn create_command(runtime: &DockerRuntime, meta: &TaskMeta, config: ExecConfig) -> Result<String, Error> {
+    let client = &runtime.client()?;
+    let create = |name: String| {
+        let config = config.clone();
+        async move { with_timeout(timeouts::INSPECT, client.create_exec(&name, config)).await }
+    };
+    Ok(inspect::request_container(runtime, meta, create).await.map_err(into_exec_error)?.id)
+}
+
 /// Starts the command and reads its output to the end.
 async fn run_attached(client: &Docker, id: &str, output: &mut Vec<u8>) -> Result<(), DockerError> {
     let options = StartExecOptions { detach: false, tty: false, output_capacity: None };
@@ -154,7 +160,7 @@ async fn run_attached(client: &Docker, id: &str, output: &mut Vec<u8>) -> Result
 }
 
 async fn inspect(client: &Docker, id: &str) -> Result<ExecInspectResponse, Error> {
-    with_timeout(timeouts::INSPECT, client.inspect_exec(id)).await.map_err(DockerError::into_unreachable)
+    call_daemon(timeouts::INSPECT, client.inspect_exec(id)).await
 }
 
 fn exit_code_of(inspected: &ExecInspectResponse) -> Option<i32> {

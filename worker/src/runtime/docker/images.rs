@@ -27,7 +27,7 @@ use tracing::warn;
 
 use super::super::Error;
 use super::daemon::error::DockerError;
-use super::daemon::timeouts::{self, with_timeout};
+use super::daemon::timeouts::{self, call_daemon, with_timeout};
 use crate::images::Images;
 use pulled_images::PulledImages;
 use registry_credentials::RegistryCredentials;
@@ -218,8 +218,7 @@ fn stalled(stall: Duration) -> Error {
 /// The present images, by each reference that a service may use: tags and digests.
 pub(super) async fn list(client: &Docker) -> Result<Vec<ImageInfo>, Error> {
     let options = None::<query::ListImagesOptions>;
-    let listed =
-        with_timeout(timeouts::LIST, client.list_images(options)).await.map_err(DockerError::into_unreachable)?;
+    let listed = call_daemon(timeouts::LIST, client.list_images(options)).await?;
     let mut images: Vec<ImageInfo> = listed
         .into_iter()
         .flat_map(|image| {

@@ -12,11 +12,10 @@ use bollard::{Docker, query_parameters as query};
 use goat_core::model::network::{INGRESS, TaskAddress};
 use goat_core::model::{Network, NodeId};
 
-use super::REQUEST_TIMEOUT_S;
 use super::container::labels;
 use super::daemon::api_version::NegotiatedVersion;
 use super::daemon::error::DockerError;
-use super::daemon::timeouts::{self, with_timeout};
+use super::daemon::timeouts::{self, call_daemon, with_timeout};
 use crate::runtime::Error;
 use crate::task::StartRequest;
 
@@ -150,26 +149,24 @@ impl DockerNetworks {
 
     /// Returns a client, and the id and the settings of each network of this node.
     async fn list(&self) -> Result<(Docker, Vec<(String, String)>), Error> {
-        let client = NegotiatedVersion::default().client(&self.socket, REQUEST_TIMEOUT_S);
-        let client = client.map_err(|error| Error::Unreachable { problem: error.to_string() })?;
+        let client = NegotiatedVersion::default().client(&self.socket)?;
         let filters = HashMap::from([("label", vec![labels::node_filter(self.node)])]);
         let options = query::ListNetworksOptionsBuilder::default().filters(&filters).build();
-        let listed = with_timeout(timeouts::LIST, client.list_networks(Some(options))).await;
-        let listed = listed.map_err(DockerError::into_unreachable)?.into_iter();
+        let listed = call_daemon(timeouts::LIST, client.list_networks(Some(options))).await?.into_iter();
         Ok((client, listed.filter_map(|found| Some((found.id?, found.labels?.remove(SETTINGS_LABEL)?))).collect()))
     }
 }
 
 /// Whether the daemon's firewall backend is nftables, which exists from Docker 29 on.
 async fn has_nftables(client: &Docker) -> Result<bool, Error> {
-    let info = with_timeout(timeouts::INSPECT, client.info()).await.map_err(DockerError::into_unreachable)?;
+    let info = call_daemon(timeouts::INSPECT, client.info()).await?;
     Ok(info.firewall_backend.and_then(|backend| backend.driver).is_some_and(|driver| driver.starts_with("nftables")))
 }
 
 /// Before API version 1.44, Docker would create a second network with the name, and then find neither by it.
 async fn is_taken(client: &Docker, name: &str) -> Result<bool, Error> {
-    let listed = with_timeout(timeouts::LIST, client.list_networks(None::<query::ListNetworksOptions>)).await;
-    Ok(listed.map_err(DockerError::into_unreachable)?.iter().any(|other| other.name.as_deref() == Some(name)))
+    let listed = call_daemon(timeouts::LIST, client.list_networks(None::<query::ListNetworksOptions>)).await?;
+    Ok(listed.iter().any(|other| other.name.as_deref() == Some(name)))
 }
 
 /// Returns the daemon's message if it has refused a call.

@@ -8,7 +8,7 @@ use bollard::models::{
     MountBindOptions, MountTmpfsOptions, MountType, MountVolumeOptions, MountVolumeOptionsDriverConfig,
     NetworkingConfig, ResourcesUlimits,
 };
-use goat_core::model::{self, ContainerOptions, Device, ServiceFile, Ulimit};
+use goat_core::model::{self, ContainerOptions, Device, Ulimit};
 
 /// Log rotation: the maximum size of a log file and the number of files that Docker keeps. With a single file all
 /// earlier output would be lost whenever it is full.
@@ -20,7 +20,7 @@ pub(super) fn non_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
-fn non_empty_list(items: &[String]) -> Option<Vec<String>> {
+pub(super) fn non_empty_list(items: &[String]) -> Option<Vec<String>> {
     (!items.is_empty()).then(|| items.to_vec())
 }
 
@@ -157,12 +157,12 @@ pub(super) fn mount(mount: &model::Mount, source: String) -> Mount {
     }
 }
 
-/// The mount of a secret or config. `path`: its content, in memory.
-pub(super) fn file_mount(path: &Path, file: &ServiceFile) -> Mount {
+/// The mount of a secret, a config or a permit. `path`: its content, in memory.
+pub(super) fn file_mount(path: &Path, target: &str) -> Mount {
     Mount {
         typ: Some(MountType::BIND),
         source: Some(path.display().to_string()),
-        target: Some(file.target.clone()),
+        target: Some(target.into()),
         read_only: Some(true),
         ..Mount::default()
     }

@@ -8,7 +8,7 @@ use goat_core::model::{ClusterId, TaskId, TransferId};
 
 use super::container::labels;
 use super::daemon::error::{DockerError, into_exec_error};
-use super::daemon::timeouts::{self, with_timeout};
+use super::daemon::timeouts::{self, call_if_exists, with_timeout};
 use super::{DockerRuntime, volumes};
 use crate::runtime::{Error, LocalVolume, VolumeData, VolumeUser};
 
@@ -32,10 +32,7 @@ async fn create(runtime: &DockerRuntime, name: String, mut labels: HashMap<Strin
 #[async_trait::async_trait]
 impl VolumeData for DockerRuntime {
     async fn find_volume(&self, name: &str) -> Result<Option<LocalVolume>, Error> {
-        match with_timeout(timeouts::INSPECT, self.client()?.inspect_volume(name)).await {
-            Err(error) if error.is_not_found() => Ok(None),
-            found => found.map(|volume| Some(local(volume))).map_err(DockerError::into_unreachable),
-        }
+        Ok(call_if_exists(timeouts::INSPECT, self.client()?.inspect_volume(name)).await?.map(local))
     }
 
     async fn create_volume(

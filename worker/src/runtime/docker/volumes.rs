@@ -19,9 +19,9 @@ use tracing::{debug, info};
 
 use super::DockerRuntime;
 use super::container::{foreign, labels};
-use super::daemon::error::{DockerError, into_exec_error};
+use super::daemon::error::into_exec_error;
 use super::daemon::list_containers;
-use super::daemon::timeouts::{self, with_timeout};
+use super::daemon::timeouts::{self, call_daemon, call_if_exists, with_timeout};
 use crate::runtime::Error;
 use crate::task::StartRequest;
 
@@ -57,10 +57,7 @@ impl VolumeMonitor {
             let kept = kept.filter(|other| split_path_record(&other.name).is_some() != are_paths);
             let mut volumes: Vec<FoundVolume> = kept.cloned().chain(found).collect();
             volumes.sort_by(|a, b| a.name.cmp(&b.name));
-            let now = Some(VolumeReport { volumes });
-            let has_changed = *report != now;
-            *report = now;
-            has_changed
+            std::mem::replace(report, Some(VolumeReport { volumes })) != *report
         });
     }
 }
@@ -101,14 +98,13 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
                  `goatctl service update {service} --allow-empty-volumes`"
             )
         } else {
-            match with_timeout(timeouts::INSPECT, runtime.client()?.inspect_volume(source)).await {
-                Ok(_) => continue,
-                Err(error) if !error.is_not_found() => return Err(error.into_unreachable()),
-                Err(_) => format!(
-                    "the volume {source} existed on {node} and is gone; restore it there, or start with an empty one: \
-                     `goatctl volume rm --forget {source} --node {node}`"
-                ),
+            if call_if_exists(timeouts::INSPECT, runtime.client()?.inspect_volume(source)).await?.is_some() {
+                continue;
             }
+            format!(
+                "the volume {source} existed on {node} and is gone; restore it there, or start with an empty one: \
+                 `goatctl volume rm --forget {source} --node {node}`"
+            )
         };
         return Err(Error::failed(FailureReason::VolumeMissing, problem));
     }
@@ -237,8 +233,8 @@ pub(super) async fn list_volumes(
     filters: HashMap<&str, Vec<String>>,
 ) -> Result<Vec<Volume>, Error> {
     let options = query::ListVolumesOptionsBuilder::default().filters(&filters).build();
-    let listed = with_timeout(timeouts::LIST, runtime.client()?.list_volumes(Some(options))).await;
-    Ok(listed.map_err(DockerError::into_unreachable)?.volumes.unwrap_or_default())
+    let listed = call_daemon(timeouts::LIST, runtime.client()?.list_volumes(Some(options))).await?;
+    Ok(listed.volumes.unwrap_or_default())
 }
 
 /// A path on a server that hangs stops this loop, so that it blocks at most one thread.
@@ -277,9 +273,7 @@ pub(super) async fn containers_with(
 ) -> Result<Vec<ContainerSummary>, Error> {
     let filters = HashMap::from([("volume", vec![name]), ("status", states.to_vec())]);
     let options = query::ListContainersOptionsBuilder::default().all(true).filters(&filters).build();
-    with_timeout(timeouts::LIST, runtime.client()?.list_containers(Some(options)))
-        .await
-        .map_err(DockerError::into_unreachable)
+    call_daemon(timeouts::LIST, runtime.client()?.list_containers(Some(options))).await
 }
 
 /// Removes the containers of this node's ended tasks that mount a volume. Docker would keep the volume for them.

@@ -12,7 +12,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitCode, Stdio};
 
 use super::state::{LaunchSpec, StartupMessage, send_message};
 use crate::persistence::durable;
@@ -48,15 +48,15 @@ impl BlockedChild {
 }
 
 /// Runs the blocked process. Only returns, with its exit code, if the program cannot be executed.
-pub fn run(dir: &Path) -> i32 {
+pub fn run(dir: &Path) -> ExitCode {
     // The standard input belongs to the program as soon as it is executed.
-    let Ok(socket) = io::stdin().as_fd().try_clone_to_owned() else { return 1 };
+    let Ok(socket) = io::stdin().as_fd().try_clone_to_owned() else { return ExitCode::FAILURE };
     let mut socket = UnixStream::from(socket);
     if socket.read_exact(&mut [0]).is_err() {
-        return 1;
+        return ExitCode::FAILURE;
     }
     send_message(&mut socket, &become_program(dir));
-    1
+    ExitCode::FAILURE
 }
 
 fn become_program(dir: &Path) -> StartupMessage {

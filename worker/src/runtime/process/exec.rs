@@ -5,9 +5,8 @@ mod attach;
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
-use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
-use std::process::{ExitStatus, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use goat_core::model::FailureReason;
@@ -19,7 +18,7 @@ use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
 
 use super::state::{LaunchSpec, ProcessState};
-use super::supervise::reset_oom_score;
+use super::supervise::{exit_code, reset_oom_score};
 use super::{ProcessRuntime, read_blocking};
 use crate::persistence::durable;
 use crate::runtime::relay::TaskAddress;
@@ -41,13 +40,10 @@ impl Access for ProcessRuntime {
     }
 
     async fn exec(&self, meta: &TaskMeta, argv: &[String], limit: Duration) -> Result<ExecOutput, Error> {
-        let launch = self.read_launch_spec(meta).await?;
-        let (program, args) =
-            argv.split_first().ok_or_else(|| Error::failed(FailureReason::CommandNotFound, "the command is empty"))?;
-        let command = launch.command(&self.dir(meta.task), program, args).into();
+        let (command, program) = self.command_of(meta, argv).await?;
         let mut running = RunningCommand::spawn(command).map_err(|error| spawn_error(program, &error))?;
         let code = tokio::time::timeout(limit, running.wait()).await.ok();
-        Ok(ExecOutput { code: code.transpose().map_err(into_unreachable)?.flatten(), output: running.output() })
+        Ok(ExecOutput { code: code.transpose().map_err(Error::unreachable)?.flatten(), output: running.output() })
     }
 
     async fn usage(&self, meta: &TaskMeta) -> Result<TaskUsage, Error> {
@@ -60,21 +56,24 @@ impl Access for ProcessRuntime {
             let problem = "the process runtime has neither terminals nor other users: omit --tty and --user";
             return Err(Error::Unsupported { problem: problem.into() });
         }
-        let launch = self.read_launch_spec(meta).await?;
-        let (program, args) = user_command
-            .argv
-            .split_first()
-            .ok_or_else(|| Error::failed(FailureReason::CommandNotFound, "the command is empty"))?;
-        let mut command = launch.command(&self.dir(meta.task), program, args);
+        let (mut command, program) = self.command_of(meta, &user_command.argv).await?;
         command.envs(user_command.env.iter().filter_map(|variable| variable.split_once('=')));
         if !user_command.workdir.is_empty() {
             command.current_dir(&user_command.workdir);
         }
-        attach::spawn(command.into()).map_err(|error| spawn_error(program, &error))
+        attach::spawn(command).map_err(|error| spawn_error(program, &error))
     }
 }
 
 impl ProcessRuntime {
+    /// Returns a command with the task's environment and working directory, and the name of its program.
+    async fn command_of<'a>(&self, meta: &TaskMeta, argv: &'a [String]) -> Result<(Command, &'a str), Error> {
+        let launch = self.read_launch_spec(meta).await?;
+        let (program, args) =
+            argv.split_first().ok_or_else(|| Error::failed(FailureReason::CommandNotFound, "the command is empty"))?;
+        Ok((launch.command(&self.dir(meta.task), program, args).into(), program))
+    }
+
     async fn read_launch_spec(&self, meta: &TaskMeta) -> Result<LaunchSpec, Error> {
         let launch = read_blocking(self.dir(meta.task).join("spec.json"), durable::read::<LaunchSpec>).await?;
         launch.ok_or_else(|| Error::failed(FailureReason::ContainerLost, "spec.json is gone"))
@@ -94,15 +93,47 @@ fn spawn_error(program: &str, error: &io::Error) -> Error {
     }
 }
 
-fn into_unreachable(error: io::Error) -> Error {
-    Error::Unreachable { problem: error.to_string() }
+/// A command in its own process group, which is killed when this is dropped.
+struct ProcessGroup {
+    child: Child,
+    /// `None` after the command was reaped: the number may be reused.
+    group: Option<Pid>,
 }
 
-/// A command that has not been reaped yet.
+impl ProcessGroup {
+    fn spawn(command: &mut Command) -> io::Result<Self> {
+        let child = command.process_group(0).spawn()?;
+        let group = child.id().and_then(|pid| i32::try_from(pid).ok()).map(Pid::from_raw);
+        if let Some(pid) = group {
+            // The agent may be protected from the OOM killer; the commands that it runs for a task are not.
+            reset_oom_score(&pid.to_string());
+        }
+        Ok(Self { child, group })
+    }
+
+    async fn wait(&mut self) -> io::Result<Option<i32>> {
+        let status = self.child.wait().await?;
+        self.group = None;
+        Ok(exit_code(status))
+    }
+
+    fn kill_group(&mut self) {
+        if let Some(group) = self.group.take() {
+            // The command may just have ended. Tokio reaps the child itself.
+            let _ = killpg(group, Signal::SIGKILL);
+        }
+    }
+}
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        self.kill_group();
+    }
+}
+
+/// A command whose output is collected.
 struct RunningCommand {
-    child: Child,
-    /// The command's process group, until the command is reaped; after that the number may be reused.
-    group: Option<Pid>,
+    process: ProcessGroup,
     pipe: pipe::Receiver,
     output_bytes: Vec<u8>,
 }
@@ -110,37 +141,28 @@ struct RunningCommand {
 impl RunningCommand {
     fn spawn(mut command: Command) -> io::Result<Self> {
         let (reader, writer) = io::pipe()?;
-        command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).process_group(0);
-        let child = command.spawn()?;
-        let group = child.id().and_then(|pid| i32::try_from(pid).ok()).map(Pid::from_raw);
-        if let Some(pid) = group {
-            // The agent may be protected from the OOM killer; the commands that it runs for a task are not.
-            reset_oom_score(&pid.to_string());
-        }
-        let running =
-            Self { child, group, pipe: pipe::Receiver::from_owned_fd(reader.into())?, output_bytes: Vec::new() };
-        Ok(running)
+        let process = ProcessGroup::spawn(command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer))?;
+        Ok(Self { process, pipe: pipe::Receiver::from_owned_fd(reader.into())?, output_bytes: Vec::new() })
     }
 
     /// Waits for the command and returns its exit code. Processes that it left behind are not waited for.
     async fn wait(&mut self) -> io::Result<Option<i32>> {
         let mut buffer = [0; 1_024];
         let mut is_open = true;
-        let status = loop {
+        let code = loop {
             tokio::select! {
                 biased;
                 read = self.pipe.read(&mut buffer), if is_open => match read {
                     Ok(0) | Err(_) => is_open = false,
                     Ok(bytes) => self.append_output(bytes, &buffer),
                 },
-                status = self.child.wait() => break status?,
+                code = self.process.wait() => break code?,
             }
         };
-        self.group = None;
         while let Ok(bytes @ 1..) = self.pipe.try_read(&mut buffer) {
             self.append_output(bytes, &buffer);
         }
-        Ok(exit_code(status))
+        Ok(code)
     }
 
     fn append_output(&mut self, bytes: usize, buffer: &[u8]) {
@@ -153,19 +175,6 @@ impl RunningCommand {
     }
 }
 
-impl Drop for RunningCommand {
-    fn drop(&mut self) {
-        if let Some(group) = self.group {
-            // The command may just have ended. Tokio reaps the child itself.
-            let _ = killpg(group, Signal::SIGKILL);
-        }
-    }
-}
-
-fn exit_code(status: ExitStatus) -> Option<i32> {
-    status.code().or_else(|| status.signal().map(|signal| 128 + signal))
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -174,7 +183,7 @@ mod tests {
     use nix::sys::stat::Mode;
 
     use super::*;
-    use crate::task::tests::meta;
+    use crate::task::samples::meta;
     use goat_system::task_set::TaskSet;
 
     const PATIENT: Duration = Duration::from_secs(60);

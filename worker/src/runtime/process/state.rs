@@ -229,7 +229,7 @@ mod tests {
     use goat_core::model::ServiceSpec;
 
     use super::*;
-    use crate::task::tests::request;
+    use crate::task::samples::request;
 
     #[test]
     fn a_process_has_a_home_and_a_user_unless_its_service_sets_them() {

@@ -14,7 +14,7 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ExitStatus};
+use std::process::{Child, ExitCode, ExitStatus};
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -69,7 +69,7 @@ fn io_error(what: &'static str) -> impl FnOnce(io::Error) -> Error {
 }
 
 /// Runs the supervisor. `dir` is the task's directory. Returns this process's exit code.
-pub fn run(dir: &Path) -> i32 {
+pub fn run(dir: &Path) -> ExitCode {
     detach();
     reset_oom_score("self");
     // The kernel's default. The agent keeps its own memory out of core dumps.
@@ -78,11 +78,11 @@ pub fn run(dir: &Path) -> i32 {
         Ok(running) => {
             send_message(&mut io::stdout(), &StartupMessage::Started(running.state.clone()));
             running.wait_and_record();
-            0
+            ExitCode::SUCCESS
         }
         Err(error) => {
             send_message(&mut io::stdout(), &error.into_message());
-            1
+            ExitCode::FAILURE
         }
     }
 }
@@ -198,10 +198,7 @@ fn copy_output(child: &mut Child, log: LogWriter) -> mpsc::Receiver<()> {
 
 /// Forwards termination signals to the task. They are blocked only now, since the task would have inherited that.
 fn forward_signals(pid: u32) {
-    let mut signals = SigSet::empty();
-    for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP] {
-        signals.add(signal);
-    }
+    let signals = SigSet::from_iter([Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP]);
     if signals.thread_block().is_err() {
         return;
     }
@@ -239,6 +236,6 @@ impl SupervisedTask {
     }
 }
 
-fn exit_code(status: ExitStatus) -> Option<i32> {
+pub(super) fn exit_code(status: ExitStatus) -> Option<i32> {
     status.code().or_else(|| status.signal().map(|signal| 128 + signal))
 }

@@ -1,10 +1,9 @@
 //! A fake runtime for tests of actors.
 
 use std::collections::VecDeque;
-use std::path::PathBuf;
 use std::time::Duration;
 
-use goat_core::model::{Driver, ImageInfo, ServiceSpec, TaskId};
+use goat_core::model::{Driver, TaskId};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
@@ -66,14 +65,6 @@ impl Runtime for FakeRuntime {
         Driver::Process
     }
 
-    async fn ping(&self) -> Result<(), Error> {
-        Ok(())
-    }
-
-    async fn pull_image(&self, _: &ServiceSpec, _: Option<goat_proto::v1::RegistryLogin>) -> Result<(), Error> {
-        Ok(())
-    }
-
     async fn create(&self, _: &StartRequest) -> Result<CreateOutcome, Error> {
         if *self.hangs_in_create.lock() {
             self.hangs.send_replace(true);
@@ -126,12 +117,4 @@ impl Runtime for FakeRuntime {
     }
 
     async fn watch(&self, _: mpsc::Sender<(Driver, Event)>) {}
-
-    async fn images(&self) -> Result<Vec<ImageInfo>, Error> {
-        Ok(Vec::new())
-    }
-
-    async fn data_directories(&self) -> Result<Vec<PathBuf>, Error> {
-        Ok(vec![PathBuf::new()])
-    }
 }

@@ -7,7 +7,7 @@ use crate::task::{StopInProgress, StopOutcome};
 async fn a_stop_that_takes_longer_than_a_second_is_journaled() {
     let (harness, actor) = harness(Some(TaskState::Running), "", 0);
     *harness.runtime.running.lock() = Some(meta_with_health_check());
-    harness.desired_action.send_replace(DesiredAction::Stop { reason: StopReason::Requested, grace_ms: 10_000 });
+    harness.request_stop();
     let ended = tokio::time::timeout(Duration::from_secs(3), actor.run()).await;
     assert!(ended.is_err(), "the task does not end");
     let journaled = harness.journal.load().expect("it can be read").pop().expect("there is a record");
@@ -45,14 +45,8 @@ fn a_journal_of_an_earlier_version_has_no_stop() {
 async fn a_container_that_is_removed_before_its_start_is_created_again() {
     let (harness, actor) = harness(None, "+", 10_000);
     *harness.runtime.removed_before_start.lock() = 1;
-    let runtime = harness.runtime.clone();
-    let exit = async {
-        harness.until_a_call_hangs().await;
-        harness.exit.send_replace(Some(Exit { code: Some(0), ..Exit::default() }));
-    };
-    let ended = tokio::time::timeout(Duration::from_secs(60), async { tokio::join!(actor.run(), exit) });
-    ended.await.expect("the task runs until its exit");
-    assert_eq!(*runtime.created.lock(), ["c", "c2"]);
+    harness.run_interrupted(actor, |harness| harness.report_exit(0)).await;
+    assert_eq!(*harness.runtime.created.lock(), ["c", "c2"]);
     let published = harness.published().await;
     let last = published.last().expect("published");
     assert_eq!((last.state, last.container_id.as_deref()), (TaskState::Complete, Some("c2")));

@@ -11,8 +11,8 @@ use crate::runtime::docker::daemon::daemon_info::daemon_info;
 use crate::runtime::docker::daemon::error::DockerError;
 use crate::runtime::docker::daemon::timeouts;
 use crate::runtime::docker::{DockerRuntime, container, networks, volumes};
-use crate::runtime::{CreateOutcome, Error, ObservedState, ObservedTask, Started};
-use crate::task::{Exit, StartRequest};
+use crate::runtime::{CreateOutcome, Error};
+use crate::task::StartRequest;
 
 /// Implements `Runtime::create`.
 pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartRequest) -> Result<CreateOutcome, Error> {
@@ -29,19 +29,14 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
         if error.status() != Some(409) {
             return Err(error.into_create_error());
         }
-        match inspect::inspect_by_name(runtime, &name).await? {
-            Some(observed) if observed.meta.task != request.meta.task => return Err(error.into_create_error()),
-            Some(ObservedTask { container_id, state: ObservedState::Running { started_at_ms, .. }, .. }) => {
-                return Ok(CreateOutcome::Running(Started { container_id, started_at_ms }));
-            }
-            Some(ObservedTask { container_id, state: ObservedState::Ended(exit), .. }) => {
-                return Ok(CreateOutcome::Ended { container_id, exit: exit.unwrap_or_else(Exit::unknown) });
-            }
-            Some(_) => {
-                runtime.remove_by_name(&name).await?;
-            }
-            None => {}
+        let Some(observed) = inspect::inspect_by_name(runtime, &name).await? else { continue };
+        if observed.meta.task != request.meta.task {
+            return Err(error.into_create_error());
         }
+        if let Some(outcome) = CreateOutcome::of_existing(observed) {
+            return Ok(outcome);
+        }
+        runtime.remove_by_name(&name).await?;
     }
     Err(Error::Unreachable { problem: format!("the name {name} is still in use") })
 }
@@ -143,7 +138,7 @@ mod tests {
     use tokio::net::UnixListener;
 
     use super::*;
-    use crate::task::tests::request;
+    use crate::task::samples::request;
 
     #[tokio::test]
     async fn creating_a_container_may_take_any_time() {

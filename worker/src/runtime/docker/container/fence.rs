@@ -18,7 +18,7 @@ use super::{inspect, permit, stop};
 use crate::runtime::docker::DockerRuntime;
 use crate::runtime::docker::daemon::error::DockerError;
 use crate::runtime::docker::daemon::timeouts::{self, with_timeout};
-use crate::runtime::{Error, ObservedState, ObservedTask, SealResult};
+use crate::runtime::{Error, ObservedState, ObservedTask};
 
 const SEALED_NANO_CPUS: i64 = 1_000_000;
 /// Each attempt fails only if somebody else started the container in between.
@@ -66,12 +66,13 @@ pub async fn stop_all(runtime: &DockerRuntime) -> Result<usize, Error> {
 }
 
 /// Implements `Runtime::seal`.
-pub(crate) async fn seal_container(runtime: &DockerRuntime, id: &str) -> Result<SealResult, Error> {
-    let mut seal = SealResult { is_permanent: true, was_restarted: false };
+pub(crate) async fn seal_container(runtime: &DockerRuntime, id: &str) -> Result<bool, Error> {
+    let mut was_restarted = false;
+    let mut was_refused = false;
     for _ in 0..SEAL_TRIES {
         let is_refused = match forbid_start(runtime, id).await {
             Ok(()) => false,
-            Err(error) if error.is_not_found() => return Ok(seal),
+            Err(error) if error.is_not_found() => return Ok(was_restarted),
             Err(error @ DockerError::Response { .. }) => {
                 debug!(container_id = id, problem = ?error, "a container cannot be sealed");
                 true
@@ -80,16 +81,15 @@ pub(crate) async fn seal_container(runtime: &DockerRuntime, id: &str) -> Result<
         };
         match inspect::inspect_by_name(runtime, id).await? {
             // It may have been started since it was inspected.
-            Some(found) if permit::revoke(runtime.node, found.meta.task) => seal.was_restarted |= found.is_running(),
+            Some(found) if permit::revoke(runtime.node, found.meta.task) => was_restarted |= found.is_running(),
             Some(ObservedTask { state: ObservedState::Running { .. }, .. }) => {
-                seal.was_restarted = true;
+                was_restarted = true;
                 stop::send_signal(runtime, id, "SIGKILL").await?;
                 stop::wait_for_exit(runtime, id, timeouts::KILL).await?;
             }
-            None => return Ok(SealResult { is_permanent: true, ..seal }),
             // The update may have been rejected because the container was still running a moment ago.
-            Some(_) if is_refused && seal.is_permanent => seal.is_permanent = false,
-            Some(_) => return Ok(SealResult { is_permanent: !is_refused, ..seal }),
+            Some(_) if is_refused && !was_refused => was_refused = true,
+            _ => return Ok(was_restarted),
         }
     }
     Err(Error::Unreachable { problem: "its container is started again and again".into() })

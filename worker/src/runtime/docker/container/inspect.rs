@@ -12,13 +12,14 @@
 use std::collections::BTreeSet;
 use std::mem::discriminant;
 
+use bollard::models::ContainerInspectResponse;
 use goat_core::model::TaskId;
 use tracing::info;
 
 use super::{forgotten, labels};
 use crate::runtime::docker::daemon::error::DockerError;
 use crate::runtime::docker::daemon::list_containers;
-use crate::runtime::docker::daemon::timeouts::{self, with_timeout};
+use crate::runtime::docker::daemon::timeouts::{self, call_if_exists};
 use crate::runtime::docker::daemon::unseen_restart;
 use crate::runtime::docker::{DockerRuntime, container};
 use crate::runtime::{Error, ObservedState, ObservedTask};
@@ -26,12 +27,15 @@ use crate::task::TaskMeta;
 
 /// The container with this name or id; `None` if there is none, or if it does not belong to a task.
 pub(crate) async fn inspect_by_name(runtime: &DockerRuntime, name: &str) -> Result<Option<ObservedTask>, Error> {
-    let client = runtime.client()?;
-    match with_timeout(timeouts::INSPECT, client.inspect_container(name, None)).await {
-        Ok(response) => Ok(container::from_inspect(response)),
-        Err(error) if error.is_not_found() => Ok(None),
-        Err(error) => Err(error.into_unreachable()),
-    }
+    Ok(inspect_raw(runtime, name).await?.and_then(container::from_inspect))
+}
+
+/// The daemon's description of the container with this name or id; `None` if there is none.
+pub(super) async fn inspect_raw(
+    runtime: &DockerRuntime,
+    name: &str,
+) -> Result<Option<ContainerInspectResponse>, Error> {
+    call_if_exists(timeouts::INSPECT, runtime.client()?.inspect_container(name, None)).await
 }
 
 /// The id of the task's container, or [`container::own_name`] if the id is not known.

@@ -164,25 +164,17 @@ impl Limits {
 
 #[cfg(test)]
 mod tests {
-    use goat_core::model::{HealthCheck, HealthProbe, ServiceSpec};
+    use goat_core::model::{HealthProbe, ServiceSpec};
 
     use super::*;
-    use crate::task::tests::{meta, request};
+    use crate::task::samples::{health_check, meta, request};
 
     #[test]
     fn a_task_is_read_back_from_its_labels() {
         let labels = [(TASK.to_owned(), "mine".to_owned()), ("team".to_owned(), "a".to_owned())];
         let spec = ServiceSpec { labels: labels.into(), ..ServiceSpec::default() };
         let probe = HealthProbe::Command { argv: vec!["/check".into(), "a \"b\"".into()] };
-        let health = Some(HealthCheck {
-            probe,
-            interval_ms: 1_000,
-            timeout_ms: 500,
-            start_period_ms: 0,
-            retries: 3,
-            request: Default::default(),
-            start_interval_ms: None,
-        });
+        let health = Some(health_check(probe));
         let request = StartRequest {
             meta: TaskMeta { on_disconnect: OnDisconnect::Stop, health, ..meta(5) },
             ..request(5, spec)

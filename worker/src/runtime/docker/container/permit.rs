@@ -4,9 +4,10 @@
 use std::path::PathBuf;
 use std::{fs, io};
 
-use bollard::models::{Mount, MountType};
+use bollard::models::Mount;
 use goat_core::model::{NodeId, TaskId};
 
+use crate::runtime::docker::options::file_mount;
 use crate::task::files::{check_private, dir_of, node_dir, with_private_dir};
 
 const TARGET: &str = "/.goat-permit";
@@ -18,13 +19,7 @@ fn path(node: NodeId, task: TaskId) -> PathBuf {
 /// Creates the file, and returns its mount.
 pub(super) fn issue(node: NodeId, task: TaskId) -> io::Result<Mount> {
     with_private_dir(&dir_of(node, task), || fs::write(path(node, task), ""))?;
-    Ok(Mount {
-        typ: Some(MountType::BIND),
-        source: Some(path(node, task).display().to_string()),
-        target: Some(TARGET.into()),
-        read_only: Some(true),
-        ..Mount::default()
-    })
+    Ok(file_mount(&path(node, task), TARGET))
 }
 
 /// Deletes the file. Returns whether it existed.

@@ -10,8 +10,7 @@ use super::inspect;
 use super::labels::{self, Limits};
 use crate::runtime::Error;
 use crate::runtime::docker::DockerRuntime;
-use crate::runtime::docker::daemon::error::DockerError;
-use crate::runtime::docker::daemon::timeouts::{self, with_timeout};
+use crate::runtime::docker::daemon::timeouts::{self, call_if_exists};
 
 /// The change that restores the container's settings.
 fn restored(inspected: &ContainerInspectResponse) -> ContainerUpdateBody {
@@ -31,12 +30,7 @@ fn restored(inspected: &ContainerInspectResponse) -> ContainerUpdateBody {
 
 /// Restores the settings of an updated container.
 pub(crate) async fn restore_settings(runtime: &DockerRuntime, id: &str) -> Result<(), Error> {
-    let client = runtime.client()?;
-    let inspected = match with_timeout(timeouts::INSPECT, client.inspect_container(id, None)).await {
-        Ok(inspected) => inspected,
-        Err(error) if error.is_not_found() => return Ok(()),
-        Err(error) => return Err(error.into_unreachable()),
-    };
+    let Some(inspected) = inspect::inspect_raw(runtime, id).await? else { return Ok(()) };
     let change = restored(&inspected);
     if change == ContainerUpdateBody::default() {
         return Ok(());
@@ -50,9 +44,8 @@ pub(crate) async fn restore_settings(runtime: &DockerRuntime, id: &str) -> Resul
          service instead"
     );
     let has_cpu_limit = change.nano_cpus.is_some();
-    match with_timeout(timeouts::KILL, client.update_container(id, change)).await {
-        Err(error) if error.is_not_found() => return Ok(()),
-        result => result.map_err(DockerError::into_unreachable)?,
+    if call_if_exists(timeouts::KILL, runtime.client()?.update_container(id, change)).await?.is_none() {
+        return Ok(());
     }
     // If the container ended in the meantime, this has removed its seal.
     match inspect::inspect_by_name(runtime, id).await? {
@@ -67,10 +60,7 @@ pub(crate) async fn restore_settings(runtime: &DockerRuntime, id: &str) -> Resul
 mod tests {
     use std::collections::HashMap;
 
-    use bollard::models::{ContainerConfig, ContainerState};
-
-    use bollard::models::HostConfig;
-    use bollard::models::RestartPolicy;
+    use bollard::models::{ContainerConfig, ContainerState, HostConfig, RestartPolicy};
 
     use super::*;
 

@@ -45,12 +45,7 @@ pub(crate) async fn stop_if_running(runtime: &DockerRuntime, id: &str, grace: Du
 /// Sends the container its image's stop signal, unless that was done before. Returns its id; `None` if it does not
 /// run.
 async fn send_stop_signal(runtime: &DockerRuntime, name: &str) -> Result<Option<String>, Error> {
-    let client = runtime.client()?;
-    let inspected = match with_timeout(timeouts::INSPECT, client.inspect_container(name, None)).await {
-        Ok(inspected) => inspected,
-        Err(error) if error.is_not_found() => return Ok(None),
-        Err(error) => return Err(error.into_unreachable()),
-    };
+    let Some(inspected) = inspect::inspect_raw(runtime, name).await? else { return Ok(None) };
     let id = inspected.id.unwrap_or_default();
     if inspected.state.and_then(|state| state.running) != Some(true) {
         runtime.stop_signalled.lock().remove(&id);

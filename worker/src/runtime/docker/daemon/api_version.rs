@@ -19,6 +19,11 @@ use bollard::{BollardRequest, ClientVersion, Docker};
 use hyper::Uri;
 use parking_lot::Mutex;
 
+use crate::runtime::Error;
+
+/// Upper limit for the start of any response; each request has a shorter limit of its own (`timeouts`).
+const REQUEST_TIMEOUT_S: u64 = 180;
+
 /// An API version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Version(usize, usize);
@@ -56,10 +61,10 @@ impl NegotiatedVersion {
     }
 
     /// Returns a client whose requests name the negotiated version.
-    pub(crate) fn client(&self, socket: &str, timeout_s: u64) -> Result<Docker, bollard::errors::Error> {
+    pub(crate) fn client(&self, socket: &str) -> Result<Docker, Error> {
         let version = ClientVersion { major_version: MIN.0, minor_version: MIN.1 };
         let negotiated = self.clone();
-        let client = Docker::connect_with_unix(socket, timeout_s, &version)?;
+        let client = Docker::connect_with_unix(socket, REQUEST_TIMEOUT_S, &version).map_err(Error::unreachable)?;
         Ok(client
             .with_request_modifier(move |request| with_version(with_readable_login(request), *negotiated.0.lock())))
     }

@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 use bollard::Docker;
 use bollard::models::SystemInfo;
 
-use super::error::DockerError;
-use super::timeouts::{self, with_timeout};
+use super::timeouts::{self, call_daemon};
 use crate::runtime::Error;
 use crate::runtime::docker::DockerRuntime;
 
@@ -41,17 +40,14 @@ pub(crate) fn can_deadlock(release: &str) -> bool {
 
 /// Asks the daemon until it has answered once.
 pub(crate) async fn daemon_info(runtime: &DockerRuntime) -> Result<DaemonInfo, Error> {
-    let ask = async {
-        let client = runtime.client()?;
-        let info = with_timeout(timeouts::INSPECT, client.info()).await.map_err(DockerError::into_unreachable)?;
-        Ok::<_, Error>(DaemonInfo::read(&info))
-    };
+    let ask =
+        async { call_daemon(timeouts::INSPECT, runtime.client()?.info()).await.map(|info| DaemonInfo::read(&info)) };
     runtime.daemon_info.get_or_try_init(|| ask).await.copied()
 }
 
 /// Whether containers keep running while the daemon is down. A restarted daemon may have another configuration.
 pub(crate) async fn has_live_restore(client: &Docker) -> Result<bool, Error> {
-    let info = with_timeout(timeouts::INSPECT, client.info()).await.map_err(DockerError::into_unreachable)?;
+    let info = call_daemon(timeouts::INSPECT, client.info()).await?;
     Ok(info.live_restore_enabled.unwrap_or(false))
 }
 

@@ -146,7 +146,7 @@ fn container_ids(groups: &str) -> impl Iterator<Item = &str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::task::tests::meta;
+    use crate::task::samples::meta;
 
     fn id(digit: char) -> String {
         digit.to_string().repeat(ID_CHARS)

@@ -5,6 +5,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use super::error::DockerError;
+use crate::runtime::Error;
 
 /// A ping does not wait for anything inside the daemon: if it takes this long, the daemon hangs.
 pub(crate) const PING: Duration = Duration::from_secs(4);
@@ -30,5 +31,24 @@ pub(crate) async fn with_timeout<T>(
     match tokio::time::timeout(limit, call).await {
         Ok(result) => result.map_err(DockerError::from),
         Err(_) => Err(DockerError::timed_out(limit)),
+    }
+}
+
+/// Like [`with_timeout`], for a call that says nothing about a task: every error counts as `Unreachable`.
+pub(crate) async fn call_daemon<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<T, bollard::errors::Error>>,
+) -> Result<T, Error> {
+    with_timeout(limit, call).await.map_err(DockerError::into_unreachable)
+}
+
+/// Like [`call_daemon`], but returns `None` if the call's object does not exist.
+pub(crate) async fn call_if_exists<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<T, bollard::errors::Error>>,
+) -> Result<Option<T>, Error> {
+    match with_timeout(limit, call).await {
+        Err(error) if error.is_not_found() => Ok(None),
+        result => result.map(Some).map_err(DockerError::into_unreachable),
     }
 }

@@ -8,10 +8,10 @@ use bollard::models::ExecConfig;
 use futures::{StreamExt, TryStreamExt};
 use tracing::debug;
 
-use super::{END_POLL, END_TIMEOUT, kill_command, wait_for_exit_code};
-use crate::runtime::docker::container::inspect;
+use super::{END_POLL, END_TIMEOUT, create_command, kill_command, wait_for_exit_code};
 use crate::runtime::docker::daemon::error::{DockerError, into_exec_error};
 use crate::runtime::docker::daemon::timeouts::{self, with_timeout};
+use crate::runtime::docker::options::non_empty;
 use crate::runtime::docker::{DockerRuntime, log_chunk};
 use crate::runtime::{AttachedCommand, CommandControl, Error, TerminalSize, UserCommand};
 use crate::task::TaskMeta;
@@ -22,7 +22,6 @@ pub(super) async fn attach(
     command: &UserCommand,
 ) -> Result<AttachedCommand, Error> {
     let client = runtime.client()?;
-    let set = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
     let config = ExecConfig {
         attach_stdin: Some(true),
         attach_stdout: Some(true),
@@ -30,16 +29,12 @@ pub(super) async fn attach(
         tty: Some(command.terminal.is_some()),
         console_size: command.terminal.map(|size| vec![size.rows.into(), size.columns.into()]),
         env: Some(command.env.clone()),
-        user: set(&command.user),
-        working_dir: set(&command.workdir),
+        user: non_empty(&command.user),
+        working_dir: non_empty(&command.workdir),
         cmd: Some(command.argv.clone()),
         ..ExecConfig::default()
     };
-    let create = |name: String| {
-        let (client, config) = (&client, config.clone());
-        async move { with_timeout(timeouts::INSPECT, client.create_exec(&name, config)).await }
-    };
-    let id = inspect::request_container(runtime, meta, create).await.map_err(into_exec_error)?.id;
+    let id = create_command(runtime, meta, config).await?;
     let options = StartExecOptions { detach: false, tty: command.terminal.is_some(), output_capacity: None };
     let started = client.start_exec(&id, Some(options)).await.map_err(|error| into_exec_error(error.into()))?;
     let StartExecResults::Attached { output, input } = started else {

@@ -15,8 +15,7 @@ use tracing::{info, warn};
 
 use crate::persistence::durable;
 use crate::runtime::Error;
-use crate::runtime::docker::daemon::error::DockerError;
-use crate::runtime::docker::daemon::timeouts::{self, with_timeout};
+use crate::runtime::docker::daemon::timeouts::{self, call_daemon, call_if_exists, with_timeout};
 
 /// The contents of `images.json`: the image id that each reference had when it was pulled.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -125,9 +124,7 @@ enum PruneDecision {
 /// The images of all containers, running or not, including those that GOAT did not create.
 async fn used_images(client: &Docker) -> Result<BTreeSet<String>, Error> {
     let options = query::ListContainersOptionsBuilder::default().all(true).build();
-    let listed = with_timeout(timeouts::LIST, client.list_containers(Some(options)))
-        .await
-        .map_err(DockerError::into_unreachable)?;
+    let listed = call_daemon(timeouts::LIST, client.list_containers(Some(options))).await?;
     Ok(listed.into_iter().filter_map(|container| container.image_id).collect())
 }
 
@@ -138,15 +135,13 @@ async fn prune_image(
     used_at: &BTreeSet<String>,
     unused_for: Duration,
 ) -> Result<PruneDecision, Error> {
-    match with_timeout(timeouts::INSPECT, client.inspect_image(reference)).await {
-        Ok(image) if image.id.as_deref() != Some(&pulled.id) => return Ok(PruneDecision::NotOurs),
-        // Somebody has given a name to an image that had lost its own.
-        Ok(image) if reference == pulled.id && image.repo_tags.as_ref().is_some_and(|tags| !tags.is_empty()) => {
-            return Ok(PruneDecision::NotOurs);
-        }
-        Ok(_) => {}
-        Err(error) if error.is_not_found() => return Ok(PruneDecision::NotOurs),
-        Err(error) => return Err(error.into_unreachable()),
+    let image = call_if_exists(timeouts::INSPECT, client.inspect_image(reference)).await?;
+    let Some(image) = image.filter(|image| image.id.as_ref() == Some(&pulled.id)) else {
+        return Ok(PruneDecision::NotOurs);
+    };
+    // Somebody has given a name to an image that had lost its own.
+    if reference == pulled.id && image.repo_tags.is_some_and(|tags| !tags.is_empty()) {
+        return Ok(PruneDecision::NotOurs);
     }
     if used_at.contains(&pulled.id) {
         return Ok(PruneDecision::Used);
