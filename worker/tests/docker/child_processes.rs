@@ -2,42 +2,31 @@
 
 use goat_proto::v1;
 
-use crate::daemon::{self, Options};
+use crate::daemon::IMAGE;
 use crate::processes;
-use crate::worker::{Job, Worker, eventually};
-
-const IMAGE: &str = "children:1";
+use crate::worker::{Job, ready, wait_until};
 
 /// Its process 1 does not reap the two children that it inherits from the shells.
 const LEAVES_ORPHANS: &str = "(sleep 0.1 &); (sleep 0.1 &); exec sleep 1000";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_init_process_reaps_orphans() {
-    let Some(daemon) = daemon::start(Options::default()) else { return };
-    daemon.build(IMAGE, 1).await;
-    let client = daemon.client();
-    let root = tempfile::tempdir().expect("a directory");
-    let mut worker = Worker::start(&daemon, root.path(), 0).await;
+    let Some((daemon, mut worker)) = ready().await else { return };
     for (init, children) in [(false, vec!["zombie", "zombie"]), (true, vec!["alive"])] {
         let id = worker.run(Job { init, ..Job::new(IMAGE, &["sh", "-c", LEAVES_ORPHANS]) }).await;
         let container = worker.until(&id, "running").await.container_id;
-        let pid = daemon::state(&client, &container).await.pid.expect("it runs") as i32;
+        let pid = daemon.pid_of(&container).await;
         let state = |pid| if processes::is_running(pid) { "alive" } else { "zombie" };
-        let states = async || processes::below(&[pid]).into_iter().map(state).collect::<Vec<_>>();
-        eventually(&format!("init {init}: process 1 has the children {children:?}"), async || {
-            (states().await == children).then_some(())
-        })
-        .await;
+        let states = || processes::below(&[pid]).into_iter().map(state).collect::<Vec<_>>();
+        wait_until(&format!("init {init}: process 1 has the children {children:?}"), async || states() == children)
+            .await;
     }
 }
 
 /// A child process uses more memory than the limit and is killed; the task's program then ends at once, by itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_task_that_ends_because_its_child_ran_out_of_memory_is_oom_killed() {
-    let Some(daemon) = daemon::start(Options::default()) else { return };
-    daemon.build(IMAGE, 1).await;
-    let root = tempfile::tempdir().expect("a directory");
-    let mut worker = Worker::start(&daemon, root.path(), 0).await;
+    let Some((_daemon, mut worker)) = ready().await else { return };
     for _ in 0..5 {
         let job = Job { memory_bytes: 16 << 20, ..Job::new(IMAGE, &["sh", "-c", "tail /dev/zero; exit 1"]) };
         let id = worker.run(job).await;
@@ -48,10 +37,7 @@ async fn a_task_that_ends_because_its_child_ran_out_of_memory_is_oom_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_task_that_has_used_up_its_processes_is_unhealthy() {
-    let Some(daemon) = daemon::start(Options::default()) else { return };
-    daemon.build(IMAGE, 1).await;
-    let root = tempfile::tempdir().expect("a directory");
-    let mut worker = Worker::start(&daemon, root.path(), 0).await;
+    let Some((_daemon, mut worker)) = ready().await else { return };
     let argv = ["/bin/busybox", "sh", "-c", "sleep 0 & wait"].map(str::to_owned).to_vec();
     let health = v1::HealthCheck {
         probe: Some(v1::health_check::Probe::Command(v1::CommandProbe { argv })),
@@ -66,6 +52,5 @@ async fn a_task_that_has_used_up_its_processes_is_unhealthy() {
         ..Job::new(IMAGE, &["sh", "-c", leak])
     };
     assert_eq!(worker.fails(job(4)).await, "never-ready");
-    let id = worker.run(job(40)).await;
-    worker.until(&id, "running").await;
+    worker.running(job(40)).await;
 }

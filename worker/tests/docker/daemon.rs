@@ -11,8 +11,11 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bollard::models::ContainerInspectResponse;
 use bollard::{Docker, query_parameters as query};
 use futures::StreamExt;
+use goat_core::model::NodeId;
+use goat_worker::runtime::docker::DockerRuntime;
 use nix::sys::signal::Signal;
 
 use crate::processes::{self, wait_for};
@@ -23,6 +26,8 @@ static SERIAL: Mutex<()> = Mutex::new(());
 /// takes 80 s on a busy machine.
 const MAX_LIFETIME: Duration = Duration::from_secs(300);
 const BUSYBOX: &str = "/bin/busybox";
+/// The image that [`with_image`] builds.
+pub const IMAGE: &str = "built:1";
 
 /// Options of a daemon.
 #[derive(Debug, Clone, Copy, Default)]
@@ -36,17 +41,14 @@ pub struct Options {
 
 pub struct Daemon {
     pub dir: tempfile::TempDir,
+    /// The data directory of the agents that use this daemon.
+    pub agent_dir: tempfile::TempDir,
     child: Option<Child>,
     options: Options,
     /// Name of the network namespace and the control group.
     name: String,
     _watchdog: mpsc::Sender<()>,
     _turn: MutexGuard<'static, ()>,
-}
-
-/// The state of a container according to `docker inspect`.
-pub async fn state(client: &Docker, container: &str) -> bollard::models::ContainerState {
-    client.inspect_container(container, None).await.expect("the container exists").state.expect("it has a state")
 }
 
 /// The first missing requirement of these tests.
@@ -86,13 +88,21 @@ pub fn start(options: Options) -> Option<Daemon> {
     Some(Daemon::start(options))
 }
 
+/// Like [`start`], and builds [`IMAGE`].
+pub async fn with_image(options: Options) -> Option<Daemon> {
+    let daemon = start(options)?;
+    daemon.build(IMAGE, 1).await;
+    Some(daemon)
+}
+
 impl Daemon {
     fn start(options: Options) -> Self {
         let guard = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
         let dir = tempfile::Builder::new().prefix("goat-dockerd-").tempdir().expect("a directory");
         let name = dir.path().file_name().and_then(|name| name.to_str()).expect("text").to_owned();
         let watchdog = start_watchdog(dir.path().to_owned(), name.clone());
-        let mut daemon = Self { dir, child: None, options, name, _watchdog: watchdog, _turn: guard };
+        let agent_dir = tempfile::tempdir().expect("a directory");
+        let mut daemon = Self { dir, agent_dir, child: None, options, name, _watchdog: watchdog, _turn: guard };
         run(system("ip").args(["netns", "add", &daemon.name]));
         run(daemon.inside("ip").args(["link", "set", "lo", "up"]));
         std::fs::create_dir(daemon.root()).expect("made");
@@ -126,6 +136,32 @@ impl Daemon {
         Docker::connect_with_unix(&self.socket(), 60, bollard::API_DEFAULT_VERSION).expect("a client")
     }
 
+    /// Returns the runtime of node 1, without an agent.
+    pub fn runtime(&self) -> DockerRuntime {
+        DockerRuntime::new(NodeId::from_bits(1), self.socket(), self.agent_dir.path())
+    }
+
+    pub async fn inspect(&self, container: &str) -> ContainerInspectResponse {
+        self.client().inspect_container(container, None).await.expect("the container exists")
+    }
+
+    pub async fn is_running(&self, container: &str) -> bool {
+        self.inspect(container).await.state.expect("it has a state").running == Some(true)
+    }
+
+    /// The first process of a running container.
+    pub async fn pid_of(&self, container: &str) -> i32 {
+        let pid = self.inspect(container).await.state.and_then(|state| state.pid);
+        pid.filter(|pid| *pid > 1).expect("it runs") as i32
+    }
+
+    /// The standard output of a container so far.
+    pub async fn output(&self, container: &str) -> String {
+        let options = query::LogsOptionsBuilder::default().stdout(true).build();
+        let chunks: Vec<_> = self.client().logs(container, Some(options)).collect().await;
+        chunks.into_iter().flatten().map(|chunk| chunk.to_string()).collect()
+    }
+
     /// Starts the daemon and waits until it answers.
     pub fn launch(&mut self) {
         assert!(self.child.is_none(), "already running");
@@ -134,10 +170,11 @@ impl Daemon {
         // Do not use the configuration of the machine's daemon.
         std::fs::write(path("daemon.json"), "{}").expect("written");
         let log = File::options().create(true).append(true).open(path("log")).expect("a log");
+        let host = format!("unix://{}", self.socket());
         let mut command = self.inside("dockerd");
         command.arg("--config-file").arg(path("daemon.json"));
         command.arg("--data-root").arg(self.root()).arg("--exec-root").arg(path("exec"));
-        command.arg("--pidfile").arg(path("pid")).arg("--host").arg(format!("unix://{}", self.socket()));
+        command.arg("--pidfile").arg(path("pid")).arg("--host").arg(&host);
         command.arg(if self.options.has_bridge { "--bip=192.0.2.1/24" } else { "--bridge=none" });
         command.args(["--iptables=false", "--ip6tables=false", "--ip-masq=false"]);
         command.arg("--cgroup-parent").arg(&self.name);
@@ -147,7 +184,6 @@ impl Daemon {
         let errors = log.try_clone().expect("a log");
         let child = command.stdin(Stdio::null()).stdout(log).stderr(errors).spawn().expect("dockerd can be started");
         let child = self.child.insert(child);
-        let host = format!("unix://{}", dir.join("docker.sock").display());
         wait_for("the daemon answers", || {
             let ended = child.try_wait().expect("a child process");
             assert!(ended.is_none(), "dockerd ended: {}", std::fs::read_to_string(path("log")).unwrap_or_default());

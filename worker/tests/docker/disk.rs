@@ -2,20 +2,18 @@
 
 use std::io::Write;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
-use goat_core::model::{Driver, NodeId, OnDisconnect, ServiceId, ServiceSpec, TaskId};
+use goat_core::model::{ServiceSpec, TaskId};
 use goat_system::clock;
 use goat_worker::resources::gc;
-use goat_worker::runtime::docker::DockerRuntime;
-use goat_worker::runtime::{CreateOutcome, Runtime};
-use goat_worker::task::{StartRequest, TaskMeta};
+use goat_worker::runtime::Runtime;
+use goat_worker::task::{StartRequest, samples};
 
-use crate::daemon::{self, Daemon, Options};
+use crate::daemon::{self, Daemon, IMAGE, Options};
 use crate::processes;
 use crate::registry::{Access, Registry};
-use crate::worker::{Job, Worker, eventually};
+use crate::worker::{Job, Settings, Worker, create, eventually, ready_on, wait_until};
 
 const MIB: u64 = 1 << 20;
 
@@ -40,13 +38,11 @@ fn fill(daemon: &Daemon, leave: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_is_reported_until_space_is_freed() {
-    let Some(daemon) = daemon::start(Options { disk_mib: Some(192), ..Options::default() }) else { return };
+    let Some(daemon) = daemon::with_image(Options { disk_mib: Some(192), ..Options::default() }).await else { return };
     let registry = Registry::start(&daemon, Access::Everybody);
-    daemon.build("small:1", 1).await;
     daemon.build("big:1", 48 << 20).await;
     daemon.push_to(&registry, "big:1", "big", "1").await;
-    let root = tempfile::tempdir().expect("a directory");
-    let mut worker = Worker::start(&daemon, root.path(), 20 * MIB).await;
+    let mut worker = Worker::start_with(&daemon, Settings { pressure_below: 20 * MIB, ..Settings::DEFAULT }).await;
     assert!(worker.inventory.borrow().conditions.is_empty());
 
     // A pull that needs more space than is free, although the free space is above the threshold before and after it.
@@ -56,12 +52,11 @@ async fn a_full_disk_is_reported_until_space_is_freed() {
     worker.until_condition("disk-pressure", true).await;
     std::fs::remove_file(filler_path(&daemon)).expect("removed");
     worker.until_condition("disk-pressure", false).await;
-    let id = worker.run(big).await;
-    worker.until(&id, "running").await;
+    let (id, _) = worker.running(big).await;
 
     // A start without any free space.
     fill(&daemon, 0);
-    assert_eq!(worker.fails(Job::endless("small:1")).await, "disk-full");
+    assert_eq!(worker.fails(Job::endless(IMAGE)).await, "disk-full");
     worker.until_condition("disk-pressure", true).await;
     assert_eq!(worker.report(&id).await.expect("tracked").state, "running", "running tasks are left alone");
     std::fs::remove_file(filler_path(&daemon)).expect("removed");
@@ -74,56 +69,24 @@ async fn a_full_disk_is_reported_until_space_is_freed() {
 
 /// A task of the only slot of a service.
 fn request(number: u64, script: &str) -> StartRequest {
-    StartRequest {
-        meta: TaskMeta {
-            task: TaskId::from_bits(number),
-            service_id: ServiceId::from_bits(1),
-            service: "web".into(),
-            slot: 1,
-            attempt: 1,
-            fencing_token: number,
-            spec_version: 1,
-            driver: Driver::Docker,
-            on_disconnect: OnDisconnect::Keep,
-            stop_grace_ms: 0,
-            stop_delay_ms: 0,
-            health: None,
-        },
-        spec: Arc::new(ServiceSpec {
-            image: "small:1".into(),
-            args: ["sh", "-c", script].map(str::to_owned).into(),
-            ..ServiceSpec::default()
-        }),
-        cluster: None,
-        node_id: NodeId::from_bits(1),
-        node: "w1".into(),
-        address: [127, 0, 0, 1].into(),
-        traceparent: None,
-        addresses: Vec::new(),
-        required_data: Vec::new(),
-        secret_env: Vec::new(),
-        outgoing_address: None,
-        docker_name: None,
-        cluster_api: None,
-        units: Vec::new(),
-    }
+    let args = ["sh", "-c", script].map(str::to_owned).into();
+    let mut request = samples::request(number, ServiceSpec { image: IMAGE.into(), args, ..ServiceSpec::default() });
+    request.meta.fencing_token = number;
+    request
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_last_ended_task_of_a_slot_keeps_its_container_on_a_full_disk() {
-    let Some(daemon) = daemon::start(Options::default()) else { return };
-    daemon.build("small:1", 1).await;
-    let root = tempfile::tempdir().expect("a directory");
-    let runtime = DockerRuntime::new(NodeId::from_bits(1), daemon.socket(), root.path());
+    let Some(daemon) = daemon::with_image(Options::default()).await else { return };
+    let runtime = daemon.runtime();
     let requests = [request(1, "exit 1"), request(2, "exit 1"), request(3, "exit 1"), request(4, "sleep 1000")];
     for request in &requests {
-        let created = runtime.create(request).await.expect("created");
-        let CreateOutcome::Created { handle } = created else { panic!("{created:?}") };
+        let handle = create(&runtime, request).await;
         runtime.start(request, &handle).await.expect("started");
     }
     let count_running =
         async || runtime.list().await.expect("listed").iter().filter(|found| found.is_running()).count();
-    eventually("three tasks have ended", async || (count_running().await == 1).then_some(())).await;
+    wait_until("three tasks have ended", async || count_running().await == 1).await;
 
     let removed = gc::remove_superseded(&runtime, Duration::from_secs(3_600)).await;
     assert_eq!(removed, Ok(Vec::new()), "their agent may still need them");
@@ -137,29 +100,26 @@ async fn only_the_last_ended_task_of_a_slot_keeps_its_container_on_a_full_disk()
 /// task as running from then on (Docker 20.10.24).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_task_that_ended_on_a_full_disk_is_not_mistaken_for_running() {
-    let Some(daemon) = daemon::start(Options { disk_mib: Some(192), ..Options::default() }) else { return };
-    daemon.build("small:1", 1).await;
-    let root = tempfile::tempdir().expect("a directory");
-    let mut worker = Worker::start(&daemon, root.path(), 0).await;
-    let (ends, stays) = (worker.run(Job::endless("small:1")).await, worker.run(Job::endless("small:1")).await);
+    let Some((daemon, mut worker)) = ready_on(Options { disk_mib: Some(192), ..Options::default() }).await else {
+        return;
+    };
+    let (ends, stays) = (worker.run(Job::endless(IMAGE)).await, worker.run(Job::endless(IMAGE)).await);
     let container = worker.until(&ends, "running").await.container_id;
     worker.until(&stays, "running").await;
     let assigned = worker.stop().await;
 
     fill(&daemon, 0);
-    let client = daemon.client();
-    let pid = daemon::state(&client, &container).await.pid.expect("running") as i32;
+    let pid = daemon.pid_of(&container).await;
     processes::send(pid, nix::sys::signal::Signal::SIGKILL);
     // Long enough ago that the next agent does not request the event any more.
     eventually("the container ended a while ago", async || {
-        let ended_ms = clock::parse_time_ms(&daemon::state(&client, &container).await.finished_at?)?;
+        let ended_ms = clock::parse_time_ms(&daemon.inspect(&container).await.state?.finished_at?)?;
         (ended_ms + 4_000 < clock::now_ms()).then_some(())
     })
     .await;
     std::fs::remove_file(filler_path(&daemon)).expect("removed");
 
-    let mut worker = Worker::start(&daemon, root.path(), 0).await;
-    worker.assign_again(assigned).await;
+    let worker = Worker::resume(&daemon, assigned).await;
     let report = worker.until(&ends, "failed").await;
     assert_eq!(report.exit_code, Some(137), "{report:?}");
     assert_eq!(worker.report(&stays).await.expect("tracked").state, "running");
@@ -168,17 +128,16 @@ async fn a_task_that_ended_on_a_full_disk_is_not_mistaken_for_running() {
 /// The daemon's record of the container is put back to that before the start, as if its disk had been full.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_container_whose_start_the_daemon_has_forgotten_is_killed() {
-    let Some(mut daemon) = daemon::start(Options { has_live_restore: true, ..Options::default() }) else { return };
-    daemon.build("small:1", 1).await;
-    let root = tempfile::tempdir().expect("a directory");
-    let runtime = DockerRuntime::new(NodeId::from_bits(1), daemon.socket(), root.path());
+    let Some(mut daemon) = daemon::with_image(Options { has_live_restore: true, ..Options::default() }).await else {
+        return;
+    };
+    let runtime = daemon.runtime();
     let request = request(1, "sleep 1000");
-    let created = runtime.create(&request).await.expect("created");
-    let CreateOutcome::Created { handle } = created else { panic!("{created:?}") };
+    let handle = create(&runtime, &request).await;
     let record = daemon.root().join("containers").join(&handle).join("config.v2.json");
     let before_start = std::fs::read(&record).expect("the daemon has a record");
     runtime.start(&request, &handle).await.expect("started");
-    let pid = daemon::state(&daemon.client(), &handle).await.pid.expect("running") as i32;
+    let pid = daemon.pid_of(&handle).await;
 
     daemon.kill();
     std::fs::write(&record, before_start).expect("written");
@@ -186,5 +145,5 @@ async fn a_container_whose_start_the_daemon_has_forgotten_is_killed() {
     assert!(processes::is_running(pid), "the daemon has ended the process itself");
     let listed = eventually("the daemon answers", async || runtime.list().await.ok()).await;
     assert!(!listed[0].is_running(), "{listed:?}");
-    eventually("the process has ended", async || (!processes::is_running(pid)).then_some(())).await;
+    wait_until("the process has ended", async || !processes::is_running(pid)).await;
 }

@@ -8,21 +8,18 @@ use goat_worker::runtime::relay::{Relay, TaskAddress};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-use crate::daemon::{self, Options};
+use crate::daemon::{self, IMAGE, Options};
 use crate::proxy::{DOCKER_20_10, Proxy};
-use crate::worker::{Job, Worker};
+use crate::worker::{Job, Settings, Worker};
 
-const IMAGE: &str = "built:1";
 const PORT: u32 = 8080;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn health_checks_reach_the_ports_of_tasks_on_a_rootless_daemon() {
-    let Some(daemon) = daemon::start(Options { has_bridge: true, ..Options::default() }) else { return };
-    daemon.build(IMAGE, 1).await;
-    let socket = daemon.dir.path().join("run/user/1000/docker.sock");
-    let proxy = Proxy::start(socket, daemon.socket().as_ref(), DOCKER_20_10);
-    let root = tempfile::tempdir().expect("a directory");
-    let mut worker = Worker::start_at(&proxy.socket(), root.path()).await;
+    let Some(daemon) = daemon::with_image(Options { has_bridge: true, ..Options::default() }).await else { return };
+    let proxy = Proxy::start(&daemon, DOCKER_20_10);
+    let mut worker =
+        Worker::start_with(&daemon, Settings { socket: Some(proxy.socket()), ..Settings::patient() }).await;
     let job = |probe| {
         let health = v1::HealthCheck {
             probe: Some(probe),
@@ -35,8 +32,7 @@ async fn health_checks_reach_the_ports_of_tasks_on_a_rootless_daemon() {
     };
     let http = |path: &str| Probe::Http(v1::HttpProbe { port: PORT, path: path.into() });
     for probe in [http("/ballast"), Probe::Tcp(v1::TcpProbe { port: PORT })] {
-        let id = worker.run(job(probe)).await;
-        worker.until(&id, "running").await;
+        worker.running(job(probe)).await;
     }
     assert_eq!(worker.fails(job(http("/missing"))).await, "never-ready");
     assert_eq!(worker.fails(job(Probe::Tcp(v1::TcpProbe { port: PORT + 1 }))).await, "never-ready");

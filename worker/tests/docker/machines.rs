@@ -10,23 +10,20 @@ use goat_worker::persistence::identity::Identity;
 use goat_worker::runtime::Runtime;
 use goat_worker::runtime::docker::DockerRuntime;
 
-use crate::daemon::{self, Options};
-use crate::worker::{Job, Worker, eventually};
-
-const IMAGE: &str = "built:1";
+use crate::daemon::{self, IMAGE, Options};
+use crate::worker::{Job, Settings, Worker};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_task_containers_of_the_cluster_whose_node_has_no_agent_count_as_foreign() {
-    let Some(daemon) = daemon::start(Options::default()) else { return };
-    daemon.build(IMAGE, 1).await;
-    let (old, new) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+    let Some(daemon) = daemon::with_image(Options::default()).await else { return };
+    let new = tempfile::tempdir().expect("a directory");
     let cluster = ClusterId::from_bits(1);
-    Identity::open(old.path()).and_then(|identity| identity.join(cluster)).expect("written");
-    let mut worker = Worker::start(&daemon, old.path(), 0).await;
+    Identity::open(daemon.agent_dir.path()).and_then(|identity| identity.join(cluster)).expect("written");
+    let mut worker = Worker::start(&daemon).await;
     let mut expected = BTreeSet::new();
     for job in [Job::endless(IMAGE), Job::endless(IMAGE).leased()] {
-        let id = worker.run(job).await;
-        expected.insert(worker.until(&id, "running").await.container_id);
+        let (_, report) = worker.running(job).await;
+        expected.insert(report.container_id);
     }
     worker.stop().await;
 
@@ -55,24 +52,20 @@ async fn only_task_containers_of_the_cluster_whose_node_has_no_agent_count_as_fo
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_task_with_published_ports_is_stopped_after_a_change_of_the_workers_address() {
-    let Some(daemon) = daemon::start(Options::default()) else { return };
-    daemon.build(IMAGE, 1).await;
-    let root = tempfile::tempdir().expect("a directory");
-    let mut worker = Worker::start_with_address(&daemon, root.path(), [127, 0, 0, 1].into()).await;
+    let Some(daemon) = daemon::with_image(Options::default()).await else { return };
+    let mut worker = Worker::start_with(&daemon, Settings::patient()).await;
     let published = worker.run(Job { port: Some(18_080), ..Job::endless(IMAGE) }).await;
     let private = worker.run(Job::endless(IMAGE)).await;
     worker.until(&published, "running").await;
     worker.until(&private, "running").await;
     let assigned = worker.stop().await;
-    let mut worker = Worker::start_with_address(&daemon, root.path(), [127, 0, 0, 1].into()).await;
+    let mut worker = Worker::start_with(&daemon, Settings::patient()).await;
     worker.assign_again(assigned).await;
     assert_eq!(worker.report(&published).await.expect("it is known").state, "running", "the address is the same");
     let assigned = worker.stop().await;
-    let mut worker = Worker::start_with_address(&daemon, root.path(), [127, 0, 0, 2].into()).await;
+    let mut worker =
+        Worker::start_with(&daemon, Settings { address: [127, 0, 0, 2].into(), ..Settings::patient() }).await;
     worker.assign_again(assigned).await;
     assert_eq!(worker.until(&published, "stopped").await.reason, "address-changed");
-    eventually("the other task keeps running", async || {
-        (worker.report(&private).await?.state == "running").then_some(())
-    })
-    .await;
+    worker.until(&private, "running").await;
 }

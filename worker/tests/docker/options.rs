@@ -2,53 +2,23 @@
 
 use std::os::unix::fs::DirBuilderExt;
 use std::process::Command;
-use std::sync::Arc;
 
 use goat_core::model::{
-    ContainerOptions, Device, Driver, FileKind, Mount, NetworkAttachment, NodeId, OnDisconnect, PullPolicy,
-    ServiceFile, ServiceId, ServiceSpec, TaskId, Tmpfs, Ulimit, VolumeOptions,
+    ContainerOptions, Device, FileKind, Mount, NetworkAttachment, NodeId, PullPolicy, ServiceFile, ServiceSpec, Tmpfs,
+    Ulimit, VolumeOptions,
 };
+use goat_worker::runtime::Runtime;
 use goat_worker::runtime::docker::DockerRuntime;
-use goat_worker::runtime::{CreateOutcome, Runtime};
-use goat_worker::task::{StartRequest, TaskMeta, files};
+use goat_worker::task::{StartRequest, TaskMeta, files, samples};
 use goat_worker::task_files::TaskFiles;
 use serde_json::Value;
 
-use crate::daemon::{self, Daemon, Options};
+use crate::daemon::{self, Daemon, IMAGE, Options};
 use crate::registry::{Access, PASSWORD, Registry, USER};
-
-const IMAGE: &str = "small:1";
+use crate::worker::create;
 
 fn request(spec: ServiceSpec) -> StartRequest {
-    StartRequest {
-        meta: TaskMeta {
-            task: TaskId::from_bits(1),
-            service_id: ServiceId::from_bits(1),
-            service: "web".into(),
-            slot: 3,
-            attempt: 1,
-            fencing_token: 1,
-            spec_version: 1,
-            driver: Driver::Docker,
-            on_disconnect: OnDisconnect::Keep,
-            stop_grace_ms: 0,
-            stop_delay_ms: 0,
-            health: None,
-        },
-        spec: Arc::new(spec),
-        cluster: None,
-        node_id: NodeId::from_bits(1),
-        node: "w1".into(),
-        address: [127, 0, 0, 1].into(),
-        traceparent: None,
-        addresses: Vec::new(),
-        required_data: Vec::new(),
-        secret_env: Vec::new(),
-        outgoing_address: None,
-        docker_name: None,
-        cluster_api: None,
-        units: Vec::new(),
-    }
+    StartRequest { meta: TaskMeta { slot: 3, ..samples::meta(1) }, ..samples::request(1, spec) }
 }
 
 /// The settings of [`container`] and [`mounts`] as flags of `docker create`.
@@ -117,9 +87,7 @@ fn container() -> ContainerOptions {
         hosts: one("db:192.0.2.8"),
         log_driver: text("local"),
         log_options: [(text("max-size"), text("1m"))].into(),
-        privileged: false,
         namespaces: [("ipc".into(), "shareable".into())].into(),
-        memory_swap_bytes: 0,
         memory_swappiness: Some(10),
         cpu_shares: 512,
         stdin_open: true,
@@ -173,16 +141,13 @@ fn settings(daemon: &Daemon, container: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn containers_get_the_settings_that_dockers_own_client_makes() {
-    let Some(daemon) = daemon::start(Options::default()) else { return };
-    daemon.build(IMAGE, 1).await;
-    let root = tempfile::tempdir().expect("a directory");
-    let runtime = DockerRuntime::new(NodeId::from_bits(1), daemon.socket(), root.path());
+    let Some(daemon) = daemon::with_image(Options::default()).await else { return };
+    let runtime = daemon.runtime();
     let args = vec![text("sleep"), text("1000")];
     let spec =
         ServiceSpec { image: text(IMAGE), args, container: container(), mounts: mounts(), ..ServiceSpec::default() };
     let request = request(spec);
-    let created = runtime.create(&request).await.expect("created");
-    let CreateOutcome::Created { handle } = created else { panic!("{created:?}") };
+    let handle = create(&runtime, &request).await;
     let own = docker(&daemon, &[&["create"], FLAGS, &[IMAGE]].concat());
     assert_eq!(settings(&daemon, &handle), settings(&daemon, &own));
     // The kernel accepts them as well.
@@ -197,10 +162,9 @@ async fn a_private_image_is_pulled_with_the_credentials_of_docker_login() {
     let registry = Registry::start(&daemon, Access::User);
     daemon.build("built:1", 1).await;
     daemon.push_to(&registry, "built:1", "app", "1").await;
-    let (root, image) = (tempfile::tempdir().expect("a directory"), registry.image("app:1"));
-    let config = root.path().join("config.json");
-    let runtime =
-        DockerRuntime::new(NodeId::from_bits(1), daemon.socket(), root.path()).with_docker_config(Some(config.clone()));
+    let image = registry.image("app:1");
+    let config = daemon.agent_dir.path().join("config.json");
+    let runtime = daemon.runtime().with_docker_config(Some(config.clone()));
     let spec = ServiceSpec { image: image.clone(), pull: PullPolicy::Always, ..ServiceSpec::default() };
     let problem = runtime.pull_image(&spec, None).await.expect_err("there are no credentials").to_string();
     assert!(runtime.resolve_image(&image, None).await.is_err(), "{problem}");
@@ -209,7 +173,8 @@ async fn a_private_image_is_pulled_with_the_credentials_of_docker_login() {
 
     let host = format!("unix://{}", daemon.socket());
     let login = ["--host", &host, "login", "--username", USER, "--password", PASSWORD, registry.address()];
-    let login = Command::new("docker").args(login).env("DOCKER_CONFIG", root.path()).output().expect("started");
+    let login =
+        Command::new("docker").args(login).env("DOCKER_CONFIG", daemon.agent_dir.path()).output().expect("started");
     assert!(login.status.success(), "{}", String::from_utf8_lossy(&login.stderr));
     assert_eq!(runtime.pull_image(&spec, None).await, Ok(()));
     assert!(runtime.resolve_image(&image, None).await.expect("the registry answers").starts_with("sha256:"));
@@ -217,10 +182,9 @@ async fn a_private_image_is_pulled_with_the_credentials_of_docker_login() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_task_reads_its_secret_from_memory() {
-    let Some(daemon) = daemon::start(Options::default()) else { return };
-    daemon.build(IMAGE, 1).await;
-    let (node, root) = (NodeId::from_bits(rand::random()), tempfile::tempdir().expect("a directory"));
-    let runtime = DockerRuntime::new(node, daemon.socket(), root.path());
+    let Some(daemon) = daemon::with_image(Options::default()).await else { return };
+    let node = NodeId::from_bits(rand::random());
+    let runtime = DockerRuntime::new(node, daemon.socket(), daemon.agent_dir.path());
     let target = text("/run/secrets/db");
     let file = ServiceFile {
         kind: FileKind::Secret,
@@ -244,8 +208,7 @@ async fn a_task_reads_its_secret_from_memory() {
     let dir = files::dir_of(node, request.meta.task);
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir).expect("memory is writable");
     std::fs::write(dir.join("0"), "swordfish").expect("memory is writable");
-    let created = runtime.create(&request).await.expect("created");
-    let CreateOutcome::Created { handle } = created else { panic!("{created:?}") };
+    let handle = create(&runtime, &request).await;
     runtime.start(&request, &handle).await.expect("started");
     docker(&daemon, &["wait", &handle]);
     assert_eq!(docker(&daemon, &["logs", &handle]), "swordfish");

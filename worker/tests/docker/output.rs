@@ -10,10 +10,9 @@ use futures::StreamExt;
 use goat_worker::runtime::{Access, LogOptions, LogStream, Runtime, TerminalSize, UserCommand};
 use tokio::io::AsyncWriteExt;
 
-use crate::daemon::{self, Options};
-use crate::worker::{Job, Worker};
+use crate::daemon::IMAGE;
+use crate::worker::{Job, ready};
 
-const IMAGE: &str = "built:1";
 const TIMEOUT: Duration = Duration::from_secs(90);
 const BATCHES: usize = 20;
 const BATCH_LINES: usize = 10_000;
@@ -31,10 +30,7 @@ const PRINT_BATCHES: &str = r#"
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_misses_no_output_when_docker_rotates_the_log_files() {
-    let Some(daemon) = daemon::start(Options::default()) else { return };
-    daemon.build(IMAGE, 1).await;
-    let root = tempfile::tempdir().expect("a directory");
-    let mut worker = Worker::start(&daemon, root.path(), 0).await;
+    let Some((daemon, mut worker)) = ready().await else { return };
     let id = worker.run(Job::new(IMAGE, &["sh", "-c", PRINT_BATCHES])).await;
     let container = worker.until(&id, "running").await.container_id;
     let options = LogOptions { follow: true, ..LogOptions::default() };
@@ -70,12 +66,8 @@ async fn text(mut output: LogStream) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_of_a_user_has_a_terminal_and_can_be_killed() {
-    let Some(daemon) = daemon::start(Options::default()) else { return };
-    daemon.build(IMAGE, 1).await;
-    let root = tempfile::tempdir().expect("a directory");
-    let mut worker = Worker::start(&daemon, root.path(), 0).await;
-    let id = worker.run(Job::endless(IMAGE)).await;
-    worker.until(&id, "running").await;
+    let Some((_daemon, mut worker)) = ready().await else { return };
+    let (id, _) = worker.running(Job::endless(IMAGE)).await;
     let shell = |script: &str| ["/bin/busybox", "sh", "-c", script].map(str::to_owned).to_vec();
 
     let size = TerminalSize { columns: 91, rows: 17 };

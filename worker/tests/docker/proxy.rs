@@ -11,6 +11,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 
+use crate::daemon::Daemon;
+
 const MAX_HEAD_BYTES: usize = 64 << 10;
 /// The API version of the real daemon.
 const REAL_API: &str = "1.41";
@@ -40,13 +42,14 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Listens on `socket` and forwards requests to the daemon on `real`.
-    pub fn start(socket: PathBuf, real: &Path, release: Release) -> Self {
+    /// Listens at the path of a rootless daemon's socket, and forwards requests to the daemon.
+    pub fn start(daemon: &Daemon, release: Release) -> Self {
+        let socket = daemon.dir.path().join("run/user/1000/docker.sock");
         std::fs::create_dir_all(socket.parent().expect("a path with a directory")).expect("made");
         let listener = UnixListener::bind(&socket).expect("the socket is free");
         let state = Arc::new(Mutex::new(ProxyState { release, paths: Vec::new() }));
         let connections = Arc::new(Mutex::new(Vec::new()));
-        let (shared, open, real) = (state.clone(), connections.clone(), real.to_owned());
+        let (shared, open, real) = (state.clone(), connections.clone(), PathBuf::from(daemon.socket()));
         let task = tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 let (state, real) = (shared.clone(), real.clone());

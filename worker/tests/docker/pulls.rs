@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use crate::daemon::{self, Daemon, Options};
+use goat_worker::runtime::Runtime;
+
+use crate::daemon::{self, Daemon, IMAGE, Options};
 use crate::registry::{Access, Registry};
-use crate::worker::{Job, Worker, eventually};
+use crate::worker::{Job, Worker, eventually, ready};
 
 const BALLAST: usize = 4 << 20;
 
@@ -20,12 +22,10 @@ async fn pull_failures_have_distinct_reasons() {
     let (open, closed) = (Registry::start(&daemon, Access::Everybody), Registry::start(&daemon, Access::Nobody));
     daemon.build("built:1", BALLAST).await;
     daemon.push_to(&open, "built:1", "app", "1").await;
-    let root = tempfile::tempdir().expect("a directory");
-    let mut worker = Worker::start(&daemon, root.path(), 0).await;
+    let mut worker = Worker::start(&daemon).await;
 
     let image = open.image("app:1");
-    let by_tag = worker.run(Job::endless(&image)).await;
-    worker.until(&by_tag, "running").await;
+    let (by_tag, _) = worker.running(Job::endless(&image)).await;
     assert_eq!(worker.fails(Job::endless(&open.image("app:none"))).await, "image-not-found");
     assert_eq!(worker.fails(Job::endless(&open.image("denied/nothing:1"))).await, "image-not-found");
     assert_eq!(worker.fails(Job::endless(&closed.image("app:1"))).await, "pull-denied");
@@ -39,8 +39,7 @@ async fn pull_failures_have_distinct_reasons() {
     daemon.remove_image(&image).await;
     let tagged = by_digest.replace("app@", "app:1@");
     for reference in [&by_digest, &tagged] {
-        let id = worker.run(Job::endless(reference)).await;
-        worker.until(&id, "running").await;
+        worker.running(Job::endless(reference)).await;
     }
     let inventory =
         worker.inventory.wait_for(|inventory| inventory.images.iter().any(|image| image.reference == by_digest)).await;
@@ -53,20 +52,17 @@ async fn pull_failures_have_distinct_reasons() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tag_that_has_moved_is_pulled_again_only_with_the_policy_always() {
-    use goat_worker::runtime::Runtime as _;
-
     let Some(daemon) = daemon::start(Options::default()) else { return };
     let registry = Registry::start(&daemon, Access::Everybody);
-    let (image, root) = (registry.image("app:1"), tempfile::tempdir().expect("a directory"));
-    let mut worker = Worker::start(&daemon, root.path(), 0).await;
+    let image = registry.image("app:1");
+    let mut worker = Worker::start(&daemon).await;
     let pull = |policy: &str| Job { pull: policy.into(), ..Job::endless(&image) };
     let present = async || daemon.client().inspect_image(&image).await.expect("the image exists").id;
     daemon.build("built:1", BALLAST).await;
     daemon.push_to(&registry, "built:1", "app", "1").await;
     assert_eq!(worker.fails(pull("never")).await, "image-missing");
     let before = worker.runtime.resolve_image(&image, None).await.expect("the registry answers");
-    let task = worker.run(pull("missing")).await;
-    worker.until(&task, "running").await;
+    worker.running(pull("missing")).await;
     assert!(digest(&daemon, &image).await.ends_with(&before));
     let first = present().await;
 
@@ -76,8 +72,7 @@ async fn a_tag_that_has_moved_is_pulled_again_only_with_the_policy_always() {
     daemon.tag(first.as_ref().expect("it has an id"), &registry.image("app"), "1").await;
     assert_ne!(worker.runtime.resolve_image(&image, None).await, Ok(before));
     for (policy, is_first) in [("missing", true), ("always", false)] {
-        let task = worker.run(pull(policy)).await;
-        worker.until(&task, "running").await;
+        worker.running(pull(policy)).await;
         assert_eq!(present().await == first, is_first, "{policy}");
     }
 
@@ -97,21 +92,18 @@ async fn only_unused_images_that_were_pulled_for_tasks_are_pruned() {
     daemon.build("built:1", BALLAST).await;
     daemon.push_to(&registry, "built:1", "app", "1").await;
     daemon.build(local, 1).await;
-    let root = tempfile::tempdir().expect("a directory");
-    let mut worker = Worker::start(&daemon, root.path(), 0).await;
+    let mut worker = Worker::start(&daemon).await;
     let (pulled, present) = (worker.run(Job::endless(&image)).await, worker.run(Job::endless(local)).await);
     worker.until(&pulled, "running").await;
     worker.until(&present, "running").await;
     let prune = async |worker: &Worker, unused_for: Duration| {
-        use goat_worker::runtime::Runtime as _;
         worker.runtime.prune_images(unused_for).await.expect("the daemon answers")
     };
     assert!(prune(&worker, Duration::ZERO).await.is_empty(), "both images are in use");
 
     // The next agent remembers the pulled images, and detects the used ones itself.
     let assigned = worker.stop().await;
-    let mut worker = Worker::start(&daemon, root.path(), 0).await;
-    worker.assign_again(assigned).await;
+    let mut worker = Worker::resume(&daemon, assigned).await;
     worker.until(&pulled, "running").await;
     assert!(prune(&worker, Duration::ZERO).await.is_empty());
     for id in [&pulled, &present] {
@@ -129,20 +121,15 @@ async fn only_unused_images_that_were_pulled_for_tasks_are_pruned() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_task_that_exceeds_its_memory_limit_is_oom_killed() {
-    let Some(daemon) = daemon::start(Options::default()) else { return };
-    daemon.build("built:1", 1).await;
-    let root = tempfile::tempdir().expect("a directory");
-    let mut worker = Worker::start(&daemon, root.path(), 0).await;
+    let Some((_daemon, mut worker)) = ready().await else { return };
     // Docker begins to watch the memory after the start, and may miss a kill right after it.
     let greedy = "until [ -e /go ]; do sleep 0.1; done; exec dd if=/dev/zero of=/dev/null bs=256M";
-    let id = worker.run(Job { memory_bytes: 32 << 20, ..Job::new("built:1", &["sh", "-c", greedy]) }).await;
-    worker.until(&id, "running").await;
+    let (id, _) = worker.running(Job { memory_bytes: 32 << 20, ..Job::new(IMAGE, &["sh", "-c", greedy]) }).await;
     let go = ["/bin/busybox", "sh", "-c", ": >/go"].map(str::to_owned);
     // The command may end with the container.
     let _ = goat_worker::runtime::Access::exec(&*worker.runtime, &worker.meta(&id), &go, Duration::from_secs(60)).await;
     assert_eq!(worker.until(&id, "failed").await.reason, "oom-killed");
     // With a memory limit, a SIGKILL is not necessarily the kernel's.
-    let killed =
-        Job { memory_bytes: 32 << 20, ..Job::new("built:1", &["sh", "-c", "sh -c 'kill -9 $PPID'; exit 137"]) };
+    let killed = Job { memory_bytes: 32 << 20, ..Job::new(IMAGE, &["sh", "-c", "sh -c 'kill -9 $PPID'; exit 137"]) };
     assert_eq!(worker.fails(killed).await, "exit");
 }

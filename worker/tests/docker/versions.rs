@@ -3,16 +3,13 @@
 use goat_worker::runtime::docker::DockerRuntime;
 use goat_worker::runtime::{Access, Error, Runtime};
 
-use crate::daemon::{self, Daemon, Options};
+use crate::daemon::{self, Daemon, IMAGE, Options};
 use crate::proxy::{DOCKER_20_10, DOCKER_29, Proxy, Release};
-use crate::worker::{Job, Worker, eventually};
-
-const IMAGE: &str = "built:1";
+use crate::worker::{Job, Settings, Worker, wait_until};
 
 async fn start_release(release: Release) -> Option<(Daemon, Proxy)> {
-    let daemon = daemon::start(Options::default())?;
-    daemon.build(IMAGE, 1).await;
-    let proxy = Proxy::start(daemon.dir.path().join("run/user/1000/docker.sock"), daemon.socket().as_ref(), release);
+    let daemon = daemon::with_image(Options::default()).await?;
+    let proxy = Proxy::start(&daemon, release);
     Some((daemon, proxy))
 }
 
@@ -24,14 +21,13 @@ fn without(paths: &[String], version: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_task_runs_on_docker_29_with_the_socket_of_a_rootless_daemon() {
-    let Some((_daemon, proxy)) = start_release(DOCKER_29).await else { return };
-    let root = tempfile::tempdir().expect("a directory");
-    let mut worker = Worker::start_at(&proxy.socket(), root.path()).await;
-    let watches = async || proxy.paths().iter().any(|path| path.starts_with("/v1.52/events")).then_some(());
-    eventually("the worker has negotiated the version and watches the daemon", watches).await;
+    let Some((daemon, proxy)) = start_release(DOCKER_29).await else { return };
+    let mut worker =
+        Worker::start_with(&daemon, Settings { socket: Some(proxy.socket()), ..Settings::patient() }).await;
+    let watches = async || proxy.paths().iter().any(|path| path.starts_with("/v1.52/events"));
+    wait_until("the worker has negotiated the version and watches the daemon", watches).await;
     proxy.forget_paths();
-    let id = worker.run(Job::endless(IMAGE)).await;
-    worker.until(&id, "running").await;
+    let (id, _) = worker.running(Job::endless(IMAGE)).await;
     let observed = worker.runtime.list().await.expect("listed");
     let meta = &observed.first().expect("a running task").meta;
     let argv = ["/bin/busybox".to_owned(), "true".to_owned()];
@@ -48,17 +44,16 @@ async fn a_task_runs_on_docker_29_with_the_socket_of_a_rootless_daemon() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tasks_survive_a_change_of_the_daemons_release() {
-    let Some((_daemon, proxy)) = start_release(DOCKER_20_10).await else { return };
-    let root = tempfile::tempdir().expect("a directory");
-    let mut worker = Worker::start_at(&proxy.socket(), root.path()).await;
+    let Some((daemon, proxy)) = start_release(DOCKER_20_10).await else { return };
+    let mut worker =
+        Worker::start_with(&daemon, Settings { socket: Some(proxy.socket()), ..Settings::patient() }).await;
     let first = worker.run(Job::endless(IMAGE)).await;
     let before = worker.until(&first, "running").await;
     assert!(proxy.paths().iter().any(|path| path.starts_with("/v1.41/")), "{:?}", proxy.paths());
     for (release, version) in [(DOCKER_29, "/v1.52/"), (DOCKER_20_10, "/v1.41/")] {
         proxy.become_release(release);
         // The first request still has the version of the previous release.
-        let id = worker.run(Job::endless(IMAGE)).await;
-        worker.until(&id, "running").await;
+        worker.running(Job::endless(IMAGE)).await;
         assert!(proxy.paths().iter().any(|path| path.starts_with(version)), "{version} in {:?}", proxy.paths());
         assert_eq!(worker.report(&first).await, Some(before.clone()), "{}", release.name);
     }
@@ -66,9 +61,8 @@ async fn tasks_survive_a_change_of_the_daemons_release() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_daemon_that_is_too_old_or_too_new_is_rejected_with_its_version() {
-    let Some((_daemon, proxy)) = start_release(DOCKER_20_10).await else { return };
-    let root = tempfile::tempdir().expect("a directory");
-    let runtime = DockerRuntime::new(goat_core::model::NodeId::from_bits(1), proxy.socket(), root.path());
+    let Some((daemon, proxy)) = start_release(DOCKER_20_10).await else { return };
+    let runtime = DockerRuntime::new(goat_core::model::NodeId::from_bits(1), proxy.socket(), daemon.agent_dir.path());
     let cases = [
         (
             Release { name: "19.03", newest: (1, 40), oldest: (1, 12) },

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::StreamExt;
+use futures::TryStreamExt;
 use goat_core::model::{Inventory, TaskId};
 use goat_proto::v1;
 use goat_system::task_set::TaskSet;
@@ -18,20 +18,42 @@ use goat_worker::reconciler::{self, adopt};
 use goat_worker::resources::disk::DiskMonitor;
 use goat_worker::resources::inventory::{Collector, NodeHealth};
 use goat_worker::runtime::docker::DockerRuntime;
-use goat_worker::runtime::{LogOptions, ObservedTask, Runtime, Runtimes};
-use goat_worker::task::{Assignment, TaskMeta};
+use goat_worker::runtime::{CreateOutcome, LogOptions, ObservedTask, Runtime, Runtimes};
+use goat_worker::task::{Assignment, StartRequest, TaskMeta};
 use goat_worker::task_files::TaskFiles;
 use tokio::sync::watch;
 
-use crate::daemon::Daemon;
+use crate::daemon::{self, Daemon, Options};
 use crate::events::{Listings, forward_events};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_goat-worker");
 const TIMEOUT: Duration = Duration::from_secs(90);
-/// Short, so that tests do not have to wait for long.
-const RUNTIME_DOWN_AFTER: Duration = Duration::from_secs(2);
 const NEVER: Duration = Duration::from_secs(3_600);
-const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+/// Settings of an agent.
+pub struct Settings {
+    /// `None` for the socket of the daemon itself.
+    pub socket: Option<String>,
+    /// Address at which ports are published.
+    pub address: IpAddr,
+    pub pressure_below: u64,
+    pub runtime_down_after: Duration,
+}
+
+impl Settings {
+    /// Waits only briefly for a daemon that is down, so that tests do not have to wait for long.
+    pub const DEFAULT: Self = Self {
+        socket: None,
+        address: IpAddr::V4(Ipv4Addr::LOCALHOST),
+        pressure_below: 0,
+        runtime_down_after: Duration::from_secs(2),
+    };
+
+    /// Never fails tasks because the daemon is down.
+    pub fn patient() -> Self {
+        Self { runtime_down_after: NEVER, ..Self::DEFAULT }
+    }
+}
 
 pub struct Worker {
     pub runtime: Arc<DockerRuntime>,
@@ -61,7 +83,7 @@ pub struct Job {
     pub image: String,
     pub args: Vec<String>,
     pub memory_bytes: u64,
-    /// `stop` instead of `watch_lease`.
+    /// `stop` instead of `keep`.
     pub is_leased: bool,
     /// 1 s if `None`.
     pub stop_grace_ms: Option<u64>,
@@ -91,33 +113,34 @@ impl Job {
     }
 }
 
+/// Starts a daemon with the image, and a worker that uses it.
+pub async fn ready() -> Option<(Daemon, Worker)> {
+    ready_on(Options::default()).await
+}
+
+pub async fn ready_on(options: Options) -> Option<(Daemon, Worker)> {
+    let daemon = daemon::with_image(options).await?;
+    let worker = Worker::start(&daemon).await;
+    Some((daemon, worker))
+}
+
 impl Worker {
-    /// Starts an agent with the data directory `root`, which adopts the tasks of an earlier one.
-    pub async fn start(daemon: &Daemon, root: &Path, pressure_below: u64) -> Self {
-        Self::start_with(&daemon.socket(), root, LOCALHOST, (pressure_below, RUNTIME_DOWN_AFTER)).await
+    /// Starts an agent, which adopts the tasks of an earlier one.
+    pub async fn start(daemon: &Daemon) -> Self {
+        Self::start_with(daemon, Settings::DEFAULT).await
     }
 
-    /// Starts an agent that publishes ports at `address`.
-    pub async fn start_with_address(daemon: &Daemon, root: &Path, address: IpAddr) -> Self {
-        Self::start_with(&daemon.socket(), root, address, (0, NEVER)).await
+    /// Starts the next agent, with the assignments of the one that was stopped.
+    pub async fn resume(daemon: &Daemon, assigned: Vec<v1::Assignment>) -> Self {
+        let mut worker = Self::start(daemon).await;
+        worker.assign_again(assigned).await;
+        worker
     }
 
-    /// Starts an agent that never fails tasks because its daemon is down.
-    pub async fn start_patient(daemon: &Daemon, root: &Path) -> Self {
-        Self::start_with(&daemon.socket(), root, LOCALHOST, (0, NEVER)).await
-    }
-
-    /// Starts an agent with the daemon at `socket`.
-    pub async fn start_at(socket: &str, root: &Path) -> Self {
-        Self::start_with(socket, root, LOCALHOST, (0, NEVER)).await
-    }
-
-    async fn start_with(
-        socket: &str,
-        root: &Path,
-        address: IpAddr,
-        (pressure_below, runtime_down_after): (u64, Duration),
-    ) -> Self {
+    pub async fn start_with(daemon: &Daemon, settings: Settings) -> Self {
+        let Settings { socket, address, pressure_below, runtime_down_after } = settings;
+        let socket = socket.unwrap_or_else(|| daemon.socket());
+        let root = daemon.agent_dir.path();
         let identity = Arc::new(Identity::open(root).expect("a data directory"));
         let runtime = Arc::new(DockerRuntime::new(identity.node_id(), socket, identity.root()).with_program(PROGRAM));
         let runtimes = Runtimes::new([runtime.clone() as Arc<dyn Runtime>]);
@@ -143,7 +166,8 @@ impl Worker {
             outputs: reconciler::Outputs { outbox: Arc::new(Outbox::default()), health, meters: Arc::default() },
             tasks: tasks.child("tasks"),
         };
-        watch_lease(&lease, &tasks);
+        let watched = lease.clone();
+        tasks.spawn("lease", async move { watched.watch_expiry().await });
         let (control_loop, reconciler) = reconciler::Reconciler::new(deps, adopt::adopt(records, observed), tombstones);
         let (events, listings) = forward_events(runtime.clone(), &tasks);
         tasks.spawn("reconciler", control_loop.run(events));
@@ -187,10 +211,6 @@ impl Worker {
         let id = TaskId::from_bits(self.next.into()).to_string();
         self.next += 1;
         self.assigned.push(v1::Assignment {
-            is_held: false,
-            docker_name: String::new(),
-            has_cluster_api: false,
-            is_api_for_viewers: false,
             task_id: id.clone(),
             service_id: id.clone(),
             service: "web".into(),
@@ -198,10 +218,7 @@ impl Worker {
             attempt: 1,
             fencing_token: 1,
             spec_version: 1,
-            traceparent: String::new(),
             desired: "running".into(),
-            lease_policy: String::new(),
-            unconfirmed_version: 0,
             spec: Some(v1::ServiceSpec {
                 name: "web".into(),
                 driver: "docker".into(),
@@ -218,9 +235,7 @@ impl Worker {
                 health: job.health,
                 ..Default::default()
             }),
-            required_data: Vec::new(),
-            units: Vec::new(),
-            addresses: Vec::new(),
+            ..Default::default()
         });
         self.assign().await;
         id
@@ -248,16 +263,9 @@ impl Worker {
 
     /// The error of reading the task's output.
     pub async fn logs_error(&self, id: &str) -> String {
-        let mut output = match self.runtime.logs(&self.meta(id), LogOptions::default()).await {
-            Ok(output) => output,
-            Err(error) => return error.to_string(),
-        };
-        while let Some(chunk) = output.next().await {
-            if let Err(error) = chunk {
-                return error.to_string();
-            }
-        }
-        panic!("reading the output succeeded");
+        let read =
+            async { self.runtime.logs(&self.meta(id), LogOptions::default()).await?.try_collect::<Vec<_>>().await };
+        read.await.expect_err("reading the output fails").to_string()
     }
 
     async fn assign(&self) {
@@ -272,8 +280,15 @@ impl Worker {
 
     /// Waits until the task is in this state, and returns its report.
     pub async fn until(&self, id: &str, state: &str) -> v1::TaskReport {
-        let in_state = async |report: Option<v1::TaskReport>| report.filter(|report| report.state == state);
-        eventually(&format!("{id} is {state}"), async || in_state(self.report(id).await).await).await
+        eventually(&format!("{id} is {state}"), async || self.report(id).await.filter(|report| report.state == state))
+            .await
+    }
+
+    /// Runs a task and waits until it is running. Returns its id and its report.
+    pub async fn running(&mut self, job: Job) -> (String, v1::TaskReport) {
+        let id = self.run(job).await;
+        let report = self.until(&id, "running").await;
+        (id, report)
     }
 
     /// Runs a task that must fail, and returns the reason.
@@ -284,7 +299,7 @@ impl Worker {
 
     /// Waits until the task is not tracked any more, so that its container is gone.
     pub async fn until_gone(&self, id: &str) {
-        eventually(&format!("{id} is gone"), async || self.report(id).await.is_none().then_some(())).await;
+        wait_until(&format!("{id} is gone"), async || self.report(id).await.is_none()).await;
     }
 
     /// Waits until the node has the condition, or does not have it any more.
@@ -303,9 +318,16 @@ fn published(port: u16) -> v1::Port {
     v1::Port { host_port: port.into(), container_port: port.into(), protocol: "tcp".into(), ..v1::Port::default() }
 }
 
-fn watch_lease(lease: &Arc<Lease>, tasks: &TaskSet) {
-    let lease = lease.clone();
-    tasks.spawn("lease", async move { lease.watch_expiry().await });
+/// Creates the container of a new task, and returns its id.
+pub async fn create(runtime: &DockerRuntime, request: &StartRequest) -> String {
+    let created = runtime.create(request).await.expect("created");
+    let CreateOutcome::Created { handle } = created else { panic!("{created:?}") };
+    handle
+}
+
+/// Waits until the condition is true. Panics after a time limit.
+pub async fn wait_until(what: &str, mut is_true: impl AsyncFnMut() -> bool) {
+    eventually(what, async || is_true().await.then_some(())).await;
 }
 
 /// Repeats `ask` until it returns a value. Panics after a time limit.
