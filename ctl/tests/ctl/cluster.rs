@@ -28,6 +28,8 @@ pub enum TaskBehavior {
     Crash(i32),
 }
 
+pub const PREPARING: TaskBehavior = TaskBehavior::Stay("preparing", "");
+
 #[derive(Debug, Default)]
 pub struct ClusterState {
     pub behavior: TaskBehavior,
@@ -80,26 +82,6 @@ impl FakeCluster {
             ClusterState { index: 100, status: status(), nodes: vec![node("w1", 2)], ..ClusterState::default() };
         Arc::new(Self { state: Mutex::new(state), events: broadcast::channel(64).0 })
     }
-
-    pub fn change(&self, change: impl FnOnce(&mut ClusterState)) {
-        change(&mut self.state.lock());
-    }
-
-    pub fn emit(&self, events: impl IntoIterator<Item = Event>) {
-        for event in events {
-            self.state.lock().past.push(event.clone());
-            // Without a subscriber, only the history contains the event.
-            let _ = self.events.send(event);
-        }
-    }
-
-    pub fn with_service(self: Arc<Self>, name: &str, replicas: u32) -> Arc<Self> {
-        self.change(|state| {
-            let spec = ServiceSpec { name: name.into(), image: "echo:1".into(), replicas, ..Default::default() };
-            state.create(spec);
-        });
-        self
-    }
 }
 
 impl ClusterState {
@@ -133,14 +115,11 @@ impl ClusterState {
 
     /// Creates, updates and removes tasks according to the services and to `behavior`.
     pub fn update_tasks(&mut self) {
-        let wanted: HashMap<String, (String, u32)> = self
-            .services
-            .iter()
-            .map(|service| {
-                let name = service.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
-                (service.id.clone(), (name, if service.removed { 0 } else { service.replicas_desired }))
-            })
-            .collect();
+        let wish = |service: &Service| {
+            let name = service.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
+            (service.id.clone(), (name, if service.removed { 0 } else { service.replicas_desired }))
+        };
+        let wanted: HashMap<String, (String, u32)> = self.services.iter().map(wish).collect();
         self.tasks.retain(|task| wanted.get(&task.service_id).is_some_and(|(_, replicas)| task.slot <= *replicas));
         for (id, (name, replicas)) in &wanted {
             for slot in 1..=*replicas {
@@ -165,11 +144,9 @@ impl ClusterState {
             }
         }
         self.advance_crash_loops();
-        let running = |id: &str, tasks: &[Task]| {
-            tasks.iter().filter(|task| task.service_id == id && task.state == "running").count() as u32
-        };
         for service in &mut self.services {
-            service.replicas_running = running(&service.id, &self.tasks);
+            let running = self.tasks.iter().filter(|task| task.service_id == service.id && task.state == "running");
+            service.replicas_running = running.count() as u32;
         }
     }
 
@@ -229,6 +206,20 @@ impl ClusterState {
         service.spec.get_or_insert_default().env.insert(key.into(), value.into());
         service.version = index;
         self.next_index()
+    }
+
+    pub fn set_manager(&mut self, request: &SetManagerRequest) -> Result<SetManagerReply, Refusal> {
+        let at = self.peers.iter().position(|peer| peer.name == request.reference);
+        let at = at.ok_or_else(|| Refusal::not_found(format!("no manager {:?}", request.reference)))?;
+        let (id, name) = (self.peers[at].id, self.peers[at].name.clone());
+        match request.standing.as_str() {
+            "removed" => drop(self.peers.remove(at)),
+            "learner" => self.peers[at].role = "learner".into(),
+            _ => self.peers[at].role = "follower".into(),
+        }
+        let voters = self.peers.iter().filter(|peer| peer.role != "learner").count();
+        let advice = if voters % 2 == 0 { format!("{voters} voting managers") } else { String::new() };
+        Ok(SetManagerReply { id, name, index: 9, advice })
     }
 
     pub fn remove_node(&mut self, reference: &str) -> Result<NodeReply, Refusal> {

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use goat_proto::v1::control_server::Control;
 use goat_proto::v1::*;
 use parking_lot::Mutex;
@@ -13,20 +14,94 @@ use tonic::{Request, Response, Status as Refusal};
 
 use crate::cluster::{ClusterState, FakeCluster};
 use crate::long_log::stream_long_log;
-use crate::manager::Fault;
+
+/// A fault of the manager, which replaces its normal answer.
+#[derive(Debug, Clone)]
+pub enum Fault {
+    /// Answers normally. Used to delay another fault.
+    None,
+    /// Returns an error without applying the request.
+    Refuse(tonic::Code, &'static str),
+    /// Applies the request, then fails, like a leader that loses its leadership during the request.
+    ApplyThenFail,
+    /// Never answers.
+    Hang,
+}
 
 #[derive(Debug)]
 pub struct FakeControl {
     pub cluster: Arc<FakeCluster>,
-    pub faults: Arc<Mutex<VecDeque<Fault>>>,
-    pub always: Arc<Mutex<Option<Fault>>>,
+    pub faults: Mutex<VecDeque<Fault>>,
+    pub always: Mutex<Option<Fault>>,
 }
 
-pub type Reply<T> = Result<Response<T>, Refusal>;
+type Reply<T> = Result<Response<T>, Refusal>;
 pub type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Refusal>> + Send>>;
+
+impl FakeControl {
+    /// Runs `act`, unless there is a fault for this request.
+    async fn reply<T>(&self, act: impl FnOnce(&mut ClusterState) -> Result<T, Refusal>) -> Reply<T> {
+        let fault = self.faults.lock().pop_front().or_else(|| self.always.lock().clone());
+        match fault {
+            None | Some(Fault::None) => act(&mut self.cluster.state.lock()).map(Response::new),
+            Some(Fault::Refuse(code, why)) => Err(Refusal::new(code, why)),
+            Some(Fault::ApplyThenFail) => {
+                act(&mut self.cluster.state.lock())?;
+                Err(Refusal::unavailable("this manager has lost its place as the leader"))
+            }
+            Some(Fault::Hang) => std::future::pending().await,
+        }
+    }
+
+    async fn mutate(
+        &self,
+        name: &'static str,
+        request_id: String,
+        act: impl FnOnce(&mut ClusterState) -> Result<ServiceReply, Refusal>,
+    ) -> Reply<ServiceReply> {
+        self.reply(|state| {
+            state.mutations.push((name, request_id.clone()));
+            if let Some(answer) = state.answers.get(&request_id) {
+                return Ok(answer.clone());
+            }
+            let answer = act(state)?;
+            state.answers.insert(request_id, answer.clone());
+            Ok(answer)
+        })
+        .await
+    }
+}
+
+/// Defines methods that answer like a manager of an earlier version, in the form that `async_trait` gives them.
+macro_rules! unsupported {
+    ($($method:ident($request:ty) -> $reply:ty;)*) => {$(
+        fn $method<'a: 'b, 'b>(&'a self, _: Request<$request>) -> BoxFuture<'b, Reply<$reply>> {
+            Box::pin(async { Err(Refusal::unimplemented(stringify!($method))) })
+        }
+    )*};
+}
 
 #[tonic::async_trait]
 impl Control for FakeControl {
+    unsupported! {
+        roll_back_service(RollBackServiceRequest) -> ServiceReply;
+        set_update_paused(SetUpdatePausedRequest) -> ServiceReply;
+        list_revisions(ListRevisionsRequest) -> ListRevisionsReply;
+        resolve_image(ResolveImageRequest) -> ResolveImageReply;
+        check_login(CheckLoginRequest) -> CheckLoginReply;
+        stop_task(StopTaskRequest) -> ServiceReply;
+        plan_rebalance(PlanRebalanceRequest) -> PlanRebalanceReply;
+        start_run(StartRunRequest) -> ServiceReply;
+        stop_run(StopRunRequest) -> ServiceReply;
+        list_runs(ListRunsRequest) -> ListRunsReply;
+        change_settings(ChangeSettingsRequest) -> Settings;
+        list_volumes(ListVolumesRequest) -> ListVolumesReply;
+        forget_volume(ForgetVolumeRequest) -> ForgetVolumeReply;
+        freeze(FreezeRequest) -> FreezeReply;
+        set_node_labels(SetNodeLabelsRequest) -> NodeReply;
+        set_manager_address(SetManagerAddressRequest) -> SetManagerReply;
+    }
+
     async fn create_service(&self, request: Request<CreateServiceRequest>) -> Reply<ServiceReply> {
         let request = request.into_inner();
         let spec = request.spec.unwrap_or_default();
@@ -57,47 +132,6 @@ impl Control for FakeControl {
             Ok(ServiceReply { is_unchanged, ..state.reply(at, index) })
         })
         .await
-    }
-
-    async fn roll_back_service(&self, _: Request<RollBackServiceRequest>) -> Reply<ServiceReply> {
-        Err(Refusal::unimplemented("the fake records no revisions"))
-    }
-
-    async fn set_update_paused(&self, _: Request<SetUpdatePausedRequest>) -> Reply<ServiceReply> {
-        Err(Refusal::unimplemented("the fake records no revisions"))
-    }
-
-    async fn list_revisions(&self, _: Request<ListRevisionsRequest>) -> Reply<ListRevisionsReply> {
-        Err(Refusal::unimplemented("the fake records no revisions"))
-    }
-
-    /// Like a manager of an earlier version.
-    async fn resolve_image(&self, _: Request<ResolveImageRequest>) -> Reply<ResolveImageReply> {
-        Err(Refusal::unimplemented("the fake asks no registry"))
-    }
-
-    async fn check_login(&self, _: Request<CheckLoginRequest>) -> Reply<CheckLoginReply> {
-        Err(Refusal::unimplemented("the fake asks no registry"))
-    }
-
-    async fn stop_task(&self, _: Request<StopTaskRequest>) -> Reply<ServiceReply> {
-        Err(Refusal::unimplemented("the fake stops no tasks"))
-    }
-
-    async fn plan_rebalance(&self, _: Request<PlanRebalanceRequest>) -> Reply<PlanRebalanceReply> {
-        Err(Refusal::unimplemented("the fake moves no tasks"))
-    }
-
-    async fn start_run(&self, _: Request<StartRunRequest>) -> Reply<ServiceReply> {
-        Err(Refusal::unimplemented("the fake has no jobs"))
-    }
-
-    async fn stop_run(&self, _: Request<StopRunRequest>) -> Reply<ServiceReply> {
-        Err(Refusal::unimplemented("the fake has no jobs"))
-    }
-
-    async fn list_runs(&self, _: Request<ListRunsRequest>) -> Reply<ListRunsReply> {
-        Err(Refusal::unimplemented("the fake has no jobs"))
     }
 
     async fn scale_service(&self, request: Request<ScaleServiceRequest>) -> Reply<ServiceReply> {
@@ -132,37 +166,23 @@ impl Control for FakeControl {
         self.reply(|state| {
             let at = state.find(&request.get_ref().reference)?;
             let service = state.services[at].clone();
-            // Each read of a service that is being removed removes one task, and finally the service.
-            if service.removed && state.tasks_stay() {
-                return Ok(service);
-            }
-            if service.removed {
-                match state.tasks.iter().position(|task| task.service_id == service.id) {
-                    Some(task) => drop(state.tasks.remove(task)),
-                    None => drop(state.services.remove(at)),
-                }
-            } else {
+            if !service.removed {
                 state.update_tasks();
+                return Ok(state.services[at].clone());
             }
-            Ok(if service.removed { service } else { state.services[at].clone() })
+            // Each read of a service that is being removed removes one task, and finally the service.
+            match state.tasks.iter().position(|task| task.service_id == service.id) {
+                _ if state.tasks_stay() => {}
+                Some(task) => drop(state.tasks.remove(task)),
+                None => drop(state.services.remove(at)),
+            }
+            Ok(service)
         })
         .await
     }
 
     async fn get_service_status(&self, request: Request<GetServiceStatusRequest>) -> Reply<ServiceStatus> {
         self.reply(|state| crate::status::of(state, request.get_ref())).await
-    }
-
-    async fn change_settings(&self, _: Request<ChangeSettingsRequest>) -> Reply<Settings> {
-        Err(Refusal::unimplemented("ChangeSettings"))
-    }
-
-    async fn list_volumes(&self, _: Request<ListVolumesRequest>) -> Reply<ListVolumesReply> {
-        Err(Refusal::unimplemented("ListVolumes"))
-    }
-
-    async fn forget_volume(&self, _: Request<ForgetVolumeRequest>) -> Reply<ForgetVolumeReply> {
-        Err(Refusal::unimplemented("ForgetVolume"))
     }
 
     async fn list_tasks(&self, request: Request<ListTasksRequest>) -> Reply<ListTasksReply> {
@@ -214,18 +234,6 @@ impl Control for FakeControl {
         .await
     }
 
-    async fn set_node_labels(&self, request: Request<SetNodeLabelsRequest>) -> Reply<NodeReply> {
-        self.reply(|state| {
-            let request = request.into_inner();
-            let index = state.next_index();
-            let node = state.node(&request.reference)?;
-            node.labels.extend(request.set);
-            node.labels.retain(|key, _| !request.remove.contains(key));
-            Ok(NodeReply { id: node.id.clone(), version: index, index, name: node.name.clone(), warnings: Vec::new() })
-        })
-        .await
-    }
-
     async fn set_node_availability(&self, request: Request<SetNodeAvailabilityRequest>) -> Reply<NodeReply> {
         self.reply(|state| {
             let request = request.into_inner();
@@ -241,10 +249,6 @@ impl Control for FakeControl {
         self.reply(|state| state.remove_node(&request.get_ref().reference)).await
     }
 
-    async fn freeze(&self, _: Request<FreezeRequest>) -> Reply<FreezeReply> {
-        Err(tonic::Status::unimplemented("freeze"))
-    }
-
     async fn upgrade_cluster(&self, _: Request<UpgradeClusterRequest>) -> Reply<UpgradeClusterReply> {
         Ok(Response::new(UpgradeClusterReply { before: 1, format: 2 }))
     }
@@ -253,11 +257,8 @@ impl Control for FakeControl {
         // A stale read works without a leader.
         if request.get_ref().read.is_some_and(|read| read.stale) {
             let read = Some(ReadInfo { index: 7, age_ms: 4_000 });
-            return Ok(Response::new(Status {
-                leader: String::new(),
-                read,
-                ..self.cluster.state.lock().status.clone()
-            }));
+            let status = self.cluster.state.lock().status.clone();
+            return Ok(Response::new(Status { leader: String::new(), read, ..status }));
         }
         self.reply(|state| Ok(state.status.clone())).await
     }
@@ -302,9 +303,8 @@ impl Control for FakeControl {
     }
 
     async fn restore_services(&self, request: Request<RestoreServicesRequest>) -> Reply<RestoreServicesReply> {
-        let request = request.into_inner();
         self.reply(|state| {
-            state.restores.push(request);
+            state.restores.push(request.into_inner());
             Ok(RestoreServicesReply { index: state.next_index() })
         })
         .await
@@ -314,20 +314,8 @@ impl Control for FakeControl {
         self.reply(|state| Ok(ListPeersReply { peers: state.peers.clone() })).await
     }
 
-    async fn set_manager_address(&self, request: Request<SetManagerAddressRequest>) -> Reply<SetManagerReply> {
-        let request = request.into_inner();
-        self.reply(|state| {
-            let peer = state.peers.iter_mut().find(|peer| peer.name == request.reference);
-            let peer = peer.ok_or_else(|| Refusal::not_found(format!("no manager {:?}", request.reference)))?;
-            peer.address = request.address.clone();
-            Ok(SetManagerReply { id: peer.id, name: peer.name.clone(), index: 9, advice: String::new() })
-        })
-        .await
-    }
-
     async fn set_manager(&self, request: Request<SetManagerRequest>) -> Reply<SetManagerReply> {
-        let request = request.into_inner();
-        self.reply(|state| state.set_manager(&request)).await
+        self.reply(|state| state.set_manager(request.get_ref())).await
     }
 
     async fn transfer_leader(&self, request: Request<TransferLeaderRequest>) -> Reply<TransferLeaderReply> {

@@ -8,9 +8,7 @@ use std::process::Command;
 use goat_proto::v1::{DebugReport, ServiceSpec};
 use tempfile::TempDir;
 
-use crate::cluster::FakeCluster;
 use crate::manager::Manager;
-use crate::run::goatctl;
 
 const SECRET: &str = "s3cret-of-the-database";
 
@@ -24,8 +22,8 @@ fn unpacked(archive: &Path, dir: &Path) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_debug_bundle_lists_missing_managers_and_contains_no_secrets() {
-    let cluster = FakeCluster::new();
-    cluster.change(|state| {
+    let manager = Manager::start();
+    manager.change(|state| {
         let env = [("DB".to_owned(), SECRET.to_owned())].into();
         state.create(ServiceSpec { name: "web".into(), image: "web:1".into(), replicas: 1, env, ..Default::default() });
         let log_lines = vec![format!("a task failed error=\"cannot log in with {SECRET}\"")];
@@ -39,14 +37,12 @@ async fn the_debug_bundle_lists_missing_managers_and_contains_no_secrets() {
         let two = DebugReport { id: 2, name: "m2".into(), error: "it does not answer".into(), ..Default::default() };
         state.reports = vec![two, one];
     });
-    let manager = Manager::start(&cluster);
     let dir = TempDir::new().expect("create a temporary directory");
     let path = dir.path().join("report.tar.gz");
     let words = format!("operator debug -f {}", path.display());
-    let ended = goatctl(&manager.address, &words).await;
-    assert_eq!(ended.code, 0, "{ended:?}");
-    assert!(ended.stdout.contains("1 of 2 managers"), "{ended:?}");
-    assert!(ended.stderr.contains("m2") && ended.stderr.contains("it does not answer"), "{ended:?}");
+    let ended = manager.goatctl(&words).await;
+    ended.assert_success().assert_stdout_has("1 of 2 managers");
+    ended.assert_stderr_has("m2").assert_stderr_has("it does not answer");
     assert_eq!(fs::metadata(&path).expect("the file exists").permissions().mode() & 0o777, 0o600);
 
     let names = unpacked(&path, dir.path());
@@ -59,8 +55,7 @@ async fn the_debug_bundle_lists_missing_managers_and_contains_no_secrets() {
     assert_eq!(text("managers/m1/log.txt"), "a task failed error=\"cannot log in with (redacted)\"\n");
     assert!(text("cluster/services.json").contains("\"DB\": \"(redacted)\""), "{}", text("cluster/services.json"));
 
-    let again = goatctl(&manager.address, &words).await;
-    assert!(again.code == 1 && again.stderr.contains("already exists"), "{again:?}");
+    manager.goatctl(&words).await.assert_failure(1, "already exists");
 }
 
 /// Each value of the spec that may be a secret begins with `private-`.
@@ -68,8 +63,8 @@ async fn the_debug_bundle_lists_missing_managers_and_contains_no_secrets() {
 async fn no_file_of_the_bundle_contains_a_private_value_of_a_spec_with_every_field() {
     let text = include_str!("../../../core/tests/core/full_spec.json");
     let spec: goat_core::model::ServiceSpec = serde_json::from_str(text).expect("the spec is valid");
-    let cluster = FakeCluster::new();
-    cluster.change(|state| {
+    let manager = Manager::start();
+    manager.change(|state| {
         state.create(spec.into());
         let quoted = "mount with pass private-password, log to private-log-token, send private-header";
         state.tasks[0].error = quoted.into();
@@ -80,11 +75,9 @@ async fn no_file_of_the_bundle_contains_a_private_value_of_a_spec_with_every_fie
         let options = "Config {\n    otlp_endpoint: Some(\n        \"http://a/?key=private-key\",\n    ),\n}\n".into();
         state.reports = vec![DebugReport { id: 1, name: "m1".into(), log_lines, options, ..Default::default() }];
     });
-    let manager = Manager::start(&cluster);
     let dir = TempDir::new().expect("create a temporary directory");
     let path = dir.path().join("report.tar.gz");
-    let ended = goatctl(&manager.address, &format!("operator debug -f {}", path.display())).await;
-    assert_eq!(ended.code, 0, "{ended:?}");
+    manager.goatctl(&format!("operator debug -f {}", path.display())).await.assert_success();
     let read = |name: &String| fs::read_to_string(dir.path().join(name)).expect("the file exists");
     let all: String = unpacked(&path, dir.path()).iter().map(read).collect();
     assert_eq!(all.lines().filter(|line| line.contains("private-")).collect::<Vec<_>>(), [""; 0]);

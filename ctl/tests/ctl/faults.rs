@@ -7,22 +7,22 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tonic::Code;
 
-use crate::cluster::{FakeCluster, TaskBehavior};
-use crate::manager::{Fault, Manager, unused_address};
+use crate::cluster::{PREPARING, TaskBehavior};
+use crate::control::Fault;
+use crate::manager::{Manager, unused_address};
 use crate::run::{goatctl, start};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_manager_is_used_if_one_is_unreachable() {
-    let cluster = FakeCluster::new();
-    let manager = Manager::start(&cluster);
+    let manager = Manager::start();
     let addresses = format!("{},{}", unused_address().await, manager.address);
     assert_eq!(goatctl(&addresses, "node ls -q").await.lines(), ["w1"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_manager_is_used_if_one_does_not_answer() {
-    let cluster = FakeCluster::new();
-    let (silent, manager) = (Manager::start(&cluster), Manager::start(&cluster));
+    let manager = Manager::start();
+    let silent = manager.start_peer();
     silent.set_default_fault(Some(Fault::Hang));
     let addresses = format!("{},{}", silent.address, manager.address);
     // The command fails if the first manager may use up the whole timeout.
@@ -31,13 +31,12 @@ async fn the_next_manager_is_used_if_one_does_not_answer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retries_reuse_the_request_id_so_that_a_change_happens_once() {
-    let cluster = FakeCluster::new();
-    let (first, second) = (Manager::start(&cluster), Manager::start(&cluster));
+    let first = Manager::start();
+    let second = first.start_peer();
     first.inject([Fault::ApplyThenFail]);
     let addresses = format!("{},{}", first.address, second.address);
-    let ended = goatctl(&addresses, "run --monitor 0 --name web echo:1").await;
-    assert_eq!(ended.code, 0, "{ended:?}");
-    let state = cluster.state.lock();
+    goatctl(&addresses, "run --monitor 0 --name web echo:1").await.assert_success();
+    let state = second.state();
     assert_eq!(state.services.len(), 1);
     let [(_, first), (_, second)] = &state.mutations[..] else { panic!("{:?}", state.mutations) };
     assert_eq!(first, second);
@@ -46,27 +45,24 @@ async fn retries_reuse_the_request_id_so_that_a_change_happens_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_change_has_its_own_request_id() {
-    let cluster = FakeCluster::new().with_service("web", 1);
-    let manager = Manager::start(&cluster);
+    let manager = Manager::start().with_service("web", 1);
     for line in ["service scale --monitor 0 web 1", "service scale --monitor 0 web 1"] {
-        assert_eq!(goatctl(&manager.address, line).await.code, 0);
+        manager.goatctl(line).await.assert_success();
     }
-    let state = cluster.state.lock();
+    let state = manager.state();
     assert_ne!(state.mutations[0].1, state.mutations[1].1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_are_retried_during_an_election() {
-    let cluster = FakeCluster::new();
-    let manager = Manager::start(&cluster);
+    let manager = Manager::start();
     manager.inject(vec![Fault::Refuse(Code::Unavailable, "no leader"); 4]);
-    assert_eq!(goatctl(&manager.address, "node ls -q").await.lines(), ["w1"]);
+    assert_eq!(manager.goatctl("node ls -q").await.lines(), ["w1"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn if_no_manager_answers_the_error_lists_each_with_its_reason() {
-    let cluster = FakeCluster::new();
-    let manager = Manager::start(&cluster);
+    let manager = Manager::start();
     manager.set_default_fault(Some(Fault::Refuse(Code::Unavailable, "no leader: m2 and m3 do not answer")));
     let unused_address = unused_address().await;
     let ended = goatctl(&format!("{},{unused_address}", manager.address), "node ls --timeout 500ms").await;
@@ -107,37 +103,31 @@ async fn a_server_that_is_not_a_manager_counts_as_unreachable() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wait_continues_after_its_manager_is_lost() {
-    let cluster = FakeCluster::new();
-    cluster.change(|state| state.behavior = TaskBehavior::Stay("preparing", ""));
-    let (first, second) = (Manager::start(&cluster), Manager::start(&cluster));
+    let first = Manager::start().with_behavior(PREPARING);
+    let second = first.start_peer();
     let addresses = format!("{},{}", first.address, second.address);
     let mut running = start(&addresses, "run --monitor 0 --name web echo:1");
     running.wait_for_stderr("1 preparing").await;
     second.inject(vec![Fault::Refuse(Code::Unavailable, "no leader"); 3]);
     drop(first);
-    cluster.change(|state| state.behavior = TaskBehavior::Run);
+    second.state().behavior = TaskBehavior::Run;
     let ended = running.end().await;
-    assert_eq!(ended.code, 0, "{ended:?}");
+    ended.assert_success();
     assert!(!ended.stderr.contains("error"), "{ended:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wait_that_loses_all_managers_says_that_the_change_was_accepted() {
-    let cluster = FakeCluster::new();
-    cluster.change(|state| state.behavior = TaskBehavior::Stay("preparing", ""));
-    let manager = Manager::start(&cluster);
+    let manager = Manager::start().with_behavior(PREPARING);
     let mut running = start(&manager.address, "run --name web --timeout 1s echo:1");
     running.wait_for_stderr("1 preparing").await;
     drop(manager);
-    let ended = running.end().await;
-    assert_eq!(ended.code, 5, "{ended:?}");
-    assert!(ended.stderr.contains("hint: the change was accepted; the service continues to converge"), "{ended:?}");
+    running.end().await.assert_failure(5, "hint: the change was accepted; the service continues to converge");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn final_errors_have_their_exit_code_and_are_not_retried() {
-    let cluster = FakeCluster::new().with_service("web", 1);
-    let manager = Manager::start(&cluster);
+    let manager = Manager::start().with_service("web", 1);
     for (line, code, text) in [
         ("service inspect none", 1, "error: no service \"none\"\n"),
         ("run --name web echo:1", 1, "error: a service named \"web\" exists already\n"),
@@ -147,12 +137,12 @@ async fn final_errors_have_their_exit_code_and_are_not_retried() {
             "error: node \"w1\" is ready; only a node that is down, or drained and empty, can be removed\n",
         ),
     ] {
-        let ended = goatctl(&manager.address, line).await;
+        let ended = manager.goatctl(line).await;
         assert_eq!((ended.code, ended.stderr.as_str(), ended.stdout.as_str()), (code, text, ""), "{line}");
     }
     manager.inject([Fault::Refuse(Code::InvalidArgument, "image: \"X\" is not an image reference")]);
-    let ended = goatctl(&manager.address, "run --name x X").await;
+    let ended = manager.goatctl("run --name x X").await;
     assert_eq!((ended.code, ended.stderr.as_str()), (2, "error: image: \"X\" is not an image reference\n"));
     manager.inject([Fault::Refuse(Code::DeadlineExceeded, "not committed in time")]);
-    assert_eq!(goatctl(&manager.address, "node ls -q").await.lines(), ["w1"], "that one is worth another try");
+    assert_eq!(manager.goatctl("node ls -q").await.lines(), ["w1"], "that one is worth another try");
 }

@@ -3,15 +3,12 @@
 mod changes;
 mod cluster;
 mod control;
-mod control_faults;
 mod debug;
 mod faults;
-mod lists;
 mod logs;
 mod long_log;
 mod manager;
 mod managers;
-mod membership;
 mod monitoring;
 mod reads;
 mod references;

@@ -1,40 +1,27 @@
 //! Fake managers. Each has its own address and faults; all serve the same fake cluster.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use goat_proto::v1::control_server::ControlServer;
-use parking_lot::Mutex;
+use goat_proto::v1::{Event, ServiceSpec};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio_stream::wrappers::TcpListenerStream;
 
-use crate::cluster::FakeCluster;
-use crate::control::FakeControl;
+use crate::cluster::{ClusterState, FakeCluster, TaskBehavior};
+use crate::control::{FakeControl, Fault};
+use crate::run::{CommandResult, goatctl};
 
 /// A client that does not answer a ping within this time is disconnected.
 pub const KEEPALIVE: Duration = Duration::from_secs(1);
-
-/// A fault of the manager, which replaces its normal answer.
-#[derive(Debug, Clone)]
-pub enum Fault {
-    /// Answers normally. Used to delay another fault.
-    None,
-    /// Returns an error without applying the request.
-    Refuse(tonic::Code, &'static str),
-    /// Applies the request, then fails, like a leader that loses its leadership during the request.
-    ApplyThenFail,
-    /// Never answers.
-    Hang,
-}
 
 /// A running manager. It stops when dropped.
 #[derive(Debug)]
 pub struct Manager {
     pub address: String,
-    faults: Arc<Mutex<VecDeque<Fault>>>,
-    always: Arc<Mutex<Option<Fault>>>,
+    control: Arc<FakeControl>,
     /// Its own runtime, so that its connections end with it.
     runtime: Option<Runtime>,
 }
@@ -48,39 +35,80 @@ impl Drop for Manager {
 }
 
 impl Manager {
-    pub fn start(cluster: &Arc<FakeCluster>) -> Self {
+    /// Starts the first manager of a new cluster.
+    pub fn start() -> Self {
+        Self::serve(FakeCluster::new())
+    }
+
+    /// Starts another manager of the same cluster.
+    pub fn start_peer(&self) -> Self {
+        Self::serve(self.control.cluster.clone())
+    }
+
+    fn serve(cluster: Arc<FakeCluster>) -> Self {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
         listener.set_nonblocking(true).expect("it can wait");
         let address = listener.local_addr().expect("the listener is bound").to_string();
-        let (faults, always) = (Arc::new(Mutex::new(VecDeque::new())), Arc::new(Mutex::new(None)));
-        let fake = FakeControl { cluster: cluster.clone(), faults: faults.clone(), always: always.clone() };
+        let control = Arc::new(FakeControl { cluster, faults: Mutex::default(), always: Mutex::default() });
+        let service = ControlServer::from_arc(control.clone());
         let runtime = Runtime::new().expect("there are threads");
         runtime.spawn(async move {
             let listener = TcpListener::from_std(listener).expect("it is a listener");
             let served = tonic::transport::Server::builder()
                 .http2_keepalive_interval(Some(KEEPALIVE))
                 .http2_keepalive_timeout(Some(KEEPALIVE))
-                .add_service(ControlServer::new(fake))
+                .add_service(service)
                 .serve_with_incoming(TcpListenerStream::new(listener));
             served.await.expect("a server on loopback does not fail");
         });
-        Self { address, faults, always, runtime: Some(runtime) }
+        Self { address, control, runtime: Some(runtime) }
+    }
+
+    pub fn with_service(self, name: &str, replicas: u32) -> Self {
+        self.state().create(ServiceSpec { name: name.into(), image: "echo:1".into(), replicas, ..Default::default() });
+        self
+    }
+
+    pub fn with_behavior(self, behavior: TaskBehavior) -> Self {
+        self.state().behavior = behavior;
+        self
+    }
+
+    pub fn state(&self) -> MutexGuard<'_, ClusterState> {
+        self.control.cluster.state.lock()
+    }
+
+    pub fn change(&self, change: impl FnOnce(&mut ClusterState)) {
+        change(&mut self.state());
+    }
+
+    pub fn emit(&self, events: impl IntoIterator<Item = Event>) {
+        for event in events {
+            self.state().past.push(event.clone());
+            // Without a subscriber, only the history contains the event.
+            let _ = self.control.cluster.events.send(event);
+        }
+    }
+
+    /// Runs a command against this manager alone.
+    pub async fn goatctl(&self, line: &str) -> CommandResult {
+        goatctl(&self.address, line).await
     }
 
     /// Sets faults for the next requests, one each.
     pub fn inject(&self, faults: impl IntoIterator<Item = Fault>) {
-        self.faults.lock().extend(faults);
+        self.control.faults.lock().extend(faults);
     }
 
     /// Sets a fault for all requests after the next `count`.
     pub fn set_fault_after(&self, count: usize, fault: Fault) {
-        self.faults.lock().extend(std::iter::repeat_n(Fault::None, count));
+        self.inject(std::iter::repeat_n(Fault::None, count));
         self.set_default_fault(Some(fault));
     }
 
     /// Sets a fault for all requests without a fault of their own.
     pub fn set_default_fault(&self, fault: Option<Fault>) {
-        *self.always.lock() = fault;
+        *self.control.always.lock() = fault;
     }
 }
 

@@ -1,9 +1,9 @@
 //! Runs the binary, with a timeout for every operation.
 
-use std::process::{ExitStatus, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
-use tokio::io::{AsyncBufReadExt, BufReader, Lines};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 use tokio::time::timeout;
 
@@ -12,20 +12,44 @@ const DEADLINE: Duration = Duration::from_secs(60);
 /// The exit code and output of a command.
 #[derive(Debug)]
 pub struct CommandResult {
+    line: String,
     pub code: i32,
     pub stdout: String,
     pub stderr: String,
 }
 
 impl CommandResult {
-    pub fn json(&self) -> serde_json::Value {
+    #[track_caller]
+    pub fn assert_success(&self) -> &Self {
         assert_eq!(self.code, 0, "{self:?}");
-        serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("{error}: {self:?}"))
+        self
+    }
+
+    /// Asserts the exit code, and that standard error contains `text`.
+    #[track_caller]
+    pub fn assert_failure(&self, code: i32, text: &str) -> &Self {
+        assert_eq!(self.code, code, "{self:?}");
+        self.assert_stderr_has(text)
+    }
+
+    #[track_caller]
+    pub fn assert_stderr_has(&self, text: &str) -> &Self {
+        assert!(self.stderr.contains(text), "`{}` does not report {text:?}: {self:?}", self.line);
+        self
+    }
+
+    #[track_caller]
+    pub fn assert_stdout_has(&self, text: &str) -> &Self {
+        assert!(self.stdout.contains(text), "`{}` does not print {text:?}: {self:?}", self.line);
+        self
+    }
+
+    pub fn json(&self) -> serde_json::Value {
+        serde_json::from_str(&self.assert_success().stdout).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
     pub fn lines(&self) -> Vec<&str> {
-        assert_eq!(self.code, 0, "{self:?}");
-        self.stdout.lines().collect()
+        self.assert_success().stdout.lines().collect()
     }
 }
 
@@ -39,24 +63,22 @@ pub fn command(addresses: &str, line: &str) -> Command {
 }
 
 pub async fn goatctl(addresses: &str, line: &str) -> CommandResult {
-    let running = command(addresses, line).output();
-    let output = timeout(DEADLINE, running).await.expect("the command ends in time").expect("the command starts");
-    let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("the output is UTF-8");
-    CommandResult { code: code(output.status), stdout: text(output.stdout), stderr: text(output.stderr) }
+    start(addresses, line).end().await
 }
 
 /// A command that is still running.
 pub struct RunningCommand {
-    pub child: Child,
-    pub stdout: Lines<BufReader<ChildStdout>>,
-    pub stderr: Lines<BufReader<ChildStderr>>,
+    line: String,
+    child: Child,
+    stdout: Lines<BufReader<ChildStdout>>,
+    stderr: Lines<BufReader<ChildStderr>>,
 }
 
 pub fn start(addresses: &str, line: &str) -> RunningCommand {
     let mut child = command(addresses, line).spawn().expect("the command starts");
     let stdout = BufReader::new(child.stdout.take().expect("the stream is piped")).lines();
     let stderr = BufReader::new(child.stderr.take().expect("the stream is piped")).lines();
-    RunningCommand { child, stdout, stderr }
+    RunningCommand { line: line.into(), child, stdout, stderr }
 }
 
 impl RunningCommand {
@@ -84,22 +106,18 @@ impl RunningCommand {
             .expect("it can be signalled");
     }
 
+    /// Waits for the end. Returns the output that has not been read yet.
     pub async fn end(mut self) -> CommandResult {
-        let status =
-            timeout(DEADLINE, self.child.wait()).await.expect("the command ends in time").expect("it is a child");
-        let mut ended = CommandResult { code: code(status), stdout: String::new(), stderr: String::new() };
-        while let Ok(Some(line)) = self.stdout.next_line().await {
-            ended.stdout.push_str(&line);
-            ended.stdout.push('\n');
-        }
-        while let Ok(Some(line)) = self.stderr.next_line().await {
-            ended.stderr.push_str(&line);
-            ended.stderr.push('\n');
-        }
-        ended
+        let ended = async { tokio::join!(self.child.wait(), read_rest(self.stdout), read_rest(self.stderr)) };
+        let (status, stdout, stderr) = timeout(DEADLINE, ended).await.expect("the command ends in time");
+        let status = status.expect("it is a child");
+        let code = status.code().unwrap_or_else(|| panic!("it was killed: {status}"));
+        CommandResult { line: self.line, code, stdout, stderr }
     }
 }
 
-fn code(status: ExitStatus) -> i32 {
-    status.code().unwrap_or_else(|| panic!("it was killed: {status}"))
+async fn read_rest(lines: Lines<impl AsyncBufRead + Unpin>) -> String {
+    let mut text = String::new();
+    lines.into_inner().read_to_string(&mut text).await.expect("the output is UTF-8");
+    text
 }

@@ -1,9 +1,9 @@
 //! `goatctl operator snapshot`.
 
+use std::ffi::OsString;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::sync::Arc;
 
 use goat_core::archive::{RowCounts, SnapshotHeader, Writer};
 use goat_core::model::{ClusterId, Mode, ServiceId, ServiceSpec};
@@ -12,7 +12,6 @@ use goat_core::state::{LogPosition, State};
 use goat_proto::v1::{self, SnapshotPiece};
 use tempfile::TempDir;
 
-use crate::cluster::FakeCluster;
 use crate::manager::Manager;
 use crate::run::goatctl;
 
@@ -20,18 +19,8 @@ pub fn cluster_id() -> String {
     ClusterId::from_bits(7).to_string()
 }
 
-/// A snapshot of a new cluster.
-fn file() -> Vec<u8> {
-    file_with(&[])
-}
-
-/// A snapshot with these services: number, name and replicas.
-pub fn file_with(services: &[(u64, &str, u32)]) -> Vec<u8> {
-    file_with_large(services, 0)
-}
-
-/// A snapshot with services that each have an environment variable of this size.
-pub fn file_with_large(services: &[(u64, &str, u32)], bytes: usize) -> Vec<u8> {
+/// A snapshot with these services: number, name and replicas. Each has an environment variable of this size, unless it is 0.
+pub fn file_with(services: &[(u64, &str, u32)], bytes: usize) -> Vec<u8> {
     let mut state = State::new();
     let service = |(number, name, replicas): &(u64, &str, u32)| {
         let mode = Mode::Replicated { replicas: *replicas };
@@ -59,35 +48,27 @@ pub fn file_with_large(services: &[(u64, &str, u32)], bytes: usize) -> Vec<u8> {
     writer.buffer
 }
 
-fn cluster(bytes: &[u8]) -> Arc<FakeCluster> {
-    let cluster = FakeCluster::new();
+fn manager_with(snapshot: &[u8]) -> Manager {
+    let manager = Manager::start();
     let piece = |data: &[u8]| SnapshotPiece { data: data.to_vec().into(), rows_done: 1, rows: 1 };
-    cluster.change(|state| state.pieces = bytes.chunks(7).map(piece).collect());
-    cluster
+    manager.state().pieces = snapshot.chunks(7).map(piece).collect();
+    manager
 }
 
-fn names(dir: &Path) -> Vec<String> {
-    let mut names: Vec<_> = fs::read_dir(dir)
-        .expect("the file exists")
-        .map(|entry| entry.expect("the file exists").file_name().to_string_lossy().into_owned())
-        .collect();
-    names.sort();
-    names
+fn names(dir: &Path) -> Vec<OsString> {
+    fs::read_dir(dir).expect("the directory exists").map(|entry| entry.expect("it is readable").file_name()).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshots_are_private_and_never_overwrite_a_file() {
-    let (dir, bytes) = (TempDir::new().expect("create a temporary directory"), file());
-    let manager = Manager::start(&cluster(&bytes));
+    let (dir, bytes) = (TempDir::new().expect("create a temporary directory"), file_with(&[], 0));
+    let manager = manager_with(&bytes);
     let path = dir.path().join("state.goat");
     let save = format!("operator snapshot save {}", path.display());
-    let ended = goatctl(&manager.address, &save).await;
-    assert_eq!(ended.code, 0, "{ended:?}");
+    manager.goatctl(&save).await.assert_success();
     assert_eq!(fs::read(&path).expect("the file was saved"), bytes);
     assert_eq!(fs::metadata(&path).expect("the file was saved").permissions().mode() & 0o777, 0o600);
-    let ended = goatctl(&manager.address, &save).await;
-    assert_eq!(ended.code, 1);
-    assert!(ended.stderr.contains("already exists") && ended.stderr.contains("choose another name"), "{ended:?}");
+    manager.goatctl(&save).await.assert_failure(1, "already exists").assert_stderr_has("choose another name");
     assert_eq!(names(dir.path()), ["state.goat"]);
     let ended = goatctl("127.0.0.1:1", &format!("operator snapshot inspect {} -o json", path.display())).await;
     assert_eq!((&ended.json()["cluster_id"], &ended.json()["index"]), (&cluster_id().into(), &1.into()));
@@ -95,22 +76,18 @@ async fn snapshots_are_private_and_never_overwrite_a_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_incomplete_snapshot_leaves_no_file() {
-    let (dir, bytes) = (TempDir::new().expect("create a temporary directory"), file());
+    let (dir, bytes) = (TempDir::new().expect("create a temporary directory"), file_with(&[], 0));
     let save = format!("operator snapshot save {}", dir.path().join("state.goat").display());
-    let broken = cluster(&bytes);
-    broken.change(|state| state.breaks_stream = true);
-    let ended = goatctl(&Manager::start(&broken).address, &save).await;
-    assert_eq!(ended.code, 5);
-    assert!(ended.stderr.contains("the connection was lost during the transfer"), "{ended:?}");
-    let ended = goatctl(&Manager::start(&cluster(&bytes[..bytes.len() - 3])).address, &save).await;
-    assert_eq!(ended.code, 1);
-    assert!(ended.stderr.contains("the snapshot is truncated"), "{ended:?}");
+    let broken = manager_with(&bytes);
+    broken.state().breaks_stream = true;
+    broken.goatctl(&save).await.assert_failure(5, "the connection was lost during the transfer");
+    manager_with(&bytes[..bytes.len() - 3]).goatctl(&save).await.assert_failure(1, "the snapshot is truncated");
     assert!(names(dir.path()).is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn inspecting_an_invalid_snapshot_explains_the_problem() {
-    let (dir, bytes) = (TempDir::new().expect("create a temporary directory"), file());
+    let (dir, bytes) = (TempDir::new().expect("create a temporary directory"), file_with(&[], 0));
     let path = dir.path().join("state.goat");
     let flipped = |at: usize| {
         let mut bytes = bytes.clone();
@@ -129,8 +106,6 @@ async fn inspecting_an_invalid_snapshot_explains_the_problem() {
     ];
     for (bytes, why) in cases {
         fs::write(&path, bytes).expect("write the file");
-        let ended = goatctl("127.0.0.1:1", &format!("operator snapshot inspect {}", path.display())).await;
-        assert_eq!(ended.code, 1, "{ended:?}");
-        assert!(ended.stderr.contains(why), "{why}: {ended:?}");
+        goatctl("127.0.0.1:1", &format!("operator snapshot inspect {}", path.display())).await.assert_failure(1, why);
     }
 }
