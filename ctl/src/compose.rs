@@ -181,13 +181,11 @@ fn read_stack(root: &Field<'_>, project: &Project, target: &Target, implicit: Im
         root.warn(format!("these variables are not set, so their values are empty: {names}"));
     }
     let Some(services) = root.get("services") else {
-        root.error("the file has no services");
-        return None;
+        return root.reject("the file has no services");
     };
     let stack = &target.stack;
     if let Err(invalid) = validate_name(stack) {
-        root.error(format!("the stack's name {}; set `name` in the file, or use --stack", invalid.problem));
-        return None;
+        return root.reject(format!("the stack's name {}; set `name` in the file, or use --stack", invalid.problem));
     }
     let (entries, inactive): (Vec<_>, Vec<_>) =
         services.entries().into_iter().partition(|(_, service)| project.is_enabled(service.node));

@@ -173,9 +173,7 @@ impl SpecFlags {
         self.files.apply(spec);
         self.placement.apply(spec);
         set(&mut spec.on_disconnect, self.on_disconnect);
-        if let Some(grace) = self.stop_grace {
-            spec.stop_grace_ms = Some(duration_ms(grace));
-        }
+        spec.stop_grace_ms = self.stop_grace.map(duration_ms).or(spec.stop_grace_ms);
         set(&mut spec.init, self.init);
         spec.pids_limit = self.pids_limit.or(spec.pids_limit);
         self.update.apply(spec);
@@ -238,16 +236,9 @@ pub fn set_list<T>(field: &mut Vec<T>, given: Vec<T>) {
 fn generated_name(of: &str) -> String {
     let last = of.rsplit('/').next().unwrap_or_default();
     let stem = last.split(['@', ':']).next().unwrap_or_default();
-    let mut name: String = stem
-        .to_ascii_lowercase()
-        .chars()
-        .map(|c| if c.is_ascii_lowercase() || c.is_ascii_digit() { c } else { '-' })
-        .take(MAX_STEM_CHARS)
-        .collect();
-    name = name.trim_matches('-').to_owned();
-    if name.is_empty() {
-        name.push_str("service");
-    }
+    let label = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
+    let name: String = stem.chars().map(label).take(MAX_STEM_CHARS).collect();
+    let name = Some(name.trim_matches('-')).filter(|name| !name.is_empty()).unwrap_or("service");
     format!("{name}-{}", &crate::client::new_request_id()[..NAME_DIGITS])
 }
 

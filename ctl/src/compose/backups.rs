@@ -43,8 +43,7 @@ pub fn read(extension: &Field<'_>, name: &str, stack: &str) -> Option<v1::Backup
         }
     }
     let [method] = methods[..] else {
-        backup.error("needs one of `stop: true`, `pause: true` and `dump: COMMAND`; files that are being written are not consistent");
-        return None;
+        return backup.reject("needs one of `stop: true`, `pause: true` and `dump: COMMAND`; files that are being written are not consistent");
     };
     let settings = v1::BackupSettings { method: method.into(), store: Some(store), ..settings };
     match BackupSettings::try_from(settings.clone()).as_ref().map(validate_backup_settings) {

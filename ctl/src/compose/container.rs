@@ -14,7 +14,7 @@ use goat_system::size::parse_bytes;
 use super::Rules;
 use super::field::Field;
 use crate::spec::container;
-use crate::values::{duration, duration_ms, duration_or_zero};
+use crate::values::{duration, duration_ms};
 
 /// Docker's default of the interval and of the timeout of a health check.
 const DOCKER_HEALTH_MS: u64 = 30_000;
@@ -90,11 +90,8 @@ fn device(item: &Field<'_>) -> Option<Device> {
     let part = |key: &str| item.get(key).and_then(|part| part.text());
     let text = match part("source") {
         Some(source) => {
-            format!(
-                "{source}:{}:{}",
-                part("target").unwrap_or(source.clone()),
-                part("permissions").unwrap_or("rwm".into())
-            )
+            let target = part("target").unwrap_or(source.clone());
+            format!("{source}:{target}:{}", part("permissions").unwrap_or("rwm".into()))
         }
         None => item.text()?,
     };
@@ -121,8 +118,7 @@ fn ulimit((name, field): &(&str, Field<'_>)) -> Option<Ulimit> {
     }
     let limits: HashMap<_, _> = field.entries().into_iter().collect();
     let (Some(soft), Some(hard)) = (limits.get("soft"), limits.get("hard")) else {
-        field.error("expected a number, or soft and hard");
-        return None;
+        return field.reject("expected a number, or soft and hard");
     };
     Some(Ulimit { name: (*name).to_owned(), soft: limit(soft)?, hard: limit(hard)? })
 }
@@ -139,9 +135,8 @@ fn read_logging(field: &Field<'_>, options: &mut ContainerOptions) {
 pub fn read_health(healthcheck: &Field<'_>, rules: Rules) -> Option<v1::HealthCheck> {
     let (mut health, mut is_disabled) = (v1::HealthCheck::default(), false);
     for (key, field) in healthcheck.options() {
-        let milliseconds = || field.parsed(duration_or_zero).map(duration_ms);
         // For Docker, 0 selects the default.
-        let positive = || milliseconds().filter(|ms| *ms > 0);
+        let positive = || field.milliseconds().filter(|ms| *ms > 0);
         match key {
             "test" => match probe(&field) {
                 Some(argv) if argv.is_empty() => is_disabled = true,
@@ -151,7 +146,7 @@ pub fn read_health(healthcheck: &Field<'_>, rules: Rules) -> Option<v1::HealthCh
             "disable" => is_disabled |= field.boolean()?,
             "interval" => health.interval_ms = positive(),
             "timeout" => health.timeout_ms = positive(),
-            "start_period" => health.start_period_ms = milliseconds(),
+            "start_period" => health.start_period_ms = field.milliseconds(),
             "retries" => health.retries = field.number().filter(|retries| *retries > 0),
             "start_interval" => health.start_interval_ms = positive(),
             _ => field.error("is not a key of a health check"),
@@ -182,9 +177,6 @@ fn probe(test: &Field<'_>) -> Option<Vec<String>> {
         Some("NONE") => Some(Vec::new()),
         Some("CMD") => Some(words.collect()),
         Some("CMD-SHELL") => words.next().map(in_shell),
-        _ => {
-            test.error("expected a list that starts with CMD, CMD-SHELL or NONE");
-            None
-        }
+        _ => test.reject("expected a list that starts with CMD, CMD-SHELL or NONE"),
     }
 }

@@ -9,10 +9,8 @@ use super::{DependencyCondition, StackService};
 
 /// Returns the name of the service that a field refers to.
 pub fn find(field: &Field<'_>, key: &str, names: &BTreeMap<&str, String>) -> Option<String> {
-    names.get(key).cloned().or_else(|| {
-        field.error(format!("there is no service {key:?}; add it, or select its profile with --profile"));
-        None
-    })
+    let unknown = || field.reject(format!("there is no service {key:?}; add it, or select its profile with --profile"));
+    names.get(key).cloned().or_else(unknown)
 }
 
 pub fn read(field: &Field<'_>, names: &BTreeMap<&str, String>) -> BTreeMap<String, DependencyCondition> {
@@ -52,33 +50,23 @@ pub fn check(services: &Field<'_>, read: &[StackService]) {
     for twice in read.windows(2).filter(|pair| pair[0].spec.name == pair[1].spec.name && !services.has_errors()) {
         services.error(format!("{} is also the name of a step of pre_start; rename the service", twice[0].spec.name));
     }
-    for (waiting, endless) in endless_dependencies(read) {
-        services.error(format!(
-            "{waiting} waits until {endless} has completed, but that restarts always: set its `restart` to no or on-failure"
-        ));
+    for service in read {
+        let awaited = service.dependencies.iter().filter(|(_, on)| **on == DependencyCondition::Completed);
+        for (endless, _) in awaited.filter(|(name, _)| never_completes(read, name)) {
+            services.error(format!(
+                "{} waits until {endless} has completed, but that restarts always: set its `restart` to no or on-failure",
+                service.spec.name
+            ));
+        }
     }
     if let Some(cycle) = find_cycle(read) {
         services.error(format!("depends_on is circular: {}", cycle.join(" -> ")));
     }
 }
 
-/// Returns the services that wait for the completion of one that never completes, with its name.
-fn endless_dependencies(services: &[StackService]) -> Vec<(&str, &str)> {
-    let is_endless = |name: &String| {
-        let service = services.iter().find(|service| service.spec.name == *name);
-        service.is_some_and(|service| {
-            matches!(service.spec.restart.condition, RestartCondition::Always | RestartCondition::UnlessStopped)
-        })
-    };
-    let mut found = Vec::new();
-    for service in services {
-        for (name, condition) in &service.dependencies {
-            if *condition == DependencyCondition::Completed && is_endless(name) {
-                found.push((service.spec.name.as_str(), name.as_str()));
-            }
-        }
-    }
-    found
+fn never_completes(services: &[StackService], name: &str) -> bool {
+    let restart = services.iter().find(|service| service.spec.name == name).map(|found| found.spec.restart.condition);
+    matches!(restart, Some(RestartCondition::Always | RestartCondition::UnlessStopped))
 }
 
 /// Returns the names of services that depend on each other in a circle, the first one also at the end.
@@ -88,16 +76,8 @@ fn find_cycle(services: &[StackService]) -> Option<Vec<String>> {
         .map(|service| (service.spec.name.as_str(), service.dependencies.keys().map(String::as_str).collect()))
         .collect();
     // Services whose dependencies are all gone cannot be part of a circle.
-    loop {
-        let free: Vec<&str> = rest
-            .iter()
-            .filter(|(_, dependencies)| !dependencies.iter().any(|name| rest.contains_key(name)))
-            .map(|(name, _)| *name)
-            .collect();
-        if free.is_empty() {
-            break;
-        }
-        free.iter().for_each(|name| drop(rest.remove(name)));
+    while let Some((&free, _)) = rest.iter().find(|(_, needed)| !needed.iter().any(|name| rest.contains_key(name))) {
+        rest.remove(free);
     }
     let mut path = vec![*rest.keys().next()?];
     loop {

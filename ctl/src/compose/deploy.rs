@@ -9,7 +9,7 @@ use goat_system::size::parse_bytes;
 
 use super::field::Field;
 use crate::spec::is_global_mode;
-use crate::values::{constraint, cpu_millis, duration_ms, duration_or_zero, enum_value, permille, placement_pref};
+use crate::values::{constraint, cpu_millis, enum_value, permille, placement_pref};
 
 /// Applies `deploy` to a spec. Returns whether it sets the number of replicas.
 pub fn read(deploy: &Field<'_>, spec: &mut v1::ServiceSpec) -> bool {
@@ -100,10 +100,7 @@ fn generic_resource(item: &Field<'_>) -> Option<(String, u32)> {
         .collect();
     match &entries[..] {
         [("kind", kind), ("value", count)] | [("value", count), ("kind", kind)] => kind.text().zip(count.number()),
-        _ => {
-            item.error("expected discrete_resource_spec with kind and value");
-            None
-        }
+        _ => item.reject("expected discrete_resource_spec with kind and value"),
     }
 }
 
@@ -117,9 +114,9 @@ fn read_restart_policy(policy: &Field<'_>, restart: &mut v1::RestartPolicy) {
                 Some(_) => field.error("expected none, on-failure or any"),
                 None => {}
             },
-            "delay" => restart.delay_ms = field.parsed(duration_or_zero).map(duration_ms),
+            "delay" => restart.delay_ms = field.milliseconds(),
             "max_attempts" => restart.max_attempts = field.number(),
-            "window" => restart.stable_after_ms = field.parsed(duration_or_zero).map(duration_ms),
+            "window" => restart.stable_after_ms = field.milliseconds(),
             _ => field.error("is not a key of a restart policy"),
         }
     }
@@ -156,9 +153,9 @@ fn read_update_policy(config: &Field<'_>, policy: &mut v1::UpdatePolicy) {
     for (key, field) in config.options() {
         match key {
             "parallelism" => policy.parallelism = field.number(),
-            "delay" => policy.delay_ms = field.parsed(duration_or_zero).map(duration_ms).unwrap_or_default(),
-            "monitor" => policy.monitor_ms = field.parsed(duration_or_zero).map(duration_ms),
-            "x-progress_deadline" => policy.progress_deadline_ms = field.parsed(duration_or_zero).map(duration_ms),
+            "delay" => policy.delay_ms = field.milliseconds().unwrap_or_default(),
+            "monitor" => policy.monitor_ms = field.milliseconds(),
+            "x-progress_deadline" => policy.progress_deadline_ms = field.milliseconds(),
             "max_failure_ratio" => policy.max_failure_permille = field.parsed(permille).unwrap_or_default(),
             "failure_action" => policy.failure_action = field.parsed(enum_value::<FailureAction>).unwrap_or_default(),
             "order" => policy.order = field.parsed(enum_value::<UpdateOrder>).unwrap_or_default(),
@@ -177,11 +174,8 @@ pub fn read_job(settings: &Field<'_>, job: &mut v1::Job) {
             "overlap" => {
                 job.schedule.get_or_insert_default().overlap = field.parsed(enum_value::<Overlap>).unwrap_or_default()
             }
-            "start_deadline" => {
-                job.schedule.get_or_insert_default().start_deadline_ms =
-                    field.parsed(duration_or_zero).map(duration_ms);
-            }
-            "time_limit" => job.time_limit_ms = field.parsed(duration_or_zero).map_or(0, duration_ms),
+            "start_deadline" => job.schedule.get_or_insert_default().start_deadline_ms = field.milliseconds(),
+            "time_limit" => job.time_limit_ms = field.milliseconds().unwrap_or_default(),
             _ => field.error("expected max_concurrent, time_limit, schedule, time_zone, overlap or start_deadline"),
         }
     }

@@ -7,6 +7,8 @@ use std::path::PathBuf;
 
 use goat_compose_file::{Node, Origin, Value, clean_path};
 
+use crate::values::{duration_ms, duration_or_zero};
+
 /// Keys with `x-` that GOAT reads.
 const OWN_EXTENSIONS: [&str; 4] = ["x-goat", "x-archive", "x-external-traffic", "x-progress_deadline"];
 
@@ -80,6 +82,12 @@ impl<'a> Field<'a> {
         self.report.errors.borrow_mut().push(self.finding(text));
     }
 
+    /// Reports an error in a value that is left out.
+    pub fn reject<T>(&self, text: impl Display) -> Option<T> {
+        self.error(text);
+        None
+    }
+
     pub fn unsupported(&self) {
         self.error("is unknown, or not supported; check its spelling, or remove it");
     }
@@ -127,10 +135,7 @@ impl<'a> Field<'a> {
 
     /// Returns a text, number or boolean. Anything else is an error.
     pub fn text(&self) -> Option<String> {
-        self.node.text().map(str::to_owned).or_else(|| {
-            self.error("expected a single value");
-            None
-        })
+        self.node.text().map(str::to_owned).or_else(|| self.reject("expected a single value"))
     }
 
     /// Returns a parsed value. The parser's errors describe the expected format.
@@ -140,6 +145,11 @@ impl<'a> Field<'a> {
 
     pub fn number(&self) -> Option<u32> {
         self.parsed(|text| text.parse().map_err(|_| "expected a number"))
+    }
+
+    /// Returns a duration in milliseconds.
+    pub fn milliseconds(&self) -> Option<u64> {
+        self.parsed(duration_or_zero).map(duration_ms)
     }
 
     pub fn boolean(&self) -> Option<bool> {

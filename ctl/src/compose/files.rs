@@ -98,8 +98,7 @@ impl<'a> Files<'a> {
         let key = item.get("source").as_ref().unwrap_or(item).text()?;
         let declared = if kind == FileKind::Secret { &self.secrets } else { &self.configs };
         let Some((_, declared)) = declared.iter().flat_map(Field::entries).find(|(other, _)| *other == key) else {
-            item.error(format!("the {kind} {key:?} is not declared under `{kind}s` at the top level"));
-            return None;
+            return item.reject(format!("the {kind} {key:?} is not declared under `{kind}s` at the top level"));
         };
         let name = self.read_declaration(kind, &key, &declared);
         self.used.borrow_mut().insert((kind, key.clone()));

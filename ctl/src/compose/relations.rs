@@ -112,8 +112,7 @@ fn join_namespaces(draft: &mut PartialService<'_>, context: &Context<'_>, contai
             (Some(name), _) if context.names.values().any(|full| full == name) => Some(name.to_owned()),
             (Some(key), _) => find(&draft.field, key, &context.names),
             (_, Some(name)) => containers.get(name).cloned().or_else(|| {
-                draft.field.error("shares a namespace with a container outside of the project; use service:NAME");
-                None
+                draft.field.reject("shares a namespace with a container outside of the project; use service:NAME")
             }),
             _ => continue,
         };

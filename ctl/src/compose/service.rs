@@ -14,7 +14,7 @@ use super::field::Field;
 use super::volumes::{self, ProjectPath};
 use super::{Context, DependencyCondition, RULES_ANNOTATION, STACK_LABEL, StackService};
 use super::{container, dependencies, deploy, environment, ports};
-use crate::values::{self, cpu_millis, duration_ms, duration_or_zero};
+use crate::values::{self, cpu_millis};
 
 /// Keys that a service works without, and what applies instead.
 const WITHOUT_EFFECT: [(&str, &str); 2] = [
@@ -107,8 +107,7 @@ pub fn finish(
     PartialService { field, spec, has_replicas, dependencies, build, .. }: PartialService<'_>,
 ) -> Option<StackService> {
     if spec.image.is_empty() && spec.driver.is_empty() {
-        field.error("has neither `image` nor `build`; add one");
-        return None;
+        return field.reject("has neither `image` nor `build`; add one");
     }
     let spec = ServiceSpec::try_from(spec).map_err(|error| field.error(error)).ok()?;
     // An earlier error may have left the spec incomplete.
@@ -180,7 +179,7 @@ fn read_entry<'a>(
         }
         "depends_on" => draft.dependencies = dependencies::read(field, &context.names),
         "restart" => spec.restart = field.parsed(values::restart).map(restart_policy),
-        "stop_grace_period" => spec.stop_grace_ms = field.parsed(duration_or_zero).map(duration_ms),
+        "stop_grace_period" => spec.stop_grace_ms = field.milliseconds(),
         "init" => spec.init = field.boolean().unwrap_or_default(),
         "pids_limit" => spec.pids_limit = deploy::limit(field),
         "gpus" => {

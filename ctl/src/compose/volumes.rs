@@ -221,10 +221,7 @@ fn short_entry(field: &Field<'_>) -> Option<Entry> {
         [target] if target.starts_with('/') => ("", target, ""),
         [source, target] if !source.is_empty() => (source, target, ""),
         [source, target, options] if !source.is_empty() => (source, target, options),
-        _ => {
-            field.error("expected SOURCE:TARGET[:ro], as in data:/var/lib/data");
-            return None;
-        }
+        _ => return field.reject("expected SOURCE:TARGET[:ro], as in data:/var/lib/data"),
     };
     // The other options are about how Docker Desktop synchronizes.
     let has = |wanted: &str| options.split(',').any(|option| option == wanted);

@@ -19,20 +19,13 @@ pub fn spec_page(spec: &ServiceSpec) -> Vec<(&'static str, String)> {
     let mounts = spec.mounts.iter().map(mount_text);
     let endpoint_mode = spec.routing.endpoint_mode;
     let units: Vec<_> = spec.generic_resources.iter().map(|(kind, count)| format!("{kind}={count}")).collect();
+    let time_limit_ms = spec.job.as_ref().map_or(0, |job| job.time_limit_ms);
     let text_if = |is_set: bool, text: &str| if is_set { text.to_owned() } else { String::new() };
     let entries = [
         ("Mode", mode_name(spec).wire_name().into()),
         ("Schedule", spec.job.as_ref().and_then(|job| job.schedule.as_ref()).map(schedule_text).unwrap_or_default()),
         ("Max concurrent", unless_zero(spec.job.as_ref().map_or(0, |job| job.max_concurrent))),
-        (
-            "Time limit",
-            spec.job
-                .as_ref()
-                .map(|job| job.time_limit_ms)
-                .filter(|ms| *ms > 0)
-                .map(format_duration)
-                .unwrap_or_default(),
-        ),
+        ("Time limit", text_if(time_limit_ms > 0, &format_duration(time_limit_ms))),
         ("Driver", spec.driver.wire_name().into()),
         ("Image", image_text(spec)),
         ("Pull", if spec.pull == PullPolicy::Missing { String::new() } else { spec.pull.wire_name().into() }),
@@ -253,19 +246,11 @@ pub fn key_value_lines<'a>(map: impl IntoIterator<Item = (&'a String, &'a String
 
 /// Describes the secrets or configs of a service, one per line.
 pub fn file_lines(kind: FileKind, files: &[ServiceFile]) -> String {
-    let line = |file: &ServiceFile| match file.is_variable {
-        true => format!("{} -> ${}", file.name, file.target),
-        false => format!(
-            "{} -> {} ({:04o}{})",
-            file.name,
-            file.target,
-            file.mode,
-            match (file.is_template, file.is_archive) {
-                (true, _) => ", template",
-                (_, true) => ", archive",
-                _ => "",
-            }
-        ),
+    let line = |ServiceFile { name, target, mode, is_variable, is_template, is_archive, .. }: &ServiceFile| match () {
+        () if *is_variable => format!("{name} -> ${target}"),
+        () if *is_template => format!("{name} -> {target} ({mode:04o}, template)"),
+        () if *is_archive => format!("{name} -> {target} ({mode:04o}, archive)"),
+        () => format!("{name} -> {target} ({mode:04o})"),
     };
     files.iter().filter(|file| file.kind == kind).map(line).collect::<Vec<_>>().join("\n")
 }

@@ -72,34 +72,24 @@ impl HealthFlags {
             (health.tls, health.method, health.headers) = Default::default();
         }
         let request = self.health_http.map(Probe::Http).or(self.health_grpc.map(Probe::Grpc));
-        set_some(
-            &mut health.probe,
-            request.or(self.health_tcp.map(Probe::Tcp)).or(self.health_cmd.map(Probe::Command)),
-        );
-        health.probe.get_or_insert(Probe::Image(v1::ImageProbe {}));
+        let probe = request.or(self.health_tcp.map(Probe::Tcp)).or(self.health_cmd.map(Probe::Command));
+        health.probe = probe.or(health.probe.take()).or(Some(Probe::Image(v1::ImageProbe {})));
         super::set(&mut health.tls, self.health_tls);
         super::set(&mut health.method, self.health_method);
         health.headers.extend(self.health_header);
         health.headers.retain(|_, value| !value.is_empty());
-        set_some(&mut health.start_interval_ms, self.health_start_interval.map(duration_ms));
+        health.start_interval_ms = self.health_start_interval.map(duration_ms).or(health.start_interval_ms);
         let [interval, timeout, start_period] =
             [self.health_interval, self.health_timeout, self.health_start_period].map(|time| time.map(duration_ms));
         if let Some(interval) = interval.filter(|_| timeout.is_none()) {
             // Lower the previous timeout instead of failing, since it was probably the default.
             health.timeout_ms = health.timeout_ms.map(|most| most.min(interval));
         }
-        set_some(&mut health.interval_ms, interval);
-        set_some(&mut health.timeout_ms, timeout);
-        set_some(&mut health.start_period_ms, start_period);
-        set_some(&mut health.retries, self.health_retries);
+        health.interval_ms = interval.or(health.interval_ms);
+        health.timeout_ms = timeout.or(health.timeout_ms);
+        health.start_period_ms = start_period.or(health.start_period_ms);
+        health.retries = self.health_retries.or(health.retries);
         Ok(())
-    }
-}
-
-/// Overwrites the field if a value was given.
-fn set_some<T>(field: &mut Option<T>, given: Option<T>) {
-    if given.is_some() {
-        *field = given;
     }
 }
 

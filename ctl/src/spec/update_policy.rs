@@ -6,6 +6,7 @@ use clap::Args;
 use goat_core::model::{FailureAction, UpdateOrder};
 use goat_proto::v1;
 
+use super::set;
 use crate::values::{self, duration_ms};
 
 #[derive(Debug, Clone, Default, PartialEq, Args)]
@@ -113,11 +114,7 @@ impl Policy {
         policy.max_failure_permille = self.max_failure_permille.unwrap_or(policy.max_failure_permille);
         policy.canary = self.canary.unwrap_or(policy.canary);
         policy.progress_deadline_ms = self.progress_deadline.map(duration_ms).or(policy.progress_deadline_ms);
-        if let Some(action) = self.failure_action {
-            policy.failure_action = action;
-        }
-        if let Some(order) = self.order {
-            policy.order = order;
-        }
+        set(&mut policy.failure_action, self.failure_action);
+        set(&mut policy.order, self.order);
     }
 }
