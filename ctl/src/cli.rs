@@ -27,7 +27,7 @@ use crate::values;
 pub use access::{AuditArgs, GrantFlags, IssueClientArgs, UiArgs};
 pub use cluster::{
     CaCommand, ClientCommand, ClusterCommand, ContextCommand, JoinRole, ManagerCommand, OperatorCommand, RaftCommand,
-    RestoreSafety, SettingsFlags, SnapshotCommand, WebhookCommand,
+    RestoreSnapshotArgs, SettingsFlags, SnapshotCommand, WebhookCommand,
 };
 pub use container::{AutolockCommand, ExecArgs, FileCommand, ImageCommand, KeyCommand, LogFlags, RegistryCommand};
 pub use machine::{InstallFlags, MachineCommand, MachineRole, ProgramFlags, SshFlags};
@@ -238,22 +238,7 @@ pub struct ListFlags {
 pub enum TaskCommand {
     /// List tasks
     #[command(visible_alias = "list")]
-    Ls {
-        /// Include tasks that have ended
-        #[arg(short, long)]
-        all: bool,
-        /// Only tasks of this service
-        #[arg(long)]
-        service: Option<String>,
-        /// Only tasks on this node
-        #[arg(long)]
-        node: Option<String>,
-        /// Only tasks in this state
-        #[arg(long, value_parser = values::enum_value::<TaskState>)]
-        state: Option<String>,
-        #[command(flatten)]
-        list: ListFlags,
-    },
+    Ls(ListTasksArgs),
     /// Show the details of a task, including why it is pending
     Inspect {
         /// SERVICE.SLOT, SERVICE if it has a single task, ID, or an ID prefix of at least 6 characters
@@ -279,6 +264,24 @@ pub enum TaskCommand {
         #[command(flatten)]
         flags: LogFlags,
     },
+}
+
+#[derive(Debug, Args)]
+pub struct ListTasksArgs {
+    /// Include tasks that have ended
+    #[arg(short, long)]
+    pub all: bool,
+    /// Only tasks of this service
+    #[arg(long)]
+    pub service: Option<String>,
+    /// Only tasks on this node
+    #[arg(long)]
+    pub node: Option<String>,
+    /// Only tasks in this state
+    #[arg(long, value_parser = values::enum_value::<TaskState>)]
+    pub state: Option<String>,
+    #[command(flatten)]
+    pub list: ListFlags,
 }
 
 #[derive(Debug, Args)]

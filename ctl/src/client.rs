@@ -18,21 +18,9 @@ use std::time::Duration;
 use address::{Address, Addresses};
 use goat_core::model::RequestId;
 use goat_proto::MAX_MESSAGE_BYTES;
-use goat_proto::v1::access_client::AccessClient;
 use goat_proto::v1::control_client::ControlClient;
 use goat_proto::v1::exec_client::ExecClient;
-use goat_proto::v1::files_client::FilesClient;
-use goat_proto::v1::identity_client::IdentityClient;
-use goat_proto::v1::images_client::ImagesClient;
-use goat_proto::v1::outlook_client::OutlookClient;
-use goat_proto::v1::routes_client::RoutesClient;
-use goat_proto::v1::stacks_client::StacksClient;
-use goat_proto::v1::transfers_client::TransfersClient;
-use goat_proto::v1::{
-    ExecInput, ExecOutput, ListBackupSettingsReply, ListBackupSettingsRequest, ListCertificatesReply, ListNodesReply,
-    ListNodesRequest, ListRoutesReply, ListRoutesRequest, ListServicesReply, ListServicesRequest, ListTasksReply,
-    ListTasksRequest,
-};
+use goat_proto::v1::{self, ExecInput, ExecOutput, ListTasksReply, ListTasksRequest, ReadOptions};
 use goat_system::backoff::Backoff;
 use goat_tls::Transport;
 use tokio::sync::mpsc;
@@ -46,11 +34,49 @@ use crate::exit::{Exit, Failure};
 use connect::{Attempts, NEXT_MANAGER_AFTER, open_channel};
 use retry::retry_reason;
 
+pub use goat_proto::v1::access_client::AccessClient;
+pub use goat_proto::v1::files_client::FilesClient;
+pub use goat_proto::v1::identity_client::IdentityClient;
+pub use goat_proto::v1::images_client::ImagesClient;
+pub use goat_proto::v1::networks_client::NetworksClient;
+pub use goat_proto::v1::outlook_client::OutlookClient;
+pub use goat_proto::v1::routes_client::RoutesClient;
+pub use goat_proto::v1::stacks_client::StacksClient;
+pub use goat_proto::v1::transfers_client::TransfersClient;
+pub use retry::is_connection_lost;
+
 /// Timeout of the last read of a command that the user has interrupted.
 const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(1);
 const BACKOFF: Backoff = Backoff::new(80, 1_500);
 
 pub type Control = ControlClient<Channel>;
+
+/// The generated client of one gRPC service. A request names one of its methods, as in `Control::get_node`.
+pub trait Stub {
+    fn with_channel(channel: Channel) -> Self;
+}
+
+impl Stub for Control {
+    fn with_channel(channel: Channel) -> Self {
+        Self::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES).max_encoding_message_size(MAX_MESSAGE_BYTES)
+    }
+}
+
+/// Implements [`Stub`] for services whose messages have tonic's default limits.
+macro_rules! impl_stub {
+    ($($stub:ident),*) => {$(
+        impl Stub for $stub<Channel> {
+            fn with_channel(channel: Channel) -> Self {
+                Self::new(channel)
+            }
+        }
+    )*};
+}
+
+impl_stub! {
+    AccessClient, FilesClient, IdentityClient, ImagesClient, NetworksClient, OutlookClient, RoutesClient, StacksClient,
+    TransfersClient
+}
 
 /// Returns a new request ID for one mutation. Retries of the mutation must use the same ID.
 pub fn new_request_id() -> String {
@@ -81,34 +107,17 @@ enum AttemptError {
 
 /// Requests all pages and collects their rows in the first reply.
 macro_rules! all_pages {
-    ($client:ident.$service:ident, $request:ident, $call:ident, $rows:ident) => {{
+    ($client:ident, $request:expr, $call:expr, $rows:ident) => {{
         let mut request = $request;
-        let mut all = $client.$service(request.clone(), async |control, request| control.$call(request).await).await?;
+        let mut all = $client.unary(request.clone(), $call).await?;
         while !all.next.is_empty() {
             request.page = std::mem::take(&mut all.next);
-            let more = $client.$service(request.clone(), async |control, request| control.$call(request).await).await?;
+            let more = $client.unary(request.clone(), $call).await?;
             all.$rows.extend(more.$rows);
             all.next = more.next;
         }
-        Ok(all)
+        all
     }};
-}
-
-/// Defines the method of [`Client`] for one gRPC service.
-macro_rules! unary_for {
-    ($method:ident, $client:ident, $purpose:literal) => {
-        #[doc = concat!("Like [`Client::unary`], for the service that ", $purpose, ".")]
-        pub async fn $method<R, T, F>(&self, request: R, call: F) -> Result<T, Failure>
-        where
-            R: Clone,
-            F: AsyncFn(&mut $client<Channel>, Request<R>) -> Result<Response<T>, Status>,
-        {
-            self.try_managers(self.timeout, async |channel, left| {
-                call(&mut $client::new(channel), build_request(request.clone(), Some(left))).await
-            })
-            .await
-        }
-    };
 }
 
 impl Client {
@@ -172,39 +181,37 @@ impl Client {
     }
 
     /// Sends a request until a manager answers.
-    pub async fn unary<R, T, F>(&self, request: R, call: F) -> Result<T, Failure>
-    where
-        R: Clone,
-        F: AsyncFn(&mut Control, Request<R>) -> Result<Response<T>, Status>,
-    {
+    pub async fn unary<S: Stub, R: Clone, T>(
+        &self,
+        request: R,
+        call: impl AsyncFn(&mut S, Request<R>) -> Result<Response<T>, Status>,
+    ) -> Result<T, Failure> {
         self.unary_with_timeout(self.timeout, request, call).await
     }
 
-    /// Like [`Client::unary`], but returns `None` for NOT_FOUND.
-    pub async fn find<R, T, F>(&self, request: R, call: F) -> Result<Option<T>, Failure>
-    where
-        R: Clone,
-        F: AsyncFn(&mut Control, Request<R>) -> Result<Response<T>, Status>,
-    {
-        // Convert NOT_FOUND to a successful reply, since it is an expected answer here.
-        let reply = self.unary(request, async |control: &mut Control, request: Request<R>| {
-            match call(control, request).await {
-                Ok(reply) => Ok(Response::new(Some(reply.into_inner()))),
-                Err(status) if status.code() == Code::NotFound => Ok(Response::new(None)),
-                Err(status) => Err(status),
-            }
-        });
-        reply.await
+    /// Like [`Client::unary`], but returns `None` for errors with these codes, which are expected answers.
+    pub async fn unary_unless<S: Stub, R: Clone, T>(
+        &self,
+        codes: &[Code],
+        request: R,
+        call: impl AsyncFn(&mut S, Request<R>) -> Result<Response<T>, Status>,
+    ) -> Result<Option<T>, Failure> {
+        let call = async |stub: &mut S, request: Request<R>| match call(stub, request).await {
+            Err(status) if codes.contains(&status.code()) => Ok(Response::new(None)),
+            reply => reply.map(|reply| reply.map(Some)),
+        };
+        self.unary(request, call).await
     }
 
     /// Like [`Client::unary`], with another timeout.
-    pub async fn unary_with_timeout<R, T, F>(&self, within: Duration, request: R, call: F) -> Result<T, Failure>
-    where
-        R: Clone,
-        F: AsyncFn(&mut Control, Request<R>) -> Result<Response<T>, Status>,
-    {
+    pub async fn unary_with_timeout<S: Stub, R: Clone, T>(
+        &self,
+        within: Duration,
+        request: R,
+        call: impl AsyncFn(&mut S, Request<R>) -> Result<Response<T>, Status>,
+    ) -> Result<T, Failure> {
         self.try_managers(within, async |channel, left| {
-            call(&mut control(channel), build_request(request.clone(), Some(left))).await
+            call(&mut S::with_channel(channel), build_request(request.clone(), Some(left))).await
         })
         .await
     }
@@ -218,13 +225,12 @@ impl Client {
     }
 
     /// Sends a request until a manager starts to stream. The timeout does not apply to the stream itself.
-    pub async fn stream<R, T, F>(&self, request: R, call: F) -> Result<Streaming<T>, Failure>
+    pub async fn stream<R: Clone, T, F>(&self, request: R, call: F) -> Result<Streaming<T>, Failure>
     where
-        R: Clone,
         F: AsyncFn(&mut Control, Request<R>) -> Result<Response<Streaming<T>>, Status>,
     {
         self.try_managers(self.timeout, async |channel, _| {
-            call(&mut control(channel), build_request(request.clone(), None)).await
+            call(&mut Control::with_channel(channel), build_request(request.clone(), None)).await
         })
         .await
     }
@@ -337,50 +343,48 @@ impl Client {
     }
 
     pub async fn list_tasks(&self, request: ListTasksRequest) -> Result<ListTasksReply, Failure> {
-        all_pages!(self.unary, request, list_tasks, tasks)
+        Ok(all_pages!(self, request, Control::list_tasks, tasks))
     }
 
     /// Like [`Client::list_tasks`], but returns `None` if the service does not exist.
     pub async fn find_tasks(&self, request: ListTasksRequest) -> Result<Option<ListTasksReply>, Failure> {
-        let first = self.find(request.clone(), async |control, request| control.list_tasks(request).await).await?;
-        match first {
-            None => Ok(None),
-            Some(first) if first.next.is_empty() => Ok(Some(first)),
-            Some(_) => self.list_tasks(request).await.map(Some),
+        match self.unary_unless(&[Code::NotFound], request.clone(), Control::list_tasks).await? {
+            Some(first) if !first.next.is_empty() => self.list_tasks(request).await.map(Some),
+            all => Ok(all),
         }
     }
 
-    pub async fn list_services(&self, request: ListServicesRequest) -> Result<ListServicesReply, Failure> {
-        all_pages!(self.unary, request, list_services, services)
+    pub async fn list_services(&self, read: Option<ReadOptions>) -> Result<v1::ListServicesReply, Failure> {
+        Ok(all_pages!(self, v1::ListServicesRequest { read, page: String::new() }, Control::list_services, services))
     }
 
-    pub async fn list_nodes(&self, request: ListNodesRequest) -> Result<ListNodesReply, Failure> {
-        all_pages!(self.unary, request, list_nodes, nodes)
+    pub async fn list_nodes(&self, read: Option<ReadOptions>) -> Result<v1::ListNodesReply, Failure> {
+        Ok(all_pages!(self, v1::ListNodesRequest { read, page: String::new() }, Control::list_nodes, nodes))
     }
 
-    pub async fn list_routes(&self) -> Result<ListRoutesReply, Failure> {
-        let request = ListRoutesRequest::default();
-        all_pages!(self.routes, request, list_routes, hosts)
+    pub async fn list_volumes(&self) -> Result<Vec<v1::Volume>, Failure> {
+        Ok(all_pages!(self, v1::ListVolumesRequest::default(), Control::list_volumes, volumes).volumes)
     }
 
-    pub async fn list_certificates(&self) -> Result<ListCertificatesReply, Failure> {
-        let request = ListRoutesRequest::default();
-        all_pages!(self.routes, request, list_certificates, certificates)
+    pub async fn list_routes(&self) -> Result<v1::ListRoutesReply, Failure> {
+        Ok(all_pages!(self, v1::ListRoutesRequest::default(), RoutesClient::list_routes, hosts))
     }
 
-    pub async fn list_backup_settings(&self) -> Result<ListBackupSettingsReply, Failure> {
-        let request = ListBackupSettingsRequest::default();
-        all_pages!(self.transfers, request, list_backup_settings, volumes)
+    pub async fn list_certificates(&self) -> Result<v1::ListCertificatesReply, Failure> {
+        Ok(all_pages!(self, v1::ListRoutesRequest::default(), RoutesClient::list_certificates, certificates))
     }
 
-    unary_for!(identity, IdentityClient, "manages certificates and tokens");
-    unary_for!(access, AccessClient, "has the roles and the audit log");
-    unary_for!(files, FilesClient, "stores secrets and configs");
-    unary_for!(images, ImagesClient, "records pushed images");
-    unary_for!(routes, RoutesClient, "lists routes and stores certificates");
-    unary_for!(stacks, StacksClient, "prepares the deployment of a stack");
-    unary_for!(transfers, TransfersClient, "moves, saves and restores volumes");
-    unary_for!(outlook, OutlookClient, "predicts and reports losses");
+    pub async fn list_backup_settings(&self) -> Result<v1::ListBackupSettingsReply, Failure> {
+        Ok(all_pages!(self, v1::ListBackupSettingsRequest::default(), TransfersClient::list_backup_settings, volumes))
+    }
+
+    pub async fn list_peers(&self) -> Result<Vec<v1::Peer>, Failure> {
+        Ok(self.unary(v1::ListPeersRequest {}, Control::list_peers).await?.peers)
+    }
+
+    pub async fn get_status(&self) -> Result<v1::Status, Failure> {
+        self.unary(v1::GetStatusRequest::default(), Control::get_status).await
+    }
 }
 
 /// Builds a request with its timeout and the context of the current trace.
@@ -391,12 +395,6 @@ fn build_request<R>(body: R, within: Option<Duration>) -> Request<R> {
     }
     goat_observe::traces::inject(request.metadata_mut().as_mut());
     request
-}
-
-fn control(channel: Channel) -> Control {
-    ControlClient::new(channel)
-        .max_decoding_message_size(MAX_MESSAGE_BYTES)
-        .max_encoding_message_size(MAX_MESSAGE_BYTES)
 }
 
 /// Formats a duration in tenths of a second.

@@ -88,8 +88,7 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
             return docker_context::export(args, &cli.globals, &out);
         }
         Command::Context(command) if !matches!(command, ContextCommand::Renew | ContextCommand::ServeDocker { .. }) => {
-            let file = cli.globals.credentials.clone();
-            return context::run(with_file(command, file), cli.globals.address, cli.globals.plaintext, &out);
+            return context::run(command, cli.globals, &out);
         }
         command => command,
     };
@@ -160,9 +159,7 @@ async fn run_operator(context: &CommandContext, command: OperatorCommand) -> Res
         Debug { file } => debug::debug(context, file).await,
         Snapshot(SnapshotCommand::Save { file }) => snapshot::save(context, &file).await,
         Snapshot(SnapshotCommand::Inspect { file }) => snapshot::inspect(&context.out, &file),
-        Snapshot(SnapshotCommand::Restore { file, only, exact, from_other_cluster: is_other_allowed, yes, safety }) => {
-            restore::restore(context, restore::Restore { file, only, exact, is_other_allowed, yes, safety }).await
-        }
+        Snapshot(SnapshotCommand::Restore(args)) => restore::restore(context, args).await,
     }
 }
 
@@ -206,10 +203,7 @@ async fn run_service(context: &CommandContext, command: ServiceCommand) -> Resul
 
 async fn run_task(context: &CommandContext, command: TaskCommand) -> Result<(), Failure> {
     match command {
-        TaskCommand::Ls { all, service, node, state, list } => {
-            let filter = task::Filter { all, service, node, state };
-            task::ls(context, filter, &list).await
-        }
+        TaskCommand::Ls(args) => task::ls(context, args).await,
         TaskCommand::Inspect { reference, read } => task::inspect(context, reference, &read).await,
         TaskCommand::Stop { reference } => task::stop_task(context, reference).await,
         TaskCommand::Logs { reference, flags } => task::logs(context, flags.request(reference)).await,
@@ -246,15 +240,11 @@ async fn run_node(context: &CommandContext, command: NodeCommand) -> Result<(), 
         NodeCommand::Update { reference, availability, label_add, label_rm } => {
             node::update(context, reference, availability, label_add, label_rm).await
         }
-        NodeCommand::Pause { reference } => node::pause(context, reference).await,
-        NodeCommand::Activate { reference } => node::activate(context, reference).await,
+        NodeCommand::Pause { reference } => node::change_availability(context, &reference, "pause", "paused").await,
+        NodeCommand::Activate { reference } => node::change_availability(context, &reference, "active", "active").await,
         NodeCommand::Rm { references, force, powered_off } => {
-            node_removal::rm(
-                context,
-                references,
-                node_removal::RemovalOptions { force, powered_off, abandons_volumes: force },
-            )
-            .await
+            let options = node_removal::RemovalOptions { force, powered_off, abandons_volumes: force };
+            node_removal::rm(context, references, options).await
         }
     }
 }
@@ -293,14 +283,6 @@ async fn run_manager(context: &CommandContext, command: ManagerCommand, file: Op
         ManagerCommand::Rm { manager, force, wait, .. } => {
             manager::set_role(context, manager, Removed, force, &wait).await
         }
-    }
-}
-
-/// Accepts the credentials file as an argument or as `--credentials`.
-fn with_file(command: ContextCommand, flag: Option<PathBuf>) -> ContextCommand {
-    match command {
-        ContextCommand::Add { name, file } => ContextCommand::Add { name, file: file.or(flag) },
-        command => command,
     }
 }
 

@@ -34,15 +34,14 @@ pub struct Failure {
     pub message: String,
     /// How to solve the problem.
     pub hint: Option<String>,
-    /// Whether the pipe at standard output was closed, which is not reported.
-    is_quiet: bool,
-    /// Exit code of a command that `exec` has run, which replaces the own one.
-    command_code: Option<u8>,
+    /// The exit code of a failure that is not reported: 0 if the pipe at standard output was closed, or the code of the
+    /// command that `exec` has run.
+    silent_code: Option<u8>,
 }
 
 impl Failure {
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { exit, message: message.into(), hint: None, is_quiet: false, command_code: None }
+        Self { exit, message: message.into(), hint: None, silent_code: None }
     }
 
     pub fn failed(message: impl Into<String>) -> Self {
@@ -56,7 +55,7 @@ impl Failure {
     /// The command that `exec` has run ended with this code, which goatctl passes on without a message.
     pub fn of_command(code: i32) -> Self {
         let code = u8::try_from(code).unwrap_or(u8::MAX);
-        Self { command_code: Some(code), ..Self::failed(format!("the command ended with exit code {code}")) }
+        Self { silent_code: Some(code), ..Self::failed(format!("the command ended with exit code {code}")) }
     }
 
     pub fn with_hint(self, hint: impl Into<String>) -> Self {
@@ -98,11 +97,8 @@ impl Failure {
 
     /// Prints the failure to standard error and returns the exit code.
     pub fn report(&self) -> ExitCode {
-        if let Some(code) = self.command_code {
+        if let Some(code) = self.silent_code {
             return ExitCode::from(code);
-        }
-        if self.is_quiet {
-            return ExitCode::SUCCESS;
         }
         print_stderr(&self.to_string());
         ExitCode::from(self.exit as u8)
@@ -122,9 +118,16 @@ impl fmt::Display for Failure {
 impl From<std::io::Error> for Failure {
     /// Only used for writes to standard output.
     fn from(error: std::io::Error) -> Self {
-        let is_quiet = error.kind() == std::io::ErrorKind::BrokenPipe;
-        Self { is_quiet, ..Self::failed(format!("cannot write the output: {error}")) }
+        let silent_code = (error.kind() == std::io::ErrorKind::BrokenPipe).then_some(0);
+        Self { silent_code, ..Self::failed(format!("cannot write the output: {error}")) }
     }
+}
+
+/// Returns the last of several failures, and prints the others.
+pub fn fail_with_last(mut failures: Vec<Failure>) -> Result<(), Failure> {
+    let last = failures.pop();
+    failures.iter().for_each(|failure| print_stderr(&failure.to_string()));
+    last.map_or(Ok(()), Err)
 }
 
 /// Prints a line to standard error, with its control characters escaped. Ignores errors, since there is nowhere to report them.

@@ -9,6 +9,7 @@ use std::io::{IsTerminal, Write};
 
 use comfy_table::presets::NOTHING;
 use comfy_table::{Cell, Color, ContentArrangement, Table};
+use goat_system::clock::now_ms;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde::Serialize;
@@ -66,6 +67,25 @@ impl Output {
     pub fn json(&self, value: &impl Serialize) -> Result<(), Failure> {
         let text = serde_json::to_string_pretty(value).map_err(|error| Failure::failed(error.to_string()))?;
         self.line(text)
+    }
+
+    /// Prints the result of a command as JSON, or else as a line.
+    pub fn json_or_line(&self, value: &impl Serialize, line: impl Display) -> Result<(), Failure> {
+        if self.is_json() { self.json(value) } else { self.line(line) }
+    }
+
+    /// Prints items as a JSON array, or else as a table.
+    pub fn list<T, J: Serialize>(
+        &self,
+        items: impl IntoIterator<Item = T>,
+        to_json: impl Fn(T) -> J,
+        header: &[&str],
+        to_row: impl Fn(T) -> Vec<String>,
+    ) -> Result<(), Failure> {
+        match self.is_json() {
+            true => self.json(&items.into_iter().map(to_json).collect::<Vec<_>>()),
+            false => self.table(header, items.into_iter().map(to_row).collect()),
+        }
     }
 
     /// Prints one name per line.
@@ -157,14 +177,12 @@ fn timestamp(at_ms: u64) -> Option<Timestamp> {
 
 /// Formats the time since a point in time, as in `5m ago`.
 pub fn age(at_ms: u64) -> String {
-    let now_ms = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or(0);
-    if at_ms == 0 { "-".into() } else { age_between(at_ms, now_ms) }
+    if at_ms == 0 { "-".into() } else { age_between(at_ms, now_ms()) }
 }
 
 /// Formats the time until a point in time, rounded up, as in `in 5m`; `None` if it has passed.
 pub fn time_until(at_ms: u64) -> Option<String> {
-    let now_ms = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or(0);
-    let ms = at_ms.checked_sub(now_ms).filter(|ms| *ms > 0)?;
+    let ms = at_ms.checked_sub(now_ms()).filter(|ms| *ms > 0)?;
     Some(format!("in {}", format_duration(ms.div_ceil(1_000) * 1_000)))
 }
 

@@ -16,7 +16,7 @@ use crate::exit::Failure;
 use crate::output::rfc3339;
 
 pub use job::{JobRow, RunRow};
-pub use service::{RevisionRow, ServicePage, ServiceRow, name_of};
+pub use service::{RevisionRow, ServicePage, ServiceRow, is_job, name_of, stack_of};
 pub use task::{TaskPage, TaskRow};
 
 /// An item of `node ls`.

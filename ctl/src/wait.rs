@@ -22,11 +22,12 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::client::Client;
+use crate::client::{Client, Control};
 use crate::exit::{Exit, Failure, print_stderr};
 
 pub use display::ProgressDisplay;
 pub use drain::DrainWait;
+pub use job::is_run_in_progress;
 pub use removal::RemovalWait;
 pub use service::{CompletionWait, ConvergenceWait};
 pub use transfer::{TransferWait, transfer_detail};
@@ -151,7 +152,7 @@ pub async fn observe(client: &Client, mut conditions: Vec<&mut ConvergenceWait>)
 async fn wake_on_events(client: &Client, service: &str, since_index: u64, wake: &Notify) -> Infallible {
     let request = WatchEventsRequest { since_index, follow: true, service: service.to_owned(), tail: None };
     loop {
-        let opened = client.stream(request.clone(), async |control, request| control.watch_events(request).await).await;
+        let opened = client.stream(request.clone(), Control::watch_events).await;
         if let Ok(mut events) = opened {
             wake.notify_one();
             while let Ok(Some(_)) = events.message().await {

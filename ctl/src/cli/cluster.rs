@@ -287,27 +287,24 @@ pub enum SnapshotCommand {
     /// Shows the changes and asks for confirmation. Tasks of services that are the same as in the snapshot are not
     /// touched. Nodes, managers, certificates and tokens do not change. If all managers are lost, use `goat-manager
     /// init --from-snapshot` instead.
-    Restore {
-        file: PathBuf,
-        /// Restore only these services [default: all]
-        #[arg(value_name = "NAME")]
-        only: Vec<String>,
-        /// Also remove services that the snapshot does not contain
-        #[arg(long)]
-        exact: bool,
-        /// Allow a snapshot of another cluster
-        #[arg(long)]
-        from_other_cluster: bool,
-        /// Do not ask for confirmation
-        #[arg(short, long)]
-        yes: bool,
-        #[command(flatten)]
-        safety: RestoreSafety,
-    },
+    Restore(RestoreSnapshotArgs),
 }
 
-#[derive(Debug, clap::Args)]
-pub struct RestoreSafety {
+#[derive(Debug, Args)]
+pub struct RestoreSnapshotArgs {
+    pub file: PathBuf,
+    /// Restore only these services [default: all]
+    #[arg(value_name = "NAME")]
+    pub only: Vec<String>,
+    /// Also remove services that the snapshot does not contain
+    #[arg(long)]
+    pub exact: bool,
+    /// Allow a snapshot of another cluster
+    #[arg(long)]
+    pub from_other_cluster: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
     /// Restore although a job would run again or be stopped, or a service would lose data or start without it
     #[arg(long)]
     pub force: bool,

@@ -11,18 +11,17 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use goat_proto::v1::docker_client::DockerClient;
-use goat_proto::v1::networks_client::NetworksClient;
 use goat_proto::v1::outlook_client::OutlookClient;
 use goat_proto::v1::{ManagerProgress, TunnelData, WatchManagerRequest};
 use goat_tls::{Connector, Role, Transport};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint, Uri};
-use tonic::{Request, Response, Status, Streaming};
 
 use super::retry::root_cause;
-use super::{Client, build_request, format_seconds};
+use super::{Client, format_seconds};
 use crate::exit::Failure;
 
 /// Time after which the next manager is tried as well.
@@ -101,18 +100,6 @@ pub async fn open_channel(address: Uri, transport: Transport, within: Duration) 
 }
 
 impl Client {
-    /// Like [`Client::unary`], for the service that manages networks.
-    pub async fn networks<R, T, F>(&self, request: R, call: F) -> Result<T, Failure>
-    where
-        R: Clone,
-        F: AsyncFn(&mut NetworksClient<Channel>, Request<R>) -> Result<Response<T>, Status>,
-    {
-        self.try_managers(self.timeout, async |channel, left| {
-            call(&mut NetworksClient::new(channel), build_request(request.clone(), Some(left))).await
-        })
-        .await
-    }
-
     /// Opens the stream of a manager's progress, on a new connection: the previous one may be the reason why a stream has ended.
     pub async fn watch_manager(&self) -> Result<Streaming<ManagerProgress>, Failure> {
         self.channels.borrow_mut().fill(None);

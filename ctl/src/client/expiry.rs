@@ -1,7 +1,7 @@
 //! Warns before the user's certificate expires. Members renew their certificates automatically; users have to do it
 //! themselves.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use goat_system::clock::now_ms;
 
 use crate::exit::{Exit, Failure};
 use crate::output::rfc3339;
@@ -13,13 +13,13 @@ const WARN_S: u64 = 30 * DAY_S;
 /// Returns the warning for the credentials in `file`, valid until `until_s` (Unix seconds); `None` if they are valid
 /// for longer.
 pub fn warning(until_s: u64, file: &str) -> Option<String> {
-    warning_at(now_s(), until_s, file)
+    warning_at(now_ms() / 1_000, until_s, file)
 }
 
 /// If the credentials have expired (`until_s`, in Unix seconds), adds this to the failure of a request. No manager
 /// accepts them, so that the error would otherwise suggest that the managers are unreachable.
 pub fn explain_expired(failure: Failure, until_s: u64, file: &str) -> Failure {
-    if failure.exit != Exit::Unreachable || until_s > now_s() {
+    if failure.exit != Exit::Unreachable || until_s > now_ms() / 1_000 {
         return failure;
     }
     let until = rfc3339(until_s.saturating_mul(1_000)).unwrap_or_default();
@@ -28,10 +28,6 @@ pub fn explain_expired(failure: Failure, until_s: u64, file: &str) -> Failure {
         "another user can create a new one with `goatctl cluster issue-client NAME -f FILE`, and root on a manager's \
          machine with the additional option `--credentials DATA_DIR/identity.pem`; save it with `goatctl context add`",
     )
-}
-
-fn now_s() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
 fn warning_at(now_s: u64, until_s: u64, file: &str) -> Option<String> {

@@ -24,6 +24,11 @@ pub fn retry_reason(status: &Status) -> Option<(String, bool)> {
     }
 }
 
+/// Whether a stream has ended because its connection or its manager is gone, so that another manager can continue it.
+pub fn is_connection_lost(status: &Status) -> bool {
+    status.code() == Code::Unavailable || status.source().is_some()
+}
+
 /// Describes the innermost error; `None` if the connection timed out.
 pub fn root_cause(error: &(dyn std::error::Error + 'static)) -> Option<String> {
     let mut innermost = error;

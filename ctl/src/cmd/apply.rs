@@ -127,18 +127,12 @@ fn describe(stack: &Stack, planned: &[PlannedService], additions: &Additions, un
         Some(path) => format!("  + files {path}: sent with the revision"),
         None => format!("  + {} {}", file.kind, file.name),
     }));
-    lines.extend(
-        stack
-            .directories
-            .iter()
-            .map(|(name, path)| format!("  + volume {name}: {path} is writable, so it is data on one node")),
-    );
-    lines.extend(
-        additions
-            .volumes
-            .iter()
-            .map(|found| format!("    volume {}: its data on {} is used", found.name, found.node.name)),
-    );
+    for (name, path) in &stack.directories {
+        lines.push(format!("  + volume {name}: {path} is writable, so it is data on one node"));
+    }
+    for data::Found { name, node } in &additions.volumes {
+        lines.push(format!("    volume {name}: its data on {} is used", node.name));
+    }
     lines.extend(additions.backups.lines().chain(additions.preview.lines()));
     lines
 }

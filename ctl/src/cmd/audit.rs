@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::CommandContext;
 use crate::cli::AuditArgs;
+use crate::client::AccessClient;
 use crate::exit::{Exit, Failure, print_stderr};
 use crate::output::pipe::{Piece, Pipe};
 use crate::output::{json_text, local_time, or_dash, rfc3339};
@@ -18,7 +19,7 @@ const HEADER: [&str; 7] = ["TIME", "CLIENT", "FROM", "ACTION", "TARGET", "OUTCOM
 
 pub async fn audit(context: &CommandContext, args: AuditArgs) -> Result<(), Failure> {
     let AuditArgs { follow, tail, since, client, action, target, stack, outcome } = args;
-    let request = ListAuditRequest {
+    let mut request = ListAuditRequest {
         tail,
         since_ms: since.unwrap_or(0),
         client: client.unwrap_or_default(),
@@ -28,7 +29,10 @@ pub async fn audit(context: &CommandContext, args: AuditArgs) -> Result<(), Fail
         outcome: outcome.unwrap_or_default(),
         ..Default::default()
     };
-    if follow { follow_entries(context, request).await } else { list(context, request).await }
+    if follow {
+        return follow_entries(context, request).await;
+    }
+    context.out.list(&next_entries(context, &mut request).await?, to_json, &HEADER, cells)
 }
 
 /// Returns the entries that the request has not seen yet, and moves it past them.
@@ -36,22 +40,13 @@ async fn next_entries(context: &CommandContext, request: &mut ListAuditRequest) 
     let mut entries = Vec::new();
     let mut next = request.clone();
     loop {
-        let page =
-            context.client.access(next.clone(), async |access, request| access.list_audit(request).await).await?;
+        let page = context.client.unary(next.clone(), AccessClient::list_audit).await?;
         entries.extend(page.entries);
         next = ListAuditRequest { after: page.examined, tail: None, ..next };
         if !page.more {
             *request = next;
             return Ok(entries);
         }
-    }
-}
-
-async fn list(context: &CommandContext, mut request: ListAuditRequest) -> Result<(), Failure> {
-    let entries = next_entries(context, &mut request).await?;
-    match context.out.is_json() {
-        true => context.out.json(&entries.iter().map(to_json).collect::<Vec<_>>()),
-        false => context.out.table(&HEADER, entries.iter().map(cells).collect()),
     }
 }
 

@@ -9,27 +9,29 @@ use tokio::time::{Instant, sleep};
 
 use super::{CommandContext, context};
 use crate::cli::{CaCommand, JoinRole, WaitFlags};
-use crate::client::new_request_id;
+use crate::client::{Client, IdentityClient, new_request_id};
 use crate::exit::{Exit, Failure, print_stderr};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// `rotate`: replaces the token first.
+pub(super) async fn get_join_token(client: &Client, role: &str, rotate: bool) -> Result<String, Failure> {
+    let request = GetJoinTokenRequest { request_id: new_request_id(), role: role.into(), rotate };
+    Ok(client.unary(request, IdentityClient::get_join_token).await?.token)
+}
+
 pub async fn join_token(context: &CommandContext, role: JoinRole, rotate: bool, quiet: bool) -> Result<(), Failure> {
     let (client, out) = (&context.client, context.out);
     let role = role.as_str();
-    let request = GetJoinTokenRequest { request_id: new_request_id(), role: role.into(), rotate };
-    let reply = client.identity(request, async |identity, request| identity.get_join_token(request).await).await?;
-    if out.is_json() {
-        return out.json(&json!({ "role": role, "token": reply.token }));
-    }
-    if !quiet {
+    let token = get_join_token(client, role, rotate).await?;
+    if !quiet && !out.is_json() {
         let address = client.answered_by();
         print_stderr(&format!(
             "save this token as TOKEN on the new machine (with it, any machine can join as a {role}), then run:\n  \
              goat-{role} join --token-file TOKEN --data-dir DIR {address}"
         ));
     }
-    out.line(format_args!("{}", reply.token))
+    out.json_or_line(&json!({ "role": role, "token": token }), token)
 }
 
 pub async fn ca(context: &CommandContext, command: Option<CaCommand>, file: Option<&Path>) -> Result<(), Failure> {
@@ -40,8 +42,7 @@ pub async fn ca(context: &CommandContext, command: Option<CaCommand>, file: Opti
 }
 
 async fn get_authority(context: &CommandContext) -> Result<GetAuthorityReply, Failure> {
-    let request = GetAuthorityRequest {};
-    context.client.identity(request, async |identity, request| identity.get_authority(request).await).await
+    context.client.unary(GetAuthorityRequest {}, IdentityClient::get_authority).await
 }
 
 fn print(context: &CommandContext, authority: &GetAuthorityReply) -> Result<(), Failure> {
@@ -56,22 +57,20 @@ fn print(context: &CommandContext, authority: &GetAuthorityReply) -> Result<(), 
         "announced" => "the new authority is announced; waiting until all members trust it".to_owned(),
         _ => "the new authority signs; waiting until all members have renewed their certificates".to_owned(),
     };
-    let page: Vec<(&str, String)> = [
+    let mut page = vec![
         ("Signing", authority.signer.clone()),
         ("Trusted", authority.believed.join("\n")),
         ("Rotation", rotation),
         ("Waiting for", authority.waiting_for.join(", ")),
-    ]
-    .into_iter()
-    .filter(|(_, value)| !value.is_empty())
-    .collect();
+    ];
+    page.retain(|(_, value)| !value.is_empty());
     context.out.page(&page)
 }
 
 pub async fn rotate(context: &CommandContext, wait: &WaitFlags, file: Option<&Path>) -> Result<(), Failure> {
     let client = &context.client;
     let request = RotateAuthorityRequest { request_id: new_request_id() };
-    let begun = client.identity(request, async |identity, request| identity.rotate_authority(request).await).await?;
+    let begun = client.unary(request, IdentityClient::rotate_authority).await?;
     if wait.detach {
         return print(context, &begun);
     }
@@ -93,8 +92,7 @@ pub async fn rotate(context: &CommandContext, wait: &WaitFlags, file: Option<&Pa
             client.reconnect(file)?;
         }
         if now.rotation == "none" && now.signer == new {
-            context.out.line(format_args!("{new}  is now the only authority"))?;
-            return Ok(());
+            return context.out.line(format_args!("{new}  is now the only authority"));
         }
         let text = format!("{}, waiting for {}", now.rotation, now.waiting_for.join(", "));
         if text != last_status && !now.waiting_for.is_empty() {
@@ -102,14 +100,10 @@ pub async fn rotate(context: &CommandContext, wait: &WaitFlags, file: Option<&Pa
             last_status = text;
         }
         if Instant::now() >= deadline {
-            return Err(rotation_timeout(&now));
+            let message = format!("the rotation is still waiting for {}", now.waiting_for.join(", "));
+            let hint = "it continues once they are back or removed; see `goatctl cluster ca`";
+            return Err(Failure::new(Exit::TimedOut, message).with_hint(hint));
         }
         sleep(POLL_INTERVAL).await;
     }
-}
-
-fn rotation_timeout(authority: &GetAuthorityReply) -> Failure {
-    let message = format!("the rotation is still waiting for {}", authority.waiting_for.join(", "));
-    Failure::new(Exit::TimedOut, message)
-        .with_hint("it continues once they are back or removed; see `goatctl cluster ca`")
 }

@@ -2,17 +2,18 @@
 
 use goat_proto::convert::{DUMP_METHOD, PAUSE_METHOD, STOP_METHOD};
 use goat_proto::v1::{
-    BackUpVolumeRequest, BackupList, BackupSettings, BackupStore, ExecStart, ListNodesRequest, Operation,
-    RestoreVolumeRequest, SetBackupsRequest, VolumeBackups,
+    BackUpVolumeRequest, Backup, BackupList, BackupSettings, BackupStore, ExecStart, Operation, RestoreVolumeRequest,
+    SetBackupsRequest, VolumeBackups,
 };
 use prost::Message;
 use serde_json::json;
 
 use super::exec::start_operation;
 use super::file::report;
-use super::{CommandContext, transfer, volume};
+use super::node::has_docker;
+use super::{CommandContext, transfer};
 use crate::cli::{BackupArgs, RestoreArgs, StoreFlags};
-use crate::client::{Client, new_request_id};
+use crate::client::{Client, TransfersClient, new_request_id};
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, format_bytes, local_time, or_dash, rfc3339, time_until};
 use crate::rows::non_empty;
@@ -50,7 +51,7 @@ pub(super) async fn set(
     dry_run: bool,
 ) -> Result<(), Failure> {
     let request = SetBackupsRequest { request_id: new_request_id(), volume: volume.into(), settings, dry_run };
-    client.transfers(request, async |transfers, request| transfers.set_backups(request).await).await.map(drop)
+    client.unary(request, TransfersClient::set_backups).await.map(drop)
 }
 
 pub(super) async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), Failure> {
@@ -58,9 +59,8 @@ pub(super) async fn back_up(context: &CommandContext, args: BackupArgs) -> Resul
     let name = args.name;
     let known = stored_settings(client, &name).await?;
     if args.forget {
-        return set(client, &name, None, false)
-            .await
-            .and_then(|()| report(context, &name, "has no settings for backups"));
+        set(client, &name, None, false).await?;
+        return report(context, &name, "has no settings for backups");
     }
     let (method, dump_command, dump_service) = match args.dump {
         Some(command) => (DUMP_METHOD.into(), command.0, args.service.unwrap_or_default()),
@@ -95,12 +95,12 @@ pub(super) async fn back_up(context: &CommandContext, args: BackupArgs) -> Resul
         return schedule(context, &name, settings).await;
     }
     let request = BackUpVolumeRequest { request_id: new_request_id(), volume: name, settings: Some(settings) };
-    let started = client.transfers(request, async |transfers, request| transfers.back_up_volume(request).await).await?;
+    let started = client.unary(request, TransfersClient::back_up_volume).await?;
     transfer::finish(context, started, &args.wait).await
 }
 
 async fn schedule(context: &CommandContext, name: &str, settings: BackupSettings) -> Result<(), Failure> {
-    if !settings.schedule.is_empty() && volume::list(context).await?.iter().all(|volume| volume.name != name) {
+    if !settings.schedule.is_empty() && context.client.list_volumes().await?.iter().all(|volume| volume.name != name) {
         print_stderr(&format!("warning: there is no volume {name} yet, so its backups will fail"));
     }
     if !settings.stack.is_empty() {
@@ -131,19 +131,16 @@ pub(super) async fn restore(context: &CommandContext, args: RestoreArgs) -> Resu
         new_volume: args.new_name.unwrap_or_default(),
         volume: args.name,
     };
-    let started =
-        context.client.transfers(request, async |transfers, request| transfers.restore_volume(request).await).await?;
+    let started = context.client.unary(request, TransfersClient::restore_volume).await?;
     transfer::finish(context, started, &args.wait).await
 }
 
 /// Returns the node of a volume if it is ready, otherwise any that can read a store.
 async fn reader_of(context: &CommandContext, name: &str) -> Result<String, Failure> {
-    let volumes = volume::list(context).await?;
+    let volumes = context.client.list_volumes().await?;
     let own =
         volumes.into_iter().find(|it| it.name == name && !it.is_spare && it.node_state == "ready").map(|it| it.node_id);
-    let nodes = context.client.list_nodes(ListNodesRequest::default()).await?.nodes;
-    let has_docker =
-        |node: &goat_proto::v1::Node| node.inventory.iter().flat_map(|it| &it.drivers).any(|driver| driver == "docker");
+    let nodes = context.client.list_nodes(None).await?.nodes;
     let other = nodes.into_iter().find(|node| node.state == "ready" && has_docker(node)).map(|node| node.id);
     own.or(other).ok_or_else(|| Failure::failed("no node with Docker is ready to read the store"))
 }
@@ -168,23 +165,20 @@ pub(super) async fn list(
     let backups = BackupList::decode(&answer[..])
         .map_err(|error| Failure::failed(format!("the worker's list: {error}")))?
         .backups;
-    let at_ms = |time: &str| {
-        time.parse::<jiff::Timestamp>().ok().and_then(|at| at.as_millisecond().try_into().ok()).unwrap_or(0)
+    let at_ms = |it: &Backup| {
+        it.time.parse::<jiff::Timestamp>().ok().and_then(|at| at.as_millisecond().try_into().ok()).unwrap_or(0)
     };
-    if context.out.is_json() {
-        let rows = backups.iter().map(|it| json!({ "id": it.id, "time": rfc3339(at_ms(&it.time)), "method": it.method, "cluster_id": it.cluster_id }));
-        return context.out.json(&rows.collect::<Vec<_>>());
-    }
-    let rows = backups.iter().map(|it| {
+    let to_json = |it: &Backup| json!({ "id": it.id, "time": rfc3339(at_ms(it)), "method": it.method, "cluster_id": it.cluster_id });
+    let row = |it: &Backup| {
         vec![
             format!("{:.8}", it.id),
-            local_time(at_ms(&it.time)),
-            age(at_ms(&it.time)),
+            local_time(at_ms(it)),
+            age(at_ms(it)),
             or_dash(&it.method),
             or_dash(&it.cluster_id),
         ]
-    });
-    context.out.table(&["ID", "TIME", "AGE", "METHOD", "CLUSTER"], rows.collect())
+    };
+    context.out.list(&backups, to_json, &["ID", "TIME", "AGE", "METHOD", "CLUSTER"], row)
 }
 
 fn retention(settings: &BackupSettings) -> [(&'static str, u32); 4] {
@@ -222,9 +216,6 @@ fn to_json(row: &VolumeBackups) -> serde_json::Value {
 /// Prints the settings and last results of all volumes.
 pub(super) async fn overview(context: &CommandContext) -> Result<(), Failure> {
     let rows = context.client.list_backup_settings().await?.volumes;
-    if context.out.is_json() {
-        return context.out.json(&rows.iter().map(to_json).collect::<Vec<_>>());
-    }
     let row = |row: &VolumeBackups| {
         let settings = row.settings.clone().unwrap_or_default();
         let kept = retention(&settings)
@@ -243,8 +234,6 @@ pub(super) async fn overview(context: &CommandContext) -> Result<(), Failure> {
             if row.is_late { format!("late {}", row.error) } else { row.error.clone() },
         ]
     };
-    context.out.table(
-        &["VOLUME", "STORE", "METHOD", "SCHEDULE", "KEEP", "LAST", "SIZE", "NEXT", "PROBLEM"],
-        rows.iter().map(row).collect(),
-    )
+    let header = ["VOLUME", "STORE", "METHOD", "SCHEDULE", "KEEP", "LAST", "SIZE", "NEXT", "PROBLEM"];
+    context.out.list(&rows, to_json, &header, row)
 }

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::CommandContext;
 use crate::cli::{ClientCommand, GrantFlags, IssueClientArgs};
-use crate::client::new_request_id;
+use crate::client::{AccessClient, IdentityClient, new_request_id};
 use crate::exit::{Failure, print_stderr};
 use crate::output::{local_time, rfc3339};
 use crate::values::duration_ms;
@@ -28,28 +28,24 @@ async fn ls(context: &CommandContext, quiet: bool) -> Result<(), Failure> {
     if quiet {
         return out.names(clients.iter().map(|client| &client.name));
     }
-    let time = |ms: u64| (ms > 0).then_some(ms);
     let grant = |client: &Client| client.grant.clone().unwrap_or_else(|| (&Grant::default()).into());
-    if out.is_json() {
-        let row = |client: &Client| {
-            json!({
-                "name": client.name,
-                "role": grant(client).role,
-                "stacks": grant(client).stacks,
-                "rights": grant(client).rights,
-                "issued_at": time(client.issued_at_ms).and_then(rfc3339),
-                "expires_at": time(client.expires_at_ms).and_then(rfc3339),
-                "revoked_at": time(client.revoked_at_ms).and_then(rfc3339),
-            })
-        };
-        return out.json(&clients.iter().map(row).collect::<Vec<_>>());
-    }
-    let shown = |ms: u64| time(ms).map_or_else(|| "-".to_owned(), local_time);
+    let to_json = |client: &Client| {
+        json!({
+            "name": client.name,
+            "role": grant(client).role,
+            "stacks": grant(client).stacks,
+            "rights": grant(client).rights,
+            "issued_at": rfc3339(client.issued_at_ms),
+            "expires_at": rfc3339(client.expires_at_ms),
+            "revoked_at": rfc3339(client.revoked_at_ms),
+        })
+    };
     let row = |client: &Client| {
-        let [issued, expires, revoked] = [client.issued_at_ms, client.expires_at_ms, client.revoked_at_ms].map(shown);
+        let [issued, expires, revoked] =
+            [client.issued_at_ms, client.expires_at_ms, client.revoked_at_ms].map(local_time);
         vec![client.name.clone(), issued, expires, revoked, grant_text(&grant(client))]
     };
-    out.table(&["NAME", "ISSUED", "EXPIRES", "REVOKED", "ROLE"], clients.iter().map(row).collect())
+    out.list(&clients, to_json, &["NAME", "ISSUED", "EXPIRES", "REVOKED", "ROLE"], row)
 }
 
 async fn clients(context: &CommandContext) -> Result<Vec<Client>, Failure> {
@@ -57,8 +53,7 @@ async fn clients(context: &CommandContext) -> Result<Vec<Client>, Failure> {
     loop {
         let request =
             ListClientsRequest { after: clients.last().map(|client| client.name.clone()).unwrap_or_default() };
-        let page = context.client.identity(request, async |identity, request| identity.list_clients(request).await);
-        let page = page.await?;
+        let page = context.client.unary(request, IdentityClient::list_clients).await?;
         let is_last = !page.more || page.clients.is_empty();
         clients.extend(page.clients);
         if is_last {
@@ -69,11 +64,8 @@ async fn clients(context: &CommandContext) -> Result<Vec<Client>, Failure> {
 
 async fn revoke(context: &CommandContext, name: String) -> Result<(), Failure> {
     let request = RevokeClientRequest { request_id: new_request_id(), name: name.clone() };
-    context.client.identity(request, async |identity, request| identity.revoke_client(request).await).await?;
-    if context.out.is_json() {
-        return context.out.json(&json!({ "name": name, "revoked": true }));
-    }
-    context.out.line(format_args!("{name}  revoked"))
+    context.client.unary(request, IdentityClient::revoke_client).await?;
+    context.out.json_or_line(&json!({ "name": name, "revoked": true }), format_args!("{name}  revoked"))
 }
 
 /// A role that this goatctl does not know is shown by its name.
@@ -108,8 +100,7 @@ pub async fn issue(context: &CommandContext, args: IssueClientArgs) -> Result<()
         valid_for_ms: valid_for.map_or(0, duration_ms),
     };
     let has_limits = request.grant.as_ref().is_some_and(|grant| grant.role != "admin") || valid_for.is_some();
-    let reply =
-        context.client.identity(request, async |identity, request| identity.issue_client(request).await).await?;
+    let reply = context.client.unary(request, IdentityClient::issue_client).await?;
     // The key is dropped, so the certificate of an administrator that such a manager has signed is useless.
     if has_limits && reply.grant.is_none() {
         return Err(Failure::failed("this manager knows neither roles nor --valid-for; no file was written")
@@ -125,21 +116,18 @@ pub async fn issue(context: &CommandContext, args: IssueClientArgs) -> Result<()
 async fn set_role(context: &CommandContext, name: String, flags: GrantFlags) -> Result<(), Failure> {
     let grant = to_wire(flags).unwrap_or_default();
     let request = SetRoleRequest { request_id: new_request_id(), name: name.clone(), grant: Some(grant.clone()) };
-    let reply = context.client.access(request, async |access, request| access.set_role(request).await).await?;
+    let reply = context.client.unary(request, AccessClient::set_role).await?;
     if reply.is_unknown {
         print_stderr(&format!(
             "warning: no certificate of {name} is known; check the name with `goatctl cluster client ls`"
         ));
     }
-    if context.out.is_json() {
-        return context.out.json(&grant_json(&name, &grant));
-    }
-    context.out.line(format_args!("{name}  {}", grant_text(&grant)))
+    context.out.json_or_line(&grant_json(&name, &grant), format_args!("{name}  {}", grant_text(&grant)))
 }
 
 /// Returns the user, as the managers know it.
 pub(super) async fn identify(client: &crate::client::Client) -> Result<v1::WhoAmIReply, Failure> {
-    client.access(WhoAmIRequest {}, async |access, request| access.who_am_i(request).await).await
+    client.unary(WhoAmIRequest {}, AccessClient::who_am_i).await
 }
 
 pub async fn whoami(context: &CommandContext) -> Result<(), Failure> {

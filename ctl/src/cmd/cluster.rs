@@ -5,34 +5,26 @@
 use std::path::Path;
 use std::time::Duration;
 
-use goat_proto::v1;
-use goat_proto::v1::{FreezeRequest, ListNodesRequest, ListPeersRequest, UpgradeClusterRequest};
+use goat_proto::v1::{self, FreezeRequest, UpgradeClusterRequest};
 use serde_json::json;
 
 use super::manager::{self, ManagerRole};
 use super::{CommandContext, node, node_removal};
 use crate::cli::{DrainFlags, JoinRole, SettingsFlags, WaitFlags};
-use crate::client::new_request_id;
-use crate::exit::{Exit, Failure};
+use crate::client::{Control, new_request_id};
+use crate::exit::Failure;
 use crate::output::{local_time, rfc3339};
 use crate::values::duration_ms;
 
 pub async fn upgrade(context: &CommandContext) -> Result<(), Failure> {
     let (client, out) = (&context.client, context.out);
     let request = UpgradeClusterRequest { request_id: new_request_id() };
-    let reply = client.unary(request, async |control, request| control.upgrade_cluster(request).await).await?;
-    if out.is_json() {
-        return out.json(&json!({ "before": reply.before, "format": reply.format }));
-    }
-    match reply.before == reply.format {
-        true => {
-            out.line(format_args!("format {} is already in use, the newest that all managers support", reply.format))
-        }
-        false => out.line(format_args!(
-            "format {} is now in use; managers that only support format {} are refused",
-            reply.format, reply.before
-        )),
-    }
+    let v1::UpgradeClusterReply { before, format } = client.unary(request, Control::upgrade_cluster).await?;
+    let line = match before == format {
+        true => format!("format {format} is already in use, the newest that all managers support"),
+        false => format!("format {format} is now in use; managers that only support format {before} are refused"),
+    };
+    out.json_or_line(&json!({ "before": before, "format": format }), line)
 }
 
 /// Announces an outage of this length; `None` ends the current freeze.
@@ -41,22 +33,19 @@ pub async fn freeze(context: &CommandContext, length: Option<Duration>) -> Resul
     let for_ms = length.map_or(0, duration_ms);
     let stop = length.is_none();
     let request = FreezeRequest { request_id: new_request_id(), for_ms, stop };
-    let reply = client.unary(request, async |control, request| control.freeze(request).await).await?;
-    if out.is_json() {
-        return out.json(&json!({ "until": rfc3339(reply.until_ms) }));
-    }
-    if stop {
-        return out.line(format_args!(
+    let reply = client.unary(request, Control::freeze).await?;
+    let until = local_time(reply.until_ms);
+    let line = match stop {
+        true => format!(
             "freeze ended: workers return to short leases within two seconds; workers that are not connected keep their \
-             long leases until {}",
-            local_time(reply.until_ms)
-        ));
-    }
-    // Workers get the longer lease with the answer to their next heartbeat.
-    out.line(format_args!(
-        "frozen until {}; wait two seconds before you stop managers, so that all ready workers receive longer leases",
-        local_time(reply.until_ms)
-    ))
+             long leases until {until}"
+        ),
+        // Workers get the longer lease with the answer to their next heartbeat.
+        false => format!(
+            "frozen until {until}; wait two seconds before you stop managers, so that all ready workers receive longer leases"
+        ),
+    };
+    out.json_or_line(&json!({ "until": rfc3339(reply.until_ms) }), line)
 }
 
 /// Drains a worker and removes it when it is empty. If the user does not wait, the worker stays in the cluster,
@@ -71,7 +60,7 @@ pub async fn leave(
 ) -> Result<(), Failure> {
     match role_of(context, &name, role).await? {
         JoinRole::Manager if drain.deadline.is_some() => {
-            Err(Failure::new(Exit::Usage, format!("{name} is a manager and has no tasks: omit --deadline")))
+            Err(Failure::usage(format!("{name} is a manager and has no tasks: omit --deadline")))
         }
         JoinRole::Manager => {
             let change = v1::WhatIfRequest { removed_manager: name.clone(), ..Default::default() };
@@ -94,16 +83,15 @@ pub async fn leave(
 }
 
 async fn role_of(context: &CommandContext, name: &str, role: Option<JoinRole>) -> Result<JoinRole, Failure> {
-    let nodes = context.client.list_nodes(ListNodesRequest::default()).await?.nodes;
+    let nodes = context.client.list_nodes(None).await?.nodes;
     let is_worker = nodes.iter().any(|node| node.name == name || node.id == name);
-    let peers = context.client.unary(ListPeersRequest {}, async |control, request| control.list_peers(request).await);
-    let is_manager = peers.await?.peers.iter().any(|peer| peer.name == name);
+    let is_manager = context.client.list_peers().await?.iter().any(|peer| peer.name == name);
     match (is_worker, is_manager, role) {
         (true, _, Some(JoinRole::Worker)) | (true, false, None) => Ok(JoinRole::Worker),
         (_, true, Some(JoinRole::Manager)) | (false, true, None) => Ok(JoinRole::Manager),
         (true, true, None) => {
             let text = format!("{name:?} is the name of a worker and of a manager");
-            Err(Failure::new(Exit::Usage, text)
+            Err(Failure::usage(text)
                 .with_hint("add --as worker or --as manager; to remove both, run the command twice"))
         }
         (_, _, role) => {
@@ -137,7 +125,7 @@ fn given_settings(
 pub async fn settings(context: &CommandContext, flags: SettingsFlags) -> Result<(), Failure> {
     let given = given_settings(flags)?;
     let request = v1::ChangeSettingsRequest { request_id: new_request_id(), settings: Some(given.clone()) };
-    let now = context.client.unary(request, async |control, request| control.change_settings(request).await).await?;
+    let now = context.client.unary(request, Control::change_settings).await?;
     if (given.share_docker_api.is_some() || given.docker_api_role.is_some()) && now.docker_api_role.is_none() {
         return Err(Failure::failed("this manager does not know --share-docker-api").with_hint("upgrade the managers"));
     }

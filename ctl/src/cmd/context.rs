@@ -3,23 +3,23 @@
 use std::path::{Path, PathBuf};
 
 use goat_proto::v1::RenewRequest;
+use goat_tls::Credentials;
 use goat_tls::credentials::CertificateRequest;
 use serde_json::json;
 
 use super::CommandContext;
 use crate::cli::ContextCommand;
-use crate::client::address::Addresses;
-use crate::client::expiry;
-use crate::context::{self, Contexts, SavedContext};
+use crate::client::{IdentityClient, expiry};
+use crate::context::{self, Contexts, Globals, SavedContext};
 use crate::exit::{Failure, print_stderr};
 use crate::output::{Output, local_time, rfc3339};
 
-pub fn run(command: ContextCommand, address: Option<Addresses>, plaintext: bool, out: &Output) -> Result<(), Failure> {
+pub fn run(command: ContextCommand, globals: Globals, out: &Output) -> Result<(), Failure> {
     let dir = context::config_dir()?;
     let mut contexts = Contexts::read(&dir)?;
     match command {
         ContextCommand::Add { name, file } => {
-            let saved = save_context(&dir, &name, file, address, plaintext)?;
+            let saved = save_context(&dir, &name, file, globals)?;
             contexts.contexts.insert(name.clone(), saved);
             contexts.current = Some(name.clone());
             contexts.write(&dir)?;
@@ -49,31 +49,24 @@ pub fn run(command: ContextCommand, address: Option<Addresses>, plaintext: bool,
 }
 
 /// Saves a context with a copy of the credentials, since the original file may be on a removable medium.
-fn save_context(
-    dir: &Path,
-    name: &str,
-    file: Option<PathBuf>,
-    address: Option<Addresses>,
-    plaintext: bool,
-) -> Result<SavedContext, Failure> {
+fn save_context(dir: &Path, name: &str, file: Option<PathBuf>, globals: Globals) -> Result<SavedContext, Failure> {
     check_name(name)?;
-    let credentials = match (file, plaintext) {
-        (Some(file), false) => {
-            let own = dir.join(format!("{name}.pem"));
-            let credentials = context::load_credentials(&file)?;
-            std::fs::create_dir_all(dir)
-                .map_err(|error| Failure::failed(format!("cannot create {}: {error}", dir.display())))?;
-            credentials.save(&own).map_err(|error| Failure::failed(error.to_string()))?;
-            Some(own)
-        }
+    let credentials = match (file.or(globals.credentials), globals.plaintext) {
+        (Some(file), false) => Some(save_credentials(dir, name, &context::load_credentials(&file)?)?),
         (None, true) => None,
         _ => return Err(Failure::usage("either a credentials file or --plaintext is required")),
     };
-    let addresses = match address {
-        Some(addresses) => addresses,
-        None => "".parse().map_err(Failure::usage)?,
-    };
+    let addresses = globals.address.map_or_else(|| "".parse().map_err(Failure::usage), Ok)?;
     Ok(SavedContext { addresses: addresses.0.iter().map(ToString::to_string).collect(), credentials })
+}
+
+/// Writes the credentials of a context, and returns their file.
+pub(super) fn save_credentials(dir: &Path, name: &str, credentials: &Credentials) -> Result<PathBuf, Failure> {
+    let file = dir.join(format!("{name}.pem"));
+    std::fs::create_dir_all(dir)
+        .map_err(|error| Failure::failed(format!("cannot create {}: {error}", dir.display())))?;
+    credentials.save(&file).map_err(|error| Failure::failed(error.to_string()))?;
+    Ok(file)
 }
 
 pub(super) fn check_name(name: &str) -> Result<(), Failure> {
@@ -139,7 +132,7 @@ pub async fn renew_certificate(context: &CommandContext, file: &Path) -> Result<
     let failed = |error: goat_tls::Error| Failure::failed(error.to_string());
     let own = CertificateRequest::new().map_err(failed)?;
     let request = RenewRequest { certificate_request: own.as_bytes().to_vec().into() };
-    let reply = context.client.identity(request, async |identity, request| identity.renew(request).await).await?;
+    let reply = context.client.unary(request, IdentityClient::renew).await?;
     let credentials = own.into_credentials(&reply.certificate, &reply.authorities).map_err(failed)?;
     credentials.save(file).map_err(failed)?;
     Ok(credentials.validity().1)

@@ -18,6 +18,7 @@ use tonic::Streaming;
 use super::CommandContext;
 use super::exec::operate;
 use super::snapshot::{io_failure, temp_file_for};
+use crate::client::Control;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{format_bytes, rfc3339};
 use crate::redact::{Redactor, manager_options};
@@ -60,7 +61,7 @@ pub async fn debug(context: &CommandContext, file: Option<PathBuf>) -> Result<()
     let partial = temp_file_for(&path)?;
     // This fails if no manager answers.
     let request = GetDebugRequest { own_only: false };
-    let reports = context.client.stream(request, async |control, request| control.get_debug(request).await).await?;
+    let reports = context.client.stream(request, Control::get_debug).await?;
     let (reports, error) = collect(reports).await;
     let mut bundle = DebugBundle::default();
     bundle.cluster(context).await;
@@ -98,7 +99,7 @@ impl DebugBundle {
         let replies = futures::stream::iter(revised).map(|service| {
             let request =
                 ListRevisionsRequest { read: Some(ReadOptions { stale: true }), reference: service.id.clone() };
-            context.client.unary(request, async |control, request| control.list_revisions(request).await)
+            context.client.unary(request, Control::list_revisions)
         });
         let mut replies = replies.buffer_unordered(CONCURRENT_NODES);
         while let Some(reply) = replies.next().await {
@@ -128,8 +129,7 @@ impl DebugBundle {
     /// Adds the cluster state as known to one manager, which works without a leader.
     async fn cluster(&mut self, context: &CommandContext) {
         let (client, read) = (&context.client, Some(ReadOptions { stale: true }));
-        let request = ListServicesRequest { read, ..Default::default() };
-        let services = client.list_services(request).await;
+        let services = client.list_services(read).await;
         let mut specs = services.iter().flat_map(|reply| &reply.services).filter_map(|service| service.spec.clone());
         let has_networks = specs.any(|spec| CoreSpec::try_from(spec).is_ok_and(|spec| spec.uses_cluster_networks()));
         let knows_revisions = match &services {
@@ -141,12 +141,11 @@ impl DebugBundle {
         let knows_specs = knows_revisions && services.is_ok();
         self.add_json("services", services);
         let request = GetStatusRequest { read };
-        let status = client.unary(request, async |control, request| control.get_status(request).await).await;
+        let status = client.unary(request, Control::get_status).await;
         self.add_json("status", status.as_ref().map(StatusRow::from).map_err(Clone::clone));
-        let peers = client.unary(ListPeersRequest {}, async |control, request| control.list_peers(request).await).await;
-        self.add_json("peers", peers.map(|reply| reply.peers.iter().map(PeerRow::from).collect::<Vec<_>>()));
-        let request = ListNodesRequest { read, ..Default::default() };
-        let nodes = client.list_nodes(request).await;
+        let peers = client.list_peers().await;
+        self.add_json("peers", peers.map(|peers| peers.iter().map(PeerRow::from).collect::<Vec<_>>()));
+        let nodes = client.list_nodes(read).await;
         if let Some(reply) = nodes.as_ref().ok().filter(|_| has_networks) {
             self.networks(context, &reply.nodes).await;
         }
@@ -155,7 +154,7 @@ impl DebugBundle {
         let tasks = client.list_tasks(request).await;
         self.tasks(tasks.map(|reply| reply.tasks), knows_specs);
         let request = WatchEventsRequest { tail: Some(EVENTS), ..Default::default() };
-        let events = client.stream(request, async |control, request| control.watch_events(request).await).await;
+        let events = client.stream(request, Control::watch_events).await;
         let events = match events {
             Ok(stream) => collect(stream).await.0,
             Err(failure) => return self.add_json("events", Err::<(), _>(failure)),

@@ -7,6 +7,7 @@ use tokio::time::sleep;
 
 use super::CommandContext;
 use crate::cli::EventsArgs;
+use crate::client::{Control, is_connection_lost};
 use crate::exit::Failure;
 use crate::output::pipe::{Piece, Pipe};
 use crate::output::{json_text, local_time};
@@ -27,8 +28,7 @@ pub async fn events(context: &CommandContext, args: EventsArgs) -> Result<(), Fa
     let mut last_printed = LastPrinted { since_ms: args.since.unwrap_or(0), ..LastPrinted::default() };
     let mut pipe = Pipe::new();
     loop {
-        let mut events =
-            client.stream(request.clone(), async |control, request| control.watch_events(request).await).await?;
+        let mut events = client.stream(request.clone(), Control::watch_events).await?;
         let ended = loop {
             match events.message().await {
                 Ok(Some(event)) => {
@@ -40,11 +40,8 @@ pub async fn events(context: &CommandContext, args: EventsArgs) -> Result<(), Fa
                 Err(status) => break Some(status),
             }
         };
-        let is_passing = |status: &tonic::Status| {
-            status.code() == tonic::Code::Unavailable || std::error::Error::source(status).is_some()
-        };
         match ended {
-            Some(status) if !is_passing(&status) => {
+            Some(status) if !is_connection_lost(&status) => {
                 pipe.finish().await?;
                 return Err(Failure::from_status(&status));
             }

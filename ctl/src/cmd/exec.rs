@@ -13,7 +13,7 @@ use tonic::{Status, Streaming};
 
 use super::CommandContext;
 use crate::cli::ExecArgs;
-use crate::client::Client;
+use crate::client::{Client, Control};
 use crate::exit::{Exit, Failure};
 use crate::output::pipe::Pipe;
 
@@ -59,7 +59,7 @@ pub async fn exec(context: &CommandContext, args: ExecArgs) -> Result<(), Failur
 /// Checks the reference of a task. This also finds a manager that answers, as [`Client::exec`] needs it.
 pub(super) async fn find_task(client: &Client, reference: &str) -> Result<(), Failure> {
     let request = GetTaskRequest { reference: reference.to_owned(), ..GetTaskRequest::default() };
-    client.unary(request, async |control, request| control.get_task(request).await).await.map(drop)
+    client.unary(request, Control::get_task).await.map(drop)
 }
 
 /// Runs an operation other than a command on a worker. `input` is sent to it, and its output is written to `sink`.

@@ -5,15 +5,13 @@ use std::path::Path;
 
 use goat_core::model::{FileKind, MAX_FILE_BYTES};
 use goat_proto::convert::WireEnum;
-use goat_proto::v1::{
-    CompareFileReply, CreateFileRequest, FileInfo, GetConfigRequest, ListFilesRequest, RemoveFileRequest,
-};
+use goat_proto::v1::{CreateFileRequest, FileInfo, GetConfigRequest, ListFilesRequest, RemoveFileRequest};
 use serde_json::json;
-use tonic::{Code, Response};
+use tonic::Code;
 
 use super::CommandContext;
 use crate::cli::FileCommand;
-use crate::client::new_request_id;
+use crate::client::{FilesClient, new_request_id};
 use crate::describe::key_value_lines;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, format_bytes, local_time, rfc3339};
@@ -63,7 +61,7 @@ pub(super) async fn store(
         labels: labels.into_iter().collect(),
         data: data.into(),
     };
-    context.client.files(request, async |files, request| files.create_file(request).await).await.map(drop)
+    context.client.unary(request, FilesClient::create_file).await.map(drop)
 }
 
 pub(super) async fn has_content(
@@ -81,24 +79,21 @@ pub(super) async fn has_content(
         data: data.to_vec().into(),
         ..Default::default()
     };
-    let reply = context.client.files(request, async |files, request| match files.compare_file(request).await {
-        Err(status) if status.code() == Code::Unimplemented => {
-            print_stderr(&format!("note: the secret {name} keeps its content, which these managers cannot compare"));
-            Ok(Response::new(CompareFileReply { is_equal: true }))
-        }
-        reply => reply,
-    });
-    Ok(reply.await?.is_equal)
+    let reply = context.client.unary_unless(&[Code::Unimplemented], request, FilesClient::compare_file).await?;
+    if reply.is_none() {
+        print_stderr(&format!("note: the secret {name} keeps its content, which these managers cannot compare"));
+    }
+    Ok(reply.is_none_or(|reply| reply.is_equal))
 }
 
 async fn get_config(context: &CommandContext, name: &str) -> Result<Vec<u8>, Failure> {
     let request = GetConfigRequest { name: name.to_owned() };
-    Ok(context.client.files(request, async |files, request| files.get_config(request).await).await?.data.to_vec())
+    Ok(context.client.unary(request, FilesClient::get_config).await?.data.to_vec())
 }
 
 pub(super) async fn list(context: &CommandContext, kind: FileKind) -> Result<Vec<FileInfo>, Failure> {
     let request = ListFilesRequest { kind: kind.wire_name().into() };
-    Ok(context.client.files(request, async |files, request| files.list_files(request).await).await?.files)
+    Ok(context.client.unary(request, FilesClient::list_files).await?.files)
 }
 
 fn row(file: &FileInfo) -> serde_json::Value {
@@ -116,13 +111,10 @@ async fn ls(context: &CommandContext, kind: FileKind, quiet: bool) -> Result<(),
     if quiet {
         return out.names(files.iter().map(|file| &file.name));
     }
-    if out.is_json() {
-        return out.json(&files.iter().map(row).collect::<Vec<_>>());
-    }
     let line = |file: &FileInfo| {
         vec![file.name.clone(), format_bytes(file.size_bytes), age(file.created_at_ms), file.services.join(", ")]
     };
-    out.table(&["NAME", "SIZE", "CREATED", "SERVICES"], files.iter().map(line).collect())
+    out.list(&files, row, &["NAME", "SIZE", "CREATED", "SERVICES"], line)
 }
 
 async fn inspect(context: &CommandContext, kind: FileKind, name: String) -> Result<(), Failure> {
@@ -154,9 +146,7 @@ pub(super) async fn rm(
     force: bool,
 ) -> Result<(), Failure> {
     for name in names {
-        let (request_id, wire_kind) = (new_request_id(), kind.wire_name().into());
-        let request = RemoveFileRequest { request_id, kind: wire_kind, name: name.clone(), force };
-        context.client.files(request, async |files, request| files.remove_file(request).await).await?;
+        context.client.unary(removal_request(kind, &name, force), FilesClient::remove_file).await?;
         report(context, &name, "removed")?;
     }
     Ok(())
@@ -164,22 +154,14 @@ pub(super) async fn rm(
 
 /// Removes a file unless a service or a revision has it.
 pub(super) async fn remove_if_unused(context: &CommandContext, kind: FileKind, name: &str) -> Result<(), Failure> {
-    let request = RemoveFileRequest {
-        request_id: new_request_id(),
-        kind: kind.wire_name().into(),
-        name: name.into(),
-        force: false,
-    };
-    let removed = context.client.files(request, async |files, request| match files.remove_file(request).await {
-        Err(status) if status.code() == Code::FailedPrecondition => Ok(Response::new(Default::default())),
-        reply => reply,
-    });
-    removed.await.map(drop)
+    let request = removal_request(kind, name, false);
+    context.client.unary_unless(&[Code::FailedPrecondition], request, FilesClient::remove_file).await.map(drop)
+}
+
+fn removal_request(kind: FileKind, name: &str, force: bool) -> RemoveFileRequest {
+    RemoveFileRequest { request_id: new_request_id(), kind: kind.wire_name().into(), name: name.into(), force }
 }
 
 pub(super) fn report(context: &CommandContext, name: &str, what: &str) -> Result<(), Failure> {
-    if context.out.is_json() {
-        return context.out.json(&json!({ "name": name, "change": what }));
-    }
-    context.out.line(format_args!("{name}  {what}"))
+    context.out.json_or_line(&json!({ "name": name, "change": what }), format_args!("{name}  {what}"))
 }

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::CommandContext;
 use super::file::report;
 use crate::cli::ImageCommand;
-use crate::client::{Client, new_request_id};
+use crate::client::{Client, ImagesClient, new_request_id};
 use crate::exit::Failure;
 use crate::output::{age, format_bytes, or_dash, rfc3339};
 
@@ -22,13 +22,9 @@ pub async fn run(context: &CommandContext, command: ImageCommand) -> Result<(), 
         ImageCommand::Push { images } => {
             for name in images {
                 let pushed = push::push(&context.client, &name, true).await?;
-                if context.out.is_json() {
-                    let mut shown = row(&pushed.image);
-                    shown["sent_bytes"] = json!(pushed.sent_bytes);
-                    context.out.json(&shown)?;
-                } else {
-                    context.out.line(format_args!("{name}  {pushed}"))?;
-                }
+                let mut shown = row(&pushed.image);
+                shown["sent_bytes"] = json!(pushed.sent_bytes);
+                context.out.json_or_line(&shown, format_args!("{name}  {pushed}"))?;
             }
             Ok(())
         }
@@ -36,7 +32,7 @@ pub async fn run(context: &CommandContext, command: ImageCommand) -> Result<(), 
         ImageCommand::Rm { references } => {
             for reference in references {
                 let request = RemoveImageRequest { request_id: new_request_id(), reference: reference.clone() };
-                context.client.images(request, async |images, request| images.remove_image(request).await).await?;
+                context.client.unary(request, ImagesClient::remove_image).await?;
                 report(context, &reference, "removed")?;
             }
             Ok(())
@@ -45,7 +41,7 @@ pub async fn run(context: &CommandContext, command: ImageCommand) -> Result<(), 
 }
 
 async fn list(client: &Client) -> Result<ListImagesReply, Failure> {
-    client.images(ListImagesRequest {}, async |images, request| images.list_images(request).await).await
+    client.unary(ListImagesRequest {}, ImagesClient::list_images).await
 }
 
 fn row(image: &PushedImage) -> serde_json::Value {
@@ -68,9 +64,6 @@ async fn ls(context: &CommandContext, is_quiet: bool) -> Result<(), Failure> {
     if is_quiet {
         return context.out.names(images.iter().map(|image| &image.digest));
     }
-    if context.out.is_json() {
-        return context.out.json(&images.iter().map(row).collect::<Vec<_>>());
-    }
     let line = |image: &PushedImage| {
         let copying = image.copying_nodes.iter().map(|node| format!("{node} (copying)"));
         vec![
@@ -82,5 +75,5 @@ async fn ls(context: &CommandContext, is_quiet: bool) -> Result<(), Failure> {
             or_dash(&image.services.join(", ")),
         ]
     };
-    context.out.table(&["NAME", "DIGEST", "SIZE", "PUSHED", "NODES", "SERVICES"], images.iter().map(line).collect())
+    context.out.list(&images, row, &["NAME", "DIGEST", "SIZE", "PUSHED", "NODES", "SERVICES"], line)
 }

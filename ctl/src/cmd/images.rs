@@ -13,8 +13,9 @@ use tokio::time::Instant;
 use tonic::{Code, Response};
 
 use crate::cli::ResolveImages;
-use crate::client::Client;
+use crate::client::{Client, Control};
 use crate::compose::Stack;
+use crate::compose::plan::current_spec;
 use crate::exit::{Failure, print_stderr};
 
 /// Timeout of one image. The managers answer within 10 s, also if the registry does not.
@@ -80,7 +81,7 @@ impl<'a> ImageResolver<'a> {
     async fn resolve(&mut self, image: &str) -> Result<ResolveImageReply, String> {
         let (started, request) = (Instant::now(), ResolveImageRequest { image: image.to_owned() });
         let timeout = self.client.timeout().min(TIMEOUT);
-        let reply = self.client.unary_with_timeout(timeout, request, async |control, request| {
+        let reply = self.client.unary_with_timeout(timeout, request, async |control: &mut Control, request| {
             match control.resolve_image(request).await {
                 Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(ResolveImageReply::default())),
                 reply => reply,
@@ -118,7 +119,7 @@ pub async fn pin_stack(
 ) -> Result<(), Failure> {
     // An image that is built has its digest.
     for spec in stack.services.iter_mut().map(|service| &mut service.spec).filter(|spec| spec.image_digest.is_none()) {
-        let now = current.iter().find(|now| now.spec.name == spec.name && !now.removed).map(|now| &now.spec);
+        let now = current_spec(current, &spec.name);
         // An exported file has the digest in the reference.
         if let Some(now) = now.filter(|now| now.image_digest.is_some() && image_text(now) == spec.image) {
             spec.image.clone_from(&now.image);
@@ -141,8 +142,8 @@ pub async fn pin_stack(
 pub async fn note_moved_tags(client: &Client, stack: &Stack, current: &[CurrentService]) {
     let (mut resolver, mut moved) = (ImageResolver::new(client), BTreeSet::new());
     for spec in stack.services.iter().map(|service| &service.spec).filter(|spec| spec.image_digest.is_none()) {
-        let now = current.iter().find(|now| now.spec.name == spec.name && now.spec.image == spec.image && !now.removed);
-        if let Some(pinned) = now.and_then(|now| now.spec.image_digest.as_ref())
+        let now = current_spec(current, &spec.name).filter(|now| now.image == spec.image);
+        if let Some(pinned) = now.and_then(|now| now.image_digest.as_ref())
             && resolver.digest_of(&spec.image).await.is_some_and(|digest| digest != *pinned)
         {
             moved.insert(spec.image.as_str());

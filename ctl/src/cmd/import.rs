@@ -50,12 +50,8 @@ pub fn swarm(args: &ImportSwarmArgs, out: &Output) -> Result<(), Failure> {
     import.copy("secret", &import.swarm.list("/secrets")?, |secret| secret_request(secret, args))?;
     import.copy_node_labels()?;
     import.copy("service", &source.services, |service| source.service_request(service))?;
-    if out.is_json() {
-        let rows = import.rows.iter().map(|row| json!({ "kind": row[0], "name": row[1], "result": row[2] }));
-        out.json(&rows.collect::<Vec<_>>())?;
-    } else {
-        out.table(&["KIND", "NAME", "RESULT"], import.rows)?;
-    }
+    let to_json = |row: Vec<String>| json!({ "kind": row[0], "name": row[1], "result": row[2] });
+    out.list(import.rows, to_json, &["KIND", "NAME", "RESULT"], |row| row)?;
     match import.failures {
         0 => Ok(()),
         count => Err(Failure::failed(format!("{count} objects need attention"))

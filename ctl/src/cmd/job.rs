@@ -3,17 +3,16 @@
 use std::time::Duration;
 
 use goat_proto::v1::{
-    ListRunsRequest, ListServicesRequest, ListTasksRequest, Run, Service, ServiceReply, StartRunRequest,
-    StopRunRequest, TaskLogsRequest,
+    ListRunsRequest, ListTasksRequest, Run, Service, StartRunRequest, StopRunRequest, TaskLogsRequest,
 };
 
 use super::service::{converge, name_or_reference};
-use super::{CommandContext, task};
+use super::{CommandContext, service, task};
 use crate::cli::{ConvergeFlags, JobCommand, ListFlags, ReadFlags, WaitFlags};
-use crate::client::new_request_id;
+use crate::client::{Control, new_request_id};
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, format_duration, local_time, or_dash};
-use crate::rows::{JobRow, RunRow, name_of};
+use crate::rows::{JobRow, RunRow, is_job, name_of};
 use crate::wait::ChangeKind;
 
 pub async fn run(context: &CommandContext, command: JobCommand) -> Result<(), Failure> {
@@ -27,24 +26,18 @@ pub async fn run(context: &CommandContext, command: JobCommand) -> Result<(), Fa
 }
 
 async fn ls(context: &CommandContext, flags: &ListFlags) -> Result<(), Failure> {
-    let request = ListServicesRequest { read: flags.read.options(), ..ListServicesRequest::default() };
-    let reply = context.client.list_services(request).await?;
-    context.note_staleness(&flags.read, reply.read);
-    let is_job = |service: &Service| service.spec.as_ref().is_some_and(|spec| spec.job.is_some());
-    let mut jobs: Vec<Service> = reply.services.into_iter().filter(is_job).collect();
+    let mut jobs = service::list(context, &flags.read).await?;
+    jobs.retain(is_job);
     jobs.sort_by(|a, b| name_of(a).cmp(name_of(b)));
     if flags.quiet {
         return context.out.names(jobs.iter().map(|job| &job.id));
     }
-    let rows: Vec<JobRow> = jobs.iter().map(JobRow::from).collect();
-    if context.out.is_json() {
-        return context.out.json(&rows);
-    }
-    let line = |(job, row): (&Service, &JobRow)| {
+    let line = |job: &Service| {
+        let row = JobRow::from(job);
         let run = job.run.as_ref();
         vec![
-            row.id.clone(),
-            row.name.clone(),
+            row.id,
+            row.name,
             or_dash(row.schedule.as_deref().unwrap_or_default()),
             run.map_or_else(|| "-".into(), |run| run.number.to_string()),
             run.map_or_else(|| "not started yet".into(), |run| run.state.clone()),
@@ -53,18 +46,14 @@ async fn ls(context: &CommandContext, flags: &ListFlags) -> Result<(), Failure> 
         ]
     };
     let header = ["ID", "NAME", "SCHEDULE", "RUN", "STATE", "STARTED", "NEXT RUN"];
-    context.out.table(&header, jobs.iter().zip(&rows).map(line).collect())
+    context.out.list(&jobs, JobRow::from, &header, line)
 }
 
 async fn runs(context: &CommandContext, reference: String, read: &ReadFlags) -> Result<(), Failure> {
     let request = ListRunsRequest { read: read.options(), reference };
-    let reply = context.client.unary(request, async |control, request| control.list_runs(request).await).await?;
+    let reply = context.client.unary(request, Control::list_runs).await?;
     context.note_staleness(read, reply.read);
-    let runs: Vec<&Run> = reply.runs.iter().rev().collect();
-    if context.out.is_json() {
-        return context.out.json(&runs.iter().map(|run| RunRow::from(*run)).collect::<Vec<_>>());
-    }
-    let line = |run: &&Run| {
+    let line = |run: &Run| {
         let took = run.finished_at_ms.map(|finished_ms| format_duration(finished_ms.saturating_sub(run.started_at_ms)));
         vec![
             run.number.to_string(),
@@ -76,20 +65,20 @@ async fn runs(context: &CommandContext, reference: String, read: &ReadFlags) -> 
             if run.error.is_empty() { run.message.clone() } else { run.error.clone() },
         ]
     };
-    context.out.table(&["RUN", "SCHEDULED", "STARTED", "TOOK", "STATE", "BY", ""], runs.iter().map(line).collect())
+    let header = ["RUN", "SCHEDULED", "STARTED", "TOOK", "STATE", "BY", ""];
+    context.out.list(reply.runs.iter().rev(), RunRow::from, &header, line)
 }
 
 async fn start(context: &CommandContext, reference: String, message: String, wait: WaitFlags) -> Result<(), Failure> {
     let request = StartRunRequest { request_id: new_request_id(), reference: reference.clone(), message };
-    let reply: ServiceReply =
-        context.client.unary(request, async |control, request| control.start_run(request).await).await?;
+    let reply = context.client.unary(request, Control::start_run).await?;
     let flags = ConvergeFlags { wait, monitor: Duration::ZERO };
     converge(context, &reply, name_or_reference(&reply.name, &reference), (ChangeKind::Run, &flags)).await
 }
 
 async fn stop(context: &CommandContext, reference: String) -> Result<(), Failure> {
     let request = StopRunRequest { request_id: new_request_id(), reference: reference.clone() };
-    let reply = context.client.unary(request, async |control, request| control.stop_run(request).await).await?;
+    let reply = context.client.unary(request, Control::stop_run).await?;
     context.out.line(format_args!("the run of {} was stopped", name_or_reference(&reply.name, &reference)))
 }
 
@@ -115,15 +104,7 @@ async fn print_logs(
         if tasks.len() > 1 {
             print_stderr(&format!("==> {}.{} on {} ({})", task.service, task.slot, task.node, task.state));
         }
-        let request = TaskLogsRequest {
-            reference: task.id.clone(),
-            follow: false,
-            tail: None,
-            timestamps,
-            cursor: None,
-            until_ms: None,
-        };
-        task::logs(context, request).await?;
+        task::logs(context, TaskLogsRequest { reference: task.id.clone(), timestamps, ..Default::default() }).await?;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{CommandContext, file};
 use crate::cli::{AutolockCommand, KeyCommand};
-use crate::client::new_request_id;
+use crate::client::{FilesClient, new_request_id};
 use crate::exit::{Failure, print_stderr};
 
 pub async fn run(context: &CommandContext, command: KeyCommand) -> Result<(), Failure> {
@@ -21,7 +21,7 @@ pub async fn run(context: &CommandContext, command: KeyCommand) -> Result<(), Fa
         KeyCommand::Unlock { key_file } => {
             let unlock_key = String::from_utf8_lossy(&file::read(&key_file)?).trim().to_owned();
             let request = UnlockRequest { unlock_key, is_forwarded: false };
-            ("unlocked", context.client.files(request, async |files, request| files.unlock(request).await).await?)
+            ("unlocked", context.client.unary(request, FilesClient::unlock).await?)
         }
     };
     let LockStatus { autolock, key_generation, unconfirmed_managers } = status;
@@ -30,14 +30,9 @@ pub async fn run(context: &CommandContext, command: KeyCommand) -> Result<(), Fa
             "warning: {name} did not confirm the key; run `goatctl cluster unlock` when it is reachable"
         ));
     }
-    if context.out.is_json() {
-        return context.out.json(&json!({
-            "autolock": autolock,
-            "key_generation": key_generation,
-            "unconfirmed_managers": unconfirmed_managers,
-        }));
-    }
-    context.out.line(format_args!("{change}; secrets are encrypted with data key {key_generation}"))
+    let shown =
+        json!({ "autolock": autolock, "key_generation": key_generation, "unconfirmed_managers": unconfirmed_managers });
+    context.out.json_or_line(&shown, format_args!("{change}; secrets are encrypted with data key {key_generation}"))
 }
 
 async fn lock(context: &CommandContext, key_file: &Path) -> Result<LockStatus, Failure> {
@@ -67,5 +62,5 @@ fn create_key(path: &Path) -> io::Result<String> {
 
 async fn rotate(context: &CommandContext, unlock_key: Option<String>) -> Result<LockStatus, Failure> {
     let request = RotateKeyRequest { request_id: new_request_id(), unlock_key };
-    context.client.files(request, async |files, request| files.rotate_key(request).await).await
+    context.client.unary(request, FilesClient::rotate_key).await
 }

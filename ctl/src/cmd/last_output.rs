@@ -5,7 +5,7 @@ use std::time::Duration;
 use goat_proto::v1::{Task, TaskLogsRequest};
 use tokio::time::{Instant, timeout_at};
 
-use crate::client::Client;
+use crate::client::{Client, Control};
 use crate::describe::task_name;
 
 /// Maximum number of lines, and of characters per line.
@@ -21,7 +21,8 @@ pub async fn of(client: &Client, task: &Task) -> String {
     if task.started_at_ms.is_none() && task.container_id.is_empty() {
         return String::new();
     }
-    let output = read(client, task, Instant::now() + TIMEOUT).await;
+    let request = TaskLogsRequest { reference: task.id.clone(), tail: Some(MAX_LINES), ..Default::default() };
+    let output = read(client, request, TIMEOUT, MAX_BYTES).await;
     let lines = format_lines(&String::from_utf8_lossy(&output));
     if lines.is_empty() {
         return String::new();
@@ -29,20 +30,13 @@ pub async fn of(client: &Client, task: &Task) -> String {
     format!("\n  last output of {} (task {}, on {}):{lines}", task_name(task), task.id, task.node)
 }
 
-/// Reads as much as arrives before the deadline.
-async fn read(client: &Client, task: &Task, deadline: Instant) -> Vec<u8> {
-    let request = TaskLogsRequest {
-        reference: task.id.clone(),
-        follow: false,
-        tail: Some(MAX_LINES),
-        timestamps: false,
-        cursor: None,
-        until_ms: None,
-    };
+/// Reads as much of a task's output as arrives in time, until it has `max_bytes`.
+pub async fn read(client: &Client, request: TaskLogsRequest, within: Duration, max_bytes: usize) -> Vec<u8> {
+    let deadline = Instant::now() + within;
     let mut output = Vec::new();
-    let opened = client.stream(request, async |control, request| control.task_logs(request).await);
+    let opened = client.stream(request, Control::task_logs);
     let Ok(Ok(mut chunks)) = timeout_at(deadline, opened).await else { return output };
-    while output.len() < MAX_BYTES
+    while output.len() < max_bytes
         && let Ok(Ok(Some(chunk))) = timeout_at(deadline, chunks.message()).await
     {
         output.extend_from_slice(&chunk.data);

@@ -7,16 +7,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use goat_proto::v1::{
-    GetJoinTokenRequest, ListPeersRequest, ListServicesRequest, Peer, SetManagerAddressRequest, SetManagerReply,
-    SetManagerRequest,
-};
+use goat_proto::v1::{Peer, SetManagerAddressRequest, SetManagerReply, SetManagerRequest};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{CommandContext, authority};
 use crate::cli::WaitFlags;
-use crate::client::new_request_id;
+use crate::client::{Control, new_request_id};
 use crate::exit::{Exit, Failure, print_stderr};
 use crate::rows::{PeerRow, name_of};
 
@@ -24,12 +21,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub async fn ls(context: &CommandContext, quiet: bool) -> Result<(), Failure> {
     let out = context.out;
-    let peers = peers(context).await?;
+    let peers = context.client.list_peers().await?;
     if quiet {
         return out.names(peers.iter().map(|peer| &peer.name));
-    }
-    if out.is_json() {
-        return out.json(&peers.iter().map(PeerRow::from).collect::<Vec<_>>());
     }
     let last = peers.iter().map(|peer| peer.last_log_index).max().unwrap_or(0);
     let row = |peer: &Peer| {
@@ -46,10 +40,8 @@ pub async fn ls(context: &CommandContext, quiet: bool) -> Result<(), Failure> {
             or_unknown(peer.version.clone()),
         ]
     };
-    out.table(
-        &["ID", "NAME", "ROLE", "ADDRESS", "REACHABLE", "ENTRIES BEHIND", "ROUND TRIP", "FSYNC", "VERSION"],
-        peers.iter().map(row).collect(),
-    )
+    let header = ["ID", "NAME", "ROLE", "ADDRESS", "REACHABLE", "ENTRIES BEHIND", "ROUND TRIP", "FSYNC", "VERSION"];
+    out.list(&peers, PeerRow::from, &header, row)
 }
 
 /// Formats an average as ms; `-` if it is unknown.
@@ -72,9 +64,8 @@ fn role_text(peer: &Peer) -> String {
     format!("{}{becomes}", peer.role)
 }
 
-async fn peers(context: &CommandContext) -> Result<Vec<Peer>, Failure> {
-    let reply = context.client.unary(ListPeersRequest {}, async |control, request| control.list_peers(request).await);
-    Ok(reply.await?.peers)
+pub(super) fn is_voter(peer: &Peer) -> bool {
+    peer.role == "leader" || peer.role == "follower"
 }
 
 /// Desired role of a manager.
@@ -86,34 +77,10 @@ pub enum ManagerRole {
 }
 
 impl ManagerRole {
-    const fn as_str(self) -> &'static str {
-        match self {
-            Self::Voter => "voter",
-            Self::Learner => "learner",
-            Self::Removed => "removed",
-        }
-    }
-
-    const fn accepted_text(self) -> &'static str {
-        match self {
-            Self::Voter => "will become a voter",
-            Self::Learner => "will become a learner",
-            Self::Removed => "will be removed",
-        }
-    }
-
-    const fn done_text(self) -> &'static str {
-        match self {
-            Self::Voter => "is a voter",
-            Self::Learner => "is a learner",
-            Self::Removed => "removed",
-        }
-    }
-
     fn is_reached(self, peer: Option<&Peer>) -> bool {
         match (self, peer) {
             (Self::Removed, None) => true,
-            (Self::Voter, Some(peer)) => peer.role == "leader" || peer.role == "follower",
+            (Self::Voter, Some(peer)) => is_voter(peer),
             (Self::Learner, Some(peer)) => peer.role == "learner",
             _ => false,
         }
@@ -127,8 +94,13 @@ pub async fn set_role(
     force: bool,
     wait: &WaitFlags,
 ) -> Result<(), Failure> {
-    let request = SetManagerRequest { request_id: new_request_id(), reference, standing: role.as_str().into(), force };
-    let reply = context.client.unary(request, async |control, request| control.set_manager(request).await).await?;
+    let (standing, accepted, done) = match role {
+        ManagerRole::Voter => ("voter", "will become a voter", "is a voter"),
+        ManagerRole::Learner => ("learner", "will become a learner", "is a learner"),
+        ManagerRole::Removed => ("removed", "will be removed", "removed"),
+    };
+    let request = SetManagerRequest { request_id: new_request_id(), reference, standing: standing.into(), force };
+    let reply = context.client.unary(request, Control::set_manager).await?;
     if !wait.quiet && !reply.advice.is_empty() {
         print_stderr(&format!("warning: {}", reply.advice));
     }
@@ -138,15 +110,8 @@ pub async fn set_role(
     if !wait.detach {
         wait_for_role(context, &reply, role, wait.wait_timeout).await?;
     }
-    if context.out.is_json() {
-        return context.out.json(&json!({
-            "id": reply.id, "name": reply.name, "standing": role.as_str(), "settled": !wait.detach,
-        }));
-    }
-    match wait.detach {
-        true => context.out.line(format_args!("{}  {}", reply.name, role.accepted_text())),
-        false => context.out.line(format_args!("{}  {}", reply.name, role.done_text())),
-    }
+    let shown = json!({ "id": reply.id, "name": reply.name, "standing": standing, "settled": !wait.detach });
+    context.out.json_or_line(&shown, format_args!("{}  {}", reply.name, if wait.detach { accepted } else { done }))
 }
 
 /// Changes a manager's address and waits until the leader has updated the membership.
@@ -158,30 +123,22 @@ pub async fn set_address(
     wait: &WaitFlags,
 ) -> Result<(), Failure> {
     let request = SetManagerAddressRequest { request_id: new_request_id(), reference, address: address.clone(), force };
-    let call = context.client.unary(request, async |control, request| control.set_manager_address(request).await);
-    let reply = call.await?;
+    let reply = context.client.unary(request, Control::set_manager_address).await?;
     if wait.quiet {
         return context.out.line(format_args!("{}", reply.id));
     }
     let deadline = Instant::now() + wait.wait_timeout;
     let is_there = |peer: &Peer| peer.id == reply.id && peer.address == address && (peer.reachable || force);
-    let mut is_settled = false;
-    while !wait.detach && !is_settled {
-        let listed = peers(context).await.map_err(|failure| failure.after_acceptance(&reply.name))?;
-        is_settled = listed.iter().any(is_there);
-        if !is_settled && Instant::now() >= deadline {
+    let list = async || context.client.list_peers().await.map_err(|failure| failure.after_acceptance(&reply.name));
+    while !wait.detach && !list().await?.iter().any(is_there) {
+        if Instant::now() >= deadline {
             let message = format!("{} is not reachable at {address} yet", reply.name);
             return Err(Failure::new(Exit::TimedOut, message).after_acceptance("see `goatctl manager ls`"));
         }
-        if !is_settled {
-            sleep(POLL_INTERVAL).await;
-        }
+        sleep(POLL_INTERVAL).await;
     }
-    if context.out.is_json() {
-        let (id, name) = (reply.id, &reply.name);
-        return context.out.json(&json!({ "id": id, "name": name, "address": address, "settled": is_settled }));
-    }
-    context.out.line(format_args!("{}  address changed to {address}", reply.name))
+    let shown = json!({ "id": reply.id, "name": reply.name, "address": address, "settled": !wait.detach });
+    context.out.json_or_line(&shown, format_args!("{}  address changed to {address}", reply.name))
 }
 
 async fn wait_for_role(
@@ -194,7 +151,7 @@ async fn wait_for_role(
     context.client.expect_interruptions();
     let deadline = Instant::now() + within;
     loop {
-        let peers = peers(context).await.map_err(|failure| failure.after_acceptance(&reply.name))?;
+        let peers = context.client.list_peers().await.map_err(|failure| failure.after_acceptance(&reply.name))?;
         let peer = peers.iter().find(|peer| peer.id == reply.id);
         if role.is_reached(peer) {
             return Ok(());
@@ -227,14 +184,13 @@ pub async fn rm(
     };
     set_role(context, reference, ManagerRole::Removed, force, wait).await?;
     for role in ["manager", "worker"] {
-        let request = GetJoinTokenRequest { request_id: new_request_id(), role: role.into(), rotate: true };
-        context.client.identity(request, async |identity, request| identity.get_join_token(request).await).await?;
+        authority::get_join_token(&context.client, role, true).await?;
         print_stderr(&format!(
             "replaced the join token for {role}s; `goatctl cluster join-token {role}` prints the new one"
         ));
     }
     authority::rotate(context, wait, Some(file)).await?;
-    let services = context.client.list_services(ListServicesRequest::default()).await?.services;
+    let services = context.client.list_services(None).await?.services;
     let has_environment =
         |service: &&goat_proto::v1::Service| service.spec.as_ref().is_some_and(|spec| !spec.env.is_empty());
     let names: Vec<&str> = services.iter().filter(has_environment).map(name_of).collect();

@@ -15,7 +15,7 @@ use super::CommandContext;
 use super::file::report;
 use super::update::{SpecPatch, update};
 use crate::cli::{CreateNetworkArgs, NetworkCommand};
-use crate::client::new_request_id;
+use crate::client::{NetworksClient, new_request_id};
 use crate::compose::STACK_LABEL;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, rfc3339};
@@ -71,19 +71,17 @@ fn request_of(args: CreateNetworkArgs) -> Result<CreateNetworkRequest, Failure> 
 
 pub(super) async fn create(context: &CommandContext, request: &CreateNetworkRequest) -> Result<(), Failure> {
     let request = CreateNetworkRequest { request_id: new_request_id(), ..request.clone() };
-    context.client.networks(request, async |networks, request| networks.create_network(request).await).await.map(drop)
+    context.client.unary(request, NetworksClient::create_network).await.map(drop)
 }
 
 async fn remove(context: &CommandContext, name: &str) -> Result<(), Failure> {
     let request = RemoveNetworkRequest { request_id: new_request_id(), name: name.into() };
-    context.client.networks(request, async |networks, request| networks.remove_network(request).await).await.map(drop)
+    context.client.unary(request, NetworksClient::remove_network).await.map(drop)
 }
 
 pub(super) async fn list(context: &CommandContext) -> Result<Vec<(v1::Network, NetworkSummary)>, Failure> {
-    let listing = context
-        .client
-        .networks(ListNetworksRequest {}, async |networks, request| networks.list_networks(request).await);
-    Ok(listing.await?.networks.into_iter().filter_map(|mut summary| Some((summary.network.take()?, summary))).collect())
+    let networks = context.client.unary(ListNetworksRequest {}, NetworksClient::list_networks).await?.networks;
+    Ok(networks.into_iter().filter_map(|mut summary| Some((summary.network.take()?, summary))).collect())
 }
 
 /// Returns the networks of a stack that do not exist. Fails if an existing one is not as the file describes it.
@@ -159,24 +157,20 @@ async fn ls(context: &CommandContext, is_quiet: bool) -> Result<(), Failure> {
     if is_quiet {
         return context.out.names(networks.iter().map(|(network, _)| &network.name));
     }
-    if context.out.is_json() {
-        return context.out.json(&networks.iter().map(|(network, _)| network_json(network)).collect::<Vec<_>>());
-    }
     let row = |(network, summary): (v1::Network, NetworkSummary)| {
         let (services, nodes) = (summary.services.to_string(), format!("{}/{}", summary.nodes, summary.max_nodes));
         let options = options(&network);
         vec![network.name, network.subnet, options, services, nodes, age(network.created_at_ms)]
     };
     let header = ["NAME", "SUBNET", "OPTIONS", "SERVICES", "NODES", "CREATED"];
-    context.out.table(&header, networks.into_iter().map(row).collect())
+    context.out.list(networks, |(network, _)| network_json(&network), &header, row)
 }
 
 async fn entries(context: &CommandContext, name: &str) -> Result<EndpointTable, Failure> {
     let (mut table, mut page) = (EndpointTable::new(), String::new());
     loop {
         let request = GetNetworkRequest { name: name.into(), page };
-        let reply =
-            context.client.networks(request, async |networks, request| networks.get_network(request).await).await?;
+        let reply = context.client.unary(request, NetworksClient::get_network).await?;
         for entry in reply.entries {
             let (address, entry) = read_address_entry(entry).map_err(|error| Failure::failed(error.to_string()))?;
             table.extend(entry.map(|entry| (address, entry)));
@@ -233,16 +227,11 @@ fn inspect(context: &CommandContext, table: &EndpointTable, with_endpoints: bool
     }
     let (nodes, tasks) = (network.gateways().len(), network.tasks_per_slice());
     let labels: Vec<_> = network.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let ipv6 = network.ipv6_subnet.map(|subnet| format!("{subnet}; each address ends with the IPv4 address"));
     let mut page = vec![
         ("Name", network.name.clone()),
         ("Subnet", format!("{}, for {nodes} nodes with {tasks} tasks each", network.subnet)),
-        (
-            "IPv6",
-            network
-                .ipv6_subnet
-                .map(|subnet| format!("{subnet}; each address ends with the IPv4 address"))
-                .unwrap_or_default(),
-        ),
+        ("IPv6", ipv6.unwrap_or_default()),
         ("Options", options(&network.clone().into())),
         ("MTU", if network.mtu == 0 { "found by each node".into() } else { network.mtu.to_string() }),
         ("Labels", labels.join("\n")),

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use goat_core::model::{Inventory, NodeState, OPERATOR_LABEL_PREFIX, Resources};
+use goat_core::model::{Driver, Inventory, NodeState, OPERATOR_LABEL_PREFIX, Resources};
 use goat_proto::convert::WireEnum;
 use goat_proto::v1::{
-    GetNodeRequest, ListNodesRequest, Node, NodeReply, SetNodeAvailabilityRequest, SetNodeLabelsRequest, WhatIfRequest,
+    GetNodeRequest, Node, NodeReply, SetNodeAvailabilityRequest, SetNodeLabelsRequest, WhatIfRequest,
 };
 use serde_json::json;
 
@@ -13,7 +13,7 @@ use super::service::name_or_reference;
 use super::what_if::Preview;
 use super::{CommandContext, transfer};
 use crate::cli::{ConvergeFlags, DrainFlags, ListFlags, ReadFlags, WaitFlags};
-use crate::client::new_request_id;
+use crate::client::{Control, new_request_id};
 use crate::describe::key_value_lines;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, format_bytes, format_cpus, local_time, time_until};
@@ -23,8 +23,7 @@ use crate::wait::{DrainWait, WaitOutcome, wait};
 
 pub async fn ls(context: &CommandContext, state: Option<String>, flags: &ListFlags) -> Result<(), Failure> {
     let (client, out) = (&context.client, context.out);
-    let request = ListNodesRequest { read: flags.read.options(), ..ListNodesRequest::default() };
-    let reply = client.list_nodes(request).await?;
+    let reply = client.list_nodes(flags.read.options()).await?;
     context.note_staleness(&flags.read, reply.read);
     let mut nodes = reply.nodes;
     nodes.retain(|node| state.as_ref().is_none_or(|state| *state == node.state));
@@ -32,11 +31,8 @@ pub async fn ls(context: &CommandContext, state: Option<String>, flags: &ListFla
     if flags.quiet {
         return out.names(nodes.iter().map(|node| &node.name));
     }
-    if out.is_json() {
-        return out.json(&nodes.iter().map(NodeRow::from).collect::<Vec<_>>());
-    }
     let header = ["ID", "NAME", "STATE", "AVAILABILITY", "ADDRESS", "TASKS", "CPU", "MEMORY", "SINCE", "PROBLEM"];
-    out.table(&header, nodes.iter().map(row).collect())
+    out.list(&nodes, NodeRow::from, &header, row)
 }
 
 fn row(node: &Node) -> Vec<String> {
@@ -65,6 +61,10 @@ fn row(node: &Node) -> Vec<String> {
 /// to its ID.
 fn is_replaced(node: &Node) -> bool {
     node.state() == Some(NodeState::Down) && node.name.starts_with(&node.id)
+}
+
+pub(super) fn has_docker(node: &Node) -> bool {
+    node.inventory.iter().flat_map(|inventory| &inventory.drivers).any(|driver| driver == Driver::Docker.wire_name())
 }
 
 /// The availability, with the time until the deadline of a drain.
@@ -96,7 +96,7 @@ fn totals(node: &Node) -> (Resources, Resources) {
 
 pub async fn inspect(context: &CommandContext, reference: String, read: &ReadFlags) -> Result<(), Failure> {
     let request = GetNodeRequest { read: read.options(), reference };
-    let node = context.client.unary(request, async |control, request| control.get_node(request).await).await?;
+    let node = context.client.unary(request, Control::get_node).await?;
     if context.out.is_json() {
         return context.out.json(&NodePage::from(&node));
     }
@@ -221,22 +221,15 @@ pub(super) async fn drain_until_empty(
 
 /// Reports that the node was not removed because it is still draining.
 pub(super) fn print_still_draining(context: &CommandContext, reference: &str) -> Result<(), Failure> {
-    if context.out.is_json() {
-        return context.out.json(&json!({ "name": reference, "removed": false }));
-    }
-    context.out.line(format_args!(
-        "{reference}  draining; when it is empty, repeat the command or run `goatctl node rm {reference}`"
-    ))
+    let line =
+        format!("{reference}  draining; when it is empty, repeat the command or run `goatctl node rm {reference}`");
+    context.out.json_or_line(&json!({ "name": reference, "removed": false }), line)
 }
 
-pub async fn pause(context: &CommandContext, reference: String) -> Result<(), Failure> {
-    let reply = set_availability(context, &reference, "pause", Drain::default()).await?;
-    print(context, &get_node(context, &reply, context.client.timeout()).await?, "paused")
-}
-
-pub async fn activate(context: &CommandContext, reference: String) -> Result<(), Failure> {
-    let reply = set_availability(context, &reference, "active", Drain::default()).await?;
-    print(context, &get_node(context, &reply, context.client.timeout()).await?, "active")
+/// `state`: the word for the node afterwards.
+pub async fn change_availability(context: &CommandContext, node: &str, to: &str, state: &str) -> Result<(), Failure> {
+    let reply = set_availability(context, node, to, Drain::default()).await?;
+    print(context, &get_node(context, &reply, context.client.timeout()).await?, state)
 }
 
 pub async fn label(context: &CommandContext, reference: String, labels: Vec<String>) -> Result<(), Failure> {
@@ -252,12 +245,10 @@ pub async fn label(context: &CommandContext, reference: String, labels: Vec<Stri
             }
         }
     }
-    let reply = context.client.unary(request, async |control, request| control.set_node_labels(request).await).await?;
+    let reply = context.client.unary(request, Control::set_node_labels).await?;
     let node = get_node(context, &reply, context.client.timeout()).await?;
-    if context.out.is_json() {
-        return context.out.json(&NodeRow::from(&node));
-    }
-    context.out.line(format_args!("{}  {}  {}", node.id, node.name, key_value_lines(&node.labels).replace('\n', " ")))
+    let labels = key_value_lines(&node.labels).replace('\n', " ");
+    context.out.json_or_line(&NodeRow::from(&node), format_args!("{}  {}  {labels}", node.id, node.name))
 }
 
 async fn set_availability(
@@ -274,8 +265,7 @@ async fn set_availability(
         force: drain.force,
         is_leaving: drain.is_leaving,
     };
-    let reply =
-        context.client.unary(request, async |control, request| control.set_node_availability(request).await).await?;
+    let reply = context.client.unary(request, Control::set_node_availability).await?;
     reply.warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
     Ok(reply)
 }
@@ -283,16 +273,13 @@ async fn set_availability(
 /// Reads the node after an accepted change.
 async fn get_node(context: &CommandContext, reply: &NodeReply, within: Duration) -> Result<Node, Failure> {
     let request = GetNodeRequest { read: None, reference: reply.id.clone() };
-    let got =
-        context.client.unary_with_timeout(within, request, async |control, request| control.get_node(request).await);
+    let got = context.client.unary_with_timeout(within, request, Control::get_node);
     got.await.map_err(|failure| failure.after_acceptance(&format!("node {}", reply.id)))
 }
 
 fn print(context: &CommandContext, node: &Node, state: &str) -> Result<(), Failure> {
-    if context.out.is_json() {
-        return context.out.json(&NodeRow::from(node));
-    }
-    context.out.line(format_args!("{}  {}  {state}  {} tasks", node.id, node.name, node.tasks))
+    let line = format!("{}  {}  {state}  {} tasks", node.id, node.name, node.tasks);
+    context.out.json_or_line(&NodeRow::from(node), line)
 }
 
 pub async fn update(
@@ -309,8 +296,7 @@ pub async fn update(
         set: added.into_iter().map(|(name, value)| (key(name), value)).collect(),
         remove: removed.into_iter().map(key).collect(),
     };
-    let mut reply =
-        context.client.unary(request, async |control, request| control.set_node_labels(request).await).await?;
+    let mut reply = context.client.unary(request, Control::set_node_labels).await?;
     if let Some(availability) = availability {
         reply = set_availability(context, &reference, &availability, Drain::default()).await?;
     }

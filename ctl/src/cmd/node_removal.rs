@@ -6,11 +6,12 @@ use goat_core::model::NodeState;
 use goat_proto::v1::{GetNodeRequest, NodeReply, RemoveNodeRequest};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
+use tonic::Code;
 
 use super::CommandContext;
 use super::service::name_or_reference;
-use crate::client::new_request_id;
-use crate::exit::{Exit, Failure, print_stderr};
+use crate::client::{Control, new_request_id};
+use crate::exit::{Exit, Failure, fail_with_last, print_stderr};
 
 /// Maximum time until a node with a revoked certificate is down: the duration of its lease plus the leader's safety
 /// margin.
@@ -48,9 +49,7 @@ pub async fn rm(context: &CommandContext, references: Vec<String>, options: Remo
         None if is_one => {}
         _ => context.out.json(&removed)?,
     }
-    let Some(last) = failures.pop() else { return Ok(()) };
-    failures.iter().for_each(|failure| print_stderr(&failure.to_string()));
-    Err(last)
+    fail_with_last(failures)
 }
 
 async fn remove_one(context: &CommandContext, reference: &str, options: RemovalOptions) -> Result<NodeReply, Failure> {
@@ -66,7 +65,7 @@ async fn remove(context: &CommandContext, reference: &str, options: RemovalOptio
     let RemovalOptions { force, powered_off, abandons_volumes } = options;
     let (request_id, reference) = (new_request_id(), reference.to_owned());
     let request = RemoveNodeRequest { request_id, reference, force, powered_off, abandons_volumes };
-    context.client.unary(request, async |control, request| control.remove_node(request).await).await
+    context.client.unary(request, Control::remove_node).await
 }
 
 /// Waits until a node with a revoked certificate is down, then removes it.
@@ -74,7 +73,7 @@ async fn removed_when_down(context: &CommandContext, id: &str, abandons_volumes:
     let deadline = Instant::now() + DOWN_WITHIN;
     loop {
         let request = GetNodeRequest { read: None, reference: id.to_owned() };
-        let found = context.client.find(request, async |control, request| control.get_node(request).await).await?;
+        let found = context.client.unary_unless(&[Code::NotFound], request, Control::get_node).await?;
         match found {
             None => return Ok(()),
             Some(node) if node.state() == Some(NodeState::Down) => {

@@ -1,9 +1,10 @@
 //! `operator raft`: shows the Raft group and transfers leadership.
 
-use goat_proto::v1::{ListPeersRequest, Peer, TransferLeaderRequest};
+use goat_proto::v1::{Peer, TransferLeaderRequest};
 use serde_json::json;
 
 use super::CommandContext;
+use crate::client::Control;
 use crate::exit::Failure;
 use crate::rows::PeerRow;
 
@@ -27,13 +28,9 @@ fn peer_cells(peer: &Peer) -> Vec<String> {
 }
 
 pub async fn list_peers(context: &CommandContext, quiet: bool) -> Result<(), Failure> {
-    let (client, out) = (&context.client, context.out);
-    let reply = client.unary(ListPeersRequest {}, async |control, request| control.list_peers(request).await).await?;
+    let peers = context.client.list_peers().await?;
     if quiet {
-        return out.names(reply.peers.iter().map(|peer| &peer.name));
-    }
-    if out.is_json() {
-        return out.json(&reply.peers.iter().map(PeerRow::from).collect::<Vec<_>>());
+        return context.out.names(peers.iter().map(|peer| &peer.name));
     }
     let header = [
         "ID",
@@ -49,15 +46,11 @@ pub async fn list_peers(context: &CommandContext, quiet: bool) -> Result<(), Fai
         "VERSION",
         "FORMAT",
     ];
-    out.table(&header, reply.peers.iter().map(peer_cells).collect())
+    context.out.list(&peers, PeerRow::from, &header, peer_cells)
 }
 
 pub async fn transfer_leader(context: &CommandContext, to: String) -> Result<(), Failure> {
-    let (client, out) = (&context.client, context.out);
-    let request = TransferLeaderRequest { to };
-    let reply = client.unary(request, async |control, request| control.transfer_leader(request).await).await?;
-    if out.is_json() {
-        return out.json(&json!({ "leader": reply.leader, "term": reply.term }));
-    }
-    out.line(format_args!("{} is the leader, term {}", reply.leader, reply.term))
+    let reply = context.client.unary(TransferLeaderRequest { to }, Control::transfer_leader).await?;
+    let line = format!("{} is the leader, term {}", reply.leader, reply.term);
+    context.out.json_or_line(&json!({ "leader": reply.leader, "term": reply.term }), line)
 }

@@ -70,14 +70,11 @@ async fn store(
 async fn ls(context: &CommandContext) -> Result<(), Failure> {
     let logins = file::list(context, FileKind::Registry).await?;
     let user = |login: &FileInfo| login.labels.get(USER_LABEL).cloned().unwrap_or_default();
-    if context.out.is_json() {
-        let row = |login: &FileInfo| {
-            let stored_at = rfc3339(login.created_at_ms);
-            json!({ "username": user(login), "name": login.name, "stored_at": stored_at, "stack": login.labels.get(STACK_LABEL) })
-        };
-        return context.out.json(&logins.iter().map(row).collect::<Vec<_>>());
-    }
+    let to_json = |login: &FileInfo| {
+        let stored_at = rfc3339(login.created_at_ms);
+        json!({ "username": user(login), "name": login.name, "stored_at": stored_at, "stack": login.labels.get(STACK_LABEL) })
+    };
     let stack = |login: &FileInfo| login.labels.get(STACK_LABEL).map_or("-", String::as_str).to_owned();
     let row = |login: &FileInfo| vec![login.name.clone(), user(login), age(login.created_at_ms), stack(login)];
-    context.out.table(&["REGISTRY", "USER", "STORED", "STACK"], logins.iter().map(row).collect())
+    context.out.list(&logins, to_json, &["REGISTRY", "USER", "STORED", "STACK"], row)
 }

@@ -6,8 +6,8 @@ use serde_json::json;
 use super::CommandContext;
 use super::service::name_or_reference;
 use crate::cli::WaitFlags;
-use crate::client::new_request_id;
-use crate::exit::{Failure, print_stderr};
+use crate::client::{Control, new_request_id};
+use crate::exit::{Failure, fail_with_last};
 use crate::wait::{RemovalWait, WaitOutcome, wait};
 
 /// Requests all removals before it waits for the first. Ctrl-C ends the wait for all services. Continues after a
@@ -23,12 +23,17 @@ pub async fn rm(context: &CommandContext, references: Vec<String>, flags: &WaitF
     let mut removed = Vec::new();
     let mut is_detached = flags.detach;
     for (name, reply) in accepted {
-        let waited =
-            if is_detached { Ok(WaitOutcome::Detached) } else { wait_removed(context, &name, &reply, flags).await };
+        let waited = match is_detached {
+            true => Ok(WaitOutcome::Detached),
+            false => wait_removed(context, &reply.id, &name, reply.index, flags).await,
+        };
         match waited {
             Ok(waited) => {
                 is_detached |= waited == WaitOutcome::Detached;
-                print_removed(context, &name, &reply.id, waited, flags)?;
+                if !flags.quiet && !context.out.is_json() {
+                    let state = if waited == WaitOutcome::Reached { "removed" } else { "being removed" };
+                    context.out.line(format_args!("{}  {name}  {state}", reply.id))?;
+                }
                 removed.push(json!({ "id": reply.id, "name": name, "removed": waited == WaitOutcome::Reached }));
             }
             Err(failure) => failures.push(failure),
@@ -37,41 +42,26 @@ pub async fn rm(context: &CommandContext, references: Vec<String>, flags: &WaitF
     if context.out.is_json() {
         context.out.json(&removed)?;
     }
-    let Some(last) = failures.pop() else { return Ok(()) };
-    failures.iter().for_each(|failure| print_stderr(&failure.to_string()));
-    Err(last)
+    fail_with_last(failures)
 }
 
 async fn ask_to_remove(context: &CommandContext, reference: &str, flags: &WaitFlags) -> Result<ServiceReply, Failure> {
     let (client, out) = (&context.client, context.out);
     let request = RemoveServiceRequest { request_id: new_request_id(), reference: reference.to_owned() };
-    let reply = client.unary(request, async |control, request| control.remove_service(request).await).await?;
+    let reply = client.unary(request, Control::remove_service).await?;
     if flags.quiet {
         out.line(&reply.id)?;
     }
     Ok(reply)
 }
 
-async fn wait_removed(
+/// `index`: the log index of the removal.
+pub(super) async fn wait_removed(
     context: &CommandContext,
+    id: &str,
     name: &str,
-    reply: &ServiceReply,
+    index: u64,
     flags: &WaitFlags,
 ) -> Result<WaitOutcome, Failure> {
-    let mut condition = RemovalWait::new(&reply.id, name);
-    wait(&context.client, &mut condition, flags.wait_timeout, reply.index, flags.quiet).await
-}
-
-fn print_removed(
-    context: &CommandContext,
-    name: &str,
-    id: &str,
-    waited: WaitOutcome,
-    flags: &WaitFlags,
-) -> Result<(), Failure> {
-    if flags.quiet || context.out.is_json() {
-        return Ok(());
-    }
-    let state = if waited == WaitOutcome::Reached { "removed" } else { "being removed" };
-    context.out.line(format_args!("{id}  {name}  {state}"))
+    wait(&context.client, &mut RemovalWait::new(id, name), flags.wait_timeout, index, flags.quiet).await
 }

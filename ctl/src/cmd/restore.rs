@@ -6,46 +6,39 @@ mod risks;
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, IsTerminal};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use goat_core::archive::SnapshotHeader;
-use goat_core::model::{RunState, ServiceSpec, Version};
+use goat_core::model::{ServiceSpec, Version};
 use goat_core::service_restore::{CurrentService, RestoreOptions, RestoreOutcome, RestorePlan, ServiceRestore, plan};
 use goat_core::state::command::{MAX_REQUEST_ITEMS_BYTES, ServiceChange as Change, split_into_parts};
 use goat_proto::convert;
 use goat_proto::known_fields::declare;
-use goat_proto::v1::{
-    GetStatusRequest, ListServicesRequest, RestoreServicesRequest, Service, ServiceChange, ServiceSpec as WireSpec,
-};
+use goat_proto::v1::{RestoreServicesRequest, Service, ServiceChange, ServiceSpec as WireSpec};
 use serde_json::json;
-use tonic::{Code, Response};
+use tonic::Code;
 
 use super::CommandContext;
 use super::snapshot::load;
-use crate::cli::RestoreSafety;
-use crate::client::new_request_id;
+use crate::cli::RestoreSnapshotArgs;
+use crate::client::{Control, new_request_id};
 use crate::exit::{Failure, print_stderr};
 use crate::output::local_time;
 use crate::rows::name_of;
+use crate::wait::is_run_in_progress;
 use dependencies::Dependencies;
 use risks::{ClusterView, risks, volume_names};
 
 const ATTEMPTS: usize = 5;
 
-/// The command's arguments.
-#[derive(Debug)]
-pub struct Restore {
-    pub file: PathBuf,
-    pub only: Vec<String>,
-    pub exact: bool,
-    pub is_other_allowed: bool,
-    pub yes: bool,
-    pub safety: RestoreSafety,
-}
-
-pub async fn restore(context: &CommandContext, restore: Restore) -> Result<(), Failure> {
+pub async fn restore(context: &CommandContext, restore: RestoreSnapshotArgs) -> Result<(), Failure> {
     let (head, _, saved) = load(&restore.file)?;
-    check_cluster(context, &restore, &head).await?;
+    let cluster_id = context.client.get_status().await?.cluster_id;
+    if cluster_id != head.cluster_id && !restore.from_other_cluster {
+        let file = restore.file.display();
+        let text = format!("{file} is a snapshot of cluster {}, but this is cluster {cluster_id}", head.cluster_id);
+        return Err(Failure::failed(text).with_hint("use --from-other-cluster to restore its services anyway"));
+    }
     let wish = RestoreOptions { delete_extra: restore.exact, names: restore.only };
     let plan_for = |current: &[CurrentService]| {
         plan(&saved, current, &wish).map_err(|unknown| Failure::failed(unknown.to_string()))
@@ -55,7 +48,7 @@ pub async fn restore(context: &CommandContext, restore: Restore) -> Result<(), F
     let undo = plan_for(&cluster.services)?;
     let changes = undo.changes();
     let specs: Vec<_> = changes.iter().filter_map(|change| change.spec.as_deref()).collect();
-    let dependencies = Dependencies::find(context, &saved, &specs, restore.safety.unlock_key_file.as_deref()).await?;
+    let dependencies = Dependencies::find(context, &saved, &specs, restore.unlock_key_file.as_deref()).await?;
     let proposal = Proposal { risks: risks(&undo, &saved_volumes, &cluster), undo, dependencies };
     if !context.out.is_json() {
         show(context, &restore.file, &head, &proposal)?;
@@ -63,7 +56,7 @@ pub async fn restore(context: &CommandContext, restore: Restore) -> Result<(), F
     if changes.is_empty() {
         return finish(context, &proposal, None);
     }
-    let consent = accept_risks(&proposal.risks, restore.safety.force)
+    let consent = accept_risks(&proposal.risks, restore.force)
         .and_then(|()| if restore.yes { Ok(()) } else { confirm(changes.len()) });
     if let Err(refused) = consent {
         if context.out.is_json() {
@@ -84,11 +77,10 @@ struct Proposal {
 }
 
 async fn view_cluster(context: &CommandContext, with_volumes: bool) -> Result<ClusterView, Failure> {
-    let services = context.client.list_services(ListServicesRequest::default()).await?.services;
-    let is_running =
-        |service: &&Service| service.run.as_ref().is_some_and(|run| run.state() == Some(RunState::Running));
-    let running_jobs = services.iter().filter(is_running).map(|service| name_of(service).to_owned()).collect();
-    let volumes = if with_volumes { super::volume::list(context).await? } else { Vec::new() };
+    let services = context.client.list_services(None).await?.services;
+    let running = services.iter().filter(|service| is_run_in_progress(service));
+    let running_jobs = running.map(|service| name_of(service).to_owned()).collect();
+    let volumes = if with_volumes { context.client.list_volumes().await? } else { Vec::new() };
     let volumes = volumes.into_iter().map(|volume| volume.name).collect();
     Ok(ClusterView { services: read_services(services)?, running_jobs, volumes })
 }
@@ -175,25 +167,8 @@ fn remaining_outcomes(undo: &RestorePlan, done: &BTreeSet<String>) -> impl Itera
     })
 }
 
-async fn check_cluster(context: &CommandContext, restore: &Restore, head: &SnapshotHeader) -> Result<(), Failure> {
-    let status = context
-        .client
-        .unary(GetStatusRequest::default(), async |control, request| control.get_status(request).await)
-        .await?;
-    if status.cluster_id == head.cluster_id || restore.is_other_allowed {
-        return Ok(());
-    }
-    let SnapshotHeader { cluster_id: other, .. } = head;
-    let text = format!(
-        "{} is a snapshot of cluster {other}, but this is cluster {}",
-        restore.file.display(),
-        status.cluster_id
-    );
-    Err(Failure::failed(text).with_hint("use --from-other-cluster to restore its services anyway"))
-}
-
 pub(super) async fn current_services(context: &CommandContext) -> Result<Vec<CurrentService>, Failure> {
-    read_services(context.client.list_services(ListServicesRequest::default()).await?.services)
+    read_services(context.client.list_services(None).await?.services)
 }
 
 fn read_services(services: Vec<Service>) -> Result<Vec<CurrentService>, Failure> {
@@ -221,16 +196,11 @@ fn show(context: &CommandContext, file: &Path, head: &SnapshotHeader, proposal: 
     for (kind, name) in dependencies.names() {
         out.line(format_args!("  {kind} {name} is created again: a restored service needs it"))?;
     }
-    let is_quiet = |decision: &&ServiceRestore| {
+    let is_untouched = |decision: &&ServiceRestore| {
         matches!(decision.outcome, RestoreOutcome::Unchanged | RestoreOutcome::NotInSnapshot)
     };
-    for decision in undo.services.iter().filter(|decision| !is_quiet(decision)) {
-        out.line(format_args!("  {decision}"))?;
-    }
-    for decision in undo.services.iter().filter(is_quiet) {
-        out.line(format_args!("  {decision}"))?;
-    }
-    Ok(())
+    let (untouched, changed): (Vec<_>, Vec<_>) = undo.services.iter().partition(is_untouched);
+    changed.iter().chain(&untouched).try_for_each(|decision| out.line(format_args!("  {decision}")))
 }
 
 /// Asks for confirmation on the terminal. Fails unless the user agrees, so that scripts do not assume that the services
@@ -265,15 +235,8 @@ async fn propose(context: &CommandContext, changes: Vec<Change>, message: &str) 
         changes: changes.into_iter().map(wire_change).collect(),
         message: message.to_owned(),
     };
-    // Convert ABORTED to a successful reply, since it is an expected answer here.
-    let reply = context.client.unary(request, async |control, request| {
-        match control.restore_services(declare(request)).await {
-            Ok(reply) => Ok(Response::new(Some(reply.into_inner().index))),
-            Err(status) if status.code() == Code::Aborted => Ok(Response::new(None)),
-            Err(status) => Err(status),
-        }
-    });
-    reply.await
+    let call = async |control: &mut Control, request| control.restore_services(declare(request)).await;
+    Ok(context.client.unary_unless(&[Code::Aborted], request, call).await?.map(|reply| reply.index))
 }
 
 fn finish(context: &CommandContext, proposal: &Proposal, index: Option<u64>) -> Result<(), Failure> {

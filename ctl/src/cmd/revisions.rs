@@ -12,7 +12,7 @@ use serde_json::json;
 use super::CommandContext;
 use super::service::{converge, name_or_reference};
 use crate::cli::{ConvergeFlags, ReadFlags};
-use crate::client::new_request_id;
+use crate::client::{Control, new_request_id};
 use crate::describe::spec_page;
 use crate::exit::Failure;
 use crate::option_names::with_option_names;
@@ -28,8 +28,7 @@ pub async fn roll_back(
 ) -> Result<(), Failure> {
     let request =
         RollBackServiceRequest { request_id: new_request_id(), reference: reference.clone(), revision, message };
-    let reply = context.client.unary(request, async |control, request| control.roll_back_service(request).await).await;
-    let reply = reply.map_err(with_option_names)?;
+    let reply = context.client.unary(request, Control::roll_back_service).await.map_err(with_option_names)?;
     converge(context, &reply, name_or_reference(&reply.name, &reference), (ChangeKind::Rollback, flags)).await
 }
 
@@ -45,21 +44,17 @@ pub async fn resume(context: &CommandContext, reference: String, flags: &Converg
 
 async fn set_paused(context: &CommandContext, reference: String, paused: bool) -> Result<ServiceReply, Failure> {
     let request = SetUpdatePausedRequest { request_id: new_request_id(), reference, paused };
-    context.client.unary(request, async |control, request| control.set_update_paused(request).await).await
+    context.client.unary(request, Control::set_update_paused).await
 }
 
 pub async fn history(context: &CommandContext, reference: String, read: &ReadFlags) -> Result<(), Failure> {
     let request = ListRevisionsRequest { read: read.options(), reference };
-    let reply = context.client.unary(request, async |control, request| control.list_revisions(request).await).await?;
+    let reply = context.client.unary(request, Control::list_revisions).await?;
     context.note_staleness(read, reply.read);
     let mut rows = Vec::new();
     for (at, revision) in reply.revisions.iter().enumerate() {
         let previous = at.checked_sub(1).and_then(|before| reply.revisions.get(before));
         rows.push(RevisionRow::new(revision, changes(previous, revision)?));
-    }
-    rows.reverse();
-    if context.out.is_json() {
-        return context.out.json(&rows);
     }
     let header = ["REVISION", "CREATED", "BY", "STATE", "IMAGE", "CHANGES", "MESSAGE"];
     let line = |row: &RevisionRow| {
@@ -74,7 +69,7 @@ pub async fn history(context: &CommandContext, reference: String, read: &ReadFla
             row.error.clone().or_else(|| row.message.clone()).unwrap_or_default(),
         ]
     };
-    context.out.table(&header, rows.iter().map(line).collect())
+    context.out.list(rows.iter().rev(), |row| row, &header, line)
 }
 
 pub async fn diff(
@@ -84,7 +79,7 @@ pub async fn diff(
     read: &ReadFlags,
 ) -> Result<(), Failure> {
     let request = ListRevisionsRequest { read: read.options(), reference: reference.clone() };
-    let reply = context.client.unary(request, async |control, request| control.list_revisions(request).await).await?;
+    let reply = context.client.unary(request, Control::list_revisions).await?;
     context.note_staleness(read, reply.read);
     let (from, to) = select_revisions(&reply.revisions, &reference, from, to)?;
     let differences = differences(&spec_of(from.spec.as_ref())?, &spec_of(to.spec.as_ref())?);

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::CommandContext;
 use super::file::{read, report};
 use crate::cli::{CertificateCommand, RouteCommand};
-use crate::client::{Client, new_request_id};
+use crate::client::{Client, RoutesClient, new_request_id};
 use crate::exit::{Failure, print_stderr};
 use crate::output::{or_dash, rfc3339, time_until};
 
@@ -24,13 +24,13 @@ pub async fn run(context: &CommandContext, command: RouteCommand) -> Result<(), 
     match command {
         RouteCommand::Ls { quiet } => ls(context, quiet).await,
         RouteCommand::Retry { host } => {
-            client.routes(request(&host), async |routes, request| routes.retry_order(request).await).await?;
+            client.unary(request(&host), RoutesClient::retry_order).await?;
             report(context, &host, "retried")
         }
         RouteCommand::Certificate(CertificateCommand::Add { chain, key }) => add(context, &chain, key.as_deref()).await,
         RouteCommand::Certificate(CertificateCommand::Ls) => list_certificates(context).await,
         RouteCommand::Certificate(CertificateCommand::Rm { name }) => {
-            client.routes(request(&name), async |routes, request| routes.remove_certificate(request).await).await?;
+            client.unary(request(&name), RoutesClient::remove_certificate).await?;
             report(context, &name, "removed")
         }
     }
@@ -48,11 +48,9 @@ async fn add(context: &CommandContext, chain: &Path, key: Option<&Path>) -> Resu
         request_id: new_request_id(),
         certificate: Some(v1::PemCertificate { chain, key }),
     };
-    let added = context.client.routes(request, async |routes, request| routes.add_certificate(request).await).await?;
-    if context.out.is_json() {
-        return context.out.json(&certificate_json(&added));
-    }
-    context.out.line(format_args!("{}  added for {}, expires {}", added.name, added.hosts.join(", "), expiry(&added)))
+    let added = context.client.unary(request, RoutesClient::add_certificate).await?;
+    let line = format!("{}  added for {}, expires {}", added.name, added.hosts.join(", "), expiry(&added));
+    context.out.json_or_line(&certificate_json(&added), line)
 }
 
 fn certificate_json(info: &CertificateInfo) -> serde_json::Value {
@@ -90,19 +88,11 @@ fn error_text(host: &str, info: &CertificateInfo) -> Option<String> {
 
 async fn list_certificates(context: &CommandContext) -> Result<(), Failure> {
     let certificates = context.client.list_certificates().await?.certificates;
-    if context.out.is_json() {
-        return context.out.json(&certificates.iter().map(certificate_json).collect::<Vec<_>>());
-    }
     let row = |info: &CertificateInfo| {
-        vec![
-            info.name.clone(),
-            origin(info).into(),
-            expiry(info),
-            or_dash(&info.issuer),
-            or_dash(&info.hosts.join(", ")),
-        ]
+        let hosts = or_dash(&info.hosts.join(", "));
+        vec![info.name.clone(), origin(info).into(), expiry(info), or_dash(&info.issuer), hosts]
     };
-    context.out.table(&["NAME", "ORIGIN", "EXPIRES", "ISSUER", "HOSTS"], certificates.iter().map(row).collect())
+    context.out.list(&certificates, certificate_json, &["NAME", "ORIGIN", "EXPIRES", "ISSUER", "HOSTS"], row)
 }
 
 /// A route with its host, in a list.

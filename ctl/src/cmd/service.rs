@@ -1,22 +1,18 @@
 //! `run` and most of `service`. See also `update`, `removal` and `ps`.
 
-use std::time::Duration;
-
 use goat_core::model::UpdateState;
 use goat_proto::convert::{ModeName, WireEnum};
-use goat_proto::v1::{
-    CreateServiceRequest, GetServiceRequest, ListServicesRequest, ScaleServiceRequest, Service, ServiceReply,
-};
+use goat_proto::v1::{CreateServiceRequest, GetServiceRequest, ScaleServiceRequest, Service, ServiceReply};
 
 use super::images::ImageResolver;
 use super::{CommandContext, last_output, run_args};
 use crate::cli::{ConvergeFlags, ListFlags, ReadFlags, RunArgs};
-use crate::client::new_request_id;
+use crate::client::{Control, new_request_id};
 use crate::describe::{port_text, revision_text, spec_page};
 use crate::exit::{Exit, Failure, print_stderr};
 use crate::option_names::with_option_names;
 use crate::output::{age, local_time, or_dash};
-use crate::rows::{ServicePage, ServiceRow, name_of, spec_of};
+use crate::rows::{ServicePage, ServiceRow, is_job, name_of, spec_of};
 use crate::spec::SpecFlags;
 use crate::wait::{Change, ChangeKind, ConvergenceWait, WaitOutcome, wait};
 
@@ -49,7 +45,7 @@ pub async fn create(
     }
     let name = spec.name.clone();
     let request = CreateServiceRequest { request_id: new_request_id(), spec: Some(spec) };
-    let reply = context.client.unary(request, async |control, request| control.create_service(request).await).await;
+    let reply = context.client.unary(request, Control::create_service).await;
     converge(context, &reply.map_err(with_option_names)?, &name, (ChangeKind::Create, wait)).await
 }
 
@@ -60,8 +56,7 @@ pub async fn scale(
     flags: &ConvergeFlags,
 ) -> Result<(), Failure> {
     let request = ScaleServiceRequest { request_id: new_request_id(), reference: reference.clone(), replicas };
-    let reply = context.client.unary(request, async |control, request| control.scale_service(request).await).await;
-    let reply = reply.map_err(with_option_names)?;
+    let reply = context.client.unary(request, Control::scale_service).await.map_err(with_option_names)?;
     converge(context, &reply, name_or_reference(&reply.name, &reference), (ChangeKind::Scale, flags)).await
 }
 
@@ -97,7 +92,9 @@ pub(super) async fn converge(
         None => {
             let client = &context.client;
             let within = if flags.wait.detach { client.timeout() } else { client.final_read_timeout() };
-            get_accepted(context, &reply.id, within).await?
+            let request = GetServiceRequest { read: None, reference: reply.id.clone() };
+            let service = client.unary_with_timeout(within, request, Control::get_service).await;
+            service.map_err(|failure| failure.after_acceptance(&format!("service {}", reply.id)))?
         }
     };
     if service.revision.as_ref().is_some_and(|revision| revision.waits_after_canary) {
@@ -135,30 +132,19 @@ pub(super) async fn wait_for_convergence(
     }
 }
 
-/// Reads a service after a change of it was accepted.
-async fn get_accepted(context: &CommandContext, id: &str, within: Duration) -> Result<Service, Failure> {
-    let request = GetServiceRequest { read: None, reference: id.to_owned() };
-    let got =
-        context.client.unary_with_timeout(within, request, async |control, request| control.get_service(request).await);
-    got.await.map_err(|failure| failure.after_acceptance(&format!("service {id}")))
-}
-
 fn print_changed(context: &CommandContext, service: &Service, waited: WaitOutcome) -> Result<(), Failure> {
-    let (out, row) = (context.out, ServiceRow::from(service));
-    if out.is_json() {
-        return out.json(&row);
-    }
+    let row = ServiceRow::from(service);
     let result = match waited {
         WaitOutcome::Reached => converged_text(service),
         WaitOutcome::Detached => format!("accepted  {}/{} running", row.replicas_running, row.replicas_desired),
     };
-    out.line(format_args!("{}  {}  {result}", row.id, row.name))
+    context.out.json_or_line(&row, format_args!("{}  {}  {result}", row.id, row.name))
 }
 
 /// Returns the state of a service after a successful change. Completed tasks do not count as running, so that a converged
 /// service may show 0 running.
 pub(super) fn converged_text(service: &Service) -> String {
-    match service.spec.as_ref().is_some_and(|spec| spec.job.is_some()) {
+    match is_job(service) {
         true => job_text(service),
         false if service.replicas_running > service.replicas_desired && is_global(service) => format!(
             "converged  {0}/{0} running, {1} more on paused or draining nodes, which updates leave out",
@@ -185,10 +171,13 @@ fn run_text(service: &Service) -> Option<String> {
 }
 
 pub async fn ls(context: &CommandContext, flags: &ListFlags) -> Result<(), Failure> {
-    let request = ListServicesRequest { read: flags.read.options(), ..ListServicesRequest::default() };
-    let reply = context.client.list_services(request).await?;
-    context.note_staleness(&flags.read, reply.read);
-    print_services(context, reply.services, flags.quiet)
+    print_services(context, list(context, &flags.read).await?, flags.quiet)
+}
+
+pub(super) async fn list(context: &CommandContext, read: &ReadFlags) -> Result<Vec<Service>, Failure> {
+    let reply = context.client.list_services(read.options()).await?;
+    context.note_staleness(read, reply.read);
+    Ok(reply.services)
 }
 
 /// Prints services by name, with `quiet` only their ids.
@@ -197,9 +186,6 @@ pub(super) fn print_services(context: &CommandContext, mut services: Vec<Service
     services.sort_by(|a, b| name_of(a).cmp(name_of(b)));
     if quiet {
         return out.names(services.iter().map(|service| &service.id));
-    }
-    if out.is_json() {
-        return out.json(&services.iter().map(ServiceRow::from).collect::<Vec<_>>());
     }
     let row = |service: &Service| {
         let spec = service.spec.clone().unwrap_or_default();
@@ -220,7 +206,7 @@ pub(super) fn print_services(context: &CommandContext, mut services: Vec<Service
         ]
     };
     let header = ["ID", "NAME", "RUNNING", "IMAGE", "PORTS", "CREATED", ""];
-    out.table(&header, services.iter().map(row).collect())
+    out.list(&services, ServiceRow::from, &header, row)
 }
 
 /// Returns for example `2/3`, or `2/3 (global)`.
@@ -275,5 +261,5 @@ pub async fn inspect(context: &CommandContext, reference: String, read: &ReadFla
 
 pub(super) async fn get(context: &CommandContext, reference: String, read: &ReadFlags) -> Result<Service, Failure> {
     let request = GetServiceRequest { read: read.options(), reference };
-    context.client.unary(request, async |control, request| control.get_service(request).await).await
+    context.client.unary(request, Control::get_service).await
 }

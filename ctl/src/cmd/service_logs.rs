@@ -16,7 +16,7 @@ use tonic::{Code, Response, Status};
 use super::CommandContext;
 use super::task::advance;
 use crate::cli::LogFlags;
-use crate::client::Client;
+use crate::client::{Client, Control};
 use crate::describe::{has_ended, task_name};
 use crate::exit::{Exit, Failure, print_stderr};
 use crate::output::pipe::{Piece, Pipe};
@@ -143,7 +143,7 @@ impl Reader<'_> {
     /// Prints one stream. Returns `false` if another stream may get further.
     async fn copy(&self, source: &mut Source) -> Result<bool, Failure> {
         // A worker that is away must not delay the next attempt of the slot, so the client does not retry for it.
-        let opened = self.client.unary(source.request.clone(), async |control, request| {
+        let opened = self.client.unary(source.request.clone(), async |control: &mut Control, request| {
             match control.task_logs(request).await {
                 Err(status) if !status.metadata().contains_key(goat_proto::WORKER_AWAY) && !is_denial(&status) => {
                     Err(status)

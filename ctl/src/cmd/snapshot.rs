@@ -1,17 +1,18 @@
 //! `operator snapshot save` and `inspect`. A file gets its final name once it is complete, verified and synced to disk.
 
 use std::fs::File;
-use std::io::{BufReader, IsTerminal, Write};
+use std::io::{BufReader, Write};
 use std::path::Path;
 
 use goat_core::archive::{self, Reader, SnapshotHeader};
 use goat_core::state::State;
 use goat_proto::v1::{SaveSnapshotRequest, SnapshotPiece};
 use goat_system::atomic_file::TempFile;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
 use super::CommandContext;
+use crate::client::{Control, is_connection_lost};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, format_bytes, local_time, rfc3339};
 
@@ -21,37 +22,23 @@ pub async fn save(context: &CommandContext, path: &Path) -> Result<(), Failure> 
         return Err(Failure::failed(format!("{} already exists", path.display())).with_hint(hint));
     }
     let partial = temp_file_for(path)?;
-    let pieces =
-        context.client.stream(SaveSnapshotRequest {}, async |control, request| control.save_snapshot(request).await);
-    receive(pieces.await?, &partial).await?;
+    receive(context.client.stream(SaveSnapshotRequest {}, Control::save_snapshot).await?, &partial).await?;
     let (head, bytes) = check(partial.path())?;
     partial.persist_new(path).map_err(|error| io_failure("make", path, &error))?;
-    if context.out.is_json() {
-        return context.out.json(&to_json(path, &head, bytes));
-    }
-    context.out.line(format_args!(
-        "saved {}: {} services, {} tasks, {} nodes as of index {}, {}",
-        path.display(),
-        head.services,
-        head.tasks,
-        head.nodes,
-        head.index,
-        format_bytes(bytes)
-    ))
+    let SnapshotHeader { services, tasks, nodes, index, .. } = head;
+    let content = format!("{services} services, {tasks} tasks, {nodes} nodes as of index {index}");
+    let line = format!("saved {}: {content}, {}", path.display(), format_bytes(bytes));
+    context.out.json_or_line(&to_json(path, &head, bytes), line)
 }
 
 async fn receive(mut pieces: tonic::Streaming<SnapshotPiece>, partial: &TempFile) -> Result<(), Failure> {
-    let bar = progress_bar();
-    loop {
-        match pieces.message().await {
-            Ok(Some(piece)) => {
-                bar.set_length(piece.rows);
-                bar.set_position(piece.rows_done);
-                (&partial.file).write_all(&piece.data).map_err(|error| io_failure("write", partial.path(), &error))?;
-            }
-            Ok(None) => break,
-            Err(status) => return Err(stream_failure(&status)),
-        }
+    // Only a terminal shows it.
+    let style = ProgressStyle::with_template("{bar:40} {pos}/{len} rows").expect("the template is valid");
+    let bar = ProgressBar::no_length().with_style(style);
+    while let Some(piece) = pieces.message().await.map_err(|status| stream_failure(&status))? {
+        bar.set_length(piece.rows);
+        bar.set_position(piece.rows_done);
+        (&partial.file).write_all(&piece.data).map_err(|error| io_failure("write", partial.path(), &error))?;
     }
     bar.finish_and_clear();
     partial.file.sync_all().map_err(|error| io_failure("sync", partial.path(), &error))
@@ -59,23 +46,11 @@ async fn receive(mut pieces: tonic::Streaming<SnapshotPiece>, partial: &TempFile
 
 /// Converts the error of a broken stream: either the connection was lost, or the manager refused to continue.
 fn stream_failure(status: &tonic::Status) -> Failure {
-    let is_gone = status.code() == tonic::Code::Unavailable || std::error::Error::source(status).is_some();
-    if !is_gone {
+    if !is_connection_lost(status) {
         return Failure::from_status(status);
     }
     Failure::new(Exit::Unreachable, format!("the connection was lost during the transfer: {}", status.message()))
         .with_hint("the incomplete file was deleted: repeat the command")
-}
-
-/// A progress bar that counts rows; hidden if standard error is not a terminal.
-pub(super) fn progress_bar() -> ProgressBar {
-    let target = match std::io::stderr().is_terminal() {
-        true => ProgressDrawTarget::stderr(),
-        false => ProgressDrawTarget::hidden(),
-    };
-    let style = ProgressStyle::with_template("{bar:40} {pos}/{len} rows");
-    let bar = ProgressBar::with_draw_target(None, target);
-    if let Ok(style) = style { bar.with_style(style) } else { bar }
 }
 
 pub fn inspect(out: &Output, path: &Path) -> Result<(), Failure> {

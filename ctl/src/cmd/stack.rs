@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use goat_core::model::access::HIDDEN;
-use goat_proto::v1::{ListServicesRequest, ListTasksRequest, Service};
+use goat_proto::v1::{ListTasksRequest, Service};
 use serde_json::json;
 
 use super::apply::versions;
 use super::{CommandContext, clients, network, removal, service, task};
 use crate::cli::{ListFlags, ReadFlags, StackCommand, WaitFlags};
-use crate::compose::{self, STACK_LABEL, Stack};
+use crate::compose::{self, Stack};
 use crate::exit::{Failure, print_stderr};
-use crate::rows::spec_of;
+use crate::rows::{spec_of, stack_of};
 
 pub async fn run(context: &CommandContext, command: StackCommand) -> Result<(), Failure> {
     match command {
@@ -26,46 +26,34 @@ pub async fn run(context: &CommandContext, command: StackCommand) -> Result<(), 
     }
 }
 
-fn stack_of(service: &Service) -> Option<&String> {
-    service.spec.as_ref().and_then(|spec| spec.labels.get(STACK_LABEL))
-}
-
 async fn ls(context: &CommandContext, flags: &ListFlags) -> Result<(), Failure> {
-    let out = context.out;
-    let request = ListServicesRequest { read: flags.read.options(), ..ListServicesRequest::default() };
-    let reply = context.client.list_services(request).await?;
-    context.note_staleness(&flags.read, reply.read);
+    let all = service::list(context, &flags.read).await?;
     // The number of services, of running tasks and of desired tasks.
-    let mut stacks: BTreeMap<&String, (u32, u32, u32)> = BTreeMap::new();
-    for service in &reply.services {
+    let mut stacks: BTreeMap<&str, (u32, u32, u32)> = BTreeMap::new();
+    for service in &all {
         let Some(stack) = stack_of(service) else { continue };
         let (services, running, desired) = stacks.entry(stack).or_default();
         (*services, *running, *desired) =
             (*services + 1, *running + service.replicas_running, *desired + service.replicas_desired);
     }
     if flags.quiet {
-        return out.names(stacks.keys());
+        return context.out.names(stacks.keys());
     }
-    if out.is_json() {
-        let row = |(name, (services, running, desired)): (&&String, &(u32, u32, u32))| json!({ "name": name, "services": services, "tasks_running": running, "tasks_desired": desired });
-        return out.json(&stacks.iter().map(row).collect::<Vec<_>>());
-    }
-    let row = |(name, (services, running, desired)): (&String, (u32, u32, u32))| {
-        vec![name.clone(), services.to_string(), format!("{running}/{desired}")]
-    };
-    out.table(&["NAME", "SERVICES", "RUNNING"], stacks.into_iter().map(row).collect())
+    context.out.list(
+        stacks,
+        |(name, (services, running, desired))| json!({ "name": name, "services": services, "tasks_running": running, "tasks_desired": desired }),
+        &["NAME", "SERVICES", "RUNNING"],
+        |(name, (services, running, desired))| vec![name.into(), services.to_string(), format!("{running}/{desired}")],
+    )
 }
 
 /// Returns the services of a stack. A stack without services does not exist.
 async fn services_of(context: &CommandContext, stack: &str, read: &ReadFlags) -> Result<Vec<Service>, Failure> {
-    let request = ListServicesRequest { read: read.options(), ..ListServicesRequest::default() };
-    let reply = context.client.list_services(request).await?;
-    context.note_staleness(read, reply.read);
-    select(reply.services, stack)
+    select(service::list(context, read).await?, stack)
 }
 
 fn select(mut services: Vec<Service>, stack: &str) -> Result<Vec<Service>, Failure> {
-    services.retain(|service| stack_of(service).is_some_and(|other| other == stack));
+    services.retain(|service| stack_of(service) == Some(stack));
     match services.is_empty() {
         true => Err(Failure::failed(format!("no stack {stack:?}")).with_hint("`goatctl stack ls` lists all stacks")),
         false => Ok(services),
@@ -104,7 +92,7 @@ async fn export(context: &CommandContext, stack: &str, read: &ReadFlags) -> Resu
 }
 
 async fn rm(context: &CommandContext, stacks: Vec<String>, flags: &WaitFlags) -> Result<(), Failure> {
-    let services = context.client.list_services(ListServicesRequest::default()).await?.services;
+    let services = context.client.list_services(None).await?.services;
     let mut removed = Vec::new();
     for stack in &stacks {
         removed.extend(select(services.clone(), stack)?);

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::CommandContext;
 use super::exec::operate;
+use crate::client::Client;
 use crate::describe::task_name;
 use crate::exit::{Failure, print_stderr};
 use crate::output::format_bytes;
@@ -23,23 +24,21 @@ pub async fn stats(context: &CommandContext, service: Option<String>, node: Opti
     tasks.sort_by(|a, b| (&a.service, a.slot).cmp(&(&b.service, b.slot)));
     let measured = futures::stream::iter(&tasks).map(|task| measure(context, task)).buffered(CONCURRENT_TASKS);
     let measured = measured.collect::<Vec<_>>().await.into_iter().flatten();
-    if context.out.is_json() {
-        return context.out.json(&measured.map(json_row).collect::<Vec<_>>());
-    }
-    context.out.table(
-        &["TASK", "NODE", "CPU", "MEMORY", "DISK READ / WRITTEN", "NET IN / OUT", "THREADS"],
-        measured.map(row).collect(),
-    )
+    let header = ["TASK", "NODE", "CPU", "MEMORY", "DISK READ / WRITTEN", "NET IN / OUT", "THREADS"];
+    context.out.list(measured, json_row, &header, row)
 }
 
 /// Prints why a task cannot be measured; the others are shown nevertheless.
 async fn measure<'a>(context: &CommandContext, task: &'a Task) -> Option<(&'a Task, TaskUsage)> {
-    let mut output = Vec::new();
-    let done = operate(&context.client, (Operation::Usage, &task.id, ""), std::io::empty(), &mut output).await;
-    let usage = done
-        .map_err(|failure| failure.message)
-        .and_then(|()| TaskUsage::decode(&output[..]).map_err(|error| error.to_string()));
+    let usage = usage_of(&context.client, task).await;
     Some((task, usage.map_err(|problem| print_stderr(&format!("{}: {problem}", task_name(task)))).ok()?))
+}
+
+pub(super) async fn usage_of(client: &Client, task: &Task) -> Result<TaskUsage, String> {
+    let mut output = Vec::new();
+    let done = operate(client, (Operation::Usage, &task.id, ""), std::io::empty(), &mut output).await;
+    done.map_err(|failure| failure.message)?;
+    TaskUsage::decode(&output[..]).map_err(|error| error.to_string())
 }
 
 fn row((task, usage): (&Task, TaskUsage)) -> Vec<String> {

@@ -5,11 +5,12 @@
 
 use std::collections::HashMap;
 
-use goat_proto::v1::{GetStatusRequest, ListNodesRequest, ListPeersRequest, ReadOptions, Status};
+use goat_proto::v1::{GetStatusRequest, ReadOptions, Status};
 use serde_json::json;
 
 use super::CommandContext;
 use crate::cli::ReadFlags;
+use crate::client::Control;
 use crate::exit::{Exit, Failure, print_stderr};
 use crate::output::{Output, format_duration, or_dash};
 use crate::rows::StatusRow;
@@ -41,7 +42,7 @@ pub async fn status(context: &CommandContext, read: &ReadFlags) -> Result<(), Fa
 async fn ask(context: &CommandContext, stale: bool) -> Result<Status, Failure> {
     let within = context.client.timeout() / 4;
     let request = GetStatusRequest { read: Some(ReadOptions { stale }) };
-    context.client.unary_with_timeout(within, request, async |control, request| control.get_status(request).await).await
+    context.client.unary_with_timeout(within, request, Control::get_status).await
 }
 
 fn print(context: &CommandContext, status: &Status, what_if: Option<String>) -> Result<(), Failure> {
@@ -73,7 +74,7 @@ fn counted(by_state: &HashMap<String, u32>) -> String {
 
 /// Prints goatctl's own version; contacts no manager.
 pub fn client_version(out: &Output) -> Result<(), Failure> {
-    if out.is_json() { out.json(&json!({ "version": OWN })) } else { out.line(format_args!("goatctl {OWN}")) }
+    out.json_or_line(&json!({ "version": OWN }), format_args!("goatctl {OWN}"))
 }
 
 pub async fn versions(context: &CommandContext) -> Result<(), Failure> {
@@ -82,15 +83,9 @@ pub async fn versions(context: &CommandContext) -> Result<(), Failure> {
         // Print this first, since it is useful even if no manager answers.
         client_version(&context.out)?;
     }
-    let peers = client.unary(ListPeersRequest {}, async |control, request| control.list_peers(request).await);
-    let managers = peers.await?.peers;
-    let mut workers: Vec<(String, String)> = client
-        .list_nodes(ListNodesRequest::default())
-        .await?
-        .nodes
-        .into_iter()
-        .map(|node| (node.name, node.inventory.map(|inventory| inventory.agent_version).unwrap_or_default()))
-        .collect();
+    let managers = client.list_peers().await?;
+    let nodes = client.list_nodes(None).await?.nodes.into_iter();
+    let mut workers: Vec<_> = nodes.map(|node| (node.name, node.inventory.unwrap_or_default().agent_version)).collect();
     workers.sort();
     if out.is_json() {
         let managers = managers.iter().map(|peer| {

@@ -15,8 +15,8 @@ use tokio::time::sleep;
 
 use super::CommandContext;
 use super::service::wait_until_converged;
-use crate::cli::{ConvergeFlags, ListFlags, ReadFlags};
-use crate::client::new_request_id;
+use crate::cli::{ConvergeFlags, ListTasksArgs, ReadFlags};
+use crate::client::{Control, is_connection_lost, new_request_id};
 use crate::describe::{due_ms, leaving_reason, problem, since_ms, spec_page, task_name};
 use crate::exit::{Failure, print_stderr};
 use crate::output::pipe::Pipe;
@@ -24,35 +24,25 @@ use crate::output::{age, local_time, or_dash, time_until};
 use crate::rows::{TaskPage, TaskRow, spec_of};
 use crate::wait::{ChangeKind, WaitOutcome};
 
-pub const HEADER: [&str; 8] = ["ID", "NAME", "NODE", "STATE", "DESIRED", "SINCE", "ATTEMPT", "PROBLEM"];
+const HEADER: [&str; 8] = ["ID", "NAME", "NODE", "STATE", "DESIRED", "SINCE", "ATTEMPT", "PROBLEM"];
 
 /// Delay before the stream is opened again, in case a manager ends every stream immediately.
 const REOPEN_DELAY: Duration = Duration::from_millis(500);
 
-/// The filters of `task ls`.
-#[derive(Debug)]
-pub struct Filter {
-    pub all: bool,
-    pub service: Option<String>,
-    pub node: Option<String>,
-    pub state: Option<String>,
-}
-
-pub async fn ls(context: &CommandContext, filter: Filter, flags: &ListFlags) -> Result<(), Failure> {
+pub async fn ls(context: &CommandContext, args: ListTasksArgs) -> Result<(), Failure> {
+    let ListTasksArgs { all, service, node, state, list: flags } = args;
     let request = ListTasksRequest {
         read: flags.read.options(),
-        service: filter.service.unwrap_or_default(),
-        node: filter.node.unwrap_or_default(),
+        service: service.unwrap_or_default(),
+        node: node.unwrap_or_default(),
         // A filter by state also applies to ended tasks.
-        all: filter.all || filter.state.is_some(),
+        all: all || state.is_some(),
         page: String::new(),
     };
     let reply = context.client.list_tasks(request).await?;
     context.note_staleness(&flags.read, reply.read);
     let mut tasks = reply.tasks;
-    if let Some(state) = filter.state {
-        tasks.retain(|task| task.state == state);
-    }
+    tasks.retain(|task| state.as_ref().is_none_or(|state| *state == task.state));
     print_tasks(context, tasks, flags.quiet)
 }
 
@@ -63,15 +53,12 @@ pub(super) fn print_tasks(context: &CommandContext, mut tasks: Vec<Task>, quiet:
     if quiet {
         return out.names(tasks.iter().map(|task| &task.id));
     }
-    if out.is_json() {
-        return out.json(&tasks.iter().map(TaskRow::from).collect::<Vec<_>>());
-    }
-    out.table(&HEADER, tasks.iter().map(|task| row(task, task_name(task))).collect())
+    out.list(&tasks, TaskRow::from, &HEADER, row)
 }
 
 pub async fn inspect(context: &CommandContext, reference: String, read: &ReadFlags) -> Result<(), Failure> {
     let request = GetTaskRequest { read: read.options(), reference };
-    let detail = context.client.unary(request, async |control, request| control.get_task(request).await).await?;
+    let detail = context.client.unary(request, Control::get_task).await?;
     if context.out.is_json() {
         return context.out.json(&TaskPage::new(&detail)?);
     }
@@ -114,10 +101,10 @@ fn before(task: &Task) -> String {
 }
 
 /// A row of the table with [`HEADER`].
-fn row(task: &Task, name: String) -> Vec<String> {
+fn row(task: &Task) -> Vec<String> {
     vec![
         task.id.clone(),
-        name,
+        task_name(task),
         or_dash(&task.node),
         task.state.clone(),
         task.desired.clone(),
@@ -134,8 +121,7 @@ pub async fn logs(context: &CommandContext, mut request: TaskLogsRequest) -> Res
     }
     let mut pipe = Pipe::new();
     loop {
-        let mut chunks =
-            client.stream(request.clone(), async |control, request| control.task_logs(request).await).await?;
+        let mut chunks = client.stream(request.clone(), Control::task_logs).await?;
         let broken = loop {
             match chunks.message().await {
                 Ok(Some(chunk)) => {
@@ -147,8 +133,7 @@ pub async fn logs(context: &CommandContext, mut request: TaskLogsRequest) -> Res
                 Err(status) => break status,
             }
         };
-        let is_passing = broken.code() == tonic::Code::Unavailable || std::error::Error::source(&broken).is_some();
-        if !is_passing {
+        if !is_connection_lost(&broken) {
             // Print the remaining output before the error.
             pipe.finish().await?;
             return Err(Failure::from_status(&broken));
@@ -182,13 +167,13 @@ pub async fn stop_task(context: &CommandContext, reference: String) -> Result<()
 /// Replaces the task of one slot, and waits for the new one.
 pub async fn restart(context: &CommandContext, reference: String, flags: &ConvergeFlags) -> Result<(), Failure> {
     let request = StopTaskRequest { request_id: new_request_id(), reference, moved: true, restart: true };
-    let reply = context.client.unary(request, async |control, request| control.stop_task(request).await).await?;
+    let reply = context.client.unary(request, Control::stop_task).await?;
     super::service::converge(context, &reply, &reply.name, (ChangeKind::Scale, flags)).await
 }
 
 async fn request_stop(context: &CommandContext, reference: String, moved: bool) -> Result<ServiceReply, Failure> {
     let request = StopTaskRequest { request_id: new_request_id(), reference, moved, restart: false };
-    context.client.unary(request, async |control, request| control.stop_task(request).await).await
+    context.client.unary(request, Control::stop_task).await
 }
 
 pub async fn rebalance(context: &CommandContext, dry_run: bool, flags: &ConvergeFlags) -> Result<(), Failure> {
@@ -196,19 +181,14 @@ pub async fn rebalance(context: &CommandContext, dry_run: bool, flags: &Converge
         let hint = "use --dry-run to list the moves";
         return Err(Failure::usage("tasks are moved one at a time, which needs this command").with_hint(hint));
     }
-    let plan = context
-        .client
-        .unary(PlanRebalanceRequest::default(), async |control, request| control.plan_rebalance(request).await);
-    let moves = plan.await?.moves;
-    if context.out.is_json() {
-        let row = |moved: &TaskMove| json!({ "task": moved.task_id, "service": moved.service, "slot": moved.slot, "from": moved.from, "to": moved.to });
-        context.out.json(&moves.iter().map(row).collect::<Vec<_>>())?;
-    } else if moves.is_empty() {
+    let moves = context.client.unary(PlanRebalanceRequest::default(), Control::plan_rebalance).await?.moves;
+    let to_json = |moved: &TaskMove| json!({ "task": moved.task_id, "service": moved.service, "slot": moved.slot, "from": moved.from, "to": moved.to });
+    let row =
+        |moved: &TaskMove| vec![format!("{}.{}", moved.service, moved.slot), moved.from.clone(), moved.to.clone()];
+    if moves.is_empty() && !context.out.is_json() {
         context.out.line("nothing to do: the tasks of all services are spread evenly")?;
     } else {
-        let row =
-            |moved: &TaskMove| vec![format!("{}.{}", moved.service, moved.slot), moved.from.clone(), moved.to.clone()];
-        context.out.table(&["TASK", "FROM", "TO"], moves.iter().map(row).collect())?;
+        context.out.list(&moves, to_json, &["TASK", "FROM", "TO"], row)?;
     }
     if dry_run {
         return Ok(());

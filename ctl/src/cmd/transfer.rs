@@ -1,16 +1,15 @@
 //! `volume move`, `transfers` and `cancel`, and the wait that all transfers share.
 
-use goat_proto::v1::{CancelTransferRequest, ListServicesRequest, ListTransfersRequest, MoveVolumesRequest, Transfer};
+use goat_proto::v1::{CancelTransferRequest, ListTransfersRequest, MoveVolumesRequest, Transfer};
 use serde_json::json;
 
 use super::CommandContext;
 use super::service::wait_for_convergence;
 use crate::cli::{ConvergeFlags, MoveArgs};
-use crate::client::new_request_id;
+use crate::client::{TransfersClient, new_request_id};
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, or_dash, rfc3339};
-use crate::rows::name_of;
-use crate::rows::non_empty;
+use crate::rows::{name_of, non_empty};
 use crate::wait::{Change, ChangeKind, ConvergenceWait, TransferWait, WaitOutcome, transfer_detail, wait};
 
 fn to_json(transfer: &Transfer) -> serde_json::Value {
@@ -58,19 +57,14 @@ pub(super) async fn follow(
     }
     let mut outcome = wait(client, &mut condition, flags.wait.wait_timeout, u64::MAX, flags.wait.quiet).await?;
     let transfer = condition.0;
-    let all = client.list_services(ListServicesRequest::default()).await?;
+    let all = client.list_services(None).await?;
     let index = all.read.unwrap_or_default().index;
     for service in all.services.iter().filter(|service| transfer.services.iter().any(|name| name == name_of(service))) {
         if outcome == WaitOutcome::Reached {
             let change =
                 Change { index, version: service.version + 1, kind: ChangeKind::Update, monitor: flags.monitor };
-            let running = wait_for_convergence(
-                context,
-                ConvergenceWait::new(&service.id, name_of(service), change),
-                index,
-                flags,
-            )
-            .await;
+            let condition = ConvergenceWait::new(&service.id, name_of(service), change);
+            let running = wait_for_convergence(context, condition, index, flags).await;
             let done = format!("{} was {}", transfer.volumes.join(", "), result_text(&transfer));
             outcome = running.map_err(|failure| failure.with_hint(done))?.0;
         }
@@ -108,7 +102,7 @@ fn lines(transfer: &Transfer) -> impl Iterator<Item = String> {
 
 async fn start_move(context: &CommandContext, request: MoveVolumesRequest) -> Result<Transfer, Failure> {
     let request = MoveVolumesRequest { request_id: new_request_id(), ..request };
-    context.client.transfers(request, async |transfers, request| transfers.move_volumes(request).await).await
+    context.client.unary(request, TransfersClient::move_volumes).await
 }
 
 pub(super) async fn move_volumes(context: &CommandContext, args: MoveArgs) -> Result<(), Failure> {
@@ -122,7 +116,7 @@ pub(super) async fn move_volumes(context: &CommandContext, args: MoveArgs) -> Re
     if let Some(running) = list(context).await?.into_iter().find(|other| is_active(other) && is_same(other)) {
         return finish(context, running, &wait).await;
     }
-    let volumes = super::volume::list(context).await?;
+    let volumes = context.client.list_volumes().await?;
     let is_there = |name: &String| {
         volumes.iter().any(|it| it.name == *name && !it.is_spare && [&it.node, &it.node_id].contains(&&node))
     };
@@ -142,7 +136,7 @@ pub(super) async fn move_volumes_off(
     flags: &ConvergeFlags,
 ) -> Result<(), Failure> {
     loop {
-        let volumes = super::volume::list(context).await?;
+        let volumes = context.client.list_volumes().await?;
         let mut here = volumes.iter().filter(|it| [&it.node, &it.node_id].iter().any(|name| *name == node));
         let Some(volume) = here.find(|it| !it.is_spare && !it.is_per_node) else { return Ok(()) };
         let running =
@@ -166,19 +160,11 @@ fn is_active(transfer: &Transfer) -> bool {
 }
 
 async fn list(context: &CommandContext) -> Result<Vec<Transfer>, Failure> {
-    let request = ListTransfersRequest::default();
-    Ok(context
-        .client
-        .transfers(request, async |transfers, request| transfers.list_transfers(request).await)
-        .await?
-        .transfers)
+    Ok(context.client.unary(ListTransfersRequest::default(), TransfersClient::list_transfers).await?.transfers)
 }
 
 pub(super) async fn ls(context: &CommandContext) -> Result<(), Failure> {
     let transfers = list(context).await?;
-    if context.out.is_json() {
-        return context.out.json(&transfers.iter().map(to_json).collect::<Vec<_>>());
-    }
     let row = |transfer: &Transfer| {
         let from = if transfer.from_node.is_empty() { String::new() } else { format!("{} -> ", transfer.from_node) };
         vec![
@@ -191,9 +177,7 @@ pub(super) async fn ls(context: &CommandContext) -> Result<(), Failure> {
             or_dash(&transfer_detail(transfer)),
         ]
     };
-    context
-        .out
-        .table(&["ID", "KIND", "VOLUMES", "NODE", "PHASE", "STARTED", "DETAIL"], transfers.iter().map(row).collect())
+    context.out.list(&transfers, to_json, &["ID", "KIND", "VOLUMES", "NODE", "PHASE", "STARTED", "DETAIL"], row)
 }
 
 pub(super) async fn cancel(context: &CommandContext, name: &str) -> Result<(), Failure> {
@@ -204,6 +188,6 @@ pub(super) async fn cancel(context: &CommandContext, name: &str) -> Result<(), F
             .with_hint("`goatctl volume transfers` lists them")
     })?;
     let request = CancelTransferRequest { request_id: new_request_id(), id: running.id };
-    context.client.transfers(request, async |transfers, request| transfers.cancel_transfer(request).await).await?;
+    context.client.unary(request, TransfersClient::cancel_transfer).await?;
     super::file::report(context, name, &format!("{} cancelled", running.kind))
 }

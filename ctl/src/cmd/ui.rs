@@ -46,7 +46,7 @@ pub async fn run(context: &CommandContext, UiArgs { port, no_open, testcluster }
     let _redirect = (!no_open && std::io::stdout().is_terminal()).then(|| open_browser(&session.link()));
     let test_cluster = <[_; 2]>::try_from(testcluster).ok().map(|[program, dir]| TestCluster { program, dir });
     let has_parent = test_cluster.is_some();
-    let serving = server::serve(listener, Rc::new(Dashboard::new(context, test_cluster)), Rc::new(session));
+    let serving = server::serve(listener, Rc::new(Dashboard::new(&context.client, test_cluster)), Rc::new(session));
     let mut input = tokio::io::stdin();
     let mut ignored = tokio::io::sink();
     // All connections and loads end with the set.

@@ -9,13 +9,13 @@ use goat_proto::known_fields::declare;
 use goat_proto::v1::{Service, ServiceReply, ServiceSpec, UpdateServiceRequest};
 use goat_system::backoff::Backoff;
 use tokio::time::{Instant, sleep};
-use tonic::{Code, Response};
+use tonic::Code;
 
 use super::CommandContext;
 use super::images::ImageResolver;
 use super::service::{converge, get};
 use crate::cli::{ConvergeFlags, ReadFlags};
-use crate::client::new_request_id;
+use crate::client::{Control, new_request_id};
 use crate::exit::{Failure, print_stderr};
 use crate::option_names::{option_of, with_option_names};
 use crate::rows::spec_of;
@@ -150,14 +150,8 @@ async fn try_update(
         force,
         message: message.to_owned(),
     };
-    // Convert ABORTED to a successful reply, since it is an expected answer here.
-    let reply =
-        context.client.unary(request, async |control, request| match control.update_service(declare(request)).await {
-            Ok(reply) => Ok(Response::new(Some(reply.into_inner()))),
-            Err(status) if status.code() == Code::Aborted => Ok(Response::new(None)),
-            Err(status) => Err(status),
-        });
-    reply.await.map_err(with_option_names)
+    let call = async |control: &mut Control, request| control.update_service(declare(request)).await;
+    context.client.unary_unless(&[Code::Aborted], request, call).await.map_err(with_option_names)
 }
 
 /// Returns the fields that this command changes and that another client has changed since the first read.

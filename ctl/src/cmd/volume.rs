@@ -2,18 +2,18 @@
 
 use std::io;
 
-use goat_proto::v1::{ForgetVolumeRequest, ListVolumesRequest, Operation, Volume};
+use goat_proto::v1::{ForgetVolumeRequest, Operation, Volume};
 use serde_json::json;
 
 use super::CommandContext;
 use super::exec::operate;
 use super::file::report;
-use crate::client::new_request_id;
+use crate::client::{Control, new_request_id};
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, or_dash, rfc3339};
 
 pub(super) async fn ls(context: &CommandContext, name: Option<&str>) -> Result<(), Failure> {
-    let volumes = list(context).await?;
+    let volumes = context.client.list_volumes().await?;
     print(context, &if let Some(name) = name { named(volumes, name, None)? } else { volumes })
 }
 
@@ -23,7 +23,7 @@ pub(super) async fn rm(
     node: Option<String>,
     forget: bool,
 ) -> Result<(), Failure> {
-    let volumes = list(context).await?;
+    let volumes = context.client.list_volumes().await?;
     let spare = volumes.iter().find(|volume| volume.name == name && volume.is_spare).cloned();
     match &named(volumes, name, node)?[..] {
         [volume] => remove(context, volume, forget, spare.as_ref()).await,
@@ -35,7 +35,7 @@ pub(super) async fn rm(
 }
 
 pub(super) async fn prune(context: &CommandContext, force: bool) -> Result<(), Failure> {
-    let mut volumes = list(context).await?;
+    let mut volumes = context.client.list_volumes().await?;
     volumes.retain(|volume| volume.services.is_empty());
     if !force {
         print_stderr("nothing was deleted; --force deletes these volumes with their data");
@@ -52,21 +52,6 @@ pub(super) async fn prune(context: &CommandContext, force: bool) -> Result<(), F
         Ok(())
     } else {
         Err(Failure::failed(format!("{left} of {} volumes were not deleted", volumes.len())))
-    }
-}
-
-pub(super) async fn list(context: &CommandContext) -> Result<Vec<Volume>, Failure> {
-    let (mut volumes, mut page) = (Vec::new(), String::new());
-    loop {
-        let reply = context
-            .client
-            .unary(ListVolumesRequest { page }, async |control, request| control.list_volumes(request).await)
-            .await?;
-        volumes.extend(reply.volumes);
-        if reply.next.is_empty() {
-            return Ok(volumes);
-        }
-        page = reply.next;
     }
 }
 
@@ -95,7 +80,7 @@ async fn remove(
         deleted.map_err(|failure| failure.with_hint(format!("if {node} is lost, --forget deletes only the record")))?;
     }
     let request = ForgetVolumeRequest { request_id: new_request_id(), name, node_id };
-    context.client.unary(request, async |control, request| control.forget_volume(request).await).await?;
+    context.client.unary(request, Control::forget_volume).await?;
     if !volume.services.is_empty() && !volume.is_spare {
         let data = spare.map_or("without the data".into(), |spare| format!("on {} with the earlier copy", spare.node));
         print_stderr(&format!("warning: {} may now start {data} of {}", volume.services.join(", "), volume.name));
@@ -106,20 +91,17 @@ async fn remove(
 fn print(context: &CommandContext, volumes: &[Volume]) -> Result<(), Failure> {
     let state =
         |volume: &Volume| if volume.node_state.is_empty() { "removed".to_owned() } else { volume.node_state.clone() };
-    if context.out.is_json() {
-        let row = |volume: &Volume| {
-            json!({
-                "name": volume.name,
-                "node": volume.node,
-                "node_id": volume.node_id,
-                "node_state": state(volume),
-                "created_at": rfc3339(volume.created_at_ms),
-                "services": volume.services,
-                "spare": volume.is_spare,
-            })
-        };
-        return context.out.json(&volumes.iter().map(row).collect::<Vec<_>>());
-    }
+    let to_json = |volume: &Volume| {
+        json!({
+            "name": volume.name,
+            "node": volume.node,
+            "node_id": volume.node_id,
+            "node_state": state(volume),
+            "created_at": rfc3339(volume.created_at_ms),
+            "services": volume.services,
+            "spare": volume.is_spare,
+        })
+    };
     let row = |volume: &Volume| {
         vec![
             volume.name.clone(),
@@ -129,5 +111,5 @@ fn print(context: &CommandContext, volumes: &[Volume]) -> Result<(), Failure> {
             if volume.is_spare { "- (an earlier copy)".into() } else { or_dash(&volume.services.join(", ")) },
         ]
     };
-    context.out.table(&["NAME", "NODE", "NODE STATE", "CREATED", "SERVICES"], volumes.iter().map(row).collect())
+    context.out.list(volumes, to_json, &["NAME", "NODE", "NODE STATE", "CREATED", "SERVICES"], row)
 }

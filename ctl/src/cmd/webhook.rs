@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::CommandContext;
 use crate::cli::WebhookCommand;
-use crate::client::{Client, new_request_id};
+use crate::client::{Client, OutlookClient, new_request_id};
 use crate::exit::{Exit, Failure};
 use crate::rows::non_empty;
 
@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 async fn change(client: &Client, request: WebhookRequest) -> Result<WebhookStatus, Failure> {
     let request = WebhookRequest { request_id: new_request_id(), ..request };
-    client.outlook(request, async |outlook, request| outlook.change_webhook(request).await).await
+    client.unary(request, OutlookClient::change_webhook).await
 }
 
 fn read_url(url: String) -> Result<String, Failure> {

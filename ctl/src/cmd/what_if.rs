@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::CommandContext;
 use crate::cli::WhatIfArgs;
-use crate::client::Client;
+use crate::client::{Client, OutlookClient};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, rfc3339};
 
@@ -22,7 +22,7 @@ const MAX_STATUS_TASKS: u32 = 20_000;
 const MAX_PREVIEW_LINES: usize = 20;
 
 async fn ask(client: &Client, request: WhatIfRequest) -> Result<WhatIfReply, Failure> {
-    client.outlook(request, async |outlook, request| outlook.what_if(request).await).await
+    client.unary(request, OutlookClient::what_if).await
 }
 
 /// Returns `None` if the manager is too old or too busy: the command that asks has another purpose.

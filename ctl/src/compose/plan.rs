@@ -98,6 +98,11 @@ pub fn plan(
     Ok(planned)
 }
 
+/// Returns the spec of the service with this name, unless it is being removed.
+pub fn current_spec<'a>(current: &'a [CurrentService], name: &str) -> Option<&'a ServiceSpec> {
+    current.iter().find(|now| now.spec.name == name && !now.removed).map(|now| &now.spec)
+}
+
 /// Returns the effect on a service, with its new spec.
 fn effect_on(service: &StackService, now: Option<&CurrentService>) -> (Effect, ServiceSpec) {
     let mut spec = service.spec.clone();

@@ -1,6 +1,7 @@
 //! Services and their revisions.
 
 use goat_core::model::ServiceSpec;
+use goat_core::model::docker_names::STACK_LABEL;
 use goat_proto::v1;
 use serde::Serialize;
 
@@ -79,6 +80,14 @@ impl RevisionRow {
 /// Returns the name of a service.
 pub fn name_of(service: &v1::Service) -> &str {
     service.spec.as_ref().map_or("", |spec| spec.name.as_str())
+}
+
+pub fn stack_of(service: &v1::Service) -> Option<&str> {
+    service.spec.as_ref()?.labels.get(STACK_LABEL).map(String::as_str)
+}
+
+pub fn is_job(service: &v1::Service) -> bool {
+    service.spec.as_ref().is_some_and(|spec| spec.job.is_some())
 }
 
 /// The output of `service inspect`: the list item and all details.

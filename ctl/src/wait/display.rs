@@ -20,26 +20,21 @@ const STEPS: u64 = 4;
 
 /// Shows progress. Unchanged progress is not printed again.
 #[derive(Debug)]
-pub struct ProgressDisplay {
-    output: ProgressOutput,
-}
-
-#[derive(Debug)]
-enum ProgressOutput {
+pub enum ProgressDisplay {
     Hidden,
     Lines(ProgressLines),
     Bars(ProgressBars),
 }
 
 #[derive(Debug, Default)]
-struct ProgressLines {
+pub struct ProgressLines {
     last: String,
     /// Keys of the lines that were printed, to print each problem only once.
     printed: BTreeSet<String>,
 }
 
 #[derive(Debug, Default)]
-struct ProgressBars {
+pub struct ProgressBars {
     all: MultiProgress,
     overall: Option<ProgressBar>,
     slots: HashMap<u32, ProgressBar>,
@@ -47,34 +42,28 @@ struct ProgressBars {
 
 impl ProgressDisplay {
     pub fn new(quiet: bool) -> Self {
-        let output = match std::io::stderr().is_terminal() {
-            _ if quiet => ProgressOutput::Hidden,
-            true => ProgressOutput::Bars(ProgressBars::default()),
-            false => ProgressOutput::Lines(ProgressLines::default()),
-        };
-        Self { output }
+        match std::io::stderr().is_terminal() {
+            _ if quiet => Self::Hidden,
+            true => Self::Bars(ProgressBars::default()),
+            false => Self::Lines(ProgressLines::default()),
+        }
     }
 
     /// Shows the progress of a service.
     pub fn service(&mut self, progress: &ServiceProgress) {
-        match &mut self.output {
-            ProgressOutput::Hidden => {}
-            ProgressOutput::Lines(lines) => lines.service(progress),
-            ProgressOutput::Bars(bars) => bars.service(progress),
+        match self {
+            Self::Hidden => {}
+            Self::Lines(lines) => lines.service(progress),
+            Self::Bars(bars) => bars.service(progress),
         }
-    }
-
-    /// Shows how many tasks are left to stop.
-    pub fn tasks_left(&mut self, name: &str, tasks: &[Task]) {
-        self.status(name, format!("{} to stop", tasks.len()));
     }
 
     /// Shows one line about something that has no slots.
     pub fn status(&mut self, name: &str, text: String) {
-        match &mut self.output {
-            ProgressOutput::Hidden => {}
-            ProgressOutput::Lines(lines) => lines.print_if_changed(format!("{name}: {text}")),
-            ProgressOutput::Bars(bars) => bars.spinner(name, text),
+        match self {
+            Self::Hidden => {}
+            Self::Lines(lines) => lines.print_if_changed(format!("{name}: {text}")),
+            Self::Bars(bars) => bars.spinner(name, text),
         }
     }
 
@@ -86,13 +75,13 @@ impl ProgressDisplay {
             .filter(|task| !task.waits_for.is_empty())
             .take(MAX_BARS)
             .map(|task| format!("{}.{} waits for {}", task.service, task.slot, task.waits_for));
-        match &mut self.output {
-            ProgressOutput::Hidden => {}
-            ProgressOutput::Lines(lines) => {
+        match self {
+            Self::Hidden => {}
+            Self::Lines(lines) => {
                 lines.print_if_changed(format!("{name}: {text}"));
                 waits.for_each(|line| lines.print_once(format!("  {line}"), String::clone));
             }
-            ProgressOutput::Bars(bars) => {
+            Self::Bars(bars) => {
                 let first = waits.next().map(|first| format!("; {first}")).unwrap_or_default();
                 bars.spinner(name, text + &first);
             }
@@ -101,7 +90,7 @@ impl ProgressDisplay {
 
     /// Removes the bars.
     pub fn finish(&mut self) {
-        if let ProgressOutput::Bars(bars) = &self.output {
+        if let Self::Bars(bars) = self {
             let bars_of = bars.slots.values().chain(&bars.overall);
             bars_of.for_each(ProgressBar::finish_and_clear);
             // An error means that the terminal is gone, which does not matter here.

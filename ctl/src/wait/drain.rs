@@ -7,7 +7,7 @@ use goat_proto::v1::{GetNodeRequest, ListTasksRequest, Node};
 
 use super::display::ProgressDisplay;
 use super::{PollResult, WaitCondition};
-use crate::client::Client;
+use crate::client::{Client, Control};
 use crate::describe::has_ended;
 use crate::exit::Failure;
 
@@ -36,7 +36,7 @@ impl WaitCondition for DrainWait {
 
     async fn poll(&mut self, client: &Client, display: &mut ProgressDisplay) -> Result<PollResult, Failure> {
         let get = GetNodeRequest { read: None, reference: self.id.clone() };
-        let node = client.unary(get, async |control, request| control.get_node(request).await).await?;
+        let node = client.unary(get, Control::get_node).await?;
         let (left, is_drained) = (node.tasks, node.availability() == Some(Availability::Drain));
         self.name.clone_from(&node.name);
         self.node = Some(node);

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use goat_proto::v1::{GetServiceRequest, ListTasksRequest};
+use tonic::Code;
 
 use super::display::ProgressDisplay;
 use super::{PollResult, WaitCondition};
-use crate::client::Client;
-use crate::exit::{Exit, Failure};
+use crate::client::{Client, Control};
+use crate::exit::Failure;
 
 /// The condition that a service no longer exists.
 #[derive(Debug)]
@@ -30,24 +31,18 @@ impl WaitCondition for RemovalWait {
 
     async fn poll(&mut self, client: &Client, display: &mut ProgressDisplay) -> Result<PollResult, Failure> {
         let get = GetServiceRequest { read: None, reference: self.id.clone() };
-        match client.find(get, async |control, request| control.get_service(request).await).await? {
+        match client.unary_unless(&[Code::NotFound], get, Control::get_service).await? {
             None => return Ok(PollResult::Reached),
             Some(service) if !service.removed => {
-                return Ok(PollResult::Failed(Failure::new(
-                    Exit::Failed,
-                    format!("{} is not being removed", self.name),
-                )));
+                return Ok(PollResult::Failed(Failure::failed(format!("{} is not being removed", self.name))));
             }
             Some(_) => {}
         }
         let list = ListTasksRequest { service: self.id.clone(), ..ListTasksRequest::default() };
-        let listed = client.find_tasks(list).await?;
-        let Some(listed) = listed else {
-            return Ok(PollResult::Reached);
-        };
+        let Some(listed) = client.find_tasks(list).await? else { return Ok(PollResult::Reached) };
         self.left = listed.tasks.len();
         if self.left > 0 {
-            display.tasks_left(&self.name, &listed.tasks);
+            display.status(&self.name, format!("{} to stop", self.left));
         }
         Ok(PollResult::Pending(Duration::MAX))
     }

@@ -12,13 +12,13 @@ use super::earlier_change::monitor_young_tasks;
 use super::job::is_run_in_progress;
 use super::progress::ServiceProgress;
 use super::{Change, PollResult, WaitCondition};
-use crate::client::Client;
+use crate::client::{Client, Control};
 use crate::exit::{Exit, Failure};
 
 /// Reads the status of a service since the change at a log index.
 async fn get_status(client: &Client, id: &str, since_index: u64) -> Result<ServiceStatus, Failure> {
     let request = GetServiceStatusRequest { reference: id.to_owned(), since_index };
-    let status = client.unary(request, async |control, request| control.get_service_status(request).await).await;
+    let status = client.unary(request, Control::get_service_status).await;
     status.map_err(|failure| match failure.exit {
         Exit::Unreachable => failure,
         _ => failure.after_acceptance(&format!("service {id}")),

@@ -8,7 +8,7 @@ use goat_proto::v1::{ListTransfersRequest, Transfer};
 
 use super::display::ProgressDisplay;
 use super::{PollResult, WaitCondition};
-use crate::client::Client;
+use crate::client::{Client, TransfersClient};
 use crate::exit::Failure;
 use crate::output::format_bytes;
 
@@ -46,13 +46,8 @@ impl WaitCondition for TransferWait {
 
     async fn poll(&mut self, client: &Client, display: &mut ProgressDisplay) -> Result<PollResult, Failure> {
         let request = ListTransfersRequest { id: self.0.id.clone() };
-        let reply =
-            client.transfers(request, async |transfers, request| transfers.list_transfers(request).await).await?;
-        self.0 = reply
-            .transfers
-            .into_iter()
-            .next()
-            .ok_or_else(|| Failure::failed("the manager has not returned the transfer"))?;
+        let found = client.unary(request, TransfersClient::list_transfers).await?.transfers.into_iter().next();
+        self.0 = found.ok_or_else(|| Failure::failed("the manager has not returned the transfer"))?;
         Ok(match convert::parse_enum("phase", &self.0.phase) {
             Ok(TransferPhase::Done) => PollResult::Reached,
             Ok(TransferPhase::Failed) => {

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use goat_core::model::network::TUNNEL_ADDRESS_LABEL;
 use goat_proto::convert::INGRESS_MODE;
-use goat_proto::v1::{ListNodesRequest, ListServicesRequest, ListTasksRequest, Node, Port};
+use goat_proto::v1::{ListTasksRequest, Node, Port};
 
 use crate::client::Client;
 use crate::cmd::route::await_urls;
@@ -14,13 +14,13 @@ use crate::exit::Failure;
 
 /// Returns each service that has routes or published ports, with its addresses.
 pub async fn find(client: &Client, stack: &str) -> Result<Vec<(String, Vec<String>)>, Failure> {
-    let services = client.list_services(ListServicesRequest::default()).await?.services.into_iter();
+    let services = client.list_services(None).await?.services.into_iter();
     let specs = services.filter_map(|service| Some((service.id, service.spec?)));
     let specs: Vec<_> = specs
         .filter(|(_, spec)| !spec.ports.is_empty() || !spec.routes.is_empty())
         .filter(|(_, spec)| spec.labels.get(STACK_LABEL).is_some_and(|it| it == stack))
         .collect();
-    let nodes = if specs.is_empty() { Vec::new() } else { client.list_nodes(ListNodesRequest::default()).await?.nodes };
+    let nodes = if specs.is_empty() { Vec::new() } else { client.list_nodes(None).await?.nodes };
     let routed: Vec<_> =
         specs.iter().filter(|(_, spec)| !spec.routes.is_empty()).map(|(_, spec)| &*spec.name).collect();
     let urls = if routed.is_empty() { Vec::new() } else { await_urls(client, &routed).await? };

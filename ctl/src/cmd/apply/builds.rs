@@ -7,7 +7,6 @@ use goat_core::model::pushed_image::{parse_spec_digest, spec_digest};
 use goat_core::model::{PullPolicy, ServiceSpec};
 use goat_core::service_restore::CurrentService;
 use goat_proto::images::Hash;
-use goat_proto::v1::ListNodesRequest;
 
 use crate::cli::{ApplyArgs, ResolveImages};
 use crate::cmd::CommandContext;
@@ -15,6 +14,7 @@ use crate::cmd::image::{docker, push};
 use crate::cmd::images::ImageResolver;
 use crate::compose::Stack;
 use crate::compose::build::{Build, When, processor};
+use crate::compose::plan::current_spec;
 use crate::exit::{Failure, print_stderr};
 
 /// The images that are built, by their names.
@@ -29,12 +29,7 @@ impl Builds {
         args: &ApplyArgs,
     ) -> Result<Self, Failure> {
         let (mut builds, mut resolver) = (BTreeMap::<String, Build>::new(), ImageResolver::new(&context.client));
-        let present = |spec: &ServiceSpec| {
-            current
-                .iter()
-                .find(|now| !now.removed && now.spec.name == spec.name && now.spec.image == spec.image)
-                .map(|now| &now.spec)
-        };
+        let present = |spec: &ServiceSpec| current_spec(current, &spec.name).filter(|now| now.image == spec.image);
         for (spec, build) in stack.services.iter().filter_map(|service| Some((&service.spec, service.build.as_ref()?)))
         {
             let is_built = match (build.when, present(spec)) {
@@ -88,9 +83,6 @@ impl Builds {
 
     /// Builds all images, pushes them, and sets their digests.
     pub async fn run(&self, context: &CommandContext, stack: &mut Stack, is_quiet: bool) -> Result<(), Failure> {
-        if self.0.is_empty() {
-            return Ok(());
-        }
         let of_nodes = foreign_platform(context).await?;
         for (name, build) in &self.0 {
             docker::build(name, build, build.platform.as_deref().or(of_nodes.as_deref()), is_quiet)?;
@@ -109,7 +101,7 @@ impl Builds {
 
 /// Returns the platform of the nodes, if none of them has the processor of this machine.
 async fn foreign_platform(context: &CommandContext) -> Result<Option<String>, Failure> {
-    let nodes = context.client.list_nodes(ListNodesRequest::default()).await?.nodes;
+    let nodes = context.client.list_nodes(None).await?.nodes;
     let known: BTreeSet<&String> = nodes.iter().filter_map(|node| node.labels.get(ARCHITECTURE_LABEL)).collect();
     let own = match std::env::consts::ARCH {
         "x86_64" => "amd64",

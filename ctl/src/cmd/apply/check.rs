@@ -3,11 +3,12 @@
 use goat_core::state::command::{MAX_REQUEST_ITEMS_BYTES, split_into_parts};
 use goat_proto::convert::WireEnum;
 use goat_proto::known_fields::declare;
-use goat_proto::v1::{CheckStackReply, CheckStackRequest, CreateNetworkRequest, PlannedFile, WhatIfRequest};
-use tonic::{Code, Response};
+use goat_proto::v1::{CheckStackRequest, CreateNetworkRequest, PlannedFile, WhatIfRequest};
+use tonic::Code;
+use tonic::transport::Channel;
 
 use super::versions::NewFile;
-use crate::client::Client;
+use crate::client::{Client, StacksClient};
 use crate::cmd::restore::wire_change;
 use crate::cmd::what_if::Preview;
 use crate::compose::plan::PlannedService;
@@ -35,15 +36,9 @@ pub async fn check(
         let request =
             CheckStackRequest { networks: networks.to_vec(), files: files.iter().map(file).collect(), changes };
         stack = with_preview.then(|| request.clone());
-        let checked =
-            client.stacks(request, async |stacks, request| match stacks.check_stack(declare(request)).await {
-                // An older manager cannot check. After another client's change, the real run plans again.
-                Err(status) if matches!(status.code(), Code::Unimplemented | Code::Aborted) => {
-                    Ok(Response::new(CheckStackReply {}))
-                }
-                reply => reply,
-            });
-        checked.await?;
+        let call = async |stacks: &mut StacksClient<Channel>, request| stacks.check_stack(declare(request)).await;
+        // An older manager cannot check. After another client's change, the real run plans again.
+        client.unary_unless(&[Code::Unimplemented, Code::Aborted], request, call).await?;
     }
     if stack.is_none() {
         return Ok(Preview::default());

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, stream};
 use goat_core::model::node::FORMAT_LABEL;
-use goat_core::model::{Driver, ServiceSpec, volume as mounts};
-use goat_proto::convert::WireEnum;
-use goat_proto::v1::{ExecStart, ListNodesRequest, Node, Operation, RecordVolumeRequest, Volume};
+use goat_core::model::{ServiceSpec, volume as mounts};
+use goat_proto::v1::{ExecStart, Node, Operation, RecordVolumeRequest, Volume};
 use tokio::time::timeout;
 
-use crate::client::{Client, new_request_id};
+use crate::client::{Client, StacksClient, new_request_id};
+use crate::cmd::CommandContext;
 use crate::cmd::exec::start_operation;
-use crate::cmd::{CommandContext, volume};
+use crate::cmd::node::has_docker;
 use crate::compose::{Rules, Stack};
 use crate::exit::{Failure, print_stderr};
 
@@ -32,7 +32,7 @@ pub async fn find(context: &CommandContext, stack: &Stack, specs: &[&ServiceSpec
     if unknown.is_empty() || stack.rules == Rules::First {
         return Ok(Vec::new());
     }
-    let mut recorded = volume::list(context).await?;
+    let mut recorded = context.client.list_volumes().await?;
     recorded.retain(|volume| !volume.is_spare);
     unknown.retain(|name| recorded.iter().all(|volume| volume.name != **name));
     let found = if unknown.is_empty() { Vec::new() } else { search(&context.client, stack, &unknown).await? };
@@ -61,10 +61,8 @@ pub async fn find(context: &CommandContext, stack: &Stack, specs: &[&ServiceSpec
 }
 
 async fn search(client: &Client, stack: &Stack, names: &BTreeSet<&String>) -> Result<Vec<Found>, Failure> {
-    let mut nodes = client.list_nodes(ListNodesRequest::default()).await?.nodes;
-    nodes.retain(|node| {
-        node.inventory.iter().flat_map(|it| &it.drivers).any(|driver| driver == Driver::Docker.wire_name())
-    });
+    let mut nodes = client.list_nodes(None).await?.nodes;
+    nodes.retain(has_docker);
     let answers: Vec<_> =
         stream::iter(&nodes).map(|node| ask(client, node, names)).buffered(PARALLEL_NODES).collect().await;
     let silent: Vec<&str> =
@@ -109,5 +107,5 @@ async fn ask(client: &Client, node: &Node, names: &BTreeSet<&String>) -> Option<
 
 pub async fn record(context: &CommandContext, Found { name, node }: &Found) -> Result<(), Failure> {
     let request = RecordVolumeRequest { request_id: new_request_id(), name: name.clone(), node_id: node.id.clone() };
-    context.client.stacks(request, async |stacks, request| stacks.record_volume(request).await).await.map(drop)
+    context.client.unary(request, StacksClient::record_volume).await.map(drop)
 }

@@ -8,9 +8,9 @@
 use goat_core::model::network::{MAX_NETWORKS, NETWORKS_LABEL, PROXY_ONLY, tunnel_address_of};
 use goat_core::model::validate::validate_name;
 use goat_core::model::{Driver, ServiceSpec};
-use goat_proto::convert::WireEnum;
-use goat_proto::v1::{ListNodesRequest, Node};
+use goat_proto::v1::Node;
 
+use crate::cmd::node::has_docker;
 use crate::cmd::restore::current_services;
 use crate::cmd::{CommandContext, network};
 use crate::compose::{Finding, ImplicitNetwork, STACK_LABEL, Stack, default_network};
@@ -33,7 +33,7 @@ pub async fn load_stack(
     if let Some(has_network) = has_default_network(specs, name) {
         return if has_network { with } else { Ok(without) };
     }
-    let nodes = context.client.list_nodes(ListNodesRequest::default()).await?.nodes;
+    let nodes = context.client.list_nodes(None).await?.nodes;
     let obstacle = match (with, validate_name(&default_network(name)), find_obstacle(&nodes)) {
         (_, _, Some(obstacle)) => obstacle,
         (Err(failure), ..) => failure.message,
@@ -60,13 +60,7 @@ fn has_default_network<'a>(specs: impl Iterator<Item = &'a ServiceSpec>, stack: 
 
 /// Returns the reason why a network would not reach all nodes with Docker.
 fn find_obstacle(nodes: &[Node]) -> Option<String> {
-    let has_docker = |node: &&Node| {
-        node.inventory
-            .iter()
-            .flat_map(|inventory| &inventory.drivers)
-            .any(|driver| driver == Driver::Docker.wire_name())
-    };
-    let nodes: Vec<_> = nodes.iter().filter(has_docker).filter(|node| node.state != "down").collect();
+    let nodes: Vec<_> = nodes.iter().filter(|node| has_docker(node) && node.state != "down").collect();
     let problem = |node: &&Node| {
         let labels = node.labels.clone().into_iter().collect();
         let address = tunnel_address_of(&node.address, &labels).filter(|address| !address.is_loopback());

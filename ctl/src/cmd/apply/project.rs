@@ -8,12 +8,11 @@ use goat_compose_file::{Error, Invocation, Project, text};
 use goat_core::codec::SAFETY_FORMAT;
 use goat_core::model::ServiceSpec;
 use goat_core::service_restore::CurrentService;
-use goat_proto::v1::GetStatusRequest;
 
 use super::default_network;
 use crate::cli::ApplyArgs;
+use crate::cmd::CommandContext;
 use crate::cmd::restore::current_services;
-use crate::cmd::{CommandContext, volume};
 use crate::compose::{self, Finding, ImplicitNetwork, RULES_ANNOTATION, Rules, STACK_LABEL, Stack, Target, dns_label};
 use crate::exit::{Failure, print_stderr};
 
@@ -111,9 +110,7 @@ fn specs_of<'a>(services: &'a [CurrentService], stack: &str) -> impl Iterator<It
 }
 
 async fn has_earlier_format(context: &CommandContext) -> Result<bool, Failure> {
-    let status =
-        context.client.unary(GetStatusRequest::default(), async |control, request| control.get_status(request).await);
-    let is_earlier = status.await?.format < SAFETY_FORMAT.into();
+    let is_earlier = context.client.get_status().await?.format < SAFETY_FORMAT.into();
     if is_earlier {
         print_stderr(
             "note: the stack gets the names and defaults of earlier versions, since `goatctl cluster upgrade` has not run",
@@ -141,5 +138,5 @@ fn warn_about_first_rules((first, name): (&Project, &str), (composed, own_name):
 
 async fn known_data(context: &CommandContext, current: &[ServiceSpec]) -> Result<BTreeSet<String>, Failure> {
     let mounted = current.iter().flat_map(|spec| &spec.mounts).map(|mount| mount.source.clone());
-    Ok(volume::list(context).await?.into_iter().map(|volume| volume.name).chain(mounted).collect())
+    Ok(context.client.list_volumes().await?.into_iter().map(|volume| volume.name).chain(mounted).collect())
 }

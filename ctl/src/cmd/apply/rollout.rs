@@ -4,18 +4,19 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use goat_core::model::RunState;
-use goat_proto::v1::{ListServicesRequest, Service};
+use goat_proto::v1::Service;
 
 use crate::cli::{ApplyArgs, ConvergeFlags};
 use crate::cmd::CommandContext;
+use crate::cmd::removal::wait_removed;
 use crate::cmd::restore::propose_parts;
 use crate::cmd::service::{converged_text, wait_for_convergence};
 use crate::compose::DependencyCondition;
 use crate::compose::plan::{Effect, PlannedService, split_by_dependencies};
-use crate::exit::{Failure, print_stderr};
+use crate::exit::{Failure, fail_with_last, print_stderr};
 use crate::wait::{
-    Change, ChangeKind, CompletionWait, ConvergenceWait, PollResult, ProgressDisplay, RemovalWait, WaitCondition,
-    WaitOutcome, observe, wait,
+    Change, ChangeKind, CompletionWait, ConvergenceWait, PollResult, ProgressDisplay, WaitCondition, WaitOutcome,
+    observe, wait,
 };
 
 /// A service, and the state that another one needs it to have.
@@ -183,7 +184,7 @@ async fn convergence_waits(
     changed_at: Option<u64>,
     flags: &ConvergeFlags,
 ) -> Result<(u64, Vec<ConvergenceWait>), Failure> {
-    let current = context.client.list_services(ListServicesRequest::default()).await?;
+    let current = context.client.list_services(None).await?;
     let index = changed_at.unwrap_or(current.read.unwrap_or_default().index);
     let condition = |service: &&PlannedService| {
         let id = service.id();
@@ -239,9 +240,7 @@ async fn wait_for_all(
             Err(failure) => failures.push(failure),
         }
     }
-    let Some(last) = failures.pop() else { return Ok(WaitOutcome::Reached) };
-    failures.iter().for_each(|failure| print_stderr(&failure.to_string()));
-    Err(last)
+    fail_with_last(failures).map(|()| WaitOutcome::Reached)
 }
 
 /// Waits until the change of one service has taken effect, and prints the result.
@@ -253,9 +252,7 @@ async fn wait_for(
 ) -> Result<WaitOutcome, Failure> {
     let name = &service.name;
     let (outcome, result) = if service.effect == Effect::Removed {
-        let mut condition = RemovalWait::new(&service.id(), name);
-        let waited = wait(&context.client, &mut condition, flags.wait.wait_timeout, index, flags.wait.quiet);
-        (waited.await?, "removed".to_owned())
+        (wait_removed(context, &service.id(), name, index, &flags.wait).await?, "removed".to_owned())
     } else {
         let (outcome, seen) = wait_for_convergence(context, convergence, index, flags).await?;
         (outcome, seen.as_ref().map(converged_text).unwrap_or_default())

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::docker::{self, LocalImage};
 use super::{SHORT_DIGEST, chunks, list};
-use crate::client::{Client, new_request_id};
+use crate::client::{Client, ImagesClient, new_request_id};
 use crate::cmd::exec::operate;
 use crate::exit::{Exit, Failure, print_stderr};
 use crate::output::format_bytes;
@@ -45,7 +45,7 @@ impl fmt::Display for Pushed {
 /// Returns the nodes that can receive an image, the best first.
 pub async fn plan(client: &Client, name: &str, architecture: &str) -> Result<Vec<String>, Failure> {
     let request = PlanPushRequest { name: name.into(), architecture: architecture.into() };
-    Ok(client.images(request, async |images, request| images.plan_push(request).await).await?.nodes)
+    Ok(client.unary(request, ImagesClient::plan_push).await?.nodes)
 }
 
 /// Pushes an image of the user's Docker. One without a tag stays as long as a revision has it.
@@ -76,7 +76,7 @@ pub async fn push(client: &Client, name: &str, is_tagged: bool) -> Result<Pushed
         architecture: local.architecture.clone(),
         size_bytes,
     };
-    client.images(request, async |images, request| images.add_image(request).await).await?;
+    client.unary(request, ImagesClient::add_image).await?;
     Ok(Pushed { image: wait_for_copies(client, name, &digest, size_bytes).await?, sent_bytes: upload.sent_bytes })
 }
 

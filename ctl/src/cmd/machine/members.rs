@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use goat_core::model::MANAGER_LABEL;
-use goat_proto::v1::{self, GetStatusRequest, ListNodesRequest, ListPeersRequest, Node, Peer, SetNodeLabelsRequest};
+use goat_proto::v1::{Node, Peer, SetNodeLabelsRequest};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::remote::Remote;
-use crate::client::{Client, new_request_id};
+use crate::client::{Client, Control, new_request_id};
 use crate::cmd::CommandContext;
 use crate::exit::{Exit, Failure};
 use crate::output::or_dash;
@@ -26,20 +26,11 @@ pub(super) fn destination_of(node: &Node) -> Option<&str> {
     node.labels.get(SSH_LABEL).map(String::as_str)
 }
 
-pub(super) fn is_voter(peer: &Peer) -> bool {
-    peer.role == "leader" || peer.role == "follower"
-}
-
-pub(super) async fn status(client: &Client) -> Result<v1::Status, Failure> {
-    client.unary(GetStatusRequest::default(), async |control, request| control.get_status(request).await).await
-}
-
 impl Members {
     pub async fn read(client: &Client) -> Result<Self, Failure> {
-        let mut nodes = client.list_nodes(ListNodesRequest::default()).await?.nodes;
+        let mut nodes = client.list_nodes(None).await?.nodes;
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
-        let listed = client.unary(ListPeersRequest {}, async |control, request| control.list_peers(request).await);
-        Ok(Self { nodes, managers: listed.await?.peers })
+        Ok(Self { nodes, managers: client.list_peers().await? })
     }
 
     /// Returns the members once a condition holds. `what` completes "waited for".
@@ -101,7 +92,7 @@ impl Members {
         let set = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
         let request =
             SetNodeLabelsRequest { request_id: new_request_id(), reference: node.id.clone(), set, remove: Vec::new() };
-        client.unary(request, async |control, request| control.set_node_labels(request).await).await.map(drop)
+        client.unary(request, Control::set_node_labels).await.map(drop)
     }
 }
 

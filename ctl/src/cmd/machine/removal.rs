@@ -1,6 +1,6 @@
 //! `machine rm`. The worker leaves last, since its labels say how to reach the machine.
 
-use super::members::{self, Members, destination_of};
+use super::members::{Members, destination_of};
 use super::remote::Remote;
 use crate::cli::{SshFlags, WaitFlags};
 use crate::client::address::DEFAULT_PORT;
@@ -25,7 +25,7 @@ pub(super) async fn run(
         Some(destination) => Remote::open(destination, flags, None).await,
         None => Err(Failure::failed(format!("the SSH destination of {name} is not known"))),
     };
-    let cluster = members::status(client).await?.cluster_id;
+    let cluster = client.get_status().await?.cluster_id;
     let own = opened.and_then(|remote| {
         let is_named = named.and_then(|(_, node, _)| node).is_none_or(|node| remote.is_node(node));
         match is_named && (remote.fact("cluster") == cluster || members.manager_on(&remote).is_some()) {

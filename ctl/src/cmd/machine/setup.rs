@@ -4,18 +4,20 @@ use std::net::{SocketAddr, SocketAddrV4};
 use std::time::Duration;
 
 use goat_core::membership::operator_advice;
-use goat_proto::v1::{GetJoinTokenRequest, SetManagerRequest};
+use goat_proto::v1::SetManagerRequest;
 use goat_tls::Credentials;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::checks::NewMachine;
-use super::members::{self, Members, destination_of, is_voter};
+use super::members::{Members, destination_of};
 use super::remote::{Programs, Remote};
 use crate::cli::{InstallFlags, MachineRole};
 use crate::client::address::DEFAULT_PORT;
-use crate::client::{Client, new_request_id};
-use crate::cmd::context::check_name;
+use crate::client::{Client, Control, new_request_id};
+use crate::cmd::authority::get_join_token;
+use crate::cmd::context::{check_name, save_credentials};
+use crate::cmd::manager::is_voter;
 use crate::context::{Contexts, SavedContext, config_dir, load_credentials};
 use crate::exit::{Failure, print_stderr};
 
@@ -57,12 +59,9 @@ pub(super) async fn init(
             return Err(is_taken());
         }
     } else {
-        let file = dir.join(format!("{name}.pem"));
-        let saved = SavedContext { addresses: vec![client_address(&machine).await?], credentials: Some(file.clone()) };
-        std::fs::create_dir_all(&dir)
-            .map_err(|error| Failure::failed(format!("cannot create {}: {error}", dir.display())))?;
-        credentials.save(&file).map_err(|error| Failure::failed(error.to_string()))?;
-        contexts.contexts.insert(name.to_owned(), saved);
+        let addresses = vec![client_address(&machine).await?];
+        let credentials = Some(save_credentials(&dir, name, &credentials)?);
+        contexts.contexts.insert(name.to_owned(), SavedContext { addresses, credentials });
     }
     contexts.current = Some(name.to_owned());
     contexts.write(&dir)?;
@@ -83,18 +82,13 @@ pub(super) async fn client_address(machine: &NewMachine) -> Result<String, Failu
     Err(machine.remote.failure(&format!("this computer does not reach its TCP port {DEFAULT_PORT}"), hint))
 }
 
-async fn join_token(client: &Client, role: &str) -> Result<String, Failure> {
-    let request = GetJoinTokenRequest { request_id: new_request_id(), role: role.into(), rotate: false };
-    let reply = client.identity(request, async |identity, request| identity.get_join_token(request).await).await?;
-    Ok(reply.token + "\n")
-}
-
 async fn join(client: &Client, machine: &NewMachine, role: &str, members: &Members) -> Result<(), Failure> {
     let step = format!("join_{role}");
     let address = machine.address.to_string();
     let managers = members.managers.iter().filter(|peer| peer.reachable).map(|peer| peer.address.as_str());
     let words: Vec<_> = [step.as_str(), &machine.name, &address].into_iter().chain(managers).collect();
-    machine.remote.ssh.step(&words, join_token(client, role).await?.as_bytes()).await.map(drop)
+    let token = get_join_token(client, role, false).await? + "\n";
+    machine.remote.ssh.step(&words, token.as_bytes()).await.map(drop)
 }
 
 /// Makes the machine a worker, and links it with its manager.
@@ -130,7 +124,7 @@ async fn add_manager(
             let reference = unused.id.to_string();
             let standing = "removed".into();
             let request = SetManagerRequest { request_id: new_request_id(), reference, standing, force: false };
-            client.unary(request, async |control, request| control.set_manager(request).await).await?;
+            client.unary(request, Control::set_manager).await?;
         }
         join(client, machine, "manager", members).await?;
     }
@@ -145,7 +139,7 @@ async fn add_manager(
 async fn check_membership(client: &Client, machine: &NewMachine, members: &Members) -> Result<(), Failure> {
     let remote = &machine.remote;
     let name = &machine.name;
-    let is_foreign_worker = remote.has("worker") && remote.fact("cluster") != members::status(client).await?.cluster_id;
+    let is_foreign_worker = remote.has("worker") && remote.fact("cluster") != client.get_status().await?.cluster_id;
     if is_foreign_worker || (remote.has("manager") && members.manager_on(remote).is_none()) {
         let hint = format!("run `goatctl machine rm {}` with that cluster's context", remote.ssh.destination);
         return Err(remote.failure("it belongs to another cluster, or was removed from this one", hint));

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use goat_proto::v1::FreezeRequest;
 
-use super::members::{self, Members, destination_of, is_voter};
+use super::members::{Members, destination_of};
 use super::remote::{Programs, Remote};
 use crate::cli::SshFlags;
-use crate::client::{Client, new_request_id};
+use crate::client::{Client, Control, new_request_id};
+use crate::cmd::manager::is_voter;
 use crate::exit::{Failure, print_stderr};
 use crate::values::duration_ms;
 
@@ -32,7 +33,7 @@ fn destinations(members: &Members, given: Vec<String>) -> Result<Vec<String>, Fa
 
 async fn freeze(client: &Client, stop: bool) -> Result<(), Failure> {
     let request = FreezeRequest { request_id: new_request_id(), for_ms: duration_ms(FREEZE), stop };
-    client.unary(request, async |control, request| control.freeze(request).await).await.map(drop)
+    client.unary(request, Control::freeze).await.map(drop)
 }
 
 pub(super) async fn run(
@@ -53,7 +54,7 @@ pub(super) async fn run(
         remaining.push(remote);
     }
     // A freeze of the user stays as it is.
-    let may_freeze = !members::status(client).await?.is_frozen;
+    let may_freeze = !client.get_status().await?.is_frozen;
     let mut has_frozen = false;
     let upgraded = async {
         while !remaining.is_empty() {
@@ -82,7 +83,7 @@ pub(super) async fn run(
     let unchanged = if names.is_empty() { String::new() } else { format!("\nnot changed: {}", names.join(", ")) };
     outcome.map_err(|failure| failure.with_detail(&unchanged))?;
     let newest = Members::read(client).await?.managers.iter().map(|peer| peer.format).min();
-    if newest > Some(members::status(client).await?.format) {
+    if newest > Some(client.get_status().await?.format) {
         print_stderr("`goatctl cluster upgrade` now enables the new features; afterwards there is no way back");
     }
     Ok(())

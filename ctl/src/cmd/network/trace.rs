@@ -1,7 +1,7 @@
 //! `network trace`: the way of a connection, as the worker at its beginning reports it.
 
 use goat_core::model::TaskState;
-use goat_proto::v1::{GetStatusRequest, ListTasksRequest, NetworkTrace, Operation, TraceHop};
+use goat_proto::v1::{ListTasksRequest, NetworkTrace, Operation, TraceHop};
 use prost::Message;
 use serde_json::json;
 
@@ -14,10 +14,7 @@ const OUTSIDE: &str = "outside";
 
 pub async fn run(context: &CommandContext, from: &str, to: &str) -> Result<(), Failure> {
     // An operation goes to the manager that has answered the last request.
-    context
-        .client
-        .unary(GetStatusRequest::default(), async |control, request| control.get_status(request).await)
-        .await?;
+    context.client.get_status().await?;
     let (operation, source, target) = if from == OUTSIDE {
         let no_port = || Failure::usage(format!("{to:?} has no port")).with_hint("name a node and a port, as in w1:80");
         let (node, port) = to.split_once(':').ok_or_else(no_port)?;

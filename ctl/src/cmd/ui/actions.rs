@@ -6,7 +6,7 @@ use goat_proto::v1;
 
 use super::dashboard::Dashboard;
 use super::location::Location;
-use crate::client::{Client, new_request_id};
+use crate::client::{Client, Control, new_request_id};
 use crate::exit::Failure;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,29 +100,34 @@ impl Action {
         Ok(match self.verb {
             Verb::Scale => {
                 let request = v1::ScaleServiceRequest { request_id, reference, replicas: self.number };
-                client.unary(request, async |control, request| control.scale_service(request).await).await?.warnings
+                client.unary(request, Control::scale_service).await?.warnings
             }
             Verb::Restart => restart(client, reference).await?.warnings,
             Verb::RollBack => {
-                let request = v1::RollBackServiceRequest {
-                    request_id,
-                    reference,
-                    revision: Some(self.number),
-                    message: String::new(),
-                };
-                client.unary(request, async |control, request| control.roll_back_service(request).await).await?.warnings
+                let revision = Some(self.number);
+                let request = v1::RollBackServiceRequest { request_id, reference, revision, message: String::new() };
+                client.unary(request, Control::roll_back_service).await?.warnings
             }
             Verb::Promote => {
                 let request = v1::SetUpdatePausedRequest { request_id, reference, paused: false };
-                client.unary(request, async |control, request| control.set_update_paused(request).await).await?.warnings
+                client.unary(request, Control::set_update_paused).await?.warnings
             }
             Verb::PromoteManager => {
                 let request = v1::SetManagerRequest { request_id, reference, standing: "voter".into(), force: false };
-                let reply = client.unary(request, async |control, request| control.set_manager(request).await).await?;
+                let reply = client.unary(request, Control::set_manager).await?;
                 Vec::from_iter(Some(reply.advice).filter(|advice| !advice.is_empty()))
             }
-            Verb::Drain => set_availability(client, reference, "drain", Some(DRAIN_WITHIN_MS)).await?.warnings,
-            Verb::Activate => set_availability(client, reference, "active", None).await?.warnings,
+            Verb::Drain | Verb::Activate => {
+                let is_drain = self.verb == Verb::Drain;
+                let request = v1::SetNodeAvailabilityRequest {
+                    request_id,
+                    reference,
+                    availability: if is_drain { "drain" } else { "active" }.into(),
+                    within_ms: is_drain.then_some(DRAIN_WITHIN_MS),
+                    ..Default::default()
+                };
+                client.unary(request, Control::set_node_availability).await?.warnings
+            }
             Verb::Kill | Verb::KillMachine | Verb::Start | Verb::Cut | Verb::Heal => {
                 let cluster =
                     dashboard.test_cluster.as_ref().ok_or_else(|| Failure::failed("this is not a test cluster"))?;
@@ -134,7 +139,7 @@ impl Action {
 
 async fn restart(client: &Client, reference: String) -> Result<v1::ServiceReply, Failure> {
     let request = v1::GetServiceRequest { read: None, reference: reference.clone() };
-    let service = client.unary(request, async |control, request| control.get_service(request).await).await?;
+    let service = client.unary(request, Control::get_service).await?;
     let request = v1::UpdateServiceRequest {
         request_id: new_request_id(),
         reference,
@@ -143,23 +148,7 @@ async fn restart(client: &Client, reference: String) -> Result<v1::ServiceReply,
         force: true,
         message: "restart".into(),
     };
-    client.unary(request, async |control, request| control.update_service(declare(request)).await).await
-}
-
-async fn set_availability(
-    client: &Client,
-    reference: String,
-    to: &str,
-    within_ms: Option<u64>,
-) -> Result<v1::NodeReply, Failure> {
-    let request = v1::SetNodeAvailabilityRequest {
-        request_id: new_request_id(),
-        reference,
-        availability: to.into(),
-        within_ms,
-        ..Default::default()
-    };
-    client.unary(request, async |control, request| control.set_node_availability(request).await).await
+    client.unary(request, async |control: &mut Control, request| control.update_service(declare(request)).await).await
 }
 
 #[cfg(test)]

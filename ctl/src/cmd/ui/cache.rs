@@ -70,6 +70,7 @@ struct Shared {
 }
 
 impl Cache {
+    /// Notified whenever a page may look different.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.0.changed.subscribe()
     }

@@ -8,13 +8,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use goat_proto::v1::ManagerProgress;
-use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::cache::Cache;
 use super::test_cluster::TestCluster;
 use crate::client::Client;
-use crate::cmd::CommandContext;
 use crate::exit::Failure;
 
 /// Timeout of a page's request. A prediction takes up to two seconds.
@@ -28,7 +26,7 @@ const MAX_NOTICES: usize = 32;
 #[derive(Debug)]
 pub struct Dashboard {
     /// For the data of pages.
-    pub reader: CommandContext,
+    pub reader: Client,
     /// For actions, with the user's timeout.
     pub writer: Client,
     pub cache: Cache,
@@ -58,21 +56,16 @@ pub struct Notice {
 }
 
 impl Dashboard {
-    pub fn new(context: &CommandContext, test_cluster: Option<TestCluster>) -> Self {
+    pub fn new(client: &Client, test_cluster: Option<TestCluster>) -> Self {
         Self {
-            reader: CommandContext { client: context.client.with_timeout(READ_TIMEOUT), out: context.out },
-            writer: context.client.with_timeout(context.client.timeout()),
+            reader: client.with_timeout(READ_TIMEOUT),
+            writer: client.with_timeout(client.timeout()),
             cache: Cache::default(),
             test_cluster,
             managers: RefCell::default(),
             notices: RefCell::default(),
             notice_count: Cell::new(0),
         }
-    }
-
-    /// Notified whenever a page may look different.
-    pub fn changes(&self) -> watch::Receiver<()> {
-        self.cache.changes()
     }
 
     pub fn managers(&self) -> Vec<WatchedManager> {
@@ -123,7 +116,7 @@ impl Dashboard {
         change(&mut self.managers.borrow_mut()[position]);
         let now = self.source();
         if let Some((position, _)) = &now {
-            self.reader.client.prefer(*position);
+            self.reader.prefer(*position);
             self.writer.prefer(*position);
         }
         let leadership =

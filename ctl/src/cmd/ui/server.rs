@@ -136,7 +136,7 @@ async fn route(dashboard: Rc<Dashboard>, session: &Session, request: Request<Inc
 
 async fn first_view(dashboard: &Rc<Dashboard>, location: &Location) -> Response {
     let deadline = Instant::now() + FIRST_VIEW_TIMEOUT;
-    let mut changes = dashboard.changes();
+    let mut changes = dashboard.cache.changes();
     loop {
         let page = pages::render(dashboard, location);
         if page.is_complete || timeout_at(deadline, changes.changed()).await.is_err() || Instant::now() >= deadline {
@@ -148,7 +148,7 @@ async fn first_view(dashboard: &Rc<Dashboard>, location: &Location) -> Response 
 
 /// Sends the body of a page whenever it differs from the last one.
 fn live(dashboard: Rc<Dashboard>, location: Location) -> Events {
-    let start = (dashboard.changes(), String::new(), Instant::now());
+    let start = (dashboard.cache.changes(), String::new(), Instant::now());
     let bodies = stream::unfold((dashboard, location, start), |(dashboard, location, state)| async move {
         let (mut changes, last, mut not_before) = state;
         loop {

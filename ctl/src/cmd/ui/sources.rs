@@ -8,15 +8,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use goat_core::model::access::Grant;
-use goat_proto::v1::{self, Operation, ReadOptions};
-use prost::Message;
+use goat_proto::v1::{self, ReadOptions};
 
 use super::cache::{Loaded, Pace};
 use super::dashboard::Dashboard;
 use super::location::Location;
 use super::test_cluster::TestStatus;
-use crate::client::Client;
-use crate::cmd::{clients, exec, volume};
+use crate::client::{AccessClient, Client, Control, OutlookClient};
+use crate::cmd::{clients, last_output, stats};
 use crate::describe::task_name;
 use crate::exit::Failure;
 use crate::rows::name_of;
@@ -68,10 +67,10 @@ impl View<'_> {
         &self,
         key: String,
         pace: Pace,
-        load: impl AsyncFnOnce(&Dashboard) -> Result<T, Failure> + 'static,
+        load: impl AsyncFnOnce(&Client) -> Result<T, Failure> + 'static,
     ) -> Loaded<T> {
         let dashboard = self.dashboard.clone();
-        self.dashboard.cache.get(key, pace, async move { load(&dashboard).await })
+        self.dashboard.cache.get(key, pace, async move { load(&dashboard.reader).await })
     }
 
     fn quick<T: 'static>(
@@ -99,7 +98,7 @@ impl View<'_> {
         pace: Pace,
         load: impl AsyncFnOnce(&Client) -> Result<T, Failure> + 'static,
     ) -> Loaded<T> {
-        let loaded = self.slow(key, pace, async move |dashboard| load(&dashboard.reader.client).await);
+        let loaded = self.slow(key, pace, load);
         self.is_waiting.set(self.is_waiting.get() || !loaded.is_settled);
         loaded
     }
@@ -117,26 +116,18 @@ impl View<'_> {
     }
 
     pub fn status(&self) -> Loaded<v1::Status> {
-        self.slow("status".into(), POLLED, async |dashboard| {
-            let request = v1::GetStatusRequest { read: STALE };
-            dashboard.reader.client.unary(request, async |control, request| control.get_status(request).await).await
-        })
+        let request = v1::GetStatusRequest { read: STALE };
+        self.slow("status".into(), POLLED, async move |client| client.unary(request, Control::get_status).await)
     }
 
-    pub fn peers(&self) -> Loaded<v1::ListPeersReply> {
-        self.slow("peers".into(), POLLED, async |dashboard| {
-            dashboard
-                .reader
-                .client
-                .unary(v1::ListPeersRequest {}, async |control, request| control.list_peers(request).await)
-                .await
-        })
+    pub fn peers(&self) -> Loaded<Vec<v1::Peer>> {
+        self.slow("peers".into(), POLLED, async |client| client.list_peers().await)
     }
 
     /// Ordered by name, with `w2` before `w10`.
     pub fn nodes(&self) -> Loaded<Vec<v1::Node>> {
         self.list("nodes", async |client| {
-            let mut nodes = client.list_nodes(v1::ListNodesRequest { read: STALE, ..Default::default() }).await?.nodes;
+            let mut nodes = client.list_nodes(STALE).await?.nodes;
             nodes.sort_by_cached_key(|node| {
                 let stem = node.name.trim_end_matches(|last: char| last.is_ascii_digit());
                 (stem.to_owned(), node.name.len(), node.name.clone())
@@ -148,8 +139,7 @@ impl View<'_> {
     /// Ordered by name.
     pub fn services(&self) -> Loaded<Vec<v1::Service>> {
         self.list("services", async |client| {
-            let request = v1::ListServicesRequest { read: STALE, ..Default::default() };
-            let mut services = client.list_services(request).await?.services;
+            let mut services = client.list_services(STALE).await?.services;
             services.sort_by(|a, b| name_of(a).cmp(name_of(b)));
             Ok(services)
         })
@@ -157,9 +147,7 @@ impl View<'_> {
 
     pub fn service(&self, name: &str) -> Loaded<v1::Service> {
         let request = v1::GetServiceRequest { read: STALE, reference: name.into() };
-        self.quick(format!("service {name}"), async |client| {
-            client.unary(request, async |control, request| control.get_service(request).await).await
-        })
+        self.quick(format!("service {name}"), async |client| client.unary(request, Control::get_service).await)
     }
 
     /// Returns the first page of the tasks of a service with their history, of a node, or of all.
@@ -168,7 +156,7 @@ impl View<'_> {
         let request =
             v1::ListTasksRequest { read: STALE, service: service.into(), node: node.into(), all, page: String::new() };
         self.quick(format!("tasks {service}/{node}"), async |client| {
-            let mut reply = client.unary(request, async |control, request| control.list_tasks(request).await).await?;
+            let mut reply = client.unary(request, Control::list_tasks).await?;
             reply.tasks.sort_by(|a, b| (&a.service, a.slot, b.attempt).cmp(&(&b.service, b.slot, a.attempt)));
             Ok(reply)
         })
@@ -176,22 +164,17 @@ impl View<'_> {
 
     pub fn revisions(&self, service: &str) -> Loaded<v1::ListRevisionsReply> {
         let request = v1::ListRevisionsRequest { read: STALE, reference: service.into() };
-        self.quick(format!("revisions {service}"), async |client| {
-            client.unary(request, async |control, request| control.list_revisions(request).await).await
-        })
+        self.quick(format!("revisions {service}"), async |client| client.unary(request, Control::list_revisions).await)
     }
 
     pub fn runs(&self, job: &str) -> Loaded<v1::ListRunsReply> {
         let request = v1::ListRunsRequest { read: STALE, reference: job.into() };
-        self.quick(format!("runs {job}"), async |client| {
-            client.unary(request, async |control, request| control.list_runs(request).await).await
-        })
+        self.quick(format!("runs {job}"), async |client| client.unary(request, Control::list_runs).await)
     }
 
     pub fn volumes(&self) -> Loaded<(Vec<v1::Volume>, Vec<v1::VolumeBackups>)> {
-        let dashboard = self.dashboard.clone();
-        self.quick("volumes".into(), async move |client| {
-            Ok((volume::list(&dashboard.reader).await?, client.list_backup_settings().await?.volumes))
+        self.quick("volumes".into(), async |client| {
+            Ok((client.list_volumes().await?, client.list_backup_settings().await?.volumes))
         })
     }
 
@@ -202,8 +185,7 @@ impl View<'_> {
     pub fn events(&self) -> Loaded<Vec<v1::Event>> {
         self.list("events", async |client| {
             let request = v1::WatchEventsRequest { tail: Some(MAX_EVENTS), ..Default::default() };
-            let mut stream =
-                client.stream(request, async |control, request| control.watch_events(request).await).await?;
+            let mut stream = client.stream(request, Control::watch_events).await?;
             let mut events = Vec::new();
             while let Some(event) = stream.message().await.map_err(|status| Failure::from_status(&status))? {
                 events.push(event);
@@ -215,40 +197,29 @@ impl View<'_> {
     pub fn audit(&self, request: v1::ListAuditRequest) -> Loaded<v1::ListAuditReply> {
         self.quick(format!("audit {request:?}"), async move |client| {
             let request = v1::ListAuditRequest { tail: Some(AUDIT_ENTRIES), ..request };
-            client.access(request, async |access, request| access.list_audit(request).await).await
+            client.unary(request, AccessClient::list_audit).await
         })
     }
 
     pub fn what_if(&self, machine: &str) -> Loaded<v1::WhatIfReply> {
         let request = v1::WhatIfRequest { machines: vec![machine.into()], ..Default::default() };
-        self.slow(format!("what-if {machine}"), PREDICTED, async |dashboard| {
-            dashboard.reader.client.outlook(request, async |outlook, request| outlook.what_if(request).await).await
+        self.slow(format!("what-if {machine}"), PREDICTED, async |client| {
+            client.unary(request, OutlookClient::what_if).await
         })
     }
 
     /// Returns the use of resources by the ids of tasks. A task that cannot be measured is left out.
     pub fn usage(&self, service: &str, tasks: Vec<v1::Task>) -> Loaded<BTreeMap<String, v1::TaskUsage>> {
-        self.slow(format!("usage {service}"), POLLED, async move |dashboard| {
-            let measure = async |task: &v1::Task| {
-                let mut output = Vec::new();
-                exec::operate(
-                    &dashboard.reader.client,
-                    (Operation::Usage, &task.id, ""),
-                    std::io::empty(),
-                    &mut output,
-                )
-                .await
-                .ok()?;
-                Some((task.id.clone(), v1::TaskUsage::decode(&output[..]).ok()?))
-            };
+        self.slow(format!("usage {service}"), POLLED, async move |client| {
+            let measure = async |task: &v1::Task| Some((task.id.clone(), stats::usage_of(client, task).await.ok()?));
             Ok(join_all(tasks.iter().map(measure)).await.into_iter().flatten().collect())
         })
     }
 
     /// Returns the last lines of these tasks, ordered by time.
     pub fn logs(&self, service: &str, tasks: Vec<v1::Task>) -> Loaded<Vec<LogLine>> {
-        self.slow(format!("logs {service}"), POLLED, async move |dashboard| {
-            let outputs = join_all(tasks.iter().map(|task| last_lines(&dashboard.reader.client, task))).await;
+        self.slow(format!("logs {service}"), POLLED, async move |client| {
+            let outputs = join_all(tasks.iter().map(|task| last_lines(client, task))).await;
             let mut lines: Vec<LogLine> = outputs.into_iter().flatten().collect();
             lines.sort_by(|a, b| a.time.cmp(&b.time));
             Ok(lines.split_off(lines.len().saturating_sub(LOG_LINES as usize)))
@@ -258,9 +229,7 @@ impl View<'_> {
     /// Returns `None` unless this is the dashboard of a test cluster.
     pub fn test_status(&self) -> Option<Rc<TestStatus>> {
         let cluster = self.dashboard.test_cluster.clone()?;
-        let loaded = self.slow("test cluster".into(), POLLED, async move |_| cluster.status().await);
-        self.is_waiting.set(self.is_waiting.get() || !loaded.is_settled);
-        loaded.value
+        self.awaited("test cluster".into(), POLLED, async move |_| cluster.status().await).value
     }
 }
 
@@ -272,16 +241,7 @@ async fn last_lines(client: &Client, task: &v1::Task) -> Vec<LogLine> {
         timestamps: true,
         ..Default::default()
     };
-    let mut output = Vec::new();
-    let read = async {
-        let mut chunks =
-            client.stream(request, async |control, request| control.task_logs(request).await).await.ok()?;
-        while output.len() < MAX_LOG_BYTES {
-            output.extend(chunks.message().await.ok()??.data);
-        }
-        Some(())
-    };
-    let _ = tokio::time::timeout(LOG_TIMEOUT, read).await;
+    let output = last_output::read(client, request, LOG_TIMEOUT, MAX_LOG_BYTES).await;
     let line = |line: &str| {
         let (time, text) = line.split_once(' ').unwrap_or((line, ""));
         LogLine { time: time.into(), task: task_name(task), text: text.into() }

@@ -28,8 +28,7 @@ pub struct ManagerCard {
 /// Returns the managers by name. The reports of those that goatctl reaches are more current than the list of all.
 pub fn managers(view: &View<'_>) -> Vec<ManagerCard> {
     let source = view.dashboard.source().map(|(_, source)| source).unwrap_or_default();
-    let peers = view.peers().value;
-    let peers = peers.as_ref().map_or(&[][..], |reply| &reply.peers);
+    let peers = view.peers().value.unwrap_or_default();
     let newest = peers.iter().map(|peer| peer.applied_index).max().unwrap_or(0);
     let role = |name: &str| match peers.iter().find(|peer| peer.name == name).map(|peer| peer.role.as_str()) {
         _ if name == source.leader => "leader",
@@ -37,7 +36,7 @@ pub fn managers(view: &View<'_>) -> Vec<ManagerCard> {
         _ => "follower",
     };
     let mut cards = BTreeMap::new();
-    for peer in peers {
+    for peer in peers.iter() {
         let state = if peer.reachable { role(&peer.name) } else { "no answer" }.into();
         let lag = peer.reachable.then(|| newest.saturating_sub(peer.applied_index));
         let card = ManagerCard { name: peer.name.clone(), address: peer.address.clone(), state, term: peer.term, lag };

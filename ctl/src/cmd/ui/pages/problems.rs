@@ -5,9 +5,9 @@ use maud::{Markup, html};
 
 use super::members::ManagerCard;
 use super::parts::{Tone, badge, link, sentence};
-use super::services::{is_job, service_state};
+use super::services::service_state;
 use crate::cmd::ui::sources::View;
-use crate::rows::name_of;
+use crate::rows::{is_job, name_of};
 
 const MAX_SHOWN: usize = 8;
 /// The beginning of the managers' warning that the cards of managers replace, since those are more current.

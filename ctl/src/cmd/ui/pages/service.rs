@@ -6,14 +6,13 @@ use goat_proto::v1::{Revision, Run, Service, Task};
 use maud::{Markup, html};
 
 use super::parts::{Tone, action, ago, badge, bar, empty, link, paged, state, table, task_note, text, with};
-use super::services::{is_job, program, service_state, stack_of};
+use super::services::{program, service_state};
 use crate::cmd::revisions::{Difference, differences};
 use crate::cmd::ui::actions::{Action, Verb};
 use crate::cmd::ui::sources::{MAX_SAMPLED_TASKS, View};
 use crate::describe::{has_ended, revision_text, since_ms, spec_page, task_name};
 use crate::output::{format_bytes, format_duration, local_time};
-use crate::rows::name_of;
-use crate::rows::spec_of;
+use crate::rows::{is_job, name_of, spec_of, stack_of};
 
 const MAX_REASONS: usize = 5;
 const MAX_RUNS: usize = 20;

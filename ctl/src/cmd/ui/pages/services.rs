@@ -7,20 +7,11 @@ use maud::{Markup, html};
 
 use super::parts::{Tone, ago, badge, heading, is_chosen, is_found, link, paged, state, text, with};
 use crate::cmd::ui::sources::View;
-use crate::compose::STACK_LABEL;
 use crate::output::time_until;
-use crate::rows::name_of;
+use crate::rows::{is_job, name_of, stack_of};
 
 const STATES: [&str; 8] = ["running", "updating", "canary", "paused", "degraded", "down", "stopped", "removing"];
 const JOB_STATES: [&str; 5] = ["running", "complete", "failed", "stopped", "waiting"];
-
-pub fn stack_of(service: &Service) -> Option<&str> {
-    service.spec.as_ref()?.labels.get(STACK_LABEL).map(String::as_str)
-}
-
-pub fn is_job(service: &Service) -> bool {
-    service.spec.as_ref().is_some_and(|spec| spec.job.is_some())
-}
 
 /// Returns the image, or the program of a process.
 pub fn program(service: &Service) -> &str {
