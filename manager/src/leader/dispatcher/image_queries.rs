@@ -148,7 +148,7 @@ fn worker_for(active: &LeaderSessions, condition: impl Fn(&Node) -> bool) -> Opt
     };
     sessions
         .into_iter()
-        .find(|session| session.answers_image_queries && state.node(session.node).is_some_and(is_usable))
+        .find(|session| session.agent.answers_image_queries && state.node(session.node).is_some_and(is_usable))
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ use tracing::{info, warn};
 use super::grpc::session_codec::FromWorker;
 use super::leases::heartbeats::Heartbeat;
 use super::registration::{self, Hello, refusal_status};
-use super::session_handle::{Agent, PendingChanges, SessionEnd, SessionHandle};
+use super::session_handle::{Agent, PendingChanges, SessionEnd, SessionHandle, UntilEnd};
 use super::{LeaderSessions, ToWorker, leases, limits};
 use crate::problems::{Problems, WorkerProblems};
 use crate::raft::overrides::confirm;
@@ -112,7 +112,7 @@ pub(super) async fn run(
     let end = tokio::select! {
         biased;
         () = entry.end.cancelled() => SessionEnd::Replaced,
-        end = session.serve(hello, from_worker, session_lock) => end,
+        Err(end) = session.serve(hello, from_worker, session_lock) => end,
     };
     remove_session(&active, &entry);
     match end {
@@ -149,14 +149,11 @@ impl Session<'_> {
         hello: Box<Hello>,
         from_worker: FromWorker,
         session_lock: Arc<tokio::sync::Mutex<()>>,
-    ) -> SessionEnd {
+    ) -> UntilEnd {
         let _lock = session_lock.lock().await;
         let name = hello.name.clone();
         let Hello { has_endpoints, has_sites, has_transfers, .. } = *hello;
-        let (recorded, unreported) = match Box::pin(self.admit(*hello)).await {
-            Ok(admitted) => admitted,
-            Err(end) => return end,
-        };
+        let (recorded, unreported) = Box::pin(self.admit(*hello)).await?;
         info!(node_id = %self.entry.node, name, "a worker's session began");
         self.active.registrations.send_modify(|count| *count += 1);
         self.active.meters.sessions_begun.inc();
@@ -204,10 +201,8 @@ impl Session<'_> {
 
     /// Proposes the reports of the hello, so that no task that has ended is assigned again. Then exchanges reports and
     /// assignments.
-    async fn synchronize_tasks(&self, unreported: Vec<TaskReport>, batches: mpsc::Receiver<ReportBatch>) -> SessionEnd {
-        if let Err(end) = Box::pin(reports::propose_reports(self, unreported, |counts| counts.rejected_count())).await {
-            return end;
-        }
+    async fn synchronize_tasks(&self, unreported: Vec<TaskReport>, batches: mpsc::Receiver<ReportBatch>) -> UntilEnd {
+        Box::pin(reports::propose_reports(self, unreported, |counts| counts.rejected_count())).await?;
         tokio::select! {
             end = reports::propose_batches(self, batches) => end,
             end = self.send_assignments() => end,
@@ -227,8 +222,12 @@ impl Session<'_> {
 
     /// Not `async`, so that the future contains only the boxed message. A leader has up to 10,000 sessions.
     pub(super) fn send(&self, message: manager_message::Message) -> impl Future<Output = Result<(), SessionEnd>> {
-        let sent = self.entry.to_worker.send(Ok(self.active.message(message)));
-        sent.map_err(|_| SessionEnd::Lost("the worker closed it".into()))
+        self.entry.to_worker.send(Ok(self.active.message(message))).map_err(|_| SessionEnd::closed())
+    }
+
+    /// Like [`Self::send`], for the large messages, which wait for all others.
+    fn send_bulk(&self, message: manager_message::Message) -> impl Future<Output = Result<(), SessionEnd>> {
+        self.entry.assignments.send(Ok(self.active.message(message))).map_err(|_| SessionEnd::closed())
     }
 
     async fn register(&self, hello: Hello) -> Result<(), SessionEnd> {
@@ -276,23 +275,17 @@ impl Session<'_> {
         }
     }
 
-    async fn read(&self, mut from_worker: FromWorker, batches: mpsc::Sender<ReportBatch>) -> SessionEnd {
+    async fn read(&self, mut from_worker: FromWorker, batches: mpsc::Sender<ReportBatch>) -> UntilEnd {
         loop {
             let message = match from_worker.message().await {
                 Ok(Some(message)) => message.message,
-                Ok(None) => return SessionEnd::Lost("the worker closed it".into()),
-                Err(status) => return SessionEnd::Lost(status.message().to_owned()),
+                Ok(None) => return Err(SessionEnd::closed()),
+                Err(status) => return Err(SessionEnd::Lost(status.message().to_owned())),
             };
             // A message that only newer workers send is ignored.
             let Some(message) = message else { continue };
-            let batch = match self.handle_message(message) {
-                Ok(Some(batch)) => batch,
-                Ok(None) => continue,
-                Err(status) => return SessionEnd::Refused(status),
-            };
-            if batches.send(batch).await.is_err() {
-                return SessionEnd::Lost("reports are no longer accepted".into());
-            }
+            let Some(batch) = self.handle_message(message).map_err(SessionEnd::Refused)? else { continue };
+            batches.send(batch).await.map_err(|_| SessionEnd::Lost("reports are no longer accepted".into()))?;
         }
     }
 
@@ -316,7 +309,7 @@ impl Session<'_> {
     }
 
     /// Sends the full set of assignments, then the changes.
-    async fn send_assignments(&self) -> SessionEnd {
+    async fn send_assignments(&self) -> UntilEnd {
         let mut tracker = AssignmentTracker::new(self.entry.node, self.is_chunked);
         self.entry.mark_all_changed();
         loop {
@@ -330,19 +323,15 @@ impl Session<'_> {
             };
             if !self.holds_tasks {
                 let prepared = batch.withhold_held_tasks(self.active.group.view().now_ms());
-                if let Err(end) = Box::pin(reports::propose_reports(self, prepared, |_| 0)).await {
-                    return end;
-                }
+                Box::pin(reports::propose_reports(self, prepared, |_| 0)).await?;
             }
             loop {
-                let message = match tracker.next_message(&mut batch) {
-                    Ok(Some(message)) => self.active.message(message),
+                let sending = match tracker.next_message(&mut batch) {
+                    Ok(Some(message)) => self.send_bulk(message),
                     Ok(None) => break,
-                    Err(error) => return SessionEnd::Refused(Status::resource_exhausted(error.to_string())),
+                    Err(error) => return Err(SessionEnd::Refused(Status::resource_exhausted(error.to_string()))),
                 };
-                if self.entry.assignments.send(Ok(message)).await.is_err() {
-                    return SessionEnd::Lost("the worker closed it".into());
-                }
+                sending.await?;
             }
         }
     }

@@ -1,6 +1,7 @@
 //! The handle of a worker's session, for the other parts of the dispatcher.
 
 use std::collections::{BTreeSet, HashSet};
+use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::sync::atomic::AtomicU64;
 
@@ -77,10 +78,7 @@ pub(super) struct SessionHandle {
     pub end: CancellationToken,
     /// The trust digest that the worker last reported for its certificate.
     pub stance: Mutex<String>,
-    /// The agent's process, and its address.
-    pub instance: String,
-    pub address: String,
-    pub answers_image_queries: bool,
+    pub agent: Agent,
     /// Number of heartbeats received in this session.
     pub heartbeats: watch::Sender<u64>,
     /// The version of the site table that the worker's proxy serves.
@@ -89,13 +87,10 @@ pub(super) struct SessionHandle {
 
 impl SessionHandle {
     pub fn new(number: u64, agent: Agent, to_worker: ToWorker, assignments: ToWorker) -> Self {
-        let Agent { node, instance, address, answers_image_queries } = agent;
         Self {
             number,
-            node,
-            instance,
-            address,
-            answers_image_queries,
+            node: agent.node,
+            agent,
             heartbeats: watch::Sender::new(0),
             served_sites_version: AtomicU64::new(0),
             to_worker,
@@ -129,6 +124,15 @@ pub(super) enum SessionEnd {
     Lost(String),
     Replaced,
 }
+
+impl SessionEnd {
+    pub(super) fn closed() -> Self {
+        Self::Lost("the worker closed it".into())
+    }
+}
+
+/// The result of a part of a session that runs until the session ends.
+pub(super) type UntilEnd = Result<Infallible, SessionEnd>;
 
 impl From<ProposeError> for SessionEnd {
     fn from(error: ProposeError) -> Self {

@@ -62,8 +62,8 @@ async fn refuse_live_duplicate(
     problems: &WorkerProblems,
 ) -> Result<(), Status> {
     let older = active.session_of(hello.node).filter(|older| {
-        let is_known = !older.instance.is_empty() && !hello.instance.is_empty();
-        is_known && older.instance != hello.instance
+        let is_known = !older.agent.instance.is_empty() && !hello.instance.is_empty();
+        is_known && older.agent.instance != hello.instance
     });
     let Some(older) = older else { return Ok(()) };
 
@@ -86,7 +86,7 @@ async fn refuse_live_duplicate(
     Err(Status::already_exists(format!(
         "node {} has a session with another live agent at {}: this data directory is a copy of that agent's. Stop \
          this agent, empty its data directory and let it join",
-        hello.node, older.address
+        hello.node, older.agent.address
     )))
 }
 

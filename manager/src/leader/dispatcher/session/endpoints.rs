@@ -9,7 +9,7 @@ use goat_proto::convert;
 use goat_proto::v1::{self, manager_message};
 
 use super::Session;
-use crate::leader::dispatcher::session_handle::{PendingEndpoints, SessionEnd};
+use crate::leader::dispatcher::session_handle::{PendingEndpoints, UntilEnd};
 
 /// Entries in one message. The largest entry has about 3 KiB.
 const ENTRIES_PER_MESSAGE: usize = 256;
@@ -17,7 +17,7 @@ const ENTRIES_PER_MESSAGE: usize = 256;
 type Entries = Vec<(Ipv4Addr, Option<Entry>)>;
 
 /// `has_table`: the worker has entries from an earlier session.
-pub(super) async fn send_endpoints(session: &Session<'_>, mut has_table: bool) -> SessionEnd {
+pub(super) async fn send_endpoints(session: &Session<'_>, mut has_table: bool) -> UntilEnd {
     let handle = &session.entry.endpoints;
     handle.mark_all_changed();
     loop {
@@ -35,10 +35,7 @@ pub(super) async fn send_endpoints(session: &Session<'_>, mut has_table: bool) -
             continue;
         }
         for update in updates(entries, pending.all) {
-            let message = session.active.message(manager_message::Message::Endpoints(update));
-            if session.entry.assignments.send(Ok(message)).await.is_err() {
-                return SessionEnd::Lost("the worker closed it".into());
-            }
+            session.send_bulk(manager_message::Message::Endpoints(update)).await?;
         }
     }
 }

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Session;
-use crate::leader::dispatcher::session_handle::SessionEnd;
+use crate::leader::dispatcher::session_handle::{SessionEnd, UntilEnd};
 
 /// Minimum time between two comparisons of one node with the state.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
@@ -30,14 +30,12 @@ impl HeldImages {
 }
 
 /// Begins with the first report. An agent that stores no images sends none.
-pub(super) async fn exchange_images(session: &Session<'_>) -> SessionEnd {
+pub(super) async fn exchange_images(session: &Session<'_>) -> UntilEnd {
     session.images.has_changed.notified().await;
     let (mut changes, mut sent) = (session.active.images_changed.subscribe(), None);
     loop {
         changes.mark_unchanged();
-        if let Err(end) = Box::pin(compare(session, &mut sent)).await {
-            return end;
-        }
+        Box::pin(compare(session, &mut sent)).await?;
         tokio::select! {
             () = session.images.has_changed.notified() => {}
             _ = changes.changed() => {}

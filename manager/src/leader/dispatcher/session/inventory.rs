@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Session;
-use crate::leader::dispatcher::session_handle::SessionEnd;
+use crate::leader::dispatcher::session_handle::{SessionEnd, UntilEnd};
 
 /// Time between two entries of one node: free disk space and images change all the time.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(5);
@@ -49,7 +49,7 @@ fn is_urgent(proposed: &Inventory, latest: &Inventory) -> bool {
 }
 
 /// Proposes the worker's inventory whenever it differs from the `recorded` one.
-pub(super) async fn update_inventory(session: &Session<'_>, recorded: Inventory) -> SessionEnd {
+pub(super) async fn update_inventory(session: &Session<'_>, recorded: Inventory) -> UntilEnd {
     let mut latest = session.inventory.latest.subscribe();
     let (mut proposed, mut last) = (Arc::new(recorded), None::<Instant>);
     loop {
@@ -57,9 +57,7 @@ pub(super) async fn update_inventory(session: &Session<'_>, recorded: Inventory)
         if current == proposed {
             // Keeps one copy.
             proposed = current;
-            if latest.changed().await.is_err() {
-                return SessionEnd::Lost("the worker closed it".into());
-            }
+            latest.changed().await.map_err(|_| SessionEnd::closed())?;
             continue;
         }
         // Another inventory may arrive during the pause and be urgent.
@@ -77,9 +75,7 @@ pub(super) async fn update_inventory(session: &Session<'_>, recorded: Inventory)
             true => Action::UpdateFreeDisk { node, bytes: inventory.disk_free_bytes },
             false => Action::UpdateInventory { node, inventory: (*inventory).clone() },
         };
-        if let Err(error) = Box::pin(session.active.propose_until_decided(node, update)).await {
-            return error.into();
-        }
+        Box::pin(session.active.propose_until_decided(node, update)).await?;
         (proposed, last) = (inventory, Some(Instant::now()));
     }
 }

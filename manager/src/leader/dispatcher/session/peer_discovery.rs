@@ -7,7 +7,7 @@ use goat_core::model::{Node, NodeState};
 use goat_proto::v1::{self, manager_message};
 
 use super::Session;
-use crate::leader::dispatcher::session_handle::SessionEnd;
+use crate::leader::dispatcher::session_handle::{SessionEnd, UntilEnd};
 use crate::security::issue::desired_trust_digest;
 
 /// Number of other workers that a worker knows.
@@ -18,7 +18,7 @@ const MAX_NODES_EXAMINED: usize = 50;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Sends the managers' addresses now and whenever they change: a session may outlive all managers but one.
-pub(super) async fn send_manager_addresses(session: &Session<'_>) -> SessionEnd {
+pub(super) async fn send_manager_addresses(session: &Session<'_>) -> UntilEnd {
     let view = session.active.group.view();
     let mut changes = session.active.managers_changed.subscribe();
     loop {
@@ -28,18 +28,14 @@ pub(super) async fn send_manager_addresses(session: &Session<'_>) -> SessionEnd 
             members.map(|manager| manager.address.clone()).collect()
         };
         let sent = manager_message::Message::Managers(v1::ManagerAddresses { addresses });
-        if let Err(end) = session.send(sent).await {
-            return end;
-        }
-        if changes.changed().await.is_err() {
-            return SessionEnd::Lost("the state was closed".into());
-        }
+        session.send(sent).await?;
+        changes.changed().await.map_err(|_| SessionEnd::Lost("the state was closed".into()))?;
     }
 }
 
 /// Sends a few other workers' addresses now and whenever they change. A worker that knows too few gets a newly
 /// registered one at once, since the managers may be lost at any moment.
-pub(super) async fn send_peer_workers(session: &Session<'_>) -> SessionEnd {
+pub(super) async fn send_peer_workers(session: &Session<'_>) -> UntilEnd {
     let mut registrations = session.active.registrations.subscribe();
     let mut sent = None;
     loop {
@@ -58,9 +54,7 @@ pub(super) async fn send_peer_workers(session: &Session<'_>) -> SessionEnd {
         let has_enough = workers.len() == PEER_WORKERS;
         if sent.as_ref() != Some(&workers) {
             let peers = v1::Peers { workers: workers.clone() };
-            if let Err(end) = session.send(manager_message::Message::Peers(peers)).await {
-                return end;
-            }
+            session.send(manager_message::Message::Peers(peers)).await?;
             sent = Some(workers);
         }
         // If each registration woke all sessions, the return of n workers would cost n² steps.
@@ -72,18 +66,14 @@ pub(super) async fn send_peer_workers(session: &Session<'_>) -> SessionEnd {
 }
 
 /// Sends the worker the desired trust digest now and whenever it changes.
-pub(super) async fn send_trust_digest(session: &Session<'_>) -> SessionEnd {
+pub(super) async fn send_trust_digest(session: &Session<'_>) -> UntilEnd {
     let view = session.active.group.view();
     let mut changes = session.active.security_changed.subscribe();
     loop {
         let security = view.read().security().cloned();
-        if let Some(wanted) = security.and_then(|security| desired_trust_digest(&security).ok())
-            && let Err(end) = session.send(manager_message::Message::Stance(v1::Stance { wanted })).await
-        {
-            return end;
+        if let Some(wanted) = security.and_then(|security| desired_trust_digest(&security).ok()) {
+            session.send(manager_message::Message::Stance(v1::Stance { wanted })).await?;
         }
-        if changes.changed().await.is_err() {
-            return SessionEnd::Lost("the state was closed".into());
-        }
+        changes.changed().await.map_err(|_| SessionEnd::Lost("the state was closed".into()))?;
     }
 }

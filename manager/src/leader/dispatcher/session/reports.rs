@@ -13,7 +13,7 @@ use tracing::warn;
 
 use super::Session;
 use crate::leader::dispatcher::limits;
-use crate::leader::dispatcher::session_handle::SessionEnd;
+use crate::leader::dispatcher::session_handle::{SessionEnd, UntilEnd};
 
 /// Reports checked while the state is locked once.
 const REPORTS_PER_LOCK: usize = 1_000;
@@ -99,7 +99,7 @@ pub(super) async fn propose_reports(
 
 /// Proposes the worker's reports. Reports that arrived during a proposal are proposed together, but not all at once:
 /// they stay in memory while the worker waits for its budget.
-pub(super) async fn propose_batches(session: &Session<'_>, mut batches: mpsc::Receiver<ReportBatch>) -> SessionEnd {
+pub(super) async fn propose_batches(session: &Session<'_>, mut batches: mpsc::Receiver<ReportBatch>) -> UntilEnd {
     while let Some(first) = batches.recv().await {
         session.active.report_pacer.wait().await;
         let (mut all, mut sequence) = (first.reports, first.sequence);
@@ -116,9 +116,7 @@ pub(super) async fn propose_batches(session: &Session<'_>, mut batches: mpsc::Re
             propose_confirmations(session, confirmations).await?;
             session.send(manager_message::Message::Ack(v1::ReportsAck { sequence })).await
         };
-        if let Err(end) = Box::pin(written).await {
-            return end;
-        }
+        Box::pin(written).await?;
     }
-    SessionEnd::Lost("the worker closed it".into())
+    Err(SessionEnd::closed())
 }

@@ -10,7 +10,7 @@ use goat_proto::convert;
 use goat_proto::v1::{self, manager_message};
 
 use super::Session;
-use crate::leader::dispatcher::session_handle::SessionEnd;
+use crate::leader::dispatcher::session_handle::{SessionEnd, UntilEnd};
 use crate::leader::dispatcher::sites::SharedSites;
 use crate::problems::PROXY_PROBLEM;
 
@@ -20,7 +20,7 @@ const SITES_PER_MESSAGE: usize = 12;
 type Sites = BTreeMap<String, Arc<Site>>;
 
 /// `has_table`: the worker has sites from an earlier session.
-pub(super) async fn send_sites(session: &Session<'_>, has_table: bool) -> SessionEnd {
+pub(super) async fn send_sites(session: &Session<'_>, has_table: bool) -> UntilEnd {
     let mut changes = session.active.sites.subscribe();
     // The table that the worker has from this session.
     let mut sent: Option<Arc<SharedSites>> = None;
@@ -28,9 +28,7 @@ pub(super) async fn send_sites(session: &Session<'_>, has_table: bool) -> Sessio
         let now = changes.borrow_and_update().clone();
         let has_sites = sent.as_ref().map_or(has_table, |sent| !sites_of(session, sent).is_empty());
         if now.version > 0 && (has_sites || !sites_of(session, &now).is_empty()) {
-            if let Err(end) = Box::pin(send_changes(session, sent.as_deref(), &now)).await {
-                return end;
-            }
+            Box::pin(send_changes(session, sent.as_deref(), &now)).await?;
             sent = Some(now);
         }
         // The session has the sender, so the channel stays open.
@@ -61,13 +59,7 @@ async fn send_changes(session: &Session<'_>, sent: Option<&SharedSites>, now: &S
             sites: parts.next().unwrap_or_default().iter().map(site).collect(),
             ..(&now.content.settings).into()
         };
-        let message = session.active.message(manager_message::Message::Sites(update));
-        session
-            .entry
-            .assignments
-            .send(Ok(message))
-            .await
-            .map_err(|_| SessionEnd::Lost("the worker closed it".into()))?;
+        session.send_bulk(manager_message::Message::Sites(update)).await?;
     }
     Ok(())
 }

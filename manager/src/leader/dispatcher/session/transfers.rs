@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tonic::Status;
 
 use super::Session;
-use crate::leader::dispatcher::session_handle::SessionEnd;
+use crate::leader::dispatcher::session_handle::{SessionEnd, UntilEnd};
 use crate::raft::Group;
 use crate::security::credentials::{login_for, store_environment};
 
@@ -32,12 +32,10 @@ pub(super) fn receive(session: &Session<'_>, wire: v1::TransferReports) -> Resul
 }
 
 /// `has_orders`: the worker may have orders of an earlier session.
-pub(super) async fn exchange_transfers(session: &Session<'_>, has_orders: bool) -> SessionEnd {
+pub(super) async fn exchange_transfers(session: &Session<'_>, has_orders: bool) -> UntilEnd {
     let mut sent = (!has_orders).then(Vec::new);
     loop {
-        if let Err(end) = Box::pin(compare(session, &mut sent)).await {
-            return end;
-        }
+        Box::pin(compare(session, &mut sent)).await?;
         tokio::select! {
             () = session.entry.transfers_changed.notified() => {}
             () = tokio::time::sleep(CHECK_INTERVAL), if sent.as_ref().is_some_and(|sent| !sent.is_empty()) => {}

@@ -14,7 +14,7 @@ use tonic::Status;
 
 use super::Session;
 use crate::leader::dispatcher::limits;
-use crate::leader::dispatcher::session_handle::SessionEnd;
+use crate::leader::dispatcher::session_handle::{SessionEnd, UntilEnd};
 
 /// Minimum time between two entries of one node.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
@@ -39,17 +39,14 @@ pub(super) fn receive(session: &Session<'_>, wire: v1::VolumeReport) -> Result<(
 }
 
 /// Proposes the news of each report.
-pub(super) async fn update_volumes(session: &Session<'_>) -> SessionEnd {
+pub(super) async fn update_volumes(session: &Session<'_>) -> UntilEnd {
     let mut has_open = false;
     loop {
         tokio::select! {
             () = session.volumes.has_changed.notified() => {}
             () = tokio::time::sleep(RETRY_INTERVAL), if has_open => {}
         }
-        has_open = match Box::pin(propose_news(session)).await {
-            Ok(has_open) => has_open,
-            Err(end) => return end,
-        };
+        has_open = Box::pin(propose_news(session)).await?;
         tokio::time::sleep(UPDATE_INTERVAL).await;
     }
 }
