@@ -54,12 +54,12 @@ use crate::raft::{Group, reads};
 use crate::rpc::quota::Quota;
 use crate::security::requester::{self, RequestContext};
 
+pub(crate) use crate::rpc::Reply;
 pub use lookup::MAX_REFERENCE_BYTES;
 pub(crate) use refusal_status::refusal_status;
 
 /// Largest request. A command is smaller than half of it, and a spec much smaller.
 pub const MAX_REQUEST_BYTES: usize = 2 << 20;
-pub(crate) type Reply<T> = Result<Response<T>, Status>;
 pub(crate) type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// The gRPC control service of this manager.
@@ -89,8 +89,8 @@ impl Control {
             sessions,
             events,
             stopping,
-            snapshot_permits: snapshot::snapshot_permits(),
-            relay_quota: logs::relay_quota(),
+            snapshot_permits: Arc::new(Semaphore::new(snapshot::MAX_SNAPSHOTS)),
+            relay_quota: Quota::new(logs::MAX_RELAYED, logs::MAX_RELAYED),
             debug,
         }
     }
@@ -169,8 +169,54 @@ fn with_read_index<T>(found: Result<T, Status>, read: ReadInfo, state: &State) -
     found.map_err(|status| with_index(status, READ_INDEX, read_info(read, state).index))
 }
 
-#[async_trait]
-impl ControlService for Control {
+/// Implements the service. Each row of the table is a method that only passes its request to a function. The
+/// other methods follow the table.
+macro_rules! control_service {
+    ([$($method:ident($request:ident) -> $reply:ident = $handler:path;)+] $($other:tt)+) => {
+        #[async_trait]
+        impl ControlService for Control {
+            $(async fn $method(&self, request: Request<v1::$request>) -> Reply<v1::$reply> {
+                $handler(self, request.into_inner()).await.map(Response::new)
+            })+
+
+            $($other)+
+        }
+    };
+}
+
+control_service! {
+    [
+        freeze(FreezeRequest) -> FreezeReply = cluster::freeze;
+        change_settings(ChangeSettingsRequest) -> Settings = cluster::change_settings;
+        upgrade_cluster(UpgradeClusterRequest) -> UpgradeClusterReply = cluster::upgrade;
+        get_status(GetStatusRequest) -> Status = cluster::status;
+        transfer_leader(TransferLeaderRequest) -> TransferLeaderReply = cluster::transfer_leader;
+        set_manager(SetManagerRequest) -> SetManagerReply = managers::set_role;
+        set_manager_address(SetManagerAddressRequest) -> SetManagerReply = managers::set_address;
+        list_nodes(ListNodesRequest) -> ListNodesReply = nodes::list;
+        get_node(GetNodeRequest) -> Node = nodes::get;
+        set_node_labels(SetNodeLabelsRequest) -> NodeReply = nodes::set_labels;
+        set_node_availability(SetNodeAvailabilityRequest) -> NodeReply = nodes::set_availability;
+        remove_node(RemoveNodeRequest) -> NodeReply = nodes::remove;
+        list_volumes(ListVolumesRequest) -> ListVolumesReply = nodes::list_volumes;
+        forget_volume(ForgetVolumeRequest) -> ForgetVolumeReply = nodes::forget_volume;
+        check_login(CheckLoginRequest) -> CheckLoginReply = registries::check_login;
+        resolve_image(ResolveImageRequest) -> ResolveImageReply = registries::resolve_image;
+        scale_service(ScaleServiceRequest) -> ServiceReply = services::scale;
+        set_update_paused(SetUpdatePausedRequest) -> ServiceReply = services::set_paused;
+        list_revisions(ListRevisionsRequest) -> ListRevisionsReply = services::list_revisions;
+        stop_run(StopRunRequest) -> ServiceReply = services::stop_run;
+        list_runs(ListRunsRequest) -> ListRunsReply = services::list_runs;
+        remove_service(RemoveServiceRequest) -> ServiceReply = services::remove;
+        list_services(ListServicesRequest) -> ListServicesReply = services::list;
+        get_service(GetServiceRequest) -> Service = services::get;
+        get_service_status(GetServiceStatusRequest) -> ServiceStatus = services::status;
+        list_tasks(ListTasksRequest) -> ListTasksReply = tasks::list;
+        get_task(GetTaskRequest) -> TaskDetail = tasks::get;
+        stop_task(StopTaskRequest) -> ServiceReply = tasks::stop_task;
+        plan_rebalance(PlanRebalanceRequest) -> PlanRebalanceReply = tasks::plan_rebalance;
+    ]
+
     async fn create_service(&self, request: Request<v1::CreateServiceRequest>) -> Reply<v1::ServiceReply> {
         let author = author(&request);
         services::create(self, request.into_inner(), author).await.map(Response::new)
@@ -181,21 +227,9 @@ impl ControlService for Control {
         services::update(self, unknown_fields::keep_in_update(self, request).await?, author).await.map(Response::new)
     }
 
-    async fn scale_service(&self, request: Request<v1::ScaleServiceRequest>) -> Reply<v1::ServiceReply> {
-        services::scale(self, request.into_inner()).await.map(Response::new)
-    }
-
     async fn roll_back_service(&self, request: Request<v1::RollBackServiceRequest>) -> Reply<v1::ServiceReply> {
         let author = author(&request);
         services::roll_back(self, request.into_inner(), author).await.map(Response::new)
-    }
-
-    async fn set_update_paused(&self, request: Request<v1::SetUpdatePausedRequest>) -> Reply<v1::ServiceReply> {
-        services::set_paused(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn list_revisions(&self, request: Request<v1::ListRevisionsRequest>) -> Reply<v1::ListRevisionsReply> {
-        services::list_revisions(self, request.into_inner()).await.map(Response::new)
     }
 
     async fn start_run(&self, request: Request<v1::StartRunRequest>) -> Reply<v1::ServiceReply> {
@@ -203,102 +237,10 @@ impl ControlService for Control {
         services::start_run(self, request.into_inner(), author).await.map(Response::new)
     }
 
-    async fn stop_run(&self, request: Request<v1::StopRunRequest>) -> Reply<v1::ServiceReply> {
-        services::stop_run(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn list_runs(&self, request: Request<v1::ListRunsRequest>) -> Reply<v1::ListRunsReply> {
-        services::list_runs(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn remove_service(&self, request: Request<v1::RemoveServiceRequest>) -> Reply<v1::ServiceReply> {
-        services::remove(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn check_login(&self, request: Request<v1::CheckLoginRequest>) -> Reply<v1::CheckLoginReply> {
-        registries::check_login(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn resolve_image(&self, request: Request<v1::ResolveImageRequest>) -> Reply<v1::ResolveImageReply> {
-        registries::resolve_image(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn list_services(&self, request: Request<v1::ListServicesRequest>) -> Reply<v1::ListServicesReply> {
-        services::list(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn get_service(&self, request: Request<v1::GetServiceRequest>) -> Reply<v1::Service> {
-        services::get(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn get_service_status(&self, request: Request<v1::GetServiceStatusRequest>) -> Reply<v1::ServiceStatus> {
-        services::status(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn list_tasks(&self, request: Request<v1::ListTasksRequest>) -> Reply<v1::ListTasksReply> {
-        tasks::list(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn get_task(&self, request: Request<v1::GetTaskRequest>) -> Reply<v1::TaskDetail> {
-        tasks::get(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn stop_task(&self, request: Request<v1::StopTaskRequest>) -> Reply<v1::ServiceReply> {
-        tasks::stop_task(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn plan_rebalance(&self, request: Request<v1::PlanRebalanceRequest>) -> Reply<v1::PlanRebalanceReply> {
-        tasks::plan_rebalance(self, request.into_inner()).await.map(Response::new)
-    }
-
     type TaskLogsStream = ReplyStream<v1::LogChunk>;
 
     async fn task_logs(&self, request: Request<v1::TaskLogsRequest>) -> Reply<Self::TaskLogsStream> {
         logs::stream(self, request.into_inner()).await.and_then(guarded)
-    }
-
-    async fn list_nodes(&self, request: Request<v1::ListNodesRequest>) -> Reply<v1::ListNodesReply> {
-        nodes::list(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn get_node(&self, request: Request<v1::GetNodeRequest>) -> Reply<v1::Node> {
-        nodes::get(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn set_node_labels(&self, request: Request<v1::SetNodeLabelsRequest>) -> Reply<v1::NodeReply> {
-        nodes::set_labels(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn set_node_availability(&self, request: Request<v1::SetNodeAvailabilityRequest>) -> Reply<v1::NodeReply> {
-        nodes::set_availability(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn remove_node(&self, request: Request<v1::RemoveNodeRequest>) -> Reply<v1::NodeReply> {
-        nodes::remove(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn freeze(&self, request: Request<v1::FreezeRequest>) -> Reply<v1::FreezeReply> {
-        cluster::freeze(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn change_settings(&self, request: Request<v1::ChangeSettingsRequest>) -> Reply<v1::Settings> {
-        cluster::change_settings(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn list_volumes(&self, request: Request<v1::ListVolumesRequest>) -> Reply<v1::ListVolumesReply> {
-        nodes::list_volumes(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn forget_volume(&self, request: Request<v1::ForgetVolumeRequest>) -> Reply<v1::ForgetVolumeReply> {
-        nodes::forget_volume(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn upgrade_cluster(&self, request: Request<v1::UpgradeClusterRequest>) -> Reply<v1::UpgradeClusterReply> {
-        cluster::upgrade(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn get_status(&self, request: Request<v1::GetStatusRequest>) -> Reply<v1::Status> {
-        cluster::status(self, request.into_inner()).await.map(Response::new)
     }
 
     type WatchEventsStream = ReplyStream<v1::Event>;
@@ -327,17 +269,5 @@ impl ControlService for Control {
 
     async fn list_peers(&self, _: Request<v1::ListPeersRequest>) -> Reply<v1::ListPeersReply> {
         cluster::list_peers(self).await.map(Response::new)
-    }
-
-    async fn set_manager(&self, request: Request<v1::SetManagerRequest>) -> Reply<v1::SetManagerReply> {
-        managers::set_role(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn set_manager_address(&self, request: Request<v1::SetManagerAddressRequest>) -> Reply<v1::SetManagerReply> {
-        managers::set_address(self, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn transfer_leader(&self, request: Request<v1::TransferLeaderRequest>) -> Reply<v1::TransferLeaderReply> {
-        cluster::transfer_leader(self, request.into_inner()).await.map(Response::new)
     }
 }

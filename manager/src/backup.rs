@@ -27,7 +27,7 @@ pub struct Chunk {
 /// If the rows cannot be read. The chunks emitted until then are not a complete file.
 pub fn write(group: &Group, emit: &mut dyn FnMut(Chunk) -> bool) -> Result<SnapshotHeader, Error> {
     let (cluster_id, made_by) = (group.cluster_id().to_string(), group.name());
-    group.with_rows(|view| {
+    group.store().with_rows(|view| {
         let mut counts = RowCounts::default();
         for row in view.rows() {
             let (key, value) = row?;

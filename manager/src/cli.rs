@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use goat_observe::{LogBuffer, LogOptions, TraceOptions, TracingGuard};
 use goat_system::{error_chain, man, stall};
-use goat_tls::{JoinToken, token};
+use goat_tls::{JoinToken, Network, token};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -176,7 +176,7 @@ fn init(manager: NewManagerArgs, client: Option<PathBuf>, from_snapshot: Option<
             println!("{}", small_runtime()?.block_on(restoring)?);
         }
         None => {
-            let cluster = small_runtime()?.block_on(bootstrap::bootstrap(&manager, &client))?;
+            let cluster = small_runtime()?.block_on(bootstrap::bootstrap_on(&manager, &client, None))?;
             println!("created cluster {cluster}: manager {name} at {}, data in {dir}", manager.address);
         }
     }
@@ -208,7 +208,7 @@ fn join(
 ) -> anyhow::Result<()> {
     let manager = manager.resolve()?;
     let token = token.read(manager.is_plaintext)?;
-    let joining = join::join_cluster(&manager, managers, token.as_ref(), bind_source);
+    let joining = join::join_cluster_over(&manager, managers, token.as_ref(), bind_source, Network::TCP);
     let (cluster, id) = small_runtime()?.block_on(joining)?;
     let (name, dir) = (&manager.name, manager.data_dir.display());
     println!("joined cluster {cluster} as manager {name}, number {id}, at {}, data in {dir}", manager.address);

@@ -30,9 +30,7 @@ use std::time::Duration;
 
 use goat_core::model::ClusterId;
 
-use goat_raft_store::{
-    IncomingSnapshot, LogEnds, LogStore, Member, Options, RowsView, StateMachineStore, Storage, TypeConfig,
-};
+use goat_raft_store::{LogEnds, LogStore, Member, Options, StateMachineStore, Storage, TypeConfig};
 use goat_system::clock;
 use goat_system::task_set::TaskSet;
 use openraft::alias::WatchReceiverOf;
@@ -115,15 +113,11 @@ pub struct Group {
 
 #[derive(Debug)]
 struct Inner {
-    id: u64,
     raft: Raft,
-    peers: Peers,
     network: Network,
     shared: SharedCalls,
     tasks: TaskSet,
-    view: View,
     meters: RaftMeters,
-    cluster: ClusterId,
     /// When a leader last sent entries or a heartbeat (CLOCK_BOOTTIME, ms); 0 if it never did.
     leader_contact_ms: AtomicU64,
     /// When a leader last announced that it hands over, by the same clock.
@@ -175,10 +169,10 @@ impl Group {
         admission::check(&KnownPeers::new(config, identity, &view), &peers, own).await?;
         let network = Network {
             id,
-            peers: peers.clone(),
+            peers,
             cluster,
             reachability: PeerReachability::default(),
-            view: view.clone(),
+            view,
             store: store.clone(),
             stages: WriteStages::default(),
             contact: Arc::new(LeaderContact::new(ElectionTiming::new(config))),
@@ -192,15 +186,11 @@ impl Group {
         let meters = RaftMeters::new(diagnostics::with_metrics(&raft, |metrics| metrics.current_term));
         let shared = SharedCalls::new(&network.stages);
         let inner = Inner {
-            id,
             raft,
-            peers,
             network,
             shared,
             tasks,
-            view,
             meters,
-            cluster,
             leader_contact_ms: AtomicU64::new(0),
             handover_ms: AtomicU64::new(0),
         };
@@ -213,7 +203,7 @@ impl Group {
             return Ok(());
         }
         let member = Member { name: name.to_owned(), address: address.to_owned() };
-        let members = BTreeMap::from([(self.inner.id, member)]);
+        let members = BTreeMap::from([(self.id(), member)]);
         self.inner.raft.initialize(members).await.map_err(|error| Error::Raft(error.to_string()))
     }
 
@@ -225,7 +215,7 @@ impl Group {
 
     /// This manager's id.
     pub fn id(&self) -> u64 {
-        self.inner.id
+        self.inner.network.id
     }
 
     pub(crate) fn raft(&self) -> &Raft {
@@ -262,26 +252,21 @@ impl Group {
 
     /// The applied state.
     pub fn view(&self) -> &View {
-        &self.inner.view
+        &self.inner.network.view
     }
 
     /// Connections to the other managers.
     pub fn peers(&self) -> &Peers {
-        &self.inner.peers
+        &self.inner.network.peers
     }
 
     pub fn cluster_id(&self) -> ClusterId {
-        self.inner.cluster
-    }
-
-    /// The digest of the trust configuration behind this manager's certificate; empty in plaintext.
-    pub fn trust_digest(&self) -> String {
-        self.inner.peers.trust_digest()
+        self.inner.network.cluster
     }
 
     /// This manager's name; empty until its own row is applied.
     pub fn name(&self) -> String {
-        self.view().directory().name(self.inner.id).unwrap_or_default().to_owned()
+        self.view().directory().name(self.id()).unwrap_or_default().to_owned()
     }
 
     /// Raft's metrics, as a watch channel.
@@ -314,7 +299,7 @@ impl Group {
 
     /// The current leader, as far as this manager knows.
     pub fn leader(&self) -> Option<Leader> {
-        self.with_metrics(|metrics| leader_of(metrics, self.inner.id))
+        self.with_metrics(|metrics| leader_of(metrics, self.id()))
     }
 
     /// Returns the leader as soon as `is_wanted` accepts it; never if Raft has stopped before. Unlike a wait for
@@ -329,7 +314,7 @@ impl Group {
             };
             let (leader, is_current) = self.with_metrics(|now| {
                 let shown = (now.state, now.current_leader, now.vote, *now.membership_config.log_id());
-                (leader_of(now, self.inner.id), shown == role)
+                (leader_of(now, self.id()), shown == role)
             });
             if is_wanted(leader.as_ref()) {
                 return leader;
@@ -360,15 +345,6 @@ impl Group {
         if let Err(error) = self.inner.raft.shutdown().await {
             tracing::warn!(%error, "raft did not stop cleanly");
         }
-    }
-
-    async fn receive_snapshot(&self) -> Result<IncomingSnapshot, goat_raft_store::Error> {
-        self.store().receive_snapshot().await
-    }
-
-    /// Passes a consistent view of the applied rows to `show`. Blocks.
-    pub(crate) fn with_rows<T>(&self, show: impl FnOnce(&RowsView<'_>) -> T) -> T {
-        self.store().with_rows(show)
     }
 
     /// Whether the manager was removed; its messages are then refused. While a removal is only requested, the manager

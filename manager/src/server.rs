@@ -273,12 +273,12 @@ fn routes(services: Services, docker: docker_api::Backend, stop: &CancellationTo
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let dispatcher =
         DispatcherServers::new(Dispatcher::new(group_cell.clone(), services.sessions.clone(), stop.clone()));
-    let presence = PresenceServer::new(PingService::new(group_cell.clone())).max_decoding_message_size(MAX_PING_BYTES);
+    let presence = PresenceServer::new(PingService(group_cell.clone())).max_decoding_message_size(MAX_PING_BYTES);
     let identity = IdentityServer::new(Identity::new(group_cell.clone(), services.sessions.clone()))
         .max_decoding_message_size(MAX_JOIN_BYTES);
     let files = FilesServer::new(Files::new(group_cell.clone())).max_decoding_message_size(MAX_FILE_REQUEST_BYTES);
     let networks =
-        NetworksServer::new(Networks::new(group_cell.clone())).max_decoding_message_size(MAX_NETWORK_REQUEST_BYTES);
+        NetworksServer::new(Networks(group_cell.clone())).max_decoding_message_size(MAX_NETWORK_REQUEST_BYTES);
     let exec = ExecServer::new(Exec::new(group_cell.clone(), services.sessions.clone(), stop.clone()))
         .max_decoding_message_size(MAX_EXEC_MESSAGE_BYTES);
     let control = Control::new(group_cell.clone(), services.sessions, services.events, services.debug, stop.clone());
@@ -303,10 +303,8 @@ fn routes(services: Services, docker: docker_api::Backend, stop: &CancellationTo
         .add_service(
             AccessServer::new(AccessControl(group_cell.clone())).max_decoding_message_size(MAX_ACCESS_REQUEST_BYTES),
         )
-        .add_service(
-            ImagesServer::new(Images::new(group_cell.clone())).max_decoding_message_size(MAX_IMAGE_REQUEST_BYTES),
-        )
-        .add_service(StacksServer::new(Stacks::new(group_cell)).max_decoding_message_size(MAX_REQUEST_BYTES))
+        .add_service(ImagesServer::new(Images(group_cell.clone())).max_decoding_message_size(MAX_IMAGE_REQUEST_BYTES))
+        .add_service(StacksServer::new(Stacks(group_cell)).max_decoding_message_size(MAX_REQUEST_BYTES))
         .add_service(exec)
         .add_service(DockerServer::new(Tunnels::new(docker)).max_decoding_message_size(MAX_TUNNEL_MESSAGE_BYTES))
         .add_service(control)

@@ -16,6 +16,7 @@ use tracing::info;
 use super::{Reply, lookup, propose, propose_as};
 use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
+use crate::rpc::invalid_argument;
 use crate::security::issue::{SignedCertificate, lifetime, sign_for_client};
 use crate::security::requester::{RequestContext, has_audit_log};
 
@@ -64,8 +65,8 @@ pub(crate) async fn issue(
     let current = || group.view().read().client(&name).map(|client| client.grant.clone()).unwrap_or_default();
     let grant = grant.map(Grant::try_from).transpose()?.unwrap_or_else(current);
     let terms = ClientTerms { is_restricted: !grant.is_admin(), fixed_end_s: fixed_end_s(valid_for_ms)? };
-    let (issued, expires_at_ms) = sign_for_client(security, group.cluster_id(), &certificate_request, &name, terms)
-        .map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let (issued, expires_at_ms) =
+        sign_for_client(security, group.cluster_id(), &certificate_request, &name, terms).map_err(invalid_argument)?;
     if grant.is_admin() && !has_audit_log(group) {
         record_certificate(group, &name, expires_at_ms).await?;
     } else {
@@ -89,8 +90,8 @@ pub(crate) async fn renew(
     fixed_end_s: Option<u64>,
 ) -> Result<SignedCertificate, Status> {
     let terms = ClientTerms { is_restricted: !RequestContext::current()?.grant()?.is_admin(), fixed_end_s };
-    let (issued, expires_at_ms) = sign_for_client(security, group.cluster_id(), request, name, terms)
-        .map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let (issued, expires_at_ms) =
+        sign_for_client(security, group.cluster_id(), request, name, terms).map_err(invalid_argument)?;
     record_certificate(group, name, expires_at_ms).await?;
     Ok(issued)
 }

@@ -7,8 +7,8 @@ use goat_core::codec;
 use goat_core::model::RequestId;
 use goat_core::model::access::ClientRole;
 use goat_core::model::audit::AuditRecord;
+use goat_core::state::SettingsChange;
 use goat_core::state::command::Action;
-use goat_core::state::{SettingsChange, State};
 use goat_proto::{convert, v1};
 use goat_system::clock;
 use goat_tls::server_certificate::read_certificates;
@@ -23,20 +23,12 @@ use crate::security::requester::{self, RequestContext};
 
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Counts the tasks that have not ended, by state.
-fn count_live_tasks(state: &State) -> HashMap<String, u32> {
-    let live = state.tasks_by_state().iter().filter(|(of, _)| !of.is_terminal());
-    let counts: Vec<_> = live.map(|(of, count)| (of, *count as u32)).collect();
-    let total: u32 = counts.iter().map(|(_, count)| count).sum();
-    let named = counts.into_iter().map(|(of, count)| (of.as_str().to_owned(), count));
-    named.chain([("total".to_owned(), total)]).collect()
-}
-
-fn count_by_name<'a>(words: impl Iterator<Item = &'a str>) -> HashMap<String, u32> {
+/// Adds up the counts of each name, and those of all names as `total`.
+fn count_by_name<'a>(items: impl Iterator<Item = (&'a str, u32)>) -> HashMap<String, u32> {
     let mut counts = HashMap::from([("total".to_owned(), 0)]);
-    for word in words {
-        *counts.entry(word.to_owned()).or_default() += 1;
-        *counts.entry("total".to_owned()).or_default() += 1;
+    for (name, count) in items {
+        *counts.entry(name.to_owned()).or_default() += count;
+        *counts.entry("total".to_owned()).or_default() += count;
     }
     counts
 }
@@ -73,14 +65,15 @@ pub(super) async fn status(control: &Control, request: v1::GetStatusRequest) -> 
     warnings.extend(super::transfers::backup_warnings(&state, group.view().now_ms()));
     warnings.extend(super::outlook::webhook_warning(&state));
     warnings.extend(of_services);
+    let live = state.tasks_by_state().iter().filter(|(of, _)| !of.is_terminal());
     Ok(v1::Status {
         cluster_id: state.cluster_id().map(|id| id.to_string()).unwrap_or_default(),
         leader: leader.as_ref().map(|leader| leader.name.clone()).unwrap_or_default(),
         term,
         managers: Some(managers),
-        nodes: count_by_name(state.nodes().map(|node| node.state.as_str())),
+        nodes: count_by_name(state.nodes().map(|node| (node.state.as_str(), 1))),
         services: state.services().len() as u32,
-        tasks: count_live_tasks(&state),
+        tasks: count_by_name(live.map(|(of, count)| (of.as_str(), *count as u32))),
         read: Some(read_info(read, &state)),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         warnings,
@@ -144,8 +137,7 @@ pub(super) async fn transfer_leader(
     let record = AuditRecord::new("operator raft transfer-leader", &request.to);
     requester::record_for_admin(&group, record.with_detail(format!("from {}", leader.name))).await?;
     if !leader.is_self {
-        let mut client =
-            group.peers().control(&leader.address).map_err(|error| Status::unavailable(error.to_string()))?;
+        let mut client = group.peers().control(&leader.address)?;
         let call = tokio::time::timeout(TRANSFER_TIMEOUT, client.transfer_leader(requester::forwarded(request)));
         let reply = call.await.map_err(|_| {
             Status::deadline_exceeded("the leader does not answer; check `goatctl status` and try again")

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 use goat_proto::v1;
 use tonic::Status;
 
@@ -15,27 +15,18 @@ use crate::rpc::streams::until_stopped;
 struct Watch {
     events: Events,
     at: u64,
-    filter: Filter,
+    service: String,
     /// Whether to wait for more events at the end.
     follow: bool,
 }
 
-/// Selects events by service.
-struct Filter {
-    service: String,
-}
-
-impl Filter {
-    fn wants(&self, event: &v1::Event) -> bool {
-        if self.service.is_empty() {
-            return true;
-        }
-        let of_service = |name: &str| name == self.service;
-        match event.kind.as_str() {
-            "service" => of_service(&event.name),
-            "task" => event.name.rsplit_once('.').is_some_and(|(service, _)| of_service(service)),
-            _ => false,
-        }
+/// Whether an event is about the service; an empty name selects all events.
+fn is_about(service: &str, event: &v1::Event) -> bool {
+    match event.kind.as_str() {
+        _ if service.is_empty() => true,
+        "service" => event.name == service,
+        "task" => event.name.rsplit_once('.').is_some_and(|(name, _)| name == service),
+        _ => false,
     }
 }
 
@@ -56,7 +47,7 @@ impl Watch {
                 continue;
             }
             self.at = next;
-            let wanted: Vec<_> = events.into_iter().filter(|event| self.filter.wants(event)).collect();
+            let wanted: Vec<_> = events.into_iter().filter(|event| is_about(&self.service, event)).collect();
             if !wanted.is_empty() {
                 return Ok(Some(wanted));
             }
@@ -79,18 +70,12 @@ pub(super) async fn watch(
             found.unwrap_or_else(|_| reference.to_owned())
         }
     };
-    let filter = Filter { service };
-    let at = control.events.find(request.since_index, request.tail, |event| filter.wants(event));
-    let watch = Watch { events: control.events.clone(), at, filter, follow: request.follow };
+    let at = control.events.find(request.since_index, request.tail, |event| is_about(&service, event));
+    let watch = Watch { events: control.events.clone(), at, service, follow: request.follow };
     let stopping = control.stopping.clone();
-    let batches =
-        stream::try_unfold(watch, |mut watch| async move { Ok(watch.next().await?.map(|events| (events, watch))) });
-    let events = batches.flat_map(|batch: Result<Vec<Arc<v1::Event>>, Status>| {
-        let events: Vec<_> = match batch {
-            Ok(events) => events.iter().map(|event| Ok((**event).clone())).collect(),
-            Err(status) => vec![Err(status)],
-        };
-        stream::iter(events)
+    let batches = stream::try_unfold(watch, |mut watch| async move {
+        Ok::<_, Status>(watch.next().await?.map(|events| (events, watch)))
     });
+    let events = batches.map_ok(|batch| stream::iter(batch).map(|event| Ok(Arc::unwrap_or_clone(event)))).try_flatten();
     Ok(until_stopped(events, stopping).boxed())
 }

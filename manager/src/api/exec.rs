@@ -10,7 +10,6 @@
 pub(crate) mod admission;
 
 use std::collections::HashMap;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,7 +29,7 @@ use crate::leader::dispatcher::SessionManager;
 use crate::raft::group_cell::GroupCell;
 use crate::raft::{Group, reads};
 use crate::rpc::quota::{Permit, Quota};
-use crate::rpc::streams::until_stopped;
+use crate::rpc::streams::{holding, until_stopped};
 use crate::security::requester::{RequestContext, forwarded};
 use admission::target_of;
 
@@ -140,7 +139,7 @@ fn relayed<T: Send + 'static>(
 #[async_trait]
 impl ExecService for Exec {
     type RunCommandStream = ReplyStream<ExecOutput>;
-    type AttachCommandStream = Pin<Box<dyn Stream<Item = Result<ExecInput, Status>> + Send>>;
+    type AttachCommandStream = ReplyStream<ExecInput>;
 
     async fn run_command(&self, request: Request<Streaming<ExecInput>>) -> Reply<Self::RunCommandStream> {
         let permit = self.quota.take("").map_err(|_| {
@@ -168,14 +167,10 @@ impl ExecService for Exec {
             (outputs, Some(permit))
         } else {
             let first = ExecInput { input: Some(Input::Start(start)) };
-            let peer = group.peers().exec_for_stream(&leader.address);
-            let mut peer = peer.map_err(|error| Status::unavailable(error.to_string()))?;
+            let mut peer = group.peers().exec_for_stream(&leader.address)?;
             (peer.run_command(forwarded(relayed(first, inputs))).await?.into_inner(), None)
         };
-        let outputs = outputs.map(move |output| {
-            let _ = (&permit, &of_worker);
-            output
-        });
+        let outputs = holding(outputs, (permit, of_worker));
         Ok(Response::new(context.while_allowed(until_stopped(outputs, self.stopping.clone())).boxed()))
     }
 
@@ -192,8 +187,7 @@ impl ExecService for Exec {
         }
         let group = self.group_cell.joined()?;
         let leader = group.leader().filter(|leader| !leader.is_self).ok_or_else(gone)?;
-        let peer = group.peers().exec_for_stream(&leader.address);
-        let mut peer = peer.map_err(|error| Status::unavailable(error.to_string()))?;
+        let mut peer = group.peers().exec_for_stream(&leader.address)?;
         let first = ExecOutput { output: Some(Output::StreamId(id)) };
         Ok(Response::new(peer.attach_command(relayed(first, outputs)).await?.into_inner().boxed()))
     }

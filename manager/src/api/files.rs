@@ -28,8 +28,10 @@ use goat_proto::v1::{
 use goat_tls::{Caller, Role};
 use tonic::{Request, Response, Status, async_trait};
 
+use super::Reply;
 use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
+use crate::rpc::check_size;
 use crate::rpc::quota::{Permit, Quota};
 use crate::security::data_keys::{content, new_file};
 use crate::security::requester::RequestContext;
@@ -40,8 +42,6 @@ pub const MAX_FILE_REQUEST_BYTES: usize = MAX_FILE_BYTES + (64 << 10);
 const MAX_SHOWN_SERVICES: usize = 20;
 /// Requests of one worker for the files of tasks that are served at the same time.
 const MAX_REQUESTS_PER_NODE: usize = 64;
-
-type Reply<T> = Result<Response<T>, Status>;
 
 /// The service.
 #[derive(Debug, Clone)]
@@ -114,10 +114,7 @@ impl FilesService for Files {
     async fn create_file(&self, request: Request<CreateFileRequest>) -> Reply<CreateFileReply> {
         let CreateFileRequest { request_id, kind, name, labels, data } = request.into_inner();
         let kind: FileKind = convert::parse_enum("kind", &kind)?;
-        if data.len() > MAX_FILE_BYTES {
-            let problem = format!("data: {} bytes are over the limit of {MAX_FILE_BYTES}", data.len());
-            return Err(Status::invalid_argument(problem));
-        }
+        check_size("data", data.len(), MAX_FILE_BYTES)?;
         let group = self.group_cell.linearized().await?;
         let mut file = new_file(&group, kind, name, &data).await?;
         file.labels = labels.into_iter().collect();

@@ -25,15 +25,7 @@ const COPY_TIME_MS: u64 = 60_000;
 
 /// The service.
 #[derive(Debug, Clone)]
-pub struct Images {
-    group_cell: GroupCell,
-}
-
-impl Images {
-    pub const fn new(group_cell: GroupCell) -> Self {
-        Self { group_cell }
-    }
-}
+pub struct Images(pub GroupCell);
 
 fn plan_push(
     state: &State,
@@ -97,7 +89,7 @@ pub(super) fn copy_warning(state: &State, now_ms: u64) -> Option<String> {
 #[async_trait]
 impl ImagesService for Images {
     async fn plan_push(&self, request: Request<v1::PlanPushRequest>) -> Reply<v1::PlanPushReply> {
-        let group = self.group_cell.linearized().await?;
+        let group = self.0.linearized().await?;
         let nodes = plan_push(&group.view().read(), request.into_inner())?;
         Ok(Response::new(v1::PlanPushReply { nodes }))
     }
@@ -116,9 +108,9 @@ impl ImagesService for Images {
             ..Default::default()
         };
         let add = ImageChange::Add { image: Box::new(image) };
-        propose(&self.group_cell.joined()?, &request_id, Action::ChangeImages(add)).await?;
+        propose(&self.0.joined()?, &request_id, Action::ChangeImages(add)).await?;
         // The leader would do this too, but later.
-        let group = self.group_cell.linearized().await?;
+        let group = self.0.linearized().await?;
         let keepers = {
             let state = group.view().read();
             state.pushed_image(&digest).and_then(|image| plan_keepers(&state, image))
@@ -130,7 +122,7 @@ impl ImagesService for Images {
     }
 
     async fn list_images(&self, _: Request<v1::ListImagesRequest>) -> Reply<v1::ListImagesReply> {
-        let group = self.group_cell.linearized().await?;
+        let group = self.0.linearized().await?;
         let state = group.view().read();
         Ok(Response::new(v1::ListImagesReply { images: describe(&state), wanted_copies: wanted_copies(&state) as u32 }))
     }
@@ -138,13 +130,13 @@ impl ImagesService for Images {
     async fn remove_image(&self, request: Request<v1::RemoveImageRequest>) -> Reply<v1::RemoveImageReply> {
         let v1::RemoveImageRequest { request_id, reference } = request.into_inner();
         let remove = Action::ChangeImages(ImageChange::Remove { reference });
-        propose(&self.group_cell.joined()?, &request_id, remove).await?;
+        propose(&self.0.joined()?, &request_id, remove).await?;
         Ok(Response::new(v1::RemoveImageReply {}))
     }
 
     /// Answers from this manager's own state: an outdated list only costs another attempt.
     async fn find_image(&self, request: Request<v1::FindImageRequest>) -> Reply<v1::FindImageReply> {
-        let group = self.group_cell.joined()?;
+        let group = self.0.joined()?;
         let state = group.view().read();
         let holders = state.pushed_image(&request.get_ref().digest).into_iter().flat_map(|image| &image.holders);
         let mut nodes: Vec<&Node> = holders.filter_map(|id| state.node(*id)).collect();

@@ -10,20 +10,14 @@ use tonic::Status;
 
 use super::{Control, ReplyStream, lookup};
 use crate::raft::Group;
-use crate::rpc::quota::Quota;
-use crate::rpc::streams::until_stopped;
+use crate::rpc::streams::{holding, until_stopped};
 use crate::security::requester::{self, RequestContext};
 
 /// Timeout of the leader's first reply; the worker has ten seconds of it.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Log streams that this manager relays from the leader at the same time, each on a separate connection.
-const MAX_RELAYED: usize = 64;
-
-/// The quota for relayed log streams.
-pub(super) fn relay_quota() -> Quota {
-    Quota::new(MAX_RELAYED, MAX_RELAYED)
-}
+pub(super) const MAX_RELAYED: usize = 64;
 
 /// Checks that the client may read the output of a service's tasks.
 pub(crate) fn authorize(group: &Group, service: ServiceId) -> Result<(), Status> {
@@ -68,11 +62,7 @@ pub(super) async fn stream(
         let passed = tokio::time::timeout(OPEN_TIMEOUT, client.task_logs(request))
             .await
             .map_err(|_| gone(format!("no answer within {} s", OPEN_TIMEOUT.as_secs())))??;
-        let passed = passed.into_inner().map(move |chunk| {
-            let _ = &permit;
-            chunk
-        });
-        return Ok(until_stopped(passed, stopping).boxed());
+        return Ok(until_stopped(holding(passed.into_inner(), permit), stopping).boxed());
     }
     let (task, node) = {
         let state = group.view().read();

@@ -77,13 +77,11 @@ fn by_prefix<'a, T>(
 pub(crate) fn service<'a>(state: &'a State, reference: &str, access: Access) -> Result<&'a Service, Status> {
     check_length("reference of a service", reference)?;
     let by_id = reference.parse().ok().and_then(|id| state.service(id));
-    match by_id.or_else(|| state.service_by_name(reference)) {
-        Some(service) => Ok(service),
-        None => {
-            let rows = state.services().map(|row| (row.id.to_string(), row.spec.name.as_str(), row));
-            by_prefix("service", reference, access, rows)
-        }
+    if let Some(service) = by_id.or_else(|| state.service_by_name(reference)) {
+        return Ok(service);
     }
+    let rows = state.services().map(|row| (row.id.to_string(), row.spec.name.as_str(), row));
+    by_prefix("service", reference, access, rows)
 }
 
 /// Returns the id and the name of a service if its row here has the version that the client has seen. A change of it then needs
@@ -104,13 +102,11 @@ pub(super) async fn service_at_version(
 pub(crate) fn node<'a>(state: &'a State, reference: &str, access: Access) -> Result<&'a Node, Status> {
     check_length("reference of a node", reference)?;
     let by_id = reference.parse().ok().and_then(|id| state.node(id));
-    match by_id.or_else(|| state.node_by_name(reference)) {
-        Some(node) => Ok(node),
-        None => {
-            let rows = state.nodes().map(|row| (row.id.to_string(), row.name.as_str(), row));
-            by_prefix("node", reference, access, rows)
-        }
+    if let Some(node) = by_id.or_else(|| state.node_by_name(reference)) {
+        return Ok(node);
     }
+    let rows = state.nodes().map(|row| (row.id.to_string(), row.name.as_str(), row));
+    by_prefix("node", reference, access, rows)
 }
 
 /// The task that a reference names. A slot stands for its incumbent.

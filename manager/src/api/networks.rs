@@ -14,6 +14,7 @@ use tonic::{Request, Response, Status, async_trait};
 
 use super::{Reply, propose_as};
 use crate::raft::group_cell::GroupCell;
+use crate::rpc::invalid_argument;
 
 /// Largest request: a name with labels and options.
 pub const MAX_NETWORK_REQUEST_BYTES: usize = 16 << 10;
@@ -22,23 +23,13 @@ const ENTRIES_PER_PAGE: usize = 256;
 
 /// The service.
 #[derive(Debug, Clone)]
-pub struct Networks {
-    group_cell: GroupCell,
-}
+pub struct Networks(pub GroupCell);
 
 impl Networks {
-    pub const fn new(group_cell: GroupCell) -> Self {
-        Self { group_cell }
-    }
-
     async fn change(&self, request_id: &str, change: NetworkChange) -> Result<(), Status> {
-        let (request, group) = (convert::parse("request_id", request_id)?, self.group_cell.linearized().await?);
+        let (request, group) = (convert::parse("request_id", request_id)?, self.0.linearized().await?);
         propose_as(&group, Some(request), Action::ChangeNetworks(change)).await.map(drop)
     }
-}
-
-fn invalid_argument(problem: impl ToString) -> Status {
-    Status::invalid_argument(problem.to_string())
 }
 
 #[async_trait]
@@ -59,7 +50,7 @@ impl NetworksService for Networks {
     }
 
     async fn list_networks(&self, _request: Request<v1::ListNetworksRequest>) -> Reply<v1::ListNetworksReply> {
-        let group = self.group_cell.linearized().await?;
+        let group = self.0.linearized().await?;
         let state = group.view().read();
         let plan = state.address_plan();
         let summary = |network: &Network| v1::NetworkSummary {
@@ -74,7 +65,7 @@ impl NetworksService for Networks {
     async fn get_network(&self, request: Request<v1::GetNetworkRequest>) -> Reply<v1::GetNetworkReply> {
         let v1::GetNetworkRequest { name, page } = request.into_inner();
         let from: Ipv4Addr = if page.is_empty() { Ipv4Addr::UNSPECIFIED } else { convert::parse("page", &page)? };
-        let group = self.group_cell.linearized().await?;
+        let group = self.0.linearized().await?;
         let state = group.view().read();
         let network = state.address_plan().network(&name);
         let network = network.ok_or_else(|| Status::not_found(format!("there is no network named {name:.80}")))?;

@@ -12,6 +12,7 @@ use super::pages::{page, range_after};
 use super::{Control, read_info, with_read_index};
 use crate::raft::Group;
 use crate::read_model;
+use crate::rpc::check_size;
 
 fn reply((answer, index): (Answer, u64), name: String) -> Result<v1::NodeReply, Status> {
     match answer {
@@ -165,10 +166,7 @@ pub(super) async fn forget_volume(
     request: v1::ForgetVolumeRequest,
 ) -> Result<v1::ForgetVolumeReply, Status> {
     convert::parse::<RequestId>("request_id", &request.request_id)?;
-    let (bytes, most) = (request.name.len(), goat_core::model::volume::MAX_NAME_BYTES);
-    if bytes > most {
-        return Err(Status::invalid_argument(format!("name: {bytes} bytes are over the limit of {most}")));
-    }
+    check_size("name", request.name.len(), goat_core::model::volume::MAX_NAME_BYTES)?;
     let action = Action::RemoveVolume { name: request.name, node: convert::parse("node_id", &request.node_id)? };
     control.mutate(&control.group()?, &request.request_id, action).await.map(|_| v1::ForgetVolumeReply {})
 }

@@ -19,6 +19,7 @@ use tonic::{Request, Response, Status, async_trait};
 use super::{Control, Reply, ReplyStream, guarded, what_if};
 use crate::leader::webhook::parse_url;
 use crate::raft::Group;
+use crate::rpc::check_size;
 use crate::rpc::streams::until_stopped;
 use crate::security::data_keys::new_file;
 
@@ -43,13 +44,8 @@ impl Outlook {
 
 async fn set_webhook(group: &Group, url: &str, authorities: String) -> Result<WebhookChange, Status> {
     let (uri, _) = parse_url(url).map_err(|problem| Status::invalid_argument(format!("url: {problem}")))?;
-    let bytes = authorities.len();
-    if bytes > MAX_CHAIN_BYTES {
-        return Err(Status::invalid_argument(format!(
-            "authorities: {bytes} bytes are over the limit of {MAX_CHAIN_BYTES}"
-        )));
-    }
-    if bytes > 0 {
+    check_size("authorities", authorities.len(), MAX_CHAIN_BYTES)?;
+    if !authorities.is_empty() {
         read_certificates(&authorities).map_err(|error| Status::invalid_argument(format!("authorities: {error}")))?;
     }
     let origin = format!("{}://{}", uri.scheme_str().unwrap_or_default(), uri.authority().map_or("", |it| it.as_str()));

@@ -70,7 +70,7 @@ async fn ask_leader<T>(
     leader: &Leader,
     call: impl AsyncFnOnce(ControlClient<Channel>) -> Result<Response<T>, Status>,
 ) -> Result<T, Status> {
-    let client = group.peers().control(&leader.address).map_err(|error| Status::unavailable(error.to_string()))?;
+    let client = group.peers().control(&leader.address)?;
     let reply = tokio::time::timeout(LEADER_TIMEOUT, call(client)).await;
     Ok(reply.map_err(|_| Status::unavailable("the leader does not answer"))??.into_inner())
 }

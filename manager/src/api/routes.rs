@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status, async_trait};
 use super::{Control, Reply, lookup, peers};
 use crate::leader::acme::record_of;
 use crate::problems::PROXY_PROBLEM;
+use crate::rpc::{check_size, invalid_argument};
 use crate::security::data_keys::new_file;
 
 /// Largest request: a chain and a key.
@@ -73,16 +74,9 @@ fn check_name(name: &str) -> Result<(), Status> {
 }
 
 fn parse_upload(upload: &v1::PemCertificate, now_ms: u64) -> Result<ServerCertificate, Status> {
-    for (field, text, limit) in [("chain", &upload.chain, MAX_CHAIN_BYTES), ("key", &upload.key, MAX_KEY_BYTES)] {
-        if text.len() > limit {
-            return Err(Status::invalid_argument(format!(
-                "{field}: {} bytes are over the limit of {limit}",
-                text.len()
-            )));
-        }
-    }
-    let certificate = ServerCertificate::parse(&upload.chain, &upload.key);
-    let certificate = certificate.map_err(|error| Status::invalid_argument(error.to_string()))?;
+    check_size("chain", upload.chain.len(), MAX_CHAIN_BYTES)?;
+    check_size("key", upload.key.len(), MAX_KEY_BYTES)?;
+    let certificate = ServerCertificate::parse(&upload.chain, &upload.key).map_err(invalid_argument)?;
     certificate.hosts.iter().try_for_each(|host| check_name(host))?;
     let problem = match now_ms {
         _ if now_ms >= certificate.not_after_ms => "has expired; get a new one",

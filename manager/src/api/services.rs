@@ -16,6 +16,7 @@ use super::pages::{page, range_after};
 use super::{Control, read_info, with_index, with_read_index};
 use crate::raft::Group;
 use crate::read_model;
+use crate::rpc::invalid_argument;
 use crate::security::requester;
 
 /// Slots that are examined while the state is locked once.
@@ -24,14 +25,14 @@ const MAX_SLOTS_PER_LOCK: usize = 1_000;
 fn spec_of(spec: Option<v1::ServiceSpec>) -> Result<Box<ServiceSpec>, Status> {
     let spec = spec.ok_or_else(|| Status::invalid_argument("spec: is missing"))?;
     let spec = ServiceSpec::try_from(spec)?;
-    validate_submitted(&spec).map_err(|invalid| Status::invalid_argument(invalid.to_string()))?;
+    validate_submitted(&spec).map_err(invalid_argument)?;
     Ok(Box::new(spec))
 }
 
 /// Refuses a spec that gives data two writers. Returns the warnings about it.
 fn check_data(group: &Group, id: ServiceId, spec: &ServiceSpec) -> Result<Vec<String>, Status> {
     let current = group.view().read().service(id).map(|service| service.spec.clone());
-    validate_writers(spec, current.as_deref()).map_err(|invalid| Status::invalid_argument(invalid.to_string()))?;
+    validate_writers(spec, current.as_deref()).map_err(invalid_argument)?;
     Ok(spec_warnings(group, spec))
 }
 
@@ -45,7 +46,7 @@ pub(crate) fn spec_warnings(group: &Group, spec: &ServiceSpec) -> Vec<String> {
 pub(super) fn note(group: &Group, author: String, message: String) -> Result<ChangeNote, Status> {
     let has_authors = !group.view().read().has_first_format();
     let note = ChangeNote { author: if has_authors { author } else { String::new() }, message };
-    validate_note(&note).map_err(|invalid| Status::invalid_argument(invalid.to_string()))?;
+    validate_note(&note).map_err(invalid_argument)?;
     Ok(note)
 }
 

@@ -1,6 +1,5 @@
 //! Saves the whole state as a file from any manager, and restores services from such a file.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -10,7 +9,7 @@ use goat_core::service_restore::command_bytes;
 use goat_core::state::command::{Action, MAX_COMMAND_BYTES, ServiceChange};
 use goat_proto::{convert, v1};
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::{Control, ReplyStream, services};
@@ -21,16 +20,11 @@ use crate::security::requester;
 /// Chunks queued for a slow client. When the queue is full, reading pauses and keeps its view of the database.
 const CHUNK_QUEUE: usize = 8;
 /// Concurrent snapshots. Each holds a view of the database and a thread for as long as its client reads.
-const MAX_SNAPSHOTS: usize = 4;
+pub(super) const MAX_SNAPSHOTS: usize = 4;
 
 /// Timeout for a client to accept a chunk. After that the snapshot ends with an error and releases its view of the
 /// database.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The permits for concurrent snapshots.
-pub(super) fn snapshot_permits() -> Arc<Semaphore> {
-    Arc::new(Semaphore::new(MAX_SNAPSHOTS))
-}
 
 pub(super) async fn save(control: &Control) -> Result<ReplyStream<v1::SnapshotPiece>, Status> {
     let (group, _) = control.group_for_read(None).await?;

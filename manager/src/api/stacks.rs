@@ -19,15 +19,7 @@ use crate::security::requester::RequestContext;
 
 /// The service.
 #[derive(Debug, Clone)]
-pub struct Stacks {
-    group_cell: GroupCell,
-}
-
-impl Stacks {
-    pub const fn new(group_cell: GroupCell) -> Self {
-        Self { group_cell }
-    }
-}
+pub struct Stacks(pub GroupCell);
 
 fn create_file(state: &State, v1::PlannedFile { kind, name, size_bytes }: v1::PlannedFile) -> Result<Action, Status> {
     let file = StoredFile {
@@ -106,7 +98,7 @@ fn rehearse(group: &Group, copy: &mut State, action: Action) -> Result<(), Statu
 #[async_trait]
 impl StacksService for Stacks {
     async fn check_stack(&self, request: Request<v1::CheckStackRequest>) -> Reply<v1::CheckStackReply> {
-        check(&self.group_cell.linearized().await?, request.into_inner())?;
+        check(&self.0.linearized().await?, request.into_inner())?;
         Ok(Response::new(v1::CheckStackReply {}))
     }
 
@@ -117,7 +109,7 @@ impl StacksService for Stacks {
         }
         let node = convert::parse("node_id", &node_id)?;
         let found = vec![FoundVolume { name, creator: Some(node), is_empty: false }];
-        propose(&self.group_cell.joined()?, &request_id, Action::ReportVolumes { node, found }).await?;
+        propose(&self.0.joined()?, &request_id, Action::ReportVolumes { node, found }).await?;
         Ok(Response::new(v1::RecordVolumeReply {}))
     }
 }

@@ -4,11 +4,11 @@
 //! After an interruption it can be repeated: each step checks whether it has already been done.
 
 use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::Context as _;
 use goat_core::codec;
-use goat_core::model::{Authority, ClusterId, JoinSecrets, Secret};
+use goat_core::model::{ClusterId, JoinSecrets, Secret};
 use goat_core::state::FIRST_CLIENT_NAME;
 use goat_core::state::Security;
 use goat_core::state::command::{Action, Outcome};
@@ -25,7 +25,7 @@ use crate::raft::proposer::Error;
 use crate::raft::transport::peers::Peers;
 use crate::raft::{Group, ManagerIdentity};
 use crate::security;
-use crate::security::issue::issue;
+use crate::security::issue::{issue, new_authority};
 
 /// The id of the first manager.
 const FIRST_MANAGER_ID: u64 = 1;
@@ -33,11 +33,7 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Creates the cluster and returns its id. `client`: the file for the first user's credentials.
-pub async fn bootstrap(manager: &NewManager, client: &Path) -> anyhow::Result<ClusterId> {
-    bootstrap_on(manager, client, None).await
-}
-
-/// The same as [`bootstrap`], with another storage than RocksDB.
+/// `storage`: the database, if not RocksDB.
 pub async fn bootstrap_on(manager: &NewManager, client: &Path, storage: Option<Storage>) -> anyhow::Result<ClusterId> {
     let identity = ManagerIdentity { id: FIRST_MANAGER_ID, cluster: prepare_data_dir(manager)? };
     let view = View::new();
@@ -54,19 +50,21 @@ fn prepare_data_dir(manager: &NewManager) -> anyhow::Result<ClusterId> {
     let dir = &manager.data_dir;
     match ManagerIdentity::of(dir)? {
         Some(ManagerIdentity { id: FIRST_MANAGER_ID, cluster }) => Ok(cluster),
-        Some(other) => anyhow::bail!(
-            "{} belongs to manager number {} of cluster {} already: start it with `goat-manager run`, or give an empty \
-             directory",
-            dir.display(),
-            other.id,
-            other.cluster
-        ),
+        Some(other) => Err(already_claimed(dir, other)),
         None => {
             let cluster = ClusterId::from_bits(rand::random());
             ManagerIdentity { id: FIRST_MANAGER_ID, cluster }.claim(dir)?;
             Ok(cluster)
         }
     }
+}
+
+pub(crate) fn already_claimed(dir: &Path, ManagerIdentity { id, cluster }: ManagerIdentity) -> anyhow::Error {
+    anyhow::anyhow!(
+        "{} belongs to manager number {id} of cluster {cluster} already: start it with `goat-manager run`, or give an \
+         empty directory",
+        dir.display()
+    )
 }
 
 /// A single node need not wait long before it elects itself.
@@ -109,7 +107,9 @@ async fn write_initial_state(group: &Group, manager: &NewManager, client: &Path)
         actions.push(Action::AddManager { name: manager.name.clone(), address: manager.address.clone() });
     }
     if !manager.is_plaintext {
-        actions.push(new_authority(group.cluster_id())?);
+        let authority = new_authority(group.cluster_id())?;
+        let secrets = JoinSecrets { manager: Secret::new(new_secret()?), worker: Secret::new(new_secret()?) };
+        actions.push(Action::InitSecurity { authority, secrets });
     }
     for action in actions {
         propose(group, action, deadline).await.context("cannot write the first log entries; check the disk")?;
@@ -121,13 +121,6 @@ async fn write_initial_state(group: &Group, manager: &NewManager, client: &Path)
         write_credentials(&security, identity, &manager.data_dir, client)?;
     }
     Ok(())
-}
-
-fn new_authority(cluster: ClusterId) -> Result<Action, goat_tls::Error> {
-    let new_ca = goat_tls::Authority::new(&cluster.to_string(), SystemTime::now())?;
-    let authority = Authority { certificate: new_ca.certificate().to_owned(), key: Secret::new(new_ca.key()) };
-    let secrets = JoinSecrets { manager: Secret::new(new_secret()?), worker: Secret::new(new_secret()?) };
-    Ok(Action::InitSecurity { authority, secrets })
 }
 
 /// The manager's own credentials are written last: they mark the directory as complete.

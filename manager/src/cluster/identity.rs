@@ -9,20 +9,19 @@ use goat_core::state::{Client, Rotation, Security};
 use goat_proto::v1::identity_server::Identity as IdentityService;
 use goat_proto::{convert, v1};
 use goat_tls::token::{is_same_secret, new_secret};
-use goat_tls::{Authority, Caller, JoinToken, Role, Subject, credentials};
+use goat_tls::{Caller, JoinToken, Role, Subject, credentials};
 use tonic::{Request, Response, Status, async_trait};
 use tracing::info;
 
-use crate::api::{clients, propose};
+use crate::api::{Reply, clients, propose};
 use crate::leader::dispatcher::SessionManager;
 use crate::leader::rotation::members_behind;
 use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
-use crate::security::issue::{SignedCertificate, sign};
+use crate::rpc::invalid_argument;
+use crate::security::issue::{SignedCertificate, new_authority, sign};
 use crate::security::join_rate_limit::JoinRateLimiter;
 use crate::security::requester;
-
-type Reply<T> = Result<Response<T>, Status>;
 
 /// Clients in one reply.
 const CLIENTS_PER_PAGE: usize = 1_000;
@@ -47,6 +46,12 @@ impl Identity {
         Ok((group, security))
     }
 
+    /// Like [`Identity::read_security`], for a method that needs an encrypted cluster.
+    async fn require_security(&self) -> Result<(Group, Security), Status> {
+        let (group, security) = self.read_security().await?;
+        Ok((group, security.ok_or_else(no_encryption)?))
+    }
+
     /// Like [`Identity::read_security`], for a caller with this join secret. A secret that is wrong according to this
     /// manager's own state is counted before a quorum read checks for a newer one.
     async fn check_join_secret(
@@ -67,10 +72,6 @@ impl Identity {
 
 fn no_encryption() -> Status {
     Status::failed_precondition("this cluster runs with --plaintext: it has no certificates and no join tokens")
-}
-
-fn invalid_argument(error: impl std::fmt::Display) -> Status {
-    Status::invalid_argument(error.to_string())
 }
 
 /// Checks that the secret is valid for joining in that role.
@@ -134,28 +135,20 @@ impl IdentityService for Identity {
         let caller = request.extensions().get::<Caller>().cloned();
         let request = request.into_inner();
         let (group, security) = self.check_join_secret(caller.as_ref(), JoinRole::Manager, &request.secret).await?;
+        let cluster = group.cluster_id();
+        let sign = |id: u64| {
+            sign_if_encrypted(security.as_ref(), cluster, &request.certificate_request, Role::Manager, &id.to_string())
+        };
         // Checked before an id is assigned, so that an invalid certificate request has no effect.
-        sign_if_encrypted(security.as_ref(), group.cluster_id(), &request.certificate_request, Role::Manager, "0")?;
+        sign(0)?;
         let (name, address) = (request.name, request.address);
         let action = Action::AddManager { name: name.clone(), address: address.clone() };
         let Answer::Manager { id, .. } = propose(&group, &request.request_id, action).await? else {
             return Err(Status::internal("the command returned an unexpected response"));
         };
         info!(name, manager_id = id, address, "a manager is joining");
-        let cluster = group.cluster_id();
-        let issued = sign_if_encrypted(
-            security.as_ref(),
-            cluster,
-            &request.certificate_request,
-            Role::Manager,
-            &id.to_string(),
-        )?;
-        Ok(Response::new(v1::JoinManagerReply {
-            cluster_id: cluster.to_string(),
-            id,
-            certificate: issued.certificate,
-            authorities: issued.authorities,
-        }))
+        let SignedCertificate { certificate, authorities } = sign(id)?;
+        Ok(Response::new(v1::JoinManagerReply { cluster_id: cluster.to_string(), id, certificate, authorities }))
     }
 
     async fn join_worker(&self, request: Request<v1::JoinWorkerRequest>) -> Reply<v1::JoinWorkerReply> {
@@ -202,7 +195,7 @@ impl IdentityService for Identity {
             check_not_removed(&group, subject)?;
         }
         let request = request.into_inner().certificate_request;
-        let issued = match subject.role {
+        let SignedCertificate { certificate, authorities } = match subject.role {
             Role::Client => {
                 let fixed_end_s = caller.as_ref().and_then(|caller| caller.terms.fixed_end_s);
                 clients::renew(&group, &security, &subject.id, &request, fixed_end_s).await?
@@ -210,24 +203,19 @@ impl IdentityService for Identity {
             role => sign(&security, group.cluster_id(), &request, role, &subject.id).map_err(invalid_argument)?,
         };
         info!(role = %subject.role, id = subject.id, is_expired, "renewed a certificate");
-        Ok(Response::new(v1::RenewReply {
-            certificate: issued.certificate,
-            authorities: issued.authorities,
-            grant: None,
-        }))
+        Ok(Response::new(v1::RenewReply { certificate, authorities, grant: None }))
     }
 
     async fn issue_client(&self, request: Request<v1::IssueClientRequest>) -> Reply<v1::RenewReply> {
         let request = request.into_inner();
         clients::check_name(&request.name)?;
-        let (group, security) = self.read_security().await?;
-        clients::issue(&group, &security.ok_or_else(no_encryption)?, request).await.map(Response::new)
+        let (group, security) = self.require_security().await?;
+        clients::issue(&group, &security, request).await.map(Response::new)
     }
 
     async fn list_clients(&self, request: Request<v1::ListClientsRequest>) -> Reply<v1::ListClientsReply> {
         let after = request.into_inner().after;
-        let (group, security) = self.read_security().await?;
-        security.ok_or_else(no_encryption)?;
+        let (group, _) = self.require_security().await?;
         let state = group.view().read();
         let mut rest = state.clients().filter(|client| client.name > after);
         let clients = rest.by_ref().take(CLIENTS_PER_PAGE).map(client_to_wire).collect();
@@ -236,8 +224,7 @@ impl IdentityService for Identity {
 
     async fn revoke_client(&self, request: Request<v1::RevokeClientRequest>) -> Reply<v1::RevokeClientReply> {
         let v1::RevokeClientRequest { request_id, name } = request.into_inner();
-        let (group, security) = self.read_security().await?;
-        security.ok_or_else(no_encryption)?;
+        let (group, _) = self.require_security().await?;
         propose(&group, &request_id, Action::RevokeClient { name: name.clone() }).await?;
         info!(name, "revoked a client's certificates");
         Ok(Response::new(v1::RevokeClientReply {}))
@@ -251,14 +238,13 @@ impl IdentityService for Identity {
             Role::Worker => JoinRole::Worker,
             Role::Client => return Err(Status::invalid_argument("role: clients do not join")),
         };
-        let (group, security) = self.read_security().await?;
-        let mut security = security.ok_or_else(no_encryption)?;
+        let (group, mut security) = self.require_security().await?;
         if rotate {
             let secret = Secret::new(new_secret().map_err(|error| Status::internal(error.to_string()))?);
             propose(&group, &request_id, Action::RotateJoinSecret { role: join_role, secret }).await?;
             info!(role = role_name(join_role), "replaced a join token");
             // The secret in the state counts, since this may be a retry.
-            security = self.read_security().await?.1.ok_or_else(no_encryption)?;
+            security = self.require_security().await?.1;
         } else {
             requester::record_for_admin(&group, AuditRecord::new("cluster join-token", role_name(join_role))).await?;
         }
@@ -268,31 +254,23 @@ impl IdentityService for Identity {
     }
 
     async fn get_authority(&self, request: Request<v1::GetAuthorityRequest>) -> Reply<v1::GetAuthorityReply> {
-        let (group, security) = self.read_security().await?;
-        let security = security.ok_or_else(no_encryption)?;
+        let (group, security) = self.require_security().await?;
         if security.rotation() != Rotation::None
             && let Some(leader) = group.leader().filter(|leader| !leader.is_self)
         {
             // Workers report the progress of a rotation only to the leader.
-            let identity = group.peers().identity(&leader.address);
-            let mut identity = identity.map_err(|error| Status::unavailable(error.to_string()))?;
+            let mut identity = group.peers().identity(&leader.address)?;
             return identity.get_authority(request.into_inner()).await;
         }
         self.describe(&group, &security).await.map(Response::new)
     }
 
     async fn rotate_authority(&self, request: Request<v1::RotateAuthorityRequest>) -> Reply<v1::GetAuthorityReply> {
-        let (group, security) = self.read_security().await?;
-        security.ok_or_else(no_encryption)?;
-        let new_ca = Authority::new(&group.cluster_id().to_string(), std::time::SystemTime::now())
-            .map_err(|error| Status::internal(error.to_string()))?;
-        let authority = goat_core::model::Authority {
-            certificate: new_ca.certificate().to_owned(),
-            key: Secret::new(new_ca.key()),
-        };
+        let (group, _) = self.require_security().await?;
+        let authority = new_authority(group.cluster_id()).map_err(|error| Status::internal(error.to_string()))?;
         propose(&group, &request.into_inner().request_id, Action::AnnounceAuthority { authority }).await?;
         info!("started a rotation of the certificate authority");
-        let security = self.read_security().await?.1.ok_or_else(no_encryption)?;
+        let security = self.require_security().await?.1;
         self.describe(&group, &security).await.map(Response::new)
     }
 }

@@ -80,17 +80,7 @@ impl NewManagerArgs {
 }
 
 /// Joins the cluster that one of `managers` belongs to. Leaves the data directory unchanged if that fails. `token`:
-/// `None` in plaintext.
-pub async fn join_cluster(
-    manager: &NewManager,
-    managers: &[String],
-    token: Option<&JoinToken>,
-    bind_source: Option<IpAddr>,
-) -> anyhow::Result<(ClusterId, u64)> {
-    join_cluster_over(manager, managers, token, bind_source, Network::TCP).await
-}
-
-/// The same as [`join_cluster`] over another network, which is only used in plaintext.
+/// `None` in plaintext. `network` is only used in plaintext.
 pub async fn join_cluster_over(
     manager: &NewManager,
     managers: &[String],
@@ -114,11 +104,7 @@ pub async fn join_cluster_over(
         name: manager.name.clone(),
         address: manager.address.clone(),
         secret: token.map(|token| token.secret().to_owned()).unwrap_or_default(),
-        certificate_request: certificate_request
-            .as_ref()
-            .map(|certificate_request| certificate_request.as_bytes().to_vec())
-            .unwrap_or_default()
-            .into(),
+        certificate_request: certificate_request.as_ref().map(|own| own.as_bytes().to_vec()).unwrap_or_default().into(),
     };
     let reply = request_join(&connector, managers, &request).await?;
     let cluster = convert::parse("cluster_id", &reply.cluster_id).map_err(|status| anyhow::anyhow!("{status}"))?;

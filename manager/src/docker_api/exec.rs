@@ -28,7 +28,7 @@ use tonic::{Status, Streaming};
 use tracing::info;
 
 use super::request::Call;
-use super::response::{self, Channel, Reply, put_frame, stream_type, value};
+use super::response::{self, Channel, Reply, frame, stream_type, value};
 use super::{Backend, containers, new_request_id, wait_while};
 use crate::api::exec::admission;
 use crate::security::requester::{RequestContext, forwarded};
@@ -211,15 +211,10 @@ async fn run(backend: &Backend, command: &Command, context: &RequestContext, con
     };
     drop(inputs);
     *command.progress.lock() = Progress::Exited(*ended.as_ref().unwrap_or(&FAILED));
-    let mut last = Vec::new();
-    if let Err(status) = ended {
-        put_frame(
-            &mut last,
-            Channel::Stderr,
-            command.start.terminal.is_some(),
-            format!("{}\n", status.message()).as_bytes(),
-        );
-    }
+    let problem = ended.err().map(|status| format!("{}\n", status.message()));
+    let last = problem
+        .map(|text| frame(Channel::Stderr, command.start.terminal.is_some(), text.as_bytes()))
+        .unwrap_or_default();
     // The client may have disconnected, or may not read.
     let _ = tokio::time::timeout(PROBE_INTERVAL, async { writer.write_all(&last).await.and(writer.shutdown().await) })
         .await;
@@ -232,8 +227,7 @@ pub(super) async fn open_stream(
 ) -> Result<Streaming<ExecOutput>, Status> {
     let group = backend.group().await?;
     let leader = group.leader().ok_or_else(|| Status::unavailable("no manager leads at present; try again"))?;
-    let mut client =
-        group.peers().exec_for_stream(&leader.address).map_err(|error| Status::unavailable(error.to_string()))?;
+    let mut client = group.peers().exec_for_stream(&leader.address)?;
     Ok(client.run_command(forwarded(inputs)).await?.into_inner())
 }
 
@@ -246,14 +240,14 @@ async fn send_output(
     let (mut outputs, is_tty) =
         (open_stream(backend, ReceiverStream::new(inputs)).await?, command.start.terminal.is_some());
     loop {
-        let mut frame = Vec::new();
+        let mut output = Vec::new();
         match tokio::time::timeout(PROBE_INTERVAL, outputs.message()).await {
-            Err(_) => put_frame(&mut frame, Channel::Stdout, is_tty, &[]),
+            Err(_) => output = frame(Channel::Stdout, is_tty, &[]),
             Ok(message) => match message?.and_then(|message| message.output) {
                 Some(Output::Chunk(chunk)) => {
                     let channel = if chunk.stream == "stderr" { Channel::Stderr } else { Channel::Stdout };
                     if command.attached[channel as usize] {
-                        put_frame(&mut frame, channel, is_tty, &chunk.data);
+                        output = frame(channel, is_tty, &chunk.data);
                     }
                 }
                 Some(Output::Taken(_)) => {
@@ -265,7 +259,7 @@ async fn send_output(
                 None => return Err(Status::unavailable("the connection was lost, and the command was stopped")),
             },
         }
-        writer.write_all(&frame).await?;
+        writer.write_all(&output).await?;
         writer.flush().await?;
     }
 }

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::request::Call;
-use super::response::{self, BodySender, Channel, NS_PER_MS, Reply, put_frame, stream_type};
+use super::response::{self, BodySender, Channel, NS_PER_MS, Reply, frame, stream_type};
 use super::{LEADER_TIMEOUT, containers, log_details, services, tasks};
 use crate::api::lookup::Access;
 use crate::raft::Group;
@@ -108,14 +108,8 @@ fn open(call: Call, group: Group, source: Source, is_tty: bool) -> Reply {
         let (_permit, stream) = (permit, LogStream { call, group, request, is_tty, body });
         let sent = if stream.request.follow { stream.follow(source).await } else { stream.send_all(source).await };
         if let Err(status) = sent {
-            let mut frame = Vec::new();
-            put_frame(
-                &mut frame,
-                Channel::Error,
-                is_tty,
-                format!("incomplete log stream: {}\n", status.message()).as_bytes(),
-            );
-            stream.body.send(frame).await;
+            let text = format!("incomplete log stream: {}\n", status.message());
+            stream.body.send(frame(Channel::Error, is_tty, text.as_bytes())).await;
         }
         Ok(())
     })
@@ -204,9 +198,7 @@ impl LogStream {
             status.message()
         );
         if self.call.flag("stderr") {
-            let mut frame = Vec::new();
-            put_frame(&mut frame, Channel::Stderr, self.is_tty, line.as_bytes());
-            self.body.send(frame).await;
+            self.body.send(frame(Channel::Stderr, self.is_tty, line.as_bytes())).await;
         }
     }
 
@@ -237,7 +229,7 @@ fn frames(chunk: &v1::LogChunk, is_tty: bool, details: &str, time: &mut Option<V
         if let Some(time) = time.as_mut().filter(|_| is_time()) {
             (*time, line) = (first.to_vec(), &line[first.len()..]);
         }
-        put_frame(&mut out, channel, is_tty, &[time.as_deref().unwrap_or_default(), details.as_bytes(), line].concat());
+        out.extend(frame(channel, is_tty, &[time.as_deref().unwrap_or_default(), details.as_bytes(), line].concat()));
     }
     out
 }

@@ -205,7 +205,7 @@ pub(super) async fn create(call: Call) -> Reply {
         ..Default::default()
     };
     subnets.into_iter().try_for_each(|subnet| request.add_subnet(subnet))?;
-    let networks = Networks::new(call.backend.group_cell.clone());
+    let networks = Networks(call.backend.group_cell.clone());
     call.rpc(request, |request| networks.create_network(request)).await?;
     let group = call.backend.group().await?;
     let id = id_of(find(&group.view().read(), &wanted.name)?);
@@ -229,7 +229,7 @@ pub(super) async fn remove(call: Call) -> Reply {
     let group = call.backend.group().await?;
     let network = find(&group.view().read(), &call.reference)?.clone();
     wait_while(&group, |state| is_being_released(state, &network)).await;
-    let networks = Networks::new(call.backend.group_cell.clone());
+    let networks = Networks(call.backend.group_cell.clone());
     let request = v1::RemoveNetworkRequest { request_id: new_request_id(), name: network.name };
     call.rpc(request, |request| networks.remove_network(request)).await?;
     response::empty(StatusCode::NO_CONTENT)

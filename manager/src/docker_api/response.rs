@@ -156,13 +156,13 @@ pub(super) enum Channel {
     Error = 3,
 }
 
-/// Appends output, with the header of its frame unless it comes from a terminal.
-pub(super) fn put_frame(out: &mut Vec<u8>, channel: Channel, is_tty: bool, data: &[u8]) {
-    if !is_tty {
-        out.extend([channel as u8, 0, 0, 0]);
-        out.extend(u32::try_from(data.len()).expect("messages are far below 4 GiB").to_be_bytes());
+/// Returns output, with the header of its frame unless it comes from a terminal.
+pub(super) fn frame(channel: Channel, is_tty: bool, data: &[u8]) -> Vec<u8> {
+    if is_tty {
+        return data.to_vec();
     }
-    out.extend(data);
+    let length = u32::try_from(data.len()).expect("messages are far below 4 GiB");
+    [&[channel as u8, 0, 0, 0], &length.to_be_bytes(), data].concat()
 }
 
 pub(super) const fn stream_type(version: u32, is_tty: bool) -> &'static str {

@@ -16,6 +16,7 @@ use super::response::{self, JSON, NS_PER_MS, Reply, time};
 use super::{Backend, WAIT_TIMEOUT, exec, tasks};
 use crate::api::MAX_REFERENCE_BYTES;
 use crate::api::exec::admission;
+use crate::rpc::check_size;
 
 /// Largest result of a worker. It fits the 4,096 processes that a container may have by default.
 const MAX_RESULT_BYTES: usize = 2 << 20;
@@ -47,10 +48,7 @@ async fn operate(backend: &Backend, start: ExecStart) -> Result<Vec<u8>, Status>
 
 pub(super) async fn top(call: Call) -> Reply {
     let arguments = call.text("ps_args");
-    if arguments.len() > MAX_REFERENCE_BYTES {
-        let problem = format!("ps_args: {} bytes are over the limit of {MAX_REFERENCE_BYTES}", arguments.len());
-        return Err(Status::invalid_argument(problem));
-    }
+    check_size("ps_args", arguments.len(), MAX_REFERENCE_BYTES)?;
     let (_permit, task) = (call.backend.reserve_stream(call.client())?, exec::running_task(&call).await?);
     let mut start = start_of(&task, Operation::ListProcesses, arguments);
     admission::admit(&call.backend.local_group()?, &mut start).await?;

@@ -45,6 +45,7 @@ use tonic::{Request, Response, Status, Streaming, async_trait};
 use super::meters::LeaderMeters;
 use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
+use crate::rpc::Reply;
 use grpc::relay;
 use grpc::session_codec::{FromWorker, Messages};
 use image_queries::ImageQueries;
@@ -196,14 +197,11 @@ impl DispatcherService for Dispatcher {
     type SessionStream = Messages;
 
     /// Not called: [`DispatcherServers`] passes sessions to [`Self::open_session`].
-    async fn session(&self, _: Request<Streaming<v1::WorkerMessage>>) -> Result<Response<Messages>, Status> {
+    async fn session(&self, _: Request<Streaming<v1::WorkerMessage>>) -> Reply<Messages> {
         Err(Status::internal("a session has reached the wrong server"))
     }
 
-    async fn push_logs(
-        &self,
-        request: Request<Streaming<v1::PushLogsMessage>>,
-    ) -> Result<Response<v1::PushLogsReply>, Status> {
+    async fn push_logs(&self, request: Request<Streaming<v1::PushLogsMessage>>) -> Reply<v1::PushLogsReply> {
         let _permit = permit(&self.quotas.log_streams, request.extensions(), "log streams")?;
         let Some(active) = self.sessions.active() else {
             let group = self.group_cell.joined()?;
@@ -215,10 +213,7 @@ impl DispatcherService for Dispatcher {
         Ok(Response::new(v1::PushLogsReply {}))
     }
 
-    async fn find_orphans(
-        &self,
-        request: Request<v1::FindOrphansRequest>,
-    ) -> Result<Response<v1::FindOrphansReply>, Status> {
+    async fn find_orphans(&self, request: Request<v1::FindOrphansRequest>) -> Reply<v1::FindOrphansReply> {
         orphans::find(&self.group_cell.joined()?, &self.group_cell.problems.workers, request).await.map(Response::new)
     }
 }

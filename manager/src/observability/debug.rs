@@ -65,7 +65,7 @@ impl DebugReporter {
 /// The index of the last command in the state, and the hash of the state, from a consistent view of the rows on disk:
 /// commands are applied in the meantime, and the state is not locked.
 fn state(group: &Group) -> (u64, u64) {
-    let hashed = group.with_rows(|view| {
+    let hashed = group.store().with_rows(|view| {
         let mut hash = RowHash::default();
         for row in view.rows() {
             let (key, value) = row?;

@@ -16,7 +16,7 @@ use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use futures::future::join_all;
 use goat_core::archive::{self, LoadedSnapshot, SnapshotHeader};
 use goat_core::codec;
@@ -29,7 +29,7 @@ use goat_tls::{Role, Transport};
 
 use super::check::Report;
 use super::recover::{INDEXES_SKIPPED, TERMS_SKIPPED};
-use crate::cluster::bootstrap::write_credentials;
+use crate::cluster::bootstrap::{already_claimed, write_credentials};
 use crate::cluster::join::NewManager;
 use crate::raft::ManagerIdentity;
 use crate::raft::machine::{Machine, View};
@@ -72,7 +72,9 @@ pub async fn restore(manager: &NewManager, file: &Path, client: &Path) -> anyhow
     let (dir, member) = (manager.data_dir.clone(), manager.clone());
     let (rows, applied) = (loaded.rows, EntryId { term: head.term, index: head.index });
     let state = tokio::task::spawn_blocking(move || -> anyhow::Result<State> {
-        own.claim_if_unclaimed(&dir)?;
+        if !own.is_claimed {
+            own.identity.claim(&dir)?;
+        }
         if !goat_raft_store::has_log(&dir)? {
             write_store(&dir, &rows, applied, &own.identity, &member, &state)?;
         } else if member.is_plaintext {
@@ -108,15 +110,6 @@ struct TargetIdentity {
     is_claimed: bool,
 }
 
-impl TargetIdentity {
-    fn claim_if_unclaimed(self, dir: &Path) -> anyhow::Result<()> {
-        if !self.is_claimed {
-            self.identity.claim(dir)?;
-        }
-        Ok(())
-    }
-}
-
 fn target_identity(dir: &Path, cluster: ClusterId, state: &State) -> anyhow::Result<TargetIdentity> {
     let first_free = state.next_free_manager_id();
     let Some(identity) = ManagerIdentity::of(dir)? else {
@@ -126,14 +119,6 @@ fn target_identity(dir: &Path, cluster: ClusterId, state: &State) -> anyhow::Res
     };
     let is_begun = identity.cluster == cluster && identity.id >= first_free && !security::path(dir).exists();
     if is_begun { Ok(TargetIdentity { identity, is_claimed: true }) } else { Err(already_claimed(dir, identity)) }
-}
-
-fn already_claimed(dir: &Path, ManagerIdentity { id, cluster }: ManagerIdentity) -> anyhow::Error {
-    anyhow!(
-        "{} belongs to manager number {id} of cluster {cluster} already: start it with `goat-manager run`, or give an \
-         empty directory",
-        dir.display()
-    )
 }
 
 /// Fails if one of the cluster's managers still runs: there is a better way then, and two clusters with one id would

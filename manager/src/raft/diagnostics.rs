@@ -119,7 +119,7 @@ impl Group {
             id: self.id(),
             name: self.name(),
             cluster_id: self.cluster_id().to_string(),
-            stance: self.trust_digest(),
+            stance: self.peers().trust_digest(),
 
             fsync_us: self.store().sync_time().as_micros() as u64,
             links: self.links(),

@@ -27,6 +27,7 @@ use super::transport::call_stream::{MAX_PENDING, Replies};
 use super::transport::message_codec;
 use super::transport::wire_types::{AppendReply, Candidacy};
 use super::{Group, own_address, reads};
+use crate::rpc::Reply;
 
 /// The service. Until this manager belongs to a group, it only reports its progress.
 #[derive(Debug, Clone)]
@@ -64,18 +65,14 @@ impl Service {
         Ok((group, request))
     }
 
-    async fn answer_append(
-        self,
-        caller: Option<Caller>,
-        message: RaftMessage,
-    ) -> Result<Response<RaftMessage>, Status> {
+    async fn answer_append(self, caller: Option<Caller>, message: RaftMessage) -> Reply<RaftMessage> {
         let since = Instant::now();
         let (group, body) = self.decode_message::<AppendEntriesRequest<TypeConfig>>(caller, &message)?;
         let (reply, conflict_hint) = AppendReply::encode(follower::append(&group, body).await.map_err(stopped)?);
         Ok(reply_message(&group, message.from, &reply, since)?.map(|reply| RaftMessage { conflict_hint, ..reply }))
     }
 
-    async fn answer_batch(self, caller: Option<Caller>, message: RaftMessage) -> Result<Response<RaftMessage>, Status> {
+    async fn answer_batch(self, caller: Option<Caller>, message: RaftMessage) -> Reply<RaftMessage> {
         let since = Instant::now();
         let (group, commands) = self.decode_message::<Vec<bytes::Bytes>>(caller, &message)?;
         let outcomes = forwarding::propose_batch(&group, &commands).await?;
@@ -89,7 +86,7 @@ impl Service {
         answer: fn(Self, Option<Caller>, RaftMessage) -> F,
     ) -> Response<Replies>
     where
-        F: Future<Output = Result<Response<RaftMessage>, Status>> + Send + 'static,
+        F: Future<Output = Reply<RaftMessage>> + Send + 'static,
     {
         let service = self.clone();
         let (caller, messages) = split_request(request);
@@ -141,12 +138,7 @@ fn check_sender(group: &Group, message: &RaftMessage) -> Result<(), Status> {
 }
 
 /// Builds the reply. `since`: when the request arrived.
-fn reply_message<T: Serialize>(
-    group: &Group,
-    to: u64,
-    body: &T,
-    since: Instant,
-) -> Result<Response<RaftMessage>, Status> {
+fn reply_message<T: Serialize>(group: &Group, to: u64, body: &T, since: Instant) -> Reply<RaftMessage> {
     let payload = message_codec::encode(body).map_err(|error| Status::internal(error.to_string()))?;
     Ok(Response::new(RaftMessage {
         cluster_id: group.cluster_id().to_string(),
@@ -168,24 +160,21 @@ impl RaftService for Service {
     type ProposeStreamStream = Replies;
     type WatchProcessStream = BoxStream<'static, Result<WatchProcessReply, Status>>;
 
-    async fn watch_process(
-        &self,
-        _: Request<WatchProcessRequest>,
-    ) -> Result<Response<Self::WatchProcessStream>, Status> {
+    async fn watch_process(&self, _: Request<WatchProcessRequest>) -> Reply<Self::WatchProcessStream> {
         let stopped = self.stop.clone().cancelled_owned();
         Ok(Response::new(futures::stream::pending().take_until(stopped).boxed()))
     }
 
-    async fn append(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
+    async fn append(&self, request: Request<RaftMessage>) -> Reply<RaftMessage> {
         let (caller, message) = split_request(request);
         self.clone().answer_append(caller, message).await
     }
 
-    async fn append_stream(&self, request: Request<Streaming<RaftMessage>>) -> Result<Response<Replies>, Status> {
+    async fn append_stream(&self, request: Request<Streaming<RaftMessage>>) -> Reply<Replies> {
         Ok(self.answer_each(request, Self::answer_append))
     }
 
-    async fn vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
+    async fn vote(&self, request: Request<RaftMessage>) -> Reply<RaftMessage> {
         let since = Instant::now();
         let (caller, message) = split_request(request);
         let (group, body) = self.decode_candidacy(caller, &message)?;
@@ -193,7 +182,7 @@ impl RaftService for Service {
         reply_message(&group, message.from, &reply, since)
     }
 
-    async fn pre_vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
+    async fn pre_vote(&self, request: Request<RaftMessage>) -> Reply<RaftMessage> {
         let since = Instant::now();
         let (caller, message) = split_request(request);
         let (group, body) = self.decode_candidacy(caller, &message)?;
@@ -201,17 +190,15 @@ impl RaftService for Service {
         reply_message(&group, message.from, &reply, since)
     }
 
-    async fn install_snapshot(
-        &self,
-        request: Request<Streaming<SnapshotChunk>>,
-    ) -> Result<Response<RaftMessage>, Status> {
+    async fn install_snapshot(&self, request: Request<Streaming<SnapshotChunk>>) -> Reply<RaftMessage> {
         let since = Instant::now();
         let (caller, mut chunks) = split_request(request);
         let first = chunks.message().await?.ok_or_else(|| Status::invalid_argument("the snapshot stream is empty"))?;
         let head = first.head.ok_or_else(|| Status::invalid_argument("the first snapshot chunk has no header"))?;
         let (group, (vote, meta)) =
             self.decode_message::<(VoteOf<TypeConfig>, SnapshotMetaOf<TypeConfig>)>(caller, &head)?;
-        let mut incoming = group.receive_snapshot().await.map_err(|error| Status::internal(error.to_string()))?;
+        let mut incoming =
+            group.store().receive_snapshot().await.map_err(|error| Status::internal(error.to_string()))?;
         append_chunk(&mut incoming, 0, first.offset, &first.data).await?;
         let mut received = first.data.len() as u64;
         while let Some(chunk) = chunks.message().await? {
@@ -224,7 +211,7 @@ impl RaftService for Service {
         reply_message(&group, head.from, &reply, since)
     }
 
-    async fn transfer_leader(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
+    async fn transfer_leader(&self, request: Request<RaftMessage>) -> Reply<RaftMessage> {
         let since = Instant::now();
         let (caller, message) = split_request(request);
         let (group, body) = self.decode_message::<TransferLeaderRequest<TypeConfig>>(caller, &message)?;
@@ -233,7 +220,7 @@ impl RaftService for Service {
         reply_message(&group, message.from, &reply, since)
     }
 
-    async fn propose(&self, request: Request<RaftMessage>) -> Result<Response<ProposeReply>, Status> {
+    async fn propose(&self, request: Request<RaftMessage>) -> Reply<ProposeReply> {
         let (caller, message) = split_request(request);
         let group = self.group()?;
         check_certificate(caller, &message)?;
@@ -245,16 +232,16 @@ impl RaftService for Service {
         Ok(Response::new(ProposeReply { index: applied.index, outcome: codec::encode(&applied.outcome).into() }))
     }
 
-    async fn propose_batch(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
+    async fn propose_batch(&self, request: Request<RaftMessage>) -> Reply<RaftMessage> {
         let (caller, message) = split_request(request);
         self.clone().answer_batch(caller, message).await
     }
 
-    async fn propose_stream(&self, request: Request<Streaming<RaftMessage>>) -> Result<Response<Replies>, Status> {
+    async fn propose_stream(&self, request: Request<Streaming<RaftMessage>>) -> Reply<Replies> {
         Ok(self.answer_each(request, Self::answer_batch))
     }
 
-    async fn read_index(&self, request: Request<ReadIndexRequest>) -> Result<Response<ReadIndexReply>, Status> {
+    async fn read_index(&self, request: Request<ReadIndexRequest>) -> Reply<ReadIndexReply> {
         let group = self.group()?;
         if request.get_ref().to != group.id() {
             return Err(Status::failed_precondition("the request is for another manager"));
@@ -263,11 +250,11 @@ impl RaftService for Service {
         Ok(Response::new(ReadIndexReply { index }))
     }
 
-    async fn progress(&self, request: Request<ProgressRequest>) -> Result<Response<ProgressReply>, Status> {
+    async fn progress(&self, request: Request<ProgressRequest>) -> Reply<ProgressReply> {
         Ok(Response::new(self.group_cell.progress(request.into_inner().from)))
     }
 
-    async fn find_caller(&self, request: Request<FindCallerRequest>) -> Result<Response<FindCallerReply>, Status> {
+    async fn find_caller(&self, request: Request<FindCallerRequest>) -> Reply<FindCallerReply> {
         let group = self.group()?;
         let (caller, request) = split_request(request);
         let source = caller.and_then(|caller| caller.address);

@@ -10,6 +10,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+/// Returns the same stream, which holds the permits until it is dropped.
+pub fn holding<S: Stream, P>(items: S, permits: P) -> impl Stream<Item = S::Item> {
+    items.inspect(move |_| {
+        let _ = &permits;
+    })
+}
+
 /// The result of a stream, set by its producer. Clones share it.
 #[derive(Debug, Clone)]
 pub struct StreamEnd(Arc<Mutex<Option<Status>>>);

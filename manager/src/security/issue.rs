@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use goat_core::model::ClusterId;
+use goat_core::model::{self, ClusterId, Secret};
 use goat_core::state::Security;
 use goat_tls::credentials::CertificateRequest;
 use goat_tls::{Authority, ClientTerms, Credentials, Error, Role, Subject, Validity};
@@ -22,6 +22,12 @@ pub const fn lifetime(role: Role) -> Duration {
 pub struct SignedCertificate {
     pub certificate: String,
     pub authorities: String,
+}
+
+/// Creates a certificate authority with a new key.
+pub fn new_authority(cluster: ClusterId) -> Result<model::Authority, Error> {
+    let authority = Authority::new(&cluster.to_string(), SystemTime::now())?;
+    Ok(model::Authority { certificate: authority.certificate().to_owned(), key: Secret::new(authority.key()) })
 }
 
 /// Signs a request (PKCS #10, DER) for that role and id.

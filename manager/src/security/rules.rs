@@ -8,7 +8,6 @@ use goat_tls::Role;
 
 const MANAGER: &[Role] = &[Role::Manager];
 const WORKER: &[Role] = &[Role::Worker, Role::Manager];
-const MEMBER: &[Role] = &[Role::Manager, Role::Worker];
 const ANY_ROLE: AllowedCallers = AllowedCallers::Clients(ClientRule::ANY_ROLE);
 
 /// The callers that may use a method.
@@ -107,7 +106,7 @@ pub const RULES: &[(&str, AllowedCallers)] = &[
     ("/goat.v1.Networks/ListNetworks", ANY_ROLE),
     ("/goat.v1.Networks/GetNetwork", ANY_ROLE),
     ("/goat.v1.Networks/RemoveNetwork", change(Deployer, "network rm", &[2])),
-    ("/goat.v1.Presence/Ping", AllowedCallers::Roles(MEMBER)),
+    ("/goat.v1.Presence/Ping", AllowedCallers::Roles(WORKER)),
     ("/goat.v1.Presence/PingFor", AllowedCallers::Roles(MANAGER)),
     ("/goat.v1.Identity/JoinManager", AllowedCallers::Anyone),
     ("/goat.v1.Identity/JoinWorker", AllowedCallers::Anyone),

@@ -13,6 +13,7 @@ use prost::Message as _;
 use tonic::{Extensions, Status};
 
 use super::{logs, orphans};
+use crate::rpc::invalid_argument;
 use crate::rpc::quota::{Exceeded, Permit, Quota};
 
 /// Tasks in a worker's hello: the running ones, and for each of them more ended ones than managers keep.
@@ -119,10 +120,6 @@ pub(super) fn volumes(wire: v1::VolumeReport, cluster: ClusterId) -> Result<Vec<
         Ok(FoundVolume { name: found.name, creator, is_empty: found.is_empty })
     };
     wire.volumes.into_iter().map(parse).collect()
-}
-
-fn invalid_argument(invalid: goat_core::model::validate::Invalid) -> Status {
-    Status::invalid_argument(invalid.to_string())
 }
 
 /// Counted per worker certificate. Relayed streams are counted by the manager that the worker is connected to.

@@ -19,7 +19,7 @@ use tonic::{Status, Streaming};
 
 use super::LeaderSessions;
 use crate::rpc::quota::{Exceeded, Permit, Quota};
-use crate::rpc::streams::{StreamEnd, ending};
+use crate::rpc::streams::{StreamEnd, ending, holding};
 
 /// Timeout for the worker to open its stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -129,7 +129,7 @@ pub(super) async fn open_logs(
     let end = StreamEnd::new(broken());
     let sink = Sink { chunks, ending: end.clone() };
     reply.send(sink).map_err(|_| Status::unavailable("the task's worker has disconnected"))?;
-    Ok(with_permit(ending(output, end), permit))
+    Ok(holding(ending(output, end), permit).boxed())
 }
 
 /// Forwards a worker's stream to the client until the stream ends or the client disconnects.
@@ -186,16 +186,6 @@ async fn send_chunk(chunks: &mpsc::Sender<v1::LogChunk>, chunk: v1::LogChunk) ->
     let hours = STALL_TIMEOUT.as_secs() / 3_600;
     sent.map_err(|_| Status::deadline_exceeded(format!("the client has read nothing for {hours} h")))?
         .map_err(|_| broken())
-}
-
-/// Holds the permit for as long as the stream is read.
-fn with_permit(chunks: impl Stream<Item = Result<v1::LogChunk, Status>> + Send + 'static, permit: Permit) -> LogChunks {
-    chunks
-        .map(move |chunk| {
-            let _ = &permit;
-            chunk
-        })
-        .boxed()
 }
 
 #[cfg(test)]

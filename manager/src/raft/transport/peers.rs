@@ -18,6 +18,7 @@ use goat_proto::v1::raft_client::RaftClient;
 use goat_proto::v1::{ProgressReply, ProgressRequest};
 use goat_tls::{Connector, Role, Transport};
 use parking_lot::Mutex;
+use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
 use super::call_stream::CallStream;
@@ -67,6 +68,22 @@ pub struct Error {
     address: String,
     #[source]
     source: tonic::transport::Error,
+}
+
+impl From<Error> for Status {
+    fn from(error: Error) -> Self {
+        Self::unavailable(error.to_string())
+    }
+}
+
+/// The settings that all connections have.
+fn endpoint(address: &str, keepalive_timeout: Duration) -> Result<Endpoint, Error> {
+    let endpoint = Endpoint::from_shared(format!("http://{address}"));
+    let endpoint = endpoint.map_err(|source| Error { address: address.to_owned(), source })?;
+    Ok(endpoint
+        .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(keepalive_timeout)
+        .keep_alive_while_idle(true))
 }
 
 type Key = (Purpose, Role, String);
@@ -124,11 +141,7 @@ impl Peers {
         if let Some(connection) = channels.by_key.get(&key) {
             return Ok(connection.clone());
         }
-        let endpoint = Endpoint::from_shared(format!("http://{address}"))
-            .map_err(|source| Error { address: address.to_owned(), source })?
-            .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-            .keep_alive_timeout(purpose.keepalive_timeout())
-            .keep_alive_while_idle(true);
+        let endpoint = endpoint(address, purpose.keepalive_timeout())?;
         let channel = self.connector.with_role(role).channel(&endpoint);
         if channels.by_key.len() >= MAX_CHANNELS {
             // Workers are pinged rarely. Channels in use stay open, since their clients hold them.
@@ -168,11 +181,7 @@ impl Peers {
 
     /// A connection for a single stream, so that a reader that stalls blocks no other stream.
     fn stream_channel(&self, address: &str) -> Result<Channel, Error> {
-        let endpoint = Endpoint::from_shared(format!("http://{address}"))
-            .map_err(|source| Error { address: address.to_owned(), source })?
-            .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-            .keep_alive_while_idle(true)
+        let endpoint = endpoint(address, KEEPALIVE_TIMEOUT)?
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(STREAM_WINDOW_BYTES);
         Ok(self.connector.with_role(Role::Manager).channel(&endpoint))

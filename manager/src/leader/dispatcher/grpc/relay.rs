@@ -30,7 +30,7 @@ pub(crate) async fn relay_session(
     let first = v1::WorkerMessage { message: Some(hello) };
     let next = |mut from_worker: FromWorker| async move { Some((from_worker.message().await.ok()??, from_worker)) };
     let messages = stream::once(async { first }).chain(stream::unfold(from_worker, next));
-    let mut client = group.peers().dispatcher(leader).map_err(|error| Status::unavailable(error.to_string()))?;
+    let mut client = group.peers().dispatcher(leader)?;
     let opened = tokio::time::timeout(OPEN_TIMEOUT, client.session(messages)).await;
     let from_leader = opened.map_err(|_| Status::unavailable("the leader does not answer"))??.into_inner();
     let leader = leader.to_owned();
@@ -50,8 +50,7 @@ pub(crate) async fn relay_logs(
     leader: &str,
     from_worker: Streaming<v1::PushLogsMessage>,
 ) -> Result<Response<v1::PushLogsReply>, Status> {
-    let mut client =
-        group.peers().dispatcher_for_stream(leader).map_err(|error| Status::unavailable(error.to_string()))?;
+    let mut client = group.peers().dispatcher_for_stream(leader)?;
     client.push_logs(with_error_at_break(from_worker)).await
 }
 
