@@ -1,9 +1,10 @@
 //! Changes a manager's address while the others serve.
 
-use goat_proto::v1::{ListPeersRequest, Peer, SetManagerAddressRequest, SetManagerReply, TransferLeaderRequest};
+use goat_proto::v1::{Peer, SetManagerAddressRequest, SetManagerReply, TransferLeaderRequest};
 use tonic::{Code, Status};
 
 use crate::cluster::{Cluster, request_id, wait_for};
+use crate::sessions::A;
 use crate::worker::{self, hello};
 
 async fn set_address(cluster: &Cluster, asked: usize, moved: usize, number: usize) -> Result<SetManagerReply, Status> {
@@ -17,20 +18,12 @@ async fn set_address(cluster: &Cluster, asked: usize, moved: usize, number: usiz
     Ok(cluster.managers[asked].client().await?.set_manager_address(request).await?.into_inner())
 }
 
-async fn peers(cluster: &Cluster, asked: usize) -> Option<Vec<Peer>> {
-    let reply = cluster.managers[asked].client().await.ok()?.list_peers(ListPeersRequest {}).await.ok()?;
-    Some(reply.into_inner().peers)
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manager_can_change_its_address_and_lead_there() {
-    let mut cluster = Cluster::new(41);
-    cluster.wait_until_all_vote().await;
+    let mut cluster = Cluster::start(41).await;
     let leader = cluster.leader(0).await.expect("a leader is known");
     let (moved, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    let (mut worker, _) = worker::open(&cluster.managers[leader], hello("aaaaaaaaaaaa", "w1"))
-        .await
-        .expect("the leader welcomes the worker");
+    let mut worker = worker::welcomed(&cluster.managers[leader], hello(A, "w1")).await.expect("the manager leads");
     worker.send_heartbeats();
     cluster.managers[moved].stop();
     cluster.managers[moved].change_port();
@@ -46,7 +39,7 @@ async fn a_manager_can_change_its_address_and_lead_there() {
     assert_eq!(wait_for("the manager answers at its new address", set).await.name, name);
     for asked in [leader, other, moved] {
         let is_there = |peer: &Peer| peer.name == name && peer.address == address && peer.reachable;
-        let seen = async || peers(&cluster, asked).await?.iter().any(is_there).then_some(());
+        let seen = async || cluster.peers(asked).await?.iter().any(is_there).then_some(());
         wait_for("every manager knows the new address", seen).await;
     }
 
@@ -66,8 +59,7 @@ async fn a_manager_can_change_its_address_and_lead_there() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_find_a_leader_that_was_elected_at_a_new_address() {
-    let mut cluster = Cluster::new(46);
-    cluster.wait_until_all_vote().await;
+    let mut cluster = Cluster::start(46).await;
     let leader = wait_for("there is a leader", async || cluster.leader(0).await).await;
     let (behind, other) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.managers[behind].kill();
@@ -82,6 +74,6 @@ async fn followers_find_a_leader_that_was_elected_at_a_new_address() {
     wait_for("the follower forwards a write to the leader's new address", through).await;
     assert_eq!(cluster.leader(behind).await, Some(leader));
     let address = &cluster.managers[leader].address;
-    let is_recorded = async || peers(&cluster, behind).await?.iter().any(|peer| peer.address == *address).then_some(());
+    let is_recorded = async || cluster.peers(behind).await?.iter().any(|peer| peer.address == *address).then_some(());
     wait_for("the new address is recorded", is_recorded).await;
 }

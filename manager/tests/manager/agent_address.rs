@@ -1,6 +1,6 @@
 //! Other members connect to a worker's agent only at the worker's own address.
 
-use goat_proto::v1::{Hello, Inventory, ListNodesRequest, manager_message, worker_message};
+use goat_proto::v1::{Hello, Inventory, worker_message};
 
 use crate::cluster::{Cluster, wait_for};
 use crate::worker::{self, Session, hello};
@@ -23,26 +23,17 @@ async fn register(cluster: &Cluster, asked: usize, number: usize, agent_address:
         inventory: Some(inventory(agent_address, 1)),
         ..hello(&format!("{number:0>12}"), &format!("w{number}"))
     };
-    wait_for("the leader welcomes the worker", async || {
-        match worker::open(&cluster.managers[asked], greeting.clone()).await {
-            Ok((session, manager_message::Message::Welcome(_))) => Some(session),
-            _ => None,
-        }
-    })
-    .await
+    worker::wait_for_welcome(&cluster.managers[asked], greeting).await
 }
 
 /// The node's inventory in the replicated state.
 async fn recorded_inventory(cluster: &Cluster, number: usize) -> Option<Inventory> {
-    let mut client = cluster.managers[0].client().await.ok()?;
-    let nodes = client.list_nodes(ListNodesRequest::default()).await.ok()?.into_inner().nodes;
-    nodes.into_iter().find(|node| node.name == format!("w{number}"))?.inventory
+    cluster.nodes(0).await?.into_iter().find(|node| node.name == format!("w{number}"))?.inventory
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_address_is_recorded_only_if_it_is_the_workers_own() {
-    let cluster = Cluster::new(91);
-    cluster.wait_until_all_vote().await;
+    let cluster = Cluster::start(91).await;
     let leader = wait_for("there is a leader", async || cluster.leader(0).await).await;
     let follower = (leader + 1) % 3;
     for (case, (address, expected)) in

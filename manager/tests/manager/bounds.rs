@@ -8,7 +8,6 @@ mod replies;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use goat_core::model::validate::MAX_SPEC_BYTES;
@@ -31,13 +30,17 @@ use table::BOUNDS;
 /// A message size above this is not an acceptable bound: the sender could make a manager hold too much memory.
 const LARGEST_MESSAGE: usize = 2 << 20;
 
-fn bounds() -> BTreeMap<&'static str, Bound> {
-    let replies = REPLY_FIELDS.iter().map(|field| (*field, Bound::Reply));
-    let mut bounds: BTreeMap<_, _> = BOUNDS.iter().copied().chain(replies).collect();
-    assert_eq!(bounds.len(), BOUNDS.len() + REPLY_FIELDS.len(), "a field is in the tables twice");
-    static GROWING: LazyLock<Vec<String>> = LazyLock::new(|| Schema::read().growing_fields().into_iter().collect());
-    let container_options = GROWING.iter().filter(|field| field.starts_with("ContainerOptions."));
-    bounds.extend(container_options.map(|field| (field.as_str(), Bound::Grouped("spec", MAX_SPEC_BYTES))));
+/// The bounds by `Message.field`.
+fn bounds() -> BTreeMap<String, Bound> {
+    let replies = REPLY_FIELDS.iter().map(|&(message, fields)| (message, fields, Bound::Reply));
+    let mut bounds = BTreeMap::new();
+    for (message, fields, bound) in BOUNDS.iter().copied().chain(replies) {
+        for field in fields.iter().map(|field| format!("{message}.{field}")) {
+            assert!(bounds.insert(field.clone(), bound).is_none(), "{field} is in the tables twice");
+        }
+    }
+    let options = Schema::read().growing_fields().into_iter().filter(|field| field.starts_with("ContainerOptions."));
+    bounds.extend(options.map(|field| (field, Bound::Grouped("spec", MAX_SPEC_BYTES))));
     bounds
 }
 
@@ -48,7 +51,7 @@ fn every_field_of_variable_size_has_a_bound() {
     let bounds = bounds();
     let unbounded: Vec<_> = fields.iter().filter(|field| !bounds.contains_key(field.as_str())).collect();
     assert!(unbounded.is_empty(), "fields without a bound in bounds/table.rs: {unbounded:#?}");
-    let gone: Vec<_> = bounds.keys().filter(|field| !fields.contains(**field)).collect();
+    let gone: Vec<_> = bounds.keys().filter(|field| !fields.contains(*field)).collect();
     assert!(gone.is_empty(), "unknown fields in bounds/table.rs: {gone:#?}");
 }
 
@@ -161,8 +164,7 @@ fn is_about(status: &Status, field: &str, bound: Bound) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_over_a_bound_is_refused_with_the_name_of_the_field() {
-    let cluster = Cluster::new(42);
-    cluster.wait_until_all_vote().await;
+    let cluster = Cluster::start(42).await;
     let (_worker, leader) = session(&cluster, A, "w1").await;
     let address = &cluster.managers[leader].address;
     let (schema, bounds) = (Schema::read(), bounds());
@@ -197,8 +199,7 @@ async fn a_request_over_a_bound_is_refused_with_the_name_of_the_field() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_message_over_a_bound_ends_the_session_with_the_name_of_the_field() {
-    let cluster = Cluster::new(43);
-    cluster.wait_until_all_vote().await;
+    let cluster = Cluster::start(43).await;
     let (_worker, leader) = session(&cluster, A, "w1").await;
     let address = &cluster.managers[leader].address;
     let (schema, bounds) = (Schema::read(), bounds());

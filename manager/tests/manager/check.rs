@@ -3,19 +3,22 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use crate::cluster::{Cluster, exit_and_stderr, request_id};
+use crate::cluster::{Cluster, assert_exit, exit_and_stderr, output, request_id};
 
 fn check(dir: &Path) -> (Option<i32>, String, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_goat-manager"))
-        .args(["check", "--data-dir", &dir.display().to_string()])
-        .output()
-        .expect("the binary starts");
+    let output = output(&["check", "--data-dir", &dir.display().to_string()]);
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("the output is UTF-8");
     (output.status.code(), text(output.stdout), text(output.stderr))
 }
 
+/// Checks that a directory is refused with this error.
+#[track_caller]
+fn assert_refused(dir: &Path, error: &str) {
+    assert_exit(exit_and_stderr(&["check", "--data-dir", &dir.display().to_string()]), 1, &[error]);
+}
+
+/// The contents of all files below a directory.
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir).expect("the path exists") {
@@ -31,29 +34,22 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 
 /// Starts and stops managers until the first one has run twice and taken a snapshot. Returns its data directory.
 async fn stopped_manager_with_data(cluster: &mut Cluster) -> PathBuf {
-    cluster.wait_until_all_vote().await;
     for number in 0..250 {
         cluster.create_anywhere(&format!("s{number}"), &request_id(number)).await;
     }
-    for manager in &mut cluster.managers {
-        manager.kill();
-    }
+    cluster.kill_all();
     cluster.managers[0].start();
     // After a restart, the data of the first run is in table files, and its log file is gone.
     cluster.managers[1].start();
     cluster.create_anywhere("again", &request_id(900)).await;
-    cluster.managers[0].kill();
-    cluster.managers[1].kill();
+    cluster.kill_all();
     cluster.managers[0].data_dir.clone()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn check_reports_a_healthy_store_and_refuses_a_running_manager() {
-    let mut cluster = Cluster::with(20, &["--snapshot-entries", "100"]);
-    cluster.wait_until_all_vote().await;
-    let (code, _, error) = check(&cluster.managers[1].data_dir);
-    assert_eq!(code, Some(1));
-    assert!(error.contains("is in use by another process: stop that process first"), "{error}");
+    let mut cluster = Cluster::start_with(20, &["--snapshot-entries", "100"]).await;
+    assert_refused(&cluster.managers[1].data_dir, "is in use by another process: stop that process first");
 
     let dir = stopped_manager_with_data(&mut cluster).await;
     let before = files(&dir);
@@ -65,17 +61,14 @@ async fn check_reports_a_healthy_store_and_refuses_a_running_manager() {
         assert!(text.contains(line), "{line}: {text}");
     }
     assert_eq!(before, files(&dir), "check only reads");
-    let json = Command::new(env!("CARGO_BIN_EXE_goat-manager"))
-        .args(["check", "--json", "--data-dir", &dir.display().to_string()])
-        .output()
-        .expect("the binary starts");
+    let json = output(&["check", "--json", "--data-dir", &dir.display().to_string()]);
     let json: serde_json::Value = serde_json::from_slice(&json.stdout).expect("the output is JSON");
     assert_eq!((&json["manager_id"], &json["store"]["services"]), (&1.into(), &251.into()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn check_finds_a_changed_byte_in_any_file_and_changes_nothing() {
-    let mut cluster = Cluster::with(21, &["--snapshot-entries", "100"]);
+    let mut cluster = Cluster::start_with(21, &["--snapshot-entries", "100"]).await;
     let dir = stopped_manager_with_data(&mut cluster).await;
     let whole = files(&dir);
     let mut tried = BTreeMap::<String, u32>::new();
@@ -111,7 +104,7 @@ async fn check_finds_a_changed_byte_in_any_file_and_changes_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn check_finds_a_damaged_write_ahead_log_and_a_truncated_snapshot() {
-    let mut cluster = Cluster::with(22, &["--snapshot-entries", "100"]);
+    let mut cluster = Cluster::start_with(22, &["--snapshot-entries", "100"]).await;
     let dir = stopped_manager_with_data(&mut cluster).await;
     let whole = files(&dir);
     let is_snapshot = |path: &&PathBuf| path.parent().is_some_and(|parent| parent.ends_with("snapshots"));
@@ -138,23 +131,17 @@ fn check_refuses_a_directory_that_is_not_a_data_directory() {
     let dir = tempfile::tempdir().expect("the directory is writable");
     let missing = dir.path().join("missing");
     for wrong in [missing.as_path(), dir.path()] {
-        let (code, _, error) = check(wrong);
-        assert_eq!(code, Some(1));
-        assert!(error.contains("is not a manager's data directory"), "{error}");
+        assert_refused(wrong, "is not a manager's data directory");
     }
     assert_eq!(fs::read_dir(dir.path()).expect("the path exists").count(), 0);
 
     let data_dir = dir.path().join("m1");
     let place = data_dir.display().to_string();
-    assert_eq!(
-        exit_and_stderr(&["init", "--name", "m1", "--advertise", "127.0.0.1:7700", "--data-dir", &place]).0,
-        Some(0)
-    );
+    let outcome = exit_and_stderr(&["init", "--name", "m1", "--advertise", "127.0.0.1:7700", "--data-dir", &place]);
+    assert_exit(outcome, 0, &[]);
     assert_eq!(check(&data_dir).0, Some(0));
     let identity = data_dir.join("IDENTITY");
     let newer = fs::read_to_string(&identity).expect("the path exists").replace("format 1", "format 9");
     fs::write(&identity, newer).expect("the directory is writable");
-    let (code, _, error) = check(&data_dir);
-    assert_eq!(code, Some(1));
-    assert!(error.contains("has format 9, and this build reads formats up to 1"), "{error}");
+    assert_refused(&data_dir, "has format 9, and this build reads formats up to 1");
 }

@@ -1,6 +1,6 @@
 //! The replicated clock after a leader whose clock was ahead.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use goat_core::archive::{RowCounts, SnapshotHeader, Writer};
 use goat_core::codec;
@@ -8,15 +8,12 @@ use goat_core::model::ClusterId;
 use goat_core::state::command::{Action, Command};
 use goat_core::state::{LogPosition, State};
 use goat_proto::v1::ListServicesRequest;
+use goat_system::clock::now_ms;
 
 use crate::cluster::{Cluster, request_id, wait_for};
 use crate::restore::{lose_all_managers, restore};
 
 const LEAD: Duration = Duration::from_secs(2 * 3_600);
-
-fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is set").as_millis() as u64
-}
 
 /// A snapshot of a cluster whose leader's clock was ahead.
 fn snapshot(now_ms: u64) -> Vec<u8> {
@@ -38,7 +35,7 @@ fn snapshot(now_ms: u64) -> Vec<u8> {
 async fn create(cluster: &Cluster, number: usize) -> u64 {
     let name = format!("s{number}");
     cluster.create_anywhere(&name, &request_id(number)).await;
-    let mut client = cluster.managers[0].client().await.expect("the manager runs");
+    let mut client = cluster.client(0).await;
     let listed = client.list_services(ListServicesRequest::default()).await.expect("the manager answers").into_inner();
     let is_new = |service: &goat_proto::v1::Service| service.spec.as_ref().is_some_and(|spec| spec.name == name);
     listed.services.into_iter().find(is_new).expect("the service was created").created_at_ms

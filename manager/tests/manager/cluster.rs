@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::net::TcpListener;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use goat_proto::v1::control_client::ControlClient;
 use goat_proto::v1::dispatcher_client::DispatcherClient;
 use goat_proto::v1::{
-    CreateServiceRequest, ListPeersRequest, ListServicesRequest, Peer, ServiceReply, ServiceSpec, SetManagerReply,
-    SetManagerRequest,
+    self, CreateServiceRequest, GetStatusRequest, ListNodesRequest, ListPeersRequest, ListServicesRequest, Node, Peer,
+    SaveSnapshotRequest, ServiceReply, ServiceSpec, SetManagerReply, SetManagerRequest,
 };
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -41,26 +41,30 @@ pub fn exit_and_stderr(arguments: &[&str]) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
+/// Runs `init` or `join` (`words`) for a manager without encryption; returns the exit code and standard error.
+pub fn prepare(words: &[&str], name: &str, address: &str, data_dir: &Path) -> (Option<i32>, String) {
+    let dir = data_dir.display().to_string();
+    exit_and_stderr(&[words, &["--name", name, "--advertise", address, "--data-dir", &dir, "--plaintext"]].concat())
+}
+
+/// Checks the exit code of a process, and that its text contains each of the parts.
+#[track_caller]
+pub fn assert_exit((code, text): (Option<i32>, String), expected: i32, parts: &[&str]) {
+    assert_eq!(code, Some(expected), "{parts:?}: {text}");
+    assert!(parts.iter().all(|part| text.contains(part)), "{parts:?}: {text}");
+}
+
+/// Returns an address with a port that is free at present.
+pub fn free_address(ip: &str) -> String {
+    let free = TcpListener::bind(format!("{ip}:0")).expect("loopback has free ports");
+    free.local_addr().expect("the listener is bound").to_string()
+}
+
 impl Manager {
     /// Creates the cluster, as the first manager, or joins it.
     fn init_or_join(&self, first: &str) {
-        let (name, address, dir) = (self.name.as_str(), self.address.as_str(), self.data_dir.display().to_string());
-        let place = ["--name", name, "--advertise", address, "--data-dir", &dir, "--plaintext"];
-        let words = if address == first { vec!["init"] } else { vec!["join", first] };
-        let (code, text) = exit_and_stderr(&[&words[..], &place[..]].concat());
-        assert_eq!(code, Some(0), "{text}");
-    }
-
-    /// A manager that has not joined yet, with a data directory next to another manager's.
-    pub fn sibling(other: &Self, name: &str) -> Self {
-        Self {
-            name: name.into(),
-            address: "127.84.255.9:7700".into(),
-            data_dir: other.data_dir.with_file_name(name),
-            arguments: Vec::new(),
-            child: None,
-            log: other.log.with_file_name(format!("{name}.log")),
-        }
+        let words = if self.address == first { vec!["init"] } else { vec!["join", first] };
+        assert_exit(prepare(&words, &self.name, &self.address, &self.data_dir), 0, &[]);
     }
 
     /// Joins with a new data directory, and starts.
@@ -72,8 +76,7 @@ impl Manager {
     /// Deletes the data directory, joins again, and starts.
     pub fn join_again(&mut self, asked: &str) {
         std::fs::remove_dir_all(&self.data_dir).expect("the path existed");
-        self.init_or_join(asked);
-        self.start();
+        self.join_fresh(asked);
     }
 
     pub fn start(&mut self) {
@@ -91,11 +94,16 @@ impl Manager {
         self.child = Some(child);
     }
 
+    /// Kills the manager if it runs, and starts it with a fault of [`goat_manager::inject`].
+    pub fn restart_with_fault(&mut self, fault: &str) {
+        self.kill();
+        self.start_with(&[("GOAT_MANAGER_INJECT", fault)]);
+    }
+
     /// Changes the manager's address to another port; the manager must be stopped.
     pub fn change_port(&mut self) {
         let (ip, _) = self.address.rsplit_once(':').expect("the address has a port");
-        let free = TcpListener::bind(format!("{ip}:0")).expect("loopback has free ports");
-        let address = free.local_addr().expect("the listener is bound").to_string();
+        let address = free_address(ip);
         for argument in self.arguments.iter_mut().filter(|argument| **argument == self.address) {
             argument.clone_from(&address);
         }
@@ -157,41 +165,33 @@ pub struct Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        for manager in &mut self.managers {
-            manager.kill();
-        }
+        self.kill_all();
     }
 }
 
 impl Cluster {
-    /// Starts three managers on loopback addresses of this test's own subnet. They may not all be voters yet.
-    pub fn new(subnet: u8) -> Self {
-        Self::with(subnet, &[])
+    /// Starts three managers on loopback addresses of this test's own subnet, and waits until all are voters.
+    pub async fn start(subnet: u8) -> Self {
+        Self::start_with(subnet, &[]).await
     }
 
-    /// Like [`Cluster::new`], with more options for each manager.
-    pub fn with(subnet: u8, more: &[&str]) -> Self {
-        Self::of(3, subnet, more)
+    /// Like [`Cluster::start`], with more options for each manager.
+    pub async fn start_with(subnet: u8, more: &[&str]) -> Self {
+        let cluster = Self::of(3, subnet, more);
+        cluster.wait_until_all_vote().await;
+        cluster
     }
 
-    /// Like [`Cluster::with`], with any number of managers.
+    /// Starts any number of managers. They may not all be voters yet.
     pub fn of(count: u8, subnet: u8, more: &[&str]) -> Self {
         let dir = TempDir::new().expect("the directory is writable");
-        let listeners: Vec<_> = (1..=count)
-            .map(|id| TcpListener::bind(format!("127.84.{subnet}.{id}:0")).expect("loopback has free ports"))
-            .collect();
-        let addresses: Vec<_> = listeners
-            .iter()
-            .map(|listener| listener.local_addr().expect("the listener is bound").to_string())
-            .collect();
-        drop(listeners);
-        let managers = (1..=count).zip(addresses).map(|(id, address)| {
+        let managers = (1..=count).map(|id| {
+            let address = free_address(&format!("127.84.{subnet}.{id}"));
             let data_dir = dir.path().join(format!("m{id}"));
             let log = dir.path().join(format!("m{id}.log"));
-            let options = [("--listen", address.clone()), ("--data-dir", data_dir.display().to_string())];
-            let options = options.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]);
-            let more = more.iter().map(|word| (*word).to_owned());
-            let arguments = ["run", "--plaintext"].map(str::to_owned).into_iter().chain(options).chain(more).collect();
+            let own = ["run", "--plaintext", "--listen", &address, "--data-dir", &data_dir.display().to_string()]
+                .map(str::to_owned);
+            let arguments = own.into_iter().chain(more.iter().map(|word| (*word).to_owned())).collect();
             Manager { name: format!("m{id}"), address, data_dir, arguments, child: None, log }
         });
         let mut cluster = Self { managers: managers.collect(), _dir: dir };
@@ -203,9 +203,41 @@ impl Cluster {
         cluster
     }
 
+    pub fn kill_all(&mut self) {
+        self.managers.iter_mut().for_each(Manager::kill);
+    }
+
+    /// A client of a manager that must run.
+    pub async fn client(&self, at: usize) -> ControlClient<Channel> {
+        self.managers[at].client().await.expect("the manager runs")
+    }
+
+    pub async fn peers(&self, at: usize) -> Option<Vec<Peer>> {
+        Some(self.managers[at].client().await.ok()?.list_peers(ListPeersRequest {}).await.ok()?.into_inner().peers)
+    }
+
+    pub async fn status(&self, at: usize) -> Option<v1::Status> {
+        Some(self.managers[at].client().await.ok()?.get_status(GetStatusRequest::default()).await.ok()?.into_inner())
+    }
+
+    pub async fn nodes(&self, at: usize) -> Option<Vec<Node>> {
+        let mut client = self.managers[at].client().await.ok()?;
+        Some(client.list_nodes(ListNodesRequest::default()).await.ok()?.into_inner().nodes)
+    }
+
+    /// Returns the contents of a snapshot file.
+    pub async fn save_snapshot(&self, at: usize) -> Vec<u8> {
+        let saving = self.client(at).await.save_snapshot(SaveSnapshotRequest {}).await;
+        let mut pieces = saving.expect("a quorum is available").into_inner();
+        let mut file = Vec::new();
+        while let Some(piece) = pieces.message().await.expect("the stream is complete") {
+            file.extend_from_slice(&piece.data);
+        }
+        file
+    }
+
     pub async fn create(&self, at: usize, name: &str, request_id: &str) -> Result<ServiceReply, Status> {
-        let spec = ServiceSpec { name: name.into(), image: "none:1".into(), replicas: 0, ..ServiceSpec::default() };
-        self.create_spec(at, spec, request_id).await
+        self.create_spec(at, service_spec(name, 0), request_id).await
     }
 
     pub async fn create_spec(&self, at: usize, spec: ServiceSpec, request_id: &str) -> Result<ServiceReply, Status> {
@@ -248,9 +280,8 @@ impl Cluster {
     /// Waits until all three managers are voters.
     pub async fn wait_until_all_vote(&self) {
         let voters = async || {
-            let reply = self.managers[0].client().await.ok()?.list_peers(ListPeersRequest {}).await.ok()?;
-            let votes = |peer: &Peer| peer.reachable && (peer.role == "leader" || peer.role == "follower");
-            (reply.into_inner().peers.iter().filter(|peer| votes(peer)).count() == 3).then_some(())
+            let votes = |peer: &&Peer| peer.reachable && (peer.role == "leader" || peer.role == "follower");
+            (self.peers(0).await?.iter().filter(votes).count() == 3).then_some(())
         };
         wait_for("all three managers are voters", voters).await;
     }
@@ -274,10 +305,13 @@ impl Cluster {
 
     /// The position of the leader, according to the manager `asked`.
     pub async fn leader(&self, asked: usize) -> Option<usize> {
-        let reply = self.managers[asked].client().await.ok()?.list_peers(ListPeersRequest {}).await.ok()?;
-        let leader = reply.into_inner().peers.into_iter().find(|peer| peer.role == "leader" && peer.reachable)?;
+        let leader = self.peers(asked).await?.into_iter().find(|peer| peer.role == "leader" && peer.reachable)?;
         self.managers.iter().position(|manager| manager.name == leader.name)
     }
+}
+
+pub fn service_spec(name: &str, replicas: u32) -> ServiceSpec {
+    ServiceSpec { name: name.into(), image: "none:1".into(), replicas, ..ServiceSpec::default() }
 }
 
 /// Returns another number at each call.

@@ -36,6 +36,13 @@ fn commands() -> Vec<Action> {
     ]
 }
 
+fn apply(machine: &mut Machine, index: usize, action: Action) {
+    let command = Command { now_ms: 1_000, request: None, action };
+    let at = EntryId { term: 1, index: index as u64 };
+    machine.apply(at, &codec::encode(&command), &mut RowChanges::default());
+    machine.publish(at);
+}
+
 /// Holds the state's guard during the comparison: a directory that took the lock would cause a panic.
 fn assert_same(view: &View, after: usize) {
     let state = view.read();
@@ -60,12 +67,9 @@ fn the_directory_equals_the_state_after_each_command() {
     let view = View::new();
     let mut machine = Machine::new(view.clone());
     assert_same(&view, 0);
-    for (number, action) in commands().into_iter().enumerate() {
-        let command = Command { now_ms: 1_000, request: None, action };
-        let at = EntryId { term: 1, index: number as u64 + 1 };
-        machine.apply(at, &codec::encode(&command), &mut RowChanges::default());
-        machine.publish(at);
-        assert_same(&view, number + 1);
+    for (index, action) in (1..).zip(commands()) {
+        apply(&mut machine, index, action);
+        assert_same(&view, index);
     }
     assert!(view.directory().is_removed_manager(2) && !view.directory().is_removed_manager(3));
     assert!(view.directory().is_client_revoked(CLIENT));
@@ -80,21 +84,11 @@ fn the_directory_lists_a_removed_node_as_revoked() {
     let mut actions = commands();
     actions.truncate(4);
     actions.insert(0, Action::InitSecurity { authority, secrets });
-    let mut index = 0;
-    let mut apply = |action: Action| {
-        index += 1;
-        let at = EntryId { term: 1, index };
-        machine.apply(
-            at,
-            &codec::encode(&Command { now_ms: 1_000, request: None, action }),
-            &mut RowChanges::default(),
-        );
-    };
-    actions.into_iter().for_each(&mut apply);
+    (1..).zip(actions).for_each(|(index, action)| apply(&mut machine, index, action));
     assert!(!view.directory().is_revoked(NODE));
     let seen_version = view.read().node(NODE).expect("the node has registered").version;
-    apply(Action::SetNodeState { node: NODE, seen_version, state: goat_core::model::NodeState::Down });
-    apply(Action::RemoveNode { node: NODE });
+    apply(&mut machine, 6, Action::SetNodeState { node: NODE, seen_version, state: goat_core::model::NodeState::Down });
+    apply(&mut machine, 7, Action::RemoveNode { node: NODE });
     assert!(view.directory().is_revoked(NODE));
     assert_same(&view, 7);
 }

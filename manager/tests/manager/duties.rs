@@ -57,8 +57,7 @@ fn a_duty_that_ends_early_ends_the_process_and_is_named_in_the_error() {
 fn assert_aborts_when_stalled(what: &str, subnet: u8) {
     let mut cluster = Cluster::of(1, subnet, &[]);
     let manager = &mut cluster.managers[0];
-    manager.kill();
-    manager.start_with(&[(FAULT, &format!("stall:{what}"))]);
+    manager.restart_with_fault(&format!("stall:{what}"));
     let (code, log) = manager.wait_for_exit();
     assert_eq!(code, None, "the process did not abort: {log}");
     assert!(log.contains("has made no progress for 10 s; aborting this process"), "{log}");
@@ -88,12 +87,12 @@ async fn a_manager_whose_planner_panics_again_leads_for_longer_before_it_plans()
     cluster.managers[0].kill();
     for delay in ["", "delay_s=1", "delay_s=2"] {
         let before = cluster.managers[0].log().len();
-        cluster.managers[0].start_with(&[(FAULT, "panic:plan")]);
+        cluster.managers[0].restart_with_fault("panic:plan");
         let (code, log) = cluster.managers[0].wait_for_exit();
         assert_eq!(code, None, "the process did not abort: {log}");
         assert!(log[before..].contains(delay), "no {delay}: {log}");
     }
-    cluster.managers[0].start_with(&[(FAULT, "panic:plan")]);
+    cluster.managers[0].restart_with_fault("panic:plan");
     cluster.create_anywhere("web", &request_id(1)).await;
     wait_for("the planner waits for 4 s", async || cluster.managers[0].log().contains("delay_s=4").then_some(())).await;
     cluster.managers[0].kill();
@@ -101,7 +100,7 @@ async fn a_manager_whose_planner_panics_again_leads_for_longer_before_it_plans()
     // The removal needs a plan.
     cluster.managers[0].start();
     wait_for("the manager leads", async || cluster.names(0).await.ok()).await;
-    let mut client = cluster.managers[0].client().await.expect("the manager runs");
+    let mut client = cluster.client(0).await;
     let request = RemoveServiceRequest { request_id: request_id(2), reference: "web".into() };
     client.remove_service(request).await.expect("the manager leads");
     wait_for("the manager plans again", async || cluster.names(0).await.ok().filter(Vec::is_empty)).await;

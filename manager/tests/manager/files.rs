@@ -57,8 +57,7 @@ fn files_with(dir: &Path, text: &[u8]) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_manager_gives_a_task_its_secrets_and_none_stores_them_in_plain_text() {
-    let mut cluster = Cluster::new(101);
-    cluster.wait_until_all_vote().await;
+    let mut cluster = Cluster::start(101).await;
     let (mut worker, leader) = session(&cluster, A, "w1").await;
     let follower = (leader + 1) % 3;
     let mut asked = files(&cluster.managers[follower]).await;
@@ -73,7 +72,7 @@ async fn any_manager_gives_a_task_its_secrets_and_none_stores_them_in_plain_text
     worker.wait_for_ack(1).await;
     let ended = contents(&mut asked, &task.task_id).await.expect_err("the task has ended");
     assert_eq!(ended.code(), Code::NotFound);
-    cluster.managers.iter_mut().for_each(Manager::kill);
+    cluster.kill_all();
     let dir = cluster.managers[0].data_dir.parent().expect("all managers have a common directory");
     assert_eq!(files_with(dir, CONTENT), Vec::<String>::new());
     assert!(!files_with(dir, b"/run/secrets/db").is_empty(), "the search finds what is stored");
@@ -83,10 +82,8 @@ async fn any_manager_gives_a_task_its_secrets_and_none_stores_them_in_plain_text
 async fn a_worker_gets_only_the_secrets_of_its_own_tasks() {
     let server = SecureManager::start(102);
     let callers = server.callers().await;
-    let channel =
-        |role: &str| callers.iter().find(|(name, _)| *name == role).expect("there is one of each role").1.clone();
-    FilesClient::new(channel("client")).create_file(create("secret")).await.expect("users may create secrets");
-    let mut control = ControlClient::new(channel("client"));
+    FilesClient::new(callers.client.clone()).create_file(create("secret")).await.expect("users may create secrets");
+    let mut control = ControlClient::new(callers.client.clone());
     let request = CreateServiceRequest { request_id: request_id(2), spec: Some(service()) };
     control.create_service(request).await.expect("the manager leads");
     let task = wait_for("the service has a task", async || {
@@ -94,18 +91,17 @@ async fn a_worker_gets_only_the_secrets_of_its_own_tasks() {
         listed.tasks.into_iter().next().map(|task| task.id)
     })
     .await;
-    let worker = contents(&mut FilesClient::new(channel("worker")), &task).await.expect_err("it runs elsewhere");
+    let worker = contents(&mut FilesClient::new(callers.worker), &task).await.expect_err("it runs elsewhere");
     assert_eq!(worker.code(), Code::NotFound, "{worker}");
-    for role in ["client", "nobody"] {
-        let refused = contents(&mut FilesClient::new(channel(role)), &task).await.expect_err("only workers may ask");
+    for (role, channel) in [("client", callers.client), ("nobody", callers.nobody)] {
+        let refused = contents(&mut FilesClient::new(channel), &task).await.expect_err("only workers may ask");
         assert!(matches!(refused.code(), Code::PermissionDenied | Code::Unauthenticated), "{role}: {refused}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_autolock_a_restarted_manager_reads_secrets_only_after_it_is_unlocked() {
-    let mut cluster = Cluster::new(131);
-    cluster.wait_until_all_vote().await;
+    let mut cluster = Cluster::start(131).await;
     let new_key = || goat_tls::new_sealing_key().expect("there are random numbers");
     let (old, key, mut first) = (new_key(), new_key(), files(&cluster.managers[0]).await);
     first.create_file(create("secret")).await.expect("a quorum is available");
@@ -131,7 +127,7 @@ async fn with_autolock_a_restarted_manager_reads_secrets_only_after_it_is_unlock
         let reply = restarted.compare_file(CreateFileRequest { data: data.into(), ..create("secret") }).await;
         assert_eq!(reply.expect("it is unlocked").into_inner().is_equal, is_equal);
     }
-    cluster.managers.iter_mut().for_each(Manager::kill);
+    cluster.kill_all();
     let dir = cluster.managers[0].data_dir.parent().expect("all managers have a common directory");
     assert_eq!(files_with(dir, key.as_bytes()), Vec::<String>::new());
 }

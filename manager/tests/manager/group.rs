@@ -5,14 +5,13 @@ use std::net::TcpStream;
 use std::time::Instant;
 
 use goat_proto::v1::{GetDebugRequest, RemoveServiceRequest, ServiceSpec, TransferLeaderRequest};
-use tonic::Code;
+use tonic::{Code, Response};
 
-use crate::cluster::{Cluster, DEADLINE, request_id, wait_for};
+use crate::cluster::{Cluster, request_id, service_spec, wait_for};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_writes_survive_the_leader_and_are_readable_on_every_manager() {
-    let mut cluster = Cluster::new(1);
-    cluster.wait_until_all_vote().await;
+    let mut cluster = Cluster::start(1).await;
     let mut expected = Vec::new();
     for number in 0..5 {
         let name = format!("before-{number}");
@@ -28,18 +27,12 @@ async fn acknowledged_writes_survive_the_leader_and_are_readable_on_every_manage
         assert_eq!(cluster.names(at).await.expect("a quorum is available"), expected);
     }
     cluster.managers[leader].start();
-    let deadline = Instant::now() + DEADLINE;
-    loop {
-        match cluster.names(leader).await {
-            Ok(names) => break assert_eq!(names, expected),
-            Err(status) => assert!(Instant::now() < deadline, "the old leader does not come back: {status}"),
-        }
-    }
+    assert_eq!(wait_for("the old leader is back", async || cluster.names(leader).await.ok()).await, expected);
 }
 
 /// Returns the number of calls with which other managers have checked their connections to a manager.
 async fn connection_checks(cluster: &Cluster, at: usize) -> u64 {
-    let mut client = cluster.managers[at].client().await.expect("the manager runs");
+    let mut client = cluster.client(at).await;
     let mut reports = client.get_debug(GetDebugRequest { own_only: true }).await.expect("it runs").into_inner();
     let metrics = reports.message().await.expect("it runs").expect("it reports on itself").metrics;
     let is_count = |line: &&str| line.starts_with("goat_rpc_requests_total") && line.contains("Raft/Progress");
@@ -52,8 +45,7 @@ async fn followers_check_their_connections_by_the_clock_and_not_for_each_entry()
     const CONNECTIONS: u64 = 3;
     /// Checks that changes of roles may cause.
     const SPARE: u64 = 20;
-    let cluster = Cluster::new(172);
-    cluster.wait_until_all_vote().await;
+    let cluster = Cluster::start(172).await;
     let follower = (wait_for("a leader", async || cluster.leader(0).await).await + 1) % 3;
     let (began, before) = (Instant::now(), connection_checks(&cluster, follower).await);
     for number in 0..100 {
@@ -66,8 +58,7 @@ async fn followers_check_their_connections_by_the_clock_and_not_for_each_entry()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retried_request_takes_effect_once_and_a_taken_name_is_refused() {
-    let cluster = Cluster::new(2);
-    cluster.wait_until_all_vote().await;
+    let cluster = Cluster::start(2).await;
     let first = cluster.create_anywhere("web", &request_id(1)).await;
     for at in 0..3 {
         let again = cluster.create(at, "web", &request_id(1)).await.expect("a quorum is available");
@@ -79,15 +70,12 @@ async fn a_retried_request_takes_effect_once_and_a_taken_name_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_repeated_removal_gets_its_first_response_after_the_service_is_deleted() {
-    let cluster = Cluster::new(29);
-    cluster.wait_until_all_vote().await;
-    cluster.create_anywhere("web", &request_id(1)).await;
+    let cluster = Cluster::start(29).await;
+    let created = cluster.create_anywhere("web", &request_id(1)).await;
     let request = RemoveServiceRequest { request_id: request_id(2), reference: "web".into() };
-    let remove = async |at: usize| {
-        let mut client = cluster.managers[at].client().await.expect("the manager runs");
-        client.remove_service(request.clone()).await.map(tonic::Response::into_inner)
-    };
+    let remove = async |at| cluster.client(at).await.remove_service(request.clone()).await.map(Response::into_inner);
     let first = remove(0).await.expect("a quorum is available");
+    assert_eq!(first.id, created.id);
     let is_gone = async || cluster.names(0).await.ok().filter(Vec::is_empty);
     wait_for("the service without tasks is deleted", is_gone).await;
     for at in 0..3 {
@@ -104,14 +92,13 @@ async fn a_repeated_removal_gets_its_first_response_after_the_service_is_deleted
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_can_be_transferred_through_any_manager() {
-    let cluster = Cluster::new(3);
-    cluster.wait_until_all_vote().await;
+    let cluster = Cluster::start(3).await;
     cluster.create_anywhere("web", &request_id(1)).await;
     for asked in 0..3 {
         let leader = cluster.leader(asked).await.expect("there is a leader");
         let to = (leader + 1) % 3;
         let request = TransferLeaderRequest { to: cluster.managers[to].name.clone() };
-        let mut client = cluster.managers[asked].client().await.expect("the manager runs");
+        let mut client = cluster.client(asked).await;
         let reply = client.transfer_leader(request).await.expect("leadership is transferred").into_inner();
         assert_eq!(reply.leader, cluster.managers[to].name);
         cluster.create_anywhere(&format!("web-{asked}"), &request_id(10 + asked)).await;
@@ -120,8 +107,7 @@ async fn leadership_can_be_transferred_through_any_manager() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_error_without_a_quorum_names_the_unreachable_managers() {
-    let mut cluster = Cluster::new(4);
-    cluster.wait_until_all_vote().await;
+    let mut cluster = Cluster::start(4).await;
     cluster.create_anywhere("web", &request_id(1)).await;
     cluster.managers[1].kill();
     cluster.managers[2].kill();
@@ -133,8 +119,7 @@ async fn an_error_without_a_quorum_names_the_unreachable_managers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopping_leader_transfers_leadership_first() {
-    let mut cluster = Cluster::new(5);
-    cluster.wait_until_all_vote().await;
+    let mut cluster = Cluster::start(5).await;
     cluster.create_anywhere("web", &request_id(1)).await;
     let leader = cluster.leader(0).await.expect("a leader has just accepted a write");
     assert_eq!(cluster.managers[leader].stop(), Some(0), "{}", cluster.managers[leader].log());
@@ -161,8 +146,7 @@ async fn a_log_of_large_entries_is_cut_by_its_size() {
     cluster.create_anywhere("first", &request_id(0)).await;
     for number in 1..=SERVICES {
         let env = [("BULK".to_owned(), "x".repeat(60_000))].into();
-        let (name, image) = (format!("s{number}"), "none:1".to_owned());
-        let spec = ServiceSpec { name, image, env, ..ServiceSpec::default() };
+        let spec = ServiceSpec { env, ..service_spec(&format!("s{number}"), 0) };
         cluster.create_spec(0, spec, &request_id(number)).await.expect("the only manager leads");
     }
     // By their number, 20,000 entries are allowed.
@@ -172,8 +156,7 @@ async fn a_log_of_large_entries_is_cut_by_its_size() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_is_far_behind_gets_a_snapshot_and_the_remaining_log() {
-    let mut cluster = Cluster::with(6, &["--snapshot-entries", "100"]);
-    cluster.wait_until_all_vote().await;
+    let mut cluster = Cluster::start_with(6, &["--snapshot-entries", "100"]).await;
     cluster.create_anywhere("first", &request_id(0)).await;
     let leader = cluster.leader(0).await.expect("a leader has just accepted a write");
     let away = (leader + 1) % 3;

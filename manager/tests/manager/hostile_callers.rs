@@ -4,19 +4,16 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use goat_proto::v1::dispatcher_client::DispatcherClient;
-use goat_proto::v1::{Hello, ManagerMessage, TaskReport, WorkerMessage, manager_message, worker_message};
-use goat_tls::{Connector, Credentials, JoinToken, Role, Transport};
+use goat_proto::v1::{Hello, TaskReport, manager_message};
+use goat_tls::{Connector, JoinToken};
 use h2::client::{ResponseFuture, SendRequest};
 use tokio::sync::mpsc;
-use tokio_stream::StreamExt as _;
+use tonic::Code;
 use tonic::codegen::http;
-use tonic::transport::Channel;
-use tonic::{Code, Status, Streaming};
 use tower_service::Service;
 
 use crate::cluster::{Cluster, request_id, wait_for};
-use crate::security::{CONNECT, SecureManager, call};
+use crate::security::{CONNECT, SecureManager, call, open_session};
 use crate::sessions::{A, session, session_with_task};
 use crate::worker::hello;
 
@@ -107,12 +104,12 @@ async fn unauthenticated_callers_hold_little_memory_and_do_not_block_members() {
         silent.extend(tokio::net::TcpStream::connect(&server.address).await);
     }
     // Members are served normally, also on new connections.
-    for (role, channel) in &members[..3] {
-        let method = if *role == "client" { "/goat.v1.Control/GetStatus" } else { "/goat.v1.Presence/Ping" };
+    for (role, channel) in [("manager", &members.manager), ("worker", &members.worker), ("client", &members.client)] {
+        let method = if role == "client" { "/goat.v1.Control/GetStatus" } else { "/goat.v1.Presence/Ping" };
         call(channel.clone(), method).await.unwrap_or_else(|status| panic!("{role}: {status}"));
     }
     for file in ["m1/identity.pem", "m1/client.pem", "worker.pem"] {
-        let answer = call(server.channel_of(&server.path(file)), "/goat.v1.Identity/Renew").await;
+        let answer = call(server.channel_of(file), "/goat.v1.Identity/Renew").await;
         assert_eq!(answer.expect_err("the request is empty").code(), tonic::Code::InvalidArgument, "{file}");
     }
     wait_until_a_joining_machine_is_served(&server, &token).await;
@@ -132,11 +129,7 @@ async fn a_hostile_worker_holds_little_memory() {
     let server = SecureManager::start(8);
     let members = server.callers().await;
     let before = memory_bytes(server.process(), "VmRSS");
-    let worker = Credentials::load(&server.path("worker.pem"))
-        .expect("the credentials are readable")
-        .expect("the credentials exist");
-    let connector =
-        Connector::new(Transport::new(worker).expect("the credentials match"), Role::Manager, None, CONNECT);
+    let connector = server.connector_of("worker.pem");
     let mut stalled = Vec::new();
     for (method, announced) in [
         ("Session", 8 << 20),
@@ -153,31 +146,24 @@ async fn a_hostile_worker_holds_little_memory() {
     }
     // Incomplete sessions last until the timeout of their hello.
     wait_for("the incomplete requests have timed out", async || {
-        let answer = call(server.channel_of(&server.path("worker.pem")), "/goat.v1.Dispatcher/Session").await;
+        let answer = call(server.channel_of("worker.pem"), "/goat.v1.Dispatcher/Session").await;
         answer.is_err_and(|status| status.code() == tonic::Code::InvalidArgument).then_some(())
     })
     .await;
     wait_for("the incomplete requests about orphans have timed out", async || {
-        call(server.channel_of(&server.path("worker.pem")), "/goat.v1.Dispatcher/FindOrphans").await.ok()
+        call(server.channel_of("worker.pem"), "/goat.v1.Dispatcher/FindOrphans").await.ok()
     })
     .await;
-    call(members[2].1.clone(), "/goat.v1.Control/GetStatus").await.expect("others are served");
+    call(members.client, "/goat.v1.Control/GetStatus").await.expect("others are served");
     let held = memory_bytes(server.process(), "VmHWM").saturating_sub(before);
     assert!(held <= MAX_HELD_BYTES, "one worker held {} MiB", held >> 20);
-}
-
-/// Opens a session for the worker of [`SecureManager::callers`].
-async fn open_session(channel: Channel, hello: Hello) -> Result<Streaming<ManagerMessage>, Status> {
-    let hello = WorkerMessage { message: Some(worker_message::Message::Hello(hello)) };
-    let messages = tokio_stream::once(hello).chain(tokio_stream::pending());
-    Ok(DispatcherClient::new(channel).session(messages).await?.into_inner())
 }
 
 /// While the manager checks whether the first agent is alive, it keeps the hellos of the others in memory.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_can_have_two_sessions_that_are_not_registered() {
     let server = SecureManager::start(12);
-    let worker = server.callers().await[1].1.clone();
+    let worker = server.callers().await.worker;
     let of = |instance: &str| Hello { instance_id: instance.into(), ..hello(&request_id(1), "w1") };
     let _first = wait_for("the first agent is welcomed", async || {
         let mut session = open_session(worker.clone(), of("first")).await.ok()?;
@@ -202,8 +188,7 @@ async fn a_worker_can_have_two_sessions_that_are_not_registered() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_that_keeps_replacing_its_session_is_admitted_at_most_ten_times_per_second() {
-    let cluster = Cluster::new(64);
-    cluster.wait_until_all_vote().await;
+    let cluster = Cluster::start(64).await;
     let (mut open, began) = (vec![session(&cluster, A, "w1").await], Instant::now());
     for _ in 0..10 {
         open.push(session(&cluster, A, "w1").await);
@@ -214,7 +199,7 @@ async fn a_worker_that_keeps_replacing_its_session_is_admitted_at_most_ten_times
 #[tokio::test(flavor = "multi_thread")]
 async fn a_message_with_very_many_elements_is_not_decoded() {
     let server = SecureManager::start(13);
-    let worker = server.callers().await[1].1.clone();
+    let worker = server.callers().await.worker;
     let tasks = vec![TaskReport::default(); 70_000];
     let refused = open_session(worker, Hello { tasks, ..hello(&request_id(1), "w1") }).await.err();
     let refused = refused.expect("the message has too many elements");
@@ -225,7 +210,7 @@ async fn a_message_with_very_many_elements_is_not_decoded() {
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_that_change_nothing_are_not_written_to_the_log() {
     const REPORTS: u64 = 200;
-    let cluster = Cluster::new(60);
+    let cluster = Cluster::start(60).await;
     let (mut worker, leader, task) = session_with_task(&cluster, "keep").await;
     worker.send_heartbeats();
     worker.report(1, &task.task_id, "running").await;

@@ -7,9 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use goat_proto::v1::presence_server::{Presence, PresenceServer};
-use goat_proto::v1::{
-    Hello, Inventory, ListNodesRequest, PingForReply, PingForRequest, PingReply, PingRequest, manager_message,
-};
+use goat_proto::v1::{Hello, Inventory, PingForReply, PingForRequest, PingReply, PingRequest};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, async_trait};
@@ -61,25 +59,17 @@ async fn open(cluster: &Cluster, leader: usize, node_id: &str, agent_address: St
     let greeting = hello(node_id, node_id);
     let inventory = Inventory { agent_address, ..greeting.inventory.clone().unwrap_or_default() };
     let greeting = Hello { inventory: Some(inventory), ..greeting };
-    wait_for("the leader welcomes the worker", async || {
-        match worker::open(&cluster.managers[leader], greeting.clone()).await {
-            Ok((session, manager_message::Message::Welcome(_))) => Some(session),
-            _ => None,
-        }
-    })
-    .await
+    worker::wait_for_welcome(&cluster.managers[leader], greeting).await
 }
 
 async fn down_nodes(cluster: &Cluster, leader: usize) -> Vec<String> {
-    let mut client = cluster.managers[leader].client().await.expect("the manager runs");
-    let nodes = client.list_nodes(ListNodesRequest::default()).await.expect("the manager answers").into_inner().nodes;
+    let nodes = cluster.nodes(leader).await.expect("the manager answers");
     nodes.into_iter().filter(|node| node.state == "down").map(|node| node.name).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn silent_workers_that_others_can_reach_are_not_marked_down() {
-    let cluster = Cluster::new(37);
-    cluster.wait_until_all_vote().await;
+    let cluster = Cluster::start(37).await;
     let leader = wait_for("a leader is known", async || cluster.leader(0).await).await;
     let responsive = open(&cluster, leader, "aaaaaaaaaaaa", String::new()).await;
     responsive.send_heartbeats();
@@ -98,8 +88,7 @@ async fn silent_workers_that_others_can_reach_are_not_marked_down() {
 /// A new connection over a link with a round trip of 300 ms takes almost a second.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_worker_behind_a_slow_link_is_not_marked_down() {
-    let cluster = Cluster::new(61);
-    cluster.wait_until_all_vote().await;
+    let cluster = Cluster::start(61).await;
     let leader = wait_for("a leader is known", async || cluster.leader(0).await).await;
     let responsive = open(&cluster, leader, "aaaaaaaaaaaa", String::new()).await;
     responsive.send_heartbeats();

@@ -7,18 +7,16 @@ use goat_proto::v1::manager_message;
 
 use crate::cluster::Cluster;
 use crate::sessions::{A, B, session};
-use crate::worker::Session;
 
 /// Otherwise a leader that is cut off together with a worker would renew its lease forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_reaches_no_other_manager_grants_nothing() {
     /// Long enough for the leader to notice the loss of the quorum.
     const LONG: Duration = Duration::from_secs(4);
-    let mut cluster = Cluster::new(30);
-    cluster.wait_until_all_vote().await;
+    let mut cluster = Cluster::start(30).await;
     let (mut worker, leader) = session(&cluster, A, "w1").await;
     worker.send_heartbeat(1).await;
-    while !matches!(worker.next().await.expect("the session is open"), manager_message::Message::Lease(_)) {}
+    worker.next_grant().await;
     for (_, other) in cluster.managers.iter_mut().enumerate().filter(|(at, _)| *at != leader) {
         other.kill();
     }
@@ -33,17 +31,8 @@ async fn a_leader_that_reaches_no_other_manager_grants_nothing() {
 /// A single manager that runs with this fault.
 fn cluster_with_fault(subnet: u8, fault: &str) -> Cluster {
     let mut cluster = Cluster::of(1, subnet, &[]);
-    restart_with_fault(&mut cluster, fault);
+    cluster.managers[0].restart_with_fault(fault);
     cluster
-}
-
-fn restart_with_fault(cluster: &mut Cluster, fault: &str) {
-    cluster.managers[0].kill();
-    cluster.managers[0].start_with(&[("GOAT_MANAGER_INJECT", fault)]);
-}
-
-async fn wait_for_grant(worker: &mut Session) {
-    while !matches!(worker.next().await.expect("the session is open"), manager_message::Message::Lease(_)) {}
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -57,9 +46,7 @@ async fn leases_are_renewed_while_the_state_of_a_silent_worker_cannot_be_committ
     // The manager proposes `disconnected` for the silent worker well within this time.
     let end = tokio::time::Instant::now() + 2 * LEASE_TTL;
     while tokio::time::Instant::now() < end {
-        tokio::time::timeout(LEASE_TTL, wait_for_grant(&mut responding))
-            .await
-            .expect("the lease is renewed before it expires");
+        tokio::time::timeout(LEASE_TTL, responding.next_grant()).await.expect("the lease is renewed before it expires");
     }
 }
 
@@ -72,10 +59,10 @@ async fn a_worker_that_may_still_be_declared_down_gets_no_lease() {
     let (mut worker, _) = session(&cluster, A, "w1").await;
     let (mut responding, _) = session(&cluster, B, "w2").await;
     worker.send_heartbeat(1).await;
-    wait_for_grant(&mut worker).await;
+    worker.next_grant().await;
     responding.send_heartbeats();
     for _ in 0..GRANTS_DURING_SILENCE {
-        wait_for_grant(&mut responding).await;
+        responding.next_grant().await;
     }
     worker.send_heartbeats_from(2);
     let end = tokio::time::Instant::now() + Duration::from_secs(3);
@@ -94,10 +81,10 @@ async fn a_manager_whose_lease_loop_was_stalled_declares_no_worker_silent() {
     let cluster = cluster_with_fault(90, &format!("stall-leases:{}", file.display()));
     let (mut worker, _) = session(&cluster, A, "w1").await;
     worker.send_heartbeats();
-    wait_for_grant(&mut worker).await;
+    worker.next_grant().await;
     stall(&file, STALL).await;
     for _ in 0..10 {
-        wait_for_grant(&mut worker).await;
+        worker.next_grant().await;
     }
     let log = cluster.managers[0].log();
     assert!(log.contains("this manager was stalled"), "{log}");
@@ -115,17 +102,17 @@ async fn stall(file: &Path, duration: Duration) {
 async fn a_new_leader_renews_the_lease_of_a_known_worker_without_a_commit() {
     let mut cluster = cluster_with_fault(111, "uncommitted:node-states");
     session(&cluster, A, "w1").await;
-    restart_with_fault(&mut cluster, "uncommitted:nodes");
+    cluster.managers[0].restart_with_fault("uncommitted:nodes");
     let (mut worker, _) = session(&cluster, A, "w1").await;
     worker.send_heartbeats();
-    wait_for_grant(&mut worker).await;
+    worker.next_grant().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_leader_registers_a_known_worker_that_has_changed() {
     let mut cluster = cluster_with_fault(112, "uncommitted:node-states");
     session(&cluster, A, "w1").await;
-    restart_with_fault(&mut cluster, "uncommitted:node-states");
+    cluster.managers[0].restart_with_fault("uncommitted:node-states");
     session(&cluster, A, "renamed").await;
     // Refused if the first worker still had this name.
     session(&cluster, B, "w1").await;

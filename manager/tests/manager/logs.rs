@@ -36,8 +36,7 @@ const KEYS: &[&str] = &[
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_json_log_line_is_an_object_with_known_keys() {
-    let mut cluster = Cluster::with(47, &["--log-format", "json"]);
-    cluster.wait_until_all_vote().await;
+    let mut cluster = Cluster::start_with(47, &["--log-format", "json"]).await;
     cluster.create_anywhere("web", &request_id(1)).await;
     let leader = cluster.leader(0).await.expect("a leader has just accepted a write");
     let (session, _) =

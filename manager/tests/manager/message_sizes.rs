@@ -2,21 +2,20 @@
 //! their tasks.
 
 use goat_proto::v1::{
-    Constraint, GetNodeRequest, GetStatusRequest, Hello, ImageInfo, Inventory, ListTasksRequest, ScaleServiceRequest,
-    ServiceSpec, worker_message,
+    Constraint, GetNodeRequest, Hello, ImageInfo, Inventory, ListTasksRequest, ScaleServiceRequest, ServiceSpec,
+    worker_message,
 };
 use tonic::Code;
 
-use crate::cluster::{Cluster, request_id, wait_for};
+use crate::cluster::{Cluster, request_id, service_spec, wait_for};
 use crate::sessions::{A, session};
-use crate::worker::{self, expect_welcome, hello};
+use crate::worker::{self, hello};
 
 /// The pending reason of each of the 500 tasks contains the constraint. In a single command this was 10 MB, which no
 /// peer accepted, and no later entry was replicated.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_constraint_of_many_pending_tasks_does_not_stop_replication() {
-    let cluster = Cluster::new(40);
-    cluster.wait_until_all_vote().await;
+    let cluster = Cluster::start(40).await;
     let (worker, leader) = session(&cluster, A, "w1").await;
     // The reason names the constraint only while the node is ready.
     worker.send_heartbeats();
@@ -42,8 +41,7 @@ async fn a_long_constraint_of_many_pending_tasks_does_not_stop_replication() {
 /// 200 tasks with a spec of 60 KB each are 12 MB, more than one message may have.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_receives_assignments_larger_than_one_message() {
-    let cluster = Cluster::new(41);
-    cluster.wait_until_all_vote().await;
+    let cluster = Cluster::start(41).await;
     let (mut worker, leader) = session(&cluster, A, "w1").await;
     worker.send_heartbeats();
     let spec = ServiceSpec { env: [("A".to_owned(), "a".repeat(60_000))].into(), ..service_spec("big", 200) };
@@ -53,12 +51,9 @@ async fn a_worker_receives_assignments_larger_than_one_message() {
     // A new session gets the full set: in several messages if the worker supports that, otherwise in a single one if it
     // fits.
     let chunked = Hello { chunked_assignments: true, ..hello(A, "w1") };
-    let (mut worker, answer) = worker::open(&cluster.managers[leader], chunked).await.expect("the manager answers");
-    expect_welcome(answer);
+    let mut worker = worker::welcomed(&cluster.managers[leader], chunked).await.expect("the manager answers");
     worker.receive_assignments(200).await;
-    let (mut older, answer) =
-        worker::open(&cluster.managers[leader], hello(A, "w1")).await.expect("the manager answers");
-    expect_welcome(answer);
+    let mut older = worker::welcomed(&cluster.managers[leader], hello(A, "w1")).await.expect("the manager answers");
     let refused = loop {
         match older.next().await {
             Ok(_) => {}
@@ -71,14 +66,13 @@ async fn a_worker_receives_assignments_larger_than_one_message() {
 /// The refusal contains the resulting number of tasks and the capacity of the nodes.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_that_exceeds_the_capacity_of_the_nodes_is_refused_with_figures() {
-    let cluster = Cluster::new(44);
-    cluster.wait_until_all_vote().await;
+    let cluster = Cluster::start(44).await;
     let first = cluster
         .create_spec(0, service_spec("first", 100), &request_id(1))
         .await
         .expect("no capacity limit applies without workers");
     let (_worker, leader) = session(&cluster, A, "w1").await;
-    let mut client = cluster.managers[leader].client().await.expect("the manager runs");
+    let mut client = cluster.client(leader).await;
     // The worker has 8 CPUs and 8 GiB, which is enough memory for 512 tasks.
     let scale =
         |number, replicas| ScaleServiceRequest { request_id: request_id(number), reference: "first".into(), replicas };
@@ -105,8 +99,7 @@ async fn a_change_that_exceeds_the_capacity_of_the_nodes_is_refused_with_figures
 /// An older worker reports all its images, and repeats them whenever its free disk space changes.
 #[tokio::test(flavor = "multi_thread")]
 async fn inventories_keep_the_largest_images_and_only_the_newest_is_written() {
-    let cluster = Cluster::new(45);
-    cluster.wait_until_all_vote().await;
+    let cluster = Cluster::start(45).await;
     let (worker, leader) = session(&cluster, A, "w1").await;
     let image = |number| ImageInfo { reference: format!("image:{number}"), size_bytes: number };
     let full = |disk_free_bytes, conditions| Inventory {
@@ -115,8 +108,7 @@ async fn inventories_keep_the_largest_images_and_only_the_newest_is_written() {
         conditions,
         ..hello(A, "w1").inventory.expect("the value is set")
     };
-    let mut client = cluster.managers[leader].client().await.expect("the manager runs");
-    let before = client.get_status(GetStatusRequest::default()).await.expect("the manager answers").into_inner();
+    let before = cluster.status(leader).await.expect("the manager answers");
     for number in 0..100 {
         worker.send(worker_message::Message::Inventory(full(number << 30, Vec::new()))).await;
     }
@@ -130,11 +122,7 @@ async fn inventories_keep_the_largest_images_and_only_the_newest_is_written() {
     .await;
     assert_eq!((node.images.len(), node.disk_free_bytes), (50, 7 << 30));
     assert!(node.images.iter().all(|image| image.size_bytes >= 450));
-    let after = client.get_status(GetStatusRequest::default()).await.expect("the manager answers").into_inner();
+    let after = cluster.status(leader).await.expect("the manager answers");
     let written = after.read.expect("the read info is set").index - before.read.expect("the read info is set").index;
     assert!(written <= 5, "{written} entries for 101 inventories");
-}
-
-fn service_spec(name: &str, replicas: u32) -> ServiceSpec {
-    ServiceSpec { name: name.into(), image: "none:1".into(), replicas, ..ServiceSpec::default() }
 }

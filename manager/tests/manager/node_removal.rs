@@ -1,37 +1,27 @@
 //! Removing nodes whose machines are off, or that block a rotation of the certificate authority.
 
 use goat_proto::v1::control_client::ControlClient;
-use goat_proto::v1::dispatcher_client::DispatcherClient;
 use goat_proto::v1::identity_client::IdentityClient;
 use goat_proto::v1::{
     FreezeRequest, GetAuthorityRequest, RemoveNodeRequest, RotateAuthorityRequest, UpgradeClusterRequest,
-    WorkerMessage, worker_message,
 };
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 
 use crate::cluster::{Cluster, request_id, wait_for};
-use crate::security::SecureManager;
+use crate::security::{SecureManager, welcomed_session};
 use crate::sessions::{B, node_state, session, session_with_task};
-use crate::worker;
 
 fn removal(number: usize, powered_off: bool) -> RemoveNodeRequest {
-    RemoveNodeRequest {
-        request_id: request_id(number),
-        reference: "w1".into(),
-        force: !powered_off,
-        powered_off,
-        abandons_volumes: false,
-    }
+    let request_id = request_id(number);
+    RemoveNodeRequest { request_id, reference: "w1".into(), force: !powered_off, powered_off, ..Default::default() }
 }
 
 /// During a freeze, nobody else may end the lease of a silent worker.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_tasks_of_a_machine_that_is_off_move_during_a_freeze() {
-    let cluster = Cluster::new(63);
+    let cluster = Cluster::start(63).await;
     let (off, leader, task) = session_with_task(&cluster, "stop").await;
     let heartbeats = off.send_heartbeats();
-    let mut client = cluster.managers[leader].client().await.expect("the manager runs");
+    let mut client = cluster.client(leader).await;
     let freeze = FreezeRequest { request_id: request_id(2), for_ms: 3_600_000, stop: false };
     client.freeze(freeze).await.expect("a quorum is available");
     let refused = client.remove_node(removal(3, true)).await.expect_err("the worker is connected");
@@ -53,17 +43,11 @@ async fn the_tasks_of_a_machine_that_is_off_move_during_a_freeze() {
 async fn a_worker_that_blocks_a_rotation_can_be_removed() {
     let server = SecureManager::start(15);
     let callers = server.callers().await;
-    let (to_leader, messages) = mpsc::channel(4);
-    let hello = worker_message::Message::Hello(worker::hello(&request_id(1), "w1"));
-    to_leader.send(WorkerMessage { message: Some(hello) }).await.expect("the channel is open");
-    let opened = DispatcherClient::new(callers[1].1.clone()).session(ReceiverStream::new(messages)).await;
-    let mut session = opened.expect("a worker may open a session").into_inner();
-    session.message().await.expect("the leader welcomes the worker").expect("the leader welcomes the worker");
-    let user = callers[2].1.clone();
-    let mut control = ControlClient::new(user.clone());
+    let _session = welcomed_session(callers.worker).await;
+    let mut control = ControlClient::new(callers.client.clone());
     let upgrade = UpgradeClusterRequest { request_id: request_id(12) };
     control.upgrade_cluster(upgrade).await.expect("all managers have the new version");
-    let mut identity = IdentityClient::new(user);
+    let mut identity = IdentityClient::new(callers.client);
     let rotate = RotateAuthorityRequest { request_id: request_id(13) };
     identity.rotate_authority(rotate).await.expect("no other rotation is in progress");
     wait_for("the rotation waits for the worker alone", async || {

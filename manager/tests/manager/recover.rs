@@ -2,9 +2,7 @@
 
 use std::fs;
 
-use goat_proto::v1::ListPeersRequest;
-
-use crate::cluster::{Cluster, exit_and_stderr, request_id, wait_for};
+use crate::cluster::{Cluster, assert_exit, exit_and_stderr, request_id, wait_for};
 
 const FORCED: &str = "--force-new-cluster";
 
@@ -25,27 +23,22 @@ fn assert_recovers(cluster: &Cluster, at: usize) {
     }
 }
 
-async fn peers(cluster: &Cluster, at: usize) -> Option<Vec<(u64, String)>> {
-    let reply = cluster.managers[at].client().await.ok()?.list_peers(ListPeersRequest {}).await.ok()?;
-    Some(reply.into_inner().peers.into_iter().map(|peer| (peer.id, peer.role)).collect())
+/// The numbers and roles of the managers.
+pub async fn peers(cluster: &Cluster, at: usize) -> Option<Vec<(u64, String)>> {
+    Some(cluster.peers(at).await?.into_iter().map(|peer| (peer.id, peer.role)).collect())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recovered_manager_keeps_its_data_and_accepts_new_managers() {
-    let mut cluster = Cluster::with(23, &["--snapshot-entries", "100"]);
-    cluster.wait_until_all_vote().await;
+    let mut cluster = Cluster::start_with(23, &["--snapshot-entries", "100"]).await;
     let expected: Vec<_> = (0..130).map(|number| format!("s{number:0>3}")).collect();
     for (number, name) in expected.iter().enumerate() {
         cluster.create_anywhere(name, &request_id(number)).await;
     }
     wait_for("the last write is applied on m3", async || (cluster.names(2).await.ok()? == expected).then_some(()))
         .await;
-    let (code, text) = recover(&cluster, 2, &["--yes"]);
-    assert_eq!(code, Some(1));
-    assert!(text.contains("is in use by another process"), "{text}");
-    for manager in &mut cluster.managers {
-        manager.kill();
-    }
+    assert_exit(recover(&cluster, 2, &["--yes"]), 1, &["is in use by another process"]);
+    cluster.kill_all();
     assert_recovers(&cluster, 2);
     cluster.managers[2].start();
     let names = wait_for("the single manager leads", async || cluster.names(2).await.ok()).await;
@@ -65,8 +58,7 @@ async fn a_recovered_manager_keeps_its_data_and_accepts_new_managers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_managers_that_return_after_a_recovery_are_ignored() {
-    let mut cluster = Cluster::new(24);
-    cluster.wait_until_all_vote().await;
+    let mut cluster = Cluster::start(24).await;
     cluster.create_anywhere("before", &request_id(1)).await;
     wait_for("the write is applied on m3", async || (cluster.names(2).await.ok()?.len() == 1).then_some(())).await;
     cluster.managers[2].kill();
@@ -99,7 +91,5 @@ async fn lost_managers_that_return_after_a_recovery_are_ignored() {
     assert!(names.contains(&"more-59".into()), "{names:?}");
     cluster.managers[0].kill();
     cluster.managers[0].start();
-    let (code, text) = cluster.managers[0].wait_for_exit();
-    assert_eq!(code, Some(3), "{text}");
-    assert!(text.contains("was removed from cluster"), "{text}");
+    assert_exit(cluster.managers[0].wait_for_exit(), 3, &["was removed from cluster"]);
 }

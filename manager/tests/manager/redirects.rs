@@ -39,8 +39,7 @@ async fn ask_often(mut client: DispatcherClient<Channel>, leads: String) {
 /// between would block the manager forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manager_keeps_answering_while_it_redirects_many_workers() {
-    let cluster = Cluster::new(31);
-    cluster.wait_until_all_vote().await;
+    let cluster = Cluster::start(31).await;
     cluster.create_anywhere("first", &request_id(0)).await;
     let leader = cluster.leader(0).await.expect("a leader has just accepted a write");
     let asked = (leader + 1) % 3;

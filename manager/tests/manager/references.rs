@@ -5,11 +5,11 @@ use goat_proto::v1::{
 };
 use tonic::Code;
 
-use crate::cluster::{Cluster, request_id};
+use crate::cluster::{Cluster, request_id, service_spec};
 
 fn spec(name: &str, source: &str) -> ServiceSpec {
     let mount = goat_proto::v1::Mount { source: source.into(), target: "/d".into(), ..Default::default() };
-    ServiceSpec { name: name.into(), image: "none:1".into(), mounts: vec![mount], ..ServiceSpec::default() }
+    ServiceSpec { mounts: vec![mount], ..service_spec(name, 0) }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -17,19 +17,14 @@ async fn an_id_prefix_is_accepted_for_reads_but_not_for_changes() {
     let cluster = Cluster::of(1, 86, &[]);
     let created = cluster.create_anywhere("web", &request_id(1)).await;
     assert_eq!(created.name, "web");
-    let mut client = cluster.managers[0].client().await.expect("the manager runs");
+    let mut client = cluster.client(0).await;
     for (at, length) in [2, 5, 6, 11].into_iter().enumerate() {
         let short = || created.id[..length].to_owned();
         let id = |kind: usize| request_id(100 + at * 10 + kind);
         let scale = ScaleServiceRequest { request_id: id(1), reference: short(), replicas: 0 };
         let remove = RemoveServiceRequest { request_id: id(2), reference: short() };
-        let update = UpdateServiceRequest {
-            request_id: id(3),
-            reference: short(),
-            seen_version: None,
-            spec: Some(spec("web", "/srv")),
-            ..Default::default()
-        };
+        let spec = Some(spec("web", "/srv"));
+        let update = UpdateServiceRequest { request_id: id(3), reference: short(), spec, ..Default::default() };
         let refusals = [
             client.scale_service(scale).await.expect_err("an id prefix is not accepted for changes"),
             client.remove_service(remove).await.expect_err("an id prefix is not accepted for changes"),
@@ -52,7 +47,7 @@ async fn an_id_prefix_is_accepted_for_reads_but_not_for_changes() {
 async fn a_service_names_a_task_only_if_it_has_exactly_one() {
     let cluster = Cluster::of(1, 87, &[]);
     cluster.create_anywhere("empty", &request_id(1)).await;
-    let mut client = cluster.managers[0].client().await.expect("the manager runs");
+    let mut client = cluster.client(0).await;
     let logs = TaskLogsRequest { reference: "empty".into(), ..TaskLogsRequest::default() };
     let refusal = client.task_logs(logs).await.expect_err("the service has no task");
     assert_eq!((refusal.code(), refusal.message()), (Code::NotFound, "no task \"empty\": that service has no task"));

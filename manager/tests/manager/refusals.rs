@@ -3,22 +3,13 @@
 use std::net::TcpListener;
 use std::path::Path;
 
-use crate::cluster::{Cluster, exit_and_stderr, output, request_id, wait_for};
+use crate::cluster::{Cluster, assert_exit, exit_and_stderr, output, prepare, request_id, wait_for};
 
 /// The exit code of a manager that was removed or runs on an old disk.
-const REJECTED: Option<i32> = Some(3);
+const REJECTED: i32 = 3;
 
 fn init(dir: &Path, address: &str) -> (Option<i32>, String) {
-    exit_and_stderr(&[
-        "init",
-        "--plaintext",
-        "--name",
-        "m1",
-        "--advertise",
-        address,
-        "--data-dir",
-        &dir.display().to_string(),
-    ])
+    prepare(&["init"], "m1", address, dir)
 }
 
 #[test]
@@ -35,19 +26,17 @@ fn a_port_in_use_is_named_in_the_error() {
     let dir = tempfile::tempdir().expect("the directory is writable");
     let data_dir = dir.path().join("m1");
     assert_eq!(init(&data_dir, &address).0, Some(0));
-    let (code, text) =
+    let outcome =
         exit_and_stderr(&["run", "--plaintext", "--listen", &address, "--data-dir", &data_dir.display().to_string()]);
-    assert_eq!(code, Some(1), "{text}");
-    assert!(text.contains(&format!("cannot listen on {address}: is another manager running there?")), "{text}");
+    assert_exit(outcome, 1, &[&format!("cannot listen on {address}: is another manager running there?")]);
 }
 
 #[test]
 fn a_manager_does_not_start_on_an_unprepared_directory() {
     let dir = tempfile::tempdir().expect("the directory is writable");
     let data_dir = dir.path().join("m1");
-    let (code, text) = exit_and_stderr(&["run", "--data-dir", &data_dir.display().to_string()]);
-    assert_eq!(code, Some(3), "{text}");
-    assert!(text.contains("make a new cluster with `goat-manager init`, or join one"), "{text}");
+    let outcome = exit_and_stderr(&["run", "--data-dir", &data_dir.display().to_string()]);
+    assert_exit(outcome, 3, &["make a new cluster with `goat-manager init`, or join one"]);
     assert!(!data_dir.exists());
 }
 
@@ -61,71 +50,37 @@ fn init_refuses_a_directory_that_is_in_use_or_contains_other_files() {
     let text = String::from_utf8_lossy(&first.stdout);
     let start = format!("start it:     goat-manager run --plaintext --data-dir {dir_text} --listen 127.0.0.1:7700");
     assert!(first.status.success() && text.contains(&start), "{text}");
-    let (code, text) = init(&data_dir, "127.0.0.1:7700");
-    assert_eq!(code, Some(1), "{text}");
-    assert!(text.contains("belongs to the first manager of cluster") && text.contains("goat-manager run"), "{text}");
+    assert_exit(init(&data_dir, "127.0.0.1:7700"), 1, &["belongs to the first manager of cluster", "goat-manager run"]);
 
     let strange = dir.path().join("photos");
     std::fs::create_dir(&strange).expect("the directory is writable");
     std::fs::write(strange.join("cat.jpg"), "meow").expect("the directory is writable");
-    let (code, text) = init(&strange, "127.0.0.1:7700");
-    assert_eq!(code, Some(1), "{text}");
-    assert!(text.contains("cat.jpg") && text.contains("Use an empty directory"), "{text}");
+    assert_exit(init(&strange, "127.0.0.1:7700"), 1, &["cat.jpg", "Use an empty directory"]);
     assert_eq!(std::fs::read_dir(&strange).expect("the path exists").count(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn joining_twice_and_joining_under_a_taken_name_are_refused() {
-    let cluster = Cluster::new(8);
-    let first = cluster.managers[0].address.as_str();
-    let dir = cluster.managers[1].data_dir.display().to_string();
-    let (code, text) = exit_and_stderr(&[
-        "join",
-        "--plaintext",
-        first,
-        "--name",
-        "m2",
-        "--advertise",
-        "127.84.8.8:1",
-        "--data-dir",
-        &dir,
-    ]);
-    assert_eq!(code, Some(1), "{text}");
-    assert!(text.contains("is already the data directory of manager 2 of cluster"), "{text}");
+    let cluster = Cluster::of(3, 8, &[]);
+    let join =
+        |name: &str, address: &str, dir: &Path| prepare(&["join", &cluster.managers[0].address], name, address, dir);
+    let second = &cluster.managers[1];
+    let outcome = join("m2", "127.84.8.8:1", &second.data_dir);
+    assert_exit(outcome, 1, &["is already the data directory of manager 2 of cluster"]);
 
-    let other = cluster.managers[1].data_dir.with_file_name("other");
-    let dir = other.display().to_string();
-    let (code, text) = exit_and_stderr(&[
-        "join",
-        "--plaintext",
-        first,
-        "--name",
-        "m2",
-        "--advertise",
-        "127.84.8.8:1",
-        "--data-dir",
-        &dir,
-    ]);
-    assert_eq!(code, Some(1), "{text}");
-    assert!(text.contains("a manager named \"m2\" exists already, with the id 2"), "{text}");
-    let address = cluster.managers[1].address.as_str();
-    let (code, text) =
-        exit_and_stderr(&["join", "--plaintext", first, "--name", "m9", "--advertise", address, "--data-dir", &dir]);
-    assert_eq!(code, Some(1), "{text}");
-    assert!(text.contains("manager \"m2\" already has the address"), "{text}");
+    let other = second.data_dir.with_file_name("other");
+    assert_exit(join("m2", "127.84.8.8:1", &other), 1, &["a manager named \"m2\" exists already, with the id 2"]);
+    assert_exit(join("m9", &second.address, &other), 1, &["manager \"m2\" already has the address"]);
     assert!(!other.exists(), "a refused manager leaves nothing");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manager_that_lost_its_disk_joins_under_a_new_number() {
-    let mut cluster = Cluster::new(9);
-    cluster.wait_until_all_vote().await;
+    let mut cluster = Cluster::start(9).await;
     cluster.managers[2].kill();
     std::fs::remove_dir_all(&cluster.managers[2].data_dir).expect("the path existed");
     cluster.managers[2].start();
-    let (code, text) = cluster.managers[2].wait_for_exit();
-    assert_eq!(code, Some(3), "{text}");
-    assert!(text.contains("holds no manager's data"), "{text}");
+    assert_exit(cluster.managers[2].wait_for_exit(), 3, &["holds no manager's data"]);
     std::fs::create_dir(&cluster.managers[2].data_dir).expect("the directory is writable");
     cluster.set_role(0, "m3", "removed", false).await.expect("the other two are a majority");
     let asked = cluster.managers[1].address.clone();
@@ -137,27 +92,20 @@ async fn a_manager_that_lost_its_disk_joins_under_a_new_number() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manager_that_was_removed_while_stopped_exits_with_a_reason() {
-    let mut cluster = Cluster::new(10);
-    cluster.wait_until_all_vote().await;
+    let mut cluster = Cluster::start(10).await;
     cluster.managers[2].kill();
     cluster.set_role(0, "m3", "removed", false).await.expect("the other two are a majority");
-    let gone = async || {
-        let client = &mut cluster.managers[0].client().await.ok()?;
-        let reply = client.list_peers(goat_proto::v1::ListPeersRequest {}).await.ok()?;
-        (reply.into_inner().peers.len() == 2).then_some(())
-    };
+    let gone = async || cluster.peers(0).await.filter(|peers| peers.len() == 2);
     wait_for("the manager is no longer a member", gone).await;
     cluster.managers[2].start();
-    let (code, text) = cluster.managers[2].wait_for_exit();
-    assert_eq!(code, REJECTED, "{text}");
-    assert!(text.contains("(number 3) was removed from cluster") && text.contains("goat-manager join"), "{text}");
+    let outcome = cluster.managers[2].wait_for_exit();
+    assert_exit(outcome, REJECTED, &["(number 3) was removed from cluster", "goat-manager join"]);
     cluster.create(0, "unharmed", &request_id(2)).await.expect("two of two are a majority");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manager_on_an_old_copy_of_its_disk_exits_with_a_reason() {
-    let mut cluster = Cluster::new(11);
-    cluster.wait_until_all_vote().await;
+    let mut cluster = Cluster::start(11).await;
     let leader = cluster.leader(0).await.expect("a leader is known");
     let at = (leader + 1) % 3;
     cluster.managers[at].stop();
@@ -175,9 +123,8 @@ async fn a_manager_on_an_old_copy_of_its_disk_exits_with_a_reason() {
     std::fs::remove_dir_all(&own).expect("the path existed");
     std::fs::rename(&copy, &own).expect("the directory was renamed");
     cluster.managers[at].start();
-    let (code, text) = cluster.managers[at].wait_for_exit();
-    assert_eq!(code, REJECTED, "{text}");
-    assert!(text.contains("is an old copy: its log ends at") && text.contains("goatctl manager rm"), "{text}");
+    let outcome = cluster.managers[at].wait_for_exit();
+    assert_exit(outcome, REJECTED, &["is an old copy: its log ends at", "goatctl manager rm"]);
     cluster.create(leader, "unharmed", &request_id(99)).await.expect("two of three are a majority");
 }
 
@@ -195,8 +142,7 @@ fn copy_dir(from: &Path, to: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn removing_the_last_manager_or_one_needed_for_the_quorum_is_refused() {
-    let mut cluster = Cluster::new(13);
-    cluster.wait_until_all_vote().await;
+    let mut cluster = Cluster::start(13).await;
     cluster.managers[2].kill();
     let refused =
         cluster.set_role(0, "m2", "removed", false).await.expect_err("only one of two voters would be reachable");
@@ -216,8 +162,8 @@ async fn removing_the_last_manager_or_one_needed_for_the_quorum_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn swapped_data_directories_harm_neither_cluster() {
-    let mut home = Cluster::new(14);
-    let mut away = Cluster::new(15);
+    let mut home = Cluster::of(3, 14, &[]);
+    let mut away = Cluster::of(3, 15, &[]);
     home.wait_until_all_vote().await;
     away.wait_until_all_vote().await;
     home.managers[1].kill();

@@ -1,9 +1,9 @@
 //! A worker that was reinstalled with an empty data directory: it has a new identity, and its old containers still run.
 
-use goat_proto::v1::{FindOrphansRequest, LabeledContainer, ListNodesRequest, manager_message};
+use goat_proto::v1::{FindOrphansRequest, LabeledContainer};
 use tonic::Code;
 
-use crate::cluster::{Cluster, wait_for};
+use crate::cluster::Cluster;
 use crate::sessions::{A, session_with_task};
 use crate::worker::{self, hello};
 
@@ -26,7 +26,7 @@ pub async fn find_orphans(cluster: &Cluster, at: usize, tasks: &[&str]) -> Vec<S
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reinstalled_worker_gets_its_name_back_and_its_old_containers_become_orphans() {
     const UNKNOWN_TASK: &str = "cccccccccccc";
-    let cluster = Cluster::with(59, &["--worker-heartbeat-ms", "200", "--lease-ttl-ms", "1600"]);
+    let cluster = Cluster::start_with(59, &["--worker-heartbeat-ms", "200", "--lease-ttl-ms", "1600"]).await;
     let (mut old, leader, task) = session_with_task(&cluster, "keep").await;
     old.report(1, &task.task_id, "running").await;
     old.wait_for_ack(1).await;
@@ -37,15 +37,8 @@ async fn a_reinstalled_worker_gets_its_name_back_and_its_old_containers_become_o
     let tasks = [task.task_id.as_str(), UNKNOWN_TASK];
     assert_eq!(find_orphans(&cluster, follower, &tasks).await, [UNKNOWN_TASK], "the old node may return");
 
-    let mut new = wait_for("the new worker gets the name", async || {
-        match worker::open(&cluster.managers[leader], hello(NEW, "w1")).await {
-            Ok((session, manager_message::Message::Welcome(_))) => Some(session),
-            _ => None,
-        }
-    })
-    .await;
-    let mut client = cluster.managers[leader].client().await.expect("the manager runs");
-    let nodes = client.list_nodes(ListNodesRequest::default()).await.expect("the manager answers").into_inner().nodes;
+    let mut new = worker::wait_for_welcome(&cluster.managers[leader], hello(NEW, "w1")).await;
+    let nodes = cluster.nodes(leader).await.expect("the manager answers");
     let mut nodes: Vec<_> = nodes.iter().map(|node| (node.name.as_str(), node.state.as_str())).collect();
     nodes.sort_unstable();
     assert_eq!(nodes, [(A, "down"), ("w1", "ready")]);

@@ -5,30 +5,25 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use goat_proto::v1::{
-    GetStatusRequest, ListPeersRequest, ListServicesRequest, RestoreServicesRequest, SaveSnapshotRequest,
-    ServiceChange, ServiceSpec,
-};
+use goat_proto::v1::{ListServicesRequest, RestoreServicesRequest, ServiceChange, ServiceSpec};
 use tempfile::TempDir;
 use tonic::Code;
 
-use crate::cluster::{Cluster, Manager, exit_and_stderr, request_id, wait_for};
+use crate::cluster::{Cluster, Manager, assert_exit, exit_and_stderr, prepare, request_id, wait_for};
+use crate::recover::peers;
 
 async fn save(cluster: &Cluster, at: usize, file: &Path) {
-    let mut client = cluster.managers[at].client().await.expect("the manager runs");
-    let mut pieces = client.save_snapshot(SaveSnapshotRequest {}).await.expect("a quorum is available").into_inner();
-    let mut bytes = Vec::new();
-    while let Some(piece) = pieces.message().await.expect("the stream is complete") {
-        bytes.extend_from_slice(&piece.data);
-    }
-    fs::write(file, bytes).expect("the directory is writable");
+    fs::write(file, cluster.save_snapshot(at).await).expect("the directory is writable");
 }
 
 /// Runs `goat-manager init --from-snapshot`; returns its exit code and standard error.
 pub fn restore(manager: &Manager, file: &Path) -> (Option<i32>, String) {
-    let (file, dir) = (file.display().to_string(), manager.data_dir.display().to_string());
-    let place = ["--name", &manager.name, "--advertise", &manager.address, "--data-dir", &dir, "--plaintext"];
-    exit_and_stderr(&[&["init", "--from-snapshot", &file], &place[..]].concat())
+    prepare(
+        &["init", "--from-snapshot", &file.display().to_string()],
+        &manager.name,
+        &manager.address,
+        &manager.data_dir,
+    )
 }
 
 pub fn lose_all_managers(cluster: &mut Cluster) {
@@ -38,15 +33,9 @@ pub fn lose_all_managers(cluster: &mut Cluster) {
     }
 }
 
-async fn peers(cluster: &Cluster, at: usize) -> Option<Vec<(u64, String)>> {
-    let reply = cluster.managers[at].client().await.ok()?.list_peers(ListPeersRequest {}).await.ok()?;
-    Some(reply.into_inner().peers.into_iter().map(|peer| (peer.id, peer.role)).collect())
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn the_cluster_is_restored_from_a_file_after_the_loss_of_all_managers() {
-    let mut cluster = Cluster::new(40);
-    cluster.wait_until_all_vote().await;
+    let mut cluster = Cluster::start(40).await;
     let file = cluster.managers[0].data_dir.with_file_name("saved");
     for (number, name) in ["a", "b", "c"].into_iter().enumerate() {
         cluster.create_anywhere(name, &request_id(number)).await;
@@ -55,12 +44,11 @@ async fn the_cluster_is_restored_from_a_file_after_the_loss_of_all_managers() {
     let first_answer = cluster.create_anywhere("c", &request_id(2)).await;
     cluster.create_anywhere("later", &request_id(9)).await;
 
-    let (code, text) = restore(&Manager::sibling(&cluster.managers[0], "m9"), &file);
-    assert_eq!(code, Some(1));
-    assert!(text.contains("runs at") && text.contains("snapshot restore"), "{text}");
+    let init = ["init", "--from-snapshot", &file.display().to_string()];
+    let outcome = prepare(&init, "m9", "127.84.255.9:7700", &file.with_file_name("m9"));
+    assert_exit(outcome, 1, &["runs at", "snapshot restore"]);
     lose_all_managers(&mut cluster);
-    let (code, text) = restore(&cluster.managers[1], &file);
-    assert_eq!(code, Some(0), "{text}");
+    assert_exit(restore(&cluster.managers[1], &file), 0, &[]);
     let dir = cluster.managers[1].data_dir.display().to_string();
     assert_eq!(exit_and_stderr(&["check", "--data-dir", &dir]), (Some(0), String::new()));
     cluster.managers[1].start();
@@ -95,8 +83,7 @@ async fn the_cluster_is_restored_from_a_file_after_the_loss_of_all_managers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unusable_snapshot_file_is_refused_with_a_reason_and_changes_nothing() {
-    let mut cluster = Cluster::new(41);
-    cluster.wait_until_all_vote().await;
+    let mut cluster = Cluster::start(41).await;
     let dir = TempDir::new().expect("the directory is writable");
     let file = dir.path().join("saved");
     save(&cluster, 1, &file).await;
@@ -121,9 +108,7 @@ async fn an_unusable_snapshot_file_is_refused_with_a_reason_and_changes_nothing(
         (dir.path().to_path_buf(), "cannot read the snapshot"),
         (dir.path().join("nowhere"), "cannot open"),
     ] {
-        let (code, text) = restore(&cluster.managers[0], &path);
-        assert_eq!(code, Some(1), "{expected}: {text}");
-        assert!(text.contains(expected), "{expected}: {text}");
+        assert_exit(restore(&cluster.managers[0], &path), 1, &[expected]);
         assert!(!cluster.managers[0].data_dir.exists(), "{expected}");
     }
     assert_eq!(restore(&cluster.managers[0], &file), (Some(0), String::new()));
@@ -131,8 +116,7 @@ async fn an_unusable_snapshot_file_is_refused_with_a_reason_and_changes_nothing(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_restore_can_be_repeated() {
-    let mut cluster = Cluster::new(42);
-    cluster.wait_until_all_vote().await;
+    let mut cluster = Cluster::start(42).await;
     cluster.create_anywhere("a", &request_id(1)).await;
     let file = cluster.managers[0].data_dir.with_file_name("saved");
     save(&cluster, 0, &file).await;
@@ -144,9 +128,8 @@ async fn an_interrupted_restore_can_be_repeated() {
     fs::remove_dir_all(manager.data_dir.join("snapshots")).expect("the path existed");
     fs::remove_file(manager.data_dir.join("PROMISED")).expect("the path existed");
     assert_eq!(restore(manager, &file), (Some(0), String::new()));
-    let (code, text) = restore(manager, &file);
-    assert_eq!(code, Some(1), "nothing is left to do");
-    assert!(text.contains("already"), "{text}");
+    // Nothing is left to do.
+    assert_exit(restore(manager, &file), 1, &["already"]);
     cluster.managers[0].start();
     let names = wait_for("the single manager leads", async || cluster.names(0).await.ok()).await;
     assert_eq!(names, ["a"]);
@@ -165,8 +148,8 @@ async fn managers_save_periodic_backups_and_keep_the_newest() {
     let path = dir.path().display().to_string();
     let others = dir.path().join("notes.txt");
     fs::write(&others, "mine").expect("the directory is writable");
-    let mut cluster = Cluster::with(43, &["--backup-dir", &path, "--backup-every", "1s", "--backup-keep", "2"]);
-    cluster.wait_until_all_vote().await;
+    let mut cluster =
+        Cluster::start_with(43, &["--backup-dir", &path, "--backup-every", "1s", "--backup-keep", "2"]).await;
     let of = |name: &str| -> Vec<PathBuf> {
         let is_its = |path: &PathBuf| path.to_string_lossy().ends_with(&format!("-{name}.snapshot"));
         files(dir.path()).into_iter().filter(is_its).collect()
@@ -200,8 +183,7 @@ async fn managers_save_periodic_backups_and_keep_the_newest() {
     let warned = wait_for("the failure is reported", async || {
         number += 1;
         cluster.create_anywhere(&format!("s{number}"), &request_id(number)).await;
-        let reply = cluster.managers[0].client().await.ok()?.get_status(GetStatusRequest::default()).await.ok()?;
-        reply.into_inner().warnings.into_iter().find(|warning| warning.contains("m2 cannot save backups"))
+        cluster.status(0).await?.warnings.into_iter().find(|warning| warning.contains("m2 cannot save backups"))
     });
     assert!(warned.await.contains("No such file or directory"));
     cluster.managers[1].kill();
@@ -209,8 +191,7 @@ async fn managers_save_periodic_backups_and_keep_the_newest() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_of_several_services_is_atomic() {
-    let cluster = Cluster::new(44);
-    cluster.wait_until_all_vote().await;
+    let cluster = Cluster::start(44).await;
     let spec =
         |name: &str, image: &str| ServiceSpec { name: name.into(), image: image.into(), ..ServiceSpec::default() };
     let change = |id: usize, seen_version, spec| ServiceChange { id: request_id(id), seen_version, spec };
@@ -224,7 +205,7 @@ async fn a_restore_of_several_services_is_atomic() {
     assert!(send(2, 7, both.clone()).await.expect("the response is cached").index >= first.index);
     assert_eq!(send(0, 8, both).await.expect_err("the events are remembered").code(), Code::Aborted);
 
-    let mut client = cluster.managers[0].client().await.expect("the manager runs");
+    let mut client = cluster.client(0).await;
     let services =
         client.list_services(ListServicesRequest::default()).await.expect("the manager answers").into_inner().services;
     let version = |name: &str| {

@@ -1,34 +1,20 @@
 //! Revoked clients and removed workers are refused, and their open connections are closed.
 
 use goat_proto::v1::control_client::ControlClient;
-use goat_proto::v1::dispatcher_client::DispatcherClient;
 use goat_proto::v1::identity_client::IdentityClient;
 use goat_proto::v1::{
     CreateServiceRequest, Event, IssueClientRequest, ListClientsRequest, RemoveNodeRequest, RevokeClientRequest,
-    ServiceSpec, UpgradeClusterRequest, WatchEventsRequest, WorkerMessage, worker_message,
+    UpgradeClusterRequest, WatchEventsRequest,
 };
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
-use crate::cluster::{DEADLINE, request_id, wait_for};
-use crate::security::{SecureManager, call, methods};
+use crate::cluster::{DEADLINE, request_id, service_spec, wait_for};
+use crate::security::{SecureManager, call, methods, welcomed_session};
 
 /// Issues a certificate for this name; returns a channel that uses it.
 async fn issue(server: &SecureManager, name: &str) -> Result<Channel, Status> {
-    let own = goat_tls::credentials::CertificateRequest::new().expect("the request is created");
-    let request = IssueClientRequest {
-        name: name.into(),
-        certificate_request: own.as_bytes().to_vec().into(),
-        ..Default::default()
-    };
-    let manager = server.channel_of(&server.path("m1/identity.pem"));
-    let reply = IdentityClient::new(manager).issue_client(request).await?.into_inner();
-    let file = server.path(&format!("{name}.pem"));
-    let credentials = own.into_credentials(&reply.certificate, &reply.authorities).expect("the credentials match");
-    credentials.save(&file).expect("the directory is writable");
-    Ok(server.channel_of(&file))
+    server.issue("m1/identity.pem", IssueClientRequest { name: name.into(), ..Default::default() }).await
 }
 
 fn revoke(name: &str) -> RevokeClientRequest {
@@ -49,7 +35,7 @@ async fn refusal(channel: &Channel, method: &str) -> Status {
 async fn every_call_refuses_a_revoked_client_but_not_others() {
     let server = SecureManager::start(9);
     server.token("worker", false).await;
-    let mut identity = IdentityClient::new(server.channel_of(&server.path("m1/identity.pem")));
+    let mut identity = IdentityClient::new(server.channel_of("m1/identity.pem"));
     let eve = issue(&server, "eve").await.expect("the certificate is issued");
     let adam = issue(&server, "adam").await.expect("the certificate is issued");
     call(eve.clone(), "/goat.v1.Control/GetStatus").await.expect("eve has a valid certificate");
@@ -86,8 +72,7 @@ async fn the_open_streams_of_a_revoked_client_end_but_not_those_of_others() {
     let ended = async { while let Ok(Some(_)) = of_eve.message().await {} };
     tokio::time::timeout(DEADLINE, ended).await.expect("the stream ends");
 
-    let spec = ServiceSpec { name: "web".into(), image: "none:1".into(), replicas: 0, ..ServiceSpec::default() };
-    let request = CreateServiceRequest { request_id: request_id(12), spec: Some(spec) };
+    let request = CreateServiceRequest { request_id: request_id(12), spec: Some(service_spec("web", 0)) };
     ControlClient::new(adam).create_service(request).await.expect("adam is not revoked");
     let next = tokio::time::timeout(DEADLINE, of_adam.message()).await.expect("the event arrives in time");
     next.expect("the stream is open").expect("the stream is open");
@@ -97,14 +82,8 @@ async fn the_open_streams_of_a_revoked_client_end_but_not_those_of_others() {
 async fn a_revoked_worker_loses_its_session_and_cannot_reconnect() {
     let server = SecureManager::start(11);
     let callers = server.callers().await;
-    let worker = callers[1].1.clone();
-    let (to_leader, messages) = mpsc::channel(4);
-    let hello = worker_message::Message::Hello(crate::worker::hello(&request_id(1), "w1"));
-    to_leader.send(WorkerMessage { message: Some(hello) }).await.expect("the channel is open");
-    let opened = DispatcherClient::new(worker.clone()).session(ReceiverStream::new(messages)).await;
-    let mut session = opened.expect("a worker may open a session").into_inner();
-    session.message().await.expect("the leader welcomes the worker").expect("the leader welcomes the worker");
-    let mut control = ControlClient::new(callers[2].1.clone());
+    let mut session = welcomed_session(callers.worker.clone()).await;
+    let mut control = ControlClient::new(callers.client);
     control
         .upgrade_cluster(UpgradeClusterRequest { request_id: request_id(12) })
         .await
@@ -115,6 +94,6 @@ async fn a_revoked_worker_loses_its_session_and_cannot_reconnect() {
     // Its connection is closed later in any case, which would be an error here.
     let ended = async { while session.message().await.expect("the leader ends the session itself").is_some() {} };
     tokio::time::timeout(DEADLINE, ended).await.expect("the worker's session ends");
-    let refused = refusal(&worker, "/goat.v1.Dispatcher/Session").await;
+    let refused = refusal(&callers.worker, "/goat.v1.Dispatcher/Session").await;
     assert!(refused.metadata().contains_key(goat_proto::REMOVED), "an honest worker stops its tasks: {refused}");
 }

@@ -43,7 +43,7 @@ fn grant(role: &str) -> Option<Grant> {
 }
 
 fn admin(server: &SecureManager) -> Channel {
-    server.channel_of(&server.path("m1/client.pem"))
+    server.channel_of("m1/client.pem")
 }
 
 async fn started(subnet: u8) -> SecureManager {
@@ -54,14 +54,9 @@ async fn started(subnet: u8) -> SecureManager {
 
 /// Returns a connection of a new client, whose name is `the-ROLE`.
 async fn client(server: &SecureManager, role: &str, valid_for_ms: u64) -> Channel {
-    let own = CertificateRequest::new().unwrap();
     let name = format!("the-{role}");
-    let file = server.path(&name);
-    let certificate_request = own.as_bytes().to_vec().into();
-    let request = IssueClientRequest { name, certificate_request, grant: grant(role), valid_for_ms };
-    let reply = IdentityClient::new(admin(server)).issue_client(request).await.unwrap().into_inner();
-    own.into_credentials(&reply.certificate, &reply.authorities).unwrap().save(&file).unwrap();
-    server.channel_of(&file)
+    let request = IssueClientRequest { name, grant: grant(role), valid_for_ms, ..Default::default() };
+    server.issue("m1/client.pem", request).await.unwrap()
 }
 
 async fn set_role(server: &SecureManager, name: &str, role: &str, number: usize) {
@@ -163,12 +158,11 @@ async fn a_fixed_term_ends_on_an_open_connection_in_spite_of_a_renewal() {
     let own = CertificateRequest::new().unwrap();
     let request = RenewRequest { certificate_request: own.as_bytes().to_vec().into() };
     let reply = IdentityClient::new(channel.clone()).renew(request).await.unwrap().into_inner();
-    own.into_credentials(&reply.certificate, &reply.authorities).unwrap().save(&server.path("renewed")).unwrap();
-    for channel in [server.channel_of(&server.path("renewed")), channel] {
+    for channel in [server.save_credentials("renewed", own, &reply.certificate, &reply.authorities), channel] {
         let refusal = async || call(channel.clone(), "/goat.v1.Control/GetStatus").await.err();
         wait_for("the certificate has ended", refusal).await;
     }
-    let late = call(server.channel_of(&server.path("renewed")), "/goat.v1.Identity/Renew").await.unwrap_err();
+    let late = call(server.channel_of("renewed"), "/goat.v1.Identity/Renew").await.unwrap_err();
     assert_ne!(late.code(), Code::InvalidArgument, "the request has got to the method: {late}");
 }
 

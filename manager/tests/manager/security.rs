@@ -1,21 +1,27 @@
 //! Access control and secrets of a real manager.
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use goat_proto::v1::GetJoinTokenRequest;
+use goat_proto::v1::dispatcher_client::DispatcherClient;
 use goat_proto::v1::identity_client::IdentityClient;
+use goat_proto::v1::{
+    GetJoinTokenRequest, Hello, IssueClientRequest, JoinWorkerRequest, ManagerMessage, WorkerMessage, worker_message,
+};
+use goat_tls::credentials::CertificateRequest;
 use goat_tls::{Connector, Credentials, JoinToken, Role, Transport};
 use prost::Message;
 use prost_types::FileDescriptorSet;
 use tempfile::TempDir;
+use tokio_stream::StreamExt as _;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Request, Status};
+use tonic::{Code, Request, Status, Streaming};
 
-use crate::cluster::{exit_and_stderr, request_id, wait_for};
+use crate::cluster::{assert_exit, exit_and_stderr, free_address, request_id, wait_for};
+use crate::worker::hello;
 
 pub(crate) const CONNECT: Duration = Duration::from_secs(2);
 
@@ -36,12 +42,10 @@ impl Drop for SecureManager {
 impl SecureManager {
     pub(crate) fn start(subnet: u8) -> Self {
         let dir = tempfile::tempdir().expect("the directory is writable");
-        let free = std::net::TcpListener::bind(format!("127.85.{subnet}.1:0")).expect("loopback has free ports");
-        let address = free.local_addr().expect("the listener is bound").to_string();
-        drop(free);
+        let address = free_address(&format!("127.85.{subnet}.1"));
         let data_dir = dir.path().join("m1").display().to_string();
-        let (code, text) = exit_and_stderr(&["init", "--name", "m1", "--advertise", &address, "--data-dir", &data_dir]);
-        assert_eq!(code, Some(0), "{text}");
+        let outcome = exit_and_stderr(&["init", "--name", "m1", "--advertise", &address, "--data-dir", &data_dir]);
+        assert_exit(outcome, 0, &[]);
         let log = std::fs::File::create(dir.path().join("log")).expect("the directory is writable");
         let child = Command::new(env!("CARGO_BIN_EXE_goat-manager"))
             .args(["run", "--listen", &address, "--data-dir", &data_dir, "--log-level", "debug"])
@@ -64,15 +68,41 @@ impl SecureManager {
         connector.channel(&endpoint)
     }
 
-    pub(crate) fn channel_of(&self, credentials: &Path) -> Channel {
-        let credentials =
-            Credentials::load(credentials).expect("the credentials are readable").expect("the events are remembered");
-        let transport = Transport::new(credentials).expect("the credentials match");
-        self.channel(&Connector::new(transport, Role::Manager, None, CONNECT))
+    /// A connector with the credentials in this file of the test's directory.
+    pub(crate) fn connector_of(&self, file: &str) -> Connector {
+        let credentials = Credentials::load(&self.path(file)).expect("the credentials are readable");
+        let transport = Transport::new(credentials.expect("the credentials exist")).expect("the credentials match");
+        Connector::new(transport, Role::Manager, None, CONNECT)
+    }
+
+    pub(crate) fn channel_of(&self, file: &str) -> Channel {
+        self.channel(&self.connector_of(file))
+    }
+
+    /// Saves the credentials with a certificate and its authorities in this file; returns a channel that uses them.
+    pub(crate) fn save_credentials(
+        &self,
+        file: &str,
+        own: CertificateRequest,
+        certificate: &str,
+        authorities: &str,
+    ) -> Channel {
+        let credentials = own.into_credentials(certificate, authorities).expect("the credentials match");
+        credentials.save(&self.path(file)).expect("the directory is writable");
+        self.channel_of(file)
+    }
+
+    /// Issues a client's certificate with the credentials in the file `issuer`; returns a channel that uses it.
+    pub(crate) async fn issue(&self, issuer: &str, request: IssueClientRequest) -> Result<Channel, Status> {
+        let own = CertificateRequest::new().expect("the request is created");
+        let file = format!("{}.pem", request.name);
+        let request = IssueClientRequest { certificate_request: own.as_bytes().to_vec().into(), ..request };
+        let reply = IdentityClient::new(self.channel_of(issuer)).issue_client(request).await?.into_inner();
+        Ok(self.save_credentials(&file, own, &reply.certificate, &reply.authorities))
     }
 
     pub(crate) async fn token(&self, role: &str, rotate: bool) -> String {
-        let mut identity = IdentityClient::new(self.channel_of(&self.path("m1/client.pem")));
+        let mut identity = IdentityClient::new(self.channel_of("m1/client.pem"));
         wait_for("the manager returns a token", async || {
             let request = GetJoinTokenRequest { request_id: request_id(7), role: role.into(), rotate };
             Some(identity.get_join_token(request).await.ok()?.into_inner().token)
@@ -80,31 +110,44 @@ impl SecureManager {
         .await
     }
 
-    /// One caller of each role, and one that only has a join token.
-    pub(crate) async fn callers(&self) -> Vec<(&'static str, Channel)> {
-        let token = self.token("worker", false).await;
-        let parsed: JoinToken = token.parse().expect("the token is valid");
-        let joining = Connector::for_joining(&parsed, None, CONNECT).expect("the token is valid");
-        let request = goat_tls::credentials::CertificateRequest::new().expect("the request is created");
-        let mut identity = IdentityClient::new(self.channel(&joining));
-        let reply = identity
-            .join_worker(goat_proto::v1::JoinWorkerRequest {
-                secret: parsed.secret().into(),
-                node_id: request_id(1),
-                certificate_request: request.as_bytes().to_vec().into(),
-            })
-            .await
-            .expect("the token allows a worker to join")
-            .into_inner();
-        let worker = request.into_credentials(&reply.certificate, &reply.authorities).expect("the credentials match");
-        worker.save(&self.path("worker.pem")).expect("the directory is writable");
-        vec![
-            ("manager", self.channel_of(&self.path("m1/identity.pem"))),
-            ("worker", self.channel_of(&self.path("worker.pem"))),
-            ("client", self.channel_of(&self.path("m1/client.pem"))),
-            ("nobody", self.channel(&joining)),
-        ]
+    /// Lets a worker join, whose credentials are saved as `worker.pem`.
+    pub(crate) async fn callers(&self) -> Callers {
+        let token: JoinToken = self.token("worker", false).await.parse().expect("the token is valid");
+        let joining = Connector::for_joining(&token, None, CONNECT).expect("the token is valid");
+        let own = CertificateRequest::new().expect("the request is created");
+        let certificate_request = own.as_bytes().to_vec().into();
+        let request = JoinWorkerRequest { secret: token.secret().into(), node_id: request_id(1), certificate_request };
+        let reply = IdentityClient::new(self.channel(&joining)).join_worker(request).await;
+        let reply = reply.expect("the token allows a worker to join").into_inner();
+        Callers {
+            manager: self.channel_of("m1/identity.pem"),
+            worker: self.save_credentials("worker.pem", own, &reply.certificate, &reply.authorities),
+            client: self.channel_of("m1/client.pem"),
+            nobody: self.channel(&joining),
+        }
     }
+}
+
+/// One caller of each role, and one that only has a join token.
+pub(crate) struct Callers {
+    pub(crate) manager: Channel,
+    pub(crate) worker: Channel,
+    pub(crate) client: Channel,
+    pub(crate) nobody: Channel,
+}
+
+/// Opens a session for the worker of [`SecureManager::callers`], which sends only its hello.
+pub(crate) async fn open_session(channel: Channel, hello: Hello) -> Result<Streaming<ManagerMessage>, Status> {
+    let hello = WorkerMessage { message: Some(worker_message::Message::Hello(hello)) };
+    let messages = tokio_stream::once(hello).chain(tokio_stream::pending());
+    Ok(DispatcherClient::new(channel).session(messages).await?.into_inner())
+}
+
+/// Opens a session for that worker as `w1`, and reads the manager's first message.
+pub(crate) async fn welcomed_session(channel: Channel) -> Streaming<ManagerMessage> {
+    let mut session = open_session(channel, hello(&request_id(1), "w1")).await.expect("a worker may open a session");
+    session.message().await.expect("the leader welcomes the worker").expect("the leader welcomes the worker");
+    session
 }
 
 pub(crate) fn methods() -> Vec<String> {
@@ -145,7 +188,8 @@ fn is_denied_by_role(answer: &Result<(), Status>) -> bool {
 async fn every_role_may_call_what_it_needs_and_nothing_else() {
     let server = SecureManager::start(1);
     let mut cells = 0;
-    for (role, channel) in server.callers().await {
+    let Callers { manager, worker, client, nobody } = server.callers().await;
+    for (role, channel) in [("manager", manager), ("worker", worker), ("client", client), ("nobody", nobody)] {
         for method in methods() {
             let answer = call(channel.clone(), &method).await;
             let code = answer.as_ref().err().map_or(Code::Ok, Status::code);
@@ -178,10 +222,7 @@ async fn callers_without_a_certificate_of_the_cluster_cannot_connect() {
     let token = server.token("worker", false).await;
     other.token("worker", false).await;
     // A client of another cluster.
-    let theirs = Credentials::load(&other.path("m1/client.pem"))
-        .expect("the credentials are readable")
-        .expect("the credentials exist");
-    let stranger = Connector::new(Transport::new(theirs).expect("the credentials match"), Role::Manager, None, CONNECT);
+    let stranger = other.connector_of("m1/client.pem");
     let refused = call(server.channel(&stranger), "/goat.v1.Control/GetStatus").await.expect_err("another cluster");
     assert_eq!(refused.code(), Code::Unavailable, "{refused:?}");
     // A caller without TLS.
@@ -194,9 +235,7 @@ async fn callers_without_a_certificate_of_the_cluster_cannot_connect() {
     let text = goat_tls::connect::root_cause("it", &refused);
     assert!(text.contains(goat_tls::connect::WRONG_AUTHORITY), "{text}");
     // The manager still serves its own clients.
-    call(server.channel_of(&server.path("m1/client.pem")), "/goat.v1.Control/GetStatus")
-        .await
-        .expect("the manager still answers");
+    call(server.channel_of("m1/client.pem"), "/goat.v1.Control/GetStatus").await.expect("the manager still answers");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -223,8 +262,7 @@ async fn a_join_token_is_valid_for_one_role_until_it_is_replaced() {
     assert_ne!(newer, manager);
     let (_, text) = join(&manager);
     assert!(text.contains("it was replaced by a newer one") && text.contains("goatctl cluster join-token"), "{text}");
-    let (code, text) = join(&newer);
-    assert_eq!(code, Some(0), "{text}");
+    assert_exit(join(&newer), 0, &[]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -244,27 +282,19 @@ fn a_manager_without_valid_credentials_does_not_start() {
     let dir = tempfile::tempdir().expect("the directory is writable");
     let data_dir = dir.path().join("m1");
     let text_dir = data_dir.display().to_string();
-    let (code, text) =
-        exit_and_stderr(&["init", "--name", "m1", "--advertise", "127.85.6.1:1", "--data-dir", &text_dir]);
-    assert_eq!(code, Some(0), "{text}");
+    let outcome = exit_and_stderr(&["init", "--name", "m1", "--advertise", "127.85.6.1:1", "--data-dir", &text_dir]);
+    assert_exit(outcome, 0, &[]);
     let run = |more: &[&str]| {
         exit_and_stderr(&[&["run", "--data-dir", &text_dir, "--listen", "127.85.6.1:0"], more].concat())
     };
-    let (code, text) = run(&["--plaintext"]);
-    assert_eq!(code, Some(1), "{text}");
-    assert!(text.contains("the cluster is encrypted: leave out --plaintext"), "{text}");
+    assert_exit(run(&["--plaintext"]), 1, &["the cluster is encrypted: leave out --plaintext"]);
     let file = data_dir.join("identity.pem");
     std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o644)).expect("the test owns the process");
-    let (code, text) = run(&[]);
-    assert_eq!(code, Some(1), "{text}");
-    assert!(text.contains("is readable by other users (mode 644)"), "{text}");
+    assert_exit(run(&[]), 1, &["is readable by other users (mode 644)"]);
     std::fs::remove_file(&file).expect("the test owns the process");
-    let (code, text) = run(&[]);
-    assert_eq!(code, Some(1), "{text}");
-    assert!(text.contains("identity.pem is missing") && text.contains("goatctl manager rm"), "{text}");
-    let (code, text) = exit_and_stderr(&["run", "--plaintext", "--data-dir", &text_dir, "--listen", "0.0.0.0:0"]);
-    assert_eq!(code, Some(2), "{text}");
-    assert!(text.contains("without encryption only loopback is allowed"), "{text}");
+    assert_exit(run(&[]), 1, &["identity.pem is missing", "goatctl manager rm"]);
+    let outcome = exit_and_stderr(&["run", "--plaintext", "--data-dir", &text_dir, "--listen", "0.0.0.0:0"]);
+    assert_exit(outcome, 2, &["without encryption only loopback is allowed"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -274,7 +304,7 @@ async fn guessing_a_join_secret_is_slow() {
     let joining = Connector::for_joining(&token, None, CONNECT).expect("the token is valid");
     let mut answers = Vec::new();
     for guess in 0..20_u64 {
-        let request = goat_proto::v1::JoinWorkerRequest { secret: format!("{guess:026}"), ..Default::default() };
+        let request = JoinWorkerRequest { secret: format!("{guess:026}"), ..Default::default() };
         let refused = IdentityClient::new(server.channel(&joining)).join_worker(request).await;
         answers.push(refused.expect_err("the secret is wrong").code());
     }

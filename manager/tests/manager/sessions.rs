@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use goat_proto::v1::{
-    Assignment, GetStatusRequest, Hello, Inventory, ListNodesRequest, ListTasksRequest, RemoveServiceRequest,
-    ServiceSpec, Task, TaskReport, WatchEventsRequest, manager_message,
+    Assignment, Hello, Inventory, ListTasksRequest, RemoveServiceRequest, ServiceSpec, Task, TaskReport,
+    WatchEventsRequest, manager_message,
 };
 use tonic::Code;
 
-use crate::cluster::{Cluster, request_id, wait_for};
+use crate::cluster::{Cluster, request_id, service_spec, wait_for};
 use crate::worker::{self, Session, expect_welcome, hello};
 
 pub const A: &str = "aaaaaaaaaaaa";
@@ -16,19 +16,20 @@ pub const B: &str = "bbbbbbbbbbbb";
 
 /// Opens a session with the leader; returns it with the leader's position.
 pub async fn session(cluster: &Cluster, node_id: &str, name: &str) -> (Session, usize) {
+    session_through(cluster, 0, hello(node_id, name)).await
+}
+
+/// Like [`session`], with the leader that the manager `asked` knows.
+async fn session_through(cluster: &Cluster, asked: usize, hello: Hello) -> (Session, usize) {
     wait_for("a leader welcomes the worker", async || {
-        let leader = cluster.leader(0).await?;
-        match worker::open(&cluster.managers[leader], hello(node_id, name)).await {
-            Ok((session, manager_message::Message::Welcome(_))) => Some((session, leader)),
-            _ => None,
-        }
+        let leader = cluster.leader(asked).await?;
+        Some((worker::try_welcome(&cluster.managers[leader], hello.clone()).await?, leader))
     })
     .await
 }
 
 /// Opens a worker's session with the leader; returns it with the leader's position and the worker's only task.
 pub async fn session_with_task(cluster: &Cluster, on_disconnect: &str) -> (Session, usize, Assignment) {
-    cluster.wait_until_all_vote().await;
     let (mut worker, leader) = session(cluster, A, "w1").await;
     cluster.create_spec(leader, web(1, on_disconnect), &request_id(1)).await.expect("a quorum is available");
     let task = worker.next_assignment(|_| true).await;
@@ -43,31 +44,23 @@ fn running(task: &Assignment) -> Hello {
 }
 
 fn web(replicas: u32, on_disconnect: &str) -> ServiceSpec {
-    ServiceSpec {
-        name: "web".into(),
-        image: "web:1".into(),
-        replicas,
-        on_disconnect: on_disconnect.into(),
-        ..ServiceSpec::default()
-    }
+    ServiceSpec { image: "web:1".into(), on_disconnect: on_disconnect.into(), ..service_spec("web", replicas) }
 }
 
 async fn tasks(cluster: &Cluster, at: usize) -> Vec<Task> {
-    let mut client = cluster.managers[at].client().await.expect("the manager runs");
+    let mut client = cluster.client(at).await;
     let request = ListTasksRequest { all: true, ..ListTasksRequest::default() };
     client.list_tasks(request).await.expect("the manager answers").into_inner().tasks
 }
 
 pub async fn node_state(cluster: &Cluster, at: usize, name: &str) -> String {
-    let mut client = cluster.managers[at].client().await.expect("the manager runs");
-    let nodes = client.list_nodes(ListNodesRequest::default()).await.expect("the manager answers").into_inner().nodes;
+    let nodes = cluster.nodes(at).await.expect("the manager answers");
     nodes.into_iter().find(|node| node.name == name).expect("the node has registered").state
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_receives_its_tasks_and_every_manager_returns_its_reports() {
-    let cluster = Cluster::new(20);
-    cluster.wait_until_all_vote().await;
+    let cluster = Cluster::start(20).await;
     let (mut worker, leader) = session(&cluster, A, "w1").await;
     worker.send_heartbeats();
     cluster.create_spec(leader, web(1, "keep"), &request_id(1)).await.expect("a quorum is available");
@@ -89,7 +82,7 @@ async fn a_worker_receives_its_tasks_and_every_manager_returns_its_reports() {
 
     // A later change of the same task is sent as well.
     let request = RemoveServiceRequest { request_id: request_id(2), reference: "web".into() };
-    let mut client = cluster.managers[leader].client().await.expect("the manager runs");
+    let mut client = cluster.client(leader).await;
     client.remove_service(request).await.expect("a quorum is available");
     let last = worker.next_assignment(|received| received.task_id == next.task_id).await;
     assert_ne!(last.desired, "running");
@@ -97,8 +90,7 @@ async fn a_worker_receives_its_tasks_and_every_manager_returns_its_reports() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_redirects_workers_and_foreign_workers_are_refused() {
-    let cluster = Cluster::new(21);
-    cluster.wait_until_all_vote().await;
+    let cluster = Cluster::start(21).await;
     let (_worker, leader) = session(&cluster, A, "w1").await;
     let follower = (leader + 1) % 3;
     match worker::open(&cluster.managers[follower], hello(B, "w2")).await.expect("the manager answers").1 {
@@ -122,7 +114,7 @@ async fn a_follower_redirects_workers_and_foreign_workers_are_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newer_session_replaces_the_older_one_and_gets_the_full_set() {
-    let cluster = Cluster::new(22);
+    let cluster = Cluster::start(22).await;
     let (mut older, leader, task) = session_with_task(&cluster, "keep").await;
 
     let (mut newer, answer) =
@@ -132,29 +124,19 @@ async fn a_newer_session_replaces_the_older_one_and_gets_the_full_set() {
     let received: Vec<String> = newer.next_full_set().await.into_iter().map(|task| task.task_id).collect();
     assert_eq!(received, [task.task_id]);
     assert_eq!(tasks(&cluster, leader).await[0].state, "running", "the hello reported the state");
-    loop {
-        match older.next().await {
-            Ok(manager_message::Message::Redirect(_)) | Err(_) => break,
-            Ok(_) => {}
-        }
-    }
+    while !matches!(older.next().await, Ok(manager_message::Message::Redirect(_)) | Err(_)) {}
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_worker_is_marked_down_after_its_lease_and_its_leased_task_is_moved() {
-    let cluster = Cluster::with(23, &["--worker-heartbeat-ms", "200", "--lease-ttl-ms", "1600"]);
+    let cluster = Cluster::start_with(23, &["--worker-heartbeat-ms", "200", "--lease-ttl-ms", "1600"]).await;
     let (mut silent, leader, task) = session_with_task(&cluster, "stop").await;
     silent.send_heartbeat(1).await;
-    loop {
-        if let manager_message::Message::Lease(grant) = silent.next().await.expect("the session is open") {
-            break assert_eq!(grant.heartbeat_sequence, 1);
-        }
-    }
+    assert_eq!(silent.next_grant().await.heartbeat_sequence, 1);
     let granted = std::time::Instant::now();
     silent.report(1, &task.task_id, "running").await;
     wait_for("the status warns that no worker responds", async || {
-        let mut client = cluster.managers[leader].client().await.ok()?;
-        let warnings = client.get_status(GetStatusRequest::default()).await.ok()?.into_inner().warnings;
+        let warnings = cluster.status(leader).await?.warnings;
         warnings.iter().any(|warning| warning.starts_with("no worker is responding")).then_some(())
     })
     .await;
@@ -172,9 +154,7 @@ async fn a_silent_worker_is_marked_down_after_its_lease_and_its_leased_task_is_m
         .expect("the lost task is remembered");
     assert_eq!((lost.state.as_str(), lost.reason.as_str()), ("lost", "node-lost"));
 
-    let (mut back, answer) =
-        worker::open(&cluster.managers[leader], hello(A, "w1")).await.expect("the manager answers");
-    expect_welcome(answer);
+    let mut back = worker::welcomed(&cluster.managers[leader], hello(A, "w1")).await.expect("the manager answers");
     let assigned: Vec<_> = back.next_full_set().await.into_iter().map(|lost| (lost.task_id, lost.desired)).collect();
     assert_eq!(assigned, [(task.task_id, "stopped".to_owned())], "the worker keeps the output of a lost task");
     assert_eq!(node_state(&cluster, leader, "w1").await, "ready");
@@ -182,21 +162,12 @@ async fn a_silent_worker_is_marked_down_after_its_lease_and_its_leased_task_is_m
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_leader_takes_over_the_workers_without_losing_a_task() {
-    let mut cluster = Cluster::new(24);
-    cluster.wait_until_all_vote().await;
+    let mut cluster = Cluster::start(24).await;
     let (mut worker, leader) = session(&cluster, A, "w1").await;
     cluster.create_spec(leader, web(2, ""), &request_id(1)).await.expect("a quorum is available");
     let task = worker.next_assignment(|task| task.slot == 2).await;
     cluster.managers[leader].kill();
-    let asked = (leader + 1) % 3;
-    let (mut again, leader) = wait_for("another leader welcomes the worker", async || {
-        let leader = cluster.leader(asked).await?;
-        match worker::open(&cluster.managers[leader], hello(A, "w1")).await {
-            Ok((session, manager_message::Message::Welcome(_))) => Some((session, leader)),
-            _ => None,
-        }
-    })
-    .await;
+    let (mut again, leader) = session_through(&cluster, (leader + 1) % 3, hello(A, "w1")).await;
     assert!(again.term > worker.term);
     let received = again.next_assignment(|received| received.slot == 2).await;
     assert_eq!((received.task_id, received.attempt), (task.task_id, 1));
@@ -205,11 +176,10 @@ async fn a_new_leader_takes_over_the_workers_without_losing_a_task() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_manager_streams_events() {
-    let cluster = Cluster::new(25);
-    cluster.wait_until_all_vote().await;
+    let cluster = Cluster::start(25).await;
     let (mut worker, leader) = session(&cluster, A, "w1").await;
     let follower = (leader + 1) % 3;
-    let mut client = cluster.managers[follower].client().await.expect("the manager runs");
+    let mut client = cluster.client(follower).await;
     let request = WatchEventsRequest { follow: true, service: "web".into(), ..WatchEventsRequest::default() };
     let mut events = client.watch_events(request).await.expect("the manager answers").into_inner();
     cluster.create_spec(leader, web(1, "keep"), &request_id(1)).await.expect("a quorum is available");
@@ -230,13 +200,12 @@ async fn every_manager_streams_events() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_that_still_runs_on_a_returning_worker_is_readopted() {
-    let cluster = Cluster::with(27, &["--worker-heartbeat-ms", "200", "--lease-ttl-ms", "1600"]);
+    let cluster = Cluster::start_with(27, &["--worker-heartbeat-ms", "200", "--lease-ttl-ms", "1600"]).await;
     let (silent, leader, task) = session_with_task(&cluster, "keep").await;
     silent.report(1, &task.task_id, "running").await;
     // Another worker that responds, without which no worker is marked down, and that has no free resources.
     let full = Hello { inventory: Some(Inventory::default()), ..hello(B, "w2") };
-    let (full, answer) = worker::open(&cluster.managers[leader], full).await.expect("the manager answers");
-    expect_welcome(answer);
+    let full = worker::welcomed(&cluster.managers[leader], full).await.expect("the manager answers");
     full.send_heartbeats();
     let replaced = async || {
         let tasks = tasks(&cluster, leader).await;
@@ -245,9 +214,7 @@ async fn a_task_that_still_runs_on_a_returning_worker_is_readopted() {
     let waiting = wait_for("a replacement waits for room", replaced).await;
     assert_eq!((waiting.state.as_str(), waiting.cause.as_str()), ("pending", "node-lost"));
 
-    let (mut back, answer) =
-        worker::open(&cluster.managers[leader], running(&task)).await.expect("the manager answers");
-    expect_welcome(answer);
+    let mut back = worker::welcomed(&cluster.managers[leader], running(&task)).await.expect("the manager answers");
     let received = back.next_assignment(|_| true).await;
     assert_eq!((&received.task_id, received.desired.as_str(), received.attempt), (&task.task_id, "running", 3));
     let states: Vec<String> = tasks(&cluster, leader).await.into_iter().map(|task| task.state).collect();
@@ -257,7 +224,7 @@ async fn a_task_that_still_runs_on_a_returning_worker_is_readopted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn implausible_reports_are_ignored_and_logged_once_per_worker() {
-    let cluster = Cluster::new(28);
+    let cluster = Cluster::start(28).await;
     let (mut honest, leader, task) = session_with_task(&cluster, "keep").await;
     honest.report(1, &task.task_id, "running").await;
     honest.wait_for_ack(1).await;

@@ -4,17 +4,11 @@ use std::collections::BTreeSet;
 
 use goat_core::archive::{Reader, SnapshotHeader};
 use goat_core::state::State;
-use goat_proto::v1::SaveSnapshotRequest;
 
 use crate::cluster::{Cluster, request_id};
 
 async fn saved(cluster: &Cluster, at: usize) -> (SnapshotHeader, State) {
-    let mut client = cluster.managers[at].client().await.expect("the manager runs");
-    let mut pieces = client.save_snapshot(SaveSnapshotRequest {}).await.expect("a quorum is available").into_inner();
-    let mut file = Vec::new();
-    while let Some(piece) = pieces.message().await.expect("the stream is complete") {
-        file.extend_from_slice(&piece.data);
-    }
+    let file = cluster.save_snapshot(at).await;
     let mut reader = Reader::begin(&file[..]).expect("the token is valid");
     let mut rows = Vec::new();
     while let Some(row) = reader.next_row().expect("the row is intact") {
@@ -25,8 +19,7 @@ async fn saved(cluster: &Cluster, at: usize) -> (SnapshotHeader, State) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_from_any_manager_contains_all_acknowledged_writes() {
-    let cluster = Cluster::new(25);
-    cluster.wait_until_all_vote().await;
+    let cluster = Cluster::start(25).await;
     let mut names = BTreeSet::new();
     for at in [0, 1, 2] {
         let name = format!("s{at}");

@@ -9,10 +9,10 @@ use crate::sessions::session_with_task;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn task_output_is_available_through_any_manager() {
-    let cluster = Cluster::new(26);
+    let cluster = Cluster::start(26).await;
     let (mut worker, leader, task) = session_with_task(&cluster, "keep").await;
     for at in 0..3 {
-        let mut client = cluster.managers[at].client().await.expect("the manager runs");
+        let mut client = cluster.client(at).await;
         let request = TaskLogsRequest { reference: task.task_id.clone(), ..TaskLogsRequest::default() };
         let asked = tokio::spawn(async move { client.task_logs(request).await });
         let wanted = loop {

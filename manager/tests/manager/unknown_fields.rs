@@ -34,7 +34,7 @@ async fn a_client_erases_only_the_fields_that_it_knows() {
     let mounts = vec![Mount { source: "data".into(), target: "/d".into(), shared: true, ..Mount::default() }];
     let spec = ServiceSpec { name: "web".into(), image: "a:1".into(), container, mounts, ..ServiceSpec::default() };
     cluster.create_spec(0, spec, &request_id(2)).await.expect("the spec is valid");
-    let client = cluster.managers[0].client().await.expect("the manager runs");
+    let client = cluster.client(0).await;
     let get = async || {
         let request = GetServiceRequest { read: None, reference: "web".into() };
         client.clone().get_service(request).await.expect("the service exists").into_inner()

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use goat_proto::v1::{
-    Assignment, Heartbeat, Hello, Inventory, ManagerMessage, Resources, TaskReport, TaskReports, Welcome,
+    Assignment, Heartbeat, Hello, Inventory, LeaseGrant, ManagerMessage, Resources, TaskReport, TaskReports, Welcome,
     WorkerMessage, manager_message, worker_message,
 };
 use tokio::sync::mpsc;
@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::cluster::{DEADLINE, Manager};
+use crate::cluster::{DEADLINE, Manager, wait_for};
 
 /// Shorter than the interval of agents, so that tests are fast.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
@@ -48,6 +48,23 @@ pub async fn open(manager: &Manager, hello: Hello) -> Result<(Session, manager_m
     let mut session = Session { to_leader, from_leader, term: 0 };
     let first = session.next().await?;
     Ok((session, first))
+}
+
+/// Like [`open`], with a manager whose first message must be a welcome.
+pub async fn welcomed(manager: &Manager, hello: Hello) -> Result<Session, Status> {
+    let (session, answer) = open(manager, hello).await?;
+    expect_welcome(answer);
+    Ok(session)
+}
+
+/// Opens a session; `None` unless the manager welcomes the worker.
+pub async fn try_welcome(manager: &Manager, hello: Hello) -> Option<Session> {
+    let (session, answer) = open(manager, hello).await.ok()?;
+    matches!(answer, manager_message::Message::Welcome(_)).then_some(session)
+}
+
+pub async fn wait_for_welcome(manager: &Manager, hello: Hello) -> Session {
+    wait_for("the manager welcomes the worker", async || try_welcome(manager, hello.clone()).await).await
 }
 
 impl Session {
@@ -103,8 +120,16 @@ impl Session {
         }
     }
 
-    /// Waits for an assignment that fits.
-    pub async fn next_assignment(&mut self, fits: impl Fn(&Assignment) -> bool) -> Assignment {
+    pub async fn next_grant(&mut self) -> LeaseGrant {
+        loop {
+            if let manager_message::Message::Lease(grant) = self.next().await.expect("the session is open") {
+                return grant;
+            }
+        }
+    }
+
+    /// Receives assignments until one fits, and returns that one.
+    pub async fn next_assignment(&mut self, mut fits: impl FnMut(&Assignment) -> bool) -> Assignment {
         // Lease grants keep arriving, so the session is never silent.
         let next_assignment = async {
             loop {
@@ -113,7 +138,7 @@ impl Session {
                     manager_message::Message::Changes(changes) => changes.set,
                     _ => continue,
                 };
-                if let Some(task) = tasks.into_iter().find(&fits) {
+                if let Some(task) = tasks.into_iter().find(&mut fits) {
                     return task;
                 }
             }
@@ -124,20 +149,7 @@ impl Session {
     /// Receives assignments until they include `count` different tasks.
     pub async fn receive_assignments(&mut self, count: usize) {
         let mut seen = BTreeSet::new();
-        let all_seen = async {
-            while seen.len() < count {
-                match self.next().await.expect("the session is open") {
-                    manager_message::Message::Assignments(all) => {
-                        seen.extend(all.tasks.into_iter().map(|task| task.task_id))
-                    }
-                    manager_message::Message::Changes(changes) => {
-                        seen.extend(changes.set.into_iter().map(|task| task.task_id));
-                    }
-                    _ => {}
-                }
-            }
-        };
-        tokio::time::timeout(DEADLINE, all_seen).await.expect("all tasks arrive in time");
+        self.next_assignment(|task| seen.insert(task.task_id.clone()) && seen.len() == count).await;
     }
 
     /// Sends heartbeats in the background until the session ends or the returned task is aborted.

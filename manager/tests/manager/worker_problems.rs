@@ -1,6 +1,6 @@
 //! Problems of workers that only requests reveal are warnings of every manager's status.
 
-use goat_proto::v1::{GetStatusRequest, Hello};
+use goat_proto::v1::Hello;
 
 use crate::cluster::{Cluster, wait_for};
 use crate::reinstalled_worker::find_orphans;
@@ -10,19 +10,16 @@ use crate::worker::{self, hello};
 /// Waits until each manager's status has a warning that starts with `start`, and returns one of them.
 async fn wait_for_warning(cluster: &Cluster, start: &str) -> String {
     let mut found = String::new();
-    for manager in &cluster.managers {
-        found = wait_for(start, async || {
-            let reply = manager.client().await.ok()?.get_status(GetStatusRequest::default()).await.ok()?;
-            reply.into_inner().warnings.into_iter().find(|warning| warning.starts_with(start))
-        })
-        .await;
+    for at in 0..cluster.managers.len() {
+        let warning = async || cluster.status(at).await?.warnings.into_iter().find(|text| text.starts_with(start));
+        found = wait_for(start, warning).await;
     }
     found
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_manager_warns_about_refused_copies_and_containers_without_an_agent() {
-    let cluster = Cluster::new(60);
+    let cluster = Cluster::start(60).await;
     let (old, leader, task) = session_with_task(&cluster, "keep").await;
     // Another worker has found the task's container on its machine.
     let none: [&str; 0] = [];

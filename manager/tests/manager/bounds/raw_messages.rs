@@ -15,7 +15,7 @@ use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 use tokio_stream::StreamExt as _;
 use tonic::Status;
 use tonic::client::Grpc;
-use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
 
 use super::bound::Bound;
@@ -97,7 +97,7 @@ impl Schema {
 
     /// For each text, list and map in a message: its name, and bytes that put it over its bound when they are appended
     /// to the message.
-    pub fn over_bound(&self, message: &str, bounds: &BTreeMap<&str, Bound>) -> Vec<(String, Vec<u8>)> {
+    pub fn over_bound(&self, message: &str, bounds: &BTreeMap<String, Bound>) -> Vec<(String, Vec<u8>)> {
         let mut found = Vec::new();
         for field in &self.messages[message].field {
             let name = format!("{message}.{}", field.name());
@@ -180,20 +180,10 @@ fn valid_element(message: &str) -> Vec<u8> {
     }
 }
 
-fn varint(mut value: usize, out: &mut Vec<u8>) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
-}
-
 /// Encodes a length-delimited field.
 pub fn delimited(number: i32, value: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
-    varint((number as usize) << 3 | 2, &mut out);
-    varint(value.len(), &mut out);
-    out.extend_from_slice(value);
+    prost::encoding::bytes::encode(number as u32, &value.to_vec(), &mut out);
     out
 }
 
@@ -223,10 +213,6 @@ impl Encoder for Raw {
     fn encode(&mut self, item: Vec<u8>, to: &mut EncodeBuf<'_>) -> Result<(), Status> {
         bytes::BufMut::put_slice(to, &item);
         Ok(())
-    }
-
-    fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::default()
     }
 }
 
