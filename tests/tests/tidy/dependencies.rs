@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use goat_tests::manifest::{dependencies, members};
 use goat_tests::tree::{root, sources};
+use toml::{Table, Value};
 
 /// The crates of this workspace that each crate may depend on, also in its tests.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
@@ -31,8 +31,33 @@ const FORBIDDEN_IN_CORE: &[&str] = &["tokio", "tonic", "rocksdb", "bollard", "tr
 /// Dependencies that only generated code uses.
 const GENERATED: &[&str] = &["tonic-prost"];
 
-fn manifest(dir: &str) -> String {
-    std::fs::read_to_string(root().join(dir).join("Cargo.toml")).expect("every member has a manifest")
+fn manifest(dir: &str) -> Table {
+    std::fs::read_to_string(root().join(dir).join("Cargo.toml")).unwrap().parse().unwrap()
+}
+
+fn members(manifest: &Table) -> BTreeSet<String> {
+    manifest["workspace"]["members"].clone().try_into().unwrap()
+}
+
+/// Returns the crates in all dependency tables, also those for one platform. A renamed crate has both names.
+fn dependencies(manifest: &Table) -> BTreeSet<String> {
+    let platforms = manifest.get("target").and_then(Value::as_table).into_iter().flat_map(Table::values);
+    let mut found: BTreeSet<_> = platforms.filter_map(Value::as_table).flat_map(dependencies).collect();
+    for kind in ["dependencies", "dev-dependencies", "build-dependencies"] {
+        for (name, source) in manifest.get(kind).and_then(Value::as_table).into_iter().flatten() {
+            found.insert(name.clone());
+            found.extend(source.get("package").and_then(Value::as_str).map(str::to_owned));
+        }
+    }
+    found
+}
+
+#[test]
+fn dependencies_are_found_in_every_notation() {
+    let manifest = "[package]\nname = 'x'\n[dependencies]\na.workspace = true\nb = '1'\nc = { package = 'd' }\n\
+                    [dev-dependencies]\ne = '1'\n[dependencies.f]\npackage = 'i'\n\
+                    [target.'cfg(unix)'.dependencies]\ng = '1'\n[features]\nh = []\n";
+    assert_eq!(Vec::from_iter(dependencies(&manifest.parse().unwrap())), ["a", "b", "c", "d", "e", "f", "g", "i"]);
 }
 
 #[test]

@@ -1,9 +1,6 @@
 //! Checks the language of comments and documentation: openings and words that make a sentence hard to read are
-//! reported. A value in the list may only decrease.
+//! reported.
 
-use std::collections::BTreeMap;
-
-use goat_tests::ratchet::differences;
 use goat_tests::tree::{Source, sources};
 
 /// Words that a comment must not start with. It starts with a noun phrase or a verb: "The node's ...", "Returns the
@@ -31,9 +28,6 @@ const TYPE_NAMES: &str = "Alone Aside Asked Asking Blow Book Cast Deed Desk Doin
     Newcomer Parcel Parts Place Placing Promised Ran Refound Remembered Room Roster Scene Seat \
     Seated Seen Sheet Shown Sight Standing Strike Told Undo Unsettled Unwelcome Vain Want Way \
     Weather Who Wish Word Workshop Yard Yardstick";
-
-/// Known number of findings by crate or page.
-const KNOWN: &[(&str, usize)] = &[];
 
 /// Returns the comment of a line of source code, or a line of documentation without its code.
 fn prose(source: &Source, line: &str) -> Option<String> {
@@ -80,27 +74,11 @@ fn findings(source: &Source) -> Vec<String> {
 
 #[test]
 fn comments_and_documentation_use_plain_english() {
-    let (mut counts, mut lines) = (BTreeMap::<String, usize>::new(), Vec::new());
-    for source in
-        sources("").into_iter().filter(|file| [".rs", ".md", ".proto"].iter().any(|end| file.path.ends_with(end)))
-    {
-        // This file contains the words themselves.
-        if source.path == "tests/tests/tidy/language.rs" {
-            continue;
-        }
-        let found = findings(&source);
-        if !found.is_empty() {
-            let part = if source.path.ends_with(".md") {
-                &source.path
-            } else {
-                source.path.split('/').next().unwrap_or_default()
-            };
-            *counts.entry(part.to_owned()).or_default() += found.len();
-            lines.extend(found);
-        }
-    }
-    let text = differences(&counts, KNOWN);
-    assert!(text.is_empty(), "KNOWN in tests/tests/tidy/language.rs:\n{text}\n{}", lines.join("\n"));
+    let mut files = Vec::from_iter([".rs", ".md", ".proto"].into_iter().flat_map(sources));
+    // This file contains the words themselves.
+    files.retain(|source| source.path != "tests/tests/tidy/language.rs");
+    let found: Vec<_> = files.iter().flat_map(findings).collect();
+    assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
 #[test]

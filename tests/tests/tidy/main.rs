@@ -1,23 +1,20 @@
-//! Checks the source tree: sizes of files and functions, file headers, forbidden constructions and links. Known
-//! excesses are listed with their value, which may only decrease.
+//! Checks the source tree: sizes of files, file headers, forbidden constructions and links. Clippy limits the sizes of
+//! functions (clippy.toml).
 
 mod dependencies;
 mod deps;
 mod exceptions;
+mod imports;
 mod language;
 mod pages;
 mod structure;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use exceptions::{SLEEPS, SPAWNS};
-use goat_tests::functions::functions;
-use goat_tests::ratchet::differences;
 use goat_tests::tree::{Source, paths, sources};
 
 const MAX_FILE_LINES: usize = 600;
-const MAX_FUNCTION_LINES: usize = 70;
-const MAX_PARAMETERS: usize = 6;
 
 const TOP_LEVEL: &[&str] = &[
     ".ci",
@@ -28,6 +25,7 @@ const TOP_LEVEL: &[&str] = &[
     "Cargo.toml",
     "LICENSE",
     "README.md",
+    "clippy.toml",
     "core",
     "ctl",
     "deploy",
@@ -52,8 +50,11 @@ const MACHINE_DIRS: &[&str] =
     &[concat!("/wo", "rk/"), concat!("/ro", "ot/"), concat!("/ho", "me/"), concat!("/Us", "ers/")];
 
 fn assert_matches_list(rule: &str, measured: &BTreeMap<String, usize>, known: &[(&str, usize)]) {
-    let text = differences(measured, known);
-    assert!(text.is_empty(), "{rule} (tests/tests/tidy/exceptions.rs):\n{text}");
+    let measured: BTreeSet<_> = measured.iter().map(|(path, count)| (path.as_str(), *count)).collect();
+    let known: BTreeSet<_> = known.iter().copied().collect();
+    let found: Vec<_> = measured.difference(&known).collect();
+    let listed: Vec<_> = known.difference(&measured).collect();
+    assert!(measured == known, "{rule}: found {found:?}, but tests/tests/tidy/exceptions.rs lists {listed:?}");
 }
 
 /// Counts the occurrences of `words` in a part of each file. Files without any are omitted.
@@ -76,23 +77,6 @@ fn files_start_with_a_module_comment() {
     let bare: Vec<_> =
         sources(".rs").into_iter().filter(|file| !file.text.starts_with("//!")).map(|file| file.path).collect();
     assert!(bare.is_empty(), "no `//!` at the start: {bare:?}");
-}
-
-#[test]
-fn functions_are_short_and_have_few_parameters() {
-    let mut bad = Vec::new();
-    for Source { path, text } in sources(".rs") {
-        for function in functions(&text) {
-            let name = format!("{path}: {}", function.name);
-            if function.lines > MAX_FUNCTION_LINES {
-                bad.push(format!("{name} has {} lines, {MAX_FUNCTION_LINES} at most", function.lines));
-            }
-            if function.parameters > MAX_PARAMETERS {
-                bad.push(format!("{name} has {} parameters, {MAX_PARAMETERS} at most", function.parameters));
-            }
-        }
-    }
-    assert!(bad.is_empty(), "{bad:#?}");
 }
 
 #[test]

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use goat_tests::imports::{cyclic_folder_imports, cyclic_imports};
 use goat_tests::tree::{Source, paths, sources};
 
 use crate::exceptions::FOLDER_CYCLES;
+use crate::imports::{cyclic_folder_imports, cyclic_imports};
 
 /// Returns the directory of a source file's crate and the name of its module; `None` for tests and examples of the crate.
 fn module_of(source: &Source) -> Option<(&str, &str)> {
