@@ -34,7 +34,8 @@ pub fn name_warnings(spec: &ServiceSpec) -> Vec<String> {
 pub fn docker_socket_warning(spec: &ServiceSpec) -> Option<String> {
     let wants_manager = spec.placement.constraints.iter().any(|constraint| {
         constraint.label == "node.role"
-            && (constraint.comparison == Comparison::Equal) == (constraint.value == "manager")
+            && constraint.comparison == Comparison::Equal
+            && constraint.equal == (constraint.value == "manager")
     });
     (spec.mounts_docker_socket() && (wants_manager || spec.mode != Mode::Global)).then(|| {
         format!(
@@ -43,4 +44,22 @@ pub fn docker_socket_warning(spec: &ServiceSpec) -> Option<String> {
             spec.name
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{Constraint, Mount};
+
+    #[test]
+    fn a_global_service_with_the_docker_socket_is_warned_only_if_it_runs_on_managers() {
+        let cases =
+            [(true, "manager", true), (false, "worker", true), (true, "worker", false), (false, "manager", false)];
+        for (equal, role, is_warned) in cases {
+            let mounts = vec![Mount { source: "/run/docker.sock".into(), ..Mount::default() }];
+            let mut spec = ServiceSpec { mode: Mode::Global, mounts, ..ServiceSpec::default() };
+            spec.placement.constraints.push(Constraint::equality("node.role", equal, role));
+            assert_eq!(docker_socket_warning(&spec).is_some(), is_warned, "equal: {equal}, role: {role}");
+        }
+    }
 }
