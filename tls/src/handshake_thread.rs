@@ -17,25 +17,40 @@ where
     F: Future + Send + 'static,
     F::Output: Send,
 {
-    let others = Handle::current();
+    run_on(thread::Builder::new().name("handshakes".into()), task);
+}
+
+fn run_on(thread: thread::Builder, task: impl Future<Output: Send> + Send + 'static) {
     let task = Box::pin(task);
     let (give, take) = std::sync::mpsc::channel();
-    let started = Builder::new_current_thread().enable_time().build().and_then(|runtime| {
-        thread::Builder::new().name("handshakes".into()).spawn(move || {
-            if let Err(error) = nice(ADDED_NICENESS) {
-                warn!(error = %std::io::Error::from(error), "cannot lower the priority of the handshake thread");
-            }
-            if let Ok(task) = take.recv() {
-                runtime.block_on(task);
-            }
-        })
+    let started = thread.spawn(move || {
+        if let Err(error) = nice(ADDED_NICENESS) {
+            warn!(error = %std::io::Error::from(error), "cannot lower the priority of the handshake thread");
+        }
+        // Built here: if the thread does not start, the caller's task would drop the runtime, and that panics.
+        let runtime = Builder::new_current_thread().enable_time().build().expect("a runtime without I/O opens nothing");
+        if let Ok(task) = take.recv() {
+            runtime.block_on(task);
+        }
     });
     match started {
         // The thread is waiting for the task.
         Ok(_) => drop(give.send(task)),
         Err(error) => {
             warn!(%error, "cannot start the handshake thread; handshakes use the main runtime");
-            others.spawn(async move { drop(task.await) });
+            Handle::current().spawn(async move { drop(task.await) });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_task_runs_although_no_thread_can_be_started() {
+        let (done, is_done) = tokio::sync::oneshot::channel();
+        run_on(thread::Builder::new().stack_size(usize::MAX / 4), async move { done.send(thread::current().id()) });
+        assert_eq!(is_done.await, Ok(thread::current().id()));
     }
 }
