@@ -53,10 +53,10 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     Ok(measured)
 }
 
-/// Returns the number of tasks in all states.
+/// Returns the number of tasks that have not ended.
 async fn tasks(ctx: &DrillContext) -> Result<u32, Error> {
     let status = ctx.client().status().await?;
-    Ok(status.tasks.values().sum())
+    Ok(status.tasks.get("total").copied().unwrap_or(0))
 }
 
 /// Waits until the number of tasks satisfies `is_reached`.
