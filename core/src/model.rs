@@ -14,7 +14,7 @@ pub mod id;
 pub mod image;
 pub mod job;
 pub mod manager;
-pub(crate) mod names;
+mod names;
 pub mod network;
 pub mod node;
 pub mod notice;

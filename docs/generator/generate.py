@@ -230,7 +230,7 @@ def drills_page(testcluster: Path) -> str:
 
 def failure_reasons_page() -> str:
     texts = load("reasons")
-    variants = dict(re.findall(r'^    (\w+) = "([a-z-]+)",$', source("core/src/model/failure_reason.rs"), re.MULTILINE))
+    variants = dict(re.findall(r'^ +(\w+) = "([a-z-]+)",$', source("core/src/model/failure_reason.rs"), re.MULTILINE))
     require_equal("reasons", texts["failures"], variants.values())
     classes = dict.fromkeys(variants.values(), "Own")
     arms = re.findall(r"Some\(\s*(FailureReason::[^)]*)\) => \{?\s*Self::(\w+)", source("core/src/orchestrator/restart.rs"))

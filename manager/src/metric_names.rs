@@ -1,17 +1,7 @@
 //! Every metric of a manager: name, labels and meaning. `docs/metrics.md` has the same table, and a test compares both
 //! with the metrics of a running manager.
 
-use goat_observe::Metric;
-
-/// Defines the metrics, each with its kind, name, labels and help text.
-macro_rules! metrics {
-    ($($constant:ident = $kind:ident $name:literal $labels:tt $help:literal;)+) => {
-        $(pub const $constant: Metric = Metric::$kind($name, &$labels, $help);)+
-
-        /// `goat_observe::process::ALL` has the metrics of the process.
-        pub const ALL: &[Metric] = &[$($constant),+];
-    };
-}
+use goat_observe::metrics;
 
 metrics! {
     BUILD = gauge "goat_build_info" ["program", "version"] "Always 1; the labels describe the build";

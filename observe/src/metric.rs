@@ -70,6 +70,17 @@ impl Metric {
     }
 }
 
+/// Declares a program's metrics from rows of the form `CONSTANT = KIND "NAME" [LABELS] "HELP";`, and lists them in `ALL`.
+#[macro_export]
+macro_rules! metrics {
+    ($($constant:ident = $kind:ident $name:literal $labels:tt $help:literal;)+) => {
+        $(pub const $constant: $crate::Metric = $crate::Metric::$kind($name, &$labels, $help);)+
+
+        /// All metrics but those of the process, which are in `goat_observe::process::ALL`.
+        pub const ALL: &[$crate::Metric] = &[$($constant),+];
+    };
+}
+
 /// The current value of a metric.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Value {

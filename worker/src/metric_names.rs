@@ -1,17 +1,7 @@
 //! All metrics of a worker: name, labels and description. `docs/metrics.md` has the same table; a test compares both
 //! with the output of a running worker.
 
-use goat_observe::Metric;
-
-/// Declares a constant for each metric, and [`ALL`] in the same order.
-macro_rules! metrics {
-    ($($constant:ident = $kind:ident $name:literal $labels:tt $help:literal;)+) => {
-        $(pub const $constant: Metric = Metric::$kind($name, &$labels, $help);)+
-
-        /// All metrics but those of the process, which are in `goat_observe::process::ALL`.
-        pub const ALL: &[Metric] = &[$($constant),+];
-    };
-}
+use goat_observe::metrics;
 
 const OF_TASK: [&str; 3] = ["service", "slot", "task"];
 

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::model::names::named_enum;
 use crate::model::{Desired, Driver, OnDisconnect, TaskId, TaskState};
+use crate::named_enum;
 
 /// An assignment, as far as the plan needs it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,8 +7,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::docker_names::NAME_ANNOTATION;
-use super::names::named_enum;
 use super::{ServiceSpec, text};
+use crate::named_enum;
 
 /// Maximum number of stacks of one deployer.
 pub const MAX_STACKS: usize = 32;

@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::access::Requester;
-use super::names::named_enum;
 use super::text::truncated;
 use crate::codec::is_default;
+use crate::named_enum;
 
 /// The number of entries that are kept of requests that were carried out.
 pub const MAX_DONE_ENTRIES: usize = 10_000;

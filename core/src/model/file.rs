@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Secret;
 use super::image::ImageReference;
-use super::names::named_enum;
 use crate::codec::is_default;
+use crate::named_enum;
 
 /// Largest content, as in Docker.
 pub const MAX_FILE_BYTES: usize = 500 << 10;

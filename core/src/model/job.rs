@@ -15,10 +15,10 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::names::named_enum;
 use super::{ChangeNote, RestartCondition, RestartPolicy};
 use crate::codec::is_default;
 use crate::model::Version;
+use crate::named_enum;
 
 /// Maximum number of runs that are kept of a job.
 pub const MAX_RUNS: usize = 20;

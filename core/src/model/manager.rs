@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::names::named_enum;
 use crate::model::Version;
+use crate::named_enum;
 
 named_enum! {
     /// The role that a manager should have in the Raft group.

@@ -1,6 +1,7 @@
 //! The declaration of enums whose values have names.
 
 /// Defines an enum from rows of the form `VARIANT = "NAME"`, with `ALL` and `as_str`. Serde does not use these names.
+#[macro_export]
 macro_rules! named_enum {
     ($(#[$attribute:meta])* $visibility:vis enum $type:ident { $($(#[$detail:meta])* $variant:ident = $name:literal,)+ }) => {
         $(#[$attribute])*
@@ -21,5 +22,3 @@ macro_rules! named_enum {
         }
     };
 }
-
-pub(crate) use named_enum;

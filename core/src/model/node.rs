@@ -6,10 +6,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use super::names::named_enum;
 use super::{Driver, NodeId, Resources, ServiceSpec};
 use crate::codec::{SECOND_RELEASE_FORMAT, is_default};
 use crate::model::Version;
+use crate::named_enum;
 
 /// Prefix of the label keys that only an operator can set. A worker cannot declare such labels.
 pub const OPERATOR_LABEL_PREFIX: &str = "operator/";

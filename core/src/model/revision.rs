@@ -13,10 +13,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::names::named_enum;
 use super::{ServiceSpec, Setting, UpdatePolicy};
 use crate::codec;
 use crate::model::Version;
+use crate::named_enum;
 
 /// Maximum number of revisions that are kept of a service.
 pub const MAX_REVISIONS: usize = 10;

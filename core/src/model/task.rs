@@ -15,10 +15,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::names::named_enum;
 use super::{FailureReason, NodeId, Port, Resources, ServiceId, TaskId};
 use crate::codec::is_default;
 use crate::model::Version;
+use crate::named_enum;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {

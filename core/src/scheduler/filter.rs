@@ -1,9 +1,9 @@
 //! The filters, in the order in which they are applied. A node is counted for the first filter that rejects it.
 
 use super::{Candidate, PlacementRequest, companions};
-use crate::model::names::named_enum;
 use crate::model::text::truncated;
 use crate::model::{Availability, Constraint, Driver, NodeState, Port, Protocol, PushedImage};
+use crate::named_enum;
 
 named_enum! {
     /// A reason to reject a node.

@@ -59,7 +59,7 @@ fn set_file_key(apply: &mut Apply<'_>, key: &Secret) -> ApplyResult {
 }
 
 fn put_keys(apply: &mut Apply<'_>, keys: KeyRing) {
-    apply.write(Key::KeyRing, &keys);
+    apply.write(Key::EncryptionKeys, &keys);
     apply.state.files.key = Some(keys);
     apply.changes.security = true;
 }

@@ -158,7 +158,7 @@ impl State {
         rows.extend(self.revoked.iter().map(|(id, revoked)| Key::Revoked(*id).write(revoked)));
         rows.extend(self.security().map(|security| Key::Security.write(security)));
         rows.extend(self.clients().map(|client| Key::Client(&client.name).write(client)));
-        rows.extend(self.key_ring().map(|keys| Key::KeyRing.write(keys)));
+        rows.extend(self.key_ring().map(|keys| Key::EncryptionKeys.write(keys)));
         rows.extend(self.files.by_name.iter().map(|((kind, name), file)| Key::File(*kind, name).write(&**file)));
         rows.extend(self.requests.iter().map(|(id, response)| Key::Request(*id).write(response)));
         rows.extend(self.volumes.0.values().map(|volume| Key::Volume(&volume.name, volume.node).write(volume)));

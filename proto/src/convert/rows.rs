@@ -107,6 +107,7 @@ pub fn node(row: &Node, tasks: u32, reserved: Resources) -> v1::Node {
 /// may differ from the row. The spec is not included, since several tasks of a message may share it.
 pub fn assignment(row: &Task, service: &str, desired: Desired) -> v1::Assignment {
     v1::Assignment {
+        traceparent: String::new(),
         task_id: row.id.to_string(),
         service_id: row.service.to_string(),
         service: service.into(),
@@ -114,10 +115,17 @@ pub fn assignment(row: &Task, service: &str, desired: Desired) -> v1::Assignment
         attempt: row.attempt,
         desired: desired.wire_name().into(),
         is_held: row.is_held() && desired == Desired::Running,
+        lease_policy: String::new(),
+        docker_name: String::new(),
+        has_cluster_api: false,
+        is_api_for_viewers: false,
+        unconfirmed_version: 0,
         fencing_token: row.fencing_token.0,
+        spec: None,
+        required_data: Vec::new(),
+        addresses: Vec::new(),
         units: row.units.iter().map(|unit| format!("{}={}", unit.kind, unit.id)).collect(),
         spec_version: row.spec_version.0,
-        ..v1::Assignment::default()
     }
 }
 

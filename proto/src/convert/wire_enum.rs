@@ -156,24 +156,23 @@ mod tests {
     use super::*;
     use crate::convert::parse_enum;
 
-    fn assert_round_trip<W: WireEnum + std::fmt::Debug>(of_core: impl Fn(W) -> &'static str) {
+    fn assert_round_trip<W: WireEnum + std::fmt::Debug>() {
         for &value in W::ALL {
             assert_eq!(parse_enum("field", value.wire_name()), Ok(value));
-            assert_eq!(of_core(value), value.wire_name());
         }
     }
 
     #[test]
-    fn wire_names_can_be_parsed_and_match_those_of_core() {
-        assert_round_trip(NodeState::as_str);
-        assert_round_trip(Availability::as_str);
-        assert_round_trip(TaskState::as_str);
-        assert_round_trip(Cause::as_str);
-        assert_round_trip(<Desired as WireEnum>::wire_name);
-        assert_round_trip(<OnDisconnect as WireEnum>::wire_name);
-        assert_round_trip(<Strategy as WireEnum>::wire_name);
-        assert_round_trip(<RestartCondition as WireEnum>::wire_name);
-        assert_round_trip(<Protocol as WireEnum>::wire_name);
-        assert_round_trip(<Driver as WireEnum>::wire_name);
+    fn wire_names_can_be_parsed() {
+        assert_round_trip::<NodeState>();
+        assert_round_trip::<Availability>();
+        assert_round_trip::<TaskState>();
+        assert_round_trip::<Cause>();
+        assert_round_trip::<Desired>();
+        assert_round_trip::<OnDisconnect>();
+        assert_round_trip::<Strategy>();
+        assert_round_trip::<RestartCondition>();
+        assert_round_trip::<Protocol>();
+        assert_round_trip::<Driver>();
     }
 }

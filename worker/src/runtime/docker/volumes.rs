@@ -57,7 +57,7 @@ impl VolumeMonitor {
             let kept = kept.filter(|other| split_path_record(&other.name).is_some() != are_paths);
             let mut volumes: Vec<FoundVolume> = kept.cloned().chain(found).collect();
             volumes.sort_by(|a, b| a.name.cmp(&b.name));
-            std::mem::replace(report, Some(VolumeReport { volumes })) != *report
+            report.replace(VolumeReport { volumes }) != *report
         });
     }
 }
