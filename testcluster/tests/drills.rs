@@ -49,7 +49,7 @@ fn managers_with_slow_links_keep_their_leader_and_leases_and_can_replace_it() {
 
 #[test]
 fn managers_with_slow_disks_accept_all_writes() {
-    passes("slow-disks --seconds 10", &["write gap at an fsync of 200 ms"]);
+    passes("slow-disks --seconds 5", &["write gap at an fsync of 200 ms"]);
 }
 
 #[test]

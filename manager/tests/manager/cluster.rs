@@ -136,7 +136,7 @@ impl Manager {
                     child.kill().expect("the test owns the process");
                     panic!("{} does not exit: {}", self.name, self.log());
                 }
-                None => std::thread::yield_now(),
+                None => std::thread::sleep(Duration::from_millis(10)),
             }
         };
         (status.code(), self.log())

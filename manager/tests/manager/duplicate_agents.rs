@@ -52,11 +52,12 @@ async fn a_loopback_address_does_not_identify_the_machine_of_a_possible_copy() {
     let leader = cluster.leader(0).await.expect("a leader is known");
     let other = (leader + 1) % cluster.managers.len();
     // A manager on another machine: the worker's address should not be a loopback address, but it is.
+    // The kernel refuses TCP to a multicast address, so the leader sends no packet there.
     let manager = &cluster.managers[leader];
     let request = SetManagerAddressRequest {
         request_id: request_id(1),
         reference: cluster.managers[other].name.clone(),
-        address: "192.0.2.1:7700".into(),
+        address: "224.0.0.1:7700".into(),
         force: true,
     };
     cluster.client(leader).await.set_manager_address(request).await.expect("the address is not checked");

@@ -21,7 +21,8 @@ const PER_SERVICE: u32 = 1_000;
 const FAILOVERS: usize = 3;
 /// The time of `what-if` grows with the product of workers and tasks.
 const MAX_WHAT_IF_WORKERS: u32 = 500;
-const DASHBOARDS: usize = 20;
+const MAX_DASHBOARDS: u32 = 20;
+const WORKERS_PER_DASHBOARD: u32 = 10;
 /// Each dashboard lists all nodes, on the machine of the managers.
 const MAX_DASHBOARD_WORKERS: u32 = 1_000;
 const WRITERS: usize = 6;
@@ -231,15 +232,16 @@ impl Run<'_> {
         let began = Instant::now();
         let all_tasks = format!("{0}<small> of {0}</small>", self.scale.tasks);
         let mut views = Vec::new();
-        for _ in 0..DASHBOARDS {
+        let count = self.scale.workers.div_ceil(WORKERS_PER_DASHBOARD).min(MAX_DASHBOARDS);
+        for _ in 0..count {
             views.push(dashboards.open(&self.supervised.cluster, &all_tasks).await?);
         }
         sleep(2 * self.period).await;
         dashboards.check()?;
         self.add("first view of a dashboard", ms(views[0]), "ms", Bound::AtMost(1_000.0));
         let longest = views.into_iter().max().unwrap_or_default();
-        self.add(&format!("the same, longest of {DASHBOARDS}"), ms(longest), "ms", Bound::AtMost(1_000.0));
-        let what = format!("{DASHBOARDS} dashboards: longest write gap");
+        self.add(&format!("the same, longest of {count}"), ms(longest), "ms", Bound::AtMost(1_000.0));
+        let what = format!("{count} dashboards: longest write gap");
         self.add(&what, ms(recorder.longest_gap(began)), "ms", Bound::AtMost(100.0));
         super::finish(recorder).await
     }

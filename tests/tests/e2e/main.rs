@@ -13,6 +13,3 @@ mod observe;
 mod security;
 mod traces;
 mod user_workflows;
-
-/// The root of the source tree.
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");

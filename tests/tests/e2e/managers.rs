@@ -2,7 +2,7 @@
 
 use goat_tests::cluster::{Cluster, program, until};
 
-use crate::ROOT;
+use goat_tests::tree::root;
 
 #[test]
 fn a_worker_finds_managers_that_joined_during_its_session() {
@@ -33,6 +33,6 @@ fn a_worker_finds_managers_that_joined_during_its_session() {
 #[test]
 fn directories_and_backups_of_released_programs_open_with_their_contents() {
     let built = program("goat-manager").with_file_name("");
-    let script = format!("{ROOT}/tests/released/open_fixtures.py");
+    let script = root().join("tests/released/open_fixtures.py");
     assert!(std::process::Command::new(script).arg(built).status().expect("python3 is installed").success());
 }

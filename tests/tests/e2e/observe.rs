@@ -9,7 +9,7 @@ use std::time::Duration;
 use goat_tests::cluster::{Cluster, run, until, wait_for};
 use serde_json::Value;
 
-use crate::ROOT;
+use goat_tests::tree::root;
 
 const MANAGERS: [&str; 3] = ["m1", "m2", "m3"];
 const PORT: u16 = 7790;
@@ -17,7 +17,7 @@ const PORT: u16 = 7790;
 const CREATE: &str = "service create --name web --driver process --on-disconnect keep";
 
 fn read_source(path: &str) -> String {
-    std::fs::read_to_string(format!("{ROOT}/{path}")).expect("the file is in the source tree")
+    std::fs::read_to_string(root().join(path)).expect("the file is in the source tree")
 }
 
 /// Requests a page and returns its status and text.

@@ -188,8 +188,8 @@ impl Daemon {
             let ended = child.try_wait().expect("a child process");
             assert!(ended.is_none(), "dockerd ended: {}", std::fs::read_to_string(path("log")).unwrap_or_default());
             // The daemon accepts connections before it answers, and the client has no time limit.
-            let asked = Command::new("timeout").args(["20", "docker", "--host", &host, "version"]).output();
-            asked.is_ok_and(|output| output.status.success())
+            let ask = || Command::new("timeout").args(["20", "docker", "--host", &host, "version"]).output();
+            path("docker.sock").exists() && ask().is_ok_and(|output| output.status.success())
         });
     }
 

@@ -8,13 +8,14 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Waits until the condition is true.
 pub fn wait_for(what: &str, mut is_true: impl FnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !is_true() {
         assert!(Instant::now() < deadline, "not within {} s: {what}", TIMEOUT.as_secs());
-        std::thread::sleep(Duration::from_millis(20));
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -71,7 +72,7 @@ pub fn kill_all(dir: &Path, cgroup: &str) {
             break;
         }
         all.into_iter().for_each(|pid| send(pid, Signal::SIGKILL));
-        std::thread::yield_now();
+        std::thread::sleep(POLL_INTERVAL);
     }
     for point in mounts(dir) {
         let _ = Command::new("umount").arg("-l").arg(point).output();
@@ -82,7 +83,7 @@ pub fn kill_all(dir: &Path, cgroup: &str) {
         // A killed process leaves its control group shortly after it has ended.
         while group.exists() && Instant::now() < deadline {
             remove_groups(&group);
-            std::thread::yield_now();
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }

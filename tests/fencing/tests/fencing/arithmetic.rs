@@ -23,6 +23,7 @@ pub const KILL_TICKS: u64 = 1;
 /// sent every tick, so a grant stays fresh between two of them.
 pub const EVIDENCE_TICKS: u8 = 1;
 pub const FRESH_TICKS: u8 = 2;
+const DISCONNECTED_AFTER_MS: u64 = 6;
 
 pub fn policy() -> LeasePolicy {
     let policy = LeasePolicy {
@@ -30,7 +31,7 @@ pub fn policy() -> LeasePolicy {
         lease_ttl_ms: 9,
         kill_ms: KILL_TICKS * u64::from(TRUE),
         rate_error_ppm: 250_000,
-        disconnected_after_ms: 6,
+        disconnected_after_ms: DISCONNECTED_AFTER_MS,
         down_after_ms: 9,
         ..LeasePolicy::default()
     };
@@ -69,7 +70,7 @@ pub fn is_down(policy: &LeasePolicy, ticks: u8, pace: u8) -> bool {
 
 /// Whether a leader with this clock rate considers a node silent `ticks` after its last grant.
 pub fn is_silent(ticks: u8, pace: u8) -> bool {
-    u64::from(ticks) * u64::from(pace) >= policy().disconnected_after_ms
+    u64::from(ticks) * u64::from(pace) >= DISCONNECTED_AFTER_MS
 }
 
 /// Returns the first tick for which `holds` returns `true`.

@@ -69,6 +69,7 @@ impl Protocol {
             Action::Grant(other),
             Action::Send(other),
         ];
+        let mut able = Vec::new();
         for _ in 0..=self.oldest_silence {
             for action in ways.iter().cycle().take(4 * ways.len()) {
                 let is_needed = match action {
@@ -78,16 +79,20 @@ impl Protocol {
                     Action::Exchange => other == 1,
                     _ => true,
                 };
-                let mut able = Vec::new();
-                self.actions(&world, &mut able);
+                // The list is empty after each change of the world.
+                if is_needed && able.is_empty() {
+                    self.actions(&world, &mut able);
+                }
                 if is_needed && able.contains(action) {
                     world = self.after(&world, *action);
+                    able.clear();
                 }
             }
             if world.workers[usize::from(other)].runs && world.owner == Some(other) {
                 return true;
             }
             world = self.after(&world, Action::Tick);
+            able.clear();
         }
         false
     }
