@@ -3,6 +3,7 @@
 # Runs all checks; changes only build output
 verify:
     tests/lint
+    cargo clippy --workspace --all-targets --locked -- -D warnings
     # The end-to-end tests need these programs, and cargo test does not build all of them
     testcluster/build
     cargo test --workspace --locked

@@ -3,7 +3,8 @@
 
     tests/gate.py DIR [NAME...]     DIR contains GOAT's programs; NAME selects jobs
 
-Three groups run at the same time, and the jobs of a group one after the other. A job prints its output only if it fails.
+A name also selects the jobs below it, as in `tests/harm`. The groups run at the same time, each with some of its jobs. A job
+prints its output only if it fails.
 A test that lacks root or a program prints `not run: ...`; with GOAT_TESTS_MUST_RUN set, that is a failure.
 """
 
@@ -17,7 +18,7 @@ import sys
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -39,6 +40,10 @@ class Group(enum.Enum):
     ALONE = enum.auto()
 
 
+# The jobs of a group that run at the same time. With more, clusters on two cores would hold elections.
+SLOTS = {Group.COMPUTE: 2, Group.PROCESSES: 2, Group.DOCKER: 2, Group.ALONE: 1}
+# Each test of these programs has a cluster of its own, and is a job of its own.
+SPLIT_PROGRAMS = {"tests/harm", "tests/e2e", "testcluster/drills"}
 # Test programs that are not in `Group.PROCESSES`.
 GROUPS = {
     "core/core": Group.COMPUTE,
@@ -85,23 +90,35 @@ class Job:
     command: list[str]
     directory: Path = ROOT
 
+    def is_below(self, name: str) -> bool:
+        return f"{self.name}/".startswith(f"{name}/")
+
 
 def output_of(*command: str) -> str:
     return subprocess.run(command, cwd=ROOT, text=True, stdout=subprocess.PIPE, check=True).stdout
 
 
+def jobs_of(program: Job) -> list[Job]:
+    if program.name not in SPLIT_PROGRAMS:
+        return [program]
+    tests = re.findall(r"^(.+): test$", output_of(*program.command, "--list"), re.MULTILINE)
+    return [replace(program, name=f"{program.name}/{test}", command=[*program.command, "--exact", test]) for test in tests]
+
+
 def test_programs() -> list[Job]:
-    jobs = []
-    for line in output_of("cargo", "test", "--workspace", "--locked", "--no-run", "-q", "--message-format=json").splitlines():
+    """Returns the jobs of cargo's tests. Whole programs are first: a long job should not be the last one."""
+    programs = []
+    for line in output_of("tests/build", "--quiet", "--message-format=json-render-diagnostics").splitlines():
         artifact = json.loads(line)
         if artifact.get("executable") and artifact["profile"]["test"]:
             directory = Path(artifact["manifest_path"]).parent
             name = f"{directory.name}/{artifact['target']['name']}"
             command = [artifact["executable"], "--show-output"]
-            jobs.append(Job(name, GROUPS.get(name, Group.PROCESSES), command, directory))
-    if missing := GROUPS.keys() - {job.name for job in jobs}:
-        sys.exit(f"GROUPS names test programs that do not exist: {', '.join(missing)}")
-    return sorted(jobs, key=lambda job: job.name)
+            programs.append(Job(name, GROUPS.get(name, Group.PROCESSES), command, directory))
+    if missing := (GROUPS.keys() | SPLIT_PROGRAMS) - {program.name for program in programs}:
+        sys.exit(f"these test programs do not exist: {', '.join(missing)}")
+    programs.sort(key=lambda program: (program.name in SPLIT_PROGRAMS, program.name))
+    return [job for program in programs for job in jobs_of(program)]
 
 
 def drills(built: Path) -> list[Job]:
@@ -116,7 +133,8 @@ def drills(built: Path) -> list[Job]:
 
 def other_jobs(built: Path) -> list[Job]:
     return [
-        Job("simulator", Group.COMPUTE, [str(built / "goat-simulator"), "--runs", "1000", "--jobs", "1"]),
+        # simulator/runs has the first 150 seeds.
+        Job("simulator/seeds", Group.COMPUTE, [str(built / "goat-simulator"), "--from", "151", "--runs", "850"]),
         Job("fuzz", Group.COMPUTE, [str(built / "goat-fuzz"), "--seconds", "1"]),
         Job("mutations", Group.COMPUTE, ["tests/mutate", "--check"]),
         Job("reference", Group.COMPUTE, ["docs/generator/generate.py", str(built), "--check"]),
@@ -144,7 +162,7 @@ def run(job: Job) -> bool:
         code, output = 0, f"not run: {lack[1]}"
     not_run = sorted(set(re.findall(r"^(?:\S+: )?not run: .*", output, re.MULTILINE)))
     has_passed = code == 0 and (MAY_NOT_RUN.issuperset(not_run) or "GOAT_TESTS_MUST_RUN" not in os.environ)
-    totals = re.findall(r"^test result: .*", output, re.MULTILINE)[-1:]
+    totals = re.findall(r"^test result: \S+ (\d+ passed; \d+ failed)", output, re.MULTILINE)[-1:]
     summary = f"{'ok' if has_passed else 'FAILED':6} {time.monotonic() - began:5.0f} s  {job.name:28}"
     details = [output] if code != 0 else []
     print("\n".join([*details, " ".join([summary, *totals]).rstrip(), *not_run]), flush=True)
@@ -155,13 +173,15 @@ def main() -> None:
     if len(sys.argv) < 2:
         sys.exit(__doc__)
     built, names = Path(sys.argv[1]).resolve(), sys.argv[2:]
-    jobs = [*test_programs(), *drills(built), *other_jobs(built)]
-    if unknown := set(names) - {job.name for job in jobs}:
+    jobs = [*other_jobs(built), *drills(built), *test_programs()]
+    if unknown := [name for name in names if not any(job.is_below(name) for job in jobs)]:
         sys.exit(f"unknown job {', '.join(unknown)}; the jobs are {', '.join(job.name for job in jobs)}")
-    jobs = [job for job in jobs if not names or job.name in names]
+    jobs = [job for job in jobs if not names or any(job.is_below(name) for name in names)]
 
     def failures(group: Group) -> list[str]:
-        return [job.name for job in jobs if job.group is group and not run(job)]
+        own = [job for job in jobs if job.group is group]
+        with ThreadPoolExecutor(SLOTS[group]) as slots:
+            return [job.name for job, has_passed in zip(own, slots.map(run, own), strict=True) if not has_passed]
 
     with ThreadPoolExecutor() as threads:
         computing = threads.submit(failures, Group.COMPUTE)

@@ -10,7 +10,7 @@ pub mod logs;
 
 /// Generated from `goat/v1/*.proto`.
 pub mod v1 {
-    #![allow(clippy::all, missing_docs)]
+    #![allow(clippy::all, clippy::too_many_lines, missing_docs)]
     tonic::include_proto!("goat.v1");
 
     /// Does not show the password.
