@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Runs the tests of CI on programs that are built. tests/run builds them, and calls this.
+"""Runs the tests of CI. tests/run installs what they need, and calls this.
 
-    tests/gate.py DIR [NAME...]     DIR contains GOAT's programs; NAME selects jobs
+    tests/gate.py DIR [NAME...]     DIR is the directory in which tests/build puts GOAT's programs; NAME selects jobs
 
-A name also selects the jobs below it, as in `tests/harm`. The groups run at the same time, each with some of its jobs. A job
-prints its output only if it fails.
+A name also selects the jobs below it, as in `tests/harm`, or those of a rotation. Without names, a commit runs only a sample of
+each rotation. The groups run at the same time, each with some of its jobs. A job prints its output only if it fails.
 A test that lacks root or a program prints `not run: ...`; with GOAT_TESTS_MUST_RUN set, that is a failure.
 """
 
@@ -62,8 +62,18 @@ DRILLS = {
     "quorum-recover": Group.PROCESSES,
     "manager-upgrade": Group.PROCESSES,
 }
-# Each commit runs some of these short drills. `tests/run full` runs all drills.
-ROTATING_DRILLS = [
+# The number of jobs that a commit runs of each rotation. `tests/run full` runs what they all do.
+ROTATIONS = {"short-drills": 2, "load": 1, "seeds": 1}
+# Tests that need much processor time, since they put a cluster under load.
+LOAD_TESTS = {
+    "testcluster/bench",
+    "testcluster/drills/managers_with_slow_disks_accept_all_writes",
+    "testcluster/drills/unauthenticated_clients_block_neither_members_nor_writes",
+    "tests/harm/packets::many_tasks_are_removed_at_once",
+}
+# The first seeds of the jobs of the core simulator. simulator/runs has the seeds before them.
+SEEDS = range(151, 1001, 170)
+SHORT_DRILLS = [
     "hang",
     "never-ready",
     "rollback-cut",
@@ -80,7 +90,6 @@ ROTATING_DRILLS = [
     "manager-replace",
     "two-managers-kill",
 ]
-ROTATING_DRILLS_PER_COMMIT = 2
 
 
 @dataclass(frozen=True)
@@ -89,9 +98,10 @@ class Job:
     group: Group
     command: list[str]
     directory: Path = ROOT
+    rotation: str | None = None
 
-    def is_below(self, name: str) -> bool:
-        return f"{self.name}/".startswith(f"{name}/")
+    def is_selected_by(self, name: str) -> bool:
+        return name == self.rotation or f"{self.name}/".startswith(f"{name}/")
 
 
 def output_of(*command: str) -> str:
@@ -115,26 +125,29 @@ def test_programs() -> list[Job]:
             name = f"{directory.name}/{artifact['target']['name']}"
             command = [artifact["executable"], "--show-output"]
             programs.append(Job(name, GROUPS.get(name, Group.PROCESSES), command, directory))
-    if missing := (GROUPS.keys() | SPLIT_PROGRAMS) - {program.name for program in programs}:
-        sys.exit(f"these test programs do not exist: {', '.join(missing)}")
     programs.sort(key=lambda program: (program.name in SPLIT_PROGRAMS, program.name))
-    return [job for program in programs for job in jobs_of(program)]
+    jobs = [job for program in programs for job in jobs_of(program)]
+    if missing := (GROUPS.keys() | SPLIT_PROGRAMS | LOAD_TESTS) - {job.name for job in programs + jobs}:
+        sys.exit(f"these tests do not exist: {', '.join(missing)}")
+    return [replace(job, rotation="load") if job.name in LOAD_TESTS else job for job in jobs]
 
 
 def drills(built: Path) -> list[Job]:
-    # The same files always select the same drills.
-    choice = random.Random(output_of("git", "rev-parse", "HEAD^{tree}"))
-    rotating = dict.fromkeys(choice.sample(ROTATING_DRILLS, ROTATING_DRILLS_PER_COMMIT), Group.PROCESSES)
     command = [str(built / "testcluster"), "drill"]
-    jobs = [Job(f"drill/{name}", group, [*command, name]) for name, group in (DRILLS | rotating).items()]
-    with_newest_docker = ["tests/with-docker", "unstable", *command, "network-names"]
-    return [*jobs, Job("drill/network-names", Group.DOCKER, with_newest_docker)]
+    return [
+        *(Job(f"drill/{name}", group, [*command, name]) for name, group in DRILLS.items()),
+        *(Job(f"drill/{name}", Group.PROCESSES, [*command, name], rotation="short-drills") for name in SHORT_DRILLS),
+        Job("drill/network-names", Group.DOCKER, ["tests/with-docker", "unstable", *command, "network-names"]),
+    ]
+
+
+def simulations(built: Path) -> list[Job]:
+    command = [str(built / "goat-simulator"), "--runs", str(SEEDS.step), "--from"]
+    return [Job(f"simulator/from-{first}", Group.COMPUTE, [*command, str(first)], rotation="seeds") for first in SEEDS]
 
 
 def other_jobs(built: Path) -> list[Job]:
     return [
-        # simulator/runs has the first 150 seeds.
-        Job("simulator/seeds", Group.COMPUTE, [str(built / "goat-simulator"), "--from", "151", "--runs", "850"]),
         Job("fuzz", Group.COMPUTE, [str(built / "goat-fuzz"), "--seconds", "1"]),
         Job("mutations", Group.COMPUTE, ["tests/mutate", "--check"]),
         Job("reference", Group.COMPUTE, ["docs/generator/generate.py", str(built), "--check"]),
@@ -146,6 +159,13 @@ def other_jobs(built: Path) -> list[Job]:
         Job("team/roles", Group.DOCKER, ["tests/team/roles.py", str(built)]),
         Job("manual", Group.DOCKER, ["tests/manual.py", str(built)]),
     ]
+
+
+def jobs_of_commit(jobs: list[Job]) -> list[Job]:
+    """Keeps a sample of each rotation. The same files always give the same sample."""
+    choice = random.Random(output_of("git", "rev-parse", "HEAD^{tree}"))
+    samples = {name: choice.sample([job for job in jobs if job.rotation == name], size) for name, size in ROTATIONS.items()}
+    return [job for job in jobs if job.rotation is None or job in samples[job.rotation]]
 
 
 def run(job: Job) -> bool:
@@ -173,10 +193,10 @@ def main() -> None:
     if len(sys.argv) < 2:
         sys.exit(__doc__)
     built, names = Path(sys.argv[1]).resolve(), sys.argv[2:]
-    jobs = [*other_jobs(built), *drills(built), *test_programs()]
-    if unknown := [name for name in names if not any(job.is_below(name) for job in jobs)]:
+    jobs = [*other_jobs(built), *drills(built), *test_programs(), *simulations(built)]
+    if unknown := [name for name in names if not any(job.is_selected_by(name) for job in jobs)]:
         sys.exit(f"unknown job {', '.join(unknown)}; the jobs are {', '.join(job.name for job in jobs)}")
-    jobs = [job for job in jobs if not names or any(job.is_below(name) for name in names)]
+    jobs = [job for job in jobs if any(map(job.is_selected_by, names))] if names else jobs_of_commit(jobs)
 
     def failures(group: Group) -> list[str]:
         own = [job for job in jobs if job.group is group]

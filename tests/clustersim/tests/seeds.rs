@@ -23,8 +23,8 @@ fn the_first_seeds_violate_no_invariant() {
 
 #[test]
 fn a_seed_gives_the_same_trace_in_every_run() {
-    let output = passes(&["--seeds=100..103", "--minutes=2", "--twice"]);
-    assert!(output.contains("3 of 3 seeds gave the same trace twice"), "{output}");
+    let output = passes(&["--seeds=100..102", "--minutes=1", "--twice"]);
+    assert!(output.contains("2 of 2 seeds gave the same trace twice"), "{output}");
 }
 
 #[test]

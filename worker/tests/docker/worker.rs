@@ -280,8 +280,16 @@ impl Worker {
 
     /// Waits until the task is in this state, and returns its report.
     pub async fn until(&self, id: &str, state: &str) -> v1::TaskReport {
-        eventually(&format!("{id} is {state}"), async || self.report(id).await.filter(|report| report.state == state))
-            .await
+        let mut last = None;
+        let has_state = async || {
+            let report = self.report(id).await;
+            if last.replace(report.clone()).as_ref() != Some(&report) {
+                // Shown if the test fails.
+                println!("{report:?}");
+            }
+            report.filter(|report| report.state == state)
+        };
+        eventually(&format!("{id} is {state}"), has_state).await
     }
 
     /// Runs a task and waits until it is running. Returns its id and its report.
