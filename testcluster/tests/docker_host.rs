@@ -110,13 +110,14 @@ fn pass_on(mut client: UnixStream, request: &[u8], is_kept: bool) -> std::io::Re
 /// Starts a cluster with workers that use a daemon at a user's socket.
 fn cluster() -> Option<(TestCluster, Arc<Proxy>)> {
     if UnixStream::connect(machine_socket()).is_err() {
-        let _ = std::io::stderr().write_all(b"SKIPPED a test with Docker: no daemon is running\n");
+        eprintln!("not run: no Docker daemon responds");
         return None;
     }
     let cluster = TestCluster::new();
     let socket = cluster.dir.with_file_name("user").join("docker.sock");
     let proxy = Proxy::start(&socket);
-    let (port, host) = (cluster.port.to_string(), format!("unix://{}", socket.display()));
+    let port = cluster.port.to_string();
+    let host = format!("unix://{}", socket.display());
     let args = ["up", "-d", "--managers", "1", "--workers", "2", "--port", &port];
     let output = cluster.command(&args).env("DOCKER_HOST", host).output().expect("testcluster can be started");
     assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
