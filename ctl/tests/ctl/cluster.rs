@@ -211,7 +211,8 @@ impl ClusterState {
     pub fn set_manager(&mut self, request: &SetManagerRequest) -> Result<SetManagerReply, Refusal> {
         let at = self.peers.iter().position(|peer| peer.name == request.reference);
         let at = at.ok_or_else(|| Refusal::not_found(format!("no manager {:?}", request.reference)))?;
-        let (id, name) = (self.peers[at].id, self.peers[at].name.clone());
+        let id = self.peers[at].id;
+        let name = self.peers[at].name.clone();
         match request.standing.as_str() {
             "removed" => drop(self.peers.remove(at)),
             "learner" => self.peers[at].role = "learner".into(),

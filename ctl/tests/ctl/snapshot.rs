@@ -61,7 +61,8 @@ fn names(dir: &Path) -> Vec<OsString> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshots_are_private_and_never_overwrite_a_file() {
-    let (dir, bytes) = (TempDir::new().expect("create a temporary directory"), file_with(&[], 0));
+    let dir = TempDir::new().expect("create a temporary directory");
+    let bytes = file_with(&[], 0);
     let manager = manager_with(&bytes);
     let path = dir.path().join("state.goat");
     let save = format!("operator snapshot save {}", path.display());
@@ -76,7 +77,8 @@ async fn snapshots_are_private_and_never_overwrite_a_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_incomplete_snapshot_leaves_no_file() {
-    let (dir, bytes) = (TempDir::new().expect("create a temporary directory"), file_with(&[], 0));
+    let dir = TempDir::new().expect("create a temporary directory");
+    let bytes = file_with(&[], 0);
     let save = format!("operator snapshot save {}", dir.path().join("state.goat").display());
     let broken = manager_with(&bytes);
     broken.state().breaks_stream = true;
@@ -87,7 +89,8 @@ async fn an_incomplete_snapshot_leaves_no_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn inspecting_an_invalid_snapshot_explains_the_problem() {
-    let (dir, bytes) = (TempDir::new().expect("create a temporary directory"), file_with(&[], 0));
+    let dir = TempDir::new().expect("create a temporary directory");
+    let bytes = file_with(&[], 0);
     let path = dir.path().join("state.goat");
     let flipped = |at: usize| {
         let mut bytes = bytes.clone();

@@ -74,7 +74,8 @@ impl SupervisedCluster {
             Ok(())
         };
         tokio::time::timeout(LEADER_TIMEOUT, wait).await.unwrap_or_else(|_| {
-            let (seconds, logs) = (LEADER_TIMEOUT.as_secs(), self.dir().join("logs"));
+            let seconds = LEADER_TIMEOUT.as_secs();
+            let logs = self.dir().join("logs");
             Err(Error::failed(format!("{problem} within {seconds} s; see the logs in {}", logs.display())))
         })
     }

@@ -78,7 +78,8 @@ pub async fn remove_all(layout: &Layout) -> Result<(), Error> {
 /// requested it was killed, and lists the container only afterwards. A single check that finds none is therefore not
 /// sufficient.
 async fn remove_containers(layout: &Layout) -> Result<(), Error> {
-    let (mut empty_checks, deadline) = (0, Instant::now() + REMOVAL_TIMEOUT);
+    let mut empty_checks = 0;
+    let deadline = Instant::now() + REMOVAL_TIMEOUT;
     while empty_checks < REQUIRED_EMPTY_CHECKS {
         let round = join_all(layout.all_workers().map(|worker| remove_containers_of(layout, worker))).await;
         let found = round.into_iter().sum::<Result<usize, Error>>()?;

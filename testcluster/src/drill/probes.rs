@@ -110,7 +110,8 @@ impl DrillContext {
         let own = |task_runs: &[TaskRun]| {
             task_runs.iter().filter(|task_run| task_run.service == service).cloned().collect::<Vec<_>>()
         };
-        let (lost, start_ms) = (&self.exemptions.lost_nodes, self.timeline.start_unix_ms());
+        let lost = &self.exemptions.lost_nodes;
+        let start_ms = self.timeline.start_unix_ms();
         let answer = self.witness()?.until(TIMEOUT, |task_runs| ask(&own(task_runs), lost, start_ms)).await;
         answer.ok_or_else(|| {
             Error::failed(format!("after {} s the tasks of {service} ({on_disconnect}) {not_yet}", TIMEOUT.as_secs()))

@@ -97,7 +97,8 @@ impl Parameters {
         };
         // From many faults at once to rare ones.
         let gap_ms = random.pick(&[250, 700, 2_000, 6_000]);
-        let (managers, workers) = (random.pick(&[1, 3, 3, 3, 5]), random.between(2, 7) as usize);
+        let managers = random.pick(&[1, 3, 3, 3, 5]);
+        let workers = random.between(2, 7) as usize;
         Self {
             seed,
             managers,

@@ -38,7 +38,9 @@ fn a_container_gets_its_volume_its_secrets_and_the_health_check_of_its_image() {
     let check = "HEALTHCHECK --interval=200ms --retries=1 CMD test ! -e /sick\n";
     let scratch = Scratch::build(format!("goat-test-{}", std::process::id()), check);
     let local = tempfile::tempdir().expect("a directory");
-    let (cluster, name, dir) = (&Cluster::up_with(3, 2, "--runtime docker"), &scratch.0, local.path().display());
+    let cluster = &Cluster::up_with(3, 2, "--runtime docker");
+    let name = &scratch.0;
+    let dir = local.path().display();
     for (kind, file, content) in [("secret", "key", CANARY), ("config", "site", "{{.Task.Name}}={{secret \"key\"}}")] {
         std::fs::write(local.path().join(file), content).expect("written");
         cluster.ok(&format!("{kind} create {file} {dir}/{file}"));

@@ -184,7 +184,8 @@ fn check_hostile_input(cluster: &Cluster) {
 /// Starts `goatctl context serve-docker`, and returns a client for its socket.
 fn serve_socket(cluster: &Cluster) -> (Background, Client) {
     let mut goatctl = cluster.goatctl(&format!("context serve-docker {}", cluster.path("docker.sock")));
-    let (mut socket, mut exports) = (Background::start(goatctl.stdout(Stdio::piped())), String::new());
+    let mut socket = Background::start(goatctl.stdout(Stdio::piped()));
+    let mut exports = String::new();
     BufReader::new(socket.0.stdout.as_mut().expect("a pipe")).read_line(&mut exports).expect("it prints a line");
     // Without it, docker would use this machine's daemon.
     assert!(exports.contains("DOCKER_HOST="), "{exports}");

@@ -8,7 +8,8 @@ fn a_rotation_of_the_authority_restarts_no_task_and_causes_no_election() {
     let cluster = Cluster::up_with(3, 3, "--runtime process --spare-managers 1");
     cluster.ok("run --name web --driver process --replicas 3 /bin/sleep 1000");
     let before = cluster.running("task ls");
-    let (old, term) = (cluster.json("cluster ca"), cluster.json("status")["term"].clone());
+    let old = cluster.json("cluster ca");
+    let term = cluster.json("status")["term"].clone();
     let old_token = cluster.ok("cluster join-token manager -q");
     // A second client, which sends no request during the rotation.
     let other = cluster.path("other.pem");
@@ -62,7 +63,8 @@ fn removing_a_compromised_manager_invalidates_its_credentials_and_all_join_token
     cluster.ok("run --name web --driver process /bin/sleep 1000");
     let before = cluster.running("task ls");
     let tokens = || ["manager", "worker"].map(|role| cluster.ok(&format!("cluster join-token {role} -q")));
-    let (old_tokens, old_authority) = (tokens(), cluster.json("cluster ca"));
+    let old_tokens = tokens();
+    let old_authority = cluster.json("cluster ca");
     let leader = cluster.json("status")["leader"].clone();
     let removed = ["m1", "m2", "m3"].into_iter().find(|name| leader != *name).expect("two others");
     let stolen = cluster.path("stolen.pem");

@@ -103,7 +103,8 @@ async fn a_task_that_ended_on_a_full_disk_is_not_mistaken_for_running() {
     let Some((daemon, mut worker)) = ready_on(Options { disk_mib: Some(192), ..Options::default() }).await else {
         return;
     };
-    let (ends, stays) = (worker.run(Job::endless(IMAGE)).await, worker.run(Job::endless(IMAGE)).await);
+    let ends = worker.run(Job::endless(IMAGE)).await;
+    let stays = worker.run(Job::endless(IMAGE)).await;
     let container = worker.until(&ends, "running").await.container_id;
     worker.until(&stays, "running").await;
     let assigned = worker.stop().await;

@@ -26,7 +26,8 @@ async fn start(client: &Docker, container: &str) -> Result<(), bollard::errors::
 /// Restarts the container and waits until the task has ended. From then on its container must not run.
 async fn restarted_and_ended(worker: &Worker, daemon: &Daemon, id: &str, container: &str) -> v1::TaskReport {
     let restart_task = tokio::spawn({
-        let (client, container) = (daemon.client(), container.to_owned());
+        let client = daemon.client();
+        let container = container.to_owned();
         async move { restart(&client, &container).await }
     });
     let report = worker.until(id, "failed").await;

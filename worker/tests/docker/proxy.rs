@@ -49,7 +49,9 @@ impl Proxy {
         let listener = UnixListener::bind(&socket).expect("the socket is free");
         let state = Arc::new(Mutex::new(ProxyState { release, paths: Vec::new() }));
         let connections = Arc::new(Mutex::new(Vec::new()));
-        let (shared, open, real) = (state.clone(), connections.clone(), PathBuf::from(daemon.socket()));
+        let shared = state.clone();
+        let open = connections.clone();
+        let real = PathBuf::from(daemon.socket());
         let task = tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 let (state, real) = (shared.clone(), real.clone());

@@ -39,7 +39,8 @@ fn start_watchdog(daemon: &Daemon, root: &Path) -> Child {
 async fn a_worker_whose_directory_is_removed_leaves_nothing_running() {
     let Some((daemon, mut worker)) = ready().await else { return };
     let root = daemon.agent_dir.path();
-    let (leased, kept) = (worker.run(Job::endless(IMAGE).leased()).await, worker.run(Job::endless(IMAGE)).await);
+    let leased = worker.run(Job::endless(IMAGE).leased()).await;
+    let kept = worker.run(Job::endless(IMAGE)).await;
     let mut pids = Vec::new();
     for task in [&leased, &kept] {
         let id = worker.until(task, "running").await.container_id;

@@ -38,7 +38,8 @@ pub fn actions() -> Vec<Action> {
 }
 
 pub fn image_actions() -> [Action; 4] {
-    let (digest, node) = ("a".repeat(64), W1);
+    let digest = "a".repeat(64);
+    let node = W1;
     [
         ImageChange::SetKeepers { digest: digest.clone(), keepers: [node].into() },
         ImageChange::Report { node, gained: vec![digest.clone()], lost: Vec::new() },

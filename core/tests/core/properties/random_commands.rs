@@ -184,7 +184,8 @@ fn some_step(leader: &Leader, what: u8, pick: u8, node: u64, sees: Sees, variant
         Sees::Now => now.unwrap_or(Version(0)),
         Sees::Version(version) => Version(version),
     };
-    let (node, seen_version) = (NodeId::from_bits(node), version(task.map(|task| task.version)));
+    let node = NodeId::from_bits(node);
+    let seen_version = version(task.map(|task| task.version));
     let service = task.map_or(ServiceId::from_bits(u64::from(pick % 5)), |task| task.service);
     let service_version = version(leader.state.service(service).map(|service| service.version));
     match what % 6 {

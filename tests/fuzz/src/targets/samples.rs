@@ -84,7 +84,8 @@ pub(super) fn new_task() -> NewTask {
 }
 
 fn steps() -> Vec<Step> {
-    let (task, seen_version) = (TaskId::from_bits(1), Version(4));
+    let task = TaskId::from_bits(1);
+    let seen_version = Version(4);
     vec![
         Step::CreateTask(new_task()),
         Step::Assign { task, seen_version, node: NodeId::from_bits(1) },

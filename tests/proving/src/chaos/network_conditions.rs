@@ -79,7 +79,8 @@ mod tests {
 
     #[test]
     fn the_end_of_one_fault_does_not_end_others() {
-        let (links, conditions) = (NetworkProxy::new(Layout::default()), NetworkConditions::default());
+        let links = NetworkProxy::new(Layout::default());
+        let conditions = NetworkConditions::default();
         let name = |name: &str| vec![name.to_owned()];
         conditions.change(&links, 1, both_ways(&name("m1"), &name("m2"), LinkRule::Cut));
         conditions.change(&links, 2, one_way(&name("m1"), &name("m2"), delay_rule(30)));

@@ -277,7 +277,8 @@ impl UserRequest {
     }
 
     pub fn random(random: &mut Random, parameters: &Parameters) -> Self {
-        let (service, worker) = (random.between(1, MAX_SERVICES), random.index(parameters.workers));
+        let service = random.between(1, MAX_SERVICES);
+        let worker = random.index(parameters.workers);
         match random.below(37) {
             0..=3 => Self::random_service(random),
             4..=7 => Self::Update { service, image: random.below(3), defect: None },
