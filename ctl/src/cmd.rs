@@ -267,7 +267,7 @@ async fn run_cluster(context: &CommandContext, command: ClusterCommand, file: Op
 }
 
 async fn run_manager(context: &CommandContext, command: ManagerCommand, file: Option<&Path>) -> Result<(), Failure> {
-    use manager::ManagerRole::{Learner, Removed, Voter};
+    use goat_core::model::ManagerRole::{Learner, Removed, Voter};
     match command {
         ManagerCommand::Ls { quiet } => manager::ls(context, quiet).await,
         ManagerCommand::Promote { manager, wait } => manager::set_role(context, manager, Voter, false, &wait).await,

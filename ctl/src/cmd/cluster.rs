@@ -5,10 +5,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use goat_core::model::ManagerRole;
 use goat_proto::v1::{self, FreezeRequest, UpgradeClusterRequest};
 use serde_json::json;
 
-use super::manager::{self, ManagerRole};
+use super::manager;
 use super::{CommandContext, node, node_removal};
 use crate::cli::{DrainFlags, JoinRole, SettingsFlags, WaitFlags};
 use crate::client::{Control, new_request_id};

@@ -7,6 +7,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use goat_core::model::ManagerRole;
 use goat_proto::v1::{Peer, SetManagerAddressRequest, SetManagerReply, SetManagerRequest};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -68,22 +69,12 @@ pub(super) fn is_voter(peer: &Peer) -> bool {
     peer.role == "leader" || peer.role == "follower"
 }
 
-/// Desired role of a manager.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ManagerRole {
-    Voter,
-    Learner,
-    Removed,
-}
-
-impl ManagerRole {
-    fn is_reached(self, peer: Option<&Peer>) -> bool {
-        match (self, peer) {
-            (Self::Removed, None) => true,
-            (Self::Voter, Some(peer)) => is_voter(peer),
-            (Self::Learner, Some(peer)) => peer.role == "learner",
-            _ => false,
-        }
+fn is_reached(role: ManagerRole, peer: Option<&Peer>) -> bool {
+    match (role, peer) {
+        (ManagerRole::Removed, None) => true,
+        (ManagerRole::Voter, Some(peer)) => is_voter(peer),
+        (ManagerRole::Learner, Some(peer)) => peer.role == "learner",
+        _ => false,
     }
 }
 
@@ -94,10 +85,11 @@ pub async fn set_role(
     force: bool,
     wait: &WaitFlags,
 ) -> Result<(), Failure> {
-    let (standing, accepted, done) = match role {
-        ManagerRole::Voter => ("voter", "will become a voter", "is a voter"),
-        ManagerRole::Learner => ("learner", "will become a learner", "is a learner"),
-        ManagerRole::Removed => ("removed", "will be removed", "removed"),
+    let standing = role.as_str();
+    let (accepted, done) = match role {
+        ManagerRole::Voter => ("will become a voter", "is a voter"),
+        ManagerRole::Learner => ("will become a learner", "is a learner"),
+        ManagerRole::Removed => ("will be removed", "removed"),
     };
     let request = SetManagerRequest { request_id: new_request_id(), reference, standing: standing.into(), force };
     let reply = context.client.unary(request, Control::set_manager).await?;
@@ -153,7 +145,7 @@ async fn wait_for_role(
     loop {
         let peers = context.client.list_peers().await.map_err(|failure| failure.after_acceptance(&reply.name))?;
         let peer = peers.iter().find(|peer| peer.id == reply.id);
-        if role.is_reached(peer) {
+        if is_reached(role, peer) {
             return Ok(());
         }
         if Instant::now() >= deadline {

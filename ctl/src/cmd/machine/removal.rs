@@ -1,10 +1,12 @@
 //! `machine rm`. The worker leaves last, since its labels say how to reach the machine.
 
+use goat_core::model::ManagerRole;
+
 use super::members::{Members, destination_of};
 use super::remote::Remote;
 use crate::cli::{SshFlags, WaitFlags};
 use crate::client::address::DEFAULT_PORT;
-use crate::cmd::manager::{self, ManagerRole};
+use crate::cmd::manager;
 use crate::cmd::node_removal::{self, RemovalOptions};
 use crate::cmd::{CommandContext, node};
 use crate::exit::{Failure, print_stderr};
