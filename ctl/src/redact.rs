@@ -107,6 +107,10 @@ pub fn manager_options(text: &str) -> String {
 
 /// Removes the secrets that can be recognized by their form.
 fn without_credentials(text: &str) -> String {
+    // Most texts are names, ids and times, which need not be searched for each form.
+    if !(text.contains('=') || text.contains('/') || text.contains(TOKEN) || text.contains(KEY_BEGIN)) {
+        return text.to_owned();
+    }
     let text = without_words(&without_keys(text), TOKEN, |c| c.is_ascii_alphanumeric() || c == '-');
     let is_part = |c: char| !c.is_whitespace() && !",\"".contains(c);
     without_passwords(&SECRET_NAMES.iter().fold(text, |text, name| without_words(&text, name, is_part)))
@@ -202,5 +206,16 @@ mod tests {
             "a (redacted) b {public} c (redacted). d http://(redacted)@host:1/x e http://host/a@b f (redacted)"
         );
         assert_eq!(clean, expected);
+    }
+
+    #[test]
+    fn each_form_of_secret_is_removed_when_it_is_the_only_one() {
+        let redactor = Redactor::default();
+        for name in SECRET_NAMES {
+            assert_eq!(redactor.text(&format!("{name}x")), REDACTED);
+        }
+        assert_eq!(redactor.text("goat1-worker-abc"), REDACTED);
+        assert_eq!(redactor.text("-----BEGIN PRIVATE KEY-----\nMC"), REDACTED);
+        assert_eq!(redactor.text("http://u:p@host"), "http://(redacted)@host");
     }
 }

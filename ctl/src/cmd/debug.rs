@@ -225,11 +225,10 @@ impl DebugBundle {
         text
     }
 
-    fn write(&self, out: impl Write) -> std::io::Result<()> {
+    fn write(&mut self, out: impl Write) -> std::io::Result<()> {
         let mut archive = Builder::new(GzEncoder::new(out, Compression::default()));
         let summary = ("summary.txt".to_owned(), self.summary());
-        let data = self.data.iter().map(|(name, data)| {
-            let mut data = data.clone();
+        let data = self.data.drain(..).map(|(name, mut data)| {
             self.redactor.clean_messages(name, &mut data);
             (format!("cluster/{name}.json"), format!("{data:#}"))
         });

@@ -1,6 +1,9 @@
 //! The texts that the debug bundle may show. Any other text is replaced, so a new field stays hidden until it is listed here.
 //! Container options declare their own sensitivity. Numbers, flags and the keys of maps are always shown.
 
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
 use goat_core::model::MANAGER_LABEL;
 use goat_core::model::container::{CONTAINER_OPTIONS, Sensitivity};
 
@@ -48,6 +51,17 @@ const PLAIN: &[(&str, &str)] = &[
 const MESSAGES: &[(&str, &str)] =
     &[("services", "update_error"), ("status", "warnings"), ("peers", "problem"), ("tasks", "error waits_for")];
 
+/// Both tables by the whole path. A large cluster has millions of texts to look up.
+static LISTED: LazyLock<HashMap<String, Visibility>> = LazyLock::new(|| {
+    let mut listed = HashMap::new();
+    for (table, visibility) in [(PLAIN, Visibility::Plain), (MESSAGES, Visibility::Message)] {
+        for (prefix, fields) in table {
+            listed.extend(fields.split_whitespace().map(|field| (format!("{prefix}.{field}"), visibility)));
+        }
+    }
+    listed
+});
+
 /// Prefixes of the labels of nodes that GOAT itself sets or reads.
 const OWN_NODE_LABELS: &[&str] = &["node.", "network.", MANAGER_LABEL];
 
@@ -67,13 +81,6 @@ pub fn visibility(path: &[&str]) -> Option<Visibility> {
         return is_harmless.then_some(Visibility::Plain);
     }
     let (last, parents) = path.split_last()?;
-    let whole = path.join(".");
-    let is_in = |table: &[(&str, &str)]| {
-        table.iter().any(|(prefix, fields)| {
-            let rest = whole.strip_prefix(prefix).and_then(|rest| rest.strip_prefix('.'));
-            fields.split_whitespace().any(|field| Some(field) == rest)
-        })
-    };
     let is_own_label = parents == ["nodes", "labels"] && OWN_NODE_LABELS.iter().any(|prefix| last.starts_with(prefix));
-    if is_own_label || is_in(PLAIN) { Some(Visibility::Plain) } else { is_in(MESSAGES).then_some(Visibility::Message) }
+    if is_own_label { Some(Visibility::Plain) } else { LISTED.get(&path.join(".")).copied() }
 }
