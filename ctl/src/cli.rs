@@ -309,7 +309,7 @@ pub struct EventsArgs {
     #[arg(short = 'n', long, value_name = "N")]
     pub tail: Option<u32>,
     /// Only events since this time: relative, as in 10m, or RFC 3339, as in 2026-01-31T12:00:00Z
-    #[arg(long, value_name = "TIME", value_parser = values::since)]
+    #[arg(long, value_name = "TIME", value_parser = values::events_since)]
     pub since: Option<u64>,
     /// Only events from this log index on
     #[arg(long, value_name = "INDEX", default_value_t = 0, hide_default_value = true)]

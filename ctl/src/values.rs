@@ -55,15 +55,14 @@ pub fn since(text: &str) -> Result<u64, String> {
     let at_ms = match (humantime::parse_duration(text), text.parse::<jiff::Timestamp>()) {
         (Ok(ago), _) => now.saturating_sub(i64::try_from(ago.as_millis()).unwrap_or(i64::MAX)),
         (_, Ok(at)) => at.as_millisecond(),
-        _ => {
-            return Err(
-                "expected a duration or an RFC 3339 time, as in 10m or 2026-01-31T12:00:00Z; for a log index, use \
-                        --since-index"
-                    .into(),
-            );
-        }
+        _ => return Err("expected a duration or an RFC 3339 time, as in 10m or 2026-01-31T12:00:00Z".into()),
     };
     Ok(u64::try_from(at_ms).unwrap_or(0))
+}
+
+/// Like [`since`], for a command that also has `--since-index`.
+pub fn events_since(text: &str) -> Result<u64, String> {
+    since(text).map_err(|error| format!("{error}; for a log index, use --since-index"))
 }
 
 /// Parses a duration with a unit.

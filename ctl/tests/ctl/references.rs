@@ -85,4 +85,9 @@ async fn events_can_start_at_a_time() {
         assert_eq!(ended.lines().len(), count, "{since}: {ended:?}");
     }
     manager.goatctl("events --since 8").await.assert_failure(2, "--since-index");
+    for command in ["service logs web", "audit"] {
+        let ended = manager.goatctl(&format!("{command} --since 8")).await;
+        ended.assert_failure(2, "expected a duration");
+        assert!(!ended.stderr.contains("--since-index"), "{command} has no such flag: {ended:?}");
+    }
 }
