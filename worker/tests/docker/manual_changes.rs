@@ -186,7 +186,9 @@ async fn a_task_reports_that_it_was_ended_outside_goat() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_container_with_the_name_of_a_tasks_container_is_left_alone() {
-    let Some((daemon, mut worker)) = ready().await else { return };
+    // Without a bridge, Docker 26 cannot rename a running container.
+    let options = Options { has_bridge: true, ..Options::default() };
+    let Some((daemon, mut worker)) = ready_on(options).await else { return };
     let client = daemon.client();
     let (id, report) = worker.running(Job::endless(IMAGE)).await;
     let inspected = daemon.inspect(&report.container_id).await;

@@ -135,7 +135,9 @@ async fn a_task_that_completes_during_a_short_hang_of_its_daemon_is_complete() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renamed_container_still_belongs_to_its_task() {
-    let Some((daemon, mut worker)) = ready().await else { return };
+    // Without a bridge, Docker 26 cannot rename a running container.
+    let options = Options { has_bridge: true, ..Options::default() };
+    let Some((daemon, mut worker)) = ready_on(options).await else { return };
     let (id, report) = worker.running(Job::endless(IMAGE)).await;
     let options = query::RenameContainerOptionsBuilder::default().name("mine").build();
     daemon.client().rename_container(&report.container_id, options).await.expect("renamed");
