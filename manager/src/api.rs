@@ -258,7 +258,7 @@ control_service! {
     type GetDebugStream = ReplyStream<v1::DebugReport>;
 
     async fn get_debug(&self, request: Request<v1::GetDebugRequest>) -> Reply<Self::GetDebugStream> {
-        debug::collect(self, request.into_inner()).await.and_then(guarded)
+        guarded(debug::collect(self, request.into_inner()).await)
     }
 
     async fn restore_services(&self, request: Request<v1::RestoreServicesRequest>) -> Reply<v1::RestoreServicesReply> {

@@ -39,16 +39,22 @@ impl DebugReporter {
         self.0.lock.clone().lock_owned().await
     }
 
-    /// Creates a report. Blocks. `_lock`: the guard from [`DebugReporter::lock`].
-    pub fn report(&self, group: Option<&Group>, _turn: &OwnedMutexGuard<()>) -> DebugReport {
-        let Inner { config, registry, log, .. } = &*self.0;
+    /// A report that only says whose it is.
+    pub fn header(group: Option<&Group>) -> DebugReport {
         let own = group.and_then(|group| group.members().into_iter().find(|member| member.id == group.id()));
-        let (state_index, state_hash) = group.map(state).unwrap_or_default();
         DebugReport {
             id: group.map_or(0, Group::id),
             name: group.map(Group::name).unwrap_or_default(),
             address: own.map(|member| member.address).unwrap_or_default(),
-            error: String::new(),
+            ..DebugReport::default()
+        }
+    }
+
+    /// Creates a report. Blocks. `_lock`: the guard from [`DebugReporter::lock`].
+    pub fn report(&self, group: Option<&Group>, _turn: &OwnedMutexGuard<()>) -> DebugReport {
+        let Inner { config, registry, log, .. } = &*self.0;
+        let (state_index, state_hash) = group.map(state).unwrap_or_default();
+        DebugReport {
             version: env!("CARGO_PKG_VERSION").into(),
             at_ms: clock::now_ms(),
             options: format!("{config:#?}\n"),
@@ -58,6 +64,7 @@ impl DebugReporter {
             directories: sizes(&config.data_dir),
             state_index,
             state_hash,
+            ..Self::header(group)
         }
     }
 }

@@ -61,7 +61,8 @@ impl Client {
             let mut reports = control.get_debug(request).await?.into_inner();
             reports.message().await.map(Response::new)
         });
-        report.await?.ok_or_else(|| Status::internal("the debug report is empty"))
+        let report = report.await?.ok_or_else(|| Status::internal("the debug report is empty"))?;
+        if report.error.is_empty() { Ok(report) } else { Err(Status::unavailable(report.error)) }
     }
 
     /// Returns the members known to the manager with the given index, counted from 0.
