@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
 # Creates the root file system of an empty machine from this machine's mirror, once, and prints its path. It has systemd, sshd and
-# sudo. Docker's packages are only downloaded, since the machines have no route to a mirror.
+# sudo. The packages that `goatctl machine` installs are only downloaded, since the machines have no route to a mirror.
 #     tests/routes/root.sh RELEASE [PACKAGE...]
 set -euo pipefail
 release=${1:?usage: tests/routes/root.sh RELEASE [PACKAGE...]}
 shift
-root=$(realpath -m "${CARGO_TARGET_DIR:-$(dirname "$0")/../../target}/machines/$release$(printf -- '-%s' "$@")")
+# A change of this script makes a new one.
+name=$release$(printf -- '-%s' "$@")-$(sha256sum <"$0" | cut -c 1-8)
+root=$(realpath -m "${CARGO_TARGET_DIR:-$(dirname "$0")/../../target}/machines/$name")
 if [ ! -d "$root" ]; then
     # shellcheck disable=SC2016 # apt replaces the variable.
     mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI)' | grep -v security | sed -n 1p)
@@ -24,7 +26,7 @@ if [ ! -d "$root" ]; then
         chroot "$0" apt-get install -y --no-install-recommends systemd systemd-sysv openssh-server sudo iproute2 "${@:3}"
         chroot "$0" apt-get clean
         chroot "$0" apt-get install -y --no-install-recommends --download-only ca-certificates docker.io apparmor nftables conntrack \
-            "?name(^docker-cli$)"
+            restic "?name(^docker-cli$)"
         rm "$0/usr/sbin/policy-rc.d"
         printf "127.0.0.1 localhost\n" >"$0/etc/hosts"
         echo "nameserver 127.0.0.1" >"$0/etc/resolv.conf"
