@@ -92,9 +92,10 @@ def main() -> None:
             with files.proxy(built) as proxy:
                 idle, tls = resident_mib(proxy.pid), ssl.create_default_context(cafile=chain)
                 connections = [open_connection(address, tls, protocol) for _ in range(CONNECTIONS)]
-                # On a slow machine, the proxy closes the first ones as idle before the last one is open.
-                held, busy = files.status()["connections"], resident_mib(proxy.pid)
-                print(f"memory: {idle:.1f} MiB idle, {busy:.0f} MiB with {held} connections of {protocol}")
+                assert files.status()["connections"] == CONNECTIONS
+                print(
+                    f"memory: {idle:.1f} MiB idle, {resident_mib(proxy.pid):.0f} MiB with {CONNECTIONS} connections of {protocol}"
+                )
                 for connection in connections:
                     connection.close()
         stack.enter_context(files.proxy(built))
