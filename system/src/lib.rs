@@ -11,6 +11,7 @@
 //! man             man pages, generated from the same definitions as the help texts
 //! config_file     reads config files, and checks the annotated default files in tests
 //! private_socket  a Unix socket for root and the program's own user
+//! linger          closes a connection so that the client can read the last answer
 //! size            parses amounts of bytes in options and config files
 //! ```
 #![forbid(unsafe_code)]
@@ -20,6 +21,7 @@ pub mod backoff;
 pub mod clock;
 pub mod config_file;
 pub mod error_chain;
+pub mod linger;
 pub mod man;
 pub mod notify;
 pub mod private_socket;

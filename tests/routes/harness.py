@@ -1,6 +1,7 @@
 """What the tests of routes share: programs, certificates, a proxy without an agent, and Pebble."""
 
 import contextlib
+import http.client
 import json
 import os
 import random
@@ -37,6 +38,15 @@ def refusal(*words: object) -> str:
     except ProgramError as error:
         return str(error).split(": exit code ", 1)[1]
     raise AssertionError(f"{words} has succeeded: {output}")
+
+
+def answer_to_upload(connection: socket.socket, path: str, host: str = "a") -> str:
+    """Sends more than the kernel buffers before it reads, as many clients do. Returns the status and the body of the response."""
+    with contextlib.closing(http.client.HTTPConnection(host)) as client:
+        client.sock = connection
+        client.request("POST", path, bytes(16 << 20))
+        response = client.getresponse()
+        return f"{response.status} {response.read().decode()}"
 
 
 def expect(text: str, *parts: str) -> None:

@@ -25,6 +25,7 @@ import websockets  # type: ignore[import-not-found,unused-ignore]
 from backends import HttpTask, serve_grpc, serve_websockets
 from harness import (
     ProxyFiles,
+    answer_to_upload,
     curl,
     expect,
     load,
@@ -210,6 +211,14 @@ def ambiguous_huge_and_slow_requests_are_refused(site: Site) -> None:
     assert read_until(waiting, b"is ready").startswith(b"HTTP/1.1 503 ")
 
 
+def a_refusal_reaches_a_client_that_still_sends(site: Site) -> None:
+    expect(answer_to_upload(site.connect(), "/", "unknown.test"), "404 no route")
+    expect(answer_to_upload(site.connect(), "/", "shop.test"), "308")
+    tls = ssl.create_default_context(cafile=site.certificate[0])
+    secured = tls.wrap_socket(site.connect(8443), server_hostname="shop.test")
+    expect(answer_to_upload(secured, "/", "unknown.test"), "404 no route")
+
+
 def requests_are_logged_without_their_queries(site: Site) -> None:
     log = site.root / "access.log"
     site.files.table["access_log"] = str(log)
@@ -273,6 +282,7 @@ def main() -> None:
         a_request_is_repeated_only_if_that_is_safe,
         a_request_waits_for_a_task_and_leaves_a_lost_one,
         ambiguous_huge_and_slow_requests_are_refused,
+        a_refusal_reaches_a_client_that_still_sends,
         requests_are_logged_without_their_queries,
         *([a_browser_follows_the_redirect_and_opens_a_websocket] if "--browser" in sys.argv else []),
         changes_and_a_successor_close_no_connection,

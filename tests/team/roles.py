@@ -7,6 +7,7 @@
 import contextlib
 import json
 import os
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -19,6 +20,7 @@ from browser import dashboard_of, issue, started_browser, wait_for_line
 from data_cluster import SHELL, Cluster, require, started_cluster
 from harness import (
     TIMEOUT_SECONDS,
+    answer_to_upload,
     expect,
     refusal,
     run,
@@ -174,6 +176,13 @@ def a_viewer_sees_no_values(team: Team) -> None:
     team.check_denied("vera", "stack", "export", "shop")
 
 
+def connect(host: str) -> socket.socket:
+    connection = socket.socket(socket.AF_UNIX)
+    connection.settimeout(TIMEOUT_SECONDS)
+    connection.connect(host.removeprefix("unix://"))
+    return connection
+
+
 def the_socket_of_a_task_can_be_a_viewers(team: Team) -> None:
     cluster = team.cluster
     cluster.goatctl("cluster", "settings", "--share-docker-api", "--docker-api-role=viewer")
@@ -188,6 +197,7 @@ def the_socket_of_a_task_can_be_a_viewers(team: Team) -> None:
     expect(refusal(*docker, "service", "rm", "shop-web"), DENIED)
     # The node's daemon would do it.
     expect(refusal(*docker, "run", "--privileged", SHELL, "true"), "not supported by GOAT")
+    expect(answer_to_upload(connect(docker[-1]), "/build"), "501", "not supported by GOAT")
 
 
 def the_pages_show_volumes_routes_and_usage(team: Team) -> None:

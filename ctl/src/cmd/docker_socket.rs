@@ -6,6 +6,7 @@ use std::path::Path;
 
 use futures::{StreamExt, stream};
 use goat_proto::v1::TunnelData;
+use goat_system::linger;
 use goat_system::private_socket::PrivateSocket;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -44,7 +45,7 @@ async fn forward(client: &Client, credentials: Option<&Path>, mut local: UnixStr
         client.open_tunnel().await
     };
     match open.await {
-        Ok((inputs, outputs)) => relay(local, inputs, outputs).await,
+        Ok((inputs, outputs)) => relay(&mut local, inputs, outputs).await,
         Err(failure) => {
             print_stderr(&failure.to_string());
             let body = json!({ "message": failure.message }).to_string();
@@ -53,10 +54,11 @@ async fn forward(client: &Client, credentials: Option<&Path>, mut local: UnixStr
             let _ = local.write_all(format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).as_bytes()).await;
         }
     }
+    linger::close(local).await;
 }
 
 /// Ends with the manager's side. The client may close its side earlier, which ends the input of a command.
-async fn relay(mut local: UnixStream, inputs: mpsc::Sender<TunnelData>, mut outputs: Streaming<TunnelData>) {
+async fn relay(local: &mut UnixStream, inputs: mpsc::Sender<TunnelData>, mut outputs: Streaming<TunnelData>) {
     let (mut reader, mut writer) = local.split();
     let send = async move {
         let mut buffer = vec![0; MAX_DATA_BYTES];

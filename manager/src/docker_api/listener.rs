@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
 use futures::{FutureExt, StreamExt};
+use goat_system::linger;
 use goat_system::private_socket::PrivateSocket;
 use goat_tls::{Caller, ConnectionLimit, Credentials, Incoming, Limits, Listener, Network, Transport};
 use hyper::server::conn::http1;
@@ -101,15 +102,17 @@ where
     let shared = backend.clone();
     let service =
         service_fn(move |request| routes::answer(shared.clone(), caller.clone(), request).map(Ok::<_, Infallible>));
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(HEADER_TIMEOUT)
-        .max_buf_size(MAX_HEADER_BYTES)
-        .title_case_headers(true)
-        .serve_connection(TokioIo::new(stream), service)
-        .with_upgrades();
     // Errors only mean that the client disconnected, was too slow, or does not speak HTTP.
-    backend.tasks.spawn("docker connection", connection.map(move |_| drop(permit)));
+    let connection = linger::serve(stream, |stream| {
+        http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(HEADER_TIMEOUT)
+            .max_buf_size(MAX_HEADER_BYTES)
+            .title_case_headers(true)
+            .serve_connection(TokioIo::new(stream), service)
+            .with_upgrades()
+    });
+    backend.tasks.spawn("docker connection", connection.map(move |()| drop(permit)));
 }
 
 /// Issues the listener's certificates.

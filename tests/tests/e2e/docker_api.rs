@@ -142,9 +142,13 @@ fn check_roles(cluster: &Cluster, docker: &Client) {
 
 /// Sends a request, and returns the connection after the header of the response, with its status.
 fn request(cluster: &Cluster, line: &str, body: &str) -> (u16, BufReader<UnixStream>) {
-    let mut stream = UnixStream::connect(cluster.path("m1.sock")).expect("the manager listens");
-    // The manager does not read all of a body that is too large.
-    let _ = stream.write_all(format!("{line} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len()).as_bytes());
+    request_at(&cluster.path("m1.sock"), line, body)
+}
+
+fn request_at(socket: &str, line: &str, body: &str) -> (u16, BufReader<UnixStream>) {
+    let mut stream = UnixStream::connect(socket).expect("the socket is open");
+    let text = format!("{line} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    stream.write_all(text.as_bytes()).expect("the body is taken, also if the request is refused");
     let mut response = BufReader::new(stream);
     let head: Vec<_> = response.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
     (head.first().and_then(|line| line.split(' ').nth(1)?.parse().ok()).expect(line), response)
@@ -166,6 +170,7 @@ fn check_hostile_input(cluster: &Cluster) {
         ("GET /tasks?filters=%7B", "", 400, "invalid filter"),
         ("GET /events?since=99999999999999999999", "", 400, "not a Unix time"),
         ("POST /containers/create", "{}", 501, "not supported by GOAT"),
+        ("POST /build", &"x".repeat(2 << 20), 501, "not supported by GOAT"),
         ("GET /nothing", "", 404, "page not found"),
     ] {
         let (status, response) = request(cluster, line, body);
@@ -214,6 +219,16 @@ fn the_local_socket_outlasts_its_manager_which_is_then_unlocked_with_docker() {
     restarted.run("echo wrong | docker swarm unlock").refused("the unlock key is wrong");
     restarted.ok(&format!("echo {key} | docker swarm unlock"));
     assert_eq!(state(), "active");
+}
+
+#[test]
+fn refusals_of_the_local_socket_reach_a_client_that_still_sends() {
+    let cluster = &Cluster::up(1, 1);
+    let _socket = serve_socket(cluster);
+    let status = || request_at(&cluster.path("docker.sock"), "POST /build", &"x".repeat(16 << 20)).0;
+    assert_eq!(status(), 501);
+    cluster.testcluster("kill m1");
+    assert_eq!(status(), 503);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use goat_system::linger;
 use http::Version;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -60,14 +61,14 @@ impl Server {
         SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
         SockRef::from(&stream).set_tcp_user_timeout(Some(STALL_TIMEOUT))?;
         if !client.peer.is_tls {
-            self.serve_http(stream, client).await;
+            linger::serve(stream, |stream| self.serve_http(stream, client.clone())).await;
             return Ok(());
         }
         let handshake = Box::pin(async { timeout(HEAD_TIMEOUT, self.tls.accept(stream)).await?.map(Box::new) });
         let stream = handshake.await.inspect_err(|_| {
             client.shared.meters.failed_handshakes.fetch_add(1, Ordering::Relaxed);
         })?;
-        self.serve_http(stream, client).await;
+        linger::serve(stream, |stream| self.serve_http(stream, client.clone())).await;
         Ok(())
     }
 

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use goat_proto::v1::TunnelData;
 use goat_proto::v1::docker_client::DockerClient;
+use goat_system::linger;
 use goat_system::task_set::TaskSet;
 use http_body_util::{Either, Full};
 use hyper::body::Incoming;
@@ -74,9 +75,11 @@ impl Proxy {
             };
             let (proxy, tunnel) = (self.clone(), Arc::new(Mutex::new(None)));
             let service = service_fn(move |request| proxy.clone().answer(request, tunnel.clone()).map(io::Result::Ok));
-            let mut server = hyper::server::conn::http1::Builder::new();
-            let connection = server.title_case_headers(true).serve_connection(TokioIo::new(stream), service);
-            self.tasks.spawn("client", connection.with_upgrades().map(move |_| drop(permit)));
+            let connection = linger::serve(stream, |stream| {
+                let mut server = hyper::server::conn::http1::Builder::new();
+                server.title_case_headers(true).serve_connection(TokioIo::new(stream), service).with_upgrades()
+            });
+            self.tasks.spawn("client", connection.map(move |()| drop(permit)));
         }
     }
 
