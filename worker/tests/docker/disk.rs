@@ -26,11 +26,10 @@ fn fill(daemon: &Daemon, leave: u64) {
     let _ = std::fs::remove_file(filler_path(daemon));
     let mut file = std::fs::File::create(filler_path(daemon)).expect("made");
     let free = || goat_worker::resources::disk::DiskSpace::measure(&daemon.root()).expect("mounted").free_bytes;
-    let chunk = vec![0; 64 << 10];
-    while free() > leave {
-        let size = chunk.len().min(free() as usize);
+    while let excess @ 1.. = free().saturating_sub(leave) {
+        let chunk = vec![0; (excess / 2).clamp(64 << 10, 16 * MIB).min(free()) as usize];
         // The last blocks may be reserved by the file system.
-        if file.write_all(&chunk[..size]).and_then(|()| file.sync_data()).is_err() {
+        if file.write_all(&chunk).and_then(|()| file.sync_data()).is_err() {
             return;
         }
     }
@@ -38,7 +37,8 @@ fn fill(daemon: &Daemon, leave: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_is_reported_until_space_is_freed() {
-    let Some(daemon) = daemon::with_image(Options { disk_mib: Some(192), ..Options::default() }).await else { return };
+    // With the containerd image store, the build keeps several copies of the image.
+    let Some(daemon) = daemon::with_image(Options { disk_mib: Some(384), ..Options::default() }).await else { return };
     let registry = Registry::start(&daemon, Access::Everybody);
     daemon.build("big:1", 48 << 20).await;
     daemon.push_to(&registry, "big:1", "big", "1").await;
