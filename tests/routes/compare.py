@@ -8,6 +8,7 @@ median of three rounds counts. h2load, the proxy and the task share this machine
 """
 
 import contextlib
+import itertools
 import json
 import re
 import resource
@@ -17,6 +18,8 @@ import ssl
 import statistics
 import sys
 import tempfile
+import time
+from collections import deque
 from pathlib import Path
 
 from harness import (
@@ -29,6 +32,7 @@ from harness import (
 )
 
 HOST, TASK_PORT, ROUNDS, REQUESTS, CONNECTIONS = "shop.test", 9000, 3, 60_000, 10_000
+REUSE_AFTER_SECONDS = 45
 LOADS = {"HTTP/1.1": ["--h1", "-c", "64"], "HTTP/2": ["-c", "16", "-m", "4"]}
 HAPROXY = "defaults\n mode http\n timeout client 1m\n timeout server 1m\n timeout connect 5s\n"
 
@@ -60,19 +64,38 @@ def resident_mib(pid: int) -> float:
     return int(re.findall(r"VmRSS:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) / 1024
 
 
-def open_connection(address: str, tls: ssl.SSLContext, protocol: str) -> ssl.SSLSocket:
-    """Returns a connection that has had one answer."""
-    tls.set_alpn_protocols([protocol])
-    connection = tls.wrap_socket(socket.create_connection((address, 8443)), server_hostname=HOST)
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    # The preface, empty SETTINGS, and HEADERS with GET, https, / and the host (RFC 9113, RFC 7541).
-    block = b"\x82\x87\x84\x41" + bytes([len(HOST)]) + HOST.encode()
-    frames = b"\0\0\0\x04\0\0\0\0\0" + len(block).to_bytes(3) + b"\x01\x05\0\0\0\x01" + block
-    http1 = f"GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n".encode()
-    connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frames if protocol == "h2" else http1)
-    while b"xxxx" not in (data := connection.recv(4096)):
-        assert data, "the connection was closed"
-    return connection
+class Connection:
+    """A connection that has had an answer."""
+
+    def __init__(self, address: str, tls: ssl.SSLContext) -> None:
+        self.socket = tls.wrap_socket(socket.create_connection((address, 8443)), server_hostname=HOST)
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.streams = itertools.count(1, 2)
+        self.is_http2 = self.socket.selected_alpn_protocol() == "h2"
+        if self.is_http2:
+            # The preface and empty SETTINGS (RFC 9113).
+            self.socket.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0")
+        self.request()
+
+    def request(self) -> None:
+        # HEADERS with GET, https, / and the host (RFC 7541).
+        block = b"\x82\x87\x84\x41" + bytes([len(HOST)]) + HOST.encode()
+        frame = len(block).to_bytes(3) + b"\x01\x05" + next(self.streams).to_bytes(4) + block
+        self.socket.sendall(frame if self.is_http2 else f"GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n".encode())
+        while b"xxxx" not in (data := self.socket.recv(4096)):
+            assert data, "the connection was closed"
+        self.used_at = time.monotonic()
+
+
+def open_connections(address: str, tls: ssl.SSLContext) -> deque[Connection]:
+    """On a slow machine this takes longer than the proxy keeps an idle connection, so the early ones are used again."""
+    connections: deque[Connection] = deque()
+    for _ in range(CONNECTIONS):
+        connections.append(Connection(address, tls))
+        while time.monotonic() - connections[0].used_at > REUSE_AFTER_SECONDS:
+            connections[0].request()
+            connections.rotate(-1)
+    return connections
 
 
 def main() -> None:
@@ -91,13 +114,14 @@ def main() -> None:
         for protocol in ("http/1.1", "h2"):
             with files.proxy(built) as proxy:
                 idle, tls = resident_mib(proxy.pid), ssl.create_default_context(cafile=chain)
-                connections = [open_connection(address, tls, protocol) for _ in range(CONNECTIONS)]
+                tls.set_alpn_protocols([protocol])
+                connections = open_connections(address, tls)
                 assert files.status()["connections"] == CONNECTIONS
                 print(
                     f"memory: {idle:.1f} MiB idle, {resident_mib(proxy.pid):.0f} MiB with {CONNECTIONS} connections of {protocol}"
                 )
                 for connection in connections:
-                    connection.close()
+                    connection.socket.close()
         stack.enter_context(files.proxy(built))
         ports = {"goat": 8443}
         for name, (port, command) in rivals(root, address, chain, key).items():
