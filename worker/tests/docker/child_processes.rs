@@ -45,12 +45,13 @@ async fn a_task_that_has_used_up_its_processes_is_unhealthy() {
         retries: Some(2),
         ..Default::default()
     };
-    let leak = "for n in 1 2 3; do sleep 1000 & done; exec sleep 1000";
+    // The limit also counts the threads of runc, which may not start with a smaller one.
+    let leak = "for n in $(seq 15); do sleep 1000 & done; exec sleep 1000";
     let job = |pids_limit| Job {
         pids_limit: Some(pids_limit),
         health: Some(health.clone()),
         ..Job::new(IMAGE, &["sh", "-c", leak])
     };
-    assert_eq!(worker.fails(job(4)).await, "never-ready");
+    assert_eq!(worker.fails(job(16)).await, "never-ready");
     worker.running(job(40)).await;
 }
