@@ -32,6 +32,7 @@ from harness import (
 )
 
 HOST, TASK_PORT, ROUNDS, REQUESTS, CONNECTIONS = "shop.test", 9000, 3, 60_000, 10_000
+# Well below the proxy's IDLE_TIMEOUT of 75 s.
 REUSE_AFTER_SECONDS = 45
 LOADS = {"HTTP/1.1": ["--h1", "-c", "64"], "HTTP/2": ["-c", "16", "-m", "4"]}
 HAPROXY = "defaults\n mode http\n timeout client 1m\n timeout server 1m\n timeout connect 5s\n"
@@ -67,11 +68,12 @@ def resident_mib(pid: int) -> float:
 class Connection:
     """A connection that has had an answer."""
 
-    def __init__(self, address: str, tls: ssl.SSLContext) -> None:
+    def __init__(self, address: str, tls: ssl.SSLContext, protocol: str) -> None:
+        tls.set_alpn_protocols([protocol])
         self.socket = tls.wrap_socket(socket.create_connection((address, 8443)), server_hostname=HOST)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.streams = itertools.count(1, 2)
-        self.is_http2 = self.socket.selected_alpn_protocol() == "h2"
+        self.is_http2 = protocol == "h2"
         if self.is_http2:
             # The preface and empty SETTINGS (RFC 9113).
             self.socket.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0")
@@ -87,11 +89,11 @@ class Connection:
         self.used_at = time.monotonic()
 
 
-def open_connections(address: str, tls: ssl.SSLContext) -> deque[Connection]:
+def open_connections(address: str, tls: ssl.SSLContext, protocol: str) -> deque[Connection]:
     """On a slow machine this takes longer than the proxy keeps an idle connection, so the early ones are used again."""
     connections: deque[Connection] = deque()
     for _ in range(CONNECTIONS):
-        connections.append(Connection(address, tls))
+        connections.append(Connection(address, tls, protocol))
         while time.monotonic() - connections[0].used_at > REUSE_AFTER_SECONDS:
             connections[0].request()
             connections.rotate(-1)
@@ -114,8 +116,7 @@ def main() -> None:
         for protocol in ("http/1.1", "h2"):
             with files.proxy(built) as proxy:
                 idle, tls = resident_mib(proxy.pid), ssl.create_default_context(cafile=chain)
-                tls.set_alpn_protocols([protocol])
-                connections = open_connections(address, tls)
+                connections = open_connections(address, tls, protocol)
                 assert files.status()["connections"] == CONNECTIONS
                 print(
                     f"memory: {idle:.1f} MiB idle, {resident_mib(proxy.pid):.0f} MiB with {CONNECTIONS} connections of {protocol}"
