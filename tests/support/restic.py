@@ -1,0 +1,30 @@
+"""Stores of backups: restic reads them without GOAT, and SeaweedFS provides S3."""
+
+import contextlib
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+from support.clients import own_address
+from support.programs import run, started
+from support.waiting import wait_for_port
+
+PASSWORD = "correct horse"
+
+
+def restic(store: object, *words: object) -> str:
+    return run("restic", "--no-cache", "--repo", store, *words, env={"RESTIC_PASSWORD": PASSWORD})
+
+
+@contextlib.contextmanager
+def seaweedfs(weed: str, directory: Path) -> Iterator[tuple[str, str]]:
+    """Starts an S3 server. Returns a store in it, and the lines of its credentials."""
+    address = own_address()
+    directory.mkdir()
+    keys = [{"accessKey": "goat", "secretKey": "only-for-this-test"}]
+    identity = {"name": "goat", "credentials": keys, "actions": ["Admin", "Read", "Write", "List"]}
+    (directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
+    options = [f"-dir={directory}", f"-ip={address}", f"-ip.bind={address}", f"-s3.config={directory}/s3.json"]
+    with started(weed, "server", "-s3", "-master.telemetry=false", "-volume.max=32", *options, log=directory / "log"):
+        wait_for_port(address, 8333)
+        yield f"s3:http://{address}:8333/backups", "AWS_ACCESS_KEY_ID=goat\nAWS_SECRET_ACCESS_KEY=only-for-this-test\n"
