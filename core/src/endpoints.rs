@@ -96,7 +96,7 @@ pub struct Endpoint {
     /// The names of this task alone, as in Swarm: its name, its host name, and the short id of its container.
     #[serde(default)]
     pub names: Vec<String>,
-    /// The version of the task's spec, which selects the ports of its [routes](crate::sites); 0 without routes.
+    /// The version of the task's spec, which selects the ports of its [routes](crate::routes::sites); 0 without routes.
     #[serde(default)]
     pub routed_version: Version,
 }

@@ -12,8 +12,7 @@
 //! lease            when a worker's tasks may be moved /
 //! assignments      which assignments the leader sends to a worker
 //! endpoints        which names and addresses a worker knows in its networks
-//! sites            which routes and certificates a worker serves
-//! certificate_orders  which certificates the leader orders
+//! routes           which routes and certificates a worker serves, and which certificates the leader orders
 //! agent            which tasks a worker starts and stops, and which reports it sends
 //! membership       the next change of Raft's membership towards the managers' rows
 //! isolation        whether a worker is isolated or all managers are down
@@ -21,9 +20,9 @@
 //! image_copies     which nodes keep a pushed image
 //! capacity         how many tasks the cluster can hold
 //! rebalance        which tasks should move to emptier nodes
-//! transfers        where volumes move, and when their transfers continue
+//! volumes          where volumes move, when their transfers continue, and which data a drain puts at stake
 //! what_if          what the loss of machines would do
-//! alerts           which lasting conditions get a notice
+//! problems         which services get a warning, and which lasting conditions get a notice
 //! archive          the cluster's state as one file
 //! service_restore  how services return to the state in such a file
 //! spec_diff        how two specs differ, and how the changes of one are applied to another
@@ -32,11 +31,9 @@
 #![forbid(unsafe_code)]
 
 pub mod agent;
-pub mod alerts;
 pub mod archive;
 pub mod assignments;
 pub mod capacity;
-pub mod certificate_orders;
 pub mod check;
 pub mod codec;
 pub mod endpoints;
@@ -45,16 +42,16 @@ pub mod isolation;
 pub mod lease;
 pub mod membership;
 pub mod model;
-pub mod node_data;
 pub mod orchestrator;
 pub mod orphans;
 pub mod plan;
+pub mod problems;
 pub mod rebalance;
+pub mod routes;
 pub mod schedule;
 pub mod scheduler;
 pub mod service_restore;
-pub mod sites;
 pub mod spec_diff;
 pub mod state;
-pub mod transfers;
+pub mod volumes;
 pub mod what_if;

@@ -30,7 +30,6 @@ mod slots;
 pub mod status;
 mod update;
 mod update_failure;
-pub mod warnings;
 
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Bound;

@@ -9,8 +9,6 @@ mod address_plan;
 mod addresses;
 mod apply;
 mod audit;
-mod backups;
-mod certificates;
 pub mod change;
 mod clients;
 mod cluster;
@@ -43,10 +41,7 @@ mod security;
 mod services;
 mod slices;
 mod task_leases;
-mod transfer_rules;
-mod transfers;
 mod updates;
-mod volume_reports;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -93,8 +88,8 @@ pub use rows::{RowHash, newest_version_in};
 pub use security::{Rotation, Security};
 pub use slices::AddressClaims;
 pub use task_leases::confirmed_task;
-pub use volume_reports::is_new_volume;
 pub(crate) use volumes::earlier_nodes;
+pub use volumes::reports::is_new_volume;
 pub use volumes::required_data;
 pub use volumes::{VolumeHome, Volumes, volumes_of};
 
@@ -191,7 +186,7 @@ pub struct State {
     audit: Arc<AuditLog>,
     files: Files,
     volumes: Volumes,
-    transfers: transfers::Transfers,
+    transfers: volumes::transfers::Transfers,
     /// By the name of their volume.
     backups: BTreeMap<String, VolumeBackups>,
     notices: notices::Notices,
@@ -485,7 +480,7 @@ impl State {
             Err(refusal) => Outcome::Refused(refusal),
         };
         runs::follow_command(&mut apply, command, &outcome);
-        transfers::follow_command(&mut apply);
+        volumes::transfers::follow_command(&mut apply);
         if let Some(request) = command.request {
             requests::cache_response(&mut apply, request, outcome.clone());
         }

@@ -131,7 +131,7 @@ pub fn volume(state: &State, row: &Volume) -> v1::Volume {
         node_state: node.map_or("", |node| node.state.as_str()).into(),
         created_at_ms: row.created_at_ms,
         is_spare: row.is_spare && state.volumes().nodes_with(&row.name).next().is_some(),
-        is_per_node: goat_core::transfers::untied_service(state, &row.name).is_some(),
+        is_per_node: goat_core::volumes::transfers::untied_service(state, &row.name).is_some(),
         services: state
             .services_mounting(&row.name)
             .take(MAX_SHOWN_SERVICES)

@@ -42,7 +42,7 @@ use job::{Error, Job, Machine, Orders, Reports};
 const RETRY: Backoff = Backoff::new(20, 2_000);
 /// Time without progress after which a phase is given up while tasks wait for it. Other phases wait as long as the leader does.
 const HOLD_PATIENCE: Duration = Duration::from_secs(30);
-const PATIENCE: Duration = Duration::from_millis(goat_core::transfers::NODE_WAIT_MS);
+const PATIENCE: Duration = Duration::from_millis(goat_core::volumes::transfers::NODE_WAIT_MS);
 const CLEAN_UP_RETRY: Duration = Duration::from_secs(5);
 
 /// The transfers of this node. Clones share them.

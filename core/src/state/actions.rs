@@ -41,7 +41,7 @@ pub(super) fn execute(apply: &mut Apply<'_>, action: &Action) -> ApplyResult {
         Action::RegisterNode { node, name, address, labels, inventory, running, unverified } => {
             readopt::register_with_tasks(apply, *node, (name, address, labels, inventory), running, unverified)
         }
-        Action::ReportVolumes { node, found } => super::volume_reports::report_volumes(apply, *node, found),
+        Action::ReportVolumes { node, found } => super::volumes::reports::report_volumes(apply, *node, found),
         Action::UpdateInventory { node, inventory } => nodes::update_inventory(apply, *node, inventory),
         Action::UpdateFreeDisk { node, bytes } => nodes::update_free_disk(apply, *node, *bytes),
         Action::ReportTasks { node, reports } => Ok(reports::report_tasks(apply, *node, reports)),
@@ -66,8 +66,8 @@ pub(super) fn execute(apply: &mut Apply<'_>, action: &Action) -> ApplyResult {
         Action::ChangeNetworks(change) => networks::change_networks(apply, change),
         Action::ChangeImages(change) => super::images::change_images(apply, change),
         Action::ChangeSettings(change) => cluster::change_settings(apply, change),
-        Action::ChangeCertificates(change) => super::certificates::change_certificates(apply, change),
-        Action::ChangeTransfers(change) => super::transfers::change_transfers(apply, change),
+        Action::ChangeCertificates(change) => super::routes::certificates::change_certificates(apply, change),
+        Action::ChangeTransfers(change) => super::volumes::transfers::change_transfers(apply, change),
         Action::ChangeWebhook(change) => super::notices::change_webhook(apply, change),
         Action::RestartTask { id } => services::restart_task(apply, *id),
         Action::RemoveVolume { name, node } => services::remove_volume(apply, name, *node),

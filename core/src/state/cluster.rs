@@ -68,7 +68,7 @@ impl State {
 pub(super) fn change_settings(apply: &mut Apply<'_>, change: &SettingsChange) -> ApplyResult {
     if let Some(change) = &change.routes {
         super::routes::change_settings(apply, change)?;
-        super::certificates::drop_unused_account(apply);
+        super::routes::certificates::drop_unused_account(apply);
     }
     let settings = &mut apply.state.meta.settings;
     settings.auto_rebalance = change.auto_rebalance.unwrap_or(settings.auto_rebalance);

@@ -107,7 +107,7 @@ pub(super) fn advance_versions(apply: &mut Apply<'_>, versions: u64, next_manage
     meta.next_manager_id = meta.next_manager_id.max(next_manager_id);
     apply.version.0 = apply.version.0.saturating_add(versions);
     apply.rows.push(State::meta_row(&apply.state.meta));
-    super::transfers::abandon_all(apply);
+    super::volumes::transfers::abandon_all(apply);
 }
 
 pub(super) fn remove_other_managers(apply: &mut Apply<'_>, survivor: u64) -> Result<(), Refusal> {

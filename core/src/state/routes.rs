@@ -1,5 +1,7 @@
 //! The settings of routes, and the admission of specs with routes.
 
+pub(super) mod certificates;
+
 use std::collections::BTreeMap;
 
 use super::apply::Apply;

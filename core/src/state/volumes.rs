@@ -1,5 +1,10 @@
 //! The table of local volumes. A row is written when a task that mounts the volume is assigned to a node, or when a
-//! worker [reports](super::volume_reports) the volume. The table also has the paths in which workers have seen data.
+//! worker [reports](reports) the volume. The table also has the paths in which workers have seen data.
+
+mod backups;
+pub(super) mod reports;
+mod transfer_rules;
+pub(super) mod transfers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -10,7 +10,7 @@ use crate::model::volume::{self, split_path_record};
 use crate::model::{Driver, Mode, Node, NodeState, PullPolicy, ServiceSpec, Volume};
 use crate::scheduler::NO_NODE_FITS;
 use crate::state::State;
-use crate::transfers::untied_service;
+use crate::volumes::transfers::untied_service;
 
 pub(super) const LEASE_ENDS: &str = "its lease ends without a quorum";
 const ADD_MACHINE: &str = "goatctl machine add USER@HOST";

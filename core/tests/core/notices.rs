@@ -1,7 +1,7 @@
 //! The queue of the webhook.
 
-use goat_core::alerts::{EXPIRY_WARNING_MS, plan_alerts};
 use goat_core::model::notice::{Alert, MAX_NOTICES, NoticeKind, WEBHOOK_URL, WebhookChange};
+use goat_core::problems::alerts::{EXPIRY_WARNING_MS, plan_alerts};
 use goat_core::state::command::Action;
 
 use crate::support::Leader;

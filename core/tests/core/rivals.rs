@@ -7,8 +7,8 @@ use goat_core::model::{
     Availability, Constraint, Desired, Job, Mode, NodeId, NodeState, RestartCondition, RunState, ServiceId,
     ServiceSpec, TASK_LEASES_LABEL, TaskId, TaskLease, TaskState,
 };
-use goat_core::node_data::of_removal;
 use goat_core::state::command::{Action, Answer, LeaseConfirmation};
+use goat_core::volumes::node_data::of_removal;
 
 use crate::support::{Leader, Registration, W1, W2, W3, data_mount, on_node, plain_spec, restarting};
 

@@ -1,6 +1,5 @@
 //! Routes: their admission, the site table during updates and rollbacks, and the orders of their certificates.
 
-use goat_core::certificate_orders::{FailureKind, next_failure, plan_orders};
 use goat_core::codec::{SAFETY_FORMAT, Versioned};
 use goat_core::endpoints::{Entry, table_of};
 use goat_core::model::certificate::{
@@ -10,7 +9,8 @@ use goat_core::model::docker_names::STACK_LABEL;
 use goat_core::model::node::FORMAT_LABEL;
 use goat_core::model::route::{DEFAULT_ACME_DIRECTORY, RouteSettingsChange};
 use goat_core::model::{FileKind, NodeId, ServiceFile, ServiceId, ServiceSpec, StoredFile, TaskId, Version};
-use goat_core::sites::{CertificateIndex, routes_by_host};
+use goat_core::routes::certificate_orders::{FailureKind, next_failure, plan_orders};
+use goat_core::routes::sites::{CertificateIndex, routes_by_host};
 use goat_core::state::SettingsChange;
 use goat_core::state::command::{Action, Refusal};
 

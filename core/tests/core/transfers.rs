@@ -7,7 +7,7 @@ use goat_core::model::{
     Availability, Job, Mode, NodeId, OnDisconnect, RestartCondition, ServiceId, ServiceSpec, TaskState, TransferId,
 };
 use goat_core::state::command::Action;
-use goat_core::transfers::{
+use goat_core::volumes::transfers::{
     MoveRequest, NODE_WAIT_MS, TransferReport, plan_move, plan_report, plan_timed, restore_target,
 };
 

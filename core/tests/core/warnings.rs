@@ -1,7 +1,7 @@
 //! The warnings about services in `goatctl status`.
 
 use goat_core::model::{Availability, Job, Mode, NodeId, NodeState, RestartCondition, ServiceSpec, TaskState};
-use goat_core::orchestrator::warnings::{MAX_SERVICE_WARNINGS, MAX_WARNING_BYTES, ServiceWarnings};
+use goat_core::problems::warnings::{MAX_SERVICE_WARNINGS, MAX_WARNING_BYTES, ServiceWarnings};
 use goat_core::state::command::{Action, TaskReport};
 
 use crate::support::{Leader, WEB, in_utc, plain_spec, report_of};

@@ -1,9 +1,9 @@
 //! Nodes: list, get, drain, activate, label, remove; and their volumes.
 
 use goat_core::model::{Availability, MAX_OPERATOR_LABELS, Node, NodeId, NodeState, RequestId};
-use goat_core::node_data::{self, DataAtStake};
 use goat_core::state::State;
 use goat_core::state::command::{Action, Answer, Outcome};
+use goat_core::volumes::node_data::{self, DataAtStake};
 use goat_proto::{convert, v1};
 use tonic::Status;
 

@@ -1,10 +1,10 @@
 //! The gRPC service for routes and their certificates, on any manager.
 
-use goat_core::alerts::EXPIRY_WARNING_MS;
 use goat_core::model::FileKind;
 use goat_core::model::certificate::{Certificate, CertificateChange, MAX_CHAIN_BYTES, MAX_KEY_BYTES, certificate_key};
 use goat_core::model::validate::routes::is_host;
-use goat_core::sites::{CertificateIndex, routes_by_host, secure_hosts};
+use goat_core::problems::alerts::EXPIRY_WARNING_MS;
+use goat_core::routes::sites::{CertificateIndex, routes_by_host, secure_hosts};
 use goat_core::state::State;
 use goat_core::state::command::Action;
 use goat_proto::v1;

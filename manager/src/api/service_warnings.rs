@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use goat_core::orchestrator::warnings::ServiceWarnings;
+use goat_core::problems::warnings::ServiceWarnings;
 use tokio::time::Instant;
 
 use crate::raft::Group;

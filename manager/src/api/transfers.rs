@@ -11,7 +11,7 @@ use goat_core::model::validate::transfers::{
 use goat_core::model::{NodeId, TransferId};
 use goat_core::state::State;
 use goat_core::state::command::{Action, Refusal};
-use goat_core::transfers::{self, MoveRequest};
+use goat_core::volumes::transfers::{self, MoveRequest};
 use goat_proto::convert::WireEnum;
 use goat_proto::v1::transfers_server::Transfers as TransfersService;
 use goat_proto::{convert, v1};

@@ -1,4 +1,4 @@
-//! Orders and renews the certificates of routes by ACME (RFC 8555). `goat_core::certificate_orders` decides which are due.
+//! Orders and renews the certificates of routes by ACME (RFC 8555). `goat_core::routes::certificate_orders` decides which are due.
 
 mod account;
 mod error;
@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
-use goat_core::certificate_orders::plan_orders;
 use goat_core::model::certificate::IssuedCertificate;
+use goat_core::routes::certificate_orders::plan_orders;
 use goat_core::state::command::Action;
 use goat_tls::server_certificate::ServerCertificate;
 use tracing::warn;

@@ -1,10 +1,10 @@
-//! Starts scheduled backups, and gives up transfers whose nodes stay away. `goat_core::transfers` decides.
+//! Starts scheduled backups, and gives up transfers whose nodes stay away. `goat_core::volumes::transfers` decides.
 
 use std::time::Duration;
 
 use goat_core::model::TransferId;
 use goat_core::state::command::Action;
-use goat_core::transfers::plan_timed;
+use goat_core::volumes::transfers::plan_timed;
 use tracing::warn;
 
 use crate::raft::Group;

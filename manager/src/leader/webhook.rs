@@ -4,9 +4,9 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use goat_core::alerts::plan_alerts;
 use goat_core::model::FileKind;
 use goat_core::model::notice::{Alert, Notice, NoticeKind, WEBHOOK_URL, WebhookChange};
+use goat_core::problems::alerts::plan_alerts;
 use goat_core::state::command::Action;
 use goat_proto::convert::WireEnum;
 use goat_system::backoff::Backoff;

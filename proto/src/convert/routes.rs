@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use goat_core::model::certificate::Challenge;
 use goat_core::model::route::{IpNet, ProxySettings, RouteSettingsChange};
 use goat_core::model::{Route, Secret, Version};
-use goat_core::sites::{Site, SiteCertificate, SiteRoute, SiteSettings};
+use goat_core::routes::sites::{Site, SiteCertificate, SiteRoute, SiteSettings};
 use goat_core::state::{SettingsChange, State};
 
 use super::fields::convert_fields;

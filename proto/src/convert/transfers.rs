@@ -4,7 +4,7 @@ use goat_core::model::Schedule;
 use goat_core::model::backup::{BackupMethod, BackupSettings, BackupStore, Retention};
 use goat_core::model::text::truncated;
 use goat_core::model::transfer::{MAX_TRANSFER_TEXT_BYTES, TransferProgress};
-use goat_core::transfers::TransferReport;
+use goat_core::volumes::transfers::TransferReport;
 
 use super::fields::convert_fields;
 use super::{DEFAULT_TIME_ZONE, Error, first_chars, non_empty, parse, parse_enum};

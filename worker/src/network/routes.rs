@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use goat_core::endpoints::Endpoint;
 use goat_core::model::NodeId;
-use goat_core::sites::{SiteSettings, SiteTable};
+use goat_core::routes::sites::{SiteSettings, SiteTable};
 use goat_proto::{convert, v1};
 use goat_proxy::status::Status;
 use goat_proxy::table::{CERTIFICATES_FILE, TABLE_FILE};

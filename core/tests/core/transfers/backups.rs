@@ -5,7 +5,7 @@ use goat_core::model::notice::NoticeKind;
 use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferWork};
 use goat_core::model::{FileKind, NodeId};
 use goat_core::state::command::{Action, FileChange};
-use goat_core::transfers::plan_timed;
+use goat_core::volumes::transfers::plan_timed;
 
 use super::{DB, SOURCE, TRANSFER, advance_to, lose, phase, report, running};
 use crate::notices::{announce, set_webhook, waiting};

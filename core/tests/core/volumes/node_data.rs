@@ -4,10 +4,10 @@ use goat_core::codec::FORMAT;
 use goat_core::model::validate::{data_warnings, validate_writers};
 use goat_core::model::volume::{self, FoundVolume, MAX_REPORTED};
 use goat_core::model::{Mode, Mount, NodeId, OnDisconnect, ServiceSpec, TaskState, UpdateOrder};
-use goat_core::node_data::{self, DataAtStake};
 use goat_core::orphans::{LabeledContainer, is_orphaned};
 use goat_core::state::command::Action;
 use goat_core::state::required_data;
+use goat_core::volumes::node_data::{self, DataAtStake};
 
 use super::{DB, mounting};
 use crate::support::{Leader, Registration, roomy, spec};

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use goat_core::certificate_orders::{FailureKind, next_failure};
 use goat_core::model::FileKind;
 use goat_core::model::certificate::{
     self, Certificate, CertificateChange, Challenge, MAX_ACME_TEXT_BYTES, MAX_CHAIN_BYTES, certificate_key, order_key,
 };
 use goat_core::model::route::AcmeSettings;
+use goat_core::routes::certificate_orders::{FailureKind, next_failure};
 use goat_system::backoff::Backoff;
 use goat_tls::server_certificate::{ServerCertificate, new_key, signing_request};
 use instant_acme::{

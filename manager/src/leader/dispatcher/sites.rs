@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use goat_core::model::certificate::certificate_key;
 use goat_core::model::{FileKind, NodeId, Secret, StoredFile};
-use goat_core::sites::{CertificateIndex, Site, SiteCertificate, SiteSettings, routes_by_host};
+use goat_core::routes::sites::{CertificateIndex, Site, SiteCertificate, SiteSettings, routes_by_host};
 use tokio::time::{sleep, timeout};
 
 use super::LeaderSessions;

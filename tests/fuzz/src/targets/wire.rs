@@ -3,7 +3,7 @@
 use goat_core::model::validate::validate;
 use goat_core::model::{Availability, Inventory, NodeId, NodeState, RequestId, ServiceSpec, TaskState};
 use goat_core::state::command::TaskReport;
-use goat_core::transfers::TransferReport;
+use goat_core::volumes::transfers::TransferReport;
 use goat_proto::{convert, v1};
 use goat_worker::task::Assignment;
 use prost::Message;

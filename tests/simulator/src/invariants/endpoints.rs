@@ -11,7 +11,7 @@ use std::net::Ipv4Addr;
 
 use goat_core::endpoints::{EndpointTable, Entry, entry_at, receivers, table_of};
 use goat_core::model::{NodeId, Task, TaskId, TaskState};
-use goat_core::sites::routes_by_host;
+use goat_core::routes::sites::routes_by_host;
 use goat_core::state::State;
 use goat_core::state::change::ChangeSet;
 

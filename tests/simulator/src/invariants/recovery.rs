@@ -7,7 +7,7 @@ use goat_core::check::check_state;
 use goat_core::model::{Cause, Desired, Mode, RestartCondition, Task, TaskId, TaskState, UpdateState};
 use goat_core::orchestrator::Planner;
 use goat_core::state::{Service, State};
-use goat_core::transfers::blocker;
+use goat_core::volumes::transfers::blocker;
 
 use crate::leader::planner;
 use crate::world::World;

@@ -3,7 +3,7 @@
 use goat_core::model::NodeId;
 use goat_core::model::transfer::{Transfer, TransferPhase};
 use goat_core::state::command::Action;
-use goat_core::transfers::{TransferReport, plan_report};
+use goat_core::volumes::transfers::{TransferReport, plan_report};
 
 use crate::invariants;
 use crate::world::{Purpose, World, log};

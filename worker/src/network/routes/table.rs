@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use goat_core::model::network::PEER_PORT;
-use goat_core::sites::{Site, SiteRoute, SiteTable};
+use goat_core::routes::sites::{Site, SiteRoute, SiteTable};
 use goat_proxy::table::{self, Certificates, PemCertificate, Relay, Table, Target};
 
 use crate::network::peers::{CONNECTED, Request};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use goat_core::sites::Site;
+use goat_core::routes::sites::Site;
 use goat_proto::convert;
 use goat_proto::v1::{self, manager_message};
 

@@ -1,4 +1,4 @@
-//! Sends a worker the orders of its transfers, and proposes what follows from its reports. `goat_core::transfers` decides.
+//! Sends a worker the orders of its transfers, and proposes what follows from its reports. `goat_core::volumes::transfers` decides.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use goat_core::model::transfer::{Transfer, TransferPhase, TransferWork};
 use goat_core::model::{NodeId, PullPolicy};
 use goat_core::state::State;
 use goat_core::state::command::Action;
-use goat_core::transfers::{TransferReport, command_task, plan_report, slots_mounting, transfers_of};
+use goat_core::volumes::transfers::{TransferReport, command_task, plan_report, slots_mounting, transfers_of};
 use goat_proto::convert::WireEnum;
 use goat_proto::v1::transfer_order::Work;
 use goat_proto::v1::{self, manager_message};

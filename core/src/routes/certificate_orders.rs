@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::model::certificate::{Certificate, CertificateChange, MAX_ACME_TEXT_BYTES, OrderFailure};
-use crate::sites::{CertificateIndex, secure_hosts};
+use crate::routes::sites::{CertificateIndex, secure_hosts};
 use crate::state::State;
 
 /// The first delay after a refusal. It is doubled each time, so that no hour has more than the five failed validations that

@@ -1,15 +1,15 @@
 //! The table of [backups](crate::model::backup): their settings, and the result of the last one of each volume.
 
-use super::apply::{Apply, ApplyResult};
-use super::command::{Answer, Refusal};
-use super::keys::Key;
-use super::{State, notices};
 use crate::model::FileKind;
 use crate::model::backup::{
     BackupFailure, BackupSettings, BackupStore, CompletedBackup, MAX_BACKUP_SETTINGS, VolumeBackups,
 };
 use crate::model::notice::NoticeKind;
 use crate::model::validate::transfers::{validate_backup_settings, validate_volume_name};
+use crate::state::apply::{Apply, ApplyResult};
+use crate::state::command::{Answer, Refusal};
+use crate::state::keys::Key;
+use crate::state::{State, notices};
 
 impl State {
     /// Returns the volumes with settings for backups, ordered by name.
@@ -22,7 +22,7 @@ impl State {
     }
 
     /// Returns a volume whose backups need a secret.
-    pub(super) fn volume_saved_with(&self, secret: &str) -> Option<&String> {
+    pub(in crate::state) fn volume_saved_with(&self, secret: &str) -> Option<&String> {
         let of_settings = self.all_backups().map(|row| (&row.settings.store, &row.volume));
         let of_transfers = self.active_transfers().filter_map(|row| row.work.store().zip(row.volumes.first()));
         of_settings
@@ -41,7 +41,11 @@ impl State {
     }
 }
 
-pub(super) fn set_backups(apply: &mut Apply<'_>, volume: &str, settings: Option<&BackupSettings>) -> ApplyResult {
+pub(in crate::state) fn set_backups(
+    apply: &mut Apply<'_>,
+    volume: &str,
+    settings: Option<&BackupSettings>,
+) -> ApplyResult {
     validate_volume_name(volume)?;
     let Some(settings) = settings else {
         apply.delete(Key::Backups(volume));
@@ -71,7 +75,7 @@ pub(super) fn set_backups(apply: &mut Apply<'_>, volume: &str, settings: Option<
     Ok(Answer::Nothing)
 }
 
-pub(super) fn put(apply: &mut Apply<'_>, row: VolumeBackups) {
+pub(in crate::state) fn put(apply: &mut Apply<'_>, row: VolumeBackups) {
     apply.write(Key::Backups(&row.volume), &row);
     apply.state.backups.insert(row.volume.clone(), row);
 }
@@ -82,7 +86,12 @@ fn row_of_store(apply: &Apply<'_>, volume: &str, settings: &BackupSettings) -> O
 }
 
 /// Records a backup. Its settings have worked, so they become those of a volume without a schedule.
-pub(super) fn record_success(apply: &mut Apply<'_>, volume: &str, settings: &BackupSettings, last: CompletedBackup) {
+pub(in crate::state) fn record_success(
+    apply: &mut Apply<'_>,
+    volume: &str,
+    settings: &BackupSettings,
+    last: CompletedBackup,
+) {
     let is_by_hand = |settings: &BackupSettings| settings.schedule.is_none() && settings.stack.is_empty();
     if is_by_hand(settings) && apply.state.backups_of(volume).is_none_or(|row| is_by_hand(&row.settings)) {
         // In a full table the backup has no record, and exists all the same.
@@ -93,7 +102,7 @@ pub(super) fn record_success(apply: &mut Apply<'_>, volume: &str, settings: &Bac
     }
 }
 
-pub(super) fn record_failure(apply: &mut Apply<'_>, volume: &str, settings: &BackupSettings, error: &str) {
+pub(in crate::state) fn record_failure(apply: &mut Apply<'_>, volume: &str, settings: &BackupSettings, error: &str) {
     if let Some(row) = row_of_store(apply, volume, settings) {
         let failure = Some(BackupFailure { at_ms: apply.now_ms, error: error.to_owned() });
         put(apply, VolumeBackups { failure, ..row });

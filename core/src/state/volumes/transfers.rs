@@ -4,10 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::apply::{Apply, ApplyResult};
-use super::command::{Answer, Refusal};
-use super::keys::Key;
-use super::{State, backups, volumes};
+use super::backups;
 use crate::model::backup::{CompletedBackup, VolumeBackups};
 use crate::model::text::truncated;
 use crate::model::transfer::{
@@ -15,10 +12,14 @@ use crate::model::transfer::{
 };
 use crate::model::validate::transfers::validate_transfer;
 use crate::model::{Cause, Desired, NodeId, Task, TransferId, Version, Volume, volume};
+use crate::state::apply::{Apply, ApplyResult};
+use crate::state::command::{Answer, Refusal};
+use crate::state::keys::Key;
+use crate::state::{State, volumes};
 
 /// The table, in two parts.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Transfers {
+pub(in crate::state) struct Transfers {
     pub active: BTreeMap<TransferId, Transfer>,
     pub ended: BTreeMap<TransferId, Transfer>,
 }
@@ -30,7 +31,7 @@ impl Transfers {
     }
 }
 
-pub(super) fn change_transfers(apply: &mut Apply<'_>, change: &TransferChange) -> ApplyResult {
+pub(in crate::state) fn change_transfers(apply: &mut Apply<'_>, change: &TransferChange) -> ApplyResult {
     let in_phase = |id, phase| apply.state.transfers.active.get(id).filter(|row| row.phase == phase).cloned();
     match change {
         TransferChange::Start { id, volumes, node, work } => start(apply, *id, volumes, *node, work)?,
@@ -200,7 +201,7 @@ fn loss_of_node(state: &State, row: &Transfer) -> Option<String> {
 }
 
 /// Ends the phases that a command has made impossible or complete.
-pub(super) fn follow_command(apply: &mut Apply<'_>) {
+pub(in crate::state) fn follow_command(apply: &mut Apply<'_>) {
     let changes = &apply.changes;
     let has_nodes = !changes.nodes.is_empty() || !changes.transfer_nodes.is_empty();
     if !has_nodes && changes.tasks.is_empty() {
@@ -217,7 +218,7 @@ pub(super) fn follow_command(apply: &mut Apply<'_>) {
 }
 
 /// Ends all transfers after a recovery. Lost managers may have completed them, and a repetition would overwrite newer data.
-pub(super) fn abandon_all(apply: &mut Apply<'_>) {
+pub(in crate::state) fn abandon_all(apply: &mut Apply<'_>) {
     for row in apply.state.active_transfers().cloned().collect::<Vec<_>>() {
         fail(apply, row, "the managers were recovered from an earlier state; check `goatctl volume ls`".into());
     }
@@ -225,7 +226,7 @@ pub(super) fn abandon_all(apply: &mut Apply<'_>) {
 
 /// Repeats the switches of the moves that a snapshot lacks: a volume is where its newest task was found after the restore.
 /// Otherwise the next task would start with the old copy.
-pub(super) fn follow_lost_moves(apply: &mut Apply<'_>, restored: Version, restored_at_ms: u64) {
+pub(in crate::state) fn follow_lost_moves(apply: &mut Apply<'_>, restored: Version, restored_at_ms: u64) {
     let state = &*apply.state;
     let is_in_use = |row: &&Volume| {
         let is_bound = |task: &&Task| {

@@ -10,12 +10,12 @@
 //!
 //! A volume that a report lacks keeps its row: its tasks fail until a user gives up the data.
 
-use super::apply::{Apply, ApplyResult};
-use super::command::Answer;
-use super::{State, volumes};
 use crate::codec::SAFETY_FORMAT;
 use crate::model::volume::{FoundVolume, MAX_REPORTED, path_mounts, split_path_record};
 use crate::model::{Node, NodeId, Volume};
+use crate::state::apply::{Apply, ApplyResult};
+use crate::state::command::Answer;
+use crate::state::{State, volumes};
 
 enum Effect {
     TakeOver(Volume),
@@ -58,7 +58,7 @@ fn effect(state: &State, node: &Node, found: &FoundVolume) -> Option<Effect> {
     }
 }
 
-pub(super) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found: &[FoundVolume]) -> ApplyResult {
+pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found: &[FoundVolume]) -> ApplyResult {
     let node = apply.node(id)?.clone();
     let mut quota = Quota::of(apply.state, id);
     let mut affects_placement = false;
@@ -91,7 +91,7 @@ pub(super) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found: &[FoundVo
     }
     if affects_placement {
         // The planner tries pending tasks again after a change of a node.
-        super::nodes::put_node(apply, node);
+        crate::state::nodes::put_node(apply, node);
     }
     Ok(Answer::Nothing)
 }

@@ -7,9 +7,9 @@
 use std::ops::Bound;
 use std::time::Duration;
 
-use super::status::{Convergence, ServiceStatus, SlotReport, SlotStatus};
 use crate::model::text::truncated;
 use crate::model::{Availability, Mode, Run, RunState, ServiceId, Task, TaskState, UpdateState};
+use crate::orchestrator::status::{Convergence, ServiceStatus, SlotReport, SlotStatus};
 use crate::state::{Service, State};
 
 /// Maximum number of warnings about single services. One more line counts the others.

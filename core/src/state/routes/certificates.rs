@@ -1,14 +1,14 @@
 //! The table of [certificates](crate::model::certificate).
 
-use super::apply::{Apply, ApplyResult, check_version};
-use super::command::{Answer, Refusal};
-use super::keys::Key;
-use super::{State, files};
 use crate::model::certificate::{
     ACCOUNT_KEY, Certificate, CertificateChange, IssuedCertificate, MAX_CERTIFICATES, certificate_key, order_key,
 };
 use crate::model::validate::routes::is_host;
 use crate::model::{FileKind, StoredFile, Version};
+use crate::state::apply::{Apply, ApplyResult, check_version};
+use crate::state::command::{Answer, Refusal};
+use crate::state::keys::Key;
+use crate::state::{State, files};
 
 impl State {
     /// Returns the certificates and their orders, ordered by name.
@@ -21,7 +21,7 @@ impl State {
     }
 }
 
-pub(super) fn change_certificates(apply: &mut Apply<'_>, change: &CertificateChange) -> ApplyResult {
+pub(in crate::state) fn change_certificates(apply: &mut Apply<'_>, change: &CertificateChange) -> ApplyResult {
     match change {
         CertificateChange::SetAccountKey { key } => {
             if apply.state.file(FileKind::TlsKey, ACCOUNT_KEY).is_none() {
@@ -65,7 +65,7 @@ pub(super) fn change_certificates(apply: &mut Apply<'_>, change: &CertificateCha
 }
 
 /// Without ACME, no key of an account stays that a user could not remove.
-pub(super) fn drop_unused_account(apply: &mut Apply<'_>) {
+pub(in crate::state) fn drop_unused_account(apply: &mut Apply<'_>) {
     if !apply.state.route_settings().acme.is_enabled() {
         files::delete_tls_key(apply, ACCOUNT_KEY);
     }

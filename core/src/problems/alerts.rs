@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::model::notice::{Alert, NoticeKind, WebhookChange};
 use crate::model::text::rough_duration;
-use crate::sites::{CertificateIndex, secure_hosts};
+use crate::routes::sites::{CertificateIndex, secure_hosts};
 use crate::state::State;
 
 /// Time before the end of a certificate at which users are warned.

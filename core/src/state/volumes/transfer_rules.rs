@@ -1,9 +1,9 @@
 //! The table of [transfers](crate::model::transfer) as others read it: which transfers may start, and which tasks they affect.
 
-use super::command::Refusal;
-use super::{State, volumes_of};
 use crate::model::transfer::{MAX_ACTIVE_TRANSFERS, Transfer, TransferWork};
 use crate::model::{Driver, Mount, NodeId, NodeState, Task, TransferId, Volume, text, volume};
+use crate::state::command::Refusal;
+use crate::state::{State, volumes_of};
 
 fn refuse<T>(what: String) -> Result<T, Refusal> {
     Err(Refusal::Impossible { what })
@@ -49,7 +49,7 @@ impl State {
     }
 
     /// Whether a lost task must not return, since a transfer has its data or has put it on another node.
-    pub(super) fn has_lost_its_data(&self, task: &Task) -> bool {
+    pub(in crate::state) fn has_lost_its_data(&self, task: &Task) -> bool {
         let has_left = |name: &String| {
             task.node.and_then(|node| self.volumes.get(name, node)).is_some_and(|row| row.left_at_ms > 0)
         };

@@ -1,0 +1,4 @@
+//! Decisions about the data of volumes. They only read the state; its rows about volumes change in `state/volumes/`.
+
+pub mod node_data;
+pub mod transfers;
