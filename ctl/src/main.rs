@@ -7,10 +7,14 @@
 mod cli;
 mod client;
 mod cmd;
+mod command_context;
 mod compose;
 mod context;
+mod dashboard;
 mod describe;
+mod dispatch;
 mod exit;
+mod machine;
 mod option_names;
 mod output;
 mod redact;
@@ -58,11 +62,11 @@ fn command_path(matches: &ArgMatches) -> String {
 
 /// Runs the command; if a collector is configured, as the root span of a trace.
 async fn run_traced(cli: Cli, command_path: &str) -> Result<(), Failure> {
-    let Some(endpoint) = cli.globals.otlp_endpoint.clone() else { return cmd::run(cli).await };
+    let Some(endpoint) = cli.globals.otlp_endpoint.clone() else { return dispatch::run(cli).await };
     let traces = TraceOptions { endpoint, service: "goatctl", instance: String::new() };
     let tracing = goat_observe::init(None, Some(&traces)).map_err(|error| Failure::usage(error.to_string()))?;
     let span = trace_span!(target: goat_observe::traces::TARGET, "goatctl", "otel.name" = command_path, "otel.kind" = "client");
-    let outcome = cmd::run(cli).instrument(span).await;
+    let outcome = dispatch::run(cli).instrument(span).await;
     tracing.flush().await;
     outcome
 }

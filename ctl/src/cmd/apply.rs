@@ -22,10 +22,11 @@ use goat_proto::v1::CreateNetworkRequest;
 use serde_json::json;
 
 use super::images::{ImageResolver, note_moved_tags, pin_stack};
+use super::network;
 use super::restore::current_services;
 use super::what_if::Preview;
-use super::{CommandContext, network};
 use crate::cli::{ApplyArgs, ResolveImages};
+use crate::command_context::CommandContext;
 use crate::compose::Stack;
 use crate::compose::plan::{Effect, PlannedService, plan};
 use crate::exit::Failure;

@@ -5,9 +5,9 @@ use std::time::Duration;
 use goat_proto::v1::{AuditEntry, ListAuditRequest};
 use serde_json::json;
 
-use super::CommandContext;
 use crate::cli::AuditArgs;
 use crate::client::AccessClient;
+use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure, print_stderr};
 use crate::output::pipe::{Piece, Pipe};
 use crate::output::{json_text, local_time, or_dash, rfc3339};
@@ -72,7 +72,7 @@ async fn follow_entries(context: &CommandContext, mut request: ListAuditRequest)
 }
 
 /// Returns the address and the API of a request.
-pub(super) fn origin(entry: &AuditEntry) -> String {
+pub fn origin(entry: &AuditEntry) -> String {
     or_dash(&entry.address) + if entry.uses_docker_api { " (docker)" } else { "" }
 }
 

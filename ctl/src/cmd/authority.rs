@@ -7,15 +7,16 @@ use goat_proto::v1::{GetAuthorityReply, GetAuthorityRequest, GetJoinTokenRequest
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::{CommandContext, context};
+use super::context;
 use crate::cli::{CaCommand, JoinRole, WaitFlags};
 use crate::client::{Client, IdentityClient, new_request_id};
+use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure, print_stderr};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// `rotate`: replaces the token first.
-pub(super) async fn get_join_token(client: &Client, role: &str, rotate: bool) -> Result<String, Failure> {
+pub async fn get_join_token(client: &Client, role: &str, rotate: bool) -> Result<String, Failure> {
     let request = GetJoinTokenRequest { request_id: new_request_id(), role: role.into(), rotate };
     Ok(client.unary(request, IdentityClient::get_join_token).await?.token)
 }

@@ -7,9 +7,9 @@ use goat_proto::v1::{
 use goat_tls::credentials::CertificateRequest;
 use serde_json::json;
 
-use super::CommandContext;
 use crate::cli::{ClientCommand, GrantFlags, IssueClientArgs};
 use crate::client::{AccessClient, IdentityClient, new_request_id};
+use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{local_time, rfc3339};
 use crate::values::duration_ms;
@@ -74,7 +74,7 @@ pub(super) fn grant_text(grant: &v1::Grant) -> String {
 }
 
 /// Returns the grant in a manager's answer. A role that this goatctl does not know counts as a viewer's.
-pub(super) fn known_grant(grant: Option<v1::Grant>) -> Grant {
+pub fn known_grant(grant: Option<v1::Grant>) -> Grant {
     grant.unwrap_or_default().try_into().unwrap_or_else(|_| Grant::viewer())
 }
 
@@ -126,7 +126,7 @@ async fn set_role(context: &CommandContext, name: String, flags: GrantFlags) -> 
 }
 
 /// Returns the user, as the managers know it.
-pub(super) async fn identify(client: &crate::client::Client) -> Result<v1::WhoAmIReply, Failure> {
+pub async fn identify(client: &crate::client::Client) -> Result<v1::WhoAmIReply, Failure> {
     client.unary(WhoAmIRequest {}, AccessClient::who_am_i).await
 }
 

@@ -10,9 +10,10 @@ use goat_proto::v1::{self, FreezeRequest, UpgradeClusterRequest};
 use serde_json::json;
 
 use super::manager;
-use super::{CommandContext, node, node_removal};
+use super::{node, node_removal};
 use crate::cli::{DrainFlags, JoinRole, SettingsFlags, WaitFlags};
 use crate::client::{Control, new_request_id};
+use crate::command_context::CommandContext;
 use crate::exit::Failure;
 use crate::output::{local_time, rfc3339};
 use crate::values::duration_ms;

@@ -7,9 +7,9 @@ use goat_tls::Credentials;
 use goat_tls::credentials::CertificateRequest;
 use serde_json::json;
 
-use super::CommandContext;
 use crate::cli::ContextCommand;
 use crate::client::{IdentityClient, expiry};
+use crate::command_context::CommandContext;
 use crate::context::{self, Contexts, Globals, SavedContext};
 use crate::exit::{Failure, print_stderr};
 use crate::output::{Output, local_time, rfc3339};
@@ -61,7 +61,7 @@ fn save_context(dir: &Path, name: &str, file: Option<PathBuf>, globals: Globals)
 }
 
 /// Writes the credentials of a context, and returns their file.
-pub(super) fn save_credentials(dir: &Path, name: &str, credentials: &Credentials) -> Result<PathBuf, Failure> {
+pub fn save_credentials(dir: &Path, name: &str, credentials: &Credentials) -> Result<PathBuf, Failure> {
     let file = dir.join(format!("{name}.pem"));
     std::fs::create_dir_all(dir)
         .map_err(|error| Failure::failed(format!("cannot create {}: {error}", dir.display())))?;
@@ -69,7 +69,7 @@ pub(super) fn save_credentials(dir: &Path, name: &str, credentials: &Credentials
     Ok(file)
 }
 
-pub(super) fn check_name(name: &str) -> Result<(), Failure> {
+pub fn check_name(name: &str) -> Result<(), Failure> {
     let is_fine = !name.is_empty()
         && name.len() <= 64
         && !name.starts_with('.')

@@ -6,9 +6,9 @@ use std::path::Path;
 
 use goat_proto::v1::Operation;
 
-use super::CommandContext;
 use super::exec::{find_task, operate};
 use crate::client::Client;
+use crate::command_context::CommandContext;
 use crate::exit::Exit;
 use crate::exit::Failure;
 

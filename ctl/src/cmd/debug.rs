@@ -15,10 +15,10 @@ use serde_json::{Value, json};
 use tar::{Builder, Header};
 use tonic::Streaming;
 
-use super::CommandContext;
 use super::exec::operate;
 use super::snapshot::{io_failure, temp_file_for};
 use crate::client::Control;
+use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{format_bytes, rfc3339};
 use crate::redact::{Redactor, manager_options};

@@ -14,8 +14,8 @@ use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tonic::Streaming;
 
-use super::CommandContext;
 use crate::client::Client;
+use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
 
 /// As many as a manager allows one client. Further connections wait in the kernel.

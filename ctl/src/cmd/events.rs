@@ -5,9 +5,9 @@ use std::time::Duration;
 use goat_proto::v1::{Event, WatchEventsRequest};
 use tokio::time::sleep;
 
-use super::CommandContext;
 use crate::cli::EventsArgs;
 use crate::client::{Control, is_connection_lost};
+use crate::command_context::CommandContext;
 use crate::exit::Failure;
 use crate::output::pipe::{Piece, Pipe};
 use crate::output::{json_text, local_time};

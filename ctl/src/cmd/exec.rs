@@ -11,9 +11,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
-use super::CommandContext;
 use crate::cli::ExecArgs;
 use crate::client::{Client, Control};
+use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure};
 use crate::output::pipe::Pipe;
 

@@ -9,9 +9,9 @@ use goat_proto::v1::{CreateFileRequest, FileInfo, GetConfigRequest, ListFilesReq
 use serde_json::json;
 use tonic::Code;
 
-use super::CommandContext;
 use crate::cli::FileCommand;
 use crate::client::{FilesClient, new_request_id};
+use crate::command_context::CommandContext;
 use crate::describe::key_value_lines;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, format_bytes, local_time, rfc3339};

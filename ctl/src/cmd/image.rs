@@ -7,10 +7,10 @@ pub(super) mod push;
 use goat_proto::v1::{ListImagesReply, ListImagesRequest, PushedImage, RemoveImageRequest};
 use serde_json::json;
 
-use super::CommandContext;
 use super::file::report;
 use crate::cli::ImageCommand;
 use crate::client::{Client, ImagesClient, new_request_id};
+use crate::command_context::CommandContext;
 use crate::exit::Failure;
 use crate::output::{age, format_bytes, or_dash, rfc3339};
 

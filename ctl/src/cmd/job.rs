@@ -7,9 +7,10 @@ use goat_proto::v1::{
 };
 
 use super::service::{converge, name_or_reference};
-use super::{CommandContext, service, task};
+use super::{service, task};
 use crate::cli::{ConvergeFlags, JobCommand, ListFlags, ReadFlags, WaitFlags};
 use crate::client::{Control, new_request_id};
+use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, format_duration, local_time, or_dash};
 use crate::rows::{JobRow, RunRow, is_job, name_of};

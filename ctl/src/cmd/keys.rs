@@ -8,9 +8,10 @@ use std::path::Path;
 use goat_proto::v1::{LockStatus, RotateKeyRequest, UnlockRequest};
 use serde_json::json;
 
-use super::{CommandContext, file};
+use super::file;
 use crate::cli::{AutolockCommand, KeyCommand};
 use crate::client::{FilesClient, new_request_id};
+use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
 
 pub async fn run(context: &CommandContext, command: KeyCommand) -> Result<(), Failure> {

@@ -12,9 +12,10 @@ use goat_proto::v1::{Peer, SetManagerAddressRequest, SetManagerReply, SetManager
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::{CommandContext, authority};
+use super::authority;
 use crate::cli::WaitFlags;
 use crate::client::{Control, new_request_id};
+use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure, print_stderr};
 use crate::rows::{PeerRow, name_of};
 
@@ -65,7 +66,7 @@ fn role_text(peer: &Peer) -> String {
     format!("{}{becomes}", peer.role)
 }
 
-pub(super) fn is_voter(peer: &Peer) -> bool {
+pub fn is_voter(peer: &Peer) -> bool {
     peer.role == "leader" || peer.role == "follower"
 }
 

@@ -11,11 +11,11 @@ use goat_proto::v1::{
 };
 use serde_json::{Value, json};
 
-use super::CommandContext;
 use super::file::report;
 use super::update::{SpecPatch, update};
 use crate::cli::{CreateNetworkArgs, NetworkCommand};
 use crate::client::{NetworksClient, new_request_id};
+use crate::command_context::CommandContext;
 use crate::compose::STACK_LABEL;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, rfc3339};

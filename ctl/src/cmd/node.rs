@@ -10,10 +10,11 @@ use goat_proto::v1::{
 use serde_json::json;
 
 use super::service::name_or_reference;
+use super::volume::transfer;
 use super::what_if::Preview;
-use super::{CommandContext, transfer};
 use crate::cli::{ConvergeFlags, DrainFlags, ListFlags, ReadFlags, WaitFlags};
 use crate::client::{Control, new_request_id};
+use crate::command_context::CommandContext;
 use crate::describe::key_value_lines;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, format_bytes, format_cpus, local_time, time_until};
@@ -203,7 +204,7 @@ fn total_timeout(deadline: Option<Duration>, flags: &WaitFlags) -> Duration {
 }
 
 /// Drains a node and waits. Returns whether it is empty; `false` if the user does not wait.
-pub(super) async fn drain_until_empty(
+pub async fn drain_until_empty(
     context: &CommandContext,
     reference: &str,
     drain: Drain,

@@ -8,9 +8,9 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-use super::CommandContext;
 use super::service::name_or_reference;
 use crate::client::{Control, new_request_id};
+use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure, fail_with_last, print_stderr};
 
 /// Maximum time until a node with a revoked certificate is down: the duration of its lease plus the leader's safety

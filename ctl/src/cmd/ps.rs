@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use goat_core::model::Desired;
 use goat_proto::v1::{ListTasksRequest, Task};
 
-use super::{CommandContext, service};
+use super::service;
 use crate::cli::ListFlags;
+use crate::command_context::CommandContext;
 use crate::describe::{due_ms, has_ended, leaving_reason, since_ms, task_name};
 use crate::exit::Failure;
 use crate::output::{age, or_dash, time_until};

@@ -3,8 +3,8 @@
 use goat_proto::v1::{Peer, TransferLeaderRequest};
 use serde_json::json;
 
-use super::CommandContext;
 use crate::client::Control;
+use crate::command_context::CommandContext;
 use crate::exit::Failure;
 use crate::rows::PeerRow;
 

@@ -10,9 +10,9 @@ use goat_proto::v1::{FileInfo, RegistryLogin};
 use prost::Message;
 use serde_json::json;
 
-use super::CommandContext;
 use super::file;
 use crate::cli::RegistryCommand;
+use crate::command_context::CommandContext;
 use crate::compose::STACK_LABEL;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, rfc3339};

@@ -3,10 +3,10 @@
 use goat_proto::v1::{RemoveServiceRequest, ServiceReply};
 use serde_json::json;
 
-use super::CommandContext;
 use super::service::name_or_reference;
 use crate::cli::WaitFlags;
 use crate::client::{Control, new_request_id};
+use crate::command_context::CommandContext;
 use crate::exit::{Failure, fail_with_last};
 use crate::wait::{RemovalWait, WaitOutcome, wait};
 

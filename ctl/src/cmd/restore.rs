@@ -18,10 +18,10 @@ use goat_proto::v1::{RestoreServicesRequest, Service, ServiceChange, ServiceSpec
 use serde_json::json;
 use tonic::Code;
 
-use super::CommandContext;
 use super::snapshot::load;
 use crate::cli::RestoreSnapshotArgs;
 use crate::client::{Control, new_request_id};
+use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
 use crate::output::local_time;
 use crate::rows::name_of;

@@ -9,10 +9,10 @@ use goat_proto::v1::{ListRevisionsRequest, Revision, RollBackServiceRequest, Ser
 use serde::Serialize;
 use serde_json::json;
 
-use super::CommandContext;
 use super::service::{converge, name_or_reference};
 use crate::cli::{ConvergeFlags, ReadFlags};
 use crate::client::{Control, new_request_id};
+use crate::command_context::CommandContext;
 use crate::describe::spec_page;
 use crate::exit::Failure;
 use crate::option_names::with_option_names;
@@ -117,13 +117,13 @@ fn select_revisions<'a>(
 
 /// A field in which two specs differ, with the lines that only one of them has.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Difference {
+pub struct Difference {
     pub field: &'static str,
     pub removed: Vec<String>,
     pub added: Vec<String>,
 }
 
-pub(super) fn differences(from: &ServiceSpec, to: &ServiceSpec) -> Vec<Difference> {
+pub fn differences(from: &ServiceSpec, to: &ServiceSpec) -> Vec<Difference> {
     let lines = |spec: &ServiceSpec| -> BTreeMap<&'static str, Vec<String>> {
         let split = |(field, text): (_, String)| (field, text.lines().map(str::to_owned).collect());
         spec_page(spec).into_iter().map(split).collect()

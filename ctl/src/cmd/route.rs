@@ -7,10 +7,10 @@ use goat_proto::v1::{self, CertificateInfo, ListRoutesReply, RoutedHost, SiteRou
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::CommandContext;
 use super::file::{read, report};
 use crate::cli::{CertificateCommand, RouteCommand};
 use crate::client::{Client, RoutesClient, new_request_id};
+use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{or_dash, rfc3339, time_until};
 

@@ -5,9 +5,10 @@ use goat_proto::convert::{ModeName, WireEnum};
 use goat_proto::v1::{CreateServiceRequest, GetServiceRequest, ScaleServiceRequest, Service, ServiceReply};
 
 use super::images::ImageResolver;
-use super::{CommandContext, last_output, run_args};
+use super::{last_output, run_args};
 use crate::cli::{ConvergeFlags, ListFlags, ReadFlags, RunArgs};
 use crate::client::{Control, new_request_id};
+use crate::command_context::CommandContext;
 use crate::describe::{port_text, revision_text, spec_page};
 use crate::exit::{Exit, Failure, print_stderr};
 use crate::option_names::with_option_names;

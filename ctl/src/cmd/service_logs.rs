@@ -13,10 +13,10 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 use tonic::{Code, Response, Status};
 
-use super::CommandContext;
 use super::task::advance;
 use crate::cli::LogFlags;
 use crate::client::{Client, Control};
+use crate::command_context::CommandContext;
 use crate::describe::{has_ended, task_name};
 use crate::exit::{Exit, Failure, print_stderr};
 use crate::output::pipe::{Piece, Pipe};

@@ -11,8 +11,8 @@ use goat_system::atomic_file::TempFile;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
-use super::CommandContext;
 use crate::client::{Control, is_connection_lost};
+use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, format_bytes, local_time, rfc3339};
 

@@ -7,8 +7,9 @@ use goat_proto::v1::{ListTasksRequest, Service};
 use serde_json::json;
 
 use super::apply::versions;
-use super::{CommandContext, clients, network, removal, service, task};
+use super::{clients, network, removal, service, task};
 use crate::cli::{ListFlags, ReadFlags, StackCommand, WaitFlags};
+use crate::command_context::CommandContext;
 use crate::compose::{self, Stack};
 use crate::exit::{Failure, print_stderr};
 use crate::rows::{spec_of, stack_of};

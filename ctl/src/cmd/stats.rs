@@ -6,9 +6,9 @@ use goat_proto::v1::{ListTasksRequest, Operation, Task, TaskUsage};
 use prost::Message;
 use serde_json::json;
 
-use super::CommandContext;
 use super::exec::operate;
 use crate::client::Client;
+use crate::command_context::CommandContext;
 use crate::describe::task_name;
 use crate::exit::{Failure, print_stderr};
 use crate::output::format_bytes;
@@ -34,7 +34,7 @@ async fn measure<'a>(context: &CommandContext, task: &'a Task) -> Option<(&'a Ta
     Some((task, usage.map_err(|problem| print_stderr(&format!("{}: {problem}", task_name(task)))).ok()?))
 }
 
-pub(super) async fn usage_of(client: &Client, task: &Task) -> Result<TaskUsage, String> {
+pub async fn usage_of(client: &Client, task: &Task) -> Result<TaskUsage, String> {
     let mut output = Vec::new();
     let done = operate(client, (Operation::Usage, &task.id, ""), std::io::empty(), &mut output).await;
     done.map_err(|failure| failure.message)?;

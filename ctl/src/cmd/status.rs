@@ -8,9 +8,9 @@ use std::collections::HashMap;
 use goat_proto::v1::{GetStatusRequest, ReadOptions, Status};
 use serde_json::json;
 
-use super::CommandContext;
 use crate::cli::ReadFlags;
 use crate::client::Control;
+use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure, print_stderr};
 use crate::output::{Output, format_duration, or_dash};
 use crate::rows::StatusRow;

@@ -13,10 +13,10 @@ use goat_proto::v1::{
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::CommandContext;
 use super::service::wait_until_converged;
 use crate::cli::{ConvergeFlags, ListTasksArgs, ReadFlags};
 use crate::client::{Control, is_connection_lost, new_request_id};
+use crate::command_context::CommandContext;
 use crate::describe::{due_ms, leaving_reason, problem, since_ms, spec_page, task_name};
 use crate::exit::{Failure, print_stderr};
 use crate::output::pipe::Pipe;

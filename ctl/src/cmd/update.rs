@@ -11,11 +11,11 @@ use goat_system::backoff::Backoff;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-use super::CommandContext;
 use super::images::ImageResolver;
 use super::service::{converge, get};
 use crate::cli::{ConvergeFlags, ReadFlags};
 use crate::client::{Control, new_request_id};
+use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
 use crate::option_names::{option_of, with_option_names};
 use crate::rows::spec_of;

@@ -1,28 +1,26 @@
 //! `volume`: lists and deletes local volumes. Only a move or a restore with `--force` also deletes the data of one.
 
+pub mod backup;
+pub mod transfer;
+
 use std::io;
 
 use goat_proto::v1::{ForgetVolumeRequest, Operation, Volume};
 use serde_json::json;
 
-use super::CommandContext;
 use super::exec::operate;
 use super::file::report;
 use crate::client::{Control, new_request_id};
+use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, or_dash, rfc3339};
 
-pub(super) async fn ls(context: &CommandContext, name: Option<&str>) -> Result<(), Failure> {
+pub async fn ls(context: &CommandContext, name: Option<&str>) -> Result<(), Failure> {
     let volumes = context.client.list_volumes().await?;
     print(context, &if let Some(name) = name { named(volumes, name, None)? } else { volumes })
 }
 
-pub(super) async fn rm(
-    context: &CommandContext,
-    name: &str,
-    node: Option<String>,
-    forget: bool,
-) -> Result<(), Failure> {
+pub async fn rm(context: &CommandContext, name: &str, node: Option<String>, forget: bool) -> Result<(), Failure> {
     let volumes = context.client.list_volumes().await?;
     let spare = volumes.iter().find(|volume| volume.name == name && volume.is_spare).cloned();
     match &named(volumes, name, node)?[..] {
@@ -34,7 +32,7 @@ pub(super) async fn rm(
     }
 }
 
-pub(super) async fn prune(context: &CommandContext, force: bool) -> Result<(), Failure> {
+pub async fn prune(context: &CommandContext, force: bool) -> Result<(), Failure> {
     let mut volumes = context.client.list_volumes().await?;
     volumes.retain(|volume| volume.services.is_empty());
     if !force {

@@ -6,9 +6,9 @@ use goat_proto::v1::{WebhookRequest, WebhookStatus};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::CommandContext;
 use crate::cli::WebhookCommand;
 use crate::client::{Client, OutlookClient, new_request_id};
+use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure};
 use crate::rows::non_empty;
 
@@ -55,7 +55,7 @@ async fn test(client: &Client) -> Result<WebhookStatus, Failure> {
     Ok(status)
 }
 
-pub(super) async fn run(context: &CommandContext, command: Option<WebhookCommand>) -> Result<(), Failure> {
+pub async fn run(context: &CommandContext, command: Option<WebhookCommand>) -> Result<(), Failure> {
     let client = &context.client;
     let WebhookStatus { origin, waiting, dropped, error } = match command {
         None => change(client, WebhookRequest::default()).await?,

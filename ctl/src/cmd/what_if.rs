@@ -7,9 +7,9 @@ use goat_core::model::text::list;
 use goat_proto::v1::{Finding, LossPrediction, Placement, ServiceEffect, WhatIfReply, WhatIfRequest};
 use serde_json::{Value, json};
 
-use super::CommandContext;
 use crate::cli::WhatIfArgs;
 use crate::client::{Client, OutlookClient};
+use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, rfc3339};
 
@@ -33,14 +33,11 @@ async fn ask_briefly(client: &Client, request: WhatIfRequest) -> Option<WhatIfRe
         .ok()
 }
 
-pub(super) fn is_survived(loss: &LossPrediction, is_strict: bool) -> bool {
+pub fn is_survived(loss: &LossPrediction, is_strict: bool) -> bool {
     loss.keeps_quorum && loss.stopping == 0 && !(is_strict && loss.shrinking + loss.moving > 0)
 }
 
-pub(super) async fn run(
-    context: &CommandContext,
-    WhatIfArgs { machines, by, strict }: WhatIfArgs,
-) -> Result<(), Failure> {
+pub async fn run(context: &CommandContext, WhatIfArgs { machines, by, strict }: WhatIfArgs) -> Result<(), Failure> {
     let request = WhatIfRequest { machines, label: by.unwrap_or_default(), ..WhatIfRequest::default() };
     let mut all = ask(&context.client, request.clone()).await?;
     while all.unexamined > 0 {
@@ -95,7 +92,7 @@ fn loss_json(loss: &LossPrediction, is_strict: bool) -> Value {
     })
 }
 
-pub(super) fn nodes_text(nodes: &HashMap<String, u32>) -> String {
+pub fn nodes_text(nodes: &HashMap<String, u32>) -> String {
     list(
         BTreeMap::from_iter(nodes)
             .into_iter()

@@ -6,7 +6,7 @@ use goat_core::model::backup::BackupSettings;
 use goat_proto::v1;
 
 use crate::client::Client;
-use crate::cmd::backup;
+use crate::cmd::volume::backup;
 use crate::compose::Stack;
 use crate::exit::Failure;
 

@@ -9,9 +9,9 @@ use goat_core::service_restore::CurrentService;
 use goat_proto::images::Hash;
 
 use crate::cli::{ApplyArgs, ResolveImages};
-use crate::cmd::CommandContext;
 use crate::cmd::image::{docker, push};
 use crate::cmd::images::ImageResolver;
+use crate::command_context::CommandContext;
 use crate::compose::Stack;
 use crate::compose::build::{Build, When, processor};
 use crate::compose::plan::current_spec;

@@ -10,9 +10,9 @@ use goat_proto::v1::{ExecStart, Node, Operation, RecordVolumeRequest, Volume};
 use tokio::time::timeout;
 
 use crate::client::{Client, StacksClient, new_request_id};
-use crate::cmd::CommandContext;
 use crate::cmd::exec::start_operation;
 use crate::cmd::node::has_docker;
+use crate::command_context::CommandContext;
 use crate::compose::{Rules, Stack};
 use crate::exit::{Failure, print_stderr};
 

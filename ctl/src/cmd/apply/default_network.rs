@@ -10,9 +10,10 @@ use goat_core::model::validate::validate_name;
 use goat_core::model::{Driver, ServiceSpec};
 use goat_proto::v1::Node;
 
+use crate::cmd::network;
 use crate::cmd::node::has_docker;
 use crate::cmd::restore::current_services;
-use crate::cmd::{CommandContext, network};
+use crate::command_context::CommandContext;
 use crate::compose::{Finding, ImplicitNetwork, STACK_LABEL, Stack, default_network};
 use crate::exit::{Failure, print_stderr};
 

@@ -11,8 +11,8 @@ use goat_core::service_restore::CurrentService;
 
 use super::default_network;
 use crate::cli::ApplyArgs;
-use crate::cmd::CommandContext;
 use crate::cmd::restore::current_services;
+use crate::command_context::CommandContext;
 use crate::compose::{self, Finding, ImplicitNetwork, RULES_ANNOTATION, Rules, STACK_LABEL, Stack, Target, dns_label};
 use crate::exit::{Failure, print_stderr};
 

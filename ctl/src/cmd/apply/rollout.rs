@@ -7,10 +7,10 @@ use goat_core::model::RunState;
 use goat_proto::v1::Service;
 
 use crate::cli::{ApplyArgs, ConvergeFlags};
-use crate::cmd::CommandContext;
 use crate::cmd::removal::wait_removed;
 use crate::cmd::restore::propose_parts;
 use crate::cmd::service::{converged_text, wait_for_convergence};
+use crate::command_context::CommandContext;
 use crate::compose::DependencyCondition;
 use crate::compose::plan::{Effect, PlannedService, split_by_dependencies};
 use crate::exit::{Failure, fail_with_last, print_stderr};

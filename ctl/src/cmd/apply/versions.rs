@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use goat_core::model::FileKind;
 use goat_proto::v1::FileInfo;
 
-use crate::cmd::{CommandContext, file};
+use crate::cmd::file;
+use crate::command_context::CommandContext;
 use crate::compose::{STACK_LABEL, Stack, StackFile};
 use crate::exit::Failure;
 

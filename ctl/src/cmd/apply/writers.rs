@@ -5,7 +5,7 @@ use goat_core::service_restore::CurrentService;
 use goat_proto::v1::ChangeSettingsRequest;
 
 use crate::client::{Control, new_request_id};
-use crate::cmd::CommandContext;
+use crate::command_context::CommandContext;
 use crate::compose::plan::{PlannedService, current_spec};
 use crate::exit::{Failure, print_stderr};
 

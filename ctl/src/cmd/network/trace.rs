@@ -5,8 +5,8 @@ use goat_proto::v1::{ListTasksRequest, NetworkTrace, Operation, TraceHop};
 use prost::Message;
 use serde_json::json;
 
-use crate::cmd::CommandContext;
 use crate::cmd::exec::operate;
+use crate::command_context::CommandContext;
 use crate::exit::Failure;
 
 /// The source that stands for a client of an ingress port.

@@ -11,7 +11,8 @@ use goat_core::model::{FileKind, KeyRing, Network, ServiceSpec, StoredFile};
 use goat_core::state::State;
 use goat_proto::v1::CreateNetworkRequest;
 
-use crate::cmd::{CommandContext, file, network};
+use crate::cmd::{file, network};
+use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure, print_stderr};
 
 /// The objects of a snapshot that the cluster lacks.

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::remote::Remote;
 use crate::client::{Client, Control, new_request_id};
-use crate::cmd::CommandContext;
+use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure};
 use crate::output::or_dash;
 

@@ -3,10 +3,10 @@
 use goat_proto::v1::Task;
 use maud::{Markup, html};
 
-use crate::cmd::ui::actions::{Action, Verb};
-use crate::cmd::ui::cache::Loaded;
-use crate::cmd::ui::location::Location;
-use crate::cmd::ui::sources::View;
+use crate::dashboard::actions::{Action, Verb};
+use crate::dashboard::cache::Loaded;
+use crate::dashboard::location::Location;
+use crate::dashboard::sources::View;
 use crate::describe::{leaving_reason, problem};
 use crate::output::{age, local_time};
 

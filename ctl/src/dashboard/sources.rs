@@ -11,8 +11,8 @@ use goat_core::model::access::Grant;
 use goat_proto::v1::{self, ReadOptions};
 
 use super::cache::{Loaded, Pace};
-use super::dashboard::Dashboard;
 use super::location::Location;
+use super::shared_state::Dashboard;
 use super::test_cluster::TestStatus;
 use crate::client::{AccessClient, Client, Control, OutlookClient};
 use crate::cmd::{clients, last_output, stats};

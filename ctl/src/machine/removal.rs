@@ -7,8 +7,9 @@ use super::remote::Remote;
 use crate::cli::{SshFlags, WaitFlags};
 use crate::client::address::DEFAULT_PORT;
 use crate::cmd::manager;
+use crate::cmd::node;
 use crate::cmd::node_removal::{self, RemovalOptions};
-use crate::cmd::{CommandContext, node};
+use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
 
 /// `name` may be a destination, for a machine that has left the cluster already. Returns the addresses that its manager had.

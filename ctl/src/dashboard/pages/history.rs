@@ -5,7 +5,7 @@ use maud::{Markup, html};
 
 use super::parts::{heading, is_chosen, is_found, link, paged, sentence, state, text, with};
 use crate::cmd::audit::origin;
-use crate::cmd::ui::sources::{AUDIT_ENTRIES, View};
+use crate::dashboard::sources::{AUDIT_ENTRIES, View};
 use crate::output::local_time;
 
 const KINDS: [&str; 7] = ["leader", "node", "service", "task", "network", "secret", "config"];

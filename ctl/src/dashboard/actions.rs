@@ -4,8 +4,8 @@ use goat_core::model::access::Grant;
 use goat_proto::known_fields::declare;
 use goat_proto::v1;
 
-use super::dashboard::Dashboard;
 use super::location::Location;
+use super::shared_state::Dashboard;
 use crate::client::{Client, Control, new_request_id};
 use crate::exit::Failure;
 

@@ -8,11 +8,11 @@ use maud::{Markup, html};
 use super::members::{self, ManagerCard, node_state};
 use super::parts::{Tone, action, badge, empty, fault_button, link, sentence, state, table, task_note, text, with};
 use super::problems;
-use crate::cmd::ui::actions::{Action, Verb};
-use crate::cmd::ui::location::Location;
-use crate::cmd::ui::sources::View;
-use crate::cmd::ui::test_cluster::TestStatus;
 use crate::cmd::what_if::{is_survived, nodes_text};
+use crate::dashboard::actions::{Action, Verb};
+use crate::dashboard::location::Location;
+use crate::dashboard::sources::View;
+use crate::dashboard::test_cluster::TestStatus;
 use crate::describe::task_name;
 
 /// Larger clusters get a tile for each node instead of a card.

@@ -13,8 +13,8 @@ use std::rc::Rc;
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-use super::dashboard::{Dashboard, Notice};
 use super::location::Location;
+use super::shared_state::{Dashboard, Notice};
 use super::sources::View;
 use crate::terminal::printable;
 use parts::{Tone, badge};

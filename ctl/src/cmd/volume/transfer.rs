@@ -3,10 +3,10 @@
 use goat_proto::v1::{CancelTransferRequest, ListTransfersRequest, MoveVolumesRequest, Transfer};
 use serde_json::json;
 
-use super::CommandContext;
-use super::service::wait_for_convergence;
 use crate::cli::{ConvergeFlags, MoveArgs};
 use crate::client::{TransfersClient, new_request_id};
+use crate::cmd::service::wait_for_convergence;
+use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, or_dash, rfc3339};
 use crate::rows::{name_of, non_empty};
@@ -105,7 +105,7 @@ async fn start_move(context: &CommandContext, request: MoveVolumesRequest) -> Re
     context.client.unary(request, TransfersClient::move_volumes).await
 }
 
-pub(super) async fn move_volumes(context: &CommandContext, args: MoveArgs) -> Result<(), Failure> {
+pub async fn move_volumes(context: &CommandContext, args: MoveArgs) -> Result<(), Failure> {
     let MoveArgs { names, to, all, force, wait } = args;
     let node = to.unwrap_or_default();
     // A repeated command continues with what the first one has begun or done.
@@ -122,7 +122,7 @@ pub(super) async fn move_volumes(context: &CommandContext, args: MoveArgs) -> Re
     };
     let left: Vec<String> = names.iter().filter(|name| !is_there(name)).cloned().collect();
     if left.is_empty() {
-        return super::file::report(context, &names.join(", "), &format!("is on {node} already"));
+        return crate::cmd::file::report(context, &names.join(", "), &format!("is on {node} already"));
     }
     let started =
         start_move(context, MoveVolumesRequest { volumes: left, node, force, all, ..Default::default() }).await?;
@@ -130,11 +130,7 @@ pub(super) async fn move_volumes(context: &CommandContext, args: MoveArgs) -> Re
 }
 
 /// Moves all volumes that can move off a node. Ends with the first one that fails.
-pub(super) async fn move_volumes_off(
-    context: &CommandContext,
-    node: &str,
-    flags: &ConvergeFlags,
-) -> Result<(), Failure> {
+pub async fn move_volumes_off(context: &CommandContext, node: &str, flags: &ConvergeFlags) -> Result<(), Failure> {
     loop {
         let volumes = context.client.list_volumes().await?;
         let mut here = volumes.iter().filter(|it| [&it.node, &it.node_id].iter().any(|name| *name == node));
@@ -163,7 +159,7 @@ async fn list(context: &CommandContext) -> Result<Vec<Transfer>, Failure> {
     Ok(context.client.unary(ListTransfersRequest::default(), TransfersClient::list_transfers).await?.transfers)
 }
 
-pub(super) async fn ls(context: &CommandContext) -> Result<(), Failure> {
+pub async fn ls(context: &CommandContext) -> Result<(), Failure> {
     let transfers = list(context).await?;
     let row = |transfer: &Transfer| {
         let from = if transfer.from_node.is_empty() { String::new() } else { format!("{} -> ", transfer.from_node) };
@@ -180,7 +176,7 @@ pub(super) async fn ls(context: &CommandContext) -> Result<(), Failure> {
     context.out.list(&transfers, to_json, &["ID", "KIND", "VOLUMES", "NODE", "PHASE", "STARTED", "DETAIL"], row)
 }
 
-pub(super) async fn cancel(context: &CommandContext, name: &str) -> Result<(), Failure> {
+pub async fn cancel(context: &CommandContext, name: &str) -> Result<(), Failure> {
     let running =
         list(context).await?.into_iter().find(|other| is_active(other) && other.volumes.iter().any(|it| it == name));
     let running = running.ok_or_else(|| {
@@ -189,5 +185,5 @@ pub(super) async fn cancel(context: &CommandContext, name: &str) -> Result<(), F
     })?;
     let request = CancelTransferRequest { request_id: new_request_id(), id: running.id };
     context.client.unary(request, TransfersClient::cancel_transfer).await?;
-    super::file::report(context, name, &format!("{} cancelled", running.kind))
+    crate::cmd::file::report(context, name, &format!("{} cancelled", running.kind))
 }

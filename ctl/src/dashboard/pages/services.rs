@@ -6,7 +6,7 @@ use goat_proto::v1::Service;
 use maud::{Markup, html};
 
 use super::parts::{Tone, ago, badge, heading, is_chosen, is_found, link, paged, state, text, with};
-use crate::cmd::ui::sources::View;
+use crate::dashboard::sources::View;
 use crate::output::time_until;
 use crate::rows::{is_job, name_of, stack_of};
 
@@ -70,7 +70,7 @@ pub fn stack(view: &View<'_>) -> Markup {
     html! {
         .heading {
             h1 { (name) } span.quiet { "stack" }
-            .actions { a.button href=(crate::cmd::ui::location::Location::new("audit").with("stack", name)) { "Who changed it?" } }
+            .actions { a.button href=(crate::dashboard::location::Location::new("audit").with("stack", name)) { "Who changed it?" } }
         }
         (with(view.services(), |all| {
             service_table(view, all.iter().filter(|service| stack_of(service) == Some(name)).collect(), "There is no such stack.")

@@ -9,11 +9,11 @@
 
 mod actions;
 mod cache;
-mod dashboard;
 mod location;
 mod pages;
 mod server;
 mod session;
+mod shared_state;
 mod sources;
 mod test_cluster;
 
@@ -27,11 +27,12 @@ use tempfile::NamedTempFile;
 use tokio::net::TcpListener;
 use tokio::task::LocalSet;
 
-use super::{CommandContext, clients};
 use crate::cli::UiArgs;
+use crate::cmd::clients;
+use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
-use dashboard::Dashboard;
 use session::Session;
+use shared_state::Dashboard;
 use test_cluster::TestCluster;
 
 pub async fn run(context: &CommandContext, UiArgs { port, no_open, testcluster }: UiArgs) -> Result<(), Failure> {

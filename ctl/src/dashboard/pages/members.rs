@@ -6,9 +6,9 @@ use goat_proto::v1::{Node, Task};
 use maud::{Markup, html};
 
 use super::parts::{action, ago, bar, empty, heading, is_chosen, is_found, link, paged, state, task_note, text, with};
-use crate::cmd::ui::actions::{Action, Verb};
-use crate::cmd::ui::location::Location;
-use crate::cmd::ui::sources::View;
+use crate::dashboard::actions::{Action, Verb};
+use crate::dashboard::location::Location;
+use crate::dashboard::sources::View;
 use crate::describe::{key_value_lines, since_ms};
 use crate::output::{format_bytes, format_cpus};
 

@@ -9,9 +9,9 @@ mod setup;
 mod ssh;
 mod upgrade;
 
-use super::CommandContext;
 use crate::cli::MachineCommand;
 use crate::client::Client;
+use crate::command_context::CommandContext;
 use crate::context::{Contexts, Globals, config_dir, resolve};
 use crate::exit::Failure;
 use crate::output::Output;

@@ -15,12 +15,12 @@ use crate::exit::{Failure, print_stderr};
 pub(super) const MANAGER: &str = "goat-manager";
 pub(super) const WORKER: &str = "goat-worker";
 
-const MANAGER_UNIT: &str = include_str!("../../../../deploy/systemd/goat-manager.service");
-const WORKER_UNIT: &str = include_str!("../../../../deploy/systemd/goat-worker.service");
+const MANAGER_UNIT: &str = include_str!("../../../deploy/systemd/goat-manager.service");
+const WORKER_UNIT: &str = include_str!("../../../deploy/systemd/goat-worker.service");
 /// They keep the machine's network services away from the interfaces of networks.
 const NETWORK_FILES: [(&str, &str); 2] = [
-    ("/etc/systemd/network/10-goat.network", include_str!("../../../../deploy/network/10-goat.network")),
-    ("/etc/NetworkManager/conf.d/10-goat.conf", include_str!("../../../../deploy/network/10-goat.conf")),
+    ("/etc/systemd/network/10-goat.network", include_str!("../../../deploy/network/10-goat.network")),
+    ("/etc/NetworkManager/conf.d/10-goat.conf", include_str!("../../../deploy/network/10-goat.conf")),
 ];
 
 /// A program for machines.

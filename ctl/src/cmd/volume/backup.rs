@@ -8,12 +8,13 @@ use goat_proto::v1::{
 use prost::Message;
 use serde_json::json;
 
-use super::exec::start_operation;
-use super::file::report;
-use super::node::has_docker;
-use super::{CommandContext, transfer};
+use super::transfer;
 use crate::cli::{BackupArgs, RestoreArgs, StoreFlags};
 use crate::client::{Client, TransfersClient, new_request_id};
+use crate::cmd::exec::start_operation;
+use crate::cmd::file::report;
+use crate::cmd::node::has_docker;
+use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, format_bytes, local_time, or_dash, rfc3339, time_until};
 use crate::rows::non_empty;
@@ -44,7 +45,7 @@ fn store_of(flags: StoreFlags, known: Option<BackupStore>, name: &str) -> Result
 }
 
 /// `None` deletes the settings.
-pub(super) async fn set(
+pub async fn set(
     client: &Client,
     volume: &str,
     settings: Option<BackupSettings>,
@@ -54,7 +55,7 @@ pub(super) async fn set(
     client.unary(request, TransfersClient::set_backups).await.map(drop)
 }
 
-pub(super) async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), Failure> {
+pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), Failure> {
     let client = &context.client;
     let name = args.name;
     let known = stored_settings(client, &name).await?;
@@ -115,7 +116,7 @@ async fn schedule(context: &CommandContext, name: &str, settings: BackupSettings
     report(context, name, text.as_deref().unwrap_or("has no schedule"))
 }
 
-pub(super) async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), Failure> {
+pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), Failure> {
     let known = stored_settings(&context.client, &args.name).await?;
     if args.load.as_ref().is_some_and(|command| command.0.is_empty()) {
         return Err(Failure::usage("--load: the command is empty"));
@@ -145,7 +146,7 @@ async fn reader_of(context: &CommandContext, name: &str) -> Result<String, Failu
     own.or(other).ok_or_else(|| Failure::failed("no node with Docker is ready to read the store"))
 }
 
-pub(super) async fn list(
+pub async fn list(
     context: &CommandContext,
     name: &str,
     node: Option<String>,
@@ -214,7 +215,7 @@ fn to_json(row: &VolumeBackups) -> serde_json::Value {
 }
 
 /// Prints the settings and last results of all volumes.
-pub(super) async fn overview(context: &CommandContext) -> Result<(), Failure> {
+pub async fn overview(context: &CommandContext) -> Result<(), Failure> {
     let rows = context.client.list_backup_settings().await?.volumes;
     let row = |row: &VolumeBackups| {
         let settings = row.settings.clone().unwrap_or_default();

@@ -20,10 +20,10 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::actions::Action;
-use super::dashboard::Dashboard;
 use super::location::Location;
 use super::pages;
 use super::session::{Session, is_local};
+use super::shared_state::Dashboard;
 
 const MAX_CONNECTIONS: usize = 256;
 const MAX_HEADER_BYTES: usize = 64 << 10;

@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use super::members::ManagerCard;
 use super::parts::{Tone, badge, link, sentence};
 use super::services::service_state;
-use crate::cmd::ui::sources::View;
+use crate::dashboard::sources::View;
 use crate::rows::{is_job, name_of};
 
 const MAX_SHOWN: usize = 8;

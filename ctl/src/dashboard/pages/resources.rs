@@ -6,7 +6,7 @@ use goat_proto::v1::{CertificateInfo, ListRoutesReply, RoutedHost, SiteRoute, Vo
 use maud::{Markup, html};
 
 use super::parts::{Tone, ago, badge, heading, is_found, link, links, paged, sentence, state, with};
-use crate::cmd::ui::sources::View;
+use crate::dashboard::sources::View;
 use crate::output::local_time;
 
 pub fn volumes(view: &View<'_>) -> Markup {
