@@ -7,6 +7,7 @@
 
 pub(crate) mod address;
 mod connect;
+pub mod credentials;
 pub(crate) mod expiry;
 mod retry;
 
@@ -29,9 +30,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use crate::context::load_credentials;
 use crate::exit::{Exit, Failure};
 use connect::{Attempts, NEXT_MANAGER_AFTER, open_channel};
+use credentials::load_credentials;
 use retry::retry_reason;
 
 pub use goat_proto::v1::access_client::AccessClient;

@@ -17,6 +17,7 @@ use goat_tls::{Credentials, Transport};
 use serde::{Deserialize, Serialize};
 
 use crate::client::address::Addresses;
+use crate::client::credentials::load_credentials;
 use crate::exit::Failure;
 use crate::output::Format;
 use crate::values;
@@ -130,17 +131,6 @@ pub fn resolve(globals: &Globals) -> Result<ResolvedTarget, Failure> {
 
 fn parse(text: &str) -> Result<Addresses, Failure> {
     text.parse().map_err(Failure::usage)
-}
-
-/// Reads a credentials file.
-pub fn load_credentials(path: &Path) -> Result<Credentials, Failure> {
-    match Credentials::load(path) {
-        Ok(Some(credentials)) => Ok(credentials),
-        Ok(None) => Err(Failure::usage(format!("the credentials file {} does not exist", path.display())).with_hint(
-            "`goat-manager init` creates credentials for the first user, `goatctl cluster issue-client` for others",
-        )),
-        Err(error) => Err(Failure::usage(error.to_string())),
-    }
 }
 
 fn no_credentials() -> Failure {

@@ -8,6 +8,7 @@ use goat_tls::credentials::CertificateRequest;
 use serde_json::json;
 
 use crate::cli::ContextCommand;
+use crate::client::credentials::load_credentials;
 use crate::client::{IdentityClient, expiry};
 use crate::command_context::CommandContext;
 use crate::context::{self, Contexts, Globals, SavedContext};
@@ -52,7 +53,7 @@ pub fn run(command: ContextCommand, globals: Globals, out: &Output) -> Result<()
 fn save_context(dir: &Path, name: &str, file: Option<PathBuf>, globals: Globals) -> Result<SavedContext, Failure> {
     check_name(name)?;
     let credentials = match (file.or(globals.credentials), globals.plaintext) {
-        (Some(file), false) => Some(save_credentials(dir, name, &context::load_credentials(&file)?)?),
+        (Some(file), false) => Some(save_credentials(dir, name, &load_credentials(&file)?)?),
         (None, true) => None,
         _ => return Err(Failure::usage("either a credentials file or --plaintext is required")),
     };
@@ -104,7 +105,7 @@ fn list(contexts: &Contexts, out: &Output) -> Result<(), Failure> {
         contexts.contexts.iter().map(row).collect(),
     )?;
     for path in contexts.contexts.values().filter_map(|saved| saved.credentials.as_ref()) {
-        let warning = context::load_credentials(path)
+        let warning = load_credentials(path)
             .ok()
             .filter(|own| !own.has_fixed_term())
             .and_then(|own| expiry::warning(own.validity().1, &path.display().to_string()));
@@ -115,7 +116,7 @@ fn list(contexts: &Contexts, out: &Output) -> Result<(), Failure> {
 
 /// When the context's certificate expires (Unix seconds); `None` without encryption, or if the file cannot be read.
 fn expires_s(saved: &SavedContext) -> Option<u64> {
-    Some(context::load_credentials(saved.credentials.as_ref()?).ok()?.validity().1)
+    Some(load_credentials(saved.credentials.as_ref()?).ok()?.validity().1)
 }
 
 /// Renews the certificate in the credentials file.

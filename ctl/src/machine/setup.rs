@@ -14,11 +14,12 @@ use super::members::{Members, destination_of};
 use super::remote::{Programs, Remote};
 use crate::cli::{InstallFlags, MachineRole};
 use crate::client::address::DEFAULT_PORT;
+use crate::client::credentials::load_credentials;
 use crate::client::{Client, Control, new_request_id};
 use crate::cmd::authority::get_join_token;
 use crate::cmd::context::{check_name, save_credentials};
 use crate::cmd::manager::is_voter;
-use crate::context::{Contexts, SavedContext, config_dir, load_credentials};
+use crate::context::{Contexts, SavedContext, config_dir};
 use crate::exit::{Failure, print_stderr};
 
 /// The number of managers that a cluster gets by default.

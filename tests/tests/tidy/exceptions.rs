@@ -59,4 +59,4 @@ pub const SPAWNS: &[(&str, usize)] = &[
 ];
 
 /// Crates whose files form no import cycle, but whose folders do.
-pub const FOLDER_CYCLES: &[&str] = &["core", "ctl", "raft-store", "testcluster"];
+pub const FOLDER_CYCLES: &[&str] = &["core", "raft-store", "testcluster"];

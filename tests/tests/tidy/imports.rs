@@ -43,9 +43,9 @@ fn target<'a>(modules: &BTreeMap<&'a str, &str>, from: &str, path: &[String]) ->
 }
 
 /// The modules that each module imports.
-type Imports<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
+pub type Imports<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
-fn imports<'a>(modules: &BTreeMap<&'a str, &str>) -> Imports<'a> {
+pub fn imports<'a>(modules: &BTreeMap<&'a str, &str>) -> Imports<'a> {
     let imports_of = |from, code| paths(code).iter().filter_map(|path| target(modules, from, path)).collect();
     modules.iter().map(|(from, code)| (*from, imports_of(from, code))).collect()
 }

@@ -6,6 +6,7 @@ mod deps;
 mod exceptions;
 mod imports;
 mod language;
+mod layers;
 mod pages;
 mod structure;
 

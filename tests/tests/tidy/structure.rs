@@ -8,7 +8,7 @@ use crate::exceptions::FOLDER_CYCLES;
 use crate::imports::{cyclic_folder_imports, cyclic_imports};
 
 /// Returns the directory of a source file's crate and the name of its module; `None` for tests and examples of the crate.
-fn module_of(source: &Source) -> Option<(&str, &str)> {
+pub fn module_of(source: &Source) -> Option<(&str, &str)> {
     source.path.strip_suffix(".rs")?.split_once("/src/").filter(|(_, module)| !module.contains("/tests"))
 }
 
