@@ -1,5 +1,5 @@
-//! Data directories that the programs of earlier commits wrote (`tests/released/fixtures`): today's `apply` computes
-//! the rows that they computed, and a format that was never released is refused.
+//! Data directories that the programs of earlier commits wrote (`tests/scenarios/upgrades/fixtures`): today's `apply`
+//! computes the rows that they computed, and a format that was never released is refused.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,11 +14,12 @@ use tempfile::TempDir;
 use crate::cluster::exit_and_stderr;
 
 /// The fixtures that today's programs open, with their formats.
-const RELEASED: &[(&str, u8)] = &[("format-1", 1), ("format-1-then-12", 12), ("format-12", 12)];
+const RELEASED: &[(&str, u8)] = &[("format-1", 1), ("format-1-then-12", 12), ("format-12", 12), ("format-13", 13)];
 
 fn unpack(fixture: &str) -> TempDir {
     let dir = tempfile::tempdir().expect("a directory");
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../tests/released/fixtures/{fixture}.tar.gz"));
+    let archive =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../tests/scenarios/upgrades/fixtures/{fixture}.tar.gz"));
     let status = Command::new("tar").args(["--no-same-owner", "-xzf"]).arg(archive).current_dir(&dir).status();
     assert!(status.expect("tar is installed").success());
     dir

@@ -1,8 +1,6 @@
 //! Workers during changes of the group of managers.
 
-use goat_tests::cluster::{Cluster, program, until};
-
-use goat_tests::tree::root;
+use goat_tests::cluster::{Cluster, until};
 
 #[test]
 fn a_worker_finds_managers_that_joined_during_its_session() {
@@ -28,11 +26,4 @@ fn a_worker_finds_managers_that_joined_during_its_session() {
     // A new leader first treats every node as ready. Only a new task proves that the worker has a session.
     cluster.ok("service scale web 2");
     assert!(cluster.list("task ls").iter().any(|known| known["id"] == task), "the task was restarted");
-}
-
-#[test]
-fn directories_and_backups_of_released_programs_open_with_their_contents() {
-    let built = program("goat-manager").with_file_name("");
-    let script = root().join("tests/released/open_fixtures.py");
-    assert!(std::process::Command::new(script).arg(built).status().expect("python3 is installed").success());
 }
