@@ -57,6 +57,33 @@ function showCommands() {
   }
 }
 
+// An update could move a button between the aim and the click, or put another button in its place. So it waits while a control is
+// pressed, and for a moment after the mouse has moved on one.
+const CONTROLS = ":is(a, button, summary)";
+const AIM_MS = 1000;
+let aimTimer = null;
+let waitingPage = null;
+
+function showWaitingPage() {
+  if (waitingPage === null || aimTimer !== null) return;
+  const page = document.getElementById("page");
+  const next = page.cloneNode(false);
+  next.innerHTML = waitingPage;
+  waitingPage = null;
+  morph(page, next);
+  showCommands();
+  document.documentElement.dataset.live = "true";
+}
+
+function holdUpdates() {
+  clearTimeout(aimTimer);
+  aimTimer = setTimeout(() => {
+    aimTimer = null;
+    if (document.querySelector(CONTROLS + ":active")) holdUpdates();
+    showWaitingPage();
+  }, AIM_MS);
+}
+
 let source = null;
 
 // A browser has six connections for all tabs of a site, so a hidden tab gives its own up.
@@ -68,19 +95,18 @@ function connect() {
   source = new EventSource("live?of=" + encodeURIComponent(here));
   source.onerror = () => (offline.hidden = false);
   source.onmessage = (event) => {
-    const page = document.getElementById("page");
-    const next = page.cloneNode(false);
-    next.innerHTML = JSON.parse(event.data);
-    morph(page, next);
-    showCommands();
     offline.hidden = true;
-    document.documentElement.dataset.live = "true";
+    waitingPage = JSON.parse(event.data);
+    showWaitingPage();
   };
 }
 
 document.addEventListener("visibilitychange", connect);
 addEventListener("pagehide", () => source?.close());
 document.addEventListener("input", showCommands);
+for (const type of ["pointermove", "pointerdown", "pointerup"]) {
+  document.addEventListener(type, (event) => event.target.closest?.(CONTROLS) && holdUpdates());
+}
 document.addEventListener("keydown", (event) => {
   const open = document.querySelector("details.action[open]");
   if (event.key === "Escape" && open) {
