@@ -30,6 +30,24 @@ def directory() -> Iterator[Path]:
         yield path
 
 
+@pytest.fixture(scope="session")
+def seed(pytestconfig: pytest.Config) -> int:
+    return int(pytestconfig.getoption("seed"))
+
+
+@pytest.fixture(scope="session")
+def pictures(pytestconfig: pytest.Config) -> Path | None:
+    directory: Path | None = pytestconfig.getoption("pictures")
+    return directory
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--seed", type=int, default=1, help="the first seed of random scenarios")
+    parser.addoption("--pictures", type=Path, help="a directory that gets screenshots of the dashboard's pages")
+    parser.addoption("--releases", default="bookworm,trixie", help="the Debian releases that machines run in turn")
+    parser.addoption("--requests", type=int, default=100_000, help="the least number of requests of a drill on machines")
+
+
 def pytest_configure() -> None:
     # A time limit then ends the clusters, as Ctrl-C does.
     signal.signal(signal.SIGTERM, signal.default_int_handler)

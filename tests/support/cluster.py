@@ -25,6 +25,8 @@ WORKERS = ["w1", "w2", "w3"]
 # The image that each Docker daemon has. It contains busybox.
 SHELL = "shell:1"
 GOATCTL_TIMEOUT_SECONDS = 900
+# The exit code of `what-if` for a loss that the cluster would not survive.
+AT_RISK = 7
 
 
 class Cluster:
@@ -67,9 +69,11 @@ class Cluster:
 
     def issue_client(self, name: str, *options: str) -> list[object]:
         """Returns the arguments with which goatctl acts as the new client."""
-        file = self.root / f"{name}.pem"
-        self.goatctl("cluster", "issue-client", name, "--file", file, *options)
-        return ["--credentials", file]
+        self.goatctl("cluster", "issue-client", name, "--file", self.root / f"{name}.pem", *options)
+        return self.as_client(name)
+
+    def as_client(self, name: str) -> list[object]:
+        return ["--credentials", self.root / f"{name}.pem"]
 
     # Members.
 
@@ -98,6 +102,22 @@ class Cluster:
         self.testcluster("kill", leader)
         return leader
 
+    def repair(self) -> None:
+        """Heals all links, starts the members that do not run, and waits until all have returned."""
+        self.testcluster("heal")
+        for member in json.loads(self.testcluster("status", "--json"))["members"]:
+            if member["condition"] != "running":
+                self.testcluster("start", member["name"])
+        self.wait_for_managers()
+        self.wait_until_ready()
+
+    def what_if(self, *words: str) -> Any:
+        ended = self.attempt("-o", "json", "what-if", *words)
+        assert ended.returncode in (0, AT_RISK), ended.stderr
+        answer = json.loads(ended.stdout)
+        assert answer["survives"] == (ended.returncode == 0), answer
+        return answer
+
     # Services.
 
     def create_container_service(self, name: str, script: str, *options: object) -> None:
@@ -113,6 +133,36 @@ class Cluster:
     def running(self, service: str) -> list[Any]:
         return [task for task in self.read("service", "ps", service) if task["state"] == "running"]
 
+    def remove_services(self, keep: Sequence[str] = ()) -> None:
+        if names := [service["name"] for service in self.read("service", "ls") if service["name"] not in keep]:
+            self.goatctl("service", "rm", *names)
+
+    # Volumes.
+
+    def node_of(self, volume: str) -> str:
+        """Returns the node of the only copy that tasks use."""
+        (node,) = [row["node"] for row in self.read("volume", "ls") if row["name"] == volume and not row["spare"]]
+        return str(node)
+
+    def remove_spare_copies(self) -> None:
+        for row in self.read("volume", "ls"):
+            if row["spare"]:
+                self.goatctl("volume", "rm", row["name"], "--node", row["node"])
+
+    def active_transfers(self) -> list[Any]:
+        return [row for row in self.read("volume", "transfers") if row["phase"] not in ("done", "failed")]
+
+    def files(self, volume: str, worker: str = "") -> Path:
+        return self.daemon_of(worker or self.node_of(volume)) / "root/volumes" / volume / "_data"
+
+    def remove_volumes(self, keep: Sequence[str] = ()) -> None:
+        """Removes all copies of volumes, and waits until the daemons have deleted them."""
+        self.remove_spare_copies()
+        for row in self.read("volume", "ls"):
+            if row["name"] not in keep and not row["spare"]:
+                self.goatctl("volume", "rm", row["name"], "--node", row["node"])
+        wait_until("the volumes are deleted", lambda: all(set(self.docker_volumes(it)) <= set(keep) for it in WORKERS))
+
     # The workers' Docker daemons.
 
     def daemon_of(self, worker: str) -> Path:
@@ -122,6 +172,9 @@ class Cluster:
         """Sends a request to a worker's daemon. The options are curl's."""
         socket = self.daemon_of(worker) / "docker.sock"
         return run("curl", "-fsS", "--unix-socket", socket, *options, f"http://docker{path}")
+
+    def docker_volumes(self, worker: str) -> list[str]:
+        return sorted(volume["Name"] for volume in json.loads(self.docker(worker, "/volumes"))["Volumes"] or [])
 
     def add_image(self, name: str, paths: Sequence[Path] = ()) -> None:
         """Gives each worker an image with busybox and these files and directories of this machine."""
@@ -157,9 +210,11 @@ def started_cluster(programs: Path, *options: str) -> Iterator[Cluster]:
             # The failure of a scenario does not reach its fixtures: conftest.py prints those logs.
             with contextlib.suppress(ProgramError):
                 print(cluster.logs())
+            # This fails if the cluster has not started, which must not hide the reason.
+            with contextlib.suppress(ProgramError):
+                cluster.testcluster("down")
             raise
-        finally:
-            cluster.testcluster("down")
+        cluster.testcluster("down")
 
 
 def process_cluster(programs: Path) -> contextlib.AbstractContextManager[Cluster]:

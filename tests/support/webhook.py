@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
+from support.cluster import Cluster
 from support.waiting import wait_until
 
 
@@ -41,9 +42,12 @@ class Receiver(ThreadingHTTPServer):
 
 
 @contextlib.contextmanager
-def started_receiver() -> Iterator[Receiver]:
+def webhook_of(cluster: Cluster) -> Iterator[Receiver]:
+    """Provides a receiver, which gets no notice that was waiting for an earlier one."""
     with Receiver() as receiver:
         try:
+            cluster.goatctl("cluster", "webhook", "set", receiver.url)
             yield receiver
+            cluster.goatctl("cluster", "webhook", "rm")
         finally:
             receiver.shutdown()

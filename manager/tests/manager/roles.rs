@@ -110,7 +110,7 @@ async fn each_role_gets_to_its_docker_routes_and_to_no_others() {
     for role in ["viewer", "deployer", "admin"] {
         let channel = client(&server, role, 0).await;
         for line in ROUTES.iter().map(|route| route.0) {
-            // These look up their task or command first. tests/team/roles.py tries them with a task.
+            // These look up their task or command first. tests/scenarios/access/roles.py tries them with a task.
             let is_about_task = line.contains(" /containers/*") || line.contains(" /exec/*");
             let is_read = (line.starts_with("GET") || line.starts_with("HEAD")) && !line.contains("/distribution/");
             let may = match role {

@@ -1,37 +1,43 @@
-#!/usr/bin/env python3
-"""Uses the dashboard of a test cluster in Chromium: each page and action, each role, a failover, and markup in every field.
+"""Uses the dashboard of a cluster of processes in Chromium: each page and action, each role, a failover, and markup in every field.
 
-    tests/team/dashboard.py DIR [PICTURES]     DIR contains GOAT's programs; PICTURES gets a screenshot of each page
+With `--pictures DIR`, it saves a screenshot of each page.
 """
 
 import contextlib
 import http.client
 import itertools
 import json
-import shutil
+import re
 import statistics
-import sys
-import tempfile
+import time
+from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 from urllib.parse import quote, urlencode, urlsplit
 
-from browser import DESKTOP, PHONE, Browser, dashboard_of, issue, started_browser
+import pytest
+from support.browser import DESKTOP, PHONE, Browser, started_browser
+from support.cluster import Cluster, process_cluster
+from support.dashboard import dashboard_of, log_in_as_admin
+from support.programs import expect
+from support.waiting import wait_until
 
-# isort: split
-from data_cluster import Cluster, started_cluster
-from harness import expect, run, run_steps, wait_until
+pytestmark = pytest.mark.requires("chromium", "chromedriver")
 
 LISTS = ["", "stacks", "services", "nodes", "jobs", "volumes", "routes", "events", "audit"]
 DETAILS = ["stack?name=shop", "service?name=shop-web", "service?name=report", "node?name=w1", "?lose=w1"]
 MARKUP = "\"'></pre></title><img src=x onerror=alert(1) class=injected>"
 STACK = "com.docker.stack.namespace"
+IN_SHOP = f"--label={STACK}=shop"
+SERVER = "echo listening on 8080; exec sleep 9999"
 ROUNDS = 5
 # Sets `shownAt` when an element gets a text that matches.
 WATCH = """(window.shownAt = 0, window.watcher?.disconnect(), window.watcher = new MutationObserver(() => {
     if (RegExp(arguments[1]).test(document.querySelector(arguments[0])?.textContent)) window.shownAt ||= Date.now();
 })).observe(document.body, {subtree: true, childList: true, characterData: true})"""
+# Sets `hasUpdate` when live.js has received a page with a text, whether it shows that page or not.
+LISTEN = "source.addEventListener('message', event => window.hasUpdate ||= event.data.includes(arguments[0]))"
 
 
 @dataclass
@@ -41,11 +47,38 @@ class Scene:
     pictures: Path | None
 
     def create(self, name: str, script: str, *options: object) -> None:
-        program = ["--driver", "process", "--update-monitor", "0s", "--rollback-monitor", "0s", *options]
-        self.cluster.goatctl("service", "create", "--name", name, "--monitor", "0", *program, "--", "sh", "-c", script)
+        self.cluster.create_process_service(name, script, *options)
 
-    def log_in(self) -> None:
-        self.browser.log_in(self.cluster.testcluster("ui").strip())
+    def create_web(self) -> None:
+        """Creates the service shop-web with two revisions."""
+        self.create("shop-web", SERVER, IN_SHOP, "--replicas=4", "--cpu=0.2", "--memory=256m", "--env=PASSWORD=hunter2")
+        self.cluster.goatctl("service", "update", "shop-web", "--env=COLOUR=green", "--monitor=0", "-m", "new colour")
+
+    def create_queue(self) -> None:
+        self.create("shop-queue", SERVER, IN_SHOP, "--replicas=2", "--memory=1g")
+
+    def create_report(self) -> None:
+        self.create("report", "echo sent", "--mode=replicated-job", "--schedule=0 3 1 1 *", "--detach")
+        self.cluster.goatctl("job", "run", "report")
+
+    def create_all(self) -> None:
+        """Creates the services that `DETAILS` names."""
+        self.create_web()
+        self.create_queue()
+        self.create_report()
+
+    def wait_until_nothing_needs_attention(self) -> None:
+        def is_healthy() -> bool:
+            problems = self.browser.text("#problems")
+            if re.search("disk of m. is slow", problems):
+                # Other tests share the disk, and a manager measures it again only when it writes.
+                self.cluster.goatctl("node", "label", "w3", f"operator/written={time.time_ns()}")
+            return "Nothing needs attention" in problems
+
+        try:
+            wait_until("nothing needs attention", is_healthy)
+        except AssertionError as error:
+            raise AssertionError(f"{error}: {self.browser.text('#problems')}") from error
 
     def look_at(self, pages: list[str], label: str) -> None:
         """Each page has a heading, fits a phone, contains no element from a text, and causes no error."""
@@ -70,22 +103,38 @@ class Scene:
             return response.status, str(response.headers)
 
     def shown_at(self) -> int:
-        wait_until("the page shows the change", lambda: self.browser.evaluate("window.shownAt"))
-        return int(self.browser.evaluate("window.shownAt"))
+        return int(wait_until("the page shows the change", lambda: self.browser.evaluate("window.shownAt")))
+
+
+@pytest.fixture(scope="module")
+def cluster(programs: Path) -> Iterator[Cluster]:
+    with process_cluster(programs) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    with started_browser() as browser:
+        yield browser
+
+
+@pytest.fixture
+def scene(cluster: Cluster, browser: Browser, pictures: Path | None) -> Iterator[Scene]:
+    """The shared cluster, whole and without services, and its overview in the browser."""
+    cluster.repair()
+    cluster.remove_services()
+    log_in_as_admin(browser, cluster)
+    yield Scene(cluster, browser, pictures)
+    browser.go("about:blank")
+    browser.check_console()
 
 
 def time_ms(entry: dict[str, str]) -> int:
     return round(datetime.fromisoformat(entry["at"]).timestamp() * 1000)
 
 
-def empty_pages_say_what_to_do(scene: Scene) -> None:
-    scene.cluster.wait_until_ready()
-    scene.log_in()
-
-    def verdict() -> str:
-        return "Needs attention" if scene.cluster.read("status")["warnings"] else "Nothing needs attention"
-
-    wait_until("the page agrees with the status", lambda: verdict() in scene.browser.text("#problems"))
+def test_empty_pages_say_what_to_do(scene: Scene) -> None:
+    scene.wait_until_nothing_needs_attention()
     scene.look_at([*LISTS, "service?name=none", "node?name=none"], "empty")
     for page in ["stacks", "services", "jobs", "routes"]:
         scene.browser.open(page)
@@ -93,7 +142,7 @@ def empty_pages_say_what_to_do(scene: Scene) -> None:
         scene.cluster.goatctl(*itertools.takewhile(str.islower, command.split(" --")[0].split()[1:]), "--help")
 
 
-def only_the_browser_that_had_the_link_gets_in(scene: Scene) -> None:
+def test_only_the_browser_that_had_the_link_gets_in(scene: Scene) -> None:
     link = scene.cluster.testcluster("ui").strip()
     root = scene.browser.root
     (cookie,) = scene.browser.send("/cookie", method="GET")
@@ -114,14 +163,11 @@ def only_the_browser_that_had_the_link_gets_in(scene: Scene) -> None:
         assert scene.request(url, wrong, form)[0] == http.HTTPStatus.FORBIDDEN, (url, wrong)
 
 
-def healthy_pages_show_the_cluster(scene: Scene) -> None:
-    browser, label = scene.browser, f"--label={STACK}=shop"
-    script = "echo listening on 8080; exec sleep 9999"
-    scene.create("shop-web", script, label, "--replicas=4", "--cpu=0.2", "--memory=256m", "--env=PASSWORD=hunter2")
-    scene.create("shop-queue", script, label, "--replicas=2", "--memory=1g")
-    scene.create("report", "echo sent", "--mode=replicated-job", "--schedule=0 3 1 1 *", "--detach")
-    scene.cluster.goatctl("job", "run", "report")
-    scene.cluster.goatctl("service", "update", "shop-web", "--env=COLOUR=green", "--monitor=0", "-m", "new colour")
+def test_healthy_pages_show_the_cluster(scene: Scene) -> None:
+    browser = scene.browser
+    scene.create_all()
+    browser.wait_for("#totals", "6 of 6 Tasks running")
+    scene.wait_until_nothing_needs_attention()
     scene.look_at(LISTS + DETAILS, "healthy")
     browser.wait_for("#what-if", "The cluster survives", "shop-web")
     browser.wait_for("#managers", "leader", "follower", "term", "lag 0")
@@ -140,8 +186,10 @@ def healthy_pages_show_the_cluster(scene: Scene) -> None:
         browser.wait_for("main", *parts)
 
 
-def filters_are_in_the_url(scene: Scene) -> None:
+def test_filters_are_in_the_url(scene: Scene) -> None:
     browser = scene.browser
+    scene.create_web()
+    scene.create_queue()
     browser.open("services")
     browser.fill("#filters input", "queue")
     browser.submit("#filters button")
@@ -149,8 +197,9 @@ def filters_are_in_the_url(scene: Scene) -> None:
     assert browser.texts("td[data-label=Service]") == ["shop-queue"]
 
 
-def a_service_is_scaled_by_keyboard(scene: Scene) -> None:
+def test_a_service_is_scaled_by_keyboard(scene: Scene) -> None:
     browser = scene.browser
+    scene.create_queue()
     browser.open("service?name=shop-queue")
     browser.press("tab", "enter", "tab", "tab", "enter", "tab", "3")
     expect(browser.text("details[open]"), "goatctl service scale shop-queue 3")
@@ -161,8 +210,27 @@ def a_service_is_scaled_by_keyboard(scene: Scene) -> None:
     browser.wait_for("#rollout", "3 of 3")
 
 
-def each_action_does_what_its_line_says(scene: Scene) -> None:
+def test_no_update_moves_what_the_mouse_is_about_to_click(scene: Scene) -> None:
+    browser, link = scene.browser, "#manager-m1 a.what-if"
+    scene.wait_until_nothing_needs_attention()
+    browser.evaluate(LISTEN, "runs 0 of 1")
+    browser.point_at(link)
+    browser.use_mouse({"type": "pointerDown", "button": 0})
+    # The list of problems above the link becomes longer.
+    scene.create("huge", "true", "--detach", "--memory=999g")
+    wait_until("the browser has the update", lambda: browser.evaluate("window.hasUpdate"))
+    browser.use_mouse({"type": "pointerUp", "button": 0})
+    browser.wait_for("#what-if", "What if m1 fails?")
+    # A mouse that rests holds no update for long.
+    browser.wait_for("#totals", "0 of 1 Services healthy")
+    browser.point_at(link)
+    scene.cluster.goatctl("service", "rm", "huge")
+    browser.wait_for("#totals", "0 of 0 Services healthy")
+
+
+def test_each_action_does_what_its_line_says(scene: Scene) -> None:
     browser, cluster = scene.browser, scene.cluster
+    scene.create_web()
     browser.open("service?name=shop-web")
     expect(browser.act("rollback", "#revision-1"), "Accepted: goatctl service rollback shop-web --to 1")
     browser.wait_for("#revision-3", "back to 1", "complete")
@@ -187,14 +255,15 @@ def each_action_does_what_its_line_says(scene: Scene) -> None:
     browser.wait_for(f"#manager-{follower}", "follower")
 
 
-def a_role_is_offered_and_allowed_only_its_actions(scene: Scene) -> None:
+def test_a_role_is_offered_and_allowed_only_its_actions(scene: Scene) -> None:
     browser, cluster = scene.browser, scene.cluster
+    scene.create_web()
     scene.create("other", "exec sleep 9999")
     cluster.goatctl("service", "restart", "other", "--monitor=0")
     forms = [(verb, "other") for verb in ("scale", "restart", "rollback", "promote")]
     forms += [("drain", "w1"), ("activate", "w1"), ("promote-manager", "m1")]
-    issue(cluster, "vera", "--role=viewer")
-    issue(cluster, "dora", "--role=deployer", "--stack=shop")
+    cluster.issue_client("vera", "--role=viewer")
+    cluster.issue_client("dora", "--role=deployer", "--stack=shop")
     for client, offered in [("vera", set()), ("dora", {"scale", "restart", "rollback"})]:
         with dashboard_of(cluster, client) as link:
             browser.log_in(link)
@@ -212,11 +281,11 @@ def a_role_is_offered_and_allowed_only_its_actions(scene: Scene) -> None:
             assert browser.texts("td[data-label=Outcome]") == ["denied"] * len(forms), browser.text()
             browser.go("about:blank")
     browser.check_console()
-    scene.log_in()
 
 
-def markup_stays_text(scene: Scene) -> None:
+def test_markup_stays_text(scene: Scene) -> None:
     browser, cluster = scene.browser, scene.cluster
+    scene.create_report()
     fields = [f"--env=A={MARKUP}", f"--label={STACK}={MARKUP}", f"--label=a={MARKUP}"]
     scene.create("marked", f'echo "$A"; exec sleep 9999 # {MARKUP}', *fields)
     cluster.goatctl("service", "update", "marked", f"--env=B={MARKUP}", "-m", MARKUP, "--monitor=0")
@@ -224,7 +293,7 @@ def markup_stays_text(scene: Scene) -> None:
     scene.create("nowhere", "true", "--detach", f"--constraint=zone=={MARKUP}")
     cluster.goatctl("job", "run", "report", "-m", MARKUP)
     cluster.goatctl("node", "label", "w1", f"operator/note={MARKUP}")
-    cluster.refusal("--credentials", cluster.root / "vera.pem", "secret", "rm", MARKUP)
+    cluster.refusal(*cluster.issue_client("mark", "--role=viewer"), "secret", "rm", MARKUP)
     text = quote(MARKUP, safe="")
     pages = ["stacks", "services", "node?name=w1", "events", "audit", f"stack?name={text}", f"service?name={text}"]
     pages += [f"service?name={name}" for name in ("marked", "absent", "nowhere", "report")]
@@ -235,10 +304,11 @@ def markup_stays_text(scene: Scene) -> None:
     for part in ["#logs", "#revision-2 p", "#revision-2 ins", "#spec"]:
         browser.wait_for(part, MARKUP)
     scene.look_at([*pages, *(f"{page}?q={text}&target={text}&notice={text}" for page in LISTS)], "markup")
-    cluster.goatctl("service", "rm", "marked", "absent", "nowhere")
+    cluster.goatctl("node", "label", "w1", "operator/note-")
 
 
-def a_change_appears_without_a_reload(scene: Scene) -> None:
+def test_a_change_appears_without_a_reload(scene: Scene) -> None:
+    scene.create_queue()
     scene.browser.open("service?name=shop-queue")
     delays = []
     for replicas in range(4, 4 + ROUNDS):
@@ -248,8 +318,10 @@ def a_change_appears_without_a_reload(scene: Scene) -> None:
     print(f"from a change to the screen: median {statistics.median(delays)} ms, longest {max(delays)} ms")
 
 
-def the_page_follows_failovers(scene: Scene) -> None:
+def test_the_page_follows_failovers(scene: Scene) -> None:
     browser, cluster = scene.browser, scene.cluster
+    scene.create("ledger", SERVER, "--replicas=7")
+    cluster.goatctl("service", "scale", "ledger", 8)
     browser.open("")
     delays = []
     for _ in range(ROUNDS):
@@ -263,12 +335,13 @@ def the_page_follows_failovers(scene: Scene) -> None:
         browser.wait_for("#problems", f"Manager {leader} does not answer")
         cluster.testcluster("start", leader)
     print(f"from a new leader to the screen: median {statistics.median(delays)} ms, longest {max(delays)} ms")
-    browser.open("audit?target=shop-queue")
+    browser.open("audit?target=ledger")
     expect(browser.text(), "service create", "from 7 to 8")
 
 
-def buttons_break_and_heal_the_cluster(scene: Scene) -> None:
+def test_buttons_break_and_heal_the_cluster(scene: Scene) -> None:
     browser, cluster = scene.browser, scene.cluster
+    scene.create_all()
     browser.open("")
     browser.wait_for("#totals", "3 of 3 Managers up")
     leader = cluster.read("status")["leader"]
@@ -276,8 +349,8 @@ def buttons_break_and_heal_the_cluster(scene: Scene) -> None:
     wait_until("another leads", lambda: browser.text("#leader") not in (f"{leader} leads", "no leader"))
     expect(browser.submit(f"#manager-{leader} [data-verb=heal]"), "Accepted: testcluster heal")
     browser.wait_for(f"#manager-{leader}", "lag 0")
-    scene.create("shop-mail", "echo no such host >&2; exit 3", "--detach", f"--label={STACK}=shop")
-    scene.create("shop-search", "true", "--detach", "--memory=999g", f"--label={STACK}=shop")
+    scene.create("shop-mail", "echo no such host >&2; exit 3", "--detach", IN_SHOP)
+    scene.create("shop-search", "true", "--detach", "--memory=999g", IN_SHOP)
     browser.submit("#node-w1 [data-verb=kill-machine]")
     browser.submit("#manager-m1 [data-verb=kill]")
     browser.wait_for("#problems", "Manager m1 does not answer", "Node w1 is down", "shop-search runs 0 of 1")
@@ -294,44 +367,3 @@ def buttons_break_and_heal_the_cluster(scene: Scene) -> None:
         expect(browser.submit(f"{member} [data-verb=start]"), "Accepted")
     browser.wait_for("#totals", "3 of 3 Managers up", "3 of 3 Nodes ready")
     browser.check_console()
-
-
-def draw_drill(built: Path, browser: Browser, drill: str, directory: Path) -> None:
-    report = directory / "drill.html"
-    run(built / "testcluster", "drill", drill, "--runtime=process", "--report", report, timeout=600)
-    browser.go(report.as_uri())
-    expect(browser.text("body"), drill, "m1", "w1", "writes")
-    browser.check_console()
-
-
-STEPS = [
-    empty_pages_say_what_to_do,
-    only_the_browser_that_had_the_link_gets_in,
-    healthy_pages_show_the_cluster,
-    filters_are_in_the_url,
-    a_service_is_scaled_by_keyboard,
-    each_action_does_what_its_line_says,
-    a_role_is_offered_and_allowed_only_its_actions,
-    markup_stays_text,
-    a_change_appears_without_a_reload,
-    the_page_follows_failovers,
-    buttons_break_and_heal_the_cluster,
-]
-
-
-def main() -> None:
-    if len(sys.argv) < 2:
-        sys.exit(__doc__)
-    if not shutil.which("chromedriver"):
-        print("not run: requires chromium-driver")
-        return
-    built, *pictures = map(Path, sys.argv[1:])
-    with started_browser() as browser, tempfile.TemporaryDirectory(prefix="goat-report-") as directory:
-        with started_cluster(built, "--runtime", "process") as cluster:
-            run_steps(Scene(cluster, browser, next(iter(pictures), None)), STEPS)
-            browser.go("about:blank")
-        draw_drill(built, browser, "leader-kill", Path(directory))
-
-
-if __name__ == "__main__":
-    main()

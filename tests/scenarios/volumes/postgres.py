@@ -1,67 +1,77 @@
-#!/usr/bin/env python3
-"""Moves PostgreSQL under pgbench, with a random process killed in each move. Then destroys its node, and restores it from S3.
-
-tests/volumes/postgres.py DIR [MOVES [SEED]]     DIR contains GOAT's programs [default: 20 moves]
+"""Moves PostgreSQL under pgbench, with a random process killed in each move. Destroys its node, and restores it from S3.
 
 pgbench logs each acknowledged transaction. Each server holds a lock on one file of this machine, so the kernel notices a second one.
 """
 
 import collections
 import contextlib
-import json
 import random
 import re
 import shutil
-import subprocess
-import sys
 import threading
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parent.parent / "routes"))
-from data_cluster import WORKERS, Cluster, require, seaweedfs, started_cluster
-from harness import run, wait_until
+import pytest
+from support.cluster import WORKERS, Cluster, docker_cluster
+from support.programs import TOOLS, attempt, run
+from support.restic import PASSWORD, seaweedfs
+from support.waiting import wait_until
 
+MOVES = 20
 IMAGE = "postgres:local"
-PROGRAMS = max(Path("/usr/lib/postgresql").glob("*/bin"), default=Path("/usr/lib/postgresql"))
+POSTGRES = max(Path("/usr/lib/postgresql").glob("*/bin"), default=Path("/usr/lib/postgresql"))
 SERVER = f"""
 [ -e /data/pg/PG_VERSION ] || {{ initdb -A trust -U postgres /data/pg && echo 'host all all all trust' >>/data/pg/pg_hba.conf; }}
 exec 9>>/witness/lock
 flock -n 9 || echo "$(hostname)" >>/witness/second-writers
 rm -f /data/pg/postmaster.pid
-exec {PROGRAMS}/postgres -D /data/pg -h '*' -k ''
+exec {POSTGRES}/postgres -D /data/pg -h '*' -k ''
 """
 TRANSACTION = "\\set number :number + 1\nINSERT INTO rows VALUES (:run, :client_id, :number, repeat('x', 500));\n"
 DATABASE = f"host={','.join(f'192.0.2.{number}' for number in (1, 2, 3))} user=postgres connect_timeout=2"
 VICTIMS = ["goatctl", "leader", "source", "target", "source's Docker", "target's Docker"]
 PHASES = ["preparing", "stopping", "copying", "done"]
 
+pytestmark = [pytest.mark.full, pytest.mark.docker, pytest.mark.requires("restic", str(POSTGRES / "pgbench"))]
 
-def in_switch(cluster: Cluster, program: str) -> list[object]:
-    """Returns the beginning of a command that reaches the ports of all workers."""
-    subnet = json.loads((cluster.directory / "cluster.json").read_text())["subnet"]
-    return ["ip", "netns", "exec", f"goat-{subnet}-switch", PROGRAMS / program]
+
+@pytest.fixture(scope="module")
+def weed() -> str:
+    path = run(TOOLS / "conda", "weed", "install", timeout=600).strip() or shutil.which("weed")
+    if not path:
+        pytest.skip("requires weed")
+    return path
+
+
+@pytest.fixture
+def cluster(programs: Path) -> Iterator[Cluster]:
+    """A new cluster with PostgreSQL as the service `db`."""
+    with docker_cluster(programs) as cluster:
+        start_server(cluster)
+        yield cluster
 
 
 def query(cluster: Cluster, sql: str) -> str:
-    return run(*in_switch(cluster, "psql"), "-XAtc", sql, DATABASE)
+    return run(*cluster.in_switch(), POSTGRES / "psql", "-XAtc", sql, DATABASE)
 
 
 def start_server(cluster: Cluster) -> None:
-    programs = [PROGRAMS / "postgres", PROGRAMS / "initdb", Path("/usr/bin/flock")]
+    programs = [POSTGRES / "postgres", POSTGRES / "initdb", Path("/usr/bin/flock")]
     libraries = {Path(path) for path in re.findall(r"(/\S+) \(0x", run("ldd", *programs))}
-    modules = [*(PROGRAMS.parent / "lib").glob("*.so")]
+    modules = [*(POSTGRES.parent / "lib").glob("*.so")]
     shared = [Path(path) for path in ("/usr/share/postgresql", "/usr/share/zoneinfo", "/etc/passwd")]
     cluster.add_image(IMAGE, [*programs, *libraries, *modules, *shared])
     (cluster.root / "witness").mkdir()
     (cluster.root / "witness").chmod(0o777)
-    cluster.create("owner", "chown 65534 /data", "--mount", "pg:/data")
+    cluster.create_container_service("owner", "chown 65534 /data", "--mount", "pg:/data")
     wait_until("the volume has its owner", lambda: cluster.files("pg").owner() == "nobody")
     cluster.goatctl("service", "rm", "owner")
     witness = f"type=bind,source={cluster.root}/witness,target=/witness,consistency=shared"
     options = ["--mount", "pg:/data", "--mount", witness, "--publish", "0.0.0.0:5432:5432", "--user", "nobody"]
-    options += ["--env", f"PATH={PROGRAMS}:/usr/bin:/bin", "--stop-signal", "SIGINT"]
+    options += ["--env", f"PATH={POSTGRES}:/usr/bin:/bin", "--stop-signal", "SIGINT"]
     cluster.goatctl("service", "create", "--name", "db", *options, IMAGE, "--", "sh", "-c", SERVER)
     wait_until("the table exists", lambda: query(cluster, "CREATE TABLE rows (run int, client int, number int, fill text)"))
 
@@ -78,8 +88,7 @@ def pgbench(cluster: Cluster) -> Iterator[None]:
             number += 1
             options = ["-n", "-c", 4, "-R", 400, "-T", 3, "-D", "number=0", "-D", f"run={number}", "-l"]
             files = ["-f", cluster.root / "insert.sql", f"--log-prefix={cluster.root}/acknowledged.{number}"]
-            command = [str(word) for word in (*in_switch(cluster, "pgbench"), *options, *files, DATABASE)]
-            subprocess.run(command, capture_output=True, check=False)
+            attempt(*cluster.in_switch(), POSTGRES / "pgbench", *options, *files, DATABASE, timeout=600)
 
     thread = threading.Thread(target=repeat)
     thread.start()
@@ -99,13 +108,14 @@ def move_with_kill(cluster: Cluster, choice: random.Random) -> str:
     known = len(cluster.read("volume", "transfers"))
     # The slow link makes each phase long enough to be hit.
     cluster.testcluster("link", source, target, "--delay", "50ms")
-    command = cluster.command("volume", "move", "pg", "--to", target, "--force", "--monitor", "0")
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as goatctl:
+    command = ["volume", "move", "pg", "--to", target, "--force", "--monitor", "0"]
+    with cluster.in_background(*command, log=cluster.root / "moves.log") as goatctl:
 
         def present_phase() -> str:
             return "".join(row["phase"] for row in cluster.read("volume", "transfers")[known:])
 
-        wait_until(f"the move is {phase}", lambda: present_phase() in [*PHASES[PHASES.index(phase) :], "failed"])
+        reached = [*PHASES[PHASES.index(phase) :], "failed"]
+        wait_until(f"the move is {phase}", lambda: present_phase() in reached, longest_pause=0.1)
         hit = present_phase()
         if victim == "goatctl":
             goatctl.kill()
@@ -118,12 +128,14 @@ def move_with_kill(cluster: Cluster, choice: random.Random) -> str:
             time.sleep(choice.choice([0, 1, 6]))
             cluster.testcluster("start", name)
         wait_until("the move has ended", lambda: not cluster.active_transfers())
+        goatctl.wait(600)
     cluster.testcluster("heal")
     cluster.wait_until_ready()
     end = cluster.read("volume", "transfers")[known]
     assert cluster.node_of("pg") == (target if end["phase"] == "done" else source), end
-    rows: list[str] = []
-    wait_until("rows are added", lambda: rows.extend([query(cluster, "SELECT count(*) FROM rows")]) or len({*rows}) > 1)  # type: ignore[func-returns-value]
+    rows = partial(query, cluster, "SELECT count(*) FROM rows")
+    before = wait_until("the database answers", rows)
+    wait_until("rows are added", lambda: rows() != before)
     print(f"{source} -> {target}, {victim} killed while {hit}: {end['phase']} {end['error'] or ''}", flush=True)
     return str(end["phase"])
 
@@ -142,6 +154,7 @@ def checksums(files: Path) -> str:
 
 
 def restore_from_s3(cluster: Cluster, store: str, credentials: str) -> None:
+    cluster.goatctl("secret", "create", "password", "-", stdin=PASSWORD)
     cluster.goatctl("secret", "create", "s3", "-", stdin=credentials)
     content = "SELECT md5(string_agg(concat_ws(' ', run, client, number), ',' ORDER BY run, client, number)) FROM rows"
     rows = query(cluster, content)
@@ -163,22 +176,20 @@ def restore_from_s3(cluster: Cluster, store: str, credentials: str) -> None:
     print(f"{len(saved.splitlines())} files have their checksums, and the table its rows")
 
 
-def main() -> None:
-    weed = run(Path(__file__).resolve().parent.parent / "conda", "weed", "install", timeout=600).strip()
-    require("dockerd", "busybox", "restic", str(PROGRAMS / "pgbench"), weed or "weed")
-    moves = int(sys.argv[2]) if len(sys.argv) > 2 else 20
-    choice = random.Random(sys.argv[3] if len(sys.argv) > 3 else 1)
-    with started_cluster(Path(sys.argv[1])) as cluster:
-        start_server(cluster)
-        with pgbench(cluster):
-            ends = collections.Counter(move_with_kill(cluster, choice) for _ in range(moves))
-        lost, acknowledged = lost_rows(cluster)
-        has_had_two_writers = (cluster.root / "witness/second-writers").exists()
-        print(f"moves: {dict(ends)}; {lost} of {acknowledged} acknowledged rows lost; two writers: {has_had_two_writers}")
-        assert acknowledged > 0 and lost == 0 and not has_had_two_writers
-        with seaweedfs(weed, cluster.root / "s3") as (store, credentials):
-            restore_from_s3(cluster, store, credentials)
+def test_moves_with_kills_lose_no_row_and_have_no_second_writer(cluster: Cluster, seed: int) -> None:
+    choice = random.Random(seed)
+    with pgbench(cluster):
+        ends = collections.Counter(move_with_kill(cluster, choice) for _ in range(MOVES))
+    lost, acknowledged = lost_rows(cluster)
+    has_had_two_writers = (cluster.root / "witness/second-writers").exists()
+    print(f"moves: {dict(ends)}; {lost} of {acknowledged} acknowledged rows lost; two writers: {has_had_two_writers}")
+    assert acknowledged > 0 and lost == 0 and not has_had_two_writers
 
 
-if __name__ == "__main__":
-    main()
+def test_the_volume_of_a_destroyed_node_is_restored_from_s3(weed: str, cluster: Cluster) -> None:
+    # The volume has been moved, so another node has had a copy.
+    with pgbench(cluster):
+        cluster.goatctl("volume", "move", "pg", "--monitor", "0")
+        wait_until("the table has rows", lambda: int(query(cluster, "SELECT count(*) FROM rows")) > 1_000)
+    with seaweedfs(weed, cluster.root / "s3") as (store, credentials):
+        restore_from_s3(cluster, store, credentials)

@@ -1,7 +1,4 @@
-#!/usr/bin/env python3
 """Measures the proxy next to Caddy, Traefik and HAProxy, if they are in PATH, and its memory.
-
-    tests/routes/compare.py DIR     DIR contains GOAT's programs of a release build
 
 Each proxy has the same certificate (ECDSA) and the same task, an HAProxy that answers with 1 KiB. The proxies take turns, and the
 median of three rounds counts. h2load, the proxy and the task share this machine.
@@ -16,20 +13,19 @@ import shutil
 import socket
 import ssl
 import statistics
-import sys
-import tempfile
 import time
 from collections import deque
+from collections.abc import Iterator
 from pathlib import Path
 
-from harness import (
-    ProxyFiles,
-    load,
-    make_certificate,
-    own_address,
-    started,
-    wait_for_port,
-)
+import pytest
+from support.certificates import make_certificate
+from support.clients import load, own_address
+from support.programs import started
+from support.proxy import ProxyFiles
+from support.waiting import wait_for_port
+
+pytestmark = [pytest.mark.benchmark, pytest.mark.requires("h2load", "haproxy", "openssl")]
 
 HOST, TASK_PORT, ROUNDS, REQUESTS, CONNECTIONS = "shop.test", 9000, 3, 60_000, 10_000
 # Well below the proxy's IDLE_TIMEOUT of 75 s.
@@ -100,34 +96,52 @@ def open_connections(address: str, tls: ssl.SSLContext, protocol: str) -> deque[
     return connections
 
 
-def main() -> None:
-    if len(sys.argv) != 2:
-        sys.exit(__doc__)
-    built, address = Path(sys.argv[1]).resolve(), own_address()
+@pytest.fixture
+def address(directory: Path) -> Iterator[str]:
+    """The address of the task, and of all proxies."""
+    address = own_address()
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    with tempfile.TemporaryDirectory(prefix="goat-compare-") as temporary, contextlib.ExitStack() as stack:
-        root = Path(temporary)
-        chain, key = make_certificate(root / "shop", f"DNS:{HOST}")
-        answer = f"frontend task\n bind {address}:{TASK_PORT}\n http-request return content-type text/plain string {'x' * 1024}\n"
-        (root / "task.cfg").write_text(f"global\n nbthread 1\n{HAPROXY}{answer}")
-        stack.enter_context(started("haproxy", "-f", root / "task.cfg", log=root / "log"))
-        files = ProxyFiles(root / "proxy", address, {HOST: (chain, key)})
-        files.set_routes(HOST, {"": [TASK_PORT]})
-        for protocol in ("http/1.1", "h2"):
-            with files.proxy(built) as proxy:
-                idle, tls = resident_mib(proxy.pid), ssl.create_default_context(cafile=chain)
-                connections = open_connections(address, tls, protocol)
-                assert files.status()["connections"] == CONNECTIONS
-                print(
-                    f"memory: {idle:.1f} MiB idle, {resident_mib(proxy.pid):.0f} MiB with {CONNECTIONS} connections of {protocol}"
-                )
-                for connection in connections:
-                    connection.socket.close()
-        stack.enter_context(files.proxy(built))
+    answer = f"frontend task\n bind {address}:{TASK_PORT}\n http-request return content-type text/plain string {'x' * 1024}\n"
+    (directory / "task.cfg").write_text(f"global\n nbthread 1\n{HAPROXY}{answer}")
+    with started("haproxy", "-f", directory / "task.cfg", log=directory / "log"):
+        wait_for_port(address, TASK_PORT)
+        yield address
+
+
+@pytest.fixture
+def certificate(directory: Path) -> tuple[Path, Path]:
+    return make_certificate(directory / "shop", f"DNS:{HOST}")
+
+
+@pytest.fixture
+def files(directory: Path, address: str, certificate: tuple[Path, Path]) -> ProxyFiles:
+    files = ProxyFiles(directory / "proxy", address, {HOST: certificate})
+    files.set_routes(HOST, {"": [TASK_PORT]})
+    return files
+
+
+@pytest.mark.parametrize("protocol", ["http/1.1", "h2"])
+def test_the_memory_of_many_connections_is_measured(
+    programs: Path, address: str, certificate: tuple[Path, Path], files: ProxyFiles, protocol: str
+) -> None:
+    with files.proxy(programs) as proxy:
+        idle = resident_mib(proxy.pid)
+        connections = open_connections(address, ssl.create_default_context(cafile=certificate[0]), protocol)
+        assert files.status()["connections"] == CONNECTIONS
+        print(f"memory: {idle:.1f} MiB idle, {resident_mib(proxy.pid):.0f} MiB with {CONNECTIONS} connections of {protocol}")
+        for connection in connections:
+            connection.socket.close()
+
+
+def test_the_rate_is_measured_next_to_other_proxies(
+    programs: Path, directory: Path, address: str, certificate: tuple[Path, Path], files: ProxyFiles
+) -> None:
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(files.proxy(programs))
         ports = {"goat": 8443}
-        for name, (port, command) in rivals(root, address, chain, key).items():
+        for name, (port, command) in rivals(directory, address, *certificate).items():
             if shutil.which(name):
-                stack.enter_context(started(*command, log=root / "log", env={"HOME": str(root)}))
+                stack.enter_context(started(*command, log=directory / "log", env={"HOME": str(directory)}))
                 wait_for_port(address, port)
                 ports[name] = port
         for protocol, options in LOADS.items():
@@ -141,7 +155,3 @@ def main() -> None:
                 print(
                     f"{protocol:9} {name:8} {statistics.median(of_rounds):7.0f} /s   goat is {ratio:.2f} times that   {of_rounds}"
                 )
-
-
-if __name__ == "__main__":
-    main()

@@ -1,21 +1,17 @@
-"""Drives Debian's Chromium through its WebDriver, and starts dashboards."""
+"""Drives Debian's Chromium through its WebDriver."""
 
 import base64
 import contextlib
 import http.client
 import json
-import re
 import shutil
-import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-sys.path.extend(str(Path(__file__).resolve().parent.parent / name) for name in ("routes", "volumes"))
-
-from data_cluster import Cluster
-from harness import TIMEOUT_SECONDS, ProgramError, started, wait_until
+from support.programs import TIMEOUT_SECONDS, ProgramError, started
+from support.waiting import wait_for_line, wait_until
 
 ELEMENT = "element-6066-11e4-a52e-4f735466cecf"
 DESKTOP = 1280
@@ -94,9 +90,25 @@ class Browser:
         wait_until(f"the page has {selector}", lambda: self.texts(selector))
         return "/element/" + str(self.send("/element", {"using": "css selector", "value": selector})[ELEMENT])
 
-    def activate(self, selector: str) -> None:
-        """Presses Enter on an element. A live page may move it between the aim and the click of a mouse."""
-        self.send(self.element(selector) + "/value", {"text": KEYS["enter"]})
+    def use_mouse(self, *actions: dict[str, object]) -> None:
+        self.send("/actions", {"actions": [{"type": "pointer", "id": "mouse", "actions": actions}]})
+
+    def point_at(self, selector: str) -> None:
+        """Moves the mouse until it is on an element, as a user does before a click."""
+
+        def is_reached() -> bool:
+            target = self.evaluate("document.querySelector(arguments[0])", selector)
+            if target is None:
+                return False
+            self.evaluate("arguments[0].scrollIntoView({block: 'nearest'})", target)
+            self.use_mouse({"type": "pointerMove", "origin": target, "x": 0, "y": 0, "duration": 0})
+            return bool(self.evaluate("arguments[0].matches(':hover')", target))
+
+        wait_until(f"the mouse is on {selector}", is_reached)
+
+    def click(self, selector: str) -> None:
+        self.point_at(selector)
+        self.send(self.element(selector) + "/click")
 
     def fill(self, selector: str, text: str) -> None:
         field = self.element(selector)
@@ -108,15 +120,15 @@ class Browser:
         self.send("/actions", {"actions": [{"type": "key", "id": "keyboard", "actions": strokes}]})
 
     def submit(self, button: str) -> str:
-        """Presses the button of an action, and returns the notice on the next page."""
+        """Clicks the button of an action, and returns the notice on the next page."""
         before = self.evaluate("location.href")
-        self.activate(button)
+        self.click(button)
         wait_until("the next page is shown", lambda: self.evaluate("location.href") != before)
         self.wait_until_loaded()
         return self.text("#notice")
 
     def act(self, verb: str, within: str = "") -> str:
-        self.activate(f"{within} details[data-verb={verb}] summary")
+        self.click(f"{within} details[data-verb={verb}] summary")
         return self.submit("details[open] button")
 
     def offered_actions(self) -> set[str]:
@@ -134,11 +146,6 @@ class Browser:
         path.write_bytes(base64.b64decode(picture["data"]))
 
 
-def wait_for_line(log: Path, pattern: str) -> str:
-    wait_until(f"{log.name} has {pattern}", lambda: re.search(pattern, log.read_text()))
-    return str(re.findall(pattern, log.read_text())[-1])
-
-
 @contextlib.contextmanager
 def started_browser() -> Iterator[Browser]:
     with tempfile.TemporaryDirectory(prefix="goat-browser-", ignore_cleanup_errors=True) as home:
@@ -149,16 +156,3 @@ def started_browser() -> Iterator[Browser]:
                 yield browser
             finally:
                 browser.send("", method="DELETE")
-
-
-@contextlib.contextmanager
-def dashboard_of(cluster: Cluster, client: str) -> Iterator[str]:
-    """Runs `goatctl ui` with the credentials in the file CLIENT.pem, and returns its link."""
-    log = cluster.root / f"{client}-ui.log"
-    log.unlink(missing_ok=True)
-    with started(*cluster.command("--credentials", cluster.root / f"{client}.pem", "ui"), log=log):
-        yield wait_for_line(log, r"(http://\S+)\n")
-
-
-def issue(cluster: Cluster, client: str, *options: str) -> None:
-    cluster.goatctl("cluster", "issue-client", client, "--file", cluster.root / f"{client}.pem", *options)

@@ -1,19 +1,38 @@
-"""Machines with systemd and sshd in namespaces. The test's own network namespace is their switch, and the user's computer."""
+"""Machines with systemd and sshd in namespaces. A network namespace of the scenario is their switch, and the user's computer."""
 
 import contextlib
+import ctypes
 import os
 import signal
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 
-from harness import run, wait_until
+from support.programs import run
+from support.waiting import wait_until
 
-HERE = Path(__file__).resolve().parent
+SCRIPTS = Path(__file__).resolve().parent / "machine_scripts"
+CLONE_NEWNET = 0x4000_0000
 # Addresses for documentation (RFC 5737). The switch has no link to any other network.
 USER = "198.51.100.1"
 NAMESPACES = ["--pid", "--fork", "--kill-child", "--mount", "--uts", "--ipc", "--cgroup"]
 # They would change the kernel that all machines share.
 MASKED_UNITS = ["apparmor", "systemd-binfmt", "systemd-modules-load", "console-getty", "systemd-pstore"]
+
+
+@contextlib.contextmanager
+def own_network() -> Iterator[None]:
+    """Moves the main thread, with the threads and programs that it then starts, into a new network namespace."""
+    # Python has these two calls only since version 3.12.
+    libc = ctypes.CDLL(None, use_errno=True)
+    with open("/proc/self/ns/net") as original:
+        if libc.unshare(CLONE_NEWNET) != 0:
+            raise OSError(ctypes.get_errno(), "cannot create a network namespace")
+        try:
+            yield
+        finally:
+            if libc.setns(original.fileno(), CLONE_NEWNET) != 0:
+                raise OSError(ctypes.get_errno(), "cannot return to the first network namespace")
 
 
 def create_switch(directory: Path) -> None:
@@ -90,7 +109,7 @@ class Machine:
             f"--net={network}",
             "unshare",
             *NAMESPACES,
-            HERE / "boot.sh",
+            SCRIPTS / "boot.sh",
             self.base,
             self.directory,
             self.name,

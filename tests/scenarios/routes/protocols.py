@@ -1,10 +1,4 @@
-#!/usr/bin/python3
-"""Tests one proxy without a cluster, with clients and servers that others wrote.
-
-    tests/routes/protocols.py DIR [--browser]     DIR contains GOAT's programs; --browser adds Chromium
-
-Debian's python3 has the modules for gRPC and WebSockets.
-"""
+"""Tests one proxy without a cluster, with clients and servers that others wrote."""
 
 import asyncio
 import contextlib
@@ -14,52 +8,44 @@ import os
 import queue
 import socket
 import ssl
-import sys
-import tempfile
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import grpc  # type: ignore[import-untyped,import-not-found,unused-ignore]
+import pytest
 import websockets  # type: ignore[import-not-found,unused-ignore]
-from backends import HttpTask, serve_grpc, serve_websockets
-from harness import (
-    ProxyFiles,
-    answer_to_upload,
-    curl,
-    expect,
-    load,
-    make_certificate,
-    own_address,
-    refusal,
-    run,
-    run_steps,
-    started,
-    wait_for_port,
-    wait_until,
-)
+from support.backends import HttpTask, serve_grpc, serve_websockets
+from support.certificates import make_certificate
+from support.clients import answer_to_upload, curl, load, own_address
+from support.programs import expect, refusal, run, started
+from support.proxy import ProxyFiles
+from support.waiting import wait_for_port, wait_until
+
+pytestmark = pytest.mark.requires("curl", "h2load", "openssl")
 
 WEB, API, DROPS, HANGS, SOCKETS, GRPC, ECHO, CLOSED, LATE = range(9001, 9010)
 
 
 class Site:
-    def __init__(self, built: Path, root: Path, stack: contextlib.ExitStack) -> None:
-        self.built, self.root, self.stack, self.address = built, root, stack, own_address()
+    def __init__(self, programs: Path, root: Path, stack: contextlib.ExitStack) -> None:
+        self.programs, self.root, self.stack, self.address = programs, root, stack, own_address()
         self.certificate = make_certificate(root / "shop", "DNS:shop.test,DNS:other.test")
         self.files = ProxyFiles(
             root / "proxy", self.address, dict.fromkeys(["shop.test", "other.test"], self.certificate)
         )
-        self.tasks = {port: HttpTask(self.address, port) for port in (WEB, API)}
-        self.tasks |= {DROPS: HttpTask(self.address, DROPS, "drop"), HANGS: HttpTask(self.address, HANGS, "hang")}
-        serve_websockets(self.address, SOCKETS)
+        behaviours = {WEB: "answer", API: "answer", DROPS: "drop", HANGS: "hang"}
+        self.tasks = {port: stack.enter_context(HttpTask(self.address, port, it)) for port, it in behaviours.items()}
+        stack.enter_context(serve_websockets(self.address, SOCKETS))
         stack.callback(serve_grpc(self.address, GRPC).stop, 0)
-        stack.enter_context(started(built / "echo", "--host", self.address, "--port", ECHO, log=root / "echo.log"))
+        stack.enter_context(started(programs / "echo", "--host", self.address, "--port", ECHO, log=root / "echo.log"))
         for port in (SOCKETS, ECHO):
             wait_for_port(self.address, port)
         routes = {"": [WEB], "/api": [API], "/socket": [SOCKETS], "/test.Service": [GRPC], "/whoami": [ECHO]}
         self.files.set_routes("shop.test", routes, requires_https=True)
         self.files.set_routes("other.test", {"": [WEB], "/test.Service": [GRPC]})
-        self.proxy = stack.enter_context(self.files.proxy(built))
+        self.proxy = stack.enter_context(self.files.proxy(programs))
 
     def curl(self, url: str, *options: object) -> str:
         return curl(url, self.address, "--cacert", self.certificate[0], *options)
@@ -74,6 +60,13 @@ class Site:
         return socket.create_connection((self.address, port), 60)
 
 
+@pytest.fixture
+def site(programs: Path, directory: Path) -> Iterator[Site]:
+    """A new proxy with new tasks."""
+    with contextlib.ExitStack() as stack:
+        yield Site(programs, directory, stack)
+
+
 def read_until(connection: socket.socket, end: bytes) -> bytes:
     data = b""
     while end not in data:
@@ -83,7 +76,7 @@ def read_until(connection: socket.socket, end: bytes) -> bytes:
     return data
 
 
-def requests_find_their_route_by_host_and_whole_segments(site: Site) -> None:
+def test_requests_find_their_route_by_host_and_whole_segments(site: Site) -> None:
     for version in ("--http1.0", "--http1.1", "--http2"):
         for path, port in (("/", WEB), ("/api", API), ("/api/x?y=%2F", API), ("/apix", WEB)):
             seen = site.seen(f"https://SHOP.test:8443{path}", version)
@@ -99,7 +92,7 @@ def requests_find_their_route_by_host_and_whole_segments(site: Site) -> None:
     assert redirect == "308 https://shop.test:8443/api?a=b", redirect
 
 
-def only_named_proxies_say_who_the_client_is(site: Site) -> None:
+def test_only_named_proxies_say_who_the_client_is(site: Site) -> None:
     claims = ["X-Forwarded-For: 192.0.2.9", "X-Forwarded-Proto: https", "X_Forwarded_Host: a", "Forwarded: for=a"]
     options = [word for claim in claims for word in ("-H", claim)]
     headers = site.seen(
@@ -121,7 +114,7 @@ def only_named_proxies_say_who_the_client_is(site: Site) -> None:
     assert cookies["Cookie"] == "a=1; b=2", cookies
 
 
-def bodies_are_streamed_in_both_directions(site: Site) -> None:
+def test_bodies_are_streamed_in_both_directions(site: Site) -> None:
     with site.connect() as connection:
         connection.sendall(b"GET /events HTTP/1.1\r\nHost: other.test\r\n\r\n")
         read_until(connection, b"data: first")
@@ -138,7 +131,7 @@ def bodies_are_streamed_in_both_directions(site: Site) -> None:
         assert seen["digest"] == hashlib.sha256(data).hexdigest(), options
 
 
-def grpc_streams_and_keeps_its_trailers(site: Site) -> None:
+def test_grpc_streams_and_keeps_its_trailers(site: Site) -> None:
     credentials = grpc.ssl_channel_credentials(site.certificate[0].read_bytes())
     direct = ("grpc.enable_http_proxy", 0)
     secure = grpc.secure_channel(
@@ -156,7 +149,7 @@ def grpc_streams_and_keeps_its_trailers(site: Site) -> None:
         channel.close()
 
 
-def a_request_is_repeated_only_if_that_is_safe(site: Site) -> None:
+def test_a_request_is_repeated_only_if_that_is_safe(site: Site) -> None:
     site.files.set_routes("retry.test", {"/refused": [CLOSED, WEB], "/dropped": [DROPS, WEB], "/poison": [DROPS]})
     for _ in range(4):
         assert (
@@ -170,7 +163,7 @@ def a_request_is_repeated_only_if_that_is_safe(site: Site) -> None:
     assert site.tasks[DROPS].requests.count("GET /poison") == 3
 
 
-def a_request_waits_for_a_task_and_leaves_a_lost_one(site: Site) -> None:
+def test_a_request_waits_for_a_task_and_leaves_a_lost_one(site: Site) -> None:
     site.files.set_routes("wait.test", {"/late": [LATE], "/lost": [HANGS]})
     attempts = site.files.status()["meters"]["failed_attempts"]
     with ThreadPoolExecutor() as threads:
@@ -182,7 +175,7 @@ def a_request_waits_for_a_task_and_leaves_a_lost_one(site: Site) -> None:
         assert (late.result()["port"], lost.result()["port"]) == (WEB, API)
 
 
-def ambiguous_huge_and_slow_requests_are_refused(site: Site) -> None:
+def test_ambiguous_huge_and_slow_requests_are_refused(site: Site) -> None:
     site.files.set_routes("empty.test", {"": []})
     silent, unfinished, no_handshake, waiting = site.connect(), site.connect(), site.connect(8443), site.connect()
     unfinished.sendall(b"GET / HTTP/1.1\r\nHost: other")
@@ -211,7 +204,7 @@ def ambiguous_huge_and_slow_requests_are_refused(site: Site) -> None:
     assert read_until(waiting, b"is ready").startswith(b"HTTP/1.1 503 ")
 
 
-def a_refusal_reaches_a_client_that_still_sends(site: Site) -> None:
+def test_a_refusal_reaches_a_client_that_still_sends(site: Site) -> None:
     expect(answer_to_upload(site.connect(), "/", "unknown.test"), "404 no route")
     expect(answer_to_upload(site.connect(), "/", "shop.test"), "308")
     tls = ssl.create_default_context(cafile=site.certificate[0])
@@ -219,7 +212,7 @@ def a_refusal_reaches_a_client_that_still_sends(site: Site) -> None:
     expect(answer_to_upload(secured, "/", "unknown.test"), "404 no route")
 
 
-def requests_are_logged_without_their_queries(site: Site) -> None:
+def test_requests_are_logged_without_their_queries(site: Site) -> None:
     log = site.root / "access.log"
     site.files.table["access_log"] = str(log)
     site.files.write()
@@ -232,10 +225,11 @@ def requests_are_logged_without_their_queries(site: Site) -> None:
         "shop.test/api",
         "127.0.0.1",
     )
-    del site.files.table["access_log"]
 
 
-def a_browser_follows_the_redirect_and_opens_a_websocket(site: Site) -> None:
+@pytest.mark.full
+@pytest.mark.requires("chromium")
+def test_a_browser_follows_the_redirect_and_opens_a_websocket(site: Site) -> None:
     public_key = run("openssl", "x509", "-in", site.certificate[0], "-pubkey", "-noout")
     pin = run("sh", "-c", "openssl pkey -pubin -outform der | openssl dgst -sha256 -binary | base64", stdin=public_key)
     options = ["--headless=new", "--no-sandbox", "--no-proxy-server", f"--user-data-dir={site.root}/browser"]
@@ -247,7 +241,7 @@ def a_browser_follows_the_redirect_and_opens_a_websocket(site: Site) -> None:
         browser.wait()
 
 
-def changes_and_a_successor_close_no_connection(site: Site) -> None:
+def test_changes_and_a_successor_close_no_connection(site: Site) -> None:
     def responses() -> int:
         return int(site.files.status()["services"]["shop.test/whoami"]["responses"][1])
 
@@ -258,9 +252,9 @@ def changes_and_a_successor_close_no_connection(site: Site) -> None:
         ) as connection:
             target = ("https://shop.test:8443/whoami", f"{site.address}:8443", 4_000, "-c", 8)
             loads = [threads.submit(load, *target, *options) for options in (["--h1"], ["-m", "4"])]
-            wait_until("the load has begun", lambda: responses() > 100)
+            wait_until("the load has begun", lambda: responses() > 100, longest_pause=0.02)
             site.files.set_routes("other.test", {"": [API]})
-            site.stack.enter_context(site.files.proxy(site.built))
+            site.stack.enter_context(site.files.proxy(site.programs))
             assert [each.result()[0] for each in loads] == [0, 0]
             assert responses() > 0, "the load has reached the successor"
             await connection.send("still here")
@@ -269,27 +263,3 @@ def changes_and_a_successor_close_no_connection(site: Site) -> None:
     with ThreadPoolExecutor() as threads:
         asyncio.run(scenario(threads))
     assert site.proxy.wait(100) == 0
-
-
-def main() -> None:
-    if len(sys.argv) < 2:
-        sys.exit(__doc__)
-    steps = [
-        requests_find_their_route_by_host_and_whole_segments,
-        only_named_proxies_say_who_the_client_is,
-        bodies_are_streamed_in_both_directions,
-        grpc_streams_and_keeps_its_trailers,
-        a_request_is_repeated_only_if_that_is_safe,
-        a_request_waits_for_a_task_and_leaves_a_lost_one,
-        ambiguous_huge_and_slow_requests_are_refused,
-        a_refusal_reaches_a_client_that_still_sends,
-        requests_are_logged_without_their_queries,
-        *([a_browser_follows_the_redirect_and_opens_a_websocket] if "--browser" in sys.argv else []),
-        changes_and_a_successor_close_no_connection,
-    ]
-    with tempfile.TemporaryDirectory(prefix="goat-routes-") as root, contextlib.ExitStack() as stack:
-        run_steps(Site(Path(sys.argv[1]).resolve(), Path(root), stack), steps)
-
-
-if __name__ == "__main__":
-    main()

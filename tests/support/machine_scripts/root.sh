@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Creates the root file system of an empty machine from this machine's mirror, once, and prints its path. It has systemd, sshd and
 # sudo. The packages that `goatctl machine` installs are only downloaded, since the machines have no route to a mirror.
-#     tests/routes/root.sh RELEASE [PACKAGE...]
+#     root.sh RELEASE [PACKAGE...]
 set -euo pipefail
-release=${1:?usage: tests/routes/root.sh RELEASE [PACKAGE...]}
+release=${1:?usage: root.sh RELEASE [PACKAGE...]}
 shift
 # A change of this script makes a new one.
 name=$release$(printf -- '-%s' "$@")-$(sha256sum <"$0" | cut -c 1-8)
-root=$(realpath -m "${CARGO_TARGET_DIR:-$(dirname "$0")/../../target}/machines/$name")
+root=$(realpath -m "${CARGO_TARGET_DIR:-$(dirname "$0")/../../../target}/machines/$name")
 if [ ! -d "$root" ]; then
     # shellcheck disable=SC2016 # apt replaces the variable.
     mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI)' | grep -v security | sed -n 1p)

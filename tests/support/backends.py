@@ -1,6 +1,7 @@
 """Servers that stand for tasks: HTTP/1.1, WebSockets and gRPC. The last two are from other projects."""
 
 import asyncio
+import contextlib
 import hashlib
 import json
 import socket
@@ -13,6 +14,7 @@ from typing import Any
 import grpc  # type: ignore[import-untyped,import-not-found,unused-ignore]
 import websockets  # type: ignore[import-not-found,unused-ignore]
 
+SHUTDOWN_POLL_SECONDS = 0.05
 PAGE = b"""<!doctype html><script>
 const socket = new WebSocket(`wss://${location.host}/socket`);
 socket.onopen = () => socket.send(`${location.protocol} ${performance.getEntriesByType("navigation")[0].nextHopProtocol}`);
@@ -30,7 +32,12 @@ class HttpTask(ThreadingHTTPServer):
         self.behaviour = behaviour
         self.requests: list[str] = []
         self.resume = threading.Event()
-        threading.Thread(target=self.serve_forever, daemon=True).start()
+        threading.Thread(target=self.serve_forever, args=[SHUTDOWN_POLL_SECONDS], daemon=True).start()
+
+    def __exit__(self, *_: object) -> None:
+        self.resume.set()
+        self.shutdown()
+        self.server_close()
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -74,7 +81,9 @@ class Handler(BaseHTTPRequestHandler):
             self.server.resume.wait()
         if self.server.behaviour != "answer":
             self.close_connection = True
-            self.connection.shutdown(socket.SHUT_RDWR)
+            # The proxy may have left a task that hangs.
+            with contextlib.suppress(OSError):
+                self.connection.shutdown(socket.SHUT_RDWR)
             return
         seen = {"port": self.server.server_port, "path": self.path, "headers": dict(self.headers), "digest": digest}
         body = PAGE if self.path == "/page" else json.dumps(seen).encode()
@@ -86,16 +95,23 @@ class Handler(BaseHTTPRequestHandler):
     do_HEAD = do_POST = do_GET
 
 
-def serve_websockets(address: str, port: int) -> None:
+@contextlib.contextmanager
+def serve_websockets(address: str, port: int) -> Iterator[None]:
+    is_over = threading.Event()
+
     async def echo(connection: Any) -> None:
         async for message in connection:
             await connection.send(message)
 
     async def serve() -> None:
         async with websockets.serve(echo, address, port):
-            await asyncio.Future()
+            await asyncio.to_thread(is_over.wait)
 
     threading.Thread(target=lambda: asyncio.run(serve()), daemon=True).start()
+    try:
+        yield
+    finally:
+        is_over.set()
 
 
 def serve_grpc(address: str, port: int) -> Any:

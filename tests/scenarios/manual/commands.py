@@ -1,26 +1,25 @@
-#!/usr/bin/env python3
 """Runs the commands of the README and of the tutorial as they are written.
-
-    tests/manual.py target/debug [PAGE...]
 
 A line of a `console` block that begins with `$ ` is a command. The lines below it must occur in its output; `...` matches any
 text, and ids and numbers of managers may differ. A command must fail if and only if one of those lines begins with `error:`.
 A command that only reads is repeated until a deadline, as a reader would repeat it.
 
-Requires root and Docker. The README's cluster uses the daemon at DOCKER_HOST, and port 7777.
+The README's cluster uses the daemon at DOCKER_HOST, and port 7777.
 """
 
-import os
+import contextlib
 import re
-import shutil
 import subprocess
-import sys
 import tempfile
-import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
+import pytest
+from support.programs import ROOT, environment_with
+from support.waiting import wait_until
+
+pytestmark = [pytest.mark.docker, pytest.mark.requires("docker", "curl")]
+
 # The pages, and the commands that their prose asks for. `testcluster/run` is a build and this command; tests/fresh runs it.
 PAGES = {"README.md": ["testcluster up --detach"], "docs/tutorial.md": []}
 READS = re.compile(r"goatctl \w+ (ls|ps|services) ?|curl |visit [\d.]+$")
@@ -70,8 +69,7 @@ class Shell:
         (work / "target").mkdir()
         (work / "target" / "quick").symlink_to(programs)
         (work / "state").touch()
-        self.environment = {key: value for key, value in os.environ.items() if not key.startswith("GOAT_")}
-        self.environment["GOAT_TESTCLUSTER_DIR"] = str(work / "cluster")
+        self.environment = environment_with({"GOAT_TESTCLUSTER_DIR": str(work / "cluster")})
 
     def run(self, command: str) -> tuple[int, str]:
         script = f". ./state\n{command}\ncode=$?\n{{ export -p; declare -f; }} >state\nexit $code"
@@ -90,42 +88,33 @@ class Shell:
             return code, output.read()
 
 
-def run_step(shell: Shell, step: Step) -> str | None:
+def run_step(shell: Shell, step: Step) -> None:
     print(f"$ {step.command}", flush=True)
-    deadline = time.monotonic() + (READ_DEADLINE_S if READS.match(step.command) else 0)
-    while True:
-        code, output = shell.run(step.command)
-        problem = find_problem(step, code, output)
-        if problem is None or time.monotonic() >= deadline:
-            print(output.rstrip("\n"), end="\n" if output else "", flush=True)
-            return problem
-        time.sleep(0.5)
+    attempts: list[tuple[int, str]] = []
+
+    def works() -> bool:
+        attempts.append(shell.run(step.command))
+        return find_problem(step, *attempts[-1]) is None
+
+    # The assertion below names the problem.
+    with contextlib.suppress(AssertionError):
+        wait_until("the command works", works, timeout=READ_DEADLINE_S if READS.match(step.command) else 0)
+    code, output = attempts[-1]
+    print(output.rstrip("\n"), end="\n" if output else "", flush=True)
+    problem = find_problem(step, code, output)
+    assert problem is None, f"`{step.command}`: {problem}"
 
 
-def run_page(page: str, programs: Path) -> None:
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: Path(page).stem)
+def test_the_commands_work_as_written(programs: Path, directory: Path, page: str) -> None:
     steps = read_steps((ROOT / page).read_text())
-    if not any(step.expected for step in steps):
-        sys.exit(f"{page} has no console block with output")
-    with tempfile.TemporaryDirectory(prefix="goat-manual.") as work:
-        shell = Shell(Path(work), programs)
-        try:
-            for step in [Step(f"target/quick/{command}") for command in PAGES[page]] + steps:
-                if problem := run_step(shell, step):
-                    sys.exit(f"{page}: `{step.command}`: {problem}")
-        finally:
-            shell.run("target/quick/testcluster down")
-    print(f"{page}: {len(steps)} commands work as written")
-
-
-def main() -> None:
-    if len(sys.argv) < 2 or not set(sys.argv[2:]) <= PAGES.keys():
-        sys.exit(f"usage: tests/manual.py PROGRAMS [{' | '.join(PAGES)}]")
-    if os.geteuid() != 0 or not all(map(shutil.which, ["dockerd", "docker", "busybox", "curl"])):
-        print("tests/manual.py: not run: requires root, Docker, busybox and curl")
-        sys.exit(1 if "CI" in os.environ else 0)
-    for page in sys.argv[2:] or PAGES:
-        run_page(page, Path(sys.argv[1]).resolve())
-
-
-if __name__ == "__main__":
-    main()
+    assert any(step.expected for step in steps), f"{page} has no console block with output"
+    shell = Shell(directory, programs)
+    try:
+        for step in [Step(f"target/quick/{command}") for command in PAGES[page]] + steps:
+            run_step(shell, step)
+    except BaseException:
+        print(shell.run("target/quick/testcluster logs")[1])
+        raise
+    finally:
+        shell.run("target/quick/testcluster down")

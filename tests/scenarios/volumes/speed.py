@@ -1,7 +1,4 @@
-#!/usr/bin/env python3
 """Measures a move of 2 GB: its downtime against a restart, and its rate against rsync. Prints the medians.
-
-tests/volumes/speed.py DIR     DIR contains a release build
 
 The task writes the time every 10 ms, and changes 10 MB of the volume when it is stopped. Both copies pass a proxy of the test cluster,
 without a limit and at 1 Gbit/s. rsync syncs its files as a move does, but is not encrypted.
@@ -13,15 +10,18 @@ import re
 import shutil
 import signal
 import statistics
-import sys
 import time
 from collections.abc import Callable
 from datetime import datetime
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parent.parent / "routes"))
-from data_cluster import Cluster, differences, require, started_cluster
-from harness import run, started, wait_for_port, wait_until
+import pytest
+from support.cluster import Cluster, docker_cluster
+from support.programs import run, started
+from support.sample_data import differences
+from support.waiting import wait_for_port, wait_until
+
+pytestmark = [pytest.mark.benchmark, pytest.mark.docker, pytest.mark.requires("rsync")]
 
 FILES = 20
 FILE_BYTES = 100_000_000
@@ -47,8 +47,7 @@ def downtime(cluster: Cluster, action: Callable[[], object]) -> float:
 
 def rsync_seconds(cluster: Cluster, target: str) -> float:
     """rsync's server takes the place of the agent w3, behind its proxy."""
-    subnet = os.environ["GOAT_ADDR"].split(",")[0].rsplit(".", 1)[0]
-    server, client = (f"{subnet}.1{worker[1:]}" for worker in ("w3", target))
+    server, client = cluster.ip("w3"), cluster.ip(target)
     copy = cluster.root / "copy"
     config = cluster.root / "rsyncd.conf"
     config.write_text(f"[data]\npath = {cluster.files('data')}\nuid = 0\nuse chroot = no\n")
@@ -79,13 +78,12 @@ def measure(cluster: Cluster) -> list[float]:
     return [restart, move, whole.total_seconds(), of_rsync]
 
 
-def main() -> None:
-    require("dockerd", "busybox", "rsync")
-    with started_cluster(Path(sys.argv[1])) as cluster:
+def test_a_move_is_measured_against_a_restart_and_rsync(programs: Path) -> None:
+    with docker_cluster(programs) as cluster:
         # `testcluster stop` would also close the proxy.
         os.kill(int(re.findall(r"^w3 +running +(\d+)", cluster.testcluster("status"), re.MULTILINE)[0]), signal.SIGTERM)
         cluster.wait_until_ready(2)
-        cluster.create("db", TASK.strip(), "--mount", "data:/data", "--on-disconnect", "keep")
+        cluster.create_container_service("db", TASK.strip(), "--mount", "data:/data", "--on-disconnect", "keep")
         for number in range(1, FILES + 1):
             (cluster.files("data") / str(number)).write_bytes(os.urandom(FILE_BYTES))
         print("| link | downtime of a restart | of a move | whole move | rsync | rate against rsync |")
@@ -93,7 +91,3 @@ def main() -> None:
             cluster.testcluster("link", "workers", "workers", *limit)
             seconds = [statistics.median(it) for it in zip(*(measure(cluster) for _ in range(ROUNDS)), strict=True)]
             print(f"| {name} | {' | '.join(f'{it:.2f} s' for it in seconds)} | {seconds[3] / seconds[2]:.2f} |", flush=True)
-
-
-if __name__ == "__main__":
-    main()

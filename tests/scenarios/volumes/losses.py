@@ -1,7 +1,4 @@
-#!/usr/bin/env python3
-"""Compares `goatctl what-if` with the loss of a machine, in random test clusters with a Docker daemon for each worker.
-
-tests/volumes/losses.py DIR [CLUSTERS [FIRST_SEED]]     DIR contains GOAT's programs [default: 20 clusters, from seed 1]
+"""Compares `goatctl what-if` with the loss of a machine, in random clusters with a Docker daemon for each worker.
 
 Machine N is the worker wN and the manager mN. The daemons say which containers run, since the managers may be gone.
 """
@@ -9,12 +6,15 @@ Machine N is the worker wN and the manager mN. The daemons say which containers 
 import collections
 import json
 import random
-import sys
 import time
 from pathlib import Path
 
-from data_cluster import WORKERS, Cluster, require, started_cluster
+import pytest
+from support.cluster import WORKERS, Cluster, docker_cluster
 
+pytestmark = [pytest.mark.full, pytest.mark.docker]
+
+CLUSTERS = 20
 # Longer than the leases, and the starts that follow their end.
 SETTLE_SECONDS = 20
 OUTCOMES = {"goes-on": "runs", "moves": "runs", "shrinks": "shrinks", "stops": "stops"}
@@ -36,7 +36,7 @@ def create_services(cluster: Cluster, choice: random.Random) -> None:
             [*replicas, "--cpu", 7],
         ]
         options = [*choice.choice(kinds), "--on-disconnect", choice.choice(["keep", "stop", "stop-if-isolated"])]
-        cluster.create(name, ":", "--detach", *options)
+        cluster.create_container_service(name, ":", "--detach", *options)
 
 
 def containers(cluster: Cluster, workers: list[str]) -> collections.Counter[str]:
@@ -65,18 +65,8 @@ def compare(cluster: Cluster, seed: int) -> list[str]:
     return [f"seed {seed}: {name} has {after[name]} of {before[name]} tasks, not {predicted[name]}" for name in wrong]
 
 
-def main() -> None:
-    require("dockerd", "busybox")
-    count = int(sys.argv[2]) if len(sys.argv) > 2 else 20
-    first = int(sys.argv[3]) if len(sys.argv) > 3 else 1
-    differences = []
-    for seed in range(first, first + count):
-        with started_cluster(Path(sys.argv[1])) as cluster:
-            differences += compare(cluster, seed)
-    if differences:
-        sys.exit("\n".join(differences))
-    print(f"in all {count} clusters, each service has the predicted number of tasks")
-
-
-if __name__ == "__main__":
-    main()
+@pytest.mark.parametrize("number", range(CLUSTERS))
+def test_each_service_has_the_predicted_number_of_tasks(programs: Path, seed: int, number: int) -> None:
+    with docker_cluster(programs) as cluster:
+        differences = compare(cluster, seed + number)
+        assert not differences, "\n".join(differences)
