@@ -59,17 +59,29 @@ impl AuditLog {
     /// Removes an entry if a further one of this client would be over the limit, and returns its number.
     fn make_room(&mut self, client: &str, outcome: AuditOutcome) -> Option<u64> {
         let (part, limit) = self.part(outcome);
-        let own = part.by_client.get(client).filter(|own| own.len() >= limit / 2);
-        let number = *own.unwrap_or(&part.all).first().filter(|_| part.all.len() >= limit)?;
-        let entry = self.entries.remove(&number)?;
-        let (part, _) = self.part(outcome);
+        if part.all.len() < limit {
+            return None;
+        }
+        // A client that has half of the entries loses its own oldest one. Otherwise the oldest of all is dropped.
+        let candidates = match part.by_client.get(client) {
+            Some(own) if own.len() >= limit / 2 => own,
+            Some(_) | None => &part.all,
+        };
+        let oldest = *candidates.first()?;
+        self.remove(oldest);
+        Some(oldest)
+    }
+
+    /// Removes an entry from the table and from the indexes.
+    fn remove(&mut self, number: u64) {
+        let Some(entry) = self.entries.remove(&number) else { return };
+        let (part, _) = self.part(entry.record.outcome);
         part.all.remove(&number);
-        let of_owner = part.by_client.get_mut(&entry.by.name)?;
+        let Some(of_owner) = part.by_client.get_mut(&entry.by.name) else { return };
         of_owner.remove(&number);
         if of_owner.is_empty() {
             part.by_client.remove(&entry.by.name);
         }
-        Some(number)
     }
 }
 

@@ -68,21 +68,28 @@ pub fn of_drain(state: &State, node: &Node) -> DataAtStake {
 
 /// Returns the effect of a removal: the volumes and paths that leave the cluster with the machine.
 pub fn of_removal(state: &State, node: &Node) -> DataAtStake {
-    let is_superseded = |row: &Volume| row.left_at_ms > 0 && state.volumes().nodes_with(&row.name).next().is_some();
-    let (paths, volumes): (Vec<&Volume>, Vec<&Volume>) = state
-        .volumes()
-        .of_node(node.id)
-        .filter(|row| !is_superseded(row))
-        .partition(|row| split_path_record(&row.name).is_some());
-    let described = volumes.iter().enumerate().filter_map(|(at, row)| match at < MAX_COMPARED_VOLUMES {
-        true => describe(state, row),
-        false => Some(row.name.clone()),
-    });
-    let loss = join(described.collect()).map(|list| format!("node {} has the data of the volume {list}", node.name));
-    let used = paths.iter().filter_map(|row| split_path_record(&row.name));
-    let used = used.filter(|(_, service)| state.service_by_name(service).is_some());
-    let warnings = used.map(|(path, service)| format!("node {} has data of {service} in the path {path:?}", node.name));
-    DataAtStake { loss, warnings: limited(warnings.chain(unfenced_tasks(state, node)).collect()) }
+    let mut volumes = Vec::new();
+    let mut warnings: BTreeSet<String> = unfenced_tasks(state, node).collect();
+    for row in state.volumes().of_node(node.id) {
+        // A copy that a move or a restore has left is no loss while the volume is in use elsewhere.
+        let is_superseded = row.left_at_ms > 0 && state.volumes().nodes_with(&row.name).next().is_some();
+        if is_superseded {
+            continue;
+        }
+        match split_path_record(&row.name) {
+            None => volumes.push(row),
+            // A path needs no consent, and is named only while its service exists.
+            Some((path, service)) if state.service_by_name(service).is_some() => {
+                warnings.insert(format!("node {} has data of {service} in the path {path:?}", node.name));
+            }
+            Some(_) => {}
+        }
+    }
+    let (compared, further) = volumes.split_at(volumes.len().min(MAX_COMPARED_VOLUMES));
+    let mut lost: BTreeSet<String> = compared.iter().filter_map(|row| describe(state, row)).collect();
+    lost.extend(further.iter().map(|row| row.name.clone()));
+    let loss = join(lost).map(|list| format!("node {} has the data of the volume {list}", node.name));
+    DataAtStake { loss, warnings: limited(warnings) }
 }
 
 /// Returns a warning for each task that a silent node may still run, and that gets a rival after the node's removal.
@@ -104,10 +111,15 @@ fn describe(state: &State, row: &Volume) -> Option<String> {
     let specs = || state.services().map(|service| &*service.spec);
     let needs_it = |spec: &&ServiceSpec| volume::lasting_mounts(spec).any(|mount| may_be_named(mount, spec, &row.name));
     let mounts_it = |spec: &ServiceSpec| volume::local_mounts(spec).any(|mount| may_be_named(mount, spec, &row.name));
-    match specs().find(needs_it) {
-        Some(spec) => Some(format!("{} (service {})", row.name, spec.name)),
-        None => (!specs().any(mounts_it)).then(|| row.name.clone()),
+    if let Some(spec) = specs().find(needs_it) {
+        return Some(format!("{} (service {})", row.name, spec.name));
     }
+    // The services that mount the volume accept its loss.
+    if specs().any(mounts_it) {
+        return None;
+    }
+    // No service says what the volume is worth, so it counts as data.
+    Some(row.name.clone())
 }
 
 fn join(items: BTreeSet<String>) -> Option<String> {

@@ -76,10 +76,19 @@ fn companion(state: &State, volumes: &[String], to: Option<NodeId>) -> Option<(S
         let names: Vec<String> = volume::binding_mounts(&service.spec).map(|mount| mount.source.clone()).collect();
         (&*service.spec, names)
     });
-    let stays =
-        |name: &String| !volumes.contains(name) && state.volumes().nodes_with(name).any(|node| Some(node) != to);
-    let mut affected = of_slots.chain(of_specs).filter(|(_, names)| names.iter().any(|name| volumes.contains(name)));
-    affected.find_map(|(spec, names)| Some((spec.name.clone(), names.into_iter().find(stays)?)))
+    for (spec, names) in of_slots.chain(of_specs) {
+        let is_affected = names.iter().any(|name| volumes.contains(name));
+        if !is_affected {
+            continue;
+        }
+        for name in names.into_iter().filter(|name| !volumes.contains(name)) {
+            let stays_behind = state.volumes().nodes_with(&name).any(|node| Some(node) != to);
+            if stays_behind {
+                return Some((spec.name.clone(), name));
+            }
+        }
+    }
+    None
 }
 
 /// Checks that the tasks of the volumes could start on a node, with all of their data.
@@ -187,10 +196,14 @@ pub fn restore_target(state: &State, name: &str) -> Result<NodeId, String> {
         let is_own = copy.is_some_and(|row| !row.is_spare);
         (!is_own, !homes.contains(&node.id), copy.is_some(), std::cmp::Reverse(node.inventory.disk_free_bytes))
     });
-    let mut results =
-        nodes.iter().take(MAX_TRIED_TARGETS).map(|node| check_restore(state, &volumes, node).map(|()| node.id));
-    let first = results.next().unwrap_or_else(|| Err("no node is ready".into()));
-    first.or_else(|problem| results.find(Result::is_ok).unwrap_or(Err(problem)))
+    let mut first_problem = None;
+    for node in nodes.into_iter().take(MAX_TRIED_TARGETS) {
+        match check_restore(state, &volumes, node) {
+            Ok(()) => return Ok(node.id),
+            Err(problem) => drop(first_problem.get_or_insert(problem)),
+        }
+    }
+    Err(first_problem.unwrap_or_else(|| "no node is ready".into()))
 }
 
 /// Checks that a restore leaves tasks that can run now with a node. Those that wait for their volumes lose nothing, and the
@@ -262,21 +275,29 @@ pub fn command_task<'a>(state: &'a State, row: &'a Transfer) -> Option<Result<&'
 /// Returns the change that follows from a node's report; `None` if it has no news, or must wait.
 pub fn plan_report(state: &State, node: NodeId, report: &TransferReport) -> Option<TransferChange> {
     let TransferReport { id, phase, progress, result } = report.clone();
-    let row = state.transfer(id).filter(|row| row.node == node && row.phase == phase && row.is_active())?;
-    let checked = match result {
-        Some(Ok(())) if blocker(state, row).is_none() => check_next_phase(state, row),
-        Some(Err(error)) => Err(error),
-        _ => return (progress != row.progress).then_some(TransferChange::Report { id, phase, progress }),
-    };
-    Some(match checked {
-        Ok(()) => TransferChange::Complete { id, phase, progress },
-        Err(error) => TransferChange::Fail { id, phase, error },
-    })
+    let row = state.transfer(id)?;
+    // Only the node that does the work knows its result, and a report of an earlier phase is late.
+    if row.node != node || row.phase != phase || !row.is_active() {
+        return None;
+    }
+    match result {
+        Some(Err(error)) => Some(TransferChange::Fail { id, phase, error }),
+        Some(Ok(())) if blocker(state, row).is_none() => match check_next_phase(state, row) {
+            Ok(()) => Some(TransferChange::Complete { id, phase, progress }),
+            Err(error) => Some(TransferChange::Fail { id, phase, error }),
+        },
+        // The work continues, or the next phase must wait. Only the progress can be news.
+        Some(Ok(())) | None if progress != row.progress => Some(TransferChange::Report { id, phase, progress }),
+        Some(Ok(())) | None => None,
+    }
 }
 
 /// The cluster may have changed during a long preparation, so nothing is stopped before another check.
 fn check_next_phase(state: &State, row: &Transfer) -> Result<(), String> {
-    let Some(node) = state.node(row.node).filter(|_| row.phase == TransferPhase::Preparing) else { return Ok(()) };
+    if row.phase != TransferPhase::Preparing {
+        return Ok(());
+    }
+    let Some(node) = state.node(row.node) else { return Ok(()) };
     match row.work {
         TransferWork::Move { .. } => check_target(state, &row.volumes, node),
         TransferWork::Restore { .. } => check_restore(state, &row.volumes, node),
@@ -286,22 +307,23 @@ fn check_next_phase(state: &State, row: &Transfer) -> Result<(), String> {
 
 /// Returns the next change that time alone causes: a scheduled backup, or the end of the wait for a lost node.
 pub fn plan_timed(state: &State, now_ms: u64, new_id: TransferId) -> Option<TransferChange> {
-    let given_up = state.active_transfers().filter(|row| row.phase == TransferPhase::Preparing).find_map(|row| {
-        let is_lost = |node: &&Node| node.lost_since_ms().is_some_and(|since_ms| since_ms + NODE_WAIT_MS <= now_ms);
-        let node = row.nodes().filter_map(|id| state.node(id)).find(is_lost)?;
-        let error = format!("node {} has not returned within {}", node.name, text::rough_duration(NODE_WAIT_MS));
-        Some(TransferChange::Fail { id: row.id, phase: row.phase, error })
-    });
-    // Schedules leave room for the transfers of users.
-    let has_room = state.active_transfers().len() < MAX_ACTIVE_TRANSFERS / 2 && state.pending_restore().is_none();
-    let mut idle = state.all_backups().filter(|row| has_room && state.transfer_of(&row.volume).is_none());
-    given_up.or_else(|| {
-        idle.find_map(|row| {
-            Some(TransferChange::StartScheduled {
-                id: new_id,
-                due_at_ms: row.due_at_ms(now_ms)?,
-                volume: row.volume.clone(),
-            })
-        })
-    })
+    // Only a transfer that stops nothing yet waits for a lost node.
+    let is_overdue = |node: &&Node| node.lost_since_ms().is_some_and(|since_ms| since_ms + NODE_WAIT_MS <= now_ms);
+    for row in state.active_transfers().filter(|row| row.phase == TransferPhase::Preparing) {
+        if let Some(node) = row.nodes().filter_map(|id| state.node(id)).find(is_overdue) {
+            let error = format!("node {} has not returned within {}", node.name, text::rough_duration(NODE_WAIT_MS));
+            return Some(TransferChange::Fail { id: row.id, phase: row.phase, error });
+        }
+    }
+    // Schedules leave room for the transfers of users, and wait until the workers have reported after a restore.
+    if state.active_transfers().len() >= MAX_ACTIVE_TRANSFERS / 2 || state.pending_restore().is_some() {
+        return None;
+    }
+    // The backup of a volume that is in a transfer stays due.
+    for row in state.all_backups().filter(|row| state.transfer_of(&row.volume).is_none()) {
+        if let Some(due_at_ms) = row.due_at_ms(now_ms) {
+            return Some(TransferChange::StartScheduled { id: new_id, volume: row.volume.clone(), due_at_ms });
+        }
+    }
+    None
 }

@@ -23,12 +23,13 @@ impl State {
 
     /// Returns a volume whose backups need a secret.
     pub(in crate::state) fn volume_saved_with(&self, secret: &str) -> Option<&String> {
-        let of_settings = self.all_backups().map(|row| (&row.settings.store, &row.volume));
-        let of_transfers = self.active_transfers().filter_map(|row| row.work.store().zip(row.volumes.first()));
-        of_settings
-            .chain(of_transfers)
-            .find(|(store, _)| store.secrets().any(|name| name == secret))
-            .map(|found| found.1)
+        let needs_secret = |store: &BackupStore| store.secrets().any(|name| name == secret);
+        if let Some(row) = self.all_backups().find(|row| needs_secret(&row.settings.store)) {
+            return Some(&row.volume);
+        }
+        // A transfer in progress may use a store that no settings name.
+        let transfer = self.active_transfers().find(|row| row.work.store().is_some_and(needs_secret))?;
+        transfer.volumes.first()
     }
 
     /// Refuses a store whose secrets do not exist.
@@ -61,16 +62,26 @@ pub(in crate::state) fn set_backups(
         );
         return Err(Refusal::Impossible { what });
     }
-    let same_schedule = before.filter(|row| row.settings.schedule == settings.schedule);
-    let same_store = before.filter(|row| row.settings.store.repository == settings.store.repository);
-    let row = VolumeBackups {
+    let mut row = VolumeBackups {
         volume: volume.to_owned(),
         settings: settings.clone(),
-        scheduled_since_ms: same_schedule.map_or(apply.now_ms, |row| row.scheduled_since_ms),
-        scheduled_until_ms: same_schedule.map_or(apply.now_ms, |row| row.scheduled_until_ms),
-        last: same_store.and_then(|row| row.last.clone()),
-        failure: same_store.and_then(|row| row.failure.clone()),
+        scheduled_since_ms: apply.now_ms,
+        scheduled_until_ms: apply.now_ms,
+        last: None,
+        failure: None,
     };
+    if let Some(before) = before {
+        // The same schedule continues, so that a backup that is due stays due. Another one begins now.
+        if before.settings.schedule == settings.schedule {
+            row.scheduled_since_ms = before.scheduled_since_ms;
+            row.scheduled_until_ms = before.scheduled_until_ms;
+        }
+        // The last backup and the last failure say nothing about another repository.
+        if before.settings.store.repository == settings.store.repository {
+            row.last = before.last.clone();
+            row.failure = before.failure.clone();
+        }
+    }
     put(apply, row);
     Ok(Answer::Nothing)
 }
@@ -93,7 +104,9 @@ pub(in crate::state) fn record_success(
     last: CompletedBackup,
 ) {
     let is_by_hand = |settings: &BackupSettings| settings.schedule.is_none() && settings.stack.is_empty();
-    if is_by_hand(settings) && apply.state.backups_of(volume).is_none_or(|row| is_by_hand(&row.settings)) {
+    // A backup by hand must not replace the settings of a schedule or of a stack.
+    let has_lasting_settings = apply.state.backups_of(volume).is_some_and(|row| !is_by_hand(&row.settings));
+    if is_by_hand(settings) && !has_lasting_settings {
         // In a full table the backup has no record, and exists all the same.
         let _ = set_backups(apply, volume, Some(settings));
     }

@@ -30,32 +30,40 @@ pub fn is_new_volume(state: &State, node: NodeId, found: &FoundVolume) -> bool {
 }
 
 fn effect(state: &State, node: &Node, found: &FoundVolume) -> Option<Effect> {
-    let own = state.volumes.get(&found.name, node.id);
-    if let Some((_, service)) = split_path_record(&found.name) {
-        let can_move =
-            state.service_by_name(service).is_some_and(|service| path_mounts(&service.spec).next().is_some());
-        return match (own, found.is_empty) {
-            (None, false) if can_move => Some(Effect::Add),
-            (Some(_), true) => Some(Effect::Delete),
-            _ => None,
-        };
+    match split_path_record(&found.name) {
+        Some((_, service)) => effect_of_path(state, node, found, service),
+        None => effect_of_volume(state, node, found),
     }
+}
+
+fn effect_of_path(state: &State, node: &Node, found: &FoundVolume, service: &str) -> Option<Effect> {
+    let is_recorded = state.volumes.get(&found.name, node.id).is_some();
+    if is_recorded {
+        return if found.is_empty { Some(Effect::Delete) } else { None };
+    }
+    // The data of a path matters only to a service that could move away from it.
+    let can_move = state.service_by_name(service).is_some_and(|service| path_mounts(&service.spec).next().is_some());
+    if can_move && !found.is_empty { Some(Effect::Add) } else { None }
+}
+
+fn effect_of_volume(state: &State, node: &Node, found: &FoundVolume) -> Option<Effect> {
+    // A worker that has joined again with a new id takes over the row of its former identity.
+    let is_own_creation = found.creator == Some(node.id);
     let is_former = |row: &&Volume| {
         let is_same_machine = found.creator == Some(row.node) || row.node_name == node.name;
         row.node != node.id && is_same_machine && state.is_node_gone(row.node)
     };
-    if found.creator != Some(node.id)
-        && let Some(former) = state.volumes.copies(found.name.clone()).find(is_former)
-    {
+    if !is_own_creation && let Some(former) = state.volumes.copies(found.name.clone()).find(is_former) {
         return Some(Effect::TakeOver(former.clone()));
     }
-    match own {
-        Some(row) => row.is_unconfirmed.then(|| Effect::Confirm(row.clone())),
-        // Several workers may share a Docker daemon.
-        None => {
-            found.creator.filter(|creator| *creator == node.id || state.is_node_gone(*creator)).map(|_| Effect::Add)
-        }
+    // A recorded volume is now known to exist.
+    if let Some(row) = state.volumes.get(&found.name, node.id) {
+        return if row.is_unconfirmed { Some(Effect::Confirm(row.clone())) } else { None };
     }
+    // A volume without a creator is not this cluster's.
+    let creator = found.creator?;
+    // Several workers may share a Docker daemon, so the volume of a node that may return stays that node's.
+    if is_own_creation || state.is_node_gone(creator) { Some(Effect::Add) } else { None }
 }
 
 pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found: &[FoundVolume]) -> ApplyResult {
@@ -77,15 +85,20 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
             Some(Effect::Confirm(row)) => {
                 Volume { left_at_ms: row.left_at_ms, ..confirmed(row.created_at_ms, row.is_spare) }
             }
-            Some(Effect::Add) if quota.take(apply, is_path) => {
+            Some(Effect::Add) => {
+                if !quota.take(apply, is_path) {
+                    continue;
+                }
                 affects_placement |= !is_path;
-                confirmed(apply.now_ms, !is_path && apply.state.volumes.copies(found.name.clone()).next().is_some())
+                // The copy that the cluster knew first stays the one that tasks use. Every node has its own paths.
+                let is_spare = !is_path && apply.state.volumes.copies(found.name.clone()).next().is_some();
+                confirmed(apply.now_ms, is_spare)
             }
             Some(Effect::Delete) => {
                 volumes::delete(apply.state, apply.rows, found.name.clone(), id);
                 continue;
             }
-            Some(Effect::Add) | None => continue,
+            None => continue,
         };
         volumes::put(apply.state, apply.rows, row);
     }
@@ -126,7 +139,11 @@ impl Quota {
             *left -= 1;
             return true;
         }
-        let Some((name, node)) = self.unused_paths.pop_if(|_| is_path) else { return false };
+        // No row of a volume makes room for another. A path takes the place of the oldest unused one.
+        if !is_path {
+            return false;
+        }
+        let Some((name, node)) = self.unused_paths.pop() else { return false };
         volumes::delete(apply.state, apply.rows, name, node);
         true
     }

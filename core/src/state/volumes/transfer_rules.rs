@@ -50,11 +50,14 @@ impl State {
 
     /// Whether a lost task must not return, since a transfer has its data or has put it on another node.
     pub(in crate::state) fn has_lost_its_data(&self, task: &Task) -> bool {
-        let has_left = |name: &String| {
-            task.node.and_then(|node| self.volumes.get(name, node)).is_some_and(|row| row.left_at_ms > 0)
-        };
-        self.transfer_holding(task).is_some_and(|transfer| transfer.work.stops_tasks())
-            || volumes_of(self, task).iter().any(has_left)
+        // A transfer that stops tasks relies on none of them writing.
+        if self.transfer_holding(task).is_some_and(|transfer| transfer.work.stops_tasks()) {
+            return true;
+        }
+        // After a switch, the task would write a copy that no later task reads.
+        let Some(node) = task.node else { return false };
+        let was_left = |name: &String| self.volumes.get(name, node).is_some_and(|copy| copy.left_at_ms > 0);
+        volumes_of(self, task).iter().any(was_left)
     }
 
     /// Returns the live tasks that mount one of the volumes, on the nodes that have them.
@@ -100,7 +103,9 @@ impl State {
         if self.transfers.active.len() >= MAX_ACTIVE_TRANSFERS {
             return refuse(format!("{MAX_ACTIVE_TRANSFERS} transfers are in progress; see `goatctl volume transfers`"));
         }
-        work.store().map_or(Ok(()), |store| self.check_secrets_of(store))?;
+        if let Some(store) = work.store() {
+            self.check_secrets_of(store)?;
+        }
         for name in volumes {
             self.check_no_transfer(name)?;
             self.check_node(node, name)?;
@@ -137,7 +142,11 @@ impl State {
     }
 
     fn check_nothing_is_replaced(&self, name: &str, target: NodeId) -> Result<(), Refusal> {
-        let is_affected = |row: &&Volume| row.node == target || !(row.is_spare || self.is_node_gone(row.node));
+        // A restore replaces any copy on its target, and sets aside the copy that tasks use on a node of the cluster.
+        let is_affected = |row: &&Volume| {
+            let is_in_use = !row.is_spare && !self.is_node_gone(row.node);
+            row.node == target || is_in_use
+        };
         let Some(row) = self.volumes.copies(name.to_owned()).find(is_affected) else { return Ok(()) };
         let on = &row.node_name;
         refuse(match self.node(row.node).map(|node| node.state) {

@@ -2,7 +2,6 @@
 //! it, so a transfer needs nothing from a leader's memory.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use super::backups;
 use crate::model::backup::{CompletedBackup, VolumeBackups};
@@ -27,7 +26,11 @@ pub(in crate::state) struct Transfers {
 impl Transfers {
     pub fn insert(&mut self, row: Transfer) {
         self.active.remove(&row.id);
-        if row.is_active() { &mut self.active } else { &mut self.ended }.insert(row.id, row);
+        if row.is_active() {
+            self.active.insert(row.id, row);
+        } else {
+            self.ended.insert(row.id, row);
+        }
     }
 }
 
@@ -87,13 +90,20 @@ fn start(
 }
 
 fn start_scheduled(apply: &mut Apply<'_>, id: TransferId, volume: &str, due_at_ms: u64) {
-    let is_due = |row: &&VolumeBackups| row.settings.schedule.is_some() && row.scheduled_until_ms < due_at_ms;
-    let Some(row) = apply.state.backups_of(volume).filter(is_due).cloned() else { return };
+    let Some(row) = apply.state.backups_of(volume).cloned() else { return };
+    // The schedule may have been removed since the proposal, or another leader may have proposed the same time.
+    if row.settings.schedule.is_none() || due_at_ms <= row.scheduled_until_ms {
+        return;
+    }
+    // The time is used up even if the backup cannot start.
     let settings = row.settings.clone();
     backups::put(apply, VolumeBackups { scheduled_until_ms: due_at_ms, ..row });
     let work = TransferWork::Backup(Box::new(settings.clone()));
-    let node = apply.state.only_copy(volume).map(|copy| copy.node);
-    if let Err(refusal) = node.and_then(|node| start(apply, id, &[volume.to_owned()], node, &work)) {
+    let started = match apply.state.only_copy(volume) {
+        Ok(copy) => start(apply, id, &[volume.to_owned()], copy.node, &work),
+        Err(refusal) => Err(refusal),
+    };
+    if let Err(refusal) = started {
         backups::record_failure(apply, volume, &settings, &refusal.to_string());
     }
 }
@@ -140,8 +150,11 @@ fn complete_phase(apply: &mut Apply<'_>, row: Transfer) {
 /// Makes a node's copy of a volume the one that tasks use. The others stay as spare ones.
 fn switch_node(apply: &mut Apply<'_>, name: &str, node: NodeId) {
     let used: Vec<Volume> = apply.state.volumes.copies(name.to_owned()).filter(|row| !row.is_spare).cloned().collect();
+    // The data keeps its age on the new node.
     let created_at_ms = used.iter().map(|row| row.created_at_ms).min().unwrap_or(apply.now_ms);
-    if used.iter().all(|row| row.node != node) {
+    // A restore in place replaces only that node's files, so the copies of other nodes stay in use.
+    let is_in_place = used.iter().any(|row| row.node == node);
+    if !is_in_place {
         for row in used {
             let left = Volume { is_spare: true, left_at_ms: apply.now_ms, claimed_by: None, ..row };
             volumes::put(apply.state, apply.rows, left);
@@ -167,6 +180,7 @@ fn enter(apply: &mut Apply<'_>, before: Transfer, phase: TransferPhase) {
             apply.set_desired(task, Desired::Stopped, Cause::Transfer);
         }
     }
+    // The planner must place the tasks that have waited for the transfer.
     if before.holds_tasks() && !row.holds_tasks() {
         let waiting = row.volumes.iter().flat_map(|name| apply.state.services_mounting(name));
         waiting.for_each(|service| apply.changes.add_service(service.id));
@@ -190,14 +204,17 @@ fn write(apply: &mut Apply<'_>, row: Transfer) {
 /// Returns why a transfer cannot continue without one of its nodes. A move or a restore that stops nothing yet waits for them.
 fn loss_of_node(state: &State, row: &Transfer) -> Option<String> {
     let is_patient = row.phase == TransferPhase::Preparing && !matches!(row.work, TransferWork::Backup(_));
-    row.nodes().find_map(|id| match state.node(id) {
-        Some(node) if state.is_node_gone(id) => Some(format!("node {} was replaced", node.name)),
-        Some(node) if node.lost_since_ms().is_some() && !is_patient && !is_replacing_files(state, row) => {
-            Some(format!("node {} was lost", node.name))
+    for id in row.nodes() {
+        let Some(node) = state.node(id) else { return Some(format!("node {id} was removed")) };
+        if state.is_node_gone(id) {
+            return Some(format!("node {} was replaced", node.name));
         }
-        Some(_) => None,
-        None => Some(format!("node {id} was removed")),
-    })
+        // The end of a restore would let tasks start with files that a silent worker is still replacing.
+        if node.lost_since_ms().is_some() && !is_patient && !is_replacing_files(state, row) {
+            return Some(format!("node {} was lost", node.name));
+        }
+    }
+    None
 }
 
 /// Ends the phases that a command has made impossible or complete.
@@ -212,6 +229,7 @@ pub(in crate::state) fn follow_command(apply: &mut Apply<'_>) {
         if let Some(error) = loss_of_node(apply.state, &row) {
             fail(apply, row, error);
         } else if row.phase == TransferPhase::Stopping && apply.state.tasks_mounting(&row.volumes).next().is_none() {
+            // The last task has ended, so nothing writes the volumes during the copy.
             enter(apply, row, TransferPhase::Copying);
         }
     }
@@ -227,22 +245,43 @@ pub(in crate::state) fn abandon_all(apply: &mut Apply<'_>) {
 /// Repeats the switches of the moves that a snapshot lacks: a volume is where its newest task was found after the restore.
 /// Otherwise the next task would start with the old copy.
 pub(in crate::state) fn follow_lost_moves(apply: &mut Apply<'_>, restored: Version, restored_at_ms: u64) {
-    let state = &*apply.state;
-    let is_in_use = |row: &&Volume| {
-        let is_bound = |task: &&Task| {
-            let has_name =
-                |spec| volume::binding_mounts(spec).any(|it| volume::name_of(it, spec, task, None) == row.name);
-            state.spec_of(task).map(Arc::as_ref).is_some_and(has_name)
-        };
-        let tasks = state.volumes.copies(row.name.clone()).flat_map(|copy| state.tasks_of_node(copy.node));
-        let Some(task) = tasks.filter(is_bound).max_by_key(|task| task.fencing_token) else { return false };
-        // A task of an unknown spec may not mount the copy that an earlier move has left.
-        let is_evidence = row.left_at_ms == 0 || task.stop_cause != Some(Cause::Update);
-        task.node == Some(row.node) && task.readopted_version > restored && is_evidence
-    };
-    let unknown = state.volumes.after(None).filter(|row| row.is_spare || row.created_at_ms >= restored_at_ms);
-    for row in unknown.filter(is_in_use).cloned().collect::<Vec<_>>() {
-        volumes::put(apply.state, apply.rows, Volume { is_spare: true, ..row.clone() });
-        switch_node(apply, &row.name, row.node);
+    let mut targets = Vec::new();
+    for copy in apply.state.volumes.after(None) {
+        // The target of such a move is a spare copy in the snapshot, or a worker has reported it since the restore.
+        let may_be_target = copy.is_spare || copy.created_at_ms >= restored_at_ms;
+        if may_be_target && is_in_use_since(apply.state, copy, restored) {
+            targets.push(copy.clone());
+        }
     }
+    for copy in targets {
+        // As a spare copy it makes the switch set all others aside, and take their age.
+        volumes::put(apply.state, apply.rows, Volume { is_spare: true, ..copy.clone() });
+        switch_node(apply, &copy.name, copy.node);
+    }
+}
+
+/// Whether a worker has shown since the version `restored` that the newest task of a volume uses this copy.
+fn is_in_use_since(state: &State, copy: &Volume, restored: Version) -> bool {
+    let Some(task) = newest_task_bound_to(state, &copy.name) else { return false };
+    if task.node != Some(copy.node) {
+        return false;
+    }
+    // A task that only the snapshot knows says nothing about later moves.
+    if task.readopted_version <= restored {
+        return false;
+    }
+    // A task of an unknown spec may not mount the copy that an earlier move has left.
+    let was_left = copy.left_at_ms > 0;
+    let has_unknown_spec = task.stop_cause == Some(Cause::Update);
+    !(was_left && has_unknown_spec)
+}
+
+/// Returns the task that was assigned last of those that are bound to a volume, on the nodes that have a copy of it.
+fn newest_task_bound_to<'a>(state: &'a State, name: &str) -> Option<&'a Task> {
+    let is_bound = |task: &&Task| {
+        let Some(spec) = state.spec_of(task) else { return false };
+        volume::binding_mounts(spec).any(|mount| volume::name_of(mount, spec, task, None) == name)
+    };
+    let tasks = state.volumes.copies(name.to_owned()).flat_map(|copy| state.tasks_of_node(copy.node));
+    tasks.filter(is_bound).max_by_key(|task| task.fencing_token)
 }
