@@ -53,6 +53,7 @@ pub const EXPECTED: &[&str] = &[
     "sessions",
     "slices released",
     "addresses in further slices",
+    "starting tasks drained at once",
     "successors that started first",
     "tasks adopted",
     "tasks awaited",

@@ -8,6 +8,7 @@ pub(crate) mod deploys;
 mod endpoints;
 pub(crate) mod fencing;
 mod jobs;
+pub(crate) mod leaders;
 pub(crate) mod recovery;
 mod secrets;
 
@@ -219,6 +220,13 @@ fn count_changes(world: &mut World, action: &Action, outcome: &Outcome, changes:
     }
     for change in &changes.tasks {
         match (change.from, change.to) {
+            (Some(TaskState::Starting), Some(TaskState::Starting)) if change.cause == Cause::Drain => {
+                let state = &world.checker.committed_state;
+                let node = change.node.and_then(|id| state.node(id));
+                let is_at_once = node.is_some_and(|node| leaders::is_drained_at_once(state, node));
+                let is_stopped = change.desired == Desired::Stopped;
+                world.coverage.add("starting tasks drained at once", u64::from(is_at_once && is_stopped));
+            }
             (Some(TaskState::Lost), Some(TaskState::Running)) => world.coverage.count("tasks readopted"),
             (from, Some(TaskState::Lost)) if from != Some(TaskState::Lost) => {
                 world.coverage.count("tasks lost");

@@ -49,7 +49,7 @@ impl Leadership {
     fn new(term: u64, state: &State, policy: LeasePolicy, now_ms: u64, plan_policy: Policy) -> Self {
         Self {
             term,
-            leases: LeaseLoop::new(LeaseTracker::new(policy, state, now_ms)),
+            leases: LeaseLoop::new(LeaseTracker::new(policy, state, now_ms), now_ms),
             planner: Planner::new(state, plan_policy),
             changes: VecDeque::new(),
             is_planning: false,

@@ -8,6 +8,7 @@ use goat_core::lease::tracker::{GrantDecision, LeaseTracker, ProbeResult, STALL_
 use goat_core::state::change::NodeChange;
 
 use super::sessions;
+use crate::invariants::leaders;
 use crate::script::Bug;
 use crate::wire::ManagerMessage;
 use crate::world::{LeaderEvent, Purpose, World, log};
@@ -30,10 +31,12 @@ pub(super) struct LeaseLoop {
     proposals: QueuedProposals,
     next_turn_ms: u64,
     pub is_probing: bool,
+    /// When the manager began to lead, by its clock.
+    leader_since_ms: u64,
 }
 
 impl LeaseLoop {
-    pub(super) fn new(tracker: LeaseTracker) -> Self {
+    pub(super) fn new(tracker: LeaseTracker, leader_since_ms: u64) -> Self {
         let (heartbeats, confirming, node_changes, probes, results, proposals) = Default::default();
         Self {
             tracker,
@@ -45,6 +48,7 @@ impl LeaseLoop {
             proposals,
             next_turn_ms: 0,
             is_probing: false,
+            leader_since_ms,
         }
     }
 }
@@ -124,7 +128,11 @@ fn end_turn(world: &mut World, manager: usize) {
     let has_events = (leases.confirming.is_empty() && !leases.heartbeats.is_empty())
         || !(leases.node_changes.is_empty() && leases.probes.is_empty() && leases.results.is_empty());
     let next_ms = if has_events { Some(clock_ms) } else { leases.tracker.next_deadline_ms(clock_ms) };
+    let led_ms = clock_ms - leases.leader_since_ms;
     for (key, proposal) in std::mem::take(&mut leases.proposals) {
+        if let Some(problem) = leaders::check_silence(&world.policy, led_ms, key, proposal) {
+            world.fail(problem);
+        }
         log::propose_action(world, manager, term, proposal.action(key), Purpose::Lease { key, proposal });
     }
     if starts_probe {

@@ -4,6 +4,7 @@ use goat_core::check::check_plan;
 use goat_core::orchestrator::Planner;
 use goat_core::state::command::{Action, Answer, Command, Outcome, Step};
 
+use crate::invariants::leaders;
 use crate::leader;
 use crate::world::{LeaderEvent, Purpose, World, log};
 
@@ -36,6 +37,10 @@ pub(crate) fn run_planner(world: &mut World, manager: usize) {
     }
     let has_work = leadership.planner.has_work(wall_ms);
     let plan = leadership.planner.plan(&replica.state, wall_ms, world.random.draw());
+    let is_idle = plan.is_empty() && !leadership.planner.has_work(wall_ms);
+    if is_idle && let Some(problem) = leaders::check_drains(&replica.state) {
+        return world.fail(format!("m{manager} has nothing to plan, but {problem}"));
+    }
     if !has_work && plan.is_empty() {
         // Only a deadline is pending; an empty plan contains it.
         return sleep_until(world, manager, plan.wake_at_ms);
