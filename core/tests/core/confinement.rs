@@ -174,6 +174,18 @@ fn no_other_field_reaches_the_node() {
 }
 
 #[test]
+fn no_namespace_is_shared_with_a_service_that_reaches_the_node() {
+    let mut leader = neighbours();
+    let tools = ServiceId::from_bits(8);
+    leader.service(tools.bits(), of_stack("shop", "tools"));
+    let joining = json!({"container": {"namespaces": {"pid": "service:shop-tools"}}});
+    allow(&leader, joining.clone());
+    leader.update(tools, |spec| *spec = changed(spec, mount("/etc")));
+    let found = denied(&mut leader, &joining);
+    assert!(found.contains("a namespace of shop-tools"), "{found}");
+}
+
+#[test]
 fn no_other_field_reaches_another_stack() {
     let mut leader = neighbours();
     let digest = "b".repeat(64);

@@ -122,6 +122,17 @@ fn a_host_belongs_to_one_stack_and_the_ports_to_the_proxy() {
 }
 
 #[test]
+fn a_host_stays_with_its_stack_until_the_tasks_of_a_removed_service_have_ended() {
+    let mut leader = cluster(in_stack("shop", routed("web", &["a.example=80"])));
+    let rival = in_stack("other", routed("x", &["a.example=80"]));
+    leader.done(Action::RemoveService { id: WEB });
+    assert!(refusal(&mut leader, rival.clone()).contains("wait until its removal or update has finished"));
+    leader.run_workers();
+    leader.start(2, rival);
+    assert_eq!(served(&leader), ["a.example x [80, 80]"]);
+}
+
+#[test]
 fn a_route_moves_within_its_stack_to_the_newer_service() {
     let mut leader = cluster(in_stack("shop", routed("web", &["a.example=80"])));
     leader.advance_clock(1);
@@ -229,6 +240,21 @@ fn a_certificate_is_ordered_once_renewed_in_time_and_removed_after_its_end() {
     let removal = removals(91).pop().expect("it has expired");
     leader.done(Action::ChangeCertificates(removal));
     assert_eq!(leader.state.certificates().count() + leader.state.all_files().count(), 0);
+}
+
+#[test]
+fn an_order_that_ends_late_does_not_replace_an_uploaded_certificate() {
+    let mut leader = with_acme();
+    leader.done(begin(Version(0)));
+    let seen_version = version(&leader);
+    let upload =
+        CertificateChange::Upload { name: HOST.into(), issued: issued(HOST, 0, None), key: key(certificate_key(HOST)) };
+    leader.done(Action::ChangeCertificates(upload));
+    let issued = issued(HOST, 0, Some(DEFAULT_ACME_DIRECTORY));
+    let complete =
+        CertificateChange::CompleteOrder { host: HOST.into(), seen_version, issued, key: key(certificate_key(HOST)) };
+    assert!(matches!(leader.refused(Action::ChangeCertificates(complete)), Refusal::Stale { .. }));
+    assert!(leader.state.certificate(HOST).is_some_and(|row| row.is_uploaded()));
 }
 
 #[test]

@@ -103,6 +103,31 @@ fn no_task_runs_between_the_stop_and_the_switch_whatever_users_ask_for() {
 }
 
 #[test]
+fn the_last_copy_waits_until_every_task_has_ended() {
+    let mut leader = running(mounting("data", 2));
+    let tasks = [1, 2].map(|slot| leader.newest(DB, slot).id);
+    start_move(&mut leader);
+    report(&mut leader, Ok(()));
+    for task in tasks {
+        assert_eq!(phase(&leader), TransferPhase::Stopping, "task {task} may still write");
+        leader.report(task, TaskState::Stopped);
+    }
+    assert_eq!(phase(&leader), TransferPhase::Copying);
+}
+
+#[test]
+fn only_the_target_reports_that_it_has_the_data() {
+    let mut leader = running(mounting("data", 1));
+    start_move(&mut leader);
+    advance_to(&mut leader, TransferPhase::Copying);
+    let phase = TransferPhase::Copying;
+    let copied = TransferReport { id: TRANSFER, phase, progress: Default::default(), result: Some(Ok(())) };
+    assert_eq!(plan_report(&leader.state, SOURCE, &copied), None);
+    let complete = TransferChange::Complete { id: TRANSFER, phase, progress: Default::default() };
+    assert_eq!(plan_report(&leader.state, TARGET, &copied), Some(complete));
+}
+
+#[test]
 fn a_move_that_ends_early_leaves_the_volume_and_its_task_on_the_source() {
     let ends: [fn(&mut Leader); 4] = [
         |leader| {
