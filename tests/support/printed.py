@@ -1,12 +1,16 @@
 """Compares what a released goatctl printed about its data with what today's goatctl prints."""
 
+import time
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from typing import Any
 
 from support.cluster import Cluster
 
 # The lists to which a running cluster adds rows, with the field that identifies a row.
 GROWING_LISTS = {"audit --tail 1000": "number", "volume transfers": "id", "cluster client ls": "name"}
+# The first time in the schedule of the fixtures' job `nightly`.
+FIRST_NIGHTLY_RUN = datetime(2028, 2, 29, tzinfo=UTC).timestamp()
 
 
 def volatile_fields(row: dict[str, object]) -> set[str]:
@@ -22,6 +26,9 @@ def volatile_fields(row: dict[str, object]) -> set[str]:
         return {"connected"}
     if str(row.get("waits_for")).startswith("room (no node fits"):
         return {"error", "waits_for"}
+    if row.get("name") == "nightly" and time.time() >= FIRST_NIGHTLY_RUN:
+        # After a restore, a run for a missed time waits for the tasks that workers may still have.
+        return {"replicas_desired"}
     if "dropped" in row:
         # The webhook gets further notices, and gives up those of yesterday.
         return {"waiting", "dropped"}
