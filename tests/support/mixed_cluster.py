@@ -49,10 +49,10 @@ class MixedCluster(Cluster):
         tails = [[f"--- {log.name}", *log.read_text().splitlines()[-15:]] for log in sorted(self.root.glob("*.log"))]
         return "\n".join(line for tail in tails for line in tail)
 
-    def issue_client(self, name: str, *options: str) -> list[object]:
+    def as_client(self, name: str) -> list[object]:
         # goatctl does not use the context's addresses with other credentials.
         managers = [self.address(member) for member in self.processes if member.startswith("m")]
-        return [*super().issue_client(name, *options), "-H", ",".join(managers)]
+        return [*super().as_client(name), "-H", ",".join(managers)]
 
     def goatctl_line(self, line: str, stdin: str = "", programs: Path | None = None) -> str:
         """Runs goatctl with arguments that are written as for a shell."""
