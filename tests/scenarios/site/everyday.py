@@ -1,0 +1,91 @@
+"""The real application is deployed, used and changed. The scenarios share one site, and each makes the data that it needs."""
+
+import hashlib
+import random
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from support.cluster import WORKERS, Cluster
+from support.programs import expect
+from support.site import FIRST_LINE, Site, deployed_site, site_cluster
+
+pytestmark = [pytest.mark.docker, pytest.mark.requires("docker")]
+
+
+@pytest.fixture(scope="module")
+def cluster(programs: Path) -> Iterator[Cluster]:
+    with site_cluster(programs) as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def site(cluster: Cluster) -> Iterator[Site]:
+    with deployed_site(cluster) as deployed:
+        yield deployed
+
+
+def random_content(seed: int) -> bytes:
+    return random.Random(seed).randbytes(3_000_000)
+
+
+def test_every_node_serves_the_page_and_its_static_files(site: Site) -> None:
+    for node in WORKERS:
+        expect(site.page(node=node), "<h1>Home</h1>")
+        assert site.request("/static/wagtailadmin/css/core.css", node=node)
+
+
+def test_the_migration_has_run_once(site: Site) -> None:
+    assert site.query("SELECT name FROM django_migrations WHERE app = 'editor'") == ["0001_initial"]
+    assert site.query("SELECT slug FROM wagtailcore_page WHERE depth <= 2 ORDER BY depth") == ["root", "home"]
+
+
+def test_a_published_page_is_stored_and_served(site: Site) -> None:
+    before = site.row_counts()
+    path = site.publish("news", "The news")
+    expect(site.page(path), "<h1>The news</h1>")
+    expect(site.page(), "<li>The news</li>")
+    assert site.row_counts()["wagtailcore_page"] == before["wagtailcore_page"] + 1
+
+
+def test_an_upload_is_served_and_a_queued_task_reads_it(site: Site) -> None:
+    content = random_content(1)
+    checksum = hashlib.sha256(content).hexdigest()
+    path = site.upload("report.bin", content)
+    assert hashlib.sha256(site.request(path)).hexdigest() == checksum
+    assert site.upload_checksums()["documents/report.bin"] == checksum
+    assert site.run_task("report.bin") == checksum
+
+
+def test_a_changed_line_is_served_with_the_same_rows_and_uploads(site: Site) -> None:
+    path = site.publish("kept", "A kept page")
+    site.upload("kept.bin", random_content(2))
+    rows = site.row_counts()
+    uploads = site.upload_checksums()
+    expect(site.page(path), FIRST_LINE)
+
+    site.change_line(FIRST_LINE, "second line")
+    site.apply()
+
+    for node in WORKERS:
+        expect(site.page(path, node), "<h1>A kept page</h1>", "second line")
+    assert site.row_counts() == rows
+    assert site.upload_checksums() == uploads
+    assert site.run_task("kept.bin") == uploads["documents/kept.bin"]
+
+
+def test_the_site_answers_while_the_leader_is_killed(site: Site, cluster: Cluster) -> None:
+    started_at = site.query("SELECT pg_postmaster_start_time()")
+    cluster.kill_leader()
+    # No request is repeated. They outlast the election and several of the workers' leases of 2.5 s.
+    deadline = time.monotonic() + 10
+    titles: list[str] = []
+    while time.monotonic() < deadline:
+        titles.append(f"failover-{len(titles)}")
+        path = site.publish(titles[-1], titles[-1])
+        for node in WORKERS:
+            expect(site.page(path, node), f"<h1>{titles[-1]}</h1>")
+    cluster.repair()
+    assert site.query("SELECT title FROM wagtailcore_page WHERE slug LIKE 'failover-%' ORDER BY id") == titles
+    assert site.query("SELECT pg_postmaster_start_time()") == started_at
