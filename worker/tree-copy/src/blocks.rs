@@ -119,8 +119,11 @@ fn extents(file: &File, number: u64, content: &[u8]) -> io::Result<Vec<Extent>> 
     let mut stretches = Vec::new();
     let mut end = 0;
     while end < content.len() {
-        let data = next_data(file, start + end as u64)?
-            .map_or(content.len()..content.len(), |it| within(it.start)..within(it.end));
+        let data = match next_data(file, start + end as u64)? {
+            Some(data) => within(data.start)..within(data.end),
+            // The rest of the file is a hole.
+            None => content.len()..content.len(),
+        };
         // A writer has made this hole after the block was read.
         let is_outdated = content[end..data.start].iter().any(|byte| *byte != 0);
         stretches.push(if is_outdated { end..data.end } else { data.clone() });
@@ -148,14 +151,21 @@ pub fn send_range(
     let sent = for_each_block(&file, range.first..end, |number| {
         let content = reader.read(&file, number)?;
         let hash = hash(content);
-        let extents = if known.get(&number) == Some(&hash) { None } else { Some(extents(&file, number, content)?) };
-        if extents.as_ref().is_none_or(|extents| extents.iter().any(|extent| !extent.data.is_empty())) {
+        if known.get(&number) == Some(&hash) {
             present.insert(number, hash);
-            return send(extents.map(|extents| Part::Block(FileBlock { number, extents })));
+            return send(None);
         }
-        Ok(())
+        let extents = extents(&file, number, content)?;
+        // A writer may have cut the file, or made the block a hole, since its data was found.
+        let has_data = extents.iter().any(|extent| !extent.data.is_empty());
+        if !has_data {
+            return Ok(());
+        }
+        present.insert(number, hash);
+        send(Some(Part::Block(FileBlock { number, extents })))
     });
     at(&range.path, sent)?;
+    // The receiver's other blocks become holes.
     for number in known.keys().copied().filter(|number| !present.contains_key(number)) {
         send(Some(Part::Block(FileBlock { number, extents: Vec::new() })))?;
     }

@@ -30,6 +30,26 @@ struct Content {
     hashes: Hashes,
 }
 
+impl Content {
+    /// Gives the file its size, and keeps the hashes true. A file that has shrunk has had data beyond its new end.
+    fn set_size(&mut self, file: &File, size_bytes: u64, reader: &mut BlockReader) -> io::Result<()> {
+        let is_cut = file.metadata()?.len() > size_bytes;
+        file.set_len(size_bytes)?;
+        if !is_cut {
+            return Ok(());
+        }
+        // Forget the block with the new end, and all after it.
+        let last = size_bytes / BLOCK_BYTES;
+        let forgotten = self.hashes.split_off(&last);
+        // The beginning of that block is left, unless the file ends right before it, or it is a hole.
+        let has_partial_block = !size_bytes.is_multiple_of(BLOCK_BYTES) && forgotten.contains_key(&last);
+        if has_partial_block {
+            self.hashes.insert(last, reader.hash(file, last)?);
+        }
+        Ok(())
+    }
+}
+
 /// A tree that is being made equal to the sender's. After an error, a new receiver continues with what is on the disk.
 #[derive(Debug)]
 pub struct Receiver {
@@ -70,6 +90,19 @@ fn has_content(entry: &TreeEntry) -> bool {
     kind(entry) == FileType::RegularFile && entry.same_as.is_empty()
 }
 
+fn allocated_bytes(entries: &Entries) -> u64 {
+    entries.values().fold(0, |sum, entry| sum.saturating_add(entry.allocated_bytes))
+}
+
+/// Returns the offset of a block in its file; `None` unless the block is in the range, and its data is in the block.
+fn checked_offset(range: &FileRange, FileBlock { number, extents }: &FileBlock) -> Option<u64> {
+    let offset = number.checked_mul(BLOCK_BYTES)?;
+    let is_requested = (range.first..range.end).contains(number);
+    let fits_into_file = offset < i64::MAX as u64 - BLOCK_BYTES;
+    let is_inside = extents.iter().all(|extent| u64::from(extent.offset) + extent.data.len() as u64 <= BLOCK_BYTES);
+    (is_requested && fits_into_file && is_inside).then_some(offset)
+}
+
 /// Whether an entry can become the wanted one without being created again.
 fn can_stay(own: &TreeEntry, wanted: &TreeEntry) -> bool {
     kind(own) == kind(wanted)
@@ -99,26 +132,21 @@ impl Receiver {
     /// Begins a pass with the sender's entries: removes those that the sender lacks, and creates the others, files without content.
     pub fn prepare(&mut self, entries: Vec<TreeEntry>, writers: Writers) -> io::Result<Pass<'_>> {
         let wanted: Entries = entries.into_iter().map(|entry| (entry.path.to_vec(), entry)).collect();
-        if wanted.get(&b""[..]).is_none_or(|root| kind(root) != FileType::Directory || !root.same_as.is_empty()) {
+        let has_root =
+            wanted.get(&b""[..]).is_some_and(|root| kind(root) == FileType::Directory && root.same_as.is_empty());
+        if !has_root {
             return Err(invalid("the sender's tree has no root"));
         }
         let mut own = self.own_entries()?;
-        let outdated = own.values().rev().filter(|own| wanted.get(&own.path[..]).is_none_or(|it| !can_stay(own, it)));
-        for entry in outdated.cloned().collect::<Vec<_>>() {
-            let Location { dir, name } = self.tree.locate(&entry.path)?;
-            let flags = if kind(&entry) == FileType::Directory { AtFlags::REMOVEDIR } else { AtFlags::empty() };
-            at(&entry.path, fs::unlinkat(dir, name, flags).map_err(Into::into))?;
-            own.remove(&entry.path[..]);
-        }
-        self.contents.retain(|path, _| own.contains_key(path));
-        let allocated =
-            |entries: &Entries| entries.values().fold(0, |sum: u64, entry| sum.saturating_add(entry.allocated_bytes));
-        let growth_bytes = allocated(&wanted).saturating_sub(allocated(&own));
-        // A hard link may come before its file in the order of paths.
-        let (links, others): (Vec<_>, Vec<_>) = wanted.values().partition(|entry| !entry.same_as.is_empty());
-        for entry in others.into_iter().chain(links).filter(|entry| !own.contains_key(&entry.path[..])) {
+        self.remove_outdated(&mut own, &wanted)?;
+        let growth_bytes = allocated_bytes(&wanted).saturating_sub(allocated_bytes(&own));
+        // Hard links are created last, since one may come before its file in the order of paths.
+        let missing = wanted.values().filter(|entry| !own.contains_key(&entry.path[..]));
+        let (links, others): (Vec<_>, Vec<_>) = missing.partition(|entry| !entry.same_as.is_empty());
+        for entry in others.into_iter().chain(links) {
             at(&entry.path, self.create(entry))?;
         }
+        // A directory never counts as unchanged: each new or removed entry changes its time.
         own.retain(|path, own| kind(own) != FileType::Directory && comparable(own) == comparable(&wanted[path]));
         let mut pass = Pass {
             receiver: self,
@@ -133,6 +161,24 @@ impl Receiver {
         };
         pass.find_ranges()?;
         Ok(pass)
+    }
+
+    /// Removes the entries that cannot become wanted ones, from the disk and from `own`.
+    fn remove_outdated(&mut self, own: &mut Entries, wanted: &Entries) -> io::Result<()> {
+        let is_outdated = |entry: &&TreeEntry| match wanted.get(&entry.path[..]) {
+            Some(wanted) => !can_stay(entry, wanted),
+            None => true,
+        };
+        // In reverse order, the contents of a directory come before it.
+        let outdated: Vec<TreeEntry> = own.values().rev().filter(is_outdated).cloned().collect();
+        for entry in outdated {
+            let Location { dir, name } = self.tree.locate(&entry.path)?;
+            let flags = if kind(&entry) == FileType::Directory { AtFlags::REMOVEDIR } else { AtFlags::empty() };
+            at(&entry.path, fs::unlinkat(dir, name, flags).map_err(Into::into))?;
+            own.remove(&entry.path[..]);
+        }
+        self.contents.retain(|path, _| own.contains_key(path));
+        Ok(())
     }
 
     /// Creates an entry that only its owner can use, until it gets its metadata.
@@ -157,16 +203,19 @@ impl Pass<'_> {
     fn find_ranges(&mut self) -> io::Result<()> {
         let Receiver { tree, contents, reader } = &mut *self.receiver;
         for (path, entry) in self.wanted.iter().filter(|(_, entry)| has_content(entry)) {
+            // An earlier receiver has written this file.
             if !contents.contains_key(path) {
                 let hashes = at(path, tree.open_file(path, OFlags::RDONLY).and_then(|file| reader.hash_all(&file)))?;
                 contents.insert(path.clone(), Content { stamp: 0, hashes });
             }
             let content = &contents[path];
-            if content.stamp != 0 && content.stamp == entry.stamp {
+            let is_current = content.stamp != 0 && content.stamp == entry.stamp;
+            if is_current {
                 continue;
             }
             self.unchanged.remove(path);
             self.changed_bytes = self.changed_bytes.saturating_add(entry.allocated_bytes.min(entry.size_bytes));
+            // The ranges cover the whole file. The last one has no end, since the file may have grown.
             let mut first = 0;
             for end in content.hashes.keys().copied().step_by(BLOCKS_PER_RANGE).skip(1).chain([u64::MAX]) {
                 let known = pack(content.hashes.range(first..end)).into();
@@ -193,25 +242,32 @@ impl Pass<'_> {
     }
 
     fn open(&mut self, range: &FileRange) -> io::Result<(File, u64)> {
-        self.file.take().map_or_else(|| Ok((self.receiver.tree.open_file(&range.path, OFlags::RDWR)?, 0)), Ok)
+        match self.file.take() {
+            Some(open) => Ok(open),
+            None => Ok((self.receiver.tree.open_file(&range.path, OFlags::RDWR)?, 0)),
+        }
     }
 
-    fn write_block(&mut self, range: &FileRange, FileBlock { number, extents }: &FileBlock) -> io::Result<()> {
-        let is_inside = extents.iter().all(|extent| u64::from(extent.offset) + extent.data.len() as u64 <= BLOCK_BYTES);
-        let start = number.checked_mul(BLOCK_BYTES).filter(|start| *start < i64::MAX as u64 - BLOCK_BYTES);
-        let start = start.filter(|_| is_inside && (range.first..range.end).contains(number));
-        let start = start.ok_or_else(|| invalid("the sender has sent a block that was not requested"))?;
+    fn write_block(&mut self, range: &FileRange, block: &FileBlock) -> io::Result<()> {
+        let Some(start) = checked_offset(range, block) else {
+            return Err(invalid("the sender has sent a block that was not requested"));
+        };
+        let FileBlock { number, extents } = block;
         let (file, mut unflushed) = self.open(range)?;
         let Receiver { contents, reader, .. } = &mut *self.receiver;
         let content = contents.entry(range.path.to_vec()).or_default();
         let bytes: u64 = extents.iter().map(|extent| extent.data.len() as u64).sum();
+        // The file is no version of the sender's until its last range has ended.
         content.stamp = 0;
-        if content.hashes.remove(number).is_some() && bytes < BLOCK_BYTES {
+        // Old data must not stay between the extents.
+        let had_data = content.hashes.remove(number).is_some();
+        if had_data && bytes < BLOCK_BYTES {
             fs::fallocate(&file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, start, BLOCK_BYTES)?;
         }
         for extent in extents {
             file.write_all_at(&extent.data, start + u64::from(extent.offset))?;
         }
+        // The hash is that of the bytes in the file, so that it also checks the write.
         if bytes > 0 {
             content.hashes.insert(*number, reader.hash(&file, *number)?);
         }
@@ -228,34 +284,31 @@ impl Pass<'_> {
     fn end_range(&mut self, range: &FileRange, end: &RangeEnd) -> io::Result<()> {
         self.ranges.pop_front();
         let (file, unflushed) = self.open(range)?;
-        let content = self.receiver.contents.entry(range.path.to_vec()).or_default();
+        let Receiver { contents, reader, .. } = &mut *self.receiver;
+        let content = contents.entry(range.path.to_vec()).or_default();
+        // The copy must have the blocks that the sender has read, unless the sender has found no file.
         let is_gone = end.digest.is_empty();
         if !is_gone && digest(content.hashes.range(range.first..range.end)) != end.digest {
             return Err(invalid("the copy differs from what the sender has read"));
         }
+        // A file that has changed since the scan gets no stamp, so that the next pass compares it again.
         let Some(entry) = self.wanted.get_mut(&range.path[..]) else { return Ok(()) };
         let has_changed = is_gone || end.size_bytes != entry.size_bytes;
-        if has_changed && self.writers == Writers::Stopped {
-            return Err(io::Error::other("it has changed, although no task should write it"));
-        }
         if has_changed {
+            if self.writers == Writers::Stopped {
+                return Err(io::Error::other("it has changed, although no task should write it"));
+            }
             entry.stamp = 0;
         }
-        if range.end < u64::MAX {
+        let is_last_range = range.end == u64::MAX;
+        if !is_last_range {
             self.file = Some((file, unflushed));
-        } else if !has_changed {
-            // A file that shrank while it was read may have had blocks beyond its end.
-            let is_cut = file.metadata()?.len() > end.size_bytes;
-            file.set_len(end.size_bytes)?;
+            return Ok(());
+        }
+        // The file is complete. Later passes skip it as long as the sender's stamp is the same.
+        if !has_changed {
+            content.set_size(&file, end.size_bytes, reader)?;
             content.stamp = entry.stamp;
-            if is_cut {
-                let last = end.size_bytes / BLOCK_BYTES;
-                let had_last =
-                    content.hashes.split_off(&last).contains_key(&last) && !end.size_bytes.is_multiple_of(BLOCK_BYTES);
-                content.hashes.extend(
-                    had_last.then(|| self.receiver.reader.hash(&file, last)).transpose()?.map(|hash| (last, hash)),
-                );
-            }
         }
         Ok(())
     }
@@ -266,24 +319,25 @@ impl Pass<'_> {
             return Err(io::Error::new(ErrorKind::UnexpectedEof, "the sender has not sent all files"));
         }
         let tree = &self.receiver.tree;
-        let changed = self
-            .wanted
-            .iter()
-            .rev()
-            .filter(|(path, entry)| entry.same_as.is_empty() && !self.unchanged.contains_key(*path));
-        for (path, entry) in changed {
-            at(path, set_metadata(tree, entry))?;
+        // The contents of a directory come before it. A hard link shares the metadata of its file.
+        for (path, entry) in self.wanted.iter().rev() {
+            let is_hard_link = !entry.same_as.is_empty();
+            if !is_hard_link && !self.unchanged.contains_key(path) {
+                at(path, set_metadata(tree, entry))?;
+            }
         }
         tree.sync()?;
         if self.writers == Writers::Running {
             return Ok(());
         }
+        // This was the last pass: each entry of either tree must be the same in the other one.
         let own = self.receiver.own_entries()?;
-        let differs = |path: &&Vec<u8>| own.get(*path).map(comparable) != self.wanted.get(*path).map(comparable);
-        let different = self.wanted.keys().chain(own.keys()).find(differs);
-        different.map_or(Ok(()), |path| {
-            at(path, Err(invalid("the file system has not kept its owner, mode, time or attributes")))
-        })
+        for path in self.wanted.keys().chain(own.keys()) {
+            if own.get(path).map(comparable) != self.wanted.get(path).map(comparable) {
+                return at(path, Err(invalid("the file system has not kept its owner, mode, time or attributes")));
+            }
+        }
+        Ok(())
     }
 }
 

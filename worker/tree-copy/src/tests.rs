@@ -113,6 +113,36 @@ fn a_new_receiver_continues_with_the_files_on_its_disk() {
 }
 
 #[test]
+fn a_receiver_that_dies_after_any_part_is_continued_by_a_new_one() {
+    const CHANGE: &str =
+        "echo new | dd of=large bs=1 seek=200000 conv=notrunc status=none; fallocate -p -l 140000 large
+                          truncate -s 300001 large; rm -r a; echo file >a; ln large link";
+    for max_parts in 0.. {
+        let mut trees = Trees::new("mkdir a; echo one >a/file; head -c 500000 /dev/urandom >large");
+        trees.pass(Writers::Running);
+        trees.change(CHANGE);
+        let entries = trees.entries(Writers::Stopped);
+        let mut pass = trees.receiver.prepare(entries, Writers::Stopped).expect("prepared");
+        let mut parts = Vec::new();
+        for range in pass.ranges() {
+            let add = |part| {
+                parts.extend(part);
+                Ok(())
+            };
+            send_range(&trees.source, range, add).expect("it can be read");
+        }
+        let is_complete = max_parts == parts.len();
+        parts.into_iter().take(max_parts).try_for_each(|part| pass.write(part)).expect("written");
+        trees.receiver = Receiver::new(Tree::open(&trees.dir.path().join("to")).expect("it exists"));
+        trees.pass(Writers::Stopped);
+        trees.assert_equal();
+        if is_complete {
+            break;
+        }
+    }
+}
+
+#[test]
 fn files_may_change_between_the_scan_and_the_reading_unless_their_writers_have_stopped() {
     let mut trees = Trees::new(SAMPLE);
     let entries = trees.entries(Writers::Running);
