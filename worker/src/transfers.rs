@@ -24,6 +24,7 @@ use futures::StreamExt;
 use futures::future::{AbortHandle, abortable};
 use futures::stream::FuturesUnordered;
 use goat_core::model::transfer::TransferPhase;
+use goat_core::model::volume::is_volume_name;
 use goat_core::model::{Driver, TransferId};
 use goat_proto::convert;
 use goat_proto::v1::transfer_order::Work;
@@ -53,6 +54,14 @@ pub struct Transfers {
     reports: watch::Sender<Reports>,
     /// Set once the runtimes exist, if one of them has volumes.
     machine: Arc<OnceLock<Machine>>,
+}
+
+/// A series of failed attempts without progress.
+#[derive(Debug, Clone, Copy)]
+struct Stall {
+    since: Instant,
+    /// The progress of the first of them.
+    done_bytes: u64,
 }
 
 impl Transfers {
@@ -146,13 +155,12 @@ impl Transfers {
         let mut receiver = receive::VolumeReceiver::default();
         let mut last_phase = None;
         loop {
-            let phase_of = |orders: &Option<Orders>| {
-                let phase = convert::parse_enum("phase", &orders.as_ref()?.get(&job.id)?.phase).ok();
-                phase.filter(|phase| *phase != TransferPhase::Stopping && Some(*phase) > last_phase)
+            let next_phase = |orders: &Option<Orders>| next_phase(orders.as_ref()?.get(&job.id)?, last_phase);
+            let Ok(Some(phase)) =
+                orders.wait_for(|orders| next_phase(orders).is_some()).await.map(|it| next_phase(&it))
+            else {
+                return;
             };
-            let ordered =
-                orders.wait_for(|orders| phase_of(orders).is_some()).await.ok().and_then(|orders| phase_of(&orders));
-            let Some(phase) = ordered else { return };
             job.begin(phase);
             let result = self.repeat(&job, phase, &mut receiver).await;
             match &result {
@@ -173,7 +181,7 @@ impl Transfers {
     ) -> Result<(), String> {
         let patience = if phase == TransferPhase::Copying { HOLD_PATIENCE } else { PATIENCE };
         let mut backoff = RETRY;
-        let mut failing: Option<(Instant, u64)> = None;
+        let mut stall: Option<Stall> = None;
         loop {
             let order =
                 self.orders.borrow().as_ref().and_then(|orders| orders.get(&job.id)).cloned().unwrap_or_default();
@@ -181,16 +189,31 @@ impl Transfers {
                 Ok(()) => return Ok(()),
                 Err(error) => error,
             };
-            let done_bytes = job.progress().done_bytes;
-            let (since, _) = *failing
-                .insert(failing.filter(|(_, bytes)| *bytes >= done_bytes).unwrap_or((Instant::now(), done_bytes)));
-            if error.is_permanent || since.elapsed() >= patience {
+            if error.is_permanent {
                 return Err(error.text);
             }
+            // The first failure starts the timer. An attempt that gets further than that one restarts it.
+            let done_bytes = job.progress().done_bytes;
+            let current = match stall {
+                Some(earlier) if done_bytes <= earlier.done_bytes => earlier,
+                _ => Stall { since: Instant::now(), done_bytes },
+            };
+            if current.since.elapsed() >= patience {
+                return Err(error.text);
+            }
+            stall = Some(current);
             job.note(format!("retrying: {}", error.text));
             backoff.wait().await;
         }
     }
+}
+
+/// Returns the phase of an order if the worker has work in it, and has not done that work yet.
+fn next_phase(order: &TransferOrder, last_phase: Option<TransferPhase>) -> Option<TransferPhase> {
+    let phase = convert::parse_enum("phase", &order.phase).ok()?;
+    let is_done = last_phase.is_some_and(|last| phase <= last);
+    // The reconciler stops the tasks.
+    if is_done || phase == TransferPhase::Stopping { None } else { Some(phase) }
 }
 
 async fn attempt(
@@ -202,14 +225,17 @@ async fn attempt(
     if !order.problem.is_empty() {
         return Err(Error::permanent(&order.problem));
     }
-    let name = order
-        .volumes
-        .first()
-        .filter(|_| order.volumes.iter().all(|name| goat_core::model::volume::is_volume_name(name)));
-    match (&order.work, name) {
-        (Some(Work::Receive(source)), Some(_)) => receiver.run(job, order, &source.sender_address, phase).await,
-        (Some(Work::Backup(backup)), Some(name)) => backup::run(job, order, backup, name, phase).await,
-        (Some(Work::Restore(restore)), Some(name)) => restore::run(job, order, restore, name, phase).await,
-        _ => Err(Error::permanent("the worker does not know this kind of transfer; upgrade it")),
+    let unknown = || Error::permanent("the worker does not know this kind of transfer; upgrade it");
+    // The names go into paths and into restic's arguments.
+    if !order.volumes.iter().all(|name| is_volume_name(name)) {
+        return Err(unknown());
+    }
+    // Only a move has several volumes.
+    let name = order.volumes.first().ok_or_else(unknown)?;
+    match &order.work {
+        Some(Work::Receive(source)) => receiver.run(job, order, &source.sender_address, phase).await,
+        Some(Work::Backup(backup)) => backup::run(job, order, backup, name, phase).await,
+        Some(Work::Restore(restore)) => restore::run(job, order, restore, name, phase).await,
+        Some(Work::Send(_)) | None => Err(unknown()),
     }
 }

@@ -12,6 +12,7 @@ use goat_proto::convert::WireEnum;
 use goat_proto::v1::{TransferOrder, TransferProgress, TransferReport};
 use goat_tls::Connector;
 use tokio::sync::watch;
+use tracing::debug;
 
 use crate::persistence::identity::Identity;
 use crate::runtime::{self, AttachedCommand, LocalVolume, Runtime, UserCommand, VolumeData};
@@ -134,6 +135,11 @@ impl Machine {
             .attach(&task.meta, &UserCommand { argv: order.command.clone(), ..UserCommand::default() })
             .await?)
     }
+}
+
+/// Logs a step that has changed the disk. The agent may die after each one; `tests/transfers` makes it die there.
+pub(super) fn log_step(transfer: TransferId, step: &'static str) {
+    debug!(transfer_id = %transfer, step, "a step of a transfer is complete");
 }
 
 pub(super) fn dir_of(name: &str, volume: LocalVolume) -> Result<PathBuf, Error> {

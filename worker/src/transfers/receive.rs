@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-use super::job::{Error, Job, blocking};
+use super::job::{Error, Job, blocking, log_step};
 use super::source::{PERMANENT, REQUEST_BYTES};
 use super::staging::{self, Staged};
 
@@ -102,6 +102,7 @@ impl VolumeReceiver {
     }
 
     async fn finish(&mut self, job: &Job<'_>, order: &TransferOrder, client: &mut Client) -> Result<(), Error> {
+        // Complete all volumes before the first commit, so that a failed pass replaces none.
         let mut complete = Vec::new();
         for (at, name) in order.volumes.iter().enumerate() {
             let staged = Staged::open(job, at).await?;
@@ -110,6 +111,7 @@ impl VolumeReceiver {
                 job.note(format!("{name}, last pass"));
                 labels = self.pass(job, client, (at, name), Writers::Stopped).await?;
                 staged.set_complete(name, String::new()).await?;
+                log_step(job.id, "mark");
             }
             complete.push((staged, name, labels));
         }
@@ -142,7 +144,10 @@ impl VolumeReceiver {
         let (counter, mut bytes) = watch::channel((0, 0));
         let write = blocking(move || {
             std::fs::create_dir_all(&dir)?;
-            let mut receiver = known.map_or_else(|| Tree::open(&dir).map(Receiver::new), Ok)?;
+            let mut receiver = match known {
+                Some(receiver) => receiver,
+                None => Receiver::new(Tree::open(&dir)?),
+            };
             let space = Tree::open(&dir)?;
             let pass = receiver.prepare(entries, writers)?;
             staging::check_space(&space, pass.growth_bytes)?;
@@ -161,7 +166,10 @@ impl VolumeReceiver {
             }
         };
         let (written, read, ()) = tokio::join!(write, read, count);
-        self.receivers.insert(at, read.and(written)?);
+        // If the source has failed, the writer only knows that files are missing.
+        read?;
+        self.receivers.insert(at, written?);
+        log_step(job.id, "pass");
         Ok(labels)
     }
 }

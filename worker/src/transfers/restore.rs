@@ -11,7 +11,7 @@ use goat_proto::v1::{Backup, RestoreOrder, TransferOrder};
 use goat_tree_copy::Tree;
 use tokio::io::AsyncWriteExt;
 
-use super::job::{Error, ErrorOutput, Job, blocking};
+use super::job::{Error, ErrorOutput, Job, blocking, log_step};
 use super::restic::{DUMP_FILE, Restic};
 use super::staging::{self, Staged};
 
@@ -38,6 +38,7 @@ pub(super) async fn run(
         job.note(format!("downloading the backup {:.8}", backup.id));
         download(job, &restic, &backup, &staged.dir).await?;
         staged.set_complete(name, backup.id).await?;
+        log_step(job.id, "mark");
     }
     job.set_progress(|progress| progress.snapshot = staged.mark().map(|mark| mark.snapshot).unwrap_or_default());
     match phase {
@@ -55,21 +56,29 @@ fn choose(job: &Job<'_>, mut backups: Vec<Backup>, restore: &RestoreOrder, is_lo
     if backups.len() > 1 && !snapshot.is_empty() {
         return Err(Error::permanent(format!("{} backups begin with {snapshot}; use more digits", backups.len())));
     }
+    // The sort is stable, so the newest backup stays last among equally suitable ones.
     let fits = |backup: &Backup| (backup.method == DUMP_METHOD) == is_load;
-    backups.sort_by_key(|backup| (Some(&backup.cluster_id) == cluster.as_ref(), is_load && fits(backup)));
-    let missing = || {
-        format!("the store has no backup {snapshot} of {volume}; see `goatctl volume backups {volume}`")
-            .replace("  ", " ")
+    backups.sort_by_key(|backup| {
+        let is_of_this_cluster = Some(&backup.cluster_id) == cluster.as_ref();
+        // A load skips newer backups of files. A restore skips no newer dump, since it would silently restore older data.
+        let is_wanted_dump = is_load && fits(backup);
+        (is_of_this_cluster, is_wanted_dump)
+    });
+    let Some(backup) = backups.pop() else {
+        let wanted = if snapshot.is_empty() { "backup".to_owned() } else { format!("backup {snapshot}") };
+        return Err(Error::permanent(format!(
+            "the store has no {wanted} of {volume}; see `goatctl volume backups {volume}`"
+        )));
     };
-    match backups.pop().ok_or_else(|| Error::permanent(missing()))? {
-        backup if fits(&backup) => Ok(backup),
-        backup if is_load => {
-            Err(Error::permanent(format!("the backup {:.8} has files, not a dump; omit --load", backup.id)))
-        }
-        backup => Err(Error::permanent(format!(
+    if fits(&backup) {
+        Ok(backup)
+    } else if is_load {
+        Err(Error::permanent(format!("the backup {:.8} has files, not a dump; omit --load", backup.id)))
+    } else {
+        Err(Error::permanent(format!(
             "the backup {:.8} is a dump; pass it to a running task with --load COMMAND, or choose another with --backup",
             backup.id
-        ))),
+        )))
     }
 }
 
@@ -78,6 +87,7 @@ async fn download(job: &Job<'_>, restic: &Restic<'_>, backup: &Backup, dir: &Pat
     let unfinished = root.clone();
     let staged = dir.to_owned();
     let tree = blocking(move || {
+        // An earlier attempt may have left a part of the files, or all of them without the mark.
         for earlier in [&unfinished, &staged].into_iter().filter(|earlier| earlier.exists()) {
             std::fs::remove_dir_all(earlier)?;
         }
@@ -85,6 +95,7 @@ async fn download(job: &Job<'_>, restic: &Restic<'_>, backup: &Backup, dir: &Pat
         Ok(Tree::open(&unfinished)?)
     });
     let tree = tree.await?;
+    log_step(job.id, "clear");
     let damaged =
         |error: Error| Error { text: format!("the backup {:.8} cannot be read: {}", backup.id, error.text), ..error };
     let total_bytes = restic.size_of(&backup.id).await.map_err(damaged)?;
@@ -96,7 +107,11 @@ async fn download(job: &Job<'_>, restic: &Restic<'_>, backup: &Backup, dir: &Pat
             tokio::time::sleep(MEASURE_INTERVAL).await;
             let done_bytes = free_bytes.saturating_sub(tree.free_bytes()?).min(total_bytes);
             job.set_bytes(done_bytes, total_bytes);
-            staging::check_space(&tree, 0).or_else(|_| staging::check_space(&tree, total_bytes - done_bytes))?;
+            // Holes need no space, so the download continues until it reaches the reserve. The error names all that is missing.
+            let has_reached_reserve = staging::check_space(&tree, 0).is_err();
+            if has_reached_reserve {
+                staging::check_space(&tree, total_bytes - done_bytes)?;
+            }
         }
     };
     tokio::select! {
@@ -104,11 +119,13 @@ async fn download(job: &Job<'_>, restic: &Restic<'_>, backup: &Backup, dir: &Pat
         failed = measure => return failed,
     }
     job.set_bytes(total_bytes, total_bytes);
+    log_step(job.id, "download");
     let files = if backup.method == DUMP_METHOD { root } else { root.join("_data") };
     if !files.symlink_metadata().is_ok_and(|found| found.is_dir()) {
         return Err(Error::permanent(format!("the backup {:.8} lacks the directory _data", backup.id)));
     }
     std::fs::rename(files, dir)?;
+    log_step(job.id, "rename");
     blocking(move || Ok(tree.sync()?)).await
 }
 

@@ -79,25 +79,32 @@ impl<M: Default> Batches<M> {
 }
 
 impl Source {
+    /// Whether the leader has ordered this node to send the selected files to the caller.
+    fn may_read(&self, caller: Option<&Caller>, selection: &VolumeSelection) -> bool {
+        let Some(caller) = caller else { return false };
+        let Ok(id) = selection.transfer_id.parse() else { return false };
+        let orders = self.orders.borrow();
+        let Some(order) = orders.as_ref().and_then(|orders| orders.get(&id)) else { return false };
+        let Some(Work::Send(send)) = &order.work else { return false };
+        // A cluster without TLS cannot tell its nodes apart.
+        let is_receiver = caller.is_plaintext
+            || caller.subject.as_ref().is_some_and(|it| it.role == Role::Worker && it.id == send.receiver_id);
+        // The last pass must wait until the tasks have stopped.
+        let is_too_early = selection.is_final && order.phase != TransferPhase::Copying.wire_name();
+        is_receiver && order.volumes.contains(&selection.volume) && !is_too_early
+    }
+
     /// Returns the files and the labels of a volume, if the caller may have them now.
     async fn open(
         &self,
         caller: Option<Caller>,
         selection: &VolumeSelection,
     ) -> Result<(Tree, HashMap<String, String>), Status> {
-        let order = selection.transfer_id.parse().ok().and_then(|id| self.orders.borrow().as_ref()?.get(&id).cloned());
-        let is_receiver = |id: &str| {
-            caller.is_some_and(|it| {
-                it.is_plaintext || it.subject.is_some_and(|it| it.role == Role::Worker && it.id == id)
-            })
-        };
-        let order = order.filter(|order| {
-            matches!(&order.work, Some(Work::Send(send)) if is_receiver(&send.receiver_id))
-                && order.volumes.contains(&selection.volume)
-                && (!selection.is_final || order.phase == TransferPhase::Copying.wire_name())
-        });
-        let machine =
-            order.and(self.machine.get()).ok_or_else(|| Status::unavailable("it has no such order from the leader"))?;
+        let no_order = || Status::unavailable("it has no such order from the leader");
+        if !self.may_read(caller.as_ref(), selection) {
+            return Err(no_order());
+        }
+        let machine = self.machine.get().ok_or_else(no_order)?;
         let name = &selection.volume;
         let (volume, dir) = machine.volume(name).await.map_err(status)?;
         machine.check_no_foreign_writer(name).await.map_err(status)?;

@@ -19,7 +19,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
-use super::job::{Error, Job, Machine, blocking, dir_of, mebibytes};
+use super::job::{Error, Job, Machine, blocking, dir_of, log_step, mebibytes};
 use crate::persistence::durable;
 
 /// Disk space that a transfer leaves to the node's tasks, and the part of a small disk that it leaves instead.
@@ -103,6 +103,7 @@ impl Staged {
         check_replaceable(job, order, name).await?;
         let volume = machine.volumes().create_volume(name, labels, machine.identity.cluster_id(), job.id).await?;
         let dir = dir_of(name, volume)?;
+        log_step(job.id, "create-volume");
         if let Some(user) = machine.volumes().users_of(name).await?.first() {
             return Err(Error::passing(format!(
                 "the volume {name} of the target is in use by the container {}",
@@ -112,12 +113,15 @@ impl Staged {
         // Not in another thread, where it could happen after the transfer was abandoned.
         if !self.is_committed() {
             renameat_with(CWD, &self.dir, CWD, &dir, RenameFlags::EXCHANGE).map_err(std::io::Error::from)?;
+            log_step(job.id, "exchange");
         }
         // Tasks must not start before the exchange is on the disk, so this error is no reason to give up.
         blocking(move || {
             Tree::open(&dir).and_then(|tree| tree.sync()).map_err(|error| Error::passing(error.to_string()))
         })
-        .await
+        .await?;
+        log_step(job.id, "sync");
+        Ok(())
     }
 }
 
@@ -133,9 +137,11 @@ pub(super) async fn remove(machine: &Machine, is_abandoned: impl Fn(TransferId) 
             let entries = created.and_then(|volume| volume.dir?.read_dir().ok());
             if entries.is_some_and(|mut entries| entries.next().is_none()) {
                 machine.runtime.remove_volume(&mark.volume).await?;
+                log_step(transfer, "remove-empty-volume");
             }
         }
         volumes.remove_staging(transfer).await?;
+        log_step(transfer, "remove-staging");
         info!(transfer_id = %transfer, "deleted the staging volume of a transfer");
     }
     Ok(())
