@@ -107,7 +107,7 @@ impl VolumeReceiver {
         for (at, name) in order.volumes.iter().enumerate() {
             let staged = Staged::open(job, at).await?;
             let mut labels = HashMap::new();
-            if !staged.is_committed() {
+            if !staged.is_committed()? {
                 job.note(format!("{name}, last pass"));
                 labels = self.pass(job, client, (at, name), Writers::Stopped).await?;
                 staged.set_complete(name, String::new()).await?;

@@ -27,7 +27,7 @@ pub(super) async fn run(
 ) -> Result<(), Error> {
     let is_load = !order.command.is_empty();
     let staged = Staged::open(job, 0).await?;
-    if staged.mark().is_none() {
+    if staged.mark()?.is_none() {
         if !is_load {
             staging::check_replaceable(job, order, name).await?;
             job.machine.fetch_images(order).await?;
@@ -40,7 +40,9 @@ pub(super) async fn run(
         staged.set_complete(name, backup.id).await?;
         log_step(job.id, "mark");
     }
-    job.set_progress(|progress| progress.snapshot = staged.mark().map(|mark| mark.snapshot).unwrap_or_default());
+    if let Some(mark) = staged.mark()? {
+        job.set_progress(|progress| progress.snapshot = mark.snapshot);
+    }
     match phase {
         TransferPhase::Copying if is_load => load(job, order, &staged.dir).await,
         TransferPhase::Copying => staged.commit(job, order, name, HashMap::new()).await,

@@ -6,9 +6,10 @@
 //! | `N.json` | written once the files are complete and on the disk: the volume's name, and the inode of `N/` |
 //!
 //! The commit exchanges two directories in one system call. The inode then shows whether that has happened, so no repetition can
-//! exchange them again.
+//! exchange them again, and none takes another directory for the exchanged one.
 
 use std::collections::HashMap;
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -21,6 +22,7 @@ use tracing::info;
 
 use super::job::{Error, Job, Machine, blocking, dir_of, log_step, mebibytes};
 use crate::persistence::durable;
+use crate::runtime::LocalVolume;
 
 /// Disk space that a transfer leaves to the node's tasks, and the part of a small disk that it leaves instead.
 const RESERVE_BYTES: u64 = 256 << 20;
@@ -41,8 +43,20 @@ pub(super) struct Staged {
     pub dir: PathBuf,
 }
 
-fn inode(dir: &Path) -> Option<u64> {
-    dir.symlink_metadata().ok().map(|found| found.ino())
+/// `None` if the directory does not exist.
+fn inode(dir: &Path) -> Result<Option<u64>, Error> {
+    match dir.symlink_metadata() {
+        Ok(found) => Ok(Some(found.ino())),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(Error::passing(format!("{}: {error}", dir.display()))),
+    }
+}
+
+impl Mark {
+    /// Whether this directory is the one with the complete files.
+    fn is_of(&self, dir: &Path) -> Result<bool, Error> {
+        Ok(inode(dir)? == Some(self.inode))
+    }
 }
 
 /// Refuses to write this many bytes if the disk would be almost full.
@@ -73,8 +87,14 @@ impl Staged {
         Ok(Self { dir: job.machine.volumes().staging_dir(job.id).await?.join(number.to_string()) })
     }
 
-    pub fn mark(&self) -> Option<Mark> {
-        durable::read(&self.dir.with_extension("json")).ok().flatten()
+    /// `None` if the files are not known to be complete.
+    pub fn mark(&self) -> Result<Option<Mark>, Error> {
+        match durable::read(&self.dir.with_extension("json")) {
+            Ok(mark) => Ok(mark),
+            Err(error @ durable::Error::Io { .. }) => Err(Error::passing(error.to_string())),
+            // The files are then copied again, and get a new mark.
+            Err(durable::Error::Damaged { .. } | durable::Error::Format { .. }) => Ok(None),
+        }
     }
 
     /// Records that the files are complete.
@@ -87,8 +107,12 @@ impl Staged {
         .await
     }
 
-    pub fn is_committed(&self) -> bool {
-        self.mark().is_some_and(|mark| inode(&self.dir) != Some(mark.inode))
+    /// Whether complete files have left the staging volume.
+    pub fn is_committed(&self) -> Result<bool, Error> {
+        match self.mark()? {
+            Some(mark) => Ok(!mark.is_of(&self.dir)?),
+            None => Ok(false),
+        }
     }
 
     /// Makes complete files those of their volume, which is created if necessary.
@@ -99,11 +123,35 @@ impl Staged {
         name: &str,
         labels: HashMap<String, String>,
     ) -> Result<(), Error> {
+        let mark =
+            self.mark()?.ok_or_else(|| Error::passing(format!("the copy of the volume {name} is not complete")))?;
+        let dir = if mark.is_of(&self.dir)? {
+            self.exchange(job, order, name, labels).await?
+        } else {
+            // An earlier attempt has exchanged them. It is too late for the checks: a refusal would not bring the old files back.
+            find_exchanged(job.machine, &mark).await?
+        };
+        // Tasks must not start before the exchange is on the disk, so this error is no reason to give up.
+        let sync = move || Tree::open(&dir).and_then(|tree| tree.sync());
+        blocking(move || sync().map_err(|error| Error::passing(error.to_string()))).await?;
+        log_step(job.id, "sync");
+        Ok(())
+    }
+
+    /// Exchanges the staged files with those of the volume, and returns the volume's directory.
+    async fn exchange(
+        &self,
+        job: &Job<'_>,
+        order: &TransferOrder,
+        name: &str,
+        labels: HashMap<String, String>,
+    ) -> Result<PathBuf, Error> {
         let machine = job.machine;
         check_replaceable(job, order, name).await?;
         let volume = machine.volumes().create_volume(name, labels, machine.identity.cluster_id(), job.id).await?;
         let dir = dir_of(name, volume)?;
         log_step(job.id, "create-volume");
+        // A running container would keep the old directory, which is about to be deleted.
         if let Some(user) = machine.volumes().users_of(name).await?.first() {
             return Err(Error::passing(format!(
                 "the volume {name} of the target is in use by the container {}",
@@ -111,31 +159,46 @@ impl Staged {
             )));
         }
         // Not in another thread, where it could happen after the transfer was abandoned.
-        if !self.is_committed() {
-            renameat_with(CWD, &self.dir, CWD, &dir, RenameFlags::EXCHANGE).map_err(std::io::Error::from)?;
-            log_step(job.id, "exchange");
-        }
-        // Tasks must not start before the exchange is on the disk, so this error is no reason to give up.
-        blocking(move || {
-            Tree::open(&dir).and_then(|tree| tree.sync()).map_err(|error| Error::passing(error.to_string()))
-        })
-        .await?;
-        log_step(job.id, "sync");
-        Ok(())
+        renameat_with(CWD, &self.dir, CWD, &dir, RenameFlags::EXCHANGE).map_err(std::io::Error::from)?;
+        log_step(job.id, "exchange");
+        Ok(dir)
     }
+}
+
+/// Returns the directory of the volume that has the marked files. Fails if somebody has removed them in the meantime.
+async fn find_exchanged(machine: &Machine, mark: &Mark) -> Result<PathBuf, Error> {
+    if let Some(LocalVolume { dir: Some(dir), .. }) = machine.volumes().find_volume(&mark.volume).await?
+        && mark.is_of(&dir)?
+    {
+        return Ok(dir);
+    }
+    Err(Error::permanent(format!(
+        "the new copy of the volume {} was deleted or replaced during the transfer; repeat the transfer",
+        mark.volume
+    )))
+}
+
+/// Whether the transfer has created the mark's volume, and the volume has got neither the marked files nor any others.
+async fn is_unused_volume(machine: &Machine, transfer: TransferId, mark: &Mark) -> Result<bool, Error> {
+    let Some(volume) = machine.volumes().find_volume(&mark.volume).await? else { return Ok(false) };
+    let Some(dir) = volume.dir else { return Ok(false) };
+    // The copy of an empty volume is empty too, and stays.
+    if volume.transfer != Some(transfer) || mark.is_of(&dir)? {
+        return Ok(false);
+    }
+    Ok(dir.read_dir().is_ok_and(|mut entries| entries.next().is_none()))
 }
 
 /// Removes the staging volumes of some transfers, and the empty volumes that they have created without a commit.
 pub(super) async fn remove(machine: &Machine, is_abandoned: impl Fn(TransferId) -> bool) -> Result<(), Error> {
     let volumes = machine.volumes();
     for transfer in volumes.staged_transfers().await?.into_iter().filter(|id| is_abandoned(*id)) {
+        // The volumes go first, since only the marks have their names.
         let root = volumes.staging_dir(transfer).await?;
         for number in 0..goat_core::model::volume::MAX_PER_SERVICE {
             let staged = Staged { dir: root.join(number.to_string()) };
-            let Some(mark) = staged.mark().filter(|_| !staged.is_committed()) else { continue };
-            let created = volumes.find_volume(&mark.volume).await?.filter(|volume| volume.transfer == Some(transfer));
-            let entries = created.and_then(|volume| volume.dir?.read_dir().ok());
-            if entries.is_some_and(|mut entries| entries.next().is_none()) {
+            let Some(mark) = staged.mark()? else { continue };
+            if is_unused_volume(machine, transfer, &mark).await? {
                 machine.runtime.remove_volume(&mark.volume).await?;
                 log_step(transfer, "remove-empty-volume");
             }
