@@ -4,10 +4,12 @@ mod commands;
 mod compose;
 mod docker;
 mod files;
+mod proxy;
 mod rows;
 mod samples;
 mod secrets;
 mod store;
+mod tree_copy;
 mod wire;
 
 use crate::Target;
@@ -31,10 +33,13 @@ pub const ALL: &[Target] = &[
     Target { name: "manager-config", samples: files::manager_config_samples, run: files::manager_config },
     Target { name: "manager-messages", samples: wire::manager_message_samples, run: wire::manager_message },
     Target { name: "outcome", samples: rows::outcomes, run: rows::outcome },
+    Target { name: "proxy-head", samples: proxy::head_samples, run: proxy::head },
     Target { name: "rows", samples: rows::row_samples, run: rows::rows },
     Target { name: "signing-request", samples: secrets::request_samples, run: secrets::request },
     Target { name: "snapshot-stream", samples: store::samples, run: store::snapshot },
     Target { name: "spec", samples: wire::spec_samples, run: wire::spec },
+    Target { name: "tree-copy", samples: tree_copy::samples, run: tree_copy::honest_sender },
+    Target { name: "tree-copy-hostile", samples: tree_copy::samples, run: tree_copy::hostile_sender },
     Target { name: "worker-config", samples: files::worker_config_samples, run: files::worker_config },
     Target { name: "worker-messages", samples: wire::worker_message_samples, run: wire::worker_message },
 ];

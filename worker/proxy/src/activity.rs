@@ -13,11 +13,12 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, sleep_until};
 
+use crate::head_scanner::HeadScanner;
+
 /// Time for the handshake with the first head, and for each later head from its first byte.
 pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than the 60 s of common load balancers, so that they close first.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
-const CONTENT_LENGTH: &[u8] = b"content-length:";
 
 #[derive(Debug)]
 pub(crate) struct Activity(Mutex<State>);
@@ -30,43 +31,6 @@ struct State {
     head: HeadScanner,
 }
 
-#[derive(Debug, Default)]
-struct HeadScanner {
-    has_begun: bool,
-    has_ended: bool,
-    has_content_length: bool,
-    /// The number of bytes in the current line.
-    column: usize,
-    /// The number of those that match [`CONTENT_LENGTH`].
-    matched: usize,
-}
-
-impl HeadScanner {
-    fn scan(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            match byte {
-                _ if self.has_ended => return,
-                b'\r' => {}
-                b'\n' => {
-                    // Empty lines may precede a request.
-                    self.has_ended = self.has_begun && self.column == 0;
-                    (self.column, self.matched) = (0, 0);
-                }
-                _ => {
-                    if self.matched == self.column
-                        && CONTENT_LENGTH.get(self.column) == Some(&byte.to_ascii_lowercase())
-                    {
-                        self.matched += 1;
-                        self.has_content_length |= self.matched == CONTENT_LENGTH.len();
-                    }
-                    self.has_begun = true;
-                    self.column += 1;
-                }
-            }
-        }
-    }
-}
-
 impl Activity {
     pub fn new() -> Self {
         let deadline = Instant::now() + HEAD_TIMEOUT;
@@ -77,7 +41,7 @@ impl Activity {
     pub fn begin_request(&self) -> bool {
         let mut state = self.0.lock();
         state.open_requests += 1;
-        std::mem::replace(&mut state.head, HeadScanner { has_ended: true, ..HeadScanner::default() }).has_content_length
+        std::mem::replace(&mut state.head, HeadScanner::ended()).has_content_length
     }
 
     pub fn end_request(&self, is_http1: bool) {

@@ -18,6 +18,7 @@ mod connection;
 pub mod control;
 mod exchange;
 mod forward;
+pub mod head_scanner;
 mod headers;
 mod listeners;
 mod process;
