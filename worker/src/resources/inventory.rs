@@ -50,19 +50,33 @@ pub struct NodeHealth {
 /// Collects the inventory.
 #[derive(Debug)]
 pub struct Collector {
-    runtimes: Runtimes,
+    queries: RuntimeQueries,
     advertised: AdvertisedResources,
     /// Address at which the agent answers pings.
     agent_address: String,
     health: watch::Receiver<NodeHealth>,
-    /// The paths whose file systems are measured. The size of the first is offered, and the fullest one counts as free.
-    disk_roots: Vec<PathBuf>,
-    has_disk_root: bool,
+    data_dir: PathBuf,
     disk_monitor: DiskMonitor,
     /// The free space in the last inventory.
     reported_free_bytes: u64,
     address_monitor: Option<AddressMonitor>,
+}
+
+/// The part of the inventory that only the runtimes know.
+#[derive(Debug, Clone, Default)]
+struct RuntimeAnswers {
+    /// The visible directories of Docker's data; `None` until Docker has answered. The size of the first one's file system is
+    /// offered, and the fullest one counts as free.
+    disk_roots: Option<Vec<PathBuf>>,
     images: Vec<ImageInfo>,
+}
+
+/// Asks the runtimes. That happens next to the reports: a daemon that hangs must not delay its own condition, or any other.
+#[derive(Debug, Clone)]
+struct RuntimeQueries {
+    runtimes: Runtimes,
+    health: watch::Receiver<NodeHealth>,
+    answers: watch::Sender<RuntimeAnswers>,
 }
 
 /// The free space to report, if `reported_bytes` were reported last.
@@ -84,16 +98,14 @@ impl Collector {
         data_dir: &Path,
     ) -> Self {
         Self {
-            runtimes,
+            queries: RuntimeQueries { runtimes, health: health.clone(), answers: watch::Sender::default() },
             advertised,
             agent_address,
             health,
-            disk_roots: vec![data_dir.to_owned()],
-            has_disk_root: false,
+            data_dir: data_dir.to_owned(),
             disk_monitor,
             reported_free_bytes: 0,
             address_monitor: None,
-            images: Vec::new(),
         }
     }
 
@@ -105,80 +117,45 @@ impl Collector {
 
     /// Collects the current inventory. Runtimes that do not answer delay this only briefly.
     pub async fn collect(&mut self) -> Inventory {
-        self.find_disk_root().await;
-        self.refresh_images().await;
+        self.queries.find_disk_roots().await;
+        self.queries.refresh_images().await;
         self.inventory()
     }
 
     /// Keeps `inventory` up to date until the reconciler has ended.
     pub async fn run(mut self, inventory: watch::Sender<Inventory>) {
+        let queries = self.queries.clone();
+        tokio::select! {
+            () = queries.run() => {}
+            () = self.report_changes(&inventory) => {}
+        }
+    }
+
+    async fn report_changes(&mut self, inventory: &watch::Sender<Inventory>) {
         let mut disk_due = tokio::time::interval(DISK_INTERVAL);
-        let mut images_due = Instant::now() + IMAGES_INTERVAL;
-        let mut images_version = self.health.borrow().images_version;
+        let mut answers = self.queries.answers.subscribe();
         loop {
             tokio::select! {
                 _ = disk_due.tick() => {}
-                () = tokio::time::sleep_until(images_due) => {
-                    self.refresh_images().await;
-                    images_due = Instant::now() + IMAGES_INTERVAL;
-                }
+                _ = answers.changed() => {}
                 changed = self.health.changed() => {
                     if changed.is_err() {
                         return;
                     }
-                    let version = self.health.borrow_and_update().images_version;
-                    if std::mem::replace(&mut images_version, version) != version {
-                        images_due = images_due.min(Instant::now() + IMAGES_DEBOUNCE);
-                    }
                 }
             }
-            self.find_disk_root().await;
             let now = self.inventory();
             inventory.send_if_modified(|current| std::mem::replace(current, now) != *current);
         }
     }
 
-    /// Finds the directory of Docker's data, since that is what fills the disk.
-    async fn find_disk_root(&mut self) {
-        if self.has_disk_root {
-            return;
-        }
-        let Some(runtime) = self.runtimes.get(Driver::Docker) else {
-            return;
-        };
-        if self.health.borrow().runtimes_down.contains(&Driver::Docker) {
-            return;
-        }
-        let Ok(mut roots) = runtime.data_directories().await else {
-            return;
-        };
-        // The data of a daemon on another machine or in a container is not visible here.
-        roots.retain(|root| DiskSpace::measure(root).is_some());
-        if !roots.is_empty() {
-            self.disk_roots = roots;
-        }
-        self.has_disk_root = true;
-    }
-
-    async fn refresh_images(&mut self) {
-        let mut images = Vec::new();
-        for runtime in self.runtimes.iter() {
-            if self.health.borrow().runtimes_down.contains(&runtime.driver()) {
-                return;
-            }
-            match runtime.images().await {
-                Ok(present) => images.extend(present),
-                Err(error) => {
-                    warn!(%error, "images could not be listed");
-                    return;
-                }
-            }
-        }
-        self.images = largest_images(images);
-    }
-
     fn inventory(&mut self) -> Inventory {
-        let disks: Vec<_> = self.disk_roots.iter().filter_map(|root| DiskSpace::measure(root)).collect();
+        let RuntimeAnswers { disk_roots, images } = self.queries.answers.borrow().clone();
+        let mut disk_roots = disk_roots.unwrap_or_default();
+        if disk_roots.is_empty() {
+            disk_roots.push(self.data_dir.clone());
+        }
+        let disks: Vec<_> = disk_roots.iter().filter_map(|root| DiskSpace::measure(root)).collect();
         let measured = disks.iter().copied().min_by_key(|disk| disk.free_bytes);
         let space = measured.unwrap_or_default();
         self.reported_free_bytes = free_space_to_report(space.free_bytes, self.reported_free_bytes);
@@ -193,8 +170,8 @@ impl Collector {
         Inventory {
             total,
             max_tasks: advertised.max_tasks.unwrap_or_else(|| default_task_limit(total)),
-            drivers: self.runtimes.iter().map(|runtime| runtime.driver()).collect(),
-            images: self.images.clone(),
+            drivers: self.queries.runtimes.iter().map(|runtime| runtime.driver()).collect(),
+            images,
             disk_free_bytes: self.reported_free_bytes,
             agent_version: env!("CARGO_PKG_VERSION").into(),
             agent_address: self.agent_address.clone(),
@@ -223,6 +200,70 @@ impl Collector {
             (self.health.borrow().is_network_unavailable, NETWORK_UNAVAILABLE),
         ];
         conditions.into_iter().filter(|(holds, _)| *holds).map(|(_, word)| word.to_owned()).collect()
+    }
+}
+
+impl RuntimeQueries {
+    /// Keeps the answers up to date until the reconciler has ended.
+    async fn run(mut self) {
+        let mut disk_due = tokio::time::interval(DISK_INTERVAL);
+        let mut images_due = Instant::now() + IMAGES_INTERVAL;
+        let mut images_version = self.health.borrow().images_version;
+        loop {
+            tokio::select! {
+                _ = disk_due.tick() => {}
+                () = tokio::time::sleep_until(images_due) => {
+                    self.refresh_images().await;
+                    images_due = Instant::now() + IMAGES_INTERVAL;
+                }
+                changed = self.health.changed() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    let version = self.health.borrow_and_update().images_version;
+                    if std::mem::replace(&mut images_version, version) != version {
+                        images_due = images_due.min(Instant::now() + IMAGES_DEBOUNCE);
+                    }
+                }
+            }
+            self.find_disk_roots().await;
+        }
+    }
+
+    /// Finds the directories of Docker's data, since that is what fills the disk.
+    async fn find_disk_roots(&self) {
+        if self.answers.borrow().disk_roots.is_some() {
+            return;
+        }
+        let Some(runtime) = self.runtimes.get(Driver::Docker) else {
+            return;
+        };
+        if self.health.borrow().runtimes_down.contains(&Driver::Docker) {
+            return;
+        }
+        let Ok(mut roots) = runtime.data_directories().await else {
+            return;
+        };
+        // The data of a daemon on another machine or in a container is not visible here.
+        roots.retain(|root| DiskSpace::measure(root).is_some());
+        self.answers.send_modify(|answers| answers.disk_roots = Some(roots));
+    }
+
+    async fn refresh_images(&self) {
+        let mut images = Vec::new();
+        for runtime in self.runtimes.iter() {
+            if self.health.borrow().runtimes_down.contains(&runtime.driver()) {
+                return;
+            }
+            match runtime.images().await {
+                Ok(present) => images.extend(present),
+                Err(error) => {
+                    warn!(%error, "images could not be listed");
+                    return;
+                }
+            }
+        }
+        self.answers.send_modify(|answers| answers.images = largest_images(images));
     }
 }
 
