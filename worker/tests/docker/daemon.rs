@@ -197,8 +197,11 @@ impl Daemon {
         self.child.as_ref().expect("running").id() as i32
     }
 
+    /// Stops the daemon's process. The signal goes to one thread: while that waits for the disk or for a processor, the others
+    /// still answer requests.
     pub fn freeze(&self) {
         processes::send(self.pid(), Signal::SIGSTOP);
+        wait_for("all threads of the daemon have stopped", || processes::is_stopped(self.pid()));
     }
 
     pub fn thaw(&self) {

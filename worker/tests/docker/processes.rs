@@ -48,6 +48,14 @@ pub fn is_running(pid: i32) -> bool {
     stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with('Z'))
 }
 
+/// Whether a signal has stopped all threads of the process.
+pub fn is_stopped(pid: i32) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("the process exists").flatten();
+    // A thread may have ended in the meantime.
+    let mut stats = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
+    stats.all(|stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('T')))
+}
+
 pub fn send(pid: i32, signal: Signal) {
     // The process may have ended in the meantime.
     let _ = kill(Pid::from_raw(pid), signal);

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::TryStreamExt;
-use goat_core::model::{Inventory, TaskId};
-use goat_proto::v1;
+use goat_core::model::{Inventory, TaskId, TaskState};
+use goat_proto::{convert, v1};
 use goat_system::task_set::TaskSet;
 use goat_worker::fence::FenceList;
 use goat_worker::lease::Lease;
@@ -92,6 +92,8 @@ pub struct Job {
     pub init: bool,
     pub pids_limit: Option<u32>,
     pub health: Option<v1::HealthCheck>,
+    /// Whether its container is created, but not started before [`Worker::release`].
+    pub is_held: bool,
     /// `missing` if empty.
     pub pull: String,
 }
@@ -219,6 +221,7 @@ impl Worker {
             fencing_token: 1,
             spec_version: 1,
             desired: "running".into(),
+            is_held: job.is_held,
             spec: Some(v1::ServiceSpec {
                 name: "web".into(),
                 driver: "docker".into(),
@@ -244,6 +247,14 @@ impl Worker {
     /// Removes the assignment, as managers do after they have deleted the task.
     pub async fn drop_task(&mut self, id: &str) {
         self.assigned.retain(|assignment| assignment.task_id != id);
+        self.assign().await;
+    }
+
+    /// Lets a held task start.
+    pub async fn release(&mut self, id: &str) {
+        for assignment in self.assigned.iter_mut().filter(|assignment| assignment.task_id == id) {
+            assignment.is_held = false;
+        }
         self.assign().await;
     }
 
@@ -278,7 +289,7 @@ impl Worker {
         reports.into_iter().find(|report| report.task_id == id)
     }
 
-    /// Waits until the task is in this state, and returns its report.
+    /// Waits until the task is in this state, and returns its report. Panics if the task ends in another state.
     pub async fn until(&self, id: &str, state: &str) -> v1::TaskReport {
         let mut last = None;
         let has_state = async || {
@@ -287,9 +298,11 @@ impl Worker {
                 // Shown if the test fails.
                 println!("{report:?}");
             }
-            report.filter(|report| report.state == state)
+            report.filter(|report| report.state == state || has_ended(report))
         };
-        eventually(&format!("{id} is {state}"), has_state).await
+        let report = eventually(&format!("{id} is {state}"), has_state).await;
+        assert_eq!(report.state, state, "{report:?}");
+        report
     }
 
     /// Runs a task and waits until it is running. Returns its id and its report.
@@ -320,6 +333,10 @@ impl Worker {
     pub fn is_down(&self) -> bool {
         self.inventory.borrow().conditions.contains("runtime-down")
     }
+}
+
+fn has_ended(report: &v1::TaskReport) -> bool {
+    convert::parse_enum::<TaskState>("state", &report.state).expect("a known state").is_terminal()
 }
 
 fn published(port: u16) -> v1::Port {
