@@ -36,7 +36,7 @@ use crate::task::{Exit, StartRequest, TaskMeta};
 use container::{create, fence, followers, foreign, inspect, seeds, stop};
 use daemon::error::DockerError;
 use daemon::timeouts::{call_daemon, with_timeout};
-use daemon::{api_version, daemon_info, outage, timeouts, unseen_restart};
+use daemon::{api_version, daemon_info, oom_kills, outage, timeouts, unseen_restart};
 use exec::data;
 use images::pulled_images;
 use images::registry_credentials::RegistryCredentials;
@@ -73,6 +73,7 @@ pub struct DockerRuntime {
     credentials: RegistryCredentials,
     pull_stall: Duration,
     outage: outage::Outage,
+    oom_kills: oom_kills::OomKills,
     unseen_restart: unseen_restart::UnseenRestart,
     /// Containers that were sent their stop signal. It is sent only once, however often a stop is repeated.
     stop_signalled: Mutex<BTreeSet<String>>,
@@ -105,6 +106,7 @@ impl DockerRuntime {
             credentials: RegistryCredentials::default(),
             pull_stall: timeouts::PULL_STALL,
             outage: outage::Outage::new(&socket, root),
+            oom_kills: oom_kills::OomKills::open(),
             unseen_restart: unseen_restart::UnseenRestart::open(root.join("docker-daemon.json")),
             stop_signalled: Mutex::default(),
             paused: Mutex::default(),
@@ -230,7 +232,7 @@ impl Runtime for DockerRuntime {
         self.outage.start_requested(handle);
         let result = with_timeout(timeouts::START, client.start_container(handle, options)).await;
         if !matches!(result, Err(DockerError::NoResponse { .. })) {
-            self.outage.start_confirmed(handle);
+            self.outage.start_settled(handle);
         }
         result.map_err(DockerError::into_start_error)?;
         self.outage.visibility.confirm_visible(vec![handle.to_owned()]).await;
@@ -275,7 +277,10 @@ impl Runtime for DockerRuntime {
         {
             self.remove_by_name(&id).await?;
         }
-        self.container_ids.lock().remove(&meta.task);
+        let removed = self.container_ids.lock().remove(&meta.task);
+        if let Some(id) = removed {
+            self.outage.start_settled(&id);
+        }
         self.volumes.is_outdated.notify_one();
         Ok(())
     }

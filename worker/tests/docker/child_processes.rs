@@ -1,10 +1,13 @@
 //! Processes that a container's program, or a health check's command, leaves behind.
 
 use goat_proto::v1;
+use goat_worker::runtime::{ObservedState, Runtime};
+use nix::sys::signal::Signal;
 
-use crate::daemon::IMAGE;
+use crate::daemon::{self, IMAGE, Options};
 use crate::processes;
-use crate::worker::{Job, ready, wait_until};
+use crate::proxy::{DOCKER_20_10, Proxy};
+use crate::worker::{Job, Settings, Worker, ready, wait_until};
 
 /// Its process 1 does not reap the two children that it inherits from the shells.
 const LEAVES_ORPHANS: &str = "(sleep 0.1 &); (sleep 0.1 &); exec sleep 1000";
@@ -33,6 +36,31 @@ async fn a_task_that_ends_because_its_child_ran_out_of_memory_is_oom_killed() {
         let report = worker.until(&id, "failed").await;
         assert_eq!((report.reason.as_str(), report.exit_code), ("oom-killed", Some(1)), "{report:?}");
     }
+}
+
+/// On a busy machine, containerd reports an OOM kill after the exit, or never.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_oom_kill_that_docker_misses_is_reported_and_another_sigkill_is_not() {
+    let Some(daemon) = daemon::with_image(Options::default()).await else { return };
+    let proxy = Proxy::start(&daemon, DOCKER_20_10);
+    proxy.hide_oom_kills();
+    let settings = Settings { socket: Some(proxy.socket()), ..Settings::patient() };
+    let mut worker = Worker::start_with(&daemon, settings).await;
+    let limited = |script| Job { memory_bytes: 16 << 20, ..Job::new(IMAGE, &["sh", "-c", script]) };
+    let (bystander, report) = worker.running(limited("exec sleep 1000")).await;
+
+    for (script, code) in [("tail /dev/zero; exit 1", 1), ("exec tail /dev/zero", 137)] {
+        let id = worker.run(limited(script)).await;
+        let report = worker.until(&id, "failed").await;
+        assert_eq!((report.reason.as_str(), report.exit_code), ("oom-killed", Some(code)), "{report:?}");
+        // An agent that has missed the exit's event inspects the container.
+        let inspected = worker.runtime.inspect(&worker.meta(&id)).await.expect("inspected").expect("it exists");
+        assert!(matches!(&inspected.state, ObservedState::Ended(Some(exit)) if exit.is_oom), "{inspected:?}");
+    }
+
+    processes::send(daemon.pid_of(&report.container_id).await, Signal::SIGKILL);
+    let report = worker.until(&bystander, "failed").await;
+    assert_eq!((report.reason.as_str(), report.exit_code), ("exit", Some(137)), "{report:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

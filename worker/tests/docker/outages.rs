@@ -1,7 +1,18 @@
 //! Outages of the daemon: killed, stopped, frozen and restarted, with and without live-restore.
 
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
 use bollard::query_parameters as query;
+use goat_core::model::{Driver, Inventory, NodeId};
 use goat_proto::v1;
+use goat_worker::resources::disk::DiskMonitor;
+use goat_worker::resources::inventory::{Collector, NodeHealth};
+use goat_worker::runtime::docker::DockerRuntime;
+use goat_worker::runtime::{Runtime, Runtimes};
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use crate::daemon::{self, Daemon, IMAGE, Options};
 use crate::processes;
@@ -116,6 +127,50 @@ async fn a_task_that_ends_while_its_daemon_hangs_fails_once() {
     daemon.thaw();
     worker.until_condition("runtime-down", false).await;
     assert_eq!(worker.report(&id).await, Some(failed), "the late event changes nothing");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_task_that_waits_for_its_start_while_its_daemon_hangs_has_not_ended() {
+    let Some((daemon, mut worker)) = ready().await else { return };
+    let (victim, report) = worker.running(Job::endless(IMAGE)).await;
+    let pid = daemon.pid_of(&report.container_id).await;
+    let held = worker.run(Job { is_held: true, ..Job::endless(IMAGE) }).await;
+    worker.until(&held, "starting").await;
+    daemon.freeze();
+    worker.until_condition("runtime-down", true).await;
+    // The failure of this task shows that the worker has looked for containers without a process.
+    processes::send(pid, nix::sys::signal::Signal::SIGKILL);
+    worker.until(&victim, "failed").await;
+    daemon.thaw();
+    worker.until_condition("runtime-down", false).await;
+    worker.release(&held).await;
+    worker.until(&held, "running").await;
+    worker.stop_task(&held).await;
+    assert_eq!(worker.until(&held, "stopped").await.reason, "stop-requested");
+}
+
+/// The daemon accepts connections and never answers. The clock is paused, so the time limits are exact.
+#[tokio::test(start_paused = true)]
+async fn an_unanswered_query_of_the_inventory_delays_no_condition() {
+    // The first query is for the data directories, and the one after a minute for the images.
+    for down_after in [Duration::from_secs(1), Duration::from_secs(70)] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let socket = dir.path().join("docker.sock");
+        let _silent = tokio::net::UnixListener::bind(&socket).expect("bound");
+        let runtime = DockerRuntime::new(NodeId::from_bits(1), socket.to_str().expect("text"), dir.path());
+        let runtimes = Runtimes::new([Arc::new(runtime) as Arc<dyn Runtime>]);
+        let (health, health_rx) = watch::channel(NodeHealth::default());
+        let disk_monitor = DiskMonitor::new(Some(0));
+        let collector =
+            Collector::new(runtimes, Default::default(), String::new(), disk_monitor, health_rx, dir.path());
+        let (inventory, reported) = watch::channel(Inventory::default());
+        let mut collecting = pin!(collector.run(inventory));
+
+        timeout(down_after, &mut collecting).await.expect_err("the collector continues");
+        health.send_modify(|health| health.runtimes_down = [Driver::Docker].into());
+        timeout(Duration::from_millis(100), &mut collecting).await.expect_err("the collector continues");
+        assert!(reported.borrow().conditions.contains("runtime-down"), "down after {down_after:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,6 +1,7 @@
 //! A proxy in front of a real Docker daemon that behaves like another release: it reports other API versions, and
 //! rejects unsupported ones with Docker's error messages (moby, `daemon/server/middleware/version.go`). It also reports
-//! that the daemon is rootless: like such a daemon, those of the tests have a network namespace of their own.
+//! that the daemon is rootless: like such a daemon, those of the tests have a network namespace of their own. On request, it
+//! hides what the daemon knows about OOM kills.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -32,6 +33,7 @@ pub const DOCKER_29: Release = Release { name: "29.0.1", newest: (1, 52), oldest
 struct ProxyState {
     release: Release,
     paths: Vec<String>,
+    hides_oom_kills: bool,
 }
 
 pub struct Proxy {
@@ -47,7 +49,7 @@ impl Proxy {
         let socket = daemon.dir.path().join("run/user/1000/docker.sock");
         std::fs::create_dir_all(socket.parent().expect("a path with a directory")).expect("made");
         let listener = UnixListener::bind(&socket).expect("the socket is free");
-        let state = Arc::new(Mutex::new(ProxyState { release, paths: Vec::new() }));
+        let state = Arc::new(Mutex::new(ProxyState { release, paths: Vec::new(), hides_oom_kills: false }));
         let connections = Arc::new(Mutex::new(Vec::new()));
         let shared = state.clone();
         let open = connections.clone();
@@ -70,8 +72,14 @@ impl Proxy {
 
     /// Simulates an upgrade of the daemon: all connections are closed.
     pub fn become_release(&self, release: Release) {
-        *self.state.lock() = ProxyState { release, paths: Vec::new() };
+        self.state.lock().release = release;
+        self.forget_paths();
         self.connections.lock().drain(..).for_each(|connection| connection.abort());
+    }
+
+    /// Simulates a containerd that misses all OOM kills: no event `oom` is sent, and `OOMKilled` is false.
+    pub fn hide_oom_kills(&self) {
+        self.state.lock().hides_oom_kills = true;
     }
 
     pub fn forget_paths(&self) {
@@ -105,10 +113,10 @@ async fn serve(mut client: UnixStream, real: &Path, state: &Mutex<ProxyState>) -
     let (line, headers) = head.split_once("\r\n").unwrap_or((&head, ""));
     let mut words = line.split(' ');
     let (method, path) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-    let release = {
+    let (release, hides_oom_kills) = {
         let mut state = state.lock();
         state.paths.push(path.to_owned());
-        state.release
+        (state.release, state.hides_oom_kills)
     };
     let (version, bare) = split_version(path);
     if let Some(message) = version.and_then(|version| version_error(version, release)) {
@@ -119,16 +127,30 @@ async fn serve(mut client: UnixStream, real: &Path, state: &Mutex<ProxyState>) -
         let version = serde_json::json!({ "Version": release.name, "ApiVersion": newest, "MinAPIVersion": oldest });
         return answer(&mut client, "200 OK", &version).await;
     }
+    let docker = || Docker::connect_with_unix(&real.display().to_string(), 60, bollard::API_DEFAULT_VERSION);
     if bare == "/info" {
-        let asked = Docker::connect_with_unix(&real.display().to_string(), 60, bollard::API_DEFAULT_VERSION);
-        let mut info = asked.expect("a client").info().await.map_err(std::io::Error::other)?;
+        let mut info = docker().expect("a client").info().await.map_err(std::io::Error::other)?;
         info.security_options.get_or_insert_default().push("name=rootless".into());
         return answer(&mut client, "200 OK", &serde_json::json!(info)).await;
     }
+    if hides_oom_kills
+        && let Some(id) = inspected_container(bare)
+        && let Ok(mut container) = docker().expect("a client").inspect_container(id, None).await
+    {
+        container.state.get_or_insert_default().oom_killed = Some(false);
+        return answer(&mut client, "200 OK", &serde_json::json!(container)).await;
+    }
+    // The filter of the event stream then names an event that never happens.
+    let bare = if hides_oom_kills { bare.replace("%22oom%22", "%22none%22") } else { bare.to_owned() };
     let mut daemon = UnixStream::connect(real).await?;
     daemon.write_all(format!("{method} /v{REAL_API}{bare} HTTP/1.1\r\n{headers}").as_bytes()).await?;
     daemon.write_all(&bytes[end..]).await?;
     tokio::io::copy_bidirectional(&mut client, &mut daemon).await.map(drop)
+}
+
+/// Returns the container that a request for this path inspects.
+fn inspected_container(path: &str) -> Option<&str> {
+    path.split('?').next()?.strip_prefix("/containers/")?.strip_suffix("/json")
 }
 
 fn version_text((major, minor): (u32, u32)) -> String {

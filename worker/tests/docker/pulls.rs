@@ -122,7 +122,7 @@ async fn only_unused_images_that_were_pulled_for_tasks_are_pruned() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_task_that_exceeds_its_memory_limit_is_oom_killed() {
     let Some((_daemon, mut worker)) = ready().await else { return };
-    // Docker begins to watch the memory after the start, and may miss a kill right after it.
+    // The program runs for a while first. `child_processes` has the kills right after a start.
     let greedy = "until [ -e /go ]; do sleep 0.1; done; exec dd if=/dev/zero of=/dev/null bs=256M";
     let (id, _) = worker.running(Job { memory_bytes: 32 << 20, ..Job::new(IMAGE, &["sh", "-c", greedy]) }).await;
     let go = ["/bin/busybox", "sh", "-c", ": >/go"].map(str::to_owned);

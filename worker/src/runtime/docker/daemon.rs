@@ -1,8 +1,9 @@
-//! The Docker daemon itself: its API version, properties, errors, time limits, outages and restarts.
+//! The Docker daemon itself: its API version, properties, errors, time limits, outages and restarts, and what it fails to report.
 
 pub(super) mod api_version;
 pub(super) mod daemon_info;
 pub(super) mod error;
+pub(super) mod oom_kills;
 pub(super) mod outage;
 pub(super) mod proc_scan;
 pub(super) mod timeouts;

@@ -192,7 +192,8 @@ impl Connection<'_> {
                 if history.is_unrestored(&container_id) {
                     self.restore_settings(&container_id).await;
                 }
-                let exit = history.take_exit(&container_id, code, at_ms);
+                let mut exit = history.take_exit(&container_id, code, at_ms);
+                exit.is_oom |= self.runtime.oom_kills.contains(&container_id);
                 let exit = self.classify_exit(exit).await?;
                 send_event(self.events, Event::Exited { task, container_id: Some(container_id), exit }).await
             }
@@ -261,6 +262,7 @@ impl Connection<'_> {
         loop {
             // A failed listing does not mean that the daemon is down; pings and streams detect that.
             let _ = tokio::time::timeout(RESYNC_INTERVAL, self.resync.notified()).await;
+            self.runtime.oom_kills.read_new_records();
             if !self.runtime.outage.is_responding() {
                 continue;
             }
@@ -285,7 +287,7 @@ impl Connection<'_> {
     async fn confirm_started(&self, observed: &[ObservedTask]) {
         let mut running = Vec::new();
         for container in observed.iter().filter(|observed| observed.state != ObservedState::Created) {
-            self.runtime.outage.start_confirmed(&container.container_id);
+            self.runtime.outage.start_settled(&container.container_id);
             if matches!(container.state, ObservedState::Running { .. }) {
                 running.push(container.container_id.clone());
             }

@@ -88,7 +88,11 @@ async fn create_named(runtime: &DockerRuntime, name: &str, request: &StartReques
         runtime.volumes.is_outdated.notify_one();
     }
     let id = created?.id;
-    runtime.container_ids.lock().insert(request.meta.task, id.clone());
+    runtime.outage.container_created(&id);
+    let replaced = runtime.container_ids.lock().insert(request.meta.task, id.clone());
+    if let Some(replaced) = replaced {
+        runtime.outage.start_settled(&replaced);
+    }
     networks::connect_others(&client, request, &id).await?;
     Ok(id)
 }

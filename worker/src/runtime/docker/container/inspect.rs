@@ -27,7 +27,11 @@ use crate::task::TaskMeta;
 
 /// The container with this name or id; `None` if there is none, or if it does not belong to a task.
 pub(crate) async fn inspect_by_name(runtime: &DockerRuntime, name: &str) -> Result<Option<ObservedTask>, Error> {
-    Ok(inspect_raw(runtime, name).await?.and_then(container::from_inspect))
+    let mut found = inspect_raw(runtime, name).await?.and_then(container::from_inspect);
+    if let Some(ObservedTask { container_id, state: ObservedState::Ended(Some(exit)), .. }) = &mut found {
+        exit.is_oom |= runtime.oom_kills.contains(container_id);
+    }
+    Ok(found)
 }
 
 /// The daemon's description of the container with this name or id; `None` if there is none.

@@ -4,9 +4,10 @@
 //! A daemon that has died and one that hangs differ in what may still happen. A dead daemon has lost its pending
 //! requests. A daemon that hangs, or is waiting behind its service manager's socket, may still execute a pending start.
 //! So a container whose start was not answered counts as ended only after the daemon has died, and a container that was
-//! running as soon as it has no process: only GOAT starts containers, and it starts each one once.
+//! running as soon as it has no process: only GOAT starts containers, and it starts each one once. A container that
+//! still waits for its start has no process either, and has not ended.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::path::Path;
 use std::time::Duration;
@@ -21,6 +22,14 @@ use crate::runtime::Error;
 /// Time limit for connecting to the local socket, which the kernel does without the daemon.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The progress of a container that is not known to have started.
+#[derive(Debug, Clone, Copy)]
+enum PendingStart {
+    /// The container was created, and its task may start it at any time.
+    NotRequested,
+    Unanswered,
+}
+
 /// The daemon's availability, and what is known about containers while it is down.
 #[derive(Debug)]
 pub(crate) struct Outage {
@@ -29,8 +38,7 @@ pub(crate) struct Outage {
     is_responding: watch::Sender<bool>,
     /// Whether an event stream is open; then the daemon has not died.
     is_connected: watch::Sender<bool>,
-    /// Containers whose start was requested but not answered.
-    pending_starts: Mutex<BTreeSet<String>>,
+    pending_starts: Mutex<BTreeMap<String, PendingStart>>,
     pub(crate) visibility: ProcVisibility,
 }
 
@@ -59,12 +67,16 @@ impl Outage {
         self.is_connected.send_replace(is_connected);
     }
 
-    pub(crate) fn start_requested(&self, container: &str) {
-        self.pending_starts.lock().insert(container.to_owned());
+    pub(crate) fn container_created(&self, container: &str) {
+        self.pending_starts.lock().insert(container.to_owned(), PendingStart::NotRequested);
     }
 
-    /// Records that the start was executed or rejected.
-    pub(crate) fn start_confirmed(&self, container: &str) {
+    pub(crate) fn start_requested(&self, container: &str) {
+        self.pending_starts.lock().insert(container.to_owned(), PendingStart::Unanswered);
+    }
+
+    /// Records that the start was executed or rejected, or that the container was removed.
+    pub(crate) fn start_settled(&self, container: &str) {
         self.pending_starts.lock().remove(container);
     }
 
@@ -90,10 +102,13 @@ impl Outage {
 
     /// Implements `Runtime::certainly_ended`.
     pub(crate) async fn certainly_ended(&self, mut containers: Vec<String>) -> Vec<String> {
-        if !self.is_dead().await {
-            let pending_starts = self.pending_starts.lock();
-            containers.retain(|container| !pending_starts.contains(container));
-        }
+        let is_dead = self.is_dead().await;
+        let pending_start = |container: &String| self.pending_starts.lock().get(container).copied();
+        containers.retain(|container| match pending_start(container) {
+            Some(PendingStart::NotRequested) => false,
+            Some(PendingStart::Unanswered) => is_dead,
+            None => true,
+        });
         self.visibility.without_process(containers).await
     }
 

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use goat_system::clock;
+use nix::errno::Errno;
 use serde::{Deserialize, Serialize};
 use tracing::{debug, warn};
 
@@ -124,22 +125,30 @@ fn containers_with_process(proc: &Path) -> Option<BTreeSet<String>> {
 }
 
 /// Calls `each` for every process in a container's control group, with the container's id. A process in several control
-/// groups is reported several times.
+/// groups is reported several times. An error means that some processes may have been missed.
 pub fn container_processes(proc: &Path, mut each: impl FnMut(i32, &str)) -> io::Result<()> {
+    let mut result = Ok(());
     for entry in std::fs::read_dir(proc)? {
         let entry = entry?;
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
-        // The process may have ended in the meantime.
-        let Ok(groups) = std::fs::read_to_string(entry.path().join("cgroup")) else { continue };
-        for id in container_ids(&groups) {
-            each(pid, id);
+        match std::fs::read(entry.path().join("cgroup")) {
+            Ok(groups) => container_ids(&String::from_utf8_lossy(&groups)).for_each(|id| each(pid, id)),
+            Err(error) if is_ended_or_hidden(&error) => {}
+            // For instance, no file descriptor is left. A caller that kills processes still needs the others.
+            Err(error) => result = Err(error),
         }
     }
-    Ok(())
+    result
+}
+
+/// Whether a process has ended since it was listed, or belongs to another user under `hidepid`.
+fn is_ended_or_hidden(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied)
+        || error.raw_os_error() == Some(Errno::ESRCH as i32)
 }
 
 /// The parts that look like a container's id.
-fn container_ids(groups: &str) -> impl Iterator<Item = &str> {
+pub(super) fn container_ids(groups: &str) -> impl Iterator<Item = &str> {
     groups.split(|c: char| !c.is_ascii_hexdigit()).filter(|word| word.len() == ID_CHARS)
 }
 
@@ -167,6 +176,8 @@ mod tests {
         std::fs::create_dir(proc.path().join("22")).expect("a process that has ended");
         assert_eq!(containers_with_process(proc.path()), Some([id('a'), id('b')].into()));
         assert_eq!(containers_with_process(&proc.path().join("nowhere")), None);
+        std::fs::create_dir_all(proc.path().join("23/cgroup")).expect("made");
+        assert_eq!(containers_with_process(proc.path()), None, "the unreadable process may be a container's");
     }
 
     #[tokio::test]
