@@ -2,6 +2,7 @@
 
 mod address_change;
 mod agent_address;
+mod audit_words;
 mod bounds;
 mod check;
 mod clock;

@@ -42,18 +42,18 @@ fn grant(role: &str) -> Option<Grant> {
     Some(Grant { role: role.into(), stacks, rights: Vec::new() })
 }
 
-fn admin(server: &SecureManager) -> Channel {
+pub(crate) fn admin(server: &SecureManager) -> Channel {
     server.channel_of("m1/client.pem")
 }
 
-async fn started(subnet: u8) -> SecureManager {
+pub(crate) async fn started(subnet: u8) -> SecureManager {
     let server = SecureManager::start(subnet);
     server.token("worker", false).await;
     server
 }
 
 /// Returns a connection of a new client, whose name is `the-ROLE`.
-async fn client(server: &SecureManager, role: &str, valid_for_ms: u64) -> Channel {
+pub(crate) async fn client(server: &SecureManager, role: &str, valid_for_ms: u64) -> Channel {
     let name = format!("the-{role}");
     let request = IssueClientRequest { name, grant: grant(role), valid_for_ms, ..Default::default() };
     server.issue("m1/client.pem", request).await.unwrap()
@@ -64,14 +64,13 @@ async fn set_role(server: &SecureManager, name: &str, role: &str, number: usize)
     AccessClient::new(admin(server)).set_role(request).await.unwrap();
 }
 
-async fn audit(channel: Channel, client: &str) -> Result<Vec<AuditEntry>, Status> {
+pub(crate) async fn audit(channel: Channel, client: &str) -> Result<Vec<AuditEntry>, Status> {
     let request = ListAuditRequest { client: client.into(), ..Default::default() };
     Ok(AccessClient::new(channel).list_audit(request).await?.into_inner().entries)
 }
 
-/// Returns the status of the Docker API's answer to a request with an object that has only a name.
-async fn docker_status(channel: Channel, line: &str) -> String {
-    let body = r#"{"Name": "shop_A"}"#;
+/// Returns the status of the Docker API's answer.
+pub(crate) async fn docker_request(channel: Channel, line: &str, body: &str) -> String {
     let request = format!("{line} HTTP/1.1\r\nHost: docker\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     let messages = [TunnelData::default(), TunnelData { data: request.into() }];
     let answer = DockerClient::new(channel).open_tunnel(stream::iter(messages).chain(stream::pending())).await;
@@ -118,7 +117,7 @@ async fn each_role_gets_to_its_docker_routes_and_to_no_others() {
                 _ if ROUTES_FOR_ADMINS.contains(&line) => false,
                 _ => role == "deployer" || is_read || is_about_task,
             };
-            let status = docker_status(channel.clone(), &line.replace('*', "shop_A")).await;
+            let status = docker_request(channel.clone(), &line.replace('*', "shop_A"), r#"{"Name": "shop_A"}"#).await;
             if (status == "403") == may {
                 wrong.push(format!("{role} {line}: {status}"));
             }
