@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use clap::Args;
 use goat_system::atomic_file::{self, Durability};
-use goat_tls::{Credentials, Transport};
+use goat_tls::Transport;
 use serde::{Deserialize, Serialize};
 
 use crate::client::address::Addresses;
