@@ -17,6 +17,8 @@ use serde::{Deserialize, Serialize};
 
 use super::backup::{BackupMethod, BackupSettings, BackupStore};
 use super::id::{NodeId, TransferId};
+use super::volume::MAX_PER_SERVICE;
+use crate::named_enum;
 
 /// Maximum number of transfers in progress.
 pub const MAX_ACTIVE_TRANSFERS: usize = 64;
@@ -24,6 +26,67 @@ pub const MAX_ACTIVE_TRANSFERS: usize = 64;
 pub const KEPT_TRANSFERS: usize = 64;
 /// Maximum length of a worker's text about a transfer.
 pub const MAX_TRANSFER_TEXT_BYTES: usize = 1_024;
+
+named_enum! {
+    /// The kind of a [`TransferWork`].
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum TransferKind {
+        Move = "move",
+        Backup = "backup",
+        Restore = "restore",
+        Load = "load",
+    }
+}
+
+/// The properties that all transfers of a kind have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KindProperties {
+    /// The name of its start in the audit log.
+    pub audit_words: &'static str,
+    /// The text for its success. `{node}`, `{from}`, `{backup}` and `{detail}` stand for the transfer's values.
+    pub result: &'static str,
+    pub max_volumes: usize,
+    /// Whether its volumes are on its node afterwards, so that their tasks go there.
+    pub places_volumes: bool,
+    /// Whether it waits for a lost node while it prepares, instead of failing.
+    pub waits_for_lost_node: bool,
+}
+
+impl TransferKind {
+    /// The table of kinds.
+    pub const fn properties(self) -> KindProperties {
+        match self {
+            Self::Move => KindProperties {
+                audit_words: "volume move",
+                result: "moved from {from} to {node}",
+                max_volumes: MAX_PER_SERVICE,
+                places_volumes: true,
+                waits_for_lost_node: true,
+            },
+            Self::Backup => KindProperties {
+                audit_words: "volume backup",
+                result: "saved as {backup} ({detail})",
+                max_volumes: 1,
+                places_volumes: false,
+                waits_for_lost_node: false,
+            },
+            Self::Restore => KindProperties {
+                audit_words: "volume restore",
+                result: "restored on {node} from {backup}",
+                max_volumes: 1,
+                places_volumes: true,
+                waits_for_lost_node: true,
+            },
+            Self::Load => KindProperties {
+                audit_words: "volume load",
+                result: "loaded from {backup}",
+                max_volumes: 1,
+                places_volumes: false,
+                waits_for_lost_node: true,
+            },
+        }
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transfer {
@@ -137,13 +200,17 @@ pub enum TransferChange {
 }
 
 impl TransferWork {
-    pub const fn as_str(&self) -> &'static str {
+    pub const fn kind(&self) -> TransferKind {
         match self {
-            Self::Move { .. } => "move",
-            Self::Backup(_) => "backup",
-            Self::Restore { .. } => "restore",
-            Self::Load { .. } => "load",
+            Self::Move { .. } => TransferKind::Move,
+            Self::Backup(_) => TransferKind::Backup,
+            Self::Restore { .. } => TransferKind::Restore,
+            Self::Load { .. } => TransferKind::Load,
         }
+    }
+
+    pub const fn as_str(&self) -> &'static str {
+        self.kind().as_str()
     }
 
     pub fn stops_tasks(&self) -> bool {
@@ -183,7 +250,7 @@ impl Transfer {
     pub const fn source(&self) -> Option<NodeId> {
         match self.work {
             TransferWork::Move { from, .. } => Some(from),
-            _ => None,
+            TransferWork::Backup(_) | TransferWork::Restore { .. } | TransferWork::Load { .. } => None,
         }
     }
 

@@ -1,7 +1,7 @@
 //! The names of enum values on the wire, in output and on the command line.
 
 use goat_core::model::notice::NoticeKind;
-use goat_core::model::transfer::TransferPhase;
+use goat_core::model::transfer::{TransferKind, TransferPhase};
 use goat_core::model::{
     Availability, Cause, Desired, Driver, EndpointMode, FailureAction, FileKind, NodeState, OnDisconnect, Overlap,
     Protocol, PullPolicy, RestartCondition, RunState, Strategy, TaskState, UpdateOrder, UpdateState,
@@ -54,7 +54,7 @@ macro_rules! wire_enum {
     };
 }
 
-wire_enum!(Availability, Cause, NodeState, RunState, TaskState, UpdateState with the names of core);
+wire_enum!(Availability, Cause, NodeState, RunState, TaskState, TransferKind, UpdateState with the names of core);
 wire_enum!(Driver { Docker = "docker", Process = "process" });
 wire_enum!(PullPolicy { Missing = "missing", Always = "always", Never = "never" });
 wire_enum!(EndpointMode { Vip = "vip", Dnsrr = "dnsrr" });

@@ -4,7 +4,7 @@ use super::{Invalid, ensure, ensure_within};
 use crate::model::backup::{BackupMethod, BackupSettings, BackupStore};
 use crate::model::file::is_file_name;
 use crate::model::transfer::{BackupReference, TransferWork};
-use crate::model::volume::{MAX_NAME_BYTES, MAX_PER_SERVICE, is_volume_name};
+use crate::model::volume::{MAX_NAME_BYTES, is_volume_name};
 use crate::schedule;
 
 pub const MAX_REPOSITORY_BYTES: usize = 512;
@@ -79,7 +79,7 @@ fn validate_reference(BackupReference { store, volume, snapshot }: &BackupRefere
 }
 
 pub fn validate_transfer(volumes: &[String], work: &TransferWork) -> Result<(), Invalid> {
-    let most = if matches!(work, TransferWork::Move { .. }) { MAX_PER_SERVICE } else { 1 };
+    let most = work.kind().properties().max_volumes;
     ensure((1..=most).contains(&volumes.len()), "volumes", || {
         format!("a {} has 1 to {most} volumes, not {}", work.as_str(), volumes.len())
     })?;

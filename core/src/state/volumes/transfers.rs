@@ -203,7 +203,7 @@ fn write(apply: &mut Apply<'_>, row: Transfer) {
 
 /// Returns why a transfer cannot continue without one of its nodes. A move or a restore that stops nothing yet waits for them.
 fn loss_of_node(state: &State, row: &Transfer) -> Option<String> {
-    let is_patient = row.phase == TransferPhase::Preparing && !matches!(row.work, TransferWork::Backup(_));
+    let is_patient = row.phase == TransferPhase::Preparing && row.work.kind().properties().waits_for_lost_node;
     for id in row.nodes() {
         let Some(node) = state.node(id) else { return Some(format!("node {id} was removed")) };
         if state.is_node_gone(id) {

@@ -1,5 +1,7 @@
 //! `volume move`, `transfers` and `cancel`, and the wait that all transfers share.
 
+use goat_core::model::transfer::TransferKind;
+use goat_proto::convert::parse_enum;
 use goat_proto::v1::{CancelTransferRequest, ListTransfersRequest, MoveVolumesRequest, Transfer};
 use serde_json::json;
 
@@ -33,15 +35,18 @@ fn to_json(transfer: &Transfer) -> serde_json::Value {
 }
 
 fn result_text(transfer: &Transfer) -> String {
-    let Transfer { node, from_node, .. } = transfer;
+    // A newer manager may have further kinds.
+    let kind = parse_enum::<TransferKind>("kind", &transfer.kind).ok();
+    let Some(kind) = kind.filter(|_| transfer.phase == "done") else {
+        return format!("{} {}", transfer.kind, transfer.phase);
+    };
     let snapshot = transfer.progress.as_ref().map_or("", |progress| &progress.snapshot);
-    match transfer.kind.as_str() {
-        kind if transfer.phase != "done" => format!("{kind} {}", transfer.phase),
-        "move" => format!("moved from {from_node} to {node}"),
-        "backup" => format!("saved as {snapshot:.8} ({})", transfer_detail(transfer)),
-        "load" => format!("loaded from {snapshot:.8}"),
-        _ => format!("restored on {node} from {snapshot:.8}"),
-    }
+    kind.properties()
+        .result
+        .replace("{node}", &transfer.node)
+        .replace("{from}", &transfer.from_node)
+        .replace("{backup}", &format!("{snapshot:.8}"))
+        .replace("{detail}", &transfer_detail(transfer))
 }
 
 /// Waits for a transfer, and then until the services that it has stopped run again.
@@ -111,7 +116,9 @@ pub async fn move_volumes(context: &CommandContext, args: MoveArgs) -> Result<()
     // A repeated command continues with what the first one has begun or done.
     let is_target = |name: &str| node.is_empty() || node == name;
     let is_same = |other: &Transfer| {
-        other.kind == "move" && is_target(&other.node) && names.iter().all(|name| other.volumes.contains(name))
+        other.kind == TransferKind::Move.as_str()
+            && is_target(&other.node)
+            && names.iter().all(|name| other.volumes.contains(name))
     };
     if let Some(running) = list(context).await?.into_iter().find(|other| is_active(other) && is_same(other)) {
         return finish(context, running, &wait).await;
@@ -186,4 +193,34 @@ pub async fn cancel(context: &CommandContext, name: &str) -> Result<(), Failure>
     let request = CancelTransferRequest { request_id: new_request_id(), id: running.id };
     context.client.unary(request, TransfersClient::cancel_transfer).await?;
     crate::cmd::file::report(context, name, &format!("{} cancelled", running.kind))
+}
+
+#[cfg(test)]
+mod tests {
+    use goat_proto::v1::TransferProgress;
+
+    use super::*;
+
+    #[test]
+    fn each_kind_has_its_own_result_and_an_unknown_one_only_its_name() {
+        let text = |kind: &str, phase: &str| {
+            result_text(&Transfer {
+                kind: kind.into(),
+                phase: phase.into(),
+                node: "w2".into(),
+                from_node: "w1".into(),
+                progress: Some(TransferProgress { snapshot: "0123456789".into(), ..Default::default() }),
+                ..Default::default()
+            })
+        };
+        assert_eq!(text("move", "done"), "moved from w1 to w2");
+        assert_eq!(text("restore", "done"), "restored on w2 from 01234567");
+        assert_eq!(text("load", "done"), "loaded from 01234567");
+        assert!(text("backup", "done").starts_with("saved as 01234567 ("));
+        assert_eq!(text("move", "copying"), "move copying");
+        assert_eq!(text("clone", "done"), "clone done");
+        for kind in TransferKind::ALL {
+            assert!(!text(kind.as_str(), "done").contains('{'), "{kind:?}");
+        }
+    }
 }

@@ -64,7 +64,7 @@ async fn compare(session: &Session<'_>, sent: &mut Option<Vec<v1::TransferOrder>
 
 /// Returns the images of the tasks that follow a transfer's volumes, by their references on nodes, with their names in registries.
 fn images(state: &State, row: &Transfer) -> BTreeMap<String, (String, PullPolicy)> {
-    let is_followed = matches!(row.work, TransferWork::Move { .. } | TransferWork::Restore { .. });
+    let is_followed = row.work.kind().properties().places_volumes;
     let slots = if is_followed && row.phase == TransferPhase::Preparing {
         slots_mounting(state, &row.volumes)
     } else {
