@@ -1,5 +1,7 @@
 //! The entries of the audit log. They contain names, never values: no variables, arguments or contents.
 
+pub mod words;
+
 use serde::{Deserialize, Serialize};
 
 use super::access::Requester;

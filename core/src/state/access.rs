@@ -1,13 +1,13 @@
 //! Applies the commands of clients: checks the right, applies the action, and writes the audit log.
 //!
 //! The check uses the grant at the command's place in the log. So no request overtakes a change of its role, and no other command
-//! comes between the check of a spec and its effect. An action without a rule here is for administrators.
+//! comes between the check of a spec and its effect.
 
 mod confinement;
 mod ownership;
 
 use super::apply::{Apply, ApplyResult};
-use super::command::{AccessChange, Action, Answer, FileChange, Refusal};
+use super::command::{AccessChange, Action, Answer, FileChange, Refusal, member_action};
 use super::{Client, Settings, State, audit, clients, images, revisions};
 use crate::model::access::{ClientRole, Grant, Requester, RequesterKind};
 use crate::model::audit::{AuditOutcome, AuditRecord, invalid_field};
@@ -115,15 +115,19 @@ fn authorize(state: &State, by: &Requester, action: &Action) -> Result<Grant, Re
     let denied = |client, reason| Refusal::Denied { client, reason };
     let grant =
         grant_of(by, state.client(&by.name), state.settings()).map_err(|reason| denied(by.name.clone(), reason))?;
-    let checked = match action {
-        Action::Requested { .. } => Err("a request cannot contain another one".into()),
-        Action::IssueClient { name, .. } if *name == by.name => Ok(()),
-        _ => state.within_scope(&grant, |scope| authorize_deployer(scope, action)),
+    let is_own_renewal = matches!(action, Action::IssueClient { name, .. } if *name == by.name);
+    let checked = if matches!(action, Action::Requested { .. }) {
+        Err("a request cannot contain another one".into())
+    } else if is_own_renewal {
+        Ok(())
+    } else {
+        state.within_scope(&grant, |scope| authorize_deployer(scope, action))
     };
     checked.map_err(|reason| denied(format!("{} ({grant})", by.name), reason))?;
     Ok(grant)
 }
 
+#[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 fn authorize_deployer(scope: &Scope<'_>, action: &Action) -> Result<(), Denial> {
     let of_task = |id: &TaskId| scope.state.task(*id).map_or(Ok(()), |task| scope.service(task.service).map(drop));
     match action {
@@ -154,7 +158,37 @@ fn authorize_deployer(scope: &Scope<'_>, action: &Action) -> Result<(), Denial> 
         Action::ChangeImages(ImageChange::Remove { reference }) => scope.check_image_removal(reference),
         Action::RemoveVolume { name, .. } => scope.check_volume(name),
         Action::ReportVolumes { found, .. } => found.iter().try_for_each(|volume| scope.check_volume(&volume.name)),
-        _ => Err(needs_role(ClientRole::Admin)),
+        Action::SetAvailability { .. }
+        | Action::DrainNode { .. }
+        | Action::SetNodeLabels { .. }
+        | Action::SetNodeState { .. }
+        | Action::RevokeNode { .. }
+        | Action::RemoveNode { .. }
+        | Action::AddManager { .. }
+        | Action::SetManager { .. }
+        | Action::SetManagerAddress { .. }
+        | Action::RotateJoinSecret { .. }
+        | Action::AnnounceAuthority { .. }
+        | Action::IssueClient { .. }
+        | Action::RevokeClient { .. }
+        | Action::Freeze { .. }
+        | Action::StopFreeze
+        | Action::SetFormat { .. }
+        | Action::Requested { .. }
+        | Action::ChangeAccess(..)
+        | Action::ChangeSettings(..)
+        | Action::ChangeCertificates(..)
+        | Action::ChangeTransfers(..)
+        | Action::ChangeWebhook(..)
+        | Action::ChangeFiles(
+            FileChange::SetKey { .. } | FileChange::RotateKey { .. } | FileChange::Reencrypt { .. },
+        )
+        | Action::ChangeImages(
+            ImageChange::SetKeepers { .. } | ImageChange::Report { .. } | ImageChange::Collect { .. },
+        )
+        | member_action!() => Err(needs_role(ClientRole::Admin)),
+        #[cfg(debug_assertions)]
+        Action::ProbeFormat { .. } => Err(needs_role(ClientRole::Admin)),
     }
 }
 

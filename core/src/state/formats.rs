@@ -1,16 +1,22 @@
 //! The oldest format that can hold a row or a command.
+//!
+//! Every variant is named here. A default would send a new one to managers that cannot read it.
+#![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
-use super::command::{Action, Command, FileChange, Outcome, Step};
+use super::SettingsChange;
+use super::command::{AccessChange, Action, Command, FileChange, Outcome, Step};
 use crate::codec::{FIRST_FORMAT, SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned, is_default};
 use crate::model::audit::AuditEntry;
 use crate::model::backup::VolumeBackups;
-use crate::model::certificate::Certificate;
-use crate::model::notice::{Notice, Webhook};
+use crate::model::certificate::{Certificate, CertificateChange};
+use crate::model::network::NetworkChange;
+use crate::model::notice::{Notice, Webhook, WebhookChange};
 use crate::model::route::RouteSettings;
-use crate::model::transfer::Transfer;
+use crate::model::transfer::{Transfer, TransferChange, TransferWork};
 use crate::model::{
-    Availability, Cause, ChangeNote, Comparison, Constraint, ContainerOptions, HealthCheck, KeyRing, Mode, Mount, Node,
-    Placement, Protocol, PullPolicy, PushedImage, ServiceSpec, Task, UpdateOrder, UpdatePolicy, Volume, volume,
+    Availability, Cause, ChangeNote, Comparison, Constraint, ContainerOptions, HealthCheck, ImageChange, KeyRing, Mode,
+    Mount, Node, Placement, Protocol, PullPolicy, PushedImage, ServiceSpec, Task, UpdateOrder, UpdatePolicy, Volume,
+    volume,
 };
 
 /// Implements [`Versioned`] for rows that need the same format whatever they contain.
@@ -25,7 +31,61 @@ macro_rules! fixed_format {
 }
 
 fixed_format!(SECOND_RELEASE_FORMAT: KeyRing);
-fixed_format!(SAFETY_FORMAT: AuditEntry, Certificate, Notice, PushedImage, RouteSettings, Transfer, VolumeBackups, Webhook);
+fixed_format!(SAFETY_FORMAT: AuditEntry, Certificate, Notice, PushedImage, RouteSettings, VolumeBackups, Webhook);
+
+/// Implements [`Versioned`] for enums whose variants need the same format whatever they contain.
+macro_rules! format_by_variant {
+    ($($type:ident { $($($variant:ident)|+ => $format:ident,)+ })+) => {$(
+        impl Versioned for $type {
+            fn format(&self) -> u8 {
+                match self {
+                    $($(Self::$variant { .. })|+ => $format,)+
+                }
+            }
+        }
+    )+};
+}
+
+format_by_variant! {
+    AccessChange { IssueClient | SetGrant | Record => SAFETY_FORMAT, }
+    CertificateChange { SetAccountKey | Upload | Remove | Retry | BeginOrder | CompleteOrder | Fail => SAFETY_FORMAT, }
+    FileChange {
+        SetKey | Create | Remove | RotateKey | Reencrypt => SECOND_RELEASE_FORMAT,
+        SetLabels => SAFETY_FORMAT,
+    }
+    ImageChange { Add | Remove | SetKeepers | Report | Collect => SAFETY_FORMAT, }
+    NetworkChange { Create | Remove => SECOND_RELEASE_FORMAT, }
+    TransferWork { Move | Backup | Restore | Load => SAFETY_FORMAT, }
+    WebhookChange { Set | Remove | Test | SetLeader | Announce | Withdraw | Delivered | Failed => SAFETY_FORMAT, }
+}
+
+impl Versioned for Transfer {
+    fn format(&self) -> u8 {
+        self.work.format()
+    }
+}
+
+impl Versioned for TransferChange {
+    fn format(&self) -> u8 {
+        match self {
+            Self::Start { work, .. } => work.format(),
+            Self::StartScheduled { .. }
+            | Self::Report { .. }
+            | Self::Complete { .. }
+            | Self::Fail { .. }
+            | Self::Cancel { .. }
+            | Self::SetBackups { .. } => SAFETY_FORMAT,
+        }
+    }
+}
+
+impl Versioned for SettingsChange {
+    fn format(&self) -> u8 {
+        let Self { auto_rebalance: _, allow_privileged: _, share_docker_api, is_docker_api_read_only, routes } = self;
+        let has_later_setting = share_docker_api.is_some() || is_docker_api_read_only.is_some() || routes.is_some();
+        if has_later_setting { SAFETY_FORMAT } else { SECOND_RELEASE_FORMAT }
+    }
+}
 
 impl Versioned for ServiceSpec {
     /// Older builds would lose options that they do not know.
@@ -123,20 +183,20 @@ impl Versioned for Action {
     fn format(&self) -> u8 {
         match self {
             Action::Requested { action, .. } => action.format().max(SAFETY_FORMAT),
-            Action::ChangeAccess(_) => SAFETY_FORMAT,
-            Action::ChangeSettings(change) if change.is_docker_api_read_only.is_some() => SAFETY_FORMAT,
+            Action::ChangeAccess(change) => change.format(),
+            Action::ChangeCertificates(change) => change.format(),
+            Action::ChangeFiles(change) => change.format(),
+            Action::ChangeImages(change) => change.format(),
+            Action::ChangeNetworks(change) => change.format(),
+            Action::ChangeSettings(change) => change.format(),
+            Action::ChangeTransfers(change) => change.format(),
+            Action::ChangeWebhook(change) => change.format(),
             #[cfg(debug_assertions)]
             Action::ProbeFormat { .. } => NEXT_FORMAT,
-            Action::ReportVolumes { .. } | Action::ConfirmLeases { .. } | Action::ChangeImages(_) => SAFETY_FORMAT,
-            Action::ChangeFiles(FileChange::SetLabels { .. }) | Action::GiveUpUnleased { .. } => SAFETY_FORMAT,
-            Action::ChangeSettings(change) if change.share_docker_api.is_some() || change.routes.is_some() => {
+            Action::ReportVolumes { .. } | Action::ConfirmLeases { .. } | Action::GiveUpUnleased { .. } => {
                 SAFETY_FORMAT
             }
-            Action::ChangeCertificates(_) | Action::ChangeTransfers(_) | Action::ChangeWebhook(_) => SAFETY_FORMAT,
-            Action::ChangeNetworks(_)
-            | Action::ChangeSettings(_)
-            | Action::ChangeFiles(_)
-            | Action::SettleLeaseScale { .. }
+            Action::SettleLeaseScale { .. }
             | Action::UpdateFreeDisk { .. }
             | Action::RemoveVolume { .. }
             | Action::SetAvailability { availability: Availability::Pause, .. }
@@ -160,7 +220,30 @@ impl Versioned for Action {
                 specs.map(|spec| spec.format()).fold(note.format(), u8::max)
             }
             Action::Plan { steps } => steps.iter().map(Versioned::format).max().unwrap_or(FIRST_FORMAT),
-            _ => FIRST_FORMAT,
+            Action::InitCluster { .. }
+            | Action::ScaleService { .. }
+            | Action::RemoveService { .. }
+            | Action::SetAvailability { availability: Availability::Active | Availability::Drain, .. }
+            | Action::DrainNode { .. }
+            | Action::RemoveNode { .. }
+            | Action::AddManager { .. }
+            | Action::SetManager { .. }
+            | Action::SetManagerAddress { .. }
+            | Action::Recover { .. }
+            | Action::BootstrapFromSnapshot { .. }
+            | Action::RotateJoinSecret { .. }
+            | Action::AnnounceAuthority { .. }
+            | Action::RegisterNode { .. }
+            | Action::ReconcileWorker { .. }
+            | Action::UpdateInventory { .. }
+            | Action::ReportTasks { .. }
+            | Action::InitSecurity { .. }
+            | Action::AdvanceRotation { .. }
+            | Action::SetNodeState { .. }
+            | Action::Freeze { .. }
+            | Action::EndFreeze { .. }
+            | Action::FinishRestore { .. }
+            | Action::SetFormat { .. } => FIRST_FORMAT,
         }
     }
 }
@@ -174,7 +257,12 @@ impl Versioned for Step {
             Self::CreateTask(new) if new.spec_version.is_some() => SECOND_RELEASE_FORMAT,
             Self::StartRun { .. } | Self::FinishRun { .. } => SECOND_RELEASE_FORMAT,
             Self::PauseUpdate { .. } | Self::CompleteUpdate { .. } | Self::FailUpdate { .. } => SECOND_RELEASE_FORMAT,
-            _ => FIRST_FORMAT,
+            Self::CreateTask(..)
+            | Self::Assign { .. }
+            | Self::SetPendingReason { .. }
+            | Self::SetDesired { .. }
+            | Self::DeleteTask { .. }
+            | Self::DeleteService { .. } => FIRST_FORMAT,
         }
     }
 }
