@@ -12,9 +12,11 @@ pub mod images;
 pub(crate) mod logs;
 pub(crate) mod lookup;
 mod managers;
+pub mod monitoring;
 pub mod networks;
 mod node_warnings;
 mod nodes;
+pub mod operations;
 pub mod outlook;
 mod pages;
 mod peers;
@@ -29,7 +31,8 @@ pub mod stacks;
 mod tasks;
 pub mod transfers;
 mod unknown_fields;
-mod what_if;
+pub mod webhooks;
+pub mod what_if;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -58,8 +61,6 @@ pub(crate) use crate::rpc::Reply;
 pub use lookup::MAX_REFERENCE_BYTES;
 pub(crate) use refusal_status::refusal_status;
 
-/// Largest request. A command is smaller than half of it, and a spec much smaller.
-pub const MAX_REQUEST_BYTES: usize = 2 << 20;
 pub(crate) type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// The gRPC control service of this manager.

@@ -1,6 +1,7 @@
 //! Parts that the gRPC services share: limits on what callers hold, ends of streams, errors, and the timeouts of pings.
 
 pub mod quota;
+pub mod size_limit;
 pub mod streams;
 
 use std::time::Duration;

@@ -4,8 +4,7 @@
 //! | --- | --- |
 //! | [`issue`] | signs certificates with the authority in the replicated state |
 //! | `data_keys` | encrypts and decrypts the contents of files |
-//! | [`rules`] | defines who may call which method |
-//! | [`gate`] | enforces the rules |
+//! | [`gate`] | enforces [`goat_proto::rules`], which define who may call which method |
 //! | [`requester`] | the client of a request: its grant, its commands, its entries in the audit log |
 //! | `refusals` | records refused requests |
 //! | [`join_rate_limit`] | limits attempts with wrong join secrets |
@@ -20,7 +19,6 @@ pub mod issue;
 pub mod join_rate_limit;
 mod refusals;
 pub mod requester;
-pub mod rules;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -15,13 +15,18 @@ use goat_proto::v1::exec_server::ExecServer;
 use goat_proto::v1::files_server::FilesServer;
 use goat_proto::v1::identity_server::IdentityServer;
 use goat_proto::v1::images_server::ImagesServer;
+use goat_proto::v1::monitoring_server::MonitoringServer;
 use goat_proto::v1::networks_server::NetworksServer;
+use goat_proto::v1::node_operations_server::NodeOperationsServer;
 use goat_proto::v1::outlook_server::OutlookServer;
+use goat_proto::v1::predictions_server::PredictionsServer;
 use goat_proto::v1::presence_server::PresenceServer;
 use goat_proto::v1::raft_server::RaftServer;
 use goat_proto::v1::routes_server::RoutesServer;
 use goat_proto::v1::stacks_server::StacksServer;
+use goat_proto::v1::task_operations_server::TaskOperationsServer;
 use goat_proto::v1::transfers_server::TransfersServer;
+use goat_proto::v1::webhooks_server::WebhooksServer;
 use goat_raft_store::Storage;
 use goat_system::notify as systemd;
 use goat_system::stall::Watchdog;
@@ -33,20 +38,23 @@ use tonic::service::Routes;
 use tower_layer::Stack;
 use tracing::{info, warn};
 
-use crate::api::clients::{AccessControl, MAX_ACCESS_REQUEST_BYTES};
-use crate::api::exec::{Exec, MAX_EXEC_MESSAGE_BYTES};
-use crate::api::files::{Files, MAX_FILE_REQUEST_BYTES};
-use crate::api::images::{Images, MAX_IMAGE_REQUEST_BYTES};
-use crate::api::networks::{MAX_NETWORK_REQUEST_BYTES, Networks};
+use crate::api::clients::AccessControl;
+use crate::api::exec::Exec;
+use crate::api::files::Files;
+use crate::api::images::Images;
+use crate::api::monitoring::Monitoring;
+use crate::api::networks::Networks;
+use crate::api::operations::Operations;
 use crate::api::outlook::Outlook;
 use crate::api::ping::PingService;
-use crate::api::routes::MAX_ROUTE_REQUEST_BYTES;
 use crate::api::stacks::Stacks;
-use crate::api::transfers::{MAX_TRANSFER_REQUEST_BYTES, Transfers};
-use crate::api::{Control, MAX_REQUEST_BYTES, connections};
+use crate::api::transfers::Transfers;
+use crate::api::webhooks::Webhooks;
+use crate::api::what_if::Predictions;
+use crate::api::{Control, connections};
 use crate::cluster::identity::Identity;
 use crate::config::Config;
-use crate::docker_api::tunnel::{MAX_TUNNEL_MESSAGE_BYTES, Tunnels};
+use crate::docker_api::tunnel::Tunnels;
 use crate::duty::Duty;
 use crate::leader::dispatcher::{Dispatcher, DispatcherServers, SessionManager};
 use crate::leader::panics::PlannerPanics;
@@ -60,6 +68,7 @@ use crate::raft::machine::View;
 use crate::raft::service::Service;
 use crate::raft::transport::peers::Peers;
 use crate::raft::{Error, Group, ManagerIdentity, membership};
+use crate::rpc::size_limit::SizeLimited;
 use crate::security::gate::Gate;
 use crate::{api, backup, docker_api, inject, leader, security};
 
@@ -67,10 +76,6 @@ use crate::{api, backup, docker_api, inject, leader, security};
 /// 200 ms.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
 const STOP_GRACE: Duration = Duration::from_secs(3);
-/// Largest request to join, which contains a certificate request.
-pub const MAX_JOIN_BYTES: usize = 32 << 10;
-/// Largest ping, which consists of two short texts.
-pub const MAX_PING_BYTES: usize = 4 << 10;
 
 /// Shared by the gRPC services and the leader's loops.
 #[derive(Debug, Clone)]
@@ -266,46 +271,41 @@ async fn serve(
     connections::serve(listener, transport, routes(services, docker, &stop), layer, group_cell, stop).await
 }
 
+/// Returns a server whose requests have the size limits of their rules.
+macro_rules! limited {
+    ($server:ident, $service:expr) => {
+        SizeLimited::new($server::new($service), $server::max_decoding_message_size)
+    };
+}
+
 fn routes(services: Services, docker: docker_api::Backend, stop: &CancellationToken) -> Routes {
-    let group_cell = services.group_cell;
+    let Services { group_cell, sessions, events, debug, lease_policy, .. } = services;
     let raft = RaftServer::new(Service { group_cell: group_cell.clone(), stop: stop.clone() })
-        .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
-    let dispatcher =
-        DispatcherServers::new(Dispatcher::new(group_cell.clone(), services.sessions.clone(), stop.clone()));
-    let presence = PresenceServer::new(PingService(group_cell.clone())).max_decoding_message_size(MAX_PING_BYTES);
-    let identity = IdentityServer::new(Identity::new(group_cell.clone(), services.sessions.clone()))
-        .max_decoding_message_size(MAX_JOIN_BYTES);
-    let files = FilesServer::new(Files::new(group_cell.clone())).max_decoding_message_size(MAX_FILE_REQUEST_BYTES);
-    let networks =
-        NetworksServer::new(Networks(group_cell.clone())).max_decoding_message_size(MAX_NETWORK_REQUEST_BYTES);
-    let exec = ExecServer::new(Exec::new(group_cell.clone(), services.sessions.clone(), stop.clone()))
-        .max_decoding_message_size(MAX_EXEC_MESSAGE_BYTES);
-    let control = Control::new(group_cell.clone(), services.sessions, services.events, services.debug, stop.clone());
-    let routes =
-        RoutesServer::new(api::routes::Routes(control.clone())).max_decoding_message_size(MAX_ROUTE_REQUEST_BYTES);
-    let transfers =
-        TransfersServer::new(Transfers(control.clone())).max_decoding_message_size(MAX_TRANSFER_REQUEST_BYTES);
-    let outlook = OutlookServer::new(Outlook::new(control.clone(), services.lease_policy))
-        .max_decoding_message_size(MAX_REQUEST_BYTES);
-    let control = ControlServer::new(control)
-        .max_decoding_message_size(MAX_REQUEST_BYTES)
-        .max_encoding_message_size(MAX_MESSAGE_BYTES);
-    Routes::new(raft)
-        .add_service(dispatcher)
-        .add_service(presence)
-        .add_service(identity)
-        .add_service(files)
-        .add_service(networks)
-        .add_service(routes)
-        .add_service(transfers)
-        .add_service(outlook)
-        .add_service(
-            AccessServer::new(AccessControl(group_cell.clone())).max_decoding_message_size(MAX_ACCESS_REQUEST_BYTES),
-        )
-        .add_service(ImagesServer::new(Images(group_cell.clone())).max_decoding_message_size(MAX_IMAGE_REQUEST_BYTES))
-        .add_service(StacksServer::new(Stacks(group_cell)).max_decoding_message_size(MAX_REQUEST_BYTES))
-        .add_service(exec)
-        .add_service(DockerServer::new(Tunnels::new(docker)).max_decoding_message_size(MAX_TUNNEL_MESSAGE_BYTES))
-        .add_service(control)
+    let exec = Exec::new(group_cell.clone(), sessions.clone(), stop.clone());
+    let control = Control::new(group_cell.clone(), sessions.clone(), events, debug, stop.clone());
+    let control_server = ControlServer::new(control.clone()).max_encoding_message_size(MAX_MESSAGE_BYTES);
+    let predictions = Predictions::new(control.clone(), lease_policy);
+    let webhooks = Webhooks(control.clone());
+    let monitoring = Monitoring(control.clone());
+    Routes::new(SizeLimited::new(raft, RaftServer::max_decoding_message_size))
+        .add_service(SizeLimited::new(control_server, ControlServer::max_decoding_message_size))
+        .add_service(DispatcherServers::new(Dispatcher::new(group_cell.clone(), sessions.clone(), stop.clone())))
+        .add_service(limited!(PresenceServer, PingService(group_cell.clone())))
+        .add_service(limited!(IdentityServer, Identity::new(group_cell.clone(), sessions)))
+        .add_service(limited!(AccessServer, AccessControl(group_cell.clone())))
+        .add_service(limited!(FilesServer, Files::new(group_cell.clone())))
+        .add_service(limited!(ImagesServer, Images(group_cell.clone())))
+        .add_service(limited!(NetworksServer, Networks(group_cell.clone())))
+        .add_service(limited!(StacksServer, Stacks(group_cell)))
+        .add_service(limited!(RoutesServer, api::routes::Routes(control.clone())))
+        .add_service(limited!(TransfersServer, Transfers(control)))
+        .add_service(limited!(PredictionsServer, predictions.clone()))
+        .add_service(limited!(WebhooksServer, webhooks.clone()))
+        .add_service(limited!(MonitoringServer, monitoring.clone()))
+        .add_service(limited!(OutlookServer, Outlook { predictions, webhooks, monitoring }))
+        .add_service(limited!(TaskOperationsServer, Operations(exec.clone())))
+        .add_service(limited!(NodeOperationsServer, Operations(exec.clone())))
+        .add_service(limited!(ExecServer, exec))
+        .add_service(limited!(DockerServer, Tunnels::new(docker)))
 }

@@ -7,6 +7,10 @@ pub mod convert;
 pub mod images;
 pub mod known_fields;
 pub mod logs;
+pub mod operations;
+pub mod outlook;
+pub mod released;
+pub mod rules;
 
 /// Generated from `goat/v1/*.proto`.
 pub mod v1 {
@@ -31,6 +35,13 @@ pub mod v1 {
     impl std::fmt::Debug for WebhookRequest {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             f.debug_struct("WebhookRequest").finish_non_exhaustive()
+        }
+    }
+
+    /// Does not show the URL.
+    impl std::fmt::Debug for SetWebhookRequest {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.debug_struct("SetWebhookRequest").finish_non_exhaustive()
         }
     }
 

@@ -20,8 +20,6 @@ use crate::rpc::invalid_argument;
 use crate::security::issue::{SignedCertificate, lifetime, sign_for_client};
 use crate::security::requester::{RequestContext, has_audit_log};
 
-/// Largest request: a name with a grant.
-pub const MAX_ACCESS_REQUEST_BYTES: usize = 8 << 10;
 const ENTRIES_PER_PAGE: usize = 1_000;
 
 /// The service.

@@ -1,4 +1,4 @@
-//! The gRPC service that runs commands next to tasks, for `goatctl exec`.
+//! The gRPC service that runs commands next to tasks, for `goatctl exec`. The typed operations take the same way.
 //!
 //! ```text
 //! goatctl ── RunCommand ──► leader ── ExecWanted, over the session ──► worker
@@ -14,10 +14,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
+use goat_proto::operations::WorkerOperation;
+use goat_proto::released::operation_of;
 use goat_proto::v1::exec_input::Input;
 use goat_proto::v1::exec_output::Output;
 use goat_proto::v1::exec_server::Exec as ExecService;
-use goat_proto::v1::{ExecInput, ExecOutput, ExecStart, ExecWanted, Operation, manager_message};
+use goat_proto::v1::{ExecInput, ExecOutput, ExecStart, ExecWanted, manager_message};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -33,8 +35,6 @@ use crate::rpc::streams::{holding, until_stopped};
 use crate::security::requester::{RequestContext, forwarded};
 use admission::target_of;
 
-/// Largest message of both streams. Input and output are sent in parts of at most 64 KiB.
-pub const MAX_EXEC_MESSAGE_BYTES: usize = 256 << 10;
 /// Commands that clients run through one manager at the same time.
 const MAX_COMMANDS: usize = 256;
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -85,6 +85,46 @@ impl Exec {
         Self { group_cell, sessions, stopping, quota, waiting: WaitingClients::default() }
     }
 
+    /// Takes one of this manager's places for commands.
+    pub(super) fn reserve(&self) -> Result<Permit, Status> {
+        self.quota.take("").map_err(|_| {
+            Status::resource_exhausted(format!("{MAX_COMMANDS} commands run through this manager, which is the limit"))
+        })
+    }
+
+    /// Checks and records a client's command or operation, and starts it through the leader. Returns the worker's messages.
+    pub(super) async fn open(
+        &self,
+        permit: Permit,
+        client: String,
+        mut start: ExecStart,
+        inputs: impl Stream<Item = Result<ExecInput, Status>> + Send + 'static,
+    ) -> Result<ReplyStream<ExecOutput>, Status> {
+        let group = self.group_cell.joined()?;
+        let leader = group.leader().ok_or_else(|| Status::unavailable("no manager leads at present; try again"))?;
+        let context = RequestContext::current()?;
+        if !context.is_forwarded() {
+            admission::admit(&group, &mut start).await?;
+        }
+        // The end of the input stops the command, also if the client reads no output.
+        let inputs = context.while_allowed(inputs);
+        let (outputs, of_worker) = if leader.is_self {
+            let program = start.command.first().cloned().unwrap_or_default();
+            // `docker stats` measures each task every second.
+            if !matches!(operation_of(&start)?, Some(WorkerOperation::GetUsage(_))) {
+                info!(client, task = start.task, program, operation = ?start.operation(), path = start.target, "a client runs a command next to a task");
+            }
+            let (outputs, permit) = self.start(&group, start, inputs.boxed()).await?;
+            (outputs, Some(permit))
+        } else {
+            let first = ExecInput { input: Some(Input::Start(start)) };
+            let mut peer = group.peers().exec_for_stream(&leader.address)?;
+            (peer.run_command(forwarded(relayed(first, inputs))).await?.into_inner(), None)
+        };
+        let outputs = holding(outputs, (permit, of_worker));
+        Ok(context.while_allowed(until_stopped(outputs, self.stopping.clone())).boxed())
+    }
+
     /// Asks the task's worker to run the command. Returns the worker's stream; this manager must lead. The permit is held
     /// while the stream is read.
     async fn start(
@@ -95,12 +135,10 @@ impl Exec {
     ) -> Result<(Streaming<ExecOutput>, Permit), Status> {
         reads::linearize(group).await.map_err(|error| error.into_status(group))?;
         let (task, node) = target_of(&group.view().read(), &start)?;
-        if start.operation() == Operation::ListBackups {
-            let [repository, password_secret, credentials_secret] = std::mem::take(&mut start.command)
-                .try_into()
-                .map_err(|_| Status::invalid_argument("command: expected the three fields of a store"))?;
-            let store = goat_core::model::backup::BackupStore { repository, password_secret, credentials_secret };
-            start.env = super::transfers::open_store(group, &store)?;
+        if let Some(WorkerOperation::ListBackups(request)) = operation_of(&start)? {
+            // The worker gets restic's variables in place of the store.
+            start.env = super::transfers::open_store(group, &request.store.unwrap_or_default().into())?;
+            start.command.clear();
         }
         let permit = self.sessions.reserve_stream(node)?;
         let stream_id = format!("{task}-{:016x}", rand::random::<u64>());
@@ -142,36 +180,12 @@ impl ExecService for Exec {
     type AttachCommandStream = ReplyStream<ExecInput>;
 
     async fn run_command(&self, request: Request<Streaming<ExecInput>>) -> Reply<Self::RunCommandStream> {
-        let permit = self.quota.take("").map_err(|_| {
-            Status::resource_exhausted(format!("{MAX_COMMANDS} commands run through this manager, which is the limit"))
-        })?;
+        let permit = self.reserve()?;
         let (client, mut inputs) = (author(&request), request.into_inner());
-        let Some(Input::Start(mut start)) = first_message(&mut inputs).await?.input else {
+        let Some(Input::Start(start)) = first_message(&mut inputs).await?.input else {
             return Err(Status::invalid_argument("the first message must be the start of a command"));
         };
-        let group = self.group_cell.joined()?;
-        let leader = group.leader().ok_or_else(|| Status::unavailable("no manager leads at present; try again"))?;
-        let context = RequestContext::current()?;
-        if !context.is_forwarded() {
-            admission::admit(&group, &mut start).await?;
-        }
-        // The end of the input stops the command, also if the client reads no output.
-        let inputs = context.while_allowed(inputs);
-        let (outputs, of_worker) = if leader.is_self {
-            let program = start.command.first().cloned().unwrap_or_default();
-            // `docker stats` measures each task every second.
-            if start.operation() != Operation::Usage {
-                info!(client, task = start.task, program, operation = ?start.operation(), path = start.target, "a client runs a command next to a task");
-            }
-            let (outputs, permit) = self.start(&group, start, inputs.boxed()).await?;
-            (outputs, Some(permit))
-        } else {
-            let first = ExecInput { input: Some(Input::Start(start)) };
-            let mut peer = group.peers().exec_for_stream(&leader.address)?;
-            (peer.run_command(forwarded(relayed(first, inputs))).await?.into_inner(), None)
-        };
-        let outputs = holding(outputs, (permit, of_worker));
-        Ok(Response::new(context.while_allowed(until_stopped(outputs, self.stopping.clone())).boxed()))
+        self.open(permit, client, start, inputs).await.map(Response::new)
     }
 
     async fn attach_command(&self, request: Request<Streaming<ExecOutput>>) -> Reply<Self::AttachCommandStream> {

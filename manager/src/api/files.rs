@@ -14,7 +14,7 @@ use std::sync::Arc;
 use crate::security::credentials::login_for;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
-use goat_core::model::audit::AuditRecord;
+use goat_core::model::audit::{AuditRecord, words};
 use goat_core::model::{FileKind, MAX_FILE_BYTES, NodeId, ServiceSpec, StoredFile, TaskId};
 use goat_core::state::State;
 use goat_core::state::command::FileChange;
@@ -36,8 +36,6 @@ use crate::rpc::quota::{Permit, Quota};
 use crate::security::data_keys::{content, new_file};
 use crate::security::requester::RequestContext;
 
-/// Largest request: a content with a name and labels.
-pub const MAX_FILE_REQUEST_BYTES: usize = MAX_FILE_BYTES + (64 << 10);
 /// Services that a list names for each file. The whole list fits into one message.
 const MAX_SHOWN_SERVICES: usize = 20;
 /// Requests of one worker for the files of tasks that are served at the same time.
@@ -83,7 +81,7 @@ impl Files {
 /// Returns the content of a file that the client may change.
 fn own_content(group: &Group, kind: FileKind, name: &str) -> Result<Vec<u8>, Status> {
     let context = RequestContext::current()?;
-    context.describe(AuditRecord::new(format!("{kind} inspect"), name), false);
+    context.describe(AuditRecord::new(words::of_file_read(kind), name), false);
     context.check(|grant| group.view().read().authorize_file(grant, kind, name))?;
     content(group, kind, name)
 }

@@ -17,8 +17,6 @@ use tonic::{Request, Response, Status, async_trait};
 use super::{Reply, propose};
 use crate::raft::group_cell::GroupCell;
 
-/// Largest request: a reference and two digests.
-pub const MAX_IMAGE_REQUEST_BYTES: usize = 4 << 10;
 const MAX_SHOWN_SERVICES: usize = 20;
 /// Time after a push during which missing copies are no reason for a warning.
 const COPY_TIME_MS: u64 = 60_000;

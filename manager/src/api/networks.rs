@@ -16,8 +16,6 @@ use super::{Reply, propose_as};
 use crate::raft::group_cell::GroupCell;
 use crate::rpc::invalid_argument;
 
-/// Largest request: a name with labels and options.
-pub const MAX_NETWORK_REQUEST_BYTES: usize = 16 << 10;
 /// Entries in one page. The largest entry has about 3 KiB.
 const ENTRIES_PER_PAGE: usize = 256;
 

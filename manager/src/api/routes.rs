@@ -18,8 +18,6 @@ use crate::problems::PROXY_PROBLEM;
 use crate::rpc::{check_size, invalid_argument};
 use crate::security::data_keys::new_file;
 
-/// Largest request: a chain and a key.
-pub const MAX_ROUTE_REQUEST_BYTES: usize = 128 << 10;
 /// Hosts or certificates in one page. The largest has about 30 KiB.
 const ROWS_PER_PAGE: usize = 32;
 /// The hosts of a certificate that are listed.

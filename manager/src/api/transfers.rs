@@ -23,8 +23,6 @@ use crate::raft::Group;
 use crate::security::credentials::store_environment;
 use crate::security::requester;
 
-/// Largest request: the names of a move, or settings with their command.
-pub const MAX_TRANSFER_REQUEST_BYTES: usize = 32 << 10;
 const SETTINGS_PER_PAGE: usize = 200;
 const MAX_SHOWN_SERVICES: usize = 20;
 /// Volumes whose problems `goatctl status` shows one by one.

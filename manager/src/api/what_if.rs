@@ -1,5 +1,6 @@
 //! Answers `what-if`, on any manager. The state is locked only while it is copied; a thread of its own computes the answer.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use goat_core::lease::LeasePolicy;
@@ -11,12 +12,13 @@ use goat_core::what_if::{
 };
 use goat_proto::convert::WireEnum;
 use goat_proto::v1;
+use goat_proto::v1::predictions_server::Predictions as PredictionsService;
 use prost::Message;
-use tokio::sync::OwnedSemaphorePermit;
-use tonic::Status;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tonic::{Request, Response, Status, async_trait};
 
 use super::lookup::{self, Access};
-use super::{Control, peers, refusal_status, stacks};
+use super::{Control, Reply, peers, refusal_status, stacks};
 
 /// Time after which a page ends.
 const PAGE_TIME: Duration = Duration::from_secs(2);
@@ -24,8 +26,31 @@ const PAGE_BYTES: usize = 1 << 20;
 /// Services, and findings, of one loss; and placements.
 const MAX_ENTRIES: usize = 1_000;
 
+/// The service.
+#[derive(Debug, Clone)]
+pub struct Predictions {
+    control: Control,
+    policy: LeasePolicy,
+    /// One prediction runs at a time: each has copies of the state, and takes a processor.
+    turn: Arc<Semaphore>,
+}
+
+impl Predictions {
+    pub fn new(control: Control, policy: LeasePolicy) -> Self {
+        Self { control, policy, turn: Arc::new(Semaphore::new(1)) }
+    }
+}
+
+#[async_trait]
+impl PredictionsService for Predictions {
+    async fn what_if(&self, request: Request<v1::WhatIfRequest>) -> Reply<v1::WhatIfReply> {
+        let permit = self.turn.clone().acquire_owned().await.map_err(|error| Status::internal(error.to_string()))?;
+        predict(&self.control, self.policy, request.into_inner(), permit).await.map(Response::new)
+    }
+}
+
 /// The permit is held until the thread has ended, also if the client has gone.
-pub(super) async fn predict(
+async fn predict(
     control: &Control,
     policy: LeasePolicy,
     mut request: v1::WhatIfRequest,

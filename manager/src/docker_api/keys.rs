@@ -17,6 +17,9 @@ use super::response::{self, Reply};
 use crate::raft::Group;
 use crate::security::requester;
 
+/// The audit's words for [`read`].
+pub(super) const READ_WORDS: &str = "cluster unlock-key";
+
 /// Whether this manager lacks the unlock key.
 pub(super) fn is_locked(group: &Group) -> bool {
     let keys = group.view().read().key_ring().cloned();
@@ -43,7 +46,7 @@ pub(super) async fn read(call: Call) -> Reply {
     let group = call.backend.group().await?;
     let key = unlock_key(&group)?;
     if key.is_some() {
-        requester::record_for_admin(&group, AuditRecord::new("cluster unlock-key", "")).await?;
+        requester::record_for_admin(&group, AuditRecord::new(READ_WORDS, "")).await?;
         info!(client = call.client(), "a Docker client reads the unlock key");
     }
     response::ok(&json!({ "UnlockKey": key.as_ref().map_or("", Secret::expose) }))

@@ -6,11 +6,12 @@
 use std::collections::HashMap;
 
 use bollard_stubs::models::{self as docker, NodeSpecAvailabilityEnum as DockerAvailability, NodeSpecRoleEnum as Role};
+use goat_core::model::audit::words;
 use goat_core::model::image::architecture;
-use goat_core::model::{MANAGER_LABEL, Manager, Node, NodeId, NodeState, OPERATOR_LABEL_PREFIX};
+use goat_core::model::{Availability, MANAGER_LABEL, Manager, Node, NodeId, NodeState, OPERATOR_LABEL_PREFIX};
 use goat_core::state::State;
-use goat_proto::v1;
 use goat_proto::v1::control_server::Control as _;
+use goat_proto::{convert, v1};
 use http::StatusCode;
 use serde_json::Value;
 use tonic::{Code, Status};
@@ -217,6 +218,23 @@ async fn set_labels(call: &Call, node: &Node, wanted: &docker::NodeSpec) -> Resu
     Ok(())
 }
 
+fn availability_of(spec: &docker::NodeSpec) -> String {
+    let availability = spec.availability.filter(|wanted| *wanted != DockerAvailability::EMPTY);
+    availability.unwrap_or(DockerAvailability::ACTIVE).to_string()
+}
+
+/// Returns the audit's words for a refusal of [`update`]. Its request has the whole spec, also the parts that stay.
+pub(super) fn update_words(call: &Call) -> String {
+    let wanted = availability_of(&call.json(&[]).unwrap_or_default());
+    let group = call.backend.local_group().ok();
+    let node = group.and_then(|group| find(&group.view().read(), &call.reference, Access::Read).ok()?.worker);
+    let current = node.map(|node| node.availability);
+    match convert::parse_enum::<Availability>("Availability", &wanted) {
+        Ok(wanted) if Some(wanted) != current => words::of_availability(wanted).into(),
+        Ok(_) | Err(_) => "node label".into(),
+    }
+}
+
 /// Sets the labels and the availability with one command each.
 pub(super) async fn update(call: Call) -> Reply {
     let (wanted, seen) = (call.json::<docker::NodeSpec>(&[])?, call.number::<u64>("version")?);
@@ -238,8 +256,7 @@ pub(super) async fn update(call: Call) -> Reply {
         }
     };
     set_labels(&call, &node, &wanted).await?;
-    let availability = wanted.availability.filter(|wanted| *wanted != DockerAvailability::EMPTY);
-    let availability = availability.unwrap_or(DockerAvailability::ACTIVE).to_string();
+    let availability = availability_of(&wanted);
     if availability != node.availability.as_str() {
         let request = v1::SetNodeAvailabilityRequest {
             request_id: new_request_id(),

@@ -2,6 +2,8 @@
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use goat_core::model::audit::{AuditRecord, words};
+use goat_proto::rules::{self, Rule};
 use goat_tls::Caller;
 use http::HeaderValue;
 use hyper::body::Incoming;
@@ -20,7 +22,21 @@ use goat_core::model::FileKind::{Config, Secret};
 type Handler = fn(Call) -> BoxFuture<'static, Reply>;
 
 /// Method and path, the RPC whose roles apply, and the handler. `*` stands for a name or an id.
-pub struct Route(pub &'static str, pub &'static str, Handler);
+pub struct Route(pub &'static str, Rights, Handler);
+
+struct Rights {
+    rule: &'static Rule,
+    /// Returns the audit's words for a refusal, if they depend on a value of the request.
+    words: Option<fn(&Call) -> String>,
+}
+
+const fn like(rule: &'static Rule) -> Rights {
+    Rights { rule, words: None }
+}
+
+const fn named(rule: &'static Rule, words: fn(&Call) -> String) -> Rights {
+    Rights { rule, words: Some(words) }
+}
 
 impl std::fmt::Debug for Route {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -30,59 +46,81 @@ impl std::fmt::Debug for Route {
 
 /// The first match applies.
 pub const ROUTES: &[Route] = &[
-    Route("GET /_ping", "Control/GetStatus", |call| swarm::ping(call).boxed()),
-    Route("HEAD /_ping", "Control/GetStatus", |call| swarm::ping(call).boxed()),
-    Route("GET /version", "Control/GetStatus", |call| swarm::version(call).boxed()),
-    Route("GET /info", "Control/GetStatus", |call| swarm::info(call).boxed()),
-    Route("POST /auth", "Control/CheckLogin", |call| logins::check(call).boxed()),
-    Route("GET /events", "Control/WatchEvents", |call| events::watch(call).boxed()),
-    Route("GET /swarm", "Control/GetStatus", |call| swarm::inspect(call).boxed()),
-    Route("POST /swarm/update", "Identity/GetJoinToken", |call| swarm::update(call).boxed()),
-    Route("GET /swarm/unlockkey", "Files/RotateKey", |call| keys::read(call).boxed()),
-    Route("POST /swarm/unlock", "Files/Unlock", |call| keys::unlock(call).boxed()),
-    Route("GET /system/df", "Control/ListVolumes", |call| volumes::disk_usage(call).boxed()),
-    Route("GET /nodes", "Control/ListNodes", |call| nodes::list(call).boxed()),
-    Route("GET /nodes/*", "Control/GetNode", |call| nodes::inspect(call).boxed()),
-    Route("POST /nodes/*/update", "Control/SetNodeAvailability", |call| nodes::update(call).boxed()),
-    Route("DELETE /nodes/*", "Control/RemoveNode", |call| nodes::remove(call).boxed()),
-    Route("GET /services", "Control/ListServices", |call| services::list(call).boxed()),
-    Route("POST /services/create", "Control/CreateService", |call| services::create(call).boxed()),
-    Route("GET /services/*/logs", "Control/TaskLogs", |call| logs::of_service(call).boxed()),
-    Route("GET /services/*", "Control/GetService", |call| services::inspect(call).boxed()),
-    Route("POST /services/*/update", "Control/UpdateService", |call| services::update(call).boxed()),
-    Route("DELETE /services/*", "Control/RemoveService", |call| services::remove(call).boxed()),
-    Route("GET /distribution/*/json", "Control/ResolveImage", |call| services::resolve_image(call).boxed()),
-    Route("GET /tasks", "Control/ListTasks", |call| tasks::list(call).boxed()),
-    Route("GET /tasks/*/logs", "Control/TaskLogs", |call| logs::of_task(call).boxed()),
-    Route("GET /tasks/*", "Control/GetTask", |call| tasks::inspect(call).boxed()),
-    Route("GET /secrets", "Files/ListFiles", |call| files::list(call, Secret).boxed()),
-    Route("POST /secrets/create", "Files/CreateFile", |call| files::create(call, Secret).boxed()),
-    Route("GET /secrets/*", "Files/ListFiles", |call| files::inspect(call, Secret).boxed()),
-    Route("POST /secrets/*/update", "Files/CreateFile", |call| files::update(call, Secret).boxed()),
-    Route("DELETE /secrets/*", "Files/RemoveFile", |call| files::remove(call, Secret).boxed()),
-    Route("GET /configs", "Files/ListFiles", |call| files::list(call, Config).boxed()),
-    Route("POST /configs/create", "Files/CreateFile", |call| files::create(call, Config).boxed()),
-    Route("GET /configs/*", "Files/ListFiles", |call| files::inspect(call, Config).boxed()),
-    Route("POST /configs/*/update", "Files/CreateFile", |call| files::update(call, Config).boxed()),
-    Route("DELETE /configs/*", "Files/RemoveFile", |call| files::remove(call, Config).boxed()),
-    Route("GET /networks", "Networks/ListNetworks", |call| networks::list(call).boxed()),
-    Route("POST /networks/create", "Networks/CreateNetwork", |call| networks::create(call).boxed()),
-    Route("GET /networks/*", "Networks/GetNetwork", |call| networks::inspect(call).boxed()),
-    Route("DELETE /networks/*", "Networks/RemoveNetwork", |call| networks::remove(call).boxed()),
-    Route("GET /volumes", "Control/ListVolumes", |call| volumes::list(call).boxed()),
-    Route("GET /volumes/*", "Control/ListVolumes", |call| volumes::inspect(call).boxed()),
-    Route("GET /images/json", "Control/ListNodes", |call| images::list(call).boxed()),
-    Route("GET /containers/json", "Control/ListTasks", |call| containers::list(call).boxed()),
-    Route("GET /containers/*/json", "Control/GetTask", |call| containers::inspect(call).boxed()),
-    Route("POST /containers/*/wait", "Control/GetTask", |call| containers::wait(call).boxed()),
-    Route("DELETE /containers/*", "Control/GetTask", |call| containers::remove(call).boxed()),
-    Route("GET /containers/*/logs", "Control/TaskLogs", |call| logs::of_container(call).boxed()),
-    Route("GET /containers/*/stats", "Exec/RunCommand", |call| usage::stats(call).boxed()),
-    Route("GET /containers/*/top", "Exec/RunCommand", |call| usage::top(call).boxed()),
-    Route("POST /containers/*/exec", "Exec/RunCommand", |call| exec::create(call).boxed()),
-    Route("POST /exec/*/start", "Exec/RunCommand", |call| exec::start(call).boxed()),
-    Route("POST /exec/*/resize", "Exec/RunCommand", |call| exec::resize(call).boxed()),
-    Route("GET /exec/*/json", "Exec/RunCommand", |call| exec::inspect(call).boxed()),
+    Route("GET /_ping", like(&rules::Control::GetStatus), |call| swarm::ping(call).boxed()),
+    Route("HEAD /_ping", like(&rules::Control::GetStatus), |call| swarm::ping(call).boxed()),
+    Route("GET /version", like(&rules::Control::GetStatus), |call| swarm::version(call).boxed()),
+    Route("GET /info", like(&rules::Control::GetStatus), |call| swarm::info(call).boxed()),
+    Route("POST /auth", like(&rules::Control::CheckLogin), |call| logins::check(call).boxed()),
+    Route("GET /events", like(&rules::Control::WatchEvents), |call| events::watch(call).boxed()),
+    Route("GET /swarm", like(&rules::Control::GetStatus), |call| swarm::inspect(call).boxed()),
+    Route("POST /swarm/update", named(&rules::Identity::GetJoinToken, swarm::update_words), |call| {
+        swarm::update(call).boxed()
+    }),
+    Route("GET /swarm/unlockkey", named(&rules::Files::RotateKey, |_| keys::READ_WORDS.into()), |call| {
+        keys::read(call).boxed()
+    }),
+    Route("POST /swarm/unlock", like(&rules::Files::Unlock), |call| keys::unlock(call).boxed()),
+    Route("GET /system/df", like(&rules::Control::ListVolumes), |call| volumes::disk_usage(call).boxed()),
+    Route("GET /nodes", like(&rules::Control::ListNodes), |call| nodes::list(call).boxed()),
+    Route("GET /nodes/*", like(&rules::Control::GetNode), |call| nodes::inspect(call).boxed()),
+    Route("POST /nodes/*/update", named(&rules::Control::SetNodeAvailability, nodes::update_words), |call| {
+        nodes::update(call).boxed()
+    }),
+    Route("DELETE /nodes/*", like(&rules::Control::RemoveNode), |call| nodes::remove(call).boxed()),
+    Route("GET /services", like(&rules::Control::ListServices), |call| services::list(call).boxed()),
+    Route("POST /services/create", like(&rules::Control::CreateService), |call| services::create(call).boxed()),
+    Route("GET /services/*/logs", like(&rules::Control::TaskLogs), |call| logs::of_service(call).boxed()),
+    Route("GET /services/*", like(&rules::Control::GetService), |call| services::inspect(call).boxed()),
+    Route("POST /services/*/update", named(&rules::Control::UpdateService, services::update_words), |call| {
+        services::update(call).boxed()
+    }),
+    Route("DELETE /services/*", like(&rules::Control::RemoveService), |call| services::remove(call).boxed()),
+    Route("GET /distribution/*/json", like(&rules::Control::ResolveImage), |call| {
+        services::resolve_image(call).boxed()
+    }),
+    Route("GET /tasks", like(&rules::Control::ListTasks), |call| tasks::list(call).boxed()),
+    Route("GET /tasks/*/logs", like(&rules::Control::TaskLogs), |call| logs::of_task(call).boxed()),
+    Route("GET /tasks/*", like(&rules::Control::GetTask), |call| tasks::inspect(call).boxed()),
+    Route("GET /secrets", like(&rules::Files::ListFiles), |call| files::list(call, Secret).boxed()),
+    Route("POST /secrets/create", named(&rules::Files::CreateFile, |_| words::of_file_creation(Secret)), |call| {
+        files::create(call, Secret).boxed()
+    }),
+    Route("GET /secrets/*", like(&rules::Files::ListFiles), |call| files::inspect(call, Secret).boxed()),
+    Route("POST /secrets/*/update", named(&rules::Files::CreateFile, |_| words::of_file_labels(Secret)), |call| {
+        files::update(call, Secret).boxed()
+    }),
+    Route("DELETE /secrets/*", named(&rules::Files::RemoveFile, |_| words::of_file_removal(Secret)), |call| {
+        files::remove(call, Secret).boxed()
+    }),
+    Route("GET /configs", like(&rules::Files::ListFiles), |call| files::list(call, Config).boxed()),
+    Route("POST /configs/create", named(&rules::Files::CreateFile, |_| words::of_file_creation(Config)), |call| {
+        files::create(call, Config).boxed()
+    }),
+    Route("GET /configs/*", like(&rules::Files::ListFiles), |call| files::inspect(call, Config).boxed()),
+    Route("POST /configs/*/update", named(&rules::Files::CreateFile, |_| words::of_file_labels(Config)), |call| {
+        files::update(call, Config).boxed()
+    }),
+    Route("DELETE /configs/*", named(&rules::Files::RemoveFile, |_| words::of_file_removal(Config)), |call| {
+        files::remove(call, Config).boxed()
+    }),
+    Route("GET /networks", like(&rules::Networks::ListNetworks), |call| networks::list(call).boxed()),
+    Route("POST /networks/create", like(&rules::Networks::CreateNetwork), |call| networks::create(call).boxed()),
+    Route("GET /networks/*", like(&rules::Networks::GetNetwork), |call| networks::inspect(call).boxed()),
+    Route("DELETE /networks/*", like(&rules::Networks::RemoveNetwork), |call| networks::remove(call).boxed()),
+    Route("GET /volumes", like(&rules::Control::ListVolumes), |call| volumes::list(call).boxed()),
+    Route("GET /volumes/*", like(&rules::Control::ListVolumes), |call| volumes::inspect(call).boxed()),
+    Route("GET /images/json", like(&rules::Control::ListNodes), |call| images::list(call).boxed()),
+    Route("GET /containers/json", like(&rules::Control::ListTasks), |call| containers::list(call).boxed()),
+    Route("GET /containers/*/json", like(&rules::Control::GetTask), |call| containers::inspect(call).boxed()),
+    Route("POST /containers/*/wait", like(&rules::Control::GetTask), |call| containers::wait(call).boxed()),
+    Route("DELETE /containers/*", like(&rules::Control::GetTask), |call| containers::remove(call).boxed()),
+    Route("GET /containers/*/logs", like(&rules::Control::TaskLogs), |call| logs::of_container(call).boxed()),
+    Route("GET /containers/*/stats", like(&rules::Exec::RunCommand), |call| usage::stats(call).boxed()),
+    Route("GET /containers/*/top", like(&rules::Exec::RunCommand), |call| usage::top(call).boxed()),
+    Route("POST /containers/*/exec", like(&rules::Exec::RunCommand), |call| exec::create(call).boxed()),
+    Route("POST /exec/*/start", like(&rules::Exec::RunCommand), |call| exec::start(call).boxed()),
+    Route("POST /exec/*/resize", like(&rules::Exec::RunCommand), |call| exec::resize(call).boxed()),
+    Route("GET /exec/*/json", like(&rules::Exec::RunCommand), |call| exec::inspect(call).boxed()),
 ];
 
 /// Endpoints that GOAT does not have, by the beginning of their paths, with the remedy.
@@ -157,20 +195,31 @@ pub(super) async fn answer(backend: Backend, caller: Caller, request: http::Requ
 
 async fn dispatch(backend: Backend, caller: Caller, request: http::Request<Incoming>) -> Reply {
     let (version, path) = split_version(request.uri().path())?;
-    let (Route(_, rpc, handler), reference) = find(request.method().as_str(), path)?;
+    let (Route(_, Rights { rule, words }, handler), reference) = find(request.method().as_str(), path)?;
     let caller = gate::docker_caller(&caller, &backend.group_cell);
     let context = RequestContext::new(&caller, backend.group_cell.clone()).for_docker_api();
-    let path = format!("/goat.v1.{rpc}");
     let gate = backend.gate.clone();
     let target = reference.clone();
+    let mut own_words = None;
     let reply = context.clone().scope(async {
-        gate.admit(&path, &caller, &context).await?;
-        handler(Call::read(backend, caller.clone(), (version, reference), request).await?).await
+        let admitted = gate.admit(rule.path, &caller, &context).await;
+        // The body of a denied request is read only for the words of its entry.
+        if words.is_none() || !context.needs_record() {
+            admitted.clone()?;
+        }
+        let call = Call::read(backend, caller.clone(), (version, reference), request).await;
+        if let (Some(words), Ok(call)) = (words, &call) {
+            own_words = Some(words(call));
+        }
+        admitted?;
+        handler(call?).await
     });
-    match reply.await {
+    let reply = reply.await;
+    match reply {
         Ok(response) => Ok(response::while_allowed(response, &context)),
         Err(status) => {
-            gate.record_refusal(&path, &context, target, &status).await;
+            let describe = || AuditRecord::new(own_words.unwrap_or_else(|| rule.describe(&[]).action), target);
+            gate.record_refusal(rule.path, &context, describe, &status).await;
             Err(status)
         }
     }
@@ -179,7 +228,6 @@ async fn dispatch(backend: Backend, caller: Caller, request: http::Request<Incom
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::security::rules::{self, AllowedCallers};
 
     #[test]
     fn versions_outside_the_range_are_refused_with_the_words_of_docker() {
@@ -194,8 +242,8 @@ mod tests {
 
     #[test]
     fn each_endpoint_has_the_roles_of_clients() {
-        for Route(line, rpc, _) in ROUTES {
-            assert!(matches!(rules::find(&format!("/goat.v1.{rpc}")), Some(AllowedCallers::Clients(_))), "{line}");
+        for Route(line, rights, _) in ROUTES {
+            assert!(matches!(rights.rule.callers, rules::Callers::Clients(_)), "{line}");
         }
     }
 

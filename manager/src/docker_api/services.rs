@@ -169,6 +169,11 @@ pub(super) async fn create(call: Call) -> Reply {
     response::created(&value(&docker::ServiceCreateResponse { id: Some(reply.id), warnings }))
 }
 
+/// Returns the audit's words for a refusal of [`update`].
+pub(super) fn update_words(call: &Call) -> String {
+    if call.text("rollback") == "previous" { "service rollback" } else { "service update" }.into()
+}
+
 pub(super) async fn update(call: Call) -> Reply {
     let (seen, group) = (call.number::<u64>("version")?, call.backend.group().await?);
     let (row, previous) = {

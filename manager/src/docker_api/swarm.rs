@@ -164,6 +164,12 @@ fn check_spec(wanted: &docker::SwarmSpec, current: &docker::SwarmSpec) -> Result
     Err(Status::unimplemented(format!("{field} cannot be changed through this API: {remedy}")))
 }
 
+/// Returns the audit's words for a refusal of [`update`].
+pub(super) fn update_words(call: &Call) -> String {
+    let replaces_token = call.flag("rotateWorkerToken") || call.flag("rotateManagerToken");
+    if replaces_token { "cluster join-token" } else { "cluster rotate-key" }.into()
+}
+
 /// Switches autolock, and replaces the unlock key and the join tokens.
 pub(super) async fn update(call: Call) -> Reply {
     let (wanted, group) =

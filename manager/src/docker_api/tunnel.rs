@@ -21,8 +21,6 @@ use crate::rpc::quota::Quota;
 use crate::rpc::streams::until_stopped;
 
 const MAX_DATA_BYTES: usize = 64 << 10;
-/// Largest message.
-pub const MAX_TUNNEL_MESSAGE_BYTES: usize = MAX_DATA_BYTES + 16;
 /// Tunnels in all, and of one caller.
 const MAX_TUNNELS: (usize, usize) = (1_024, 256);
 

@@ -2,9 +2,10 @@
 
 use futures::{StreamExt, stream};
 use goat_core::model::Task;
+use goat_proto::operations::WorkerOperation;
+use goat_proto::released::{collect, input_channel};
 use goat_proto::v1::exec_input::Input;
-use goat_proto::v1::exec_output::Output;
-use goat_proto::v1::{ExecInput, ExecStart, Operation, TaskUsage};
+use goat_proto::v1::{ExecInput, ExecStart, GetUsageRequest, ListProcessesRequest, TaskUsage};
 use goat_system::clock;
 use http::StatusCode;
 use prost::Message;
@@ -21,36 +22,24 @@ use crate::rpc::check_size;
 /// Largest result of a worker. It fits the 4,096 processes that a container may have by default.
 const MAX_RESULT_BYTES: usize = 2 << 20;
 
-fn start_of(task: &Task, operation: Operation, target: &str) -> ExecStart {
-    ExecStart { task: task.id.to_string(), operation: operation.into(), target: target.into(), ..Default::default() }
-}
-
 /// Returns the output of an operation on a task's worker.
 async fn operate(backend: &Backend, start: ExecStart) -> Result<Vec<u8>, Status> {
-    // The end of the input would cancel the operation.
-    let inputs = stream::iter([ExecInput { input: Some(Input::Start(start)) }]).chain(stream::pending());
-    let collect = async {
-        let (mut outputs, mut result) = (exec::open_stream(backend, inputs).await?, Vec::new());
-        while result.len() <= MAX_RESULT_BYTES {
-            match outputs.message().await?.and_then(|message| message.output) {
-                Some(Output::Chunk(chunk)) => result.extend(chunk.data),
-                Some(Output::ExitCode(_)) => return Ok(result),
-                Some(Output::Error(problem)) => return Err(Status::unknown(problem)),
-                Some(Output::StreamId(_) | Output::Taken(_)) => {}
-                None => return Err(Status::unavailable("the connection to the task's worker was lost; try again")),
-            }
-        }
-        Err(Status::out_of_range(format!("the worker's answer is over the limit of {MAX_RESULT_BYTES} bytes")))
+    let (sender, rest) = input_channel();
+    let inputs = stream::iter([ExecInput { input: Some(Input::Start(start)) }]).chain(rest);
+    let result = async {
+        let outputs = exec::open_stream(backend, inputs).await?;
+        collect(sender.exchange(stream::empty(), outputs), MAX_RESULT_BYTES).await
     };
     let late = |_| Status::deadline_exceeded(format!("the task's worker did not answer within {WAIT_TIMEOUT:?}"));
-    tokio::time::timeout(WAIT_TIMEOUT, collect).await.map_err(late)?
+    tokio::time::timeout(WAIT_TIMEOUT, result).await.map_err(late)?
 }
 
 pub(super) async fn top(call: Call) -> Reply {
     let arguments = call.text("ps_args");
     check_size("ps_args", arguments.len(), MAX_REFERENCE_BYTES)?;
     let (_permit, task) = (call.backend.reserve_stream(call.client())?, exec::running_task(&call).await?);
-    let mut start = start_of(&task, Operation::ListProcesses, arguments);
+    let request = ListProcessesRequest { task: task.id.to_string(), ps_arguments: arguments.into() };
+    let mut start = ExecStart::from(WorkerOperation::from(request));
     admission::admit(&call.backend.local_group()?, &mut start).await?;
     let list = operate(&call.backend, start).await?;
     Ok(response::bytes(StatusCode::OK, JSON, list))
@@ -58,7 +47,8 @@ pub(super) async fn top(call: Call) -> Reply {
 
 /// Takes a second, over which the worker averages the use of CPUs.
 async fn measure(backend: &Backend, task: &Task) -> Result<Value, Status> {
-    let usage = TaskUsage::decode(&operate(backend, start_of(task, Operation::Usage, "")).await?[..]);
+    let operation = WorkerOperation::from(GetUsageRequest { task: task.id.to_string() });
+    let usage = TaskUsage::decode(&operate(backend, operation.into()).await?[..]);
     let usage = usage.map_err(|error| Status::internal(format!("the worker's answer is invalid: {error}")))?;
     let group = backend.local_group()?;
     let state = group.view().read();

@@ -59,8 +59,8 @@ use session::pacer::Pacer;
 use session_handle::SessionHandle;
 
 pub use grpc::servers::DispatcherServers;
-pub use logs::{LogChunks, MESSAGE_BYTES};
-pub use orphans::{MAX_CONTAINERS, MAX_REQUEST_BYTES as MAX_ORPHANS_REQUEST_BYTES};
+pub use logs::LogChunks;
+pub use orphans::MAX_CONTAINERS;
 pub use session_manager::SessionManager;
 
 /// Timeout of a worker's first message.

@@ -1,6 +1,6 @@
-//! Enforces the [rules](super::rules) for gRPC and for the Docker API, and records refusals of clients.
+//! Enforces the [rules] for gRPC and for the Docker API, and records refusals of clients.
 
-mod request_target;
+mod first_message;
 
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -10,6 +10,7 @@ use futures::future::{BoxFuture, Either};
 use goat_core::model::access::RequesterKind;
 use goat_core::model::audit::AuditRecord;
 use goat_core::state::command::Refusal;
+use goat_proto::rules::{self, Callers, ClientRule, Rule};
 use goat_system::task_set::TaskSet;
 use goat_tls::{Caller, Role, Subject};
 use tonic::body::Body;
@@ -21,9 +22,9 @@ use tracing::instrument::{Instrument as _, Instrumented};
 
 use super::refusals::RefusalLog;
 use super::requester::{NODE_PREFIX, RequestContext};
-use super::rules::{self, AllowedCallers, ClientRule};
 use crate::raft::Group;
 use crate::raft::group_cell::GroupCell;
+use first_message::FirstMessage;
 
 /// Time that this manager gets to learn of a new role, before it denies a request by the earlier one.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -51,20 +52,28 @@ impl Gate {
     /// Checks the certificate, and then the client's role.
     pub(crate) async fn admit(&self, path: &str, caller: &Caller, context: &RequestContext) -> Result<(), Status> {
         self.check_certificate(path, caller)?;
-        let role = client_rule(path).role;
-        if context.require(role).is_ok() {
+        let rule = client_rule(path);
+        if context.check(|grant| rule.check(grant)).is_ok() {
             return Ok(());
         }
         // Without a leader, the state of this manager decides.
         let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, self.group_cell.linearized()).await;
-        context.require(role).map(drop)
+        context.check(|grant| rule.check(grant)).map(drop)
     }
 
-    /// Records a request that was denied, or a change that has failed without a command. `target` is that of the request.
-    pub(crate) async fn record_refusal(&self, path: &str, context: &RequestContext, target: String, status: &Status) {
-        let rule = client_rule(path);
-        let (record, is_change) =
-            context.description().unwrap_or((AuditRecord::new(rule.action, target), rule.is_change));
+    /// Records a request that was denied, or a change that has failed without a command. `describe` names the request, unless its
+    /// method has done so.
+    pub(crate) async fn record_refusal(
+        &self,
+        path: &str,
+        context: &RequestContext,
+        describe: impl FnOnce() -> AuditRecord,
+        status: &Status,
+    ) {
+        let (record, is_change) = match context.description() {
+            Some((record, is_change)) => (Some(record), is_change),
+            None => (None, client_rule(path).is_recorded),
+        };
         let is_refused = match status.code() {
             Code::PermissionDenied => true,
             // Clients repeat these, and the outcome is not known.
@@ -72,7 +81,7 @@ impl Gate {
             _ => is_change,
         };
         if let Some(group) = self.group_cell.group().filter(|_| is_refused && context.needs_record()) {
-            self.refusals.add(&group, context.requester(), record, status).await;
+            self.refusals.add(&group, context.requester(), record.unwrap_or_else(describe), status).await;
         }
     }
 
@@ -82,27 +91,32 @@ impl Gate {
     {
         let path = request.uri().path().to_owned();
         let context = RequestContext::new(&caller, self.group_cell.clone()).with_headers(request.headers());
+        let rule = rules::find(&path);
+        let first = FirstMessage::default();
+        let describe = || match rule {
+            Some(rule) => rule.describe(&first.bytes()),
+            None => AuditRecord::new("unknown request", ""),
+        };
         if let Err(status) = self.admit(&path, &caller, &context).await {
-            if context.needs_record() {
-                let target = request_target::read(request.into_body(), client_rule(&path).target).await;
-                self.record_refusal(&path, &context, target, &status).await;
+            if context.needs_record() && rule.is_some_and(Rule::reads_request) {
+                first.read(request.into_body()).await;
             }
+            self.record_refusal(&path, &context, describe, &status).await;
             return Ok(status.into_http());
         }
         let span = request_span(&request);
+        let is_described = rule.is_some_and(Rule::reads_request) && context.needs_record();
+        let request = if is_described { request.map(|body| first.watch(body)) } else { request };
         let response = context.clone().scope(inner.call(request).instrument(span)).await?;
         if let Some(status) = Status::from_header_map(response.headers()) {
-            self.record_refusal(&path, &context, String::new(), &status).await;
+            self.record_refusal(&path, &context, describe, &status).await;
         }
         Ok(response)
     }
 }
 
 fn client_rule(path: &str) -> ClientRule {
-    match rules::find(path) {
-        Some(AllowedCallers::Clients(rule)) => rule,
-        _ => ClientRule { action: "member request", ..ClientRule::ANY_ROLE },
-    }
+    rules::find(path).map_or(ClientRule::ANY_ROLE, Rule::for_clients)
 }
 
 fn request_span(request: &http::Request<Body>) -> tracing::Span {
@@ -149,14 +163,15 @@ where
         let is_client =
             matches!(RequestContext::kind_of(caller), RequesterKind::Client | RequesterKind::RestrictedClient);
         // The messages of Raft and of workers have no requester, and wait for nothing.
-        if !is_client && matches!(rules::find(path), None | Some(AllowedCallers::Roles(_))) {
+        let callers = rules::find(path).map(|rule| rule.callers);
+        if !is_client && matches!(callers, None | Some(Callers::Managers | Callers::Workers)) {
             if let Err(status) = self.gate.check_certificate(path, caller) {
                 return refuse(status);
             }
             let span = request_span(&request);
             return Either::Right(self.inner.call(request).instrument(span));
         }
-        let is_tunnel = path == "/goat.v1.Docker/OpenTunnel";
+        let is_tunnel = path == rules::Docker::OpenTunnel.path;
         let caller = if is_tunnel { docker_caller(caller, &self.gate.group_cell) } else { caller.clone() };
         // The clone may not be ready.
         let clone = self.inner.clone();
@@ -221,27 +236,35 @@ fn removed_node_status(id: &str) -> Status {
 }
 
 /// Checks the kind of the caller's certificate against the table.
+#[deny(clippy::wildcard_enum_match_arm)]
 pub fn check(path: &str, caller: &Caller) -> Result<(), Status> {
-    let Some(allowed) = rules::find(path) else {
+    let Some(rule) = rules::find(path) else {
         return Err(Status::unimplemented(format!("there is no {path} on this manager")));
     };
     // Plaintext is allowed only on loopback, at the user's request.
     if caller.is_plaintext {
         return Ok(());
     }
-    match (allowed, &caller.subject) {
-        (AllowedCallers::Anyone, _) => Ok(()),
-        (AllowedCallers::AnyCertificate, _) if caller.certificate_subject().is_some() => Ok(()),
-        (AllowedCallers::Roles(roles), Some(subject)) if roles.contains(&subject.role) => Ok(()),
-        (AllowedCallers::Clients(_), Some(subject)) if subject.role != Role::Worker => Ok(()),
-        (_, Some(subject)) => {
+    let role = caller.subject.as_ref().map(|subject| subject.role);
+    let is_allowed = match rule.callers {
+        Callers::Anyone => true,
+        Callers::AnyCertificate => caller.certificate_subject().is_some(),
+        Callers::Managers => role == Some(Role::Manager),
+        Callers::Workers => matches!(role, Some(Role::Manager | Role::Worker)),
+        Callers::Clients(_) => matches!(role, Some(Role::Manager | Role::Client)),
+    };
+    if is_allowed {
+        return Ok(());
+    }
+    match &caller.subject {
+        Some(subject) => {
             Err(Status::permission_denied(format!("a certificate for a {} does not allow {path}", subject.role)))
         }
-        (_, None) if caller.expired.is_some() => Err(Status::unauthenticated(
+        None if caller.expired.is_some() => Err(Status::unauthenticated(
             "this worker's certificate has expired or is not valid yet, by this manager's clock: the worker requests a \
              new one by itself; if that takes more than a minute, check this clock",
         )),
-        (_, None) => Err(Status::unauthenticated(
+        None => Err(Status::unauthenticated(
             "the caller has no certificate: give goatctl its credentials (--credentials FILE, or a context), or let the \
              machine join",
         )),

@@ -151,7 +151,7 @@ impl RequestContext {
         self.progress.lock().description.clone()
     }
 
-    pub(super) fn needs_record(&self) -> bool {
+    pub(crate) fn needs_record(&self) -> bool {
         self.is_user && !self.is_forwarded && !self.progress.lock().is_recorded
     }
 

@@ -19,6 +19,7 @@ mod leases;
 mod logs;
 mod message_sizes;
 mod node_removal;
+mod operations;
 mod recover;
 mod redirects;
 mod references;

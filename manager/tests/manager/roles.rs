@@ -23,11 +23,13 @@ use crate::security::{SecureManager, call, methods};
 const FOR_VIEWERS: &str = "OpenTunnel RunCommand ListFiles ListImages ListRoutes ListCertificates ListTransfers \
     ListBackupSettings WhatIf WatchManager ListNetworks GetNetwork JoinManager JoinWorker Renew GetAuthority \
     ListRevisions PlanRebalance ListRuns ListServices GetService GetServiceStatus ChangeSettings ListVolumes ListTasks \
-    GetTask TaskLogs ListNodes GetNode GetStatus WatchEvents ListPeers WhoAmI ListAudit";
+    GetTask TaskLogs ListNodes GetNode GetStatus WatchEvents ListPeers WhoAmI ListAudit GetUsage Trace \
+    TraceIngress";
 /// The methods that a deployer gets to in addition.
 const FOR_DEPLOYERS: &str = "CreateFile GetConfig RemoveFile CompareFile PlanPush AddImage RemoveImage CheckStack \
     RecordVolume CreateNetwork RemoveNetwork CreateService UpdateService ScaleService RollBackService SetUpdatePaused \
-    StopTask StartRun StopRun RemoveService ResolveImage ForgetVolume RestoreServices";
+    StopTask StartRun StopRun RemoveService ResolveImage ForgetVolume RestoreServices RemoveVolume FindVolumes \
+    OfferImage UploadChunks";
 const ROUTES_FOR_ADMINS: [&str; 6] = [
     "POST /auth",
     "POST /swarm/update",

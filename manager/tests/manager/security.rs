@@ -205,7 +205,8 @@ async fn every_role_may_call_what_it_needs_and_nothing_else() {
                 Some("Identity") if method.ends_with("/Renew") => role != "nobody",
                 Some(
                     "Identity" | "Control" | "Files" | "Networks" | "Exec" | "Docker" | "Images" | "Routes" | "Stacks"
-                    | "Transfers" | "Outlook" | "Access",
+                    | "Transfers" | "Outlook" | "Access" | "Predictions" | "Webhooks" | "Monitoring" | "TaskOperations"
+                    | "NodeOperations",
                 ) => role == "manager" || role == "client",
                 other => panic!("a service that is not in this test: {other:?}"),
             };

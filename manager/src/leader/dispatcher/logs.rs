@@ -33,8 +33,6 @@ const QUEUE: usize = 2;
 const MAX_STREAMS: usize = 256;
 /// Concurrent log streams and commands of one worker.
 pub(super) const MAX_STREAMS_PER_NODE: usize = 32;
-/// Largest message. Workers send 64 KiB of output at once; earlier versions 256 KiB.
-pub const MESSAGE_BYTES: usize = (256 + 4) << 10;
 
 /// Chunks of output, until the end or an error.
 pub type LogChunks = Pin<Box<dyn Stream<Item = Result<v1::LogChunk, Status>> + Send>>;

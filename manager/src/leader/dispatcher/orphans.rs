@@ -16,8 +16,6 @@ use crate::raft::{Group, reads};
 
 /// Maximum number of containers in one request.
 pub const MAX_CONTAINERS: usize = 1_000;
-/// Largest request. A container has about 100 bytes.
-pub const MAX_REQUEST_BYTES: usize = 128 << 10;
 /// Time for receiving a request and answering it. The worker waits for 15 s.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Requests of one worker that are served at the same time.

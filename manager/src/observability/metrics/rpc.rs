@@ -9,6 +9,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use goat_observe::MetricWriter;
 use goat_observe::metric::{Labels, MetricSource, duration_histogram};
+use goat_proto::rules;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
@@ -18,7 +19,6 @@ use tower_layer::Layer;
 use tower_service::Service;
 
 use crate::metric_names;
-use crate::security::rules::RULES;
 
 const PACKAGE: &str = "/goat.v1.";
 /// Stands for all unknown methods, since callers can invent any number of names.
@@ -55,7 +55,7 @@ impl MetricSource for RpcMetrics {
 }
 
 fn method_name(path: &str) -> &'static str {
-    RULES.iter().find(|(known, _)| *known == path).and_then(|(known, _)| known.strip_prefix(PACKAGE)).unwrap_or(UNKNOWN)
+    rules::find(path).and_then(|rule| rule.path.strip_prefix(PACKAGE)).unwrap_or(UNKNOWN)
 }
 
 impl<S> Layer<S> for RpcMetrics {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use prost::Message;
 
 use super::*;
-use crate::security::rules::RULES;
 
 /// Every method in the `.proto` files, except those that agents serve.
 fn methods() -> BTreeSet<String> {
@@ -30,7 +29,7 @@ fn caller(role: Option<Role>) -> Caller {
 
 #[test]
 fn every_method_has_one_rule() {
-    let ruled: Vec<String> = RULES.iter().map(|(path, _)| (*path).to_owned()).collect();
+    let ruled: Vec<String> = rules::RULES.iter().map(|rule| rule.path.to_owned()).collect();
     assert_eq!(ruled.len(), ruled.iter().collect::<BTreeSet<_>>().len(), "two rules for one method");
     assert_eq!(ruled.into_iter().collect::<BTreeSet<_>>(), methods());
 }
@@ -52,7 +51,8 @@ fn every_role_may_call_exactly_the_methods_of_its_services() {
             Some("Identity") if method.ends_with("/Renew") => [true, true, true, false],
             Some(
                 "Identity" | "Control" | "Files" | "Networks" | "Exec" | "Docker" | "Images" | "Routes" | "Stacks"
-                | "Transfers" | "Outlook" | "Access",
+                | "Transfers" | "Outlook" | "Access" | "Predictions" | "Webhooks" | "Monitoring" | "TaskOperations"
+                | "NodeOperations",
             ) => [true, false, true, false],
             other => panic!("a service that is not in this test: {other:?}"),
         };

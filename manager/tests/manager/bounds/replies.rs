@@ -2,6 +2,7 @@
 
 /// Messages, each with its fields.
 pub const REPLY_FIELDS: &[(&str, &[&str])] = &[
+    ("ArchivePart", &["data"]),
     (
         "Assignment",
         &[
@@ -73,7 +74,9 @@ pub const REPLY_FIELDS: &[(&str, &[&str])] = &[
     ("LossPrediction", &["findings", "managers", "name", "nodes", "services"]),
     ("ManagerAddresses", &["addresses"]),
     ("ManagerProgress", &["leader", "name"]),
+    ("MissingChunks", &["hashes"]),
     ("Network", &["name", "subnet", "labels", "ipv6_subnet"]),
+    ("NetworkStatePart", &["text"]),
     ("NetworkTrace", &["hops"]),
     ("Node", &["id", "name", "state", "availability", "address", "labels"]),
     ("NodeReply", &["warnings", "id", "name"]),
@@ -84,6 +87,8 @@ pub const REPLY_FIELDS: &[(&str, &[&str])] = &[
     ("Placement", &["nodes", "reason", "service"]),
     ("PlanPushReply", &["nodes"]),
     ("PlanRebalanceReply", &["moves"]),
+    ("ProcessList", &["titles", "processes"]),
+    ("ProcessRow", &["values"]),
     (
         "ProgressReply",
         &["name", "cluster_id", "version", "phase", "stance", "backup_problem", "links", "worker_problems"],
@@ -148,6 +153,7 @@ pub const REPLY_FIELDS: &[(&str, &[&str])] = &[
     ("TreeEntry", &["attributes", "link_target", "path", "same_as"]),
     ("Volume", &["name", "node_id", "node", "node_state", "services"]),
     ("VolumeBackups", &["error", "last_snapshot", "volume"]),
+    ("VolumeNames", &["volumes"]),
     ("WantedImage", &["reference"]),
     ("WebhookStatus", &["error", "origin"]),
     ("Welcome", &["cluster_id", "managers", "relayed_to"]),

@@ -10,22 +10,14 @@ use goat_core::model::validate::node::{
 use goat_core::model::validate::routes::MAX_EMAIL_BYTES;
 use goat_core::model::{MAX_MESSAGE_BYTES, MAX_OPERATOR_LABELS};
 use goat_core::state::command::{MAX_REPORT_ERROR_BYTES, MAX_REPORT_ID_BYTES};
-use goat_manager::api::clients::MAX_ACCESS_REQUEST_BYTES;
-use goat_manager::api::exec::MAX_EXEC_MESSAGE_BYTES;
-use goat_manager::api::files::MAX_FILE_REQUEST_BYTES;
-use goat_manager::api::images::MAX_IMAGE_REQUEST_BYTES;
-use goat_manager::api::networks::MAX_NETWORK_REQUEST_BYTES;
+use goat_manager::api::MAX_REFERENCE_BYTES;
 use goat_manager::api::registries::MAX_LOGIN_BYTES;
-use goat_manager::api::routes::MAX_ROUTE_REQUEST_BYTES;
-use goat_manager::api::transfers::MAX_TRANSFER_REQUEST_BYTES;
-use goat_manager::api::{MAX_REFERENCE_BYTES, MAX_REQUEST_BYTES};
-use goat_manager::docker_api::tunnel::MAX_TUNNEL_MESSAGE_BYTES;
+use goat_manager::leader::dispatcher::MAX_CONTAINERS;
 use goat_manager::leader::dispatcher::limits::{
     MAX_HELLO_TASKS, MAX_IMAGE_ANSWER_BYTES, MAX_NAME_BYTES, MAX_PROXY_PROBLEM_BYTES, MAX_REPORTS, MAX_STANCE_BYTES,
     MAX_TRANSFER_REPORTS,
 };
-use goat_manager::leader::dispatcher::{MAX_CONTAINERS, MAX_ORPHANS_REQUEST_BYTES};
-use goat_manager::server::{MAX_JOIN_BYTES, MAX_PING_BYTES};
+use goat_proto::rules::limits::*;
 
 use super::bound::Bound;
 
@@ -65,6 +57,8 @@ pub const BOUNDS: &[(&str, &[&str], Bound)] = &[
     ("CheckStackRequest", &["networks", "files", "changes"], Bound::MessageSize(MAX_REQUEST_BYTES)),
     ("CommandProbe", &["argv"], Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("Constraint", &["label", "value"], Bound::Grouped("spec", MAX_SPEC_BYTES)),
+    ("CopyFromRequest", &["task", "path"], Bound::MessageSize(MAX_EXEC_MESSAGE_BYTES)),
+    ("CopyToRequest", &["task", "directory", "data"], Bound::MessageSize(MAX_EXEC_MESSAGE_BYTES)),
     (
         "CreateFileRequest",
         &["request_id", "kind", "name", "labels", "data"],
@@ -84,6 +78,7 @@ pub const BOUNDS: &[(&str, &[&str], Bound)] = &[
     ("FindCallerRequest", &["addresses"], Bound::ManagersOnly),
     ("FindImageRequest", &["digest"], Bound::MessageSize(MAX_IMAGE_REQUEST_BYTES)),
     ("FindOrphansRequest", &["containers"], Bound::MaxCount(MAX_CONTAINERS)),
+    ("FindVolumesRequest", &["node", "volumes"], Bound::MessageSize(MAX_EXEC_MESSAGE_BYTES)),
     ("ForgetVolumeRequest", &["request_id"], Bound::Grouped("request_id", ID_BYTES)),
     ("ForgetVolumeRequest", &["name"], Bound::MaxBytes(goat_core::model::volume::MAX_NAME_BYTES)),
     ("ForgetVolumeRequest", &["node_id"], Bound::MaxBytes(ID_BYTES)),
@@ -93,12 +88,14 @@ pub const BOUNDS: &[(&str, &[&str], Bound)] = &[
     ("GetConfigRequest", &["name"], Bound::MessageSize(MAX_FILE_REQUEST_BYTES)),
     ("GetJoinTokenRequest", &["request_id", "role"], Bound::MessageSize(MAX_JOIN_BYTES)),
     ("GetNetworkRequest", &["name", "page"], Bound::MessageSize(MAX_NETWORK_REQUEST_BYTES)),
+    ("GetNetworkStateRequest", &["node"], Bound::MessageSize(MAX_EXEC_MESSAGE_BYTES)),
     ("GetNodeRequest", &["reference"], Bound::MaxBytes(MAX_REFERENCE_BYTES)),
     ("GetObjectsRequest", &["manifest", "chunks"], Bound::MessageSize(MAX_PING_BYTES)),
     ("GetServiceRequest", &["reference"], Bound::MaxBytes(MAX_REFERENCE_BYTES)),
     ("GetServiceStatusRequest", &["reference"], Bound::MaxBytes(MAX_REFERENCE_BYTES)),
     ("GetTaskFilesRequest", &["task_id"], Bound::MessageSize(MAX_FILE_REQUEST_BYTES)),
     ("GetTaskRequest", &["reference"], Bound::MaxBytes(MAX_REFERENCE_BYTES)),
+    ("GetUsageRequest", &["task"], Bound::MessageSize(MAX_EXEC_MESSAGE_BYTES)),
     ("Grant", &["role", "stacks", "rights"], Bound::MessageSize(MAX_JOIN_BYTES)),
     ("GrpcProbe", &["service"], Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("HealthCheck", &["method", "headers"], Bound::Grouped("spec", MAX_SPEC_BYTES)),
@@ -130,9 +127,11 @@ pub const BOUNDS: &[(&str, &[&str], Bound)] = &[
         Bound::MessageSize(MAX_ACCESS_REQUEST_BYTES),
     ),
     ("ListBackupSettingsRequest", &["page"], Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
+    ("ListBackupsRequest", &["node", "volume"], Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
     ("ListClientsRequest", &["after"], Bound::MessageSize(MAX_JOIN_BYTES)),
     ("ListFilesRequest", &["kind"], Bound::MessageSize(MAX_FILE_REQUEST_BYTES)),
     ("ListNodesRequest", &["page"], Bound::MaxBytes(MAX_REFERENCE_BYTES)),
+    ("ListProcessesRequest", &["task", "ps_arguments"], Bound::MessageSize(MAX_EXEC_MESSAGE_BYTES)),
     ("ListRevisionsRequest", &["reference"], Bound::MaxBytes(MAX_REFERENCE_BYTES)),
     ("ListRoutesRequest", &["page"], Bound::MessageSize(MAX_ROUTE_REQUEST_BYTES)),
     ("ListRunsRequest", &["reference"], Bound::MaxBytes(MAX_REFERENCE_BYTES)),
@@ -145,6 +144,7 @@ pub const BOUNDS: &[(&str, &[&str], Bound)] = &[
     ("Mount", &["propagation", "source", "target"], Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("MoveVolumesRequest", &["node", "request_id", "volumes"], Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
     ("NetworkAttachment", &["name", "aliases", "ip", "mac_address"], Bound::Grouped("spec", MAX_SPEC_BYTES)),
+    ("OfferImageRequest", &["node", "manifest"], Bound::MessageSize(MAX_EXEC_MESSAGE_BYTES)),
     ("PemCertificate", &["chain", "key"], Bound::MessageSize(MAX_ROUTE_REQUEST_BYTES)),
     ("PingForRequest", &["node_id", "address"], Bound::MessageSize(MAX_PING_BYTES)),
     ("PingRequest", &["node_id"], Bound::MessageSize(MAX_PING_BYTES)),
@@ -164,6 +164,8 @@ pub const BOUNDS: &[(&str, &[&str], Bound)] = &[
     ("RemoveNodeRequest", &["reference"], Bound::MaxBytes(MAX_REFERENCE_BYTES)),
     ("RemoveServiceRequest", &["request_id"], Bound::Grouped("request_id", ID_BYTES)),
     ("RemoveServiceRequest", &["reference"], Bound::MaxBytes(MAX_REFERENCE_BYTES)),
+    ("RemoveVolumeRequest", &["node_id", "volume"], Bound::MessageSize(MAX_EXEC_MESSAGE_BYTES)),
+    ("RemoveWebhookRequest", &["request_id"], Bound::MessageSize(MAX_REQUEST_BYTES)),
     ("RenewRequest", &["certificate_request"], Bound::MessageSize(MAX_JOIN_BYTES)),
     ("ResolveImageRequest", &["image"], Bound::MaxBytes(MAX_IMAGE_REFERENCE_BYTES)),
     ("RestartPolicy", &["condition"], Bound::Grouped("spec", MAX_SPEC_BYTES)),
@@ -232,6 +234,7 @@ pub const BOUNDS: &[(&str, &[&str], Bound)] = &[
     ("SetRoleRequest", &["request_id", "name"], Bound::MessageSize(MAX_ACCESS_REQUEST_BYTES)),
     ("SetUpdatePausedRequest", &["request_id"], Bound::Grouped("request_id", ID_BYTES)),
     ("SetUpdatePausedRequest", &["reference"], Bound::MaxBytes(MAX_REFERENCE_BYTES)),
+    ("SetWebhookRequest", &["request_id", "url", "authorities"], Bound::MessageSize(MAX_REQUEST_BYTES)),
     ("Settings", &["acme_email"], Bound::MaxBytes(MAX_EMAIL_BYTES)),
     ("Settings", &["acme_directory"], Bound::MaxBytes(MAX_ACME_TEXT_BYTES)),
     ("Settings", &["acme_ca"], Bound::MaxBytes(MAX_CHAIN_BYTES)),
@@ -252,6 +255,9 @@ pub const BOUNDS: &[(&str, &[&str], Bound)] = &[
     ("TaskReport", &["reason", "container_id"], Bound::Truncated(MAX_REPORT_ID_BYTES)),
     ("TaskReport", &["error"], Bound::Truncated(MAX_REPORT_ERROR_BYTES)),
     ("TaskReports", &["reports"], Bound::MaxCount(MAX_REPORTS)),
+    ("TestWebhookRequest", &["request_id"], Bound::MessageSize(MAX_REQUEST_BYTES)),
+    ("TraceIngressRequest", &["node", "port"], Bound::MessageSize(MAX_EXEC_MESSAGE_BYTES)),
+    ("TraceRequest", &["task", "destination"], Bound::MessageSize(MAX_EXEC_MESSAGE_BYTES)),
     ("TransferLeaderRequest", &["to"], Bound::MaxBytes(MAX_REFERENCE_BYTES)),
     ("TransferProgress", &["note", "snapshot"], Bound::Truncated(MAX_TRANSFER_TEXT_BYTES)),
     ("TransferReport", &["error"], Bound::Truncated(MAX_TRANSFER_TEXT_BYTES)),
@@ -266,6 +272,7 @@ pub const BOUNDS: &[(&str, &[&str], Bound)] = &[
     ("UpdateServiceRequest", &["reference"], Bound::MaxBytes(MAX_REFERENCE_BYTES)),
     ("UpdateServiceRequest", &["message"], Bound::MaxBytes(MAX_MESSAGE_BYTES)),
     ("UpgradeClusterRequest", &["request_id"], Bound::Grouped("request_id", ID_BYTES)),
+    ("UploadChunksRequest", &["node", "chunk"], Bound::MessageSize(MAX_CHUNK_REQUEST_BYTES)),
     ("VolumeOptions", &["labels", "driver", "options"], Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("VolumeReport", &["volumes"], Bound::MaxCount(2 * goat_core::model::volume::MAX_REPORTED)),
     ("VolumeSelection", &["transfer_id", "volume"], Bound::MessageSize(MAX_COPY_REQUEST_BYTES)),

@@ -1,11 +1,14 @@
 //! Starts what a user has requested. Copying, measuring and removing a volume look like commands to the streams.
+//! [`goat_proto::released`] reads their outputs.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, TryFutureExt};
 use goat_core::model::Driver;
-use goat_proto::v1::{ExecStart, Operation, TaskUsage};
+use goat_proto::operations::WorkerOperation;
+use goat_proto::released::operation_of;
+use goat_proto::v1::{ExecStart, TaskUsage};
 use prost::Message;
 use tokio::time::Instant;
 
@@ -20,52 +23,56 @@ const INPUT_BUFFER_BYTES: usize = 64 << 10;
 const SAMPLE_TIME: Duration = Duration::from_secs(1);
 
 pub(super) async fn start(task_id: &str, start: ExecStart, deps: &SessionDeps) -> Result<AttachedCommand, String> {
-    let ExecStart { command: argv, env, user, workdir, terminal, operation, target, .. } = start;
-    let ((input, archive), task) = (tokio::io::duplex(INPUT_BUFFER_BYTES), find_task(task_id, deps).await);
+    let operation = operation_of(&start).map_err(|_| "the worker is too old for this operation; upgrade it")?;
+    let ExecStart { command: argv, env, user, workdir, terminal, .. } = start;
+    let task = find_task(task_id, deps).await;
+    let Some(operation) = operation else {
+        let ((meta, runtime), terminal) = (task?, terminal.map(super::size));
+        let command = UserCommand { argv, env, user, workdir, terminal };
+        return runtime.attach(&meta, &command).await.map_err(|error| error.to_string());
+    };
+    let (input, archive) = tokio::io::duplex(INPUT_BUFFER_BYTES);
     let (networks, images) = (&deps.signals.networks, deps.signals.images.clone());
     let docker = deps.runtimes.get(Driver::Docker).cloned().ok_or("the worker has no Docker runtime");
     let of_store = |error: std::io::Error| Error::agent(error.to_string());
-    let output =
-        match Operation::try_from(operation).map_err(|_| "the worker is too old for this operation; upgrade it")? {
-            Operation::Command => {
-                let ((meta, runtime), terminal) = (task?, terminal.map(super::size));
-                return runtime
-                    .attach(&meta, &UserCommand { argv, env, user, workdir, terminal })
-                    .await
-                    .map_err(|error| error.to_string());
-            }
-            Operation::CopyFrom => {
-                let (meta, runtime) = task?;
-                runtime.copy_from(&meta, &target).await.map_err(|error| error.to_string())?
-            }
-            Operation::CopyTo => {
-                let (meta, runtime) = task?;
-                output_of(async move { runtime.copy_to(&meta, &target, archive).await.map(|()| Vec::new()) })
-            }
-            Operation::Usage => output_of(measure(task?).map_ok(|usage| usage.encode_to_vec())),
-            Operation::ListProcesses => {
-                let (meta, runtime) = task?;
-                output_of(async move { runtime.list_processes(&meta, &target).await })
-            }
-            Operation::RemoveVolume => {
-                let runtime = docker?;
-                output_of(async move { runtime.remove_volume(&target).await.map(|()| Vec::new()) })
-            }
-            Operation::FindVolumes => {
-                once(docker?.find_volumes(&argv).await.map_err(|error| error.to_string())?.join("\n").into_bytes())
-            }
-            Operation::ListBackups => {
-                let transfers = deps.signals.transfers.clone();
-                output_of(async move { transfers.list_backups(env, &target).await.map_err(Error::agent) })
-            }
-            Operation::OfferImage => output_of(async move { images.offer(archive).await.map_err(of_store) }),
-            Operation::UploadChunks => {
-                output_of(async move { images.upload(archive).await.map(|()| Vec::new()).map_err(of_store) })
-            }
-            Operation::Trace => once(trace::from_task(networks, task?.0.task, &target).await?.encode_to_vec()),
-            Operation::TraceIngress => once(trace::from_outside(networks, &target).await?.encode_to_vec()),
-            Operation::NetworkState => once(diagnostics::describe(networks).await.into_bytes()),
-        };
+    let output = match operation {
+        WorkerOperation::CopyFrom(request) => {
+            let (meta, runtime) = task?;
+            runtime.copy_from(&meta, &request.path).await.map_err(|error| error.to_string())?
+        }
+        WorkerOperation::CopyTo(request) => {
+            let (meta, runtime) = task?;
+            output_of(async move { runtime.copy_to(&meta, &request.directory, archive).await.map(|()| Vec::new()) })
+        }
+        WorkerOperation::GetUsage(_) => output_of(measure(task?).map_ok(|usage| usage.encode_to_vec())),
+        WorkerOperation::ListProcesses(request) => {
+            let (meta, runtime) = task?;
+            output_of(async move { runtime.list_processes(&meta, &request.ps_arguments).await })
+        }
+        WorkerOperation::RemoveVolume(request) => {
+            let runtime = docker?;
+            output_of(async move { runtime.remove_volume(&request.volume).await.map(|()| Vec::new()) })
+        }
+        WorkerOperation::FindVolumes(request) => {
+            let found = docker?.find_volumes(&request.volumes).await.map_err(|error| error.to_string())?;
+            once(found.join("\n").into_bytes())
+        }
+        WorkerOperation::ListBackups(request) => {
+            let transfers = deps.signals.transfers.clone();
+            output_of(async move { transfers.list_backups(env, &request.volume).await.map_err(Error::agent) })
+        }
+        WorkerOperation::OfferImage(_) => output_of(async move { images.offer(archive).await.map_err(of_store) }),
+        WorkerOperation::UploadChunks(_) => {
+            output_of(async move { images.upload(archive).await.map(|()| Vec::new()).map_err(of_store) })
+        }
+        WorkerOperation::Trace(request) => {
+            once(trace::from_task(networks, task?.0.task, &request.destination).await?.encode_to_vec())
+        }
+        WorkerOperation::TraceIngress(request) => {
+            once(trace::from_outside(networks, &request.port).await?.encode_to_vec())
+        }
+        WorkerOperation::GetNetworkState(_) => once(diagnostics::describe(networks).await.into_bytes()),
+    };
     Ok(AttachedCommand { input: Box::pin(input), output, control: Box::new(EndsWithOutput) })
 }
 

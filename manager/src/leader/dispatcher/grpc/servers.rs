@@ -4,6 +4,7 @@
 use std::convert::Infallible;
 use std::task::{Context, Poll};
 
+use goat_proto::rules::Dispatcher::{FindOrphans, PushLogs, Session};
 use goat_proto::v1::dispatcher_server::DispatcherServer;
 use tonic::body::Body;
 use tonic::codegen::BoxFuture;
@@ -12,12 +13,12 @@ use tonic::{Request, Status};
 use tower_service::Service;
 
 use super::session_codec::{self, FromWorker};
+use crate::leader::dispatcher::Dispatcher;
 use crate::leader::dispatcher::limits::permit;
-use crate::leader::dispatcher::orphans::{self, REQUEST_TIMEOUT};
-use crate::leader::dispatcher::{Dispatcher, logs};
+use crate::leader::dispatcher::orphans::REQUEST_TIMEOUT;
 
-const SESSION: &str = "/goat.v1.Dispatcher/Session";
-const FIND_ORPHANS: &str = "/goat.v1.Dispatcher/FindOrphans";
+const SESSION: &str = Session.path;
+const FIND_ORPHANS: &str = FindOrphans.path;
 
 /// The servers of the dispatcher.
 #[derive(Debug, Clone)]
@@ -30,7 +31,7 @@ pub struct DispatcherServers {
 impl DispatcherServers {
     pub fn new(dispatcher: Dispatcher) -> Self {
         let with_limit = |bytes| DispatcherServer::new(dispatcher.clone()).max_decoding_message_size(bytes);
-        let (orphans, logs) = (with_limit(orphans::MAX_REQUEST_BYTES), with_limit(logs::MESSAGE_BYTES));
+        let (orphans, logs) = (with_limit(FindOrphans.max_request_bytes), with_limit(PushLogs.max_request_bytes));
         Self { dispatcher, orphans, logs }
     }
 

@@ -12,7 +12,6 @@
 use bytes::{BufMut as _, Bytes};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
-use goat_proto::MAX_MESSAGE_BYTES;
 use goat_proto::v1::{ManagerMessage, WorkerMessage};
 use http_body_util::{BodyDataStream, StreamBody};
 use hyper::body::Frame;
@@ -26,6 +25,7 @@ use tonic::{Code, Status};
 pub(crate) type Messages = BoxStream<'static, Result<ManagerMessage, Status>>;
 
 const HEADER_BYTES: usize = 5;
+const MAX_MESSAGE_BYTES: usize = goat_proto::rules::Dispatcher::Session.max_request_bytes;
 /// Elements of one list in a message. [`crate::leader::dispatcher::limits`] has the exact limits, which are lower, and names the fields.
 const MAX_ELEMENTS: usize = 1 << 16;
 /// Larger than all field numbers in these messages. Decoding skips unknown fields.
