@@ -9,6 +9,8 @@ pub(crate) mod address;
 mod connect;
 pub mod credentials;
 pub(crate) mod expiry;
+mod operations;
+mod outlook;
 mod retry;
 
 use std::cell::{Cell, RefCell};
@@ -17,6 +19,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use address::{Address, Addresses};
+use futures::Stream;
 use goat_core::model::RequestId;
 use goat_proto::MAX_MESSAGE_BYTES;
 use goat_proto::v1::control_client::ControlClient;
@@ -24,9 +27,7 @@ use goat_proto::v1::exec_client::ExecClient;
 use goat_proto::v1::{self, ExecInput, ExecOutput, ListTasksReply, ListTasksRequest, ReadOptions};
 use goat_system::backoff::Backoff;
 use goat_tls::Transport;
-use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 
@@ -40,10 +41,13 @@ pub use goat_proto::v1::files_client::FilesClient;
 pub use goat_proto::v1::identity_client::IdentityClient;
 pub use goat_proto::v1::images_client::ImagesClient;
 pub use goat_proto::v1::networks_client::NetworksClient;
-pub use goat_proto::v1::outlook_client::OutlookClient;
+pub use goat_proto::v1::node_operations_client::NodeOperationsClient;
 pub use goat_proto::v1::routes_client::RoutesClient;
 pub use goat_proto::v1::stacks_client::StacksClient;
+pub use goat_proto::v1::task_operations_client::TaskOperationsClient;
 pub use goat_proto::v1::transfers_client::TransfersClient;
+pub use goat_proto::v1::webhooks_client::WebhooksClient;
+pub use operations::UPLOAD_PART_BYTES;
 pub use retry::is_connection_lost;
 
 /// Timeout of the last read of a command that the user has interrupted.
@@ -75,8 +79,8 @@ macro_rules! impl_stub {
 }
 
 impl_stub! {
-    AccessClient, FilesClient, IdentityClient, ImagesClient, NetworksClient, OutlookClient, RoutesClient, StacksClient,
-    TransfersClient
+    AccessClient, FilesClient, IdentityClient, ImagesClient, NetworksClient, NodeOperationsClient, RoutesClient,
+    StacksClient, TaskOperationsClient, TransfersClient
 }
 
 /// Returns a new request ID for one mutation. Retries of the mutation must use the same ID.
@@ -334,13 +338,24 @@ impl Client {
 
     /// Runs a command. Unlike other requests, this one is not repeated, since the command may have run.
     /// Uses the manager that has answered the last request.
-    pub async fn exec(&self, inputs: mpsc::Receiver<ExecInput>) -> Result<Streaming<ExecOutput>, Failure> {
+    pub async fn exec(
+        &self,
+        inputs: impl Stream<Item = ExecInput> + Send + 'static,
+    ) -> Result<Streaming<ExecOutput>, Failure> {
+        let mut client = ExecClient::new(self.last_channel()?);
+        let answer = self.within_timeout(client.run_command(inputs)).await?;
+        answer.map(|outputs| outputs.into_inner()).map_err(|status| Failure::from_status(&status))
+    }
+
+    /// Returns the connection to the manager that has answered the last request.
+    fn last_channel(&self) -> Result<Channel, Failure> {
         let channel = self.channels.borrow()[self.preferred.get()].clone();
-        let channel = channel.ok_or_else(|| Failure::new(Exit::Unreachable, "the connection was lost"))?;
-        let mut client = ExecClient::new(channel);
-        let answer = timeout(self.timeout, client.run_command(ReceiverStream::new(inputs))).await;
-        let late = || Failure::new(Exit::TimedOut, format!("no answer within {}", format_seconds(self.timeout)));
-        answer.map_err(|_| late())?.map(|outputs| outputs.into_inner()).map_err(|status| Failure::from_status(&status))
+        channel.ok_or_else(|| Failure::new(Exit::Unreachable, "the connection was lost"))
+    }
+
+    async fn within_timeout<T>(&self, call: impl Future<Output = T>) -> Result<T, Failure> {
+        let late = |_| Failure::new(Exit::TimedOut, format!("no answer within {}", format_seconds(self.timeout)));
+        timeout(self.timeout, call).await.map_err(late)
     }
 
     pub async fn list_tasks(&self, request: ListTasksRequest) -> Result<ListTasksReply, Failure> {

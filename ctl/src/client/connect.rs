@@ -10,9 +10,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
+use goat_proto::v1::TunnelData;
 use goat_proto::v1::docker_client::DockerClient;
-use goat_proto::v1::outlook_client::OutlookClient;
-use goat_proto::v1::{ManagerProgress, TunnelData, WatchManagerRequest};
 use goat_tls::{Connector, Role, Transport};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
@@ -100,13 +99,6 @@ pub async fn open_channel(address: Uri, transport: Transport, within: Duration) 
 }
 
 impl Client {
-    /// Opens the stream of a manager's progress, on a new connection: the previous one may be the reason why a stream has ended.
-    pub async fn watch_manager(&self) -> Result<Streaming<ManagerProgress>, Failure> {
-        self.channels.borrow_mut().fill(None);
-        let open = async |channel, _| OutlookClient::new(channel).watch_manager(WatchManagerRequest {}).await;
-        self.try_managers(self.timeout, open).await
-    }
-
     /// Opens a tunnel to the Docker API of a manager. Each one has its own connection, so that a client that does not read
     /// stops no other.
     pub async fn open_tunnel(&self) -> Result<(mpsc::Sender<TunnelData>, Streaming<TunnelData>), Failure> {

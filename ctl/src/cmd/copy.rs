@@ -1,13 +1,15 @@
 //! `cp`: copies files from or into the container of a task, as a tar archive that is kept in a temporary file.
 
 use std::fs::File;
-use std::io::{self, Read, Seek};
+use std::io::{self, Read, Seek, Write};
 use std::path::Path;
 
-use goat_proto::v1::Operation;
+use bytes::Bytes;
+use futures::stream;
+use goat_proto::v1::{ArchivePart, CopyFromRequest, CopyToRequest};
 
-use super::exec::{find_task, operate};
-use crate::client::Client;
+use super::exec::find_task;
+use crate::client::{Client, TaskOperationsClient, UPLOAD_PART_BYTES};
 use crate::command_context::CommandContext;
 use crate::exit::Exit;
 use crate::exit::Failure;
@@ -41,7 +43,9 @@ async fn download(client: &Client, task: &str, path: &str, to: &Path) -> Result<
     // The node decides what the archive contains, so only the requested name leaves this directory.
     let staging = tempfile::tempdir_in(to.parent().unwrap_or(to)).map_err(failed(to))?;
     let mut archive = tempfile::tempfile_in(&staging).map_err(failed(to))?;
-    operate(client, (Operation::CopyFrom, task, path.trim_end_matches("/.")), io::empty(), &mut archive).await?;
+    let request = CopyFromRequest { task: task.into(), path: path.trim_end_matches("/.").into() };
+    let store = |part: ArchivePart| archive.write_all(&part.data).map_err(failed(to));
+    client.download(request, TaskOperationsClient::copy_from, store).await?;
     archive.rewind().and_then(|()| tar::Archive::new(archive).unpack(&staging)).map_err(failed(to))?;
     move_into_place(&staging.path().join(name), to).map_err(failed(to))
 }
@@ -58,15 +62,30 @@ fn move_into_place(from: &Path, to: &Path) -> io::Result<()> {
 async fn upload(client: &Client, from: &Path, task: &str, path: &str) -> Result<(), Failure> {
     find_task(client, task).await?;
     // Extracting nothing shows whether the path is a directory.
-    let probe =
-        operate(client, (Operation::CopyTo, task, path), io::repeat(0).take(EMPTY_ARCHIVE_BYTES), &mut io::sink())
-            .await;
+    let probe = extract(client, task, path, io::repeat(0).take(EMPTY_ARCHIVE_BYTES)).await;
     let (dir, name) = match (probe, path.rsplit_once('/').unwrap_or(("", path))) {
         (Ok(()), _) => (path, from.file_name().map_or(Path::new("."), Path::new)),
         (Err(failure), (_, name)) if name.is_empty() || failure.exit != Exit::Failed => return Err(failure),
         (Err(_), (dir, name)) => (if dir.is_empty() { "/" } else { dir }, Path::new(name)),
     };
-    operate(client, (Operation::CopyTo, task, dir), pack(from, name).map_err(failed(from))?, &mut io::sink()).await
+    extract(client, task, dir, pack(from, name).map_err(failed(from))?).await
+}
+
+/// Extracts an archive into a directory of the task.
+async fn extract(
+    client: &Client,
+    task: &str,
+    dir: &str,
+    mut archive: impl Read + Send + 'static,
+) -> Result<(), Failure> {
+    let read_part = move || {
+        let mut part = vec![0; UPLOAD_PART_BYTES];
+        // After an error, the worker refuses the incomplete archive.
+        let length = archive.read(&mut part).ok().filter(|length| *length > 0)?;
+        Some(Bytes::from(part).slice(..length))
+    };
+    let first = CopyToRequest { task: task.into(), directory: dir.into(), ..Default::default() };
+    client.upload(first, stream::iter(std::iter::from_fn(read_part)), TaskOperationsClient::copy_to).await.map(drop)
 }
 
 fn pack(from: &Path, name: &Path) -> io::Result<File> {

@@ -15,9 +15,8 @@ use serde_json::{Value, json};
 use tar::{Builder, Header};
 use tonic::Streaming;
 
-use super::exec::operate;
 use super::snapshot::{io_failure, temp_file_for};
-use crate::client::Control;
+use crate::client::{Control, NodeOperationsClient};
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{format_bytes, rfc3339};
@@ -266,7 +265,12 @@ impl DebugBundle {
 
 async fn network_state<'a>(context: &CommandContext, node: &'a Node) -> (&'a str, Result<Vec<u8>, Failure>) {
     let mut text = Vec::new();
-    let done = operate(&context.client, (Operation::NetworkState, &node.id, ""), std::io::empty(), &mut text).await;
+    let append = |part: NetworkStatePart| {
+        text.extend(part.text);
+        Ok(())
+    };
+    let request = GetNetworkStateRequest { node: node.id.clone() };
+    let done = context.client.download(request, NodeOperationsClient::get_network_state, append).await;
     (&node.name, done.map(|()| text))
 }
 

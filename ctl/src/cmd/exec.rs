@@ -5,16 +5,17 @@ use std::io::{self, IsTerminal, Read, stdin};
 use goat_proto::EXEC_INPUT_WINDOW;
 use goat_proto::v1::exec_input::Input;
 use goat_proto::v1::exec_output::Output;
-use goat_proto::v1::{EndOfInput, ExecInput, ExecOutput, ExecStart, GetTaskRequest, Operation, TerminalSize};
+use goat_proto::v1::{EndOfInput, ExecInput, ExecOutput, ExecStart, GetTaskRequest, TerminalSize};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use crate::cli::ExecArgs;
 use crate::client::{Client, Control};
 use crate::command_context::CommandContext;
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::output::pipe::Pipe;
 
 /// Messages that may wait to be sent.
@@ -37,7 +38,7 @@ pub async fn exec(context: &CommandContext, args: ExecArgs) -> Result<(), Failur
     let start = ExecStart { task: task.clone(), command, env, user, workdir, terminal, ..Default::default() };
     inputs.try_send(message(Input::Start(start))).expect("the queue is empty");
     find_task(&context.client, &task).await?;
-    let outputs = context.client.exec(queued).await?;
+    let outputs = context.client.exec(ReceiverStream::new(queued)).await?;
     let raw = args.tty.then(RawTerminal::enter).transpose()?;
     // Has an element for each message with input that the worker has not acknowledged.
     let (window, unacked) = mpsc::channel(EXEC_INPUT_WINDOW);
@@ -60,44 +61,6 @@ pub async fn exec(context: &CommandContext, args: ExecArgs) -> Result<(), Failur
 pub(super) async fn find_task(client: &Client, reference: &str) -> Result<(), Failure> {
     let request = GetTaskRequest { reference: reference.to_owned(), ..GetTaskRequest::default() };
     client.unary(request, Control::get_task).await.map(drop)
-}
-
-/// Runs an operation other than a command on a worker. `input` is sent to it, and its output is written to `sink`.
-pub(super) async fn operate(
-    client: &Client,
-    (operation, task, target): (Operation, &str, &str),
-    input: impl Read + Send + 'static,
-    sink: &mut impl io::Write,
-) -> Result<(), Failure> {
-    let start =
-        ExecStart { operation: operation.into(), task: task.into(), target: target.into(), ..Default::default() };
-    start_operation(client, start, input, sink).await
-}
-
-/// Like [`operate`], for an operation with further arguments.
-pub(super) async fn start_operation(
-    client: &Client,
-    start: ExecStart,
-    input: impl Read + Send + 'static,
-    sink: &mut impl io::Write,
-) -> Result<(), Failure> {
-    let ((inputs, queued), (window, mut unacked)) = (mpsc::channel(QUEUE), mpsc::channel(EXEC_INPUT_WINDOW));
-    inputs.try_send(message(Input::Start(start))).expect("the queue is empty");
-    // The worker cancels the operation when the last sender is dropped.
-    let (mut outputs, sender) = (client.exec(queued).await?, inputs.clone());
-    std::thread::spawn(move || send_input(input, &sender, &window));
-    loop {
-        match outputs.message().await.ok().flatten().and_then(|output| output.output) {
-            Some(Output::Chunk(chunk)) => sink.write_all(&chunk.data)?,
-            Some(Output::Taken(_) | Output::StreamId(_)) => unacked.try_recv().unwrap_or_default(),
-            Some(Output::ExitCode(_)) => return Ok(()),
-            Some(Output::Error(problem)) => return Err(Failure::failed(problem)),
-            None => {
-                return Err(Failure::new(Exit::Unreachable, "the connection was lost before the end")
-                    .with_hint("repeat the command"));
-            }
-        }
-    }
 }
 
 fn message(input: Input) -> ExecInput {

@@ -2,12 +2,10 @@
 
 use futures::StreamExt;
 use goat_core::model::TaskState;
-use goat_proto::v1::{ListTasksRequest, Operation, Task, TaskUsage};
-use prost::Message;
+use goat_proto::v1::{GetUsageRequest, ListTasksRequest, Task, TaskUsage};
 use serde_json::json;
 
-use super::exec::operate;
-use crate::client::Client;
+use crate::client::{Client, TaskOperationsClient};
 use crate::command_context::CommandContext;
 use crate::describe::task_name;
 use crate::exit::{Failure, print_stderr};
@@ -35,10 +33,8 @@ async fn measure<'a>(context: &CommandContext, task: &'a Task) -> Option<(&'a Ta
 }
 
 pub async fn usage_of(client: &Client, task: &Task) -> Result<TaskUsage, String> {
-    let mut output = Vec::new();
-    let done = operate(client, (Operation::Usage, &task.id, ""), std::io::empty(), &mut output).await;
-    done.map_err(|failure| failure.message)?;
-    TaskUsage::decode(&output[..]).map_err(|error| error.to_string())
+    let usage = client.operate(GetUsageRequest { task: task.id.clone() }, TaskOperationsClient::get_usage).await;
+    usage.map_err(|failure| failure.message)
 }
 
 fn row((task, usage): (&Task, TaskUsage)) -> Vec<String> {

@@ -3,14 +3,11 @@
 pub mod backup;
 pub mod transfer;
 
-use std::io;
-
-use goat_proto::v1::{ForgetVolumeRequest, Operation, Volume};
+use goat_proto::v1::{ForgetVolumeRequest, RemoveVolumeRequest, Volume};
 use serde_json::json;
 
-use super::exec::operate;
 use super::file::report;
-use crate::client::{Control, new_request_id};
+use crate::client::{Control, NodeOperationsClient, new_request_id};
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, or_dash, rfc3339};
@@ -73,8 +70,8 @@ async fn remove(
 ) -> Result<(), Failure> {
     let Volume { name, node, node_id, .. } = volume.clone();
     if !keeps_data {
-        let deleted =
-            operate(&context.client, (Operation::RemoveVolume, &node_id, &name), io::empty(), &mut io::sink()).await;
+        let request = RemoveVolumeRequest { node_id: node_id.clone(), volume: name.clone() };
+        let deleted = context.client.operate(request, NodeOperationsClient::remove_volume).await;
         deleted.map_err(|failure| failure.with_hint(format!("if {node} is lost, --forget deletes only the record")))?;
     }
     let request = ForgetVolumeRequest { request_id: new_request_id(), name, node_id };

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use goat_proto::v1::{WebhookRequest, WebhookStatus};
+use goat_proto::v1::{GetWebhookRequest, RemoveWebhookRequest, SetWebhookRequest, TestWebhookRequest, WebhookStatus};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::WebhookCommand;
-use crate::client::{Client, OutlookClient, new_request_id};
+use crate::client::{Client, WebhooksClient, new_request_id};
 use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure};
 use crate::rows::non_empty;
@@ -16,9 +16,8 @@ use crate::rows::non_empty;
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-async fn change(client: &Client, request: WebhookRequest) -> Result<WebhookStatus, Failure> {
-    let request = WebhookRequest { request_id: new_request_id(), ..request };
-    client.unary(request, OutlookClient::change_webhook).await
+async fn get(client: &Client) -> Result<WebhookStatus, Failure> {
+    client.webhook(GetWebhookRequest {}, WebhooksClient::get_webhook).await
 }
 
 fn read_url(url: String) -> Result<String, Failure> {
@@ -35,7 +34,8 @@ fn read_url(url: String) -> Result<String, Failure> {
 }
 
 async fn test(client: &Client) -> Result<WebhookStatus, Failure> {
-    let mut status = change(client, WebhookRequest { sends_test: true, ..WebhookRequest::default() }).await?;
+    let request = TestWebhookRequest { request_id: new_request_id() };
+    let mut status = client.webhook(request, WebhooksClient::test_webhook).await?;
     let deadline = Instant::now() + TEST_TIMEOUT;
     let hint = "the leader keeps trying; `goatctl cluster webhook set` changes the URL";
     while status.waiting > 0 {
@@ -50,7 +50,7 @@ async fn test(client: &Client) -> Result<WebhookStatus, Failure> {
             );
         }
         sleep(POLL_INTERVAL).await;
-        status = change(client, WebhookRequest::default()).await?;
+        status = get(client).await?;
     }
     Ok(status)
 }
@@ -58,15 +58,17 @@ async fn test(client: &Client) -> Result<WebhookStatus, Failure> {
 pub async fn run(context: &CommandContext, command: Option<WebhookCommand>) -> Result<(), Failure> {
     let client = &context.client;
     let WebhookStatus { origin, waiting, dropped, error } = match command {
-        None => change(client, WebhookRequest::default()).await?,
+        None => get(client).await?,
         Some(WebhookCommand::Test) => test(client).await?,
         Some(WebhookCommand::Rm) => {
-            change(client, WebhookRequest { url: Some(String::new()), ..WebhookRequest::default() }).await?
+            client
+                .webhook(RemoveWebhookRequest { request_id: new_request_id() }, WebhooksClient::remove_webhook)
+                .await?
         }
         Some(WebhookCommand::Set { url, ca }) => {
             let authorities = ca.as_deref().map(super::route::read_pem).transpose()?.unwrap_or_default();
-            change(client, WebhookRequest { url: Some(read_url(url)?), authorities, ..WebhookRequest::default() })
-                .await?
+            let request = SetWebhookRequest { request_id: new_request_id(), url: read_url(url)?, authorities };
+            client.webhook(request, WebhooksClient::set_webhook).await?
         }
     };
     if context.out.is_json() {

@@ -8,7 +8,7 @@ use goat_proto::v1::{Finding, LossPrediction, Placement, ServiceEffect, WhatIfRe
 use serde_json::{Value, json};
 
 use crate::cli::WhatIfArgs;
-use crate::client::{Client, OutlookClient};
+use crate::client::Client;
 use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, rfc3339};
@@ -21,13 +21,9 @@ const MAX_STATUS_TASKS: u32 = 20_000;
 /// Lines of each part of a preview.
 const MAX_PREVIEW_LINES: usize = 20;
 
-async fn ask(client: &Client, request: WhatIfRequest) -> Result<WhatIfReply, Failure> {
-    client.unary(request, OutlookClient::what_if).await
-}
-
 /// Returns `None` if the manager is too old or too busy: the command that asks has another purpose.
 async fn ask_briefly(client: &Client, request: WhatIfRequest) -> Option<WhatIfReply> {
-    tokio::time::timeout(SUMMARY_TIMEOUT, ask(client, WhatIfRequest { time_limit_ms: SUMMARY_TIME_MS, ..request }))
+    tokio::time::timeout(SUMMARY_TIMEOUT, client.what_if(WhatIfRequest { time_limit_ms: SUMMARY_TIME_MS, ..request }))
         .await
         .ok()?
         .ok()
@@ -39,9 +35,9 @@ pub fn is_survived(loss: &LossPrediction, is_strict: bool) -> bool {
 
 pub async fn run(context: &CommandContext, WhatIfArgs { machines, by, strict }: WhatIfArgs) -> Result<(), Failure> {
     let request = WhatIfRequest { machines, label: by.unwrap_or_default(), ..WhatIfRequest::default() };
-    let mut all = ask(&context.client, request.clone()).await?;
+    let mut all = context.client.what_if(request.clone()).await?;
     while all.unexamined > 0 {
-        let more = ask(&context.client, WhatIfRequest { skip: all.losses.len() as u32, ..request.clone() }).await?;
+        let more = context.client.what_if(WhatIfRequest { skip: all.losses.len() as u32, ..request.clone() }).await?;
         all.losses.extend(more.losses);
         all.unexamined = more.unexamined;
     }
@@ -188,7 +184,7 @@ pub(super) struct Preview(Option<WhatIfReply>);
 impl Preview {
     /// `is_wanted`: the preview is the purpose of the command, which therefore waits for it, and fails without it.
     pub async fn of(client: &Client, change: WhatIfRequest, is_wanted: bool) -> Result<Self, Failure> {
-        Ok(Self(if is_wanted { Some(ask(client, change).await?) } else { ask_briefly(client, change).await }))
+        Ok(Self(if is_wanted { Some(client.what_if(change).await?) } else { ask_briefly(client, change).await }))
     }
 
     fn placements(&self) -> impl Iterator<Item = &Placement> {

@@ -14,7 +14,7 @@ use super::cache::{Loaded, Pace};
 use super::location::Location;
 use super::shared_state::Dashboard;
 use super::test_cluster::TestStatus;
-use crate::client::{AccessClient, Client, Control, OutlookClient};
+use crate::client::{AccessClient, Client, Control};
 use crate::cmd::{clients, last_output, stats};
 use crate::describe::task_name;
 use crate::exit::Failure;
@@ -203,9 +203,7 @@ impl View<'_> {
 
     pub fn what_if(&self, machine: &str) -> Loaded<v1::WhatIfReply> {
         let request = v1::WhatIfRequest { machines: vec![machine.into()], ..Default::default() };
-        self.slow(format!("what-if {machine}"), PREDICTED, async |client| {
-            client.unary(request, OutlookClient::what_if).await
-        })
+        self.slow(format!("what-if {machine}"), PREDICTED, async |client| client.what_if(request).await)
     }
 
     /// Returns the use of resources by the ids of tasks. A task that cannot be measured is left out.

@@ -12,6 +12,7 @@ mod managers;
 mod monitoring;
 mod reads;
 mod references;
+mod released;
 mod restore;
 mod run;
 mod snapshot;

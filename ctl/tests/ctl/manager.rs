@@ -9,6 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio_stream::wrappers::TcpListenerStream;
+use tonic::service::Routes;
 
 use crate::cluster::{ClusterState, FakeCluster, TaskBehavior};
 use crate::control::{FakeControl, Fault};
@@ -37,15 +38,20 @@ impl Drop for Manager {
 impl Manager {
     /// Starts the first manager of a new cluster.
     pub fn start() -> Self {
-        Self::serve(FakeCluster::new())
+        Self::start_with(Routes::default())
+    }
+
+    /// Like [`Manager::start`], with further services.
+    pub fn start_with(others: Routes) -> Self {
+        Self::serve(FakeCluster::new(), others)
     }
 
     /// Starts another manager of the same cluster.
     pub fn start_peer(&self) -> Self {
-        Self::serve(self.control.cluster.clone())
+        Self::serve(self.control.cluster.clone(), Routes::default())
     }
 
-    fn serve(cluster: Arc<FakeCluster>) -> Self {
+    fn serve(cluster: Arc<FakeCluster>, others: Routes) -> Self {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
         listener.set_nonblocking(true).expect("it can wait");
         let address = listener.local_addr().expect("the listener is bound").to_string();
@@ -57,7 +63,7 @@ impl Manager {
             let served = tonic::transport::Server::builder()
                 .http2_keepalive_interval(Some(KEEPALIVE))
                 .http2_keepalive_timeout(Some(KEEPALIVE))
-                .add_service(service)
+                .add_routes(others.add_service(service))
                 .serve_with_incoming(TcpListenerStream::new(listener));
             served.await.expect("a server on loopback does not fail");
         });

@@ -6,11 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::{StreamExt, stream};
 use goat_core::model::node::FORMAT_LABEL;
 use goat_core::model::{ServiceSpec, volume as mounts};
-use goat_proto::v1::{ExecStart, Node, Operation, RecordVolumeRequest, Volume};
+use goat_proto::v1::{FindVolumesRequest, Node, RecordVolumeRequest, Volume};
 use tokio::time::timeout;
 
-use crate::client::{Client, StacksClient, new_request_id};
-use crate::cmd::exec::start_operation;
+use crate::client::{Client, NodeOperationsClient, StacksClient, new_request_id};
 use crate::cmd::node::has_docker;
 use crate::command_context::CommandContext;
 use crate::compose::{Rules, Stack};
@@ -69,9 +68,8 @@ async fn search(client: &Client, stack: &Stack, names: &BTreeSet<&String>) -> Re
         nodes.iter().zip(&answers).filter(|(_, answer)| answer.is_none()).map(|(node, _)| &*node.name).collect();
     let mut found = Vec::new();
     for name in names {
-        let has_it = |(_, answer): &(&Node, &Option<String>)| {
-            answer.iter().flat_map(|text| text.lines()).any(|line| line == *name)
-        };
+        let has_it =
+            |(_, answer): &(&Node, &Option<Vec<String>>)| answer.iter().flatten().any(|volume| volume == *name);
         match &nodes.iter().zip(&answers).filter(has_it).map(|(node, _)| node).collect::<Vec<_>>()[..] {
             [] if stack.external_volumes.contains(*name) => {
                 let unknown =
@@ -93,16 +91,14 @@ async fn search(client: &Client, stack: &Stack, names: &BTreeSet<&String>) -> Re
     Ok(found)
 }
 
-/// Returns the volumes that a node has, one in each line; `None` if it does not say so.
-async fn ask(client: &Client, node: &Node, names: &BTreeSet<&String>) -> Option<String> {
+/// Returns the volumes that a node has; `None` if it does not say so.
+async fn ask(client: &Client, node: &Node, names: &BTreeSet<&String>) -> Option<Vec<String>> {
     if node.state != "ready" || !node.labels.contains_key(FORMAT_LABEL) {
         return None;
     }
-    let (command, operation) = (names.iter().copied().cloned().collect(), Operation::FindVolumes.into());
-    let (start, mut answer) =
-        (ExecStart { operation, task: node.id.clone(), command, ..Default::default() }, Vec::new());
-    timeout(client.timeout(), start_operation(client, start, std::io::empty(), &mut answer)).await.ok()?.ok()?;
-    String::from_utf8(answer).ok()
+    let request = FindVolumesRequest { node: node.id.clone(), volumes: names.iter().copied().cloned().collect() };
+    let answer = timeout(client.timeout(), client.operate(request, NodeOperationsClient::find_volumes)).await;
+    Some(answer.ok()?.ok()?.volumes)
 }
 
 pub async fn record(context: &CommandContext, Found { name, node }: &Found) -> Result<(), Failure> {

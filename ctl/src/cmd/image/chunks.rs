@@ -2,12 +2,14 @@
 //! The image is read twice, and never stored: once for its manifest, and once for the chunks that a node lacks.
 
 use std::collections::BTreeSet;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 
+use bytes::Bytes;
 use fastcdc::v2020::StreamCDC;
 use goat_proto::images::{Hash, MAX_CHUNK_BYTES, pack};
 use goat_proto::v1::{ImageFile, ImageManifest};
 use indicatif::ProgressBar;
+use tokio::sync::mpsc;
 
 use super::docker;
 
@@ -53,19 +55,20 @@ fn cut(archive: impl Read, mut visit: impl FnMut(Hash, &[u8]) -> io::Result<()>)
     Ok(ImageManifest { files })
 }
 
-/// Writes the missing chunks as a node expects them, and adds their bytes to `sent`. Blocks.
+/// Compresses and sends the missing chunks, and adds their bytes to `sent`. Blocks.
 pub fn send(
     id: &str,
     mut missing: BTreeSet<Hash>,
     bar: &ProgressBar,
-    mut to: impl Write,
+    to: mpsc::Sender<Bytes>,
     sent: &mut u64,
 ) -> io::Result<()> {
-    let write = |hash, chunk: &[u8]| {
+    let write = |hash, chunk: &[u8]| -> io::Result<()> {
         if missing.remove(&hash) {
             let packed = pack(chunk)?;
-            to.write_all(&[&(packed.len() as u32).to_be_bytes()[..], &packed].concat())?;
-            *sent += packed.len() as u64;
+            let length = packed.len() as u64;
+            to.blocking_send(packed.into()).map_err(|_| io::ErrorKind::BrokenPipe)?;
+            *sent += length;
         }
         Ok(())
     };

@@ -3,20 +3,22 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::io::{self, Cursor};
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::stream;
 use goat_proto::images::Hash;
-use goat_proto::v1::{AddImageRequest, Operation, PlanPushRequest, PushedImage};
+use goat_proto::v1::{AddImageRequest, OfferImageRequest, PlanPushRequest, PushedImage, UploadChunksRequest};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use prost::Message;
+use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
+use tokio_stream::wrappers::ReceiverStream;
 
 use super::docker::{self, LocalImage};
 use super::{SHORT_DIGEST, chunks, list};
-use crate::client::{Client, ImagesClient, new_request_id};
-use crate::cmd::exec::operate;
+use crate::client::{Client, ImagesClient, NodeOperationsClient, UPLOAD_PART_BYTES, new_request_id};
 use crate::exit::{Exit, Failure, print_stderr};
 use crate::output::format_bytes;
 use crate::terminal::printable_line;
@@ -128,8 +130,10 @@ impl Upload<'_> {
 
     /// Returns the chunks that a node lacks.
     async fn offer(&mut self, node: &str, manifest: &[u8]) -> Result<BTreeSet<Hash>, Failure> {
-        let mut missing = Vec::new();
-        operate(self.client, (Operation::OfferImage, node, ""), Cursor::new(manifest.to_vec()), &mut missing).await?;
+        let first = OfferImageRequest { node: node.into(), ..Default::default() };
+        let parts = stream::iter(Vec::from_iter(manifest.chunks(UPLOAD_PART_BYTES).map(Bytes::copy_from_slice)));
+        let answer = self.client.upload(first, parts, NodeOperationsClient::offer_image).await?;
+        let missing: Vec<u8> = answer.into_iter().flat_map(|part| part.hashes).collect();
         self.sent_bytes += manifest.len() as u64;
         Ok(Hash::split(&missing).collect())
     }
@@ -139,13 +143,15 @@ impl Upload<'_> {
         if missing.is_empty() {
             return Ok(());
         }
-        let (reader, writer) = io::pipe().map_err(|error| self.unreadable(error))?;
+        let (writer, packed) = mpsc::channel(1);
         let (id, bar, mut sent) = (self.local.id.clone(), self.bar(&format!("sending to {node}")), 0);
         let reading = spawn_blocking(move || (chunks::send(&id, missing, &bar, writer, &mut sent), sent));
-        let uploaded = operate(self.client, (Operation::UploadChunks, node, ""), reader, &mut io::sink()).await;
+        let first = UploadChunksRequest { node: node.into(), ..Default::default() };
+        let uploaded =
+            self.client.upload(first, ReceiverStream::new(packed), NodeOperationsClient::upload_chunks).await;
         let (read, sent) = reading.await.map_err(|panic| self.unreadable(panic))?;
         self.sent_bytes += sent;
-        uploaded.and_then(|()| read.map_err(|error| self.unreadable(error)))?;
+        uploaded.and_then(|_| read.map_err(|error| self.unreadable(error)))?;
         match self.offer(node, manifest).await?.len() {
             0 => Ok(()),
             count => Err(Failure::failed(format!("{count} parts of the image {} have not arrived", self.name))),

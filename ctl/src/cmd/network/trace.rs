@@ -1,11 +1,10 @@
 //! `network trace`: the way of a connection, as the worker at its beginning reports it.
 
 use goat_core::model::TaskState;
-use goat_proto::v1::{ListTasksRequest, NetworkTrace, Operation, TraceHop};
-use prost::Message;
+use goat_proto::v1::{ListTasksRequest, NetworkTrace, TraceHop, TraceIngressRequest, TraceRequest};
 use serde_json::json;
 
-use crate::cmd::exec::operate;
+use crate::client::{NodeOperationsClient, TaskOperationsClient};
 use crate::command_context::CommandContext;
 use crate::exit::Failure;
 
@@ -15,17 +14,15 @@ const OUTSIDE: &str = "outside";
 pub async fn run(context: &CommandContext, from: &str, to: &str) -> Result<(), Failure> {
     // An operation goes to the manager that has answered the last request.
     context.client.get_status().await?;
-    let (operation, source, target) = if from == OUTSIDE {
+    let trace = if from == OUTSIDE {
         let no_port = || Failure::usage(format!("{to:?} has no port")).with_hint("name a node and a port, as in w1:80");
         let (node, port) = to.split_once(':').ok_or_else(no_port)?;
-        (Operation::TraceIngress, node.to_owned(), port)
+        let request = TraceIngressRequest { node: node.into(), port: port.into() };
+        context.client.operate(request, NodeOperationsClient::trace_ingress).await?
     } else {
-        (Operation::Trace, task_of(context, from).await, to)
+        let request = TraceRequest { task: task_of(context, from).await, destination: to.into() };
+        context.client.operate(request, TaskOperationsClient::trace).await?
     };
-    let mut output = Vec::new();
-    operate(&context.client, (operation, &source, target), std::io::empty(), &mut output).await?;
-    let trace = NetworkTrace::decode(&output[..])
-        .map_err(|error| Failure::failed(format!("the worker's answer is invalid: {error}")))?;
     print(context, &trace)?;
     match trace.delivered {
         true => Ok(()),

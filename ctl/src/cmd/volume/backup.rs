@@ -2,16 +2,14 @@
 
 use goat_proto::convert::{DUMP_METHOD, PAUSE_METHOD, STOP_METHOD};
 use goat_proto::v1::{
-    BackUpVolumeRequest, Backup, BackupList, BackupSettings, BackupStore, ExecStart, Operation, RestoreVolumeRequest,
+    BackUpVolumeRequest, Backup, BackupSettings, BackupStore, ListBackupsRequest, RestoreVolumeRequest,
     SetBackupsRequest, VolumeBackups,
 };
-use prost::Message;
 use serde_json::json;
 
 use super::transfer;
 use crate::cli::{BackupArgs, RestoreArgs, StoreFlags};
-use crate::client::{Client, TransfersClient, new_request_id};
-use crate::cmd::exec::start_operation;
+use crate::client::{Client, NodeOperationsClient, TransfersClient, new_request_id};
 use crate::cmd::file::report;
 use crate::cmd::node::has_docker;
 use crate::command_context::CommandContext;
@@ -153,19 +151,12 @@ pub async fn list(
     flags: StoreFlags,
 ) -> Result<(), Failure> {
     let known = stored_settings(&context.client, name).await?;
-    let BackupStore { repository, password_secret, credentials_secret } = store_of(flags, known.store, name)?;
-    let start = ExecStart {
-        operation: Operation::ListBackups.into(),
-        task: if let Some(node) = node { node } else { reader_of(context, name).await? },
-        target: name.into(),
-        command: vec![repository, password_secret, credentials_secret],
-        ..ExecStart::default()
+    let request = ListBackupsRequest {
+        store: Some(store_of(flags, known.store, name)?),
+        node: if let Some(node) = node { node } else { reader_of(context, name).await? },
+        volume: name.into(),
     };
-    let mut answer = Vec::new();
-    start_operation(&context.client, start, std::io::empty(), &mut answer).await?;
-    let backups = BackupList::decode(&answer[..])
-        .map_err(|error| Failure::failed(format!("the worker's list: {error}")))?
-        .backups;
+    let backups = context.client.operate(request, NodeOperationsClient::list_backups).await?.backups;
     let at_ms = |it: &Backup| {
         it.time.parse::<jiff::Timestamp>().ok().and_then(|at| at.as_millisecond().try_into().ok()).unwrap_or(0)
     };
