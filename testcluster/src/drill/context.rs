@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::checks::Checks;
-use super::hosting::{host, listen_for_signals};
+use super::hosting::{host, listen_for_signals, remove_directory};
 use super::report::{Measurements, Outcome};
 use super::run_checks::{Exemptions, check_instances, check_task_runs, doubled, notable};
 use super::topology::OnDisconnect;
@@ -310,6 +310,9 @@ impl DrillContext {
         };
         let dir = supervised.dir();
         supervised.end(keeps).await?;
+        if !keeps {
+            remove_directory(&dir)?;
+        }
         Ok(keeps.then_some(dir))
     }
 

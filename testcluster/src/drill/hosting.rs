@@ -1,6 +1,6 @@
 //! Starts the cluster of a drill, and handles the signals that interrupt it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use goat_system::task_set::TaskSet;
 use tokio::signal::unix::{SignalKind, signal};
@@ -32,6 +32,15 @@ pub(super) async fn host(options: &DrillOptions) -> Result<SupervisedCluster, Er
             supervised.end(true).await?;
             Err(error)
         }
+    }
+}
+
+/// Removes what a drill has added to the directory of its cluster, which has ended. A cluster removes only its own files, since users
+/// can choose its directory. That of a drill belongs to the drill alone.
+pub(super) fn remove_directory(dir: &Path) -> Result<(), Error> {
+    match std::fs::remove_dir_all(dir) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Error::io("remove", dir)(error)),
+        _ => Ok(()),
     }
 }
 
