@@ -17,8 +17,10 @@ use bollard::{Docker, query_parameters as query};
 use goat_testcluster::cli::control::ControlClient;
 use goat_testcluster::cluster::layout::RuntimeKind;
 use goat_testcluster::cluster::{echo, leftovers, runtime};
+use goat_tests::cluster::{Cluster, Output};
+use goat_tests::wait::until;
 
-use common::{TestCluster, left_over, text, wait_for};
+use common::{echoes, free_port, kill_supervisor, left_over};
 
 const MAX_HEAD_BYTES: usize = 64 << 10;
 
@@ -70,7 +72,7 @@ fn serve(mut client: UnixStream, proxy: &Proxy) -> std::io::Result<()> {
         }
         bytes.extend_from_slice(&part[..read]);
     };
-    let head = text(&bytes[..end]).to_lowercase();
+    let head = String::from_utf8_lossy(&bytes[..end]).to_lowercase();
     let line = head.lines().next().unwrap_or_default().to_owned();
     proxy.requests.lock().expect("nobody panics with it").push(line.clone());
     let is_create = line.contains("/containers/create");
@@ -108,19 +110,17 @@ fn pass_on(mut client: UnixStream, request: &[u8], is_kept: bool) -> std::io::Re
 }
 
 /// Starts a cluster with workers that use a daemon at a user's socket.
-fn cluster() -> Option<(TestCluster, Arc<Proxy>)> {
+fn cluster(port: u16) -> Option<(Cluster, Arc<Proxy>)> {
     if UnixStream::connect(machine_socket()).is_err() {
         eprintln!("not run: no Docker daemon responds");
         return None;
     }
-    let cluster = TestCluster::new();
+    let cluster = Cluster::stopped();
     let socket = cluster.dir.with_file_name("user").join("docker.sock");
     let proxy = Proxy::start(&socket);
-    let port = cluster.port.to_string();
     let host = format!("unix://{}", socket.display());
-    let args = ["up", "-d", "--managers", "1", "--workers", "2", "--port", &port];
-    let output = cluster.command(&args).env("DOCKER_HOST", host).output().expect("testcluster can be started");
-    assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+    let up = format!("up -d --managers 1 --workers 2 --port {port}");
+    Output::of(cluster.testcluster_command(&up).env("DOCKER_HOST", host)).ok();
     Some((cluster, proxy))
 }
 
@@ -152,8 +152,9 @@ async fn images() -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn workers_use_the_daemon_of_docker_host_and_down_removes_all_containers() {
-    let Some((cluster, proxy)) = cluster() else { return };
-    assert!(cluster.echoes("hello"));
+    let port = free_port();
+    let Some((cluster, proxy)) = cluster(port) else { return };
+    assert!(echoes(port, "hello"));
     let create = |version: &str| format!("post {version}/containers/create");
     assert!(proxy.has_seen(&create("/v1.41")) || proxy.has_seen(&create("")), "workers must use it too");
     let nodes = nodes(&cluster.dir);
@@ -162,9 +163,9 @@ async fn workers_use_the_daemon_of_docker_host_and_down_removes_all_containers()
 
     // A killed supervisor leaves its containers running. `down` reads the address of the daemon from the cluster's
     // directory, without DOCKER_HOST.
-    cluster.kill_supervisor();
+    kill_supervisor(&cluster);
     assert!(containers(&nodes).await > 0);
-    cluster.ok(&["down"]);
+    cluster.testcluster("down");
     assert_eq!(containers(&nodes).await, 0);
     let users = images().await.into_iter().filter(|name| name.contains("-s")).count();
     assert!(users > 0 || images().await.is_empty(), "the image must have no names unless another cluster uses it");
@@ -174,14 +175,14 @@ async fn workers_use_the_daemon_of_docker_host_and_down_removes_all_containers()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_container_that_is_still_being_created_is_removed_as_well() {
     const DELAY_MS: u64 = 500;
-    let Some((cluster, proxy)) = cluster() else { return };
+    let Some((cluster, proxy)) = cluster(free_port()) else { return };
     let nodes = nodes(&cluster.dir);
     proxy.create_delay_ms.store(DELAY_MS, Ordering::SeqCst);
     let control = ControlClient::open(&cluster.dir).await.expect("it runs");
     let spec = echo::spec("late", RuntimeKind::Docker, 2, Path::new("/echo"));
     control.client().expect("a client").create_service(spec).await.expect("created");
-    wait_for("the creation of a container is requested", || proxy.late.load(Ordering::SeqCst) > 0);
-    cluster.ok(&["down"]);
+    until("the creation of a container is requested", || proxy.late.load(Ordering::SeqCst) > 0);
+    cluster.testcluster("down");
     let created = || proxy.late.load(Ordering::SeqCst);
     let before = created();
     // By then the daemon has completed all delayed requests.

@@ -2,7 +2,7 @@
 
 mod common;
 
-use std::time::Duration;
+use std::process::Stdio;
 
 use goat_proto::v1::ServiceSpec;
 use goat_testcluster::cli::supervisor::SupervisedCluster;
@@ -10,18 +10,26 @@ use goat_testcluster::cluster::layout::RuntimeKind;
 use goat_testcluster::cluster::{Options, echo};
 use goat_testcluster::drill::Checks;
 use goat_testcluster::{ControlClient, Recorder};
+use goat_tests::cluster::{Cluster, command, program};
+use goat_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use common::{SOON, TestCluster, lock_machine, testcluster, text};
+use common::{status, up};
 
 /// `drill` is a name, which options may follow. The report may contain further measurements.
 fn passes(drill: &str, measures: &[&str]) {
-    let _lock = lock_machine();
-    let output = testcluster(&format!("drill {drill} --runtime process -o json").split(' ').collect::<Vec<_>>());
+    let _turn = Cluster::stopped();
+    let mut command = command(program("testcluster"), &format!("drill {drill} --runtime process -o json"));
+    let child = command.stdout(Stdio::piped()).spawn().expect("testcluster can be started");
+    let directory = format!("goat-drill-{}-", child.id());
+    let output = child.wait_with_output().expect("it ends");
     let report: Value = serde_json::from_slice(&output.stdout)
-        .unwrap_or_else(|error| panic!("{error}: {}{}", text(&output.stdout), text(&output.stderr)));
+        .unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(&output.stdout)));
     assert!(output.status.success(), "{report:#}");
+    let names = std::fs::read_dir("/tmp").expect("it is readable").flatten().map(|entry| entry.file_name());
+    let left: Vec<_> = names.filter(|name| name.to_string_lossy().starts_with(&directory)).collect();
+    assert!(left.is_empty(), "the drill has left {left:?} in /tmp");
     assert_eq!(report["passed"], true, "{report:#}");
     for role in ["keep", "stop", "stop-if-isolated"] {
         assert!(report["doubled"][role].is_number(), "{report:#}");
@@ -129,6 +137,11 @@ fn leadership_is_transferred_on_request() {
 }
 
 #[test]
+fn a_cluster_is_recovered_from_its_last_manager() {
+    passes("quorum-recover", &[]);
+}
+
+#[test]
 fn a_cluster_is_restored_from_an_automatic_snapshot() {
     passes("snapshot-restore", &["restore command", "restore start to healthy, three managers"]);
 }
@@ -140,17 +153,17 @@ fn services_that_were_removed_or_changed_by_mistake_are_restored() {
 
 #[test]
 fn a_drill_can_use_a_running_cluster_without_changing_it() {
-    let cluster = TestCluster::new();
-    cluster.up(&["--no-echo"]);
-    let printed = cluster.ok(&["drill", "leader-transfer"]);
+    let cluster = Cluster::stopped();
+    up(&cluster, "--no-echo");
+    let printed = cluster.testcluster("drill leader-transfer");
     assert!(printed.contains("PASS leader-transfer (1 of 1 repeats)"), "{printed}");
-    assert_eq!(cluster.status()["members"].as_array().map(Vec::len), Some(6));
-    cluster.ok(&["down"]);
+    assert_eq!(status(&cluster)["members"].as_array().map(Vec::len), Some(6));
+    cluster.testcluster("down");
 }
 
 /// Runs a test while no other test cluster is running.
 fn alone(test: impl Future<Output = ()>) {
-    let _lock = lock_machine();
+    let _turn = Cluster::stopped();
     tokio::runtime::Runtime::new().expect("a runtime").block_on(test);
 }
 
@@ -168,7 +181,7 @@ fn a_recorder_detects_a_lost_acknowledged_write() {
         let supervised = supervised(dir.path(), 0).await;
         let client = supervised.wait_for_leader().await.expect("it forms");
         let recorder = Recorder::start(&client, 1, 100.0);
-        recorder.first_write_after(Instant::now(), SOON).await.expect("writes are accepted");
+        recorder.first_write_after(Instant::now(), WAIT_TIMEOUT).await.expect("writes are accepted");
         let services = client.services().await.expect("listed");
         let stolen = services[0].spec.as_ref().expect("it has one").name.clone();
         client.remove_service(&stolen).await.expect("removed");
@@ -192,15 +205,9 @@ fn the_checks_detect_an_empty_slot_and_a_dead_task_reported_as_running() {
         let spec = echo::spec("one", RuntimeKind::Process, 2, program);
         client.create_service(ServiceSpec { max_per_node: 1, ..spec }).await.expect("created");
         let find_unfilled_slot = async |is_wanted: fn(Option<&str>) -> bool| {
-            let deadline = Instant::now() + SOON;
-            loop {
-                let found = checks.find_unfilled_slot().await.expect("answered");
-                if is_wanted(found.as_deref()) {
-                    return;
-                }
-                assert!(Instant::now() < deadline, "{found:?}");
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
+            let check =
+                async || is_wanted(checks.find_unfilled_slot().await.expect("answered").as_deref()).then_some(());
+            eventually("the check has the expected result", check).await;
         };
         find_unfilled_slot(|found| found.is_none()).await;
         let tasks = client.tasks(false).await.expect("listed");

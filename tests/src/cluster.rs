@@ -4,15 +4,17 @@
 //! Arguments are given as one line, which is split at white space. Text in single quotes is one argument.
 
 use std::path::PathBuf;
-use std::process::{Child, Command};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::process::{Child, Command, Stdio};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use serde_json::Value;
 
-/// Held while a cluster exists: on a small machine, two clusters at the same time would lack CPU and hold elections.
+use crate::cores::{self, Reservation};
+pub use crate::wait::{WAIT_TIMEOUT, until, wait_for};
+
+/// Held while a test uses a cluster: a process has one at a time, so that the gate knows what a job needs.
 static CLUSTER_LOCK: Mutex<()> = Mutex::new(());
-pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const SHARED_WORKERS: usize = 3;
 
 /// The result of a program that has ended.
 #[derive(Debug)]
@@ -116,35 +118,51 @@ pub fn has_docker() -> bool {
     responds
 }
 
-/// Calls `check` until it returns a value; fails after [`WAIT_TIMEOUT`].
-pub fn wait_for<T>(condition: &str, mut check: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        if let Some(value) = check() {
-            return value;
-        }
-        assert!(Instant::now() < deadline, "not within {} s: {condition}", WAIT_TIMEOUT.as_secs());
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
-/// Waits until `holds` returns `true`; fails after [`WAIT_TIMEOUT`].
-pub fn until(condition: &str, mut holds: impl FnMut() -> bool) {
-    wait_for(condition, || holds().then_some(()));
-}
-
 #[derive(Debug)]
 pub struct Cluster {
     /// The addresses of the managers in the form of `GOAT_ADDR`.
     pub addresses: String,
     credentials: String,
     workers: usize,
-    dir: PathBuf,
-    _parent: tempfile::TempDir,
+    pub dir: PathBuf,
+    /// The temporary directory around `dir`, and the processor time. `None` for the shared cluster, which outlives this value.
+    owned: Option<(tempfile::TempDir, Reservation)>,
     _lock: MutexGuard<'static, ()>,
 }
 
+/// The cluster that the tests of one process share.
+struct Shared {
+    dir: PathBuf,
+    /// Removes the cluster when its input ends, as it does with this process.
+    _remover: Child,
+    _cores: Reservation,
+}
+
+impl Shared {
+    fn start() -> Self {
+        let cores = cores::reserve();
+        let parent = tempfile::tempdir().expect("a directory").keep();
+        let dir = parent.join("cluster");
+        let mut remover = Command::new("sh");
+        remover.args(["-c", r#"read -r line; "$0" --dir "$1/cluster" down; rm -r "$1""#]);
+        remover.arg(program("testcluster")).arg(&parent);
+        let remover = remover.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("there is a shell");
+        let up = format!("up -d --no-echo --runtime process --managers 3 --workers {SHARED_WORKERS}");
+        run(program("testcluster"), &format!("--dir '{}' {up}", dir.display())).ok();
+        Self { dir, _remover: remover, _cores: cores }
+    }
+}
+
 impl Cluster {
+    /// Returns a cluster that is not started yet, for tests of testcluster itself.
+    pub fn stopped() -> Self {
+        let lock = CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let parent = tempfile::tempdir().expect("a directory");
+        let dir = parent.path().join("cluster");
+        let owned = Some((parent, cores::reserve()));
+        Self { addresses: String::new(), credentials: String::new(), workers: 0, dir, owned, _lock: lock }
+    }
+
     /// Starts a cluster with the process runtime.
     pub fn up(managers: usize, workers: usize) -> Self {
         Self::up_with(managers, workers, "--runtime process")
@@ -153,17 +171,35 @@ impl Cluster {
     /// Starts a cluster without the service echo and waits until its workers are ready. `options` are passed to
     /// `testcluster up`.
     pub fn up_with(managers: usize, workers: usize, options: &str) -> Self {
-        let lock = CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        let parent = tempfile::tempdir().expect("a directory");
-        let dir = parent.path().join("cluster");
-        let mut cluster =
-            Self { addresses: String::new(), credentials: String::new(), workers, dir, _parent: parent, _lock: lock };
+        let cluster = Self::stopped();
         cluster.testcluster(&format!("up -d --no-echo --managers {managers} --workers {workers} {options}"));
-        let env = cluster.testcluster("env");
-        let set = |name: &str| env.split_whitespace().find_map(|word| word.strip_prefix(name)).expect(&env).to_owned();
-        (cluster.addresses, cluster.credentials) = (set("GOAT_ADDR="), set("GOAT_CREDENTIALS="));
-        until("all workers are ready", || cluster.are_workers_ready());
+        cluster.connected(workers)
+    }
+
+    /// Returns a cluster of three managers and three workers with the process runtime and without services. The tests of a process use
+    /// it one after the other, so they must not change its members or its settings.
+    pub fn shared() -> Self {
+        static SHARED: OnceLock<Shared> = OnceLock::new();
+        let lock = CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let dir = SHARED.get_or_init(Shared::start).dir.clone();
+        let cluster =
+            Self { addresses: String::new(), credentials: String::new(), workers: 0, dir, owned: None, _lock: lock };
+        let cluster = cluster.connected(SHARED_WORKERS);
+        for service in cluster.list("service ls") {
+            cluster.ok(&format!("service rm {}", text(&service["name"])));
+        }
         cluster
+    }
+
+    /// Reads the addresses and the credentials of the running cluster, and waits until its workers are ready.
+    fn connected(mut self, workers: usize) -> Self {
+        let env = self.testcluster("env");
+        let set = |name: &str| env.split_whitespace().find_map(|word| word.strip_prefix(name)).expect(&env).to_owned();
+        self.addresses = set("GOAT_ADDR=");
+        self.credentials = set("GOAT_CREDENTIALS=");
+        self.workers = workers;
+        until("all workers are ready", || self.are_workers_ready());
+        self
     }
 
     /// Returns the path of a file in the cluster's directory.
@@ -186,8 +222,19 @@ impl Cluster {
     }
 
     /// Runs testcluster for this cluster, requires success, and returns standard output.
+    #[track_caller]
     pub fn testcluster(&self, line: &str) -> String {
-        run(program("testcluster"), &format!("--dir '{}' {line}", self.dir.display())).ok()
+        self.try_testcluster(line).ok()
+    }
+
+    /// Runs testcluster for this cluster.
+    pub fn try_testcluster(&self, line: &str) -> Output {
+        Output::of(&mut self.testcluster_command(line))
+    }
+
+    /// Returns testcluster for this cluster as a command.
+    pub fn testcluster_command(&self, line: &str) -> Command {
+        command(program("testcluster"), &format!("--dir '{}' {line}", self.dir.display()))
     }
 
     /// Returns goatctl for this cluster as a command.
@@ -258,8 +305,10 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // The result is ignored: if the test has failed, only its own error matters.
-        let _ = command(program("testcluster"), &format!("--dir '{}' down", self.dir.display())).output();
+        if self.owned.is_some() {
+            // The result is ignored: if the test has failed, only its own error matters.
+            let _ = self.testcluster_command("down").output();
+        }
     }
 }
 

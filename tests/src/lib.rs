@@ -1,4 +1,6 @@
-//! Support for the end-to-end tests and for the tests of the source tree, which are in `tests/`.
+//! Support for the Rust tests with real processes, and for the tests of the source tree. `tests/support/` is its twin for Python.
 
 pub mod cluster;
+pub mod cores;
 pub mod tree;
+pub mod wait;

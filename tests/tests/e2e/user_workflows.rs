@@ -50,7 +50,7 @@ fn an_abbreviated_id_is_accepted_for_reading_but_not_for_changes() {
 
 #[test]
 fn twenty_concurrent_updates_all_take_effect() {
-    let cluster = Cluster::up(3, 3);
+    let cluster = Cluster::shared();
     cluster.ok("run --name web --driver process --replicas 0 /bin/true");
     let update = |number: usize| cluster.run(&format!("service update web -d --env K{number}={number}")).ok();
     std::thread::scope(|scope| {
@@ -76,7 +76,7 @@ fn scaling_down_first_removes_tasks_that_do_not_run() {
 
 #[test]
 fn a_changed_constraint_moves_running_tasks_or_reports_that_they_cannot_move() {
-    let cluster = Cluster::up(3, 3);
+    let cluster = Cluster::shared();
     run_sleeper(&cluster, "z", "--replicas 3");
     let out = cluster.ok("service update z --constraint node.name==w2");
     assert!(out.contains("3/3 running"), "{out}");
@@ -90,7 +90,7 @@ fn a_changed_constraint_moves_running_tasks_or_reports_that_they_cannot_move() {
 
 #[test]
 fn the_output_of_a_crash_loop_is_shown_while_the_next_attempt_waits() {
-    let cluster = Cluster::up(1, 1);
+    let cluster = Cluster::shared();
     let script = "echo attempt of $GOAT_SERVICE; exit 1";
     let run = cluster.run(&format!("run --name k --driver process --restart-delay 1m /bin/sh -c '{script}'"));
     run.exits(6, "k.1 failed 2 times").exits(6, "| attempt of k");
@@ -145,7 +145,7 @@ fn apply(cluster: &Cluster, text: &str, more: &str) -> Output {
 
 #[test]
 fn a_compose_file_is_deployed_in_order_changed_and_left_alone() {
-    let cluster = Cluster::up(3, 3);
+    let cluster = Cluster::shared();
     let refused = apply(&cluster, &COMPOSE_FILE.replace("on-failure", "on-failure\n    isolation: hyperv"), "");
     fails_without_output(refused, 2, "shop.yaml:6:5: services.migrate.isolation: is unknown, or not supported;");
     assert_eq!(cluster.list("service ls").len(), 0, "nothing was deployed");
@@ -201,7 +201,7 @@ fn exec(cluster: &Cluster, address: &str, script: &str, input: &str) -> (Option<
 
 #[test]
 fn a_command_runs_next_to_a_task_through_any_manager() {
-    let cluster = Cluster::up(3, 3);
+    let cluster = Cluster::shared();
     run_sleeper(&cluster, "web", "--env A=1");
     for address in cluster.addresses.split(',') {
         let ran = exec(&cluster, address, "cat; echo $A$B >&2; exit 3", "one\ntwo\n");
@@ -229,7 +229,7 @@ fn a_command_runs_next_to_a_task_through_any_manager() {
 
 #[test]
 fn scaling_does_not_change_what_tasks_do_without_managers() {
-    let cluster = Cluster::up(3, 3);
+    let cluster = Cluster::shared();
     run_sleeper(&cluster, "db", "");
     cluster.ok("service scale --detach db 2");
     let page = cluster.ok("service inspect db");

@@ -22,11 +22,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("ctl/compose-file", &[]),
     ("testcluster", &["goat-proto", "goat-system", "goat-tls"]),
 ];
+/// The support for tests with real processes, which the tests of every crate but core may use.
+const TEST_SUPPORT: &str = "goat-tests";
 /// The crates in this directory may depend on every crate.
 const UNRESTRICTED_DIR: &str = "tests";
 
 /// Crates that core must not depend on: core performs no I/O and reads no clock.
-const FORBIDDEN_IN_CORE: &[&str] = &["tokio", "tonic", "rocksdb", "bollard", "tracing", "rand", "openraft"];
+const FORBIDDEN_IN_CORE: &[&str] =
+    &["tokio", "tonic", "rocksdb", "bollard", "tracing", "rand", "openraft", TEST_SUPPORT];
 
 /// Dependencies that only generated code uses.
 const GENERATED: &[&str] = &["tonic-prost"];
@@ -67,7 +70,11 @@ fn crates_use_only_permitted_dependencies() {
     found.retain(|member| member.split('/').next() != Some(UNRESTRICTED_DIR));
     assert_eq!(found, known, "ALLOWED_DEPENDENCIES must list each member of the workspace");
     for (name, allowed) in ALLOWED_DEPENDENCIES {
-        let used = dependencies(&manifest(name));
+        let mut manifest = manifest(name);
+        if let Some(of_tests) = manifest.get_mut("dev-dependencies").and_then(Value::as_table_mut) {
+            of_tests.remove(TEST_SUPPORT);
+        }
+        let used = dependencies(&manifest);
         let is_internal = |name: &str| name.starts_with("goat-") || name == "goatctl";
         let bad: Vec<_> = used.iter().filter(|name| is_internal(name) && !allowed.contains(&name.as_str())).collect();
         assert!(bad.is_empty(), "{name} may depend on {allowed:?}, but not on {bad:?}");

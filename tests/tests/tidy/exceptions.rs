@@ -14,10 +14,8 @@ pub const SLEEPS: &[(&str, usize)] = &[
     ("manager/tests/manager/worker.rs", 1),
     ("raft-store/tests/store/common/cluster.rs", 1),
     ("raft-store/tests/store/common.rs", 1),
-    ("testcluster/tests/common/mod.rs", 1),
     // The delay of a slow Docker daemon, and the time until all delayed requests are complete.
     ("testcluster/tests/docker_host.rs", 2),
-    ("testcluster/tests/drills.rs", 1),
     // These programs sleep in simulated time.
     ("tests/clustersim/src/client.rs", 2),
     ("tests/clustersim/src/deployer.rs", 1),
@@ -41,7 +39,8 @@ pub const SLEEPS: &[(&str, usize)] = &[
     ("tests/proving/src/fault_injector.rs", 5),
     ("tests/proving/src/power.rs", 2),
     ("tests/proving/src/workload.rs", 2),
-    ("tests/src/cluster.rs", 1),
+    ("tests/src/cores.rs", 1),
+    ("tests/src/wait.rs", 2),
     ("worker/tests/docker/processes.rs", 3),
     ("worker/tests/docker/worker.rs", 1),
     ("worker/tests/supervise.rs", 1),
