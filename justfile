@@ -2,7 +2,7 @@
 
 # Runs all checks; changes only build output
 verify:
-    tests/lint
+    tests/tools/lint
     cargo clippy --workspace --all-targets --locked -- -D warnings
     # The end-to-end tests need these programs, and cargo test does not build all of them
     testcluster/build
@@ -24,11 +24,11 @@ deb *args:
 
 # Tests the Debian packages on a new root file system with systemd (requires root and Docker)
 test-deb:
-    tests/package
+    tests/tools/package
 
 # Runs the README's two commands on new Debian 12 and 13 systems, as root and as a user (requires root and debootstrap)
 fresh *args:
-    tests/fresh {{ args }}
+    tests/tools/fresh {{ args }}
 
 # Runs one seed of the core simulator: just sim seed=7
 sim seed="1":
@@ -36,7 +36,7 @@ sim seed="1":
 
 # Plants bugs, which their layers of tests must detect: just mutate fsync-skipped
 mutate *names:
-    tests/mutate {{ names }}
+    tests/tools/mutate {{ names }}
 
 # Runs one seed of the cluster simulator and prints its events: just clustersim seed=7
 clustersim seed="1":

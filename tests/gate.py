@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs the tests of CI. tests/run installs what they need, and calls this.
 
-    tests/gate.py DIR [NAME...]     DIR is the directory in which tests/build puts GOAT's programs; NAME selects jobs
+    tests/gate.py DIR [NAME...]     DIR is the directory in which tests/tools/build puts GOAT's programs; NAME selects jobs
 
 A name also selects the jobs below it, as in `tests/harm`, or those of a rotation. Without names, a commit runs only a sample of
 each rotation. The groups run at the same time, each with some of its jobs. A job prints its output only if it fails.
@@ -118,7 +118,7 @@ def jobs_of(program: Job) -> list[Job]:
 def test_programs() -> list[Job]:
     """Returns the jobs of cargo's tests. Whole programs are first: a long job should not be the last one."""
     programs = []
-    for line in output_of("tests/build", "--quiet", "--message-format=json-render-diagnostics").splitlines():
+    for line in output_of("tests/tools/build", "--quiet", "--message-format=json-render-diagnostics").splitlines():
         artifact = json.loads(line)
         if artifact.get("executable") and artifact["profile"]["test"]:
             directory = Path(artifact["manifest_path"]).parent
@@ -137,7 +137,7 @@ def drills(built: Path) -> list[Job]:
     return [
         *(Job(f"drill/{name}", group, [*command, name]) for name, group in DRILLS.items()),
         *(Job(f"drill/{name}", Group.PROCESSES, [*command, name], rotation="short-drills") for name in SHORT_DRILLS),
-        Job("drill/network-names", Group.DOCKER, ["tests/with-docker", "unstable", *command, "network-names"]),
+        Job("drill/network-names", Group.DOCKER, ["tests/tools/with-docker", "unstable", *command, "network-names"]),
     ]
 
 
@@ -149,7 +149,7 @@ def simulations(built: Path) -> list[Job]:
 def other_jobs(built: Path) -> list[Job]:
     return [
         Job("fuzz", Group.COMPUTE, [str(built / "goat-fuzz"), "--seconds", "1"]),
-        Job("mutations", Group.COMPUTE, ["tests/mutate", "--check"]),
+        Job("mutations", Group.COMPUTE, ["tests/tools/mutate", "--check"]),
         Job("reference", Group.COMPUTE, ["docs/generator/generate.py", str(built), "--check"]),
         Job("figures", Group.COMPUTE, ["docs/generator/figures.py", "--check"]),
         Job("routes/protocols", Group.PROCESSES, ["tests/routes/protocols.py", str(built)]),

@@ -14,7 +14,7 @@ impl Scratch {
     /// Builds the image, with further instructions for its Dockerfile.
     pub fn build(name: String, instructions: &str) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        std::fs::copy("/bin/busybox", dir.path().join("busybox")).expect("tests/deps has installed it");
+        std::fs::copy("/bin/busybox", dir.path().join("busybox")).expect("tests/tools/deps has installed it");
         let file = "FROM scratch\nCOPY busybox /bin/\nRUN [\"/bin/busybox\", \"--install\", \"/bin\"]\n";
         std::fs::write(dir.path().join("Dockerfile"), format!("{file}{instructions}")).expect("written");
         run("docker", &format!("build -q -t {name} '{}'", dir.path().display())).ok();

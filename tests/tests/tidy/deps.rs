@@ -1,17 +1,17 @@
-//! Messages of `tests/deps` if the Rust toolchain is missing or too old.
+//! Messages of `tests/tools/deps` if the Rust toolchain is missing or too old.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-/// Runs `tests/deps build` with fake versions of cargo and rustc. Returns its error message, or `None` if it succeeds.
+/// Runs `tests/tools/deps build` with fake versions of cargo and rustc. Returns its error message, or `None` if it succeeds.
 fn deps_error(dir: &Path, cargo: &str, rustc: &str) -> Option<String> {
     for (name, script) in [("cargo", cargo), ("rustc", rustc)] {
         let path = dir.join(name);
         std::fs::write(&path, format!("#!/bin/sh\n{script}\n")).expect("written");
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).expect("set");
     }
-    let script = goat_tests::tree::root().join("tests/deps");
+    let script = goat_tests::tree::root().join("tests/tools/deps");
     // PATH excludes the machine's own toolchain and the directories of system programs.
     let path = format!("{}:/usr/bin:/bin", dir.display());
     let output =

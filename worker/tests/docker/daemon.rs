@@ -59,8 +59,8 @@ fn missing() -> Option<&'static str> {
         (nix::unistd::geteuid().is_root(), "root"),
         (has("dockerd"), "dockerd"),
         (has("ip") && has("nsenter"), "ip and nsenter (iproute2 and util-linux)"),
-        (has("docker-registry"), "docker-registry (tests/deps installs it)"),
-        (Path::new(BUSYBOX).is_file(), "busybox-static (tests/deps installs it)"),
+        (has("docker-registry"), "docker-registry (tests/tools/deps installs it)"),
+        (Path::new(BUSYBOX).is_file(), "busybox-static (tests/tools/deps installs it)"),
     ];
     needs.into_iter().find(|(is_there, _)| !is_there).map(|(_, what)| what)
 }

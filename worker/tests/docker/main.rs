@@ -1,7 +1,7 @@
 //! Tests of the Docker runtime against separate daemons and registries, which the tests kill, freeze, fill up and
 //! disconnect.
 //!
-//! They need root (mounts, daemons), `dockerd`, `docker-registry` and a static `busybox` (`tests/deps` installs them).
+//! They need root (mounts, daemons), `dockerd`, `docker-registry` and a static `busybox` (`tests/tools/deps` installs them).
 //! If one is missing, each test is skipped with a message on stderr.
 
 mod agent_restarts;

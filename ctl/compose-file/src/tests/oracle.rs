@@ -1,4 +1,4 @@
-//! Generates inputs from seeds, and compares their values with those of the real Compose, which `tests/conda` installs.
+//! Generates inputs from seeds, and compares their values with those of the real Compose, which `tests/tools/conda` installs.
 //! `$GOAT_COMPOSE_ROUNDS` sets the number of seeds.
 
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ fn environment() -> Variables {
 /// Returns `None` if Compose is missing.
 fn program() -> Option<&'static str> {
     static PATH: LazyLock<String> = LazyLock::new(|| {
-        let output = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/conda"))
+        let output = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/tools/conda"))
             .arg("docker-compose")
             .output();
         String::from_utf8_lossy(&output.expect("the script starts").stdout).trim().into()
@@ -32,7 +32,7 @@ fn program() -> Option<&'static str> {
 fn seeds() -> impl Iterator<Item = (u64, StdRng)> {
     let mut rounds = std::env::var("GOAT_COMPOSE_ROUNDS").map_or(20, |text| text.parse().expect("a number"));
     if program().is_none() {
-        eprintln!("not run: requires `tests/conda docker-compose install`");
+        eprintln!("not run: requires `tests/tools/conda docker-compose install`");
         rounds = 0;
     }
     (0..rounds).map(|seed| (seed, StdRng::seed_from_u64(seed)))

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# The checks of tests/machine. They run as root in its emulated machine, next to the packages in /mnt, and change that machine.
+# The checks of tests/tools/machine. They run as root in its emulated machine, next to the packages in /mnt, and change that machine.
 set -euo pipefail
-[ -e /etc/systemd/system/checks.service ] || { echo "this script runs only in the machine of tests/machine" >&2 && exit 2; }
+[ -e /etc/systemd/system/checks.service ] || { echo "this script runs only in the machine of tests/tools/machine" >&2 && exit 2; }
 exec 2>&1
 
 # The machine and its neighbour, a network namespace with a DNS server and the clients of ingress ports.

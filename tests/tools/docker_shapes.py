@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Compares the answers of a Swarm and of GOAT that both have the same stack. tests/docker-api calls this.
+"""Compares the answers of a Swarm and of GOAT that both have the same stack. tests/tools/docker-api calls this.
 
-    tests/docker_shapes.py SWARM_SOCKET GOAT_SOCKET
+    tests/tools/docker_shapes.py SWARM_SOCKET GOAT_SOCKET
 
 Each key that the Swarm sends must be in GOAT's answer with the same type, or be listed in KNOWN. `null` fits every type.
 """
