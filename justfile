@@ -1,13 +1,8 @@
 # Common development tasks. `just --list` lists them.
 
-# Runs all checks; changes only build output
+# Checks, builds and tests what your changes can affect
 verify:
-    tests/tools/lint
-    cargo clippy --workspace --all-targets --locked -- -D warnings
-    # The end-to-end tests need these programs, and cargo test does not build all of them
-    testcluster/build
-    cargo test --workspace --locked
-    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked
+    tests/run quick
 
 # Formats the code and applies clippy's fixes
 fix:

@@ -1,0 +1,54 @@
+"""Lets a new clone begin with the dependencies that another clone of the same user has built.
+
+A link in the user's cache leads to the directory of the last build. Only crates from crates.io are copied: cargo tells GOAT's own
+crates apart by the times of their files, which say nothing about another clone. CI always builds everything.
+"""
+
+import contextlib
+import fcntl
+import os
+import subprocess
+import tomllib
+from pathlib import Path
+
+from job import BUILT, ROOT
+
+LAST_BUILD = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "goat/last-build"
+# The directories of a build whose entries are named NAME-HASH, with or without an extension.
+DIRECTORIES = (".fingerprint", "build", "deps")
+
+
+def foreign_entries(source: Path, crates: set[str]) -> list[Path]:
+    """Returns the entries of a build's directory that belong to these crates."""
+    units = [unit.name.rpartition("-") for unit in (source / ".fingerprint").iterdir()]
+    hashes = {unit_hash for crate, _, unit_hash in units if crate in crates}
+    entries = [entry for directory in DIRECTORIES for entry in (source / directory).iterdir()]
+    return [entry.relative_to(source) for entry in entries if entry.name.partition(".")[0].rpartition("-")[2] in hashes]
+
+
+def copy_dependencies() -> None:
+    if "CI" in os.environ or BUILT.exists() or not all((LAST_BUILD / name).is_dir() for name in DIRECTORIES):
+        return
+    source = LAST_BUILD.resolve()
+    packages = tomllib.loads((ROOT / "Cargo.lock").read_text())["package"]
+    crates = {package["name"] for package in packages if "source" in package}
+    print(f"copying built dependencies from {source}", flush=True)
+    # A copy that is interrupted must not look like a build.
+    new = BUILT.with_name("debug.new")
+    new.mkdir(parents=True, exist_ok=True)
+    with (source / ".cargo-lock").open("a") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        entries = foreign_entries(source, crates)
+        if entries:
+            subprocess.run(["cp", "--archive", "--reflink=auto", "--parents", *entries, new], cwd=source, check=True)
+    new.rename(BUILT)
+
+
+def offer_dependencies() -> None:
+    if "CI" in os.environ:
+        return
+    # A user without a writable home can still run the tests.
+    with contextlib.suppress(OSError):
+        LAST_BUILD.parent.mkdir(parents=True, exist_ok=True)
+        LAST_BUILD.unlink(missing_ok=True)
+        LAST_BUILD.symlink_to(BUILT.resolve())
