@@ -185,6 +185,7 @@ async fn packets_of_both_versions_reach_another_node_through_vxlan() {
 #[tokio::test]
 async fn packets_of_an_encrypted_network_reach_another_node_without_vxlan() {
     let Some(host) = new_host().await else { return };
-    let keys = tokio::try_join!(KeyPair::generate(NODE), KeyPair::generate(NODE)).expect("tests/tools/deps installs wg");
+    let keys =
+        tokio::try_join!(KeyPair::generate(NODE), KeyPair::generate(NODE)).expect("tests/tools/deps installs wg");
     assert!(!uses_vxlan(&host, &<[KeyPair; 2]>::from(keys)).await);
 }
