@@ -12,39 +12,39 @@ const CRATE_ROOTS: [&str; 2] = ["lib", "main"];
 
 /// The position of a module in a list such as `a ► b, c+d`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Place<'a> {
+struct Position<'a> {
     /// The number of arrows to its left.
     depth: usize,
     /// The entry of the list, such as `c+d`.
     entry: &'a str,
 }
 
-fn places(layers: &str) -> BTreeMap<&str, Place<'_>> {
-    let mut places = BTreeMap::new();
+fn positions(layers: &str) -> BTreeMap<&str, Position<'_>> {
+    let mut positions = BTreeMap::new();
     for (depth, layer) in layers.split('►').enumerate() {
         for entry in layer.split(',').map(str::trim) {
-            places.extend(entry.split('+').map(|module| (module, Place { depth, entry })));
+            positions.extend(entry.split('+').map(|module| (module, Position { depth, entry })));
         }
     }
-    places
+    positions
 }
 
 /// Returns a sentence for each import against the layers, each module that they lack, and each name that is no module.
 fn violations(layers: &str, modules: &BTreeMap<&str, &str>) -> Vec<String> {
-    let places = places(layers);
-    let place_of = |module: &str| places.get(module).or_else(|| places.get(module.split('/').next()?));
-    let unknown = places.keys().filter(|name| !modules.contains_key(*name));
+    let positions = positions(layers);
+    let position_of = |module: &str| positions.get(module).or_else(|| positions.get(module.split('/').next()?));
+    let unknown = positions.keys().filter(|name| !modules.contains_key(*name));
     let mut found: Vec<_> = unknown.map(|name| format!("{name} is no module")).collect();
     for (from, targets) in imports(modules) {
         if CRATE_ROOTS.contains(&from) {
             continue;
         }
-        let Some(own) = place_of(from) else {
+        let Some(own) = position_of(from) else {
             found.push(format!("{from} is in no layer"));
             continue;
         };
         for to in targets {
-            if place_of(to).is_some_and(|other| other != own && other.depth <= own.depth) {
+            if position_of(to).is_some_and(|other| other != own && other.depth <= own.depth) {
                 found.push(format!("{from} uses {to}, which is not to its right"));
             }
         }
