@@ -10,7 +10,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 # The directory of the scripts `conda` and `with-docker`.
-TOOLS = ROOT / "tests"
+TOOLS = ROOT / "tests/tools"
 TIMEOUT_SECONDS = 120
 
 Variables = Mapping[str, str]

@@ -20,7 +20,7 @@ from support.waiting import wait_until
 
 pytestmark = [pytest.mark.docker, pytest.mark.requires("docker", "curl")]
 
-# The pages, and the commands that their prose asks for. `testcluster/run` is a build and this command; tests/fresh runs it.
+# The pages, and the commands that their prose asks for. `testcluster/run` is a build and this command; tests/tools/fresh runs it.
 PAGES = {"README.md": ["testcluster up --detach"], "docs/tutorial.md": []}
 READS = re.compile(r"goatctl \w+ (ls|ps|services) ?|curl |visit [\d.]+$")
 READ_DEADLINE_S = 60

@@ -31,6 +31,7 @@ BUILD_LIMIT_MINUTES = 90
 DOWNLOADS = {
     "download/docker": ["tests/tools/with-docker", "unstable", "true"],
     "download/compose": ["tests/tools/conda", "docker-compose", "install"],
+    "download/site": ["tests/tools/site"],
 }
 BUILDS = {"build/echo": ["testcluster/build", "echo"], "build/workspace": [catalogue.BUILD]}
 

@@ -27,15 +27,14 @@ BUILD_FILES = {"Cargo.toml", "Cargo.lock", "clippy.toml", "tests/tools/build", "
 # The words in the paths of a feature's files, and its clusters.
 FEATURES = {
     r"volume|node_data": ["tests/harm::volumes"],
-    r"transfer|tree-copy": ["scenarios/volumes/moves"],
+    r"transfer|tree-copy|what_if": ["scenarios/volumes/moves"],
     r"backups?\.rs|restic": ["scenarios/volumes/backups"],
-    r"what_if": ["scenarios/volumes/predictions"],
-    r"webhook|notice|alert": ["scenarios/volumes/notices"],
+    r"webhook|notice|alert": ["scenarios/services/notices"],
     r"route|worker/proxy|sites": ["scenarios/routes/protocols"],
     r"acme|certificate": ["scenarios/routes/certificates"],
     r"access|audit|security": ["scenarios/access", "tests/e2e::security"],
     r"ctl/src/dashboard": ["scenarios/dashboard"],
-    r"compose|cmd/apply|cmd/stack": ["tests/harm::compose"],
+    r"compose|cmd/apply|cmd/stack": ["tests/harm::compose", "scenarios/site"],
     r"docker_api": ["tests/e2e::docker_api", "tests/harm::tools"],
     r"network|endpoints": ["tests/harm::packets", "tests/e2e::ingress"],
     r"lease|fence|isolation|rivals": ["tests/harm::fencing"],

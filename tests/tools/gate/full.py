@@ -18,19 +18,17 @@ def alone(name: str, *command: object, network: Network = Network.MACHINE_WITH_D
     return Job(name, [str(word) for word in command], Need.ALL_CORES, network, limit_minutes=LIMIT_MINUTES)
 
 
-def one_by_one(markers: str, part: str) -> list[Job]:
-    """Returns a job for each of the scenarios, so that an interrupted run repeats only one. They install systems and build releases."""
+def scenario_files(markers: str, part: str) -> list[Job]:
+    """These scenarios install systems and build releases, so they need a route to the mirrors."""
     return [
         replace(
             file,
-            name=f"{part}/{file.name.removeprefix('scenarios/')}::{test}",
-            tests={test: argument},
+            name=file.name.replace("scenarios", part, 1),
             need=Need.ALL_CORES,
             network=Network.MACHINE,
             limit_minutes=LIMIT_MINUTES,
         )
         for file in scenarios(markers)
-        for test, argument in file.tests.items()
     ]
 
 
@@ -92,18 +90,19 @@ def rustdoc(_gate: Sequence[Job]) -> list[Job]:
 
 
 def long_scenarios(_gate: Sequence[Job]) -> list[Job]:
-    return one_by_one("full and not benchmark", "long-scenarios")
+    return scenario_files("full and not benchmark", "long-scenarios")
 
 
 def benchmarks(_gate: Sequence[Job]) -> list[Job]:
     # A missed target (exit code 3) is shown, and fails nothing: speed depends on the machine.
     bench = ["sh", "-c", '"$0" bench || [ $? -eq 3 ]', RELEASE / "testcluster"]
-    return [
+    jobs = [
         alone("benchmarks/build", "testcluster/build", "release"),
         alone("benchmarks/release", "deploy/release", "--programs", RELEASE, network=Network.MACHINE),
-        *(replace(job, command=["env", f"GOAT_PROGRAMS={RELEASE}", *job.command]) for job in one_by_one("benchmark", "benchmarks")),
+        *(replace(job, command=["env", f"GOAT_PROGRAMS={RELEASE}", *job.command]) for job in scenario_files("benchmark", "benchmarks")),
         alone("benchmarks/bench", *bench, network=Network.TESTS),
     ]
+    return [replace(job, is_report=True) for job in jobs]
 
 
 # Each function gets all jobs of the gate.

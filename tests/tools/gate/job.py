@@ -42,6 +42,8 @@ class Job:
     network: Network = Network.TESTS
     directory: Path = ROOT
     limit_minutes: int = 20
+    # Whether the output is shown also if the job passes, since it has figures.
+    is_report: bool = False
     # The name of the list of which a gate runs only a sample.
     rotation: str | None = None
     # The tests of the job by their names, each with the argument that selects it.

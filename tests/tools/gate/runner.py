@@ -84,7 +84,8 @@ def run_job(job: Job) -> Result:
     has_passed, not_run = judge(code, output)
     result = Result(job.name, has_passed, MAY_NOT_RUN.issuperset(not_run), time.monotonic() - began, processor_s)
     summary = f"{'ok' if has_passed else 'FAILED':6} {result.wall_s:5.0f} s {processor_s:7.0f} s  {job.name:28} {totals(output)}"
-    print("\n".join([*([] if has_passed else [output]), summary.rstrip(), *not_run]), flush=True)
+    details = [output] if job.is_report or not has_passed else []
+    print("\n".join([*details, summary.rstrip(), *not_run]), flush=True)
     return result
 
 
