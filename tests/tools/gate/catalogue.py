@@ -21,6 +21,7 @@ SHARING_MODULES = {"user_workflows"}
 NEEDS = {
     "core/core": Need.REST,
     "core/goat_core": Need.REST,
+    "core/write_cost": Need.REST,
     "fencing/fencing": Need.REST,
     "clustersim/seeds": Need.REST,
     "simulator/runs": Need.REST,
