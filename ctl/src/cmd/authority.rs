@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use goat_proto::v1::{GetAuthorityReply, GetAuthorityRequest, GetJoinTokenRequest, RotateAuthorityRequest};
 use serde_json::json;
-use tokio::time::{Instant, sleep};
 
 use super::context;
 use crate::cli::{CaCommand, JoinRole, WaitFlags};
 use crate::client::{Client, IdentityClient, new_request_id};
 use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure, print_stderr};
+use crate::wait::Polling;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -77,7 +77,7 @@ pub async fn rotate(context: &CommandContext, wait: &WaitFlags, file: Option<&Pa
     }
     print_stderr("rotation started; it continues if you press Ctrl-C");
     let new = begun.believed.last().cloned().unwrap_or_default();
-    let deadline = Instant::now() + wait.wait_timeout;
+    let polling = Polling::new(wait.wait_timeout, POLL_INTERVAL);
     let (mut last_status, mut is_renewed) = (String::new(), false);
     loop {
         let now = get_authority(context).await?;
@@ -100,11 +100,11 @@ pub async fn rotate(context: &CommandContext, wait: &WaitFlags, file: Option<&Pa
             print_stderr(&text);
             last_status = text;
         }
-        if Instant::now() >= deadline {
+        if polling.has_timed_out() {
             let message = format!("the rotation is still waiting for {}", now.waiting_for.join(", "));
             let hint = "it continues once they are back or removed; see `goatctl cluster ca`";
             return Err(Failure::new(Exit::TimedOut, message).with_hint(hint));
         }
-        sleep(POLL_INTERVAL).await;
+        polling.pause().await;
     }
 }

@@ -10,7 +10,6 @@ use std::time::Duration;
 use goat_core::model::ManagerRole;
 use goat_proto::v1::{Peer, SetManagerAddressRequest, SetManagerReply, SetManagerRequest};
 use serde_json::json;
-use tokio::time::{Instant, sleep};
 
 use super::authority;
 use crate::cli::WaitFlags;
@@ -18,6 +17,7 @@ use crate::client::{Control, new_request_id};
 use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure, print_stderr};
 use crate::rows::{PeerRow, name_of};
+use crate::wait::Polling;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -120,15 +120,15 @@ pub async fn set_address(
     if wait.quiet {
         return context.out.line(format_args!("{}", reply.id));
     }
-    let deadline = Instant::now() + wait.wait_timeout;
+    let polling = Polling::new(wait.wait_timeout, POLL_INTERVAL);
     let is_there = |peer: &Peer| peer.id == reply.id && peer.address == address && (peer.reachable || force);
     let list = async || context.client.list_peers().await.map_err(|failure| failure.after_acceptance(&reply.name));
     while !wait.detach && !list().await?.iter().any(is_there) {
-        if Instant::now() >= deadline {
+        if polling.has_timed_out() {
             let message = format!("{} is not reachable at {address} yet", reply.name);
             return Err(Failure::new(Exit::TimedOut, message).after_acceptance("see `goatctl manager ls`"));
         }
-        sleep(POLL_INTERVAL).await;
+        polling.pause().await;
     }
     let shown = json!({ "id": reply.id, "name": reply.name, "address": address, "settled": !wait.detach });
     context.out.json_or_line(&shown, format_args!("{}  address changed to {address}", reply.name))
@@ -142,21 +142,21 @@ async fn wait_for_role(
 ) -> Result<(), Failure> {
     // A leader transfers leadership first, during which no manager answers.
     context.client.expect_interruptions();
-    let deadline = Instant::now() + within;
+    let polling = Polling::new(within, POLL_INTERVAL);
     loop {
         let peers = context.client.list_peers().await.map_err(|failure| failure.after_acceptance(&reply.name))?;
         let peer = peers.iter().find(|peer| peer.id == reply.id);
         if is_reached(role, peer) {
             return Ok(());
         }
-        if Instant::now() >= deadline {
+        if polling.has_timed_out() {
             let now = peer.map_or_else(|| "not a member".to_owned(), |peer| format!("still a {}", peer.role));
             let unreached = peer.is_some_and(|peer| !peer.reachable);
             let why = if unreached { ", and it is unreachable: is it running?" } else { "" };
             return Err(Failure::new(Exit::TimedOut, format!("{} is {now}{why}", reply.name))
                 .after_acceptance("the leader keeps trying; see `goatctl manager ls`"));
         }
-        sleep(POLL_INTERVAL).await;
+        polling.pause().await;
     }
 }
 

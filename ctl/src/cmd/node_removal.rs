@@ -5,13 +5,13 @@ use std::time::Duration;
 use goat_core::model::NodeState;
 use goat_proto::v1::{GetNodeRequest, NodeReply, RemoveNodeRequest};
 use serde_json::json;
-use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use super::service::name_or_reference;
 use crate::client::{Control, new_request_id};
 use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure, fail_with_last, print_stderr};
+use crate::wait::Polling;
 
 /// Maximum time until a node with a revoked certificate is down: the duration of its lease plus the leader's safety
 /// margin.
@@ -70,7 +70,7 @@ async fn remove(context: &CommandContext, reference: &str, options: RemovalOptio
 
 /// Waits until a node with a revoked certificate is down, then removes it.
 async fn removed_when_down(context: &CommandContext, id: &str, abandons_volumes: bool) -> Result<(), Failure> {
-    let deadline = Instant::now() + DOWN_WITHIN;
+    let polling = Polling::new(DOWN_WITHIN, POLL_INTERVAL);
     loop {
         let request = GetNodeRequest { read: None, reference: id.to_owned() };
         let found = context.client.unary_unless(&[Code::NotFound], request, Control::get_node).await?;
@@ -79,12 +79,12 @@ async fn removed_when_down(context: &CommandContext, id: &str, abandons_volumes:
             Some(node) if node.state() == Some(NodeState::Down) => {
                 return remove(context, id, RemovalOptions { abandons_volumes, ..Default::default() }).await.map(drop);
             }
-            Some(node) if Instant::now() >= deadline => {
+            Some(node) if polling.has_timed_out() => {
                 let message = format!("the removal of {} has begun, but the node is still {}", node.name, node.state);
                 return Err(Failure::new(Exit::TimedOut, message)
                     .with_hint(format!("run `goatctl node rm {}` again when it is down", node.name)));
             }
-            Some(_) => sleep(POLL_INTERVAL).await,
+            Some(_) => polling.pause().await,
         }
     }
 }

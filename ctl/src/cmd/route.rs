@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use goat_proto::v1::{self, CertificateInfo, ListRoutesReply, RoutedHost, SiteRoute};
 use serde_json::json;
-use tokio::time::{Instant, sleep};
 
 use super::file::{read, report};
 use crate::cli::{CertificateCommand, RouteCommand};
@@ -13,6 +12,7 @@ use crate::client::{Client, RoutesClient, new_request_id};
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{or_dash, rfc3339, time_until};
+use crate::wait::Polling;
 
 /// Time for which `apply` waits for the first certificates of its hosts.
 const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -184,16 +184,16 @@ async fn ls(context: &CommandContext, is_quiet: bool) -> Result<(), Failure> {
 
 /// Returns the URLs of some services, each with its service. Waits for their first certificates, and warns of problems.
 pub(super) async fn await_urls(client: &Client, services: &[&str]) -> Result<Vec<(String, String)>, Failure> {
-    let deadline = Instant::now() + CERTIFICATE_TIMEOUT;
+    let polling = Polling::new(CERTIFICATE_TIMEOUT, POLL_INTERVAL);
     loop {
         let list = client.list_routes().await?;
         let own = all_routes(&list).filter(|listed| services.contains(&listed.route.service.as_str()));
         let is_waiting = own.clone().any(Listed::is_awaited);
-        if !is_waiting || Instant::now() >= deadline {
+        if !is_waiting || polling.has_timed_out() {
             let late = is_waiting.then(|| "a certificate is not issued yet; see `goatctl route ls`".to_owned());
             notes(&list, own.clone()).iter().chain(&late).for_each(|note| print_stderr(&format!("warning: {note}")));
             return Ok(own.map(|listed| (listed.route.service.clone(), listed.url())).collect());
         }
-        sleep(POLL_INTERVAL).await;
+        polling.pause().await;
     }
 }

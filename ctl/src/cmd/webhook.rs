@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use goat_proto::v1::{GetWebhookRequest, RemoveWebhookRequest, SetWebhookRequest, TestWebhookRequest, WebhookStatus};
 use serde_json::json;
-use tokio::time::{Instant, sleep};
 
 use crate::cli::WebhookCommand;
 use crate::client::{Client, WebhooksClient, new_request_id};
 use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure};
 use crate::rows::non_empty;
+use crate::wait::Polling;
 
 /// Longer than the leader's limit for one delivery.
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -36,7 +36,7 @@ fn read_url(url: String) -> Result<String, Failure> {
 async fn test(client: &Client) -> Result<WebhookStatus, Failure> {
     let request = TestWebhookRequest { request_id: new_request_id() };
     let mut status = client.webhook(request, WebhooksClient::test_webhook).await?;
-    let deadline = Instant::now() + TEST_TIMEOUT;
+    let polling = Polling::new(TEST_TIMEOUT, POLL_INTERVAL);
     let hint = "the leader keeps trying; `goatctl cluster webhook set` changes the URL";
     while status.waiting > 0 {
         if !status.error.is_empty() {
@@ -44,12 +44,12 @@ async fn test(client: &Client) -> Result<WebhookStatus, Failure> {
                 Failure::failed(format!("the webhook at {} fails: {}", status.origin, status.error)).with_hint(hint)
             );
         }
-        if Instant::now() >= deadline {
+        if polling.has_timed_out() {
             return Err(
                 Failure::new(Exit::TimedOut, format!("{} notices are still waiting", status.waiting)).with_hint(hint)
             );
         }
-        sleep(POLL_INTERVAL).await;
+        polling.pause().await;
         status = get(client).await?;
     }
     Ok(status)

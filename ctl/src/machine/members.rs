@@ -5,13 +5,13 @@ use std::time::Duration;
 use goat_core::model::MANAGER_LABEL;
 use goat_proto::v1::{Node, Peer, SetNodeLabelsRequest};
 use serde_json::json;
-use tokio::time::{Instant, sleep};
 
 use super::remote::Remote;
 use crate::client::{Client, Control, new_request_id};
 use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure};
 use crate::output::or_dash;
+use crate::wait::Polling;
 
 /// The label with the destination by which `goatctl machine` reaches a node.
 const SSH_LABEL: &str = "operator/goat.ssh";
@@ -40,12 +40,12 @@ impl Members {
         what: &str,
         holds: impl Fn(&Self) -> bool,
     ) -> Result<Self, Failure> {
-        let deadline = Instant::now() + remote.wait_timeout;
+        let polling = Polling::new(remote.wait_timeout, POLL_INTERVAL);
         loop {
             match Self::read(client).await {
                 Ok(members) if holds(&members) => return Ok(members),
-                Err(failure) if failure.exit != Exit::Unreachable || Instant::now() >= deadline => return Err(failure),
-                _ if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                Err(failure) if failure.exit != Exit::Unreachable || polling.has_timed_out() => return Err(failure),
+                _ if !polling.has_timed_out() => polling.pause().await,
                 _ => {
                     let text = format!("waited {} for {what}", humantime::format_duration(remote.wait_timeout));
                     let mut failure = remote

@@ -13,7 +13,6 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::docker::{self, LocalImage};
@@ -22,6 +21,7 @@ use crate::client::{Client, ImagesClient, NodeOperationsClient, UPLOAD_PART_BYTE
 use crate::exit::{Exit, Failure, print_stderr};
 use crate::output::format_bytes;
 use crate::terminal::printable_line;
+use crate::wait::Polling;
 
 /// Each node gets two of them.
 const ATTEMPTS: usize = 6;
@@ -160,7 +160,7 @@ impl Upload<'_> {
 }
 
 async fn wait_for_copies(client: &Client, name: &str, digest: &str, size_bytes: u64) -> Result<PushedImage, Failure> {
-    let deadline = Instant::now() + COPY_TIME + Duration::from_secs(size_bytes / SLOWEST_BYTES_PER_SECOND);
+    let polling = Polling::new(COPY_TIME + Duration::from_secs(size_bytes / SLOWEST_BYTES_PER_SECOND), POLL_INTERVAL);
     let bar = bar(name, "copying", 1, "{msg} [{bar:30}] {pos}/{len} nodes");
     client.expect_interruptions();
     loop {
@@ -171,7 +171,7 @@ async fn wait_for_copies(client: &Client, name: &str, digest: &str, size_bytes: 
         if copies >= wanted {
             return Ok(image);
         }
-        if Instant::now() > deadline {
+        if polling.has_timed_out() {
             let message = format!(
                 "the image {name} is on {copies} of {wanted} nodes, and not on {}",
                 image.copying_nodes.join(", ")
@@ -182,6 +182,6 @@ async fn wait_for_copies(client: &Client, name: &str, digest: &str, size_bytes: 
         }
         bar.set_length(wanted);
         bar.set_position(copies);
-        sleep(POLL_INTERVAL).await;
+        polling.pause().await;
     }
 }
