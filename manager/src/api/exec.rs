@@ -32,7 +32,7 @@ use crate::raft::group_cell::GroupCell;
 use crate::raft::{Group, reads};
 use crate::rpc::quota::{Permit, Quota};
 use crate::rpc::streams::{holding, until_stopped};
-use crate::security::requester::{RequestContext, forwarded};
+use crate::security::requester::{RequestContext, SharedLoss, forwarded};
 use admission::target_of;
 
 /// Commands that clients run through one manager at the same time.
@@ -106,8 +106,11 @@ impl Exec {
         if !context.is_forwarded() {
             admission::admit(&group, &mut start).await?;
         }
+        // Both directions share one verdict. Otherwise the input could end first, and the client would get the worker's answer to
+        // that, "the client has disconnected", instead of the reason.
+        let loss = SharedLoss::new(&context);
         // The end of the input stops the command, also if the client reads no output.
-        let inputs = context.while_allowed(inputs);
+        let inputs = loss.while_allowed(inputs);
         let (outputs, of_worker) = if leader.is_self {
             let program = start.command.first().cloned().unwrap_or_default();
             // `docker stats` measures each task every second.
@@ -122,7 +125,7 @@ impl Exec {
             (peer.run_command(forwarded(relayed(first, inputs))).await?.into_inner(), None)
         };
         let outputs = holding(outputs, (permit, of_worker));
-        Ok(context.while_allowed(until_stopped(outputs, self.stopping.clone())).boxed())
+        Ok(loss.while_allowed(until_stopped(outputs, self.stopping.clone())).boxed())
     }
 
     /// Asks the task's worker to run the command. Returns the worker's stream; this manager must lead. The permit is held

@@ -5,7 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{Stream, StreamExt, stream};
+use futures::future::{BoxFuture, Shared};
+use futures::{FutureExt, Stream, StreamExt, stream};
 use goat_core::codec::SAFETY_FORMAT;
 use goat_core::model::RequestId;
 use goat_core::model::access::{ClientRole, Grant, Requester, RequesterKind};
@@ -198,15 +199,41 @@ impl RequestContext {
         T: Send,
         S: Stream<Item = Result<T, Status>> + Send,
     {
-        let items = Box::pin(items).take_until(Box::pin(self.loss_of_rights()));
-        stream::unfold(Some(items), |items| async move {
-            let mut items = items?;
-            match items.next().await {
-                Some(item) => Some((item, Some(items))),
-                None => Some((Err(items.take_result()?), None)),
-            }
-        })
+        until_loss(items, self.loss_of_rights())
     }
+}
+
+/// One [loss of rights](RequestContext::loss_of_rights) for several streams, so that none ends before the others know the reason.
+pub(crate) struct SharedLoss(Shared<BoxFuture<'static, Status>>);
+
+impl SharedLoss {
+    pub(crate) fn new(context: &RequestContext) -> Self {
+        Self(context.loss_of_rights().boxed().shared())
+    }
+
+    /// Like [`RequestContext::while_allowed`].
+    pub(crate) fn while_allowed<T, S>(&self, items: S) -> impl Stream<Item = Result<T, Status>> + Send + use<T, S>
+    where
+        T: Send,
+        S: Stream<Item = Result<T, Status>> + Send,
+    {
+        until_loss(items, self.0.clone())
+    }
+}
+
+/// Returns the same stream, which ends with the error that `loss` returns. That error precedes items that are ready at the same time.
+fn until_loss<T: Send>(
+    items: impl Stream<Item = Result<T, Status>> + Send,
+    loss: impl Future<Output = Status> + Send,
+) -> impl Stream<Item = Result<T, Status>> + Send {
+    let items = Box::pin(items).take_until(Box::pin(loss));
+    stream::unfold(Some(items), |items| async move {
+        let mut items = items?;
+        match items.next().await {
+            Some(item) => Some((item, Some(items))),
+            None => Some((Err(items.take_result()?), None)),
+        }
+    })
 }
 
 fn denied(client: String, reason: Denial) -> Status {
