@@ -25,6 +25,9 @@ NEEDS = {
     "fencing/fencing": Need.REST,
     "clustersim/seeds": Need.REST,
     "simulator/runs": Need.REST,
+    "scenarios/site/everyday": Need.ONE_CORE,
+    "scenarios/dashboard/pages": Need.ONE_CORE,
+    "manager/manager": Need.ONE_CORE,
 }
 # Tests that put a cluster under load.
 LOAD_TESTS = {
