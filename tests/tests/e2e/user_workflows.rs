@@ -174,7 +174,10 @@ fn apply_fails_if_an_unchanged_service_is_rolled_back_while_it_waits() {
     apply(&cluster, &COMPOSE_FILE.replace("100000", "200000"), "--monitor 0").ok();
     apply(&cluster, COMPOSE_FILE, "--monitor 0").ok();
     let job = format!("[/bin/sh, -c, 'until [ -e {} ]; do /bin/sleep 0.1; done']", cluster.path("gate"));
-    let file = format!("{COMPOSE_FILE}  gate: {{entrypoint: {job}, restart: on-failure, x-goat: *process}}\n");
+    // `apply` waits until a job has completed, but only until another service runs.
+    let gate =
+        format!("{{entrypoint: {job}, restart: on-failure, deploy: {{mode: replicated-job}}, x-goat: *process}}");
+    let file = format!("{COMPOSE_FILE}  gate: {gate}\n");
     std::thread::scope(|scope| {
         scope.spawn(|| apply(&cluster, &file, "--monitor 0").exits(6, "shop-web was rolled back to revision 1"));
         until("the job exists", || cluster.run("service inspect shop-gate").code == 0);
