@@ -104,7 +104,7 @@ def test_a_job_that_needs_all_cores_leaves_none(tmp_path: Path) -> None:
 
 def test_the_time_of_a_detached_process_is_counted(tmp_path: Path) -> None:
     spin = "import time\nwhile time.process_time() < 0.5: pass"
-    # The inner shell ends at once, and leaves an orphan. `tail` waits until that has been reaped.
+    # The inner shell ends at once, and leaves an orphan. `tail` waits until that has been reaped, however busy the machine is.
     script = 'orphan=$("$0" -c "$1" >/dev/null & echo $!); tail --pid="$orphan" -s 0.1 -f /dev/null; exit 3'
     command = [sys.executable, str(Path(__file__).with_name("measure.py")), str(tmp_path / "time")]
     assert subprocess.call([*command, "sh", "-c", script, sys.executable, spin]) == 3

@@ -13,6 +13,11 @@ import sys
 from pathlib import Path
 
 PR_SET_CHILD_SUBREAPER = 36
+ORPHAN_TIMEOUT_S = 5
+
+
+def give_up(*_: object) -> None:
+    raise TimeoutError
 
 
 def main() -> None:
@@ -25,9 +30,13 @@ def main() -> None:
     ended = None
     while ended != child:
         ended, status = os.wait()
-    with contextlib.suppress(ChildProcessError):
-        while os.waitpid(-1, os.WNOHANG)[0]:
-            pass
+    # The supervisor of a cluster ends shortly after `testcluster down`, and brings the time of all members.
+    signal.signal(signal.SIGALRM, give_up)
+    signal.alarm(ORPHAN_TIMEOUT_S)
+    with contextlib.suppress(ChildProcessError, TimeoutError):
+        while True:
+            os.wait()
+    signal.alarm(0)
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     Path(file).write_text(str(usage.ru_utime + usage.ru_stime))
     code = os.waitstatus_to_exitcode(status)
