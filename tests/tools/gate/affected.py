@@ -17,8 +17,17 @@ from pathlib import Path
 
 from job import ROOT, Job, output_of
 
-# The jobs that start whole clusters.
-CLUSTERS = ["tests/e2e", "tests/harm", "testcluster/commands", "testcluster/docker_host", "testcluster/drills", "proving/clocks"]
+# The jobs that start whole clusters or Docker daemons, or simulate clusters. They take minutes, and run only for their features.
+CLUSTERS = [
+    "tests/e2e",
+    "tests/harm",
+    "testcluster/commands",
+    "testcluster/docker_host",
+    "testcluster/drills",
+    "proving/clocks",
+    "clustersim/seeds",
+    "worker/docker",
+]
 # The crates that are programs of a cluster.
 PROGRAMS = {"manager", "worker", "ctl", "testcluster"}
 FOR_ANY_PROGRAM = ["tests/e2e::user_workflows"]
@@ -34,7 +43,7 @@ FEATURES = {
     r"acme|certificate": ["scenarios/routes/certificates"],
     r"access|audit|security": ["scenarios/access", "tests/e2e::security"],
     r"ctl/src/dashboard": ["scenarios/dashboard"],
-    r"compose|cmd/apply|cmd/stack": ["tests/harm::compose", "scenarios/site"],
+    r"compose|cmd/apply|cmd/stack": ["tests/harm::compose"],
     r"docker_api": ["tests/e2e::docker_api", "tests/harm::tools"],
     r"network|endpoints": ["tests/harm::packets", "tests/e2e::ingress"],
     r"lease|fence|isolation|rivals": ["tests/harm::fencing"],
@@ -43,6 +52,8 @@ FEATURES = {
     r"health": ["tests/e2e::health"],
     r"observ": ["tests/e2e::observe", "tests/e2e::traces"],
     r"raft|membership": ["testcluster/drills::a_killed_leader_is_replaced_and_no_write_is_lost", "tests/e2e::managers"],
+    r"raft|leader/dispatcher|worker/src/session": ["clustersim/seeds"],
+    r"worker/src/|core/src/agent": ["worker/docker"],
     r"codec|formats|rows|persistence|row-file": ["scenarios/upgrades"],
     r"testcluster/src/(cli|cluster)": ["testcluster/commands"],
 }
@@ -51,6 +62,7 @@ READERS = {
     "tests/support/": ["scenarios"],
     "tests/pytest.ini": ["scenarios"],
     "tests/src/": ["tests/e2e::user_workflows", "testcluster/commands"],
+    "tests/clustersim/": ["clustersim/seeds"],
     "README.md": ["scenarios/manual"],
     "docs/tutorial.md": ["scenarios/manual"],
     "examples/": ["scenarios/manual"],
