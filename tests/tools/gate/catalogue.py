@@ -17,6 +17,8 @@ REST_LIMIT_MINUTES = 60
 SPLIT_PROGRAMS = {"tests/harm", "tests/e2e", "testcluster/drills"}
 # The modules of those programs that stay one job, since their tests share a cluster.
 SHARING_MODULES = {"user_workflows"}
+# The tests of these programs mostly wait, one after the other. Each program is dealt out to this many jobs.
+DEALT_PROGRAMS = {"worker/docker": 2}
 # The jobs that need something else than half of a core.
 NEEDS = {
     "core/core": Need.REST,
@@ -106,12 +108,16 @@ def test_programs() -> list[Job]:
 
 
 def split(program: Job) -> list[Job]:
-    if program.name not in SPLIT_PROGRAMS:
+    if program.name not in SPLIT_PROGRAMS | DEALT_PROGRAMS.keys():
         return [program]
     parts: dict[str, dict[str, str]] = {}
-    for test in program.tests:
+    for index, test in enumerate(program.tests):
         module = test.partition("::")[0]
-        parts.setdefault(module if module in SHARING_MODULES else test, {})[test] = test
+        if program.name in DEALT_PROGRAMS:
+            part = f"part-{index % DEALT_PROGRAMS[program.name] + 1}"
+        else:
+            part = module if module in SHARING_MODULES else test
+        parts.setdefault(part, {})[test] = test
     return [replace(program, name=f"{program.name}::{part}", tests=tests, is_whole_program=False) for part, tests in parts.items()]
 
 

@@ -61,6 +61,14 @@ def test_a_sample_repeats_and_consecutive_samples_leave_out_no_job() -> None:
     assert [job.name for job in catalogue.sample_of(jobs, 100)] == samples[0]
 
 
+@pytest.mark.parametrize(("program", "jobs"), [("core/core", 1), ("worker/docker", 2), ("tests/e2e", 3)])
+def test_each_test_of_a_split_program_is_in_one_job(program: str, jobs: int) -> None:
+    tests = ["a::first", "a::second", "user_workflows::first", "user_workflows::second"]
+    parts = catalogue.split(Job(program, [], tests={test: test for test in tests}))
+    assert len(parts) == jobs
+    assert sorted(test for part in parts for test in part.tests) == tests
+
+
 def test_a_name_selects_jobs_or_one_test() -> None:
     job = Job("core/core", ["program"], tests={"jobs::first": "1", "jobs::second": "2"}, is_whole_program=True)
     assert job.selected_by("core") is job and job.arguments() == ["program"]

@@ -66,10 +66,12 @@ class Job:
         if name == self.rotation or self.is_below(name):
             return self
         for test, argument in self.tests.items():
-            if name in (test, test.rpartition("::")[2], f"{self.name}::{test}"):
+            # The name of a part of a program, as in `tests/e2e::user_workflows`, is no part of its tests' names.
+            full_name = f"{self.name.partition('::')[0]}::{test}"
+            if name in (test, test.rpartition("::")[2], full_name):
                 if len(self.tests) == 1:
                     return self
-                return replace(self, name=f"{self.name}::{test}", tests={test: argument}, is_whole_program=False)
+                return replace(self, name=full_name, tests={test: argument}, is_whole_program=False)
         return None
 
 
