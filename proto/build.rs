@@ -57,7 +57,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// Returns the source of the list of all rules and of the type of each RPC's request, for `rules`.
 fn methods() -> Result<String, protox::Error> {
     let pool = protox::Compiler::new(["."])?.open_files(FILES)?.descriptor_pool();
-    let (mut rules, mut requests) = (String::new(), String::new());
+    let mut rules = String::new();
+    let mut requests = String::new();
     for service in pool.services().filter(|service| !AGENT_SERVICES.contains(&service.name())) {
         requests += &format!("pub mod {} {{\n", service.name());
         for method in service.methods() {

@@ -20,7 +20,8 @@ pub use exchange::{InputSender, MAX_INPUT_BYTES, Output, input_channel};
 /// Returns the operation that a start stands for; `None` if it starts a command.
 pub fn operation_of(start: &ExecStart) -> Result<Option<WorkerOperation>, Status> {
     let unknown = |_| Status::unimplemented(format!("operation: {} is unknown to this version", start.operation));
-    let (reference, target) = (start.task.clone(), start.target.clone());
+    let reference = start.task.clone();
+    let target = start.target.clone();
     Ok(Some(match Operation::try_from(start.operation).map_err(unknown)? {
         Operation::Command => return Ok(None),
         Operation::Usage => v1::GetUsageRequest { task: reference }.into(),

@@ -68,7 +68,8 @@ impl Client {
             }
         };
         // A worker that fails answers before the end of its input.
-        let (receive, send) = (pin!(answers.try_collect::<Vec<T>>()), pin!(send));
+        let receive = pin!(answers.try_collect::<Vec<T>>());
+        let send = pin!(send);
         let received = match select(receive, send).await {
             Either::Left((received, _)) => received,
             Either::Right(((), receive)) => receive.await,

@@ -177,7 +177,8 @@ async fn disturb(action: &Action, dashboard: &Dashboard) -> Warnings {
 }
 
 async fn restart(action: &Action, dashboard: &Dashboard) -> Warnings {
-    let (client, reference) = (&dashboard.writer, action.name.clone());
+    let client = &dashboard.writer;
+    let reference = action.name.clone();
     let request = v1::GetServiceRequest { read: None, reference: reference.clone() };
     let service = client.unary(request, Control::get_service).await?;
     let request = v1::UpdateServiceRequest {

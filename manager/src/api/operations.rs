@@ -20,12 +20,14 @@ pub struct Operations(pub Exec);
 
 impl Operations {
     async fn ask<R: Into<WorkerOperation>, T: Answer>(&self, request: Request<R>) -> Reply<Answers<T>> {
-        let (permit, client) = (self.0.reserve()?, author(&request));
+        let permit = self.0.reserve()?;
+        let client = author(&request);
         self.run(permit, client, request.into_inner().into(), stream::empty()).await
     }
 
     async fn upload<R: Upload, T: Answer>(&self, request: Request<Streaming<R>>) -> Reply<Answers<T>> {
-        let (permit, client) = (self.0.reserve()?, author(&request));
+        let permit = self.0.reserve()?;
+        let client = author(&request);
         let mut rest = request.into_inner();
         let mut first = first_message(&mut rest).await?;
         let input = stream::iter([Ok(first.take_input())]).chain(rest.map_ok(|mut next: R| next.take_input()));

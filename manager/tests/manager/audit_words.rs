@@ -69,7 +69,8 @@ impl Comparison {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_denied_change_of_a_service_has_the_words_of_the_change() {
     let mut both = Comparison::start(30).await;
-    let (web, spec) = (|| "web".to_owned(), |name| Some(service_spec(name, 1)));
+    let web = || "web".to_owned();
+    let spec = |name| Some(service_spec(name, 1));
     let create = |request_id| v1::CreateServiceRequest { request_id, spec: spec("web") };
     both.rpc("service create", "Control/CreateService", create).await;
     let restart = |request_id| v1::UpdateServiceRequest {

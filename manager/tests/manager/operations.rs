@@ -149,7 +149,8 @@ async fn both_forms_of_an_operation_are_denied_and_recorded_alike() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_released_service_outlook_answers_as_the_services_that_replace_it() {
     let server = started(35).await;
-    let (mut released, mut webhooks) = (OutlookClient::new(admin(&server)), WebhooksClient::new(admin(&server)));
+    let mut released = OutlookClient::new(admin(&server));
+    let mut webhooks = WebhooksClient::new(admin(&server));
     let origin = format!("http://{}", free_address("127.85.35.2"));
     let change = |number, url| v1::WebhookRequest { request_id: request_id(number), url, ..Default::default() };
 

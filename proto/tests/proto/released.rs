@@ -18,7 +18,9 @@ fn start(operation: i32, task: &str, target: &str, command: &[&str]) -> ExecStar
 
 #[test]
 fn each_operation_has_its_released_start() {
-    let (task, node, text) = (|| "web.1".to_owned(), || "w1".to_owned(), || "x".to_owned());
+    let task = || "web.1".to_owned();
+    let node = || "w1".to_owned();
+    let text = || "x".to_owned();
     let store = v1::BackupStore { repository: "r".into(), password_secret: "p".into(), credentials_secret: "c".into() };
     let data = Bytes::new;
     let pairs: [(WorkerOperation, ExecStart); 12] = [
@@ -75,7 +77,8 @@ fn from_worker(output: exec_output::Output) -> Result<ExecOutput, Status> {
 fn input_waits_for_its_window_and_ends_when_the_output_is_dropped() {
     let ((sender, sent), (worker, outputs)) = (input_channel(), mpsc::unbounded());
     let input = stream::iter([Ok(Bytes::from(vec![7; (EXEC_INPUT_WINDOW + 1) * MAX_INPUT_BYTES]))]);
-    let (mut output, mut sent) = (sender.exchange(input, outputs), sent.boxed());
+    let mut output = sender.exchange(input, outputs);
+    let mut sent = sent.boxed();
     let mut progress = || {
         assert!(output.next().now_or_never().is_none(), "the worker has sent no output");
         Vec::from_iter(std::iter::from_fn(|| sent.next().now_or_never()??.input))

@@ -8,7 +8,9 @@ use prost::Message;
 
 #[test]
 fn a_request_that_is_cut_off_is_named_by_its_first_fields() {
-    let (kind, name, data) = ("config".into(), "site".into(), vec![7; 100].into());
+    let kind = "config".into();
+    let name = "site".into();
+    let data = vec![7; 100].into();
     let request = v1::CreateFileRequest { kind, name, data, ..Default::default() }.encode_to_vec();
     assert_eq!(Files::CreateFile.describe(&request[..50]), AuditRecord::new("config create", "site"));
     assert_eq!(Files::CreateFile.describe(&[0xff; 9]), AuditRecord::new("invalid request", ""));

@@ -58,7 +58,8 @@ impl Scenario {
     /// The transfer brings the version `new` of each volume to the target.
     pub fn new(kind: Kind, overwrites: bool) -> Self {
         let volumes: &[&str] = if kind == Kind::Move { &["db", "uploads"] } else { &["db"] };
-        let (source, target) = (Node::new(), Node::new());
+        let source = Node::new();
+        let target = Node::new();
         for name in volumes {
             // Tasks write the version `new` between the phases.
             source.set_files(name, &files(name, "live"));
@@ -83,7 +84,8 @@ impl Scenario {
         run_agent(crash, async {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
             let address = listener.local_addr().expect("bound").to_string();
-            let (sender, receiver) = (Transfers::default(), Transfers::default());
+            let sender = Transfers::default();
+            let receiver = Transfers::default();
             let server = Server::builder().add_routes(sender.add_route(Routes::default()));
             let serve = server.serve_with_incoming(Incoming::new(listener, Transport::plaintext(), LIMITS));
             let lead = tokio::time::timeout(TIMEOUT, self.lead(&sender, &receiver, &address));

@@ -31,7 +31,8 @@ pub struct DispatcherServers {
 impl DispatcherServers {
     pub fn new(dispatcher: Dispatcher) -> Self {
         let with_limit = |bytes| DispatcherServer::new(dispatcher.clone()).max_decoding_message_size(bytes);
-        let (orphans, logs) = (with_limit(FindOrphans.max_request_bytes), with_limit(PushLogs.max_request_bytes));
+        let orphans = with_limit(FindOrphans.max_request_bytes);
+        let logs = with_limit(PushLogs.max_request_bytes);
         Self { dispatcher, orphans, logs }
     }
 

@@ -97,7 +97,8 @@ mod tests {
 
     #[test]
     fn only_the_victims_container_is_found_under_both_versions_of_control_groups() {
-        let (victim, other) = ("a".repeat(64), "b".repeat(64));
+        let victim = "a".repeat(64);
+        let other = "b".repeat(64);
         let found = |priority: u32, text: String| {
             let record = format!("{priority},812,5140900,-;{text},task=tail,pid=38287,uid=0\n");
             victim_cgroup(&record).into_iter().flat_map(container_ids).collect::<String>()
