@@ -17,6 +17,8 @@ pub struct NodeTask<'a> {
     /// its worker only keeps what is left of it, for its logs.
     pub desired: Desired,
     pub lease: AssignedLease,
+    /// See [`State::is_held`].
+    pub is_held: bool,
 }
 
 /// The [lease](crate::model::task_lease) of a task, as its worker learns it.
@@ -51,7 +53,7 @@ impl<'a> NodeTask<'a> {
         let may_return = task.state == TaskState::Lost && !task.fenced && is_down();
         let has_ended = task.state.is_terminal() && !may_return;
         let desired = if has_ended { task.desired.max(Desired::Stopped) } else { task.desired };
-        Some(Self { task, service, spec, desired, lease: AssignedLease::of(state, task) })
+        Some(Self { task, service, spec, desired, lease: AssignedLease::of(state, task), is_held: state.is_held(task) })
     }
 }
 
@@ -84,8 +86,7 @@ impl SentAssignments {
         for id in changed {
             match state.task(id).and_then(|task| NodeTask::of(state, task, self.node)) {
                 Some(node_task) => {
-                    let sent =
-                        (node_task.desired, node_task.spec.on_disconnect(), node_task.lease, node_task.task.is_held());
+                    let sent = (node_task.desired, node_task.spec.on_disconnect(), node_task.lease, node_task.is_held);
                     if self.sent.insert(id, sent) != Some(sent) {
                         set.push(node_task);
                     }

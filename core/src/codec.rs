@@ -20,8 +20,10 @@ pub const SECOND_RELEASE_FORMAT: u8 = 12;
 /// From this format on, successors are prepared before a task stops, workers report volumes, tasks without a possible rival
 /// are not fenced, and runs of jobs have fixed nodes.
 pub const SAFETY_FORMAT: u8 = 13;
+/// From this format on, volumes have lives, and transfers stop tasks through held successors.
+pub const LIVES_FORMAT: u8 = 14;
 /// The newest format that this build writes and reads.
-pub const FORMAT: u8 = SAFETY_FORMAT;
+pub const FORMAT: u8 = LIVES_FORMAT;
 /// The format of a later version, for [`act_as_next_version`].
 pub const NEXT_FORMAT: u8 = FORMAT + 1;
 

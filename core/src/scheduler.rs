@@ -13,9 +13,11 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use crate::model::image::listed_reference;
 use crate::model::{
-    ImageInfo, Mode, Node, NodeId, PullPolicy, ResourceUnit, ServiceId, ServiceSpec, Task, TaskId, Version, volume,
+    Cause, ImageInfo, Mode, Node, NodeId, PullPolicy, ResourceUnit, ServiceId, ServiceSpec, Task, TaskId, Version,
+    volume,
 };
 use crate::state::{AddressClaims, NodeUse, State, VolumeHome, borrow_from, earlier_nodes};
+use companions::Follower;
 use score::TaskCounts;
 use shortlist::Shortlist;
 
@@ -81,6 +83,9 @@ pub struct PlacementRequest<'a> {
     pub addresses: &'a AddressClaims,
     /// A service that must complete before the task is placed.
     pub awaited: Option<&'a str>,
+    pub followers: &'a [Follower<'a>],
+    /// See [`State::resumes_on`].
+    pub resumes_on: Option<NodeId>,
 }
 
 /// The failures of a slot's last tasks, which decide where the next one is tried.
@@ -102,7 +107,8 @@ pub fn placement_group(state: &State, task: &Task) -> PlacementGroup {
     let is_tied = state
         .spec_of(task)
         .is_some_and(|spec| spec.mode == Mode::Global || volume::local_mounts(spec).next().is_some());
-    (task.service, task.spec_version, if is_tied || task.handover.is_some() { task.slot } else { 0 })
+    let is_alone = is_tied || task.handover.is_some() || task.cause == Cause::Transfer;
+    (task.service, task.spec_version, if is_alone { task.slot } else { 0 })
 }
 
 /// A node with the units that a task gets there, or the number of nodes that each filter rejected.
@@ -140,7 +146,7 @@ impl<'a> Scheduler<'a> {
         }
     }
 
-    /// Places tasks as if these volumes were on a node.
+    /// Places tasks as if these volumes were on a node, and only on that node.
     #[must_use]
     pub fn with_volumes_on(self, volumes: &[String], node: &Node) -> Self {
         let home =
@@ -216,6 +222,7 @@ impl<'a> Scheduler<'a> {
         let homes = &self.homes(task, spec);
         let reference = listed_reference(&spec.image_reference());
         let image = self.state.image_bytes(&reference).map(|size_bytes| ImageInfo { reference, size_bytes });
+        let followers = &companions::followers(self.state, task, spec);
         let request = PlacementRequest {
             task,
             spec,
@@ -225,6 +232,8 @@ impl<'a> Scheduler<'a> {
             state: self.state,
             addresses: &self.addresses,
             awaited: companions::awaited(self.state, task, spec),
+            followers,
+            resumes_on: self.state.resumes_on(task),
         };
         let is_large = self.state.nodes().len() > MAX_COMPARED_NODES && Shortlist::supports(&request);
         let best = if is_large && task.handover.is_some() {
@@ -275,6 +284,7 @@ impl<'a> Scheduler<'a> {
             let (node, must_pull) = (candidate.node, filter::missing_image_bytes(candidate, request) > 0);
             let cannot_pull = must_pull && (spec.pull == PullPolicy::Never || failures.lacks_image);
             let avoided = (
+                companions::stranded(request.followers, candidate, task.reservations).count(),
                 failures.weights.get(&node.id).copied().unwrap_or(0),
                 cannot_pull,
                 with_data.iter().position(|id| *id == node.id).unwrap_or(usize::MAX),
@@ -296,6 +306,10 @@ impl<'a> Scheduler<'a> {
             } else if homes.iter().all(|home| home.volume != name) {
                 homes.extend(self.new_volumes.get(&name).cloned());
             }
+        }
+        // A task without the volumes shares a namespace with one that has them.
+        if !homes.iter().any(|home| self.moved_volumes.contains(home)) {
+            homes.extend(self.moved_volumes.first().cloned());
         }
         homes
     }
@@ -325,6 +339,8 @@ impl<'a> Scheduler<'a> {
             state: self.state,
             addresses: &self.addresses,
             awaited: None,
+            followers: &[],
+            resumes_on: None,
         };
         let counts = TaskCounts::new(self.candidates.for_request(&request), &request);
         let to = self.place(task, spec, failures).ok().and_then(|node| self.state.node(node));

@@ -20,6 +20,7 @@ mod images;
 mod index;
 mod keys;
 mod managers;
+mod namespaces;
 mod networks;
 mod node_index;
 mod nodes;

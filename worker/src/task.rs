@@ -73,6 +73,8 @@ pub struct Assignment {
     pub units: Vec<String>,
     /// The volumes and paths without which the task must not start.
     pub required_data: Vec<v1::RequiredData>,
+    /// The volumes that a transfer has yet to bring to this node.
+    pub arriving_volumes: Vec<String>,
     /// The task's address in each network of the cluster.
     pub addresses: Vec<TaskAddress>,
     /// The task's name in Swarm, unless that is `SERVICE.SLOT.ID`.
@@ -127,6 +129,7 @@ impl Assignment {
                 false => files::ApiSocket::Admin,
             }),
             required_data: wire.required_data,
+            arriving_volumes: wire.arriving_volumes,
             addresses: wire.addresses.into_iter().map(Into::into).collect(),
         })
     }

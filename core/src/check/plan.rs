@@ -279,8 +279,12 @@ impl<'a> PlanChecker<'a> {
         ensure(!is_rival, "starts a rival of a lost task that no lease has stopped")?;
         let node = *self.rows.nodes.get(&id).ok_or("assigns to a node that does not exist")?;
         ensure(node.state == NodeState::Ready, "assigns to a node that is not ready")?;
-        ensure(node.availability == Availability::Active, "assigns to a node that is draining or paused")?;
-        let is_fit = node.inventory.can_start(spec, self.state.format());
+        let resumes = self.state.resumes_on(task) == Some(id);
+        let is_open =
+            node.availability == Availability::Active || (resumes && node.availability == Availability::Pause);
+        ensure(is_open, "assigns to a node that is draining or paused")?;
+        let is_fit =
+            node.inventory.can_start(spec, self.state.format()) || (resumes && node.inventory.can_resume(spec));
         ensure(is_fit, "assigns to a node with a condition that excludes the task")?;
         let row = *self.rows.services.get(&service).ok_or("assigns a task of a service that does not exist")?;
         ensure(!row.removed, "assigns a task of a removed service")?;

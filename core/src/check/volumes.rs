@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Violation, has_ended};
 use crate::codec::SAFETY_FORMAT;
-use crate::model::{Task, TaskState, Version, Volume, volume};
+use crate::model::{Cause, Task, TaskState, Version, Volume, volume};
 use crate::state::State;
 
 pub(super) fn check(state: &State, found: &mut Vec<Violation>) {
@@ -17,11 +17,14 @@ pub(super) fn check(state: &State, found: &mut Vec<Violation>) {
     for task in state.tasks().filter(|task| !has_ended(task)) {
         let (Some(spec), Some(node)) = (state.spec_of(task), task.node.and_then(|id| state.node(id))) else { continue };
         let name = |mount| volume::name_of(mount, spec, task, Some(node));
-        for mount in volume::binding_mounts(spec).filter(|_| follows_current_spec(state, task)) {
+        // The successor of a move waits for its volumes, or was cancelled before they had arrived.
+        let may_start = state.arriving_volumes(task).is_empty() && (task.cause != Cause::Transfer || task.is_wanted());
+        for mount in volume::binding_mounts(spec).filter(|_| may_start && follows_current_spec(state, task)) {
             let problem = empty_start(task, copies.get(name(mount).as_str()).map_or(&[], Vec::as_slice));
             found.extend(problem.map(|problem| Violation::Task { task: task.id, problem }));
         }
-        for mount in volume::exclusive_mounts(spec).filter(|_| task.state >= TaskState::Starting && !task.is_held()) {
+        let may_write = task.state >= TaskState::Starting && !state.is_held(task);
+        for mount in volume::exclusive_mounts(spec).filter(|_| may_write) {
             writers.entry((task.service, node.id, name(mount))).or_default().push(task);
         }
     }

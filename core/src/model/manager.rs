@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 use crate::model::Version;
 use crate::named_enum;
 
+/// Ids skipped by a recovery. The lost managers may have added managers that the survivor does not know.
+pub(crate) const SKIPPED_MANAGER_IDS: u64 = 100;
+
 named_enum! {
     /// The role that a manager should have in the Raft group.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -23,6 +23,8 @@ pub const FORMAT_LABEL: &str = "node.format";
 pub const ARCHITECTURE_LABEL: &str = "node.platform.arch";
 /// Condition of a node whose Docker daemon does not answer. The process driver needs no daemon.
 pub const RUNTIME_DOWN: &str = "runtime-down";
+/// Condition of a node with too little free space: it gets no new tasks.
+pub const DISK_PRESSURE: &str = "disk-pressure";
 /// Condition of a node without a watchdog. It cannot start leased tasks.
 pub const WATCHDOG_DOWN: &str = "watchdog-down";
 /// Condition of a node that cannot set up one of its networks. It cannot start tasks that use networks.
@@ -83,6 +85,11 @@ impl Node {
     /// Whether the agent stores pushed images, and runs all specs of this version.
     pub fn has_current_agent(&self) -> bool {
         self.labels.contains_key(FORMAT_LABEL)
+    }
+
+    /// Whether the agent does all that a format asks of workers.
+    pub fn has_agent_of(&self, format: u8) -> bool {
+        self.labels.get(FORMAT_LABEL).and_then(|text| text.parse::<u8>().ok()).is_some_and(|own| own >= format)
     }
 
     /// Whether the node can run an image of this architecture. In doubt it can.
@@ -178,17 +185,27 @@ pub fn default_task_limit(total: Resources) -> u32 {
     u32::try_from(limit).expect("the limit was clamped to MAX_NODE_TASKS")
 }
 
+/// Whether a condition of a node keeps tasks with this spec from starting.
+fn excludes(condition: &str, spec: &ServiceSpec) -> bool {
+    match condition {
+        RUNTIME_DOWN => spec.driver == Driver::Docker,
+        WATCHDOG_DOWN => spec.on_disconnect().is_leased(),
+        NETWORK_UNAVAILABLE => spec.uses_cluster_networks(),
+        _ => true,
+    }
+}
+
 impl Inventory {
     /// Whether the node's conditions allow new tasks with this spec. Under the first format, every condition
     /// excludes all tasks.
     pub fn can_start(&self, spec: &ServiceSpec, format: u8) -> bool {
-        let excludes = |condition: &String| match condition.as_str() {
-            RUNTIME_DOWN => spec.driver == Driver::Docker,
-            WATCHDOG_DOWN => spec.on_disconnect().is_leased(),
-            NETWORK_UNAVAILABLE => spec.uses_cluster_networks(),
-            _ => true,
-        };
+        let excludes = |condition: &String| excludes(condition, spec);
         if format < SECOND_RELEASE_FORMAT { self.conditions.is_empty() } else { !self.conditions.iter().any(excludes) }
+    }
+
+    /// Like [`Self::can_start`], for a task that replaces one of this node, and so needs no further space.
+    pub fn can_resume(&self, spec: &ServiceSpec) -> bool {
+        self.conditions.iter().all(|condition| condition == DISK_PRESSURE || !excludes(condition, spec))
     }
 
     /// Whether both inventories are equal except for the free disk space.

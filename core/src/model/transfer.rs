@@ -11,13 +11,16 @@
 //! | backup | opens the store | by its method | runs restic | the backup is recorded |
 //! | load | downloads and verifies | no | runs the user's command | |
 //!
+//! Stopping begins with a held successor for each task that serves. The tasks stop only when all successors are prepared.
+//!
 //! A phase never returns. A failure before the end of copying leaves the volume where it was.
 
 use serde::{Deserialize, Serialize};
 
 use super::backup::{BackupMethod, BackupSettings, BackupStore};
-use super::id::{NodeId, TransferId};
+use super::id::{NodeId, TaskId, TransferId};
 use super::volume::MAX_PER_SERVICE;
+use crate::codec::is_default;
 use crate::named_enum;
 
 /// Maximum number of transfers in progress.
@@ -102,6 +105,9 @@ pub struct Transfer {
     pub started_at_ms: u64,
     pub phase_since_ms: u64,
     pub error: Option<String>,
+    /// The tasks that start on `node` when the transfer holds no tasks any more. Empty afterwards.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub successors: Vec<TaskId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -69,7 +69,9 @@ pub(super) fn plan_successor(builder: &mut PlanBuilder<'_>, service: &Service, i
     let Some(successor) = current_successor(state, incumbent).filter(|task| task.desired == Desired::Running) else {
         return;
     };
-    if demand != SlotDemand::Run || !is_needed(builder, service, incumbent, successor) {
+    // The task of a global service on a paused node is only kept, and must still return after a transfer.
+    let resumes = demand == SlotDemand::Keep && successor.cause == Cause::Transfer;
+    if (demand != SlotDemand::Run && !resumes) || !is_needed(builder, service, incumbent, successor) {
         if !successor.state.is_terminal() {
             let is_evicted = demand != SlotDemand::Run
                 || drain::eviction_reason(state, service, successor, builder.now_ms).is_some();
@@ -87,6 +89,10 @@ pub(super) fn plan_successor(builder: &mut PlanBuilder<'_>, service: &Service, i
     }
     if incumbent.desired != Desired::Running {
         return;
+    }
+    // A transfer stops all of its tasks together, and fails with a successor.
+    if state.transfer_succeeded_by(successor).is_some() {
+        return builder.wait(incumbent, Some(expires_at_ms(state, service, successor)));
     }
     match readiness(state, service, successor, builder.now_ms) {
         Readiness::NotReady if successor.state.is_terminal() => retry(builder, service, incumbent, successor),
@@ -186,6 +192,9 @@ pub(super) fn blocker(state: &State, task: &Task) -> Option<String> {
     if let Some(incumbent) = state.predecessor_of(task) {
         let is_prepared = task.is_held() && task.state == TaskState::Starting;
         return is_prepared.then(|| format!("task {} to stop", incumbent.id));
+    }
+    if let Some(transfer) = state.transfer_succeeded_by(task) {
+        return Some(transfer.title());
     }
     let successor =
         current_successor(state, task).filter(|next| task.is_wanted() && next.desired == Desired::Running)?;

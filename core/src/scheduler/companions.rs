@@ -1,8 +1,9 @@
-//! The other services that a task depends on: those that must complete first, and those whose namespaces it joins.
+//! The other services that decide about a task's place: those that must complete first, those whose namespaces it joins, and
+//! those that join its own.
 
 use super::Candidate;
-use crate::model::{ServiceSpec, Task, TaskState};
-use crate::state::{Service, State};
+use crate::model::{Cause, Mode, NodeId, Resources, ServiceSpec, Task, TaskState};
+use crate::state::{Service, State, VolumeHome, allows_node};
 
 /// Returns the first service of [`after`](crate::model::Placement::after) that holds up a task. Only the first task of a
 /// revision waits: a restart, a move or a rollback must not depend on another service.
@@ -26,4 +27,55 @@ fn has_completed(state: &State, service: &Service) -> bool {
 pub(super) fn has_owners(state: &State, candidate: &Candidate<'_>, spec: &ServiceSpec) -> bool {
     let has_task = |name| state.service_by_name(name).is_some_and(|owner| candidate.tasks_of(owner.id) > 0);
     spec.container.joined_services().all(|(_, name)| has_task(name))
+}
+
+/// A task that can only run where the task that is being placed does, since it joins a namespace of its only replica.
+#[derive(Debug)]
+pub struct Follower<'a> {
+    pub spec: &'a ServiceSpec,
+    homes: Vec<VolumeHome>,
+    /// The node on which it has its reservations now.
+    node: Option<NodeId>,
+    /// Whether it serves next to the task that is being replaced, so that a node without room for it is no choice.
+    pub must_fit: bool,
+}
+
+/// Returns the tasks that have to come along to the node of this one.
+pub(super) fn followers<'a>(state: &'a State, task: &Task, spec: &'a ServiceSpec) -> Vec<Follower<'a>> {
+    if spec.mode != (Mode::Replicated { replicas: 1 }) {
+        return Vec::new();
+    }
+    // A drain goes on without the followers that cannot move.
+    let replaced = state.predecessor_of(task).filter(|_| task.cause != Cause::Drain);
+    let services = state.followers_of(&spec.name).filter(|service| service.spec.mode != Mode::Global);
+    let tasks = services.flat_map(|it| state.slots(it.id).filter_map(|(slot, _)| state.incumbent(it.id, slot)));
+    let follower = |other: &Task| {
+        let spec = &**state.spec_of(other)?;
+        Some(Follower {
+            spec,
+            homes: state.volumes().homes(state, other, spec),
+            node: other.node.filter(|_| other.holds_resources()),
+            must_fit: other.is_ready() && replaced.is_some_and(|replaced| replaced.node == other.node),
+        })
+    };
+    tasks.filter_map(follower).collect()
+}
+
+/// Returns the followers that could not run on a node next to a task with these reservations.
+pub(super) fn stranded<'a>(
+    followers: &'a [Follower<'a>],
+    candidate: &Candidate<'_>,
+    mut needed: Resources,
+) -> impl Iterator<Item = &'a Follower<'a>> {
+    let node = candidate.node;
+    let free = node.inventory.total.minus(candidate.used.reserved);
+    let mut stranded = Vec::new();
+    for follower in followers.iter().filter(|follower| follower.node != Some(node.id)) {
+        needed = needed.plus(follower.spec.reservations);
+        let has_data = follower.homes.iter().all(|home| home.nodes.contains(&node.id));
+        if !has_data || !allows_node(follower.spec, node) || !needed.fits_into(free) {
+            stranded.push(follower);
+        }
+    }
+    stranded.into_iter()
 }

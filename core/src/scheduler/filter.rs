@@ -1,7 +1,7 @@
 //! The filters, in the order in which they are applied. A node is counted for the first filter that rejects it.
 
 use super::{Candidate, PlacementRequest, companions};
-use crate::model::text::truncated;
+use crate::model::text::{list, truncated};
 use crate::model::{Availability, Constraint, Driver, NodeState, Port, Protocol, PushedImage};
 use crate::named_enum;
 
@@ -20,6 +20,7 @@ named_enum! {
         Architecture = "architecture",
         Owner = "namespace",
         Constraint = "constraint",
+        Followers = "followers",
         Cpu = "cpu",
         Memory = "memory",
         Disk = "disk",
@@ -111,11 +112,13 @@ impl Filter {
             Self::Agent => node.has_current_agent() || !request.spec.needs_current_agent(),
             Self::Architecture => pushed_image(request).is_none_or(|image| node.runs_architecture(&image.architecture)),
             Self::Owner => companions::has_owners(request.state, candidate, request.spec),
+            Self::Followers => companions::stranded(request.followers, candidate, wanted).all(|it| !it.must_fit),
             Self::Volume => request.homes.iter().all(|home| home.nodes.contains(&node.id)),
             Self::Units => used.free_units(node, request.spec).is_some(),
             Self::Ready => node.state == NodeState::Ready,
             Self::Active => node.availability != Availability::Drain,
-            Self::Unpaused => node.availability != Availability::Pause,
+            Self::Unpaused => node.availability != Availability::Pause || request.resumes_on == Some(node.id),
+            Self::Condition if request.resumes_on == Some(node.id) => node.inventory.can_resume(request.spec),
             Self::Condition => node.inventory.can_start(request.spec, request.state.format()),
             Self::Driver => node.inventory.drivers.contains(&request.spec.driver),
             Self::Constraint => request.spec.placement.constraints.iter().all(|constraint| constraint.holds_on(node)),
@@ -148,6 +151,10 @@ impl Filter {
             Self::Owner => {
                 let owners: Vec<_> = request.spec.container.joined_services().map(|(_, name)| name).collect();
                 format!("without a task of {}, whose namespace the task joins", owners.join(" or "))
+            }
+            Self::Followers => {
+                let names = request.followers.iter().filter(|it| it.must_fit).map(|it| &it.spec.name);
+                format!("cannot run {}, which joins the task's namespace", list(names))
             }
             Self::Volume => missing_volumes(request),
             Self::Units => missing_units(request),

@@ -43,9 +43,11 @@ impl fmt::Debug for Shortlist<'_> {
 
 impl<'a> Shortlist<'a> {
     /// Whether the task is neither tied to particular nodes nor kept away from them.
-    pub fn supports(PlacementRequest { spec, failures, .. }: &PlacementRequest<'_>) -> bool {
+    pub fn supports(PlacementRequest { spec, failures, followers, resumes_on, .. }: &PlacementRequest<'_>) -> bool {
         let avoids_nodes = !failures.weights.is_empty() || failures.tries_any || failures.lacks_image;
         !avoids_nodes
+            && followers.is_empty()
+            && resumes_on.is_none()
             && spec.mode != Mode::Global
             && spec.placement.affinities.is_empty()
             && spec.pull != PullPolicy::Never

@@ -5,7 +5,7 @@
 
 use super::SettingsChange;
 use super::command::{AccessChange, Action, Command, FileChange, Outcome, Step};
-use crate::codec::{FIRST_FORMAT, SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned, is_default};
+use crate::codec::{FIRST_FORMAT, LIVES_FORMAT, SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned, is_default};
 use crate::model::audit::AuditEntry;
 use crate::model::backup::VolumeBackups;
 use crate::model::certificate::{Certificate, CertificateChange};
@@ -61,7 +61,7 @@ format_by_variant! {
 
 impl Versioned for Transfer {
     fn format(&self) -> u8 {
-        self.work.format()
+        if self.successors.is_empty() { self.work.format() } else { LIVES_FORMAT }
     }
 }
 

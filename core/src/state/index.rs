@@ -14,6 +14,8 @@ pub(super) struct Indexes {
     pub service_names: HashMap<String, ServiceId>,
     pub node_names: HashMap<String, NodeId>,
     pub global_services: BTreeSet<ServiceId>,
+    /// The services that join a namespace of another one.
+    pub followers: BTreeSet<ServiceId>,
     /// Nodes without a number are omitted.
     pub node_numbers: BTreeMap<u32, NodeId>,
     /// The tasks of each slot, from oldest to newest.
@@ -113,12 +115,18 @@ impl Indexes {
         if service.spec.mode == Mode::Global {
             self.global_services.insert(service.id);
         }
+        if service.spec.container.joined_services().next().is_some() {
+            self.followers.insert(service.id);
+        } else {
+            self.followers.remove(&service.id);
+        }
     }
 
     /// Removes a service whose row was deleted.
     pub fn remove_service(&mut self, service: &Service) {
         self.service_names.remove(&service.spec.name);
         self.global_services.remove(&service.id);
+        self.followers.remove(&service.id);
     }
 
     /// Adds a node whose row was written.

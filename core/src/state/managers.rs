@@ -12,8 +12,6 @@ use crate::model::{Manager, ManagerRole, Version};
 pub const MAX_MANAGERS: usize = 32;
 /// Number of removed managers that are kept in the table. Older ones are deleted.
 const MAX_REMOVED_MANAGERS: usize = 1_000;
-/// Ids skipped by a recovery. The lost managers may have added managers that the survivor does not know.
-pub(super) const SKIPPED_MANAGER_IDS: u64 = 100;
 const MAX_ADDRESS_BYTES: usize = 300;
 
 impl Versioned for Manager {}

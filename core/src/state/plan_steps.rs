@@ -4,7 +4,7 @@ use super::apply::Apply;
 use super::command::{Answer, NewTask, Step};
 use super::queries::allows_node;
 use super::{State, addresses, handovers, runs, services, updates};
-use crate::model::{Availability, Desired, NodeId, NodeState, ResourceUnit, Task, TaskId, TaskState, Version};
+use crate::model::{Availability, Desired, Node, NodeId, NodeState, ResourceUnit, Task, TaskId, TaskState, Version};
 
 pub(super) fn apply_plan(apply: &mut Apply<'_>, steps: &[Step]) -> Answer {
     let (mut applied, mut stale) = (0, 0);
@@ -117,7 +117,7 @@ fn can_place_tasks(apply: &Apply<'_>) -> bool {
     apply.state.pending_restore().is_none()
 }
 
-fn assign_to(apply: &mut Apply<'_>, task: &mut Task, node: NodeId) {
+pub(super) fn assign_to(apply: &mut Apply<'_>, task: &mut Task, node: NodeId) {
     addresses::assign_addresses(apply, task, node);
     task.node = Some(node);
     task.lease = super::task_leases::first_lease(apply.state, task);
@@ -132,7 +132,20 @@ fn assign_to(apply: &mut Apply<'_>, task: &mut Task, node: NodeId) {
 
 /// Whether the node can start the task now. The service's placement may have changed since the plan was made.
 fn can_start_on(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
-    fits_on(apply, id, task) && (apply.state.has_first_format() || satisfies_placement(apply, id, task))
+    if apply.state.resumes_on(task) == Some(id) {
+        let is_open = |node: &Node| node.state == NodeState::Ready && node.availability != Availability::Drain;
+        let can_resume = |node: &Node| apply.state.spec_of(task).is_some_and(|spec| node.inventory.can_resume(spec));
+        return apply.state.node(id).is_some_and(|node| is_open(node) && can_resume(node))
+            && has_room(apply, id, task)
+            && satisfies_placement(apply, id, task);
+    }
+    fits_on(apply, id, task)
+        && (apply.state.has_first_format() || (is_healthy(apply, id, task) && satisfies_placement(apply, id, task)))
+}
+
+fn is_healthy(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
+    let (Some(node), Some(spec)) = (apply.state.node(id), apply.state.spec_of(task)) else { return false };
+    node.inventory.can_start(spec, apply.state.format())
 }
 
 fn satisfies_placement(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
@@ -142,7 +155,6 @@ fn satisfies_placement(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
     is_wanted
         && apply.state.awaited_before(task).is_none()
         && apply.state.transfer_holding(task).is_none()
-        && node.inventory.can_start(spec, apply.state.format())
         && allows_node(spec, node)
         && !apply.state.waits_for_successor(task)
         && apply.state.is_below_limit_per_node(task, id, spec.placement.max_per_node)

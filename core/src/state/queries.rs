@@ -12,10 +12,10 @@ use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::managers::SKIPPED_MANAGER_IDS;
 use super::revisions::can_keep_tasks;
 use super::{Service, State};
 use crate::lease::scale::LeaseScale;
+use crate::model::manager::SKIPPED_MANAGER_IDS;
 use crate::model::{
     Availability, Mode, Node, NodeId, NodeState, Protocol, Revision, Run, RunState, ServiceId, ServiceSpec, StoredFile,
     Task, TaskId, UpdateOrder, UpdateState, Version,

@@ -16,8 +16,9 @@ use super::apply::{Apply, ApplyResult, check_version};
 use super::command::{Answer, KnownTask, NewTask, Refusal, TaskOrigin};
 use super::managers::{self, check_address};
 use super::{State, nodes, plan_steps};
+use crate::codec::LIVES_FORMAT;
 use crate::model::validate::validate_name;
-use crate::model::{Cause, Desired, NodeId, NodeState, Resources, Task, TaskId, TaskState, Version, reason};
+use crate::model::{Cause, Desired, NodeId, NodeState, Resources, Task, TaskId, TaskState, Version, reason, volume};
 
 /// Maximum attempt number accepted from a worker. It leaves room for one restart per second for 68 years.
 const MAX_ATTEMPT: u32 = u32::MAX / 2;
@@ -83,12 +84,21 @@ pub(super) fn reconcile_worker(apply: &mut Apply<'_>, node: NodeId, known: &[Kno
     oldest_first.sort_by_key(|(_, origin)| origin.fencing_token);
     for (task, origin) in oldest_first {
         let is_from_lost_managers = (Version(1)..restored.version).contains(&origin.fencing_token);
-        if is_from_lost_managers && apply.state.task(task.task).is_none() {
+        if is_from_lost_managers && apply.state.task(task.task).is_none() && !awaits_volumes(apply, task, origin) {
             adopt_reported_task(apply, node, task, origin);
         }
     }
     nodes::mark_reconciled(apply, node);
     Ok(Answer::Nothing)
+}
+
+/// Whether a task may be the successor of a move that has not ended. It has written nothing, and must not start on its node.
+fn awaits_volumes(apply: &Apply<'_>, known: &KnownTask, origin: TaskOrigin) -> bool {
+    let service = apply.state.service(origin.service);
+    apply.state.format() >= LIVES_FORMAT
+        && known.state < TaskState::Running
+        && known.container_id.is_none()
+        && service.is_some_and(|service| volume::binding_mounts(&service.spec).next().is_some())
 }
 
 /// Marks tasks as lost that should run on the node but are unknown to it. They have ended and were deleted there;

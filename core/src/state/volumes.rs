@@ -3,6 +3,7 @@
 
 mod backups;
 pub(super) mod reports;
+mod successors;
 mod transfer_rules;
 pub(super) mod transfers;
 
@@ -179,7 +180,9 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
     if state.has_first_format() {
         return;
     }
-    for name in volumes_of(state, task) {
+    // The transfer records them once their files are complete.
+    let arriving = state.arriving_volumes(task);
+    for name in volumes_of(state, task).into_iter().filter(|name| !arriving.contains(name)) {
         let Some(node) = task.node.and_then(|id| state.node(id)) else { return };
         let row = match state.volumes.get(&name, node.id) {
             Some(row) if row.claimed_by.is_none() && !row.is_spare => continue,

@@ -5,16 +5,18 @@ use std::collections::BTreeSet;
 
 use crate::model::backup::BackupMethod;
 use crate::model::transfer::{
-    MAX_ACTIVE_TRANSFERS, Transfer, TransferChange, TransferPhase, TransferProgress, TransferWork,
+    MAX_ACTIVE_TRANSFERS, Transfer, TransferChange, TransferKind, TransferPhase, TransferProgress, TransferWork,
 };
 use crate::model::validate::transfers::validate_volume_name;
 use crate::model::volume::{self, may_be_named};
-use crate::model::{Mount, Node, NodeId, NodeState, ServiceSpec, Task, TaskState, TransferId, text};
+use crate::model::{Mount, Node, NodeId, NodeState, RestartCondition, ServiceSpec, Task, TaskState, TransferId, text};
 use crate::scheduler::{RecentFailures, Scheduler};
 use crate::state::{Service, State};
 
 /// Time for which a transfer that stops nothing yet waits for a lost node.
 pub const NODE_WAIT_MS: u64 = 600_000;
+/// Time for which a transfer waits for a service that runs once, and after which such a task counts as a server.
+pub const ONE_OFF_WAIT_MS: u64 = 3_600_000;
 /// Nodes that are tried for a move without a target, those with the most free disk first.
 const MAX_TRIED_TARGETS: usize = 32;
 
@@ -54,6 +56,19 @@ pub fn slots_mounting<'a>(state: &'a State, volumes: &[String]) -> Vec<(&'a Task
     found
 }
 
+/// Like [`slots_mounting`], with the tasks that have to leave the volumes' node with them since they share a namespace.
+pub fn slots_moving<'a>(state: &'a State, volumes: &[String]) -> Vec<(&'a Task, &'a ServiceSpec)> {
+    let mut slots = slots_mounting(state, volumes);
+    slots.extend(companion_slots(state, volumes));
+    slots
+}
+
+fn companion_slots<'a>(state: &'a State, volumes: &[String]) -> Vec<(&'a Task, &'a ServiceSpec)> {
+    let tasks = state.tasks_next_to(volumes, &state.namespace_companions(volumes, true));
+    let incumbents = tasks.into_iter().filter(|task| task.handover.is_none());
+    incumbents.filter_map(|task| Some((task, &**state.spec_of(task)?))).collect()
+}
+
 fn binding_names<'a>(task: &'a Task, spec: &'a ServiceSpec) -> impl Iterator<Item = String> {
     volume::binding_mounts(spec).map(move |mount| volume::name_of(mount, spec, task, None))
 }
@@ -88,6 +103,13 @@ fn companion(state: &State, volumes: &[String], to: Option<NodeId>) -> Option<(S
             }
         }
     }
+    // A task that only shares a namespace with them takes its own volumes along.
+    for (task, spec) in companion_slots(state, volumes) {
+        let stays_behind = |name: &String| state.volumes().nodes_with(name).any(|node| Some(node) != to);
+        if let Some(name) = binding_names(task, spec).find(|name| !volumes.contains(name) && stays_behind(name)) {
+            return Some((spec.name.clone(), name));
+        }
+    }
     None
 }
 
@@ -96,7 +118,7 @@ pub fn check_target(state: &State, volumes: &[String], node: &Node) -> Result<()
     if let Some((service, other)) = companion(state, volumes, Some(node.id)) {
         return Err(format!("{service} also mounts {other}, which is not on {}", node.name));
     }
-    let mut slots = slots_mounting(state, volumes);
+    let mut slots = slots_moving(state, volumes);
     slots.retain(|(task, _)| {
         !(task.holds_resources() && task.node == Some(node.id)) && task.state != TaskState::Complete
     });
@@ -160,6 +182,14 @@ fn volumes_to_move(state: &State, request: &MoveRequest) -> Result<Vec<String>, 
             ));
         }
     }
+    let companions: BTreeSet<_> = companion_slots(state, &volumes).into_iter().map(|(_, spec)| &spec.name).collect();
+    if !companions.is_empty() && !request.takes_all {
+        return Err(format!(
+            "the tasks of {} share a namespace with {}, which would also stop and move; to allow that, add --all",
+            text::list(&volumes),
+            text::list(companions)
+        ));
+    }
     Ok(volumes)
 }
 
@@ -220,14 +250,59 @@ pub fn blocker(state: &State, row: &Transfer) -> Option<String> {
         return None;
     }
     let absent = row.nodes().filter_map(|id| state.node(id)).find(|node| node.state != NodeState::Ready);
-    let job = || {
-        let mut specs = state.tasks_mounting(&row.volumes).filter_map(|task| state.spec_of(task));
-        specs.find(|spec| spec.job.is_some() && row.work.stops_tasks())
-    };
+    let job = || affected_specs(state, row).map(|(_, spec)| spec).find(|spec| spec.job.is_some());
+    let one_off = || one_off_service(state, row);
     absent
         .map(|node| format!("node {}", node.name))
         .or_else(|| earlier_backup(state, row).map(Transfer::title))
         .or_else(|| job().map(|spec| format!("the job {}, which must not be interrupted", spec.name)))
+        .or_else(|| one_off().map(|spec| format!("{} to complete, since its restart policy is `no`", spec.name)))
+}
+
+/// Like [`blocker`], but also names the task that is being prepared or stopped.
+pub fn awaited(state: &State, row: &Transfer) -> Option<String> {
+    if row.phase != TransferPhase::Stopping {
+        return blocker(state, row);
+    }
+    let name = |task: &Task| Some(format!("{}.{}", state.spec_of(task)?.name, task.slot));
+    let mut successors = row.successors.iter().filter_map(|id| state.task(*id));
+    match successors.find(|task| task.state < TaskState::Starting) {
+        Some(unprepared) => Some(format!("the next task of {} to be prepared", name(unprepared)?)),
+        None => Some(format!("{} to stop", name(state.tasks_stopped_by(row).first()?)?)),
+    }
+}
+
+/// Returns the tasks that a transfer would stop, with their specs.
+fn affected_specs<'a>(state: &'a State, row: &'a Transfer) -> impl Iterator<Item = (&'a Task, &'a ServiceSpec)> {
+    let tasks = if row.work.stops_tasks() { state.tasks_stopped_by(row) } else { Vec::new() };
+    tasks.into_iter().filter_map(|task| Some((task, &**state.spec_of(task)?)))
+}
+
+/// Returns a service that runs once and has not completed, such as a migration. A stop would repeat it from its beginning.
+fn one_off_service<'a>(state: &'a State, row: &'a Transfer) -> Option<&'a ServiceSpec> {
+    let is_one_off = |(task, spec): &(&Task, &ServiceSpec)| {
+        if spec.restart.condition != RestartCondition::No || spec.job.is_some() || !task.is_wanted() {
+            return false;
+        }
+        let is_step = state.services().any(|other| other.spec.placement.after.contains(&spec.name));
+        // A server may have this policy, too. It is checked, has a port, or has run for long.
+        let is_server =
+            spec.health.is_some() || spec.published_ports().next().is_some() || !spec.routing.routes.is_empty();
+        let is_young = task.created_at_ms.saturating_add(ONE_OFF_WAIT_MS) > row.started_at_ms;
+        is_step || (spec.stack().is_some() && !is_server && is_young)
+    };
+    affected_specs(state, row).find(is_one_off).map(|(_, spec)| spec)
+}
+
+/// Refuses to stop a task whose data would not survive that.
+fn check_anonymous_volumes(state: &State, row: &Transfer) -> Result<(), String> {
+    let lost = affected_specs(state, row).find_map(|(_, spec)| Some((spec, volume::anonymous_data(spec).next()?)));
+    let Some((spec, mount)) = lost else { return Ok(()) };
+    let other_method = if row.work.kind() == TransferKind::Backup { ", or use --pause or --dump" } else { "" };
+    Err(format!(
+        "{} would lose its anonymous volume at {:?}; give that volume a name{other_method}",
+        spec.name, mount.target
+    ))
 }
 
 /// Returns a backup to the same store that comes first. restic needs a repository for itself while it deletes backups.
@@ -298,6 +373,7 @@ fn check_next_phase(state: &State, row: &Transfer) -> Result<(), String> {
         return Ok(());
     }
     let Some(node) = state.node(row.node) else { return Ok(()) };
+    check_anonymous_volumes(state, row)?;
     match row.work {
         TransferWork::Move { .. } => check_target(state, &row.volumes, node),
         TransferWork::Restore { .. } => check_restore(state, &row.volumes, node),
@@ -312,6 +388,12 @@ pub fn plan_timed(state: &State, now_ms: u64, new_id: TransferId) -> Option<Tran
     for row in state.active_transfers().filter(|row| row.phase == TransferPhase::Preparing) {
         if let Some(node) = row.nodes().filter_map(|id| state.node(id)).find(is_overdue) {
             let error = format!("node {} has not returned within {}", node.name, text::rough_duration(NODE_WAIT_MS));
+            return Some(TransferChange::Fail { id: row.id, phase: row.phase, error });
+        }
+        if row.started_at_ms + ONE_OFF_WAIT_MS <= now_ms
+            && let Some(spec) = one_off_service(state, row)
+        {
+            let error = format!("{} has not completed within {}", spec.name, text::rough_duration(ONE_OFF_WAIT_MS));
             return Some(TransferChange::Fail { id: row.id, phase: row.phase, error });
         }
     }

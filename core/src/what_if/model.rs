@@ -161,7 +161,7 @@ impl Model {
                     self.failing.insert(id, obstacle.text);
                     continue;
                 }
-                None if task.is_held() => (TaskState::Starting, None),
+                None if self.state.is_held(task) => (TaskState::Starting, None),
                 None if spec.job.is_some() && task.created_at_ms >= self.now_ms => (TaskState::Complete, None),
                 None => (TaskState::Running, None),
             };

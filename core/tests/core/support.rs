@@ -357,8 +357,8 @@ impl Leader {
             let next = self.state.tasks().filter(ready).find_map(|task| match (task.desired, task.state) {
                 (_, state) if state.is_terminal() => None,
                 (Desired::Running, TaskState::Running) => None,
-                (Desired::Running, TaskState::Starting) if task.is_held() => None,
-                (Desired::Running, _) if task.is_held() => Some((task.id, TaskState::Starting)),
+                (Desired::Running, TaskState::Starting) if self.state.is_held(task) => None,
+                (Desired::Running, _) if self.state.is_held(task) => Some((task.id, TaskState::Starting)),
                 (Desired::Running, _) => Some((task.id, TaskState::Running)),
                 _ => Some((task.id, TaskState::Stopped)),
             });

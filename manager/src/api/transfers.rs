@@ -60,7 +60,7 @@ fn node_of(state: &State, volume: &str) -> Result<NodeId, Status> {
 
 fn describe(state: &State, row: &Transfer) -> v1::Transfer {
     let name = |id: NodeId| state.node(id).map_or_else(|| id.to_string(), |node| node.name.clone());
-    let slots = transfers::slots_mounting(state, &row.volumes);
+    let slots = transfers::slots_moving(state, &row.volumes);
     let mut services: Vec<String> =
         slots.iter().filter(|(_, spec)| spec.job.is_none()).map(|(_, spec)| spec.name.clone()).collect();
     services.dedup();
@@ -73,7 +73,7 @@ fn describe(state: &State, row: &Transfer) -> v1::Transfer {
         from_node: row.source().map(name).unwrap_or_default(),
         phase: row.phase.wire_name().into(),
         progress: Some(row.progress.clone().into()),
-        waits_for: transfers::blocker(state, row).unwrap_or_default(),
+        waits_for: transfers::awaited(state, row).unwrap_or_default(),
         error: row.error.clone().unwrap_or_default(),
         started_at_ms: row.started_at_ms,
         phase_since_ms: row.phase_since_ms,

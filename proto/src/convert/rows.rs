@@ -123,6 +123,7 @@ pub fn assignment(row: &Task, service: &str, desired: Desired) -> v1::Assignment
         fencing_token: row.fencing_token.0,
         spec: None,
         required_data: Vec::new(),
+        arriving_volumes: Vec::new(),
         addresses: Vec::new(),
         units: row.units.iter().map(|unit| format!("{}={}", unit.kind, unit.id)).collect(),
         spec_version: row.spec_version.0,

@@ -262,6 +262,7 @@ impl Reconciler {
             units: assignment.units.clone(),
             addresses: assignment.addresses.clone(),
             required_data: assignment.required_data.clone(),
+            arriving_volumes: assignment.arriving_volumes.clone(),
             secret_env: Vec::new(),
             outgoing_address: None,
             docker_name: assignment.docker_name.clone(),

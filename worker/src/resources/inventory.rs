@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub use goat_core::model::node::DISK_PRESSURE;
 use goat_core::model::node::{NETWORK_UNAVAILABLE, RUNTIME_DOWN, WATCHDOG_DOWN};
 use goat_core::model::validate::node::largest_images;
 use goat_core::model::{Driver, ImageInfo, Inventory, Resources, default_task_limit};
@@ -25,8 +26,6 @@ const DISK_INTERVAL: Duration = Duration::from_secs(10);
 const IMAGES_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay after a change of images, since changes come in bursts.
 const IMAGES_DEBOUNCE: Duration = Duration::from_millis(300);
-/// Condition of a node with too little free space: it gets no new tasks.
-pub const DISK_PRESSURE: &str = "disk-pressure";
 /// Condition of a node that has lost the address of published ports: it gets no new tasks.
 const ADDRESS_MISSING: &str = "address-missing";
 /// All conditions.

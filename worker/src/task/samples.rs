@@ -47,6 +47,7 @@ pub fn request(task: u64, spec: ServiceSpec) -> StartRequest {
         traceparent: None,
         addresses: Vec::new(),
         required_data: Vec::new(),
+        arriving_volumes: Vec::new(),
         secret_env: Vec::new(),
         outgoing_address: None,
         docker_name: None,

@@ -36,6 +36,8 @@ pub struct StartRequest {
     pub outgoing_address: Option<Ipv4Addr>,
     /// The volumes and paths without which the task must not start.
     pub required_data: Vec<goat_proto::v1::RequiredData>,
+    /// The volumes that a transfer has yet to bring to this node. See [`Self::is_trial`].
+    pub arriving_volumes: Vec<String>,
     /// The variables whose values are secrets. A stage of the start adds them.
     pub secret_env: Vec<(String, Secret)>,
 }
@@ -56,6 +58,21 @@ impl StartRequest {
     /// Returns the source of a mount. Its placeholders have GOAT's own values, by which managers know the volume.
     pub fn source_of(&self, mount: &Mount) -> String {
         template::expand(&mount.source, |placeholder| self.names().own.of(placeholder))
+    }
+
+    /// Whether the container is created only to see that this works. It lacks the arriving volumes, which Docker would create, and
+    /// the namespaces of other tasks, which do not run here yet. It never starts.
+    pub const fn is_trial(&self) -> bool {
+        !self.arriving_volumes.is_empty()
+    }
+
+    /// Ends the trial. The task must then find those of the volumes that it mounts.
+    pub fn require_arrived_volumes(&mut self) {
+        for source in std::mem::take(&mut self.arriving_volumes) {
+            if self.spec.mounts.iter().any(|mount| self.source_of(mount) == source) {
+                self.required_data.push(goat_proto::v1::RequiredData { source, node: self.node.clone() });
+            }
+        }
     }
 
     /// Whether a file is an archive that fills a volume, instead of being mounted.

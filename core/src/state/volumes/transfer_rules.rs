@@ -1,7 +1,9 @@
 //! The table of [transfers](crate::model::transfer) as others read it: which transfers may start, and which tasks they affect.
 
+use std::collections::BTreeSet;
+
 use crate::model::transfer::{MAX_ACTIVE_TRANSFERS, Transfer, TransferWork};
-use crate::model::{Driver, Mount, NodeId, NodeState, Task, TransferId, Volume, text, volume};
+use crate::model::{Driver, Mount, NodeId, NodeState, ServiceId, Task, TransferId, Volume, text, volume};
 use crate::state::command::Refusal;
 use crate::state::{State, volumes_of};
 
@@ -45,7 +47,31 @@ impl State {
         };
         holding.find(|transfer| {
             volume::local_mounts(spec).any(|mount| transfer.volumes.iter().any(|name| is_named(mount, name)))
+                || self.companions_of(transfer).contains(&task.service)
         })
+    }
+
+    /// Returns the services that a transfer stops although they mount none of its volumes.
+    fn companions_of(&self, row: &Transfer) -> BTreeSet<ServiceId> {
+        if !row.work.stops_tasks() {
+            return BTreeSet::new();
+        }
+        self.namespace_companions(&row.volumes, !self.is_in_place(row))
+    }
+
+    /// Returns the live tasks that must end before a transfer reads or replaces the files. Its own successors are not among them.
+    pub fn tasks_stopped_by<'a>(&'a self, row: &'a Transfer) -> Vec<&'a Task> {
+        let mut tasks: Vec<&Task> = self.tasks_mounting(&row.volumes).collect();
+        tasks.extend(self.tasks_next_to(&row.volumes, &self.companions_of(row)));
+        tasks.retain(|task| !row.successors.contains(&task.id));
+        tasks
+    }
+
+    /// Returns the live tasks of some services on the nodes that have the volumes.
+    pub(crate) fn tasks_next_to(&self, volumes: &[String], services: &BTreeSet<ServiceId>) -> Vec<&Task> {
+        let nodes: BTreeSet<NodeId> = volumes.iter().flat_map(|name| self.volumes.nodes_with(name)).collect();
+        let tasks = services.iter().flat_map(|id| self.tasks_of_service(*id)).filter(|task| task.holds_resources());
+        tasks.filter(|task| task.node.is_some_and(|node| nodes.contains(&node))).collect()
     }
 
     /// Whether a lost task must not return, since a transfer has its data or has put it on another node.

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::backups;
+use super::{backups, successors};
+use crate::codec::LIVES_FORMAT;
 use crate::model::backup::{CompletedBackup, VolumeBackups};
 use crate::model::text::truncated;
 use crate::model::transfer::{
@@ -84,6 +85,7 @@ fn start(
         started_at_ms: apply.now_ms,
         phase_since_ms: apply.now_ms,
         error: None,
+        successors: Vec::new(),
     };
     write(apply, row);
     Ok(())
@@ -174,8 +176,9 @@ fn fail(apply: &mut Apply<'_>, row: Transfer, error: String) {
 
 fn enter(apply: &mut Apply<'_>, before: Transfer, phase: TransferPhase) {
     let progress = TransferProgress { note: String::new(), ..before.progress.clone() };
-    let row = Transfer { phase, phase_since_ms: apply.now_ms, progress, ..before.clone() };
-    if phase == TransferPhase::Stopping {
+    let mut row = Transfer { phase, phase_since_ms: apply.now_ms, progress, ..before.clone() };
+    // In later formats, the end of this command prepares the successors first.
+    if phase == TransferPhase::Stopping && apply.state.format() < LIVES_FORMAT {
         for task in apply.state.tasks_mounting(&row.volumes).map(|task| task.id).collect::<Vec<_>>() {
             apply.set_desired(task, Desired::Stopped, Cause::Transfer);
         }
@@ -184,8 +187,14 @@ fn enter(apply: &mut Apply<'_>, before: Transfer, phase: TransferPhase) {
     if before.holds_tasks() && !row.holds_tasks() {
         let waiting = row.volumes.iter().flat_map(|name| apply.state.services_mounting(name));
         waiting.for_each(|service| apply.changes.add_service(service.id));
+        let companions = apply.state.namespace_companions(&row.volumes, true);
+        let followers = apply.state.namespace_companions(&row.volumes, false);
+        companions.union(&followers).for_each(|id| apply.changes.add_service(*id));
     }
+    let released = if row.holds_tasks() { Vec::new() } else { std::mem::take(&mut row.successors) };
+    let has_volumes = apply.state.is_in_place(&row);
     write(apply, row);
+    successors::release(apply, &released, has_volumes);
     let ended = &mut apply.state.transfers.ended;
     if ended.len() > KEPT_TRANSFERS
         && let Some(oldest) = ended.values().min_by_key(|row| row.phase_since_ms).map(|row| row.id)
@@ -195,7 +204,7 @@ fn enter(apply: &mut Apply<'_>, before: Transfer, phase: TransferPhase) {
     }
 }
 
-fn write(apply: &mut Apply<'_>, row: Transfer) {
+pub(super) fn write(apply: &mut Apply<'_>, row: Transfer) {
     apply.write(Key::Transfer(row.id), &row);
     apply.changes.transfer_nodes.extend(row.nodes());
     apply.state.transfers.insert(row);
@@ -228,16 +237,31 @@ pub(in crate::state) fn follow_command(apply: &mut Apply<'_>) {
     for row in affected.cloned().collect::<Vec<_>>() {
         if let Some(error) = loss_of_node(apply.state, &row) {
             fail(apply, row, error);
-        } else if row.phase == TransferPhase::Stopping && apply.state.tasks_mounting(&row.volumes).next().is_none() {
-            // The last task has ended, so nothing writes the volumes during the copy.
-            enter(apply, row, TransferPhase::Copying);
+        } else if row.phase == TransferPhase::Stopping {
+            continue_stopping(apply, row);
         }
+    }
+}
+
+fn continue_stopping(apply: &mut Apply<'_>, mut row: Transfer) {
+    if apply.state.format() >= LIVES_FORMAT
+        && let Err(error) = successors::stop_tasks(apply, &mut row)
+    {
+        return fail(apply, row, error);
+    }
+    if apply.state.tasks_stopped_by(&row).is_empty() {
+        // The last task has ended, so nothing writes the volumes during the copy.
+        enter(apply, row, TransferPhase::Copying);
     }
 }
 
 /// Ends all transfers after a recovery. Lost managers may have completed them, and a repetition would overwrite newer data.
 pub(in crate::state) fn abandon_all(apply: &mut Apply<'_>) {
     for row in apply.state.active_transfers().cloned().collect::<Vec<_>>() {
+        // A successor on another node may run by now. Without a row, it is judged by what its worker reports.
+        if !apply.state.is_in_place(&row) {
+            row.successors.iter().for_each(|id| apply.delete_task(*id));
+        }
         fail(apply, row, "the managers were recovered from an earlier state; check `goatctl volume ls`".into());
     }
 }

@@ -40,7 +40,7 @@ impl Registration {
 
     /// Like `numbered`, for an agent of this version.
     pub fn current(number: u64) -> Self {
-        Self::numbered(number).labelled(FORMAT_LABEL, "13")
+        Self::numbered(number).labelled(FORMAT_LABEL, &goat_core::codec::FORMAT.to_string())
     }
 
     pub fn labelled(mut self, key: &str, value: &str) -> Self {

@@ -8,6 +8,7 @@ pub const REPLY_FIELDS: &[(&str, &[&str])] = &[
         &[
             "addresses",
             "required_data",
+            "arriving_volumes",
             "units",
             "task_id",
             "service_id",

@@ -41,13 +41,13 @@ impl AssignmentTracker {
     }
 }
 
-fn assignment(state: &State, NodeTask { task, spec, desired, lease, .. }: NodeTask<'_>) -> Assignment {
+fn assignment(state: &State, NodeTask { task, spec, desired, lease, is_held, .. }: NodeTask<'_>) -> Assignment {
     Assignment {
         task: task.id,
         service: task.service,
         slot: task.slot,
         desired,
-        is_held: task.is_held(),
+        is_held,
         on_disconnect: spec.on_disconnect(),
         lease,
         has_health: spec.health.is_some(),

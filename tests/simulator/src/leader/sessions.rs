@@ -113,7 +113,9 @@ fn register(world: &mut World, manager: usize, connection: u32, hello: Hello) {
     world.coverage.count("sessions");
     let name = world.connections.all.get(&connection).map_or(0, |connection| connection.worker);
     // They came with the same release of the agent.
-    let abilities = [TASK_LEASES_LABEL, FURTHER_SLICES_LABEL, FORMAT_LABEL].map(|label| (label.into(), "true".into()));
+    let abilities = [TASK_LEASES_LABEL, FURTHER_SLICES_LABEL, FORMAT_LABEL].map(|label| {
+        (label.into(), if label == FORMAT_LABEL { goat_core::codec::FORMAT.to_string() } else { "true".into() })
+    });
     let abilities = abilities.into_iter().filter(|_| world.machines[name].has_task_leases);
     let register = Action::RegisterNode {
         node,

@@ -3,6 +3,7 @@
 use goat_core::model::{FailureReason, PullPolicy, TaskState};
 use goat_observe::child_span;
 use goat_system::clock;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{Instrument, warn};
 
@@ -76,6 +77,10 @@ impl Actor {
             };
             self.record.meta.health.clone_from(&request.meta.health);
             match created {
+                Ok(CreateOutcome::Created { .. }) if request.is_trial() => {
+                    drop(permit);
+                    self.wait_for_volumes(request).await?;
+                }
                 Ok(CreateOutcome::Created { handle }) => {
                     // Other tasks must be able to start while this one is held.
                     let _permit = (!*self.is_held.borrow()).then_some(permit);
@@ -98,6 +103,22 @@ impl Actor {
                 Err(error) => return Err(self.handle_error(error).await),
             }
         }
+    }
+
+    /// Removes the container of a trial, and waits until the transfer has brought the task's volumes.
+    async fn wait_for_volumes(&mut self, request: &mut StartRequest) -> Result<(), StartAborted> {
+        if let Err(error) = self.runtime.remove(&self.record.meta).await {
+            return Err(self.handle_error(error).await);
+        }
+        self.set_state(TaskState::Starting).await;
+        let mut is_held = self.is_held.clone();
+        tokio::select! {
+            biased;
+            stop = wait_for_stop(&mut self.desired_action, u64::MAX) => return Err(self.stop_unstarted(stop).await),
+            () = wait_for_release(&mut is_held) => {}
+        }
+        request.require_arrived_volumes();
+        Ok(())
     }
 
     async fn prepare(&mut self, stage: &dyn Stage, request: &mut StartRequest) -> Result<(), StartAborted> {
@@ -132,10 +153,7 @@ impl Actor {
         let start_slots = self.concurrency.starts.clone();
         let mut is_held = self.is_held.clone();
         let released = async {
-            // Without the control loop, nothing releases the task.
-            if is_held.wait_for(|is_held| !is_held).await.is_err() {
-                std::future::pending::<()>().await;
-            }
+            wait_for_release(&mut is_held).await;
             start_slots.acquire_owned().await
         };
         let _permit = tokio::select! {
@@ -203,6 +221,13 @@ impl Actor {
         if let Err(error) = self.runtime.remove(&self.record.meta).await {
             warn!(task_id = %self.record.meta.task, %error, "a container that never ran could not be removed yet");
         }
+    }
+}
+
+async fn wait_for_release(is_held: &mut watch::Receiver<bool>) {
+    // Without the control loop, nothing releases the task.
+    if is_held.wait_for(|is_held| !is_held).await.is_err() {
+        std::future::pending::<()>().await;
     }
 }
 

@@ -94,6 +94,7 @@ fn host_config(request: &StartRequest, cpus: Option<u64>) -> HostConfig {
     let mounts = spec
         .mounts
         .iter()
+        .filter(|mount| !request.arriving_volumes.contains(&request.source_of(mount)))
         .map(|mount| volumes::with_labels(options::mount(mount, request.source_of(mount)), mount, request))
         .chain(files);
     HostConfig {

@@ -186,8 +186,10 @@ fn with_spec(item: Item) -> v1::Assignment {
 }
 
 fn items(state: &State, tasks: Vec<NodeTask<'_>>, trace_links: &TraceLinks) -> Vec<Item> {
-    let item = |NodeTask { task, service, spec, desired, lease }| {
+    let item = |NodeTask { task, service, spec, desired, lease, is_held }| {
         let mut assignment = convert::assignment(&state.with_borrowed(task), &service.spec.name, desired);
+        assignment.is_held = is_held && desired == goat_core::model::Desired::Running;
+        assignment.arriving_volumes = state.arriving_volumes(task);
         assignment.lease_policy = lease.policy.map(convert::WireEnum::wire_name).unwrap_or_default().into();
         assignment.unconfirmed_version = lease.unconfirmed_version.map_or(0, |version| version.0);
         assignment.docker_name = spec.unusual_task_name(task.slot, task.node, task.id).unwrap_or_default();

@@ -7,7 +7,7 @@ use goat_core::model::transfer::{Transfer, TransferPhase, TransferWork};
 use goat_core::model::{NodeId, PullPolicy};
 use goat_core::state::State;
 use goat_core::state::command::Action;
-use goat_core::volumes::transfers::{TransferReport, command_task, plan_report, slots_mounting, transfers_of};
+use goat_core::volumes::transfers::{TransferReport, command_task, plan_report, slots_moving, transfers_of};
 use goat_proto::convert::WireEnum;
 use goat_proto::v1::transfer_order::Work;
 use goat_proto::v1::{self, manager_message};
@@ -66,7 +66,7 @@ async fn compare(session: &Session<'_>, sent: &mut Option<Vec<v1::TransferOrder>
 fn images(state: &State, row: &Transfer) -> BTreeMap<String, (String, PullPolicy)> {
     let is_followed = row.work.kind().properties().places_volumes;
     let slots = if is_followed && row.phase == TransferPhase::Preparing {
-        slots_mounting(state, &row.volumes)
+        slots_moving(state, &row.volumes)
     } else {
         Vec::new()
     };

@@ -21,6 +21,7 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
     // Try again after removing a container that never ran and blocked the name.
     for _ in 0..2 {
         let error = match create_named(runtime, &name, request).await {
+            Ok(handle) if request.is_trial() => return Ok(CreateOutcome::Created { handle }),
             Ok(handle) => {
                 return seeds::check(runtime, request, &handle).await.map(|()| CreateOutcome::Created { handle });
             }

@@ -46,17 +46,21 @@ pub(super) async fn join_owners(
 ) -> Result<(), Error> {
     let mut owners = Vec::new();
     for (namespace, service) in request.spec.container.joined_services() {
-        let wanted = vec![labels::node_filter(runtime.node), labels::service_filter(service)];
-        let Some(owner) = list_containers(runtime, wanted, false).await?.into_iter().find_map(|owner| owner.id) else {
-            return Err(Error::Unreachable {
-                problem: format!("no task of {service}, whose namespace this one joins, runs here"),
-            });
-        };
         let host = body.host_config.get_or_insert_default();
         let mode = match namespace {
             "net" => &mut host.network_mode,
             "pid" => &mut host.pid_mode,
             _ => &mut host.ipc_mode,
+        };
+        if request.is_trial() {
+            *mode = (namespace == "net").then(|| "none".into());
+            continue;
+        }
+        let wanted = vec![labels::node_filter(runtime.node), labels::service_filter(service)];
+        let Some(owner) = list_containers(runtime, wanted, false).await?.into_iter().find_map(|owner| owner.id) else {
+            return Err(Error::Unreachable {
+                problem: format!("no task of {service}, whose namespace this one joins, runs here"),
+            });
         };
         *mode = Some(format!("container:{owner}"));
         owners.push(owner);
@@ -108,7 +112,9 @@ async fn kill_abandoned(runtime: &DockerRuntime) -> Result<bool, Error> {
     let running = list_containers(runtime, vec![labels::node_filter(runtime.node), OWNERS.into()], false).await?;
     for follower in &running {
         runtime.followers.exist.store(true, Ordering::Relaxed);
+        // A follower that stops together with its owner keeps its grace period.
         if let Some(id) = &follower.id
+            && !runtime.stop_signalled.lock().contains(id)
             && has_lost_an_owner(runtime, follower.labels.as_ref().and_then(|labels| labels.get(OWNERS))).await?
         {
             info!(container_id = id, "killing a task, since the task whose namespace it had joined has ended");
