@@ -42,7 +42,7 @@ pub use file::{
 };
 pub use handover::Handover;
 pub use health::{HealthCheck, HealthProbe, ProbeRequest};
-pub use id::{ClusterId, NodeId, ParseIdError, RequestId, ServiceId, TaskId, TransferId, Version};
+pub use id::{ClusterId, LifeId, NodeId, ParseIdError, RequestId, ServiceId, TaskId, TransferId, Version};
 pub use job::{Job, MAX_ACTIVE_RUNS, MAX_RUNS, Overlap, Run, RunState, Schedule};
 pub use manager::{Manager, ManagerRole};
 pub use network::{EndpointMode, Network};

@@ -92,7 +92,7 @@ pub use task_leases::confirmed_task;
 pub(crate) use volumes::earlier_nodes;
 pub use volumes::reports::is_new_volume;
 pub use volumes::required_data;
-pub use volumes::{VolumeHome, Volumes, volumes_of};
+pub use volumes::{VolumeHome, Volumes, lives_of, volumes_of};
 
 /// The position of a command in the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

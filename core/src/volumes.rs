@@ -1,4 +1,5 @@
 //! Decisions about the data of volumes. They only read the state; its rows about volumes change in `state/volumes/`.
 
+pub mod catalogue;
 pub mod node_data;
 pub mod transfers;

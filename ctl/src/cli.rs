@@ -36,7 +36,7 @@ pub use node::{DrainFlags, NodeCommand};
 pub use route::{CertificateCommand, RouteCommand};
 pub use service::{JobCommand, ServiceCommand};
 pub use stack::{ApplyArgs, ExportDockerArgs, ImportCommand, ImportSwarmArgs, ResolveImages, StackCommand};
-pub use volume::{BackupArgs, MoveArgs, RestoreArgs, StoreFlags, VolumeCommand};
+pub use volume::{BackupArgs, MoveArgs, RestoreArgs, StoreFlags, VolumeCommand, VolumeImportArgs};
 
 const EXIT_CODES: &str = "Exit codes: 0 success, 1 failure, 2 invalid usage, 3 no node fits, 4 timed out, 5 no leader or \
                           no manager reachable, 6 tasks keep failing, 7 a loss would not be survived";
@@ -325,6 +325,7 @@ impl Command {
             Self::Volume(VolumeCommand::Move(args)) => Some(&args.wait),
             Self::Volume(VolumeCommand::Backup(args)) => Some(&args.wait),
             Self::Volume(VolumeCommand::Restore(args)) => Some(&args.wait),
+            Self::Volume(VolumeCommand::Import(args)) => Some(&args.wait),
             Self::Rebalance { wait, .. }
             | Self::Service(Create { wait, .. } | Update { wait, .. } | Scale { wait, .. })
             | Self::Service(Restart { wait, .. } | Rollback { wait, .. } | Resume { wait, .. }) => Some(wait),

@@ -172,7 +172,11 @@ async fn run_volume(context: &CommandContext, command: VolumeCommand) -> Result<
         VolumeCommand::Backup(args) => backup::back_up(context, *args).await,
         VolumeCommand::Backups { name: Some(name), node, store } => backup::list(context, &name, node, store).await,
         VolumeCommand::Backups { name: None, .. } => backup::overview(context).await,
-        VolumeCommand::Restore(args) => backup::restore(context, *args).await,
+        VolumeCommand::Restore(args) => volume::restore::restore(context, *args).await,
+        VolumeCommand::Import(args) => volume::import::import(context, *args).await,
+        VolumeCommand::Export { name, destination, node } => {
+            volume::export::export(context, &name, &destination, node).await
+        }
         VolumeCommand::Transfers => transfer::ls(context).await,
         VolumeCommand::Cancel { name } => transfer::cancel(context, &name).await,
     }

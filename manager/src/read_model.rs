@@ -130,6 +130,7 @@ pub fn volume(state: &State, row: &Volume) -> v1::Volume {
         node: node.map_or(&row.node_name, |node| &node.name).clone(),
         node_state: node.map_or("", |node| node.state.as_str()).into(),
         created_at_ms: row.created_at_ms,
+        life: row.life().to_string(),
         is_spare: row.is_spare && state.volumes().nodes_with(&row.name).next().is_some(),
         is_per_node: goat_core::volumes::transfers::untied_service(state, &row.name).is_some(),
         services: state

@@ -7,6 +7,9 @@ use prost::Message;
 use crate::rules::{self, Rule};
 use crate::v1;
 
+/// Follows the archive of an import. Neither the end of a stream nor that of a tar archive shows that its sender has read all files.
+pub const END_OF_IMPORT: &[u8; 16] = b"end of the files";
+
 macro_rules! operations {
     ($($service:ident::$method:ident($request:ident),)+) => {
         /// Work that a worker does for a client. The data of an upload travels next to it.
@@ -49,6 +52,9 @@ operations! {
     NodeOperations::RemoveVolume(RemoveVolumeRequest),
     NodeOperations::FindVolumes(FindVolumesRequest),
     NodeOperations::ListBackups(ListBackupsRequest),
+    NodeOperations::MeasureVolumes(MeasureVolumesRequest),
+    NodeOperations::ExportVolume(ExportVolumeRequest),
+    NodeOperations::UploadVolume(UploadVolumeRequest),
     NodeOperations::OfferImage(OfferImageRequest),
     NodeOperations::UploadChunks(UploadChunksRequest),
 }
@@ -72,6 +78,12 @@ pub trait Upload: Into<WorkerOperation> + Clone + Default + Send + 'static {
 }
 
 impl Upload for v1::CopyToRequest {
+    fn data_mut(&mut self) -> &mut Bytes {
+        &mut self.data
+    }
+}
+
+impl Upload for v1::UploadVolumeRequest {
     fn data_mut(&mut self) -> &mut Bytes {
         &mut self.data
     }

@@ -36,6 +36,13 @@ pub fn operation_of(start: &ExecStart) -> Result<Option<WorkerOperation>, Status
         Operation::ListBackups => {
             v1::ListBackupsRequest { node: reference, volume: target, store: store_of(&start.command) }.into()
         }
+        Operation::MeasureVolumes => {
+            v1::MeasureVolumesRequest { node: reference, volumes: start.command.clone() }.into()
+        }
+        Operation::ExportVolume => v1::ExportVolumeRequest { node: reference, volume: target }.into(),
+        Operation::UploadVolume => {
+            v1::UploadVolumeRequest { node: reference, transfer_id: target, ..Default::default() }.into()
+        }
         Operation::OfferImage => v1::OfferImageRequest { node: reference, ..Default::default() }.into(),
         Operation::UploadChunks => v1::UploadChunksRequest { node: reference, ..Default::default() }.into(),
     }))
@@ -73,6 +80,11 @@ impl From<WorkerOperation> for ExecStart {
                 let command = it.store.map(fields).unwrap_or_default();
                 Self { command, ..start(Operation::ListBackups, it.node, it.volume) }
             }
+            WorkerOperation::MeasureVolumes(it) => {
+                Self { command: it.volumes, ..start(Operation::MeasureVolumes, it.node, String::new()) }
+            }
+            WorkerOperation::ExportVolume(it) => start(Operation::ExportVolume, it.node, it.volume),
+            WorkerOperation::UploadVolume(it) => start(Operation::UploadVolume, it.node, it.transfer_id),
             WorkerOperation::OfferImage(it) => start(Operation::OfferImage, it.node, String::new()),
             WorkerOperation::UploadChunks(it) => start(Operation::UploadChunks, it.node, String::new()),
         }

@@ -90,12 +90,25 @@ pub async fn examine(config: &Config) -> Vec<Finding> {
             }
         };
         let mut findings = vec![docker::version(&info), docker::cgroups(&info), machine::memory_files()];
+        findings.push(restic().await);
         let visible = directories.iter().filter(|directory| directory.exists());
         findings.extend(visible.map(|directory| machine::disk(directory, config.disk_pressure_below)));
         findings
     };
     let (containers, network, clock) = tokio::join!(containers, network::examine(config), machine::clock());
     [containers, network, vec![clock]].concat()
+}
+
+/// A node needs restic only for backups, so its absence is no problem yet. An old one may fail first in a restore.
+async fn restic() -> Finding {
+    let Ok(output) = tokio::process::Command::new("restic").arg("version").kill_on_drop(true).output().await else {
+        return Finding::ok("restic", "not installed; backups and restores need it");
+    };
+    let version = String::from_utf8_lossy(&output.stdout);
+    match crate::transfers::check_restic_version(&version) {
+        Ok(()) => Finding::ok("restic", version.split(" compiled").next().unwrap_or_default().trim()),
+        Err(problem) => Finding::warning("restic", problem, "install a newer one, as with `restic self-update`"),
+    }
 }
 
 /// Logs the problems. Returns their subjects as the value of a label; `None` if none is known.

@@ -75,6 +75,8 @@ pub struct Assignment {
     pub required_data: Vec<v1::RequiredData>,
     /// The volumes that a transfer has yet to bring to this node.
     pub arriving_volumes: Vec<String>,
+    /// The lives of the task's volumes, by their names.
+    pub volume_lives: std::collections::HashMap<String, String>,
     /// The task's address in each network of the cluster.
     pub addresses: Vec<TaskAddress>,
     /// The task's name in Swarm, unless that is `SERVICE.SLOT.ID`.
@@ -130,6 +132,7 @@ impl Assignment {
             }),
             required_data: wire.required_data,
             arriving_volumes: wire.arriving_volumes,
+            volume_lives: wire.volume_lives,
             addresses: wire.addresses.into_iter().map(Into::into).collect(),
         })
     }

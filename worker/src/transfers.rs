@@ -1,20 +1,26 @@
 //! Moves, backups and restores of this node's volumes. The leader orders each phase, and this module reports its result.
 //!
 //! ```text
-//! orders ─► run ─► one job for each transfer ─► receive | backup | restore ─► reports
+//! orders ─► run ─► one job for each transfer ─► receive | backup | restore | import ─► reports
 //!    └────► source: serves the volumes of a move to its receiver
 //! ```
 //! Every phase can be repeated: after an error, and by the next agent. A transfer without an order is abandoned, and its staging
 //! volume is deleted. Nothing is deleted without a leader's word.
 
 mod backup;
+mod error;
+mod import;
 mod job;
+mod output;
 mod pauses;
 mod receive;
 mod restic;
 mod restore;
+mod retention;
+mod sizes;
 mod source;
 mod staging;
+mod tar;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -24,27 +30,37 @@ use futures::StreamExt;
 use futures::future::{AbortHandle, abortable};
 use futures::stream::FuturesUnordered;
 use goat_core::model::transfer::TransferPhase;
+use goat_core::model::validate::transfers::validate_volume_name;
 use goat_core::model::volume::is_volume_name;
 use goat_core::model::{Driver, TransferId};
 use goat_proto::convert;
 use goat_proto::v1::transfer_order::Work;
-use goat_proto::v1::{TransferOrder, TransferOrders};
+use goat_proto::v1::{BackupList, TransferOrder, TransferOrders, VolumeSizes};
 use goat_system::backoff::Backoff;
 use goat_tls::Connector;
-use tokio::sync::{Notify, watch};
+use parking_lot::Mutex;
+use tokio::io::DuplexStream;
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tonic::service::Routes;
 use tracing::{info, warn};
 
 use crate::persistence::identity::Identity;
-use crate::runtime::Runtimes;
+use crate::runtime::{LogStream, Runtimes};
+use import::{Upload, Uploads};
 use job::{Error, Job, Machine, Orders, Reports};
+
+pub(crate) use restic::check_version as check_restic_version;
 
 const RETRY: Backoff = Backoff::new(20, 2_000);
 /// Time without progress after which a phase is given up while tasks wait for it. Other phases wait as long as the leader does.
 const HOLD_PATIENCE: Duration = Duration::from_secs(30);
 const PATIENCE: Duration = Duration::from_millis(goat_core::volumes::transfers::NODE_WAIT_MS);
 const CLEAN_UP_RETRY: Duration = Duration::from_secs(5);
+/// Time for which an upload waits for the order of its import.
+const ORDER_WAIT: Duration = Duration::from_secs(30);
+/// Interrupted processes of restic that may wait for their end.
+const MAX_ABANDONED: usize = 64;
 
 /// The transfers of this node. Clones share them.
 #[derive(Debug, Clone, Default)]
@@ -54,6 +70,8 @@ pub struct Transfers {
     reports: watch::Sender<Reports>,
     /// Set once the runtimes exist, if one of them has volumes.
     machine: Arc<OnceLock<Machine>>,
+    /// The queues of the imports that have an order.
+    uploads: Arc<Mutex<BTreeMap<TransferId, Arc<Uploads>>>>,
 }
 
 /// A series of failed attempts without progress.
@@ -77,7 +95,9 @@ impl Transfers {
 
     pub fn set_orders(&self, TransferOrders { orders }: TransferOrders) {
         let by_id = orders.into_iter().filter_map(|order| Some((order.id.parse().ok()?, order)));
-        self.orders.send_replace(Some(by_id.collect()));
+        let by_id: Orders = by_id.collect();
+        self.uploads.lock().retain(|id, _| by_id.contains_key(id));
+        self.orders.send_replace(Some(by_id));
     }
 
     pub fn reports(&self) -> watch::Receiver<Reports> {
@@ -86,31 +106,79 @@ impl Transfers {
 
     /// Returns the backups of a volume in the store that these variables name, as an encoded `BackupList`.
     pub async fn list_backups(&self, environment: Vec<String>, volume: &str) -> Result<Vec<u8>, String> {
-        let machine = self.machine.get().ok_or("the worker has no Docker runtime")?;
-        let backups = restic::Restic::new(machine, &environment).backups(volume).await.map_err(|error| error.text)?;
-        Ok(prost::Message::encode_to_vec(&goat_proto::v1::BackupList { backups }))
+        let restic = restic::Restic::new(self.machine()?, &environment);
+        restic.open(false).await.map_err(|error| error.text)?;
+        let mut snapshots = restic.snapshots(volume).await.map_err(|error| error.text)?;
+        restic.measure(&mut snapshots).await;
+        Ok(prost::Message::encode_to_vec(&BackupList { backups: restic::snapshot::describe(&snapshots) }))
+    }
+
+    /// Returns the sizes of some volumes, as an encoded `VolumeSizes`.
+    pub async fn measure_volumes(&self, mut names: Vec<String>) -> Result<Vec<u8>, String> {
+        names.retain(|name| is_volume_name(name));
+        Ok(prost::Message::encode_to_vec(&VolumeSizes { bytes: sizes::measure(self.machine()?, &names).await }))
+    }
+
+    /// Returns a tar archive of a volume.
+    pub async fn export_volume(&self, name: &str) -> Result<LogStream, String> {
+        validate_volume_name(name).map_err(|invalid| invalid.problem)?;
+        let (_, dir) = self.machine()?.volume(name).await.map_err(|error| error.text)?;
+        tar::pack(&dir).map_err(|error| error.text)
+    }
+
+    /// Passes a client's archive to its import, and waits until that has unpacked it.
+    pub async fn upload_volume(&self, transfer: &str, archive: DuplexStream) -> Result<(), String> {
+        let has_ended = || "the import has ended; see `goatctl volume transfers`".to_owned();
+        let id: TransferId = transfer.parse().map_err(|_| has_ended())?;
+        let is_import = |order: &TransferOrder| matches!(order.work, Some(Work::Import(_)));
+        let is_ordered = |orders: &Option<Orders>| orders.as_ref().and_then(|it| it.get(&id)).is_some_and(is_import);
+        let mut orders = self.orders.subscribe();
+        let _ = tokio::time::timeout(ORDER_WAIT, orders.wait_for(is_ordered)).await.map_err(|_| has_ended())?;
+        let (result, received) = oneshot::channel();
+        let queued = self.uploads_of(id).sender.try_send(Upload { archive, result });
+        queued.map_err(|_| "another client is sending the files of this import")?;
+        received.await.unwrap_or_else(|_| Err(has_ended()))
+    }
+
+    fn uploads_of(&self, id: TransferId) -> Arc<Uploads> {
+        self.uploads.lock().entry(id).or_default().clone()
+    }
+
+    fn machine(&self) -> Result<&Machine, String> {
+        self.machine.get().ok_or_else(|| "the worker has no Docker runtime".into())
     }
 
     /// Carries out orders. Never returns.
     pub async fn run(self, runtimes: Runtimes, identity: Arc<Identity>, peers: Connector) {
+        let (abandoned, to_end) = mpsc::channel(MAX_ABANDONED);
         let Some(machine) =
-            runtimes.get(Driver::Docker).and_then(|runtime| Machine::new(runtime.clone(), identity, peers))
+            runtimes.get(Driver::Docker).and_then(|runtime| Machine::new(runtime.clone(), identity, peers, abandoned))
         else {
             return std::future::pending().await;
         };
         let machine = self.machine.get_or_init(|| machine);
         let has_ended_job = Notify::new();
-        tokio::join!(self.run_jobs(machine, &has_ended_job), self.clean_up(machine, &has_ended_job));
+        tokio::join!(
+            self.run_jobs(machine, &has_ended_job),
+            self.clean_up(machine, &has_ended_job),
+            restic::end_abandoned(machine, to_end)
+        );
     }
 
     async fn run_jobs(&self, machine: &Machine, has_ended_job: &Notify) {
         let mut orders = self.orders.subscribe();
         let mut handles: BTreeMap<TransferId, AbortHandle> = BTreeMap::new();
         let mut jobs = FuturesUnordered::new();
+        let mut ordered: Vec<TransferId> = Vec::new();
         // The pauses of an earlier agent.
         let _ = pauses::end(machine, |_| true).await;
         loop {
             let mut wanted = orders.borrow_and_update().clone().unwrap_or_default();
+            // The source of a move has no job, but it has pins to remove.
+            let ordered_before = std::mem::replace(&mut ordered, wanted.keys().copied().collect());
+            if ordered_before.iter().any(|id| !wanted.contains_key(id) && !handles.contains_key(id)) {
+                has_ended_job.notify_one();
+            }
             wanted.retain(|_, order| !matches!(order.work, Some(Work::Send(_))));
             for (_, handle) in handles.iter().filter(|(id, _)| !wanted.contains_key(id)) {
                 handle.abort();
@@ -139,7 +207,9 @@ impl Transfers {
         let is_abandoned =
             |id: TransferId| self.orders.borrow().as_ref().is_some_and(|orders| !orders.contains_key(&id));
         loop {
-            match pauses::end(machine, is_abandoned).await.and(staging::remove(machine, is_abandoned).await) {
+            let continued = pauses::end(machine, is_abandoned).await;
+            let unpinned = unpin(machine, is_abandoned).await;
+            match continued.and(unpinned).and(staging::remove(machine, is_abandoned).await) {
                 Ok(()) => has_ended_job.notified().await,
                 Err(error) => {
                     warn!(error = error.text, "what a transfer has left could not be removed yet");
@@ -185,7 +255,7 @@ impl Transfers {
         loop {
             let order =
                 self.orders.borrow().as_ref().and_then(|orders| orders.get(&job.id)).cloned().unwrap_or_default();
-            let error = match attempt(job, &order, phase, receiver).await {
+            let error = match self.attempt(job, &order, phase, receiver).await {
                 Ok(()) => return Ok(()),
                 Err(error) => error,
             };
@@ -206,6 +276,32 @@ impl Transfers {
             backoff.wait().await;
         }
     }
+
+    async fn attempt(
+        &self,
+        job: &Job<'_>,
+        order: &TransferOrder,
+        phase: TransferPhase,
+        receiver: &mut receive::VolumeReceiver,
+    ) -> Result<(), Error> {
+        if !order.problem.is_empty() {
+            return Err(Error::permanent(&order.problem));
+        }
+        let unknown = || Error::permanent("the worker does not know this kind of transfer; upgrade it");
+        // The names go into paths and into restic's arguments.
+        if !order.volumes.iter().all(|name| is_volume_name(name)) {
+            return Err(unknown());
+        }
+        // Only a move has several volumes.
+        let name = order.volumes.first().ok_or_else(unknown)?;
+        match &order.work {
+            Some(Work::Receive(source)) => receiver.run(job, order, &source.sender_address, phase).await,
+            Some(Work::Backup(backup)) => backup::run(job, order, backup, name, phase).await,
+            Some(Work::Restore(restore)) => restore::run(job, order, restore, name, phase).await,
+            Some(Work::Import(_)) => import::run(job, order, &self.uploads_of(job.id), name, phase).await,
+            Some(Work::Send(_)) | None => Err(unknown()),
+        }
+    }
 }
 
 /// Returns the phase of an order if the worker has work in it, and has not done that work yet.
@@ -216,26 +312,9 @@ fn next_phase(order: &TransferOrder, last_phase: Option<TransferPhase>) -> Optio
     if is_done || phase == TransferPhase::Stopping { None } else { Some(phase) }
 }
 
-async fn attempt(
-    job: &Job<'_>,
-    order: &TransferOrder,
-    phase: TransferPhase,
-    receiver: &mut receive::VolumeReceiver,
-) -> Result<(), Error> {
-    if !order.problem.is_empty() {
-        return Err(Error::permanent(&order.problem));
+async fn unpin(machine: &Machine, is_abandoned: impl Fn(TransferId) -> bool) -> Result<(), Error> {
+    for transfer in machine.volumes().pinning_transfers().await?.into_iter().filter(|id| is_abandoned(*id)) {
+        machine.volumes().unpin(transfer).await?;
     }
-    let unknown = || Error::permanent("the worker does not know this kind of transfer; upgrade it");
-    // The names go into paths and into restic's arguments.
-    if !order.volumes.iter().all(|name| is_volume_name(name)) {
-        return Err(unknown());
-    }
-    // Only a move has several volumes.
-    let name = order.volumes.first().ok_or_else(unknown)?;
-    match &order.work {
-        Some(Work::Receive(source)) => receiver.run(job, order, &source.sender_address, phase).await,
-        Some(Work::Backup(backup)) => backup::run(job, order, backup, name, phase).await,
-        Some(Work::Restore(restore)) => restore::run(job, order, restore, name, phase).await,
-        Some(Work::Send(_)) | None => Err(unknown()),
-    }
+    Ok(())
 }

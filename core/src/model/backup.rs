@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Schedule;
+use super::text::size;
+use super::{LifeId, Schedule};
+use crate::codec::is_default;
 use crate::schedule::Timetable;
 
 /// Maximum number of volumes with settings for backups.
@@ -53,6 +55,9 @@ pub struct BackupSettings {
     pub retention: Retention,
     /// The stack whose file has these settings; empty if a command has set them.
     pub stack: String,
+    /// The command that loads a dump of these backups; empty for none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub load_command: Vec<String>,
 }
 
 /// The row of a volume's backups. It outlives the volume, so that a lost one can be restored.
@@ -68,6 +73,9 @@ pub struct VolumeBackups {
     pub last: Option<CompletedBackup>,
     /// The failure of the newest attempt.
     pub failure: Option<BackupFailure>,
+    /// The life that was saved to that store last, or restored from it. See [`VolumeBackups::saved_life`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub life: Option<LifeId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,6 +84,12 @@ pub struct CompletedBackup {
     /// When its data began to be read.
     pub at_ms: u64,
     pub size_bytes: u64,
+    /// The size of the last good backup if this one is far smaller; otherwise 0.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub earlier_bytes: u64,
+    /// The end of the dump command's error output.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub output: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,6 +111,11 @@ impl BackupStore {
 }
 
 impl VolumeBackups {
+    /// Returns the life that the backups continue; `None` if none is known to be in the store.
+    pub fn saved_life(&self) -> Option<LifeId> {
+        self.life.or(self.last.as_ref().map(|_| LifeId::ADOPTED))
+    }
+
     fn timetable(&self) -> Option<Timetable> {
         Timetable::new(self.settings.schedule.as_ref()?).ok()
     }
@@ -116,4 +135,22 @@ impl VolumeBackups {
         let saved_ms = self.last.as_ref().map_or(0, |last| last.at_ms).max(self.scheduled_since_ms);
         self.timetable()?.next_after(saved_ms).filter(|due_ms| due_ms.saturating_add(LATE_AFTER_MS) <= now_ms)
     }
+}
+
+/// Returns why a volume that has started empty is not saved, and both ways out.
+pub fn empty_start_text(volume: &str) -> String {
+    format!(
+        "{volume} does not have the data of its backups, as after an empty start, so none is made or deleted; bring the data back \
+         with `goatctl volume restore {volume} --force`, or keep the new data with `goatctl volume backup {volume} --confirm`"
+    )
+}
+
+/// Returns the warning about a backup that is far smaller than the last good one.
+pub fn shrunk_text(volume: &str, size_bytes: u64, earlier_bytes: u64) -> String {
+    format!(
+        "the last backup of {volume} has {}, and an earlier one {}; all are kept; if the data is right, run `goatctl volume backup \
+         {volume} --confirm`",
+        size(size_bytes),
+        size(earlier_bytes)
+    )
 }

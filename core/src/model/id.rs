@@ -121,9 +121,24 @@ id!(
     TransferId
 );
 id!(
+    /// The id of a volume's data, from its first empty start. Moves and restores continue a life.
+    LifeId
+);
+id!(
     /// A client's id for one mutation. A retry with the same id gets the first answer and is not applied again.
     RequestId
 );
+
+impl LifeId {
+    /// The life of the volumes and backups from before [`LIVES_FORMAT`](crate::codec::LIVES_FORMAT), and of volumes that GOAT has not
+    /// created.
+    pub const ADOPTED: Self = Self(0);
+
+    /// Returns the id of a life that begins with a task or a transfer, whose random id is `seed`.
+    pub fn beginning_with(seed: u64, volume: &str) -> Self {
+        Self::from_bits(volume.bytes().fold(mix(seed), |value, byte| mix(value ^ u64::from(byte))))
+    }
+}
 
 /// The version of a row: the log index of the command that wrote it, plus the offset that recoveries and restores have added.
 /// Versions never decrease, whereas a restored cluster starts a new log, so a version must not be compared with a log index.

@@ -25,6 +25,8 @@ pub enum NoticeKind {
     BackupLate,
     CertificateExpiring,
     Test,
+    /// A backup is far smaller than the last good one.
+    BackupShrunk,
 }
 
 /// The content of a notice.

@@ -31,3 +31,13 @@ pub fn rough_duration(ms: u64) -> String {
         seconds => format!("{} days", seconds / 86_400),
     }
 }
+
+/// Formats a number of bytes in the largest binary unit in which it is at least 1.
+pub fn size(amount: u64) -> String {
+    let units = [(1_u64 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
+    let unit = units.into_iter().find(|(size, _)| amount >= *size);
+    unit.map_or_else(
+        || format!("{amount} B"),
+        |(size, name)| format!("{}.{} {name}", amount / size, amount % size * 10 / size),
+    )
+}

@@ -9,6 +9,7 @@
 //! | move | copies files and images | yes | copies the rest, and verifies | the volume is on the new node |
 //! | restore | downloads and verifies | yes | replaces the files | the same |
 //! | backup | opens the store | by its method | runs restic | the backup is recorded |
+//! | import | receives an archive | yes | replaces the files | the volume is on that node |
 //! | load | downloads and verifies | no | runs the user's command | |
 //!
 //! Stopping begins with a held successor for each task that serves. The tasks stop only when all successors are prepared.
@@ -18,7 +19,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::backup::{BackupMethod, BackupSettings, BackupStore};
-use super::id::{NodeId, TaskId, TransferId};
+use super::id::{LifeId, NodeId, TaskId, TransferId};
 use super::volume::MAX_PER_SERVICE;
 use crate::codec::is_default;
 use crate::named_enum;
@@ -38,6 +39,7 @@ named_enum! {
         Backup = "backup",
         Restore = "restore",
         Load = "load",
+        Import = "import",
     }
 }
 
@@ -87,6 +89,13 @@ impl TransferKind {
                 places_volumes: false,
                 waits_for_lost_node: true,
             },
+            Self::Import => KindProperties {
+                audit_words: "volume import",
+                result: "imported on {node}",
+                max_volumes: 1,
+                places_volumes: true,
+                waits_for_lost_node: false,
+            },
         }
     }
 }
@@ -108,6 +117,9 @@ pub struct Transfer {
     /// The tasks that start on `node` when the transfer holds no tasks any more. Empty afterwards.
     #[serde(default, skip_serializing_if = "is_default")]
     pub successors: Vec<TaskId>,
+    /// Of a backup: whether a user has said that the data is right, although it has started empty or has shrunk.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_confirmed: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -129,6 +141,11 @@ pub enum TransferWork {
         command: Vec<String>,
         /// Empty if only one service mounts the volume.
         service: String,
+    },
+    /// Replaces the files with those of an archive, which a client sends to the node.
+    Import {
+        /// As for a restore.
+        overwrites: bool,
     },
 }
 
@@ -162,6 +179,30 @@ pub struct TransferProgress {
     pub note: String,
     /// restic's id of the backup that was written or read.
     pub snapshot: String,
+    /// The life of the backup that was read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub life: Option<LifeId>,
+    /// The end of the error output of the user's command.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub output: String,
+    /// The size of the last good backup if the new one is far smaller; otherwise 0.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub earlier_bytes: u64,
+    /// A step that was left out of a transfer that has succeeded.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub warning: String,
+}
+
+impl TransferProgress {
+    /// Returns the parts that formats before [`LIVES_FORMAT`](crate::codec::LIVES_FORMAT) can hold.
+    #[must_use]
+    pub fn without_results(self) -> Self {
+        Self { life: None, output: String::new(), earlier_bytes: 0, warning: String::new(), ..self }
+    }
+
+    pub fn has_results(&self) -> bool {
+        self.life.is_some() || !self.output.is_empty() || self.earlier_bytes > 0 || !self.warning.is_empty()
+    }
 }
 
 /// A change of the table of transfers.
@@ -172,6 +213,8 @@ pub enum TransferChange {
         volumes: Vec<String>,
         node: NodeId,
         work: TransferWork,
+        #[serde(default, skip_serializing_if = "is_default")]
+        is_confirmed: bool,
     },
     /// Starts the backup that a volume's schedule has at this time (Unix ms), or records why it cannot start.
     StartScheduled {
@@ -205,6 +248,13 @@ pub enum TransferChange {
     },
 }
 
+impl TransferChange {
+    /// Returns the start of a transfer that needs no confirmation.
+    pub const fn start(id: TransferId, volumes: Vec<String>, node: NodeId, work: TransferWork) -> Self {
+        Self::Start { id, volumes, node, work, is_confirmed: false }
+    }
+}
+
 impl TransferWork {
     pub const fn kind(&self) -> TransferKind {
         match self {
@@ -212,6 +262,7 @@ impl TransferWork {
             Self::Backup(_) => TransferKind::Backup,
             Self::Restore { .. } => TransferKind::Restore,
             Self::Load { .. } => TransferKind::Load,
+            Self::Import { .. } => TransferKind::Import,
         }
     }
 
@@ -221,7 +272,7 @@ impl TransferWork {
 
     pub fn stops_tasks(&self) -> bool {
         match self {
-            Self::Move { .. } | Self::Restore { .. } => true,
+            Self::Move { .. } | Self::Restore { .. } | Self::Import { .. } => true,
             Self::Backup(settings) => settings.method == BackupMethod::Stop,
             Self::Load { .. } => false,
         }
@@ -229,7 +280,7 @@ impl TransferWork {
 
     pub fn store(&self) -> Option<&BackupStore> {
         match self {
-            Self::Move { .. } => None,
+            Self::Move { .. } | Self::Import { .. } => None,
             Self::Backup(settings) => Some(&settings.store),
             Self::Restore { backup, .. } | Self::Load { backup, .. } => Some(&backup.store),
         }
@@ -245,7 +296,10 @@ impl Transfer {
     pub fn holds_tasks(&self) -> bool {
         match (self.phase, &self.work) {
             // A task would create the volume, empty.
-            (TransferPhase::Preparing, TransferWork::Restore { overwrites, .. }) => !overwrites,
+            (
+                TransferPhase::Preparing,
+                TransferWork::Restore { overwrites, .. } | TransferWork::Import { overwrites },
+            ) => !overwrites,
             (TransferPhase::Copying, TransferWork::Backup(settings)) if settings.method == BackupMethod::Pause => true,
             (TransferPhase::Stopping | TransferPhase::Copying, work) => work.stops_tasks(),
             _ => false,
@@ -256,7 +310,10 @@ impl Transfer {
     pub const fn source(&self) -> Option<NodeId> {
         match self.work {
             TransferWork::Move { from, .. } => Some(from),
-            TransferWork::Backup(_) | TransferWork::Restore { .. } | TransferWork::Load { .. } => None,
+            TransferWork::Backup(_)
+            | TransferWork::Restore { .. }
+            | TransferWork::Load { .. }
+            | TransferWork::Import { .. } => None,
         }
     }
 

@@ -12,7 +12,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::id::{NodeId, TaskId};
+use super::id::{LifeId, NodeId, TaskId};
 use super::node::Node;
 use super::spec::{Mode, Mount, ServiceSpec};
 use super::task::Task;
@@ -57,6 +57,9 @@ pub struct Volume {
     /// When a move or a restore made this copy a spare one (Unix ms); 0 if none did.
     #[serde(default, skip_serializing_if = "is_default")]
     pub left_at_ms: u64,
+    /// `None` if neither an empty start, a restore nor a label has named one. See [`Volume::life`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub life: Option<LifeId>,
 }
 
 /// A volume or a path that a worker has found on its machine.
@@ -69,6 +72,9 @@ pub struct FoundVolume {
     pub creator: Option<NodeId>,
     /// Whether a path contains nothing. Always `false` for a volume.
     pub is_empty: bool,
+    /// The life that the volume's labels name. Docker cannot change them, so a restore in place may have outdated it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub life: Option<LifeId>,
 }
 
 /// Data that a task must find on its node.
@@ -102,7 +108,13 @@ impl Volume {
             is_unconfirmed: false,
             is_spare: false,
             left_at_ms: 0,
+            life: None,
         }
+    }
+
+    /// Returns the life of the data in this copy.
+    pub fn life(&self) -> LifeId {
+        self.life.unwrap_or(LifeId::ADOPTED)
     }
 
     pub fn key(&self) -> (String, NodeId) {

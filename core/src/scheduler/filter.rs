@@ -1,7 +1,7 @@
 //! The filters, in the order in which they are applied. A node is counted for the first filter that rejects it.
 
 use super::{Candidate, PlacementRequest, companions};
-use crate::model::text::{list, truncated};
+use crate::model::text::{list, size as bytes, truncated};
 use crate::model::{Availability, Constraint, Driver, NodeState, Port, Protocol, PushedImage};
 use crate::named_enum;
 
@@ -235,14 +235,4 @@ pub(super) fn missing_image_bytes(candidate: &Candidate<'_>, request: &Placement
     let Some(image) = request.image else { return 0 };
     let is_present = candidate.node.inventory.images.iter().any(|other| other.reference == image.reference);
     if is_present { 0 } else { image.size_bytes }
-}
-
-/// Formats a number of bytes in the largest binary unit in which it is at least 1.
-fn bytes(amount: u64) -> String {
-    let units = [(1_u64 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
-    let unit = units.into_iter().find(|(size, _)| amount >= *size);
-    unit.map_or_else(
-        || format!("{amount} B"),
-        |(size, name)| format!("{}.{} {name}", amount / size, amount % size * 10 / size),
-    )
 }

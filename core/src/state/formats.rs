@@ -7,10 +7,10 @@ use super::SettingsChange;
 use super::command::{AccessChange, Action, Command, FileChange, Outcome, Step};
 use crate::codec::{FIRST_FORMAT, LIVES_FORMAT, SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned, is_default};
 use crate::model::audit::AuditEntry;
-use crate::model::backup::VolumeBackups;
+use crate::model::backup::{BackupSettings, CompletedBackup, VolumeBackups};
 use crate::model::certificate::{Certificate, CertificateChange};
 use crate::model::network::NetworkChange;
-use crate::model::notice::{Notice, Webhook, WebhookChange};
+use crate::model::notice::{Notice, NoticeKind, Webhook, WebhookChange};
 use crate::model::route::RouteSettings;
 use crate::model::transfer::{Transfer, TransferChange, TransferWork};
 use crate::model::{
@@ -31,7 +31,7 @@ macro_rules! fixed_format {
 }
 
 fixed_format!(SECOND_RELEASE_FORMAT: KeyRing);
-fixed_format!(SAFETY_FORMAT: AuditEntry, Certificate, Notice, PushedImage, RouteSettings, VolumeBackups, Webhook);
+fixed_format!(SAFETY_FORMAT: AuditEntry, Certificate, PushedImage, RouteSettings, Webhook);
 
 /// Implements [`Versioned`] for enums whose variants need the same format whatever they contain.
 macro_rules! format_by_variant {
@@ -55,26 +55,67 @@ format_by_variant! {
     }
     ImageChange { Add | Remove | SetKeepers | Report | Collect => SAFETY_FORMAT, }
     NetworkChange { Create | Remove => SECOND_RELEASE_FORMAT, }
-    TransferWork { Move | Backup | Restore | Load => SAFETY_FORMAT, }
+    NoticeKind {
+        NodeLost | LeaderLost | NoLeader | UpdateFailed | RunFailed => SAFETY_FORMAT,
+        BackupFailed | BackupLate | CertificateExpiring | Test => SAFETY_FORMAT,
+        BackupShrunk => LIVES_FORMAT,
+    }
     WebhookChange { Set | Remove | Test | SetLeader | Announce | Withdraw | Delivered | Failed => SAFETY_FORMAT, }
+}
+
+impl Versioned for Notice {
+    fn format(&self) -> u8 {
+        self.alert.kind.format()
+    }
+}
+
+impl Versioned for BackupSettings {
+    fn format(&self) -> u8 {
+        if self.load_command.is_empty() { SAFETY_FORMAT } else { LIVES_FORMAT }
+    }
+}
+
+impl Versioned for VolumeBackups {
+    fn format(&self) -> u8 {
+        let has_results = |last: &CompletedBackup| last.earlier_bytes > 0 || !last.output.is_empty();
+        if self.life.is_some() || self.last.as_ref().is_some_and(has_results) {
+            LIVES_FORMAT
+        } else {
+            self.settings.format()
+        }
+    }
+}
+
+impl Versioned for TransferWork {
+    fn format(&self) -> u8 {
+        match self {
+            Self::Move { .. } | Self::Restore { .. } | Self::Load { .. } => SAFETY_FORMAT,
+            Self::Backup(settings) => settings.format(),
+            Self::Import { .. } => LIVES_FORMAT,
+        }
+    }
 }
 
 impl Versioned for Transfer {
     fn format(&self) -> u8 {
-        if self.successors.is_empty() { self.work.format() } else { LIVES_FORMAT }
+        let has_later_field = !self.successors.is_empty() || self.is_confirmed || self.progress.has_results();
+        if has_later_field { LIVES_FORMAT } else { self.work.format() }
     }
 }
 
 impl Versioned for TransferChange {
     fn format(&self) -> u8 {
         match self {
+            Self::Start { is_confirmed: true, .. } => LIVES_FORMAT,
             Self::Start { work, .. } => work.format(),
+            Self::Report { progress, .. } | Self::Complete { progress, .. } if progress.has_results() => LIVES_FORMAT,
+            Self::SetBackups { settings: Some(settings), .. } => settings.format(),
             Self::StartScheduled { .. }
             | Self::Report { .. }
             | Self::Complete { .. }
             | Self::Fail { .. }
             | Self::Cancel { .. }
-            | Self::SetBackups { .. } => SAFETY_FORMAT,
+            | Self::SetBackups { settings: None, .. } => SAFETY_FORMAT,
         }
     }
 }
@@ -141,6 +182,9 @@ fn exceeds_first_format(spec: &ServiceSpec) -> bool {
 
 impl Versioned for Volume {
     fn format(&self) -> u8 {
+        if self.life.is_some() {
+            return LIVES_FORMAT;
+        }
         let is_path = volume::split_path_record(&self.name).is_some();
         if self.is_unconfirmed || self.is_spare || is_path { SAFETY_FORMAT } else { SECOND_RELEASE_FORMAT }
     }
@@ -193,6 +237,7 @@ impl Versioned for Action {
             Action::ChangeWebhook(change) => change.format(),
             #[cfg(debug_assertions)]
             Action::ProbeFormat { .. } => NEXT_FORMAT,
+            Action::ReportVolumes { found, .. } if found.iter().any(|found| found.life.is_some()) => LIVES_FORMAT,
             Action::ReportVolumes { .. } | Action::ConfirmLeases { .. } | Action::GiveUpUnleased { .. } => {
                 SAFETY_FORMAT
             }

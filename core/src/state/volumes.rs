@@ -13,9 +13,11 @@ use std::ops::Bound;
 use super::change::RowChange;
 use super::keys::Key;
 use super::{Service, State};
-use crate::codec::SAFETY_FORMAT;
+use crate::codec::{LIVES_FORMAT, SAFETY_FORMAT};
 use crate::model::volume::RequiredData;
-use crate::model::{Availability, Mount, NodeId, NodeState, ServiceSpec, Task, TaskState, Version, Volume, volume};
+use crate::model::{
+    Availability, LifeId, Mount, NodeId, NodeState, ServiceSpec, Task, TaskState, Version, Volume, volume,
+};
 
 /// Maximum number of nodes that are examined for the data of one path.
 const MAX_PATH_COPIES: usize = 100;
@@ -158,6 +160,16 @@ pub fn required_data(state: &State, task: &Task) -> Vec<RequiredData> {
     volumes.chain(paths).collect()
 }
 
+/// Returns the lives with which a task's worker labels the volumes that the task creates.
+pub fn lives_of(state: &State, task: &Task) -> Vec<(String, LifeId)> {
+    let Some(node) = task.node.filter(|_| task.state < TaskState::Running) else { return Vec::new() };
+    let life = |name: String| {
+        let life = state.volumes.get(&name, node)?.life?;
+        Some((name, life))
+    };
+    volumes_of(state, task).into_iter().filter_map(life).collect()
+}
+
 /// Returns the nodes of the tasks of a task's slot, newest first. Successors do not count.
 pub(crate) fn earlier_nodes(state: &State, task: &Task) -> impl Iterator<Item = NodeId> {
     state
@@ -190,6 +202,8 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
             None => Volume {
                 claimed_by: is_new.then_some(task.id),
                 is_unconfirmed: is_new && state.format() >= SAFETY_FORMAT,
+                // The task starts empty. Otherwise it was found running, and its node will report the life.
+                life: (is_new && state.format() >= LIVES_FORMAT).then(|| LifeId::beginning_with(task.id.bits(), &name)),
                 ..Volume::confirmed(name, node.id, node.name.clone(), state.clock_ms())
             },
         };

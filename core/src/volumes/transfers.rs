@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::codec::LIVES_FORMAT;
 use crate::model::backup::BackupMethod;
 use crate::model::transfer::{
     MAX_ACTIVE_TRANSFERS, Transfer, TransferChange, TransferKind, TransferPhase, TransferProgress, TransferWork,
@@ -206,7 +207,7 @@ pub fn plan_move(state: &State, id: TransferId, request: &MoveRequest) -> Result
     for node in targets.into_iter().take(MAX_TRIED_TARGETS) {
         let checked = state.check_transfer(&volumes, node.id, &work).map_err(|refusal| refusal.to_string());
         match checked.and_then(|()| check_target(state, &volumes, node)) {
-            Ok(()) => return Ok(TransferChange::Start { id, volumes, node: node.id, work }),
+            Ok(()) => return Ok(TransferChange::start(id, volumes, node.id, work)),
             Err(problem) => drop(first_problem.get_or_insert(problem)),
         }
     }
@@ -311,9 +312,27 @@ fn earlier_backup<'a>(state: &'a State, row: &Transfer) -> Option<&'a Transfer> 
         TransferWork::Backup(settings) => Some(settings.store.repository.clone()),
         _ => None,
     };
+    // A backup that is read loses its packs if they are rewritten. Those that finish later leave their old ones in place.
+    if let TransferWork::Restore { backup, .. } | TransferWork::Load { backup, .. } = &row.work {
+        let is_deleting =
+            |other: &Transfer| other.phase == TransferPhase::Finishing && other.phase_since_ms <= row.started_at_ms;
+        return state
+            .active_transfers()
+            .find(|other| is_deleting(other) && repository(other).as_ref() == Some(&backup.store.repository));
+    }
     let own = repository(row)?;
     let place = |transfer: &Transfer| (transfer.phase == TransferPhase::Preparing, transfer.started_at_ms, transfer.id);
     state.active_transfers().find(|other| repository(other).as_ref() == Some(&own) && place(other) < place(row))
+}
+
+/// Whether a restore or a load reads a store now, so that no backup in it may be deleted.
+pub fn is_being_read(state: &State, repository: &str) -> bool {
+    let reads = |row: &Transfer| {
+        row.work.kind() != TransferKind::Backup && row.work.store().is_some_and(|store| store.repository == repository)
+    };
+    state
+        .active_transfers()
+        .any(|row| reads(row) && row.phase == TransferPhase::Preparing && earlier_backup(state, row).is_none())
 }
 
 /// Returns the transfers in which a node takes part now.
@@ -332,7 +351,7 @@ pub fn command_task<'a>(state: &'a State, row: &'a Transfer) -> Option<Result<&'
             BackupMethod::Dump { service, .. } => service,
             BackupMethod::Stop | BackupMethod::Pause => return None,
         },
-        TransferWork::Move { .. } | TransferWork::Restore { .. } => return None,
+        TransferWork::Move { .. } | TransferWork::Restore { .. } | TransferWork::Import { .. } => return None,
     };
     let name_of = |task: &Task| state.service(task.service).map_or("", |service| &service.spec.name);
     let ready = state.tasks_mounting(&row.volumes).filter(|task| task.is_ready());
@@ -355,6 +374,11 @@ pub fn plan_report(state: &State, node: NodeId, report: &TransferReport) -> Opti
     if row.node != node || row.phase != phase || !row.is_active() {
         return None;
     }
+    let mut progress = if state.format() >= LIVES_FORMAT { progress } else { progress.without_results() };
+    // An agent that has restarted does not know the output of an earlier phase.
+    if progress.output.is_empty() {
+        progress.output.clone_from(&row.progress.output);
+    }
     match result {
         Some(Err(error)) => Some(TransferChange::Fail { id, phase, error }),
         Some(Ok(())) if blocker(state, row).is_none() => match check_next_phase(state, row) {
@@ -376,7 +400,7 @@ fn check_next_phase(state: &State, row: &Transfer) -> Result<(), String> {
     check_anonymous_volumes(state, row)?;
     match row.work {
         TransferWork::Move { .. } => check_target(state, &row.volumes, node),
-        TransferWork::Restore { .. } => check_restore(state, &row.volumes, node),
+        TransferWork::Restore { .. } | TransferWork::Import { .. } => check_restore(state, &row.volumes, node),
         TransferWork::Backup(_) | TransferWork::Load { .. } => command_task(state, row).transpose().map(drop),
     }
 }

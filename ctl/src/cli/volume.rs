@@ -1,5 +1,7 @@
 //! Arguments of `volume`.
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
 
 use super::{ConvergeFlags, WaitFlags};
@@ -12,7 +14,7 @@ fn patient(timeout: clap::Arg) -> clap::Arg {
 
 #[derive(Debug, Subcommand)]
 pub enum VolumeCommand {
-    /// List the volumes that tasks have mounted, with their nodes
+    /// List the volumes that tasks have mounted, with their nodes, sizes and lives
     #[command(visible_alias = "list")]
     Ls,
     /// Show a volume on each node that has it
@@ -62,9 +64,27 @@ pub enum VolumeCommand {
     },
     /// Restore a volume from a backup, on any node
     ///
-    /// The backup is downloaded and verified first. Only then do the tasks stop, and start again with its files.
+    /// The backup is downloaded and verified first. Only then do the tasks stop, and start again with its files. A dump
+    /// is passed to its load command in a running task; if the volume's node is lost, a task starts empty on another one first.
     #[command(mut_arg("wait_timeout", patient))]
     Restore(Box<RestoreArgs>),
+    /// Fill a volume with a directory or a tar archive of this machine
+    ///
+    /// The volume is created if it does not exist. Its tasks stop only when all files have arrived, and start again with them.
+    #[command(mut_arg("wait_timeout", patient))]
+    Import(Box<VolumeImportArgs>),
+    /// Copy the files of a volume into a new directory or tar archive on this machine
+    ///
+    /// No task has to run, and none is stopped. For a consistent copy of a database, scale its service to 0 first.
+    Export {
+        /// Name of the volume
+        name: String,
+        /// A directory that is absent or empty, a new file NAME.tar, or - for an archive on standard output
+        destination: PathBuf,
+        /// Name or ID of the node whose copy is read [default: the one that tasks use]
+        #[arg(long)]
+        node: Option<String>,
+    },
     /// List the moves, backups and restores in progress, and the last ended ones
     Transfers,
     /// Cancel the move, backup or restore of a volume; its tasks continue where they were
@@ -116,12 +136,18 @@ pub struct BackupArgs {
     /// Pause them instead; the files are then as after a crash
     #[arg(long, group = "method")]
     pub pause: bool,
-    /// Save the output of a command in the running task instead of the files, as in 'pg_dumpall -U postgres'
+    /// Save the output of a command in the running task instead of the files, as in 'pg_dump -U postgres -Fc app'
     #[arg(long, group = "method", value_name = "COMMAND", value_parser = values::words)]
     pub dump: Option<Words>,
+    /// The command that loads such a dump in `volume restore`; empty removes it
+    #[arg(long, value_name = "COMMAND", value_parser = values::words, conflicts_with_all = ["stop", "pause"])]
+    pub load: Option<Words>,
     /// The service in which the command runs, if several mount the volume
     #[arg(long, requires = "dump")]
     pub service: Option<String>,
+    /// Accept the volume's data as right, although it has started empty or has shrunk. Backups of its earlier life stay
+    #[arg(long, conflicts_with = "schedule")]
+    pub confirm: bool,
     /// Make backups at these times, as in '0 3 * * *', instead of now; empty removes the schedule
     #[arg(long, value_name = "CRON")]
     pub schedule: Option<String>,
@@ -141,7 +167,7 @@ pub struct BackupArgs {
     #[arg(long, value_name = "N")]
     pub keep_monthly: Option<u32>,
     /// Delete the stored options and the schedule. The backups stay in their store
-    #[arg(long, conflicts_with_all = ["method", "schedule", "repository"])]
+    #[arg(long, conflicts_with_all = ["method", "schedule", "repository", "load", "confirm"])]
     pub forget: bool,
     #[command(flatten)]
     pub store: StoreFlags,
@@ -165,7 +191,7 @@ pub struct RestoreArgs {
     /// Replace the volume's data. A copy on another node is set aside; if that node does not respond, it must be off
     #[arg(long)]
     pub force: bool,
-    /// Pass a dump to this command in the running task, as in 'psql -U postgres'
+    /// Pass a dump to this command in the running task [default: the --load of the volume's backups]
     #[arg(long, value_name = "COMMAND", value_parser = values::words, conflicts_with = "to")]
     pub load: Option<Words>,
     /// The service in which the command runs, if several mount the volume
@@ -175,6 +201,30 @@ pub struct RestoreArgs {
     pub store: StoreFlags,
     #[command(flatten)]
     pub wait: ConvergeFlags,
+}
+
+#[derive(Debug, Args)]
+pub struct VolumeImportArgs {
+    /// Name of the volume
+    pub name: String,
+    /// A directory, a tar archive without compression, or - for an archive on standard input
+    pub source: PathBuf,
+    /// Name or full ID of the target [default: the volume's node if it is ready, otherwise one on which its tasks fit]
+    #[arg(long, value_name = "NODE")]
+    pub to: Option<String>,
+    /// Owner of all files of a directory [default: their present owners]
+    #[arg(long, value_name = "UID:GID", value_parser = owner)]
+    pub owner: Option<(u32, u32)>,
+    /// Replace the volume's data. A copy on another node is set aside; if that node does not respond, it must be off
+    #[arg(long)]
+    pub force: bool,
+    #[command(flatten)]
+    pub wait: ConvergeFlags,
+}
+
+fn owner(text: &str) -> Result<(u32, u32), String> {
+    let (user, group) = text.split_once(':').unwrap_or((text, text));
+    user.parse().ok().zip(group.parse().ok()).ok_or_else(|| "expected numbers, as in 999:999".into())
 }
 
 impl ConvergeFlags {

@@ -1,8 +1,13 @@
-//! `volume`: lists and deletes local volumes. Only a move or a restore with `--force` also deletes the data of one.
+//! `volume`: lists and deletes local volumes. Only a move, a restore or an import with `--force` also deletes the data of one.
 
 pub mod backup;
+pub mod export;
+pub mod import;
+pub mod restore;
+mod sizes;
 pub mod transfer;
 
+use goat_core::model::LifeId;
 use goat_proto::v1::{ForgetVolumeRequest, RemoveVolumeRequest, Volume};
 use serde_json::json;
 
@@ -10,11 +15,12 @@ use super::file::report;
 use crate::client::{Control, NodeOperationsClient, new_request_id};
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
-use crate::output::{age, or_dash, rfc3339};
+use crate::output::{age, format_bytes, or_dash, rfc3339};
+use crate::rows::non_empty;
 
 pub async fn ls(context: &CommandContext, name: Option<&str>) -> Result<(), Failure> {
     let volumes = context.client.list_volumes().await?;
-    print(context, &if let Some(name) = name { named(volumes, name, None)? } else { volumes })
+    print(context, &if let Some(name) = name { named(volumes, name, None)? } else { volumes }).await
 }
 
 pub async fn rm(context: &CommandContext, name: &str, node: Option<String>, forget: bool) -> Result<(), Failure> {
@@ -34,7 +40,7 @@ pub async fn prune(context: &CommandContext, force: bool) -> Result<(), Failure>
     volumes.retain(|volume| volume.services.is_empty());
     if !force {
         print_stderr("nothing was deleted; --force deletes these volumes with their data");
-        return print(context, &volumes);
+        return print(context, &volumes).await;
     }
     let mut left = 0;
     for volume in &volumes {
@@ -83,7 +89,14 @@ async fn remove(
     report(context, &volume.name, &format!("{} on {node}", if keeps_data { "forgotten" } else { "deleted" }))
 }
 
-fn print(context: &CommandContext, volumes: &[Volume]) -> Result<(), Failure> {
+/// Returns the text for a life in a table. Data from before lives has the id 0.
+fn life_text(life: &str) -> String {
+    if life.parse() == Ok(LifeId::ADOPTED) { "adopted".into() } else { or_dash(life) }
+}
+
+async fn print(context: &CommandContext, volumes: &[Volume]) -> Result<(), Failure> {
+    let sizes = sizes::measure(&context.client, volumes).await;
+    let size = |volume: &Volume| sizes.get(&(volume.node_id.clone(), volume.name.clone())).copied();
     let state =
         |volume: &Volume| if volume.node_state.is_empty() { "removed".to_owned() } else { volume.node_state.clone() };
     let to_json = |volume: &Volume| {
@@ -95,6 +108,8 @@ fn print(context: &CommandContext, volumes: &[Volume]) -> Result<(), Failure> {
             "created_at": rfc3339(volume.created_at_ms),
             "services": volume.services,
             "spare": volume.is_spare,
+            "life": non_empty(&volume.life),
+            "size_bytes": size(volume),
         })
     };
     let row = |volume: &Volume| {
@@ -103,8 +118,10 @@ fn print(context: &CommandContext, volumes: &[Volume]) -> Result<(), Failure> {
             volume.node.clone(),
             state(volume),
             age(volume.created_at_ms),
+            size(volume).map_or("-".into(), format_bytes),
+            life_text(&volume.life),
             if volume.is_spare { "- (an earlier copy)".into() } else { or_dash(&volume.services.join(", ")) },
         ]
     };
-    context.out.list(volumes, to_json, &["NAME", "NODE", "NODE STATE", "CREATED", "SERVICES"], row)
+    context.out.list(volumes, to_json, &["NAME", "NODE", "NODE STATE", "CREATED", "SIZE", "LIFE", "SERVICES"], row)
 }

@@ -62,7 +62,7 @@ pub(super) async fn status(control: &Control, request: v1::GetStatusRequest) -> 
     }));
     warnings.extend(super::images::copy_warning(&state, group.view().now_ms()));
     warnings.extend(super::routes::certificate_warning(&state, group.view().now_ms()));
-    warnings.extend(super::transfers::backup_warnings(&state, group.view().now_ms()));
+    warnings.extend(goat_core::problems::backups::backup_warnings(&state, group.view().now_ms()));
     warnings.extend(super::webhooks::webhook_warning(&state));
     warnings.extend(of_services);
     let live = state.tasks_by_state().iter().filter(|(of, _)| !of.is_terminal());

@@ -75,6 +75,9 @@ serve!(NodeOperations {
     remove_volume, RemoveVolumeStream: v1::RemoveVolumeRequest => v1::OperationDone = ask;
     find_volumes, FindVolumesStream: v1::FindVolumesRequest => v1::VolumeNames = ask;
     list_backups, ListBackupsStream: v1::ListBackupsRequest => v1::BackupList = ask;
+    measure_volumes, MeasureVolumesStream: v1::MeasureVolumesRequest => v1::VolumeSizes = ask;
+    export_volume, ExportVolumeStream: v1::ExportVolumeRequest => v1::ArchivePart = ask;
+    upload_volume, UploadVolumeStream: Streaming<v1::UploadVolumeRequest> => v1::OperationDone = upload;
     offer_image, OfferImageStream: Streaming<v1::OfferImageRequest> => v1::MissingChunks = upload;
     upload_chunks, UploadChunksStream: Streaming<v1::UploadChunksRequest> => v1::OperationDone = upload;
 });

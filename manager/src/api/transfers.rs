@@ -2,7 +2,6 @@
 
 use goat_core::model::access::{Grant, HIDDEN};
 use goat_core::model::backup::{BackupSettings, BackupStore, VolumeBackups};
-use goat_core::model::text::rough_duration;
 use goat_core::model::transfer::{BackupReference, Transfer, TransferChange, TransferWork};
 use goat_core::model::validate::Invalid;
 use goat_core::model::validate::transfers::{
@@ -25,8 +24,6 @@ use crate::security::requester;
 
 const SETTINGS_PER_PAGE: usize = 200;
 const MAX_SHOWN_SERVICES: usize = 20;
-/// Volumes whose problems `goatctl status` shows one by one.
-const MAX_WARNINGS: usize = 5;
 
 /// The service.
 #[derive(Debug, Clone)]
@@ -43,8 +40,20 @@ pub(super) fn open_store(group: &Group, store: &BackupStore) -> Result<Vec<Strin
     store_environment(group, store)
 }
 
-fn parse_settings(group: &Group, wire: v1::BackupSettings) -> Result<Box<BackupSettings>, Status> {
-    let settings = BackupSettings::try_from(wire)?;
+/// `has_load_command`: the client knows that field. Otherwise the stored command stays with its dump.
+fn parse_settings(
+    group: &Group,
+    volume: &str,
+    wire: v1::BackupSettings,
+    has_load_command: bool,
+) -> Result<Box<BackupSettings>, Status> {
+    let mut settings = BackupSettings::try_from(wire)?;
+    if !has_load_command
+        && let Some(known) =
+            group.view().read().backups_of(volume).filter(|known| known.settings.method == settings.method)
+    {
+        settings.load_command.clone_from(&known.settings.load_command);
+    }
     validate_backup_settings(&settings).map_err(invalid)?;
     open_store(group, &settings.store).map(|_| Box::new(settings))
 }
@@ -81,11 +90,24 @@ fn describe(state: &State, row: &Transfer) -> v1::Transfer {
     }
 }
 
-fn describe_backups(row: &VolumeBackups, now_ms: u64, grant: &Grant) -> v1::VolumeBackups {
+/// The output of a dump or a load may quote rows of a database, which only admins may read.
+fn hide_output(rows: &mut [Transfer]) -> Result<(), Status> {
+    if !requester::grant()?.has_stack(None) {
+        rows.iter_mut()
+            .filter(|row| !row.progress.output.is_empty())
+            .for_each(|row| row.progress.output = HIDDEN.into());
+    }
+    Ok(())
+}
+
+fn describe_backups(state: &State, row: &VolumeBackups, now_ms: u64, grant: &Grant) -> v1::VolumeBackups {
     let mut settings = v1::BackupSettings::from(row.settings.clone());
     // The arguments of a dump often contain a password.
-    if !grant.has_stack(Some(&settings.stack)) && settings.dump_command.len() > 1 {
-        settings.dump_command.splice(1.., [HIDDEN.to_owned()]);
+    let is_hidden = !grant.has_stack(Some(&settings.stack));
+    for command in [&mut settings.dump_command, &mut settings.load_command] {
+        if is_hidden && command.len() > 1 {
+            command.splice(1.., [HIDDEN.to_owned()]);
+        }
     }
     v1::VolumeBackups {
         volume: row.volume.clone(),
@@ -96,24 +118,11 @@ fn describe_backups(row: &VolumeBackups, now_ms: u64, grant: &Grant) -> v1::Volu
         next_at_ms: row.next_at_ms().unwrap_or(0),
         error: row.failure.as_ref().map(|failure| failure.error.clone()).unwrap_or_default(),
         is_late: row.late_since_ms(now_ms).is_some(),
+        life: row.saved_life().map(|life| life.to_string()).unwrap_or_default(),
+        awaits_restore: state.awaits_restore(row),
+        earlier_bytes: row.last.as_ref().map_or(0, |last| last.earlier_bytes),
+        last_output: row.last.as_ref().filter(|_| !is_hidden).map(|last| last.output.clone()).unwrap_or_default(),
     }
-}
-
-/// Returns the warnings of `goatctl status` about failed and late backups.
-pub(super) fn backup_warnings(state: &State, now_ms: u64) -> Vec<String> {
-    let mut problems = state.all_backups().filter_map(|row| {
-        let volume = &row.volume;
-        let late = row.late_since_ms(now_ms).map(|since_ms| format!("is {} late", rough_duration(now_ms - since_ms)));
-        let failed = row.failure.as_ref().map(|failure| format!("has failed: {}", failure.error));
-        let text = Vec::from_iter(late.into_iter().chain(failed)).join(", and ");
-        (!text.is_empty())
-            .then(|| format!("the backup of {volume} {text}; `goatctl volume backup {volume}` repeats it"))
-    });
-    let mut warnings: Vec<String> = problems.by_ref().take(MAX_WARNINGS).collect();
-    let more = Some(problems.count()).filter(|count| *count > 0);
-    warnings
-        .extend(more.map(|count| format!("{count} more backups are late or have failed: `goatctl volume backups`")));
-    warnings
 }
 
 fn plan_restore(state: &State, id: TransferId, request: v1::RestoreVolumeRequest) -> Result<TransferChange, Status> {
@@ -142,7 +151,22 @@ fn plan_restore(state: &State, id: TransferId, request: v1::RestoreVolumeRequest
     if let Some(target) = state.node(node).filter(|_| !is_load) {
         transfers::check_restore(state, &volumes, target).map_err(Status::failed_precondition)?;
     }
-    Ok(TransferChange::Start { id, volumes, node, work })
+    Ok(TransferChange::start(id, volumes, node, work))
+}
+
+fn plan_import(state: &State, id: TransferId, request: v1::ImportVolumeRequest) -> Result<TransferChange, Status> {
+    validate_volume_name(&request.volume).map_err(invalid)?;
+    let node = match optional_node(state, &request.node)? {
+        Some(node) => node,
+        None => transfers::restore_target(state, &request.volume).map_err(Status::failed_precondition)?,
+    };
+    let volumes = vec![request.volume];
+    let work = TransferWork::Import { overwrites: request.force };
+    state.check_transfer(&volumes, node, &work).map_err(|refusal| refusal_status(&refusal))?;
+    if let Some(target) = state.node(node) {
+        transfers::check_restore(state, &volumes, target).map_err(Status::failed_precondition)?;
+    }
+    Ok(TransferChange::start(id, volumes, node, work))
 }
 
 impl Transfers {
@@ -169,7 +193,9 @@ impl Transfers {
         let state = group.view().read();
         let row =
             state.transfer(id).ok_or_else(|| Status::not_found(format!("transfer {id} is not known any more")))?;
-        Ok(describe(&state, row))
+        let mut rows = [row.clone()];
+        hide_output(&mut rows)?;
+        Ok(describe(&state, &rows[0]))
     }
 }
 
@@ -186,11 +212,13 @@ impl TransfersService for Transfers {
     }
 
     async fn back_up_volume(&self, request: Request<v1::BackUpVolumeRequest>) -> Reply<v1::Transfer> {
-        let v1::BackUpVolumeRequest { request_id, volume, settings } = request.into_inner();
+        let v1::BackUpVolumeRequest { request_id, volume, settings, is_confirmed, has_load_command } =
+            request.into_inner();
         let group = self.0.group_cell.linearized().await?;
-        let work = TransferWork::Backup(parse_settings(&group, settings.unwrap_or_default())?);
+        let work =
+            TransferWork::Backup(parse_settings(&group, &volume, settings.unwrap_or_default(), has_load_command)?);
         let plan = |state: &State, id| {
-            Ok(TransferChange::Start { id, node: node_of(state, &volume)?, volumes: vec![volume], work })
+            Ok(TransferChange::Start { id, node: node_of(state, &volume)?, volumes: vec![volume], work, is_confirmed })
         };
         self.start(&group, &request_id, plan).await
     }
@@ -200,6 +228,12 @@ impl TransfersService for Transfers {
         let group = self.0.group_cell.linearized().await?;
         open_store(&group, &request.store.clone().unwrap_or_default().into())?;
         self.start(&group, &request.request_id.clone(), |state, id| plan_restore(state, id, request)).await
+    }
+
+    async fn import_volume(&self, request: Request<v1::ImportVolumeRequest>) -> Reply<v1::Transfer> {
+        let request = request.into_inner();
+        let group = self.0.group_cell.linearized().await?;
+        self.start(&group, &request.request_id.clone(), |state, id| plan_import(state, id, request)).await
     }
 
     async fn cancel_transfer(&self, request: Request<v1::CancelTransferRequest>) -> Reply<v1::Transfer> {
@@ -218,6 +252,7 @@ impl TransfersService for Transfers {
         }
         let group = self.0.group_cell.linearized().await?;
         let mut rows: Vec<Transfer> = group.view().read().transfers().cloned().collect();
+        hide_output(&mut rows)?;
         rows.sort_by_key(|row| row.started_at_ms);
         Ok(Response::new(v1::ListTransfersReply {
             transfers: rows.iter().map(|row| describe(&group.view().read(), row)).collect(),
@@ -225,10 +260,11 @@ impl TransfersService for Transfers {
     }
 
     async fn set_backups(&self, request: Request<v1::SetBackupsRequest>) -> Reply<v1::SetBackupsReply> {
-        let v1::SetBackupsRequest { request_id, volume, settings, dry_run } = request.into_inner();
+        let v1::SetBackupsRequest { request_id, volume, settings, dry_run, has_load_command } = request.into_inner();
         let group = self.0.group_cell.linearized().await?;
         validate_volume_name(&volume).map_err(invalid)?;
-        let settings = settings.map(|settings| parse_settings(&group, settings)).transpose()?;
+        let settings =
+            settings.map(|settings| parse_settings(&group, &volume, settings, has_load_command)).transpose()?;
         if !dry_run {
             self.0
                 .mutate(&group, &request_id, Action::ChangeTransfers(TransferChange::SetBackups { volume, settings }))
@@ -247,7 +283,8 @@ impl TransfersService for Transfers {
         let grant = requester::grant()?;
         let state = group.view().read();
         let mut rows = state.all_backups().skip_while(|row| row.volume < page);
-        let volumes = rows.by_ref().take(SETTINGS_PER_PAGE).map(|row| describe_backups(row, now_ms, &grant)).collect();
+        let volumes =
+            rows.by_ref().take(SETTINGS_PER_PAGE).map(|row| describe_backups(&state, row, now_ms, &grant)).collect();
         Ok(Response::new(v1::ListBackupSettingsReply {
             volumes,
             next: rows.next().map(|row| row.volume.clone()).unwrap_or_default(),

@@ -80,6 +80,7 @@ mod tests {
             is_unconfirmed: false,
             is_spare: false,
             left_at_ms: 0,
+            life: None,
         };
         let described = describe(&row);
         assert_eq!(described["Labels"][NODE_LABEL], "w1");

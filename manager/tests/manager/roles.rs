@@ -24,7 +24,7 @@ const FOR_VIEWERS: &str = "OpenTunnel RunCommand ListFiles ListImages ListRoutes
     ListBackupSettings WhatIf WatchManager ListNetworks GetNetwork JoinManager JoinWorker Renew GetAuthority \
     ListRevisions PlanRebalance ListRuns ListServices GetService GetServiceStatus ChangeSettings ListVolumes ListTasks \
     GetTask TaskLogs ListNodes GetNode GetStatus WatchEvents ListPeers WhoAmI ListAudit GetUsage Trace \
-    TraceIngress";
+    TraceIngress MeasureVolumes";
 /// The methods that a deployer gets to in addition.
 const FOR_DEPLOYERS: &str = "CreateFile GetConfig RemoveFile CompareFile PlanPush AddImage RemoveImage CheckStack \
     RecordVolume CreateNetwork RemoveNetwork CreateService UpdateService ScaleService RollBackService SetUpdatePaused \

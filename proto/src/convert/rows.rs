@@ -124,6 +124,7 @@ pub fn assignment(row: &Task, service: &str, desired: Desired) -> v1::Assignment
         spec: None,
         required_data: Vec::new(),
         arriving_volumes: Vec::new(),
+        volume_lives: Default::default(),
         addresses: Vec::new(),
         units: row.units.iter().map(|unit| format!("{}={}", unit.kind, unit.id)).collect(),
         spec_version: row.spec_version.0,

@@ -16,7 +16,28 @@ pub const PAUSE_METHOD: &str = "pause";
 pub const DUMP_METHOD: &str = "dump";
 
 convert_fields!(BackupStore = v1::BackupStore { same: repository, password_secret, credentials_secret; });
-convert_fields!(TransferProgress = v1::TransferProgress { same: done_bytes, total_bytes, note, snapshot; });
+
+convert_fields! {
+    TransferProgress = v1::TransferProgress { same: done_bytes, total_bytes, earlier_bytes; }
+    read(wire) {
+        note: limited(wire.note),
+        snapshot: limited(wire.snapshot),
+        life: wire.life.parse().ok(),
+        output: limited(wire.output),
+        warning: limited(wire.warning),
+    }
+    write(core) {
+        note: core.note,
+        snapshot: core.snapshot,
+        life: core.life.map(|life| life.to_string()).unwrap_or_default(),
+        output: core.output,
+        warning: core.warning,
+    }
+}
+
+fn limited(text: String) -> String {
+    truncated(text, MAX_TRANSFER_TEXT_BYTES)
+}
 
 impl TryFrom<v1::BackupSettings> for BackupSettings {
     type Error = Error;
@@ -44,12 +65,13 @@ impl TryFrom<v1::BackupSettings> for BackupSettings {
                 monthly: wire.keep_monthly,
             },
             stack: wire.stack,
+            load_command: wire.load_command,
         })
     }
 }
 
 impl From<BackupSettings> for v1::BackupSettings {
-    fn from(BackupSettings { store, method, schedule, retention, stack }: BackupSettings) -> Self {
+    fn from(BackupSettings { store, method, schedule, retention, stack, load_command }: BackupSettings) -> Self {
         let (method, dump_command, dump_service) = match method {
             BackupMethod::Stop => (STOP_METHOD, Vec::new(), String::new()),
             BackupMethod::Pause => (PAUSE_METHOD, Vec::new(), String::new()),
@@ -68,6 +90,7 @@ impl From<BackupSettings> for v1::BackupSettings {
             keep_weekly: retention.weekly,
             keep_monthly: retention.monthly,
             stack,
+            load_command,
         }
     }
 }
@@ -79,13 +102,11 @@ impl TryFrom<v1::TransferReport> for TransferReport {
     fn try_from(
         v1::TransferReport { id, phase, progress, is_complete, error }: v1::TransferReport,
     ) -> Result<Self, Error> {
-        let text = |text| truncated(text, MAX_TRANSFER_TEXT_BYTES);
-        let v1::TransferProgress { done_bytes, total_bytes, note, snapshot } = progress.unwrap_or_default();
         Ok(Self {
             id: parse("id", &id)?,
             phase: parse_enum("phase", &phase)?,
-            progress: TransferProgress { done_bytes, total_bytes, note: text(note), snapshot: text(snapshot) },
-            result: non_empty(error).map(|error| Err(text(error))).or(is_complete.then_some(Ok(()))),
+            progress: progress.unwrap_or_default().into(),
+            result: non_empty(error).map(|error| Err(limited(error))).or(is_complete.then_some(Ok(()))),
         })
     }
 }

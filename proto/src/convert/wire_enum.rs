@@ -99,6 +99,7 @@ wire_enum!(NoticeKind {
     RunFailed = "run-failed",
     BackupFailed = "backup-failed",
     BackupLate = "backup-late",
+    BackupShrunk = "backup-shrunk",
     CertificateExpiring = "certificate-expiring",
     Test = "test",
 });

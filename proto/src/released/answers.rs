@@ -82,6 +82,7 @@ answers! {
     TaskUsage: whole(decode);
     NetworkTrace: whole(decode);
     BackupList: whole(decode);
+    VolumeSizes: whole(decode);
     OperationDone: whole(decode);
     VolumeNames: whole(parse_names);
     ProcessList: whole(parse_processes);

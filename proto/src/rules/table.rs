@@ -236,6 +236,7 @@ rules! {
         MoveVolumes: change(Admin) => |it| entry(TransferKind::Move.properties().audit_words, text::list(it.volumes));
         BackUpVolume: change(Admin) => |it| entry(TransferKind::Backup.properties().audit_words, it.volume);
         RestoreVolume: change(Admin) => of_restore;
+        ImportVolume: change(Admin) => |it| entry(TransferKind::Import.properties().audit_words, it.volume);
         CancelTransfer: change(Admin) => |it| entry("volume cancel", it.id);
         ListTransfers: ANY_ROLE;
         SetBackups: change(Admin) => |it| entry("volume backup", it.volume);
@@ -282,6 +283,10 @@ rules! {
         RemoveVolume: OWNS_VOLUME => |it| entry("volume rm", it.volume).with_detail("its data");
         FindVolumes: read(Deployer) => |it| entry("apply", it.node);
         ListBackups [MAX_TRANSFER_REQUEST_BYTES]: read(Admin) => |it| entry("volume backups", it.volume);
+        MeasureVolumes: read(Viewer) => |it| entry("volume ls", it.node);
+        ExportVolume: change(Admin) => |it| entry("volume export", it.volume);
+        // The start of the import is recorded.
+        UploadVolume: read(Admin) => |it| entry("volume import", it.node);
         // The command that adds the image is recorded.
         OfferImage: read(Deployer) => |it| entry("image push", it.node);
         UploadChunks [MAX_CHUNK_REQUEST_BYTES]: read(Deployer) => |it| entry("image push", it.node);

@@ -45,7 +45,7 @@ fn each_operation_has_its_released_start() {
         assert_eq!(ExecStart::from(operation), released);
     }
     assert_eq!(operation_of(&start(0, "web.1", "", &["sh"])).unwrap(), None);
-    assert_eq!(operation_of(&start(13, "w1", "", &[])).unwrap_err().code(), Code::Unimplemented);
+    assert_eq!(operation_of(&start(99, "w1", "", &[])).unwrap_err().code(), Code::Unimplemented);
 }
 
 #[test]

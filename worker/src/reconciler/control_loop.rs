@@ -263,6 +263,7 @@ impl Reconciler {
             addresses: assignment.addresses.clone(),
             required_data: assignment.required_data.clone(),
             arriving_volumes: assignment.arriving_volumes.clone(),
+            volume_lives: assignment.volume_lives.clone(),
             secret_env: Vec::new(),
             outgoing_address: None,
             docker_name: assignment.docker_name.clone(),

@@ -11,6 +11,7 @@ mod exec;
 mod images;
 pub(crate) mod networks;
 mod options;
+mod pins;
 mod volume_data;
 mod volumes;
 

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 
-use goat_core::model::{ClusterId, TaskId, TransferId};
+use goat_core::model::{ClusterId, LifeId, TaskId, TransferId};
 
 use super::Error;
 
@@ -39,6 +39,7 @@ pub trait VolumeData: Send + Sync {
         name: &str,
         labels: HashMap<String, String>,
         cluster: Option<ClusterId>,
+        life: Option<LifeId>,
         transfer: TransferId,
     ) -> Result<LocalVolume, Error>;
 
@@ -50,6 +51,15 @@ pub trait VolumeData: Send + Sync {
 
     async fn remove_staging(&self, transfer: TransferId) -> Result<(), Error>;
 
+    /// Makes a volume count as used until [`Self::unpin`], so that Docker refuses to delete it. May be repeated.
+    async fn pin(&self, name: &str, transfer: TransferId) -> Result<(), Error>;
+
+    /// Returns the transfers that have pinned a volume for this node.
+    async fn pinning_transfers(&self) -> Result<Vec<TransferId>, Error>;
+
+    async fn unpin(&self, transfer: TransferId) -> Result<(), Error>;
+
+    /// Pins are not among them.
     async fn users_of(&self, name: &str) -> Result<Vec<VolumeUser>, Error>;
 
     /// Pauses a task's container, or lets it continue. Succeeds if it does not run.

@@ -48,6 +48,7 @@ pub fn request(task: u64, spec: ServiceSpec) -> StartRequest {
         addresses: Vec::new(),
         required_data: Vec::new(),
         arriving_volumes: Vec::new(),
+        volume_lives: Default::default(),
         secret_env: Vec::new(),
         outgoing_address: None,
         docker_name: None,

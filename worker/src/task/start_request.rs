@@ -38,6 +38,8 @@ pub struct StartRequest {
     pub required_data: Vec<goat_proto::v1::RequiredData>,
     /// The volumes that a transfer has yet to bring to this node. See [`Self::is_trial`].
     pub arriving_volumes: Vec<String>,
+    /// The lives of the task's volumes, by their names.
+    pub volume_lives: std::collections::HashMap<String, String>,
     /// The variables whose values are secrets. A stage of the start adds them.
     pub secret_env: Vec<(String, Secret)>,
 }

@@ -3,14 +3,18 @@
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use goat_core::model::LifeId;
 use goat_core::model::backup::{BackupMethod, BackupSettings};
 use goat_core::model::transfer::TransferPhase;
 use goat_proto::v1::{BackupOrder, TransferOrder};
 use tokio::io::AsyncWriteExt;
 
-use super::job::{Error, ErrorOutput, Job};
-use super::pauses;
-use super::restic::{BackupStatus, Process, Restic};
+use super::job::{Error, Job, life_of};
+use super::output::ErrorOutput;
+use super::restic::process::Process;
+use super::restic::snapshot::{Origin, catalogue};
+use super::restic::{BackupStatus, Restic};
+use super::{pauses, retention};
 
 /// Time without progress after which a backup is given up: while tasks are stopped or paused, and during a dump.
 const HOLD_STALL: Duration = Duration::from_secs(120);
@@ -27,6 +31,16 @@ pub(super) async fn run(
     let method = wire.method.clone();
     let settings = BackupSettings::try_from(wire).map_err(|error| Error::permanent(error.to_string()))?;
     let restic = Restic::new(job.machine, &backup.environment);
+    let life = life_of(order, name);
+    let origin = Origin {
+        cluster: job.machine.cluster(),
+        method: &method,
+        life: life.unwrap_or(LifeId::ADOPTED),
+        transfer: job.id,
+        // Managers that know no lives cannot pass on a confirmation, so none is needed.
+        is_confirmed: backup.is_confirmed || life.is_none(),
+    };
+    let tags = origin.tags();
     match (phase, settings.method) {
         (TransferPhase::Preparing, method) => {
             if !matches!(method, BackupMethod::Dump { .. }) {
@@ -34,23 +48,31 @@ pub(super) async fn run(
                 job.machine.check_no_foreign_writer(name).await?;
             }
             job.note("opening the store");
-            restic.open(backup.may_create).await
+            restic.open(backup.may_create).await?;
+            // No task stops while the store is locked. Only the store knows the backups of another cluster.
+            let earlier = catalogue(&restic.snapshots_with_lock(name).await?);
+            if !origin.is_confirmed {
+                earlier.check_life(name, origin.life).map_err(Error::permanent)?;
+            }
+            if method == BackupMethod::Stop {
+                job.machine.pin(name, job.id).await;
+            }
+            Ok(())
         }
-        (TransferPhase::Copying, BackupMethod::Stop) => save_files(job, &restic, name, &method).await,
+        (TransferPhase::Copying, BackupMethod::Stop) => save_files(job, &restic, name, &tags).await,
         (TransferPhase::Copying, BackupMethod::Pause) => {
             let saved = async {
                 pauses::begin(job, name).await?;
-                save_files(job, &restic, name, &method).await
+                save_files(job, &restic, name, &tags).await
             };
             let saved = saved.await;
             pauses::end(job.machine, |id| id == job.id).await.and(saved)
         }
         (TransferPhase::Copying, BackupMethod::Dump { .. }) => {
-            save_dump(job, restic.start_backup(name, &method, None)?, order).await
+            save_dump(job, restic.start_backup(name, &tags, None)?, order).await
         }
         _ => {
-            job.note("deleting old backups");
-            let deleted = restic.apply_retention(name, settings.retention).await;
+            let deleted = retention::run(job, &restic, backup, name, settings.retention).await;
             deleted.map_err(|error| Error {
                 text: format!("it was saved, but old ones were not deleted: {}", error.text),
                 ..error
@@ -73,13 +95,13 @@ async fn follow(job: &Job<'_>, restic: &mut Process, stall: Duration) -> Result<
     restic.follow(stall, read).await
 }
 
-async fn save_files(job: &Job<'_>, restic: &Restic<'_>, name: &str, method: &str) -> Result<(), Error> {
+async fn save_files(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) -> Result<(), Error> {
     let machine = job.machine;
     let (_, dir) = machine.volume(name).await?;
     machine.check_unwritten(name).await?;
     let users = machine.volumes().users_of(name).await?;
     let saved = async {
-        follow(job, &mut restic.start_backup(name, method, Some(&dir))?, HOLD_STALL).await?;
+        follow(job, &mut restic.start_backup(name, tags, Some(&dir))?, HOLD_STALL).await?;
         let is_unchanged =
             machine.volumes().users_of(name).await?.iter().all(|user| !user.can_write || users.contains(user));
         if is_unchanged {
@@ -99,7 +121,7 @@ async fn save_files(job: &Job<'_>, restic: &Restic<'_>, name: &str, method: &str
 
 /// restic sees the end of its input only after the command has succeeded.
 async fn save_dump(job: &Job<'_>, mut restic: Process, order: &TransferOrder) -> Result<(), Error> {
-    let mut input = restic.take_input();
+    let mut input = restic.input()?;
     let mut command = job.machine.start_command(order).await?;
     drop(command.input);
     let dump = async {
@@ -114,23 +136,19 @@ async fn save_dump(job: &Job<'_>, mut restic: Process, order: &TransferOrder) ->
                 return std::future::pending().await;
             }
         }
-        errors.check_exit("dump", command.control.exit_code().await?)?;
+        job.set_progress(|progress| progress.output = errors.tail());
+        errors.check("dump", command.control.exit_code().await?)?;
         if is_empty {
             Err(Error::permanent("the dump command has written nothing to its standard output"))
         } else {
             Ok(())
         }
     };
-    let mut saving = Box::pin(follow(job, &mut restic, DUMP_STALL));
-    let dumped = tokio::select! {
-        dumped = dump => dumped,
-        saved = &mut saving => saved.and(Err(Error::permanent("restic has ended before the dump"))),
-    };
-    if dumped.is_ok() {
-        drop(input);
-        return saving.await;
+    tokio::select! {
+        dumped = dump => dumped?,
+        saved = follow(job, &mut restic, DUMP_STALL) => saved.and(Err(Error::permanent("restic has ended before the dump")))?,
     }
-    drop(saving);
-    drop(restic);
-    dumped
+    drop(input);
+    restic.close_input();
+    follow(job, &mut restic, DUMP_STALL).await
 }

@@ -1,60 +1,25 @@
-//! The parts that all kinds of transfers share: the machine, errors, and the report of a phase.
+//! The parts that all kinds of transfers share: the machine, and the report of a phase.
 
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use goat_core::model::text::truncated;
 use goat_core::model::transfer::{MAX_TRANSFER_TEXT_BYTES, TransferPhase};
-use goat_core::model::{PullPolicy, ServiceSpec, TransferId};
+use goat_core::model::{LifeId, PullPolicy, ServiceSpec, TransferId};
 use goat_proto::convert::WireEnum;
 use goat_proto::v1::{TransferOrder, TransferProgress, TransferReport};
 use goat_tls::Connector;
-use tokio::sync::watch;
-use tracing::debug;
+use tokio::sync::{mpsc, watch};
+use tracing::{debug, warn};
 
+pub(super) use super::error::Error;
+use super::restic::process::Abandoned;
 use crate::persistence::identity::Identity;
-use crate::runtime::{self, AttachedCommand, LocalVolume, Runtime, UserCommand, VolumeData};
+use crate::runtime::{AttachedCommand, LocalVolume, Runtime, UserCommand, VolumeData};
 
 pub(super) type Orders = BTreeMap<TransferId, TransferOrder>;
 pub type Reports = BTreeMap<TransferId, TransferReport>;
-
-/// Why an attempt has failed.
-#[derive(Debug)]
-pub(super) struct Error {
-    pub text: String,
-    /// Whether another attempt would fail as well.
-    pub is_permanent: bool,
-}
-
-impl Error {
-    pub fn permanent(text: impl Into<String>) -> Self {
-        Self { text: text.into(), is_permanent: true }
-    }
-
-    pub fn passing(text: impl Into<String>) -> Self {
-        Self { text: text.into(), is_permanent: false }
-    }
-}
-
-impl From<runtime::Error> for Error {
-    fn from(error: runtime::Error) -> Self {
-        Self { is_permanent: !matches!(error, runtime::Error::Unreachable { .. }), text: error.to_string() }
-    }
-}
-
-impl From<io::Error> for Error {
-    fn from(error: io::Error) -> Self {
-        match error.kind() {
-            ErrorKind::Other | ErrorKind::UnexpectedEof => Self::passing(error.to_string()),
-            ErrorKind::PermissionDenied => {
-                Self::permanent(format!("{error}; the agent must be root, on the machine of Docker"))
-            }
-            _ => Self::permanent(error.to_string()),
-        }
-    }
-}
 
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
@@ -73,12 +38,19 @@ pub(super) struct Machine {
     pub runtime: Arc<dyn Runtime>,
     pub identity: Arc<Identity>,
     pub peers: Connector,
+    /// Takes the processes of restic that are interrupted.
+    pub abandoned: mpsc::Sender<Abandoned>,
 }
 
 impl Machine {
     /// `None` if the runtime has no volumes.
-    pub fn new(runtime: Arc<dyn Runtime>, identity: Arc<Identity>, peers: Connector) -> Option<Self> {
-        runtime.volume_data().is_some().then_some(Self { runtime, identity, peers })
+    pub fn new(
+        runtime: Arc<dyn Runtime>,
+        identity: Arc<Identity>,
+        peers: Connector,
+        abandoned: mpsc::Sender<Abandoned>,
+    ) -> Option<Self> {
+        runtime.volume_data().is_some().then_some(Self { runtime, identity, peers, abandoned })
     }
 
     pub fn volumes(&self) -> &dyn VolumeData {
@@ -90,6 +62,18 @@ impl Machine {
         let found = self.volumes().find_volume(name).await?;
         let found = found.ok_or_else(|| Error::permanent(format!("the volume {name} does not exist on its node")))?;
         Ok((found.clone(), dir_of(name, found)?))
+    }
+
+    /// Keeps `docker system prune` from deleting a volume while a transfer has stopped its tasks. The transfer goes on without that.
+    pub async fn pin(&self, name: &str, transfer: TransferId) {
+        if let Err(error) = self.volumes().pin(name, transfer).await {
+            warn!(transfer_id = %transfer, volume = name, %error, "a volume is not protected from a prune during its transfer");
+        }
+    }
+
+    /// Returns the id of this node's cluster.
+    pub fn cluster(&self) -> String {
+        self.identity.cluster_id().map(|id| id.to_string()).unwrap_or_default()
     }
 
     /// Fails while a container that is not paused can write a volume.
@@ -140,6 +124,11 @@ impl Machine {
 /// Logs a step that has changed the disk. The agent may die after each one; `tests/transfers` makes it die there.
 pub(super) fn log_step(transfer: TransferId, step: &'static str) {
     debug!(transfer_id = %transfer, step, "a step of a transfer is complete");
+}
+
+/// Returns the life that an order names for a volume. Managers before format 14 name none.
+pub(super) fn life_of(order: &TransferOrder, name: &str) -> Option<LifeId> {
+    order.lives.get(name)?.parse().ok()
 }
 
 pub(super) fn dir_of(name: &str, volume: LocalVolume) -> Result<PathBuf, Error> {
@@ -199,32 +188,5 @@ impl<'a> Job<'a> {
 
     pub fn note(&self, text: impl Into<String>) {
         self.set_progress(|progress| progress.note = truncated(text.into(), MAX_TRANSFER_TEXT_BYTES));
-    }
-}
-
-/// The last lines of a program's error output.
-#[derive(Debug, Default)]
-pub(super) struct ErrorOutput(Vec<u8>);
-
-impl ErrorOutput {
-    const MAX_BYTES: usize = 700;
-
-    pub fn add(&mut self, bytes: &[u8]) {
-        self.0.extend_from_slice(bytes);
-        self.0.drain(..self.0.len().saturating_sub(Self::MAX_BYTES));
-    }
-
-    /// Returns them as one line.
-    pub fn text(&self) -> String {
-        String::from_utf8_lossy(&self.0).split_whitespace().collect::<Vec<_>>().join(" ")
-    }
-
-    /// Fails unless a command of a user has ended with 0.
-    pub fn check_exit(&self, what: &str, code: i32) -> Result<(), Error> {
-        if code == 0 {
-            Ok(())
-        } else {
-            Err(Error::permanent(format!("the {what} command has ended with exit code {code}: {}", self.text())))
-        }
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-use super::job::{Error, Job, blocking, log_step};
+use super::job::{Error, Job, blocking, life_of, log_step};
 use super::source::{PERMANENT, REQUEST_BYTES};
 use super::staging::{self, Staged};
 
@@ -110,7 +110,7 @@ impl VolumeReceiver {
             if !staged.is_committed()? {
                 job.note(format!("{name}, last pass"));
                 labels = self.pass(job, client, (at, name), Writers::Stopped).await?;
-                staged.set_complete(name, String::new()).await?;
+                staged.set_complete(name, String::new(), life_of(order, name)).await?;
                 log_step(job.id, "mark");
             }
             complete.push((staged, name, labels));

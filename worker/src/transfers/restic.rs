@@ -1,31 +1,46 @@
-//! Runs restic, 0.14 or later. A backup is a snapshot whose host is the name of the volume, with the tags `goat`, `cluster=ID` and
-//! `method=METHOD`. It has the directory `_data`, or the file `dump`.
+//! Runs restic, 0.14 or later. A backup is a snapshot whose host is the name of the volume. It has the directory `_data`, or the file
+//! `dump`.
+//!
+//! | tag | meaning |
+//! | --- | --- |
+//! | `goat`, `cluster=ID`, `method=METHOD` | on every backup |
+//! | `life=ID` | the life of the volume; without it, the adopted one |
+//! | `transfer=ID` | the transfer that has made it |
+//! | `confirmed` | a user has said that its data is right |
+//! | `bytes=N` | its size, added afterwards if restic does not record one, as before 0.17 |
 //!
 //! restic dies with the agent. Otherwise it would go on reading the files of a task that the next agent starts, or take the end of
 //! its input for the end of a dump.
+
+pub(super) mod process;
+pub(super) mod snapshot;
 
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use goat_core::model::backup::Retention;
-use goat_proto::v1::Backup;
 use serde::Deserialize;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
-use tokio::process::{Child, ChildStdin, Command};
-use tokio::time::{Instant, sleep_until};
+use tokio::process::Command;
+use tokio::sync::mpsc;
+use tracing::debug;
 
-use super::job::{Error, ErrorOutput, Machine};
+use super::job::{Error, Machine};
+use crate::runtime::process::supervise::reset_oom_score;
+use process::{Abandoned, Process, is_locked};
+use snapshot::{SIZE_TAG, Snapshot, TAG};
 
 pub(super) const DUMP_FILE: &str = "dump";
-const TAG: &str = "goat";
+/// The first version that reads the repositories which all later ones create.
+const MIN_VERSION: (u32, u32) = (0, 14);
 /// Time limit for opening a store. restic itself repeats its requests for a quarter of an hour.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time limit for the steps that report no progress.
 const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 const LIST_TIMEOUT: Duration = Duration::from_secs(120);
-/// The exit code of setpriv for a program that does not exist.
-const NOT_FOUND: i32 = 127;
+/// The number of newest backups whose size is computed if the store does not have it. Each takes a call of restic.
+const MEASURED_BACKUPS: usize = 3;
+/// Parts of restic's errors about a store that does not exist. From 0.18 on, it repeats the request for a bucket until its time ends.
+const ABSENT: [&str; 3] = ["Is there a repository", "bucket does not exist", "NoSuchBucket"];
 
 /// A line of `restic backup --json`.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Deserialize)]
@@ -40,25 +55,35 @@ pub(super) struct BackupStatus {
     pub total_bytes_processed: u64,
 }
 
-#[derive(Deserialize)]
-struct Snapshot {
-    id: String,
-    time: String,
-    #[serde(default)]
-    tags: Vec<String>,
-}
-
 #[derive(Debug)]
 pub(super) struct Restic<'a> {
     machine: &'a Machine,
     environment: &'a [String],
 }
 
-/// A running restic, which is killed when this value is dropped.
-#[derive(Debug)]
-pub(super) struct Process {
-    child: Child,
-    repository: String,
+/// Refuses the output of `restic version` if that version is too old. One that cannot be read passes.
+pub(crate) fn check_version(output: &str) -> Result<(), String> {
+    let Some(version) = output.split_whitespace().nth(1) else { return Ok(()) };
+    let mut numbers = version.split('.').map_while(|part| part.parse::<u32>().ok());
+    match numbers.next().zip(numbers.next()) {
+        Some(found) if found < MIN_VERSION => Err(format!(
+            "restic {version} is older than {}.{}, and cannot read the stores of later ones",
+            MIN_VERSION.0, MIN_VERSION.1
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Ends the processes that were interrupted, and removes their locks. Never returns while the machine exists.
+pub(super) async fn end_abandoned(machine: &Machine, mut abandoned: mpsc::Receiver<Abandoned>) {
+    while let Some(mut process) = abandoned.recv().await {
+        process.end().await;
+        if process.takes_lock
+            && let Err(error) = Restic::new(machine, &process.environment).unlock().await
+        {
+            debug!(error = error.text, "the lock of an interrupted restic could not be removed");
+        }
+    }
 }
 
 impl<'a> Restic<'a> {
@@ -66,12 +91,7 @@ impl<'a> Restic<'a> {
         Self { machine, environment }
     }
 
-    fn cluster_tag(&self) -> String {
-        format!("cluster={}", self.machine.identity.cluster_id().map(|id| id.to_string()).unwrap_or_default())
-    }
-
     fn start(&self, arguments: &[&str], dir: &Path) -> Result<Process, Error> {
-        let variables = || self.environment.iter().filter_map(|pair| pair.split_once('='));
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", "restic"]).args(arguments).current_dir(dir).kill_on_drop(true);
         for (key, _) in
@@ -79,21 +99,24 @@ impl<'a> Restic<'a> {
         {
             command.env_remove(key);
         }
-        command.envs(variables()).env("RESTIC_PROGRESS_FPS", "2");
+        command.envs(self.environment.iter().filter_map(|pair| pair.split_once('='))).env("RESTIC_PROGRESS_FPS", "2");
         command.env("RESTIC_CACHE_DIR", self.machine.identity.root().join("restic"));
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let child = child.map_err(|error| {
             Error::permanent(format!("setpriv, of util-linux, cannot be started in {dir:?}: {error}"))
         })?;
-        let repository =
-            variables().find(|(key, _)| *key == "RESTIC_REPOSITORY").map_or("", |(_, value)| value).to_owned();
-        Ok(Process { child, repository })
+        // A large prune must not make the kernel kill tasks instead.
+        if let Some(id) = child.id() {
+            reset_oom_score(&id.to_string());
+        }
+        let takes_lock = !matches!(arguments.first(), Some(&("--no-lock" | "unlock" | "init" | "version")));
+        Ok(Process::new(child, self.environment, takes_lock, self.machine.abandoned.clone()))
     }
 
     /// Returns the output.
     async fn run(&self, arguments: &[&str], limit: Duration) -> Result<String, Error> {
         let mut process = self.start(arguments, Path::new("/"))?;
-        drop(process.take_input());
+        process.close_input();
         let mut output = String::new();
         let add = |line: &str| {
             output.push_str(line);
@@ -102,10 +125,28 @@ impl<'a> Restic<'a> {
         process.follow(limit, add).await.map(|()| output)
     }
 
+    /// Like [`Self::run`], for a command that locks the store. restic never ignores a lock that an ended process has left.
+    async fn run_locking(&self, arguments: &[&str], limit: Duration) -> Result<String, Error> {
+        match self.run(arguments, limit).await {
+            Err(error) if is_locked(&error) => {
+                self.unlock().await?;
+                self.run(arguments, limit).await
+            }
+            result => result,
+        }
+    }
+
+    /// Removes only the locks of processes that have ended on this machine, and those that are half an hour old.
+    pub async fn unlock(&self) -> Result<(), Error> {
+        self.run(&["unlock"], OPEN_TIMEOUT).await.map(drop)
+    }
+
     /// Checks that the store answers, and accepts the password.
     pub async fn open(&self, may_create: bool) -> Result<(), Error> {
+        let version = self.run(&["version"], OPEN_TIMEOUT).await?;
+        check_version(&version).map_err(|problem| Error::permanent(format!("{problem}; upgrade it on the node")))?;
         match self.run(&["--no-lock", "cat", "config"], OPEN_TIMEOUT).await {
-            Err(error) if may_create && error.text.contains("Is there a repository") => {
+            Err(error) if may_create && ABSENT.iter().any(|text| error.text.contains(text)) => {
                 self.run(&["init"], OPEN_TIMEOUT).await
             }
             opened => opened,
@@ -113,25 +154,30 @@ impl<'a> Restic<'a> {
         .map(drop)
     }
 
-    /// Returns the backups of a volume, oldest first.
-    pub async fn backups(&self, volume: &str) -> Result<Vec<Backup>, Error> {
-        self.open(false).await?;
-        let list =
-            self.run(&["--no-lock", "snapshots", "--json", "--host", volume, "--tag", TAG], LIST_TIMEOUT).await?;
-        let snapshots: Option<Vec<Snapshot>> = serde_json::from_str(&list)
-            .map_err(|error| Error::permanent(format!("restic's list of backups: {error}")))?;
-        let backup = |Snapshot { id, time, tags }| {
-            let value =
-                |key: &str| tags.iter().find_map(|tag: &String| tag.strip_prefix(key)).unwrap_or_default().to_owned();
-            Backup { method: value("method="), cluster_id: value("cluster="), id, time }
-        };
-        Ok(snapshots.into_iter().flatten().map(backup).collect())
+    /// Returns the backups of a volume, oldest first. Also works if the store is locked or cannot be written.
+    pub async fn snapshots(&self, volume: &str) -> Result<Vec<Snapshot>, Error> {
+        Snapshot::parse(
+            &self.run(&["--no-lock", "snapshots", "--json", "--host", volume, "--tag", TAG], LIST_TIMEOUT).await?,
+        )
+    }
+
+    /// Like [`Self::snapshots`], but takes the lock that a backup needs, and so fails if a backup would.
+    pub async fn snapshots_with_lock(&self, volume: &str) -> Result<Vec<Snapshot>, Error> {
+        Snapshot::parse(
+            &self.run_locking(&["snapshots", "--json", "--host", volume, "--tag", TAG], LIST_TIMEOUT).await?,
+        )
+    }
+
+    /// Computes the sizes that the newest of these backups lack. A damaged backup stays without one.
+    pub async fn measure(&self, snapshots: &mut [Snapshot]) {
+        for snapshot in snapshots.iter_mut().rev().take(MEASURED_BACKUPS).filter(|it| it.size_bytes().is_none()) {
+            snapshot.measured_bytes = self.size_of(&snapshot.id).await.ok();
+        }
     }
 
     /// Starts a backup of a directory, or without one of standard input.
-    pub fn start_backup(&self, volume: &str, method: &str, dir: Option<&Path>) -> Result<Process, Error> {
-        let tags = format!("{TAG},{},method={method}", self.cluster_tag());
-        let arguments = ["backup", "--json", "--host", volume, "--tag", &tags];
+    pub fn start_backup(&self, volume: &str, tags: &str, dir: Option<&Path>) -> Result<Process, Error> {
+        let arguments = ["backup", "--json", "--host", volume, "--tag", tags];
         match dir.and_then(|dir| dir.parent().zip(dir.file_name()?.to_str())) {
             // The directory itself has an owner and a mode, too.
             Some((parent, name)) => self.start(&[&arguments[..], &[name]].concat(), parent),
@@ -144,6 +190,11 @@ impl<'a> Restic<'a> {
         let size =
             serde_json::from_str::<serde_json::Value>(&stats).ok().and_then(|stats| stats["total_size"].as_u64());
         Ok(size.unwrap_or(0))
+    }
+
+    /// Stores the size of a backup in the store. The backup gets a new id.
+    pub async fn record_size(&self, snapshot: &str, bytes: u64) -> Result<(), Error> {
+        self.run_locking(&["tag", "--add", &format!("{SIZE_TAG}{bytes}"), snapshot], LIST_TIMEOUT).await.map(drop)
     }
 
     /// Whether restic restores holes.
@@ -161,76 +212,25 @@ impl<'a> Restic<'a> {
 
     /// Deletes a backup that must not be restored.
     pub async fn forget(&self, snapshot: &str) -> Result<(), Error> {
-        self.run(&["unlock"], LIST_TIMEOUT).await?;
-        self.run(&["forget", snapshot], LIST_TIMEOUT).await.map(drop)
+        self.run_locking(&["forget", snapshot], LIST_TIMEOUT).await.map(drop)
     }
 
-    /// Deletes this cluster's backups of a volume that the retention does not keep.
-    pub async fn apply_retention(&self, volume: &str, retention: Retention) -> Result<(), Error> {
-        if retention == Retention::default() {
-            return Ok(());
-        }
-        let Retention { last, daily, weekly, monthly } = retention;
-        let counts = [("last", last), ("daily", daily), ("weekly", weekly), ("monthly", monthly)];
-        let counts = counts.map(|(period, count)| format!("--keep-{period}={count}"));
-        let tags = format!("{TAG},{}", self.cluster_tag());
-        let mut arguments =
-            vec!["forget", "--prune", "--quiet", "--host", volume, "--tag", &tags, "--group-by", "host"];
-        arguments.extend(counts.iter().map(String::as_str));
-        // Removes only the locks of processes that have ended.
-        self.run(&["unlock"], LIST_TIMEOUT).await?;
-        self.run(&arguments, LONG_TIMEOUT).await.map(drop)
+    /// Deletes backups, and the data that only they have.
+    pub async fn prune(&self, snapshots: &[&str]) -> Result<(), Error> {
+        self.run_locking(&[&["forget", "--prune", "--quiet"], snapshots].concat(), LONG_TIMEOUT).await.map(drop)
     }
 }
 
-impl Process {
-    pub fn take_input(&mut self) -> ChildStdin {
-        self.child.stdin.take().expect("it is piped, and taken once")
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    /// Waits for the end. `read` gets each line of the output, and returns whether it shows progress, which renews the time limit.
-    pub async fn follow(&mut self, limit: Duration, mut read: impl FnMut(&str) -> bool) -> Result<(), Error> {
-        let mut lines = BufReader::new(self.child.stdout.take().expect("it is piped")).lines();
-        let mut stderr = self.child.stderr.take().expect("it is piped");
-        let mut errors = ErrorOutput::default();
-        let mut buffer = [0; 4_096];
-        let mut deadline = Instant::now() + limit;
-        let mut is_open = [true; 2];
-        while is_open.contains(&true) {
-            tokio::select! {
-                line = lines.next_line(), if is_open[0] => match line? {
-                    Some(line) if read(&line) => deadline = Instant::now() + limit,
-                    line => is_open[0] = line.is_some(),
-                },
-                bytes = stderr.read(&mut buffer), if is_open[1] => {
-                    let bytes = bytes?;
-                    errors.add(&buffer[..bytes]);
-                    is_open[1] = bytes > 0;
-                }
-                () = sleep_until(deadline) => {
-                    let text = format!("the store {} has not answered for {} s. {}", self.repository, limit.as_secs(), errors.text());
-                    return Err(Error::permanent(text.trim_end()));
-                }
-            }
-        }
-        let status = self.child.wait().await?;
-        if status.success() { Ok(()) } else { Err(self.error(status.code(), errors.text())) }
-    }
-
-    fn error(&self, code: Option<i32>, text: String) -> Error {
-        let store = &self.repository;
-        match code {
-            Some(NOT_FOUND) => {
-                Error::permanent("the node has no restic; install it there, as with `apt-get install restic`")
-            }
-            _ if text.contains("wrong password") => {
-                Error::permanent(format!("the password is wrong for the store {store}"))
-            }
-            _ if text.contains("already locked") => {
-                Error::passing(format!("another program has locked the store {store}"))
-            }
-            None => Error::passing("restic was killed"),
-            _ => Error::permanent(format!("the store {store}: {text}")),
+    #[test]
+    fn only_a_version_that_is_known_to_be_too_old_is_refused() {
+        let verdict = |version| check_version(&format!("restic {version} compiled with go1.19.8 on linux/amd64"));
+        assert!(verdict("0.12.1").is_err_and(|text| text.starts_with("restic 0.12.1 is older than 0.14")));
+        for version in ["0.14.0", "0.18.1-dev", "1.0.0", "unknown"] {
+            assert_eq!(verdict(version), Ok(()), "{version}");
         }
     }
 }

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use goat_core::model::transfer::TransferPhase;
-use goat_proto::convert::DUMP_METHOD;
-use goat_proto::v1::{Backup, RestoreOrder, TransferOrder};
+use goat_core::volumes::catalogue::{StoredBackup, Wanted};
+use goat_proto::v1::{RestoreOrder, TransferOrder};
 use goat_tree_copy::Tree;
 use tokio::io::AsyncWriteExt;
 
-use super::job::{Error, ErrorOutput, Job, blocking, log_step};
+use super::job::{Error, Job, blocking, life_of, log_step};
+use super::output::ErrorOutput;
+use super::restic::snapshot::catalogue;
 use super::restic::{DUMP_FILE, Restic};
 use super::staging::{self, Staged};
 
@@ -34,57 +36,39 @@ pub(super) async fn run(
         }
         let restic = Restic::new(job.machine, &restore.environment);
         job.note("opening the store");
-        let backup = choose(job, restic.backups(&restore.volume).await?, restore, is_load)?;
+        restic.open(false).await?;
+        let mut snapshots = restic.snapshots(&restore.volume).await?;
+        if restore.snapshot.is_empty() {
+            restic.measure(&mut snapshots).await;
+        }
+        let wanted = Wanted {
+            volume: &restore.volume,
+            id: &restore.snapshot,
+            cluster: &job.machine.cluster(),
+            life: life_of(order, name),
+            is_dump: is_load,
+        };
+        let backup = catalogue(&snapshots).choose(wanted).map_err(Error::permanent)?.clone();
         job.note(format!("downloading the backup {:.8}", backup.id));
         download(job, &restic, &backup, &staged.dir).await?;
-        staged.set_complete(name, backup.id).await?;
+        staged.set_complete(name, backup.id, Some(backup.life)).await?;
         log_step(job.id, "mark");
     }
     if let Some(mark) = staged.mark()? {
-        job.set_progress(|progress| progress.snapshot = mark.snapshot);
+        job.set_progress(|progress| {
+            progress.snapshot = mark.snapshot;
+            progress.life = mark.life.map(|life| life.to_string()).unwrap_or_default();
+        });
     }
     match phase {
         TransferPhase::Copying if is_load => load(job, order, &staged.dir).await,
         TransferPhase::Copying => staged.commit(job, order, name, HashMap::new()).await,
-        _ => Ok(()),
+        _ if is_load => Ok(()),
+        _ => staging::pin_present(job, name).await,
     }
 }
 
-/// Returns the named backup, or the newest one. Those of other clusters count only if this one has made none.
-fn choose(job: &Job<'_>, mut backups: Vec<Backup>, restore: &RestoreOrder, is_load: bool) -> Result<Backup, Error> {
-    let RestoreOrder { volume, snapshot, .. } = restore;
-    let cluster = job.machine.identity.cluster_id().map(|id| id.to_string());
-    backups.retain(|backup| backup.id.starts_with(snapshot));
-    if backups.len() > 1 && !snapshot.is_empty() {
-        return Err(Error::permanent(format!("{} backups begin with {snapshot}; use more digits", backups.len())));
-    }
-    // The sort is stable, so the newest backup stays last among equally suitable ones.
-    let fits = |backup: &Backup| (backup.method == DUMP_METHOD) == is_load;
-    backups.sort_by_key(|backup| {
-        let is_of_this_cluster = Some(&backup.cluster_id) == cluster.as_ref();
-        // A load skips newer backups of files. A restore skips no newer dump, since it would silently restore older data.
-        let is_wanted_dump = is_load && fits(backup);
-        (is_of_this_cluster, is_wanted_dump)
-    });
-    let Some(backup) = backups.pop() else {
-        let wanted = if snapshot.is_empty() { "backup".to_owned() } else { format!("backup {snapshot}") };
-        return Err(Error::permanent(format!(
-            "the store has no {wanted} of {volume}; see `goatctl volume backups {volume}`"
-        )));
-    };
-    if fits(&backup) {
-        Ok(backup)
-    } else if is_load {
-        Err(Error::permanent(format!("the backup {:.8} has files, not a dump; omit --load", backup.id)))
-    } else {
-        Err(Error::permanent(format!(
-            "the backup {:.8} is a dump; pass it to a running task with --load COMMAND, or choose another with --backup",
-            backup.id
-        )))
-    }
-}
-
-async fn download(job: &Job<'_>, restic: &Restic<'_>, backup: &Backup, dir: &Path) -> Result<(), Error> {
+async fn download(job: &Job<'_>, restic: &Restic<'_>, backup: &StoredBackup, dir: &Path) -> Result<(), Error> {
     let root = dir.with_extension("download");
     let unfinished = root.clone();
     let staged = dir.to_owned();
@@ -100,7 +84,10 @@ async fn download(job: &Job<'_>, restic: &Restic<'_>, backup: &Backup, dir: &Pat
     log_step(job.id, "clear");
     let damaged =
         |error: Error| Error { text: format!("the backup {:.8} cannot be read: {}", backup.id, error.text), ..error };
-    let total_bytes = restic.size_of(&backup.id).await.map_err(damaged)?;
+    let total_bytes = match backup.size_bytes {
+        Some(bytes) => bytes,
+        None => restic.size_of(&backup.id).await.map_err(damaged)?,
+    };
     let keeps_holes = restic.keeps_holes().await?;
     staging::check_space(&tree, if keeps_holes { 0 } else { total_bytes })?;
     let free_bytes = tree.free_bytes()?;
@@ -122,7 +109,7 @@ async fn download(job: &Job<'_>, restic: &Restic<'_>, backup: &Backup, dir: &Pat
     }
     job.set_bytes(total_bytes, total_bytes);
     log_step(job.id, "download");
-    let files = if backup.method == DUMP_METHOD { root } else { root.join("_data") };
+    let files = if backup.is_dump { root } else { root.join("_data") };
     if !files.symlink_metadata().is_ok_and(|found| found.is_dir()) {
         return Err(Error::permanent(format!("the backup {:.8} lacks the directory _data", backup.id)));
     }
@@ -154,6 +141,9 @@ async fn load(job: &Job<'_>, order: &TransferOrder, dir: &Path) -> Result<(), Er
     });
     let (written, read) = tokio::join!(write, read);
     read?;
-    errors.check_exit("load", command.control.exit_code().await?)?;
+    job.set_progress(|progress| progress.output = errors.tail());
+    let loaded = errors.check("load", command.control.exit_code().await?);
+    loaded
+        .map_err(|error| Error::permanent(format!("{}; it may have loaded a part, so check the data", error.text)))?;
     written.map_err(|error| Error::permanent(format!("the load command has not read the whole dump: {error}")))
 }

@@ -114,6 +114,15 @@ impl Source {
         Ok((Tree::open(&dir).map_err(status)?, volume.labels))
     }
 
+    /// Protects a volume from its first pass on, which comes before its tasks stop.
+    async fn pin(&self, selection: &VolumeSelection) {
+        if let (Some(machine), Ok(transfer)) = (self.machine.get(), selection.transfer_id.parse())
+            && !selection.is_final
+        {
+            machine.pin(&selection.volume, transfer).await;
+        }
+    }
+
     /// Returns the messages that `work` adds in a thread of its own, the first one beginning as `first`.
     fn in_thread<M: Default + Send + 'static>(
         &self,
@@ -142,6 +151,7 @@ impl VolumeSource for Source {
 
     async fn scan(&self, request: Request<VolumeSelection>) -> Result<Response<Self::ScanStream>, Status> {
         let (tree, labels) = self.open(request.extensions().get().cloned(), request.get_ref()).await?;
+        self.pin(request.get_ref()).await;
         let writers = if request.get_ref().is_final { Writers::Stopped } else { Writers::Running };
         let entries = self.in_thread(TreeEntries { entries: Vec::new(), labels }, move |batches| {
             scan(&tree, writers, |entry| batches.add(entry.encoded_len(), |message| message.entries.push(entry)))

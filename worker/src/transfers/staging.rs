@@ -13,7 +13,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use goat_core::model::TransferId;
+use goat_core::model::{LifeId, TransferId};
 use goat_proto::v1::TransferOrder;
 use goat_tree_copy::Tree;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -35,6 +35,9 @@ pub(super) struct Mark {
     inode: u64,
     /// The backup from which they come, if any.
     pub snapshot: String,
+    /// The life that they continue.
+    #[serde(default)]
+    pub life: Option<LifeId>,
 }
 
 /// The files for one volume.
@@ -82,6 +85,14 @@ pub(super) async fn check_replaceable(job: &Job<'_>, order: &TransferOrder, name
     job.machine.check_no_foreign_writer(name).await
 }
 
+/// Protects the files that a transfer will replace, since its tasks get them back if it fails.
+pub(super) async fn pin_present(job: &Job<'_>, name: &str) -> Result<(), Error> {
+    if job.machine.volumes().find_volume(name).await?.is_some() {
+        job.machine.pin(name, job.id).await;
+    }
+    Ok(())
+}
+
 impl Staged {
     pub async fn open(job: &Job<'_>, number: usize) -> Result<Self, Error> {
         Ok(Self { dir: job.machine.volumes().staging_dir(job.id).await?.join(number.to_string()) })
@@ -98,9 +109,9 @@ impl Staged {
     }
 
     /// Records that the files are complete.
-    pub async fn set_complete(&self, volume: &str, snapshot: String) -> Result<(), Error> {
+    pub async fn set_complete(&self, volume: &str, snapshot: String, life: Option<LifeId>) -> Result<(), Error> {
         let dir = self.dir.clone();
-        let mark = Mark { volume: volume.to_owned(), inode: dir.symlink_metadata()?.ino(), snapshot };
+        let mark = Mark { volume: volume.to_owned(), inode: dir.symlink_metadata()?.ino(), snapshot, life };
         blocking(move || {
             durable::write(&dir.with_extension("json"), &mark).map_err(|error| Error::permanent(error.to_string()))
         })
@@ -126,7 +137,7 @@ impl Staged {
         let mark =
             self.mark()?.ok_or_else(|| Error::passing(format!("the copy of the volume {name} is not complete")))?;
         let dir = if mark.is_of(&self.dir)? {
-            self.exchange(job, order, name, labels).await?
+            self.exchange(job, order, name, labels, mark.life).await?
         } else {
             // An earlier attempt has exchanged them. It is too late for the checks: a refusal would not bring the old files back.
             find_exchanged(job.machine, &mark).await?
@@ -145,10 +156,11 @@ impl Staged {
         order: &TransferOrder,
         name: &str,
         labels: HashMap<String, String>,
+        life: Option<LifeId>,
     ) -> Result<PathBuf, Error> {
         let machine = job.machine;
         check_replaceable(job, order, name).await?;
-        let volume = machine.volumes().create_volume(name, labels, machine.identity.cluster_id(), job.id).await?;
+        let volume = machine.volumes().create_volume(name, labels, machine.identity.cluster_id(), life, job.id).await?;
         let dir = dir_of(name, volume)?;
         log_step(job.id, "create-volume");
         // A running container would keep the old directory, which is about to be deleted.

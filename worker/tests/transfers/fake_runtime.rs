@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use goat_core::model::{ClusterId, Driver, TaskId, TransferId};
+use goat_core::model::{ClusterId, Driver, LifeId, TaskId, TransferId};
 use goat_worker::runtime::relay::TaskAddress;
 use goat_worker::runtime::{
     Access, CreateOutcome, Error, Event, ExecOutput, LocalVolume, LogOptions, LogStream, ObservedTask, Runtime,
@@ -59,6 +59,7 @@ impl VolumeData for FakeRuntime {
         name: &str,
         labels: HashMap<String, String>,
         _: Option<ClusterId>,
+        _: Option<LifeId>,
         transfer: TransferId,
     ) -> Result<LocalVolume, Error> {
         Ok(self.add_volume(name, labels, Some(transfer)))
@@ -79,6 +80,19 @@ impl VolumeData for FakeRuntime {
         self.staging.send_modify(|staging| {
             fs::remove_dir_all(staging.remove(&transfer).expect("it was listed")).expect("removed");
         });
+        Ok(())
+    }
+
+    // Nothing prunes these volumes.
+    async fn pin(&self, _: &str, _: TransferId) -> Result<(), Error> {
+        Ok(())
+    }
+
+    async fn pinning_transfers(&self) -> Result<Vec<TransferId>, Error> {
+        Ok(Vec::new())
+    }
+
+    async fn unpin(&self, _: TransferId) -> Result<(), Error> {
         Ok(())
     }
 

@@ -65,6 +65,11 @@ pub fn validate_backup_settings(settings: &BackupSettings) -> Result<(), Invalid
     if let BackupMethod::Dump { command, service } = &settings.method {
         validate_command("dump", command, service)?;
     }
+    if !settings.load_command.is_empty() {
+        let is_dump = matches!(settings.method, BackupMethod::Dump { .. });
+        ensure(is_dump, "load", || "is only for a dump; a backup of files needs no command".into())?;
+        validate_command("load", &settings.load_command, "")?;
+    }
     let Some(times) = &settings.schedule else { return Ok(()) };
     let bytes = times.cron.len() + times.time_zone.len();
     ensure_within("schedule", bytes, "bytes", MAX_SCHEDULE_BYTES, "")?;
@@ -86,7 +91,7 @@ pub fn validate_transfer(volumes: &[String], work: &TransferWork) -> Result<(), 
     volumes.iter().try_for_each(|name| validate_volume_name(name))?;
     ensure(volumes.is_sorted_by(|a, b| a < b), "volumes", || "must be sorted, and name each volume once".into())?;
     match work {
-        TransferWork::Move { .. } => Ok(()),
+        TransferWork::Move { .. } | TransferWork::Import { .. } => Ok(()),
         TransferWork::Backup(settings) => validate_backup_settings(settings),
         TransferWork::Restore { backup, .. } => validate_reference(backup),
         TransferWork::Load { backup, command, service } => {

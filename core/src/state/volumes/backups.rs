@@ -1,11 +1,14 @@
 //! The table of [backups](crate::model::backup): their settings, and the result of the last one of each volume.
 
-use crate::model::FileKind;
+use crate::codec::LIVES_FORMAT;
 use crate::model::backup::{
-    BackupFailure, BackupSettings, BackupStore, CompletedBackup, MAX_BACKUP_SETTINGS, VolumeBackups,
+    BackupFailure, BackupSettings, BackupStore, CompletedBackup, MAX_BACKUP_SETTINGS, VolumeBackups, empty_start_text,
+    shrunk_text,
 };
 use crate::model::notice::NoticeKind;
+use crate::model::transfer::TransferProgress;
 use crate::model::validate::transfers::{validate_backup_settings, validate_volume_name};
+use crate::model::{FileKind, LifeId};
 use crate::state::apply::{Apply, ApplyResult};
 use crate::state::command::{Answer, Refusal};
 use crate::state::keys::Key;
@@ -19,6 +22,12 @@ impl State {
 
     pub fn backups_of(&self, volume: &str) -> Option<&VolumeBackups> {
         self.backups.get(volume)
+    }
+
+    /// Whether the volume in use is not the one that its backups have: it has started empty since. Nothing is saved or deleted then.
+    pub fn awaits_restore(&self, row: &VolumeBackups) -> bool {
+        let (Some(saved), Ok(copy)) = (row.saved_life(), self.only_copy(&row.volume)) else { return false };
+        self.format() >= LIVES_FORMAT && saved != copy.life()
     }
 
     /// Returns a volume whose backups need a secret.
@@ -69,6 +78,7 @@ pub(in crate::state) fn set_backups(
         scheduled_until_ms: apply.now_ms,
         last: None,
         failure: None,
+        life: None,
     };
     if let Some(before) = before {
         // The same schedule continues, so that a backup that is due stays due. Another one begins now.
@@ -79,6 +89,7 @@ pub(in crate::state) fn set_backups(
         // The last backup and the last failure say nothing about another repository.
         if before.settings.store.repository == settings.store.repository {
             row.last = before.last.clone();
+            row.life = before.life;
             row.failure = before.failure.clone();
         }
     }
@@ -111,7 +122,37 @@ pub(in crate::state) fn record_success(
         let _ = set_backups(apply, volume, Some(settings));
     }
     if let Some(row) = row_of_store(apply, volume, settings) {
-        put(apply, VolumeBackups { last: Some(last), failure: None, ..row });
+        let life = apply.state.only_copy(volume).ok().and_then(|copy| copy.life);
+        put(apply, VolumeBackups { last: Some(last), failure: None, life, ..row });
+    }
+}
+
+/// Records what the worker has learned about a saved backup from the store: its final id, and whether it is far smaller.
+pub(in crate::state) fn record_review(
+    apply: &mut Apply<'_>,
+    volume: &str,
+    settings: &BackupSettings,
+    review: &TransferProgress,
+) {
+    let TransferProgress { snapshot, total_bytes, earlier_bytes, .. } = review.clone();
+    if let Some(mut row) = row_of_store(apply, volume, settings)
+        && let Some(last) = row.last.as_mut().filter(|_| !snapshot.is_empty())
+    {
+        last.snapshot = snapshot;
+        last.earlier_bytes = earlier_bytes;
+        put(apply, row);
+    }
+    if earlier_bytes > 0 {
+        notices::notify(apply, NoticeKind::BackupShrunk, volume, shrunk_text(volume, total_bytes, earlier_bytes));
+    }
+}
+
+/// Lets the backups of a volume continue the life that a restore or a load has brought back.
+pub(in crate::state) fn record_restore(apply: &mut Apply<'_>, volume: &str, life: LifeId) {
+    if let Some(row) = apply.state.backups_of(volume).cloned() {
+        // A refusal since the empty start has lost its reason.
+        let failure = row.failure.clone().filter(|failure| failure.error != empty_start_text(volume));
+        put(apply, VolumeBackups { life: Some(life), failure, ..row });
     }
 }
 

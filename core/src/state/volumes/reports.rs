@@ -3,7 +3,7 @@
 //! | the worker has found | effect |
 //! | --- | --- |
 //! | a volume of its former identity, by the volume's label or the node's name | the row moves to the worker |
-//! | a volume that is recorded for it | the row is confirmed |
+//! | a volume that is recorded for it | the row is confirmed, and gets the life of the label if it has none |
 //! | an unknown volume with the label of this cluster, as after a restore | a new row; a spare one if another node has the volume |
 //! | an unknown volume without that label, or one of another node that may return | none |
 //! | a path with data, or without | its row is written, or deleted |
@@ -58,7 +58,8 @@ fn effect_of_volume(state: &State, node: &Node, found: &FoundVolume) -> Option<E
     }
     // A recorded volume is now known to exist.
     if let Some(row) = state.volumes.get(&found.name, node.id) {
-        return if row.is_unconfirmed { Some(Effect::Confirm(row.clone())) } else { None };
+        let names_life = row.life.is_none() && found.life.is_some();
+        return if row.is_unconfirmed || names_life { Some(Effect::Confirm(row.clone())) } else { None };
     }
     // A volume without a creator is not this cluster's.
     let creator = found.creator?;
@@ -74,16 +75,19 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
         let is_path = split_path_record(&found.name).is_some();
         let confirmed = |created_at_ms, is_spare| Volume {
             is_spare,
+            life: found.life,
             ..Volume::confirmed(found.name.clone(), id, node.name.clone(), created_at_ms)
         };
         let row = match effect(apply.state, &node, found) {
             Some(Effect::TakeOver(former)) => {
                 volumes::delete(apply.state, apply.rows, former.name, former.node);
                 affects_placement = true;
-                Volume { left_at_ms: former.left_at_ms, ..confirmed(former.created_at_ms, former.is_spare) }
+                let life = former.life.or(found.life);
+                Volume { left_at_ms: former.left_at_ms, life, ..confirmed(former.created_at_ms, former.is_spare) }
             }
             Some(Effect::Confirm(row)) => {
-                Volume { left_at_ms: row.left_at_ms, ..confirmed(row.created_at_ms, row.is_spare) }
+                let life = row.life.or(found.life);
+                Volume { left_at_ms: row.left_at_ms, life, ..confirmed(row.created_at_ms, row.is_spare) }
             }
             Some(Effect::Add) => {
                 if !quota.take(apply, is_path) {

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::transfer::{MAX_ACTIVE_TRANSFERS, Transfer, TransferWork};
-use crate::model::{Driver, Mount, NodeId, NodeState, ServiceId, Task, TransferId, Volume, text, volume};
+use crate::codec::LIVES_FORMAT;
+use crate::model::backup::empty_start_text;
+use crate::model::transfer::{MAX_ACTIVE_TRANSFERS, Transfer, TransferKind, TransferWork};
+use crate::model::{Driver, LifeId, Mount, NodeId, NodeState, ServiceId, Task, TransferId, Volume, text, volume};
 use crate::state::command::Refusal;
 use crate::state::{State, volumes_of};
 
@@ -136,13 +138,39 @@ impl State {
             self.check_no_transfer(name)?;
             self.check_node(node, name)?;
             match work {
-                TransferWork::Restore { overwrites: true, .. } => {}
-                TransferWork::Restore { .. } => self.check_nothing_is_replaced(name, node)?,
+                TransferWork::Restore { overwrites: true, .. } | TransferWork::Import { overwrites: true } => {}
+                TransferWork::Restore { .. } | TransferWork::Import { .. } => {
+                    self.check_nothing_is_replaced(name, node, work)?
+                }
                 TransferWork::Move { from, overwrites } => self.check_move(name, *from, node, *overwrites)?,
                 TransferWork::Backup(_) | TransferWork::Load { .. } => self.check_is_on(name, node)?,
             }
         }
         Ok(())
+    }
+
+    /// Refuses a backup that would take the place of those of an earlier life, and work that the node's agent would do without lives.
+    pub fn check_life(&self, name: &str, node: NodeId, work: &TransferWork, is_confirmed: bool) -> Result<(), Refusal> {
+        let known = self.backups_of(name);
+        let has_life = self.volumes.get(name, node).is_some_and(|copy| copy.life() != LifeId::ADOPTED);
+        let needs_lives = match work {
+            TransferWork::Backup(settings) => {
+                let of_store = known.filter(|row| row.settings.store.repository == settings.store.repository);
+                if !is_confirmed && of_store.is_some_and(|row| self.awaits_restore(row)) {
+                    return refuse(empty_start_text(name));
+                }
+                has_life
+            }
+            TransferWork::Restore { .. } | TransferWork::Load { .. } => known.is_some_and(|row| row.life.is_some()),
+            TransferWork::Import { .. } => true,
+            TransferWork::Move { .. } => false,
+        };
+        match self.node(node) {
+            Some(node) if needs_lives && !node.has_agent_of(LIVES_FORMAT) => {
+                refuse(format!("node {} has an agent that is too old; upgrade it", node.name))
+            }
+            _ => Ok(()),
+        }
     }
 
     fn check_is_on(&self, name: &str, node: NodeId) -> Result<(), Refusal> {
@@ -167,7 +195,7 @@ impl State {
         }
     }
 
-    fn check_nothing_is_replaced(&self, name: &str, target: NodeId) -> Result<(), Refusal> {
+    fn check_nothing_is_replaced(&self, name: &str, target: NodeId, work: &TransferWork) -> Result<(), Refusal> {
         // A restore replaces any copy on its target, and sets aside the copy that tasks use on a node of the cluster.
         let is_affected = |row: &&Volume| {
             let is_in_use = !row.is_spare && !self.is_node_gone(row.node);
@@ -176,6 +204,9 @@ impl State {
         let Some(row) = self.volumes.copies(name.to_owned()).find(is_affected) else { return Ok(()) };
         let on = &row.node_name;
         refuse(match self.node(row.node).map(|node| node.state) {
+            _ if work.kind() == TransferKind::Import => {
+                format!("{on} has the volume {name}; --force replaces its data")
+            }
             _ if row.node == target => {
                 format!("{on} has the volume {name}; --force replaces its data, and --as NAME keeps both")
             }

@@ -11,7 +11,7 @@ use crate::model::transfer::{
     KEPT_TRANSFERS, MAX_TRANSFER_TEXT_BYTES, Transfer, TransferChange, TransferPhase, TransferProgress, TransferWork,
 };
 use crate::model::validate::transfers::validate_transfer;
-use crate::model::{Cause, Desired, NodeId, Task, TransferId, Version, Volume, volume};
+use crate::model::{Cause, Desired, LifeId, NodeId, Task, TransferId, Version, Volume, volume};
 use crate::state::apply::{Apply, ApplyResult};
 use crate::state::command::{Answer, Refusal};
 use crate::state::keys::Key;
@@ -38,7 +38,9 @@ impl Transfers {
 pub(in crate::state) fn change_transfers(apply: &mut Apply<'_>, change: &TransferChange) -> ApplyResult {
     let in_phase = |id, phase| apply.state.transfers.active.get(id).filter(|row| row.phase == phase).cloned();
     match change {
-        TransferChange::Start { id, volumes, node, work } => start(apply, *id, volumes, *node, work)?,
+        TransferChange::Start { id, volumes, node, work, is_confirmed } => {
+            start(apply, *id, volumes, *node, work, *is_confirmed)?
+        }
         TransferChange::StartScheduled { id, volume, due_at_ms } => start_scheduled(apply, *id, volume, *due_at_ms),
         TransferChange::Cancel { id } => cancel(apply, *id)?,
         TransferChange::SetBackups { volume, settings } => {
@@ -69,12 +71,14 @@ fn start(
     volumes: &[String],
     node: NodeId,
     work: &TransferWork,
+    is_confirmed: bool,
 ) -> Result<(), Refusal> {
     validate_transfer(volumes, work)?;
     if apply.state.transfer(id).is_some() {
         return Err(Refusal::Impossible { what: format!("the id {id} is taken; repeat the request with a new one") });
     }
     apply.state.check_transfer(volumes, node, work)?;
+    apply.state.check_life(&volumes[0], node, work, is_confirmed)?;
     let row = Transfer {
         id,
         volumes: volumes.to_vec(),
@@ -86,6 +90,7 @@ fn start(
         phase_since_ms: apply.now_ms,
         error: None,
         successors: Vec::new(),
+        is_confirmed,
     };
     write(apply, row);
     Ok(())
@@ -102,7 +107,7 @@ fn start_scheduled(apply: &mut Apply<'_>, id: TransferId, volume: &str, due_at_m
     backups::put(apply, VolumeBackups { scheduled_until_ms: due_at_ms, ..row });
     let work = TransferWork::Backup(Box::new(settings.clone()));
     let started = match apply.state.only_copy(volume) {
-        Ok(copy) => start(apply, id, &[volume.to_owned()], copy.node, &work),
+        Ok(copy) => start(apply, id, &[volume.to_owned()], copy.node, &work, false),
         Err(refusal) => Err(refusal),
     };
     if let Err(refusal) = started {
@@ -112,8 +117,10 @@ fn start_scheduled(apply: &mut Apply<'_>, id: TransferId, volume: &str, due_at_m
 
 /// Whether the worker may be replacing the files that tasks use. They must not start until it has said that it is done.
 fn is_replacing_files(state: &State, row: &Transfer) -> bool {
-    matches!((&row.work, row.phase), (TransferWork::Restore { .. }, TransferPhase::Copying))
-        && !state.is_node_gone(row.node)
+    matches!(
+        (&row.work, row.phase),
+        (TransferWork::Restore { .. } | TransferWork::Import { .. }, TransferPhase::Copying)
+    ) && !state.is_node_gone(row.node)
         && row.volumes.iter().all(|name| state.volumes.nodes_with(name).any(|node| node == row.node))
 }
 
@@ -134,19 +141,65 @@ fn complete_phase(apply: &mut Apply<'_>, row: Transfer) {
         (TransferPhase::Preparing, work) if work.stops_tasks() => TransferPhase::Stopping,
         (TransferPhase::Preparing, _) => TransferPhase::Copying,
         (TransferPhase::Copying, TransferWork::Backup(settings)) => {
-            let TransferProgress { snapshot, total_bytes: size_bytes, .. } = row.progress.clone();
-            let last = CompletedBackup { snapshot, at_ms: row.phase_since_ms, size_bytes };
+            let TransferProgress { snapshot, total_bytes: size_bytes, output, .. } = row.progress.clone();
+            let last = CompletedBackup { snapshot, at_ms: row.phase_since_ms, size_bytes, earlier_bytes: 0, output };
             backups::record_success(apply, &row.volumes[0], settings, last);
             TransferPhase::Finishing
         }
-        (TransferPhase::Copying, TransferWork::Move { .. } | TransferWork::Restore { .. }) => {
+        (TransferPhase::Copying, TransferWork::Move { .. }) => {
             row.volumes.iter().for_each(|name| switch_node(apply, name, row.node));
             TransferPhase::Done
         }
-        (TransferPhase::Copying, TransferWork::Load { .. }) | (TransferPhase::Finishing, _) => TransferPhase::Done,
+        (TransferPhase::Copying, TransferWork::Restore { .. }) => {
+            switch_node(apply, &row.volumes[0], row.node);
+            continue_restored_life(apply, &row);
+            TransferPhase::Done
+        }
+        (TransferPhase::Copying, TransferWork::Import { .. }) => {
+            let name = &row.volumes[0];
+            let life = apply.state.life_after_import(&row);
+            switch_node(apply, name, row.node);
+            set_life(apply, name, row.node, life);
+            TransferPhase::Done
+        }
+        (TransferPhase::Copying, TransferWork::Load { .. }) => {
+            continue_restored_life(apply, &row);
+            TransferPhase::Done
+        }
+        (TransferPhase::Finishing, work) => {
+            if let TransferWork::Backup(settings) = work
+                && apply.state.format() >= LIVES_FORMAT
+            {
+                backups::record_review(apply, &row.volumes[0], settings, &row.progress);
+            }
+            TransferPhase::Done
+        }
         (TransferPhase::Stopping | TransferPhase::Done | TransferPhase::Failed, _) => return,
     };
     enter(apply, row, next);
+}
+
+/// Gives a volume the life of the backup that it has got. An older agent reports none, and reads only backups without one.
+fn continue_restored_life(apply: &mut Apply<'_>, row: &Transfer) {
+    if apply.state.format() >= LIVES_FORMAT {
+        let life = row.progress.life.unwrap_or(LifeId::ADOPTED);
+        set_life(apply, &row.volumes[0], row.node, life);
+        backups::record_restore(apply, &row.volumes[0], life);
+    }
+}
+
+fn set_life(apply: &mut Apply<'_>, name: &str, node: NodeId, life: LifeId) {
+    if let Some(copy) = apply.state.volumes.get(name, node).cloned() {
+        volumes::put(apply.state, apply.rows, Volume { life: Some(life), ..copy });
+    }
+}
+
+impl State {
+    /// An import continues the life of the volume that it replaces, or begins one.
+    pub fn life_after_import(&self, row: &Transfer) -> LifeId {
+        let name = &row.volumes[0];
+        self.only_copy(name).map_or_else(|_| LifeId::beginning_with(row.id.bits(), name), Volume::life)
+    }
 }
 
 /// Makes a node's copy of a volume the one that tasks use. The others stay as spare ones.
@@ -154,6 +207,7 @@ fn switch_node(apply: &mut Apply<'_>, name: &str, node: NodeId) {
     let used: Vec<Volume> = apply.state.volumes.copies(name.to_owned()).filter(|row| !row.is_spare).cloned().collect();
     // The data keeps its age on the new node.
     let created_at_ms = used.iter().map(|row| row.created_at_ms).min().unwrap_or(apply.now_ms);
+    let life = used.iter().find_map(|row| row.life);
     // A restore in place replaces only that node's files, so the copies of other nodes stay in use.
     let is_in_place = used.iter().any(|row| row.node == node);
     if !is_in_place {
@@ -163,7 +217,11 @@ fn switch_node(apply: &mut Apply<'_>, name: &str, node: NodeId) {
         }
     }
     let node_name = apply.state.node(node).map(|node| node.name.clone()).unwrap_or_default();
-    volumes::put(apply.state, apply.rows, Volume::confirmed(name.to_owned(), node, node_name, created_at_ms));
+    volumes::put(
+        apply.state,
+        apply.rows,
+        Volume { life, ..Volume::confirmed(name.to_owned(), node, node_name, created_at_ms) },
+    );
 }
 
 fn fail(apply: &mut Apply<'_>, row: Transfer, error: String) {
@@ -204,7 +262,7 @@ fn enter(apply: &mut Apply<'_>, before: Transfer, phase: TransferPhase) {
     }
 }
 
-pub(super) fn write(apply: &mut Apply<'_>, row: Transfer) {
+fn write(apply: &mut Apply<'_>, row: Transfer) {
     apply.write(Key::Transfer(row.id), &row);
     apply.changes.transfer_nodes.extend(row.nodes());
     apply.state.transfers.insert(row);
@@ -281,6 +339,10 @@ pub(in crate::state) fn follow_lost_moves(apply: &mut Apply<'_>, restored: Versi
         // As a spare copy it makes the switch set all others aside, and take their age.
         volumes::put(apply.state, apply.rows, Volume { is_spare: true, ..copy.clone() });
         switch_node(apply, &copy.name, copy.node);
+        // The lost transfer may have been the restore of another life. The labels of a copy that it has created name that.
+        if let Some(life) = copy.life.filter(|_| copy.created_at_ms >= restored_at_ms) {
+            set_life(apply, &copy.name, copy.node, life);
+        }
     }
 }
 

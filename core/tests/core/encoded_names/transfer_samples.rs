@@ -11,8 +11,14 @@ use crate::transfers::{SOURCE, TARGET, TRANSFER, advance_to, backups, start_move
 pub fn actions() -> Vec<Action> {
     let id = TRANSFER;
     let phase = TransferPhase::Copying;
-    let progress = TransferProgress { done_bytes: 1, total_bytes: 2, note: text("note"), snapshot: text("ab") };
-    let start = |work| TransferChange::Start { id, volumes: vec![text("data")], node: TARGET, work };
+    let progress = TransferProgress {
+        done_bytes: 1,
+        total_bytes: 2,
+        note: text("note"),
+        snapshot: text("ab"),
+        ..Default::default()
+    };
+    let start = |work| TransferChange::start(id, vec![text("data")], TARGET, work);
     let backup = BackupReference { store: Default::default(), volume: text("data"), snapshot: text("ab") };
     let transfers = [
         start(TransferWork::Move { from: SOURCE, overwrites: false }),

@@ -19,14 +19,21 @@ fn store() -> BackupStore {
 pub fn hourly(method: BackupMethod) -> Action {
     let schedule = in_utc("0 * * * *");
     let retention = Retention { last: 1, daily: 2, weekly: 3, monthly: 4 };
-    let settings = BackupSettings { store: store(), method, schedule: Some(schedule), retention, stack: String::new() };
+    let settings = BackupSettings {
+        store: store(),
+        method,
+        schedule: Some(schedule),
+        retention,
+        stack: String::new(),
+        load_command: Vec::new(),
+    };
     Action::ChangeTransfers(TransferChange::SetBackups { volume: "data".into(), settings: Some(Box::new(settings)) })
 }
 
 pub fn restore(node: NodeId, overwrites: bool) -> Action {
     let backup = BackupReference { store: store(), volume: "data".into(), snapshot: String::new() };
     let work = TransferWork::Restore { backup, overwrites };
-    Action::ChangeTransfers(TransferChange::Start { id: TRANSFER, volumes: vec!["data".into()], node, work })
+    Action::ChangeTransfers(TransferChange::start(TRANSFER, vec!["data".into()], node, work))
 }
 
 pub fn with_schedule(method: BackupMethod) -> Leader {

@@ -1,14 +1,14 @@
-//! `volume backup`, `backups` and `restore`.
+//! `volume backup` and `backups`.
 
+use goat_core::model::backup::empty_start_text;
 use goat_proto::convert::{DUMP_METHOD, PAUSE_METHOD, STOP_METHOD};
 use goat_proto::v1::{
-    BackUpVolumeRequest, Backup, BackupSettings, BackupStore, ListBackupsRequest, RestoreVolumeRequest,
-    SetBackupsRequest, VolumeBackups,
+    BackUpVolumeRequest, Backup, BackupSettings, BackupStore, ListBackupsRequest, SetBackupsRequest, VolumeBackups,
 };
 use serde_json::json;
 
-use super::transfer;
-use crate::cli::{BackupArgs, RestoreArgs, StoreFlags};
+use super::{life_text, transfer};
+use crate::cli::{BackupArgs, StoreFlags};
 use crate::client::{Client, NodeOperationsClient, TransfersClient, new_request_id};
 use crate::cmd::file::report;
 use crate::cmd::node::has_docker;
@@ -21,12 +21,12 @@ async fn stored(client: &Client, name: &str) -> Result<Option<VolumeBackups>, Fa
     Ok(client.list_backup_settings().await?.volumes.into_iter().find(|row| row.volume == name))
 }
 
-async fn stored_settings(client: &Client, name: &str) -> Result<BackupSettings, Failure> {
+pub(super) async fn stored_settings(client: &Client, name: &str) -> Result<BackupSettings, Failure> {
     Ok(stored(client, name).await?.and_then(|row| row.settings).unwrap_or_default())
 }
 
 /// The credentials of one store are not sent to another.
-fn store_of(flags: StoreFlags, known: Option<BackupStore>, name: &str) -> Result<BackupStore, Failure> {
+pub(super) fn store_of(flags: StoreFlags, known: Option<BackupStore>, name: &str) -> Result<BackupStore, Failure> {
     let known = known.unwrap_or_default();
     let repository = flags.repository.unwrap_or_else(|| known.repository.clone());
     let known_credentials = if repository == known.repository { known.credentials_secret } else { String::new() };
@@ -49,7 +49,13 @@ pub async fn set(
     settings: Option<BackupSettings>,
     dry_run: bool,
 ) -> Result<(), Failure> {
-    let request = SetBackupsRequest { request_id: new_request_id(), volume: volume.into(), settings, dry_run };
+    let request = SetBackupsRequest {
+        request_id: new_request_id(),
+        volume: volume.into(),
+        settings,
+        dry_run,
+        has_load_command: true,
+    };
     client.unary(request, TransfersClient::set_backups).await.map(drop)
 }
 
@@ -58,11 +64,17 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
     let name = args.name;
     let known = stored_settings(client, &name).await?;
     if args.forget {
+        let has_count =
+            [args.keep_last, args.keep_daily, args.keep_weekly, args.keep_monthly].iter().any(Option::is_some);
+        if has_count || args.store.password_secret.is_some() || args.store.credentials_secret.is_some() {
+            print_stderr("warning: --forget deletes all stored options, so the others that you have named are ignored");
+        }
         set(client, &name, None, false).await?;
         return report(context, &name, "has no settings for backups");
     }
+    let has_new_dump = args.dump.as_ref().is_some_and(|command| command.0 != known.dump_command);
     let (method, dump_command, dump_service) = match args.dump {
-        Some(command) => (DUMP_METHOD.into(), command.0, args.service.unwrap_or_default()),
+        Some(command) => (DUMP_METHOD.into(), command.0, args.service.unwrap_or(known.dump_service)),
         None if args.stop || args.pause => {
             (if args.stop { STOP_METHOD } else { PAUSE_METHOD }.into(), Vec::new(), String::new())
         }
@@ -72,6 +84,10 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
         }
         None => (known.method, known.dump_command, known.dump_service),
     };
+    if args.load.is_none() && has_new_dump && !known.load_command.is_empty() {
+        print_stderr(&format!("warning: the load command stays `{}`; --load changes it", known.load_command.join(" ")));
+    }
+    let known_load = if method == DUMP_METHOD { known.load_command } else { Vec::new() };
     let store = store_of(args.store, known.store.clone(), &name)?;
     // The retention of one store must not delete the backups in another.
     let kept = |count: u32| {
@@ -81,6 +97,7 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
         method,
         dump_command,
         dump_service,
+        load_command: args.load.map_or(known_load, |command| command.0),
         schedule: args.schedule.clone().unwrap_or(known.schedule),
         time_zone: args.time_zone.unwrap_or(known.time_zone),
         keep_last: args.keep_last.unwrap_or(kept(known.keep_last)),
@@ -93,9 +110,33 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
     if args.schedule.is_some() {
         return schedule(context, &name, settings).await;
     }
-    let request = BackUpVolumeRequest { request_id: new_request_id(), volume: name, settings: Some(settings) };
+    let request = BackUpVolumeRequest {
+        request_id: new_request_id(),
+        volume: name.clone(),
+        settings: Some(settings.clone()),
+        is_confirmed: args.confirm,
+        has_load_command: true,
+    };
     let started = client.unary(request, TransfersClient::back_up_volume).await?;
-    transfer::finish(context, started, &args.wait).await
+    transfer::finish(context, started, &args.wait).await?;
+    if !args.wait.wait.detach {
+        warn_about_unstored(client, &name, &settings).await?;
+    }
+    Ok(())
+}
+
+/// Says so if the options of a backup by hand have not become the stored ones, as next to a schedule or with an older manager.
+async fn warn_about_unstored(client: &Client, name: &str, used: &BackupSettings) -> Result<(), Failure> {
+    let stored = stored_settings(client, name).await?;
+    if stored != *used && !stored.schedule.is_empty() {
+        print_stderr(&format!(
+            "warning: these options were only for this backup; add --schedule '{}' to store them for the schedule",
+            stored.schedule
+        ));
+    } else if stored.load_command != used.load_command {
+        print_stderr("warning: the load command was not stored; pass it to `goatctl volume restore` with --load");
+    }
+    Ok(())
 }
 
 async fn schedule(context: &CommandContext, name: &str, settings: BackupSettings) -> Result<(), Failure> {
@@ -109,29 +150,13 @@ async fn schedule(context: &CommandContext, name: &str, settings: BackupSettings
         ));
     }
     set(&context.client, name, Some(settings), false).await?;
-    let next = stored(&context.client, name).await?.and_then(|row| time_until(row.next_at_ms));
+    let row = stored(&context.client, name).await?;
+    if row.as_ref().is_some_and(|row| row.awaits_restore) {
+        print_stderr(&format!("warning: {}", empty_start_text(name)));
+    }
+    let next = row.and_then(|row| time_until(row.next_at_ms));
     let text = next.map(|next| format!("is saved {next}; `goatctl volume backup {name}` tries the store now"));
     report(context, name, text.as_deref().unwrap_or("has no schedule"))
-}
-
-pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), Failure> {
-    let known = stored_settings(&context.client, &args.name).await?;
-    if args.load.as_ref().is_some_and(|command| command.0.is_empty()) {
-        return Err(Failure::usage("--load: the command is empty"));
-    }
-    let request = RestoreVolumeRequest {
-        request_id: new_request_id(),
-        store: Some(store_of(args.store, known.store, &args.name)?),
-        snapshot: args.backup.unwrap_or_default(),
-        node: args.to.unwrap_or_default(),
-        force: args.force,
-        load_command: args.load.map(|command| command.0).unwrap_or_default(),
-        load_service: args.service.or(args.new_name.is_none().then_some(known.dump_service)).unwrap_or_default(),
-        new_volume: args.new_name.unwrap_or_default(),
-        volume: args.name,
-    };
-    let started = context.client.unary(request, TransfersClient::restore_volume).await?;
-    transfer::finish(context, started, &args.wait).await
 }
 
 /// Returns the node of a volume if it is ready, otherwise any that can read a store.
@@ -144,6 +169,21 @@ async fn reader_of(context: &CommandContext, name: &str) -> Result<String, Failu
     own.or(other).ok_or_else(|| Failure::failed("no node with Docker is ready to read the store"))
 }
 
+/// Returns the backups of a volume, oldest first.
+pub(super) async fn read_store(
+    context: &CommandContext,
+    name: &str,
+    node: Option<String>,
+    store: BackupStore,
+) -> Result<Vec<Backup>, Failure> {
+    let request = ListBackupsRequest {
+        store: Some(store),
+        node: if let Some(node) = node { node } else { reader_of(context, name).await? },
+        volume: name.into(),
+    };
+    Ok(context.client.operate(request, NodeOperationsClient::list_backups).await?.backups)
+}
+
 pub async fn list(
     context: &CommandContext,
     name: &str,
@@ -151,16 +191,22 @@ pub async fn list(
     flags: StoreFlags,
 ) -> Result<(), Failure> {
     let known = stored_settings(&context.client, name).await?;
-    let request = ListBackupsRequest {
-        store: Some(store_of(flags, known.store, name)?),
-        node: if let Some(node) = node { node } else { reader_of(context, name).await? },
-        volume: name.into(),
-    };
-    let backups = context.client.operate(request, NodeOperationsClient::list_backups).await?.backups;
+    let backups = read_store(context, name, node, store_of(flags, known.store, name)?).await?;
     let at_ms = |it: &Backup| {
         it.time.parse::<jiff::Timestamp>().ok().and_then(|at| at.as_millisecond().try_into().ok()).unwrap_or(0)
     };
-    let to_json = |it: &Backup| json!({ "id": it.id, "time": rfc3339(at_ms(it)), "method": it.method, "cluster_id": it.cluster_id });
+    let to_json = |it: &Backup| {
+        json!({
+            "id": it.id,
+            "time": rfc3339(at_ms(it)),
+            "method": it.method,
+            "cluster_id": it.cluster_id,
+            "life": non_empty(&it.life),
+            "size_bytes": it.size_bytes,
+            "small": it.is_small,
+        })
+    };
+    let size = |it: &Backup| it.size_bytes.map_or("-".into(), format_bytes) + if it.is_small { " (small)" } else { "" };
     let row = |it: &Backup| {
         vec![
             format!("{:.8}", it.id),
@@ -168,9 +214,11 @@ pub async fn list(
             age(at_ms(it)),
             or_dash(&it.method),
             or_dash(&it.cluster_id),
+            size(it),
+            life_text(&it.life),
         ]
     };
-    context.out.list(&backups, to_json, &["ID", "TIME", "AGE", "METHOD", "CLUSTER"], row)
+    context.out.list(&backups, to_json, &["ID", "TIME", "AGE", "METHOD", "CLUSTER", "SIZE", "LIFE"], row)
 }
 
 fn retention(settings: &BackupSettings) -> [(&'static str, u32); 4] {
@@ -192,6 +240,7 @@ fn to_json(row: &VolumeBackups) -> serde_json::Value {
         "credentials_secret": non_empty(&store.credentials_secret),
         "method": settings.method,
         "dump": settings.dump_command,
+        "load": settings.load_command,
         "schedule": non_empty(&settings.schedule),
         "time_zone": non_empty(&settings.time_zone),
         "keep": std::collections::BTreeMap::from(retention(&settings)),
@@ -201,8 +250,24 @@ fn to_json(row: &VolumeBackups) -> serde_json::Value {
         "last_size_bytes": row.last_size_bytes,
         "next_at": rfc3339(row.next_at_ms),
         "late": row.is_late,
+        "life": non_empty(&row.life),
+        "awaits_restore": row.awaits_restore,
+        "last_is_small": row.earlier_bytes > 0,
+        "last_output": non_empty(&row.last_output),
         "error": non_empty(&row.error),
     })
+}
+
+fn problem(row: &VolumeBackups) -> String {
+    if row.awaits_restore {
+        "the volume has started empty; see `goatctl status`".into()
+    } else if row.is_late {
+        format!("late {}", row.error)
+    } else if row.error.is_empty() && row.earlier_bytes > 0 {
+        format!("an earlier backup has {}", format_bytes(row.earlier_bytes))
+    } else {
+        row.error.clone()
+    }
 }
 
 /// Prints the settings and last results of all volumes.
@@ -223,7 +288,7 @@ pub async fn overview(context: &CommandContext) -> Result<(), Failure> {
             age(row.last_at_ms),
             if row.last_at_ms == 0 { "-".into() } else { format_bytes(row.last_size_bytes) },
             or_dash(&time_until(row.next_at_ms).unwrap_or_default()),
-            if row.is_late { format!("late {}", row.error) } else { row.error.clone() },
+            problem(row),
         ]
     };
     let header = ["VOLUME", "STORE", "METHOD", "SCHEDULE", "KEEP", "LAST", "SIZE", "NEXT", "PROBLEM"];

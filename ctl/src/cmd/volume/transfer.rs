@@ -1,5 +1,6 @@
 //! `volume move`, `transfers` and `cancel`, and the wait that all transfers share.
 
+use goat_core::model::backup::shrunk_text;
 use goat_core::model::transfer::TransferKind;
 use goat_proto::convert::parse_enum;
 use goat_proto::v1::{CancelTransferRequest, ListTransfersRequest, MoveVolumesRequest, Transfer};
@@ -27,6 +28,9 @@ fn to_json(transfer: &Transfer) -> serde_json::Value {
         "total_bytes": progress.total_bytes,
         "note": non_empty(&progress.note),
         "backup": non_empty(&progress.snapshot),
+        "output": non_empty(&progress.output),
+        "warning": non_empty(&progress.warning),
+        "small": progress.earlier_bytes > 0,
         "waits_for": non_empty(&transfer.waits_for),
         "error": non_empty(&transfer.error),
         "started_at": rfc3339(transfer.started_at_ms),
@@ -60,21 +64,48 @@ pub(super) async fn follow(
     if flags.wait.detach {
         return Ok((WaitOutcome::Detached, condition.0));
     }
-    let mut outcome = wait(client, &mut condition, flags.wait.wait_timeout, u64::MAX, flags.wait.quiet).await?;
+    let outcome = wait(client, &mut condition, flags.wait.wait_timeout, u64::MAX, flags.wait.quiet).await;
     let transfer = condition.0;
-    let all = client.list_services(None).await?;
+    print_remarks(&transfer);
+    if outcome? == WaitOutcome::Detached {
+        return Ok((WaitOutcome::Detached, transfer));
+    }
+    let done = format!("{} was {}", transfer.volumes.join(", "), result_text(&transfer));
+    let running = wait_for_services(context, &transfer.services, flags).await;
+    Ok((running.map_err(|failure| failure.with_hint(done))?, transfer))
+}
+
+/// Waits until the services with these names run.
+pub(super) async fn wait_for_services(
+    context: &CommandContext,
+    names: &[String],
+    flags: &ConvergeFlags,
+) -> Result<WaitOutcome, Failure> {
+    let all = context.client.list_services(None).await?;
     let index = all.read.unwrap_or_default().index;
-    for service in all.services.iter().filter(|service| transfer.services.iter().any(|name| name == name_of(service))) {
-        if outcome == WaitOutcome::Reached {
-            let change =
-                Change { index, version: service.version + 1, kind: ChangeKind::Update, monitor: flags.monitor };
-            let condition = ConvergenceWait::new(&service.id, name_of(service), change);
-            let running = wait_for_convergence(context, condition, index, flags).await;
-            let done = format!("{} was {}", transfer.volumes.join(", "), result_text(&transfer));
-            outcome = running.map_err(|failure| failure.with_hint(done))?.0;
+    for service in all.services.iter().filter(|service| names.iter().any(|name| name == name_of(service))) {
+        let change = Change { index, version: service.version + 1, kind: ChangeKind::Update, monitor: flags.monitor };
+        let condition = ConvergenceWait::new(&service.id, name_of(service), change);
+        if wait_for_convergence(context, condition, index, flags).await?.0 == WaitOutcome::Detached {
+            return Ok(WaitOutcome::Detached);
         }
     }
-    Ok((outcome, transfer))
+    Ok(WaitOutcome::Reached)
+}
+
+/// Prints the error output of the user's command, and what a success does not tell.
+fn print_remarks(transfer: &Transfer) {
+    let progress = transfer.progress.clone().unwrap_or_default();
+    if !progress.output.is_empty() {
+        print_stderr("the end of the command's error output:");
+        progress.output.lines().for_each(|line| print_stderr(&format!("  {line}")));
+    }
+    if let Some(volume) = transfer.volumes.first().filter(|_| progress.earlier_bytes > 0) {
+        print_stderr(&format!("warning: {}", shrunk_text(volume, progress.total_bytes, progress.earlier_bytes)));
+    }
+    if !progress.warning.is_empty() {
+        print_stderr(&format!("warning: {}", progress.warning));
+    }
 }
 
 /// Waits for a transfer, and prints its result.
@@ -215,6 +246,7 @@ mod tests {
         };
         assert_eq!(text("move", "done"), "moved from w1 to w2");
         assert_eq!(text("restore", "done"), "restored on w2 from 01234567");
+        assert_eq!(text("import", "done"), "imported on w2");
         assert_eq!(text("load", "done"), "loaded from 01234567");
         assert!(text("backup", "done").starts_with("saved as 01234567 ("));
         assert_eq!(text("move", "copying"), "move copying");

@@ -39,8 +39,10 @@ pub fn volumes(view: &View<'_>) -> Markup {
 
 fn backup(row: &VolumeBackups) -> Markup {
     html! {
-        @if !row.error.is_empty() { (state("failed")) " " (row.error) }
+        @if row.awaits_restore { (badge(Tone::Warning, "suspended")) " the volume has started empty" }
+        @else if !row.error.is_empty() { (state("failed")) " " (row.error) }
         @else if row.is_late { (badge(Tone::Warning, "late")) " " (ago(row.last_at_ms)) }
+        @else if row.earlier_bytes > 0 { (badge(Tone::Warning, "small")) " " (ago(row.last_at_ms)) }
         @else if row.last_at_ms > 0 { (badge(Tone::Good, "saved")) " " (ago(row.last_at_ms)) }
         @else { (state("planned")) }
     }

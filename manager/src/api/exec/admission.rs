@@ -102,6 +102,9 @@ pub(super) fn target_of(state: &State, start: &ExecStart) -> Result<(TaskId, Nod
         WorkerOperation::GetNetworkState(request) => node(&request.node),
         WorkerOperation::FindVolumes(request) => node(&request.node),
         WorkerOperation::ListBackups(request) => node(&request.node),
+        WorkerOperation::MeasureVolumes(request) => node(&request.node),
+        WorkerOperation::ExportVolume(request) => node(&request.node),
+        WorkerOperation::UploadVolume(request) => node(&request.node),
         WorkerOperation::OfferImage(request) => node(&request.node),
         WorkerOperation::UploadChunks(request) => node(&request.node),
     }

@@ -3,6 +3,7 @@
 //!
 //! Limits the requests that one worker can have open at a manager.
 
+use goat_core::codec::LIVES_FORMAT;
 use goat_core::model::pushed_image::MAX_HELD_IMAGES;
 use goat_core::model::validate::node;
 use goat_core::model::volume::{self, FoundVolume};
@@ -101,7 +102,7 @@ pub(super) fn inventory(wire: v1::Inventory) -> Result<Inventory, Status> {
 }
 
 /// Parses a report of volumes. Labels of another cluster count as none.
-pub(super) fn volumes(wire: v1::VolumeReport, cluster: ClusterId) -> Result<Vec<FoundVolume>, Status> {
+pub(super) fn volumes(wire: v1::VolumeReport, cluster: ClusterId, format: u8) -> Result<Vec<FoundVolume>, Status> {
     at_most("volumes", "volumes and paths", wire.volumes.len(), 2 * volume::MAX_REPORTED)?;
     let cluster = cluster.to_string();
     let parse = |found: v1::FoundVolume| {
@@ -110,6 +111,7 @@ pub(super) fn volumes(wire: v1::VolumeReport, cluster: ClusterId) -> Result<Vec<
         at_most("volumes.name", "bytes", found.name.len(), most)?;
         at_most("volumes.cluster_id", "bytes", found.cluster_id.len(), MAX_NAME_BYTES)?;
         at_most("volumes.node_id", "bytes", found.node_id.len(), MAX_NAME_BYTES)?;
+        at_most("volumes.life", "bytes", found.life.len(), MAX_NAME_BYTES)?;
         if !is_path && !volume::is_volume_name(&found.name) {
             return Err(Status::invalid_argument(format!(
                 "volumes.name: {:?} is not the name of a volume",
@@ -117,7 +119,8 @@ pub(super) fn volumes(wire: v1::VolumeReport, cluster: ClusterId) -> Result<Vec<
             )));
         }
         let creator = found.node_id.parse().ok().filter(|_| found.cluster_id == cluster);
-        Ok(FoundVolume { name: found.name, creator, is_empty: found.is_empty })
+        let life = found.life.parse().ok().filter(|_| format >= LIVES_FORMAT);
+        Ok(FoundVolume { name: found.name, creator, is_empty: found.is_empty, life })
     };
     wire.volumes.into_iter().map(parse).collect()
 }

@@ -79,6 +79,7 @@ pub(crate) fn report(world: &mut World, manager: usize, term: u64, node: NodeId)
         name: name.clone(),
         creator: Some(*creator).filter(|_| volume::split_path_record(name).is_none()),
         is_empty: false,
+        life: None,
     });
     let found: Vec<_> = found.filter(|found| is_new_volume(&world.managers[manager].state, node, found)).collect();
     if !found.is_empty() {

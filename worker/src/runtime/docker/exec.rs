@@ -99,6 +99,8 @@ impl Access for DockerRuntime {
     }
 
     async fn remove_volume(&self, name: &str) -> Result<(), Error> {
+        // The managers allow this only after the volume's transfer, whose pin may still be there.
+        super::pins::remove(self, |pin| super::pins::volume_of(pin) == Some(name)).await?;
         super::volumes::remove_ended_users(self, name).await?;
         let removed = super::volumes::remove(self, name).await;
         self.volumes.is_outdated.notify_one();

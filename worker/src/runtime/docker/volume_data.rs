@@ -4,12 +4,12 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 
 use bollard::models::{ContainerSummary, ContainerSummaryStateEnum, Volume, VolumeCreateRequest};
-use goat_core::model::{ClusterId, TaskId, TransferId};
+use goat_core::model::{ClusterId, LifeId, TaskId, TransferId};
 
 use super::container::labels;
 use super::daemon::error::{DockerError, into_exec_error};
 use super::daemon::timeouts::{self, call_if_exists, with_timeout};
-use super::{DockerRuntime, volumes};
+use super::{DockerRuntime, pins, volumes};
 use crate::runtime::{Error, LocalVolume, VolumeData, VolumeUser};
 
 fn staging_name(transfer: TransferId) -> String {
@@ -40,11 +40,13 @@ impl VolumeData for DockerRuntime {
         name: &str,
         mut labels: HashMap<String, String>,
         cluster: Option<ClusterId>,
+        life: Option<LifeId>,
         transfer: TransferId,
     ) -> Result<LocalVolume, Error> {
         labels.retain(|key, _| !key.starts_with(labels::PREFIX));
         labels.insert(labels::TRANSFER.into(), transfer.to_string());
         labels.extend(cluster.map(|cluster| (labels::CLUSTER.into(), cluster.to_string())));
+        labels.extend(life.map(|life| (labels::LIFE.into(), life.to_string())));
         create(self, name.to_owned(), labels).await.map(local)
     }
 
@@ -65,6 +67,18 @@ impl VolumeData for DockerRuntime {
         removed
     }
 
+    async fn pin(&self, name: &str, transfer: TransferId) -> Result<(), Error> {
+        pins::add(self, name, transfer).await
+    }
+
+    async fn pinning_transfers(&self) -> Result<Vec<TransferId>, Error> {
+        Ok(pins::list(self).await?.iter().filter_map(pins::transfer_of).collect())
+    }
+
+    async fn unpin(&self, transfer: TransferId) -> Result<(), Error> {
+        pins::remove(self, |pin| pins::transfer_of(pin) == Some(transfer)).await
+    }
+
     async fn users_of(&self, name: &str) -> Result<Vec<VolumeUser>, Error> {
         let user = |container: ContainerSummary| {
             let own = container.labels.filter(|labels| labels::read_node(labels) == Some(self.node));
@@ -81,6 +95,7 @@ impl VolumeData for DockerRuntime {
         Ok(volumes::containers_with(self, name, &["running", "paused", "restarting"])
             .await?
             .into_iter()
+            .filter(|container| pins::transfer_of(container).is_none())
             .map(user)
             .collect())
     }

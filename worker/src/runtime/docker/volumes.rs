@@ -11,7 +11,7 @@ use std::time::Duration;
 use bollard::models::{ContainerSummary, Mount, MountType, Volume};
 use bollard::query_parameters as query;
 use goat_core::model::volume::{self, MAX_PATH_RECORD_BYTES, MAX_REPORTED, split_path_record};
-use goat_core::model::{self, FailureReason};
+use goat_core::model::{self, FailureReason, LifeId};
 use goat_proto::v1::{FoundVolume, RequiredData, VolumeReport};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
@@ -72,6 +72,9 @@ pub(super) fn with_labels(mut converted: Mount, mount: &model::Mount, request: &
             own.insert(labels::TASK.into(), request.meta.task.to_string());
         } else if volume::local_mounts(&request.spec).any(|local| local == mount) {
             own.extend(request.cluster.map(|cluster| (labels::CLUSTER.into(), cluster.to_string())));
+            own.extend(
+                request.volume_lives.get(&request.source_of(mount)).map(|life| (labels::LIFE.into(), life.clone())),
+            );
         }
     }
     converted
@@ -210,6 +213,12 @@ fn most_important(mut volumes: Vec<Volume>) -> Vec<FoundVolume> {
     let found = |volume: Volume| FoundVolume {
         cluster_id: labels::read_cluster(&volume.labels).map(|id| id.to_string()).unwrap_or_default(),
         node_id: labels::read_node(&volume.labels).map(|id| id.to_string()).unwrap_or_default(),
+        life: volume
+            .labels
+            .get(labels::LIFE)
+            .filter(|life| life.parse::<LifeId>().is_ok())
+            .cloned()
+            .unwrap_or_default(),
         name: volume.name,
         is_empty: false,
     };

@@ -98,7 +98,7 @@ fn detach() {
 
 /// Resets a lowered OOM score: the agent's unit may protect the agent from the OOM killer, but a task that uses up the
 /// memory must not be protected. `process` is the directory in `/proc`.
-pub(super) fn reset_oom_score(process: &str) {
+pub(crate) fn reset_oom_score(process: &str) {
     let path = format!("/proc/{process}/oom_score_adj");
     let score = std::fs::read_to_string(&path).ok().and_then(|text| text.trim().parse::<i32>().ok());
     if score.is_some_and(|score| score < 0) {

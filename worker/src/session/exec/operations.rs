@@ -61,6 +61,17 @@ pub(super) async fn start(task_id: &str, start: ExecStart, deps: &SessionDeps) -
             let transfers = deps.signals.transfers.clone();
             output_of(async move { transfers.list_backups(env, &request.volume).await.map_err(Error::agent) })
         }
+        WorkerOperation::MeasureVolumes(request) => {
+            let transfers = deps.signals.transfers.clone();
+            output_of(async move { transfers.measure_volumes(request.volumes).await.map_err(Error::agent) })
+        }
+        WorkerOperation::ExportVolume(request) => deps.signals.transfers.export_volume(&request.volume).await?,
+        WorkerOperation::UploadVolume(request) => {
+            let transfers = deps.signals.transfers.clone();
+            output_of(async move {
+                transfers.upload_volume(&request.transfer_id, archive).await.map(|()| Vec::new()).map_err(Error::agent)
+            })
+        }
         WorkerOperation::OfferImage(_) => output_of(async move { images.offer(archive).await.map_err(of_store) }),
         WorkerOperation::UploadChunks(_) => {
             output_of(async move { images.upload(archive).await.map(|()| Vec::new()).map_err(of_store) })

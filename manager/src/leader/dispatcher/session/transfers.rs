@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use goat_core::codec::LIVES_FORMAT;
 use goat_core::model::transfer::{Transfer, TransferPhase, TransferWork};
-use goat_core::model::{NodeId, PullPolicy};
+use goat_core::model::{LifeId, NodeId, PullPolicy, Volume};
 use goat_core::state::State;
 use goat_core::state::command::Action;
-use goat_core::volumes::transfers::{TransferReport, command_task, plan_report, slots_moving, transfers_of};
+use goat_core::volumes::transfers::{
+    TransferReport, command_task, is_being_read, plan_report, slots_moving, transfers_of,
+};
 use goat_proto::convert::WireEnum;
 use goat_proto::v1::transfer_order::Work;
 use goat_proto::v1::{self, manager_message};
@@ -73,6 +76,22 @@ fn images(state: &State, row: &Transfer) -> BTreeMap<String, (String, PullPolicy
     slots.into_iter().map(|(_, spec)| (spec.image_reference().into_owned(), (spec.image.clone(), spec.pull))).collect()
 }
 
+/// Returns the life that each volume of a transfer has, will have after an import, or should get back by a restore.
+fn lives<'a>(state: &'a State, row: &'a Transfer) -> impl Iterator<Item = (&'a String, LifeId)> {
+    let present = |name: &str| state.only_copy(name).ok().map(Volume::life);
+    let life = move |name: &str| match &row.work {
+        TransferWork::Move { .. } | TransferWork::Backup(_) => present(name),
+        TransferWork::Import { .. } => Some(state.life_after_import(row)),
+        // After an empty start, the backups know better than the volume.
+        TransferWork::Restore { backup, .. } | TransferWork::Load { backup, .. } => {
+            let known = state.backups_of(&backup.volume);
+            let of_store = known.filter(|known| known.settings.store.repository == backup.store.repository);
+            of_store.and_then(|known| known.saved_life()).or_else(|| present(&backup.volume))
+        }
+    };
+    row.volumes.iter().filter(|_| state.format() >= LIVES_FORMAT).filter_map(move |name| Some((name, life(name)?)))
+}
+
 fn order(group: &Group, node: NodeId, row: &Transfer) -> v1::TransferOrder {
     let mut order = v1::TransferOrder {
         id: row.id.to_string(),
@@ -106,7 +125,12 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
     }
     let state = group.view().read();
     order.task_id = command_task(&state, row).and_then(Result::ok).map(|task| task.id.to_string()).unwrap_or_default();
+    order.lives = lives(&state, row).map(|(name, life)| (name.clone(), life.to_string())).collect();
     order.work = Some(match &row.work {
+        TransferWork::Import { overwrites } => {
+            order.overwrites = *overwrites;
+            Work::Import(v1::ImportOrder {})
+        }
         TransferWork::Move { from, overwrites } => {
             order.overwrites = *overwrites;
             let sender_address = state.node(*from).map(|node| node.inventory.agent_address.clone()).unwrap_or_default();
@@ -116,9 +140,16 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
             // A directory that has had backups and is empty now is a server that is not mounted.
             let known = state.backups_of(&row.volumes[0]).filter(|known| known.last.is_some());
             let may_create = known.is_none_or(|known| known.settings.store.repository != settings.store.repository);
+            let is_store_read = is_being_read(&state, &settings.store.repository);
             let settings = v1::BackupSettings::from(*settings.clone());
             order.command.clone_from(&settings.dump_command);
-            Work::Backup(v1::BackupOrder { environment, settings: Some(settings), may_create })
+            Work::Backup(v1::BackupOrder {
+                environment,
+                settings: Some(settings),
+                may_create,
+                is_confirmed: row.is_confirmed,
+                is_store_read,
+            })
         }
         TransferWork::Restore { backup, .. } | TransferWork::Load { backup, .. } => {
             order.overwrites = matches!(row.work, TransferWork::Restore { overwrites: true, .. });

@@ -33,7 +33,9 @@ pub(super) struct ReportedVolumes {
 
 /// Replaces the session's report.
 pub(super) fn receive(session: &Session<'_>, wire: v1::VolumeReport) -> Result<(), Status> {
-    *session.volumes.latest.lock() = limits::volumes(wire, session.active.group.cluster_id())?.into();
+    let group = &session.active.group;
+    *session.volumes.latest.lock() =
+        limits::volumes(wire, group.cluster_id(), group.view().directory().format())?.into();
     session.volumes.has_changed.notify_one();
     Ok(())
 }

@@ -18,6 +18,8 @@ pub(crate) const CLUSTER: &str = "io.goat.cluster";
 /// Of volumes: the transfer that has created one, and the transfer whose files a staging volume has.
 pub(crate) const TRANSFER: &str = "io.goat.transfer";
 pub(crate) const STAGING: &str = "io.goat.staging";
+/// Of volumes: the life with which one was created.
+pub(crate) const LIFE: &str = "io.goat.life";
 const SLOT: &str = "io.goat.slot";
 const ATTEMPT: &str = "io.goat.attempt";
 const FENCING_TOKEN: &str = "io.goat.fencing-token";

@@ -1,0 +1,58 @@
+//! Warnings about the backups of volumes for `goatctl status`.
+
+use crate::model::NodeState;
+use crate::model::backup::{BackupMethod, VolumeBackups, empty_start_text, shrunk_text};
+use crate::model::text::rough_duration;
+use crate::state::State;
+
+/// Volumes whose problems are shown one by one.
+const MAX_WARNINGS: usize = 5;
+
+/// Returns one warning for each volume whose backups need a person.
+pub fn backup_warnings(state: &State, now_ms: u64) -> Vec<String> {
+    let mut problems = state.all_backups().filter_map(|row| warning(state, row, now_ms));
+    let mut warnings: Vec<String> = problems.by_ref().take(MAX_WARNINGS).collect();
+    let more = Some(problems.count()).filter(|count| *count > 0);
+    warnings.extend(more.map(|count| format!("{count} more backups need attention: `goatctl volume backups`")));
+    warnings
+}
+
+/// A cause comes before the failures that follow from it.
+fn warning(state: &State, row: &VolumeBackups, now_ms: u64) -> Option<String> {
+    let volume = &row.volume;
+    if state.awaits_restore(row) {
+        return Some(empty_start_text(volume));
+    }
+    let late = row.late_since_ms(now_ms).map(|since_ms| format!("is {} late", rough_duration(now_ms - since_ms)));
+    let failed = row.failure.as_ref().map(|failure| format!("has failed: {}", failure.error));
+    let problem = Vec::from_iter(late.into_iter().chain(failed)).join(", and ");
+    let problem = (!problem.is_empty()).then(|| format!("the backup of {volume} {problem}"));
+    if let Some(way_back) = way_back(state, row, now_ms) {
+        return Some(Vec::from_iter(problem.into_iter().chain([way_back])).join("; "));
+    }
+    if let Some(problem) = problem {
+        return Some(format!("{problem}; `goatctl volume backup {volume}` repeats it"));
+    }
+    let last = row.last.as_ref().filter(|last| last.earlier_bytes > 0)?;
+    Some(shrunk_text(volume, last.size_bytes, last.earlier_bytes))
+}
+
+/// Returns the command that restores a volume that a service needs, if its node is down or gone.
+fn way_back(state: &State, row: &VolumeBackups, now_ms: u64) -> Option<String> {
+    let volume = &row.volume;
+    let last = row.last.as_ref()?;
+    let copy = state.only_copy(volume).ok()?;
+    let is_lost = state.node(copy.node).is_none_or(|node| node.state == NodeState::Down);
+    if !is_lost || state.transfer_of(volume).is_some() || state.services_mounting(volume).next().is_none() {
+        return None;
+    }
+    let needs_command =
+        matches!(row.settings.method, BackupMethod::Dump { .. }) && row.settings.load_command.is_empty();
+    Some(format!(
+        "the volume {volume} is on {}, which is down, and has a backup that is {} old; if that machine is off and will not return, \
+         run `goatctl volume restore {volume} --force{}`",
+        copy.node_name,
+        rough_duration(now_ms.saturating_sub(last.at_ms)),
+        if needs_command { " --load COMMAND" } else { "" }
+    ))
+}

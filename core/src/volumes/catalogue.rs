@@ -1,0 +1,168 @@
+//! Decides about the backups of one volume in a store: whether a new one may be made, which are deleted, and which is restored.
+//!
+//! A *small* backup has less than a quarter of the size of the last *good* one of its life and its kind, files or dump. All others
+//! are good, and so is one that a user has confirmed. Only good backups count for the retention.
+
+use jiff::civil::Date;
+
+use crate::model::LifeId;
+use crate::model::backup::{Retention, empty_start_text};
+use crate::model::text::size;
+
+/// A backup is small if this many of it would not reach the last good one.
+const SMALL_PARTS: u64 = 4;
+
+/// A backup in a store.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredBackup {
+    pub id: String,
+    /// RFC 3339, in the time zone of the node that has made it.
+    pub time: String,
+    pub cluster: String,
+    pub life: LifeId,
+    pub is_dump: bool,
+    pub size_bytes: Option<u64>,
+    pub is_confirmed: bool,
+}
+
+/// The backups of one volume, oldest first.
+#[derive(Debug, Clone, Default)]
+pub struct Catalogue(pub Vec<StoredBackup>);
+
+/// The backup that a restore asks for.
+#[derive(Debug, Clone, Copy)]
+pub struct Wanted<'a> {
+    pub volume: &'a str,
+    /// The beginning of an id; empty for the newest backup.
+    pub id: &'a str,
+    pub cluster: &'a str,
+    /// The life that was saved or restored last, if one is known.
+    pub life: Option<LifeId>,
+    pub is_dump: bool,
+}
+
+impl Catalogue {
+    /// Refuses the first backup of a life if the volume's name has backups of another one.
+    pub fn check_life(&self, volume: &str, life: LifeId) -> Result<(), String> {
+        let is_known = self.0.is_empty() || self.0.iter().any(|backup| backup.life == life);
+        if is_known { Ok(()) } else { Err(empty_start_text(volume)) }
+    }
+
+    /// Returns the last good backup before a small one; `None` if the backup is good.
+    pub fn larger_before(&self, backup: &StoredBackup) -> Option<&StoredBackup> {
+        let mut good: Option<&StoredBackup> = None;
+        for other in self.0.iter().filter(|other| other.life == backup.life && other.is_dump == backup.is_dump) {
+            let is_small = match (other.size_bytes, good.and_then(|good| good.size_bytes)) {
+                (Some(own), Some(earlier)) => !other.is_confirmed && own.saturating_mul(SMALL_PARTS) < earlier,
+                _ => false,
+            };
+            if other.id == backup.id {
+                return good.filter(|_| is_small);
+            }
+            // A backup of unknown size is no measure for later ones.
+            if !is_small && (other.size_bytes.is_some() || other.is_confirmed) {
+                good = Some(other);
+            }
+        }
+        None
+    }
+
+    /// Returns the backups that the retention deletes after a new one, with the rules of `restic forget`. They are all of its life and
+    /// its cluster.
+    pub fn expired(&self, new: &StoredBackup, retention: Retention) -> Vec<&StoredBackup> {
+        // A small backup displaces none.
+        if retention == Retention::default() || self.larger_before(new).is_some() {
+            return Vec::new();
+        }
+        let own = || self.0.iter().rev().filter(|other| other.life == new.life && other.cluster == new.cluster);
+        let mut rules = Rule::all(retention);
+        let mut expired = Vec::new();
+        // Small backups stay as long as an older good one does.
+        let mut newer_small = Vec::new();
+        for backup in own() {
+            if self.larger_before(backup).is_some() {
+                newer_small.push(backup);
+                continue;
+            }
+            let keeping_rules = rules.iter_mut().map(|rule| rule.keeps(backup)).filter(|keeps| *keeps).count();
+            // The new backup may be listed as an old one, if its node has a wrong clock.
+            if keeping_rules > 0 || backup.id == new.id {
+                newer_small.clear();
+            } else {
+                expired.push(backup);
+            }
+        }
+        expired.extend(newer_small);
+        expired
+    }
+
+    /// Returns the named backup, or the newest one. Those of other lives and other clusters count only if there is no better one.
+    pub fn choose(&self, wanted: Wanted<'_>) -> Result<&StoredBackup, String> {
+        let Wanted { volume, id, .. } = wanted;
+        let mut backups: Vec<&StoredBackup> = self.0.iter().filter(|backup| backup.id.starts_with(id)).collect();
+        if backups.len() > 1 && !id.is_empty() {
+            return Err(format!("{} backups begin with {id}; use more digits", backups.len()));
+        }
+        // The sort is stable, so the newest backup stays last among equally suitable ones.
+        backups.sort_by_key(|backup| {
+            // A load skips newer backups of files. A restore skips no newer dump, since it would silently restore older data.
+            let is_wanted_dump = wanted.is_dump && backup.is_dump;
+            (Some(backup.life) == wanted.life, backup.cluster == wanted.cluster, is_wanted_dump)
+        });
+        let Some(backup) = backups.pop() else {
+            let what = if id.is_empty() { "backup".to_owned() } else { format!("backup {id}") };
+            return Err(format!("the store has no {what} of {volume}; see `goatctl volume backups {volume}`"));
+        };
+        if let Some(larger) = self.larger_before(backup).filter(|_| id.is_empty()) {
+            let [own, earlier] = [backup, larger].map(|it| size(it.size_bytes.unwrap_or(0)));
+            return Err(format!(
+                "the newest backup, {:.8}, has only {own}, and {:.8} has {earlier}; choose one with --backup",
+                backup.id, larger.id
+            ));
+        }
+        match (backup.is_dump, wanted.is_dump) {
+            (true, true) | (false, false) => Ok(backup),
+            (false, true) => Err(format!("the backup {:.8} has files, not a dump; omit --load", backup.id)),
+            (true, false) => Err(format!(
+                "the backup {:.8} is a dump; pass it to a task with --load COMMAND, or choose another with --backup",
+                backup.id
+            )),
+        }
+    }
+}
+
+/// The year, and the number of a day, a week or a month in it.
+type Period = (i16, i16);
+
+/// One number of a [`Retention`]: it keeps the newest backup in each of that many periods that have any.
+struct Rule {
+    left: u32,
+    /// `None` if each backup counts.
+    period_of: Option<fn(Date) -> Period>,
+    last: Option<Period>,
+}
+
+impl Rule {
+    fn all(Retention { last, daily, weekly, monthly }: Retention) -> [Self; 4] {
+        let rule = |left, period_of: Option<fn(Date) -> Period>| Self { left, period_of, last: None };
+        [
+            rule(last, None),
+            rule(daily, Some(|date| (date.year(), date.day_of_year()))),
+            rule(weekly, Some(|date| (date.iso_week_date().year(), date.iso_week_date().week().into()))),
+            rule(monthly, Some(|date| (date.year(), date.month().into()))),
+        ]
+    }
+
+    /// Must get the backups newest first.
+    fn keeps(&mut self, backup: &StoredBackup) -> bool {
+        // A backup whose time cannot be read is never deleted.
+        let Some(date) = backup.time.get(..10).and_then(|text| text.parse::<Date>().ok()) else { return true };
+        let period = self.period_of.map(|period_of| period_of(date));
+        if self.left == 0 || (period.is_some() && period == self.last) {
+            return false;
+        }
+        self.left -= 1;
+        self.last = period;
+        true
+    }
+}

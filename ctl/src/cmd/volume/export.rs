@@ -1,0 +1,128 @@
+//! `volume export`. The destination gets its name only when it is complete, and nothing that exists is replaced.
+
+use std::fs::File;
+use std::io::{self, IsTerminal, Seek, Write};
+use std::path::Path;
+
+use goat_proto::v1::{ArchivePart, ExportVolumeRequest, Volume};
+
+use super::named;
+use crate::client::{Client, NodeOperationsClient};
+use crate::cmd::file::report;
+use crate::command_context::CommandContext;
+use crate::exit::{Failure, print_stderr};
+use crate::output::format_bytes;
+use crate::rows::name_of;
+
+pub async fn export(
+    context: &CommandContext,
+    name: &str,
+    destination: &Path,
+    node: Option<String>,
+) -> Result<(), Failure> {
+    let client = &context.client;
+    let volume = find(client, name, node).await?;
+    let is_stdout = destination == Path::new("-");
+    if is_stdout && io::stdout().is_terminal() {
+        return Err(Failure::usage("an archive is not written to a terminal")
+            .with_hint("name a directory or a file, or add a pipe"));
+    }
+    let is_archive = destination.extension().is_some_and(|extension| extension == "tar");
+    let is_empty_dir = destination.read_dir().is_ok_and(|mut entries| entries.next().is_none());
+    if !is_stdout && destination.symlink_metadata().is_ok() && (is_archive || !is_empty_dir) {
+        return Err(Failure::failed(format!("{} exists already", destination.display()))
+            .with_hint("name a new directory or file"));
+    }
+    warn_about_writers(client, &volume).await?;
+    if is_stdout {
+        return download(client, &volume, |data| context.out.bytes(data)).await;
+    }
+    let failed = |error: io::Error| Failure::failed(format!("{}: {error}", destination.display()));
+    let to = std::path::absolute(destination).map_err(failed)?;
+    let parent = to.parent().unwrap_or(&to);
+    let mut archive = tempfile::NamedTempFile::new_in(parent).map_err(failed)?;
+    download(client, &volume, |data| archive.write_all(data).map_err(failed)).await?;
+    let bytes = archive.stream_position().map_err(failed)?;
+    if is_archive {
+        archive.as_file().sync_all().map_err(failed)?;
+        archive.persist_noclobber(&to).map_err(|error| failed(error.error))?;
+    } else {
+        let staging = tempfile::tempdir_in(parent).map_err(failed)?;
+        let files = staging.path().join("files");
+        unpack(archive.reopen().map_err(failed)?, &files)
+            .and_then(|()| std::fs::rename(&files, &to))
+            .map_err(failed)?;
+    }
+    report(
+        context,
+        name,
+        &format!("exported from {} to {} ({})", volume.node, destination.display(), format_bytes(bytes)),
+    )
+}
+
+/// Returns the copy on a node, or else the one that tasks use.
+async fn find(client: &Client, name: &str, node: Option<String>) -> Result<Volume, Failure> {
+    let has_node = node.is_some();
+    let mut copies = named(client.list_volumes().await?, name, node)?;
+    copies.retain(|copy| has_node || !copy.is_spare);
+    match &copies[..] {
+        [copy] => Ok(copy.clone()),
+        several => {
+            Err(Failure::usage(format!("{} nodes have a volume {name}", several.len()))
+                .with_hint("choose one with --node"))
+        }
+    }
+}
+
+async fn warn_about_writers(client: &Client, volume: &Volume) -> Result<(), Failure> {
+    let services = client.list_services(None).await?.services;
+    let mut running = services.iter().filter(|service| service.replicas_running > 0).map(name_of);
+    if let Some(service) = running.find(|name| !volume.is_spare && volume.services.iter().any(|other| other == name)) {
+        print_stderr(&format!(
+            "warning: {service} runs with this volume, so its files may be of different moments; for a database, first run \
+             `goatctl service scale {service} 0`"
+        ));
+    }
+    Ok(())
+}
+
+async fn download(
+    client: &Client,
+    volume: &Volume,
+    mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let request = ExportVolumeRequest { node: volume.node_id.clone(), volume: volume.name.clone() };
+    client.download(request, NodeOperationsClient::export_volume, |part: ArchivePart| write(&part.data)).await
+}
+
+/// Keeps modes, and owners if this user may set them. No file keeps its set-user-ID bit, since a task has chosen it.
+fn unpack(archive: File, dir: &Path) -> io::Result<()> {
+    let is_root = rustix::process::geteuid().is_root();
+    let mut archive = tar::Archive::new(archive);
+    archive.set_preserve_ownerships(is_root);
+    std::fs::create_dir(dir)?;
+    // Directories get their modes last, since one may forbid writing.
+    let mut directories = Vec::new();
+    for entry in archive.entries()? {
+        let mut entry = entry?;
+        let kind = entry.header().entry_type();
+        if kind.is_dir() {
+            directories.push(entry);
+        } else if kind.is_file() || kind.is_symlink() || kind.is_hard_link() {
+            entry.unpack_in(dir)?;
+        } else {
+            print_stderr(&format!(
+                "warning: {} is a pipe or a device, which only an archive keeps",
+                entry.path()?.display()
+            ));
+        }
+    }
+    for mut entry in directories.into_iter().rev() {
+        if entry.path()?.components().all(|part| part == std::path::Component::CurDir) {
+            entry.unpack(dir)?;
+        } else {
+            entry.unpack_in(dir)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,169 @@
+//! `volume import`: starts the transfer, and sends a tar archive to its node while a thread reads the files.
+
+use std::collections::HashMap;
+use std::fs::{File, Metadata};
+use std::io::{self, BufWriter, Read, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use goat_proto::operations::END_OF_IMPORT;
+use goat_proto::v1::{CancelTransferRequest, ImportVolumeRequest, UploadVolumeRequest};
+use tar::{Builder, EntryType, Header};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::transfer;
+use crate::cli::VolumeImportArgs;
+use crate::client::{NodeOperationsClient, TransfersClient, UPLOAD_PART_BYTES, new_request_id};
+use crate::command_context::CommandContext;
+use crate::exit::{Failure, print_stderr};
+
+/// Parts that are read ahead.
+const QUEUED_PARTS: usize = 16;
+/// The place of the word `ustar` in the first block of an archive.
+const MAGIC_AT: usize = 257;
+
+enum Source {
+    Directory { root: PathBuf, owner: Option<(u32, u32)> },
+    Archive(Box<dyn Read + Send>),
+}
+
+pub async fn import(context: &CommandContext, args: VolumeImportArgs) -> Result<(), Failure> {
+    let client = &context.client;
+    let source = Source::open(&args.source, args.owner)?;
+    let request = ImportVolumeRequest {
+        request_id: new_request_id(),
+        volume: args.name,
+        node: args.to.unwrap_or_default(),
+        force: args.force,
+    };
+    let started = client.unary(request, TransfersClient::import_volume).await?;
+    let (sender, parts) = mpsc::channel(QUEUED_PARTS);
+    let reader = tokio::task::spawn_blocking(move || {
+        source.write_to(BufWriter::with_capacity(UPLOAD_PART_BYTES, PartSender(sender)))
+    });
+    let first =
+        UploadVolumeRequest { node: started.node.clone(), transfer_id: started.id.clone(), ..Default::default() };
+    let uploaded = client.upload(first, ReceiverStream::new(parts), NodeOperationsClient::upload_volume).await;
+    let read = reader.await.unwrap_or_else(|panic| Err(io::Error::other(panic.to_string())));
+    // The reader's pipe breaks when the node gives up, which has a better reason.
+    let read = read.or_else(|error| if error.kind() == io::ErrorKind::BrokenPipe { Ok(()) } else { Err(error) });
+    let Err(failure) = read.map_err(|error| Failure::failed(error.to_string())).and(uploaded) else {
+        return transfer::finish(context, started, &args.wait).await;
+    };
+    // A cancellation is refused if the node has ended the import. Its row then has the reason.
+    let cancel = CancelTransferRequest { request_id: new_request_id(), id: started.id.clone() };
+    if client.unary(cancel, TransfersClient::cancel_transfer).await.is_err() && failure.message.contains("has ended") {
+        return transfer::finish(context, started, &args.wait).await;
+    }
+    Err(failure.with_hint("the import has not replaced any file"))
+}
+
+fn named(path: &Path) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+impl Source {
+    fn open(path: &Path, owner: Option<(u32, u32)>) -> Result<Self, Failure> {
+        if path.is_dir() {
+            return Ok(Self::Directory { root: path.to_owned(), owner });
+        }
+        let failed = |error| Failure::failed(named(path)(error).to_string());
+        let mut input: Box<dyn Read + Send> =
+            if path == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(path).map_err(failed)?) };
+        if owner.is_some() {
+            return Err(Failure::usage("--owner is only for a directory; an archive has its own owners"));
+        }
+        let mut head = Vec::new();
+        input.by_ref().take(MAGIC_AT as u64 + 5).read_to_end(&mut head).map_err(failed)?;
+        if head.get(MAGIC_AT..) != Some(b"ustar") {
+            return Err(Failure::usage(format!(
+                "{} is neither a directory nor a tar archive without compression",
+                path.display()
+            ))
+            .with_hint("unpack a compressed one on the way, as in `zcat data.tar.gz | goatctl volume import NAME -`"));
+        }
+        Ok(Self::Archive(Box::new(io::Cursor::new(head).chain(input))))
+    }
+
+    /// Writes the end only after all files were read.
+    fn write_to(self, mut output: impl Write) -> io::Result<()> {
+        match self {
+            Self::Archive(mut input) => drop(io::copy(&mut input, &mut output)?),
+            Self::Directory { root, owner } => {
+                let mut packer = Packer { archive: Builder::new(&mut output), owner, first_names: HashMap::new() };
+                packer.add(&root, Path::new("."), &root.metadata().map_err(named(&root))?)?;
+                packer.archive.finish()?;
+            }
+        }
+        output.write_all(END_OF_IMPORT)?;
+        output.flush()
+    }
+}
+
+struct Packer<W: Write> {
+    archive: Builder<W>,
+    owner: Option<(u32, u32)>,
+    /// The first name of each file that has several, by its device and its inode.
+    first_names: HashMap<(u64, u64), PathBuf>,
+}
+
+impl<W: Write> Packer<W> {
+    /// Adds a file, a link, or a directory with all that it contains. Follows no link.
+    fn add(&mut self, path: &Path, name: &Path, found: &Metadata) -> io::Result<()> {
+        let mut header = Header::new_gnu();
+        header.set_metadata(found);
+        if let Some((user, group)) = self.owner {
+            header.set_uid(user.into());
+            header.set_gid(group.into());
+        }
+        if found.is_dir() {
+            self.archive.append_data(&mut header, name, io::empty())?;
+            for entry in path.read_dir().map_err(named(path))? {
+                let entry = entry.map_err(named(path))?;
+                self.add(
+                    &entry.path(),
+                    &name.join(entry.file_name()),
+                    &entry.metadata().map_err(named(&entry.path()))?,
+                )?;
+            }
+        } else if found.is_symlink() {
+            self.archive.append_link(&mut header, name, path.read_link().map_err(named(path))?)?;
+        } else if !found.is_file() {
+            print_stderr(&format!("warning: {} is a socket, a pipe or a device, and is left out", path.display()));
+        } else if let Some(first) = self.first_names.get(&(found.dev(), found.ino())) {
+            header.set_entry_type(EntryType::Link);
+            header.set_size(0);
+            self.archive.append_link(&mut header, name, first)?;
+        } else {
+            let mut content = File::open(path).map_err(named(path))?.take(found.len());
+            self.archive.append_data(&mut header, name, &mut content).map_err(named(path))?;
+            if content.limit() > 0 || content.get_ref().metadata()?.modified()? != found.modified()? {
+                return Err(io::Error::other(format!(
+                    "{} has changed while it was read; stop its writer first",
+                    path.display()
+                )));
+            }
+            if found.nlink() > 1 {
+                self.first_names.insert((found.dev(), found.ino()), name.to_owned());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Passes what is written to the upload.
+struct PartSender(mpsc::Sender<Bytes>);
+
+impl Write for PartSender {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let length = bytes.len().min(UPLOAD_PART_BYTES);
+        self.0.blocking_send(Bytes::copy_from_slice(&bytes[..length])).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        Ok(length)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,137 @@
+//! `volume restore`. Files replace those of the volume. A dump needs a running task, which may have to start empty first.
+
+use goat_core::model::LifeId;
+use goat_core::volumes::catalogue::{Catalogue, StoredBackup, Wanted};
+use goat_proto::convert::DUMP_METHOD;
+use goat_proto::v1::{Backup, BackupSettings, BackupStore, ForgetVolumeRequest, RestoreVolumeRequest, Volume};
+
+use super::backup::{read_store, store_of, stored_settings};
+use super::transfer;
+use crate::cli::{ConvergeFlags, RestoreArgs};
+use crate::client::{Control, TransfersClient, new_request_id};
+use crate::command_context::CommandContext;
+use crate::exit::{Failure, print_stderr};
+use crate::wait::WaitOutcome;
+
+pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), Failure> {
+    let RestoreArgs { name, backup, to, new_name, force, load, service, store, wait } = args;
+    let known = stored_settings(&context.client, &name).await?;
+    if load.as_ref().is_some_and(|command| command.0.is_empty()) {
+        return Err(Failure::usage("--load: the command is empty"));
+    }
+    let store = store_of(store, known.store.clone(), &name)?;
+    let snapshot = backup.unwrap_or_default();
+    let load_command = match load {
+        Some(command) => command.0,
+        // A dump cannot become another volume, or choose its node.
+        None if new_name.is_some() || to.is_some() => Vec::new(),
+        None => stored_load_command(context, &name, &snapshot, &known, &store).await?,
+    };
+    if !load_command.is_empty() && new_name.is_none() {
+        let volumes = context.client.list_volumes().await?;
+        if let Some(lost) = volumes.iter().find(|it| it.name == name && is_lost(it)) {
+            check_empty_start(lost, &volumes, force)?;
+            // The record is the only thing that waits for the machine, so it stays unless there is a dump to load.
+            check_dump(&read_store(context, &name, None, store.clone()).await?, lost, &snapshot)?;
+            start_empty(context, lost, &wait).await?;
+        }
+    }
+    let request = RestoreVolumeRequest {
+        request_id: new_request_id(),
+        store: Some(store),
+        snapshot,
+        node: to.unwrap_or_default(),
+        force,
+        load_command,
+        load_service: service.or(new_name.is_none().then_some(known.dump_service)).unwrap_or_default(),
+        new_volume: new_name.unwrap_or_default(),
+        volume: name,
+    };
+    let started = context.client.unary(request, TransfersClient::restore_volume).await?;
+    transfer::finish(context, started, &wait).await
+}
+
+/// Returns the stored load command if the wanted backup is a dump. The store may also have backups of files.
+async fn stored_load_command(
+    context: &CommandContext,
+    name: &str,
+    snapshot: &str,
+    known: &BackupSettings,
+    store: &BackupStore,
+) -> Result<Vec<String>, Failure> {
+    if known.load_command.is_empty() {
+        return Ok(Vec::new());
+    }
+    let backups = read_store(context, name, None, store.clone()).await?;
+    let is_dump =
+        backups.iter().rfind(|backup| backup.id.starts_with(snapshot)).is_some_and(|it| it.method == DUMP_METHOD);
+    Ok(if is_dump { known.load_command.clone() } else { Vec::new() })
+}
+
+/// Whether tasks wait for this copy, and its node is down or removed.
+fn is_lost(volume: &Volume) -> bool {
+    !volume.is_spare && !volume.services.is_empty() && matches!(volume.node_state.as_str(), "down" | "")
+}
+
+/// Refuses to give up a lost volume without the user's word, or if its tasks would still not start.
+fn check_empty_start(lost: &Volume, volumes: &[Volume], force: bool) -> Result<(), Failure> {
+    let Volume { name, node, .. } = lost;
+    if !force {
+        return Err(Failure::failed(format!(
+            "the volume {name} is on {node}, which does not respond and may still write it"
+        ))
+        .with_hint(
+            "if that machine is off, add --force: a task then starts empty on another node, and loads the dump",
+        ));
+    }
+    // Tasks would start with that copy, and the dump would be loaded over older data.
+    if let Some(spare) = volumes.iter().find(|other| other.name == *name && other.is_spare) {
+        return Err(Failure::failed(format!(
+            "{} has an earlier copy of {name}, so no task would start empty",
+            spare.node
+        ))
+        .with_hint(format!(
+            "first run `goatctl volume rm {name} --node {}`, with --forget if that node is lost",
+            spare.node
+        )));
+    }
+    let is_needed = |other: &&Volume| other.name != *name && other.services.iter().any(|it| lost.services.contains(it));
+    if let Some(other) = volumes.iter().filter(is_needed).find(|other| is_lost(other) && !other.is_per_node) {
+        let other = &other.name;
+        return Err(Failure::failed(format!(
+            "a task can load the dump only with its other volume {other}, which is lost too"
+        ))
+        .with_hint(format!(
+            "first run `goatctl volume restore {other} --force`, or `goatctl volume rm {other} --forget`"
+        )));
+    }
+    Ok(())
+}
+
+/// Refuses what the node would refuse after the empty start.
+fn check_dump(backups: &[Backup], lost: &Volume, id: &str) -> Result<(), Failure> {
+    let stored = |it: &Backup| StoredBackup {
+        id: it.id.clone(),
+        time: it.time.clone(),
+        cluster: String::new(),
+        life: it.life.parse().unwrap_or(LifeId::ADOPTED),
+        is_dump: it.method == DUMP_METHOD,
+        size_bytes: it.size_bytes,
+        is_confirmed: !it.is_small,
+    };
+    let wanted = Wanted { volume: &lost.name, id, cluster: "", life: lost.life.parse().ok(), is_dump: true };
+    Catalogue(backups.iter().map(stored).collect()).choose(wanted).map(drop).map_err(Failure::failed)
+}
+
+/// Gives up a lost copy, and waits until its services run with an empty one.
+async fn start_empty(context: &CommandContext, lost: &Volume, flags: &ConvergeFlags) -> Result<(), Failure> {
+    let Volume { name, node, node_id, services, .. } = lost.clone();
+    print_stderr(&format!("giving up {name} on {node}; {} starts empty, and then loads the dump", services.join(", ")));
+    let request = ForgetVolumeRequest { request_id: new_request_id(), name, node_id };
+    context.client.unary(request, Control::forget_volume).await?;
+    let hint = "nothing is loaded yet; repeat the command when a task runs";
+    match transfer::wait_for_services(context, &services, flags).await.map_err(|failure| failure.with_hint(hint))? {
+        WaitOutcome::Reached => Ok(()),
+        WaitOutcome::Detached => Err(Failure::failed("interrupted before a task had started").with_hint(hint)),
+    }
+}

@@ -1,0 +1,142 @@
+//! The phases of an import. A client sends a tar archive, whose files are complete in the staging volume before anything stops.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::time::Duration;
+
+use goat_core::model::transfer::TransferPhase;
+use goat_proto::operations::END_OF_IMPORT;
+use goat_proto::v1::TransferOrder;
+use goat_tree_copy::Tree;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
+use tokio::sync::{Mutex, mpsc, oneshot};
+
+use super::job::{Error, Job, blocking, life_of, log_step};
+use super::staging::{self, Staged};
+use super::tar;
+
+/// Time within which the client must begin, and send each further part.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
+const BUFFER_BYTES: usize = 64 << 10;
+/// The disk is measured after each so many bytes.
+const MEASURED_BYTES: u64 = 16 << 20;
+
+/// The archive that a client sends, and the way to answer it.
+#[derive(Debug)]
+pub(super) struct Upload {
+    pub archive: DuplexStream,
+    pub result: oneshot::Sender<Result<(), String>>,
+}
+
+/// The queue between a client's upload and the job of its transfer, whichever comes first.
+#[derive(Debug)]
+pub(super) struct Uploads {
+    pub sender: mpsc::Sender<Upload>,
+    receiver: Mutex<mpsc::Receiver<Upload>>,
+}
+
+impl Default for Uploads {
+    fn default() -> Self {
+        let (sender, receiver) = mpsc::channel(1);
+        Self { sender, receiver: Mutex::new(receiver) }
+    }
+}
+
+fn silent_client() -> Error {
+    Error::permanent(format!("goatctl has sent no files for {} s; repeat the import", CLIENT_TIMEOUT.as_secs()))
+}
+
+pub(super) async fn run(
+    job: &Job<'_>,
+    order: &TransferOrder,
+    uploads: &Uploads,
+    name: &str,
+    phase: TransferPhase,
+) -> Result<(), Error> {
+    let staged = Staged::open(job, 0).await?;
+    if staged.mark()?.is_none() {
+        staging::check_replaceable(job, order, name).await?;
+        job.note("receiving the files");
+        let upload = tokio::time::timeout(CLIENT_TIMEOUT, async { uploads.receiver.lock().await.recv().await }).await;
+        let Upload { archive, result } = upload.ok().flatten().ok_or_else(silent_client)?;
+        // The client sends its archive once, so no error is worth another attempt.
+        let received = receive(job, archive, &staged.dir).await.map_err(|error| error.text);
+        let _ = result.send(received.clone());
+        received.map_err(Error::permanent)?;
+        staged.set_complete(name, String::new(), life_of(order, name)).await?;
+        log_step(job.id, "mark");
+    }
+    if phase == TransferPhase::Copying {
+        return staged.commit(job, order, name, HashMap::new()).await;
+    }
+    job.machine.fetch_images(order).await?;
+    staging::pin_present(job, name).await
+}
+
+async fn receive(job: &Job<'_>, archive: DuplexStream, dir: &Path) -> Result<(), Error> {
+    let root = dir.to_owned();
+    let tree = blocking(move || {
+        // An earlier agent may have left a part of the files.
+        if root.exists() {
+            std::fs::remove_dir_all(&root)?;
+        }
+        std::fs::create_dir(&root)?;
+        Ok(Tree::open(&root)?)
+    });
+    let tree = tree.await?;
+    let mut unpacking = tar::unpack(dir)?;
+    let mut measured_bytes = 0;
+    let count = |bytes| {
+        job.set_bytes(bytes, 0);
+        if bytes >= measured_bytes {
+            measured_bytes = bytes + MEASURED_BYTES;
+            staging::check_space(&tree, 0)?;
+        }
+        Ok(())
+    };
+    let input = unpacking.stdin.take().expect("it is piped");
+    let (passed, unpacked) = tokio::join!(pass_archive(archive, input, count), tar::wait(unpacking));
+    passed.and(unpacked)?;
+    blocking(move || Ok(tree.sync()?)).await
+}
+
+/// Passes an archive on, without the bytes that mark its end. Fails if they are missing.
+async fn pass_archive(
+    mut archive: impl AsyncRead + Unpin,
+    mut output: impl AsyncWrite + Unpin,
+    mut count: impl FnMut(u64) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let mut pending = Vec::with_capacity(BUFFER_BYTES);
+    let mut passed_bytes = 0;
+    let mut is_read = true;
+    while tokio::time::timeout(CLIENT_TIMEOUT, archive.read_buf(&mut pending)).await.map_err(|_| silent_client())?? > 0
+    {
+        let length = pending.len().saturating_sub(END_OF_IMPORT.len());
+        // tar ends after an error, and before the padding of an archive. Its exit code tells which.
+        is_read = is_read && output.write_all(&pending[..length]).await.is_ok();
+        pending.drain(..length);
+        passed_bytes += length as u64;
+        count(passed_bytes)?;
+    }
+    if pending == END_OF_IMPORT {
+        Ok(())
+    } else {
+        Err(Error::permanent("goatctl has not sent all files; repeat the import"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_archive_is_complete_only_with_its_end() {
+        let archive = vec![7; 3 * BUFFER_BYTES];
+        let mut passed = Vec::new();
+        let whole = [&archive[..], END_OF_IMPORT].concat();
+        pass_archive(&whole[..], &mut passed, |_| Ok(())).await.expect("it is complete");
+        assert_eq!(passed, archive);
+        let cut = pass_archive(&archive[..], Vec::new(), |_| Ok(())).await.expect_err("its end is missing");
+        assert!(cut.text.contains("has not sent all files"), "{}", cut.text);
+    }
+}

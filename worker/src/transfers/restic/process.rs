@@ -1,0 +1,157 @@
+//! A running restic, and its end.
+//!
+//! restic removes its lock on SIGINT, and leaves it on SIGKILL. A lock that is left blocks other nodes for half an hour, since only its
+//! own machine can tell that its process has ended. So an abandoned restic is interrupted, and its lock removed from here.
+
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::net::unix::pipe;
+use tokio::process::{Child, ChildStdin};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
+
+use crate::transfers::error::Error;
+use crate::transfers::output::ErrorOutput;
+
+/// The exit code of setpriv for a program that does not exist.
+const NOT_FOUND: i32 = 127;
+/// Time in which an interrupted restic must end.
+const INTERRUPT_GRACE: Duration = Duration::from_secs(3);
+/// A part of the error about a store that another program has locked.
+const LOCKED: &str = "another program has locked the store";
+
+/// A running restic, which is interrupted when this value is dropped.
+#[derive(Debug)]
+pub(in crate::transfers) struct Process {
+    /// `None` only while it is dropped.
+    child: Option<Child>,
+    environment: Vec<String>,
+    takes_lock: bool,
+    errors: ErrorOutput,
+    abandoned: mpsc::Sender<Abandoned>,
+}
+
+/// A restic that was interrupted. Its pipes are open: it would take the end of its input for the end of a dump, and die of a write to
+/// its output.
+#[derive(Debug)]
+pub(in crate::transfers) struct Abandoned {
+    child: Child,
+    pub environment: Vec<String>,
+    pub takes_lock: bool,
+}
+
+impl Abandoned {
+    /// Waits for the end, and kills the process if that takes too long.
+    pub async fn end(&mut self) {
+        // `wait` would close the input first.
+        let input = self.child.stdin.take();
+        if tokio::time::timeout(INTERRUPT_GRACE, self.child.wait()).await.is_err() {
+            let _ = self.child.kill().await;
+        }
+        drop(input);
+    }
+}
+
+/// Whether restic has failed because of another program's lock.
+pub(in crate::transfers) fn is_locked(error: &Error) -> bool {
+    error.text.contains(LOCKED)
+}
+
+impl Process {
+    pub(super) fn new(
+        child: Child,
+        environment: &[String],
+        takes_lock: bool,
+        abandoned: mpsc::Sender<Abandoned>,
+    ) -> Self {
+        Self {
+            child: Some(child),
+            environment: environment.to_vec(),
+            takes_lock,
+            errors: ErrorOutput::default(),
+            abandoned,
+        }
+    }
+
+    fn child(&mut self) -> &mut Child {
+        self.child.as_mut().expect("only `drop` takes it")
+    }
+
+    /// Returns a second handle of the input. restic sees its end only when that is dropped and [`Self::close_input`] was called.
+    pub fn input(&mut self) -> std::io::Result<pipe::Sender> {
+        let own: &ChildStdin = self.child().stdin.as_ref().expect("it is piped, and closed last");
+        pipe::Sender::from_owned_fd(own.as_fd().try_clone_to_owned()?)
+    }
+
+    pub fn close_input(&mut self) {
+        self.child().stdin = None;
+    }
+
+    fn repository(&self) -> &str {
+        self.environment.iter().find_map(|pair| pair.strip_prefix("RESTIC_REPOSITORY=")).unwrap_or_default()
+    }
+
+    /// Reads the output until its end. `read` gets each line, and returns whether it shows progress, which renews the time limit.
+    /// May be dropped and called again.
+    pub async fn follow(&mut self, limit: Duration, mut read: impl FnMut(&str) -> bool) -> Result<(), Error> {
+        let repository = self.repository().to_owned();
+        let child = self.child.as_mut().expect("only `drop` takes it");
+        let mut lines = BufReader::new(child.stdout.as_mut().expect("it is piped")).lines();
+        let stderr = child.stderr.as_mut().expect("it is piped");
+        let mut buffer = [0; 4_096];
+        let mut deadline = Instant::now() + limit;
+        let mut is_open = [true; 2];
+        while is_open.contains(&true) {
+            tokio::select! {
+                line = lines.next_line(), if is_open[0] => match line? {
+                    Some(line) if read(&line) => deadline = Instant::now() + limit,
+                    line => is_open[0] = line.is_some(),
+                },
+                bytes = stderr.read(&mut buffer), if is_open[1] => {
+                    let bytes = bytes?;
+                    self.errors.add(&buffer[..bytes]);
+                    is_open[1] = bytes > 0;
+                }
+                () = sleep_until(deadline) => {
+                    let text = format!("the store {repository} has not answered for {} s. {}", limit.as_secs(), self.errors.text());
+                    return Err(Error::permanent(text.trim_end()));
+                }
+            }
+        }
+        let status = child.wait().await?;
+        if status.success() { Ok(()) } else { Err(self.error(status.code())) }
+    }
+
+    fn error(&self, code: Option<i32>) -> Error {
+        let store = self.repository();
+        let text = self.errors.text();
+        match code {
+            Some(NOT_FOUND) => {
+                Error::permanent("the node has no restic; install it there, as with `apt-get install restic`")
+            }
+            _ if text.contains("wrong password") => {
+                Error::permanent(format!("the password is wrong for the store {store}"))
+            }
+            _ if text.contains("already locked") => Error::passing(format!(
+                "{LOCKED} {store}; if none is using it, the lock ends after 30 min, or with `restic unlock --remove-all`"
+            )),
+            None => Error::passing("restic was killed"),
+            _ => Error::permanent(format!("the store {store}: {text}")),
+        }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // A child that has been waited for has no id.
+        let Some((id, child)) = self.child.take().and_then(|child| Some((child.id()?, child))) else { return };
+        let _ = kill(Pid::from_raw(id as i32), Signal::SIGINT);
+        // If the queue is full, the child is dropped, which kills it.
+        let environment = std::mem::take(&mut self.environment);
+        let _ = self.abandoned.try_send(Abandoned { child, environment, takes_lock: self.takes_lock });
+    }
+}

@@ -1,0 +1,80 @@
+//! The last phase of a backup: compares it with the earlier ones of its volume, and deletes those that have expired.
+//! [`goat_core::volumes::catalogue`] decides.
+
+use goat_core::model::backup::Retention;
+use goat_proto::v1::BackupOrder;
+
+use super::job::{Error, Job};
+use super::restic::Restic;
+use super::restic::process::is_locked;
+use super::restic::snapshot::{Snapshot, catalogue};
+
+pub(super) async fn run(
+    job: &Job<'_>,
+    restic: &Restic<'_>,
+    order: &BackupOrder,
+    name: &str,
+    retention: Retention,
+) -> Result<(), Error> {
+    job.note("comparing it with earlier backups");
+    let mut snapshots = list(job, restic, name).await?;
+    // A new id would end the download of a restore that has chosen this backup.
+    if !order.is_store_read && record_size(job, restic, &snapshots).await {
+        snapshots = list(job, restic, name).await?;
+    }
+    // The agent that has made the backup may have been of an earlier version.
+    let Some(new) = snapshots.iter().rfind(|it| it.is_of(job.id)).map(Snapshot::stored) else {
+        postpone(job, "the new backup was not found in the store");
+        return Ok(());
+    };
+    let catalogue = catalogue(&snapshots);
+    job.set_progress(|progress| {
+        progress.snapshot = format!("{:.8}", new.id);
+        progress.earlier_bytes = catalogue.larger_before(&new).and_then(|larger| larger.size_bytes).unwrap_or(0);
+    });
+    if let Some(size_bytes) = new.size_bytes {
+        job.set_bytes(size_bytes, size_bytes);
+    }
+    let expired: Vec<&str> = catalogue.expired(&new, retention).iter().map(|backup| backup.id.as_str()).collect();
+    if expired.is_empty() {
+        return Ok(());
+    }
+    if order.is_store_read {
+        postpone(job, "a restore reads the store");
+        return Ok(());
+    }
+    job.note("deleting old backups");
+    match restic.prune(&expired).await {
+        Err(error) if is_locked(&error) => postpone(job, &error.text),
+        pruned => pruned?,
+    }
+    Ok(())
+}
+
+/// Returns the backups with the sizes that a comparison needs.
+async fn list(job: &Job<'_>, restic: &Restic<'_>, name: &str) -> Result<Vec<Snapshot>, Error> {
+    let mut snapshots = restic.snapshots(name).await?;
+    let saved = job.progress();
+    // An agent that has restarted does not know the size.
+    if !saved.snapshot.is_empty()
+        && let Some(new) = snapshots.iter_mut().rfind(|it| it.is_of(job.id))
+    {
+        new.measured_bytes = Some(saved.done_bytes);
+    }
+    restic.measure(&mut snapshots).await;
+    Ok(snapshots)
+}
+
+/// Adds the size to the new backup if the store lacks it. Returns whether that has happened. Otherwise it is computed when needed.
+async fn record_size(job: &Job<'_>, restic: &Restic<'_>, snapshots: &[Snapshot]) -> bool {
+    let Some(new) = snapshots.iter().rfind(|it| it.is_of(job.id)) else { return false };
+    match (new.recorded_bytes(), new.measured_bytes) {
+        (None, Some(bytes)) => restic.record_size(&new.id, bytes).await.is_ok(),
+        _ => false,
+    }
+}
+
+/// Leaves the old backups to the next one. A wait would hold up all other backups of the store.
+fn postpone(job: &Job<'_>, reason: &str) {
+    job.set_progress(|progress| progress.warning = format!("old backups stay until the next one, since {reason}"));
+}

@@ -1,0 +1,53 @@
+//! Measures the space that volumes take on the disk.
+
+use std::collections::{HashMap, HashSet};
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use super::job::{Machine, blocking};
+
+/// A user waits for the answer, and a volume may have millions of files.
+const TIME_LIMIT: Duration = Duration::from_secs(2);
+/// The unit of `st_blocks`.
+const BLOCK_BYTES: u64 = 512;
+
+/// Returns the sizes of the volumes that were measured in time. Each may take half of the time that is left, so that a large one
+/// does not hide all others.
+pub(super) async fn measure(machine: &Machine, names: &[String]) -> HashMap<String, u64> {
+    let end = Instant::now() + TIME_LIMIT;
+    let mut sizes = HashMap::new();
+    for (index, name) in names.iter().enumerate().take_while(|_| Instant::now() < end) {
+        let Ok((_, dir)) = machine.volume(name).await else { continue };
+        let is_last = index + 1 == names.len();
+        let deadline = if is_last { end } else { end - end.saturating_duration_since(Instant::now()) / 2 };
+        if let Ok(Some(bytes)) = blocking(move || Ok(size_of(dir, deadline))).await {
+            sizes.insert(name.clone(), bytes);
+        }
+    }
+    sizes
+}
+
+/// Follows no link, and counts a file with several names once. `None` after the deadline, or if the directory cannot be read.
+fn size_of(root: PathBuf, deadline: Instant) -> Option<u64> {
+    root.read_dir().ok()?;
+    let mut bytes = 0;
+    let mut linked = HashSet::new();
+    let mut dirs = vec![root];
+    while let Some(dir) = dirs.pop() {
+        // Tasks delete files meanwhile.
+        for entry in dir.read_dir().into_iter().flatten().flatten() {
+            if Instant::now() >= deadline {
+                return None;
+            }
+            let Ok(found) = entry.metadata() else { continue };
+            if found.is_dir() {
+                dirs.push(entry.path());
+            }
+            if found.is_dir() || found.nlink() == 1 || linked.insert(found.ino()) {
+                bytes += found.blocks() * BLOCK_BYTES;
+            }
+        }
+    }
+    Some(bytes)
+}

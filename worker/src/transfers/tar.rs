@@ -1,0 +1,54 @@
+//! Packs and unpacks the files of a volume with the node's GNU tar, which keeps owners, links, devices and extended attributes.
+
+use std::path::Path;
+use std::process::Stdio;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use tokio::io::AsyncReadExt;
+use tokio::process::{Child, Command};
+use tokio_util::io::ReaderStream;
+
+use super::error::Error;
+use super::output::ErrorOutput;
+use crate::runtime::{self, LogChunk, LogStream};
+
+const PART_BYTES: usize = 32 << 10;
+
+fn start(action: &[&str], dir: &Path, input: Stdio, output: Stdio) -> Result<Child, Error> {
+    let mut command = Command::new("setpriv");
+    command.args(["--pdeathsig", "KILL", "tar", "--file=-", "--numeric-owner", "--xattrs", "--xattrs-include=*"]);
+    command.arg("--xattrs-exclude=security.selinux").args(action).current_dir(dir).env_remove("TAR_OPTIONS");
+    let child = command.stdin(input).stdout(output).stderr(Stdio::piped()).kill_on_drop(true).spawn();
+    child.map_err(|error| Error::permanent(format!("tar cannot be started in {dir:?}: {error}")))
+}
+
+/// Starts to unpack standard input into a directory. tar writes nothing outside of it.
+pub(super) fn unpack(dir: &Path) -> Result<Child, Error> {
+    start(
+        &["--extract", "--same-owner", "--same-permissions", "--warning=no-timestamp"],
+        dir,
+        Stdio::piped(),
+        Stdio::null(),
+    )
+}
+
+/// Returns an archive of a directory. It ends with an error if a file has changed while it was read.
+pub(super) fn pack(dir: &Path) -> Result<LogStream, Error> {
+    let mut child = start(&["--create", "--format=posix", "."], dir, Stdio::null(), Stdio::piped())?;
+    let parts = ReaderStream::with_capacity(child.stdout.take().expect("it is piped"), PART_BYTES).map_err(Error::from);
+    // Its errors are read meanwhile, so that it cannot block on them.
+    let end = stream::once(wait(child)).filter_map(|ended| std::future::ready(ended.err().map(Err)));
+    let chunks = stream::select(parts, end).map_ok(|data| LogChunk { is_stderr: false, data });
+    Ok(chunks.map_err(|error| runtime::Error::agent(error.text)).boxed())
+}
+
+/// Fails unless tar ends with 0.
+pub(super) async fn wait(mut child: Child) -> Result<(), Error> {
+    let mut stderr = child.stderr.take().expect("it is piped");
+    let mut errors = ErrorOutput::default();
+    let mut buffer = [0; 4_096];
+    while let bytes @ 1.. = stderr.read(&mut buffer).await? {
+        errors.add(&buffer[..bytes]);
+    }
+    if child.wait().await?.success() { Ok(()) } else { Err(Error::permanent(errors.text())) }
+}
