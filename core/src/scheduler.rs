@@ -221,7 +221,11 @@ impl<'a> Scheduler<'a> {
     fn find(&mut self, task: &Task, spec: &ServiceSpec, failures: &RecentFailures) -> Found<'a> {
         let homes = &self.homes(task, spec);
         let reference = listed_reference(&spec.image_reference());
-        let image = self.state.image_bytes(&reference).map(|size_bytes| ImageInfo { reference, size_bytes });
+        let image = self.state.image_bytes(&reference).map(|size_bytes| ImageInfo {
+            reference,
+            size_bytes,
+            volumes: Vec::new(),
+        });
         let followers = &companions::followers(self.state, task, spec);
         let request = PlacementRequest {
             task,

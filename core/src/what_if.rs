@@ -9,6 +9,7 @@
 mod findings;
 mod machines;
 mod model;
+mod remedies;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,7 +68,7 @@ pub struct ServiceEffect {
     pub is_uncertain: bool,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Prediction {
     pub loss: Loss,
     pub voters: u32,

@@ -116,6 +116,7 @@ pub fn service_status(state: &State, row: &Service, status: &ServiceStatus, gran
         last_failed: status.last_failed.and_then(|(_, id)| find(id)),
         last_start: status.last_start.0,
         last_change: status.last_change.0,
+        warnings: Vec::from_iter(goat_core::volumes::node_data::image_volume_warning(state, row)),
         requested_run: status.requested_run(state, row).map(convert::run),
     }
 }

@@ -227,6 +227,9 @@ pub struct ImageInfo {
     /// A reference of the image on the node, tag included.
     pub reference: String,
     pub size_bytes: u64,
+    /// The paths at which the image declares a volume.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub volumes: Vec<String>,
 }
 
 /// Whether the address is a loopback address, which only processes on the same machine can reach.

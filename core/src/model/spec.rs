@@ -108,6 +108,10 @@ impl ServiceSpec {
             // A task of a job does its work once, so it must not run next to its replacement.
             self.on_disconnect = self.on_disconnect.or(current.is_none().then_some(OnDisconnect::StopIfIsolated));
         }
+        // A second task of a slot would be a second writer of the slot's data, if all nodes can reach that.
+        if current.is_none() && self.mode != Mode::Global && super::volume::has_exclusive_slot_data(self) {
+            self.on_disconnect.get_or_insert(OnDisconnect::StopIfIsolated);
+        }
         // Earlier versions stored no value. Submitting such a spec again must not count as a change.
         let is_same = current
             .is_some_and(|current| current.on_disconnect.is_none() && current.on_disconnect() == self.on_disconnect());

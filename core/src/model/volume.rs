@@ -165,6 +165,12 @@ pub fn has_exclusive_data(spec: &ServiceSpec) -> bool {
     exclusive_mounts(spec).next().is_some()
 }
 
+/// Returns exclusive data of a slot that its tasks could reach from several nodes.
+pub fn roaming_slot_mount(spec: &ServiceSpec) -> Option<&Mount> {
+    let is_on_server = |mount: &Mount| (mount.source.starts_with('/') || !is_local(mount)) && !is_of_one_node(mount);
+    exclusive_mounts(spec).find(|mount| spec.mode != Mode::Global && is_of_one_slot(mount) && is_on_server(mount))
+}
+
 /// Returns an exclusive mount that tasks of different slots could write at the same time.
 pub fn contended_mount(spec: &ServiceSpec) -> Option<&Mount> {
     let is_global = spec.mode == Mode::Global;

@@ -14,9 +14,9 @@ use crate::model::notice::{Notice, NoticeKind, Webhook, WebhookChange};
 use crate::model::route::RouteSettings;
 use crate::model::transfer::{Transfer, TransferChange, TransferWork};
 use crate::model::{
-    Availability, Cause, ChangeNote, Comparison, Constraint, ContainerOptions, HealthCheck, ImageChange, KeyRing, Mode,
-    Mount, Node, Placement, Protocol, PullPolicy, PushedImage, ServiceSpec, Task, UpdateOrder, UpdatePolicy, Volume,
-    volume,
+    Availability, Cause, ChangeNote, Comparison, Constraint, ContainerOptions, HealthCheck, ImageChange, Inventory,
+    KeyRing, Mode, Mount, Node, Placement, Protocol, PullPolicy, PushedImage, ServiceSpec, Task, UpdateOrder,
+    UpdatePolicy, Volume, volume,
 };
 
 /// Implements [`Versioned`] for rows that need the same format whatever they contain.
@@ -202,9 +202,16 @@ impl Versioned for Task {
     }
 }
 
+impl Versioned for Inventory {
+    fn format(&self) -> u8 {
+        if self.images.iter().any(|image| !image.volumes.is_empty()) { LIVES_FORMAT } else { FIRST_FORMAT }
+    }
+}
+
 impl Versioned for Node {
     fn format(&self) -> u8 {
         match self {
+            _ if self.inventory.format() > FIRST_FORMAT => self.inventory.format(),
             _ if self.given_up_at_ms.is_some() => SAFETY_FORMAT,
             _ if self.availability == Availability::Pause || self.number > 0 => SECOND_RELEASE_FORMAT,
             _ => FIRST_FORMAT,
@@ -264,6 +271,7 @@ impl Versioned for Action {
                 let specs = changes.iter().filter_map(|change| change.spec.as_ref());
                 specs.map(|spec| spec.format()).fold(note.format(), u8::max)
             }
+            Action::RegisterNode { inventory, .. } | Action::UpdateInventory { inventory, .. } => inventory.format(),
             Action::Plan { steps } => steps.iter().map(Versioned::format).max().unwrap_or(FIRST_FORMAT),
             Action::InitCluster { .. }
             | Action::ScaleService { .. }
@@ -278,9 +286,7 @@ impl Versioned for Action {
             | Action::BootstrapFromSnapshot { .. }
             | Action::RotateJoinSecret { .. }
             | Action::AnnounceAuthority { .. }
-            | Action::RegisterNode { .. }
             | Action::ReconcileWorker { .. }
-            | Action::UpdateInventory { .. }
             | Action::ReportTasks { .. }
             | Action::InitSecurity { .. }
             | Action::AdvanceRotation { .. }

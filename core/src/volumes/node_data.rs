@@ -1,11 +1,13 @@
 //! Names the data that the drain or the removal of a node puts at stake.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
+use crate::model::image::listed_reference;
 use crate::model::text::truncated;
 use crate::model::volume::{self, may_be_named, split_path_record};
 use crate::model::{Desired, Node, NodeState, ServiceSpec, Task, Volume};
-use crate::state::State;
+use crate::state::{Service, State};
 
 /// Maximum number of items in one message, and of messages.
 const MAX_ITEMS: usize = 10;
@@ -13,6 +15,8 @@ const MAX_ITEMS: usize = 10;
 const MAX_ITEM_BYTES: usize = 200;
 /// Maximum number of a node's volumes that are compared with all services. Further ones count as data.
 const MAX_COMPARED_VOLUMES: usize = 100;
+/// Maximum number of a service's tasks, ended ones included, among which a running one is searched.
+const MAX_EXAMINED_TASKS: usize = 32;
 
 /// The effect of a command on the data of a node.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -53,6 +57,9 @@ pub fn of_drain(state: &State, node: &Node) -> DataAtStake {
         } else if let Some(mount) = volume::path_mounts(spec).next() {
             let effect = if is_guarded { "starts only where that path has data" } else { "moves without it" };
             warnings.insert(format!("{name} may have data in the path {:?} of {on}, and {effect}", source(mount)));
+        }
+        if let Some(path) = unmounted_image_volume(state, task) {
+            warnings.insert(format!("{name} loses the data in {path:?}, where only its image declares a volume"));
         }
         for mount in volume::anonymous_data(spec) {
             let text = format!("{name} loses its anonymous volume at {:?}", mount.target);
@@ -129,4 +136,29 @@ fn join(items: BTreeSet<String>) -> Option<String> {
 fn limited(items: BTreeSet<String>) -> Vec<String> {
     let more = (items.len() > MAX_ITEMS).then(|| format!("and {} more", items.len() - MAX_ITEMS));
     items.into_iter().take(MAX_ITEMS).map(|item| truncated(item, MAX_ITEM_BYTES)).chain(more).collect()
+}
+
+/// Returns a path at which the image of a task declares a volume, and the service mounts nothing. Docker gives each task a new volume
+/// there, whereas Compose passes the old one on.
+pub fn unmounted_image_volume<'a>(state: &'a State, task: &Task) -> Option<&'a str> {
+    let spec = state.spec_of(task).filter(|spec| spec.job.is_none() && !spec.placement.allow_empty_volumes)?;
+    let reference = listed_reference(&spec.image_reference());
+    let image = state.node(task.node?)?.inventory.images.iter().find(|image| image.reference == reference)?;
+    // A mount below the path is where the user keeps the data. One above it is covered by the new volume.
+    let is_mounted = |path: &str| spec.mounts.iter().any(|mount| Path::new(&mount.target).starts_with(path));
+    image.volumes.iter().map(String::as_str).find(|path| !is_mounted(path))
+}
+
+/// Returns the warning about the [`unmounted_image_volume`] of a service's first running task.
+pub fn image_volume_warning(state: &State, service: &Service) -> Option<String> {
+    let mut tasks = state.tasks_of_service(service.id).take(MAX_EXAMINED_TASKS);
+    let path = unmounted_image_volume(
+        state,
+        tasks.find(|task| task.is_ready() && task.spec_version == service.spec_version)?,
+    )?;
+    Some(format!(
+        "the image of {} keeps data in {path:?}, where each new task starts empty, also after an update or a reboot; mount a named volume \
+         there, or confirm this with --allow-empty-volumes",
+        service.spec.name
+    ))
 }

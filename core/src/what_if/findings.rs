@@ -3,17 +3,18 @@
 use std::collections::BTreeSet;
 
 use super::model::has_image;
+use super::remedies::{self, ADD_MACHINE, Remedy};
 use super::{Effect, Prediction, ServiceEffect};
-use crate::model::backup::BackupMethod;
 use crate::model::text::{list, rough_duration};
 use crate::model::volume::{self, split_path_record};
 use crate::model::{Driver, Mode, Node, NodeState, PullPolicy, ServiceSpec, Volume};
 use crate::scheduler::NO_NODE_FITS;
 use crate::state::State;
+use crate::state::command::Action;
+use crate::volumes::node_data::unmounted_image_volume;
 use crate::volumes::transfers::untied_service;
 
 pub(super) const LEASE_ENDS: &str = "its lease ends without a quorum";
-const ADD_MACHINE: &str = "goatctl machine add USER@HOST";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FindingKind {
@@ -27,20 +28,27 @@ pub enum FindingKind {
     Reservations,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Finding {
     pub kind: FindingKind,
     pub subject: String,
     pub text: String,
-    /// A command, in which capitals stand for the user's values.
+    /// A command, in which capitals stand for the user's values; or only a comment if no command helps.
     pub remedy: String,
     /// Of a volume: when its last backup was made (Unix ms).
     pub backup_at_ms: Option<u64>,
+    /// The change that the remedy makes, if it can be tried on a copy of the state.
+    pub change: Option<Box<Action>>,
+    /// The price or the condition of the remedy.
+    pub caution: Option<&'static str>,
+    /// Of a volume: whether a service mounts it, and no backup has its data.
+    pub is_unsaved: bool,
 }
 
 impl Finding {
-    fn new(kind: FindingKind, subject: impl Into<String>, text: String, remedy: impl Into<String>) -> Self {
-        Self { kind, subject: subject.into(), text, remedy: remedy.into(), backup_at_ms: None }
+    fn new(kind: FindingKind, subject: impl Into<String>, text: String, remedy: impl Into<Remedy>) -> Self {
+        let Remedy { text: remedy, change, caution } = remedy.into();
+        Self { kind, subject: subject.into(), text, remedy, backup_at_ms: None, change, caution, is_unsaved: false }
     }
 }
 
@@ -57,6 +65,7 @@ pub(super) fn find(state: &State, now_ms: u64, prediction: &Prediction) -> Vec<F
     for (effect, spec) in affected {
         findings.extend(search.service(effect, spec));
         findings.extend(search.image(spec));
+        findings.extend(search.image_volume(effect));
         findings.extend(search.entrances(effect, spec));
     }
     let copies = prediction.loss.nodes.iter().flat_map(|node| state.volumes().of_node(*node));
@@ -99,7 +108,7 @@ impl Search<'_> {
         Some(Finding::new(FindingKind::Service, name, text, self.remedy(effect, spec)))
     }
 
-    fn remedy(&self, effect: &ServiceEffect, spec: &ServiceSpec) -> String {
+    fn remedy(&self, effect: &ServiceEffect, spec: &ServiceSpec) -> Remedy {
         let name = &effect.name;
         let is_excluded = |node: &Node| spec.placement.constraints.iter().any(|constraint| !constraint.holds_on(node));
         let has_only_excluded = self.nodes_left().next().is_some() && self.nodes_left().all(is_excluded);
@@ -109,38 +118,41 @@ impl Search<'_> {
         let lost_volume =
             self.prediction.loss.nodes.iter().flat_map(|node| self.state.volumes().of_node(*node)).find(is_lost);
         match (lost_volume, spec.placement.constraints.first()) {
-            _ if effect.reason == LEASE_ENDS => format!("goatctl service update {name} --on-disconnect keep"),
-            (Some(row), _) => self.volume_remedy(&row.name),
-            _ if !self.prediction.keeps_quorum() => format!("{ADD_MACHINE} --role manager"),
-            _ if effect.effect == Effect::Moves && effect.before == 1 => format!("goatctl service scale {name} 2"),
-            _ if effect.effect == Effect::Moves => "goatctl rebalance".into(),
-            (_, Some(first)) if has_only_excluded => {
-                let constraint = format!("{}{}{}", first.label, first.operator(), first.value);
-                format!("goatctl service update {name} --constraint-rm '{}'", constraint.replace('\'', r"'\''"))
+            // Without a lease, such a task could run next to its replacement.
+            _ if effect.reason == LEASE_ENDS && !remedies::needs_one_instance(spec) => {
+                remedies::keep_running(effect.id, spec)
             }
+            (Some(row), _) => remedies::back_up(self.state, &row.name).into(),
+            _ if !self.prediction.keeps_quorum() => format!("{ADD_MACHINE} --role manager").into(),
+            _ if effect.effect == Effect::Moves && effect.before == 1 => {
+                remedies::second_replica(self.state, effect.id, spec, self.unmounted_path(effect))
+            }
+            _ if effect.effect == Effect::Moves => "goatctl rebalance".into(),
+            (_, Some(first)) if has_only_excluded => remedies::remove_constraint(effect.id, spec, first),
             _ if self.image(spec).is_some() && !effect.reason.starts_with(NO_NODE_FITS) => {
-                format!("goatctl image push {}", spec.image)
+                format!("goatctl image push {}", spec.image).into()
             }
             _ if volume::path_mounts(spec).next().is_some() && !effect.reason.starts_with(NO_NODE_FITS) => {
-                path_remedy(name)
+                remedies::path_to_volume(name).into()
             }
             _ => ADD_MACHINE.into(),
         }
     }
 
-    fn volume_remedy(&self, name: &str) -> String {
-        // A restore must not run if the line is pasted now.
-        let backup = format!("goatctl volume backup {name}");
-        match self.state.backups_of(name) {
-            Some(row) if row.last.is_none() => backup,
-            Some(row) if matches!(row.settings.method, BackupMethod::Dump { .. }) => {
-                format!(
-                    "{backup}  # after the loss: volume rm {name} --forget, then volume restore {name} --force --load COMMAND"
-                )
-            }
-            Some(_) => format!("{backup}  # after the loss: goatctl volume restore {name} --force"),
-            None => format!("{backup} --store s3:URL --password-secret SECRET --stop --schedule '0 3 * * *'"),
-        }
+    /// Returns the path of a volume that a lost task of the service has only because of its image.
+    fn unmounted_path(&self, effect: &ServiceEffect) -> Option<&str> {
+        let mut lost = self.prediction.loss.nodes.iter().flat_map(|node| self.state.tasks_of_node(*node));
+        unmounted_image_volume(self.state, lost.find(|task| task.service == effect.id && task.is_ready())?)
+    }
+
+    fn image_volume(&self, effect: &ServiceEffect) -> Option<Finding> {
+        let name = &effect.name;
+        let path = self.unmounted_path(effect)?;
+        let text = format!("{name} loses the data in {path:?}, where only its image declares a volume");
+        let remedy =
+            format!("goatctl service update {name} --mount-add {}", remedies::quoted(&format!("VOLUME:{path}")));
+        let remedy = Remedy::from(remedy).with_caution("a new volume there starts empty once");
+        Some(Finding::new(FindingKind::Volume, format!("{path}:{name}"), text, remedy))
     }
 
     fn data(&self, row: &Volume) -> Option<Finding> {
@@ -149,13 +161,14 @@ impl Search<'_> {
             let has_copy = self.nodes_left().any(|node| self.state.volumes().get(&row.name, node.id).is_some());
             self.state.service_by_name(service).filter(|_| !has_copy)?;
             let text = format!("the data of {service} in {path:?} was seen only on {on}");
-            return Some(Finding::new(FindingKind::Volume, path, text, path_remedy(service)));
+            return Some(Finding::new(FindingKind::Volume, path, text, remedies::path_to_volume(service)));
         }
         let name = &row.name;
         if untied_service(self.state, name).is_some() {
             return None;
         }
-        let backups = self.state.backups_of(name);
+        // The backups of an earlier life do not have this data.
+        let backups = self.state.backups_of(name).filter(|row| !self.state.awaits_restore(row));
         let backup_at_ms = backups.and_then(|row| Some(row.last.as_ref()?.at_ms));
         let backup = match backup_at_ms {
             None => "it has no backup".into(),
@@ -166,7 +179,14 @@ impl Search<'_> {
         let place =
             directory.map(|store| format!(", and in {:?}, which is lost too unless a server has it", store.repository));
         let text = format!("the volume {name} is only on {on}; {backup}{}", place.unwrap_or_default());
-        Some(Finding { backup_at_ms, ..Finding::new(FindingKind::Volume, name, text, self.volume_remedy(name)) })
+        let is_unsaved = backup_at_ms.is_none() && self.state.services_mounting(name).any(|service| !service.removed);
+        let finding = Finding::new(FindingKind::Volume, name, text, remedies::back_up(self.state, name));
+        let caution = self
+            .state
+            .backups_of(name)
+            .is_none()
+            .then_some("--stop stops its tasks during each backup, and --dump does not");
+        Some(Finding { backup_at_ms, is_unsaved, caution, ..finding })
     }
 
     fn image(&self, spec: &ServiceSpec) -> Option<Finding> {
@@ -199,22 +219,15 @@ impl Search<'_> {
                 remedy,
             )
         });
-        let ports = spec.ports.iter().filter(|_| effect.during == 0).map(|port| {
+        // A port with an address is not meant for other machines' addresses.
+        let ports = spec.ports.iter().filter(|port| effect.during == 0 && port.host_ip.is_none()).map(|port| {
             let number = port.host_port;
             let text = format!("port {number} of {name} is published only there, so its clients need another address");
-            let publish = format!("published={number},target={},mode=ingress", port.container_port);
-            let remedy = format!(
-                "goatctl service update {name} --publish-rm {number}:{} --publish-add {publish}",
-                port.container_port
-            );
+            let remedy = remedies::publish_on_all_nodes(effect.id, spec, *port);
             Finding::new(FindingKind::Port, number.to_string(), text, remedy)
         });
         routes.chain(ports).collect()
     }
-}
-
-fn path_remedy(service: &str) -> String {
-    format!("goatctl service update {service} --mount-add VOLUME:TARGET")
 }
 
 /// Returns a finding if services reserve no memory: the planner then believes that they fit anywhere.

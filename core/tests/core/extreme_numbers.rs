@@ -63,7 +63,7 @@ fn extreme_spec(a: u64, b: u64, c: u64) -> ServiceSpec {
 fn extreme_inventory(a: u64, b: u64) -> Inventory {
     Inventory {
         total: resources(a),
-        images: vec![ImageInfo { reference: "registry.example/app:1".into(), size_bytes: b }],
+        images: vec![ImageInfo { reference: "registry.example/app:1".into(), size_bytes: b, volumes: Vec::new() }],
         disk_free_bytes: b,
         ..roomy()
     }

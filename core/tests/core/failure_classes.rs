@@ -159,7 +159,7 @@ fn an_images_size_counts_on_nodes_without_it_by_tag_and_by_digest() {
         ("localhost:5000/app".to_owned(), "localhost:5000/app:latest".to_owned()),
     ] {
         let mut leader = Leader::new();
-        let image = ImageInfo { reference: listed, size_bytes: 2 * GIB };
+        let image = ImageInfo { reference: listed, size_bytes: 2 * GIB, volumes: Vec::new() };
         let present = leader.node(1, Inventory { images: vec![image], disk_free_bytes: GIB, ..roomy() });
         leader.node(2, Inventory { disk_free_bytes: GIB, ..roomy() });
         leader.service(1, ServiceSpec { image: asked.clone(), ..spec("web", 3) });

@@ -75,7 +75,7 @@ fn used_ports_are_named_with_their_protocol() {
 #[test]
 fn the_size_of_a_missing_image_counts_as_disk() {
     let mut leader = Leader::new();
-    let image = ImageInfo { reference: "registry.example/app:1".into(), size_bytes: 3 * GIB };
+    let image = ImageInfo { reference: "registry.example/app:1".into(), size_bytes: 3 * GIB, volumes: Vec::new() };
     leader.node(1, Inventory { images: vec![image], disk_free_bytes: GIB, ..sized(10, GIB) });
     leader.node(2, Inventory { disk_free_bytes: GIB, ..roomy() });
     assert_eq!(

@@ -78,7 +78,7 @@ fn a_service_stops_with_the_only_copy_of_an_image_that_is_never_pulled() {
     let mut leader = Leader::new();
     add_managers(&mut leader, 3);
     let local = ServiceSpec { pull: PullPolicy::Never, ..spec("local", 1) };
-    let image = goat_core::model::ImageInfo { reference: local.image.clone(), size_bytes: 1 };
+    let image = goat_core::model::ImageInfo { reference: local.image.clone(), size_bytes: 1, volumes: Vec::new() };
     leader.node(1, goat_core::model::Inventory { images: vec![image], ..roomy() });
     leader.start(1, local);
     leader.node(2, roomy());

@@ -125,6 +125,7 @@ pub(super) async fn wait_for_convergence(
     flags: &ConvergeFlags,
 ) -> Result<(WaitOutcome, Option<Service>), Failure> {
     let outcome = wait(&context.client, &mut condition, flags.wait.wait_timeout, index, flags.wait.quiet).await;
+    condition.warnings.iter().for_each(|warning| crate::exit::print_stderr(&format!("warning: {warning}")));
     match (outcome, condition.failed_task()) {
         (Err(failure), Some(task)) if failure.exit == Exit::TasksFail => {
             Err(failure.with_detail(&last_output::of(&context.client, task).await))

@@ -30,7 +30,10 @@ async fn ask_briefly(client: &Client, request: WhatIfRequest) -> Option<WhatIfRe
 }
 
 pub fn is_survived(loss: &LossPrediction, is_strict: bool) -> bool {
-    loss.keeps_quorum && loss.stopping == 0 && !(is_strict && loss.shrinking + loss.moving > 0)
+    loss.keeps_quorum
+        && loss.stopping == 0
+        && loss.unsaved_volumes == 0
+        && !(is_strict && loss.shrinking + loss.moving > 0)
 }
 
 pub async fn run(context: &CommandContext, WhatIfArgs { machines, by, strict }: WhatIfArgs) -> Result<(), Failure> {

@@ -34,6 +34,8 @@ pub struct ConvergenceWait {
     progress: ServiceProgress,
     /// The service at the last poll.
     pub service: Option<Service>,
+    /// The managers' warnings at that poll.
+    pub warnings: Vec<String>,
 }
 
 impl ConvergenceWait {
@@ -44,6 +46,7 @@ impl ConvergenceWait {
             tracker: ConvergenceTracker::new(change),
             progress: ServiceProgress::default(),
             service: None,
+            warnings: Vec::new(),
         }
     }
 
@@ -73,6 +76,7 @@ impl WaitCondition for ConvergenceWait {
         }
         self.progress = progress;
         self.service = Some(service);
+        self.warnings = status.warnings;
         Ok(result)
     }
 

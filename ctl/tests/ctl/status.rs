@@ -35,6 +35,7 @@ pub fn of(state: &mut ClusterState, request: &GetServiceStatusRequest) -> Result
         last_failed,
         last_start: if last_change > request.since_index && service.replicas_running > 0 { last_change } else { 0 },
         last_change,
+        warnings: Vec::new(),
         requested_run: None,
         service: Some(service),
     })

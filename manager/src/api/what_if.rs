@@ -155,6 +155,9 @@ fn answer(
         if changed.is_some() {
             keep_worse(&mut prediction, &now.predict(&loss));
         }
+        if !request.is_summary {
+            predictor.try_remedies(&mut prediction);
+        }
         let wire = describe(predictor.state(), prediction, request.is_summary);
         bytes += wire.encoded_len();
         reply.losses.push(wire);
@@ -183,7 +186,8 @@ fn keep_worse(after: &mut Prediction, before: &Prediction) {
     after.services.clear();
 }
 
-fn finding(Finding { kind, subject, text, remedy, backup_at_ms }: Finding) -> v1::Finding {
+fn finding(Finding { kind, subject, text, remedy, backup_at_ms, caution, .. }: Finding) -> v1::Finding {
+    let text = caution.map_or_else(|| text.clone(), |caution| format!("{text} ({caution})"));
     v1::Finding { kind: kind.wire_name().into(), subject, text, remedy, backup_at_ms: backup_at_ms.unwrap_or(0) }
 }
 
@@ -203,6 +207,7 @@ fn describe(state: &State, prediction: Prediction, is_summary: bool) -> v1::Loss
         moving: count(Effect::Moves),
         shrinking: count(Effect::Shrinks),
         stopping: count(Effect::Stops),
+        unsaved_volumes: findings.iter().filter(|finding| finding.is_unsaved).count() as u32,
         omitted: (services.len().saturating_sub(most) + findings.len().saturating_sub(most)) as u32,
         findings: findings.into_iter().take(most).map(finding).collect(),
         services: Vec::from_iter(services.into_iter().take(most).map(|service| v1::ServiceEffect {

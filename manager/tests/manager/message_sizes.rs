@@ -101,7 +101,7 @@ async fn a_change_that_exceeds_the_capacity_of_the_nodes_is_refused_with_figures
 async fn inventories_keep_the_largest_images_and_only_the_newest_is_written() {
     let cluster = Cluster::start(45).await;
     let (worker, leader) = session(&cluster, A, "w1").await;
-    let image = |number| ImageInfo { reference: format!("image:{number}"), size_bytes: number };
+    let image = |number| ImageInfo { reference: format!("image:{number}"), size_bytes: number, volumes: Vec::new() };
     let full = |disk_free_bytes, conditions| Inventory {
         images: (0..500).map(image).collect(),
         disk_free_bytes,

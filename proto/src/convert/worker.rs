@@ -8,7 +8,7 @@ use super::wire_enum::WireEnum;
 use super::{non_empty, parse, parse_enum};
 use crate::v1;
 
-convert_fields!(ImageInfo = v1::ImageInfo { same: reference, size_bytes; });
+convert_fields!(ImageInfo = v1::ImageInfo { same: reference, size_bytes, volumes; });
 
 convert_fields! {
     Inventory = v1::Inventory {
@@ -67,7 +67,7 @@ mod tests {
         Inventory {
             total: Resources { cpu_millis: 2_000, memory_bytes: 1 << 34, disk_bytes: 1 << 36 },
             drivers: [Driver::Docker, Driver::Process].into(),
-            images: vec![ImageInfo { reference: "echo:1".into(), size_bytes: 5 }],
+            images: vec![ImageInfo { reference: "echo:1".into(), size_bytes: 5, volumes: Vec::new() }],
             disk_free_bytes: 64 << 20,
             agent_version: "0.1.0".into(),
             conditions: ["disk-pressure".into()].into(),

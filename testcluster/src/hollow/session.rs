@@ -125,7 +125,7 @@ impl HollowWorker {
             total: Some(v1::Resources { cpu_millis: 64_000, memory_bytes: 256 << 30, disk_bytes: 1 << 40 }),
             drivers: vec!["docker".into()],
             images: (0..IMAGES)
-                .map(|number| v1::ImageInfo { reference: image(number), size_bytes: 100 << 20 })
+                .map(|number| v1::ImageInfo { reference: image(number), size_bytes: 100 << 20, volumes: Vec::new() })
                 .collect(),
             disk_free_bytes: 1 << 40,
             // Nothing listens there. With an address, managers send and refresh lists of peers as for agents.

@@ -70,6 +70,7 @@ pub struct DockerRuntime {
     client: Mutex<Option<Docker>>,
     version: api_version::NegotiatedVersion,
     pulls: images::Pulls,
+    declared_volumes: images::declared_volumes::DeclaredVolumes,
     pulled_images: Arc<pulled_images::PulledImages>,
     credentials: RegistryCredentials,
     pull_stall: Duration,
@@ -103,6 +104,7 @@ impl DockerRuntime {
             client: Mutex::new(None),
             version: api_version::NegotiatedVersion::default(),
             pulls: images::Pulls::default(),
+            declared_volumes: Default::default(),
             pulled_images: Arc::new(pulled_images::PulledImages::open(root.join("images.json"))),
             credentials: RegistryCredentials::default(),
             pull_stall: timeouts::PULL_STALL,
@@ -315,7 +317,7 @@ impl Runtime for DockerRuntime {
     }
 
     async fn images(&self) -> Result<Vec<ImageInfo>, Error> {
-        images::list(&self.client()?).await
+        images::list(&self.client()?, &self.declared_volumes).await
     }
 
     async fn data_directories(&self) -> Result<Vec<PathBuf>, Error> {

@@ -27,6 +27,9 @@ pub const MAX_CONDITION_BYTES: usize = 64;
 pub const MAX_IMAGES: usize = 50;
 /// Maximum length of an image reference, including its digest.
 pub const MAX_IMAGE_REFERENCE_BYTES: usize = 512;
+/// Maximum number of an image's volumes that a node reports, and the maximum length of their paths.
+pub const MAX_IMAGE_VOLUMES: usize = 4;
+pub const MAX_IMAGE_VOLUME_BYTES: usize = 64;
 
 fn at_most(field: &'static str, what: &str, bytes: usize, max_bytes: usize) -> Result<(), Invalid> {
     ensure(bytes <= max_bytes, field, || {
@@ -86,6 +89,10 @@ pub fn validate_inventory(inventory: &Inventory) -> Result<(), Invalid> {
 /// longer than [`MAX_IMAGE_REFERENCE_BYTES`], because no service can use them.
 pub fn largest_images(mut images: Vec<ImageInfo>) -> Vec<ImageInfo> {
     images.retain(|image| image.reference.len() <= MAX_IMAGE_REFERENCE_BYTES);
+    for image in &mut images {
+        image.volumes.retain(|path| path.len() <= MAX_IMAGE_VOLUME_BYTES);
+        image.volumes.truncate(MAX_IMAGE_VOLUMES);
+    }
     if images.len() > MAX_IMAGES {
         // Ties are broken by reference, so that the same images are selected each time.
         images.sort_by(|a, b| b.size_bytes.cmp(&a.size_bytes).then_with(|| a.reference.cmp(&b.reference)));
@@ -120,7 +127,7 @@ mod tests {
         let sound = Inventory::default();
         assert_eq!(validate_inventory(&sound), Ok(()));
         let long = "x".repeat(1_000);
-        let image = ImageInfo { reference: "a:1".into(), size_bytes: 1 };
+        let image = ImageInfo { reference: "a:1".into(), size_bytes: 1, volumes: Vec::new() };
         let wrong = [
             Inventory { agent_version: long.clone(), ..sound.clone() },
             Inventory { agent_address: long.clone(), ..sound.clone() },
@@ -135,10 +142,12 @@ mod tests {
 
     #[test]
     fn the_same_largest_images_are_always_kept() {
-        let image = |size_bytes: u64| ImageInfo { reference: format!("image:{size_bytes}"), size_bytes };
+        let image =
+            |size_bytes: u64| ImageInfo { reference: format!("image:{size_bytes}"), size_bytes, volumes: Vec::new() };
         let kept = largest_images((0..200).map(image).collect());
         assert_eq!(kept, (150..200).rev().map(image).collect::<Vec<_>>());
-        let long = ImageInfo { reference: "x".repeat(MAX_IMAGE_REFERENCE_BYTES + 1), size_bytes: 1 };
+        let long =
+            ImageInfo { reference: "x".repeat(MAX_IMAGE_REFERENCE_BYTES + 1), size_bytes: 1, volumes: Vec::new() };
         assert_eq!(largest_images(vec![long, image(1)]), [image(1)]);
     }
 

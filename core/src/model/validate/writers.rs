@@ -43,6 +43,14 @@ pub fn data_warnings(spec: &ServiceSpec) -> Vec<String> {
             remedy(mount)
         ));
     }
+    if let Some(mount) = volume::roaming_slot_mount(spec).filter(|_| !spec.on_disconnect().is_leased()) {
+        warnings.push(format!(
+            "a task of {} keeps running on a node that is cut off, so its replacement is a second writer of {} if a server has that; \
+             --on-disconnect stop-if-isolated prevents this",
+            spec.name,
+            name(mount)
+        ));
+    }
     if let Some(mount) = volume::anonymous_data(spec).next() {
         warnings.push(format!(
             "each new task of {} starts with an empty anonymous volume at {:?}, also after an update or a restart; name the \

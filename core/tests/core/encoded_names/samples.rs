@@ -104,7 +104,7 @@ fn inventory() -> Inventory {
     Inventory {
         total: Resources { cpu_millis: 4_000, memory_bytes: 4 << 30, disk_bytes: 10 << 30 },
         drivers: [Driver::Docker, Driver::Process].into(),
-        images: vec![ImageInfo { reference: text("a:1"), size_bytes: 5 }],
+        images: vec![ImageInfo { reference: text("a:1"), size_bytes: 5, volumes: Vec::new() }],
         disk_free_bytes: 10 << 30,
         agent_version: text("0.1.0"),
         conditions: Default::default(),

@@ -101,6 +101,14 @@ pub(super) fn inventory(wire: v1::Inventory) -> Result<Inventory, Status> {
     Ok(inventory)
 }
 
+/// Leaves out what the format in use cannot hold.
+pub(super) fn in_format(mut inventory: Inventory, format: u8) -> Inventory {
+    if format < LIVES_FORMAT {
+        inventory.images.iter_mut().for_each(|image| image.volumes.clear());
+    }
+    inventory
+}
+
 /// Parses a report of volumes. Labels of another cluster count as none.
 pub(super) fn volumes(wire: v1::VolumeReport, cluster: ClusterId, format: u8) -> Result<Vec<FoundVolume>, Status> {
     at_most("volumes", "volumes and paths", wire.volumes.len(), 2 * volume::MAX_REPORTED)?;

@@ -240,7 +240,7 @@ impl Session<'_> {
             name: hello.name,
             address: hello.address,
             labels: hello.labels,
-            inventory: hello.inventory,
+            inventory: limits::in_format(hello.inventory, self.active.group.view().directory().format()),
         };
         if let Outcome::Refused(refusal) = self.active.propose_until_decided(node, register).await?.outcome {
             leases::record_name_claim(self.active, node, &refusal);

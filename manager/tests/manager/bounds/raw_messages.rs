@@ -175,7 +175,7 @@ fn valid_element(message: &str) -> Vec<u8> {
         "LabeledContainer" => {
             LabeledContainer { node_id: task.clone(), task_id: task, ..LabeledContainer::default() }.encode_to_vec()
         }
-        "ImageInfo" => ImageInfo { reference: "a:1".into(), size_bytes: 1 }.encode_to_vec(),
+        "ImageInfo" => ImageInfo { reference: "a:1".into(), size_bytes: 1, volumes: Vec::new() }.encode_to_vec(),
         other => panic!("no sound {other} is known"),
     }
 }

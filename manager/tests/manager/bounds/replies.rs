@@ -113,7 +113,7 @@ pub const REPLY_FIELDS: &[(&str, &[&str])] = &[
     ("ServiceEffect", &["effect", "name", "new_nodes", "reason"]),
     ("ServiceEntry", &["name", "stack", "aliases", "ports", "endpoint_mode"]),
     ("ServiceReply", &["id", "name", "warnings"]),
-    ("ServiceStatus", &["counts", "slots"]),
+    ("ServiceStatus", &["counts", "slots", "warnings"]),
     ("SetManagerReply", &["name", "advice"]),
     ("SharedSpec", &["service_id"]),
     ("Site", &["host", "routes", "challenge_token", "challenge_answer"]),

@@ -109,6 +109,7 @@ pub const BOUNDS: &[(&str, &[&str], Bound)] = &[
     ("ImageAnswer", &["digest", "error"], Bound::MaxBytes(MAX_IMAGE_ANSWER_BYTES)),
     ("ImageDigests", &["digests"], Bound::MaxCount(goat_core::model::pushed_image::MAX_HELD_IMAGES)),
     ("ImageInfo", &["reference"], Bound::Truncated(MAX_IMAGE_REFERENCE_BYTES)),
+    ("ImageInfo", &["volumes"], Bound::Truncated(goat_core::model::validate::node::MAX_IMAGE_VOLUMES)),
     ("ImportVolumeRequest", &["node", "request_id", "volume"], Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
     ("Inventory", &["drivers"], Bound::MaxCount(MAX_DRIVERS)),
     ("Inventory", &["images"], Bound::Truncated(MAX_IMAGES)),

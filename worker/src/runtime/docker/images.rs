@@ -1,5 +1,6 @@
 //! Lists the present images and pulls missing ones.
 
+pub(super) mod declared_volumes;
 mod load;
 pub(super) mod login;
 pub(super) mod pulled_images;
@@ -25,6 +26,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 use tracing::warn;
 
+use self::declared_volumes::DeclaredVolumes;
 use super::super::Error;
 use super::daemon::error::DockerError;
 use super::daemon::timeouts::{self, call_daemon, with_timeout};
@@ -216,16 +218,19 @@ fn stalled(stall: Duration) -> Error {
 }
 
 /// The present images, by each reference that a service may use: tags and digests.
-pub(super) async fn list(client: &Docker) -> Result<Vec<ImageInfo>, Error> {
+pub(super) async fn list(client: &Docker, declared: &DeclaredVolumes) -> Result<Vec<ImageInfo>, Error> {
     let options = None::<query::ListImagesOptions>;
     let listed = call_daemon(timeouts::LIST, client.list_images(options)).await?;
+    let named = listed.iter().filter(|image| !image.repo_tags.is_empty() || !image.repo_digests.is_empty());
+    let volumes = declared.of_images(client, named.map(|image| image.id.clone()).collect()).await;
     let mut images: Vec<ImageInfo> = listed
         .into_iter()
         .flat_map(|image| {
             let size_bytes = image.size.max(0) as u64;
             let references = image.repo_tags.into_iter().chain(image.repo_digests);
             let named = references.filter(|reference| !reference.contains("<none>"));
-            named.map(move |reference| ImageInfo { reference, size_bytes }).collect::<Vec<_>>()
+            let volumes = volumes.get(&image.id).cloned().unwrap_or_default();
+            named.map(|reference| ImageInfo { reference, size_bytes, volumes: volumes.clone() }).collect::<Vec<_>>()
         })
         .collect();
     images.sort_by(|a, b| a.reference.cmp(&b.reference));

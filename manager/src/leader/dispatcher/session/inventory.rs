@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Session;
+use crate::leader::dispatcher::limits;
 use crate::leader::dispatcher::session_handle::{SessionEnd, UntilEnd};
 
 /// Time between two entries of one node: free disk space and images change all the time.
@@ -40,12 +41,13 @@ impl LatestInventory {
     }
 }
 
-/// Whether a change must not wait: conditions, drivers or capacity.
+/// Whether a change must not wait: conditions, drivers, capacity, or an image whose volumes a deploy has to warn of.
 fn is_urgent(proposed: &Inventory, latest: &Inventory) -> bool {
     proposed.conditions != latest.conditions
         || proposed.drivers != latest.drivers
         || proposed.total != latest.total
         || proposed.max_tasks != latest.max_tasks
+        || latest.images.iter().any(|image| !image.volumes.is_empty() && !proposed.images.contains(image))
 }
 
 /// Proposes the worker's inventory whenever it differs from the `recorded` one.
@@ -73,7 +75,7 @@ pub(super) async fn update_inventory(session: &Session<'_>, recorded: Inventory)
         let (node, format) = (session.entry.node, session.active.group.view().directory().format());
         let update = match format >= SECOND_RELEASE_FORMAT && inventory.differs_only_in_free_disk(&proposed) {
             true => Action::UpdateFreeDisk { node, bytes: inventory.disk_free_bytes },
-            false => Action::UpdateInventory { node, inventory: (*inventory).clone() },
+            false => Action::UpdateInventory { node, inventory: limits::in_format((*inventory).clone(), format) },
         };
         Box::pin(session.active.propose_until_decided(node, update)).await?;
         (proposed, last) = (inventory, Some(Instant::now()));
