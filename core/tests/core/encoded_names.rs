@@ -17,6 +17,7 @@ mod transfer_samples;
 use std::fmt::Write as _;
 
 use goat_core::archive::SnapshotHeader;
+use goat_core::codec::{LIVES_FORMAT, SAFETY_FORMAT};
 use goat_core::model::{
     Availability, Cause, Desired, Mode, NodeId, NodeState, RequestId, ServiceId, ServiceSpec, TaskId, TaskState,
     UpdateOrder, UpdatePolicy,
@@ -152,9 +153,12 @@ fn actual() -> String {
     section(&mut out, "commands for certificates", route_samples::actions(), command);
     section(&mut out, "rows of routes and certificates", route_samples::rows(), row);
     section(&mut out, "commands for transfers and notices", transfer_samples::actions(), command);
-    section(&mut out, "rows of transfers and notices", transfer_samples::rows(), row);
+    section(&mut out, "rows of transfers and notices", transfer_samples::rows(SAFETY_FORMAT), row);
     section(&mut out, "commands for roles", access_samples::further_actions(), command);
     section(&mut out, "rows of roles and the audit log", access_samples::rows(), row);
+    section(&mut out, "commands for lives", transfer_samples::life_actions(), command);
+    section(&mut out, "rows of transfers with lives", transfer_samples::rows(LIVES_FORMAT), row);
+    section(&mut out, "row of a move with successors", transfer_samples::held_rows(), row);
     out
 }
 

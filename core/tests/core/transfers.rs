@@ -1,11 +1,16 @@
 //! Moves and restores of volumes, next to lost nodes, updates, jobs and recoveries.
 
 pub mod backups;
+mod catalogue;
+mod lives;
+mod successors;
 
+use goat_core::codec::FORMAT;
 use goat_core::model::transfer::{TransferChange, TransferPhase};
 use goat_core::model::{
     Availability, Job, Mode, NodeId, OnDisconnect, RestartCondition, ServiceId, ServiceSpec, TaskState, TransferId,
 };
+use goat_core::orchestrator::Policy;
 use goat_core::state::command::Action;
 use goat_core::volumes::transfers::{
     MoveRequest, NODE_WAIT_MS, TransferReport, plan_move, plan_report, plan_timed, restore_target,
@@ -21,7 +26,11 @@ pub const TARGET: NodeId = NodeId::from_bits(2);
 
 /// Returns a cluster of two nodes, in which the service runs on the first.
 pub fn running(spec: ServiceSpec) -> Leader {
-    let mut leader = Leader::new();
+    running_in(FORMAT, spec)
+}
+
+pub fn running_in(format: u8, spec: ServiceSpec) -> Leader {
+    let mut leader = Leader::of_format(format, Policy::default());
     leader.register(Registration::current(SOURCE.bits()));
     leader.start(1, spec);
     leader.register(Registration::current(TARGET.bits()));
@@ -108,6 +117,7 @@ fn the_last_copy_waits_until_every_task_has_ended() {
     let tasks = [1, 2].map(|slot| leader.newest(DB, slot).id);
     start_move(&mut leader);
     report(&mut leader, Ok(()));
+    leader.prepare_successors();
     for task in tasks {
         assert_eq!(phase(&leader), TransferPhase::Stopping, "task {task} may still write");
         leader.report(task, TaskState::Stopped);
@@ -149,17 +159,28 @@ fn a_move_that_ends_early_leaves_the_volume_and_its_task_on_the_source() {
             leader.done(Action::Recover { survivor: 1, address: None, skip_versions: 1_000 });
         },
     ];
-    for last_phase in [TransferPhase::Preparing, TransferPhase::Stopping, TransferPhase::Copying] {
+    // A task is asked to stop once its successor is prepared.
+    let moments = [
+        (TransferPhase::Preparing, false),
+        (TransferPhase::Stopping, false),
+        (TransferPhase::Stopping, true),
+        (TransferPhase::Copying, true),
+    ];
+    for (last_phase, is_prepared) in moments {
         for end in ends {
             let mut leader = running(mounting("data", 1));
             start_move(&mut leader);
             advance_to(&mut leader, last_phase);
+            if is_prepared {
+                leader.prepare_successors();
+            }
             end(&mut leader);
             assert_eq!(phase(&leader), TransferPhase::Failed);
             let late = TransferChange::Complete { id: TRANSFER, phase: last_phase, progress: Default::default() };
             leader.done(Action::ChangeTransfers(late));
             leader.run_workers();
-            assert_eq!((home(&leader), leader.picture(DB)), (SOURCE, vec!["1 running w1".into()]), "{last_phase:?}");
+            assert_eq!(home(&leader), SOURCE, "{last_phase:?}");
+            assert_eq!((leader.nodes_of(DB), leader.state.running(DB)), ([SOURCE].into(), 1), "{last_phase:?}");
         }
     }
 }

@@ -122,3 +122,17 @@ fn each_unit_of_a_generic_resource_belongs_to_one_task() {
     leader.run_workers();
     assert_eq!(leader.state.running(DB), 2);
 }
+
+#[test]
+fn slots_with_data_of_their_own_are_leased_unless_the_user_says_otherwise() {
+    use goat_core::model::OnDisconnect::{Keep, StopIfIsolated};
+    for (source, submitted, stored) in [
+        ("/mnt/nas/{{.Task.Slot}}", None, StopIfIsolated),
+        ("/mnt/nas/{{.Task.Slot}}", Some(Keep), Keep),
+        ("/mnt/nas/all", None, Keep),
+    ] {
+        let mut spec = ServiceSpec { on_disconnect: submitted, ..mounting(source, 2) };
+        spec.resolve_defaults(None);
+        assert_eq!(spec.on_disconnect, Some(stored), "{source} {submitted:?}");
+    }
+}

@@ -2,12 +2,16 @@
 
 use goat_core::model::backup::BackupMethod;
 use goat_core::model::transfer::TransferPhase;
-use goat_core::model::{OnDisconnect, PullPolicy, ServiceSpec};
+use goat_core::model::{
+    ImageInfo, Inventory, Job, OnDisconnect, Port, PullPolicy, RestartCondition, ServiceSpec, TaskState,
+};
 use goat_core::state::command::Action;
+use goat_core::volumes::node_data::image_volume_warning;
 use goat_core::what_if::{Effect, FindingKind, Prediction, Predictor, Surroundings, losses_by_label, machines};
 
-use crate::support::{GIB, Leader, needing, roomy, sized, spec};
+use crate::support::{GIB, Leader, needing, on_node, restarting, roomy, sized, spec, tcp};
 use crate::transfers::{advance_to, backups};
+use crate::volumes::mounting;
 
 fn add_managers(leader: &mut Leader, count: u64) {
     for number in 1..=count {
@@ -78,8 +82,8 @@ fn a_service_stops_with_the_only_copy_of_an_image_that_is_never_pulled() {
     let mut leader = Leader::new();
     add_managers(&mut leader, 3);
     let local = ServiceSpec { pull: PullPolicy::Never, ..spec("local", 1) };
-    let image = goat_core::model::ImageInfo { reference: local.image.clone(), size_bytes: 1, volumes: Vec::new() };
-    leader.node(1, goat_core::model::Inventory { images: vec![image], ..roomy() });
+    let image = ImageInfo { reference: local.image.clone(), size_bytes: 1, volumes: Vec::new() };
+    leader.node(1, Inventory { images: vec![image], ..roomy() });
     leader.start(1, local);
     leader.node(2, roomy());
     let prediction = without(&leader, "w1");
@@ -96,4 +100,55 @@ fn a_label_groups_machines_and_those_without_it_stand_alone() {
     let losses = losses_by_label(&leader.state, "zone").expect("nodes have it");
     assert_eq!(Vec::from_iter(losses.iter().map(|it| (&*it.name, it.nodes.len()))), [("zone=a", 2), ("w3", 1)]);
     assert_eq!(losses_by_label(&leader.state, "rack"), None);
+}
+
+/// Returns the remedies of a kind after they were tried, in a cluster of two nodes whose first runs the service.
+fn remedies(spec: ServiceSpec, kind: FindingKind) -> Vec<String> {
+    let mut leader = crate::transfers::running(spec);
+    add_managers(&mut leader, 3);
+    let mut prediction = without(&leader, "w1");
+    predictor(&leader).try_remedies(&mut prediction);
+    prediction.findings.into_iter().filter(|finding| finding.kind == kind).map(|finding| finding.remedy).collect()
+}
+
+#[test]
+fn a_second_replica_is_advised_only_if_it_helps_and_gives_no_data_a_second_writer() {
+    assert_eq!(remedies(spec("web", 1), FindingKind::Service), ["goatctl service scale web 2"]);
+    let mut stuck_together = spec("web", 1);
+    stuck_together.placement.affinities = vec![on_node("w1")];
+    let once = ServiceSpec { on_disconnect: Some(OnDisconnect::Stop), ..spec("web", 1) };
+    for spec in [mounting("/mnt/nas/db", 1), mounting("", 1), once, stuck_together] {
+        let [remedy] = &remedies(spec.clone(), FindingKind::Service)[..] else { panic!("{spec:?}") };
+        assert!(remedy.starts_with("# no remedy"), "{remedy} for {spec:?}");
+    }
+}
+
+#[test]
+fn a_port_with_an_address_is_never_published_on_all_nodes() {
+    let private = Port { host_ip: Some([127, 0, 0, 1].into()), ..tcp(5432) };
+    assert_eq!(remedies(ServiceSpec { ports: vec![private], ..spec("db", 1) }, FindingKind::Port), [""; 0]);
+}
+
+#[test]
+fn the_volume_of_a_job_without_a_backup_counts_as_unsaved() {
+    let job = ServiceSpec { job: Some(Job::default()), ..mounting("data", 1) };
+    let mut leader = crate::transfers::running(restarting(RestartCondition::No, job));
+    leader.end_newest(crate::transfers::DB, 1, TaskState::Complete);
+    assert!(without(&leader, "w1").findings.iter().any(|finding| finding.is_unsaved));
+}
+
+#[test]
+fn a_volume_that_only_the_image_declares_is_named_unless_the_service_mounts_it() {
+    for (spec, count) in [(spec("queue", 1), 1), (mounting("data", 1), 0)] {
+        let mut leader = Leader::new();
+        let image = ImageInfo { reference: spec.image.clone(), size_bytes: 1, volumes: vec!["/data".into()] };
+        leader.node(1, Inventory { images: vec![image], ..roomy() });
+        let id = leader.start(1, spec);
+        let prediction = without(&leader, "w1");
+        assert_eq!(
+            texts(&prediction, FindingKind::Volume).iter().filter(|text| text.contains("only its image")).count(),
+            count
+        );
+        assert_eq!(image_volume_warning(&leader.state, leader.service_row(id)).iter().count(), count);
+    }
 }

@@ -76,6 +76,10 @@ pub const EXPECTED: &[&str] = &[
     "volumes deleted by hand",
     "volumes moved",
     "volumes reported",
+    "volumes restored",
+    "volumes saved",
+    "backups deleted",
+    "tasks started after a transfer",
     "updates past their deadline",
     "tasks stopped by the agent at lease end",
 ];

@@ -1,5 +1,6 @@
 //! Faults and user requests as values, and their generation from a seed. `world` applies them.
 
+mod backups;
 mod deploys;
 mod host;
 mod networks;
@@ -10,6 +11,7 @@ mod volumes;
 
 use serde::{Deserialize, Serialize};
 
+pub use backups::BackupRequest;
 pub use deploys::{Defect, updated_spec};
 pub use host::Host;
 pub(crate) use networks::{create_network, remove_network};
@@ -132,6 +134,7 @@ pub fn generate(parameters: &Parameters) -> Vec<ScheduledAction> {
     let mut actions = generator.actions;
     networks::add_networks(parameters, &mut actions);
     volumes::add_volumes(parameters, &mut actions);
+    backups::add_backups(parameters, &mut actions);
     deploys::add_deploys(parameters, &mut actions);
     secrets::add_secrets(parameters, &mut actions);
     restores::add_restores(parameters, &mut actions);

@@ -3,6 +3,7 @@
 //! The checker applies the committed log to a state of its own. It also records what no state keeps: every fencing
 //! token, the last state of each task, the first response to each request, and every process that was started.
 
+pub(crate) mod backups;
 pub(crate) mod data;
 pub(crate) mod deploys;
 mod endpoints;
@@ -46,6 +47,7 @@ pub(crate) struct InvariantChecker {
     started: BTreeSet<TaskId>,
     endpoints: endpoints::EndpointHistory,
     data: data::DataHistory,
+    pub store: backups::Store,
     fencing: fencing::FencingHistory,
     deploys: deploys::DeployHistory,
     pub jobs: jobs::JobHistory,
@@ -64,6 +66,7 @@ pub(crate) fn on_committed(world: &mut World, entry: &CommittedEntry) {
         trace::print_entry(world, entry, &outcome, &changes);
     }
     data::observe(world, action, &outcome, &changes);
+    backups::observe(world, &changes);
     count_changes(world, action, &outcome, &changes);
     fencing::follow(world, &changes);
     if !matches!(action, Action::Plan { .. }) {

@@ -14,7 +14,7 @@ mod transfers;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-use goat_core::codec::FORMAT;
+use goat_core::codec::{FORMAT, SAFETY_FORMAT};
 use goat_core::lease::LeasePolicy;
 use goat_core::lease::proposals::{ProposalKey, ProposalOutcome, ProposalResult};
 use goat_core::lease::tracker::LeaseTracker;
@@ -122,6 +122,11 @@ fn skip_initial_wait(world: &mut World, manager: usize) {
     }
 }
 
+/// Returns the format to which the cluster is raised.
+pub(crate) fn newest_format(world: &World) -> u8 {
+    if world.has_bug(crate::script::Bug::TransfersWithoutSuccessors) { SAFETY_FORMAT } else { FORMAT }
+}
+
 fn bootstrap_cluster(world: &mut World, manager: usize, term: u64) {
     let secret = |text: &str| Secret::new(text.into());
     let authority = Authority { certificate: "certificate-0".into(), key: secret("key-0") };
@@ -129,7 +134,13 @@ fn bootstrap_cluster(world: &mut World, manager: usize, term: u64) {
     log::propose_action(world, manager, term, Action::InitCluster { id: ClusterId::from_bits(1) }, Purpose::Unwatched);
     // The other clusters start with an old format, and some are upgraded later.
     if world.random.once_in(2) {
-        log::propose_action(world, manager, term, Action::SetFormat { format: FORMAT }, Purpose::Unwatched);
+        log::propose_action(
+            world,
+            manager,
+            term,
+            Action::SetFormat { format: newest_format(world) },
+            Purpose::Unwatched,
+        );
     }
     log::propose_action(world, manager, term, Action::InitSecurity { authority, secrets }, Purpose::Unwatched);
     for index in 0..world.script.parameters.managers {

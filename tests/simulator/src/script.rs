@@ -71,10 +71,14 @@ pub enum Bug {
     NoWatchdog,
     /// A retry gets a new request id.
     FreshRequestIds,
+    /// Backups have no life, so that one of an empty start displaces the others.
+    BackupsWithoutLives,
+    /// The cluster stays at the format whose transfers stop tasks without successors, and a paused node takes none back.
+    TransfersWithoutSuccessors,
 }
 
 impl Bug {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
         Self::NoQuorumCheck,
         Self::NewLeaderDoesNotWait,
         Self::KillTakesNoTime,
@@ -84,6 +88,8 @@ impl Bug {
         Self::GapNotNoticed,
         Self::NoWatchdog,
         Self::FreshRequestIds,
+        Self::BackupsWithoutLives,
+        Self::TransfersWithoutSuccessors,
     ];
 }
 

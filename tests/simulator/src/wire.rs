@@ -86,6 +86,8 @@ pub struct TaskData {
     pub service: String,
     /// The volumes and paths that the task creates on its machine's disk.
     pub stored: Vec<String>,
+    /// The lives with which it labels the volumes that it creates.
+    pub lives: Vec<(String, goat_core::model::LifeId)>,
     /// Those that must be there already.
     pub required: Vec<String>,
     /// The sources that only one task may write.

@@ -1,6 +1,8 @@
 //! Samples of the commands and rows of handovers and of the leases of tasks.
 
+use goat_core::codec::SAFETY_FORMAT;
 use goat_core::model::{Handover, OnDisconnect, TaskId, UpdateOrder, Version};
+use goat_core::orchestrator::Policy;
 use goat_core::state::command::{Action, NewTask, Step};
 
 use super::samples::{TASK, new_task, text};
@@ -21,7 +23,9 @@ pub fn actions() -> [Action; 1] {
 pub fn rows() -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut spec = plain_spec("web", 1);
     spec.on_disconnect = Some(OnDisconnect::StopIfIsolated);
-    let mut leader = Leader::running(2, spec);
+    let mut leader = Leader::of_format(SAFETY_FORMAT, Policy::default());
+    leader.nodes(2);
+    leader.start(1, spec);
     leader.update(WEB, |spec| {
         spec.image.push('2');
         spec.labels.insert(text("team"), text("a"));

@@ -3,6 +3,8 @@
 use goat_core::model::backup::BackupMethod;
 use goat_core::model::notice::{Alert, NoticeKind, WebhookChange};
 use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferProgress, TransferWork};
+use goat_core::model::volume::FoundVolume;
+use goat_core::model::{ImageInfo, Inventory, LifeId};
 use goat_core::state::command::Action;
 
 use super::samples::text;
@@ -43,13 +45,50 @@ pub fn actions() -> Vec<Action> {
     [&transfers.map(Action::ChangeTransfers)[..], &notices.map(Action::ChangeWebhook), &others].concat()
 }
 
+/// The commands with the fields of lives.
+pub fn life_actions() -> Vec<Action> {
+    let life = Some(LifeId::from_bits(5));
+    let progress = TransferProgress {
+        life,
+        output: text("output"),
+        earlier_bytes: 3,
+        warning: text("warning"),
+        ..Default::default()
+    };
+    let work = TransferWork::Import { overwrites: true };
+    let start =
+        TransferChange::Start { id: TRANSFER, volumes: vec![text("data")], node: TARGET, work, is_confirmed: true };
+    let found = vec![FoundVolume { name: text("data"), creator: None, is_empty: false, life }];
+    let images = vec![ImageInfo { reference: text("a:1"), size_bytes: 5, volumes: vec![text("/data")] }];
+    let mut with_load = backups::hourly(BackupMethod::Dump { command: vec![text("dump")], service: String::new() });
+    if let Action::ChangeTransfers(TransferChange::SetBackups { settings: Some(settings), .. }) = &mut with_load {
+        settings.load_command = vec![text("load")];
+    }
+    vec![
+        Action::ChangeTransfers(start),
+        Action::ChangeTransfers(TransferChange::Complete { id: TRANSFER, phase: TransferPhase::Finishing, progress }),
+        Action::ReportVolumes { node: TARGET, found },
+        Action::UpdateInventory { node: TARGET, inventory: Inventory { images, ..Inventory::default() } },
+        with_load,
+    ]
+}
+
+/// The row of a move that has successors.
+pub fn held_rows() -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut leader = crate::transfers::running(crate::volumes::mounting("data", 1));
+    start_move(&mut leader);
+    advance_to(&mut leader, TransferPhase::Copying);
+    leader.rows.into_iter().filter(|row| row.1.windows(10).any(|part| part == b"successors")).collect()
+}
+
 /// The rows after a backup with a notice, and after a move.
-pub fn rows() -> Vec<(Vec<u8>, Vec<u8>)> {
-    let mut saved = backups::with_schedule(BackupMethod::Stop);
+pub fn rows(format: u8) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let running = || crate::transfers::running_in(format, crate::volumes::mounting("data", 1));
+    let mut saved = backups::scheduled(running(), BackupMethod::Stop);
     backups::follow_schedule(&mut saved, 1);
     advance_to(&mut saved, TransferPhase::Finishing);
     crate::transfers::report(&mut saved, Err(text("error")));
-    let mut moved = crate::transfers::running(crate::volumes::mounting("data", 1));
+    let mut moved = running();
     start_move(&mut moved);
     advance_to(&mut moved, TransferPhase::Done);
     let is_of_volume = |row: &(Vec<u8>, Vec<u8>)| row.0.windows(4).any(|part| part == b"data");

@@ -12,7 +12,7 @@ use crate::notices::{announce, set_webhook, waiting};
 use crate::support::{HOUR_MS, Leader, Registration, in_utc};
 use crate::volumes::mounting;
 
-fn store() -> BackupStore {
+pub fn store() -> BackupStore {
     BackupStore { repository: "/srv/backups".into(), password_secret: "password".into(), ..Default::default() }
 }
 
@@ -37,7 +37,11 @@ pub fn restore(node: NodeId, overwrites: bool) -> Action {
 }
 
 pub fn with_schedule(method: BackupMethod) -> Leader {
-    let mut leader = running(mounting("data", 1));
+    scheduled(running(mounting("data", 1)), method)
+}
+
+/// Gives the volume `data` of a cluster an hourly backup.
+pub fn scheduled(mut leader: Leader, method: BackupMethod) -> Leader {
     leader.done(crate::files::create("password", 9));
     leader.done(set_webhook());
     leader.done(hourly(method));

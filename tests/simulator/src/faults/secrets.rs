@@ -36,18 +36,7 @@ impl SecretRequest {
         let name = format!("secret{secret}");
         let kind = FileKind::Secret;
         let action = match self {
-            Self::Create { .. } => {
-                let file = StoredFile {
-                    kind,
-                    name,
-                    labels: Default::default(),
-                    created_at_ms: 0,
-                    size_bytes: 1,
-                    sealed: Secret::new("sealed".into()),
-                    key_generation: 0,
-                };
-                Action::ChangeFiles(FileChange::Create { file: Box::new(file) })
-            }
+            Self::Create { .. } => create_secret(name),
             Self::Mount { service, .. } => {
                 let service = state.service_by_name(&ServiceParameters::name(service))?;
                 let mut spec = (*service.spec).clone();
@@ -68,6 +57,19 @@ impl SecretRequest {
         };
         (state.format() >= SAFETY_FORMAT).then_some(action)
     }
+}
+
+pub(super) fn create_secret(name: String) -> Action {
+    let file = StoredFile {
+        kind: FileKind::Secret,
+        name,
+        labels: Default::default(),
+        created_at_ms: 0,
+        size_bytes: 1,
+        sealed: Secret::new("sealed".into()),
+        key_generation: 0,
+    };
+    Action::ChangeFiles(FileChange::Create { file: Box::new(file) })
 }
 
 /// Adds a rotation next to each update, which may fail.

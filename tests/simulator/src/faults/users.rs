@@ -98,7 +98,9 @@ pub enum UserRequest {
         choice: usize,
         worker: usize,
     },
+    /// Cancels any transfer.
     CancelMove,
+    ChangeBackups(super::BackupRequest),
     ChangeSecret(super::SecretRequest),
     /// Sets all services back to the last snapshot. If it is exact, services that the snapshot lacks are removed.
     Restore {

@@ -29,6 +29,12 @@ pub(crate) fn record_copy(world: &mut World, row: &Transfer, source: usize) {
     world.checker.data.copied.extend(row.volumes.iter().map(|name| (name.clone(), (row.id, source))));
 }
 
+/// A restore may put a volume where its copy had moved from.
+pub(crate) fn record_restore(world: &mut World, name: &str) {
+    world.coverage.count("volumes restored");
+    world.checker.data.copied.remove(name);
+}
+
 /// Records the data that a committed command shows or gives up.
 pub(super) fn observe(world: &mut World, action: &Action, outcome: &Outcome, changes: &ChangeSet) {
     let state = &world.checker.committed_state;
@@ -56,7 +62,9 @@ pub(super) fn observe(world: &mut World, action: &Action, outcome: &Outcome, cha
             history.written.remove(name);
             history.copied.remove(name);
         }
-        Action::ChangeTransfers(TransferChange::Complete { phase: TransferPhase::Copying, .. }) => {
+        Action::ChangeTransfers(TransferChange::Complete { id, phase: TransferPhase::Copying, .. })
+            if state.transfer(*id).is_some_and(|row| row.source().is_some()) =>
+        {
             world.coverage.count("volumes moved");
         }
         _ => {}

@@ -1,7 +1,7 @@
 //! The mounts of tasks, for their assignments.
 
 use goat_core::model::{Task, volume};
-use goat_core::state::{State, required_data, volumes_of};
+use goat_core::state::{State, lives_of, required_data, volumes_of};
 
 use crate::wire::TaskData;
 
@@ -17,6 +17,7 @@ pub(super) fn task_data(state: &State, task: &Task) -> Option<TaskData> {
     Some(TaskData {
         service: spec.name.clone(),
         stored: volumes_of(state, task).into_iter().chain(volume::path_mounts(spec).map(source).map(on_disk)).collect(),
+        lives: lives_of(state, task),
         required: required_data(state, task).into_iter().map(|data| on_disk(data.source)).collect(),
         exclusive: volume::exclusive_mounts(spec).map(source).collect(),
         is_contended: is_of_several || [spec, &service.spec].iter().any(|spec| volume::contended_mount(spec).is_some()),

@@ -1,26 +1,120 @@
-//! Moves of volumes. The workers' part takes no time, and its reports go straight to the leader.
+//! Moves, backups and restores of volumes. The workers' part takes no time, and its reports go straight to the leader.
 
-use goat_core::model::NodeId;
-use goat_core::model::transfer::{Transfer, TransferPhase};
+use goat_core::codec::LIVES_FORMAT;
+use goat_core::model::backup::{BackupMethod, BackupSettings};
+use goat_core::model::transfer::{Transfer, TransferPhase, TransferProgress, TransferWork};
+use goat_core::model::{LifeId, NodeId};
 use goat_core::state::command::Action;
-use goat_core::volumes::transfers::{TransferReport, plan_report};
+use goat_core::volumes::catalogue::{StoredBackup, Wanted};
+use goat_core::volumes::transfers::{TransferReport, plan_report, transfers_of};
 
 use crate::invariants;
+use crate::script::Bug;
+use crate::worker::disk::VolumeData;
 use crate::world::{Purpose, World, log};
 
+/// `None` while the workers cannot complete the phase.
+type PhaseResult = Option<Result<(), String>>;
+
 pub(super) fn follow_orders(world: &mut World, manager: usize, term: u64) {
-    for row in world.committed_state().active_transfers().cloned().collect::<Vec<_>>() {
-        let Some(result) = work(world, &row) else { continue };
-        let report =
-            TransferReport { id: row.id, phase: row.phase, progress: Default::default(), result: Some(result) };
+    let state = world.committed_state();
+    let is_ordered = |row: &&Transfer| transfers_of(state, row.node).any(|other| other.id == row.id);
+    for row in state.active_transfers().filter(is_ordered).cloned().collect::<Vec<_>>() {
+        let mut progress = TransferProgress::default();
+        let result = match &row.work {
+            TransferWork::Backup(settings) => back_up(world, &row, settings),
+            TransferWork::Restore { .. } => restore(world, &row, &mut progress),
+            _ => move_volumes(world, &row),
+        };
+        let Some(result) = result else { continue };
+        let report = TransferReport { id: row.id, phase: row.phase, progress, result: Some(result) };
         if let Some(change) = plan_report(&world.managers[manager].state, row.node, &report) {
             log::propose_action(world, manager, term, Action::ChangeTransfers(change), Purpose::Unwatched);
         }
     }
 }
 
-/// Returns the result of the present phase; `None` while the workers cannot complete it.
-fn work(world: &mut World, row: &Transfer) -> Option<Result<(), String>> {
+/// Returns the machine of a transfer's node, if that gets on with its work now.
+fn working_machine(world: &mut World, row: &Transfer) -> Option<usize> {
+    let machine = world.machines.iter().position(|machine| machine.id == row.node && machine.is_responsive())?;
+    (row.phase != TransferPhase::Stopping && world.random.once_in(2)).then_some(machine)
+}
+
+fn is_written(world: &World, machine: usize, name: &String) -> bool {
+    world.machines[machine].mounted_data().any(|(_, data)| data.stored.contains(name))
+}
+
+/// Returns the life that the managers name for a volume; `None` if they know no lives.
+fn life_of(world: &World, name: &str) -> Option<LifeId> {
+    let state = world.committed_state();
+    let has_lives = state.format() >= LIVES_FORMAT && !world.has_bug(Bug::BackupsWithoutLives);
+    state.only_copy(name).ok().map(|copy| copy.life()).filter(|_| has_lives)
+}
+
+fn back_up(world: &mut World, row: &Transfer, settings: &BackupSettings) -> PhaseResult {
+    let machine = working_machine(world, row)?;
+    let name = &row.volumes[0];
+    let life = life_of(world, name);
+    let disk = &world.machines[machine].disk;
+    let data = disk.data.get(name).filter(|_| disk.contents.contains_key(name)).copied();
+    let new = StoredBackup {
+        id: row.id.to_string(),
+        time: "2027-01-01T00:00:00Z".into(),
+        cluster: String::new(),
+        life: life.unwrap_or(LifeId::ADOPTED),
+        is_dump: false,
+        size_bytes: None,
+        is_confirmed: row.is_confirmed || life.is_none(),
+    };
+    if row.phase == TransferPhase::Finishing {
+        invariants::backups::apply_retention(world, name, &new.id, settings.retention);
+        return Some(Ok(()));
+    }
+    let Some(data) = data else { return Some(Err("the volume does not exist".into())) };
+    if row.phase == TransferPhase::Preparing {
+        return Some(if new.is_confirmed {
+            Ok(())
+        } else {
+            world.checker.store.catalogue(name).check_life(name, new.life)
+        });
+    }
+    if settings.method == BackupMethod::Stop && is_written(world, machine, name) {
+        return None;
+    }
+    if !world.is_healed && world.random.once_in(10) {
+        return Some(Err("the store is full".into()));
+    }
+    invariants::backups::add(world, name, new, data.origin);
+    Some(Ok(()))
+}
+
+fn restore(world: &mut World, row: &Transfer, progress: &mut TransferProgress) -> PhaseResult {
+    let machine = working_machine(world, row)?;
+    let name = &row.volumes[0];
+    let saved_life = world.committed_state().backups_of(name).and_then(|known| known.saved_life());
+    let wanted =
+        Wanted { volume: name, id: "", cluster: "", life: saved_life.or(life_of(world, name)), is_dump: false };
+    let (life, origin) = match world.checker.store.download(row.id, wanted) {
+        Ok(found) => found,
+        Err(error) => return Some(Err(error)),
+    };
+    progress.life = Some(life);
+    if row.phase == TransferPhase::Copying {
+        if is_written(world, machine, name) {
+            return None;
+        }
+        let has_lives = world.committed_state().format() >= LIVES_FORMAT;
+        let disk = &mut world.machines[machine].disk;
+        // Docker cannot change the labels of a volume.
+        let kept = disk.data.get(name).filter(|_| disk.contents.contains_key(name)).map(|data| data.label);
+        disk.data.insert(name.clone(), VolumeData { origin, label: kept.unwrap_or(Some(life).filter(|_| has_lives)) });
+        disk.contents.entry(name.clone()).or_insert(row.node);
+        invariants::data::record_restore(world, name);
+    }
+    Some(Ok(()))
+}
+
+fn move_volumes(world: &mut World, row: &Transfer) -> PhaseResult {
     let find = |node: NodeId| world.machines.iter().position(|machine| machine.id == node && machine.is_responsive());
     let source = find(row.source()?)?;
     let target = find(row.node)?;
@@ -39,6 +133,10 @@ fn work(world: &mut World, row: &Transfer) -> Option<Result<(), String>> {
             return None;
         }
         world.machines[target].disk.contents.extend(row.volumes.iter().map(|name| (name.clone(), row.node)));
+        for name in &row.volumes {
+            let data = world.machines[source].disk.data.get(name).copied();
+            world.machines[target].disk.data.extend(data.map(|data| (name.clone(), data)));
+        }
         invariants::data::record_copy(world, row, source);
     }
     Some(Ok(()))

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use goat_core::model::volume::{self, FoundVolume};
-use goat_core::model::{Desired, NodeId, TaskId};
+use goat_core::model::{Desired, LifeId, NodeId, TaskId};
 use goat_core::state::command::Action;
 use goat_core::state::is_new_volume;
 
@@ -17,8 +17,19 @@ use crate::world::{Purpose, World, log};
 pub(crate) struct Disk {
     /// The volumes and the path records with data, and the node that has created each.
     pub contents: BTreeMap<String, NodeId>,
+    /// The data in each volume. An entry outlives the volume, for a user who brings it back by hand.
+    pub data: BTreeMap<String, VolumeData>,
     /// The mounts of the tasks that were started here.
     pub mounted: BTreeMap<TaskId, TaskData>,
+}
+
+/// The data in a copy of a volume, as only the simulator knows it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct VolumeData {
+    /// The task whose empty start has begun it.
+    pub origin: TaskId,
+    /// The life in the volume's labels.
+    pub label: Option<LifeId>,
 }
 
 impl Machine {
@@ -66,6 +77,10 @@ pub(super) fn mount(world: &mut World, worker: usize, task: TaskId) -> bool {
     invariants::data::check_start(world, worker, task, &data);
     let disk = &mut world.machines[worker].disk;
     for name in &data.stored {
+        if !disk.contents.contains_key(name) {
+            let label = data.lives.iter().find(|(other, _)| other == name).map(|(_, life)| *life);
+            disk.data.insert(name.clone(), VolumeData { origin: task, label });
+        }
         disk.contents.entry(name.clone()).or_insert(node);
     }
     disk.mounted.insert(task, data);
@@ -79,7 +94,7 @@ pub(crate) fn report(world: &mut World, manager: usize, term: u64, node: NodeId)
         name: name.clone(),
         creator: Some(*creator).filter(|_| volume::split_path_record(name).is_none()),
         is_empty: false,
-        life: None,
+        life: machine.disk.data.get(name).and_then(|data| data.label),
     });
     let found: Vec<_> = found.filter(|found| is_new_volume(&world.managers[manager].state, node, found)).collect();
     if !found.is_empty() {

@@ -168,6 +168,7 @@ fn build_action(world: &World, manager: usize, request_index: usize) -> Option<A
         UserRequest::CancelMove => {
             Action::ChangeTransfers(TransferChange::Cancel { id: state.active_transfers().next()?.id })
         }
+        UserRequest::ChangeBackups(request) => request.action(state, node, TransferId::from_bits(number))?,
         UserRequest::ChangeSecret(request) => request.action(state)?,
         UserRequest::Restore { is_exact } => restore_action(world.snapshot.as_ref()?, state, is_exact)?,
         UserRequest::RotateSecret => Action::RotateJoinSecret { role: JoinRole::Worker, secret: secret() },
@@ -175,7 +176,7 @@ fn build_action(world: &World, manager: usize, request_index: usize) -> Option<A
             let authority = Authority { certificate: format!("certificate-{number}"), key: secret() };
             Action::AnnounceAuthority { authority }
         }
-        UserRequest::RaiseFormat => Action::SetFormat { format: goat_core::codec::FORMAT },
+        UserRequest::RaiseFormat => Action::SetFormat { format: crate::leader::newest_format(world) },
         UserRequest::CreateNetwork { network } => create_network(network),
         UserRequest::RemoveNetwork { network } => remove_network(network),
     })

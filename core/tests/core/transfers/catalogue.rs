@@ -1,0 +1,86 @@
+//! The retention of backups, and the choice of one for a restore.
+
+use goat_core::model::LifeId;
+use goat_core::model::backup::Retention;
+use goat_core::volumes::catalogue::{Catalogue, StoredBackup, Wanted};
+
+const FIRST: LifeId = LifeId::from_bits(1);
+const SECOND: LifeId = LifeId::from_bits(2);
+
+/// Returns a backup of files, whose id is its time.
+fn backup(time: &str, size_bytes: u64) -> StoredBackup {
+    StoredBackup {
+        id: time.into(),
+        time: format!("{time}:00:00.5+02:00"),
+        cluster: "own".into(),
+        life: FIRST,
+        is_dump: false,
+        size_bytes: Some(size_bytes),
+        is_confirmed: false,
+    }
+}
+
+/// Returns the ids that stay after the last backup.
+fn kept(backups: &[StoredBackup], retention: Retention) -> Vec<&str> {
+    let catalogue = Catalogue(backups.to_vec());
+    let expired = catalogue.expired(backups.last().expect("there is a new one"), retention);
+    backups.iter().filter(|backup| !expired.contains(backup)).map(|backup| backup.id.as_str()).collect()
+}
+
+fn last(count: u32) -> Retention {
+    Retention { last: count, ..Retention::default() }
+}
+
+fn chosen(backups: &[StoredBackup], id: &str, life: LifeId) -> Result<String, String> {
+    let wanted = Wanted { volume: "data", id, cluster: "own", life: Some(life), is_dump: false };
+    Catalogue(backups.to_vec()).choose(wanted).map(|backup| backup.id.clone())
+}
+
+#[test]
+fn each_rule_keeps_the_newest_backup_of_its_periods() {
+    // 2027-01-03 is the Sunday of the last week of 2026.
+    let times = ["2026-11-30T03", "2026-12-27T03", "2026-12-31T03", "2027-01-03T03", "2027-01-04T03", "2027-01-04T15"];
+    let backups = times.map(|time| backup(time, 100));
+    let none = Retention::default();
+    assert_eq!(kept(&backups, none), times);
+    assert_eq!(kept(&backups, last(2)), times[4..]);
+    assert_eq!(kept(&backups, Retention { daily: 2, ..none }), [times[3], times[5]]);
+    assert_eq!(kept(&backups, Retention { weekly: 3, ..none }), [times[1], times[3], times[5]]);
+    assert_eq!(kept(&backups, Retention { last: 2, monthly: 3, ..none }), [times[0], times[2], times[4], times[5]]);
+}
+
+#[test]
+fn a_backup_displaces_none_of_another_life_or_cluster() {
+    let of_first = backup("2027-01-01T01", 100);
+    let foreign = StoredBackup { life: SECOND, cluster: "other".into(), ..backup("2027-01-01T02", 100) };
+    let new = StoredBackup { life: SECOND, ..backup("2027-01-01T03", 100) };
+    assert!(Catalogue(vec![of_first.clone()]).check_life("data", SECOND).is_err());
+    let backups = [of_first, foreign, new];
+    assert_eq!(kept(&backups, last(1)).len(), 3);
+    assert_eq!(chosen(&backups, "", FIRST).as_deref(), Ok("2027-01-01T01"));
+}
+
+#[test]
+fn small_backups_displace_none_and_are_restored_only_by_their_id() {
+    let mut backups = vec![backup("2027-01-01T01", 100), backup("2027-01-01T02", 24), backup("2027-01-01T03", 24)];
+    assert_eq!(kept(&backups, last(1)).len(), 3);
+    assert!(chosen(&backups, "", FIRST).is_err_and(|text| text.ends_with("has 100 B; choose one with --backup")));
+    assert_eq!(chosen(&backups, "2027-01-01T03", FIRST).as_deref(), Ok("2027-01-01T03"));
+    backups.push(StoredBackup { is_confirmed: true, ..backup("2027-01-01T04", 24) });
+    assert_eq!(kept(&backups, last(2)).len(), 4, "small ones take no place, and go with the good one before them");
+    backups.push(backup("2027-01-01T05", 24));
+    assert_eq!(kept(&backups, last(2)), ["2027-01-01T04", "2027-01-01T05"]);
+}
+
+#[test]
+fn a_dump_is_not_compared_with_files() {
+    let backups = [backup("2027-01-01T01", 1_000), StoredBackup { is_dump: true, ..backup("2027-01-01T02", 1) }];
+    assert_eq!(Catalogue(backups.to_vec()).larger_before(&backups[1]), None);
+}
+
+#[test]
+fn the_new_backup_stays_although_its_clock_is_behind() {
+    let new = backup("2020-01-01T01", 100);
+    let catalogue = Catalogue(vec![new.clone(), backup("2027-01-01T01", 100)]);
+    assert_eq!(catalogue.expired(&new, last(1)), Vec::<&StoredBackup>::new());
+}

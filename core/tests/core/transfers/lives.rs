@@ -1,0 +1,147 @@
+//! The lives of volumes: what begins and what continues one, and the backups after an empty start.
+
+use goat_core::codec::{FORMAT, SAFETY_FORMAT};
+use goat_core::model::backup::BackupMethod;
+use goat_core::model::notice::NoticeKind;
+use goat_core::model::transfer::{TransferChange, TransferPhase, TransferProgress, TransferWork};
+use goat_core::model::volume::FoundVolume;
+use goat_core::model::{LifeId, TransferId};
+use goat_core::problems::backups::backup_warnings;
+use goat_core::state::command::Action;
+use goat_core::volumes::transfers::plan_timed;
+
+use super::backups::{follow_schedule, restore, scheduled, with_schedule};
+use super::{SOURCE, TARGET, TRANSFER, advance_to, lose, running, running_in, start_move};
+use crate::notices::waiting;
+use crate::support::{HOUR_MS, Leader, Registration};
+use crate::volumes::mounting;
+
+const SECOND: TransferId = TransferId::from_bits(2);
+
+fn life(leader: &Leader) -> LifeId {
+    leader.state.only_copy("data").expect("one copy is in use").life()
+}
+
+fn warnings(leader: &Leader) -> String {
+    backup_warnings(&leader.state, leader.now_ms).join("\n")
+}
+
+/// Completes all phases of the second transfer with this progress.
+fn complete_second(leader: &mut Leader, progress: &TransferProgress) {
+    for phase in [TransferPhase::Preparing, TransferPhase::Copying, TransferPhase::Finishing] {
+        leader.done(Action::ChangeTransfers(TransferChange::Complete {
+            id: SECOND,
+            phase,
+            progress: progress.clone(),
+        }));
+        leader.run_workers();
+    }
+    assert_eq!(leader.state.transfer(SECOND).map(|row| row.phase), Some(TransferPhase::Done));
+}
+
+/// Saves the volume, loses its node, and lets its task start empty on the other one. Returns the life that was saved.
+fn start_empty(leader: &mut Leader) -> LifeId {
+    follow_schedule(leader, 1);
+    advance_to(leader, TransferPhase::Done);
+    let saved = life(leader);
+    lose(leader, SOURCE);
+    assert!(warnings(leader).ends_with("run `goatctl volume restore data --force`"), "{}", warnings(leader));
+    leader.done(Action::RemoveVolume { name: "data".into(), node: SOURCE });
+    leader.run_workers();
+    saved
+}
+
+/// Lets the next scheduled time pass, and returns whether a backup has started.
+fn starts_backup(leader: &mut Leader) -> bool {
+    leader.advance_clock(HOUR_MS);
+    let id = TransferId::from_bits(leader.now_ms);
+    leader.done(Action::ChangeTransfers(plan_timed(&leader.state, leader.now_ms, id).expect("one is due")));
+    leader.state.transfer(id).is_some()
+}
+
+#[test]
+fn a_move_continues_a_life() {
+    let mut leader = running(mounting("data", 1));
+    let before = life(&leader);
+    start_move(&mut leader);
+    advance_to(&mut leader, TransferPhase::Done);
+    assert_eq!(life(&leader), before);
+    assert_ne!(before, LifeId::ADOPTED);
+}
+
+#[test]
+fn nothing_is_saved_after_an_empty_start_until_the_volume_is_restored() {
+    let mut upgraded = scheduled(running_in(SAFETY_FORMAT, mounting("data", 1)), BackupMethod::Pause);
+    upgraded.done(Action::SetFormat { format: FORMAT });
+    for mut leader in [with_schedule(BackupMethod::Pause), upgraded] {
+        let saved = start_empty(&mut leader);
+        assert_ne!(life(&leader), saved);
+        assert!(warnings(&leader).contains("as after an empty start"), "{}", warnings(&leader));
+        assert!(!starts_backup(&mut leader));
+        let Action::ChangeTransfers(TransferChange::Start { volumes, work, .. }) = restore(TARGET, true) else {
+            unreachable!()
+        };
+        leader.done(Action::ChangeTransfers(TransferChange::start(SECOND, volumes, TARGET, work)));
+        complete_second(&mut leader, &TransferProgress { life: Some(saved), ..Default::default() });
+        assert_eq!(life(&leader), saved);
+        assert_eq!(leader.state.backups_of("data").map(|row| &row.failure), Some(&None));
+        assert!(starts_backup(&mut leader));
+    }
+}
+
+#[test]
+fn a_confirmed_backup_lets_the_schedule_save_the_new_life() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    start_empty(&mut leader);
+    let settings = leader.state.backups_of("data").expect("it has a schedule").settings.clone();
+    let start = |is_confirmed| {
+        let work = TransferWork::Backup(Box::new(settings.clone()));
+        Action::ChangeTransfers(TransferChange::Start {
+            id: SECOND,
+            volumes: vec!["data".into()],
+            node: TARGET,
+            work,
+            is_confirmed,
+        })
+    };
+    assert!(leader.refused(start(false)).to_string().ends_with("`goatctl volume backup data --confirm`"));
+    leader.done(start(true));
+    complete_second(&mut leader, &TransferProgress::default());
+    assert_eq!(warnings(&leader), "");
+    assert!(starts_backup(&mut leader));
+}
+
+#[test]
+fn a_backup_that_is_far_smaller_is_reported() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    follow_schedule(&mut leader, 1);
+    advance_to(&mut leader, TransferPhase::Finishing);
+    let progress = TransferProgress { snapshot: "ab".into(), earlier_bytes: 5 << 20, ..Default::default() };
+    leader.done(Action::ChangeTransfers(TransferChange::Complete {
+        id: TRANSFER,
+        phase: TransferPhase::Finishing,
+        progress,
+    }));
+    assert!(
+        warnings(&leader).starts_with("the last backup of data has 0 B, and an earlier one 5.0 MiB"),
+        "{}",
+        warnings(&leader)
+    );
+    assert_eq!(waiting(&leader), [NoticeKind::BackupShrunk]);
+}
+
+#[test]
+fn a_label_names_the_life_of_a_volume_only_if_the_state_has_none() {
+    let mut leader = Leader::new();
+    let node = leader.register(Registration::current(1));
+    for bits in [7, 8] {
+        let found = FoundVolume {
+            name: "data".into(),
+            creator: Some(node),
+            is_empty: false,
+            life: Some(LifeId::from_bits(bits)),
+        };
+        leader.done(Action::ReportVolumes { node, found: vec![found] });
+        assert_eq!(life(&leader), LifeId::from_bits(7));
+    }
+}

@@ -1,0 +1,183 @@
+//! A service that is healthy before a transfer is healthy after it.
+
+use goat_core::model::backup::BackupMethod;
+use goat_core::model::node::{DISK_PRESSURE, FORMAT_LABEL};
+use goat_core::model::transfer::{TransferChange, TransferPhase};
+use goat_core::model::{Availability, Inventory, Mode, Mount, RestartCondition, ServiceSpec, TaskState};
+use goat_core::state::command::Action;
+use goat_core::volumes::transfers::{MoveRequest, plan_move};
+
+use super::backups::{follow_schedule, scheduled, with_schedule};
+use super::{DB, SOURCE, TARGET, TRANSFER, advance_to, home, phase, report, running, start_move};
+use crate::support::{Leader, Registration, plain_spec, restarting, roomy, tcp};
+use crate::volumes::mounting;
+
+fn pause(leader: &mut Leader) {
+    leader.done(Action::SetAvailability { node: SOURCE, availability: Availability::Pause });
+}
+
+fn fill_disk(leader: &mut Leader) {
+    let inventory = Inventory { conditions: [DISK_PRESSURE.into()].into(), ..roomy() };
+    leader.done(Action::UpdateInventory { node: SOURCE, inventory });
+}
+
+fn error(leader: &Leader) -> String {
+    leader.state.transfer(TRANSFER).and_then(|row| row.error.clone()).expect("it has failed")
+}
+
+#[test]
+fn a_task_runs_again_after_a_backup_on_a_paused_or_full_node() {
+    for change in [pause, fill_disk] {
+        for mode in [Mode::Replicated { replicas: 1 }, Mode::Global] {
+            let mut leader = Leader::new();
+            leader.register(Registration::current(SOURCE.bits()));
+            leader.start(1, ServiceSpec { mode, ..mounting("data", 1) });
+            let mut leader = scheduled(leader, BackupMethod::Stop);
+            change(&mut leader);
+            follow_schedule(&mut leader, 1);
+            advance_to(&mut leader, TransferPhase::Copying);
+            leader.run_workers();
+            assert_eq!(leader.picture(DB), ["1 starting w1"], "it is held while the files are read");
+            advance_to(&mut leader, TransferPhase::Done);
+            leader.run_workers();
+            assert_eq!(leader.picture(DB), ["1 running w1"]);
+        }
+    }
+}
+
+#[test]
+fn a_task_returns_to_a_paused_or_full_source_if_its_move_fails() {
+    for change in [pause, fill_disk] {
+        let mut leader = running(mounting("data", 1));
+        change(&mut leader);
+        start_move(&mut leader);
+        advance_to(&mut leader, TransferPhase::Copying);
+        assert_eq!(leader.state.volumes().get("data", TARGET), None, "the successor has not created the volume");
+        report(&mut leader, Err("no space".into()));
+        leader.run_workers();
+        assert_eq!(leader.picture(DB), ["1 running w1"]);
+    }
+}
+
+#[test]
+fn nothing_stops_if_one_successor_cannot_be_prepared() {
+    let mut leader = running(mounting("data", 2));
+    let tasks = [1, 2].map(|slot| leader.newest(DB, slot).id);
+    start_move(&mut leader);
+    report(&mut leader, Ok(()));
+    leader.report(leader.newest(DB, 1).id, TaskState::Starting);
+    leader.settle();
+    leader.fail(leader.newest(DB, 2).id, "secret-missing");
+    leader.run_workers_after(600_000);
+    assert_eq!(error(&leader), "db.2 could not start again on w2, so nothing was stopped: secret-missing");
+    assert!(tasks.iter().all(|id| leader.task(*id).is_ready()));
+    assert_eq!(leader.nodes_of(DB), [SOURCE].into());
+    leader.assert_settled();
+}
+
+#[test]
+fn no_other_service_takes_the_port_of_a_stopped_task() {
+    let publishing = |spec: ServiceSpec| ServiceSpec { ports: vec![tcp(5432)], ..spec };
+    let mut leader = scheduled(running(publishing(mounting("data", 1))), BackupMethod::Stop);
+    let rival = leader.start(2, publishing(plain_spec("rival", 2)));
+    follow_schedule(&mut leader, 1);
+    advance_to(&mut leader, TransferPhase::Done);
+    leader.run_workers();
+    assert_eq!((leader.picture(DB), leader.state.running(rival)), (vec!["1 running w1".into()], 1));
+}
+
+#[test]
+fn an_update_in_progress_continues_after_a_backup() {
+    let mut leader = with_schedule(BackupMethod::Stop);
+    follow_schedule(&mut leader, 1);
+    leader.update(DB, |spec| spec.image = "app:2".into());
+    leader.settle();
+    advance_to(&mut leader, TransferPhase::Done);
+    leader.run_workers_for(60_000, 10_000);
+    let task = leader.newest(DB, 1);
+    assert_eq!((task.state, task.spec_version), (TaskState::Running, leader.service_row(DB).spec_version));
+}
+
+#[test]
+fn a_backup_does_not_stop_a_task_with_an_anonymous_volume() {
+    let mut spec = mounting("data", 1);
+    spec.mounts.extend(mounting("", 1).mounts.into_iter().map(|mount| Mount { target: "/cache".into(), ..mount }));
+    let mut leader = scheduled(running(spec), BackupMethod::Stop);
+    let task = leader.newest(DB, 1).id;
+    follow_schedule(&mut leader, 1);
+    report(&mut leader, Ok(()));
+    assert!(error(&leader).ends_with("give that volume a name, or use --pause or --dump"), "{}", error(&leader));
+    assert!(leader.task(task).is_ready());
+}
+
+#[test]
+fn a_backup_waits_for_a_step_that_another_service_awaits() {
+    let mut leader = scheduled(running(restarting(RestartCondition::No, mounting("data", 1))), BackupMethod::Stop);
+    let mut web = plain_spec("web", 1);
+    web.placement.after = vec!["db".into()];
+    leader.start(2, web);
+    follow_schedule(&mut leader, 1);
+    report(&mut leader, Ok(()));
+    assert_eq!(phase(&leader), TransferPhase::Preparing);
+    leader.report(leader.newest(DB, 1).id, TaskState::Complete);
+    advance_to(&mut leader, TransferPhase::Done);
+    leader.run_workers();
+    assert_eq!(leader.picture(DB), ["1 complete w1"]);
+}
+
+#[test]
+fn an_older_agent_gets_no_task_before_the_volume() {
+    let mut leader = running(mounting("data", 1));
+    leader.register(Registration::numbered(TARGET.bits()).labelled(FORMAT_LABEL, "13"));
+    start_move(&mut leader);
+    advance_to(&mut leader, TransferPhase::Copying);
+    assert_eq!(leader.state.tasks_of_node(TARGET).count(), 0);
+    advance_to(&mut leader, TransferPhase::Done);
+    leader.run_workers();
+    assert_eq!(leader.picture(DB), ["1 running w2"]);
+}
+
+/// Returns a cluster in which `db` has joined the namespace of `vpn`, service 2, on the first node.
+fn with_owner() -> Leader {
+    let mut leader = Leader::new();
+    leader.register(Registration::current(SOURCE.bits()));
+    let mut follower = mounting("data", 1);
+    follower.container.namespaces.insert("net".into(), "service:vpn".into());
+    leader.service(1, follower);
+    leader.start(2, plain_spec("vpn", 1));
+    leader.register(Registration::current(TARGET.bits()));
+    leader
+}
+
+#[test]
+fn an_owner_stays_with_the_volume_of_its_follower() {
+    let mut leader = with_owner();
+    let vpn = leader.state.service_by_name("vpn").expect("it exists").id;
+    leader.update(vpn, |spec| spec.image = "vpn:2".into());
+    leader.run_workers_for(60_000, 10_000);
+    assert_eq!(leader.picture(vpn), ["1 running w1"]);
+    leader.fail(leader.newest(vpn, 1).id, "exit");
+    leader.run_workers_after(60_000);
+    assert_eq!(leader.picture(vpn), ["1 running w1"]);
+}
+
+#[test]
+fn the_tasks_of_a_namespace_move_together_or_not_at_all() {
+    let mut leader = with_owner();
+    let vpn = leader.state.service_by_name("vpn").expect("it exists").id;
+    let request = MoveRequest { volumes: ["data".into()].into(), to: Some(TARGET), ..MoveRequest::default() };
+    let refusal = plan_move(&leader.state, TRANSFER, &request).expect_err("it needs the user's word");
+    assert!(refusal.contains("share a namespace with vpn"), "{refusal}");
+    let mut cancelled = with_owner();
+    for leader in [&mut leader, &mut cancelled] {
+        start_move(leader);
+        advance_to(leader, TransferPhase::Copying);
+    }
+    advance_to(&mut leader, TransferPhase::Done);
+    cancelled.done(Action::ChangeTransfers(TransferChange::Cancel { id: TRANSFER }));
+    for (mut leader, node, picture) in [(leader, TARGET, "1 running w2"), (cancelled, SOURCE, "1 running w1")] {
+        leader.run_workers();
+        assert_eq!(home(&leader), node);
+        assert_eq!([DB, vpn].map(|id| leader.picture(id)), [[picture]; 2]);
+    }
+}
