@@ -2,18 +2,35 @@
 
 import contextlib
 import json
+import os
 from collections.abc import Iterator
 from pathlib import Path
 
 from support.clients import own_address
 from support.programs import run, started
-from support.waiting import wait_for_port
+from support.waiting import wait_for_port, wait_until
 
 PASSWORD = "correct horse"
 
 
 def restic(store: object, *words: object) -> str:
     return run("restic", "--no-cache", "--repo", store, *words, env={"RESTIC_PASSWORD": PASSWORD})
+
+
+@contextlib.contextmanager
+def locked(store: Path) -> Iterator[None]:
+    """Locks a store exclusively, with a restic that waits for a new password. It is killed at the end, and leaves its lock."""
+    pipe = store.parent / "new-password"
+    os.mkfifo(pipe)
+    command = ["restic", "--no-cache", "--repo", store, "key", "passwd", "--new-password-file", pipe]
+    with started(*command, log=store.parent / "lock.log", env={"RESTIC_PASSWORD": PASSWORD}):
+        wait_until("restic has locked the store", lambda: locks(store))
+        yield
+    pipe.unlink()
+
+
+def locks(store: Path) -> list[Path]:
+    return [path for path in (store / "locks").iterdir() if "tmp" not in path.name]
 
 
 @contextlib.contextmanager

@@ -9,9 +9,14 @@ from pathlib import Path
 import pytest
 from support.cluster import WORKERS, Cluster
 from support.programs import expect
+from support.restic import PASSWORD
 from support.site import FIRST_LINE, Site, deployed_site, site_cluster
 
-pytestmark = [pytest.mark.docker, pytest.mark.requires("docker")]
+pytestmark = [pytest.mark.docker, pytest.mark.requires("docker", "restic")]
+
+# The commands of docs/moving-data.md.
+DUMP = "pg_dump -U postgres -Fc app"
+LOAD = "pg_restore -U postgres -d app --clean --if-exists --single-transaction"
 
 
 @pytest.fixture(scope="module")
@@ -73,6 +78,31 @@ def test_a_changed_line_is_served_with_the_same_rows_and_uploads(site: Site) -> 
     assert site.row_counts() == rows
     assert site.upload_checksums() == uploads
     assert site.run_task("kept.bin") == uploads["documents/kept.bin"]
+
+
+def test_the_backups_of_the_manual_bring_back_all_rows_and_uploads(site: Site, cluster: Cluster, directory: Path) -> None:
+    path = site.publish("saved", "A saved page")
+    site.upload("saved.bin", random_content(3))
+    rows = site.row_counts()
+    uploads = site.upload_checksums()
+    cluster.goatctl("secret", "create", "backup-password", "-", stdin=PASSWORD)
+    store = ["--store", directory / "store", "--password-secret", "backup-password", "--monitor", "0"]
+    cluster.goatctl("volume", "backup", "site_pgdata", "--dump", DUMP, "--load", LOAD, *store)
+    cluster.goatctl("volume", "backup", "site_media", "--pause", *store)
+
+    site.query("UPDATE wagtailcore_page SET title = 'A mistake' WHERE slug = 'saved'; DELETE FROM editor_checksum")
+    site.publish("later", "A later page")
+    site.upload("later.bin", random_content(4))
+    for volume in ("site_pgdata", "site_media"):
+        cluster.goatctl("volume", "restore", volume, "--force", "--monitor", "0")
+
+    assert site.row_counts() == rows
+    assert site.upload_checksums() == uploads
+    expect(site.page(path), "<h1>A saved page</h1>")
+
+    # psql skips each table that exists, and ends with 0.
+    cluster.goatctl("volume", "backup", "site_pgdata", "--dump", "pg_dumpall -U postgres")
+    expect(cluster.refusal("volume", "restore", "site_pgdata", "--force", "--load", "psql -U postgres"), "already exists")
 
 
 def test_the_site_answers_while_the_leader_is_killed(site: Site, cluster: Cluster) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.cluster import SHELL, Cluster, docker_cluster
+from support.cluster import SHELL, WORKERS, Cluster, docker_cluster
 from support.programs import expect, run
 from support.sample_data import (
     HOLE_BYTES,
@@ -143,3 +143,36 @@ def test_a_drain_takes_the_volumes_along(cluster: Cluster) -> None:
     wait_for_writer(cluster)
     cluster.goatctl("node", "activate", source)
     cluster.remove_spare_copies()
+
+
+def test_data_that_only_the_image_declares_is_named_and_gets_no_second_replica(cluster: Cluster) -> None:
+    for worker in WORKERS:
+        cluster.docker(worker, "/images/create?fromSrc=-&repo=queue:1&changes=VOLUME%20/data", "-X", "POST", "-T", cluster.root / "image.tar")
+    command = ["queue:1", "--", "sh", "-c", "trap exit TERM; while sleep 0.1; do :; done"]
+    created = cluster.attempt("service", "create", "--name", "queue", "--monitor", "2s", *command)
+    expect(created.stderr, 'the image of queue keeps data in "/data"')
+    (loss,) = cluster.what_if(cluster.running("queue")[0]["node"])["losses"]
+    remedies = {finding["kind"]: finding["remedy"] for finding in loss["findings"]}
+    expect(remedies["service"], "# no remedy", "/data")
+    cluster.goatctl(*shlex.split(remedies["volume"].replace("VOLUME", "queued"))[1:], "--monitor", "0")
+    assert "only its image" not in cluster.refusal("what-if")
+
+
+def test_the_remedy_for_a_port_keeps_its_protocol_and_none_opens_a_private_one(cluster: Cluster) -> None:
+    cluster.create_container_service("dns", ":", "--publish", "5353:53/udp", "--publish", "127.0.0.1:5432:5432")
+
+    def port_findings() -> list[dict[str, str]]:
+        (loss,) = cluster.what_if(cluster.running("dns")[0]["node"])["losses"]
+        return [finding for finding in loss["findings"] if finding["kind"] == "port"]
+
+    (finding,) = port_findings()
+    cluster.goatctl(*shlex.split(finding["remedy"])[1:], "--monitor", "0")
+    assert port_findings() == []
+    expect(cluster.goatctl("service", "inspect", "dns"), "127.0.0.1:5432", "53/udp")
+
+
+def test_the_loss_of_the_unsaved_volume_of_a_job_is_not_survived(cluster: Cluster) -> None:
+    job = ["--mode", "replicated-job", "--schedule", "0 3 * * *", "--mount", "ledger:/data"]
+    cluster.goatctl("service", "create", "--name", "billing", *job, SHELL, "--", "touch", "/data/entry")
+    cluster.goatctl("job", "run", "billing")
+    assert not cluster.what_if(cluster.node_of("ledger"))["survives"]

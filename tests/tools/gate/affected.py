@@ -38,6 +38,8 @@ FEATURES = {
     r"volume|node_data": ["tests/harm::volumes"],
     r"transfer|tree-copy|what_if": ["scenarios/volumes/moves"],
     r"backups?\.rs|restic": ["scenarios/volumes/backups"],
+    r"catalogue|retention|volume/(import|export|restore)|transfers/(import|tar|output)": ["scenarios/volumes/lives"],
+    r"successors|namespaces|pins": ["scenarios/volumes/stops"],
     r"webhook|notice|alert": ["scenarios/services/notices"],
     r"route|worker/proxy|sites": ["scenarios/routes/protocols"],
     r"acme|certificate": ["scenarios/routes/certificates"],

@@ -1,0 +1,171 @@
+"""An empty start, a program that loses its data, and the loss of a node cost no backup. Files go into a volume and out of it."""
+
+import json
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from support.cluster import Cluster, docker_cluster
+from support.programs import expect, run
+from support.restic import PASSWORD, locks, restic
+from support.sample_data import (
+    add_odd_files,
+    assert_odd_files,
+    create_db_with_odd_files,
+    differences,
+)
+from support.waiting import wait_until
+
+pytestmark = [pytest.mark.docker, pytest.mark.requires("restic", "rsync")]
+
+# Like a database, it initializes an empty directory, and its dump is never empty.
+DATABASE = "[ -e /data/db ] || echo none >/data/db"
+DUMP = ["--dump", "cat /data/db"]
+LOAD = "sh -c 'cat >/data/db'"
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(programs: Path) -> Iterator[Cluster]:
+    with docker_cluster(programs) as cluster:
+        cluster.goatctl("secret", "create", "password", "-", stdin=PASSWORD)
+        yield cluster
+
+
+@pytest.fixture
+def cluster(shared_cluster: Cluster) -> Cluster:
+    """The shared cluster, whole, and without services, volumes and settings for backups."""
+    shared_cluster.repair()
+    shared_cluster.remove_services()
+    shared_cluster.goatctl("volume", "backup", "data", "--forget")
+    shared_cluster.remove_volumes()
+    return shared_cluster
+
+
+def create_database(cluster: Cluster, rows: str) -> None:
+    cluster.create_container_service("db", DATABASE, "--mount", "data:/data")
+    wait_until("db has started", lambda: rows_of(cluster))
+    if rows:
+        (cluster.files("data") / "db").write_text(rows)
+
+
+def rows_of(cluster: Cluster) -> str:
+    return cluster.goatctl("exec", "db.1", "cat", "/data/db")
+
+
+def back_up(cluster: Cluster, *options: object) -> str:
+    """Returns what goatctl has printed on its error output."""
+    ended = cluster.attempt("volume", "backup", "data", "--monitor", "0", *options)
+    assert ended.returncode == 0, ended.stderr
+    return ended.stderr
+
+
+def store_flags(directory: Path) -> list[object]:
+    return ["--store", directory / "store", "--password-secret", "password"]
+
+
+def life_of(cluster: Cluster) -> str:
+    (life,) = [row["life"] for row in cluster.read("volume", "inspect", "data") if not row["spare"]]
+    return str(life)
+
+
+def test_an_empty_start_is_not_saved_until_its_data_is_back_or_confirmed(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "rows")
+    back_up(cluster, *DUMP, "--keep-last", 1, *store_flags(directory))
+    first_life = life_of(cluster)
+    labels = json.loads(cluster.docker(cluster.node_of("data"), "/volumes/data"))["Labels"]
+    assert labels["io.goat.life"] == first_life
+
+    cluster.remove_services()
+    cluster.remove_volumes()
+    create_database(cluster, "")
+    expect(cluster.goatctl("status"), "as after an empty start", "goatctl volume restore data --force")
+    expect(cluster.refusal("volume", "backup", "data"), "--confirm")
+    # A new cluster knows as little, and only the store can tell.
+    cluster.goatctl("volume", "backup", "data", "--forget")
+    expect(cluster.refusal("volume", "backup", "data", *DUMP, *store_flags(directory)), "--confirm")
+    assert restic(directory / "store", "dump", "latest", "dump") == "rows"
+
+    back_up(cluster, *DUMP, "--keep-last", 1, *store_flags(directory), "--confirm")
+    old, new = cluster.read("volume", "backups", "data")
+    assert (old["life"], old["size_bytes"], new["life"]) == (first_life, 4, life_of(cluster))
+    cluster.goatctl("volume", "restore", "data", "--force", "--backup", old["id"], "--load", LOAD, "--monitor", "0")
+    assert (rows_of(cluster), life_of(cluster)) == ("rows", first_life)
+
+
+def test_a_backup_that_is_far_smaller_displaces_none(cluster: Cluster, directory: Path) -> None:
+    rows = "row\n" * 1_000
+    create_database(cluster, rows)
+    back_up(cluster, "--pause", "--keep-last", 1, *store_flags(directory))
+    (cluster.files("data") / "db").write_text("none")
+    expect(back_up(cluster), "the last backup of data has 4 B, and an earlier one 3.9 KiB")
+    good, small = cluster.read("volume", "backups", "data")
+    assert (good["small"], small["small"]) == (False, True)
+    assert small["id"].startswith(cluster.read("volume", "backups")[0]["last_backup"])
+    expect(cluster.goatctl("status"), "the last backup of data has 4 B")
+    expect(cluster.refusal("volume", "restore", "data", "--force"), good["id"][:8], "--backup")
+    cluster.goatctl("volume", "restore", "data", "--force", "--backup", good["id"][:8], "--monitor", "0")
+    assert rows_of(cluster) == rows
+    back_up(cluster)
+    assert len(json.loads(restic(directory / "store", "snapshots", "--json"))) == 1
+
+
+def test_a_command_that_reports_an_error_has_failed_whatever_its_exit_code(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "rows")
+    expect(back_up(cluster, "--dump", "sh -c 'echo a remark >&2; cat /data/db'", *store_flags(directory)), "a remark")
+    assert cluster.read("volume", "backups")[0]["last_output"] == "a remark"
+    expect(cluster.refusal("volume", "backup", "data", "--dump", "sh -c 'pg_dump | gzip'"), "pg_dump: not found")
+    wait_until("the interrupted restic has left no lock", lambda: not locks(directory / "store"))
+    assert len(json.loads(restic(directory / "store", "snapshots", "--json"))) == 1
+    complains = "sh -c 'cat >/dev/null; echo ERROR: duplicate key >&2'"
+    expect(cluster.refusal("volume", "restore", "data", "--force", "--load", complains), "ERROR: duplicate key")
+
+
+def test_one_command_loads_a_dump_after_the_loss_of_its_node(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "rows")
+    back_up(cluster, *DUMP, "--load", LOAD, *store_flags(directory))
+    home, life = cluster.node_of("data"), life_of(cluster)
+    cluster.testcluster("kill", home, "--with-tasks")
+    wait_until("status names the way back", lambda: "`goatctl volume restore data --force`" in cluster.goatctl("status"))
+    expect(cluster.refusal("volume", "restore", "data"), "if that machine is off, add --force")
+    expect(cluster.refusal("volume", "restore", "data", "--force", "--backup", "0000", "--load", LOAD), "no backup 0000")
+    assert cluster.node_of("data") == home
+    cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
+    assert (rows_of(cluster), life_of(cluster)) == ("rows", life)
+    back_up(cluster)
+    cluster.repair()
+    wait_until("the old copy is set aside", lambda: [row["node"] for row in cluster.read("volume", "ls") if row["spare"]] == [home])
+    assert rows_of(cluster) == "rows"
+
+
+def test_an_exported_archive_is_imported_with_every_property_of_its_files(cluster: Cluster, directory: Path) -> None:
+    create_db_with_odd_files(cluster)
+    cluster.remove_services()
+    (row,) = cluster.read("volume", "ls")
+    assert 3_000_000 < row["size_bytes"] < 4_000_000
+    cluster.goatctl("volume", "export", "data", directory / "data.tar")
+    expect(cluster.refusal("volume", "export", "data", directory / "data.tar"), "exists already")
+    cluster.goatctl("volume", "import", "copy", directory / "data.tar")
+    assert_odd_files(cluster, cluster.files("copy"))
+    os.truncate(directory / "data.tar", 1_000_000)
+    cluster.refusal("volume", "import", "copy", directory / "data.tar", "--force")
+    assert_odd_files(cluster, cluster.files("copy"))
+
+
+def test_a_directory_replaces_the_files_of_a_running_service_only_by_force(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "old rows")
+    source = directory / "source"
+    add_odd_files(source)
+    run("rm", source / "pipe", source / "holes")
+    os.removexattr(source / "owned", "user.colour")
+    os.chmod(source / "owned", 0o640)
+    (source / "db").write_text("new rows")
+    expect(cluster.refusal("volume", "import", "data", source), "--force replaces its data")
+    assert rows_of(cluster) == "old rows"
+    cluster.goatctl("volume", "import", "data", source, "--force", "--monitor", "0")
+    assert rows_of(cluster) == "new rows"
+    assert differences(source, cluster.files("data")) == ""
+    cluster.goatctl("volume", "export", "data", directory / "exported")
+    assert differences(source, directory / "exported") == ""
+    cluster.goatctl("volume", "import", "owned", source, "--owner", "472:473")
+    assert {(path.stat().st_uid, path.stat().st_gid) for path in [cluster.files("owned"), cluster.files("owned") / "db"]} == {(472, 473)}

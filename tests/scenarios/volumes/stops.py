@@ -1,0 +1,153 @@
+"""A service that is healthy before a backup or a move is healthy after it, with its data."""
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from support.cluster import SHELL, WORKERS, Cluster, docker_cluster
+from support.programs import expect
+from support.restic import PASSWORD, locked, locks, restic
+from support.sample_data import count, create_db, other_than, wait_for_writer
+from support.waiting import wait_until
+
+pytestmark = [pytest.mark.docker, pytest.mark.requires("restic")]
+
+PAIR = """
+services:
+  vpn:
+    image: {image}
+    command: [sh, -c, "trap exit TERM; httpd -p 8000 -h /bin; while sleep 0.1; do :; done"]
+    environment: {{VERSION: "{version}"}}
+  app:
+    image: {image}
+    command: [sh, -c, "trap exit TERM; while sleep 0.1; do :; done"]
+    network_mode: service:vpn
+    volumes: [data:/data]
+volumes:
+  data:
+"""
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(programs: Path) -> Iterator[Cluster]:
+    with docker_cluster(programs) as cluster:
+        cluster.goatctl("secret", "create", "password", "-", stdin=PASSWORD)
+        yield cluster
+
+
+@pytest.fixture
+def cluster(shared_cluster: Cluster) -> Cluster:
+    """The shared cluster, whole and active, and without services, volumes and settings for backups."""
+    shared_cluster.repair()
+    shared_cluster.remove_services()
+    shared_cluster.goatctl("volume", "backup", "data", "--forget")
+    shared_cluster.remove_volumes()
+    for worker in WORKERS:
+        shared_cluster.goatctl("node", "activate", worker)
+    return shared_cluster
+
+
+def backup(directory: Path, *options: str) -> list[object]:
+    return ["volume", "backup", "data", "--store", directory / "store", "--password-secret", "password", "--monitor", "0", *options]
+
+
+def transfer(cluster: Cluster, key: str) -> str:
+    """Returns a field of the newest transfer."""
+    return str(cluster.read("volume", "transfers")[-1][key])
+
+
+def test_a_task_starts_again_on_a_paused_node(cluster: Cluster, directory: Path) -> None:
+    create_db(cluster)
+    wait_for_writer(cluster)
+    cluster.goatctl("node", "pause", cluster.node_of("data"))
+    cluster.goatctl(*backup(directory, "--stop"))
+    wait_for_writer(cluster)
+    cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
+    wait_for_writer(cluster)
+
+
+def test_a_move_stops_nothing_if_the_target_cannot_create_the_container(cluster: Cluster, directory: Path) -> None:
+    (directory / "settings").mkdir()
+    cluster.create_container_service("db", ":", "--mount", "data:/data", "--mount", f"{directory}/settings:/settings:ro")
+    (task,) = cluster.running("db")
+    (directory / "settings").rmdir()
+    target = other_than(task["node"])
+    expect(cluster.refusal("volume", "move", "data", "--to", target), "nothing was stopped", "settings")
+    assert [row["id"] for row in cluster.running("db")] == [task["id"]]
+    wait_until("the target has no volume", lambda: cluster.docker_volumes(target) == [])
+
+
+def test_a_backup_does_not_drop_an_anonymous_volume(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", ":", "--mount", "data:/data", "--mount", "type=volume,target=/rows")
+    cluster.goatctl("exec", "db.1", "touch", "/rows/row")
+    expect(cluster.refusal(*backup(directory, "--stop")), "would lose its anonymous volume", "--pause")
+    assert cluster.goatctl("exec", "db.1", "ls", "/rows") == "row\n"
+
+
+def test_no_task_stops_for_a_locked_store_and_a_left_lock_is_removed(cluster: Cluster, directory: Path) -> None:
+    create_db(cluster)
+    cluster.goatctl(*backup(directory, "--pause"))
+    (task,) = cluster.running("db")
+    with locked(directory / "store"):
+        cluster.goatctl(*backup(directory, "--stop", "--detach"))
+        wait_until("the backup has met the lock", lambda: "has locked the store" in transfer(cluster, "note"))
+        assert (transfer(cluster, "phase"), cluster.running("db")[0]["id"]) == ("preparing", task["id"])
+    wait_until("the backup has ended", lambda: not cluster.active_transfers())
+    assert (transfer(cluster, "phase"), locks(directory / "store")) == ("done", [])
+    wait_for_writer(cluster)
+
+
+def test_a_prune_of_docker_spares_a_volume_whose_task_is_stopped(cluster: Cluster, directory: Path) -> None:
+    # The task ends only when the scenario has locked the store, which then keeps the backup from ending.
+    script = "trap 'until [ -e /data/may-end ]; do sleep 0.05; done; exit' TERM; echo row >>/data/db"
+    cluster.create_container_service("db", script, "--mount", "data:/data", "--stop-grace", "2m")
+    home = cluster.node_of("data")
+    cluster.goatctl(*backup(directory, "--stop", "--detach"))
+    wait_until("the task is asked to stop", lambda: transfer(cluster, "waits_for") == "db.1 to stop")
+    with locked(directory / "store"):
+        (cluster.files("data") / "may-end").touch()
+        wait_until("the task has ended", lambda: transfer(cluster, "phase") == "copying")
+        cluster.docker(home, "/containers/prune", "-X", "POST")
+        cluster.docker(home, "/v1.41/volumes/prune", "-X", "POST")
+    wait_until("the backup has ended", lambda: not cluster.active_transfers())
+    assert restic(directory / "store", "dump", "latest", "_data/db") == "row\n"
+    wait_until("the next task has added its row", lambda: (cluster.files("data") / "db").read_text() == "row\nrow\n")
+    wait_until("only the task runs", lambda: len(json.loads(cluster.docker(home, "/containers/json"))) == 1)
+
+
+def test_the_tasks_of_a_namespace_stay_with_their_volume_and_move_together(cluster: Cluster) -> None:
+    def apply(version: int) -> None:
+        (cluster.root / "compose.yaml").write_text(PAIR.format(image=SHELL, version=version))
+        cluster.goatctl("apply", "--file", cluster.root / "compose.yaml", "--stack", "media", "--monitor", "0")
+
+    def wait_for_pair(node: str) -> None:
+        fetch = ["wget", "-q", "-O", "/dev/null", "http://127.0.0.1:8000/sh"]
+        wait_until("app reaches vpn", lambda: cluster.attempt("exec", "media-app.1", "--", *fetch).returncode == 0)
+        assert [task["node"] for name in ("media-vpn", "media-app") for task in cluster.running(name)] == [node, node]
+        assert cluster.goatctl("exec", "media-app.1", "ls", "/data") == "row\n"
+
+    apply(1)
+    cluster.goatctl("exec", "media-app.1", "touch", "/data/row")
+    home = cluster.node_of("media_data")
+    apply(2)
+    wait_for_pair(home)
+    expect(cluster.refusal("volume", "move", "media_data"), "share a namespace with media-vpn", "--all")
+    cluster.goatctl("volume", "move", "media_data", "--all", "--to", other_than(home), "--monitor", "0")
+    wait_for_pair(other_than(home))
+
+
+def test_a_move_stops_nothing_while_the_managers_are_locked(programs: Path) -> None:
+    with docker_cluster(programs) as cluster:
+        cluster.goatctl("cluster", "autolock", "on", cluster.root / "key")
+        cluster.goatctl("secret", "create", "token", "-", stdin="token")
+        create_db(cluster)
+        cluster.goatctl("service", "update", "db", "--secret-add", "token", "--monitor", "0")
+        (task,) = cluster.running("db")
+        for action in ("kill", "start"):
+            for manager in ("m1", "m2", "m3"):
+                cluster.testcluster(action, manager)
+        cluster.repair()
+        expect(cluster.refusal("volume", "move", "data"), "nothing was stopped", "secrets")
+        assert [row["id"] for row in cluster.running("db")] == [task["id"]]
+        assert count(cluster.files("data")) > 0
