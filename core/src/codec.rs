@@ -20,7 +20,7 @@ pub const SECOND_RELEASE_FORMAT: u8 = 12;
 /// From this format on, successors are prepared before a task stops, workers report volumes, tasks without a possible rival
 /// are not fenced, and runs of jobs have fixed nodes.
 pub const SAFETY_FORMAT: u8 = 13;
-/// From this format on, volumes have lives, and transfers stop tasks through held successors.
+/// From this format on, volumes have lives, transfers stop tasks through held successors, and a mount may have a subpath.
 pub const LIVES_FORMAT: u8 = 14;
 /// The newest format that this build writes and reads.
 pub const FORMAT: u8 = LIVES_FORMAT;

@@ -20,6 +20,12 @@ pub const MAX_FILES_BYTES: u64 = 64 << 20;
 pub const MAX_FILES: usize = 1_000;
 /// Maximum size of a file's labels.
 pub const MAX_FILE_LABELS_BYTES: usize = 4 << 10;
+/// The file in which a volume lists the files of archives that it has received.
+pub const SENT_FILES_LIST: &str = ".goat-files";
+/// The gzip comment of an archive whose changed owners and modes are meant for the files that a volume has.
+pub const ARCHIVE_WITH_MODES: &str = "modes";
+/// The same, if the user has changed the directory's owner or mode. It is applied even if the volume has no record of the earlier one.
+pub const ARCHIVE_WITH_OWNERS: &str = "owners";
 const MAX_NAME_BYTES: usize = 64;
 
 named_enum! {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::health::HealthCheck;
 use super::placement::Placement;
+use super::template::{Placeholder, placeholders};
 use super::{ContainerOptions, Job, Resources, ServiceFile, Tmpfs, UpdatePolicy, VolumeOptions, image};
 use crate::codec::is_default;
 
@@ -109,7 +110,9 @@ impl ServiceSpec {
             self.on_disconnect = self.on_disconnect.or(current.is_none().then_some(OnDisconnect::StopIfIsolated));
         }
         // A second task of a slot would be a second writer of the slot's data, if all nodes can reach that.
-        if current.is_none() && self.mode != Mode::Global && super::volume::has_exclusive_slot_data(self) {
+        let is_of_slot = |found| matches!(found, Placeholder::TaskSlot | Placeholder::TaskName);
+        let is_own_data = |it: &Mount| !it.read_only && !it.is_shared && placeholders(&it.source).any(is_of_slot);
+        if current.is_none() && self.mode != Mode::Global && self.mounts.iter().any(is_own_data) {
             self.on_disconnect.get_or_insert(OnDisconnect::StopIfIsolated);
         }
         // Earlier versions stored no value. Submitting such a spec again must not count as a change.
@@ -264,6 +267,9 @@ pub struct Mount {
     /// Whether several tasks of the service may write the data at the same time.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_shared: bool,
+    /// The directory of a named volume that is mounted, as in `media/films`. Empty selects the whole volume.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub subpath: String,
 }
 
 /// Whether and when a task that has ended is replaced by another in its slot.

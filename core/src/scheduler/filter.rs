@@ -1,6 +1,7 @@
 //! The filters, in the order in which they are applied. A node is counted for the first filter that rejects it.
 
 use super::{Candidate, PlacementRequest, companions};
+use crate::codec::LIVES_FORMAT;
 use crate::model::text::{list, size as bytes, truncated};
 use crate::model::{Availability, Constraint, Driver, NodeState, Port, Protocol, PushedImage};
 use crate::named_enum;
@@ -109,6 +110,10 @@ impl Filter {
         let wanted = request.task.reservations;
         match self {
             Self::After => request.awaited.is_none(),
+            // An earlier agent would mount the whole volume.
+            Self::Agent if request.spec.mounts.iter().any(|it| !it.subpath.is_empty()) => {
+                node.has_agent_of(LIVES_FORMAT)
+            }
             Self::Agent => node.has_current_agent() || !request.spec.needs_current_agent(),
             Self::Architecture => pushed_image(request).is_none_or(|image| node.runs_architecture(&image.architecture)),
             Self::Owner => companions::has_owners(request.state, candidate, request.spec),

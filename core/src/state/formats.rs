@@ -132,6 +132,7 @@ impl Versioned for ServiceSpec {
     /// Older builds would lose options that they do not know.
     fn format(&self) -> u8 {
         match self {
+            _ if self.mounts.iter().any(|mount| !mount.subpath.is_empty()) => LIVES_FORMAT,
             _ if self.container.format() >= SAFETY_FORMAT => self.container.format(),
             _ if self.needs_current_agent() => SAFETY_FORMAT,
             _ if !self.placement.after.is_empty() || !self.placement.near_volumes.is_empty() => SAFETY_FORMAT,

@@ -161,6 +161,7 @@ fn no_other_field_reaches_the_node() {
         (volume_with(json!({"options": {"type": "none", "o": "bind", "device": "/"}})), "driver or options"),
         (volume_with(json!({"driver": "sshfs"})), "driver or options"),
         (volume_with(json!({"labels": {"io.goat.cluster": "a"}})), "the label io.goat.cluster"),
+        (json!({"mounts": [{"source": "shop_data", "target": "/d", "subpath": "a"}]}), "a subpath"),
         (json!({"labels": {"io.goat.task": "a"}}), "the label io.goat.task"),
         (json!({"generic_resources": {"gpu": 1}}), "devices of the node"),
         (json!({"pids_limit": 0}), "unlimited number of processes"),

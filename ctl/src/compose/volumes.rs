@@ -270,7 +270,9 @@ fn read_option(key: (&str, &str), field: &Field<'_>, entry: &mut Entry) -> Optio
         ("bind", "selinux") => entry.is_relabeled = true,
         ("bind", "create_host_path") => {}
         ("volume", "nocopy") => entry.no_copy = field.boolean()?,
-        ("volume", "subpath") => field.error("is not supported; use one volume for each directory"),
+        ("volume", "subpath") => {
+            entry.mount.subpath = field.text()?.trim_start_matches("./").trim_end_matches('/').into();
+        }
         _ => field.warn("has no effect"),
     }
     Some(())

@@ -262,6 +262,8 @@ pub fn mount_text(mount: &Mount) -> String {
         Mount { is_shared: true, .. } => " (several writers)",
         _ => "",
     };
+    let source =
+        if mount.subpath.is_empty() { mount.source.clone() } else { format!("{}/{}", mount.source, mount.subpath) };
     match (mount.tmpfs, &mount.volume) {
         (Some(tmpfs), _) if tmpfs.size_bytes > 0 => {
             format!("memory, at most {} -> {}{read_only}", format_bytes(tmpfs.size_bytes), mount.target)
@@ -270,12 +272,12 @@ pub fn mount_text(mount: &Mount) -> String {
         (None, Some(volume)) => {
             let driver = if volume.driver.is_empty() { "local" } else { &volume.driver };
             let options: Vec<_> = volume.options.iter().map(|(key, value)| format!(", {key}={value}")).collect();
-            format!("{} (driver {driver}{}) -> {}{read_only}", mount.source, options.concat(), mount.target)
+            format!("{source} (driver {driver}{}) -> {}{read_only}", options.concat(), mount.target)
         }
         (None, None) if !mount.propagation.is_empty() => {
             format!("{} -> {}{read_only} ({})", mount.source, mount.target, mount.propagation)
         }
-        (None, None) => format!("{} -> {}{read_only}", mount.source, mount.target),
+        (None, None) => format!("{source} -> {}{read_only}", mount.target),
     }
 }
 

@@ -42,10 +42,11 @@ fn long_mount(text: &str) -> Result<v1::Mount, String> {
             "consistency" if value == SHARED_CONSISTENCY => mount.shared = true,
             "consistency" => return Err(format!("consistency={value}: expected {SHARED_CONSISTENCY}")),
             "volume-nocopy" => volume.no_copy = flag()?,
+            "volume-subpath" => mount.subpath = value.into(),
             _ => {
                 return Err(format!(
                     "{key} is not supported; expected type, source, target, readonly, consistency, tmpfs-size, tmpfs-mode, \
-                     bind-propagation, volume-driver, volume-opt, volume-label or volume-nocopy"
+                     bind-propagation, volume-driver, volume-opt, volume-label, volume-nocopy or volume-subpath"
                 ));
             }
         }

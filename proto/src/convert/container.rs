@@ -31,7 +31,7 @@ impl From<NetworkAttachment> for v1::NetworkAttachment {
 }
 
 convert_fields! {
-    Mount = v1::Mount { same: source, target, read_only, propagation; renamed: is_shared = shared; }
+    Mount = v1::Mount { same: source, target, read_only, propagation, subpath; renamed: is_shared = shared; }
     read(wire) { tmpfs: wire.tmpfs.map(Into::into), volume: wire.volume.map(Into::into), }
     write(core) { tmpfs: core.tmpfs.map(Into::into), volume: core.volume.map(Into::into), }
 }

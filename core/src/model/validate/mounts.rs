@@ -17,6 +17,11 @@ pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Invalid> {
         ensure(has_source || mount.tmpfs.is_some() || volume::is_anonymous(mount), "mounts", || {
             format!("the source {:?} must be an absolute path or a volume's name, without colons", mount.source)
         })?;
+        let is_of_named_volume = !mount.source.is_empty() && !mount.source.starts_with('/');
+        let is_inside = mount.subpath.split('/').all(|part| !matches!(part, "" | "." | "..") && !part.contains('\0'));
+        ensure(mount.subpath.is_empty() || (is_of_named_volume && is_inside), "mounts", || {
+            format!("the subpath \"{:.120}\" must be a directory in a named volume, as in media/films", mount.subpath)
+        })?;
         ensure(seen.insert(&mount.target), "mounts", || format!("the target {:?} is mounted twice", mount.target))?;
     }
     ensure(spec.mounts.is_empty() || spec.driver == Driver::Docker, "mounts", || {
@@ -92,6 +97,19 @@ pub(super) fn validate_files(spec: &ServiceSpec) -> Result<(), Invalid> {
 mod tests {
     use super::*;
     use crate::model::Mount;
+
+    #[test]
+    fn a_subpath_stays_inside_a_named_volume() {
+        let is_valid = |source: &str, subpath: &str| {
+            let mount =
+                Mount { source: source.into(), target: "/d".into(), subpath: subpath.into(), ..Mount::default() };
+            validate(&ServiceSpec { mounts: vec![mount], ..ServiceSpec::default() }).is_ok()
+        };
+        assert!(is_valid("data", "media/films") && !is_valid("/srv", "media"));
+        for subpath in ["/media", "..", "a/../..", "a//b", "a/", "."] {
+            assert!(!is_valid("data", subpath), "{subpath}");
+        }
+    }
 
     #[test]
     fn a_relative_mount_source_is_refused_when_submitted_but_valid_in_the_state() {

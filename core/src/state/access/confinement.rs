@@ -122,7 +122,11 @@ fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), Denial> {
 }
 
 fn check_mount(mount: &Mount) -> Result<(), Denial> {
-    let Mount { source, volume, propagation, target: _, read_only: _, tmpfs: _, is_shared: _ } = mount;
+    let Mount { source, volume, propagation, subpath, target: _, read_only: _, tmpfs: _, is_shared: _ } = mount;
+    // Docker mounts the directory by its path on the node, and another task can replace it with a link.
+    if !subpath.is_empty() {
+        return Err(for_admins("mounts", "a subpath, which a link can lead out of its volume"));
+    }
     if source.contains('/') || !propagation.is_empty() {
         return Err(format!("mounts: only an admin may mount the node's path {source:.80}; use a volume"));
     }

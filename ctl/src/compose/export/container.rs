@@ -63,14 +63,14 @@ pub fn mount(mount: &Mount) -> Yaml<'static> {
         return text(&mount.target);
     }
     let no_copy = mount.volume.as_ref().is_some_and(|volume| volume.no_copy);
-    if (mount.is_shared || no_copy) && mount.tmpfs.is_none() {
+    if (mount.is_shared || no_copy || !mount.subpath.is_empty()) && mount.tmpfs.is_none() {
         return mapping([
             ("type", text(if mount.source.starts_with('/') { "bind" } else { "volume" })),
             ("source", text(&mount.source)),
             ("target", text(&mount.target)),
             ("read_only", flag(mount.read_only)),
             ("consistency", text(if mount.is_shared { goat_core::model::volume::SHARED_CONSISTENCY } else { "" })),
-            ("volume", mapping([("nocopy", flag(no_copy))])),
+            ("volume", mapping([("nocopy", flag(no_copy)), ("subpath", text(&mount.subpath))])),
             ("bind", mapping([("propagation", text(&mount.propagation))])),
         ]);
     }

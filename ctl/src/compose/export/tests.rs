@@ -68,6 +68,7 @@ fn mounts() -> Vec<Mount> {
         VolumeOptions { options: [(text("type"), text("nfs"))].into(), no_copy: true, ..VolumeOptions::default() };
     vec![
         Mount { source: text("shop_data"), target: text("/data"), read_only: true, ..Mount::default() },
+        Mount { source: text("shop_data"), target: text("/part"), subpath: text("a/b"), ..Mount::default() },
         Mount { source: text("/srv"), target: text("/srv"), propagation: text("rslave"), ..Mount::default() },
         Mount { source: text("/log"), target: text("/log"), is_shared: true, ..Mount::default() },
         Mount { target: text("/run"), tmpfs, ..Mount::default() },

@@ -185,7 +185,7 @@ fn a_copy_by_dockers_clients_lacks_only_the_fields_that_docker_does_not_have() {
     let mut copy = submit(&write(&State::new(), &spec), None).expect("the spec can be translated").spec;
     copy.annotations.remove(DIFFERENCES);
     let lost: Vec<_> = goat_core::spec_diff::changes(&spec, &copy).iter().map(|change| change.path.join(".")).collect();
-    let expected = "annotations driver health job.schedule job.time_limit_ms limits.disk_bytes on_disconnect \
+    let expected = "annotations driver health job.schedule job.time_limit_ms limits.disk_bytes mounts on_disconnect \
         placement.affinities placement.after placement.allow_empty_volumes placement.auto_rebalance \
         placement.near_volumes placement.strategy ports pull \
         reservations.disk_bytes restart.condition restart.max_delay_ms rollback.canary rollback.progress_deadline_ms \

@@ -144,7 +144,7 @@ pub const BOUNDS: &[(&str, &[&str], Bound)] = &[
     ("ListTransfersRequest", &["id"], Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
     ("ListVolumesRequest", &["page"], Bound::MaxBytes(MAX_REFERENCE_BYTES)),
     ("LogChunk", &["data", "padding", "stream"], Bound::Logs),
-    ("Mount", &["propagation", "source", "target"], Bound::Grouped("spec", MAX_SPEC_BYTES)),
+    ("Mount", &["propagation", "source", "subpath", "target"], Bound::Grouped("spec", MAX_SPEC_BYTES)),
     ("MeasureVolumesRequest", &["node", "volumes"], Bound::MessageSize(MAX_EXEC_MESSAGE_BYTES)),
     ("MoveVolumesRequest", &["node", "request_id", "volumes"], Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
     ("NetworkAttachment", &["name", "aliases", "ip", "mac_address"], Bound::Grouped("spec", MAX_SPEC_BYTES)),
