@@ -19,7 +19,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use goat_core::model::{ClusterId, Driver, FailureReason, HealthCheck, ImageInfo, NodeId, ServiceSpec, TaskId};
+use goat_core::model::{
+    ClusterId, Driver, FailureReason, HealthCheck, ImageInfo, NodeId, ServiceSpec, TaskId, TaskState,
+};
 use goat_proto::v1::RegistryLogin;
 use goat_system::notify;
 use tokio::process::Command;
@@ -234,6 +236,11 @@ pub trait Runtime: Access + fmt::Debug + Send + Sync {
 
     /// Does what must wait until the task that this one replaces has ended.
     async fn prepare_start(&self, _request: &StartRequest, _handle: &str) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Does what must be done before the managers learn that a task has ended in this state.
+    async fn finish(&self, _meta: &TaskMeta, _state: TaskState) -> Result<(), Error> {
         Ok(())
     }
 

@@ -88,6 +88,7 @@ impl Actor {
         };
         if exit_cause == ExitCause::TaskExited {
             self.seal().await;
+            self.finish_in_runtime().await;
             // The runtime remembers the exit even if this agent dies, and the replacement of the task waits for this
             // update: publish before journaling.
             self.publish().await;
@@ -111,10 +112,17 @@ impl Actor {
 
     async fn finish(&mut self) {
         self.seal().await;
+        self.finish_in_runtime().await;
         // Journal first: a task that the managers know as ended must not be started again by the next agent.
         self.save().await;
         self.publish().await;
         self.exit_stages();
+    }
+
+    async fn finish_in_runtime(&self) {
+        if let Err(error) = self.runtime.finish(&self.record.meta, self.record.state).await {
+            warn!(task_id = %self.record.meta.task, %error, "a task's sent files stay in its volume until another task starts");
+        }
     }
 
     fn prestop_stages(&self) {

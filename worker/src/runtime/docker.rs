@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use bollard::models::SystemInfo;
 use bollard::{Docker, query_parameters as query};
-use goat_core::model::{ClusterId, Driver, HealthCheck, ImageInfo, NodeId, ServiceSpec, TaskId};
+use goat_core::model::{ClusterId, Driver, HealthCheck, ImageInfo, NodeId, ServiceSpec, TaskId, TaskState};
 use goat_proto::v1::RegistryLogin;
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, mpsc};
@@ -34,7 +34,7 @@ use super::{
 };
 use crate::images::Images;
 use crate::task::{Exit, StartRequest, TaskMeta};
-use container::{create, fence, followers, foreign, inspect, seeds, stop};
+use container::{create, fence, followers, foreign, inspect, seeds, stop, subpaths, volume_access};
 use daemon::error::DockerError;
 use daemon::timeouts::{call_daemon, with_timeout};
 use daemon::{api_version, daemon_info, oom_kills, outage, timeouts, unseen_restart};
@@ -89,6 +89,7 @@ pub struct DockerRuntime {
     /// The `goat-worker` program, for relays.
     program: PathBuf,
     volumes: volumes::VolumeMonitor,
+    volume_locks: volume_access::VolumeLocks,
     containerd_root: PathBuf,
     pushed_images: Images,
     followers: followers::Followers,
@@ -118,6 +119,7 @@ impl DockerRuntime {
             daemon_info: OnceCell::new(),
             program: "/proc/self/exe".into(),
             volumes: volumes::VolumeMonitor::default(),
+            volume_locks: volume_access::VolumeLocks::default(),
             containerd_root: CONTAINERD_ROOT.into(),
             pushed_images: Images::default(),
             followers: followers::Followers::default(),
@@ -226,7 +228,13 @@ impl Runtime for DockerRuntime {
 
     async fn prepare_start(&self, request: &StartRequest, handle: &str) -> Result<(), Error> {
         followers::check_owners(self, request, handle).await?;
-        seeds::fill(self, request, handle).await
+        // The volume may have been restored or changed while the task was held.
+        subpaths::prepare(self, request).await?;
+        seeds::fill(self, request).await
+    }
+
+    async fn finish(&self, meta: &TaskMeta, state: TaskState) -> Result<(), Error> {
+        seeds::settle(self, meta, state).await
     }
 
     async fn start(&self, _request: &StartRequest, handle: &str) -> Result<Started, Error> {

@@ -12,6 +12,8 @@ mod permit;
 pub(super) mod seeds;
 pub(super) mod settings;
 pub(super) mod stop;
+pub(super) mod subpaths;
+pub(super) mod volume_access;
 
 use bollard::models::{
     ContainerCreateBody, ContainerInspectResponse, ContainerState, ContainerStateStatusEnum, ContainerSummary,

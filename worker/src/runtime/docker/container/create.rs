@@ -6,7 +6,7 @@ use bollard::query_parameters as query;
 use goat_core::model::{HealthCheck, HealthProbe, ProbeRequest};
 use tracing::warn;
 
-use super::{agent_mounts, followers, inspect, permit, seeds};
+use super::{agent_mounts, followers, inspect, permit, seeds, subpaths};
 use crate::runtime::docker::daemon::daemon_info::daemon_info;
 use crate::runtime::docker::daemon::error::DockerError;
 use crate::runtime::docker::daemon::timeouts;
@@ -23,7 +23,7 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
         let error = match create_named(runtime, &name, request).await {
             Ok(handle) if request.is_trial() => return Ok(CreateOutcome::Created { handle }),
             Ok(handle) => {
-                return seeds::check(runtime, request, &handle).await.map(|()| CreateOutcome::Created { handle });
+                return seeds::check(runtime, request).await.map(|()| CreateOutcome::Created { handle });
             }
             Err(error) => error,
         };
@@ -48,6 +48,7 @@ async fn configure(runtime: &DockerRuntime, request: &StartRequest) -> Result<Co
     let mut body = networks::with_first_network(container::body(request, runtime.node, cpus), request);
     followers::join_owners(runtime, request, &mut body).await?;
     let host = body.host_config.get_or_insert_default();
+    subpaths::configure(runtime, request, host).await?;
     if let Some(socket) = request.cluster_api {
         agent_mounts::replace_docker_socket(host, &socket.path(request.node_id), &runtime.socket);
     }

@@ -1,188 +1,207 @@
-//! Seeds: directories of a project that a task may write. They are copied into a volume, next to a list of their hashes.
+//! Seeds: directories of a project that a task may write. This file decides when their files enter a volume.
 //!
-//! | file in the project | file in the volume | effect |
-//! | --- | --- | --- |
-//! | as in the list | any | none: the program's changes stay |
-//! | new or changed | missing, or as in the list | it is written |
-//! | new or changed | changed by the program | the task fails before its predecessor stops |
-//! | removed | any | none |
+//! | moment | effect |
+//! | --- | --- |
+//! | a successor is created while its predecessor runs | it fails if the project and the program have changed the same file |
+//! | the first task of a slot with these files starts | they are [merged](merge); a conflict keeps both versions |
+//! | any later task of that slot starts | none |
+//! | a step of `pre_start` ends | its merge is undone: the running tasks have an earlier revision |
+//! | another task that runs once fails, next to a writer | the same |
+//! | a task starts after a merge that was interrupted | that merge is undone first |
 //!
-//! Docker reads and writes the volume through the task's container, so that any volume driver and a rootless daemon work.
+//! The volume itself has the [list](list) of what was merged, so that it is also right after a move or a restore.
 
-use std::collections::BTreeMap;
-use std::io::{self, Read};
-use std::path::{Path, PathBuf};
-use std::pin::pin;
+mod directory;
+mod list;
+mod merge;
+#[cfg(test)]
+mod tests;
 
-use bollard::query_parameters as query;
-use futures::TryStreamExt;
-use goat_core::model::file::MAX_UNPACKED_BYTES;
-use goat_core::model::{FailureReason, ServiceFile};
-use goat_proto::images::Hash;
-use tar::EntryType;
+use std::path::PathBuf;
 
-use crate::runtime::Error;
-use crate::runtime::docker::DockerRuntime;
-use crate::runtime::docker::daemon::error::DockerError;
-use crate::runtime::docker::daemon::timeouts::{self, with_timeout};
-use crate::task::archive::{self, Entry};
-use crate::task::{StartRequest, files};
+use goat_core::model::{FailureReason, RestartCondition, ServiceFile, TaskId, TaskState};
+use serde::{Deserialize, Serialize};
 
-/// The name of the list in the volume.
-const LIST: &str = ".goat-files";
-/// The beginning of a volume that is searched for a file, to find out whether the volume is new.
-const SAMPLE_BYTES: usize = 64 << 10;
+use super::labels;
+use super::volume_access::{Location, VolumeAccess};
+use crate::runtime::docker::{DockerRuntime, volumes};
+use crate::runtime::{Error, VolumeData};
+use crate::task::{StartRequest, TaskMeta, files};
+use directory::Directory;
+use list::Seed;
 
-type Hashes = BTreeMap<PathBuf, String>;
+/// The file in a task's directory with its [`Loans`].
+const LOANS: &str = "loans.json";
 
-struct Seed<'a> {
-    runtime: &'a DockerRuntime,
-    container: &'a str,
+/// The directories whose merge may be undone when a task ends. An agent that adopts the task has no spec.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Loans {
+    locations: Vec<Location>,
+}
+
+/// A task that has a container with the volume.
+struct User {
+    meta: TaskMeta,
+    is_started: bool,
+    can_write: bool,
+}
+
+/// A seed of a task, and its place.
+struct Target<'a> {
     file: &'a ServiceFile,
+    location: Location,
     /// The archive, in memory.
     source: PathBuf,
 }
 
-fn seeds<'a>(runtime: &'a DockerRuntime, request: &'a StartRequest, container: &'a str) -> Vec<Seed<'a>> {
-    let dir = files::dir_of(request.node_id, request.meta.task);
-    let seeds = request.spec.files.iter().enumerate().filter(|(_, file)| request.is_seed(file));
-    seeds.map(|(at, file)| Seed { runtime, container, file, source: dir.join(at.to_string()) }).collect()
-}
-
-/// Fails if [`fill`] would overwrite a change of the program.
-pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest, container: &str) -> Result<(), Error> {
-    for seed in seeds(runtime, request, container) {
-        seed.changes().await?;
-    }
-    Ok(())
-}
-
-/// Writes the new and changed files.
-pub(crate) async fn fill(runtime: &DockerRuntime, request: &StartRequest, container: &str) -> Result<(), Error> {
-    for seed in seeds(runtime, request, container) {
-        if let Some((entries, is_new)) = seed.changes().await? {
-            seed.upload(entries, is_new && !request.spec.container.read_only).await?;
-        }
-    }
-    Ok(())
-}
-
-impl Seed<'_> {
+impl Target<'_> {
     fn failed(&self, problem: impl std::fmt::Display) -> Error {
         Error::failed(FailureReason::CreateFailed, format!("the project's files for {}: {problem}", self.file.target))
     }
 
-    /// Returns the beginning of an archive of a path in the volume; `None` if the path does not exist.
-    async fn download(&self, path: &Path, max_bytes: usize) -> Result<Option<Vec<u8>>, Error> {
-        let path = Path::new(&self.file.target).join(path);
-        let options = query::DownloadFromContainerOptionsBuilder::default().path(&path.to_string_lossy()).build();
-        let client = self.runtime.client()?;
-        let read = async {
-            let (mut parts, mut bytes) =
-                (pin!(client.download_from_container(self.container, Some(options))), Vec::new());
-            while let Some(part) = parts.try_next().await?.filter(|_| bytes.len() < max_bytes) {
-                bytes.extend_from_slice(&part);
-            }
-            Ok(bytes)
+    fn read(&self, request: &StartRequest) -> Result<Seed, Error> {
+        let seed = std::fs::read(&self.source).and_then(|bytes| Seed::read(&bytes, self.file, request));
+        seed.map_err(|error| self.failed(error))
+    }
+}
+
+fn targets(request: &StartRequest) -> Vec<Target<'_>> {
+    let dir = files::dir_of(request.node_id, request.meta.task);
+    let mut targets = Vec::new();
+    for (at, file) in request.spec.files.iter().enumerate().filter(|(_, file)| request.is_seed(file)) {
+        for mount in request.spec.mounts.iter().filter(|mount| mount.target == file.target) {
+            targets.push(Target { file, location: Location::of(request, mount), source: dir.join(at.to_string()) });
+        }
+    }
+    targets
+}
+
+/// Returns the service to which a step of `pre_start` belongs.
+fn owner_of_step(service: &str) -> Option<&str> {
+    service.rsplit_once("-pre-start-").filter(|(_, number)| number.parse::<u32>().is_ok()).map(|(owner, _)| owner)
+}
+
+/// Returns the other tasks of this node that have the volume, and have not ended.
+async fn other_users(runtime: &DockerRuntime, volume: &str, own: TaskId) -> Result<Vec<User>, Error> {
+    let mut users = Vec::new();
+    for container in volumes::containers_with(runtime, volume, &["created", "running", "paused"]).await? {
+        let Some(meta) = container.labels.as_ref().and_then(labels::read).filter(|meta| meta.task != own) else {
+            continue;
         };
-        match with_timeout(timeouts::INSPECT, read).await {
-            Err(error) if error.is_not_found() => Ok(None),
-            bytes => bytes.map(Some).map_err(DockerError::into_create_error),
-        }
+        let mut mounts = container.mounts.iter().flatten();
+        users.push(User {
+            meta,
+            is_started: container.state != Some(bollard::models::ContainerSummaryStateEnum::CREATED),
+            can_write: mounts.any(|mount| mount.name.as_deref() == Some(volume) && mount.rw != Some(false)),
+        });
     }
+    Ok(users)
+}
 
-    /// Returns the content of a file in the volume, or the target of a link.
-    async fn content(&self, path: &Path) -> Result<Option<Vec<u8>>, Error> {
-        let Some(bytes) = self.download(path, 2 * MAX_UNPACKED_BYTES).await? else { return Ok(None) };
-        let read = || -> io::Result<Vec<u8>> {
-            let mut archive = tar::Archive::new(&bytes[..]);
-            let mut entry = archive.entries()?.next().ok_or(io::ErrorKind::UnexpectedEof)??;
-            let mut data = entry.link_name_bytes().unwrap_or_default().into_owned();
-            entry.read_to_end(&mut data).map(|_| data)
+/// Fails if the task would replace a file that the program has changed, while that program still runs and can keep running.
+pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
+    let own = &request.meta;
+    let is_predecessor = |other: &TaskMeta| {
+        let is_replaced =
+            other.service == own.service && other.slot == own.slot && other.spec_version != own.spec_version;
+        is_replaced || owner_of_step(&own.service) == Some(&other.service)
+    };
+    for target in targets(request) {
+        let users = other_users(runtime, &target.location.volume, own.task).await?;
+        let Some(predecessor) = users.iter().find(|user| user.is_started && is_predecessor(&user.meta)) else {
+            continue;
         };
-        read().map(Some).map_err(|error| self.failed(error))
+        let seed = target.read(request)?;
+        let opened = target.location.open(runtime).await?;
+        let conflicts = async { Directory::read(&opened.access).await?.conflicts(&seed).await }.await;
+        let conflicts = opened.close(conflicts).await?;
+        if let Some(first) = conflicts.first() {
+            let task = format!("{}.{}", predecessor.meta.service, predecessor.meta.slot);
+            let path = format!("{}/{}", target.file.target, first.display());
+            let more = if conflicts.len() > 1 { format!(", like {} more", conflicts.len() - 1) } else { String::new() };
+            return Err(target.failed(format_args!(
+                "{} has changed in the project and in the task{more}; get the task's version with \
+                 `goatctl cp {task}:{path} .`, or delete it there with `goatctl exec {task} -- rm -r {path}`",
+                first.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Merges the files that the task's slot has not had before.
+pub(crate) async fn fill(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
+    let targets = targets(request);
+    let runs_once = request.spec.job.is_some() || request.spec.restart.condition == RestartCondition::No;
+    if runs_once && let Some(first) = targets.first() {
+        let loans = Loans { locations: targets.iter().map(|target| target.location.clone()).collect() };
+        let data = serde_json::to_vec(&loans).map_err(|error| first.failed(error))?;
+        let path = files::dir_of(request.node_id, request.meta.task).join(LOANS);
+        std::fs::write(path, data).map_err(|error| first.failed(error))?;
+    }
+    for target in &targets {
+        let seed = target.read(request)?;
+        let opened = target.location.open(runtime).await?;
+        let filled = fill_one(runtime, &opened.access, &request.meta, &seed, runs_once).await;
+        opened.close(filled).await?;
+    }
+    Ok(())
+}
+
+async fn fill_one(
+    runtime: &DockerRuntime,
+    access: &VolumeAccess<'_>,
+    own: &TaskMeta,
+    seed: &Seed,
+    runs_once: bool,
+) -> Result<(), Error> {
+    let mut directory = Directory::read(access).await?;
+    let users = other_users(runtime, access.volume(), own.task).await?;
+
+    // An open merge that no task needs was interrupted, or its task has ended unseen.
+    let is_needed = |borrowers: &[TaskId]| users.iter().any(|user| borrowers.contains(&user.meta.task));
+    if directory.borrowers().is_some_and(|borrowers| !is_needed(borrowers)) {
+        directory.undo(own.task).await?;
+        directory = Directory::read(access).await?;
     }
 
-    /// Whether the volume has nothing but directories.
-    async fn is_empty(&self) -> Result<bool, Error> {
-        let bytes = self.download(Path::new(""), SAMPLE_BYTES).await?.unwrap_or_default();
-        let mut archive = tar::Archive::new(&bytes[..]);
-        let is_dir =
-            |entry: io::Result<tar::Entry<'_, _>>| entry.is_ok_and(|entry| entry.header().entry_type().is_dir());
-        Ok(bytes.len() < SAMPLE_BYTES && archive.entries().is_ok_and(|mut entries| entries.all(is_dir)))
-    }
+    // A task that runs once only borrows the directory from a service that goes on with its own revision.
+    let writers: Vec<&User> = users.iter().filter(|user| user.is_started && user.can_write).collect();
+    let has_other_service = writers.iter().any(|user| user.meta.service != own.service);
+    let is_loan = runs_once && (owner_of_step(&own.service).is_some() || has_other_service);
+    directory.merge(seed, directory::Occasion { task: own.task, is_loan, has_writers: !writers.is_empty() }).await
+}
 
-    /// Returns the entries to write, and whether the volume is new. `None` if it is up to date.
-    async fn changes(&self) -> Result<Option<(Vec<Entry>, bool)>, Error> {
-        let mut entries =
-            std::fs::read(&self.source).and_then(|bytes| archive::read(&bytes)).map_err(|error| self.failed(error))?;
-        let hash = |data: &[u8]| Hash::of(data).to_string();
-        let files = entries.iter().filter(|entry| !entry.header.entry_type().is_dir());
-        let wanted: Hashes = files.map(|entry| (entry.path.clone(), hash(&entry.data))).collect();
-        let listed = self.content(Path::new(LIST)).await?.and_then(|list| serde_json::from_slice::<Hashes>(&list).ok());
-        let is_new = listed.is_none() && self.is_empty().await?;
-        if !is_new && listed.as_ref().map_or(wanted.is_empty(), |listed| *listed == wanted) {
-            return Ok(None);
+/// Ends the loans of a task that has ended in this state.
+pub(crate) async fn settle(runtime: &DockerRuntime, own: &TaskMeta, state: TaskState) -> Result<(), Error> {
+    let Ok(data) = std::fs::read(files::dir_of(runtime.node, own.task).join(LOANS)) else { return Ok(()) };
+    let loans: Loans = serde_json::from_slice(&data).unwrap_or_default();
+    for location in &loans.locations {
+        // Opening a volume that was removed would create it.
+        if runtime.find_volume(&location.volume).await?.is_none() {
+            continue;
         }
-        let mut changed = Vec::new();
-        for (path, new) in wanted.iter().filter(|_| !is_new) {
-            let old = listed.as_ref().and_then(|listed| listed.get(path));
-            if old == Some(new) {
-                continue;
-            }
-            match self.content(path).await?.map(|data| hash(&data)) {
-                Some(present) if present == *new || listed.is_none() => {}
-                Some(present) if Some(&present) != old => {
-                    return Err(self.failed(format_args!(
-                        "{} has changed in the project and in the task; get the task's version with `goatctl cp`, or delete it there",
-                        path.display()
-                    )));
-                }
-                _ => changed.push(path),
-            }
-        }
-        // Directories that exist keep their owners.
-        let is_new_dir =
-            |dir: &Path| listed.as_ref().is_some_and(|listed| !listed.keys().any(|path| path.starts_with(dir)));
-        let is_written = |entry: &Entry| {
-            changed
-                .iter()
-                .any(|path| **path == entry.path || (path.starts_with(&entry.path) && is_new_dir(&entry.path)))
-        };
-        entries.retain(|entry| is_new || is_written(entry));
-        // Databases refuse a directory that is not empty.
-        if !wanted.is_empty() || listed.is_some() {
-            let data = serde_json::to_vec(&wanted).map_err(|error| self.failed(error))?;
-            entries.push(Entry {
-                path: LIST.into(),
-                header: archive::header(EntryType::Regular, self.owner(), 0o644),
-                data,
-            });
-        }
-        Ok(Some((entries, is_new)))
+        let opened = location.open(runtime).await?;
+        let settled = settle_one(&opened.access, own, state).await;
+        opened.close(settled).await?;
     }
+    Ok(())
+}
 
-    fn owner(&self) -> (u64, u64) {
-        (self.file.user_id.into(), self.file.group_id.into())
+async fn settle_one(access: &VolumeAccess<'_>, own: &TaskMeta, state: TaskState) -> Result<(), Error> {
+    let directory = Directory::read(access).await?;
+    let Some(borrowers) = directory.borrowers().filter(|borrowers| borrowers.contains(&own.task)) else {
+        return Ok(());
+    };
+    // The last borrower decides.
+    if borrowers.len() > 1 {
+        return directory.leave_loan(own.task).await;
     }
-
-    /// Docker sets the owner and the mode of the volume itself only from its parent directory, which must be writable.
-    async fn upload(&self, mut entries: Vec<Entry>, sets_owner: bool) -> Result<(), Error> {
-        let mut dir = Path::new(&self.file.target);
-        if let Some((parent, name)) = dir.parent().zip(dir.file_name()).filter(|_| sets_owner) {
-            entries.iter_mut().for_each(|entry| entry.path = Path::new(name).join(&entry.path));
-            let header = archive::header(EntryType::Directory, self.owner(), self.file.mode);
-            entries.insert(0, Entry { path: name.into(), header, data: Vec::new() });
-            dir = parent;
-        }
-        let body = bollard::body_full(archive::write(entries).map_err(|error| self.failed(error))?.into());
-        let options = query::UploadToContainerOptionsBuilder::default()
-            .path(&dir.to_string_lossy())
-            .no_overwrite_dir_non_dir("true")
-            .build();
-        let client = self.runtime.client()?;
-        with_timeout(timeouts::START, client.upload_to_container(self.container, Some(options), body))
-            .await
-            .map_err(DockerError::into_start_error)
-    }
+    let is_undone = match (owner_of_step(&own.service).is_some(), state) {
+        // A later step may still fail, and the owner merges for itself. But the owner needs what the step has done to the files.
+        (true, TaskState::Complete) => !directory.has_changed_since_merge().await?,
+        (true, _) => true,
+        (false, state) => state == TaskState::Failed,
+    };
+    if is_undone { directory.undo(own.task).await } else { directory.commit().await }
 }

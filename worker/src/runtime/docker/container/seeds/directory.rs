@@ -1,0 +1,281 @@
+//! Executes merges in a directory of a volume, so that one that is interrupted can be undone.
+//!
+//! ```text
+//! .goat-undo, .goat-kept ─► list with an open merge ─► deletions, files ─► final list ─► .goat-undo is deleted
+//!                                                                       └► list with borrowers ─► commit or undo
+//! ```
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use goat_core::model::TaskId;
+use goat_core::model::file::{MAX_UNPACKED_BYTES, SENT_FILES_LIST};
+use tar::EntryType;
+use tracing::{info, warn};
+
+use super::list::{Access, Intent, KEPT, List, Node, OpenMerge, Outcome, Seed, UNDO, nodes_of};
+use super::merge::{Found, Merge, Plan};
+use crate::runtime::Error;
+use crate::runtime::docker::container::volume_access::{self, HEADER_BYTES, VolumeAccess};
+use crate::task::archive::{self, Entry};
+
+/// The beginning of a volume that is searched for a file, to find out whether the volume is new.
+const SAMPLE_BYTES: usize = 64 << 10;
+/// Maximum size of all that one merge reads. What does not fit is not replaced.
+const MAX_READ_BYTES: usize = 8 * MAX_UNPACKED_BYTES;
+/// With more paths, one request for a small directory is faster than one for each path.
+const MAX_SINGLE_READS: usize = 16;
+
+/// The circumstances of a merge.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Occasion {
+    pub task: TaskId,
+    /// Whether the merge stays open while the task runs.
+    pub is_loan: bool,
+    /// Whether other tasks are writing the volume.
+    pub has_writers: bool,
+}
+
+pub(super) struct Directory<'a> {
+    access: &'a VolumeAccess<'a>,
+    list: Option<List>,
+}
+
+fn kept_dir(task: TaskId) -> PathBuf {
+    Path::new(KEPT).join(task.to_string())
+}
+
+impl<'a> Directory<'a> {
+    pub(super) async fn read(access: &'a VolumeAccess<'a>) -> Result<Self, Error> {
+        let list = read_file(access, Path::new(SENT_FILES_LIST)).await?.and_then(|file| List::parse(&file.data));
+        Ok(Self { access, list })
+    }
+
+    fn open_merge(&self) -> Option<&OpenMerge> {
+        self.list.as_ref()?.open.as_ref()
+    }
+
+    /// Returns the tasks that need an open merge; `None` if no merge is open.
+    pub(super) fn borrowers(&self) -> Option<&[TaskId]> {
+        self.open_merge().map(|open| &open.borrowers[..])
+    }
+
+    /// Returns the paths that the seed and the program have both changed. A rollback has none: it must not be refused.
+    pub(super) async fn conflicts(&self, seed: &Seed) -> Result<Vec<PathBuf>, Error> {
+        let Some(list) = &self.list else { return Ok(Vec::new()) };
+        if list.open.is_some() || list.is_restart(seed) || list.taken_back(seed).is_some() {
+            return Ok(Vec::new());
+        }
+        let merge = Merge::of_seed(Some(list), seed, true, PathBuf::new());
+        Ok(merge.plan(&self.find(merge.paths_to_read()).await?).conflicts)
+    }
+
+    /// Brings the files of a seed into the directory, unless its slot has had them before.
+    pub(super) async fn merge(&self, seed: &Seed, occasion: Occasion) -> Result<(), Error> {
+        if self.list.as_ref().is_some_and(|list| list.is_restart(seed)) {
+            return Ok(());
+        }
+        if self.list.is_none() && self.is_empty().await? {
+            return self.fill_empty(seed).await;
+        }
+
+        let merge = Merge::of_seed(self.list.as_ref(), seed, occasion.has_writers, kept_dir(occasion.task));
+        let mut plan = merge.plan(&self.find(merge.paths_to_read()).await?);
+        self.bring_back_kept(seed, &mut plan).await?;
+        let mut next = self.list.clone().unwrap_or_default().after(seed, &plan.outcome);
+
+        // The data of a database gets no list for an owner that is set only while it is Docker's default.
+        if self.list.is_none() && seed.entries.len() == 1 && seed.intent != Intent::Owners {
+            return if plan.written.is_empty() { Ok(()) } else { self.access.write(plan.written).await };
+        }
+
+        // Another service has merged the same files. Its loan is shared with a borrower, and is final with any other task.
+        if plan.written.is_empty() && plan.outcome.deleted.is_empty() {
+            next.open = self.open_merge().filter(|_| occasion.is_loan).cloned();
+            next.open.iter_mut().for_each(|open| open.borrowers.push(occasion.task));
+            return self.write_list(&next).await;
+        }
+
+        // Record all that is needed to undo the merge, before any file changes.
+        let previous = self.list.is_some().then(|| Box::new(self.list_with(None)));
+        let mut open = OpenMerge {
+            borrowers: Vec::new(),
+            written: nodes_of(&plan.written),
+            added: plan.outcome.added.clone(),
+            previous,
+        };
+        let begun = self.list_with(Some(open.clone()));
+        let below_root =
+            plan.replaced.iter().map(|entry| Entry { path: Path::new(UNDO).join(&entry.path), ..entry.clone() });
+        let undo = archive::write(below_root).map_err(|error| self.access.failed(error))?;
+        let undo = Access { mode: 0o600, ..Access::DEFAULT }.entry(UNDO, EntryType::Regular, undo);
+        self.access.write(vec![undo, self.list_entry(&begun)?]).await?;
+
+        info!(task_id = %occasion.task, volume = self.access.volume(), files = plan.written.len(), "merging sent files");
+        self.execute(plan, occasion.task).await?;
+        open.borrowers.push(occasion.task);
+        next.open = occasion.is_loan.then_some(open);
+        self.write_list(&next).await
+    }
+
+    /// Writes all files into a directory that has none.
+    async fn fill_empty(&self, seed: &Seed) -> Result<(), Error> {
+        let mut entries = seed.entries[usize::from(!seed.sets_first_owner)..].to_vec();
+        // Databases refuse a directory that is not empty.
+        if seed.entries.len() > 1 {
+            // Without a list, the next start would take half a file for data of the program.
+            entries.insert(0, self.list_entry(&List::begun(seed))?);
+            entries.push(self.list_entry(&List::default().after(seed, &Outcome::default()))?);
+        }
+        if entries.is_empty() { Ok(()) } else { self.access.write(entries).await }
+    }
+
+    /// Gives a rollback the program's versions that the merges which it takes back have set aside.
+    async fn bring_back_kept(&self, seed: &Seed, plan: &mut Plan) -> Result<(), Error> {
+        let merges = self.list.as_ref().and_then(|list| list.taken_back(seed)).unwrap_or_default();
+        // Only the first of them has found the files of the revision that returns.
+        let Some(first) = merges.first() else { return Ok(()) };
+        for entry in plan.written.iter_mut().filter(|entry| entry.header.entry_type().is_file()) {
+            let Some(place) = first.kept.get(&entry.path).filter(|place| volume_access::is_inside(place)) else {
+                continue;
+            };
+            if let Some(kept) = read_file(self.access, place).await? {
+                *entry = Entry { path: entry.path.clone(), ..kept };
+            }
+        }
+        Ok(())
+    }
+
+    async fn execute(&self, plan: Plan, task: TaskId) -> Result<(), Error> {
+        let volume = self.access.volume();
+        for path in &plan.conflicts {
+            match plan.outcome.kept.get(path) {
+                Some(kept) => {
+                    warn!(task_id = %task, volume, path = %path.display(), kept = %kept.display(), "a sent file replaces the program's version, which is kept")
+                }
+                None => {
+                    warn!(task_id = %task, volume, path = %path.display(), "a sent file is not written, since the program's version cannot be kept")
+                }
+            }
+        }
+        if let Some(first) = plan.set_aside.first() {
+            // The directories in which the files were may have been private.
+            let parent = Access { mode: 0o700, ..Access::of(first) }.entry(KEPT, EntryType::Directory, Vec::new());
+            self.access.write([vec![parent], plan.set_aside].concat()).await?;
+        }
+        self.access.delete(plan.outcome.deleted).await?;
+        if plan.written.is_empty() { Ok(()) } else { self.access.write(plan.written).await }
+    }
+
+    /// Puts back what an open merge has replaced, and deletes what it has added. Changes since then are set aside.
+    pub(super) async fn undo(&self, task: TaskId) -> Result<(), Error> {
+        let Some(open) = self.open_merge() else { return Ok(()) };
+        let Some(archive) = read_file(self.access, Path::new(UNDO)).await? else {
+            warn!(task_id = %task, volume = self.access.volume(), "a merge cannot be undone, since its record was deleted");
+            return self.commit().await;
+        };
+        let mut wanted = volume_access::parse(&archive.data, Path::new(""), true).entries;
+        wanted.sort_by(|a, b| a.path.cmp(&b.path));
+        let merge = Merge {
+            sent: Some(&open.written),
+            wanted: &wanted,
+            intent: Intent::Owners,
+            unwanted: open.added.iter().filter(|path| volume_access::is_inside(path)).cloned().collect(),
+            has_writers: true,
+            kept_dir: kept_dir(task),
+        };
+        info!(task_id = %task, volume = self.access.volume(), "undoing a merge of sent files");
+        self.execute(merge.plan(&self.find(merge.paths_to_read()).await?), task).await?;
+        self.write_list(open.previous.as_deref().unwrap_or(&List::default())).await
+    }
+
+    /// Whether a file that an open merge has written has another content, owner or mode now.
+    pub(super) async fn has_changed_since_merge(&self) -> Result<bool, Error> {
+        let Some(OpenMerge { written, .. }) = self.open_merge() else { return Ok(false) };
+        let paths = written.keys().filter(|path| volume_access::is_inside(path)).flat_map(|path| path.ancestors());
+        let found = self.find(paths.map(|path| (path.to_owned(), false)).collect()).await?;
+        Ok(written.iter().any(|(path, node)| found.entries.get(path).map(Node::of).as_ref() != Some(node)))
+    }
+
+    /// Makes an open merge final.
+    pub(super) async fn commit(&self) -> Result<(), Error> {
+        self.write_list(&self.list_with(None)).await
+    }
+
+    /// Leaves an open merge to its other borrowers.
+    pub(super) async fn leave_loan(&self, task: TaskId) -> Result<(), Error> {
+        let mut list = self.list.clone().unwrap_or_default();
+        list.open.iter_mut().for_each(|open| open.borrowers.retain(|other| *other != task));
+        self.write_list(&list).await
+    }
+
+    fn list_with(&self, open: Option<OpenMerge>) -> List {
+        let mut list = self.list.clone().unwrap_or_default();
+        list.open = open;
+        list
+    }
+
+    fn list_entry(&self, list: &List) -> Result<Entry, Error> {
+        let data = list.to_bytes().map_err(|error| self.access.failed(error))?;
+        let root = list.sent.get(Path::new("")).and_then(|root| root.access).unwrap_or(Access::DEFAULT);
+        Ok(Access { mode: 0o644, ..root }.entry(SENT_FILES_LIST, EntryType::Regular, data))
+    }
+
+    async fn write_list(&self, list: &List) -> Result<(), Error> {
+        self.access.write(vec![self.list_entry(list)?]).await?;
+        if list.open.is_none() { self.access.delete(vec![UNDO.into()]).await } else { Ok(()) }
+    }
+
+    /// Whether the directory has nothing but directories.
+    async fn is_empty(&self) -> Result<bool, Error> {
+        let tree = self.access.read(Path::new(""), SAMPLE_BYTES).await?;
+        Ok(tree
+            .is_none_or(|tree| tree.is_complete && tree.entries.iter().all(|entry| entry.header.entry_type().is_dir())))
+    }
+
+    /// Reads paths, whose parents must be among them. Of a directory, the contents are read only if its value is `true`.
+    async fn find(&self, paths: BTreeMap<PathBuf, bool>) -> Result<Found, Error> {
+        let mut found = Found::default();
+        let by_path = |entry: Entry| (entry.path.clone(), entry);
+        if paths.len() > MAX_SINGLE_READS
+            && let Some(tree) = self.access.read(Path::new(""), 2 * MAX_UNPACKED_BYTES).await?
+            && tree.is_complete
+        {
+            found.entries.extend(tree.entries.into_iter().map(by_path));
+            return Ok(found);
+        }
+        let mut left_bytes = MAX_READ_BYTES;
+        for (path, needs_contents) in paths {
+            // Docker would follow a link in the middle of a path.
+            let is_dir = |entry: &Entry| entry.header.entry_type().is_dir();
+            if path.parent().is_some_and(|parent| !found.entries.get(parent).is_some_and(is_dir)) {
+                continue;
+            }
+            let Some(mut tree) = self.access.read(&path, HEADER_BYTES).await? else { continue };
+            if !needs_contents && tree.entries.first().is_some_and(is_dir) {
+                tree.entries.truncate(1);
+                tree.is_complete = false;
+            } else if !tree.is_complete {
+                let Some(whole) = self.access.read(&path, left_bytes.max(HEADER_BYTES)).await? else { continue };
+                tree = whole;
+            }
+            if !tree.is_complete {
+                tree.entries.truncate(1);
+                found.incomplete.insert(path.clone());
+            }
+            // Docker leaves out a socket.
+            if tree.entries.is_empty() {
+                continue;
+            }
+            left_bytes = left_bytes.saturating_sub(tree.entries.iter().map(|entry| entry.data.len()).sum());
+            found.entries.extend(tree.entries.into_iter().map(by_path));
+        }
+        Ok(found)
+    }
+}
+
+/// Returns a regular file; `None` if the path has anything else.
+async fn read_file(access: &VolumeAccess<'_>, path: &Path) -> Result<Option<Entry>, Error> {
+    let tree = access.read(path, 2 * MAX_READ_BYTES).await?.filter(|tree| tree.is_complete);
+    Ok(tree.and_then(|tree| tree.entries.into_iter().next()).filter(|entry| entry.header.entry_type().is_file()))
+}

@@ -1,0 +1,321 @@
+//! The files that a revision sends, and the list of those that a volume has received.
+//!
+//! The list is the file `.goat-files`, a JSON object:
+//!
+//! | key | value |
+//! | --- | --- |
+//! | each file and link of the last merge | the hash of its content |
+//! | `.goat-files` | a [`List`], as a JSON text |
+//!
+//! Agents of format 13 know only the hashes. They drop the other key when they merge, so the two never disagree.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use flate2::read::GzDecoder;
+use goat_core::model::file::{ARCHIVE_WITH_MODES, ARCHIVE_WITH_OWNERS, SENT_FILES_LIST};
+use goat_core::model::{ServiceFile, TaskId};
+use goat_proto::images::Hash;
+use serde::{Deserialize, Serialize};
+use tar::EntryType;
+
+use crate::task::StartRequest;
+use crate::task::archive::{self, Entry};
+
+/// The directory with the program's versions of files that a merge has replaced, as `.goat-kept/TASK/PATH`.
+pub(super) const KEPT: &str = ".goat-kept";
+/// The archive of all that an open merge has replaced.
+pub(super) const UNDO: &str = ".goat-undo";
+/// Merges that can be taken back by a rollback.
+const MAX_HISTORY: usize = 32;
+
+pub(super) type Nodes = BTreeMap<PathBuf, Node>;
+type Hashes = BTreeMap<PathBuf, String>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Access {
+    /// The user and the group.
+    pub owner: (u64, u64),
+    pub mode: u32,
+}
+
+/// A file, a link or a directory, as it was sent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Node {
+    /// Of a file's content or a link's target; `None` for a directory.
+    pub hash: Option<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_link: bool,
+    /// `None` if an agent of format 13 has written it. Then `is_link` is not known either.
+    pub access: Option<Access>,
+    /// Whether a later revision lacked it. It was not deleted for that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_retired: bool,
+}
+
+impl Access {
+    /// That of a volume or a directory that Docker has created.
+    pub(super) const DEFAULT: Self = Self { owner: (0, 0), mode: 0o755 };
+
+    pub(super) fn of(entry: &Entry) -> Self {
+        let header = &entry.header;
+        let owner = (header.uid().unwrap_or_default(), header.gid().unwrap_or_default());
+        // The mode of a link has no meaning, and differs between systems.
+        Self { owner, mode: if header.entry_type().is_symlink() { 0o777 } else { header.mode().unwrap_or_default() } }
+    }
+
+    pub(super) fn entry(self, path: impl Into<PathBuf>, kind: EntryType, data: Vec<u8>) -> Entry {
+        Entry { path: path.into(), header: archive::header(kind, self.owner, self.mode), data }
+    }
+}
+
+impl Node {
+    pub(super) fn of(entry: &Entry) -> Self {
+        let kind = entry.header.entry_type();
+        Self {
+            hash: (!kind.is_dir()).then(|| Hash::of(&entry.data).to_string()),
+            is_link: kind.is_symlink(),
+            access: Some(Access::of(entry)),
+            is_retired: false,
+        }
+    }
+
+    /// Whether both have the same type and content.
+    pub(super) fn has_content_of(&self, other: &Self) -> bool {
+        let is_type_known = self.access.is_some() && other.access.is_some();
+        self.hash == other.hash && (!is_type_known || self.is_link == other.is_link)
+    }
+}
+
+pub(super) fn nodes_of(entries: &[Entry]) -> Nodes {
+    entries.iter().map(|entry| (entry.path.clone(), Node::of(entry))).collect()
+}
+
+fn hashes_of(nodes: &Nodes) -> Hashes {
+    let present = nodes.iter().filter(|(_, node)| !node.is_retired);
+    present.filter_map(|(path, node)| Some((path.clone(), node.hash.clone()?))).collect()
+}
+
+/// The properties that the sender of an archive wants to be applied to files that exist.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Intent {
+    /// A goatctl of format 13 sends the owners and modes of whichever machine it runs on.
+    Contents,
+    Modes,
+    /// The user has changed the owner or the mode of the directory.
+    Owners,
+}
+
+/// Identifies the files of a revision.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Revision {
+    /// The secret's name, and the directory's owner and mode. `None` if an agent of format 13 has merged the files.
+    pub name: Option<String>,
+    /// Of the paths and contents.
+    pub digest: String,
+}
+
+impl Revision {
+    fn new(name: Option<String>, hashes: &Hashes) -> Self {
+        let text = hashes.iter().map(|(path, hash)| format!("{}\0{hash}\0", path.display())).collect::<String>();
+        Self { name, digest: Hash::of(text.as_bytes()).to_string() }
+    }
+}
+
+/// The files that a task brings.
+#[derive(Debug)]
+pub(super) struct Seed {
+    /// The directory itself, with an empty path, and its contents. Parents come before their children.
+    pub entries: Vec<Entry>,
+    pub intent: Intent,
+    pub revision: Revision,
+    pub service: String,
+    /// The service's name and the task's slot.
+    pub slot: String,
+    /// Tells a service from an earlier one with its name.
+    pub service_id: String,
+    /// Whether a new volume gets the directory's owner. Agents of format 13 could not set it for a read-only container.
+    pub sets_first_owner: bool,
+}
+
+impl Seed {
+    pub(super) fn read(bytes: &[u8], file: &ServiceFile, request: &StartRequest) -> io::Result<Self> {
+        let root = Access { owner: (file.user_id.into(), file.group_id.into()), mode: file.mode & 0o1777 };
+        let mut entries = archive::read(bytes)?;
+        // Users copy volumes back into their projects.
+        entries.retain(|entry| ![SENT_FILES_LIST, KEPT, UNDO, "."].iter().any(|own| entry.path.starts_with(own)));
+        // Archives of other programs may leave out directories.
+        let paths: BTreeSet<&Path> = entries.iter().map(|entry| &*entry.path).collect();
+        let parents: BTreeSet<&Path> = paths.iter().flat_map(|path| path.ancestors()).chain([Path::new("")]).collect();
+        let directory = |path: &&Path| root.entry(*path, EntryType::Directory, Vec::new());
+        let missing: Vec<Entry> = parents.difference(&paths).map(directory).collect();
+        entries.extend(missing);
+        entries.sort_by(|a, b| a.path.cmp(&b.path));
+        let intent = match GzDecoder::new(bytes).header().and_then(|header| header.comment()) {
+            Some(comment) if comment == ARCHIVE_WITH_OWNERS.as_bytes() => Intent::Owners,
+            Some(comment) if comment == ARCHIVE_WITH_MODES.as_bytes() => Intent::Modes,
+            _ => Intent::Contents,
+        };
+        let name = format!(
+            "{} {}:{} {:o} {:.16}",
+            file.name,
+            file.user_id,
+            file.group_id,
+            file.mode,
+            Hash::of(bytes).to_string()
+        );
+        Ok(Self {
+            revision: Revision::new(Some(name), &hashes_of(&nodes_of(&entries))),
+            entries,
+            intent,
+            service: request.meta.service.clone(),
+            slot: format!("{}.{}", request.meta.service, request.meta.slot),
+            service_id: request.meta.service_id.to_string(),
+            sets_first_owner: intent != Intent::Contents || !request.spec.container.read_only,
+        })
+    }
+
+    /// Whether a revision in a list is this one.
+    fn is(&self, listed: &Revision) -> bool {
+        match listed.name {
+            Some(_) => *listed == self.revision,
+            None => listed.digest == self.revision.digest,
+        }
+    }
+}
+
+/// The effects of a merge that the list records.
+#[derive(Debug, Default)]
+pub(super) struct Outcome {
+    /// The written paths that did not exist.
+    pub added: Vec<PathBuf>,
+    /// Parents come before their children.
+    pub deleted: Vec<PathBuf>,
+    /// The paths whose earlier versions were set aside, each with its new place.
+    pub kept: BTreeMap<PathBuf, PathBuf>,
+    /// The paths that did not get the project's change.
+    pub skipped: BTreeSet<PathBuf>,
+}
+
+/// A merge that a rollback can take back.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct PastMerge {
+    pub service: String,
+    pub from: Revision,
+    pub to: Revision,
+    /// The paths that did not exist before.
+    pub added: Vec<PathBuf>,
+    /// The paths whose earlier versions were set aside, each with its new place.
+    pub kept: BTreeMap<PathBuf, PathBuf>,
+}
+
+/// A merge that may still be undone. The file [`UNDO`] has what it has replaced.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct OpenMerge {
+    /// The tasks that need the files. Empty until all files are written.
+    pub borrowers: Vec<TaskId>,
+    pub written: Nodes,
+    pub added: Vec<PathBuf>,
+    /// `None` if the volume had no list.
+    pub previous: Option<Box<List>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Slot {
+    service_id: String,
+    revision: Revision,
+}
+
+/// All that a volume has received.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct List {
+    pub sent: Nodes,
+    pub revision: Revision,
+    /// The files with which each slot has last started.
+    slots: BTreeMap<String, Slot>,
+    /// The oldest first.
+    history: Vec<PastMerge>,
+    pub open: Option<OpenMerge>,
+}
+
+impl List {
+    /// Returns `None` if the program has damaged the file.
+    pub(super) fn parse(data: &[u8]) -> Option<Self> {
+        let mut hashes: Hashes = serde_json::from_slice(data).ok()?;
+        if let Some(list) = hashes.remove(Path::new(SENT_FILES_LIST)).and_then(|text| serde_json::from_str(&text).ok())
+        {
+            return Some(list);
+        }
+        let node = |hash| Node { hash, is_link: false, access: None, is_retired: false };
+        let parents = hashes.keys().flat_map(|path| path.ancestors().skip(1));
+        let mut sent: Nodes = parents.map(|path| (path.to_owned(), node(None))).collect();
+        sent.extend(hashes.iter().map(|(path, hash)| (path.clone(), node(Some(hash.clone())))));
+        Some(Self { sent, revision: Revision::new(None, &hashes), ..Self::default() })
+    }
+
+    /// Returns the list of a new volume while its first files are written.
+    pub(super) fn begun(seed: &Seed) -> Self {
+        Self { sent: nodes_of(&seed.entries[..1]), ..Self::default() }
+    }
+
+    pub(super) fn to_bytes(&self) -> serde_json::Result<Vec<u8>> {
+        let mut hashes = hashes_of(&self.sent);
+        hashes.insert(SENT_FILES_LIST.into(), serde_json::to_string(self)?);
+        serde_json::to_vec(&hashes)
+    }
+
+    fn last_of_slot(&self, seed: &Seed) -> Option<&Revision> {
+        self.slots.get(&seed.slot).filter(|slot| slot.service_id == seed.service_id).map(|slot| &slot.revision)
+    }
+
+    /// Whether the seed's slot has started with these files before, and with no others since.
+    pub(super) fn is_restart(&self, seed: &Seed) -> bool {
+        if let Some(last) = self.last_of_slot(seed) {
+            return *last == seed.revision;
+        }
+        // An agent of format 13 has recorded no slots.
+        let mut revisions = self.history.iter().map(|merge| &merge.from).chain([&self.revision]);
+        seed.intent == Intent::Contents && revisions.any(|revision| revision.name.is_none() && seed.is(revision))
+    }
+
+    /// Returns the place in the history to which the seed's slot goes back, if it does.
+    fn return_point(&self, seed: &Seed) -> Option<usize> {
+        self.last_of_slot(seed).filter(|_| self.revision != seed.revision)?;
+        self.history.iter().rposition(|merge| seed.is(&merge.from))
+    }
+
+    /// Returns the merges that the seed takes back; `None` if it is no rollback.
+    pub(super) fn taken_back(&self, seed: &Seed) -> Option<Vec<&PastMerge>> {
+        // Another service may get other parts of the directory.
+        let is_own = |merge: &&PastMerge| merge.service == seed.service || Some(&merge.to) == self.last_of_slot(seed);
+        Some(self.history[self.return_point(seed)?..].iter().filter(is_own).collect())
+    }
+
+    /// Returns the list after a merge of the seed.
+    pub(super) fn after(&self, seed: &Seed, outcome: &Outcome) -> Self {
+        let mut next = Self { revision: seed.revision.clone(), open: None, ..self.clone() };
+        next.sent.values_mut().for_each(|node| node.is_retired = true);
+        next.sent.retain(|path, _| !outcome.deleted.contains(path));
+        for (path, node) in nodes_of(&seed.entries) {
+            // The next merge tries again.
+            let node = if outcome.skipped.contains(&path) { self.sent.get(&path).cloned() } else { Some(node) };
+            next.sent.extend(node.map(|node| (path, node)));
+        }
+        if let Some(at) = self.return_point(seed) {
+            next.history.truncate(at);
+        } else if self.revision != seed.revision && !self.sent.is_empty() {
+            next.history.push(PastMerge {
+                service: seed.service.clone(),
+                from: self.revision.clone(),
+                to: seed.revision.clone(),
+                added: outcome.added.clone(),
+                kept: outcome.kept.clone(),
+            });
+            next.history.drain(..next.history.len().saturating_sub(MAX_HISTORY));
+        }
+        next.slots
+            .insert(seed.slot.clone(), Slot { service_id: seed.service_id.clone(), revision: seed.revision.clone() });
+        next
+    }
+}

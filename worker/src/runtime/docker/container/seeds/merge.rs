@@ -1,0 +1,234 @@
+//! Decides what a merge does with each path. Pure.
+//!
+//! | in the project | in the volume | effect |
+//! | --- | --- | --- |
+//! | as it was sent | any | none: the program's changes stay |
+//! | another owner or mode | present | it gets them |
+//! | new, or other content or type | missing, or as it was sent | it is written |
+//! | new, or other content or type | changed by the program | a conflict: the program's version is set aside, then it is written |
+//! | removed | any | none |
+//! | added by a revision that is taken back | present | it is deleted; a version of the program is set aside first |
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::path::{Path, PathBuf};
+
+use super::list::{Access, Intent, List, Node, Nodes, Outcome, Seed};
+use crate::runtime::docker::container::volume_access::is_inside;
+use crate::task::archive::Entry;
+
+/// The part of a volume that was read.
+#[derive(Debug, Default)]
+pub(super) struct Found {
+    pub entries: BTreeMap<PathBuf, Entry>,
+    /// The paths whose content is not all in `entries`, so that it cannot be set aside.
+    pub incomplete: BTreeSet<PathBuf>,
+}
+
+impl Found {
+    /// Returns the entry at a path, and those below it.
+    fn tree<'a>(&'a self, root: &'a Path) -> impl Iterator<Item = &'a Entry> {
+        let later = self.entries.range::<Path, _>((Bound::Included(root), Bound::Unbounded));
+        later.map(|(_, entry)| entry).take_while(move |entry| entry.path.starts_with(root))
+    }
+}
+
+/// The input of a merge.
+#[derive(Debug)]
+pub(super) struct Merge<'a> {
+    /// `None` if the volume has no list. Then it has only the program's data, and no file is replaced.
+    pub sent: Option<&'a Nodes>,
+    /// Parents come before their children.
+    pub wanted: &'a [Entry],
+    pub intent: Intent,
+    /// The paths to delete, unless they are wanted.
+    pub unwanted: BTreeSet<PathBuf>,
+    /// Whether a program may have files open. A file that only gets another mode is written again, which would lose its writes.
+    pub has_writers: bool,
+    /// The directory for the program's versions.
+    pub kept_dir: PathBuf,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub written: Vec<Entry>,
+    /// All that is written over or deleted, as it is now.
+    pub replaced: Vec<Entry>,
+    /// The paths that the program has changed, too.
+    pub conflicts: Vec<PathBuf>,
+    /// The program's versions at their new places.
+    pub set_aside: Vec<Entry>,
+    pub outcome: Outcome,
+}
+
+fn is_dir(entry: &Entry) -> bool {
+    entry.header.entry_type().is_dir()
+}
+
+fn with_access(entry: &Entry, access: Access) -> Entry {
+    access.entry(&entry.path, entry.header.entry_type(), entry.data.clone())
+}
+
+impl<'a> Merge<'a> {
+    pub(super) fn of_seed(list: Option<&'a List>, seed: &'a Seed, has_writers: bool, kept_dir: PathBuf) -> Self {
+        let taken_back = list.and_then(|list| list.taken_back(seed));
+        Self {
+            sent: list.map(|list| &list.sent).filter(|sent| !sent.is_empty()),
+            wanted: &seed.entries,
+            // The modes that a later revision has set go back, too.
+            intent: if taken_back.is_some() && seed.intent == Intent::Contents { Intent::Modes } else { seed.intent },
+            unwanted: taken_back
+                .into_iter()
+                .flatten()
+                .flat_map(|merge| merge.added.clone())
+                .filter(|path| is_inside(path))
+                .collect(),
+            has_writers,
+            kept_dir,
+        }
+    }
+
+    fn sent(&self, path: &Path) -> Option<&Node> {
+        self.sent?.get(path)
+    }
+
+    /// Whether the volume must get the entry unless it has it already.
+    fn is_new(&self, entry: &Entry) -> bool {
+        self.sent(&entry.path).is_none_or(|sent| !sent.has_content_of(&Node::of(entry)))
+    }
+
+    fn unwanted(&self) -> impl Iterator<Item = &PathBuf> {
+        self.unwanted.iter().filter(|path| self.wanted.iter().all(|entry| entry.path != **path))
+    }
+
+    /// Returns the paths that [`Self::plan`] must know, each with whether its whole content is needed.
+    pub(super) fn paths_to_read(&self) -> BTreeMap<PathBuf, bool> {
+        let changed = self.wanted.iter().filter(|entry| self.sent(&entry.path) != Some(&Node::of(entry)));
+        let mut paths: BTreeMap<PathBuf, bool> = changed.map(|entry| (entry.path.clone(), !is_dir(entry))).collect();
+        let is_file = |path: &Path| self.sent(path).is_some_and(|sent| sent.hash.is_some());
+        paths.extend(self.unwanted().map(|path| (path.clone(), is_file(path))));
+        let parents: Vec<PathBuf> = paths.keys().flat_map(|path| path.ancestors()).map(Path::to_owned).collect();
+        for parent in parents {
+            paths.entry(parent).or_insert(false);
+        }
+        paths
+    }
+
+    pub(super) fn plan(&self, found: &Found) -> Plan {
+        let (mut plan, read) = (Plan::default(), self.paths_to_read());
+        let needed: BTreeSet<&Path> =
+            self.wanted.iter().filter(|entry| self.is_new(entry)).flat_map(|entry| entry.path.ancestors()).collect();
+        let mut directories: BTreeSet<PathBuf> =
+            found.entries.values().filter(|entry| is_dir(entry)).map(|entry| entry.path.clone()).collect();
+        for wanted in self.wanted.iter().filter(|entry| read.contains_key(&entry.path)) {
+            // Nothing is written through a link, or below a file.
+            if wanted.path.parent().is_some_and(|parent| !directories.contains(parent)) {
+                plan.outcome.skipped.insert(wanted.path.clone());
+                continue;
+            }
+            let is_needed = needed.contains(&*wanted.path);
+            if let Some(entry) = self.decide(wanted, is_needed, found, &mut plan) {
+                directories.extend(is_dir(&entry).then(|| entry.path.clone()));
+                plan.written.push(entry);
+            }
+        }
+        for path in self.unwanted() {
+            self.delete(path, found, &mut plan);
+        }
+        plan
+    }
+
+    /// Returns the entry to write. `is_needed`: the project has changed the content at the path or below it.
+    fn decide(&self, wanted: &Entry, is_needed: bool, found: &Found, plan: &mut Plan) -> Option<Entry> {
+        let (path, sent) = (&wanted.path, self.sent(&wanted.path));
+
+        // What the program has deleted returns only with a change.
+        let Some(present) = found.entries.get(path) else {
+            if !is_needed && !sent.is_some_and(|sent| sent.is_retired) {
+                return None;
+            }
+            plan.outcome.added.push(path.clone());
+            return Some(wanted.clone());
+        };
+
+        // The content stays if it is right, or if only the program has changed it.
+        let is_complete = is_dir(present) && is_dir(wanted) || !found.incomplete.contains(path);
+        let is_right = is_complete && Node::of(present).has_content_of(&Node::of(wanted));
+        if is_right || !is_needed || self.sent.is_none() {
+            let access = self.access(wanted, present, is_right);
+            if access == Access::of(present) || present.header.entry_type() != wanted.header.entry_type() {
+                return None;
+            }
+            if !is_right && (!is_complete || self.has_writers) {
+                plan.outcome.skipped.insert(path.clone());
+                return None;
+            }
+            plan.replaced.push(present.clone());
+            return Some(with_access(present, access));
+        }
+
+        // The project's content replaces the present one, of which nothing may be lost.
+        if !self.set_aside(path, found, plan) {
+            plan.outcome.skipped.insert(path.clone());
+            return None;
+        }
+        plan.replaced.extend(found.tree(path).cloned());
+        let keeps_access = present.header.entry_type() == wanted.header.entry_type();
+        match sent.and_then(|sent| sent.access).filter(|_| keeps_access) {
+            Some(sent) => Some(with_access(wanted, changed_access(sent, wanted, present))),
+            None => Some(wanted.clone()),
+        }
+    }
+
+    /// Returns the owner and the mode for an entry whose content stays.
+    fn access(&self, wanted: &Entry, present: &Entry, is_right: bool) -> Access {
+        let (new, now) = (Access::of(wanted), Access::of(present));
+        let sent = self.sent(&wanted.path).and_then(|sent| sent.access);
+        let is_root = wanted.path.as_os_str().is_empty();
+        match (self.intent, sent) {
+            (Intent::Contents, _) => now,
+            (Intent::Modes | Intent::Owners, Some(sent)) => changed_access(sent, wanted, present),
+            // Without a record, a difference may be the program's work. Only what is likely the project's is applied.
+            (Intent::Owners, None) if is_right => new,
+            (Intent::Modes, None) if is_dir(present) && now == Access::DEFAULT => new,
+            (Intent::Modes, None) if is_right && !is_root && now.owner == new.owner => new,
+            (Intent::Modes | Intent::Owners, None) => now,
+        }
+    }
+
+    fn delete(&self, path: &Path, found: &Found, plan: &mut Plan) {
+        let Some(present) = found.entries.get(path) else { return };
+        // A directory is deleted only if it has become empty. One that a file replaces was examined with that file.
+        let is_gone = plan.written.iter().any(|entry| !is_dir(entry) && path.starts_with(&entry.path));
+        if !is_gone && (is_dir(present) || self.set_aside(path, found, plan)) {
+            plan.replaced.push(present.clone());
+            plan.outcome.deleted.push(path.to_owned());
+        }
+    }
+
+    /// Keeps the program's version of a path, if it has one. Returns `false` if that is not possible.
+    fn set_aside(&self, path: &Path, found: &Found, plan: &mut Plan) -> bool {
+        let is_complete = !found.incomplete.contains(path);
+        let is_as_sent =
+            |entry: &Entry| self.sent(&entry.path).is_some_and(|sent| sent.has_content_of(&Node::of(entry)));
+        if is_complete && found.tree(path).all(is_as_sent) {
+            return true;
+        }
+        plan.conflicts.push(path.to_owned());
+        if is_complete {
+            let moved = |entry: &Entry| Entry { path: self.kept_dir.join(&entry.path), ..entry.clone() };
+            plan.set_aside.extend(found.tree(path).map(moved));
+            plan.outcome.kept.insert(path.to_owned(), self.kept_dir.join(path));
+        }
+        is_complete
+    }
+}
+
+/// Returns the project's owner and mode where they have changed since they were sent, and otherwise the present ones.
+fn changed_access(sent: Access, wanted: &Entry, present: &Entry) -> Access {
+    let (new, now) = (Access::of(wanted), Access::of(present));
+    Access {
+        owner: if new.owner == sent.owner { now.owner } else { new.owner },
+        mode: if new.mode == sent.mode { now.mode } else { new.mode },
+    }
+}

@@ -1,0 +1,144 @@
+//! Merges and lists, without a daemon.
+
+use std::io::Write;
+use std::path::Path;
+
+use flate2::{Compression, GzBuilder};
+use goat_core::model::file::ARCHIVE_WITH_MODES;
+use goat_core::model::{FileKind, ServiceFile, ServiceSpec};
+use goat_proto::images::Hash;
+use tar::EntryType;
+
+use super::list::{Access, List, Outcome, Seed};
+use super::merge::{Found, Merge, Plan};
+use crate::task::archive::{self, Entry};
+use crate::task::samples::request;
+
+/// Reads words such as `dir/`, `file=content`, `program=content*` and `link>target`.
+fn entries(text: &str) -> Vec<Entry> {
+    let entry = |word: &str| {
+        let access = Access { mode: if word.ends_with(['*', '/']) { 0o755 } else { 0o644 }, ..Access::DEFAULT };
+        match (word.trim_end_matches('*').split_once('='), word.split_once('>')) {
+            (Some((path, content)), _) => access.entry(path, EntryType::Regular, content.into()),
+            (_, Some((path, target))) => access.entry(path, EntryType::Symlink, target.into()),
+            _ => access.entry(word.trim_end_matches('/'), EntryType::Directory, Vec::new()),
+        }
+    };
+    text.split_whitespace().map(entry).collect()
+}
+
+fn seed_with(text: &str, slot: u32, comment: &str) -> Seed {
+    let undated = entries(text).into_iter().map(|mut entry| {
+        entry.header.set_mtime(0);
+        entry
+    });
+    let mut encoder = GzBuilder::new().comment(comment).write(Vec::new(), Compression::fast());
+    encoder.write_all(&archive::write(undated).expect("an archive")).expect("written");
+    let file = ServiceFile {
+        kind: FileKind::Secret,
+        name: "files".into(),
+        target: "/app".into(),
+        user_id: 0,
+        group_id: 0,
+        mode: 0o755,
+        is_variable: false,
+        is_template: false,
+        is_archive: true,
+    };
+    let mut request = request(1, ServiceSpec::default());
+    request.meta.slot = slot;
+    Seed::read(&encoder.finish().expect("compressed"), &file, &request).expect("a seed")
+}
+
+fn seed(text: &str) -> Seed {
+    seed_with(text, 1, ARCHIVE_WITH_MODES)
+}
+
+fn filled(text: &str) -> List {
+    List::default().after(&seed(text), &Outcome::default())
+}
+
+fn found(present: &str) -> Found {
+    let entries = entries(&format!("/ {present}")).into_iter().map(|entry| (entry.path.clone(), entry)).collect();
+    Found { entries, ..Found::default() }
+}
+
+fn plan(list: &List, seed: &Seed, found: &Found) -> Plan {
+    Merge::of_seed(Some(list), seed, false, "kept".into()).plan(found)
+}
+
+fn text(plan: &Plan) -> String {
+    let shown = |entry: &Entry| {
+        format!("{}={}:{:o}", entry.path.display(), String::from_utf8_lossy(&entry.data), Access::of(entry).mode)
+    };
+    let deleted = plan.outcome.deleted.iter().map(|path| format!("-{}", path.display()));
+    plan.set_aside.iter().chain(&plan.written).map(shown).chain(deleted).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn a_merge_writes_the_changes_of_the_project_and_loses_none_of_the_program() {
+    for (before, present, after, expected) in [
+        ("a=1 b=1", "a=own b=1", "a=1 b=2", "b=2:644"),
+        ("a=1", "a=own", "a=2", "kept/a=own:644 a=2:644"),
+        ("a=1", "a=1 b=own", "a=1 b=2", "kept/b=own:644 b=2:644"),
+        ("a=1", "a=own", "a=1* d/", "a=own:755 d=:755"),
+        ("a=1", "a=1*", "a=2", "a=2:755"),
+        ("a=1 b=1", "b=1", "a=1", ""),
+        ("d>gone", "d>gone", "d/ d/a=1", "d=:755 d/a=1:644"),
+        ("d/ d/a=1", "d/ d/a=1", "d=2", "d=2:644"),
+        ("d/ d/a=1", "d/ d/a=1 d/b=own", "d=2", "kept/d=:755 kept/d/a=1:644 kept/d/b=own:644 d=2:644"),
+        ("d/ d/a=1", "d>own", "d/ d/a=2", "kept/d=own:777 d=:755 d/a=2:644"),
+        ("d/ d/a=1", "d>own", "d/ d/a=1*", ""),
+    ] {
+        assert_eq!(
+            text(&plan(&filled(before), &seed(after), &found(present))),
+            expected,
+            "{before} | {present} | {after}"
+        );
+    }
+}
+
+#[test]
+fn what_cannot_be_set_aside_is_not_replaced() {
+    let (list, next, mut found) = (filled("d/"), seed("d=1"), found("d/"));
+    found.incomplete.insert("d".into());
+    let plan = plan(&list, &next, &found);
+    assert_eq!((text(&plan).as_str(), plan.conflicts.len()), ("", 1));
+    assert_eq!(list.after(&next, &plan.outcome).sent[Path::new("d")].hash, None, "the next merge tries again");
+}
+
+#[test]
+fn only_a_rollback_deletes_and_only_what_was_added() {
+    let second = seed("a=2 b=1 c=1");
+    let first = filled("a=1");
+    let list = first.after(&second, &plan(&first, &second, &found("a=1")).outcome);
+    let present = found("a=2 b=1 c=own data=own");
+    assert_eq!(text(&plan(&list, &seed("a=1"), &present)), "kept/c=own:644 a=1:644 -b -c");
+    assert_eq!(text(&plan(&list, &seed("a=3"), &present)), "a=3:644");
+}
+
+#[test]
+fn a_slot_that_an_update_has_not_reached_merges_nothing() {
+    let other_slot = seed_with("a=1", 2, ARCHIVE_WITH_MODES);
+    let list = filled("a=1").after(&other_slot, &Outcome::default()).after(&seed("a=2"), &Outcome::default());
+    assert!(list.is_restart(&other_slot) && list.is_restart(&seed("a=2")));
+    assert!(!list.is_restart(&seed("a=1")), "this is a rollback");
+}
+
+#[test]
+fn a_list_of_format_13_is_read_and_stays_readable() {
+    let hashes = serde_json::json!({ "d/a": Hash::of(b"1").to_string() });
+    let list = List::parse(hashes.to_string().as_bytes()).expect("a list");
+    let released = seed_with("d/ d/a=1", 1, "");
+    assert!(list.is_restart(&released));
+
+    let next = seed("d/ d/a=1* b=1");
+    let merge = plan(&list, &next, &found("d/ d/a=1"));
+    assert_eq!(text(&merge), "b=1:644 d/a=1:755");
+    let bytes = list.after(&next, &merge.outcome).to_bytes().expect("JSON");
+    let as_released: std::collections::BTreeMap<String, String> = serde_json::from_slice(&bytes).expect("only texts");
+    assert_eq!(as_released["d/a"], hashes["d/a"]);
+
+    let list = List::parse(&bytes).expect("a list");
+    assert_eq!(text(&plan(&list, &released, &found("d/ d/a=1* b=1"))), "d/a=1:644 -b");
+}

@@ -1,0 +1,100 @@
+//! Mounts of one directory of a volume. Docker has them only from version 26 on, so the directory is mounted by its path on the node.
+//!
+//! The container also gets the whole volume, at a path that is masked. Docker then counts it as a user of the volume, which prunes,
+//! moves and backups rely on.
+
+use std::path::{Path, PathBuf};
+
+use bollard::models::{HostConfig, Mount, MountType};
+use goat_core::model::{self, FailureReason};
+use tar::EntryType;
+
+use super::inspect;
+use super::volume_access::{HEADER_BYTES, Location, VolumeAccess};
+use crate::runtime::docker::DockerRuntime;
+use crate::runtime::{Error, VolumeData};
+use crate::task::StartRequest;
+use crate::task::archive::{self, Entry};
+
+/// The masked directory of the container.
+const HIDDEN: &str = "/.goat-volumes";
+
+fn mounts(request: &StartRequest) -> impl Iterator<Item = &model::Mount> {
+    request.spec.mounts.iter().filter(|mount| !mount.subpath.is_empty())
+}
+
+/// Creates the missing volumes and directories. Fails if a directory is a link, which the node would follow.
+///
+/// Returns the paths that Docker masks by default; none for a task without such mounts.
+pub(crate) async fn prepare(runtime: &DockerRuntime, request: &StartRequest) -> Result<Vec<String>, Error> {
+    let mut masked = Vec::new();
+    for mount in mounts(request) {
+        let location = Location::of(request, mount).whole();
+        let opened = location.open(runtime).await?;
+        let prepared = async {
+            create_directory(&opened.access, Path::new(&mount.subpath)).await?;
+            inspect::inspect_raw(runtime, opened.access.container()).await
+        };
+        let inspected = prepared.await;
+        let host = opened.close(inspected).await?.ok_or(Error::ContainerMissing)?.host_config;
+        masked = host.and_then(|host| host.masked_paths).unwrap_or_default();
+    }
+    Ok(masked)
+}
+
+async fn create_directory(access: &VolumeAccess<'_>, subpath: &Path) -> Result<(), Error> {
+    let mut path = PathBuf::new();
+    for name in subpath {
+        path.push(name);
+        let Some(tree) = access.read(&path, HEADER_BYTES).await? else {
+            let header = archive::header(EntryType::Directory, (0, 0), 0o755);
+            access.write(vec![Entry { path: path.clone(), header, data: Vec::new() }]).await?;
+            continue;
+        };
+        if !tree.entries.first().is_some_and(|entry| entry.header.entry_type().is_dir()) {
+            let problem =
+                format!("{} is a file or a link, and only a directory can be mounted; delete it", path.display());
+            return Err(access.failed(problem));
+        }
+    }
+    Ok(())
+}
+
+/// Replaces the mounts of whole volumes with those of their directories.
+pub(super) async fn configure(
+    runtime: &DockerRuntime,
+    request: &StartRequest,
+    host: &mut HostConfig,
+) -> Result<(), Error> {
+    if mounts(request).next().is_none() {
+        return Ok(());
+    }
+    let mut masked = prepare(runtime, request).await?;
+    let converted = host.mounts.get_or_insert_default();
+    for (number, mount) in mounts(request).enumerate() {
+        let name = request.source_of(mount);
+        let Some(dir) = runtime.find_volume(&name).await?.and_then(|volume| volume.dir) else {
+            let problem =
+                format!("the volume {name} has a driver or a device, so it can have no subpath; mount all of it");
+            return Err(Error::failed(FailureReason::CreateFailed, problem));
+        };
+        let target = Some(mount.target.clone());
+        for whole in converted.iter_mut().filter(|whole| whole.target == target) {
+            whole.target = Some(format!("{HIDDEN}/{number}"));
+        }
+        converted.push(Mount {
+            typ: Some(MountType::BIND),
+            source: Some(dir.join(&mount.subpath).display().to_string()),
+            target,
+            read_only: Some(mount.read_only),
+            ..Mount::default()
+        });
+    }
+    // Docker masks nothing in a privileged container.
+    if request.spec.container.privileged {
+        masked.clear();
+    }
+    masked.push(HIDDEN.into());
+    host.masked_paths = Some(masked);
+    Ok(())
+}
