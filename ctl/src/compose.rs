@@ -17,11 +17,13 @@ pub mod export;
 mod field;
 mod files;
 mod hooks;
+mod ignored;
 mod networks;
 mod paths;
 pub mod plan;
 mod ports;
 mod relations;
+mod seeds;
 mod service;
 #[cfg(test)]
 pub mod tests;
@@ -40,9 +42,11 @@ use files::Files;
 use networks::Networks;
 use volumes::Volumes;
 
+pub use archive::PackedFile;
 pub use field::Finding;
 pub use files::StackFile;
 pub use networks::{ImplicitNetwork, default_network};
+pub use seeds::SentDirectory;
 
 /// The label that names a service's stack. Docker's tools use the same one.
 pub const STACK_LABEL: &str = goat_core::model::docker_names::STACK_LABEL;
@@ -72,6 +76,8 @@ pub struct Target {
     pub current: Vec<ServiceSpec>,
     /// The volumes and paths that the cluster has recorded, and those that the stack mounts.
     pub data: BTreeSet<String>,
+    /// Whether the cluster accepts mounts with a subpath from this client.
+    pub has_subpaths: bool,
 }
 
 /// The state of another service that a service waits for.
@@ -111,6 +117,8 @@ pub struct Stack {
     pub backups: BTreeMap<String, goat_proto::v1::BackupSettings>,
     /// The volumes that stand for directories of the project, with those.
     pub directories: BTreeMap<String, String>,
+    /// The directories whose files enter volumes, once for each service that writes one.
+    pub sent_directories: Vec<SentDirectory>,
 }
 
 /// The top-level `x-goat`.
@@ -200,7 +208,7 @@ fn read_stack(root: &Field<'_>, project: &Project, target: &Target, implicit: Im
     };
     let mut drafts: Vec<_> = entries.iter().map(|(key, field)| service::read(key, field, &context)).collect();
     relations::share_volumes(&mut drafts);
-    let directories = paths::resolve(&mut drafts, &context);
+    let paths::Resolved { directories, sent: sent_directories } = paths::resolve(&mut drafts, root, &context);
     relations::resolve(&mut drafts, &context);
     let hooks: Vec<_> = drafts.iter_mut().flat_map(|draft| hooks::read(draft, &context)).collect();
     let mut read: Vec<_> = drafts.into_iter().chain(hooks).filter_map(service::finish).collect();
@@ -220,6 +228,7 @@ fn read_stack(root: &Field<'_>, project: &Project, target: &Target, implicit: Im
         backups: context.volumes.backups.take(),
         external_volumes: context.volumes.into_external(),
         directories,
+        sent_directories,
     })
 }
 

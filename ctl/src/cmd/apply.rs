@@ -11,6 +11,7 @@ mod data;
 mod default_network;
 mod project;
 mod rollout;
+mod sent_files;
 pub(super) mod versions;
 mod writers;
 
@@ -43,6 +44,7 @@ struct Additions {
     files: Vec<versions::NewFile>,
     volumes: Vec<data::Found>,
     backups: backups::BackupChanges,
+    sent: sent_files::SentFiles,
     /// Only of a dry run.
     preview: Preview,
 }
@@ -51,6 +53,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     let mut stack = project::load(context, &args).await?;
     let (current, mut resolver) = (current_services(context).await?, ImageResolver::new(&context.client));
     let builds = Builds::plan(context, &mut stack, &current, &args).await?;
+    sent_files::keep_unchanged(context, &mut stack).await?;
     let files = versions::choose(context, &mut stack).await?;
     let mut planned = make_plan(&stack, &current, &args, &mut resolver).await?;
     writers::check(context, &planned, &current).await?;
@@ -63,7 +66,8 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     let volumes = data::find(context, &stack, &specs).await?;
     let backups = backups::BackupChanges::plan(&context.client, &stack).await?;
     let preview = check::check(&context.client, &planned, &networks, &files, args.dry_run).await?;
-    let additions = Additions { networks, files, volumes, backups, preview };
+    let sent = sent_files::SentFiles::plan(&context.client, &stack, args.dry_run).await;
+    let additions = Additions { networks, files, volumes, backups, sent, preview };
     let (is_quiet, mut applied) = (args.wait.wait.quiet, BTreeSet::new());
     let unbuilt: Vec<&String> = builds.names().filter(|_| args.dry_run).collect();
     if !args.dry_run && builds.names().next().is_some() {
@@ -81,6 +85,9 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     for _ in 0..ATTEMPTS {
         if rollout::roll_out(context, &remaining, &args, &mut applied).await? {
             versions::collect(context, &stack).await?;
+            if !args.wait.wait.detach {
+                additions.sent.report_conflicts(&context.client).await;
+            }
             return finish(context, &stack, (&planned, &applied), &additions, &unbuilt, &args).await;
         }
         // Services that are applied already are unchanged now.
@@ -131,6 +138,7 @@ fn describe(stack: &Stack, planned: &[PlannedService], additions: &Additions, un
     for (name, path) in &stack.directories {
         lines.push(format!("  + volume {name}: {path} is writable, so it is data on one node"));
     }
+    lines.extend(additions.sent.lines());
     for data::Found { name, node } in &additions.volumes {
         lines.push(format!("    volume {name}: its data on {} is used", node.name));
     }
@@ -162,6 +170,7 @@ async fn finish(
             "stack": stack.name,
             "services": services,
             "addresses": addresses,
+            "sent_files": additions.sent.to_json(),
             "unbuilt_images": unbuilt,
             "preview": additions.preview.to_json(),
         }));

@@ -1,16 +1,19 @@
 //! Packs a directory of a project. The same files give the same bytes, so that only a change makes a new revision.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::fs::{File, Metadata};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use flate2::Compression;
-use flate2::write::GzEncoder;
+use flate2::{Compression, GzBuilder};
 use goat_core::model::MAX_FILE_BYTES;
 use goat_core::model::file::MAX_UNPACKED_BYTES;
+use goat_proto::images::Hash;
 use tar::{EntryType, Header};
+
+use super::ignored::Ignored;
 
 /// Names that belong to the repository, and that make no directory a used one.
 const IGNORED: [&str; 5] = [".git", ".gitkeep", ".gitignore", ".keep", ".DS_Store"];
@@ -20,7 +23,7 @@ const SQLITE_HEADER: &[u8] = b"SQLite format 3\0";
 pub type Covered = BTreeMap<PathBuf, bool>;
 
 /// The user, the group and the mode of a file in the container.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Access(pub u32, pub u32, pub u32);
 
 impl Access {
@@ -52,49 +55,111 @@ pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     File::open(path)?.take(MAX_UNPACKED_BYTES as u64).read_to_end(&mut data).map(|_| data)
 }
 
-/// Returns a tar archive with gzip. A read-only one gets the mount points of what covers parts of it.
-pub fn pack(dir: &Path, covered: &Covered, is_writable: bool) -> io::Result<Vec<u8>> {
-    let mut packer = Packer { archive: tar::Builder::new(Vec::new()), dir, covered, is_writable };
+/// The parts of a directory that are packed, and how.
+#[derive(Debug, Clone, Copy)]
+pub struct Selection<'a> {
+    pub covered: &'a Covered,
+    /// The directories that are packed without their contents.
+    pub hollow: &'a BTreeSet<PathBuf>,
+    pub is_writable: bool,
+    /// `None` also packs what git ignores.
+    pub ignored: Option<&'a Ignored<'a>>,
+    /// A user and a group, and those that replace them.
+    pub owners: Option<((u32, u32), (u32, u32))>,
+}
+
+impl<'a> Selection<'a> {
+    pub fn read_only(covered: &'a Covered) -> Self {
+        static NONE: BTreeSet<PathBuf> = BTreeSet::new();
+        Self { covered, hollow: &NONE, is_writable: false, ignored: None, owners: None }
+    }
+}
+
+/// A file, a link or a directory in an archive.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PackedFile {
+    /// Of a file's content or a link's target; `None` for a directory.
+    pub hash: Option<String>,
+    pub is_link: bool,
+    pub access: Access,
+}
+
+/// A tar archive without compression.
+#[derive(Debug, Default)]
+pub struct Packed {
+    plain: Vec<u8>,
+    pub files: BTreeMap<PathBuf, PackedFile>,
+    /// The paths that were left out since git ignores them.
+    pub ignored: Vec<PathBuf>,
+}
+
+impl Packed {
+    /// Returns the archive with gzip. Nodes read the comment, unless it is empty.
+    pub fn compress(&self, comment: &str) -> io::Result<Vec<u8>> {
+        let builder = if comment.is_empty() { GzBuilder::new() } else { GzBuilder::new().comment(comment) };
+        let mut encoder = builder.write(Vec::new(), Compression::default());
+        encoder.write_all(&self.plain)?;
+        Some(encoder.finish()?)
+            .filter(|packed| packed.len() <= MAX_FILE_BYTES && self.plain.len() <= MAX_UNPACKED_BYTES)
+            .ok_or_else(too_large)
+    }
+}
+
+/// Whether a directory has a file or a link that git does not ignore, at any depth. One that cannot be read may have.
+pub fn has_files(dir: &Path, ignored: &Ignored<'_>) -> bool {
+    let Ok(names) = names_in(dir) else { return dir.exists() };
+    let skipped = ignored.among(dir, &names);
+    let mut paths = names.iter().filter(|name| !skipped.contains(*name)).map(|name| dir.join(name));
+    paths.any(|path| !path.symlink_metadata().is_ok_and(|found| found.is_dir()) || has_files(&path, ignored))
+}
+
+/// Returns the sorted names in a directory, except those of the repository.
+fn names_in(dir: &Path) -> io::Result<Vec<OsString>> {
+    let mut names = dir.read_dir()?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()?;
+    names.retain(|name| !is_ignored(Path::new(name)));
+    names.sort();
+    Ok(names)
+}
+
+/// Packs a directory. A read-only one gets the mount points of what covers parts of it.
+pub fn pack(dir: &Path, selection: &Selection<'_>) -> io::Result<Packed> {
+    let mut packer = Packer::new(dir, *selection);
     packer.add_children(Path::new(""))?;
     let mut points = Covered::new();
-    for (path, is_dir) in covered.iter().filter(|_| !is_writable) {
+    for (path, is_dir) in selection.covered.iter().filter(|_| !selection.is_writable) {
         let parents = path.ancestors().skip(1).filter(|parent| !dir.join(parent).exists());
         points.extend(parents.map(|parent| (parent.to_owned(), true)).chain([(path.clone(), *is_dir)]));
     }
     for (path, is_dir) in points {
         packer.add(&path, if is_dir { EntryType::Directory } else { EntryType::Regular }, Access(0, 0, 0o755), &[])?;
     }
-    compress(&packer.archive.into_inner()?)
+    packer.finish()
 }
 
-/// Returns an archive whose root is a file.
+/// Returns an archive with gzip whose root is a file.
 pub fn pack_file(content: &[u8]) -> io::Result<Vec<u8>> {
-    let mut packer = Packer {
-        archive: tar::Builder::new(Vec::new()),
-        dir: Path::new(""),
-        covered: &Covered::new(),
-        is_writable: false,
-    };
+    let covered = Covered::new();
+    let mut packer = Packer::new(Path::new(""), Selection::read_only(&covered));
     packer.add(Path::new("."), EntryType::Regular, Access(0, 0, 0o444), content)?;
-    compress(&packer.archive.into_inner()?)
-}
-
-fn compress(plain: &[u8]) -> io::Result<Vec<u8>> {
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-    encoder.write_all(plain)?;
-    Some(encoder.finish()?)
-        .filter(|packed| packed.len() <= MAX_FILE_BYTES && plain.len() <= MAX_UNPACKED_BYTES)
-        .ok_or_else(too_large)
+    packer.finish()?.compress("")
 }
 
 struct Packer<'a> {
     archive: tar::Builder<Vec<u8>>,
     dir: &'a Path,
-    covered: &'a Covered,
-    is_writable: bool,
+    selection: Selection<'a>,
+    packed: Packed,
 }
 
-impl Packer<'_> {
+impl<'a> Packer<'a> {
+    fn new(dir: &'a Path, selection: Selection<'a>) -> Self {
+        Self { archive: tar::Builder::new(Vec::new()), dir, selection, packed: Packed::default() }
+    }
+
+    fn finish(self) -> io::Result<Packed> {
+        Ok(Packed { plain: self.archive.into_inner()?, ..self.packed })
+    }
+
     /// `data` is the content of a file, or the target of a link.
     fn add(&mut self, path: &Path, kind: EntryType, Access(user, group, mode): Access, data: &[u8]) -> io::Result<()> {
         let mut header = Header::new_gnu();
@@ -107,22 +172,28 @@ impl Packer<'_> {
             EntryType::Symlink => self.archive.append_link(&mut header, path, &*String::from_utf8_lossy(data))?,
             _ => self.archive.append_data(&mut header, path, data)?,
         }
+        let hash = (!kind.is_dir()).then(|| Hash::of(data).to_string());
+        let file = PackedFile { hash, is_link: kind.is_symlink(), access: Access(user, group, mode) };
+        self.packed.files.insert(path.to_owned(), file);
         if self.archive.get_ref().len() > MAX_UNPACKED_BYTES { Err(too_large()) } else { Ok(()) }
     }
 
     fn add_children(&mut self, parent: &Path) -> io::Result<()> {
         let named = |path: &Path, error: io::Error| io::Error::other(format!("./{}: {error}", path.display()));
-        let listed =
-            self.dir.join(parent).read_dir().and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
-        let mut names: Vec<_> = listed.map_err(|error| named(parent, error))?;
-        names.sort();
-        let covered = self.covered;
-        for path in
-            names.iter().map(|name| parent.join(name)).filter(|path| !is_ignored(path) && !covered.contains_key(path))
-        {
+        let Selection { covered, hollow, ignored, .. } = self.selection;
+        let dir = self.dir.join(parent);
+        let mut names = names_in(&dir).map_err(|error| named(parent, error))?;
+        names.retain(|name| !covered.contains_key(&parent.join(name)));
+        let skipped = ignored.map(|ignored| ignored.among(&dir, &names)).unwrap_or_default();
+        for name in names {
+            let path = parent.join(&name);
+            if skipped.contains(&name) && !hollow.contains(&path) {
+                self.packed.ignored.push(path);
+                continue;
+            }
             let Some((kind, access, data)) = self.read(&path).map_err(|error| named(&path, error))? else { continue };
             self.add(&path, kind, access, &data)?;
-            if kind.is_dir() {
+            if kind.is_dir() && !hollow.contains(&path) {
                 self.add_children(&path)?;
             }
         }
@@ -145,9 +216,14 @@ impl Packer<'_> {
             return Ok(None);
         };
         // A later version would replace the file below the journal that the task has written.
-        if self.is_writable && data.starts_with(SQLITE_HEADER) {
+        if self.selection.is_writable && data.starts_with(SQLITE_HEADER) {
             return Err(io::Error::other("a database cannot be sent with each revision"));
         }
-        Ok(Some((kind, Access::of(&metadata, self.is_writable), data)))
+        let Access(user, group, mode) = Access::of(&metadata, self.selection.is_writable);
+        let (user, group) = match self.selection.owners {
+            Some((from, to)) if from == (user, group) => to,
+            _ => (user, group),
+        };
+        Ok(Some((kind, Access(user, group, mode), data)))
     }
 }

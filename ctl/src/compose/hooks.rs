@@ -44,6 +44,7 @@ fn template(owner: &v1::ServiceSpec, number: u32, stack: &str) -> v1::ServiceSpe
         command: Vec::new(),
         args: Vec::new(),
         ports: Vec::new(),
+        routes: Vec::new(),
         health: None,
         job: None,
         update: None,

@@ -5,23 +5,29 @@
 //! | a file, or a directory that no service writes | a part of the revision, mounted read-only |
 //! | a missing or empty directory | a volume on one node, `STACK__data.PATH` |
 //! | another directory | a volume on one node, `STACK__copy.PATH`, into which each revision's files are copied |
+//! | a directory inside one of those | a subpath of that volume; see [`classify_inner`] for the exceptions |
 //!
 //! A directory that has become a volume stays one, whatever happens to it in the project.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use goat_core::model::MAX_FILE_BYTES;
 use goat_proto::v1;
 
-use super::archive::{self, Access, Covered};
+use super::archive::{self, Access, Covered, Selection};
+use super::field::Field;
+use super::ignored::Ignored;
+use super::seeds::{Destination, Seeds, SentDirectory};
 use super::service::PartialService;
 use super::volumes::ProjectPath;
 use super::{Context, path_label};
 
 /// Beginnings of targets that programs only read, unless the mount says `rw`.
 const READ_ONLY_TARGETS: [&str; 4] = ["/etc/", "/usr/local/etc/", "/usr/share/", "/docker-entrypoint"];
+/// The beginning of the only one of them that usually has no settings.
+const CONTENT_TARGETS: &str = "/usr/share/";
 const REMEDY: &str = "build it into the image, use a named volume, or give an absolute path that the nodes have";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,16 +37,39 @@ enum Kind {
     /// With the name of the volume.
     Data(String),
     Copy(String),
+    /// A directory in the volume of an outer path.
+    Part {
+        volume: String,
+        subpath: String,
+        /// Whether a service writes this directory by its own mount. Then it is data, and the outer path's files leave it out.
+        is_data: bool,
+    },
+}
+
+/// The kind of each path, with one of its mounts.
+type Kinds<'a> = BTreeMap<PathBuf, (Kind, ProjectPath<'a>)>;
+
+/// The results of [`resolve`] that are not a part of a service.
+#[derive(Debug)]
+pub struct Resolved {
+    /// The directories by the names of their volumes.
+    pub directories: BTreeMap<String, String>,
+    pub sent: Vec<SentDirectory>,
 }
 
 fn is_writer(ProjectPath { mount, is_written, .. }: &ProjectPath<'_>) -> bool {
     !mount.read_only && (*is_written || !READ_ONLY_TARGETS.iter().any(|start| mount.target.starts_with(start)))
 }
 
+/// Returns the names of a directory's own volume, without and with files.
+fn volume_names(relative: &str, context: &Context<'_>) -> [String; 2] {
+    ["data", "copy"].map(|kind| format!("{}__{kind}.{}", context.target.stack, path_label(relative, 80)))
+}
+
 /// `uses` are the mounts of one path in all services.
 fn classify(uses: &[&ProjectPath<'_>], context: &Context<'_>) -> Kind {
     let (ProjectPath { path, relative, .. }, target) = (uses[0], context.target);
-    let [data, copy] = ["data", "copy"].map(|kind| format!("{}__{kind}.{}", target.stack, path_label(relative, 80)));
+    let [data, copy] = volume_names(relative, context);
     let has_content = path.exists() && !archive::is_empty(path);
     let is_declared_read_only = has_content && uses.iter().all(|one| one.mount.read_only);
     match () {
@@ -54,15 +83,109 @@ fn classify(uses: &[&ProjectPath<'_>], context: &Context<'_>) -> Kind {
     }
 }
 
-/// Turns the paths of all services into mounts and files. Returns the directories by the names of their volumes.
-pub fn resolve(drafts: &mut [PartialService<'_>], context: &Context<'_>) -> BTreeMap<String, String> {
-    let mut uses: BTreeMap<&PathBuf, Vec<&ProjectPath<'_>>> = BTreeMap::new();
+/// Classifies a directory inside `outer`, which is in a volume that services write. Returns `None` if the nesting does not matter.
+fn classify_inner(
+    uses: &[&ProjectPath<'_>],
+    (outer_kind, outer): &(Kind, ProjectPath<'_>),
+    context: &Context<'_>,
+    ignored: &Ignored<'_>,
+) -> Option<Kind> {
+    let (ProjectPath { field, path, relative, .. }, target) = (uses[0], context.target);
+    let (Kind::Data(volume) | Kind::Copy(volume)) = outer_kind else { return None };
+    let subpath = path.strip_prefix(&outer.path).ok()?.to_str()?;
+    let [data, copy] = volume_names(relative, context);
+    let is_written = uses.iter().any(|one| is_writer(one));
+    let part = Kind::Part { volume: volume.clone(), subpath: subpath.to_owned(), is_data: is_written };
+    let has_files = archive::has_files(path, ignored);
+    let warn_unshared =
+        |remedy: &str| field.warn(format!("does not show what services write into {}; {remedy}", outer.relative));
+
+    // What the running stack has stays as it is.
+    if target.current.iter().flat_map(|spec| &spec.mounts).any(|it| it.source == *volume && it.subpath == subpath) {
+        return Some(part);
+    }
+    if !is_written && uses.iter().any(|one| is_sent_read_only(&one.mount.target, context)) {
+        if !has_files {
+            warn_unshared("to share it, apply the file once without this mount");
+        }
+        return None;
+    }
+    if target.data.contains(&data) {
+        return Some(Kind::Data(data));
+    }
+    if target.data.contains(&copy) {
+        return Some(Kind::Copy(copy));
+    }
+
+    // Settings are needed at the first start, and a change of them replaces the task.
+    let is_settings =
+        |target: &str| READ_ONLY_TARGETS.iter().any(|it| *it != CONTENT_TARGETS && target.starts_with(it));
+    if has_files && !is_written && uses.iter().all(|one| is_settings(&one.mount.target)) {
+        return None;
+    }
+
+    // A service that writes sent files needs a volume into which they are merged. But a stack that was removed has left its data
+    // in the outer volume, or the inner one would exist.
+    let has_outer_volume = target.data.contains(volume);
+    let is_left = has_outer_volume && target.current.is_empty();
+    if has_files && is_written && matches!(outer_kind, Kind::Copy(_)) && !is_left {
+        return None;
+    }
+
+    // The data of a database does not belong into the volume with the project's code.
+    let is_whole_project = context.project.dir.starts_with(&outer.path);
+    if target.has_subpaths && !is_whole_project {
+        return Some(part);
+    }
+
+    // A volume of its own is mounted into the outer services, too. It would hide what they have written there.
+    if has_outer_volume && !is_written {
+        warn_unshared("mount that whole directory");
+        return None;
+    }
+    if !is_whole_project {
+        field.warn(format!(
+            "is a volume of its own, so hard links from the rest of {} fail; one volume needs an admin, and `goatctl cluster upgrade`",
+            outer.relative
+        ));
+    }
+    if is_written { None } else { Some(if has_files { Kind::Copy(copy) } else { Kind::Data(data) }) }
+}
+
+/// Whether a running service has a read-only archive at a target.
+fn is_sent_read_only(target: &str, context: &Context<'_>) -> bool {
+    context.target.current.iter().any(|spec| {
+        spec.files.iter().any(|file| file.is_archive && file.target == target)
+            && spec.mounts.iter().all(|mount| mount.target != target)
+    })
+}
+
+fn classify_all<'a>(drafts: &[PartialService<'a>], context: &Context<'_>, ignored: &Ignored<'_>) -> Kinds<'a> {
+    let mut uses: BTreeMap<&PathBuf, Vec<&ProjectPath<'a>>> = BTreeMap::new();
     drafts.iter().flat_map(|draft| &draft.paths).for_each(|one| uses.entry(&one.path).or_default().push(one));
-    let kinds: BTreeMap<PathBuf, (Kind, ProjectPath<'_>)> =
-        uses.into_iter().map(|(path, uses)| (path.clone(), (classify(&uses, context), uses[0].clone()))).collect();
+    let mut kinds = Kinds::new();
+    // Outer paths come first.
+    for (path, own) in &uses {
+        let is_written_volume = |(kind, outer): &&(Kind, ProjectPath<'_>)| {
+            matches!(kind, Kind::Data(_) | Kind::Copy(_)) && uses[&outer.path].iter().any(|one| !one.mount.read_only)
+        };
+        let outer = path.ancestors().filter_map(|parent| kinds.get(parent)).find(is_written_volume);
+        let inner = outer
+            .filter(|_| path.is_dir() || !path.exists())
+            .and_then(|outer| classify_inner(own, outer, context, ignored));
+        kinds.insert((*path).clone(), (inner.unwrap_or_else(|| classify(own, context)), own[0].clone()));
+    }
+    kinds
+}
+
+/// Turns the paths of all services into mounts and files.
+pub fn resolve(drafts: &mut [PartialService<'_>], root: &Field<'_>, context: &Context<'_>) -> Resolved {
+    let ignored = Ignored::new(root, &context.project.dir);
+    let seeds = Seeds::new(context, &ignored);
+    let kinds = classify_all(drafts, context, &ignored);
     let volumes = kinds.values().filter_map(|(kind, one)| match kind {
         Kind::Data(name) | Kind::Copy(name) => Some((name, one)),
-        Kind::File | Kind::ReadOnly => None,
+        Kind::File | Kind::ReadOnly | Kind::Part { .. } => None,
     });
     let volumes: Vec<(&String, &ProjectPath<'_>)> = volumes.collect();
     for draft in drafts {
@@ -74,12 +197,13 @@ pub fn resolve(drafts: &mut [PartialService<'_>], context: &Context<'_>) -> BTre
         };
         let targets: Covered = draft.targets().map(|target| (target.into(), !is_file(target))).collect();
         for one in std::mem::take(&mut draft.paths) {
-            let added = add(&one, &kinds[&one.path].0, &below(&targets, &one.mount.target), context, &mut draft.spec);
+            let added = add(&one, &kinds, &below(&targets, &one.mount.target), context, &seeds, &mut draft.spec);
             added
                 .unwrap_or_else(|error| one.field.error(format!("{} cannot be sent: {error}; {REMEDY}", one.relative)));
         }
     }
-    volumes.into_iter().map(|(name, one)| (name.clone(), one.relative.clone())).collect()
+    let directories = volumes.into_iter().map(|(name, one)| (name.clone(), one.relative.clone())).collect();
+    Resolved { directories, sent: seeds.into_sent() }
 }
 
 /// Only the node knows.
@@ -110,17 +234,18 @@ fn add_inner_volumes<'a>(draft: &mut PartialService<'a>, volumes: &[(&String, &P
 
 fn add(
     one: &ProjectPath<'_>,
-    kind: &Kind,
+    kinds: &Kinds<'_>,
     covered: &Covered,
     context: &Context<'_>,
+    seeds: &Seeds<'_>,
     spec: &mut v1::ServiceSpec,
 ) -> io::Result<()> {
     let ProjectPath { field, path, relative, mount, is_written } = one;
-    let file = |data: Vec<u8>, is_writable: bool| -> io::Result<v1::ServiceFile> {
-        let (Access(user_id, group_id, mode), target) =
-            (Access::of(&path.metadata()?, is_writable), mount.target.clone());
+    let (kind, _) = &kinds[path];
+    let file = |data: Vec<u8>| -> io::Result<v1::ServiceFile> {
+        let Access(user_id, group_id, mode) = Access::of(&path.metadata()?, false);
         Ok(v1::ServiceFile {
-            target,
+            target: mount.target.clone(),
             user_id,
             group_id,
             mode,
@@ -128,7 +253,7 @@ fn add(
             ..context.files.add_path(relative, data)
         })
     };
-    let name = match kind {
+    let (volume, subpath) = match kind {
         Kind::File if !path.is_file() => return Err(io::Error::other("it is neither a file nor a directory")),
         Kind::File => {
             let data = archive::read_file(path)?;
@@ -137,33 +262,34 @@ fn add(
             }
             let is_archive = data.len() > MAX_FILE_BYTES;
             let data = if is_archive { archive::pack_file(&data)? } else { data };
-            spec.files.push(v1::ServiceFile { is_archive, ..file(data, false)? });
+            spec.files.push(v1::ServiceFile { is_archive, ..file(data)? });
             return Ok(());
         }
         Kind::ReadOnly => {
-            spec.files.push(file(archive::pack(path, covered, false)?, false)?);
+            spec.files.push(file(archive::pack(path, &Selection::read_only(covered))?.compress("")?)?);
             return Ok(());
         }
-        Kind::Data(name) | Kind::Copy(name) => name,
+        Kind::Data(name) | Kind::Copy(name) => (name, ""),
+        Kind::Part { volume, subpath, .. } => (volume, subpath.as_str()),
     };
-    let volume = Some(v1::VolumeOptions { no_copy: true, ..Default::default() });
-    spec.mounts.push(v1::Mount { source: name.clone(), volume, ..mount.clone() });
-    let is_in_use = matches!(kind, Kind::Data(_)) && context.target.data.contains(name);
-    if is_in_use && path.exists() && !archive::is_empty(path) {
-        field.warn(format!(
-            "the files in {relative} are not sent, since the cluster has its own data there; use `goatctl cp`"
-        ));
+    let options = Some(v1::VolumeOptions { no_copy: true, ..Default::default() });
+    spec.mounts.push(v1::Mount { source: volume.clone(), subpath: subpath.into(), volume: options, ..mount.clone() });
+    // The files of a part come with those of the outer path.
+    if mount.read_only || matches!(kind, Kind::Part { is_data: false, .. }) {
+        return Ok(());
     }
-    match () {
-        () if mount.read_only => {}
-        // The empty archive that gave the volume its owner stays, so that the service does not change.
-        () if is_in_use => {
-            let current = context.target.current.iter().filter(|now| now.name == spec.name).map(v1::ServiceSpec::from);
-            let files: Vec<_> = current.flat_map(|now| now.files).collect();
-            spec.files.extend(files.into_iter().filter(|file| file.is_archive && file.target == mount.target));
-        }
-        () if path.exists() => spec.files.push(file(archive::pack(path, covered, true)?, true)?),
-        () => {}
-    }
+    let takes_files = matches!(kind, Kind::Copy(_));
+    let destination = Destination { volume, subpath, takes_files, covered, hollow: data_parts(kinds, volume) };
+    let seed = seeds.of(one, &destination, spec)?;
+    spec.files.extend(seed);
     Ok(())
+}
+
+/// Returns the directories of a volume that are data of the services that mount them.
+fn data_parts(kinds: &Kinds<'_>, of: &str) -> BTreeSet<PathBuf> {
+    let parts = kinds.values().filter_map(|(kind, _)| match kind {
+        Kind::Part { volume, subpath, is_data: true } if volume == of => Some(subpath.into()),
+        _ => None,
+    });
+    parts.collect()
 }

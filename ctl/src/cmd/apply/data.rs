@@ -4,12 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, stream};
+use goat_core::codec::LIVES_FORMAT;
 use goat_core::model::node::FORMAT_LABEL;
 use goat_core::model::{ServiceSpec, volume as mounts};
 use goat_proto::v1::{FindVolumesRequest, Node, RecordVolumeRequest, Volume};
 use tokio::time::timeout;
 
 use crate::client::{Client, NodeOperationsClient, StacksClient, new_request_id};
+use crate::cmd::clients::identify;
 use crate::cmd::node::has_docker;
 use crate::command_context::CommandContext;
 use crate::compose::{Rules, Stack};
@@ -104,4 +106,12 @@ async fn ask(client: &Client, node: &Node, names: &BTreeSet<&String>) -> Option<
 pub async fn record(context: &CommandContext, Found { name, node }: &Found) -> Result<(), Failure> {
     let request = RecordVolumeRequest { request_id: new_request_id(), name: name.clone(), node_id: node.id.clone() };
     context.client.unary(request, StacksClient::record_volume).await.map(drop)
+}
+
+/// Whether the cluster accepts mounts with a subpath from this client.
+pub async fn has_subpaths(client: &Client) -> Result<bool, Failure> {
+    if client.get_status().await?.format < LIVES_FORMAT.into() {
+        return Ok(false);
+    }
+    Ok(identify(client).await?.grant.is_some_and(|grant| grant.role == "admin"))
 }

@@ -50,6 +50,7 @@ pub async fn load(context: &CommandContext, args: &ApplyArgs) -> Result<Stack, F
     }
     target.current = specs_of(&services, &target.stack).cloned().collect();
     target.data = known_data(context, &target.current).await?;
+    target.has_subpaths = super::data::has_subpaths(&context.client).await?;
     let project = if is_first { &first } else { &composed };
     let (stack, warnings) = default_network::load_stack(context, |implicit| read(project, &target, implicit)).await?;
     warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));

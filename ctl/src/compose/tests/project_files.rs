@@ -6,6 +6,11 @@ use super::*;
 
 /// Returns the mounts and the files of each service, or the errors.
 fn mounted(files: &[(&str, &[u8])], volumes: &[&str], data: &[&str]) -> Vec<String> {
+    let data = data.iter().map(|name| (*name).to_owned()).collect();
+    mounted_for(files, volumes, Target { data, has_subpaths: true, ..Target::default() })
+}
+
+fn project_with(files: &[(&str, &[u8])]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a directory");
     for (name, content) in files {
         let path = dir.path().join(name);
@@ -13,14 +18,22 @@ fn mounted(files: &[(&str, &[u8])], volumes: &[&str], data: &[&str]) -> Vec<Stri
             .and_then(|()| fs::write(path, content))
             .expect("a file");
     }
+    dir
+}
+
+fn mounted_for(files: &[(&str, &[u8])], volumes: &[&str], target: Target) -> Vec<String> {
+    let dir = project_with(files);
     let services: String =
         (0..).zip(volumes).map(|(at, list)| format!("  s{at}: {{image: 'a:1', volumes: [{list}]}}\n")).collect();
-    let target = Target { data: data.iter().map(|name| (*name).to_owned()).collect(), ..Target::default() };
     let describe = |StackService { spec, .. }: &StackService| {
-        let mounts = spec
-            .mounts
-            .iter()
-            .map(|it| format!("{}:{}{}", it.source, it.target, if it.read_only { ":ro" } else { "" }));
+        let mounts = spec.mounts.iter().map(|it| {
+            format!(
+                "{}:{}{}",
+                format!("{}/{}", it.source, it.subpath).trim_end_matches('/'),
+                it.target,
+                if it.read_only { ":ro" } else { "" }
+            )
+        });
         let files =
             spec.files.iter().map(|it| format!("{} {}", if it.is_archive { "archive" } else { "file" }, it.target));
         mounts.chain(files).collect::<Vec<_>>().join(", ")
@@ -65,4 +78,86 @@ fn different_paths_have_different_labels_within_the_limit() {
     let paths = ["a/b", "a.b", "a b", ".", "..", "../a", "~/a", "é", &long, &long[1..]];
     let labels: BTreeSet<_> = paths.iter().map(|path| path_label(path, 20)).collect();
     assert!(labels.len() == paths.len() && labels.iter().all(|label| label.len() <= 20), "{labels:?}");
+}
+
+#[test]
+fn nested_directories_are_one_volume_unless_they_have_files_of_their_own() {
+    let files: [(&str, &[u8]); 4] =
+        [("d/in/.gitkeep", b""), ("d/out/.gitkeep", b""), ("d/conf/a", b"a"), ("d/code/a", b"a")];
+    let outer = "s__copy.d:/d, archive /d";
+    for (inner, expected) in [
+        ("./d/in:/in", [outer, "s__copy.d/in:/in, archive /in"]),
+        ("./d/missing/deep:/in", [outer, "s__copy.d/missing/deep:/in"]),
+        ("./d/out:/out:ro", [outer, "s__copy.d/out:/out:ro"]),
+        ("./d/conf:/usr/share/www", [outer, "s__copy.d/conf:/usr/share/www"]),
+        ("./d/conf:/etc/app", [outer, "archive /etc/app"]),
+        (
+            "./d/code:/code",
+            [
+                "s__copy.d:/d, s__copy.d.code:/d/code, archive /d, archive /d/code",
+                "s__copy.d.code:/code, archive /code",
+            ],
+        ),
+    ] {
+        assert_eq!(mounted(&files, &["./d:/d", inner], &[]), expected);
+    }
+    assert_eq!(mounted(&files, &["./d:/d", "./d/in:/in"], &["s__data.d.in"])[1], "s__data.d.in:/in", "its data stays");
+    let without_subpaths = mounted_for(&files, &["./d:/d", "./d/out:/out:ro"], Target::default());
+    assert_eq!(
+        without_subpaths,
+        ["s__copy.d:/d, s__data.d.out:/d/out, archive /d, archive /d/out", "s__data.d.out:/out:ro"]
+    );
+}
+
+/// Returns the target of a second `apply`.
+fn running(stack: &Stack) -> Target {
+    let current: Vec<_> = stack.services.iter().map(|service| service.spec.clone()).collect();
+    let data = current.iter().flat_map(|spec| &spec.mounts).map(|mount| mount.source.clone()).collect();
+    Target { current, data, ..Target::default() }
+}
+
+#[test]
+fn a_writable_directory_gets_what_git_ignores_only_on_request() {
+    let rules = b"*.log\n/dist\n/data/tmp/\n";
+    let dir = project_with(&[
+        (".gitignore", rules),
+        ("data/README", b""),
+        ("data/a.log", b""),
+        ("data/tmp/b", b""),
+        ("dist/c", b""),
+    ]);
+    assert!(std::process::Command::new("git").args(["init", "-q"]).current_dir(&dir).status().expect("git").success());
+    let text = "name: s\nservices: {a: {image: 'a:1', volumes: ['./data:/data', './dist:/dist']}}\n";
+    let sent = |stack: &Stack| -> Vec<String> {
+        stack.sent_directories.iter().flat_map(|it| it.files.keys()).map(|path| path.display().to_string()).collect()
+    };
+    let (first, warnings) = load_in(dir.path(), text, Target::default()).expect("it is valid");
+    assert_eq!(sent(&first), ["README", "c"]);
+    assert!(warnings[0].contains("not sent: data/a.log, data/tmp;"), "{warnings:?}");
+
+    let (second, warnings) = load_in(dir.path(), text, running(&first)).expect("it is valid");
+    assert_eq!((sent(&second), &second.services), (vec!["README".to_owned()], &first.services));
+    assert!(warnings[1].contains("`x-goat: {send_ignored: [\"./dist\"]}`"), "{warnings:?}");
+
+    let asked = format!("{text}x-goat: {{send_ignored: [./dist, ./data/a.log]}}");
+    assert_eq!(sent(&load_in(dir.path(), &asked, running(&first)).expect("it is valid").0), ["README", "a.log", "c"]);
+}
+
+#[test]
+fn the_owner_of_a_checkout_does_not_replace_that_of_the_cluster() {
+    let dir = project_with(&[("src/a", b"a"), ("data/.gitkeep", b"")]);
+    let text = "name: s\nservices: {a: {image: 'a:1', volumes: ['./src:/src', './data:/data']}}";
+    let mut target = running(&load_in(dir.path(), text, Target::default()).expect("it is valid").0);
+    target.current[0].files.iter_mut().for_each(|file| file.user_id = 4_711);
+    let (stack, warnings) = load_in(dir.path(), text, target.clone()).expect("it is valid");
+    assert_eq!(stack.services[0].spec.files, target.current[0].files);
+    assert_eq!(stack.sent_directories[0].files[Path::new("a")].access.0, 4_711);
+    assert!(warnings[0].contains("src keeps its owner 4711"), "{warnings:?}");
+}
+
+#[test]
+fn a_step_has_no_route() {
+    let text = "services: {web: {image: 'a:1', pre_start: [{command: migrate}], x-goat: {routes: ['http://a.example.org=80']}}}";
+    let routes: Vec<_> = loaded(text).0.services.iter().map(|service| service.spec.routing.routes.len()).collect();
+    assert_eq!(routes, [1, 0]);
 }

@@ -1,0 +1,207 @@
+//! The files that `apply` writes into volumes. A stored archive cannot be read, so they are compared with the list that a running
+//! task has in its volume. Without that list, or without the right to read it, all files count as changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use goat_core::model::FileKind;
+use goat_core::model::file::{MAX_UNPACKED_BYTES, SENT_FILES_LIST};
+use goat_proto::v1::{ArchivePart, CopyFromRequest};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::client::{Client, TaskOperationsClient};
+use crate::cmd::exec::find_task;
+use crate::cmd::file;
+use crate::command_context::CommandContext;
+use crate::compose::{PackedFile, SentDirectory, Stack, StackFile};
+use crate::exit::{Failure, print_stderr};
+
+/// Files of a directory that a real run names. A dry run names all.
+const MAX_SHOWN: usize = 20;
+
+/// The parts of a volume's list that matter here. The worker owns its format.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct List {
+    #[serde(skip)]
+    hashes: BTreeMap<PathBuf, String>,
+    sent: BTreeMap<PathBuf, Listed>,
+    history: Vec<PastMerge>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Listed {
+    access: Option<ListedAccess>,
+}
+
+#[derive(Debug, Deserialize)]
+struct ListedAccess {
+    owner: (u32, u32),
+    mode: u32,
+}
+
+#[derive(Debug, Deserialize)]
+struct PastMerge {
+    kept: BTreeMap<PathBuf, PathBuf>,
+}
+
+impl List {
+    async fn fetch(client: &Client, directory: &SentDirectory) -> Option<Self> {
+        let task = format!("{}.1", directory.service);
+        find_task(client, &task).await.ok()?;
+        let request = CopyFromRequest { task, path: format!("{}/{SENT_FILES_LIST}", directory.target) };
+        let mut archive = Vec::new();
+        let store = |part: ArchivePart| {
+            archive.extend_from_slice(&part.data);
+            if archive.len() > MAX_UNPACKED_BYTES { Err(Failure::failed("the list is too large")) } else { Ok(()) }
+        };
+        let download = client.download(request, TaskOperationsClient::copy_from, store);
+        tokio::time::timeout(client.timeout(), download).await.ok()?.ok()?;
+        let mut text = String::new();
+        tar::Archive::new(&archive[..]).entries().ok()?.next()?.ok()?.read_to_string(&mut text).ok()?;
+        let mut hashes: BTreeMap<PathBuf, String> = serde_json::from_str(&text).ok()?;
+        let details = hashes.remove(Path::new(SENT_FILES_LIST)).and_then(|text| serde_json::from_str(&text).ok());
+        Some(Self { hashes, ..details.unwrap_or_default() })
+    }
+
+    fn has_content(&self, path: &Path, file: &PackedFile) -> bool {
+        match &file.hash {
+            Some(hash) => self.hashes.get(path) == Some(hash),
+            None => {
+                let has_children = self.hashes.keys().any(|other| other.starts_with(path));
+                !self.hashes.contains_key(path) && (has_children || self.sent.contains_key(path))
+            }
+        }
+    }
+
+    /// Describes how a file differs from the listed one; `None` if it does not.
+    fn change(&self, path: &Path, file: &PackedFile) -> Option<String> {
+        let name = format!("{}{}", path.display(), if file.hash.is_none() { "/" } else { "" });
+        if !self.has_content(path, file) {
+            return Some(name);
+        }
+        let listed = self.sent.get(path)?.access.as_ref()?;
+        let (user, group, mode) = (file.access.0, file.access.1, file.access.2);
+        if listed.owner != (user, group) {
+            return Some(format!("{name} (owner {user}:{group})"));
+        }
+        (listed.mode != mode && !file.is_link).then(|| format!("{name} (mode {mode:o})"))
+    }
+
+    fn kept(&self) -> impl Iterator<Item = (&PathBuf, &PathBuf)> {
+        self.history.iter().flat_map(|merge| &merge.kept)
+    }
+}
+
+/// Replaces each archive with the one that its service has, if both stand for the same project.
+pub async fn keep_unchanged(context: &CommandContext, stack: &mut Stack) -> Result<(), Failure> {
+    let mut compared = BTreeSet::new();
+    for directory in &stack.sent_directories {
+        let Some(current) = directory.current.as_ref().filter(|_| compared.insert(&directory.archive)) else {
+            continue;
+        };
+        for data in &directory.equivalents {
+            if file::has_content(context, FileKind::Secret, &current.name, data).await? {
+                let is_archive = |file: &&mut StackFile| file.path.is_some() && file.name == directory.archive;
+                stack.files.iter_mut().filter(is_archive).for_each(|file| file.data.clone_from(data));
+                break;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The changes of one volume.
+struct Change {
+    directory: SentDirectory,
+    before: Option<List>,
+    written: Vec<String>,
+    /// The files that the project no longer has.
+    removed: Vec<String>,
+}
+
+/// The files that an `apply` writes into volumes.
+pub struct SentFiles {
+    changes: Vec<Change>,
+    max_shown: usize,
+}
+
+impl SentFiles {
+    /// The stack must have the names of its versions.
+    pub async fn plan(client: &Client, stack: &Stack, is_dry_run: bool) -> Self {
+        let mut changes: Vec<Change> = Vec::new();
+        for directory in &stack.sent_directories {
+            let specs =
+                stack.services.iter().map(|service| &service.spec).filter(|spec| spec.name == directory.service);
+            let next = specs.flat_map(|spec| &spec.files).find(|file| file.target == directory.target);
+            if next == directory.current.as_ref() || changes.iter().any(|it| it.directory.archive == directory.archive)
+            {
+                continue;
+            }
+            let before = if directory.current.is_some() { List::fetch(client, directory).await } else { None };
+            let none = List::default();
+            let list = before.as_ref().unwrap_or(&none);
+            let written = directory.files.iter().filter_map(|(path, file)| list.change(path, file)).collect();
+            let removed = list.hashes.keys().filter(|path| !directory.files.contains_key(*path));
+            let removed = removed.map(|path| path.display().to_string()).collect();
+            changes.push(Change { directory: directory.clone(), before, written, removed });
+        }
+        Self { changes, max_shown: if is_dry_run { usize::MAX } else { MAX_SHOWN } }
+    }
+
+    pub fn lines(&self) -> Vec<String> {
+        let shown = |names: &[String]| {
+            let (first, rest) = names.split_at(names.len().min(self.max_shown));
+            let more = if rest.is_empty() { String::new() } else { format!(", and {} more", rest.len()) };
+            // A task can write any name into its list.
+            format!("{}{more}", first.join(", ").replace(char::is_control, "?"))
+        };
+        let mut lines = Vec::new();
+        for Change { directory: SentDirectory { path, volume, current, .. }, before, written, removed } in &self.changes
+        {
+            let condition = if current.is_some() && before.is_none() { ", where they have changed" } else { "" };
+            if !written.is_empty() {
+                lines.push(format!("  ~ volume {volume}: gets from {path}{condition}: {}", shown(written)));
+            }
+            if !removed.is_empty() {
+                lines.push(format!(
+                    "    volume {volume}: no longer gets, and deletes only in a rollback: {}",
+                    shown(removed)
+                ));
+            }
+        }
+        lines
+    }
+
+    pub fn to_json(&self) -> Value {
+        let describe = |Change { directory, written, removed, .. }: &Change| json!({ "volume": directory.volume, "path": directory.path, "written": written, "no_longer_sent": removed });
+        self.changes.iter().map(describe).collect()
+    }
+
+    /// Warns about the conflicts that nodes have found only after the old tasks had stopped.
+    pub async fn report_conflicts(&self, client: &Client) {
+        for Change { directory, before, .. } in &self.changes {
+            let Some(before) = before else { continue };
+            let Some(after) = List::fetch(client, directory).await else { continue };
+            let SentDirectory { service, target, .. } = directory;
+            for (path, place) in after.kept().filter(|kept| before.kept().all(|earlier| earlier != *kept)) {
+                let (path, place) = (path.display(), place.display());
+                let text = format!(
+                    "warning: {service} had changed {target}/{path}, too; the project's version has replaced it. To get the \
+                     task's: goatctl cp {service}.1:{target}/{place} ."
+                );
+                print_stderr(&text.replace(char::is_control, "?"));
+            }
+            for (path, _) in
+                directory.files.iter().filter(|(path, file)| file.hash.is_some() && !after.has_content(path, file))
+            {
+                print_stderr(&format!(
+                    "warning: {service} has not received {target}/{}, since its own version there cannot be set aside; move it away",
+                    path.display()
+                ));
+            }
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! Seeds: the archives with which a writable directory of the project reaches its volume. Nodes merge one once for each change.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use goat_core::model::ServiceFile;
+use goat_core::model::file::{ARCHIVE_WITH_MODES, ARCHIVE_WITH_OWNERS};
+use goat_proto::v1;
+
+use super::archive::{self, Access, Covered, Packed, PackedFile, Selection};
+use super::files::Files;
+use super::ignored::{self, Ignored};
+use super::volumes::ProjectPath;
+use super::{Context, Target};
+
+/// The owner and the mode of a volume that Docker has created.
+const DOCKER_DEFAULT: Access = Access(0, 0, 0o755);
+/// Ignored paths that a warning names.
+const MAX_NAMED: usize = 5;
+
+/// A directory whose files enter a volume.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SentDirectory {
+    /// Relative to the project.
+    pub path: String,
+    pub volume: String,
+    /// A service that writes the volume, and the directory's path in its containers.
+    pub service: String,
+    pub target: String,
+    /// The name of the archive's first version.
+    pub archive: String,
+    /// The archive that the service has now.
+    pub current: Option<ServiceFile>,
+    /// Other archives of the same project. If the service has one of them, nothing has changed.
+    pub equivalents: Vec<Vec<u8>>,
+    pub files: BTreeMap<PathBuf, PackedFile>,
+}
+
+/// The place of a directory in the cluster.
+#[derive(Debug)]
+pub struct Destination<'a> {
+    pub volume: &'a str,
+    pub subpath: &'a str,
+    /// Whether the project's files are sent. Otherwise the directory gets only its owner and its mode.
+    pub takes_files: bool,
+    pub covered: &'a Covered,
+    /// The subdirectories with data of other services.
+    pub hollow: BTreeSet<PathBuf>,
+}
+
+/// Makes the seeds of a stack.
+#[derive(Debug)]
+pub struct Seeds<'a> {
+    target: &'a Target,
+    files: &'a Files<'a>,
+    project_dir: &'a Path,
+    ignored: &'a Ignored<'a>,
+    sent: RefCell<Vec<SentDirectory>>,
+}
+
+impl<'a> Seeds<'a> {
+    pub fn new(context: &'a Context<'_>, ignored: &'a Ignored<'a>) -> Self {
+        Self {
+            target: context.target,
+            files: &context.files,
+            project_dir: &context.project.dir,
+            ignored,
+            sent: RefCell::default(),
+        }
+    }
+
+    pub fn into_sent(self) -> Vec<SentDirectory> {
+        self.sent.into_inner()
+    }
+
+    /// Returns the seeds that the running services have for a place, by the names of the services.
+    fn current(&self, to: &Destination<'_>) -> Vec<(&'a str, &'a ServiceFile)> {
+        let mut seeds = Vec::new();
+        for spec in &self.target.current {
+            for mount in spec.mounts.iter().filter(|mount| mount.source == to.volume && mount.subpath == to.subpath) {
+                let files = spec.files.iter().filter(|file| file.is_archive && file.target == mount.target);
+                seeds.extend(files.map(|file| (spec.name.as_str(), file)));
+            }
+        }
+        seeds
+    }
+
+    /// Returns the seed for a writable mount of a service, if it needs one.
+    pub fn of(
+        &self,
+        one: &ProjectPath<'_>,
+        to: &Destination<'_>,
+        spec: &v1::ServiceSpec,
+    ) -> io::Result<Option<v1::ServiceFile>> {
+        let ProjectPath { field, path, relative, mount, .. } = one;
+        let exists = self.target.data.contains(to.volume);
+        let seeds = self.current(to);
+        let own = seeds
+            .iter()
+            .find(|(service, file)| *service == spec.name && file.target == mount.target)
+            .map(|(_, file)| *file);
+        let kept = own.map(|file| v1::ServiceFile::from(file.clone()));
+        if !path.exists() {
+            return Ok(kept.filter(|_| !to.takes_files));
+        }
+
+        // Decide whether the user has corrected the directory's owner or mode.
+        let takes_files = to.takes_files && !(exists && self.ignored.has_directory(path));
+        let local = Access::of(&path.metadata()?, true);
+        let present =
+            own.or(seeds.first().map(|(_, file)| *file)).map(|file| Access(file.user_id, file.group_id, file.mode));
+        let present = present.or((exists && !takes_files).then_some(DOCKER_DEFAULT));
+        let access = present.map_or(local, |present| self.meant_access(one, local, present, spec));
+        let is_corrected = present.is_some_and(|present| present != access);
+        let comment = if is_corrected { ARCHIVE_WITH_OWNERS } else { ARCHIVE_WITH_MODES };
+        let file = |data| {
+            let Access(user_id, group_id, mode) = access;
+            let named = self.files.add_path(relative, data);
+            v1::ServiceFile { target: mount.target.clone(), user_id, group_id, mode, is_archive: true, ..named }
+        };
+
+        // Data gets no files. The archive that gave it its owner stays, so that the service does not change.
+        if !takes_files {
+            if to.takes_files {
+                field.warn(format!("git ignores {relative}, so its changes are not sent; {}", remedy(relative)));
+            } else if exists && archive::has_files(path, self.ignored) {
+                field.warn(format!(
+                    "the files in {relative} are not sent, since the cluster has its own data there; use `goatctl cp`"
+                ));
+            }
+            return if exists && !is_corrected {
+                Ok(kept)
+            } else {
+                Packed::default().compress(comment).map(file).map(Some)
+            };
+        }
+
+        // A directory that git ignores as a whole was named on purpose, and fills a new volume.
+        let ignored = Some(self.ignored).filter(|ignored| !ignored.has_directory(path));
+        let owners = Some(((local.0, local.1), (access.0, access.1)));
+        let selection = Selection { covered: to.covered, hollow: &to.hollow, is_writable: true, ignored, owners };
+        let packed = archive::pack(path, &selection)?;
+        warn_about_ignored(one, &packed.ignored);
+        let seed = file(packed.compress(comment)?);
+
+        // Earlier versions sent ignored files, and wrote no comment.
+        let mut equivalents = Vec::new();
+        if own.is_some() && !is_corrected {
+            let all = archive::pack(path, &Selection { ignored: None, ..selection });
+            equivalents.extend(all.and_then(|all| all.compress("")).ok());
+            equivalents.extend(packed.compress(ARCHIVE_WITH_OWNERS).ok());
+        }
+        self.sent.borrow_mut().push(SentDirectory {
+            path: relative.clone(),
+            volume: to.volume.to_owned(),
+            service: spec.name.clone(),
+            target: mount.target.clone(),
+            archive: seed.name.clone(),
+            current: own.cloned(),
+            equivalents,
+            files: packed.files,
+        });
+        Ok(Some(seed))
+    }
+
+    /// Returns the owner and the mode that a directory in use is meant to have. Those that only come from the user's checkout differ
+    /// between machines, and say nothing about the cluster.
+    fn meant_access(&self, one: &ProjectPath<'_>, local: Access, present: Access, spec: &v1::ServiceSpec) -> Access {
+        let (Access(user, group, mode), Access(present_user, present_group, present_mode)) = (local, present);
+        let is_of_checkout = self.project_dir.metadata().is_ok_and(|dir| (dir.uid(), dir.gid()) == (user, group));
+        if !is_of_checkout {
+            return local;
+        }
+
+        // The umask decides whether the group may write. A checkout never lets everybody write.
+        let is_same_owner = (user, group) == (present_user, present_group);
+        let is_mode_meant = if is_same_owner { mode ^ present_mode != 0o020 } else { mode & 0o002 != 0 };
+        let mode = if is_mode_meant { mode } else { present_mode };
+
+        let task_user = spec.container.as_ref().and_then(|options| options.user.split(':').next()?.parse::<u32>().ok());
+        if user != present_user && task_user == Some(user) {
+            return Access(user, group, mode);
+        }
+        if user != present_user && task_user.is_none() {
+            one.field.warn(format!(
+                "{} keeps its owner {present_user} in the cluster, since {user} owns the whole project here; if the task runs as \
+                 {user}, set `user: \"{user}\"`",
+                one.relative
+            ));
+        }
+        Access(present_user, present_group, mode)
+    }
+}
+
+fn remedy(relative: &str) -> String {
+    let path = if relative.starts_with(['.', '~']) { relative.to_owned() } else { format!("./{relative}") };
+    format!("to send it, add `x-goat: {{{}: [{path:?}]}}` at the top level", ignored::KEY)
+}
+
+fn warn_about_ignored(one: &ProjectPath<'_>, ignored: &[PathBuf]) {
+    let named = |path: &PathBuf| format!("{}/{}", one.relative, path.display());
+    let names: Vec<String> = ignored.iter().take(MAX_NAMED).map(named).collect();
+    let Some(first) = names.first() else { return };
+    let more =
+        if ignored.len() > MAX_NAMED { format!(" and {} more", ignored.len() - MAX_NAMED) } else { String::new() };
+    one.field.warn(format!("what git ignores is not sent: {}{more}; {}", names.join(", "), remedy(first)));
+}
