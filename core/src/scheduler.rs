@@ -219,20 +219,21 @@ impl<'a> Scheduler<'a> {
     }
 
     fn find(&mut self, task: &Task, spec: &ServiceSpec, failures: &RecentFailures) -> Found<'a> {
-        let homes = &self.homes(task, spec);
+        let followers = &companions::followers(self.state, task, spec, |task, spec| self.homes(task, spec));
+        let mut homes = self.homes(task, spec);
+        companions::inherit_homes(&mut homes, followers);
         let reference = listed_reference(&spec.image_reference());
         let image = self.state.image_bytes(&reference).map(|size_bytes| ImageInfo {
             reference,
             size_bytes,
             volumes: Vec::new(),
         });
-        let followers = &companions::followers(self.state, task, spec);
         let request = PlacementRequest {
             task,
             spec,
             image: image.as_ref(),
             failures,
-            homes,
+            homes: &homes,
             state: self.state,
             addresses: &self.addresses,
             awaited: companions::awaited(self.state, task, spec),

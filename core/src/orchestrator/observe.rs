@@ -14,6 +14,11 @@ impl Planner {
         for id in &changes.services {
             self.enqueue_service(*id);
             self.pending.on_service_changed(*id);
+            // An owner waits for the volumes of its followers.
+            let joined = state.service(*id).into_iter().flat_map(|service| service.spec.container.joined_services());
+            for owner in joined.filter_map(|(_, name)| state.service_by_name(name)) {
+                self.pending.on_service_changed(owner.id);
+            }
             // Tasks may have waited for its completion.
             let idle = Mode::Replicated { replicas: 0 };
             if state.service(*id).is_none_or(|service| service.removed || service.spec.mode == idle) {

@@ -168,6 +168,9 @@ fn first_problem(state: &State, service: &Service, status: &ServiceStatus) -> Op
             TaskState::Pending if task.error.is_some() => format!("is pending: {}", task.error.as_deref()?),
             TaskState::Failed | TaskState::Rejected | TaskState::Lost => describe_end(state, task),
             TaskState::Running => return None,
+            _ if state.transfer_succeeded_by(task).is_some() => {
+                format!("waits for {}", state.transfer_succeeded_by(task)?.title())
+            }
             _ => format!("is restarted (attempt {}) after it {}", task.attempt, describe_end(state, previous?)),
         };
         Some(format!("{}.{} {problem}", service.spec.name, slot.slot))

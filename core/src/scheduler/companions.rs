@@ -41,11 +41,16 @@ pub struct Follower<'a> {
 }
 
 /// Returns the tasks that have to come along to the node of this one.
-pub(super) fn followers<'a>(state: &'a State, task: &Task, spec: &'a ServiceSpec) -> Vec<Follower<'a>> {
+pub(super) fn followers<'a>(
+    state: &'a State,
+    task: &Task,
+    spec: &'a ServiceSpec,
+    homes_of: impl Fn(&Task, &ServiceSpec) -> Vec<VolumeHome>,
+) -> Vec<Follower<'a>> {
     if spec.mode != (Mode::Replicated { replicas: 1 }) {
         return Vec::new();
     }
-    // A drain goes on without the followers that cannot move.
+    // A drain goes on without the followers that find no room.
     let replaced = state.predecessor_of(task).filter(|_| task.cause != Cause::Drain);
     let services = state.followers_of(&spec.name).filter(|service| service.spec.mode != Mode::Global);
     let tasks = services.flat_map(|it| state.slots(it.id).filter_map(|(slot, _)| state.incumbent(it.id, slot)));
@@ -53,12 +58,27 @@ pub(super) fn followers<'a>(state: &'a State, task: &Task, spec: &'a ServiceSpec
         let spec = &**state.spec_of(other)?;
         Some(Follower {
             spec,
-            homes: state.volumes().homes(state, other, spec),
+            homes: homes_of(other, spec),
             node: other.node.filter(|_| other.holds_resources()),
             must_fit: other.is_ready() && replaced.is_some_and(|replaced| replaced.node == other.node),
         })
     };
-    tasks.filter_map(follower).collect()
+    tasks.filter(|other| other.state != TaskState::Complete).filter_map(follower).collect()
+}
+
+/// Adds the homes of the followers' volumes to a task's own, unless no node has them all. A follower whose owner had left would
+/// never run again, although its node has returned.
+pub(super) fn inherit_homes(homes: &mut Vec<VolumeHome>, followers: &[Follower<'_>]) {
+    let inherited: Vec<&VolumeHome> = followers.iter().flat_map(|follower| &follower.homes).collect();
+    let Some(first) = inherited.first() else { return };
+    let has_all = |node: &NodeId| inherited.iter().copied().chain(homes.iter()).all(|home| home.nodes.contains(node));
+    if first.nodes.iter().any(has_all) {
+        for home in inherited {
+            if !homes.contains(home) {
+                homes.push(home.clone());
+            }
+        }
+    }
 }
 
 /// Returns the followers that could not run on a node next to a task with these reservations.

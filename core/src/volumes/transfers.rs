@@ -65,7 +65,12 @@ pub fn slots_moving<'a>(state: &'a State, volumes: &[String]) -> Vec<(&'a Task, 
 }
 
 fn companion_slots<'a>(state: &'a State, volumes: &[String]) -> Vec<(&'a Task, &'a ServiceSpec)> {
-    let tasks = state.tasks_next_to(volumes, &state.namespace_companions(volumes, true));
+    let services = state.namespace_companions(volumes, true);
+    let mut tasks = state.tasks_next_to(volumes, &services);
+    // After the loss of the volumes' node, they wait for it.
+    tasks.extend(
+        services.iter().flat_map(|id| state.tasks_of_service(*id)).filter(|task| task.state == TaskState::Pending),
+    );
     let incumbents = tasks.into_iter().filter(|task| task.handover.is_none());
     incumbents.filter_map(|task| Some((task, &**state.spec_of(task)?))).collect()
 }

@@ -5,10 +5,10 @@ use goat_core::model::node::{DISK_PRESSURE, FORMAT_LABEL};
 use goat_core::model::transfer::{TransferChange, TransferPhase};
 use goat_core::model::{Availability, Inventory, Mode, Mount, RestartCondition, ServiceSpec, TaskState};
 use goat_core::state::command::Action;
-use goat_core::volumes::transfers::{MoveRequest, plan_move};
+use goat_core::volumes::transfers::{MoveRequest, plan_move, restore_target};
 
-use super::backups::{follow_schedule, scheduled, with_schedule};
-use super::{DB, SOURCE, TARGET, TRANSFER, advance_to, home, phase, report, running, start_move};
+use super::backups::{follow_schedule, restore, scheduled, with_schedule};
+use super::{DB, SOURCE, TARGET, TRANSFER, advance_to, home, lose, phase, report, running, start_move};
 use crate::support::{Leader, Registration, plain_spec, restarting, roomy, tcp};
 use crate::volumes::mounting;
 
@@ -159,6 +159,32 @@ fn an_owner_stays_with_the_volume_of_its_follower() {
     leader.fail(leader.newest(vpn, 1).id, "exit");
     leader.run_workers_after(60_000);
     assert_eq!(leader.picture(vpn), ["1 running w1"]);
+}
+
+#[test]
+fn an_owner_waits_for_the_lost_volume_of_its_follower_and_follows_its_restore() {
+    let restored = |leader: &mut Leader| {
+        leader.done(crate::files::create("password", 9));
+        assert_eq!(restore_target(&leader.state, "data"), Ok(TARGET));
+        leader.done(restore(TARGET, true));
+        advance_to(leader, TransferPhase::Done);
+    };
+    let forgotten = |leader: &mut Leader| {
+        leader.done(Action::RemoveVolume { name: "data".into(), node: SOURCE });
+    };
+    let returned = |leader: &mut Leader| {
+        leader.register(Registration::current(SOURCE.bits()));
+    };
+    let ways: [fn(&mut Leader); 3] = [restored, forgotten, returned];
+    for (way_on, picture) in ways.into_iter().zip(["1 running w2", "1 running w2", "1 running w1"]) {
+        let mut leader = with_owner();
+        let vpn = leader.state.service_by_name("vpn").expect("it exists").id;
+        lose(&mut leader, SOURCE);
+        assert_eq!(leader.picture(vpn), ["1 pending -"]);
+        way_on(&mut leader);
+        leader.run_workers();
+        assert_eq!([DB, vpn].map(|id| leader.picture(id)), [[picture]; 2]);
+    }
 }
 
 #[test]
