@@ -66,7 +66,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     let volumes = data::find(context, &stack, &specs).await?;
     let backups = backups::BackupChanges::plan(&context.client, &stack).await?;
     let preview = check::check(&context.client, &planned, &networks, &files, args.dry_run).await?;
-    let sent = sent_files::SentFiles::plan(&context.client, &stack, args.dry_run).await;
+    let sent = sent_files::SentFiles::plan(&context.client, &stack, args.dry_run).await?;
     let additions = Additions { networks, files, volumes, backups, sent, preview };
     let (is_quiet, mut applied) = (args.wait.wait.quiet, BTreeSet::new());
     let unbuilt: Vec<&String> = builds.names().filter(|_| args.dry_run).collect();

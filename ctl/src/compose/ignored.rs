@@ -1,5 +1,6 @@
 //! The files of a project that git ignores. They are what a local run has left, and must not reach the data of the cluster.
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{self, Seek, Write};
@@ -14,19 +15,20 @@ pub const KEY: &str = "send_ignored";
 
 #[derive(Debug)]
 pub struct Ignored<'a> {
-    root: Field<'a>,
     project_dir: &'a Path,
     /// The paths of [`KEY`].
     wanted: Vec<PathBuf>,
     /// Whether the project is an ignored directory of another repository, whose rules are not meant for its files.
-    is_project_ignored: std::cell::OnceCell<bool>,
+    is_project_ignored: OnceCell<bool>,
+    /// The first error of git.
+    failure: OnceCell<String>,
 }
 
 impl<'a> Ignored<'a> {
-    pub fn new(root: &Field<'a>, project_dir: &'a Path) -> Self {
+    pub fn new(root: &Field<'_>, project_dir: &'a Path) -> Self {
         let items = root.get("x-goat").and_then(|options| options.get(KEY)).map(|list| list.one_or_more());
         let wanted = items.iter().flatten().filter_map(|item| Some(item.resolve(&item.text()?))).collect();
-        Self { root: root.clone(), project_dir, wanted, is_project_ignored: Default::default() }
+        Self { project_dir, wanted, is_project_ignored: OnceCell::new(), failure: OnceCell::new() }
     }
 
     /// Returns those of some entries of a directory that must not be sent.
@@ -47,6 +49,12 @@ impl<'a> Ignored<'a> {
         !dir.join(".git").exists() && !self.among(parent, &[name.to_owned()]).is_empty()
     }
 
+    /// Returns why git could not tell which files of a directory it ignores, unless all of them are to be sent.
+    pub fn failure_for(&self, dir: &Path) -> Option<String> {
+        let is_wanted = self.wanted.iter().any(|wanted| dir.starts_with(wanted));
+        self.failure.get().filter(|_| !is_wanted).map(|error| format!("`git check-ignore` fails: {error}"))
+    }
+
     fn git_ignores(&self, path: &Path) -> bool {
         let Some((parent, name)) = path.parent().zip(path.file_name()) else { return false };
         !self.ask_git(parent, &[name.to_owned()]).is_empty()
@@ -57,7 +65,7 @@ impl<'a> Ignored<'a> {
             return BTreeSet::new();
         }
         check_ignore(dir, names).unwrap_or_else(|error| {
-            self.root.warn(format!("files that git ignores are sent, too, since `git check-ignore` fails: {error}"));
+            self.failure.get_or_init(|| error.to_string());
             BTreeSet::new()
         })
     }

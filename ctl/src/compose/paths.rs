@@ -100,7 +100,7 @@ fn classify_inner(
     let warn_unshared =
         |remedy: &str| field.warn(format!("does not show what services write into {}; {remedy}", outer.relative));
 
-    // What the running stack has stays as it is.
+    // The mounts of the running stack stay as they are.
     if target.current.iter().flat_map(|spec| &spec.mounts).any(|it| it.source == *volume && it.subpath == subpath) {
         return Some(part);
     }

@@ -37,6 +37,8 @@ pub struct SentDirectory {
     /// Other archives of the same project. If the service has one of them, nothing has changed.
     pub equivalents: Vec<Vec<u8>>,
     pub files: BTreeMap<PathBuf, PackedFile>,
+    /// Why `files` may contain some that git ignores, with a remedy.
+    pub doubt: Option<String>,
 }
 
 /// The place of a directory in the cluster.
@@ -146,13 +148,8 @@ impl<'a> Seeds<'a> {
         warn_about_ignored(one, &packed.ignored);
         let seed = file(packed.compress(comment)?);
 
-        // Earlier versions sent ignored files, and wrote no comment.
-        let mut equivalents = Vec::new();
-        if own.is_some() && !is_corrected {
-            let all = archive::pack(path, &Selection { ignored: None, ..selection });
-            equivalents.extend(all.and_then(|all| all.compress("")).ok());
-            equivalents.extend(packed.compress(ARCHIVE_WITH_OWNERS).ok());
-        }
+        let equivalents =
+            if own.is_some() && !is_corrected { equivalents(path, selection, &packed) } else { Vec::new() };
         self.sent.borrow_mut().push(SentDirectory {
             path: relative.clone(),
             volume: to.volume.to_owned(),
@@ -162,6 +159,10 @@ impl<'a> Seeds<'a> {
             current: own.cloned(),
             equivalents,
             files: packed.files,
+            doubt: self
+                .ignored
+                .failure_for(path)
+                .map(|failure| format!("{failure}; correct that, or {}", remedy(relative))),
         });
         Ok(Some(seed))
     }
@@ -193,6 +194,13 @@ impl<'a> Seeds<'a> {
         }
         Access(present_user, present_group, mode)
     }
+}
+
+/// Returns the other archives that an `apply` may have made of the same files.
+fn equivalents(dir: &Path, selection: Selection<'_>, packed: &Packed) -> Vec<Vec<u8>> {
+    // Earlier versions sent ignored files, and wrote no comment.
+    let released = archive::pack(dir, &Selection { ignored: None, ..selection }).and_then(|all| all.compress(""));
+    [released, packed.compress(ARCHIVE_WITH_OWNERS)].into_iter().flatten().collect()
 }
 
 fn remedy(relative: &str) -> String {

@@ -129,8 +129,8 @@ pub struct SentFiles {
 }
 
 impl SentFiles {
-    /// The stack must have the names of its versions.
-    pub async fn plan(client: &Client, stack: &Stack, is_dry_run: bool) -> Self {
+    /// The stack must have the names of its versions. Fails if a directory in use would get new files that git may ignore.
+    pub async fn plan(client: &Client, stack: &Stack, is_dry_run: bool) -> Result<Self, Failure> {
         let mut changes: Vec<Change> = Vec::new();
         for directory in &stack.sent_directories {
             let specs =
@@ -143,12 +143,24 @@ impl SentFiles {
             let before = if directory.current.is_some() { List::fetch(client, directory).await } else { None };
             let none = List::default();
             let list = before.as_ref().unwrap_or(&none);
+            if let Some(doubt) = directory.doubt.as_ref().filter(|_| directory.current.is_some())
+                && let Some((path, _)) =
+                    directory.files.iter().find(|(path, it)| it.hash.is_some() && !list.hashes.contains_key(*path))
+            {
+                let message = format!(
+                    "{}/{} may be a file of a local run, and would enter the volume {}",
+                    directory.path,
+                    path.display(),
+                    directory.volume
+                );
+                return Err(Failure::failed(message).with_hint(doubt.clone()));
+            }
             let written = directory.files.iter().filter_map(|(path, file)| list.change(path, file)).collect();
             let removed = list.hashes.keys().filter(|path| !directory.files.contains_key(*path));
             let removed = removed.map(|path| path.display().to_string()).collect();
             changes.push(Change { directory: directory.clone(), before, written, removed });
         }
-        Self { changes, max_shown: if is_dry_run { usize::MAX } else { MAX_SHOWN } }
+        Ok(Self { changes, max_shown: if is_dry_run { usize::MAX } else { MAX_SHOWN } })
     }
 
     pub fn lines(&self) -> Vec<String> {

@@ -142,7 +142,7 @@ impl<'a> Merge<'a> {
     fn decide(&self, wanted: &Entry, is_needed: bool, found: &Found, plan: &mut Plan) -> Option<Entry> {
         let (path, sent) = (&wanted.path, self.sent(&wanted.path));
 
-        // What the program has deleted returns only with a change.
+        // A path that the program has deleted returns only with a change.
         let Some(present) = found.entries.get(path) else {
             if !is_needed && !sent.is_some_and(|sent| sent.is_retired) {
                 return None;
