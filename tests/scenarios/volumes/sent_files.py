@@ -1,0 +1,257 @@
+"""Deploys the writable directories of a project, in a cluster with a Docker daemon for each worker."""
+
+import json
+import os
+import re
+import shlex
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from support.cluster import SHELL, Cluster, docker_cluster
+from support.programs import expect, output_of_failure, output_of_success, run
+from support.sample_data import other_than
+from support.waiting import wait_until
+
+pytestmark = pytest.mark.docker
+
+IDLE = "trap exit TERM; sleep 9999 & wait"
+
+
+class Project:
+    """The directory of the stack `app`."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.directory = cluster.root / "repository/app"
+        shutil.rmtree(self.directory.parent, ignore_errors=True)
+        self.directory.mkdir(parents=True)
+
+    def write(self, path: str, text: str) -> Path:
+        file = self.directory / path
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(text)
+        return file
+
+    def define(self, **services: dict[str, Any]) -> None:
+        self.write("compose.yaml", json.dumps({"services": services}))
+
+    def words(self, *options: str) -> list[object]:
+        return ["apply", "-f", self.directory, "--resolve-image", "never", "--monitor", "0", "--wait-timeout", "60s", *options]
+
+    def apply(self, *options: str) -> str:
+        """Returns the whole output."""
+        ended = self.cluster.attempt(*self.words(*options))
+        return output_of_success(ended) + ended.stderr
+
+    def refusal(self, *options: str) -> str:
+        return output_of_failure(self.cluster.attempt(*self.words(*options)))
+
+    def inside(self, name: str, script: str) -> str:
+        return self.cluster.goatctl("exec", f"app-{name}.1", "--", "sh", "-c", script).strip()
+
+    def change(self, verb: str, name: str) -> None:
+        self.cluster.goatctl("service", verb, f"app-{name}", "--monitor", "0")
+
+
+def service(*volumes: str, script: str = IDLE, **keys: Any) -> dict[str, Any]:
+    unmonitored = {"update_config": {"monitor": "0s"}, "rollback_config": {"monitor": "0s"}}
+    command = ["sh", "-c", script]
+    return {"image": SHELL, "network_mode": "bridge", "command": command, "volumes": volumes, "deploy": unmonitored, **keys}
+
+
+def step(script: str) -> dict[str, Any]:
+    return {"command": ["sh", "-c", script]}
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(programs: Path) -> Iterator[Cluster]:
+    with docker_cluster(programs) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def project(shared_cluster: Cluster) -> Project:
+    """An empty project for the shared cluster, which is whole and has no services or volumes."""
+    shared_cluster.repair()
+    shared_cluster.remove_services()
+    shared_cluster.remove_volumes()
+    return Project(shared_cluster)
+
+
+def test_an_automatic_rollback_takes_back_files_that_the_failed_revision_has_rewritten(project: Project) -> None:
+    script = f"if [ -e /conf/new/extra ]; then echo migrated >>/conf/settings; exit 1; fi; {IDLE}"
+    policy = {"update_config": {"failure_action": "rollback"}, "rollback_config": {"monitor": "0s"}}
+    project.define(web=service("./conf:/conf", script=script, deploy=policy))
+    project.write("conf/settings", "good")
+    project.apply()
+    project.inside("web", "echo rows >/conf/data")
+    project.write("conf/settings", "bad")
+    project.write("conf/new/extra", "")
+    project.cluster.attempt(*project.words())
+    wait_until("the first revision runs again", lambda: project.inside("web", "cat /conf/settings") == "good")
+    assert project.inside("web", "ls /conf; cat /conf/.goat-kept/*/settings").split() == ["data", "settings", "badmigrated"]
+    project.write("conf/settings", "good")
+    shutil.rmtree(project.directory / "conf/new")
+    expect(project.apply(), "nothing to do")
+
+
+def test_settings_that_a_task_saves_at_its_end_are_kept_and_return_with_a_rollback(project: Project) -> None:
+    saves = "trap 'grep -q 1 /conf/settings && echo saved >>/conf/settings; exit' TERM; sleep 9999 & wait"
+    project.define(web=service("./conf:/conf", script=saves))
+    project.write("conf/settings", "a=1\n")
+    project.apply()
+    project.write("conf/settings", "a=2\n")
+    (remedy,) = re.findall(r"goatctl (cp .*)", project.apply())
+    assert project.inside("web", "cat /conf/settings") == "a=2"
+    project.cluster.goatctl(*shlex.split(remedy))
+    assert (project.cluster.root / "settings").read_text() == "a=1\nsaved\n"
+    project.change("rollback", "web")
+    assert project.inside("web", "cat /conf/settings") == "a=1\nsaved"
+
+
+def test_a_conflict_with_a_running_task_stops_nothing(project: Project) -> None:
+    project.define(web=service("./conf:/conf"))
+    project.write("conf/settings", "one")
+    project.apply()
+    project.inside("web", "echo own >/conf/settings")
+    tasks = project.cluster.running("app-web")
+    project.write("conf/settings", "two")
+    (remedy, *_) = re.findall(r"`goatctl (exec .*?)`", project.refusal())
+    assert [task["id"] for task in project.cluster.running("app-web")] == [tasks[0]["id"]]
+    assert project.inside("web", "cat /conf/settings") == "own"
+    project.cluster.goatctl(*shlex.split(remedy))
+    project.change("resume", "web")
+    assert project.inside("web", "cat /conf/settings") == "two"
+
+
+def test_steps_get_the_new_files_and_a_failed_one_leaves_the_old_ones(project: Project) -> None:
+    def define(last: str) -> None:
+        steps = [step("cat /src/code >>/src/seen"), step(f"cat /src/code >>/src/seen; {last}")]
+        route = {"routes": ["http://app.example.org=8080"]}
+        web = service("./src:/src", script=f"httpd -p 8080; {IDLE}", pre_start=steps) | {"x-goat": route}
+        del web["network_mode"]
+        project.define(web=web)
+
+    define("true")
+    project.write("src/code", "1")
+    project.apply()
+    define("false")
+    project.write("src/code", "2")
+    project.write("src/added", "")
+    expect(project.refusal(), "app-web-pre-start-2")
+    assert project.inside("web", "cat /src/code; echo; ls /src").split() == ["1", "code", "seen"]
+    define("true")
+    project.apply()
+    assert project.inside("web", "cat /src/code /src/added; echo; cat /src/seen").split() == ["2", "11222"]
+
+
+def test_a_step_that_fails_while_no_agent_runs_leaves_the_old_files(project: Project) -> None:
+    cluster = project.cluster
+    waits = step("! grep -q 2 /src/code || { until [ -e /src/go ]; do sleep 0.1; done; false; }")
+    project.define(web=service("./src:/src", pre_start=[waits]))
+    project.write("src/code", "1")
+    project.apply()
+    project.write("src/code", "2")
+    project.apply("--detach")
+    (task,) = wait_until("the step runs", lambda: cluster.running("app-web-pre-start-1"))
+    files = cluster.files("app__copy.src")
+    cluster.testcluster("kill", task["node"])
+    (files / "go").touch()
+    cluster.testcluster("start", task["node"])
+    wait_until("the old code is back", lambda: (files / "code").read_text() == "1")
+
+
+def test_modes_directories_and_types_are_deployed_and_go_back(project: Project) -> None:
+    project.define(web=service("./src:/app", read_only=True))
+    script = project.write("src/run.sh", "echo hello")
+    project.write("src/same", "")
+    project.write("src/tree/leaf", "")
+    script.chmod(0o644)
+    (script.parent / "out").symlink_to("/nowhere")
+    project.apply()
+    listing = "cd /app; stat -c '%n %A' $(find * | sort)"
+    before = project.inside("web", listing)
+    script.chmod(0o755)
+    (script.parent / "uploads").mkdir()
+    (script.parent / "out").unlink()
+    project.write("src/out/file", "new")
+    shutil.rmtree(script.parent / "tree")
+    project.write("src/tree", "file")
+    expect(project.apply(), "gets from src: out/, out/file, run.sh (mode 755), tree, uploads/\n")
+    assert project.inside("web", "/app/run.sh; cat /app/out/file /app/tree; ls /app/uploads") == "hello\nnewfile"
+    project.change("rollback", "web")
+    assert project.inside("web", listing) == before
+
+
+@pytest.mark.requires("rsync")
+def test_no_restart_and_no_move_merges_the_files_of_an_earlier_revision(project: Project) -> None:
+    cluster = project.cluster
+    project.define(web=service("./src:/src"), worker=service("./src:/src"))
+    project.write("src/code", "1")
+    project.apply()
+    project.define(web=service("./src:/src"))
+    project.write("src/code", "2")
+    project.apply()
+    project.inside("web", "echo own >>/src/code")
+    target = other_than(cluster.node_of("app__copy.src"))
+    cluster.goatctl("volume", "move", "app__copy.src", "--to", target, "--all", "--monitor", "0")
+    project.change("restart", "worker")
+    assert project.inside("worker", "cat /src/code") == "2own"
+
+
+@pytest.mark.requires("git")
+def test_files_of_a_local_run_stay_out_of_the_volume(project: Project) -> None:
+    project.define(db=service("./data:/data"))
+    project.write("data/README", "one")
+    project.write(".gitignore", "*.log")
+    run("git", "init", "-q", project.directory.parent)
+    project.apply()
+    project.inside("db", "echo live >/data/1.log")
+    project.write("data/1.log", "local")
+    project.write("data/2.log", "local")
+    for path in [project.directory, *project.directory.glob("data/**/*"), project.directory / "data"]:
+        os.chown(path, 1001, 1001)
+    expect(project.apply(), "nothing to do")
+    project.write("data/README", "two")
+    expect(project.apply(), "gets from data: README\n", "not sent: data/1.log, data/2.log")
+    assert project.inside("db", "cat /data/*; stat -c %u /data") == "live\ntwo0"
+    (project.directory.parent / ".git/config").write_text("[damaged")
+    expect(project.refusal(), "data/1.log may be a file of a local run", 'send_ignored: ["./data"]')
+
+
+def test_nested_directories_are_one_volume(project: Project) -> None:
+    for name in ("torrents", "media"):
+        (project.directory / "data" / name).mkdir(parents=True)
+    project.define(
+        downloader=service("./data/torrents:/data/torrents"),
+        sorter=service("./data:/data"),
+        player=service("./data/media:/media:ro"),
+    )
+    project.apply()
+    project.inside("downloader", "echo film >/data/torrents/film")
+    project.inside("sorter", "ln /data/torrents/film /data/media/film")
+    assert project.inside("player", "cat /media/film; touch /media/other || echo refused") == "film\nrefused"
+    assert project.inside("player", "find / -xdev -name torrents; ls /.goat-volumes") == ""
+    expect(project.apply(), "nothing to do")
+    exported = project.cluster.goatctl("stack", "export", "app")
+    expect(project.cluster.goatctl("apply", "-f", "-", "--resolve-image", "never", stdin=exported), "nothing to do")
+    project.inside("sorter", "mv /data/media /data/old; ln -s old /data/media")
+    expect(project.cluster.refusal("service", "restart", "app-player"), "media is a file or a link")
+
+
+def test_the_owner_of_data_is_corrected_once(project: Project) -> None:
+    data = project.directory / "data"
+    data.mkdir()
+    project.define(db=service("./data:/data"))
+    project.apply()
+    project.inside("db", "echo rows >/data/old")
+    os.chown(data, 472, 472)
+    project.apply()
+    assert project.inside("db", "stat -c %u:%g /data; cat /data/old") == "472:472\nrows"
+    expect(project.apply(), "nothing to do")
+    project.inside("db", "chown 999 /data")
+    project.change("restart", "db")
+    assert project.inside("db", "stat -c %u /data") == "999"
