@@ -157,6 +157,9 @@ pub struct TaskRecord {
     /// The worker's address when the task was started, if others reach the task there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub published_at: Option<IpAddr>,
+    /// The volumes and paths that only this task may write. Its spec is gone once the managers have deleted the task.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exclusive_data: Vec<String>,
     /// Set before the stop signal is sent, and removed when the task has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop: Option<StopInProgress>,
@@ -177,6 +180,7 @@ impl TaskRecord {
             started_at_ms: None,
             boot_id: None,
             published_at: None,
+            exclusive_data: Vec::new(),
             stop: None,
             at_ms,
         }

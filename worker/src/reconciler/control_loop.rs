@@ -214,10 +214,20 @@ impl Reconciler {
         for action in actions {
             self.execute(action);
         }
-        for task in changed.iter().filter(|task| self.is_released(**task)) {
-            if let Some(actor) = self.tracked.get(task).and_then(|tracked| tracked.actor.as_ref()) {
-                actor.is_held.send_if_modified(std::mem::take);
-            }
+        changed.into_iter().for_each(|task| self.release(task));
+    }
+
+    /// Lets a prepared task start, if the managers have released it.
+    fn release(&mut self, task: TaskId) {
+        let Some(actor) = self.tracked.get(&task).and_then(|tracked| tracked.actor.as_ref()) else { return };
+        if !self.is_released(task) || !*actor.is_held.borrow() {
+            return;
+        }
+        if writers::waits_for_other_service(self, task) {
+            // The end of the other task causes the next plan.
+            self.tracked.mark_changed([task]);
+        } else {
+            actor.is_held.send_replace(false);
         }
     }
 
@@ -270,7 +280,9 @@ impl Reconciler {
             cluster_api: assignment.cluster_api,
         };
         let published_at = adoption::published_at(&request);
-        let record = TaskRecord { published_at, ..TaskRecord::new(request.meta.clone(), clock::now_ms()) };
+        let exclusive_data = writers::exclusive_data(self, assignment);
+        let record =
+            TaskRecord { published_at, exclusive_data, ..TaskRecord::new(request.meta.clone(), clock::now_ms()) };
         self.spawn_actor(record, Some(request));
     }
 
