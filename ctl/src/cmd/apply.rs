@@ -5,6 +5,7 @@
 
 mod addresses;
 mod backups;
+mod build_order;
 mod builds;
 mod check;
 mod data;

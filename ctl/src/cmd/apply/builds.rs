@@ -8,6 +8,7 @@ use goat_core::model::{PullPolicy, ServiceSpec};
 use goat_core::service_restore::CurrentService;
 use goat_proto::images::Hash;
 
+use super::build_order;
 use crate::cli::{ApplyArgs, ResolveImages};
 use crate::cmd::image::{docker, push};
 use crate::cmd::images::ImageResolver;
@@ -84,7 +85,7 @@ impl Builds {
     /// Builds all images, pushes them, and sets their digests.
     pub async fn run(&self, context: &CommandContext, stack: &mut Stack, is_quiet: bool) -> Result<(), Failure> {
         let of_nodes = foreign_platform(context).await?;
-        for (name, build) in &self.0 {
+        for (name, build) in build_order::sorted(&self.0, &stack.services) {
             docker::build(name, build, build.platform.as_deref().or(of_nodes.as_deref()), is_quiet)?;
         }
         for name in self.0.keys() {

@@ -42,10 +42,22 @@ pub fn save(id: &str) -> io::Result<Child> {
     Command::new("docker").args(["image", "save", "--", id]).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()
 }
 
+/// Whether `docker build` may use a builder of buildx that keeps its result to itself, so that an older image keeps the name.
+fn needs_load() -> bool {
+    let output = |args: [&str; 2]| Command::new("docker").args(args).output().ok().filter(|it| it.status.success());
+    if output(["buildx", "version"]).is_none() {
+        return false;
+    }
+    // With DOCKER_BUILDKIT=0, and up to Docker 20.10, the built-in builder runs despite the plugin. It refuses the option.
+    let help = output(["build", "--help"]).map(|it| String::from_utf8_lossy(&it.stdout).into_owned());
+    !help.is_some_and(|help| help.contains("--tag") && !help.contains("--load"))
+}
+
 /// Builds an image. Docker's progress goes to standard error.
 pub fn build(name: &str, build: &Build, platform: Option<&str>, is_quiet: bool) -> Result<(), Failure> {
     let mut command = Command::new("docker");
     command.args(["build", "--tag", name]).args(&build.options).args(is_quiet.then_some("--quiet"));
+    command.args(needs_load().then_some("--load"));
     command.args(platform.map(|platform| format!("--platform={platform}")));
     command.arg("--file").arg(if build.inline.is_some() { "-".as_ref() } else { build.dockerfile.as_os_str() });
     // An attestation has the time of the build, so the same code would give another image.
