@@ -6,6 +6,7 @@ pub mod audit;
 pub mod authority;
 pub mod clients;
 pub mod cluster;
+mod confirmation;
 pub mod context;
 pub mod copy;
 pub mod debug;

@@ -49,6 +49,9 @@ pub enum NodeCommand {
     /// tasks move one per service at a time, only while the other tasks of the service are running and another node has
     /// room. Tasks that are still there at the deadline are stopped. Repeating the command replaces the deadline. `node
     /// activate` cancels the drain.
+    ///
+    /// A task whose volume is on the node cannot move, and stops until the node is active again. The command says so before
+    /// anything stops, and asks on a terminal; --move-volumes takes the volumes along.
     Drain {
         /// Name or full ID
         #[arg(value_name = "NODE")]
@@ -56,7 +59,7 @@ pub enum NodeCommand {
         /// Drain gracefully within this time, up to 30 days
         #[arg(long, value_name = "DURATION", value_parser = values::timeout)]
         deadline: Option<Duration>,
-        /// Drain the node although its tasks lose the data of their anonymous volumes
+        /// Drain the node although its tasks lose the data of their anonymous volumes, and do not ask about tasks that cannot move
         #[arg(long)]
         force: bool,
         #[command(flatten)]

@@ -1,5 +1,7 @@
 //! `node`: lists, drains, labels and removes nodes.
 
+mod stranded;
+
 use std::time::Duration;
 
 use goat_core::model::{Driver, Inventory, NodeState, OPERATOR_LABEL_PREFIX, Resources};
@@ -21,6 +23,7 @@ use crate::output::{age, format_bytes, format_cpus, local_time, time_until};
 use crate::rows::{NodePage, NodeRow};
 use crate::values::duration_ms;
 use crate::wait::{DrainWait, WaitOutcome, wait};
+use stranded::Choice;
 
 pub async fn ls(context: &CommandContext, state: Option<String>, flags: &ListFlags) -> Result<(), Failure> {
     let (client, out) = (&context.client, context.out);
@@ -178,6 +181,9 @@ pub async fn drain(
     flags: &WaitFlags,
 ) -> Result<(), Failure> {
     let (client, out) = (&context.client, context.out);
+    if stranded::confirm(context, &reference, drain.force, !flags.detach).await? == Choice::MoveVolumes {
+        transfer::move_volumes_off(context, &reference, &ConvergeFlags::for_move(flags)).await?;
+    }
     let reply = set_availability(context, &reference, "drain", drain).await?;
     if flags.quiet {
         out.line(&reply.id)?;
@@ -210,6 +216,10 @@ pub async fn drain_until_empty(
     drain: Drain,
     flags: &WaitFlags,
 ) -> Result<bool, Failure> {
+    // Without `--force`, the managers refuse to remove a node that has volumes.
+    if drain.force {
+        stranded::confirm(context, reference, true, false).await?;
+    }
     let reply = set_availability(context, reference, "drain", drain).await?;
     if flags.detach {
         return Ok(false);
@@ -290,6 +300,9 @@ pub async fn update(
     added: Vec<(String, String)>,
     removed: Vec<String>,
 ) -> Result<(), Failure> {
+    if availability.as_deref() == Some("drain") {
+        stranded::confirm(context, &reference, false, false).await?;
+    }
     let key = |key: String| format!("{OPERATOR_LABEL_PREFIX}{key}");
     let request = SetNodeLabelsRequest {
         request_id: new_request_id(),

@@ -1,0 +1,18 @@
+//! Questions to the user. They are asked only on a terminal, so that no script waits for an answer.
+
+use std::io::{BufRead, IsTerminal};
+
+use crate::exit::{Failure, print_stderr};
+
+pub fn can_ask() -> bool {
+    std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
+}
+
+/// Returns the answer in lower case; empty at the end of the input.
+pub fn ask(question: &str) -> Result<String, Failure> {
+    print_stderr(question);
+    let mut line = String::new();
+    let read = std::io::stdin().lock().read_line(&mut line);
+    read.map_err(|error| Failure::failed(format!("cannot read the answer: {error}")))?;
+    Ok(line.trim().to_lowercase())
+}

@@ -1,0 +1,92 @@
+//! Names the services that a drain would stop because their data is on the node, before anything stops.
+
+use std::collections::BTreeSet;
+
+use goat_core::model::ServiceSpec;
+use goat_core::model::text::list;
+use goat_core::model::volume::{binding_mounts, may_be_named, path_mounts, split_path_record};
+use goat_proto::v1::{ListTasksRequest, Volume};
+
+use crate::client::Client;
+use crate::cmd::confirmation;
+use crate::command_context::CommandContext;
+use crate::exit::{Failure, print_stderr};
+use crate::rows::spec_of;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Choice {
+    Drain,
+    MoveVolumes,
+}
+
+/// The services that have a task and its data on a node.
+#[derive(Debug, Default)]
+struct Stranded {
+    by_volumes: BTreeSet<String>,
+    /// A path may be on a server, in which case the task moves.
+    by_paths: BTreeSet<String>,
+}
+
+/// Warns, and asks on a terminal unless the user has used `--force`. A script gets the drain that it has always got.
+/// `can_move`: whether the command can wait for a move.
+pub async fn confirm(context: &CommandContext, node: &str, force: bool, can_move: bool) -> Result<Choice, Failure> {
+    let Stranded { by_volumes, by_paths } = find(&context.client, node).await?;
+    if !by_volumes.is_empty() {
+        print_stderr(&format!(
+            "warning: the drain stops tasks of {} until {node} is active again, since their volumes are there; \
+             `goatctl node drain {node} --move-volumes` takes them along",
+            list(&by_volumes)
+        ));
+    }
+    if !by_paths.is_empty() {
+        print_stderr(&format!(
+            "warning: the drain may stop tasks of {}, unless another node has the data of their paths",
+            list(&by_paths)
+        ));
+    }
+    if (by_volumes.is_empty() && by_paths.is_empty()) || force || !confirmation::can_ask() {
+        return Ok(Choice::Drain);
+    }
+    let offers_move = can_move && !by_volumes.is_empty();
+    let question = match offers_move {
+        true => "Stop these tasks (y), move their volumes first (m), or change nothing (n)? [y/m/N]",
+        false => "Stop these tasks? [y/N]",
+    };
+    match confirmation::ask(question)?.as_str() {
+        "y" | "yes" => Ok(Choice::Drain),
+        "m" | "move" if offers_move => Ok(Choice::MoveVolumes),
+        _ => Err(Failure::failed(format!("{node} was not drained: not confirmed"))),
+    }
+}
+
+async fn find(client: &Client, node: &str) -> Result<Stranded, Failure> {
+    let mut stranded = Stranded::default();
+    let mut data = match client.list_volumes().await {
+        // An older manager ties no task to a node.
+        Err(failure) if failure.is_unsupported() => Vec::new(),
+        volumes => volumes?,
+    };
+    data.retain(|row| !row.is_spare && (row.node == node || row.node_id == node));
+    if data.is_empty() {
+        return Ok(stranded);
+    }
+    let request = ListTasksRequest { node: data[0].node_id.clone(), ..ListTasksRequest::default() };
+    let tasks = client.find_tasks(request).await?.map(|reply| reply.tasks).unwrap_or_default();
+    let wanted =
+        tasks.iter().filter(|task| task.desired == "running" && task.state().is_some_and(|it| !it.is_terminal()));
+    let present: BTreeSet<&String> = wanted.map(|task| &task.service_id).collect();
+    for service in client.list_services(None).await?.services.iter().filter(|service| present.contains(&service.id)) {
+        let spec = spec_of(service.spec.as_ref())?;
+        if binding_mounts(&spec).any(|mount| data.iter().any(|row| may_be_named(mount, &spec, &row.name))) {
+            stranded.by_volumes.insert(spec.name);
+        } else if has_path(&spec, &data) {
+            stranded.by_paths.insert(spec.name);
+        }
+    }
+    Ok(stranded)
+}
+
+fn has_path(spec: &ServiceSpec, data: &[Volume]) -> bool {
+    let mut own = data.iter().filter_map(|row| split_path_record(&row.name)).filter(|(_, name)| *name == spec.name);
+    own.any(|(path, _)| path_mounts(spec).any(|mount| !mount.is_shared && may_be_named(mount, spec, path)))
+}
