@@ -7,7 +7,7 @@
 //! as an error. Nothing is changed if there is an error.
 
 mod archive;
-mod backups;
+pub mod backups;
 pub mod build;
 mod container;
 mod dependencies;
@@ -114,7 +114,7 @@ pub struct Stack {
     /// The volumes that must exist.
     pub external_volumes: BTreeSet<String>,
     /// The settings of backups, by the names of their volumes.
-    pub backups: BTreeMap<String, goat_proto::v1::BackupSettings>,
+    pub backups: BTreeMap<String, backups::DeclaredBackup>,
     /// The volumes that stand for directories of the project, with those.
     pub directories: BTreeMap<String, String>,
     /// The directories whose files enter volumes, once for each service that writes one.
@@ -215,6 +215,7 @@ fn read_stack(root: &Field<'_>, project: &Project, target: &Target, implicit: Im
     read.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
     dependencies::check(&services, &read);
     relations::check_routes(&services, &read);
+    backups::warn_about_unread(root, &context.volumes.backups.borrow());
     relations::place_together(&mut read, &context);
     let inactive =
         inactive.iter().filter(|_| context.follows_compose()).map(|(key, _)| service_name(stack, key)).collect();

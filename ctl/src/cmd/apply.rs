@@ -65,7 +65,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     let specs: Vec<_> = planned.iter().filter_map(|service| service.change.as_ref()?.spec.as_deref()).collect();
     let networks: Vec<_> = network::missing(context, &stack.networks).await?.into_iter().cloned().collect();
     let volumes = data::find(context, &stack, &specs).await?;
-    let backups = backups::BackupChanges::plan(&context.client, &stack).await?;
+    let backups = backups::BackupChanges::plan(context, &stack, &files).await?;
     let preview = check::check(&context.client, &planned, &networks, &files, args.dry_run).await?;
     let sent = sent_files::SentFiles::plan(&context.client, &stack, args.dry_run).await?;
     let additions = Additions { networks, files, volumes, backups, sent, preview };

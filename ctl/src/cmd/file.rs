@@ -17,6 +17,15 @@ use crate::exit::{Failure, print_stderr};
 use crate::output::{age, format_bytes, local_time, rfc3339};
 use crate::spec::files::read_content;
 
+/// The label of a stored file that only `apply` knows by its name, and that goes when no revision has it.
+pub(super) const VERSION_LABEL: &str = "goat.version-of";
+
+/// Returns the number of a version of `base`.
+pub(super) fn version(name: &str, base: &str) -> Option<u64> {
+    let rest = name.strip_prefix(base)?;
+    if rest.is_empty() { Some(1) } else { rest.strip_prefix(".v")?.parse::<u32>().ok().map(u64::from) }
+}
+
 pub async fn run(context: &CommandContext, kind: FileKind, command: FileCommand) -> Result<(), Failure> {
     match command {
         FileCommand::Create { name, file, label } => create(context, kind, name, (&file, label)).await,

@@ -1,16 +1,19 @@
 //! `stack`: the services that were deployed together by `apply`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use goat_core::model::ServiceSpec;
 use goat_core::model::access::HIDDEN;
+use goat_core::model::text::list;
 use goat_proto::v1::{ListTasksRequest, Service};
 use serde_json::json;
 
 use super::apply::versions;
-use super::{clients, network, removal, service, task};
+use super::{clients, file, network, removal, service, task};
 use crate::cli::{ListFlags, ReadFlags, StackCommand, WaitFlags};
 use crate::command_context::CommandContext;
-use crate::compose::{self, Stack};
+use crate::compose::export::StackResources;
+use crate::compose::{self, STACK_LABEL, Stack};
 use crate::exit::{Failure, print_stderr};
 use crate::rows::{spec_of, stack_of};
 
@@ -75,7 +78,16 @@ async fn ps(context: &CommandContext, stack: &str, all: bool, flags: &ListFlags)
 async fn export(context: &CommandContext, stack: &str, read: &ReadFlags) -> Result<(), Failure> {
     let services = services_of(context, stack, read).await?;
     let specs = services.iter().filter(|service| !service.removed).map(|service| spec_of(service.spec.as_ref()));
-    let (file, mut warnings) = compose::export::export(stack, &specs.collect::<Result<Vec<_>, _>>()?);
+    let specs = specs.collect::<Result<Vec<_>, _>>()?;
+    let resources = match resources_of(context, stack, &specs).await {
+        // Only a leader lists them, and `--stale` is for a cluster without one.
+        Err(failure) if read.stale => {
+            print_stderr(&format!("warning: the file lacks the settings of networks and backups: {}", failure.message));
+            StackResources::default()
+        }
+        resources => resources?,
+    };
+    let (file, mut warnings) = compose::export::export(stack, &specs, &resources);
     // An `apply` of the file would replace the values.
     if file.contains(HIDDEN)
         && !clients::known_grant(clients::identify(&context.client).await?.grant).has_stack(Some(stack))
@@ -83,13 +95,42 @@ async fn export(context: &CommandContext, stack: &str, read: &ReadFlags) -> Resu
         return Err(Failure::failed(format!("permission denied: your role hides values of the stack {stack}"))
             .with_hint("one of its deployers, or an admin, can export it"));
     }
-    let backups = context.client.list_backup_settings().await.map(|reply| reply.volumes).unwrap_or_default();
-    let own = backups.iter().filter(|row| row.settings.as_ref().is_some_and(|settings| settings.stack == stack));
-    warnings.extend(
-        own.map(|row| format!("{}: the file lacks `x-goat.backup`; `goatctl volume backups` shows it", row.volume)),
-    );
+    if !read.stale {
+        warnings.extend(warning_about_versions(context, &specs).await?);
+    }
     warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
     context.out.bytes(file.as_bytes())
+}
+
+async fn resources_of(context: &CommandContext, stack: &str, specs: &[ServiceSpec]) -> Result<StackResources, Failure> {
+    let backups = match context.client.list_backup_settings().await {
+        // An older manager has no backups.
+        Err(failure) if failure.is_unsupported() => Vec::new(),
+        reply => reply?.volumes,
+    };
+    let has_networks = specs.iter().any(ServiceSpec::uses_cluster_networks);
+    let networks = if has_networks { network::list(context).await? } else { Vec::new() };
+    let backups = backups.into_iter().filter_map(|row| Some((row.volume, row.settings?)));
+    let networks = networks.into_iter().map(|(network, _)| (network.name.clone(), network));
+    Ok(StackResources {
+        networks: networks.filter(|(_, it)| it.labels.get(STACK_LABEL).is_some_and(|other| other == stack)).collect(),
+        backups: backups.filter(|(_, settings)| settings.stack == stack).collect(),
+    })
+}
+
+/// Names the stored files that an exported file refers to, and that do not outlive the stack.
+async fn warning_about_versions(context: &CommandContext, specs: &[ServiceSpec]) -> Result<Option<String>, Failure> {
+    let used: BTreeSet<_> = specs.iter().flat_map(|spec| &spec.files).map(|file| (file.kind, &file.name)).collect();
+    let mut names = Vec::new();
+    for kind in used.iter().map(|(kind, _)| *kind).collect::<BTreeSet<_>>() {
+        let stored = file::list(context, kind).await?.into_iter();
+        let versions =
+            stored.filter(|it| it.labels.contains_key(file::VERSION_LABEL) && used.contains(&(kind, &it.name)));
+        names.extend(versions.map(|it| it.name));
+    }
+    let remedy = "keep the project, or a snapshot";
+    Ok((!names.is_empty())
+        .then(|| format!("the file lacks the contents of {}, which `stack rm` removes; {remedy}", list(names))))
 }
 
 async fn rm(context: &CommandContext, stacks: Vec<String>, flags: &WaitFlags) -> Result<(), Failure> {

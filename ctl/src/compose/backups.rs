@@ -1,5 +1,7 @@
 //! `x-goat.backup` of a volume.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use goat_core::model::backup::BackupSettings;
 use goat_core::model::validate::transfers::validate_backup_settings;
 use goat_core::model::volume::is_volume_name;
@@ -9,14 +11,30 @@ use goat_proto::v1;
 use super::field::Field;
 use crate::values;
 
+/// The `backup` of a volume in a file.
+#[derive(Debug, Clone, PartialEq)]
+pub enum DeclaredBackup {
+    /// `backup: false`
+    Off,
+    On {
+        settings: Box<v1::BackupSettings>,
+        /// The keys that the file has. The other options keep their stored values.
+        keys: BTreeSet<String>,
+    },
+}
+
 /// Reads the `x-goat` of the volume with this name.
-pub fn read(extension: &Field<'_>, name: &str, stack: &str) -> Option<v1::BackupSettings> {
+pub fn read(extension: &Field<'_>, name: &str, stack: &str) -> Option<DeclaredBackup> {
     extension
         .options()
         .iter()
         .filter(|(key, _)| *key != "backup")
         .for_each(|(_, field)| field.error("expected backup"));
     let backup = extension.get("backup")?;
+    if !backup.is_mapping() {
+        let is_off = backup.node.text().is_some_and(|text| text.eq_ignore_ascii_case("false"));
+        return if is_off { Some(DeclaredBackup::Off) } else { backup.reject("expected a mapping, or false") };
+    }
     let mut settings = v1::BackupSettings { stack: stack.into(), ..Default::default() };
     let mut store = v1::BackupStore::default();
     let mut methods = Vec::new();
@@ -45,6 +63,10 @@ pub fn read(extension: &Field<'_>, name: &str, stack: &str) -> Option<v1::Backup
     let [method] = methods[..] else {
         return backup.reject("needs one of `stop: true`, `pause: true` and `dump: COMMAND`; files that are being written are not consistent");
     };
+    if let Some(service) = backup.get("service").filter(|_| method != DUMP_METHOD) {
+        service.warn("has no effect without `dump`");
+    }
+    let keys = backup.options().into_iter().map(|(key, _)| key.to_owned()).collect();
     let settings = v1::BackupSettings { method: method.into(), store: Some(store), ..settings };
     match BackupSettings::try_from(settings.clone()).as_ref().map(validate_backup_settings) {
         _ if backup.has_errors_inside() => {}
@@ -52,8 +74,23 @@ pub fn read(extension: &Field<'_>, name: &str, stack: &str) -> Option<v1::Backup
             backup.error("needs a volume whose name has no placeholder; use `goatctl volume backup` for each")
         }
         Ok(Err(invalid)) => backup.error(format!("{}: {}", invalid.field, invalid.problem)),
-        Ok(Ok(())) => return Some(settings),
+        Ok(Ok(())) => return Some(DeclaredBackup::On { settings: Box::new(settings), keys }),
         Err(error) => backup.error(error),
     }
     None
+}
+
+/// The declaration of a volume is read only if a service mounts it. `read` has the results, by the names of their volumes.
+pub fn warn_about_unread(root: &Field<'_>, read: &BTreeMap<String, DeclaredBackup>) {
+    for (key, volume) in root.get("volumes").iter().flat_map(Field::entries) {
+        let Some(backup) = volume.get("x-goat").and_then(|extension| extension.get("backup")) else { continue };
+        let given = volume.get("name").or_else(|| volume.get("external")?.get("name")).and_then(|name| name.text());
+        let is_its_name = |name: &String| match &given {
+            Some(given) => name == given,
+            None => name == key || name.ends_with(&format!("_{key}")),
+        };
+        if !read.keys().any(is_its_name) {
+            backup.warn("has no effect, since no enabled service mounts the volume; stored settings stay as they are");
+        }
+    }
 }

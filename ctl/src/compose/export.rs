@@ -1,6 +1,7 @@
 //! Writes the services of a stack as a Compose file. `apply` with this file changes nothing.
 
 mod container;
+mod resources;
 #[cfg(test)]
 mod tests;
 
@@ -15,9 +16,10 @@ use saphyr_parser::ScalarStyle;
 use super::STACK_LABEL;
 use crate::output::{format_cpus, format_duration};
 use crate::terminal::{is_unprintable, printable};
+pub use resources::StackResources;
 
 /// Returns the file, and what it cannot contain.
-pub fn export(stack: &str, specs: &[ServiceSpec]) -> (String, Vec<String>) {
+pub fn export(stack: &str, specs: &[ServiceSpec], own: &StackResources) -> (String, Vec<String>) {
     let (prefix, mut warnings) = (format!("{stack}-"), Vec::new());
     let mut services = Vec::new();
     for spec in specs {
@@ -25,11 +27,17 @@ pub fn export(stack: &str, specs: &[ServiceSpec]) -> (String, Vec<String>) {
         warnings.extend(missing.map(|option| format!("{}: a Compose file cannot contain {option}", spec.name)));
         services.push((spec.name.strip_prefix(&prefix).unwrap_or(&spec.name).to_owned(), service(spec)));
     }
+    let is_mounted = |name: &String| specs.iter().flat_map(|spec| &spec.mounts).any(|mount| mount.source == *name);
+    for name in own.backups.keys().filter(|name| !is_mounted(name)) {
+        warnings.push(format!(
+            "{name}: no service mounts it, so the file lacks its backups; `goatctl volume backups` shows them"
+        ));
+    }
     let file = mapping([
         ("name", text(stack)),
         ("services", entries(services)),
-        ("volumes", container::volumes(specs)),
-        ("networks", container::declared_networks(specs)),
+        ("volumes", container::volumes(specs, &own.backups)),
+        ("networks", resources::networks(specs, &own.networks)),
         ("secrets", container::declared_files(FileKind::Secret, specs)),
         ("configs", container::declared_files(FileKind::Config, specs)),
     ]);

@@ -36,7 +36,7 @@ pub struct Volumes<'a> {
     project: &'a Project,
     target: &'a Target,
     external: RefCell<BTreeSet<String>>,
-    pub backups: RefCell<BTreeMap<String, v1::BackupSettings>>,
+    pub backups: RefCell<BTreeMap<String, super::backups::DeclaredBackup>>,
 }
 
 /// An entry of `volumes` in either form.

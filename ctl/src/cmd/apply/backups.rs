@@ -1,42 +1,56 @@
-//! Makes the settings of a stack's backups match its file.
+//! Makes the settings of a stack's backups match its file. What the file omits stays as it is.
 
 use std::collections::BTreeMap;
 
+use goat_core::model::FileKind;
 use goat_core::model::backup::BackupSettings;
 use goat_proto::v1;
 
+use super::versions::NewFile;
 use crate::client::Client;
+use crate::cmd::file;
 use crate::cmd::volume::backup;
+use crate::command_context::CommandContext;
 use crate::compose::Stack;
-use crate::exit::Failure;
+use crate::compose::backups::DeclaredBackup;
+use crate::exit::{Failure, print_stderr};
 
 /// The new settings by the names of their volumes; `None` deletes them.
 #[derive(Debug, Default)]
 pub struct BackupChanges(BTreeMap<String, Option<v1::BackupSettings>>);
 
 impl BackupChanges {
-    /// Fails if the managers would refuse a change.
-    pub async fn plan(client: &Client, stack: &Stack) -> Result<Self, Failure> {
-        let rows = match client.list_backup_settings().await {
+    /// Fails if the managers would refuse a change. `new_files` are created before the changes are made.
+    pub async fn plan(context: &CommandContext, stack: &Stack, new_files: &[NewFile]) -> Result<Self, Failure> {
+        let rows = match context.client.list_backup_settings().await {
             // An older manager has no backups.
             Err(failure) if stack.backups.is_empty() && failure.is_unsupported() => Vec::new(),
             rows => rows?.volumes,
         };
         let stored: BTreeMap<_, _> = rows.into_iter().filter_map(|row| Some((row.volume, row.settings?))).collect();
         let resolved = |settings: &v1::BackupSettings| BackupSettings::try_from(settings.clone()).ok();
-        let changed =
-            stack.backups.iter().filter(|(name, wanted)| stored.get(*name).and_then(resolved) != resolved(wanted));
-        let mut changes: BTreeMap<_, _> = changed.map(|(name, wanted)| (name.clone(), Some(wanted.clone()))).collect();
-        for (name, wanted) in &changes {
-            let checked = backup::set(client, name, wanted.clone(), true).await;
-            checked.map_err(|failure| Failure::new(failure.exit, format!("volume {name}: {}", failure.message)))?;
+        let mut changes = BTreeMap::new();
+        for (name, declared) in &stack.backups {
+            let wanted = wanted_settings(name, declared, stored.get(name));
+            if let Some(wanted) = &wanted {
+                warn_about_unused_options(stack, name, wanted, new_files);
+            }
+            if stored.get(name).and_then(resolved) != wanted.as_ref().and_then(resolved) {
+                let checked = check(context, stack, name, wanted.as_ref(), new_files).await;
+                checked.map_err(|failure| Failure::new(failure.exit, format!("volume {name}: {}", failure.message)))?;
+                changes.insert(name.clone(), wanted);
+            }
         }
-        // A volume that the file does not mount now, as without its profile, keeps its backups.
-        let is_mounted =
-            |name: &String| stack.services.iter().flat_map(|it| &it.spec.mounts).any(|mount| mount.source == *name);
-        let is_dropped = |name: &String| is_mounted(name) && !stack.backups.contains_key(name);
-        let dropped = stored.into_iter().filter(|(name, settings)| settings.stack == stack.name && is_dropped(name));
-        changes.extend(dropped.map(|(name, _)| (name, None)));
+        for (name, settings) in &stored {
+            if settings.stack == stack.name
+                && !stack.backups.contains_key(name)
+                && mounting(stack, name).next().is_some()
+            {
+                print_stderr(&format!(
+                    "note: the backups of {name} stay, although the file omits them; `x-goat: {{backup: false}}` ends them"
+                ));
+            }
+        }
         Ok(Self(changes))
     }
 
@@ -56,4 +70,113 @@ impl BackupChanges {
         }
         Ok(())
     }
+}
+
+/// Returns the settings of the file with the stored options that it omits, and names those.
+fn wanted_settings(
+    volume: &str,
+    declared: &DeclaredBackup,
+    stored: Option<&v1::BackupSettings>,
+) -> Option<v1::BackupSettings> {
+    let DeclaredBackup::On { settings, keys } = declared else { return None };
+    let mut wanted = (**settings).clone();
+    let Some(stored) = stored else { return Some(wanted) };
+    let store = wanted.store.get_or_insert_default();
+    let stored_store = stored.store.clone().unwrap_or_default();
+    let is_same_store = store.repository == stored_store.repository;
+    let mut kept = Vec::new();
+
+    let mut texts = vec![("schedule", &mut wanted.schedule, &stored.schedule)];
+    // The managers store the default zone by its name.
+    if stored.time_zone != goat_proto::convert::DEFAULT_TIME_ZONE {
+        texts.push(("time_zone", &mut wanted.time_zone, &stored.time_zone));
+    }
+    // The credentials of one store are not sent to another.
+    if is_same_store {
+        texts.push(("credentials_secret", &mut store.credentials_secret, &stored_store.credentials_secret));
+    }
+    for (key, value, before) in texts.into_iter().filter(|(key, _, before)| !keys.contains(*key) && !before.is_empty())
+    {
+        value.clone_from(before);
+        kept.push(format!("{key}: {before:?}"));
+    }
+
+    // The retention of one store must not delete the backups in another.
+    let counts = [
+        ("keep_last", &mut wanted.keep_last, stored.keep_last),
+        ("keep_daily", &mut wanted.keep_daily, stored.keep_daily),
+        ("keep_weekly", &mut wanted.keep_weekly, stored.keep_weekly),
+        ("keep_monthly", &mut wanted.keep_monthly, stored.keep_monthly),
+    ];
+    for (key, value, before) in counts.into_iter().filter(|(key, _, before)| !keys.contains(*key) && *before > 0) {
+        if is_same_store {
+            *value = before;
+            kept.push(format!("{key}: {before}"));
+        } else {
+            print_stderr(&format!(
+                "note: `{key}: {before}` does not apply to the new store of {volume}, since the file omits it"
+            ));
+        }
+    }
+
+    if !kept.is_empty() {
+        print_stderr(&format!(
+            "note: the backups of {volume} keep what the file omits: {}; the value \"\" or 0 removes an option",
+            kept.join(", ")
+        ));
+    }
+    Some(wanted)
+}
+
+/// Returns the names of the services that mount a volume.
+fn mounting<'a>(stack: &'a Stack, volume: &'a str) -> impl Iterator<Item = &'a String> {
+    let specs = stack.services.iter().map(|service| &service.spec);
+    specs.filter(move |spec| spec.mounts.iter().any(|mount| mount.source == volume)).map(|spec| &spec.name)
+}
+
+fn secrets_of(settings: &v1::BackupSettings) -> impl Iterator<Item = &String> {
+    let names = settings.store.iter().flat_map(|store| [&store.password_secret, &store.credentials_secret]);
+    names.filter(|name| !name.is_empty())
+}
+
+fn warn_about_unused_options(stack: &Stack, volume: &str, wanted: &v1::BackupSettings, new_files: &[NewFile]) {
+    let warn = |text: String| print_stderr(&format!("warning: the backups of {volume}: {text}"));
+    if wanted.schedule.is_empty() && !wanted.time_zone.is_empty() {
+        warn("`time_zone` has no effect without `schedule`".into());
+    }
+    let service = &wanted.dump_service;
+    if !service.is_empty() && !wanted.dump_command.is_empty() && mounting(stack, volume).all(|name| name != service) {
+        warn(format!("`service` names {service}, which does not mount the volume in this file"));
+    }
+    for secret in secrets_of(wanted) {
+        if let Some(new) = new_files.iter().find(|new| new.base == *secret && new.file.name != *secret) {
+            warn(format!("they keep the first content of the secret {secret}; the new one is {}", new.file.name));
+        }
+    }
+}
+
+/// Lets a manager check new settings.
+async fn check(
+    context: &CommandContext,
+    stack: &Stack,
+    volume: &str,
+    wanted: Option<&v1::BackupSettings>,
+    new_files: &[NewFile],
+) -> Result<(), Failure> {
+    let Some(wanted) = wanted else { return backup::set(&context.client, volume, None, true).await };
+    let is_planned =
+        |name: &str| new_files.iter().any(|new| new.file.kind == FileKind::Secret && new.file.name == name);
+    let present = file::list(context, FileKind::Secret).await?;
+    let exists = |name: &str| is_planned(name) || present.iter().any(|secret| secret.name == name);
+    if let Some(missing) = secrets_of(wanted).find(|name| !exists(name)) {
+        let prefixed = format!("{}-{missing}", stack.name);
+        let remedy = match exists(&prefixed) {
+            true => format!("the stack's secret with that key is named {prefixed}, so write that name"),
+            false => format!("create it with `goatctl secret create {missing} FILE`"),
+        };
+        return Err(Failure::usage(format!("backup: there is no secret named {missing}; {remedy}")));
+    }
+    // A manager refuses settings whose secrets do not exist yet. It can still check that this client may set them.
+    let checked = (!secrets_of(wanted).any(|name| is_planned(name))).then(|| wanted.clone());
+    backup::set(&context.client, volume, checked, true).await
 }

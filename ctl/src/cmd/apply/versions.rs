@@ -6,25 +6,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use goat_core::model::FileKind;
 use goat_proto::v1::FileInfo;
 
-use crate::cmd::file;
+use crate::cmd::file::{self, VERSION_LABEL, version};
 use crate::command_context::CommandContext;
 use crate::compose::{STACK_LABEL, Stack, StackFile};
 use crate::exit::Failure;
 
-/// The label of a stored file that only `apply` knows by its name, and that goes when no revision has it.
-const VERSION_LABEL: &str = "goat.version-of";
 const KINDS: [FileKind; 2] = [FileKind::Secret, FileKind::Config];
-
-/// Returns the number of a version of `base`.
-fn version(name: &str, base: &str) -> Option<u64> {
-    let rest = name.strip_prefix(base)?;
-    if rest.is_empty() { Some(1) } else { rest.strip_prefix(".v")?.parse::<u32>().ok().map(u64::from) }
-}
 
 /// A file that the cluster lacks.
 pub struct NewFile {
     pub file: StackFile,
-    base: String,
+    /// The name of its first version.
+    pub base: String,
 }
 
 /// Gives the services the names of the versions with the project's contents. Returns those that do not exist yet.

@@ -7,9 +7,10 @@ use goat_core::model::{
     ContainerOptions, Device, FileKind, Mount, NetworkAttachment, Port, ServiceFile, ServiceSpec, Ulimit,
 };
 use goat_proto::convert::{INGRESS_MODE, WireEnum};
+use goat_proto::v1::BackupSettings;
 use saphyr::Yaml;
 
-use super::{duration, entries, flag, integer, list, mapping, nothing, number, pairs, text};
+use super::{duration, entries, flag, integer, list, mapping, nothing, number, pairs, resources, text};
 use crate::compose::container::{NAMESPACES, keys_in};
 
 /// The keys of a service that are settings of its containers, some of them with empty values.
@@ -112,7 +113,7 @@ pub fn declared_files(kind: FileKind, specs: &[ServiceSpec]) -> Yaml<'static> {
 }
 
 /// The declarations of all named volumes. They keep their names, without the stack's as a prefix.
-pub fn volumes(specs: &[ServiceSpec]) -> Yaml<'static> {
+pub fn volumes(specs: &[ServiceSpec], backups: &BTreeMap<String, BackupSettings>) -> Yaml<'static> {
     let mounts = specs.iter().flat_map(|spec| &spec.mounts);
     let named = mounts.filter(|mount| !mount.source.is_empty() && !mount.source.starts_with('/'));
     let declared = named.map(|mount| {
@@ -122,17 +123,11 @@ pub fn volumes(specs: &[ServiceSpec]) -> Yaml<'static> {
             ("driver", text(&options.driver)),
             ("driver_opts", pairs(&options.options)),
             ("labels", pairs(&options.labels)),
+            ("x-goat", mapping([("backup", backups.get(&mount.source).map_or_else(nothing, resources::backup))])),
         ]);
         (mount.source.clone(), declaration)
     });
     entries(declared.collect::<BTreeMap<_, _>>())
-}
-
-/// Declares the networks as external: they exist already.
-pub fn declared_networks(specs: &[ServiceSpec]) -> Yaml<'static> {
-    let names: BTreeSet<_> =
-        specs.iter().flat_map(ServiceSpec::attachments).map(|attachment| &attachment.name).collect();
-    entries(names.into_iter().map(|name| (name.clone(), mapping([("external", flag(true))]))))
 }
 
 pub fn ingress_port(port: &Port, is_local: bool) -> Yaml<'static> {

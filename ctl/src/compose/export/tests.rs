@@ -146,7 +146,7 @@ fn an_exported_file_describes_the_same_services() {
         ..ServiceSpec::default()
     };
     let specs = [job, web()];
-    let (file, warnings) = export("shop", &specs);
+    let (file, warnings) = export("shop", &specs, &StackResources::default());
     assert_eq!(warnings, [""; 0]);
     assert_eq!(read_again(file), specs);
 }
@@ -164,12 +164,15 @@ fn networks_and_ingress_ports_are_exported() {
     spec.routing.ingress_ports = vec![Port { host_port: 80, ..spec.ports[0] }];
     spec.routing.is_traffic_local = true;
     spec.routing.endpoint_mode = goat_core::model::EndpointMode::Dnsrr;
-    let (file, warnings) = export("shop", std::slice::from_ref(&spec));
+    let (file, warnings) = export("shop", std::slice::from_ref(&spec), &StackResources::default());
     assert_eq!((read_again(file), warnings), (vec![spec], Vec::new()));
 }
 
 #[test]
 fn options_without_a_key_are_named() {
     let spec = ServiceSpec { update: UpdatePolicy { canary: 1, ..Default::default() }, ..web() };
-    assert_eq!(export("shop", &[spec]).1, ["shop-web: a Compose file cannot contain a canary"]);
+    assert_eq!(
+        export("shop", &[spec], &StackResources::default()).1,
+        ["shop-web: a Compose file cannot contain a canary"]
+    );
 }

@@ -54,7 +54,7 @@ fn flags_for(option: &ContainerOption, options: &ContainerOptions) -> Vec<String
 
 /// Returns the options after `goatctl stack export` and `goatctl apply`.
 fn exported_and_applied(options: &ContainerOptions) -> ContainerOptions {
-    let file = export("shop", &[spec_with(options.clone())]).0;
+    let file = export("shop", &[spec_with(options.clone())], &Default::default()).0;
     let (mut stack, _) = load_text(&file).unwrap_or_else(|errors| panic!("{errors:?}\n{file}"));
     stack.services.remove(0).spec.container
 }
