@@ -4,6 +4,7 @@
 pub mod apply;
 pub mod audit;
 pub mod authority;
+mod changed_mounts;
 pub mod clients;
 pub mod cluster;
 mod confirmation;
@@ -31,6 +32,7 @@ pub mod registry;
 pub mod removal;
 pub mod restore;
 pub mod revisions;
+pub mod rollback_data;
 pub mod route;
 mod run_args;
 pub mod service;

@@ -16,7 +16,8 @@ use crate::cmd::volume::{backup, transfer};
 use crate::cmd::{
     apply, audit, authority, clients, cluster, context, copy, debug, docker_context, docker_socket, events, exec, file,
     image, import, job, keys, manager, network, node, node_removal, ps, raft, registry, removal, restore, revisions,
-    route, service, service_logs, snapshot, stack, stats, status, task, update, volume, webhook, what_if,
+    rollback_data, route, service, service_logs, snapshot, stack, stats, status, task, update, volume, webhook,
+    what_if,
 };
 use crate::command_context::CommandContext;
 use crate::context::{ResolvedTarget, resolve};
@@ -133,7 +134,8 @@ async fn run_service(context: &CommandContext, command: ServiceCommand) -> Resul
             task::restart(context, format!("{reference}.{slot}"), &wait).await
         }
         ServiceCommand::Restart { reference, wait, .. } => update::restart(context, reference, &wait).await,
-        ServiceCommand::Rollback { reference, to, message, wait } => {
+        ServiceCommand::Rollback { reference, to, force, message, wait } => {
+            rollback_data::check(&context.client, &reference, to, force).await?;
             revisions::roll_back(context, reference, (to, message), &wait).await
         }
         ServiceCommand::Pause { reference } => revisions::pause(context, reference).await,

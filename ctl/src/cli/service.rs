@@ -63,6 +63,9 @@ pub enum ServiceCommand {
         /// Revision to restore [default: the last earlier one that did not fail]
         #[arg(long, value_name = "REVISION")]
         to: Option<u32>,
+        /// Roll back although a mount gets other data or none
+        #[arg(long)]
+        force: bool,
         /// Why the service is changed; shown by `service history`
         #[arg(short, long, value_name = "TEXT", default_value = "", hide_default_value = true)]
         message: String,

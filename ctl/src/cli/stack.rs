@@ -45,6 +45,9 @@ pub struct ApplyArgs {
     /// Remove services of the stack that the file does not contain
     #[arg(long)]
     pub prune: bool,
+    /// Apply the file although a mount gets other data or none, or data gets a second writer
+    #[arg(long)]
+    pub force: bool,
     /// Which images to pin to the digests that their tags have now; `always` updates services whose tags have moved
     #[arg(long, value_name = "WHICH", default_value = "changed")]
     pub resolve_image: ResolveImages,

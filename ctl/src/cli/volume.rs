@@ -34,7 +34,7 @@ pub enum VolumeCommand {
         #[arg(long)]
         forget: bool,
     },
-    /// List the volumes that no service mounts; with --force, delete them with their data
+    /// List the volumes that no service or earlier revision mounts; with --force, delete them with their data
     Prune {
         /// Delete them
         #[arg(short, long)]

@@ -10,6 +10,8 @@ mod builds;
 mod check;
 mod data;
 mod default_network;
+mod findings;
+mod mounts;
 mod project;
 mod rollout;
 mod sent_files;
@@ -23,6 +25,7 @@ use goat_core::service_restore::CurrentService;
 use goat_proto::v1::CreateNetworkRequest;
 use serde_json::json;
 
+use super::changed_mounts::KnownData;
 use super::images::{ImageResolver, note_moved_tags, pin_stack};
 use super::network;
 use super::restore::current_services;
@@ -33,6 +36,7 @@ use crate::compose::Stack;
 use crate::compose::plan::{Effect, PlannedService, plan};
 use crate::exit::Failure;
 use builds::Builds;
+use findings::Findings;
 
 /// Attempts if other clients change the services at the same time.
 const ATTEMPTS: usize = 5;
@@ -67,6 +71,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     let volumes = data::find(context, &stack, &specs).await?;
     let backups = backups::BackupChanges::plan(context, &stack, &files).await?;
     let preview = check::check(&context.client, &planned, &networks, &files, args.dry_run).await?;
+    check_data(context, &stack, &planned, &current, &volumes, &files).await?.report(args.force)?;
     let sent = sent_files::SentFiles::plan(&context.client, &stack, args.dry_run).await?;
     let additions = Additions { networks, files, volumes, backups, sent, preview };
     let (is_quiet, mut applied) = (args.wait.wait.quiet, BTreeSet::new());
@@ -98,6 +103,23 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     Err(Failure::failed("the services are being changed continuously by other clients").with_hint(hint))
 }
 
+/// Returns the risks of a plan to data: mounts that get other data, and data that gets a second writer.
+async fn check_data(
+    context: &CommandContext,
+    stack: &Stack,
+    planned: &[PlannedService],
+    current: &[CurrentService],
+    found: &[data::Found],
+    new_files: &[versions::NewFile],
+) -> Result<Findings, Failure> {
+    let mut known = KnownData::read(&context.client).await?;
+    known.0.extend(found.iter().map(|volume| volume.name.clone()));
+    let mut findings = Findings::default();
+    mounts::Comparison { stack, planned, current, known: &known, new_files }.check(&mut findings);
+    writers::check_other_services(context, stack, planned, current, &mut findings).await?;
+    Ok(findings)
+}
+
 async fn add(context: &CommandContext, stack: &Stack, additions: &Additions) -> Result<(), Failure> {
     for request in &additions.networks {
         network::create(context, request).await?;
@@ -122,7 +144,12 @@ async fn make_plan(
     pin_stack(resolver, &mut stack, current, args.resolve_image).await?;
     let new_id = || ServiceId::from_bits(rand::random());
     let hint = "remove it with `goatctl service rm`, or give the stack another name with --stack";
-    plan(&stack, current, args.prune, new_id).map_err(|problem| Failure::failed(problem).with_hint(hint))
+    let planned = plan(&stack, current, args.prune, new_id);
+    let mut planned = planned.map_err(|problem| Failure::failed(problem).with_hint(hint))?;
+    if !args.wait.wait.detach {
+        writers::follow_earlier_writers(&mut planned, current);
+    }
+    Ok(planned)
 }
 
 fn describe(stack: &Stack, planned: &[PlannedService], additions: &Additions, unbuilt: &[&String]) -> Vec<String> {
@@ -137,7 +164,10 @@ fn describe(stack: &Stack, planned: &[PlannedService], additions: &Additions, un
         None => format!("  + {} {}", file.kind, file.name),
     }));
     for (name, path) in &stack.directories {
-        lines.push(format!("  + volume {name}: {path} is writable, so it is data on one node"));
+        let mut mounts = stack.services.iter().flat_map(|service| &service.spec.mounts);
+        let is_written = mounts.any(|mount| mount.source == *name && !mount.read_only);
+        let reason = if is_written { "is writable" } else { "does not exist" };
+        lines.push(format!("  + volume {name}: {path} {reason}, so it is data on one node"));
     }
     lines.extend(additions.sent.lines());
     for data::Found { name, node } in &additions.volumes {

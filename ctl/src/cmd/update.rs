@@ -11,6 +11,7 @@ use goat_system::backoff::Backoff;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
+use super::changed_mounts::{self, KnownData};
 use super::images::ImageResolver;
 use super::service::{converge, get};
 use crate::cli::{ConvergeFlags, ReadFlags};
@@ -90,6 +91,7 @@ pub async fn update(
     }
     let (before, after, reply) = update_with_retries(context, &reference, &patch, &message).await?;
     let name = after.name.clone();
+    warn_about_mounts(context, &before, &after).await;
     converge(context, &reply, &name, (ChangeKind::Update, flags)).await?;
     print_delayed_effects(&before, &after);
     Ok(())
@@ -177,6 +179,20 @@ fn field_name(change: &FieldChange) -> String {
             let mut names = std::iter::once(whole.as_str()).chain(path.iter().copied());
             names.find_map(option_of).unwrap_or_else(|| whole.clone())
         }
+    }
+}
+
+/// Names the data that the update leaves behind. The options name the mounts, so the update needs no further consent.
+async fn warn_about_mounts(context: &CommandContext, before: &Service, after: &ServiceSpec) {
+    let [Ok(before), Ok(after)] = [before.spec.as_ref(), Some(after)].map(spec_of) else { return };
+    if before.mounts == after.mounts {
+        return;
+    }
+    // The update was accepted, so a failed read must not end the command.
+    let Ok(known) = KnownData::read(&context.client).await else { return };
+    for change in changed_mounts::compare(&before, &after, &known) {
+        let undo = format!("goatctl service rollback {} --force", after.name);
+        print_stderr(&format!("warning: {change}; the earlier data stays, and `{undo}` mounts it again"));
     }
 }
 

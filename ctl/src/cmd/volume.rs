@@ -12,6 +12,7 @@ use goat_proto::v1::{ForgetVolumeRequest, RemoveVolumeRequest, Volume};
 use serde_json::json;
 
 use super::file::report;
+use super::rollback_data;
 use crate::client::{Control, NodeOperationsClient, new_request_id};
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
@@ -38,6 +39,7 @@ pub async fn rm(context: &CommandContext, name: &str, node: Option<String>, forg
 pub async fn prune(context: &CommandContext, force: bool) -> Result<(), Failure> {
     let mut volumes = context.client.list_volumes().await?;
     volumes.retain(|volume| volume.services.is_empty());
+    rollback_data::keep_needed(&context.client, &mut volumes).await?;
     if !force {
         print_stderr("nothing was deleted; --force deletes these volumes with their data");
         return print(context, &volumes).await;

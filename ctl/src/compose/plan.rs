@@ -44,6 +44,20 @@ impl PlannedService {
         self.id.to_string()
     }
 
+    /// Returns the spec of a service that is created or changed.
+    pub fn new_spec(&self) -> Option<&ServiceSpec> {
+        self.change.as_ref()?.spec.as_deref()
+    }
+
+    pub fn has_dependencies(&self) -> bool {
+        !self.dependencies.is_empty()
+    }
+
+    /// Delays the change until that of another service has taken effect.
+    pub fn follow(&mut self, service: &str) {
+        self.dependencies.insert(service.to_owned(), DependencyCondition::Running);
+    }
+
     /// Returns the services that must be healthy or have completed before this one changes.
     pub fn conditions(&self) -> impl Iterator<Item = (&String, DependencyCondition)> {
         self.dependencies.iter().map(|(name, on)| (name, *on)).filter(|(_, on)| *on != DependencyCondition::Created)

@@ -8,6 +8,7 @@ use goat_proto::v1;
 use super::location::Location;
 use super::shared_state::Dashboard;
 use crate::client::{Client, Control, new_request_id};
+use crate::cmd::rollback_data;
 use crate::exit::Failure;
 
 /// Declares each verb: its name in forms, its command, the RPC whose rule decides who is offered it, and the function that runs it.
@@ -126,6 +127,7 @@ async fn scale(action: &Action, dashboard: &Dashboard) -> Warnings {
 }
 
 async fn roll_back(action: &Action, dashboard: &Dashboard) -> Warnings {
+    rollback_data::check(&dashboard.writer, &action.name, Some(action.number), false).await?;
     let request = v1::RollBackServiceRequest {
         request_id: new_request_id(),
         reference: action.name.clone(),

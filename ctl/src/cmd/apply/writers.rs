@@ -1,12 +1,20 @@
 //! Refuses a stack that would give data two writers, before anything is changed.
 
-use goat_core::model::validate::{data_warnings, docker_socket_warning, name_warnings, validate_writers};
-use goat_core::service_restore::CurrentService;
-use goat_proto::v1::ChangeSettingsRequest;
+use std::path::Path;
 
+use goat_core::model::validate::{data_warnings, docker_socket_warning, name_warnings, validate_writers};
+use goat_core::model::volume::exclusive_mounts;
+use goat_core::model::{Mode, Mount, RestartCondition, ServiceSpec};
+use goat_core::service_restore::CurrentService;
+use goat_proto::v1::{ChangeSettingsRequest, ListTasksRequest};
+
+use super::findings::Findings;
+use super::mounts::{has_same_program, is_twin};
 use crate::client::{Control, new_request_id};
+use crate::cmd::changed_mounts::{describe, source_of};
 use crate::command_context::CommandContext;
-use crate::compose::plan::{PlannedService, current_spec};
+use crate::compose::plan::{Effect, PlannedService, current_spec};
+use crate::compose::{STACK_LABEL, Stack};
 use crate::exit::{Failure, print_stderr};
 
 /// Checks the services that the plan changes, and prints the warnings about them.
@@ -27,4 +35,126 @@ pub(super) async fn check(
         warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
     }
     Ok(())
+}
+
+/// Finds the services that would begin to write data next to a service that the file does not contain.
+pub(super) async fn check_other_services(
+    context: &CommandContext,
+    stack: &Stack,
+    planned: &[PlannedService],
+    current: &[CurrentService],
+    findings: &mut Findings,
+) -> Result<(), Failure> {
+    let is_outside = |other: &&CurrentService| match planned.iter().find(|it| it.name == other.spec.name) {
+        Some(service) => service.effect == Effect::NotInFile,
+        None => !other.removed && !stack.inactive.contains(&other.spec.name),
+    };
+    for spec in planned.iter().filter_map(PlannedService::new_spec).filter(|spec| has_tasks(spec)) {
+        let before = current_spec(current, &spec.name).filter(|before| has_tasks(before));
+        for other in current.iter().filter(is_outside) {
+            let is_new = |own: &&Mount| before.is_none_or(|before| writer_of(before, &source_of(own, spec)).is_none());
+            let mut new_mounts = exclusive_mounts(spec).filter(is_new);
+            let shared = new_mounts.find_map(|own| Some((own, writer_of(&other.spec, &source_of(own, spec))?)));
+            if let Some((own, its)) = shared
+                && is_writing(context, other).await?
+            {
+                Rivals { spec, own, other: &other.spec, its }.report(stack, findings);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Two services, and their mounts of the same data.
+struct Rivals<'a> {
+    spec: &'a ServiceSpec,
+    own: &'a Mount,
+    other: &'a ServiceSpec,
+    its: &'a Mount,
+}
+
+impl Rivals<'_> {
+    fn report(&self, stack: &Stack, findings: &mut Findings) {
+        let (name, other) = (&self.spec.name, &self.other.name);
+        let text = format!("{name} and {other} would both write {}", describe(&source_of(self.own, self.spec)));
+        let sharing = "if they can share it, add `consistency: shared` to the mount";
+        if self.other.labels.get(STACK_LABEL) == Some(&stack.name) {
+            findings.refuse(text, format!("{other} is not in the file: --prune removes it first; {sharing}"));
+        } else if self.is_replacement(stack) {
+            findings.refuse(text, format!("run `goatctl service rm {other}` first; {sharing}"));
+        } else {
+            findings.warn(format!("{text}; {sharing}"));
+        }
+    }
+
+    /// Whether the service looks like the other one under a new name. Different programs often share data on purpose.
+    fn is_replacement(&self, stack: &Stack) -> bool {
+        if self.own.target != self.its.target || !has_same_program(self.spec, self.other) {
+            return false;
+        }
+        if self.own.source.starts_with('/') {
+            // The same path of other nodes is other data.
+            return is_twin(self.spec, self.other)
+                && self.spec.placement.constraints == self.other.placement.constraints;
+        }
+        is_twin(self.spec, self.other) || !stack.external_volumes.contains(&self.own.source)
+    }
+}
+
+/// Data that a service writes now, and not after its change.
+struct ReleasedData {
+    service: String,
+    source: String,
+    is_removal: bool,
+}
+
+/// Lets a service give up its data before another one gets it. A node only waits for its own tasks that are stopping already.
+pub(super) fn follow_earlier_writers(planned: &mut [PlannedService], current: &[CurrentService]) {
+    let mut released = Vec::new();
+    // A service with dependencies might wait for the one that would wait for it.
+    for service in planned.iter().filter(|service| service.change.is_some() && !service.has_dependencies()) {
+        let Some(old) = current_spec(current, &service.name) else { continue };
+        for source in exclusive_mounts(old).map(|mount| source_of(mount, old)) {
+            if service.new_spec().is_none_or(|new| writer_of(new, &source).is_none()) {
+                let is_removal = service.effect == Effect::Removed;
+                released.push(ReleasedData { service: service.name.clone(), source, is_removal });
+            }
+        }
+    }
+    for service in planned {
+        let Some(spec) = service.new_spec().cloned() else { continue };
+        let before = current_spec(current, &spec.name);
+        // Two services that exchange their data must not wait for each other.
+        let releases_data = released.iter().any(|data| data.service == spec.name);
+        for data in released.iter().filter(|data| data.is_removal || !releases_data) {
+            let is_new = before.is_none_or(|before| writer_of(before, &data.source).is_none());
+            if is_new && writer_of(&spec, &data.source).is_some() {
+                service.follow(&data.service);
+            }
+        }
+    }
+}
+
+/// Returns the mount through which a service writes a source that it does not declare as shared.
+fn writer_of<'a>(spec: &'a ServiceSpec, source: &str) -> Option<&'a Mount> {
+    exclusive_mounts(spec).find(|mount| Path::new(&source_of(mount, spec)) == Path::new(source))
+}
+
+fn has_tasks(spec: &ServiceSpec) -> bool {
+    spec.mode != Mode::Replicated { replicas: 0 }
+}
+
+/// Whether a service has a task that has not ended, or will start one by itself.
+async fn is_writing(context: &CommandContext, service: &CurrentService) -> Result<bool, Failure> {
+    let spec = &service.spec;
+    let starts_again = match &spec.job {
+        Some(job) => job.schedule.is_some(),
+        None => matches!(spec.restart.condition, RestartCondition::Always | RestartCondition::UnlessStopped),
+    };
+    if starts_again && has_tasks(spec) {
+        return Ok(true);
+    }
+    let request = ListTasksRequest { service: service.id.to_string(), ..ListTasksRequest::default() };
+    let tasks = context.client.find_tasks(request).await?.map(|reply| reply.tasks).unwrap_or_default();
+    Ok(tasks.iter().any(|task| task.state().is_none_or(|state| !state.is_terminal())))
 }

@@ -1,0 +1,187 @@
+//! Compares the data that the services of a plan will find with the data that they have now. Does no I/O.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use flate2::read::GzDecoder;
+use goat_core::model::image::ImageReference;
+use goat_core::model::text::list;
+use goat_core::model::volume::{binding_mounts, may_be_named};
+use goat_core::model::{Mount, ServiceFile, ServiceSpec};
+use goat_core::service_restore::CurrentService;
+
+use super::findings::Findings;
+use super::versions::NewFile;
+use crate::cmd::changed_mounts::{self, KnownData, MountChange, mount_at, source_of};
+use crate::compose::plan::{Effect, PlannedService, current_spec};
+use crate::compose::{STACK_LABEL, Stack};
+
+/// A plan, and the cluster for which it was made.
+pub struct Comparison<'a> {
+    pub stack: &'a Stack,
+    pub planned: &'a [PlannedService],
+    pub current: &'a [CurrentService],
+    pub known: &'a KnownData,
+    pub new_files: &'a [NewFile],
+}
+
+impl Comparison<'_> {
+    pub fn check(&self, findings: &mut Findings) {
+        // The steps of `pre_start` repeat the mounts of their owner, which comes first.
+        let mut reported = BTreeSet::new();
+        for spec in self.planned.iter().filter_map(PlannedService::new_spec) {
+            let before = current_spec(self.current, &spec.name).or_else(|| self.renamed_from(spec));
+            let Some(before) = before else {
+                self.warn_about_new_volumes(spec, findings);
+                continue;
+            };
+            for change in changed_mounts::compare(before, spec, self.known) {
+                if reported.insert((change.old.target.clone(), change.old.source.clone())) {
+                    self.add_change(&change, findings);
+                }
+            }
+            for file in before.files.iter().filter(|file| self.loses_sent_files(before, spec, file)) {
+                if reported.insert((file.target.clone(), file.name.clone())) {
+                    self.add_missing_source(spec, file, findings);
+                }
+            }
+        }
+        self.warn_about_missing_sources(findings);
+    }
+
+    /// Returns the service that the file no longer contains, and whose program and targets a new service has.
+    fn renamed_from(&self, spec: &ServiceSpec) -> Option<&ServiceSpec> {
+        let left = self.planned.iter().filter(|service| matches!(service.effect, Effect::Removed | Effect::NotInFile));
+        let mut candidates: Vec<&ServiceSpec> = left.filter_map(|it| current_spec(self.current, &it.name)).collect();
+        candidates.retain(|old| has_same_program(old, spec));
+        let has_source = |old: &ServiceSpec, mount: &Mount| {
+            !mount.source.is_empty() && spec.mounts.iter().any(|new| source_of(new, spec) == source_of(mount, old))
+        };
+        // Of several renamed services with one image, the one with the same data is the predecessor.
+        let by_data = candidates.iter().find(|old| old.mounts.iter().any(|mount| has_source(old, mount)));
+        let has_target = |old: &ServiceSpec| old.mounts.iter().any(|mount| mount_at(spec, &mount.target).is_some());
+        by_data.or_else(|| candidates.iter().find(|old| has_target(old) && !self.keeps_data_of(old))).copied()
+    }
+
+    /// Whether the file still mounts all data of a service.
+    fn keeps_data_of(&self, old: &ServiceSpec) -> bool {
+        let sources = self.mounts().map(|(spec, mount)| source_of(mount, spec)).collect::<BTreeSet<_>>();
+        old.mounts.iter().all(|mount| mount.source.is_empty() || sources.contains(&source_of(mount, old)))
+    }
+
+    fn mounts(&self) -> impl Iterator<Item = (&ServiceSpec, &Mount)> {
+        self.stack.services.iter().flat_map(|service| service.spec.mounts.iter().map(|mount| (&service.spec, mount)))
+    }
+
+    fn add_change(&self, change: &MountChange, findings: &mut Findings) {
+        if !change.needs_consent {
+            return findings.warn(change.to_string());
+        }
+        let Mount { source, target, read_only, volume, .. } = &change.old;
+        let mode = if *read_only { ":ro" } else { "" };
+        let has_options = volume.as_ref().is_some_and(|volume| !volume.driver.is_empty() || !volume.options.is_empty());
+        let options = if has_options { ", with its earlier driver and options" } else { "" };
+        let remedy = if source.starts_with('/') {
+            format!("to keep the data, mount \"{source}:{target}{mode}\"")
+        } else {
+            let declaration = format!("`kept: {{name: \"{source}\"}}` under `volumes`{options}");
+            format!("to keep the data, mount \"kept:{target}{mode}\", and declare {declaration}")
+        };
+        findings.refuse(change.to_string(), remedy);
+    }
+
+    /// Whether the present revision has files of the project at a target, and the project has none for it now.
+    fn loses_sent_files(&self, before: &ServiceSpec, spec: &ServiceSpec, file: &ServiceFile) -> bool {
+        let (old_mount, new_mount) = (mount_at(before, &file.target), mount_at(spec, &file.target));
+        let Some(sent) = spec.files.iter().find(|other| other.target == file.target) else {
+            // A missing source becomes a volume that stands for its directory, or stays the volume that it was.
+            let is_of_project = |mount: &Mount| mount.source.starts_with(&format!("{}__", self.stack.name));
+            return new_mount.is_some_and(is_of_project) && (old_mount.is_none() || old_mount == new_mount);
+        };
+        // An empty source is sent as an archive without files.
+        let is_emptied = |new: &NewFile| new.file.name == sent.name && !has_content(&new.file.data, &sent.target, spec);
+        sent.is_archive && old_mount.is_none() && self.new_files.iter().any(is_emptied)
+    }
+
+    fn add_missing_source(&self, spec: &ServiceSpec, file: &ServiceFile, findings: &mut Findings) {
+        let (name, target, sent) = (&spec.name, &file.target, &file.name);
+        let new = mount_at(spec, target)
+            .map_or_else(|| "an empty directory".into(), |mount| format!("the volume {} without them", mount.source));
+        findings.refuse(
+            format!(
+                "{target} of {name} changes from the sent files {sent} to {new}: its source is missing or empty here"
+            ),
+            "to keep the files, put them into the project; a fresh checkout lacks those that git ignores".into(),
+        );
+    }
+
+    /// Nothing can ever fill such a volume.
+    fn warn_about_missing_sources(&self, findings: &mut Findings) {
+        for (name, path) in &self.stack.directories {
+            if self.mounts().all(|(_, mount)| mount.source != *name || mount.read_only) {
+                findings.warn(format!("{path} does not exist and no service writes it, so it is mounted empty"));
+            }
+        }
+    }
+
+    /// A new service has no mount to compare with. Names the volumes that it may be meant to have, as after `stack rm`, or
+    /// after the stack has got another name.
+    fn warn_about_new_volumes(&self, spec: &ServiceSpec, findings: &mut Findings) {
+        for mount in binding_mounts(spec).filter(|mount| self.known.lacks(mount, spec)) {
+            let mut earlier: BTreeSet<String> = self.unused_volumes_like(mount).cloned().collect();
+            for twin in self.current.iter().map(|now| &now.spec).filter(|other| is_twin(other, spec)) {
+                let its = mount_at(twin, &mount.target).filter(|its| self.known.has(its, twin));
+                earlier.extend(its.map(|its| source_of(its, twin)));
+            }
+            if !earlier.is_empty() {
+                findings.warn(format!(
+                    "the volume {} is new and starts empty; if it should have the data of {}, mount a volume with that `name`",
+                    source_of(mount, spec),
+                    list(earlier)
+                ));
+            }
+        }
+    }
+
+    /// Returns the volumes that nothing mounts, and that have the name of this stack or the key of this volume.
+    fn unused_volumes_like(&self, mount: &Mount) -> impl Iterator<Item = &String> {
+        let key = mount.source.get(self.stack.name.len()..).filter(|key| key.starts_with('_'));
+        // Compose keeps the `_` that the name of a stack cannot have.
+        let is_of_stack = |name: &str| {
+            let (start, rest) = name.split_at_checked(self.stack.name.len()).unwrap_or_default();
+            start.replace('_', "-") == self.stack.name && rest.starts_with('_')
+        };
+        let is_mounted = |name: &str| {
+            let present = self.current.iter().filter(|now| !now.removed).map(|now| &now.spec);
+            let mut specs = present.chain(self.stack.services.iter().map(|service| &service.spec));
+            specs.any(|spec| spec.mounts.iter().any(|mount| may_be_named(mount, spec, name)))
+        };
+        let is_alike = move |name: &str| is_of_stack(name) || key.is_some_and(|key| name.ends_with(key));
+        self.known.0.iter().filter(move |name| !name.starts_with('/') && is_alike(name) && !is_mounted(name))
+    }
+}
+
+/// Whether two services have versions of one image. An image that is built has the name of its service.
+pub fn has_same_program(a: &ServiceSpec, b: &ServiceSpec) -> bool {
+    let is_built = |spec: &ServiceSpec| spec.image == spec.name;
+    ImageReference::split(&a.image).short_name() == ImageReference::split(&b.image).short_name()
+        || (is_built(a) && is_built(b))
+}
+
+/// Whether two services have the same key and program in different stacks.
+pub fn is_twin(a: &ServiceSpec, b: &ServiceSpec) -> bool {
+    let key = |spec: &ServiceSpec| Some(spec.name.strip_prefix(spec.labels.get(STACK_LABEL)?)?.to_owned());
+    a.name != b.name && key(a).is_some() && key(a) == key(b) && has_same_program(a, b)
+}
+
+/// Whether an archive for a target has more than the points on which the service mounts other things.
+fn has_content(packed: &[u8], target: &str, spec: &ServiceSpec) -> bool {
+    let targets = || spec.mounts.iter().map(|mount| &mount.target).chain(spec.files.iter().map(|file| &file.target));
+    let is_mount_point =
+        |path: &Path| targets().any(|other| Path::new(other).starts_with(Path::new(target).join(path)));
+    let mut archive = tar::Archive::new(GzDecoder::new(packed));
+    let Ok(mut entries) = archive.entries() else { return true };
+    entries.any(|entry| {
+        !entry.is_ok_and(|entry| entry.size() == 0 && entry.path().is_ok_and(|path| is_mount_point(&path)))
+    })
+}

@@ -1,0 +1,196 @@
+//! Finds the mounts to which a change of a spec gives other data, or none, and asks for the user's word. `apply`, updates,
+//! rollbacks and restores share these rules.
+//!
+//! | the mount had | and gets | result |
+//! | --- | --- | --- |
+//! | a writable volume or path that the cluster has recorded, or a volume on a server | anything else | needs `--force` |
+//! | such data, read-only | a volume that does not exist | needs `--force` |
+//! | a writable path or a node's own volume, without a record | anything else | a warning |
+//! | a volume that no task has created, or one that may start empty | anything | nothing |
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::Path;
+
+use goat_core::model::template::{self, Placeholder};
+use goat_core::model::volume::{self, may_be_named, split_path_record};
+use goat_core::model::{Mount, ServiceSpec};
+
+use crate::client::Client;
+use crate::exit::{Failure, print_stderr};
+
+/// The names of the volumes and the records of the paths that the cluster has.
+#[derive(Debug, Default)]
+pub struct KnownData(pub BTreeSet<String>);
+
+impl KnownData {
+    pub async fn read(client: &Client) -> Result<Self, Failure> {
+        match client.list_volumes().await {
+            // An older manager records no volumes.
+            Err(failure) if failure.is_unsupported() => Ok(Self::default()),
+            volumes => Ok(Self(volumes?.into_iter().map(|volume| volume.name).collect())),
+        }
+    }
+
+    /// Whether the cluster has recorded the data of a mount.
+    pub fn has(&self, mount: &Mount, spec: &ServiceSpec) -> bool {
+        self.0
+            .iter()
+            .any(|name| may_be_named(mount, spec, split_path_record(name).map_or(name.as_str(), |(path, _)| path)))
+    }
+
+    /// Whether the mount is a volume of a node that the next task would create.
+    pub fn lacks(&self, mount: &Mount, spec: &ServiceSpec) -> bool {
+        is_local_volume(mount, spec) && !self.has(mount, spec)
+    }
+}
+
+/// A target in a container that loses its data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MountChange {
+    pub service: String,
+    /// The earlier mount, with the name of its service in place of that placeholder.
+    pub old: Mount,
+    /// A description of what the target gets.
+    pub new: String,
+    pub needs_consent: bool,
+}
+
+impl fmt::Display for MountChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { service, old, new, .. } = self;
+        write!(f, "{} of {service} changes from {} to {new}", old.target, describe(&old.source))
+    }
+}
+
+/// Compares the mounts of a service with those that it, or the service that takes its place, will have.
+pub fn compare(before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> Vec<MountChange> {
+    let mut changes = Vec::new();
+    for old in before.mounts.iter().filter(|old| is_lasting(old, before)) {
+        let source = source_of(old, before);
+        let new = mount_at(after, &old.target);
+        if new.is_some_and(|new| Path::new(&source_of(new, after)) == Path::new(&source)) {
+            continue;
+        }
+        // A volume that ties its task is recorded with the first task, so without a record it has no data.
+        let is_recorded = known.has(old, before);
+        if !is_recorded && volume::binding_mounts(before).any(|binding| binding == old) {
+            continue;
+        }
+        // A reader leaves nothing behind. It is only harmed by an empty volume.
+        if old.read_only && !new.is_some_and(|new| known.lacks(new, after)) {
+            continue;
+        }
+        let is_on_server = !old.source.starts_with('/') && !is_local_volume(old, before);
+        changes.push(MountChange {
+            service: after.name.clone(),
+            old: Mount { source, ..old.clone() },
+            new: describe_target(after, &old.target, known),
+            needs_consent: (is_recorded || is_on_server) && !after.placement.allow_empty_volumes,
+        });
+    }
+    changes
+}
+
+/// Fails with the risks unless the user has accepted them, in which case they become warnings.
+pub fn accept(risks: &[String], force: bool, hint: &str) -> Result<(), Failure> {
+    if risks.is_empty() || force {
+        risks.iter().for_each(|risk| print_stderr(&format!("warning: {risk}")));
+        return Ok(());
+    }
+    let message = format!("nothing was changed, since data is at stake:\n  {}", risks.join("\n  "));
+    Err(Failure::failed(message).with_hint(hint))
+}
+
+pub fn mount_at<'a>(spec: &'a ServiceSpec, target: &str) -> Option<&'a Mount> {
+    spec.mounts.iter().find(|mount| Path::new(&mount.target) == Path::new(target))
+}
+
+/// Returns a source in a form that can be compared with those of other services.
+pub fn source_of(mount: &Mount, spec: &ServiceSpec) -> String {
+    template::replace(&mount.source, |name| match Placeholder::of(name)? {
+        Placeholder::ServiceName => Some(spec.name.clone()),
+        Placeholder::TaskName => Some(format!("{}.{{{{.Task.Slot}}}}", spec.name)),
+        _ => Some(format!("{{{{{name}}}}}")),
+    })
+}
+
+pub fn describe(source: &str) -> String {
+    format!("the {} {source}", if source.starts_with('/') { "path" } else { "volume" })
+}
+
+fn describe_target(spec: &ServiceSpec, target: &str, known: &KnownData) -> String {
+    match mount_at(spec, target) {
+        Some(mount) if mount.tmpfs.is_some() => "a tmpfs".into(),
+        Some(mount) if mount.source.is_empty() => "an anonymous volume".into(),
+        Some(mount) if known.lacks(mount, spec) => format!("the new volume {}", source_of(mount, spec)),
+        Some(mount) => describe(&source_of(mount, spec)),
+        None if spec.files.iter().any(|file| Path::new(&file.target) == Path::new(target)) => "read-only files".into(),
+        None => "no mount".into(),
+    }
+}
+
+fn is_local_volume(mount: &Mount, spec: &ServiceSpec) -> bool {
+    volume::local_mounts(spec).any(|local| local == mount)
+}
+
+/// Whether the mount can have data that later tasks expect: it is no cache, memory, socket or path of the system.
+fn is_lasting(mount: &Mount, spec: &ServiceSpec) -> bool {
+    if is_local_volume(mount, spec) {
+        return volume::lasting_mounts(spec).any(|lasting| lasting == mount);
+    }
+    let written = Mount { read_only: false, is_shared: false, ..mount.clone() };
+    let holds_data = volume::has_exclusive_data(&ServiceSpec { mounts: vec![written], ..ServiceSpec::default() });
+    holds_data && !spec.placement.allow_empty_volumes
+}
+
+#[cfg(test)]
+mod tests {
+    use goat_core::model::VolumeOptions;
+
+    use super::*;
+
+    fn spec(mounts: &str) -> ServiceSpec {
+        let mount = |text: &str| {
+            let parts: Vec<&str> = text.split(':').collect();
+            let nfs = VolumeOptions { options: [("type".into(), "nfs".into())].into(), ..VolumeOptions::default() };
+            Mount {
+                source: parts[0].into(),
+                target: parts[1].into(),
+                read_only: parts.get(2) == Some(&"ro"),
+                volume: (parts[0] == "nfs").then_some(nfs),
+                ..Mount::default()
+            }
+        };
+        ServiceSpec { name: "db".into(), mounts: mounts.split_whitespace().map(mount).collect(), ..Default::default() }
+    }
+
+    /// Returns what the targets get, with `!` if that needs consent.
+    fn changes(before: &str, after: &str) -> String {
+        let known = KnownData(["data", "other", "db.1", "/srv/db:db"].map(String::from).into());
+        let text = |it: MountChange| format!("{}{}", it.new, if it.needs_consent { "!" } else { "" });
+        Vec::from_iter(compare(&spec(before), &spec(after), &known).into_iter().map(text)).join(", ")
+    }
+
+    #[test]
+    fn a_target_that_gets_other_data_or_none_needs_consent() {
+        assert_eq!(changes("data:/d", "dtaa:/d"), "the new volume dtaa!");
+        assert_eq!(changes("data:/d", "/srv/new:/d"), "the path /srv/new!");
+        assert_eq!(changes("data:/d", ":/d"), "an anonymous volume!");
+        assert_eq!(changes("data:/d", "data:/e"), "no mount!");
+        assert_eq!(changes("data:/d other:/e", "other:/d data:/e"), "the volume other!, the volume data!");
+        assert_eq!(changes("{{.Task.Name}}:/d", "data:/d"), "the volume data!");
+        assert_eq!(changes("/srv/db:/d", ""), "no mount!");
+        assert_eq!(changes("nfs:/d", ""), "no mount!");
+        assert_eq!(changes("data:/d:ro", "dtaa:/d:ro"), "the new volume dtaa!");
+        assert_eq!(changes("/srv/unseen:/d", ""), "no mount");
+    }
+
+    #[test]
+    fn a_change_that_leaves_no_data_behind_is_not_reported() {
+        assert_eq!(changes("data:/d", "data:/d/:ro new:/e"), "");
+        assert_eq!(changes("/srv/db:/d", "/srv/db/:/d"), "");
+        assert_eq!(changes("{{.Task.Name}}:/d", "db.{{ .Task.Slot }}:/d"), "");
+        assert_eq!(changes("unused:/d data:/e:ro /run/a.sock:/a c-{{.Node.ID}}:/c", ""), "");
+    }
+}
