@@ -1,11 +1,11 @@
 //! `operator snapshot restore`: restores services from a snapshot. `goat_core` plans the changes; this module shows
 //! them, asks for confirmation and requests them.
 
+mod contents;
 mod dependencies;
 mod risks;
 
 use std::collections::BTreeSet;
-use std::io::{BufRead, IsTerminal};
 use std::path::Path;
 
 use goat_core::archive::SnapshotHeader;
@@ -18,6 +18,8 @@ use goat_proto::v1::{RestoreServicesRequest, Service, ServiceChange, ServiceSpec
 use serde_json::json;
 use tonic::Code;
 
+use super::changed_mounts::KnownData;
+use super::confirmation;
 use super::snapshot::load;
 use crate::cli::RestoreSnapshotArgs;
 use crate::client::{Control, new_request_id};
@@ -26,6 +28,7 @@ use crate::exit::{Failure, print_stderr};
 use crate::output::local_time;
 use crate::rows::name_of;
 use crate::wait::is_run_in_progress;
+use contents::{Source, Versions};
 use dependencies::Dependencies;
 use risks::{ClusterView, risks, volume_names};
 
@@ -40,18 +43,28 @@ pub async fn restore(context: &CommandContext, restore: RestoreSnapshotArgs) -> 
         return Err(Failure::failed(text).with_hint("use --from-other-cluster to restore its services anyway"));
     }
     let wish = RestoreOptions { delete_extra: restore.exact, names: restore.only };
-    let plan_for = |current: &[CurrentService]| {
+    let plan_by_names = |current: &[CurrentService]| {
         plan(&saved, current, &wish).map_err(|unknown| Failure::failed(unknown.to_string()))
     };
     let saved_volumes = volume_names(&saved);
     let cluster = view_cluster(context, !saved_volumes.is_empty()).await?;
+    let unlock_key_file = restore.unlock_key_file.as_deref();
+    let source = Source { saved: &saved, unlock_key_file, is_other_cluster: cluster_id != head.cluster_id };
+    let versions = Versions::find(context, &source, &plan_by_names(&cluster.services)?).await?;
+    let plan_for = |current: &[CurrentService]| -> Result<RestorePlan, Failure> {
+        let mut undo = plan_by_names(current)?;
+        versions.insert_into(&mut undo, &saved, current);
+        Ok(undo)
+    };
     let undo = plan_for(&cluster.services)?;
     let changes = undo.changes();
     let specs: Vec<_> = changes.iter().filter_map(|change| change.spec.as_deref()).collect();
-    let dependencies = Dependencies::find(context, &saved, &specs, restore.unlock_key_file.as_deref()).await?;
+    let mut dependencies = Dependencies::find(context, &saved, &specs, unlock_key_file).await?;
+    dependencies.files.extend(versions.missing.iter().cloned());
     let proposal = Proposal { risks: risks(&undo, &saved_volumes, &cluster), undo, dependencies };
     if !context.out.is_json() {
         show(context, &restore.file, &head, &proposal)?;
+        versions.lines().try_for_each(|line| context.out.line(format_args!("  {line}")))?;
     }
     if changes.is_empty() {
         return finish(context, &proposal, None);
@@ -80,8 +93,9 @@ async fn view_cluster(context: &CommandContext, with_volumes: bool) -> Result<Cl
     let services = context.client.list_services(None).await?.services;
     let running = services.iter().filter(|service| is_run_in_progress(service));
     let running_jobs = running.map(|service| name_of(service).to_owned()).collect();
-    let volumes = if with_volumes { context.client.list_volumes().await? } else { Vec::new() };
-    let volumes = volumes.into_iter().map(|volume| volume.name).collect();
+    let has_mounts = services.iter().flat_map(|service| &service.spec).any(|spec| !spec.mounts.is_empty());
+    let volumes =
+        if with_volumes || has_mounts { KnownData::read(&context.client).await? } else { KnownData::default() };
     Ok(ClusterView { services: read_services(services)?, running_jobs, volumes })
 }
 
@@ -206,15 +220,11 @@ fn show(context: &CommandContext, file: &Path, head: &SnapshotHeader, proposal: 
 /// Asks for confirmation on the terminal. Fails unless the user agrees, so that scripts do not assume that the services
 /// were restored.
 fn confirm(changes: usize) -> Result<(), Failure> {
-    let stdin = std::io::stdin();
-    if !stdin.is_terminal() || !std::io::stderr().is_terminal() {
+    if !confirmation::can_ask() {
         let hint = "use --yes to apply the changes without confirmation";
         return Err(Failure::usage("nothing was changed: no terminal to ask for confirmation").with_hint(hint));
     }
-    print_stderr(&format!("Change {changes} services? [y/N]"));
-    let mut line = String::new();
-    stdin.lock().read_line(&mut line).map_err(|error| Failure::failed(format!("cannot read the answer: {error}")))?;
-    match line.trim().to_lowercase().as_str() {
+    match confirmation::ask(&format!("Change {changes} services? [y/N]"))?.as_str() {
         "y" | "yes" => Ok(()),
         _ => Err(Failure::failed("nothing was changed: not confirmed")),
     }

@@ -19,7 +19,7 @@ use crate::exit::{Exit, Failure, print_stderr};
 #[derive(Default)]
 pub(super) struct Dependencies {
     /// With their contents.
-    files: Vec<(StoredFile, Vec<u8>)>,
+    pub files: Vec<(StoredFile, Vec<u8>)>,
     networks: Vec<Network>,
 }
 
@@ -90,7 +90,7 @@ fn needed_files(specs: &[&ServiceSpec]) -> BTreeSet<(FileKind, Vec<String>)> {
     files.chain(images.map(|image| (FileKind::Registry, login_names(image).into()))).collect()
 }
 
-fn decrypt(saved: &State, file: &StoredFile, unlock_key_file: Option<&Path>) -> Result<Vec<u8>, Failure> {
+pub(super) fn decrypt(saved: &State, file: &StoredFile, unlock_key_file: Option<&Path>) -> Result<Vec<u8>, Failure> {
     let name = format!("{} {}", file.kind, file.name);
     let damaged = || Failure::failed(format!("the key or the content of {name} in the snapshot is damaged"));
     let keys = saved.key_ring().ok_or_else(damaged)?;

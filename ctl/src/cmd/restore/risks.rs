@@ -7,14 +7,16 @@ use goat_core::model::{Mode, RestartCondition, ServiceSpec};
 use goat_core::service_restore::{CurrentService, RestorePlan};
 use goat_core::state::{State, can_keep_tasks};
 
+use crate::cmd::changed_mounts::{self, KnownData};
+
 /// The present state of the cluster.
 #[derive(Debug, Default)]
 pub(super) struct ClusterView {
     pub services: Vec<CurrentService>,
     /// Names of the jobs with a run in progress.
     pub running_jobs: BTreeSet<String>,
-    /// Names of all volumes, if the snapshot has any.
-    pub volumes: BTreeSet<String>,
+    /// All volumes, if the snapshot has any, or a service has mounts.
+    pub volumes: KnownData,
 }
 
 /// Returns one sentence for each risk. `saved_volumes` are the names of the volumes in the snapshot.
@@ -37,9 +39,13 @@ pub(super) fn risks(plan: &RestorePlan, saved_volumes: &BTreeSet<String>, cluste
         for mount in replaced.iter().flat_map(|now| &now.spec.mounts).filter(|mount| is_anonymous(mount)) {
             found.push(format!("{name} would lose the data in its anonymous volume at {}", mount.target));
         }
+        if let Some((now, saved)) = now.filter(|now| !now.removed).zip(saved) {
+            let changes = changed_mounts::compare(&now.spec, saved, &cluster.volumes);
+            found.extend(changes.iter().filter(|change| change.needs_consent).map(ToString::to_string));
+        }
         let mounts =
             |spec: &ServiceSpec, volume: &str| local_mounts(spec).any(|mount| may_be_named(mount, spec, volume));
-        for volume in saved_volumes.difference(&cluster.volumes) {
+        for volume in saved_volumes.difference(&cluster.volumes.0) {
             if saved.is_some_and(|saved| mounts(saved, volume)) && now.is_none_or(|now| !mounts(&now.spec, volume)) {
                 found.push(format!("{name} would start with an empty volume {volume}, which was removed since"));
             }
