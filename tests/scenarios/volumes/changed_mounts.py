@@ -1,0 +1,227 @@
+"""Changes that would give a mount other data, or data a second writer, and drains that would stop a service for its data."""
+
+import itertools
+import os
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from support.cluster import WORKERS, Cluster
+from support.programs import TIMEOUT_SECONDS, environment_with, expect
+from support.projects import Project, project_cluster, service
+from support.waiting import wait_until
+
+pytestmark = pytest.mark.docker
+
+STACK_NUMBERS = itertools.count(1)
+AT_ONCE = ["--update-monitor", "0s", "--rollback-monitor", "0s"]
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(programs: Path) -> Iterator[Cluster]:
+    with project_cluster(programs) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def cluster(shared_cluster: Cluster) -> Cluster:
+    shared_cluster.remove_services()
+    for worker in WORKERS:
+        shared_cluster.goatctl("node", "activate", worker)
+    return shared_cluster
+
+
+@pytest.fixture
+def project(cluster: Cluster, directory: Path) -> Project:
+    """A project whose name no volume has yet."""
+    return Project(cluster, directory, f"shop{next(STACK_NUMBERS)}")
+
+
+def writer(name: str, *volumes: object) -> dict[str, object]:
+    """Returns a service that appends its name to a file, and goes on for a second after the request to stop."""
+    script = f"left=-1; trap left=10 TERM; while [ $$left != 0 ]; do echo {name} >>/data/log; sleep 0.1; left=$$((left - 1)); done"
+    return service(*volumes, script=script)
+
+
+def writers_in_turn(project: Project, key: str) -> list[str]:
+    wait_until(f"{key} has written", lambda: project.inside(key, f"grep {key} /data/log"))
+    return project.inside(key, "uniq /data/log").split()
+
+
+@pytest.mark.parametrize("options", [[], ["--detach"]], ids=["waiting", "detached"])
+def test_a_renamed_service_writes_only_after_the_old_one(project: Project, options: list[str]) -> None:
+    project.write({"db": writer("db", "data:/data")}, volumes={"data": {}})
+    project.apply()
+    project.write({"postgres": writer("postgres", "data:/data")}, volumes={"data": {}})
+    expect(project.refusal(), f"{project.name}-db", f"{project.name}_data", "--prune")
+    project.apply("--prune", *options)
+    assert writers_in_turn(project, "postgres") == ["db", "postgres"]
+
+
+def test_a_volume_passes_to_another_service_after_its_writer(project: Project) -> None:
+    # The volume `home` keeps both services on one node.
+    volumes: dict[str, object] = {"data": {}, "home": {}}
+    project.write({"db": writer("db", "data:/data", "home:/home:ro"), "next": service("home:/home:ro")}, volumes=volumes)
+    project.apply()
+    project.write({"db": service("home:/home:ro"), "next": writer("next", "data:/data", "home:/home:ro")}, volumes=volumes)
+    project.apply("--force")
+    assert writers_in_turn(project, "next") == ["db", "next"]
+
+
+def test_a_renamed_stack_writes_only_after_the_old_one(cluster: Cluster, project: Project) -> None:
+    volumes = {"data": {"name": "named"}}
+    project.write({"db": writer("db", "data:/data")}, volumes=volumes)
+    project.apply()
+    renamed = Project(cluster, project.directory, "store")
+    renamed.write({"pg": writer("pg", "data:/data")}, volumes=volumes)
+    expect(renamed.refusal(), f"goatctl service rm {project.name}-db")
+    cluster.goatctl("service", "rm", f"{project.name}-db", "--detach")
+    renamed.apply()
+    assert writers_in_turn(renamed, "pg") == ["db", "pg"]
+
+
+def test_services_that_share_a_volume_do_not_wait_for_each_other(cluster: Cluster, project: Project) -> None:
+    lingering = service("data:/data", script="until [ -e /data/end ]; do sleep 0.1; done", stop_grace_period="10m")
+    project.write({"web": service("data:/data"), "jobs": lingering}, volumes={"data": {}})
+    project.apply()
+    cluster.goatctl("service", "rm", f"{project.name}-jobs", "--detach")
+    cluster.goatctl("service", "restart", f"{project.name}-web", "--monitor", "0", "--wait-timeout", "1m")
+    project.inside("web", "touch /data/end")
+
+
+def test_a_moved_directory_keeps_its_data_by_the_remedy(project: Project) -> None:
+    (project.directory / "pgdata").mkdir()
+    project.write({"db": service("./pgdata:/data")})
+    project.apply()
+    project.inside("db", "echo rows >/data/db")
+    project.write({"db": service("./volumes/pgdata:/data")})
+    old = f"{project.name}__data.pgdata"
+    for options in [["--dry-run"], []]:
+        expect(project.refusal(*options), f"{project.name}__data.volumes.pgdata", f'kept: {{name: "{old}"}}')
+    project.write({"db": service("kept:/data")}, volumes={"kept": {"name": old}})
+    project.apply()
+    assert project.inside("db", "cat /data/db") == "rows"
+
+
+def test_a_mount_gets_other_data_only_with_force(cluster: Cluster, project: Project) -> None:
+    volumes: dict[str, object] = {"data": {}, "dtaa": {}}
+    project.write({"db": service("data:/data")}, volumes=volumes)
+    project.apply()
+    project.inside("db", "echo rows >/data/db")
+    for mounts in [["dtaa:/data"], [], ["data:/dtaa"], ["/srv/db:/data"], ["/data"], ["./data:/data"]]:
+        project.write({"db": service(*mounts)}, volumes=volumes)
+        expect(project.refusal(), f"from the volume {project.name}_data to")
+    project.write({"renamed": service("dtaa:/data")}, volumes=volumes)
+    expect(project.refusal("--prune"), f"{project.name}_data", f"{project.name}_dtaa")
+    assert project.inside("db", "cat /data/db") == "rows"
+    project.write({"db": service("dtaa:/data")}, volumes=volumes)
+    expect(project.apply("--force"), f"from the volume {project.name}_data to the new volume {project.name}_dtaa")
+    assert project.inside("db", "ls /data") == ""
+    assert (cluster.files(f"{project.name}_data") / "db").read_text() == "rows\n"
+
+
+def test_a_removed_stack_names_the_volume_that_it_leaves(cluster: Cluster, project: Project) -> None:
+    project.write({"db": service("old:/data")}, volumes={"old": {}})
+    project.apply()
+    cluster.goatctl("stack", "rm", project.name)
+    project.write({"db": service("new:/data")}, volumes={"new": {}})
+    expect(project.apply("--dry-run"), f"{project.name}_new is new and starts empty", f"{project.name}_old")
+
+
+def test_a_fresh_checkout_does_not_replace_sent_files(cluster: Cluster, project: Project) -> None:
+    for path in ["certs/key", "dist/page", "site.conf", "src/code"]:
+        project.put(path, "sent\n")
+    project.write({"web": service("./certs:/etc/certs", "./dist:/www:ro", "./site.conf:/site.conf", "./src:/src")})
+    project.apply()
+    checkout = Project(cluster, project.directory / "checkout", project.name)
+    checkout.put("dist/.gitkeep", "")
+    shutil.copy(project.directory / "compose.yaml", checkout.directory)
+    expect(checkout.refusal(), "/etc/certs of", "/www of", "/site.conf of", "/src of")
+    assert project.inside("web", "cat /etc/certs/key /www/page /site.conf /src/code").split() == ["sent"] * 4
+    expect(project.apply(), "nothing to do")
+
+
+def test_a_deployer_is_checked_alike(cluster: Cluster, project: Project) -> None:
+    deployer = cluster.issue_client("ci", "--role", "deployer", "--stack", project.name)
+    project.write({"db": service("data:/data")}, volumes={"data": {}})
+    cluster.goatctl(*deployer, *project.words())
+    project.write({"db": service("other:/data")}, volumes={"other": {}})
+    expect(cluster.refusal(*deployer, *project.words()), f"{project.name}_data")
+    cluster.goatctl(*deployer, *project.words("--force"))
+    expect(cluster.refusal(*deployer, "service", "rollback", f"{project.name}-db"), f"{project.name}_other")
+
+
+def create_with_rows(cluster: Cluster, volume: str, *options: str) -> None:
+    cluster.create_container_service("pg", ":", "--mount", f"{volume}:/data", *AT_ONCE, *options)
+    cluster.goatctl("exec", "pg.1", "--", "sh", "-c", "echo rows >/data/db")
+
+
+def test_a_rollback_finds_its_volume_after_a_prune(cluster: Cluster) -> None:
+    create_with_rows(cluster, "pg16")
+    updated = cluster.attempt("service", "update", "pg", "--monitor", "0", "--mount", "pg17:/data")
+    expect(updated.stderr, "from the volume pg16 to")
+    expect(cluster.attempt("volume", "prune", "--force").stderr, "pg16 stays, since revision 1 of pg mounts it")
+    expect(cluster.refusal("service", "rollback", "pg"), "from the volume pg17 to the volume pg16", "--to 1 --force")
+    cluster.goatctl("service", "rollback", "pg", "--to", 1, "--force", "--monitor", "0")
+    assert cluster.goatctl("exec", "pg.1", "cat", "/data/db") == "rows\n"
+
+
+def test_a_rollback_to_a_removed_volume_is_refused(cluster: Cluster) -> None:
+    create_with_rows(cluster, "removed")
+    cluster.goatctl("service", "update", "pg", "--monitor", "0", "--mount-rm", "/data")
+    cluster.goatctl("volume", "rm", "removed", "--forget")
+    task = cluster.running("pg")[0]["id"]
+    expect(cluster.refusal("service", "rollback", "pg"), "the volume removed of revision 1 does not exist")
+    assert cluster.running("pg")[0]["id"] == task
+
+
+def test_a_snapshot_changes_a_volume_only_with_force(cluster: Cluster, directory: Path) -> None:
+    create_with_rows(cluster, "saved")
+    cluster.goatctl("operator", "snapshot", "save", directory / "snapshot")
+    cluster.goatctl("service", "update", "pg", "--monitor", "0", "--mount", "newer:/data")
+    restore = ["operator", "snapshot", "restore", directory / "snapshot", "--yes"]
+    expect(cluster.refusal(*restore), "from the volume newer to the volume saved")
+    cluster.goatctl(*restore, "--force")
+    wait_until("the task has the saved volume", lambda: cluster.goatctl("exec", "pg.1", "cat", "/data/db") == "rows\n")
+
+
+def on_terminal(cluster: Cluster, answer: str, *words: object) -> int:
+    """Runs goatctl on a terminal, types an answer, and returns the exit code."""
+    keyboard, terminal = os.openpty()
+    os.write(keyboard, f"{answer}\n".encode())
+    ended = subprocess.run(
+        cluster.command(*words, "--quiet"),
+        stdin=terminal,
+        stdout=subprocess.DEVNULL,
+        stderr=terminal,
+        env=environment_with(cluster.environment),
+        timeout=TIMEOUT_SECONDS,
+        check=False,
+    )
+    os.close(terminal)
+    os.close(keyboard)
+    return ended.returncode
+
+
+def test_a_drain_asks_on_a_terminal_before_it_stops_a_service(cluster: Cluster) -> None:
+    # Another scenario leaves a volume that the managers have forgotten.
+    cluster.remove_volumes(keep=["removed"])
+    create_with_rows(cluster, "tied")
+    home = cluster.node_of("tied")
+    task = cluster.running("pg")[0]["id"]
+    assert on_terminal(cluster, "", "node", "drain", home) == 1
+    assert cluster.running("pg")[0]["id"] == task
+    assert on_terminal(cluster, "m", "node", "drain", home) == 0
+    assert cluster.running("pg")[0]["node"] != home
+    assert cluster.goatctl("exec", "pg.1", "cat", "/data/db") == "rows\n"
+
+
+def test_a_drain_in_a_script_warns_and_goes_on(cluster: Cluster) -> None:
+    create_with_rows(cluster, "scripted")
+    home = cluster.node_of("scripted")
+    drained = cluster.attempt("node", "drain", home)
+    assert drained.returncode == 0
+    expect(drained.stderr, "the drain stops tasks of pg", f"goatctl node drain {home} --move-volumes")
+    assert not cluster.running("pg")
