@@ -46,10 +46,10 @@ pub fn read(extension: &Field<'_>, name: &str, stack: &str) -> Option<DeclaredBa
             "credentials_secret" => store.credentials_secret = text(),
             STOP_METHOD | PAUSE_METHOD => methods.extend(field.boolean().unwrap_or_default().then_some(key)),
             DUMP_METHOD => {
-                let words = || field.parsed(values::words).map(|words| words.0).unwrap_or_default();
-                settings.dump_command = if field.is_list() { field.texts() } else { words() };
+                settings.dump_command = command(&field);
                 methods.push(key);
             }
+            "load" => settings.load_command = command(&field),
             "service" => settings.dump_service = super::service_name(stack, &text()),
             "schedule" => settings.schedule = text(),
             "time_zone" => settings.time_zone = text(),
@@ -78,6 +78,13 @@ pub fn read(extension: &Field<'_>, name: &str, stack: &str) -> Option<DeclaredBa
         Err(error) => backup.error(error),
     }
     None
+}
+
+fn command(field: &Field<'_>) -> Vec<String> {
+    match field.is_list() {
+        true => field.texts(),
+        false => field.parsed(values::words).map(|words| words.0).unwrap_or_default(),
+    }
 }
 
 /// The declaration of a volume is read only if a service mounts it. `read` has the results, by the names of their volumes.

@@ -119,6 +119,11 @@ fn wanted_settings(
         }
     }
 
+    if !keys.contains("load") && !wanted.dump_command.is_empty() && !stored.load_command.is_empty() {
+        wanted.load_command.clone_from(&stored.load_command);
+        kept.push(format!("load: {:?}", stored.load_command));
+    }
+
     if !kept.is_empty() {
         print_stderr(&format!(
             "note: the backups of {volume} keep what the file omits: {}; the value \"\" or 0 removes an option",

@@ -51,6 +51,7 @@ pub fn backup(settings: &BackupSettings) -> Yaml<'static> {
         (STOP_METHOD, flag(settings.method == STOP_METHOD)),
         (PAUSE_METHOD, flag(settings.method == PAUSE_METHOD)),
         ("dump", list(settings.dump_command.iter().map(text))),
+        ("load", list(settings.load_command.iter().map(text))),
         ("service", text(service.unwrap_or(&settings.dump_service))),
         ("schedule", text(&settings.schedule)),
         ("time_zone", if settings.schedule.is_empty() { nothing() } else { text(&settings.time_zone) }),
