@@ -59,7 +59,7 @@ pub struct MountChange {
 impl fmt::Display for MountChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { service, old, new, .. } = self;
-        write!(f, "{} of {service} changes from {} to {new}", old.target, describe(&old.source))
+        write!(f, "{} of {service} changes from {}{} to {new}", old.target, part(old), describe(&old.source))
     }
 }
 
@@ -69,7 +69,8 @@ pub fn compare(before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> 
     for old in before.mounts.iter().filter(|old| is_lasting(old, before)) {
         let source = source_of(old, before);
         let new = mount_at(after, &old.target);
-        if new.is_some_and(|new| Path::new(&source_of(new, after)) == Path::new(&source)) {
+        let data = Path::new(&source).join(&old.subpath);
+        if new.is_some_and(|new| Path::new(&source_of(new, after)).join(&new.subpath) == data) {
             continue;
         }
         // A volume that ties its task is recorded with the first task, so without a record it has no data.
@@ -119,12 +120,17 @@ pub fn describe(source: &str) -> String {
     format!("the {} {source}", if source.starts_with('/') { "path" } else { "volume" })
 }
 
+/// Returns the words that precede the name of a volume of which only a directory is mounted.
+fn part(mount: &Mount) -> String {
+    if mount.subpath.is_empty() { String::new() } else { format!("{} in ", mount.subpath) }
+}
+
 fn describe_target(spec: &ServiceSpec, target: &str, known: &KnownData) -> String {
     match mount_at(spec, target) {
         Some(mount) if mount.tmpfs.is_some() => "a tmpfs".into(),
         Some(mount) if mount.source.is_empty() => "an anonymous volume".into(),
         Some(mount) if known.lacks(mount, spec) => format!("the new volume {}", source_of(mount, spec)),
-        Some(mount) => describe(&source_of(mount, spec)),
+        Some(mount) => part(mount) + &describe(&source_of(mount, spec)),
         None if spec.files.iter().any(|file| Path::new(&file.target) == Path::new(target)) => "read-only files".into(),
         None => "no mount".into(),
     }
@@ -150,12 +156,15 @@ mod tests {
 
     use super::*;
 
+    /// `~` is a blank in a source, and a subpath follows `+`.
     fn spec(mounts: &str) -> ServiceSpec {
         let mount = |text: &str| {
             let parts: Vec<&str> = text.split(':').collect();
             let nfs = VolumeOptions { options: [("type".into(), "nfs".into())].into(), ..VolumeOptions::default() };
+            let (source, subpath) = parts[0].split_once('+').unwrap_or((parts[0], ""));
             Mount {
-                source: parts[0].into(),
+                source: source.replace('~', " "),
+                subpath: subpath.into(),
                 target: parts[1].into(),
                 read_only: parts.get(2) == Some(&"ro"),
                 volume: (parts[0] == "nfs").then_some(nfs),
@@ -182,6 +191,8 @@ mod tests {
         assert_eq!(changes("{{.Task.Name}}:/d", "data:/d"), "the volume data!");
         assert_eq!(changes("/srv/db:/d", ""), "no mount!");
         assert_eq!(changes("nfs:/d", ""), "no mount!");
+        assert_eq!(changes("data+old:/d", "data+new:/d"), "new in the volume data!");
+        assert_eq!(changes("data+old:/d", "data:/d"), "the volume data!");
         assert_eq!(changes("data:/d:ro", "dtaa:/d:ro"), "the new volume dtaa!");
         assert_eq!(changes("/srv/unseen:/d", ""), "no mount");
     }
@@ -190,7 +201,7 @@ mod tests {
     fn a_change_that_leaves_no_data_behind_is_not_reported() {
         assert_eq!(changes("data:/d", "data:/d/:ro new:/e"), "");
         assert_eq!(changes("/srv/db:/d", "/srv/db/:/d"), "");
-        assert_eq!(changes("{{.Task.Name}}:/d", "db.{{ .Task.Slot }}:/d"), "");
+        assert_eq!(changes("{{.Task.Name}}:/d", "db.{{~.Task.Slot~}}:/d"), "");
         assert_eq!(changes("unused:/d data:/e:ro /run/a.sock:/a c-{{.Node.ID}}:/c", ""), "");
     }
 }

@@ -217,7 +217,9 @@ impl<'a> Packer<'a> {
         };
         // A later version would replace the file below the journal that the task has written.
         if self.selection.is_writable && data.starts_with(SQLITE_HEADER) {
-            return Err(io::Error::other("a database cannot be sent with each revision"));
+            return Err(io::Error::other(
+                "a database cannot be sent with each revision, but `goatctl volume import` carries it into a volume once",
+            ));
         }
         let Access(user, group, mode) = Access::of(&metadata, self.selection.is_writable);
         let (user, group) = match self.selection.owners {

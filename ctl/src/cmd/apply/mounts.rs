@@ -77,11 +77,13 @@ impl Comparison<'_> {
         if !change.needs_consent {
             return findings.warn(change.to_string());
         }
-        let Mount { source, target, read_only, volume, .. } = &change.old;
+        let Mount { source, target, read_only, volume, subpath, .. } = &change.old;
         let mode = if *read_only { ":ro" } else { "" };
         let has_options = volume.as_ref().is_some_and(|volume| !volume.driver.is_empty() || !volume.options.is_empty());
         let options = if has_options { ", with its earlier driver and options" } else { "" };
-        let remedy = if source.starts_with('/') {
+        let remedy = if !subpath.is_empty() {
+            format!("to keep the data, mount the subpath \"{subpath}\" of the volume {source} at {target}")
+        } else if source.starts_with('/') {
             format!("to keep the data, mount \"{source}:{target}{mode}\"")
         } else {
             let declaration = format!("`kept: {{name: \"{source}\"}}` under `volumes`{options}");
