@@ -8,7 +8,7 @@ use goat_core::model::image::listed_reference;
 use crate::compose::StackService;
 use crate::compose::build::Build;
 
-/// An image that is to be built.
+/// An image that will be built.
 struct Step<'a> {
     name: &'a String,
     build: &'a Build,

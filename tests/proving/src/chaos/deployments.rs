@@ -2,7 +2,7 @@
 //!
 //! | service | features |
 //! | --- | --- |
-//! | `db` | one replica with a volume that moves, stop-first |
+//! | `db` | one replica with a volume that moves and is saved, stop-first |
 //! | `shards` | a volume for each replica, scaled, with canaries |
 //! | `pinned` | one replica that a constraint ties to `w1`, in a network; never replaced |
 //! | `web` | start-first, secrets; healthy only after it has reached `pinned` through the network |
@@ -12,6 +12,7 @@
 //!
 //! In rounds with autolock, an operator unlocks the managers every few seconds.
 
+mod backups;
 mod changes;
 mod jobs;
 mod owner;
@@ -76,6 +77,8 @@ const DEPLOYMENTS: [Deployment; 6] = [
             Change::Update,
             Change::MoveVolume,
             Change::MoveVolume,
+            Change::SaveVolume,
+            Change::SaveVolume,
             Change::MissingImage,
             Change::FitsNowhere,
             Change::TwoMistakes,
@@ -148,6 +151,8 @@ pub struct Findings {
     /// The state that each user is waiting to end, by service.
     pub waiting: BTreeMap<&'static str, String>,
     files: VolumeFiles,
+    /// The records that the volume of `db` had before its last successful backup.
+    saved_records: Option<String>,
 }
 
 /// The services of a round that combine features.
@@ -167,6 +172,7 @@ impl Deployments {
         deployments.require("network create front").await?;
         deployments.require(&deployments.secret_command("port", "8080")?).await?;
         deployments.require(&deployments.secret_command("token-0", "0")?).await?;
+        backups::create_password(&deployments).await?;
         let mut commands = Vec::new();
         for Deployment { name, mobility, replicas, surge, options, .. } in DEPLOYMENTS {
             deployments.findings().expectations.set_limit(name, mobility, replicas + surge);
@@ -207,6 +213,9 @@ impl Deployments {
         join(join_all(services), jobs::run(env, seed)).await;
         if !self.check_data().keys().any(|(volume, _)| volume == DB_VOLUME) {
             self.violation(format!("no task has written to the volume {DB_VOLUME}"));
+        }
+        if let Err(error) = backups::check_store(self).await {
+            self.violation(format!("{error:#}"));
         }
     }
 

@@ -9,7 +9,7 @@ use rand::seq::SliceRandom;
 use super::super::checks::specs::{self, VERSION};
 use super::super::expectations::Success;
 use super::owner::{Owner, SettledService};
-use super::{DB_VOLUME, Deployment, MEMORY};
+use super::{DB_VOLUME, Deployment, MEMORY, backups};
 
 const WAIT: &str = "--monitor 500ms --wait-timeout 20s";
 /// No daemon has this image, and the services never pull.
@@ -30,6 +30,8 @@ pub(super) enum Change {
     Scale,
     Rebalance,
     MoveVolume,
+    /// Makes a backup, and restores it into another volume.
+    SaveVolume,
     Apply,
     /// Adds a label through the Docker API.
     Relabel,
@@ -54,6 +56,7 @@ impl Change {
             Self::Scale => "user: scale",
             Self::Rebalance => "user: rebalance",
             Self::MoveVolume => "user: move a volume",
+            Self::SaveVolume => "user: save and restore a volume",
             Self::Apply => "user: apply",
             Self::Relabel => "user: docker service update",
             Self::MissingImage | Self::ApplyMissingImage => "user: update to a missing image",
@@ -155,6 +158,7 @@ impl ServiceUser<'_> {
             Change::Rebalance => self.rebalance().await?,
             // The command ends with the move, whose target the leader chooses.
             Change::MoveVolume => self.deploy(&format!("volume move {DB_VOLUME} --force --monitor 500ms"), 1).await,
+            Change::SaveVolume => backups::save_and_restore(&self.owner, self.version).await?,
             Change::Apply => {
                 let apply = deployments.apply_command(echo::image(), &self.version.to_string())?;
                 self.deploy(&format!("{apply} {WAIT}"), replicas).await;
