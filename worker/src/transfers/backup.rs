@@ -11,7 +11,7 @@ use tokio::io::AsyncWriteExt;
 
 use super::job::{Error, Job, life_of};
 use super::output::ErrorOutput;
-use super::restic::process::Process;
+use super::restic::process::{Process, is_locked};
 use super::restic::snapshot::{Origin, catalogue};
 use super::restic::{BackupStatus, Restic};
 use super::{pauses, retention};
@@ -41,7 +41,7 @@ pub(super) async fn run(
         is_confirmed: backup.is_confirmed || life.is_none(),
     };
     let tags = origin.tags();
-    match (phase, settings.method) {
+    let result = match (phase, settings.method) {
         (TransferPhase::Preparing, method) => {
             if !matches!(method, BackupMethod::Dump { .. }) {
                 job.machine.volume(name).await?;
@@ -78,7 +78,12 @@ pub(super) async fn run(
                 ..error
             })
         }
+    };
+    // A program may have ended with a lock since the store was opened. The next attempt must not fail for it, too.
+    if phase == TransferPhase::Copying && result.as_ref().is_err_and(is_locked) {
+        restic.unlock().await?;
     }
+    result
 }
 
 /// Reports restic's progress until its end.
