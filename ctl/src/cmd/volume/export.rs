@@ -2,9 +2,10 @@
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Seek, Write};
-use std::path::Path;
+use std::path::{Component, Path};
 
 use goat_proto::v1::{ArchivePart, ExportVolumeRequest, Volume};
+use rustix::fs::{AtFlags, Timespec, Timestamps};
 
 use super::named;
 use crate::client::{Client, NodeOperationsClient};
@@ -118,10 +119,17 @@ fn unpack(archive: File, dir: &Path) -> io::Result<()> {
         }
     }
     for mut entry in directories.into_iter().rev() {
-        if entry.path()?.components().all(|part| part == std::path::Component::CurDir) {
-            entry.unpack(dir)?;
-        } else {
-            entry.unpack_in(dir)?;
+        let name = entry.path()?.into_owned();
+        let is_unpacked = match name.components().all(|part| part == Component::CurDir) {
+            true => entry.unpack(dir).map(|_| true)?,
+            false => entry.unpack_in(dir)?,
+        };
+        // The crate sets the times of files only. It has checked that the parents of this directory are inside.
+        if is_unpacked {
+            let time = Timespec { tv_sec: entry.header().mtime()?.try_into().unwrap_or(0), tv_nsec: 0 };
+            let times = Timestamps { last_access: time, last_modification: time };
+            let path = dir.join(name.strip_prefix("/").unwrap_or(&name).components().as_path());
+            rustix::fs::utimensat(rustix::fs::CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?;
         }
     }
     Ok(())
