@@ -80,7 +80,7 @@ async fn warn_about_writers(client: &Client, volume: &Volume) -> Result<(), Fail
     let mut running = services.iter().filter(|service| service.replicas_running > 0).map(name_of);
     if let Some(service) = running.find(|name| !volume.is_spare && volume.services.iter().any(|other| other == name)) {
         print_stderr(&format!(
-            "warning: {service} runs with this volume, so its files may be of different moments; for a database, first run \
+            "warning: {service} runs with this volume, so its files may be of different moments, and one that changes ends the export; to avoid that, first run \
              `goatctl service scale {service} 0`"
         ));
     }
@@ -119,6 +119,7 @@ fn unpack(archive: File, dir: &Path) -> io::Result<()> {
         }
     }
     for mut entry in directories.into_iter().rev() {
+        entry.set_preserve_permissions(true);
         let name = entry.path()?.into_owned();
         let is_unpacked = match name.components().all(|part| part == Component::CurDir) {
             true => entry.unpack(dir).map(|_| true)?,

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use goat_proto::operations::END_OF_IMPORT;
 use goat_proto::v1::{CancelTransferRequest, ImportVolumeRequest, UploadVolumeRequest};
-use tar::{Builder, EntryType, Header};
+use tar::{Archive, Builder, EntryType, Header};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -90,7 +90,7 @@ impl Source {
     /// Writes the end only after all files were read.
     fn write_to(self, mut output: impl Write) -> io::Result<()> {
         match self {
-            Self::Archive(mut input) => drop(io::copy(&mut input, &mut output)?),
+            Self::Archive(input) => copy_archive(input, &mut output)?,
             Self::Directory { root, owner } => {
                 let mut packer = Packer { archive: Builder::new(&mut output), owner, first_names: HashMap::new() };
                 packer.add(&root, Path::new("."), &root.metadata().map_err(named(&root))?)?;
@@ -99,6 +99,32 @@ impl Source {
         }
         output.write_all(END_OF_IMPORT)?;
         output.flush()
+    }
+}
+
+/// Fails unless the archive has its end. tar accepts one that is cut between two files.
+fn copy_archive(input: impl Read, output: impl Write) -> io::Result<()> {
+    let mut copy = Tee { input, output, has_ended: false };
+    let read = Archive::new(&mut copy).entries()?.try_for_each(|entry| entry.map(drop));
+    if copy.has_ended {
+        return Err(io::Error::other("the archive is incomplete: it ends before its last block"));
+    }
+    read?;
+    io::copy(&mut copy, &mut io::sink()).map(drop)
+}
+
+/// Writes all that is read.
+struct Tee<R, W> {
+    input: R,
+    output: W,
+    has_ended: bool,
+}
+
+impl<R: Read, W: Write> Read for Tee<R, W> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.input.read(buffer)?;
+        self.has_ended |= length == 0 && !buffer.is_empty();
+        self.output.write_all(&buffer[..length]).map(|()| length)
     }
 }
 
@@ -114,6 +140,8 @@ impl<W: Write> Packer<W> {
     fn add(&mut self, path: &Path, name: &Path, found: &Metadata) -> io::Result<()> {
         let mut header = Header::new_gnu();
         header.set_metadata(found);
+        // The header has no room for a time before 1970.
+        header.set_mtime(found.mtime().try_into().unwrap_or(0));
         if let Some((user, group)) = self.owner {
             header.set_uid(user.into());
             header.set_gid(group.into());
@@ -165,5 +193,28 @@ impl Write for PartSender {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_archive_is_copied_whole_and_refused_wherever_it_is_cut() {
+        let mut builder = Builder::new(Vec::new());
+        for name in ["a", "b"] {
+            let mut header = Header::new_gnu();
+            header.set_size(1_024);
+            builder.append_data(&mut header, name, &[0; 1_024][..]).expect("added");
+        }
+        let whole = builder.into_inner().expect("finished");
+        let mut copy = Vec::new();
+        copy_archive(&whole[..], &mut copy).expect("it is complete");
+        assert_eq!(copy, whole);
+        for length in (256..=3_072).step_by(256) {
+            let error = copy_archive(&whole[..length], io::sink()).expect_err("it is cut");
+            assert!(error.to_string().contains("incomplete"), "{length}: {error}");
+        }
     }
 }
