@@ -8,6 +8,7 @@
 //! volume is deleted. Nothing is deleted without a leader's word.
 
 mod backup;
+mod commands;
 mod error;
 mod import;
 mod job;
@@ -151,8 +152,10 @@ impl Transfers {
     /// Carries out orders. Never returns.
     pub async fn run(self, runtimes: Runtimes, identity: Arc<Identity>, peers: Connector) {
         let (abandoned, to_end) = mpsc::channel(MAX_ABANDONED);
-        let Some(machine) =
-            runtimes.get(Driver::Docker).and_then(|runtime| Machine::new(runtime.clone(), identity, peers, abandoned))
+        let (abandoned_commands, to_kill) = mpsc::channel(MAX_ABANDONED);
+        let Some(machine) = runtimes
+            .get(Driver::Docker)
+            .and_then(|runtime| Machine::new(runtime.clone(), identity, peers, abandoned, abandoned_commands))
         else {
             return std::future::pending().await;
         };
@@ -161,7 +164,8 @@ impl Transfers {
         tokio::join!(
             self.run_jobs(machine, &has_ended_job),
             self.clean_up(machine, &has_ended_job),
-            restic::end_abandoned(machine, to_end)
+            restic::end_abandoned(machine, to_end),
+            commands::kill_abandoned(to_kill)
         );
     }
 

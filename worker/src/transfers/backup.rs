@@ -128,11 +128,12 @@ async fn save_files(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) 
 async fn save_dump(job: &Job<'_>, mut restic: Process, order: &TransferOrder) -> Result<(), Error> {
     let mut input = restic.input()?;
     let mut command = job.machine.start_command(order).await?;
-    drop(command.input);
+    // This ends its input.
+    command.streams().input = Box::pin(tokio::io::sink());
     let dump = async {
         let mut errors = ErrorOutput::default();
         let mut is_empty = true;
-        while let Some(chunk) = command.output.try_next().await? {
+        while let Some(chunk) = command.streams().output.try_next().await? {
             is_empty &= chunk.is_stderr || chunk.data.is_empty();
             if chunk.is_stderr {
                 errors.add(&chunk.data);
@@ -142,7 +143,7 @@ async fn save_dump(job: &Job<'_>, mut restic: Process, order: &TransferOrder) ->
             }
         }
         job.set_progress(|progress| progress.output = errors.tail());
-        errors.check("dump", command.control.exit_code().await?)?;
+        errors.check("dump", command.exit_code().await?)?;
         if is_empty {
             Err(Error::permanent("the dump command has written nothing to its standard output"))
         } else {

@@ -13,6 +13,7 @@ use goat_tls::Connector;
 use tokio::sync::{mpsc, watch};
 use tracing::{debug, warn};
 
+use super::commands::TransferCommand;
 pub(super) use super::error::Error;
 use super::restic::process::Abandoned;
 use crate::persistence::identity::Identity;
@@ -40,6 +41,7 @@ pub(super) struct Machine {
     pub peers: Connector,
     /// Takes the processes of restic that are interrupted.
     pub abandoned: mpsc::Sender<Abandoned>,
+    abandoned_commands: mpsc::Sender<AttachedCommand>,
 }
 
 impl Machine {
@@ -49,8 +51,9 @@ impl Machine {
         identity: Arc<Identity>,
         peers: Connector,
         abandoned: mpsc::Sender<Abandoned>,
+        abandoned_commands: mpsc::Sender<AttachedCommand>,
     ) -> Option<Self> {
-        runtime.volume_data().is_some().then_some(Self { runtime, identity, peers, abandoned })
+        runtime.volume_data().is_some().then_some(Self { runtime, identity, peers, abandoned, abandoned_commands })
     }
 
     pub fn volumes(&self) -> &dyn VolumeData {
@@ -109,15 +112,13 @@ impl Machine {
     }
 
     /// Starts the order's command in its task.
-    pub async fn start_command(&self, order: &TransferOrder) -> Result<AttachedCommand, Error> {
+    pub async fn start_command(&self, order: &TransferOrder) -> Result<TransferCommand, Error> {
         let tasks = self.runtime.list().await?;
         let task = tasks.iter().find(|task| task.is_running() && task.meta.task.to_string() == order.task_id);
         let task =
             task.ok_or_else(|| Error::passing("no running task mounts the volume, so the command cannot run"))?;
-        Ok(self
-            .runtime
-            .attach(&task.meta, &UserCommand { argv: order.command.clone(), ..UserCommand::default() })
-            .await?)
+        let command = UserCommand { argv: order.command.clone(), ..UserCommand::default() };
+        Ok(TransferCommand::new(self.runtime.attach(&task.meta, &command).await?, self.abandoned_commands.clone()))
     }
 }
 

@@ -48,7 +48,16 @@ pub(super) async fn run(
             life: life_of(order, name),
             is_dump: is_load,
         };
-        let backup = catalogue(&snapshots).choose(wanted).map_err(Error::permanent)?.clone();
+        let catalogue = catalogue(&snapshots);
+        let backup = catalogue.choose(wanted).map_err(Error::permanent)?.clone();
+        if let Some(newest) = catalogue.0.last().filter(|newest| restore.snapshot.is_empty() && newest.id != backup.id)
+        {
+            let text = format!(
+                "the store has a newer backup of another cluster, life or method, which only `--backup {:.8}` restores",
+                newest.id
+            );
+            job.set_progress(|progress| progress.warning = text);
+        }
         job.note(format!("downloading the backup {:.8}", backup.id));
         download(job, &restic, &backup, &staged.dir).await?;
         staged.set_complete(name, backup.id, Some(backup.life)).await?;
@@ -131,18 +140,19 @@ async fn load(job: &Job<'_>, order: &TransferOrder, dir: &Path) -> Result<(), Er
     tokio::fs::File::create(&started).await?.sync_all().await?;
     job.note("loading the dump");
     let mut errors = ErrorOutput::default();
+    let streams = command.streams();
     let write = async {
-        tokio::io::copy(&mut dump, &mut command.input).await?;
-        command.input.shutdown().await
+        tokio::io::copy(&mut dump, &mut streams.input).await?;
+        streams.input.shutdown().await
     };
-    let read = command.output.try_for_each(|chunk| {
+    let read = (&mut streams.output).try_for_each(|chunk| {
         errors.add(if chunk.is_stderr { &chunk.data } else { &[] });
         std::future::ready(Ok(()))
     });
     let (written, read) = tokio::join!(write, read);
     read?;
     job.set_progress(|progress| progress.output = errors.tail());
-    let loaded = errors.check("load", command.control.exit_code().await?);
+    let loaded = errors.check("load", command.exit_code().await?);
     loaded
         .map_err(|error| Error::permanent(format!("{}; it may have loaded a part, so check the data", error.text)))?;
     written.map_err(|error| Error::permanent(format!("the load command has not read the whole dump: {error}")))
