@@ -20,7 +20,9 @@ pub fn backup_warnings(state: &State, now_ms: u64) -> Vec<String> {
 /// A cause comes before the failures that follow from it.
 fn warning(state: &State, row: &VolumeBackups, now_ms: u64) -> Option<String> {
     let volume = &row.volume;
-    if state.awaits_restore(row) {
+    // In a new cluster, only the node has seen the backups of the earlier life.
+    let has_found_earlier_life = row.failure.as_ref().is_some_and(|it| it.error.contains(&empty_start_text(volume)));
+    if state.awaits_restore(row) || has_found_earlier_life {
         return Some(empty_start_text(volume));
     }
     let late = row.late_since_ms(now_ms).map(|since_ms| format!("is {} late", rough_duration(now_ms - since_ms)));
@@ -48,11 +50,18 @@ fn way_back(state: &State, row: &VolumeBackups, now_ms: u64) -> Option<String> {
     }
     let needs_command =
         matches!(row.settings.method, BackupMethod::Dump { .. }) && row.settings.load_command.is_empty();
+    let newer = state.copies_newer_than_backup(volume).next().map(|spare| {
+        format!(
+            "; but the earlier copy on {} may be newer, and tasks start with it after `goatctl volume rm {volume} --node {} --forget`",
+            spare.node_name, copy.node_name
+        )
+    });
     Some(format!(
         "the volume {volume} is on {}, which is down, and has a backup that is {} old; if that machine is off and will not return, \
-         run `goatctl volume restore {volume} --force{}`",
+         run `goatctl volume restore {volume} --force{}`{}",
         copy.node_name,
         rough_duration(now_ms.saturating_sub(last.at_ms)),
-        if needs_command { " --load COMMAND" } else { "" }
+        if needs_command { " --load COMMAND" } else { "" },
+        newer.unwrap_or_default()
     ))
 }

@@ -10,7 +10,9 @@ use crate::model::transfer::{
 };
 use crate::model::validate::transfers::validate_volume_name;
 use crate::model::volume::{self, may_be_named};
-use crate::model::{Mount, Node, NodeId, NodeState, RestartCondition, ServiceSpec, Task, TaskState, TransferId, text};
+use crate::model::{
+    Mount, Node, NodeId, NodeState, RestartCondition, ServiceSpec, Task, TaskState, TransferId, Volume, text,
+};
 use crate::scheduler::{RecentFailures, Scheduler};
 use crate::state::{Service, State};
 
@@ -232,7 +234,15 @@ pub fn restore_target(state: &State, name: &str) -> Result<NodeId, String> {
         let is_own = copy.is_some_and(|row| !row.is_spare);
         (!is_own, !homes.contains(&node.id), copy.is_some(), std::cmp::Reverse(node.inventory.disk_free_bytes))
     });
-    let mut first_problem = None;
+    // `--force` is about the copy in use. Only `--to` names another one.
+    let newer: Vec<&Volume> = state.copies_newer_than_backup(name).collect();
+    nodes.retain(|node| newer.iter().all(|copy| copy.node != node.id));
+    let mut first_problem = newer.first().map(|Volume { node_name: on, .. }| {
+        format!(
+            "no node but {on} fits {name}, and its earlier copy may be newer than the backup; save that with \
+             `goatctl volume export {name} {name}.tar --node {on}`, or replace it with `--to {on} --force`"
+        )
+    });
     for node in nodes.into_iter().take(MAX_TRIED_TARGETS) {
         match check_restore(state, &volumes, node) {
             Ok(()) => return Ok(node.id),

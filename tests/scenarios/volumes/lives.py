@@ -169,3 +169,46 @@ def test_a_directory_replaces_the_files_of_a_running_service_only_by_force(clust
     assert differences(source, directory / "exported") == ""
     cluster.goatctl("volume", "import", "owned", source, "--owner", "472:473")
     assert {(path.stat().st_uid, path.stat().st_gid) for path in [cluster.files("owned"), cluster.files("owned") / "db"]} == {(472, 473)}
+
+
+def test_a_cancelled_load_changes_nothing_later(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "saved rows")
+    waiting_load = "sh -c 'echo $$ >/data/load; until [ -e /data/may-load ]; do sleep 0.05; done; echo loaded >/data/db'"
+    back_up(cluster, *store_flags(directory), *DUMP, "--load", waiting_load)
+    cluster.goatctl("volume", "restore", "data", "--force", "--detach")
+    marker = cluster.files("data") / "load"
+    process = wait_until("the load runs", lambda: marker.exists() and marker.read_text().strip())
+    cluster.goatctl("volume", "cancel", "data")
+    wait_until("the load has ended", lambda: cluster.attempt("exec", "db.1", "ls", f"/proc/{process}").returncode != 0)
+    assert rows_of(cluster) == "saved rows"
+
+
+def test_a_restore_spares_a_copy_that_is_newer_than_its_backup(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "saved rows")
+    back_up(cluster, *store_flags(directory), "--pause")
+    (cluster.files("data") / "db").write_text("newer rows")
+    former = cluster.node_of("data")
+    lost, other = sorted({"w1", "w2", "w3"} - {former})
+    cluster.goatctl("volume", "move", "data", "--to", lost, "--monitor", "0")
+    cluster.goatctl("node", "pause", other)
+    cluster.testcluster("kill", lost, "--with-tasks")
+    command = f"volume rm data --node {lost} --forget"
+    wait_until("status names the copy", lambda: command in cluster.goatctl("status"))
+    expect(cluster.refusal("volume", "restore", "data", "--force"), "may be newer than the backup")
+    cluster.goatctl(*command.split())
+    wait_until("db runs with that copy", lambda: cluster.attempt("exec", "db.1", "cat", "/data/db").stdout == "newer rows")
+    cluster.goatctl("node", "activate", other)
+
+
+def test_a_dump_is_loaded_after_damaged_files_were_emptied(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", f"[ ! -e /data/junk ] || exit 1; {DATABASE}", "--mount", "data:/data")
+    wait_until("db has started", lambda: rows_of(cluster))
+    (cluster.files("data") / "db").write_text("saved rows")
+    back_up(cluster, *store_flags(directory), *DUMP, "--load", LOAD)
+    (cluster.files("data") / "junk").touch()
+    cluster.goatctl("task", "stop", "db.1")
+    wait_until("db has failed", lambda: cluster.read("task", "ls", "--all", "--service", "db", "--state", "failed"))
+    (directory / "empty").mkdir()
+    cluster.goatctl("volume", "import", "data", directory / "empty", "--force", "--monitor", "0")
+    cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
+    assert rows_of(cluster) == "saved rows"

@@ -109,6 +109,15 @@ impl State {
         }
     }
 
+    /// Returns the copies that moves and restores have left after the last backup. They may have data that the backup lacks.
+    pub fn copies_newer_than_backup(&self, name: &str) -> impl Iterator<Item = &Volume> {
+        let saved_at_ms = self.backups_of(name).and_then(|row| row.last.as_ref()).map_or(0, |last| last.at_ms);
+        let is_ready = |row: &Volume| self.node(row.node).is_some_and(|node| node.state == NodeState::Ready);
+        self.volumes
+            .copies(name.to_owned())
+            .filter(move |row| row.is_spare && row.left_at_ms > saved_at_ms && is_ready(row))
+    }
+
     fn check_node(&self, id: NodeId, name: &str) -> Result<(), Refusal> {
         let Some(node) = self.node(id) else { return refuse(format!("the node of the volume {name} was removed")) };
         let problem = match node.state {

@@ -6,12 +6,15 @@ use goat_proto::convert::DUMP_METHOD;
 use goat_proto::v1::{Backup, BackupSettings, BackupStore, ForgetVolumeRequest, RestoreVolumeRequest, Volume};
 
 use super::backup::{read_store, store_of, stored_settings};
-use super::transfer;
+use super::transfer::{self, is_lost};
 use crate::cli::{ConvergeFlags, RestoreArgs};
 use crate::client::{Control, TransfersClient, new_request_id};
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
 use crate::wait::WaitOutcome;
+
+/// A part of the error of a load without a task.
+const NO_TASK: &str = "no running task mounts";
 
 pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), Failure> {
     let RestoreArgs { name, backup, to, new_name, force, load, service, store, wait } = args;
@@ -30,9 +33,9 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
     if !load_command.is_empty() && new_name.is_none() {
         let volumes = context.client.list_volumes().await?;
         if let Some(lost) = volumes.iter().find(|it| it.name == name && is_lost(it)) {
-            check_empty_start(lost, &volumes, force)?;
             // The record is the only thing that waits for the machine, so it stays unless there is a dump to load.
             check_dump(&read_store(context, &name, None, store.clone()).await?, lost, &snapshot)?;
+            check_empty_start(lost, &volumes, force)?;
             start_empty(context, lost, &wait).await?;
         }
     }
@@ -45,10 +48,16 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         load_command,
         load_service: service.or(new_name.is_none().then_some(known.dump_service)).unwrap_or_default(),
         new_volume: new_name.unwrap_or_default(),
-        volume: name,
+        volume: name.clone(),
     };
     let started = context.client.unary(request, TransfersClient::restore_volume).await?;
-    transfer::finish(context, started, &wait).await
+    transfer::finish(context, started, &wait).await.map_err(|failure| match failure.message.contains(NO_TASK) {
+        true => failure.with_hint(format!(
+            "if damaged files keep the task from starting, save them with `goatctl volume export {name} damaged.tar`, empty the \
+             volume with `goatctl volume import {name} \"$(mktemp -d)\" --force`, and repeat this command when a task runs"
+        )),
+        false => failure,
+    })
 }
 
 /// Returns the stored load command if the wanted backup is a dump. The store may also have backups of files.
@@ -66,11 +75,6 @@ async fn stored_load_command(
     let is_dump =
         backups.iter().rfind(|backup| backup.id.starts_with(snapshot)).is_some_and(|it| it.method == DUMP_METHOD);
     Ok(if is_dump { known.load_command.clone() } else { Vec::new() })
-}
-
-/// Whether tasks wait for this copy, and its node is down or removed.
-fn is_lost(volume: &Volume) -> bool {
-    !volume.is_spare && !volume.services.is_empty() && matches!(volume.node_state.as_str(), "down" | "")
 }
 
 /// Refuses to give up a lost volume without the user's word, or if its tasks would still not start.
@@ -91,7 +95,9 @@ fn check_empty_start(lost: &Volume, volumes: &[Volume], force: bool) -> Result<(
             spare.node
         ))
         .with_hint(format!(
-            "first run `goatctl volume rm {name} --node {}`, with --forget if that node is lost",
+            "that copy may be newer than the dump: `goatctl volume rm {name} --node {node} --forget` starts the tasks with it; \
+             or save it with `goatctl volume export {name} {name}.tar --node {0}`, and delete it with \
+             `goatctl volume rm {name} --node {0}` (with --forget if that node is lost)",
             spare.node
         )));
     }

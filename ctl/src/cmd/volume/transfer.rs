@@ -3,7 +3,7 @@
 use goat_core::model::backup::shrunk_text;
 use goat_core::model::transfer::TransferKind;
 use goat_proto::convert::parse_enum;
-use goat_proto::v1::{CancelTransferRequest, ListTransfersRequest, MoveVolumesRequest, Transfer};
+use goat_proto::v1::{CancelTransferRequest, ListTransfersRequest, MoveVolumesRequest, Transfer, Volume};
 use serde_json::json;
 
 use crate::cli::{ConvergeFlags, MoveArgs};
@@ -71,8 +71,30 @@ pub(super) async fn follow(
         return Ok((WaitOutcome::Detached, transfer));
     }
     let done = format!("{} was {}", transfer.volumes.join(", "), result_text(&transfer));
-    let running = wait_for_services(context, &transfer.services, flags).await;
+    let running = wait_for_services(context, &services_with_data(context, &transfer).await?, flags).await;
     Ok((running.map_err(|failure| failure.with_hint(done))?, transfer))
+}
+
+/// Returns the services of a transfer, without those that still wait for another volume of a lost node.
+async fn services_with_data(context: &CommandContext, transfer: &Transfer) -> Result<Vec<String>, Failure> {
+    let mut services = transfer.services.clone();
+    if transfer.kind != TransferKind::Restore.as_str() {
+        return Ok(services);
+    }
+    for lost in context.client.list_volumes().await?.iter().filter(|it| is_lost(it) && !it.is_per_node) {
+        for service in services.extract_if(.., |service| lost.services.contains(service)) {
+            let Volume { name, node, .. } = lost;
+            print_stderr(&format!(
+                "warning: {service} also needs {name}, which is on the lost node {node}; run `goatctl volume restore {name} --force`"
+            ));
+        }
+    }
+    Ok(services)
+}
+
+/// Whether tasks wait for this copy, and its node is down or removed.
+pub(super) fn is_lost(volume: &Volume) -> bool {
+    !volume.is_spare && !volume.services.is_empty() && matches!(volume.node_state.as_str(), "down" | "")
 }
 
 /// Waits until the services with these names run.
@@ -223,6 +245,12 @@ pub async fn cancel(context: &CommandContext, name: &str) -> Result<(), Failure>
     })?;
     let request = CancelTransferRequest { request_id: new_request_id(), id: running.id };
     context.client.unary(request, TransfersClient::cancel_transfer).await?;
+    if running.kind == TransferKind::Load.as_str() && running.phase == "copying" {
+        print_stderr(&format!(
+            "warning: {} kills the load command when it learns of this; check the data, since a part may be loaded",
+            running.node
+        ));
+    }
     crate::cmd::file::report(context, name, &format!("{} cancelled", running.kind))
 }
 
