@@ -73,7 +73,7 @@ pub enum Bug {
     FreshRequestIds,
     /// Backups have no life, so that one of an empty start displaces the others.
     BackupsWithoutLives,
-    /// The cluster stays at the format whose transfers stop tasks without successors, and a paused node takes none back.
+    /// The cluster stays at the format whose transfers stop tasks without successors.
     TransfersWithoutSuccessors,
 }
 

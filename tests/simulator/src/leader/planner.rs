@@ -1,14 +1,11 @@
 //! The planner's loop: observe changes, plan, propose, and wait for the outcome.
 
 use goat_core::check::check_plan;
-use goat_core::model::Availability;
 use goat_core::orchestrator::Planner;
-use goat_core::state::State;
 use goat_core::state::command::{Action, Answer, Command, Outcome, Step};
 
 use crate::invariants::leaders;
 use crate::leader;
-use crate::script::Bug;
 use crate::world::{LeaderEvent, Purpose, World, log};
 
 const RETRY_MS: u64 = 100;
@@ -64,21 +61,8 @@ pub(crate) fn run_planner(world: &mut World, manager: usize) {
     }
     world.coverage.add("plan steps", plan.steps.len() as u64);
     count_steps(world, &plan.steps);
-    let mut steps = plan.steps;
-    if world.has_bug(Bug::TransfersWithoutSuccessors) {
-        steps.iter_mut().for_each(|step| avoid_paused_node(&world.managers[manager].state, step));
-    }
-    let command = Command { now_ms: plan.at_ms, request: None, action: Action::Plan { steps } };
+    let command = Command { now_ms: plan.at_ms, request: None, action: Action::Plan { steps: plan.steps } };
     log::propose(world, manager, term, command, Purpose::Plan);
-}
-
-/// Changes a step to that of a scheduler which gives a paused node no task, not even one that a transfer has stopped there.
-fn avoid_paused_node(state: &State, step: &mut Step) {
-    if let Step::Assign { task, seen_version, node } = *step
-        && state.node(node).is_some_and(|node| node.availability == Availability::Pause)
-    {
-        *step = Step::SetPendingReason { task, seen_version, error: "no node fits: 1 paused".into() };
-    }
 }
 
 /// Whether the leader has a plan in flight, or work to plan.
