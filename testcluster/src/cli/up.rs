@@ -10,6 +10,8 @@ use super::view::{self, print_line};
 use super::{UpArgs, dashboard};
 use crate::Error;
 use crate::cluster::daemons::DaemonOptions;
+use crate::cluster::layout::RuntimeKind;
+use crate::cluster::runtime::RuntimeArg;
 use crate::cluster::{Options, echo, load_balancer, runtime};
 
 /// Runs the cluster until it is stopped.
@@ -19,7 +21,13 @@ pub async fn run(dir: PathBuf, up: UpArgs) -> Result<(), Error> {
     let mut interrupt = signal(SignalKind::interrupt()).map_err(io)?;
     // Sent when the terminal is closed.
     let mut hangup = signal(SignalKind::hangup()).map_err(io)?;
-    let (kind, why) = runtime::choose(up.runtime).await?;
+    // A cluster with its own daemons leaves the machine's alone.
+    let (kind, why) = match up.runtime {
+        RuntimeArg::Auto | RuntimeArg::Docker if up.daemons => {
+            (RuntimeKind::Docker, "docker: a daemon for each worker".into())
+        }
+        asked => runtime::choose(asked).await?,
+    };
     print_line(&format!("runtime   {why}"));
     let options = Options {
         managers: up.managers,
