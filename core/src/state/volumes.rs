@@ -192,6 +192,10 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
     if state.has_first_format() {
         return;
     }
+    // A lost task returns only so that its end is awaited. Its copies may have been set aside or given up since.
+    if !task.is_wanted() && is_new && state.format() >= LIVES_FORMAT {
+        return;
+    }
     // The transfer records them once their files are complete.
     let arriving = state.arriving_volumes(task);
     for name in volumes_of(state, task).into_iter().filter(|name| !arriving.contains(name)) {
