@@ -19,8 +19,10 @@ use crate::task::archive::{self, Entry};
 /// The masked directory of the container.
 const HIDDEN: &str = "/.goat-volumes";
 
+/// Leaves out the volumes that a transfer has yet to bring, since opening one would create it.
 fn mounts(request: &StartRequest) -> impl Iterator<Item = &model::Mount> {
-    request.spec.mounts.iter().filter(|mount| !mount.subpath.is_empty())
+    let is_here = |mount: &&model::Mount| !request.arriving_volumes.contains(&request.source_of(mount));
+    request.spec.mounts.iter().filter(|mount| !mount.subpath.is_empty()).filter(is_here)
 }
 
 /// Creates the missing volumes and directories. Fails if a directory is a link, which the node would follow.
