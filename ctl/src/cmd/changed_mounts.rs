@@ -5,6 +5,8 @@
 //! | --- | --- | --- |
 //! | a writable volume or path that the cluster has recorded, or a volume on a server | anything else | needs `--force` |
 //! | such data, read-only | a volume that does not exist | needs `--force` |
+//! | such data | a new volume below it, which hides a part | needs `--force` |
+//! | a volume with a driver or options | its name with others, which Docker ignores where it exists | needs `--force` |
 //! | a writable path or a node's own volume, without a record | anything else | a warning |
 //! | a volume that no task has created, or one that may start empty | anything | nothing |
 
@@ -14,7 +16,7 @@ use std::path::Path;
 
 use goat_core::model::template::{self, Placeholder};
 use goat_core::model::volume::{self, may_be_named, split_path_record};
-use goat_core::model::{Mount, ServiceSpec};
+use goat_core::model::{Mount, ServiceSpec, VolumeOptions};
 
 use crate::client::Client;
 use crate::exit::{Failure, print_stderr};
@@ -71,6 +73,8 @@ pub fn compare(before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> 
         let new = mount_at(after, &old.target);
         let data = Path::new(&source).join(&old.subpath);
         if new.is_some_and(|new| Path::new(&source_of(new, after)).join(&new.subpath) == data) {
+            changes.extend(other_options(old, before, after));
+            changes.extend(hidden_parts(old, before, after, known));
             continue;
         }
         // A volume that ties its task is recorded with the first task, so without a record it has no data.
@@ -91,6 +95,46 @@ pub fn compare(before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> 
         });
     }
     changes
+}
+
+/// Returns the change of a mount that keeps the name of its volume, and names another device or server.
+fn other_options(old: &Mount, before: &ServiceSpec, after: &ServiceSpec) -> Option<MountChange> {
+    let device = |mount: &Mount| {
+        let VolumeOptions { driver, options, .. } = mount.volume.clone().unwrap_or_default();
+        (if driver == "local" { String::new() } else { driver }, options)
+    };
+    // A mount without any uses the volume as it is.
+    let new = device(mount_at(after, &old.target)?);
+    (new != Default::default() && new != device(old)).then(|| MountChange {
+        service: after.name.clone(),
+        old: Mount { source: source_of(old, before), ..old.clone() },
+        new: "other driver options, which Docker ignores on each node that has the volume; they need a volume with a new name".into(),
+        needs_consent: true,
+    })
+}
+
+/// Returns the directories of a mount with data that new, empty volumes will cover.
+fn hidden_parts(old: &Mount, before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> Vec<MountChange> {
+    if old.read_only || !known.has(old, before) {
+        return Vec::new();
+    }
+    let is_nearer = |other: &Mount, inner: &Mount| {
+        Path::new(&inner.target).starts_with(&other.target) && !Path::new(&old.target).starts_with(&other.target)
+    };
+    let hidden = |inner: &Mount| {
+        let rest = Path::new(&inner.target).strip_prefix(&old.target).ok()?;
+        if rest.as_os_str().is_empty() || before.mounts.iter().any(|other| is_nearer(other, inner)) {
+            return None;
+        }
+        let subpath = Path::new(&old.subpath).join(rest).display().to_string();
+        Some(MountChange {
+            service: after.name.clone(),
+            old: Mount { source: source_of(old, before), target: inner.target.clone(), subpath, ..old.clone() },
+            new: describe_target(after, &inner.target, known),
+            needs_consent: !after.placement.allow_empty_volumes,
+        })
+    };
+    after.mounts.iter().filter(|inner| known.lacks(inner, after)).filter_map(hidden).collect()
 }
 
 /// Fails with the risks unless the user has accepted them, in which case they become warnings.
@@ -152,8 +196,6 @@ fn is_lasting(mount: &Mount, spec: &ServiceSpec) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use goat_core::model::VolumeOptions;
-
     use super::*;
 
     /// `~` is a blank in a source, and a subpath follows `+`.
@@ -194,13 +236,26 @@ mod tests {
         assert_eq!(changes("data+old:/d", "data+new:/d"), "new in the volume data!");
         assert_eq!(changes("data+old:/d", "data:/d"), "the volume data!");
         assert_eq!(changes("data:/d:ro", "dtaa:/d:ro"), "the new volume dtaa!");
+        assert_eq!(changes("data:/d", "data:/d up:/d/uploads"), "the new volume up!");
         assert_eq!(changes("/srv/unseen:/d", ""), "no mount");
+    }
+
+    #[test]
+    fn another_server_under_the_same_name_needs_consent() {
+        let mut moved = spec("nfs:/d");
+        moved.mounts[0].volume.as_mut().expect("it has options").options.insert("o".into(), "addr=new".into());
+        let found = compare(&spec("nfs:/d"), &moved, &KnownData::default());
+        assert!(
+            matches!(&found[..], [change] if change.needs_consent && change.new.contains("Docker ignores")),
+            "{found:?}"
+        );
     }
 
     #[test]
     fn a_change_that_leaves_no_data_behind_is_not_reported() {
         assert_eq!(changes("data:/d", "data:/d/:ro new:/e"), "");
         assert_eq!(changes("/srv/db:/d", "/srv/db/:/d"), "");
+        assert_eq!(changes("data:/d up:/d/up", "data:/d up:/d/up /etc/a:/d/a:ro"), "");
         assert_eq!(changes("{{.Task.Name}}:/d", "db.{{~.Task.Slot~}}:/d"), "");
         assert_eq!(changes("unused:/d data:/e:ro /run/a.sock:/a c-{{.Node.ID}}:/c", ""), "");
     }
