@@ -20,6 +20,7 @@ mod restore;
 mod retention;
 mod sizes;
 mod source;
+mod spool;
 mod staging;
 mod tar;
 

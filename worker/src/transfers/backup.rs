@@ -3,17 +3,18 @@
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use futures::future::try_join;
 use goat_core::model::LifeId;
 use goat_core::model::backup::{BackupMethod, BackupSettings};
 use goat_core::model::transfer::TransferPhase;
 use goat_proto::v1::{BackupOrder, TransferOrder};
-use tokio::io::AsyncWriteExt;
 
 use super::job::{Error, Job, life_of};
 use super::output::ErrorOutput;
 use super::restic::process::{Process, is_locked};
 use super::restic::snapshot::{Origin, catalogue};
 use super::restic::{BackupStatus, Restic};
+use super::spool::Spool;
 use super::{pauses, retention};
 
 /// Time without progress after which a backup is given up: while tasks are stopped or paused, and during a dump.
@@ -127,6 +128,7 @@ async fn save_files(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) 
 /// restic sees the end of its input only after the command has succeeded.
 async fn save_dump(job: &Job<'_>, mut restic: Process, order: &TransferOrder) -> Result<(), Error> {
     let mut input = restic.input()?;
+    let spool = Spool::new(job.machine.identity.root())?;
     let mut command = job.machine.start_command(order).await?;
     // This ends its input.
     command.streams().input = Box::pin(tokio::io::sink());
@@ -137,9 +139,8 @@ async fn save_dump(job: &Job<'_>, mut restic: Process, order: &TransferOrder) ->
             is_empty &= chunk.is_stderr || chunk.data.is_empty();
             if chunk.is_stderr {
                 errors.add(&chunk.data);
-            } else if input.write_all(&chunk.data).await.is_err() {
-                // restic has ended, and says why.
-                return std::future::pending().await;
+            } else {
+                spool.append(chunk.data).await?;
             }
         }
         job.set_progress(|progress| progress.output = errors.tail());
@@ -147,11 +148,11 @@ async fn save_dump(job: &Job<'_>, mut restic: Process, order: &TransferOrder) ->
         if is_empty {
             Err(Error::permanent("the dump command has written nothing to its standard output"))
         } else {
-            Ok(())
+            spool.complete()
         }
     };
     tokio::select! {
-        dumped = dump => dumped?,
+        dumped = try_join(dump, spool.pass_on(&mut input)) => dumped.map(drop)?,
         saved = follow(job, &mut restic, DUMP_STALL) => saved.and(Err(Error::permanent("restic has ended before the dump")))?,
     }
     drop(input);
