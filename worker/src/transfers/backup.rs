@@ -8,8 +8,9 @@ use goat_core::model::LifeId;
 use goat_core::model::backup::{BackupMethod, BackupSettings};
 use goat_core::model::transfer::TransferPhase;
 use goat_proto::v1::{BackupOrder, TransferOrder};
+use goat_tree_copy::Tree;
 
-use super::job::{Error, Job, life_of};
+use super::job::{Error, Job, blocking, life_of};
 use super::output::ErrorOutput;
 use super::restic::process::{Process, is_locked};
 use super::restic::snapshot::{Origin, catalogue};
@@ -64,6 +65,7 @@ pub(super) async fn run(
         (TransferPhase::Copying, BackupMethod::Pause) => {
             let saved = async {
                 pauses::begin(job, name).await?;
+                sync_mapped_files(job, name).await?;
                 save_files(job, &restic, name, &tags).await
             };
             let saved = saved.await;
@@ -85,6 +87,12 @@ pub(super) async fn run(
         restic.unlock().await?;
     }
     result
+}
+
+/// A write to a mapped page that is dirty already changes no time of its file, so that restic would not read the file again.
+async fn sync_mapped_files(job: &Job<'_>, name: &str) -> Result<(), Error> {
+    let (_, dir) = job.machine.volume(name).await?;
+    blocking(move || Ok(Tree::open(&dir)?.sync()?)).await
 }
 
 /// Reports restic's progress until its end.
