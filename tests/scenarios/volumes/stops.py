@@ -3,6 +3,7 @@
 import json
 from collections.abc import Iterator
 from pathlib import Path
+from urllib.parse import quote
 
 import pytest
 from support.cluster import SHELL, WORKERS, Cluster, docker_cluster
@@ -98,7 +99,7 @@ def test_no_task_stops_for_a_locked_store_and_a_left_lock_is_removed(cluster: Cl
     wait_for_writer(cluster)
 
 
-def test_a_prune_of_docker_spares_a_volume_whose_task_is_stopped(cluster: Cluster, directory: Path) -> None:
+def test_a_prune_of_docker_spares_the_volume_and_the_image_of_a_stopped_task(cluster: Cluster, directory: Path) -> None:
     # The task ends only when the scenario has locked the store, which then keeps the backup from ending.
     script = "trap 'until [ -e /data/may-end ]; do sleep 0.05; done; exit' TERM; echo row >>/data/db"
     cluster.create_container_service("db", script, "--mount", "data:/data", "--stop-grace", "2m")
@@ -110,6 +111,7 @@ def test_a_prune_of_docker_spares_a_volume_whose_task_is_stopped(cluster: Cluste
         wait_until("the task has ended", lambda: transfer(cluster, "phase") == "copying")
         cluster.docker(home, "/containers/prune", "-X", "POST")
         cluster.docker(home, "/v1.41/volumes/prune", "-X", "POST")
+        cluster.docker(home, "/images/prune?filters=" + quote(json.dumps({"dangling": ["false"]})), "-X", "POST")
     wait_until("the backup has ended", lambda: not cluster.active_transfers())
     assert restic(directory / "store", "dump", "latest", "_data/db") == "row\n"
     wait_until("the next task has added its row", lambda: (cluster.files("data") / "db").read_text() == "row\nrow\n")

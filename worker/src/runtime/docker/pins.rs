@@ -2,25 +2,30 @@
 //!
 //! `docker system prune --volumes` removes all containers that do not run, and then the volumes that they had. Only a running
 //! container protects a volume. A node need not have any image with `sleep`, so a pin has an empty one and the node's own program.
+//! `prune --all` would also take the images of the stopped tasks, so each of them gets a further pin.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
 
-use bollard::models::{ContainerCreateBody, ContainerSummary, ContainerSummaryStateEnum, HostConfig, Mount, MountType};
+use bollard::models::{
+    ContainerCreateBody, ContainerSummary, ContainerSummaryStateEnum, HealthConfig, HostConfig, Mount, MountType,
+};
 use bollard::query_parameters as query;
 use futures::TryStreamExt;
 use goat_core::model::TransferId;
 
-use super::DockerRuntime;
 use super::daemon::error::into_exec_error;
 use super::daemon::list_containers;
 use super::daemon::timeouts::{self, with_timeout};
+use super::{DockerRuntime, volumes};
 use crate::runtime::Error;
 
 /// The labels with the node, the transfer and the volume. Those of tasks would make a pin look like one.
 const NODE: &str = "io.goat.pin.node";
 const TRANSFER: &str = "io.goat.pin.transfer";
 const VOLUME: &str = "io.goat.pin.volume";
+/// The label of a pin whose image is that of a task, and stays.
+const KEEPS_IMAGE: &str = "io.goat.pin.keeps-image";
 /// The directories with `sleep` and its libraries, as far as the node has them.
 const PROGRAM_DIRS: [&str; 4] = ["/usr", "/bin", "/lib", "/lib64"];
 /// A week, after which a pin ends even if its agent never returns.
@@ -61,9 +66,24 @@ pub(super) async fn add(runtime: &DockerRuntime, volume: &str, transfer: Transfe
         messages.into_iter().rev().find_map(|message| message.status.filter(|text| text.starts_with("sha256:")));
     let image = image.ok_or_else(|| Error::agent("Docker has not named the imported image"))?;
     let labels = [(NODE, runtime.node.to_string()), (TRANSFER, transfer.to_string()), (VOLUME, volume.to_owned())];
-    let body = body(image, volume, labels.map(|(key, value)| (key.to_owned(), value)).into());
-    let options =
-        query::CreateContainerOptionsBuilder::default().name(&format!("goat-pin-{transfer}-{volume}")).build();
+    let mut labels: HashMap<String, String> = labels.map(|(key, value)| (key.to_owned(), value)).into();
+    let name = format!("goat-pin-{transfer}-{volume}");
+    start(runtime, &name, body(image, volume, labels.clone())).await?;
+
+    labels.insert(KEEPS_IMAGE.into(), String::new());
+    let users = volumes::containers_with(runtime, volume, &["running", "paused"]).await?;
+    let images: BTreeSet<String> =
+        users.into_iter().filter(|user| transfer_of(user).is_none()).filter_map(|user| user.image_id).collect();
+    for (number, image) in images.into_iter().enumerate() {
+        start(runtime, &format!("goat-image-pin-{number}-{transfer}-{volume}"), body(image, volume, labels.clone()))
+            .await?;
+    }
+    Ok(())
+}
+
+async fn start(runtime: &DockerRuntime, name: &str, body: ContainerCreateBody) -> Result<(), Error> {
+    let client = runtime.client()?;
+    let options = query::CreateContainerOptionsBuilder::default().name(name).build();
     let created =
         with_timeout(timeouts::START, client.create_container(Some(options), body)).await.map_err(into_exec_error)?;
     let start = client.start_container(&created.id, None::<query::StartContainerOptions>);
@@ -85,6 +105,8 @@ fn body(image: String, volume: &str, labels: HashMap<String, String>) -> Contain
         entrypoint: Some(vec!["sleep".into(), LIFETIME_SECONDS.into()]),
         env: Some(vec!["PATH=/usr/bin:/bin".into()]),
         user: Some(USER.into()),
+        working_dir: Some("/".into()),
+        healthcheck: Some(HealthConfig { test: Some(vec!["NONE".into()]), ..HealthConfig::default() }),
         labels: Some(labels),
         host_config: Some(HostConfig {
             mounts: Some(programs.chain([mount(MountType::VOLUME, volume, "/volume")]).collect()),
@@ -96,10 +118,13 @@ fn body(image: String, volume: &str, labels: HashMap<String, String>) -> Contain
     }
 }
 
-/// Removes some of this node's pins, with their images.
+/// Removes some of this node's pins, with their empty images.
 pub(super) async fn remove(runtime: &DockerRuntime, is_over: impl Fn(&ContainerSummary) -> bool) -> Result<(), Error> {
     for pin in list(runtime).await?.into_iter().filter(is_over) {
-        runtime.remove_by_name(&pin.id.unwrap_or_default()).await?;
+        runtime.remove_by_name(pin.id.as_deref().unwrap_or_default()).await?;
+        if label(&pin, KEEPS_IMAGE).is_some() {
+            continue;
+        }
         let client = runtime.client()?;
         let image = pin.image_id.unwrap_or_default();
         // An image that stays is empty and has no name, so that any prune takes it.
