@@ -75,6 +75,10 @@ pub struct Assignment {
     pub required_data: Vec<v1::RequiredData>,
     /// The volumes that a transfer has yet to bring to this node.
     pub arriving_volumes: Vec<String>,
+    /// The targets of the archives that an update has changed since the slot's last start. None in a rollback.
+    pub updated_archives: Vec<String>,
+    /// Whether the task belongs to a job, which its spec does not say.
+    pub is_job: bool,
     /// The lives of the task's volumes, by their names.
     pub volume_lives: std::collections::HashMap<String, String>,
     /// The task's address in each network of the cluster.
@@ -132,6 +136,8 @@ impl Assignment {
             }),
             required_data: wire.required_data,
             arriving_volumes: wire.arriving_volumes,
+            updated_archives: wire.updated_archives,
+            is_job: wire.is_job,
             volume_lives: wire.volume_lives,
             addresses: wire.addresses.into_iter().map(Into::into).collect(),
         })

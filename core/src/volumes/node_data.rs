@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::model::image::listed_reference;
 use crate::model::text::truncated;
 use crate::model::volume::{self, may_be_named, split_path_record};
-use crate::model::{Desired, Node, NodeState, ServiceSpec, Task, Volume};
+use crate::model::{Desired, Node, NodeState, ServiceFile, ServiceSpec, Task, Volume};
 use crate::state::{Service, State};
 
 /// Maximum number of items in one message, and of messages.
@@ -141,12 +141,35 @@ fn limited(items: BTreeSet<String>) -> Vec<String> {
 /// Returns a path at which the image of a task declares a volume, and the service mounts nothing. Docker gives each task a new volume
 /// there, whereas Compose passes the old one on.
 pub fn unmounted_image_volume<'a>(state: &'a State, task: &Task) -> Option<&'a str> {
-    let spec = state.spec_of(task).filter(|spec| spec.job.is_none() && !spec.placement.allow_empty_volumes)?;
-    let reference = listed_reference(&spec.image_reference());
-    let image = state.node(task.node?)?.inventory.images.iter().find(|image| image.reference == reference)?;
-    // A mount below the path is where the user keeps the data. One above it is covered by the new volume.
-    let is_mounted = |path: &str| spec.mounts.iter().any(|mount| Path::new(&mount.target).starts_with(path));
-    image.volumes.iter().map(String::as_str).find(|path| !is_mounted(path))
+    unmounted_image_volumes(state, task).next()
+}
+
+pub(super) fn unmounted_image_volumes<'a>(state: &'a State, task: &Task) -> impl Iterator<Item = &'a str> + use<'a> {
+    let spec = state.spec_of(task).filter(|spec| spec.job.is_none() && !spec.placement.allow_empty_volumes);
+    let node = task.node.and_then(|id| state.node(id));
+    spec.zip(node).into_iter().flat_map(|(spec, node)| {
+        let reference = listed_reference(&spec.image_reference());
+        let image = node.inventory.images.iter().find(|image| image.reference == reference);
+        // A mount below the path is where the user keeps the data. One above it is covered by the new volume.
+        let is_mounted = |path: &str| spec.mounts.iter().any(|mount| Path::new(&mount.target).starts_with(path));
+        image.into_iter().flat_map(|image| &image.volumes).map(String::as_str).filter(move |path| !is_mounted(path))
+    })
+}
+
+/// Returns the targets of the archives that a task replaces in its slot, unless it does so in a rollback.
+pub fn updated_archives(state: &State, task: &Task) -> Vec<String> {
+    let Some(spec) = state.spec_of(task).filter(|spec| spec.files.iter().any(|file| file.is_archive)) else {
+        return Vec::new();
+    };
+    let is_current = state.service(task.service).is_some_and(|service| service.spec_version == task.spec_version);
+    let is_rollback = state.revisions(task.service).last().is_some_and(|revision| revision.restores.is_some());
+    let last_started = state.tasks_of_slot(task.service, task.slot).rev().find(|it| it.started_at_ms.is_some());
+    let Some(earlier) = last_started.and_then(|it| state.spec_of(it)).filter(|_| is_current && !is_rollback) else {
+        return Vec::new();
+    };
+    let is_replaced =
+        |file: &&ServiceFile| earlier.files.iter().any(|it| it.target == file.target && it.name != file.name);
+    spec.files.iter().filter(|file| file.is_archive).filter(is_replaced).map(|file| file.target.clone()).collect()
 }
 
 /// Returns the warning about the [`unmounted_image_volume`] of a service's first running task.

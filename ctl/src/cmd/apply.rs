@@ -14,7 +14,7 @@ mod findings;
 mod mounts;
 mod project;
 mod rollout;
-mod sent_files;
+pub(super) mod sent_files;
 pub(super) mod versions;
 mod writers;
 

@@ -124,6 +124,8 @@ pub fn assignment(row: &Task, service: &str, desired: Desired) -> v1::Assignment
         spec: None,
         required_data: Vec::new(),
         arriving_volumes: Vec::new(),
+        updated_archives: Vec::new(),
+        is_job: false,
         volume_lives: Default::default(),
         addresses: Vec::new(),
         units: row.units.iter().map(|unit| format!("{}={}", unit.kind, unit.id)).collect(),

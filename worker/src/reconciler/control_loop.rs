@@ -273,6 +273,8 @@ impl Reconciler {
             addresses: assignment.addresses.clone(),
             required_data: assignment.required_data.clone(),
             arriving_volumes: assignment.arriving_volumes.clone(),
+            updated_archives: assignment.updated_archives.clone(),
+            is_job: assignment.is_job,
             volume_lives: assignment.volume_lives.clone(),
             secret_env: Vec::new(),
             outgoing_address: None,

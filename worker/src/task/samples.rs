@@ -48,6 +48,8 @@ pub fn request(task: u64, spec: ServiceSpec) -> StartRequest {
         addresses: Vec::new(),
         required_data: Vec::new(),
         arriving_volumes: Vec::new(),
+        updated_archives: Vec::new(),
+        is_job: false,
         volume_lives: Default::default(),
         secret_env: Vec::new(),
         outgoing_address: None,

@@ -38,6 +38,10 @@ pub struct StartRequest {
     pub required_data: Vec<goat_proto::v1::RequiredData>,
     /// The volumes that a transfer has yet to bring to this node. See [`Self::is_trial`].
     pub arriving_volumes: Vec<String>,
+    /// The targets of the archives that an update has changed since the slot's last start. None in a rollback.
+    pub updated_archives: Vec<String>,
+    /// Whether the task belongs to a job, which its spec does not say.
+    pub is_job: bool,
     /// The lives of the task's volumes, by their names.
     pub volume_lives: std::collections::HashMap<String, String>,
     /// The variables whose values are secrets. A stage of the start adds them.

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use goat_core::model::FileKind;
 use goat_core::model::file::{MAX_UNPACKED_BYTES, SENT_FILES_LIST};
-use goat_proto::v1::{ArchivePart, CopyFromRequest};
+use goat_core::model::{FileKind, ServiceSpec};
+use goat_proto::v1::{ArchivePart, CopyFromRequest, GetTaskRequest};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::client::{Client, TaskOperationsClient};
+use crate::client::{Client, Control, TaskOperationsClient};
 use crate::cmd::exec::find_task;
 use crate::cmd::file;
 use crate::command_context::CommandContext;
@@ -28,7 +28,8 @@ struct List {
     #[serde(skip)]
     hashes: BTreeMap<PathBuf, String>,
     sent: BTreeMap<PathBuf, Listed>,
-    history: Vec<PastMerge>,
+    /// The paths that the last merges have set aside, each with its new place.
+    kept: BTreeMap<PathBuf, PathBuf>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -42,16 +43,11 @@ struct ListedAccess {
     mode: u32,
 }
 
-#[derive(Debug, Deserialize)]
-struct PastMerge {
-    kept: BTreeMap<PathBuf, PathBuf>,
-}
-
 impl List {
-    async fn fetch(client: &Client, directory: &SentDirectory) -> Option<Self> {
-        let task = format!("{}.1", directory.service);
+    async fn fetch(client: &Client, service: &str, target: &str) -> Option<Self> {
+        let task = format!("{service}.1");
         find_task(client, &task).await.ok()?;
-        let request = CopyFromRequest { task, path: format!("{}/{SENT_FILES_LIST}", directory.target) };
+        let request = CopyFromRequest { task, path: format!("{target}/{SENT_FILES_LIST}") };
         let mut archive = Vec::new();
         let store = |part: ArchivePart| {
             archive.extend_from_slice(&part.data);
@@ -89,9 +85,33 @@ impl List {
         }
         (listed.mode != mode && !file.is_link).then(|| format!("{name} (mode {mode:o})"))
     }
+}
 
-    fn kept(&self) -> impl Iterator<Item = (&PathBuf, &PathBuf)> {
-        self.history.iter().flat_map(|merge| &merge.kept)
+fn warn_about_kept(service: &str, target: &str, path: &Path, place: &Path) {
+    let (path, place) = (path.display(), place.display());
+    let text = format!(
+        "warning: {service} had changed {target}/{path}, too; the project's version has replaced it. To get the \
+         task's: goatctl cp {service}.1:{target}/{place} ."
+    );
+    print_stderr(&text.replace(char::is_control, "?"));
+}
+
+/// Warns about the files of a restore or an import that those of the running revision have replaced.
+pub async fn report_displaced(client: &Client, volume: &str) {
+    let services = client.list_services(None).await.map(|reply| reply.services).unwrap_or_default();
+    for spec in services.iter().flat_map(|service| &service.spec) {
+        let has_seed = |target: &str| spec.files.iter().any(|file| file.is_archive && file.target == target);
+        for mount in spec.mounts.iter().filter(|mount| mount.source == volume && has_seed(&mount.target)) {
+            let request = GetTaskRequest { reference: format!("{}.1", spec.name), ..GetTaskRequest::default() };
+            let Ok(Some(task)) = client.unary(request, Control::get_task).await.map(|reply| reply.task) else {
+                continue;
+            };
+            let list = List::fetch(client, &spec.name, &mount.target).await.unwrap_or_default();
+            // The others were set aside before the backup.
+            for (path, place) in list.kept.iter().filter(|(_, place)| place.iter().any(|part| *part == *task.id)) {
+                warn_about_kept(&spec.name, &mount.target, path, place);
+            }
+        }
     }
 }
 
@@ -111,6 +131,24 @@ pub async fn keep_unchanged(context: &CommandContext, stack: &mut Stack) -> Resu
         }
     }
     Ok(())
+}
+
+/// Only the start of a writer merges files, so the services that read them may have to wait for it.
+fn warn_about_idle_writers(stack: &Stack, directory: &SentDirectory) {
+    let SentDirectory { path, volume, service, .. } = directory;
+    let specs = || stack.services.iter().map(|service| &service.spec);
+    let mounts =
+        |spec: &ServiceSpec, read_only| spec.mounts.iter().any(|it| it.source == *volume && it.read_only == read_only);
+    let is_scheduled = |spec: &ServiceSpec| spec.job.as_ref().is_some_and(|job| job.schedule.is_some());
+    if let Some(reader) = specs().find(|spec| mounts(spec, true))
+        && specs().filter(|spec| mounts(spec, false)).all(is_scheduled)
+    {
+        print_stderr(&format!(
+            "warning: {} gets the files of {path} only when {service}, which writes that directory, runs; after this command, \
+             run `goatctl job run {service}`",
+            reader.name
+        ));
+    }
 }
 
 /// The changes of one volume.
@@ -140,7 +178,12 @@ impl SentFiles {
             {
                 continue;
             }
-            let before = if directory.current.is_some() { List::fetch(client, directory).await } else { None };
+            warn_about_idle_writers(stack, directory);
+            let before = if directory.current.is_some() {
+                List::fetch(client, &directory.service, &directory.target).await
+            } else {
+                None
+            };
             let none = List::default();
             let list = before.as_ref().unwrap_or(&none);
             if let Some(doubt) = directory.doubt.as_ref().filter(|_| directory.current.is_some())
@@ -195,16 +238,12 @@ impl SentFiles {
     /// Warns about the conflicts that nodes have found only after the old tasks had stopped.
     pub async fn report_conflicts(&self, client: &Client) {
         for Change { directory, before, .. } in &self.changes {
-            let Some(before) = before else { continue };
-            let Some(after) = List::fetch(client, directory).await else { continue };
             let SentDirectory { service, target, .. } = directory;
-            for (path, place) in after.kept().filter(|kept| before.kept().all(|earlier| earlier != *kept)) {
-                let (path, place) = (path.display(), place.display());
-                let text = format!(
-                    "warning: {service} had changed {target}/{path}, too; the project's version has replaced it. To get the \
-                     task's: goatctl cp {service}.1:{target}/{place} ."
-                );
-                print_stderr(&text.replace(char::is_control, "?"));
+            let Some(after) = List::fetch(client, service, target).await else { continue };
+            for (path, place) in &after.kept {
+                if before.as_ref().is_none_or(|before| before.kept.get(path) != Some(place)) {
+                    warn_about_kept(service, target, path, place);
+                }
             }
             for (path, _) in
                 directory.files.iter().filter(|(path, file)| file.hash.is_some() && !after.has_content(path, file))

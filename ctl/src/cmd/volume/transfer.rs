@@ -8,6 +8,7 @@ use serde_json::json;
 
 use crate::cli::{ConvergeFlags, MoveArgs};
 use crate::client::{TransfersClient, new_request_id};
+use crate::cmd::apply::sent_files;
 use crate::cmd::service::wait_for_convergence;
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
@@ -72,6 +73,9 @@ pub(super) async fn follow(
     }
     let done = format!("{} was {}", transfer.volumes.join(", "), result_text(&transfer));
     let running = wait_for_services(context, &services_with_data(context, &transfer).await?, flags).await;
+    if [TransferKind::Restore, TransferKind::Import].iter().any(|kind| transfer.kind == kind.as_str()) {
+        sent_files::report_displaced(client, &transfer.volumes[0]).await;
+    }
     Ok((running.map_err(|failure| failure.with_hint(done))?, transfer))
 }
 

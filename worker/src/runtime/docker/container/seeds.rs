@@ -6,7 +6,7 @@
 //! | the first task of a slot with these files starts | they are [merged](merge); a conflict keeps both versions |
 //! | any later task of that slot starts | none |
 //! | a step of `pre_start` ends | its merge is undone: the running tasks have an earlier revision |
-//! | another task that runs once fails, next to a writer | the same |
+//! | another task that runs once ends, next to a service that writes the volume | the same |
 //! | a task starts after a merge that was interrupted | that merge is undone first |
 //!
 //! The volume itself has the [list](list) of what was merged, so that it is also right after a move or a restore.
@@ -132,7 +132,7 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
 /// Merges the files that the task's slot has not had before.
 pub(crate) async fn fill(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
     let targets = targets(request);
-    let runs_once = request.spec.job.is_some() || request.spec.restart.condition == RestartCondition::No;
+    let runs_once = request.is_job || request.spec.restart.condition == RestartCondition::No;
     if runs_once && let Some(first) = targets.first() {
         let loans = Loans { locations: targets.iter().map(|target| target.location.clone()).collect() };
         let data = serde_json::to_vec(&loans).map_err(|error| first.failed(error))?;
@@ -197,11 +197,7 @@ async fn settle_one(access: &VolumeAccess<'_>, own: &TaskMeta, state: TaskState)
     if borrowers.len() > 1 {
         return directory.leave_loan(own.task).await;
     }
-    let is_undone = match (owner_of_step(&own.service).is_some(), state) {
-        // A later step may still fail, and the owner merges for itself. But the owner needs what the step has done to the files.
-        (true, TaskState::Complete) => !directory.has_changed_since_merge().await?,
-        (true, _) => true,
-        (false, state) => state == TaskState::Failed,
-    };
+    // The service merges for itself, and its update may fail or have been rolled back. But it needs what a borrower has done to the files.
+    let is_undone = state != TaskState::Complete || !directory.has_changed_since_merge().await?;
     if is_undone { directory.undo(own.task).await } else { directory.commit().await }
 }

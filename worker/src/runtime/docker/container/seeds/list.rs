@@ -129,6 +129,8 @@ pub(super) struct Seed {
     /// The directory itself, with an empty path, and its contents. Parents come before their children.
     pub entries: Vec<Entry>,
     pub intent: Intent,
+    /// Whether an update brings them in place of other files. They may equal earlier ones, and still take nothing back.
+    pub is_update: bool,
     pub revision: Revision,
     pub service: String,
     /// The service's name and the task's slot.
@@ -169,6 +171,7 @@ impl Seed {
             revision: Revision::new(Some(name), &hashes_of(&nodes_of(&entries))),
             entries,
             intent,
+            is_update: request.updated_archives.contains(&file.target),
             service: request.meta.service.clone(),
             slot: format!("{}.{}", request.meta.service, request.meta.slot),
             service_id: request.meta.service_id.to_string(),
@@ -237,6 +240,9 @@ pub(super) struct List {
     /// The oldest first.
     history: Vec<PastMerge>,
     pub open: Option<OpenMerge>,
+    /// The paths that the merges of this revision have set aside, each with its new place. goatctl reports them.
+    #[serde(default)]
+    kept: BTreeMap<PathBuf, PathBuf>,
 }
 
 impl List {
@@ -281,7 +287,7 @@ impl List {
 
     /// Returns the place in the history to which the seed's slot goes back, if it does.
     fn return_point(&self, seed: &Seed) -> Option<usize> {
-        self.last_of_slot(seed).filter(|_| self.revision != seed.revision)?;
+        self.last_of_slot(seed).filter(|_| self.revision != seed.revision && !seed.is_update)?;
         self.history.iter().rposition(|merge| seed.is(&merge.from))
     }
 
@@ -295,6 +301,10 @@ impl List {
     /// Returns the list after a merge of the seed.
     pub(super) fn after(&self, seed: &Seed, outcome: &Outcome) -> Self {
         let mut next = Self { revision: seed.revision.clone(), open: None, ..self.clone() };
+        if self.revision != seed.revision {
+            next.kept.clear();
+        }
+        next.kept.extend(outcome.kept.clone());
         next.sent.values_mut().for_each(|node| node.is_retired = true);
         next.sent.retain(|path, _| !outcome.deleted.contains(path));
         for (path, node) in nodes_of(&seed.entries) {

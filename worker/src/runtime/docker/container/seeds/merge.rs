@@ -17,6 +17,8 @@ use super::list::{Access, Intent, List, Node, Nodes, Outcome, Seed};
 use crate::runtime::docker::container::volume_access::is_inside;
 use crate::task::archive::Entry;
 
+static NOTHING_SENT: Nodes = Nodes::new();
+
 /// The part of a volume that was read.
 #[derive(Debug, Default)]
 pub(super) struct Found {
@@ -36,7 +38,7 @@ impl Found {
 /// The input of a merge.
 #[derive(Debug)]
 pub(super) struct Merge<'a> {
-    /// `None` if the volume has no list. Then it has only the program's data, and no file is replaced.
+    /// `None` if the volume has no list, and no update brings the files. Then it has the program's data, and no file is replaced.
     pub sent: Option<&'a Nodes>,
     /// Parents come before their children.
     pub wanted: &'a [Entry],
@@ -73,7 +75,11 @@ impl<'a> Merge<'a> {
     pub(super) fn of_seed(list: Option<&'a List>, seed: &'a Seed, has_writers: bool, kept_dir: PathBuf) -> Self {
         let taken_back = list.and_then(|list| list.taken_back(seed));
         Self {
-            sent: list.map(|list| &list.sent).filter(|sent| !sent.is_empty()),
+            // The program may have deleted the list. An update then keeps each differing file as the program's version.
+            sent: list
+                .map(|list| &list.sent)
+                .filter(|sent| !sent.is_empty())
+                .or(seed.is_update.then_some(&NOTHING_SENT)),
             wanted: &seed.entries,
             // The modes that a later revision has set go back, too.
             intent: if taken_back.is_some() && seed.intent == Intent::Contents { Intent::Modes } else { seed.intent },
