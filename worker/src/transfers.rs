@@ -10,6 +10,7 @@
 mod backup;
 mod commands;
 mod error;
+mod image_volumes;
 mod import;
 mod job;
 mod output;

@@ -120,6 +120,9 @@ pub struct Transfer {
     /// Of a backup: whether a user has said that the data is right, although it has started empty or has shrunk.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_confirmed: bool,
+    /// Of a backup: whether a user has made it next to those of a schedule.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_extra: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

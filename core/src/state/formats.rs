@@ -98,7 +98,8 @@ impl Versioned for TransferWork {
 
 impl Versioned for Transfer {
     fn format(&self) -> u8 {
-        let has_later_field = !self.successors.is_empty() || self.is_confirmed || self.progress.has_results();
+        let has_later_field =
+            !self.successors.is_empty() || self.is_confirmed || self.is_extra || self.progress.has_results();
         if has_later_field { LIVES_FORMAT } else { self.work.format() }
     }
 }

@@ -23,6 +23,8 @@ pub struct StoredBackup {
     pub is_dump: bool,
     pub size_bytes: Option<u64>,
     pub is_confirmed: bool,
+    /// Whether a user has made it next to those of a schedule.
+    pub is_extra: bool,
 }
 
 /// The backups of one volume, oldest first.
@@ -68,7 +70,7 @@ impl Catalogue {
     }
 
     /// Returns the backups that the retention deletes after a new one, with the rules of `restic forget`. They are all of its life and
-    /// its cluster.
+    /// its cluster. An extra backup takes the place of no scheduled one: users make it when they suspect their data.
     pub fn expired(&self, new: &StoredBackup, retention: Retention) -> Vec<&StoredBackup> {
         // A small backup displaces none.
         if retention == Retention::default() || self.larger_before(new).is_some() {
@@ -76,6 +78,7 @@ impl Catalogue {
         }
         let own = || self.0.iter().rev().filter(|other| other.life == new.life && other.cluster == new.cluster);
         let mut rules = Rule::all(retention);
+        let mut rules_of_schedule = Rule::all(retention);
         let mut expired = Vec::new();
         // Small backups stay as long as an older good one does.
         let mut newer_small = Vec::new();
@@ -84,7 +87,8 @@ impl Catalogue {
                 newer_small.push(backup);
                 continue;
             }
-            let keeping_rules = rules.iter_mut().map(|rule| rule.keeps(backup)).filter(|keeps| *keeps).count();
+            let applying = rules.iter_mut().chain(rules_of_schedule.iter_mut().filter(|_| !backup.is_extra));
+            let keeping_rules = applying.map(|rule| rule.keeps(backup)).filter(|keeps| *keeps).count();
             // The new backup may be listed as an old one, if its node has a wrong clock.
             if keeping_rules > 0 || backup.id == new.id {
                 newer_small.clear();

@@ -2,7 +2,9 @@
 //! do, and what follows from its report.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
+use super::node_data::unmounted_image_volumes;
 use crate::codec::LIVES_FORMAT;
 use crate::model::backup::BackupMethod;
 use crate::model::transfer::{
@@ -319,6 +321,23 @@ fn check_anonymous_volumes(state: &State, row: &Transfer) -> Result<(), String> 
         "{} would lose its anonymous volume at {:?}; give that volume a name{other_method}",
         spec.name, mount.target
     ))
+}
+
+/// Returns the paths of volumes that only images declare, if a transfer would lose files in them, or seem to copy those.
+pub fn endangered_image_volumes(state: &State, row: &Transfer) -> BTreeSet<String> {
+    if row.phase != TransferPhase::Preparing || command_task(state, row).is_some() {
+        return BTreeSet::new();
+    }
+    let mut paths = BTreeSet::new();
+    for task in state.tasks_mounting(&row.volumes) {
+        let mounts = state.spec_of(task).into_iter().flat_map(|spec| &spec.mounts);
+        let targets: Vec<&str> = mounts.map(|mount| mount.target.as_str()).collect();
+        let is_below_mount = |path: &str| targets.iter().any(|target| Path::new(path).starts_with(target));
+        let endangered =
+            unmounted_image_volumes(state, task).filter(|path| row.work.stops_tasks() || is_below_mount(path));
+        paths.extend(endangered.map(str::to_owned));
+    }
+    paths
 }
 
 /// Returns a backup to the same store that comes first. restic needs a repository for itself while it deletes backups.

@@ -1,6 +1,6 @@
 //! Access to the files of named volumes, for their transfers.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 
 use goat_core::model::{ClusterId, LifeId, TaskId, TransferId};
@@ -19,7 +19,7 @@ pub struct LocalVolume {
 }
 
 /// A running container that mounts a volume.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct VolumeUser {
     pub container_id: String,
     pub name: String,
@@ -27,6 +27,10 @@ pub struct VolumeUser {
     pub task: Option<TaskId>,
     pub can_write: bool,
     pub is_paused: bool,
+    /// Unix time.
+    pub created_at_s: i64,
+    /// The names of all its volumes, by their targets.
+    pub volumes: BTreeMap<String, String>,
 }
 
 #[async_trait::async_trait]

@@ -16,7 +16,7 @@ use super::restic::process::{Process, is_locked};
 use super::restic::snapshot::{Origin, catalogue};
 use super::restic::{BackupStatus, Restic};
 use super::spool::Spool;
-use super::{pauses, retention};
+use super::{image_volumes, pauses, retention};
 
 /// Time without progress after which a backup is given up: while tasks are stopped or paused, and during a dump.
 const HOLD_STALL: Duration = Duration::from_secs(120);
@@ -39,6 +39,8 @@ pub(super) async fn run(
         method: &method,
         life: life.unwrap_or(LifeId::ADOPTED),
         transfer: job.id,
+        started_at_ms: backup.started_at_ms,
+        is_extra: backup.is_extra,
         // Managers that know no lives cannot pass on a confirmation, so none is needed.
         is_confirmed: backup.is_confirmed || life.is_none(),
     };
@@ -48,6 +50,7 @@ pub(super) async fn run(
             if !matches!(method, BackupMethod::Dump { .. }) {
                 job.machine.volume(name).await?;
                 job.machine.check_no_foreign_writer(name).await?;
+                image_volumes::check(job.machine, order, name).await?;
             }
             job.note("opening the store");
             restic.open(backup.may_create).await?;

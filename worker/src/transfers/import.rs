@@ -70,7 +70,7 @@ pub(super) async fn run(
         return staged.commit(job, order, name, HashMap::new()).await;
     }
     job.machine.fetch_images(order).await?;
-    staging::pin_present(job, name).await
+    staging::pin_present(job, order, name).await
 }
 
 async fn receive(job: &Job<'_>, archive: DuplexStream, dir: &Path) -> Result<(), Error> {

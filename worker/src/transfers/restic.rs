@@ -6,6 +6,8 @@
 //! | `goat`, `cluster=ID`, `method=METHOD` | on every backup |
 //! | `life=ID` | the life of the volume; without it, the adopted one |
 //! | `transfer=ID` | the transfer that has made it |
+//! | `at=MS` | the start of that transfer by the replicated clock, which orders the backups |
+//! | `extra` | a user has made it next to those of a schedule |
 //! | `confirmed` | a user has said that its data is right |
 //! | `bytes=N` | its size, added afterwards if restic does not record one, as before 0.17 |
 //!

@@ -13,7 +13,7 @@ use tokio::io::AsyncWriteExt;
 
 use super::job::{Error, Job, blocking, life_of, log_step};
 use super::output::ErrorOutput;
-use super::restic::snapshot::catalogue;
+use super::restic::snapshot::{Snapshot, catalogue};
 use super::restic::{DUMP_FILE, Restic};
 use super::staging::{self, Staged};
 
@@ -39,6 +39,7 @@ pub(super) async fn run(
         restic.open(false).await?;
         let mut snapshots = restic.snapshots(&restore.volume).await?;
         if restore.snapshot.is_empty() {
+            check_last_is_listed(restore, &snapshots)?;
             restic.measure(&mut snapshots).await;
         }
         let wanted = Wanted {
@@ -73,8 +74,20 @@ pub(super) async fn run(
         TransferPhase::Copying if is_load => load(job, order, &staged.dir).await,
         TransferPhase::Copying => staged.commit(job, order, name, HashMap::new()).await,
         _ if is_load => Ok(()),
-        _ => staging::pin_present(job, name).await,
+        _ => staging::pin_present(job, order, name).await,
     }
+}
+
+/// restic leaves a damaged backup out of its list, and the one before it would pass for the newest.
+fn check_last_is_listed(restore: &RestoreOrder, snapshots: &[Snapshot]) -> Result<(), Error> {
+    let RestoreOrder { volume, last_snapshot, last_at_ms, .. } = restore;
+    if snapshots.is_empty() || snapshots.iter().any(|it| it.is_at_least(last_snapshot, *last_at_ms)) {
+        return Ok(());
+    }
+    Err(Error::permanent(format!(
+        "the last backup of {volume}, {last_snapshot:.8}, is missing or damaged in the store; `goatctl volume backups {volume}` \
+         lists the older ones, and --backup ID restores one"
+    )))
 }
 
 async fn download(job: &Job<'_>, restic: &Restic<'_>, backup: &StoredBackup, dir: &Path) -> Result<(), Error> {

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
+use super::image_volumes;
 use super::job::{Error, Machine, Orders};
 
 /// The size at which a request, or a part of an answer, is sent.
@@ -110,8 +111,14 @@ impl Source {
         machine.check_no_foreign_writer(name).await.map_err(status)?;
         if selection.is_final {
             machine.check_unwritten(name).await.map_err(status)?;
+        } else if let Some(order) = self.order_of(selection) {
+            image_volumes::check(machine, &order, name).await.map_err(status)?;
         }
         Ok((Tree::open(&dir).map_err(status)?, volume.labels))
+    }
+
+    fn order_of(&self, selection: &VolumeSelection) -> Option<goat_proto::v1::TransferOrder> {
+        self.orders.borrow().as_ref()?.get(&selection.transfer_id.parse().ok()?).cloned()
     }
 
     /// Protects a volume from its first pass on, which comes before its tasks stop.

@@ -20,6 +20,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
+use super::image_volumes;
 use super::job::{Error, Job, Machine, blocking, dir_of, log_step, mebibytes};
 use crate::persistence::durable;
 use crate::runtime::LocalVolume;
@@ -86,8 +87,9 @@ pub(super) async fn check_replaceable(job: &Job<'_>, order: &TransferOrder, name
 }
 
 /// Protects the files that a transfer will replace, since its tasks get them back if it fails.
-pub(super) async fn pin_present(job: &Job<'_>, name: &str) -> Result<(), Error> {
+pub(super) async fn pin_present(job: &Job<'_>, order: &TransferOrder, name: &str) -> Result<(), Error> {
     if job.machine.volumes().find_volume(name).await?.is_some() {
+        image_volumes::check(job.machine, order, name).await?;
         job.machine.pin(name, job.id).await;
     }
     Ok(())

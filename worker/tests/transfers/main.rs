@@ -161,8 +161,7 @@ fn staged_files_that_are_lost_do_not_count_as_exchanged() {
 #[test]
 fn a_container_that_starts_after_the_exchange_does_not_fail_a_restore() {
     let scenario = crash_after_exchange(Kind::Restore);
-    let user =
-        VolumeUser { container_id: "c".into(), name: "shell".into(), task: None, can_write: true, is_paused: false };
+    let user = VolumeUser { container_id: "c".into(), name: "shell".into(), can_write: true, ..VolumeUser::default() };
     scenario.target.runtime.users.lock().push(user);
     assert_eq!(scenario.run(Crash::Never).result, Some(Ok(())));
     assert_complete(&scenario);

@@ -154,6 +154,6 @@ impl Scenario {
         // The script `restic` next to this file comes first.
         let path = format!("PATH={}/tests/transfers:/usr/bin:/bin", env!("CARGO_MANIFEST_DIR"));
         let store = format!("RESTIC_REPOSITORY={}", self.source.dir.path().display());
-        RestoreOrder { environment: vec![path, store], volume: "db".into(), snapshot: String::new() }
+        RestoreOrder { environment: vec![path, store], volume: "db".into(), ..RestoreOrder::default() }
     }
 }

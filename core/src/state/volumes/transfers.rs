@@ -39,7 +39,7 @@ pub(in crate::state) fn change_transfers(apply: &mut Apply<'_>, change: &Transfe
     let in_phase = |id, phase| apply.state.transfers.active.get(id).filter(|row| row.phase == phase).cloned();
     match change {
         TransferChange::Start { id, volumes, node, work, is_confirmed } => {
-            start(apply, *id, volumes, *node, work, *is_confirmed)?
+            start(apply, *id, volumes, *node, work, Starter::User { is_confirmed: *is_confirmed })?
         }
         TransferChange::StartScheduled { id, volume, due_at_ms } => start_scheduled(apply, *id, volume, *due_at_ms),
         TransferChange::Cancel { id } => cancel(apply, *id)?,
@@ -65,20 +65,29 @@ pub(in crate::state) fn change_transfers(apply: &mut Apply<'_>, change: &Transfe
     Ok(Answer::Nothing)
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Starter {
+    User { is_confirmed: bool },
+    Schedule,
+}
+
 fn start(
     apply: &mut Apply<'_>,
     id: TransferId,
     volumes: &[String],
     node: NodeId,
     work: &TransferWork,
-    is_confirmed: bool,
+    starter: Starter,
 ) -> Result<(), Refusal> {
+    let is_confirmed = starter == Starter::User { is_confirmed: true };
     validate_transfer(volumes, work)?;
     if apply.state.transfer(id).is_some() {
         return Err(Refusal::Impossible { what: format!("the id {id} is taken; repeat the request with a new one") });
     }
     apply.state.check_transfer(volumes, node, work)?;
     apply.state.check_life(&volumes[0], node, work, is_confirmed)?;
+    let has_schedule = apply.state.backups_of(&volumes[0]).is_some_and(|known| known.settings.schedule.is_some());
+    let is_backup_by_hand = matches!(work, TransferWork::Backup(_)) && starter != Starter::Schedule;
     let row = Transfer {
         id,
         volumes: volumes.to_vec(),
@@ -91,6 +100,7 @@ fn start(
         error: None,
         successors: Vec::new(),
         is_confirmed,
+        is_extra: is_backup_by_hand && has_schedule && apply.state.format() >= LIVES_FORMAT,
     };
     write(apply, row);
     Ok(())
@@ -107,7 +117,7 @@ fn start_scheduled(apply: &mut Apply<'_>, id: TransferId, volume: &str, due_at_m
     backups::put(apply, VolumeBackups { scheduled_until_ms: due_at_ms, ..row });
     let work = TransferWork::Backup(Box::new(settings.clone()));
     let started = match apply.state.only_copy(volume) {
-        Ok(copy) => start(apply, id, &[volume.to_owned()], copy.node, &work, false),
+        Ok(copy) => start(apply, id, &[volume.to_owned()], copy.node, &work, Starter::Schedule),
         Err(refusal) => Err(refusal),
     };
     if let Err(refusal) = started {

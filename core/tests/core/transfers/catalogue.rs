@@ -17,6 +17,7 @@ fn backup(time: &str, size_bytes: u64) -> StoredBackup {
         is_dump: false,
         size_bytes: Some(size_bytes),
         is_confirmed: false,
+        is_extra: false,
     }
 }
 
@@ -83,4 +84,16 @@ fn the_new_backup_stays_although_its_clock_is_behind() {
     let new = backup("2020-01-01T01", 100);
     let catalogue = Catalogue(vec![new.clone(), backup("2027-01-01T01", 100)]);
     assert_eq!(catalogue.expired(&new, last(1)), Vec::<&StoredBackup>::new());
+}
+
+#[test]
+fn a_backup_by_hand_displaces_none_of_the_schedule() {
+    let extra = |time| StoredBackup { is_extra: true, ..backup(time, 100) };
+    let mut backups = vec![backup("2027-01-01T03", 100), extra("2027-01-01T10"), extra("2027-01-01T11")];
+    let two_days = Retention { daily: 2, ..Retention::default() };
+    assert_eq!(kept(&backups, two_days), ["2027-01-01T03", "2027-01-01T11"]);
+    backups.push(backup("2027-01-02T03", 100));
+    assert_eq!(kept(&backups, two_days), ["2027-01-01T03", "2027-01-01T11", "2027-01-02T03"]);
+    backups.push(backup("2027-01-03T03", 100));
+    assert_eq!(kept(&backups, two_days), ["2027-01-02T03", "2027-01-03T03"]);
 }

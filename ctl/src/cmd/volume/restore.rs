@@ -124,6 +124,7 @@ fn check_dump(backups: &[Backup], lost: &Volume, id: &str) -> Result<(), Failure
         is_dump: it.method == DUMP_METHOD,
         size_bytes: it.size_bytes,
         is_confirmed: !it.is_small,
+        is_extra: false,
     };
     let wanted = Wanted { volume: &lost.name, id, cluster: "", life: lost.life.parse().ok(), is_dump: true };
     Catalogue(backups.iter().map(stored).collect()).choose(wanted).map(drop).map_err(Failure::failed)

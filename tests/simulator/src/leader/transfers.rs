@@ -65,6 +65,7 @@ fn back_up(world: &mut World, row: &Transfer, settings: &BackupSettings) -> Phas
         is_dump: false,
         size_bytes: None,
         is_confirmed: row.is_confirmed || life.is_none(),
+        is_extra: row.is_extra,
     };
     if row.phase == TransferPhase::Finishing {
         invariants::backups::apply_retention(world, name, &new.id, settings.retention);

@@ -82,14 +82,16 @@ impl VolumeData for DockerRuntime {
     async fn users_of(&self, name: &str) -> Result<Vec<VolumeUser>, Error> {
         let user = |container: ContainerSummary| {
             let own = container.labels.filter(|labels| labels::read_node(labels) == Some(self.node));
-            let mut mounts = container.mounts.into_iter().flatten().filter(|mount| mount.name.as_deref() == Some(name));
+            let mounts = container.mounts.unwrap_or_default();
             let names = container.names.unwrap_or_default();
             VolumeUser {
                 container_id: container.id.unwrap_or_default(),
                 name: names.first().map_or("", |name| name.trim_start_matches('/')).to_owned(),
                 task: own.as_ref().and_then(labels::read_task),
-                can_write: mounts.any(|mount| mount.rw != Some(false)),
+                can_write: mounts.iter().any(|mount| mount.name.as_deref() == Some(name) && mount.rw != Some(false)),
                 is_paused: container.state == Some(ContainerSummaryStateEnum::PAUSED),
+                created_at_s: container.created.unwrap_or(0),
+                volumes: mounts.into_iter().filter_map(|mount| mount.destination.zip(mount.name)).collect(),
             }
         };
         Ok(volumes::containers_with(self, name, &["running", "paused", "restarting"])

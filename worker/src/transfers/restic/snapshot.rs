@@ -14,11 +14,16 @@ const CLUSTER_TAG: &str = "cluster=";
 const METHOD_TAG: &str = "method=";
 const LIFE_TAG: &str = "life=";
 const TRANSFER_TAG: &str = "transfer=";
+const TIME_TAG: &str = "at=";
 const CONFIRMED_TAG: &str = "confirmed";
+const EXTRA_TAG: &str = "extra";
 
 #[derive(Debug, Deserialize)]
 pub(in crate::transfers) struct Snapshot {
     pub id: String,
+    /// Its id before its tags were changed.
+    #[serde(default)]
+    original: String,
     time: String,
     #[serde(default)]
     tags: Vec<String>,
@@ -41,24 +46,44 @@ pub(in crate::transfers) struct Origin<'a> {
     pub method: &'a str,
     pub life: LifeId,
     pub transfer: TransferId,
+    /// By the replicated clock; 0 if the leader is too old to send it.
+    pub started_at_ms: u64,
     pub is_confirmed: bool,
+    pub is_extra: bool,
 }
 
 impl Origin<'_> {
     pub fn tags(&self) -> String {
-        let Self { cluster, method, life, transfer, is_confirmed } = self;
-        let tags =
-            format!("{TAG},{CLUSTER_TAG}{cluster},{METHOD_TAG}{method},{LIFE_TAG}{life},{TRANSFER_TAG}{transfer}");
-        if *is_confirmed { format!("{tags},{CONFIRMED_TAG}") } else { tags }
+        let Self { cluster, method, life, transfer, started_at_ms, is_confirmed, is_extra } = self;
+        let mut tags = vec![format!(
+            "{TAG},{CLUSTER_TAG}{cluster},{METHOD_TAG}{method},{LIFE_TAG}{life},{TRANSFER_TAG}{transfer}"
+        )];
+        tags.extend((*started_at_ms > 0).then(|| format!("{TIME_TAG}{started_at_ms}")));
+        tags.extend(is_confirmed.then(|| CONFIRMED_TAG.into()));
+        tags.extend(is_extra.then(|| EXTRA_TAG.into()));
+        tags.join(",")
     }
 }
 
 impl Snapshot {
+    /// Returns the backups of a list, oldest first.
     pub(super) fn parse(list: &str) -> Result<Vec<Self>, Error> {
         let parsed: Result<Option<Vec<Self>>, _> = serde_json::from_str(list);
-        parsed
-            .map(Option::unwrap_or_default)
-            .map_err(|error| Error::permanent(format!("restic's list of backups: {error}")))
+        let parsed = parsed.map_err(|error| Error::permanent(format!("restic's list of backups: {error}")))?;
+        let mut snapshots = parsed.unwrap_or_default();
+        snapshots.sort_by_key(Self::at_ms);
+        Ok(snapshots)
+    }
+
+    /// restic's time is that of the node. One backup from a clock that was ahead would stay the newest.
+    fn at_ms(&self) -> u64 {
+        let of_node = || self.time.parse::<jiff::Timestamp>().ok()?.as_millisecond().try_into().ok();
+        self.value(TIME_TAG).parse().ok().or_else(of_node).unwrap_or(0)
+    }
+
+    /// Whether this is the backup with that beginning of an id and that time, or a later one.
+    pub fn is_at_least(&self, id: &str, at_ms: u64) -> bool {
+        self.id.starts_with(id) || self.original.starts_with(id) || self.at_ms() > at_ms
     }
 
     fn value(&self, key: &str) -> &str {
@@ -86,6 +111,7 @@ impl Snapshot {
             is_dump: self.value(METHOD_TAG) == DUMP_METHOD,
             size_bytes: self.size_bytes(),
             is_confirmed: self.tags.iter().any(|tag| tag == CONFIRMED_TAG),
+            is_extra: self.tags.iter().any(|tag| tag == EXTRA_TAG),
         }
     }
 }

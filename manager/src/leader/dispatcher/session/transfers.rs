@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use goat_core::codec::LIVES_FORMAT;
-use goat_core::model::transfer::{Transfer, TransferPhase, TransferWork};
+use goat_core::model::backup::VolumeBackups;
+use goat_core::model::transfer::{BackupReference, Transfer, TransferPhase, TransferWork};
 use goat_core::model::{LifeId, NodeId, PullPolicy, Volume};
 use goat_core::state::State;
 use goat_core::state::command::Action;
 use goat_core::volumes::transfers::{
-    TransferReport, command_task, is_being_read, plan_report, slots_moving, transfers_of,
+    TransferReport, command_task, endangered_image_volumes, is_being_read, plan_report, slots_moving, transfers_of,
 };
 use goat_proto::convert::WireEnum;
 use goat_proto::v1::transfer_order::Work;
@@ -76,6 +77,10 @@ fn images(state: &State, row: &Transfer) -> BTreeMap<String, (String, PullPolicy
     slots.into_iter().map(|(_, spec)| (spec.image_reference().into_owned(), (spec.image.clone(), spec.pull))).collect()
 }
 
+fn backups_in_store<'a>(state: &'a State, backup: &BackupReference) -> Option<&'a VolumeBackups> {
+    state.backups_of(&backup.volume).filter(|known| known.settings.store.repository == backup.store.repository)
+}
+
 /// Returns the life that each volume of a transfer has, will have after an import, or should get back by a restore.
 fn lives<'a>(state: &'a State, row: &'a Transfer) -> impl Iterator<Item = (&'a String, LifeId)> {
     let present = |name: &str| state.only_copy(name).ok().map(Volume::life);
@@ -84,9 +89,7 @@ fn lives<'a>(state: &'a State, row: &'a Transfer) -> impl Iterator<Item = (&'a S
         TransferWork::Import { .. } => Some(state.life_after_import(row)),
         // After an empty start, the backups know better than the volume.
         TransferWork::Restore { backup, .. } | TransferWork::Load { backup, .. } => {
-            let known = state.backups_of(&backup.volume);
-            let of_store = known.filter(|known| known.settings.store.repository == backup.store.repository);
-            of_store.and_then(|known| known.saved_life()).or_else(|| present(&backup.volume))
+            backups_in_store(state, backup).and_then(|known| known.saved_life()).or_else(|| present(&backup.volume))
         }
     };
     row.volumes.iter().filter(|_| state.format() >= LIVES_FORMAT).filter_map(move |name| Some((name, life(name)?)))
@@ -97,6 +100,7 @@ fn order(group: &Group, node: NodeId, row: &Transfer) -> v1::TransferOrder {
         id: row.id.to_string(),
         phase: row.phase.wire_name().into(),
         volumes: row.volumes.clone(),
+        image_volumes: endangered_image_volumes(&group.view().read(), row).into_iter().collect(),
         ..v1::TransferOrder::default()
     };
     if row.node != node {
@@ -149,6 +153,8 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
                 may_create,
                 is_confirmed: row.is_confirmed,
                 is_store_read,
+                started_at_ms: row.started_at_ms,
+                is_extra: row.is_extra,
             })
         }
         TransferWork::Restore { backup, .. } | TransferWork::Load { backup, .. } => {
@@ -156,10 +162,13 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
             if let TransferWork::Load { command, .. } = &row.work {
                 order.command.clone_from(command);
             }
+            let last = backups_in_store(&state, backup).and_then(|known| known.last.as_ref());
             Work::Restore(v1::RestoreOrder {
                 environment,
                 volume: backup.volume.clone(),
                 snapshot: backup.snapshot.clone(),
+                last_snapshot: last.map(|last| last.snapshot.clone()).unwrap_or_default(),
+                last_at_ms: last.map_or(0, |last| last.at_ms),
             })
         }
     });

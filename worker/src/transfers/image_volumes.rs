@@ -1,0 +1,46 @@
+//! Volumes that only an image declares. The next task gets new ones, and no backup has them. Many stay unused, such as that for
+//! MongoDB's configuration, so only those in which a task has written keep a transfer from starting.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use goat_proto::v1::TransferOrder;
+
+use super::job::{Error, Machine, blocking};
+
+/// Fails if a container with the volume has written a file at one of the order's paths.
+pub(super) async fn check(machine: &Machine, order: &TransferOrder, name: &str) -> Result<(), Error> {
+    if order.image_volumes.is_empty() {
+        return Ok(());
+    }
+    for user in machine.volumes().users_of(name).await? {
+        for (target, volume) in user.volumes.iter().filter(|(target, _)| order.image_volumes.contains(target)) {
+            let (_, dir) = machine.volume(volume).await?;
+            let since_s = user.created_at_s;
+            if blocking(move || Ok(has_file_since(&dir, since_s))).await? {
+                return Err(Error::permanent(format!(
+                    "{} keeps files in {target:?}, which is not a part of {name}: only its image declares a volume there, and the \
+                     next task starts without them; save them with `goatctl cp`, and mount a named volume at exactly that path",
+                    user.name
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The files that Docker has copied from the image keep their earlier times.
+fn has_file_since(root: &Path, since_s: i64) -> bool {
+    let mut unread = vec![root.to_owned()];
+    while let Some(dir) = unread.pop() {
+        // The task may delete what is being read.
+        for entry in dir.read_dir().into_iter().flatten().flatten() {
+            match entry.metadata() {
+                Ok(found) if found.is_dir() => unread.push(entry.path()),
+                Ok(found) if found.is_file() && found.mtime() >= since_s => return true,
+                Ok(_) | Err(_) => {}
+            }
+        }
+    }
+    false
+}
