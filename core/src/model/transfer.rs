@@ -182,7 +182,7 @@ pub struct TransferProgress {
     pub note: String,
     /// restic's id of the backup that was written or read.
     pub snapshot: String,
-    /// The life of the backup that was read.
+    /// The life of the backup that was read, or the one that an import without files has begun.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<LifeId>,
     /// The end of the error output of the user's command.

@@ -1,9 +1,11 @@
 //! The phases of an import. A client sends a tar archive, whose files are complete in the staging volume before anything stops.
 
 use std::collections::HashMap;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
+use goat_core::model::LifeId;
 use goat_core::model::transfer::TransferPhase;
 use goat_proto::operations::END_OF_IMPORT;
 use goat_proto::v1::TransferOrder;
@@ -60,11 +62,17 @@ pub(super) async fn run(
         let upload = tokio::time::timeout(CLIENT_TIMEOUT, async { uploads.receiver.lock().await.recv().await }).await;
         let Upload { archive, result } = upload.ok().flatten().ok_or_else(silent_client)?;
         // The client sends its archive once, so no error is worth another attempt.
-        let received = receive(job, archive, &staged.dir).await.map_err(|error| error.text);
+        let received = receive(job, name, archive, &staged.dir).await.map_err(|error| error.text);
         let _ = result.send(received.clone());
         received.map_err(Error::permanent)?;
-        staged.set_complete(name, String::new(), life_of(order, name)).await?;
+        // An import without files is an empty start, whose backups must not displace the earlier ones.
+        let is_empty = staged.dir.read_dir()?.next().is_none();
+        let life = if is_empty { Some(LifeId::beginning_with(job.id.bits(), name)) } else { life_of(order, name) };
+        staged.set_complete(name, String::new(), life).await?;
         log_step(job.id, "mark");
+    }
+    if let Some(life) = staged.mark()?.and_then(|mark| mark.life) {
+        job.set_progress(|progress| progress.life = life.to_string());
     }
     if phase == TransferPhase::Copying {
         return staged.commit(job, order, name, HashMap::new()).await;
@@ -73,7 +81,8 @@ pub(super) async fn run(
     staging::pin_present(job, order, name).await
 }
 
-async fn receive(job: &Job<'_>, archive: DuplexStream, dir: &Path) -> Result<(), Error> {
+async fn receive(job: &Job<'_>, name: &str, archive: DuplexStream, dir: &Path) -> Result<(), Error> {
+    let replaced = job.machine.volumes().find_volume(name).await?.and_then(|volume| volume.dir);
     let root = dir.to_owned();
     let tree = blocking(move || {
         // An earlier agent may have left a part of the files.
@@ -81,6 +90,11 @@ async fn receive(job: &Job<'_>, archive: DuplexStream, dir: &Path) -> Result<(),
             std::fs::remove_dir_all(&root)?;
         }
         std::fs::create_dir(&root)?;
+        // An archive need not have an entry for its root, which the tasks must still be able to write.
+        if let Some(present) = replaced.map(|dir| dir.metadata()).transpose()? {
+            std::os::unix::fs::chown(&root, Some(present.uid()), Some(present.gid()))?;
+            std::fs::set_permissions(&root, present.permissions())?;
+        }
         Ok(Tree::open(&root)?)
     });
     let tree = tree.await?;

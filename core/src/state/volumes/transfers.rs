@@ -167,7 +167,7 @@ fn complete_phase(apply: &mut Apply<'_>, row: Transfer) {
         }
         (TransferPhase::Copying, TransferWork::Import { .. }) => {
             let name = &row.volumes[0];
-            let life = apply.state.life_after_import(&row);
+            let life = row.progress.life.unwrap_or_else(|| apply.state.life_after_import(&row));
             switch_node(apply, name, row.node);
             set_life(apply, name, row.node, life);
             TransferPhase::Done
@@ -205,7 +205,7 @@ fn set_life(apply: &mut Apply<'_>, name: &str, node: NodeId, life: LifeId) {
 }
 
 impl State {
-    /// An import continues the life of the volume that it replaces, or begins one.
+    /// An import with files continues the life of the volume that it replaces, or begins one.
     pub fn life_after_import(&self, row: &Transfer) -> LifeId {
         let name = &row.volumes[0];
         self.only_copy(name).map_or_else(|_| LifeId::beginning_with(row.id.bits(), name), Volume::life)

@@ -29,6 +29,14 @@ pub async fn export(
             .with_hint("name a directory or a file, or add a pipe"));
     }
     let is_archive = destination.extension().is_some_and(|extension| extension == "tar");
+    if destination
+        .extension()
+        .is_some_and(|it| ["gz", "tgz", "xz", "zst", "bz2", "zip"].iter().any(|known| it == *known))
+    {
+        return Err(Failure::usage(format!("{}: an export is not compressed", destination.display())).with_hint(
+            format!("name a file that ends with .tar, or run `goatctl volume export {name} - | gzip >FILE`"),
+        ));
+    }
     let is_empty_dir = destination.read_dir().is_ok_and(|mut entries| entries.next().is_none());
     if !is_stdout && destination.symlink_metadata().is_ok() && (is_archive || !is_empty_dir) {
         return Err(Failure::failed(format!("{} exists already", destination.display()))

@@ -23,6 +23,8 @@ use crate::exit::{Failure, print_stderr};
 const QUEUED_PARTS: usize = 16;
 /// The place of the word `ustar` in the first block of an archive.
 const MAGIC_AT: usize = 257;
+/// An archive ends with two blocks of zeros.
+const END_OF_ARCHIVE_BYTES: u64 = 1_024;
 
 enum Source {
     Directory { root: PathBuf, owner: Option<(u32, u32)> },
@@ -31,7 +33,7 @@ enum Source {
 
 pub async fn import(context: &CommandContext, args: VolumeImportArgs) -> Result<(), Failure> {
     let client = &context.client;
-    let source = Source::open(&args.source, args.owner)?;
+    let source = Source::open(&args.source, args.owner, args.force)?;
     let request = ImportVolumeRequest {
         request_id: new_request_id(),
         volume: args.name,
@@ -65,7 +67,11 @@ fn named(path: &Path) -> impl Fn(io::Error) -> io::Error {
 }
 
 impl Source {
-    fn open(path: &Path, owner: Option<(u32, u32)>) -> Result<Self, Failure> {
+    fn open(path: &Path, owner: Option<(u32, u32)>, replaces: bool) -> Result<Self, Failure> {
+        // An empty directory only empties a volume. Its owner and its mode would keep the tasks from writing.
+        if replaces && owner.is_none() && path.read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
+            return Ok(Self::Archive(Box::new(io::repeat(0).take(END_OF_ARCHIVE_BYTES))));
+        }
         if path.is_dir() {
             return Ok(Self::Directory { root: path.to_owned(), owner });
         }
@@ -110,7 +116,15 @@ fn copy_archive(input: impl Read, output: impl Write) -> io::Result<()> {
         return Err(io::Error::other("the archive is incomplete: it ends before its last block"));
     }
     read?;
-    io::copy(&mut copy, &mut io::sink()).map(drop)
+    // tar would ignore the rest without a word.
+    for byte in io::BufReader::new(copy).bytes() {
+        if byte? != 0 {
+            return Err(io::Error::other(
+                "there is data after the end of the archive; join archives with `tar --concatenate`",
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Writes all that is read.
@@ -212,6 +226,8 @@ mod tests {
         let mut copy = Vec::new();
         copy_archive(&whole[..], &mut copy).expect("it is complete");
         assert_eq!(copy, whole);
+        let error = copy_archive(&whole.repeat(2)[..], io::sink()).expect_err("there are two");
+        assert!(error.to_string().contains("after the end"), "{error}");
         for length in (256..=3_072).step_by(256) {
             let error = copy_archive(&whole[..length], io::sink()).expect_err("it is cut");
             assert!(error.to_string().contains("incomplete"), "{length}: {error}");
