@@ -30,6 +30,8 @@ pub const MAX_ACTIVE_TRANSFERS: usize = 64;
 pub const KEPT_TRANSFERS: usize = 64;
 /// Maximum length of a worker's text about a transfer.
 pub const MAX_TRANSFER_TEXT_BYTES: usize = 1_024;
+/// A part of the error about a dump or a load, in all releases. After the next colon, that error quotes the command's output.
+pub const COMMAND_FAILURE: &str = "command has ended with exit code ";
 
 named_enum! {
     /// The kind of a [`TransferWork`].

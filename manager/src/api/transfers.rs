@@ -2,7 +2,7 @@
 
 use goat_core::model::access::{Grant, HIDDEN};
 use goat_core::model::backup::{BackupSettings, BackupStore, VolumeBackups};
-use goat_core::model::transfer::{BackupReference, Transfer, TransferChange, TransferWork};
+use goat_core::model::transfer::{BackupReference, COMMAND_FAILURE, Transfer, TransferChange, TransferWork};
 use goat_core::model::validate::Invalid;
 use goat_core::model::validate::transfers::{
     validate_backup_settings, validate_store, validate_transfer, validate_volume_name,
@@ -93,11 +93,22 @@ fn describe(state: &State, row: &Transfer) -> v1::Transfer {
 /// The output of a dump or a load may quote rows of a database, which only admins may read.
 fn hide_output(rows: &mut [Transfer]) -> Result<(), Status> {
     if !requester::grant()?.has_stack(None) {
-        rows.iter_mut()
-            .filter(|row| !row.progress.output.is_empty())
-            .for_each(|row| row.progress.output = HIDDEN.into());
+        for row in rows.iter_mut() {
+            if !row.progress.output.is_empty() {
+                row.progress.output = HIDDEN.into();
+            }
+            row.error = row.error.as_deref().map(without_output);
+        }
     }
     Ok(())
+}
+
+/// Returns an error without the part in which it quotes the output of a command.
+pub(super) fn without_output(error: &str) -> String {
+    match error.split_once(COMMAND_FAILURE).and_then(|(start, rest)| Some((start, rest.split_once(": ")?.0))) {
+        Some((start, result)) => format!("{start}{COMMAND_FAILURE}{result}: {HIDDEN}"),
+        None => error.to_owned(),
+    }
 }
 
 fn describe_backups(state: &State, row: &VolumeBackups, now_ms: u64, grant: &Grant) -> v1::VolumeBackups {
@@ -109,6 +120,7 @@ fn describe_backups(state: &State, row: &VolumeBackups, now_ms: u64, grant: &Gra
             command.splice(1.., [HIDDEN.to_owned()]);
         }
     }
+    let error = row.failure.as_ref().map_or("", |failure| &failure.error);
     v1::VolumeBackups {
         volume: row.volume.clone(),
         settings: Some(settings),
@@ -116,7 +128,7 @@ fn describe_backups(state: &State, row: &VolumeBackups, now_ms: u64, grant: &Gra
         last_snapshot: row.last.as_ref().map(|last| last.snapshot.clone()).unwrap_or_default(),
         last_size_bytes: row.last.as_ref().map_or(0, |last| last.size_bytes),
         next_at_ms: row.next_at_ms().unwrap_or(0),
-        error: row.failure.as_ref().map(|failure| failure.error.clone()).unwrap_or_default(),
+        error: if is_hidden { without_output(error) } else { error.to_owned() },
         is_late: row.late_since_ms(now_ms).is_some(),
         life: row.saved_life().map(|life| life.to_string()).unwrap_or_default(),
         awaits_restore: state.awaits_restore(row),

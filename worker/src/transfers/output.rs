@@ -2,14 +2,19 @@
 //!
 //! An exit code of 0 proves little: psql goes on after errors, and a pipe in a shell has the code of its last program.
 
+use goat_core::model::transfer::COMMAND_FAILURE;
+
 use super::error::Error;
 
 /// The length of the end that is kept, and of the first report of an error.
 const MAX_TAIL_BYTES: usize = 700;
 const MAX_LINE_BYTES: usize = 200;
 /// Parts of a line, in lower case, with which programs report a failure.
-const FAILURES: [&str; 8] = [
+const FAILURES: [&str; 11] = [
     "error:",
+    "failed:",
+    ": error ",
+    ": couldn't execute",
     "fatal:",
     "panic:",
     "error near ",
@@ -45,7 +50,9 @@ fn reports_failure(line: &str) -> bool {
     let is_word = |(at, found): (usize, &str)| {
         found.starts_with(':') || !line[..at].ends_with(|c: char| c.is_alphanumeric() || matches!(c, '_' | '.' | '"'))
     };
-    line.starts_with("error ") || FAILURES.iter().any(|text| line.match_indices(text).any(is_word))
+    // A shell says so of a program in a pipe that has got SIGKILL, as for lack of memory.
+    let is_killed = line == "killed" || line.contains(" killed    ");
+    is_killed || line.starts_with("error ") || FAILURES.iter().any(|text| line.match_indices(text).any(is_word))
 }
 
 impl ErrorOutput {
@@ -83,17 +90,12 @@ impl ErrorOutput {
     pub fn check(&mut self, what: &str, code: i32) -> Result<(), Error> {
         self.end_line();
         if code != 0 {
-            return Err(Error::permanent(format!(
-                "the {what} command has ended with exit code {code}: {}",
-                self.text()
-            )));
+            return Err(Error::permanent(format!("the {what} {COMMAND_FAILURE}{code}: {}", self.text())));
         }
         let Some(first) = &self.first_failure else { return Ok(()) };
         let errors =
             if self.failures == 1 { "an error".into() } else { format!("{} errors, the first", self.failures) };
-        Err(Error::permanent(format!(
-            "the {what} command has ended with exit code 0, but has reported {errors}: {first}"
-        )))
+        Err(Error::permanent(format!("the {what} {COMMAND_FAILURE}0, but has reported {errors}: {first}")))
     }
 }
 
@@ -117,6 +119,10 @@ mod tests {
             "ERROR 1062 (23000) at line 7: Duplicate entry '1' for key 'PRIMARY'",
             "Parse error near line 3: table orders already exists",
             "sh: 1: pg_dump: not found",
+            "mysqldump: Error 2013: Lost connection to MySQL server during query when dumping table `t` at row: 1000",
+            "mysqldump: Couldn't execute 'show create table `v`': SHOW VIEW command denied",
+            "2027-01-01T03:00:00.000+0000\tFailed: error writing data for collection `a.b` to disk",
+            "Killed",
         ] {
             assert!(verdict(line).is_err_and(|text| text.ends_with(line)), "{line}");
         }

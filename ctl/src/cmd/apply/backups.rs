@@ -66,6 +66,7 @@ impl BackupChanges {
 
     pub async fn apply(&self, client: &Client) -> Result<(), Failure> {
         for (name, settings) in &self.0 {
+            settings.iter().for_each(|settings| backup::warn_about_pipe(name, &settings.dump_command));
             backup::set(client, name, settings.clone(), false).await?;
         }
         Ok(())

@@ -7,7 +7,7 @@ use goat_proto::v1::{
 };
 use serde_json::json;
 
-use super::{life_text, transfer};
+use super::{life_text, named, transfer};
 use crate::cli::{BackupArgs, StoreFlags};
 use crate::client::{Client, NodeOperationsClient, TransfersClient, new_request_id};
 use crate::cmd::file::report;
@@ -72,6 +72,10 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
         set(client, &name, None, false).await?;
         return report(context, &name, "has no settings for backups");
     }
+    // A schedule may come before its volume.
+    if known.method.is_empty() && args.schedule.is_none() {
+        named(client.list_volumes().await?, &name, None)?;
+    }
     let has_new_dump = args.dump.as_ref().is_some_and(|command| command.0 != known.dump_command);
     let (method, dump_command, dump_service) = match args.dump {
         Some(command) => (DUMP_METHOD.into(), command.0, args.service.unwrap_or(known.dump_service)),
@@ -107,6 +111,9 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
         stack: known.stack,
         store: Some(store),
     };
+    if has_new_dump {
+        warn_about_pipe(&name, &settings.dump_command);
+    }
     if args.schedule.is_some() {
         return schedule(context, &name, settings).await;
     }
@@ -123,6 +130,17 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
         warn_about_unstored(client, &name, &settings).await?;
     }
     Ok(())
+}
+
+/// A pipe has the exit code of its last program, such as gzip, whatever has happened to the dump.
+pub fn warn_about_pipe(name: &str, command: &[String]) {
+    let has_pipe = command.iter().any(|word| word.replace("||", "").contains('|'));
+    if has_pipe && command.iter().all(|word| !word.contains("pipefail")) {
+        print_stderr(&format!(
+            "warning: the dump of {name} has a pipe, so one that breaks off may be saved; run it with `bash -o pipefail -c`, or \
+             leave out the compression, which restic does itself"
+        ));
+    }
 }
 
 /// Says so if the options of a backup by hand have not become the stored ones, as next to a schedule or with an older manager.
