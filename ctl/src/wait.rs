@@ -188,4 +188,6 @@ pub enum ChangeKind {
     /// Starting a run of a job.
     Run,
     Scale,
+    /// A transfer has stopped the tasks. They return with the spec that they had, even if its update is unfinished.
+    Transfer,
 }

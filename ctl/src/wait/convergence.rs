@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use goat_core::model::UpdateState;
 use goat_proto::v1::{self, Convergence, SlotStatus};
 use tokio::time::Instant;
 
@@ -62,7 +63,12 @@ impl ConvergenceTracker {
         }
         self.failed = status.last_failed.clone().or(self.failed.take());
         let mut progress = ServiceProgress::of(status);
-        let of_tasks = match self.evaluate(&mut progress, now, status) {
+        let is_unfinished = service.revision.as_ref().is_some_and(|it| it.state() != Some(UpdateState::Completed));
+        let has_returned = self.change.kind == ChangeKind::Transfer
+            && is_unfinished
+            && service.replicas_running >= service.replicas_desired;
+        let is_converged = has_returned || status.convergence() == Convergence::Converged;
+        let of_tasks = match self.evaluate(&mut progress, now, status, is_converged) {
             // The tasks of a job also have to complete.
             PollResult::Reached if is_run_in_progress(service) => PollResult::Pending(STABLE_AFTER),
             result => result,
@@ -80,11 +86,17 @@ impl ConvergenceTracker {
         (progress, decided.unwrap_or(of_tasks))
     }
 
-    fn evaluate(&mut self, progress: &mut ServiceProgress, now: Instant, status: &v1::ServiceStatus) -> PollResult {
+    fn evaluate(
+        &mut self,
+        progress: &mut ServiceProgress,
+        now: Instant,
+        status: &v1::ServiceStatus,
+        is_converged: bool,
+    ) -> PollResult {
         let unchanged = self.last_change.update(status.last_change, now);
         let running = self.last_start.update(status.last_start, now);
         let failing = self.has_failed.update(self.failed.is_some().into(), now);
-        if status.convergence() == Convergence::Converged {
+        if is_converged {
             let left = (self.change.monitor + REPORT_DELAY).saturating_sub(running);
             progress.is_monitored = status.last_start > 0 && !self.change.monitor.is_zero() && !left.is_zero();
             return if progress.is_monitored { PollResult::Pending(left) } else { PollResult::Reached };
@@ -108,7 +120,7 @@ impl ConvergenceTracker {
         match self.change.kind {
             ChangeKind::Update | ChangeKind::Resume => format!("the update of {} failed", progress.name),
             ChangeKind::Rollback => format!("the rollback of {} failed", progress.name),
-            ChangeKind::Create | ChangeKind::Scale | ChangeKind::Run => {
+            ChangeKind::Create | ChangeKind::Scale | ChangeKind::Run | ChangeKind::Transfer => {
                 format!("the tasks of {} keep failing", progress.name)
             }
         }
@@ -136,6 +148,7 @@ impl ConvergenceTracker {
                 "the update is not rolled back, and new attempts continue; `goatctl service ps {name}` lists all \
                  attempts, `goatctl service update {name}` changes the service again"
             ),
+            ChangeKind::Transfer => format!("new attempts continue; `goatctl service ps {name}` lists them"),
             ChangeKind::Create | ChangeKind::Scale | ChangeKind::Run => format!(
                 "the service still exists, and new attempts continue; `goatctl service ps {name}` lists all attempts, \
                  `goatctl service rm {name}` removes the service"
@@ -146,7 +159,9 @@ impl ConvergenceTracker {
     fn ended_failure(&self, progress: &ServiceProgress) -> Failure {
         let what = match self.change.kind {
             ChangeKind::Update | ChangeKind::Resume | ChangeKind::Rollback => self.failure_subject(progress),
-            ChangeKind::Create | ChangeKind::Scale | ChangeKind::Run => format!("{} is not running", progress.name),
+            ChangeKind::Create | ChangeKind::Scale | ChangeKind::Run | ChangeKind::Transfer => {
+                format!("{} is not running", progress.name)
+            }
         };
         let message = format!("{what}: {}{}", progress.summary(), progress.problems(SlotStatus::Failed));
         Failure::new(Exit::TasksFail, message).with_hint(format!(

@@ -23,7 +23,7 @@ pub struct TransferWait(pub Transfer);
 pub fn transfer_detail(transfer: &Transfer) -> String {
     let progress = transfer.progress.clone().unwrap_or_default();
     let bytes = match (progress.done_bytes, progress.total_bytes) {
-        (_, 0) => String::new(),
+        (_, 0) if transfer.phase != "done" || progress.snapshot.is_empty() => String::new(),
         (done, total) if done == total => format_bytes(done),
         (done, total) => format!("{} of {}", format_bytes(done), format_bytes(total)),
     };

@@ -18,7 +18,7 @@ pub fn is_updating(service: &v1::Service) -> bool {
 pub fn update_result(service: &v1::Service, change: Change) -> Option<PollResult> {
     let revision = service.revision.as_ref()?;
     let is_result = match change.kind {
-        ChangeKind::Create | ChangeKind::Scale | ChangeKind::Run => false,
+        ChangeKind::Create | ChangeKind::Scale | ChangeKind::Run | ChangeKind::Transfer => false,
         ChangeKind::Update | ChangeKind::Rollback => revision.version >= change.version,
         ChangeKind::Resume => true,
     };

@@ -7,7 +7,7 @@ use goat_core::model::validate::Invalid;
 use goat_core::model::validate::transfers::{
     validate_backup_settings, validate_store, validate_transfer, validate_volume_name,
 };
-use goat_core::model::{NodeId, TransferId};
+use goat_core::model::{NodeId, TransferId, volume};
 use goat_core::state::State;
 use goat_core::state::command::{Action, Refusal};
 use goat_core::volumes::transfers::{self, MoveRequest};
@@ -69,9 +69,15 @@ fn node_of(state: &State, volume: &str) -> Result<NodeId, Status> {
 
 fn describe(state: &State, row: &Transfer) -> v1::Transfer {
     let name = |id: NodeId| state.node(id).map_or_else(|| id.to_string(), |node| node.name.clone());
-    let slots = transfers::slots_moving(state, &row.volumes);
-    let mut services: Vec<String> =
-        slots.iter().filter(|(_, spec)| spec.job.is_none()).map(|(_, spec)| spec.name.clone()).collect();
+    let mut slots = transfers::slots_moving(state, &row.volumes);
+    // A step that has ended does not run again, and its failure is none of the transfer.
+    let is_step = |name: &String| state.services().any(|other| other.spec.placement.after.contains(name));
+    slots.retain(|(task, spec)| !(task.state.is_terminal() && is_step(&spec.name)));
+    // A service with a volume on each node is stopped too, although it does not follow the volume.
+    let untied = row.volumes.iter().flat_map(|name| state.services_mounting(name)).map(|service| &*service.spec);
+    let untied = untied.filter(|spec| row.work.stops_tasks() && volume::binding_mounts(spec).next().is_none());
+    let specs = slots.iter().map(|(_, spec)| *spec).chain(untied).filter(|spec| spec.job.is_none());
+    let mut services: Vec<String> = specs.map(|spec| spec.name.clone()).collect();
     services.dedup();
     services.truncate(MAX_SHOWN_SERVICES);
     v1::Transfer {

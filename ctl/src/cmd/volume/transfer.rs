@@ -110,7 +110,7 @@ pub(super) async fn wait_for_services(
     let all = context.client.list_services(None).await?;
     let index = all.read.unwrap_or_default().index;
     for service in all.services.iter().filter(|service| names.iter().any(|name| name == name_of(service))) {
-        let change = Change { index, version: service.version + 1, kind: ChangeKind::Update, monitor: flags.monitor };
+        let change = Change { index, version: service.version + 1, kind: ChangeKind::Transfer, monitor: flags.monitor };
         let condition = ConvergenceWait::new(&service.id, name_of(service), change);
         if wait_for_convergence(context, condition, index, flags).await?.0 == WaitOutcome::Detached {
             return Ok(WaitOutcome::Detached);
