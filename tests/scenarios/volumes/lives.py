@@ -202,6 +202,7 @@ def test_a_restore_spares_a_copy_that_is_newer_than_its_backup(cluster: Cluster,
 
 def test_a_dump_is_loaded_after_damaged_files_were_emptied(cluster: Cluster, directory: Path) -> None:
     cluster.create_container_service("db", f"[ ! -e /data/junk ] || exit 1; {DATABASE}", "--mount", "data:/data")
+    os.chown(cluster.files("data"), 999, 999)
     wait_until("db has started", lambda: rows_of(cluster))
     (cluster.files("data") / "db").write_text("saved rows")
     back_up(cluster, *store_flags(directory), *DUMP, "--load", LOAD)
@@ -210,5 +211,44 @@ def test_a_dump_is_loaded_after_damaged_files_were_emptied(cluster: Cluster, dir
     wait_until("db has failed", lambda: cluster.read("task", "ls", "--all", "--service", "db", "--state", "failed"))
     (directory / "empty").mkdir()
     cluster.goatctl("volume", "import", "data", directory / "empty", "--force", "--monitor", "0")
+    assert cluster.files("data").stat().st_uid == 999
+    expect(cluster.refusal("volume", "backup", "data"), "as after an empty start")
     cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
     assert rows_of(cluster) == "saved rows"
+
+
+def test_an_archive_without_its_root_leaves_the_owner_of_the_volume(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "old rows")
+    os.chown(cluster.files("data"), 999, 999)
+    (directory / "db").write_text("new rows")
+    run("tar", "-C", directory, "-cf", directory / "data.tar", "db")
+    cluster.goatctl("volume", "import", "data", directory / "data.tar", "--force", "--monitor", "0")
+    assert (rows_of(cluster), cluster.files("data").stat().st_uid) == ("new rows", 999)
+
+
+def test_a_node_that_returns_between_two_restores_does_not_take_its_old_copy_into_use(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", DATABASE, "--mount", "data:/data", "--mount", "logs:/logs")
+    wait_until("db has started", lambda: rows_of(cluster))
+    (cluster.files("data") / "db").write_text("saved rows")
+    back_up(cluster, *store_flags(directory), "--pause")
+    (cluster.files("data") / "db").write_text("later rows")
+    home = cluster.node_of("data")
+    cluster.testcluster("kill", home, "--with-tasks")
+    wait_until("status names the way back", lambda: "`goatctl volume restore data --force`" in cluster.goatctl("status"))
+    cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
+    target = cluster.node_of("data")
+    cluster.repair()
+    assert cluster.node_of("data") == target
+    cluster.goatctl("volume", "move", "logs", "--to", target, "--monitor", "0")
+    assert rows_of(cluster) == "saved rows"
+
+
+def test_a_viewer_does_not_read_the_output_of_a_failed_dump(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "private rows")
+    back_up(cluster, *store_flags(directory), *DUMP)
+    expect(cluster.refusal("volume", "backup", "data", "--dump", "sh -c 'cat /data/db >&2; false'"), "private rows")
+    viewer = cluster.issue_client("viewer", "--role", "viewer")
+    for words in (["volume", "transfers"], ["volume", "backups"], ["status"]):
+        shown = cluster.goatctl(*viewer, "-o", "json", *words)
+        assert "private rows" not in shown
+        expect(shown, "exit code 1")

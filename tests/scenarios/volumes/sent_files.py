@@ -255,3 +255,106 @@ def test_the_owner_of_data_is_corrected_once(project: Project) -> None:
     project.inside("db", "chown 999 /data")
     project.change("restart", "db")
     assert project.inside("db", "stat -c %u /data") == "999"
+
+
+def test_a_file_that_the_project_drops_again_stays_with_its_data(project: Project) -> None:
+    project.define(web=service("./src:/src"))
+    project.write("src/code", "1")
+    project.apply()
+    mistake = project.write("src/rows", "none")
+    project.apply()
+    project.inside("web", "echo many >/src/rows")
+    mistake.unlink()
+    project.apply()
+    assert project.inside("web", "cat /src/rows") == "many"
+
+
+def test_files_arrive_after_the_task_has_deleted_the_list(project: Project) -> None:
+    project.define(web=service("./src:/src"))
+    project.write("src/code", "1")
+    project.apply()
+    project.inside("web", "rm /src/.goat-files")
+    project.write("src/code", "2")
+    expect(project.apply(), "the project's version has replaced it")
+    assert project.inside("web", "cat /src/code /src/.goat-kept/*/code") == "21"
+
+
+def test_apply_names_a_file_that_it_sets_aside_after_the_stack_was_removed(project: Project) -> None:
+    project.define(web=service("./src:/src"))
+    project.write("src/code", "1")
+    project.apply()
+    project.inside("web", "echo live >/src/rows")
+    project.cluster.goatctl("stack", "rm", "app")
+    project.write("src/rows", "local")
+    expect(project.apply(), "app-web had changed /src/rows")
+
+
+def test_an_import_names_a_file_that_the_running_revision_replaces(project: Project) -> None:
+    cluster = project.cluster
+    project.define(web=service("./src:/src"))
+    project.write("src/settings", "1")
+    project.apply()
+    project.inside("web", "echo own >/src/settings")
+    archive = project.directory.parent / "saved.tar"
+    cluster.goatctl("volume", "export", "app__copy.src", archive)
+    project.inside("web", "rm /src/settings")
+    project.write("src/settings", "2")
+    project.apply()
+    imported = cluster.attempt("volume", "import", "app__copy.src", archive, "--force", "--monitor", "0")
+    (remedy,) = re.findall(r"goatctl cp \S+:(\S+)", imported.stderr)
+    assert project.inside("web", f"cat /src/settings {remedy}") == "2own"
+
+
+def scheduled_job(*volumes: str) -> dict[str, Any]:
+    return service(*volumes, script="true", deploy={"mode": "replicated-job"}) | {"x-goat": {"job": {"schedule": "0 3 29 2 *"}}}
+
+
+def test_a_job_leaves_a_service_the_files_to_which_it_has_gone_back(project: Project) -> None:
+    project.define(web=service("./src:/src"), cron=scheduled_job("./src:/src"))
+    project.write("src/code", "good")
+    project.apply()
+    project.write("src/code", "bad")
+    project.apply()
+    project.change("rollback", "web")
+    project.cluster.goatctl("job", "run", "app-cron")
+    assert project.inside("web", "cat /src/code") == "good"
+
+
+def test_apply_says_how_a_reader_gets_the_files_of_a_job(project: Project) -> None:
+    project.define(web=service("./site:/site:ro"), cron=scheduled_job("./site:/site"))
+    project.write("site/index", "1")
+    (remedy,) = re.findall(r"run `goatctl (job .*?)`", project.apply())
+    project.cluster.goatctl(*remedy.split())
+    assert project.inside("web", "cat /site/index") == "1"
+
+
+def test_a_new_inner_volume_does_not_hide_data_unasked(project: Project) -> None:
+    project.define(web=service(".:/app"))
+    project.apply()
+    project.inside("web", "mkdir /app/uploads; echo photo >/app/uploads/first")
+    project.define(web=service(".:/app"), thumbs=service("./uploads:/uploads"))
+    expect(project.refusal(), "/app/uploads of app-web changes from uploads in the volume", "--force")
+    assert project.inside("web", "cat /app/uploads/first") == "photo"
+
+
+@pytest.mark.requires("rsync")
+def test_a_volume_with_subpaths_moves(project: Project) -> None:
+    cluster = project.cluster
+    (project.directory / "data/media").mkdir(parents=True)
+    project.define(sorter=service("./data:/data"), player=service("./data/media:/media"))
+    project.apply()
+    project.inside("player", "echo film >/media/film")
+    (volume,) = {row["name"] for row in cluster.read("volume", "ls")}
+    cluster.goatctl("volume", "move", volume, "--all", "--monitor", "0")
+    assert project.inside("player", "cat /media/film") == "film"
+
+
+@pytest.mark.requires("rsync")
+def test_a_move_succeeds_after_a_failed_step(project: Project) -> None:
+    project.write("src/code", "1")
+    project.define(web=service("./src:/src", pre_start=[step("grep 1 /src/code")]))
+    project.apply()
+    project.write("src/code", "2")
+    project.refusal()
+    project.cluster.goatctl("volume", "move", "app__copy.src", "--all", "--monitor", "0")
+    assert project.inside("web", "cat /src/code") == "1"

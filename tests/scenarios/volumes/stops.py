@@ -86,6 +86,28 @@ def test_a_backup_does_not_drop_an_anonymous_volume(cluster: Cluster, directory:
     assert cluster.goatctl("exec", "db.1", "ls", "/rows") == "row\n"
 
 
+def test_no_transfer_drops_files_in_a_volume_that_only_the_image_declares(cluster: Cluster, directory: Path) -> None:
+    for worker in WORKERS:
+        query = f"fromSrc=-&repo=declaring&changes={quote('VOLUME /data/rows /unused')}"
+        cluster.docker(worker, f"/images/create?{query}", "-X", "POST", "-T", cluster.root / "image.tar")
+    cluster.create_container_service("db", ":", "--mount", "data:/data")
+    cluster.goatctl("service", "update", "db", "--image", "declaring", "--no-resolve-image", "--monitor", "0")
+    wait_until("the node has reported the image", lambda: "/data/rows" in cluster.attempt("service", "scale", "db", "1").stderr)
+    cluster.goatctl(*backup(directory, "--stop"))
+    cluster.goatctl("exec", "db.1", "touch", "/data/rows/row")
+    for words in (backup(directory, "--stop"), backup(directory, "--pause"), ["volume", "move", "data"]):
+        expect(cluster.refusal(*words), 'keeps files in "/data/rows"')
+    expect(cluster.refusal("volume", "restore", "data", "--force"), 'keeps files in "/data/rows"')
+    assert cluster.goatctl("exec", "db.1", "ls", "/data/rows") == "row\n"
+
+
+def test_an_import_waits_for_a_global_service(cluster: Cluster, directory: Path) -> None:
+    only_w1 = ["--mode", "global", "--constraint", "node.name==w1"]
+    cluster.create_container_service("db", "[ ! -e /data/junk ] || exit 1", "--mount", "data:/data", *only_w1)
+    (directory / "junk").touch()
+    expect(cluster.refusal("volume", "import", "data", directory, "--force"), "the tasks of db keep failing", "was imported")
+
+
 def test_no_task_stops_for_a_locked_store_and_a_left_lock_is_removed(cluster: Cluster, directory: Path) -> None:
     create_db(cluster)
     cluster.goatctl(*backup(directory, "--pause"))

@@ -1,0 +1,116 @@
+"""A slow or damaged store, a wrong clock and files that change unseen: a restore has the newest data, or says that it has not."""
+
+import mmap
+import os
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from unittest import mock
+
+import pytest
+from support.cluster import SHELL, Cluster, started_cluster
+from support.programs import expect, run, temporary_directory
+from support.restic import PASSWORD, restic
+
+pytestmark = [pytest.mark.docker, pytest.mark.requires("restic")]
+
+
+@pytest.fixture(scope="module")
+def hook() -> Iterator[Path]:
+    """A script that runs in the shell that becomes a node's restic, if it exists."""
+    with temporary_directory() as path:
+        (path / "restic").write_text(f'#!/bin/sh\n[ ! -e {path}/hook ] || . {path}/hook\nexec {shutil.which("restic")} "$@"\n')
+        (path / "restic").chmod(0o755)
+        yield path / "hook"
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(programs: Path, hook: Path) -> Iterator[Cluster]:
+    with (
+        mock.patch.dict(os.environ, PATH=f"{hook.parent}:{os.environ['PATH']}"),
+        started_cluster(programs, "--daemons", "--managers", "1") as cluster,
+    ):
+        cluster.add_image(SHELL)
+        cluster.goatctl("secret", "create", "password", "-", stdin=PASSWORD)
+        yield cluster
+
+
+@pytest.fixture
+def cluster(shared_cluster: Cluster, hook: Path) -> Cluster:
+    """The shared cluster, with a service `db` on an empty volume `data` that has no backups."""
+    hook.unlink(missing_ok=True)
+    shared_cluster.remove_services()
+    shared_cluster.goatctl("volume", "backup", "data", "--forget")
+    shared_cluster.remove_volumes()
+    shared_cluster.create_container_service("db", ":", "--mount", "data:/data")
+    return shared_cluster
+
+
+def back_up(cluster: Cluster, directory: Path, *options: object) -> None:
+    cluster.goatctl("volume", "backup", "data", "--store", directory / "store", "--password-secret", "password", "--monitor", "0", *options)
+
+
+def save(cluster: Cluster, directory: Path, rows: str, *options: object) -> None:
+    (cluster.files("data") / "db").write_text(rows)
+    back_up(cluster, directory, "--pause", *options)
+
+
+def restored(cluster: Cluster, *options: object) -> str:
+    cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0", *options)
+    return cluster.goatctl("exec", "db.1", "cat", "/data/db")
+
+
+def test_a_dump_is_whole_although_restic_reads_it_long_after_its_command_has_ended(cluster: Cluster, directory: Path, hook: Path) -> None:
+    # Docker drops the unread output of a command after 2 s. The dump writes until the pipes between the two are full.
+    ended = cluster.files("data") / "ended"
+    hook.write_text(f'case "$*" in *--stdin*) until [ -s {ended} ]; do sleep 0.1; done; sleep 4;; esac')
+    dump = "n=0; while [ $n -lt 400 ] && timeout 1 head -c 4096 /dev/zero; do n=$((n + 1)); done; echo $n >/data/ended"
+    back_up(cluster, directory, "--dump", f"sh -c '{dump}'")
+    assert len(restic(directory / "store", "dump", "latest", "dump")) == int(ended.read_text()) * 4_096
+
+
+def test_a_write_to_a_mapped_page_is_in_the_backup_after_a_pause(cluster: Cluster, directory: Path) -> None:
+    if run("stat", "--file-system", "--format=%T", cluster.root).strip() == "tmpfs":
+        pytest.skip("requires a temporary directory on a disk")
+    path = cluster.files("data") / "db"
+    path.write_text("...")
+    with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as page:
+        page[:] = b"old"
+        back_up(cluster, directory, "--pause")
+        page[:] = b"new"
+    back_up(cluster, directory, "--stop")
+    assert restored(cluster) == "new"
+
+
+def test_a_backup_from_a_clock_that_was_ahead_does_not_stay_the_newest(cluster: Cluster, directory: Path, hook: Path) -> None:
+    hook.write_text('[ "$1" != backup ] || set -- "$@" --time "2099-01-01 03:00:00"')
+    save(cluster, directory, "first", "--keep-last", 2)
+    hook.unlink()
+    save(cluster, directory, "second")
+    save(cluster, directory, "third")
+    assert restored(cluster) == "third"
+    assert restored(cluster, "--backup", cluster.read("volume", "backups", "data")[0]["id"]) == "second"
+
+
+def test_a_restore_does_not_silently_skip_a_damaged_backup(cluster: Cluster, directory: Path, hook: Path) -> None:
+    # Another node has no copy of the store's list.
+    hook.write_text('set -- "$@" --no-cache')
+    save(cluster, directory, "first")
+    save(cluster, directory, "second")
+    first, second = cluster.read("volume", "backups", "data")
+    (directory / "store/snapshots" / second["id"]).write_text("")
+    expect(cluster.refusal("volume", "restore", "data", "--force"), f"{second['id'][:8]}, is missing or damaged", "--backup")
+    assert restored(cluster, "--backup", first["id"]) == "first"
+
+
+def test_a_backup_by_hand_keeps_that_of_the_schedule(cluster: Cluster, directory: Path) -> None:
+    save(cluster, directory, "good", "--keep-daily", 7)
+    cluster.goatctl("volume", "backup", "data", "--schedule", "0 3 29 2 *")
+    save(cluster, directory, "doubtful")
+    assert restored(cluster, "--backup", cluster.read("volume", "backups", "data")[0]["id"]) == "good"
+
+
+def test_a_dump_with_a_pipe_gets_a_warning_and_fails_if_its_program_is_killed(cluster: Cluster, directory: Path) -> None:
+    (cluster.files("data") / "dumper").write_text("seq 1000; kill -9 $$")
+    store = ["--store", directory / "store", "--password-secret", "password"]
+    expect(cluster.refusal("volume", "backup", "data", *store, "--dump", "sh -c 'sh /data/dumper | gzip'"), "pipefail", "Killed")
