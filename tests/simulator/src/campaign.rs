@@ -132,17 +132,20 @@ pub(crate) fn compare_predictions(seeds: Range<u64>, is_traced: bool) -> bool {
     let mut uncertain = 0;
     let mut late = 0;
     let mut wrong = 0;
+    let mut remedies = 0;
     for seed in seeds.clone() {
         let comparison = predictions::compare(seed, is_traced);
         comparison.errors.iter().for_each(|error| println!("seed {seed} FAILED: {error}"));
         comparison.outcomes.into_iter().for_each(|(name, count)| *outcomes.entry(name).or_default() += count);
         uncertain += u64::from(comparison.milder > 0);
         late += u64::from(comparison.has_lost_leases);
+        remedies += comparison.remedies;
         wrong += u64::from(!comparison.errors.is_empty());
     }
     println!("{} clusters, whose services {outcomes:?}", seeds.count());
     println!("{uncertain} with a milder outcome than one that was marked as uncertain");
     println!("{late} with another outcome after an election that has outlasted leases");
-    println!("{wrong} with a wrong prediction");
+    println!("{remedies} remedies applied");
+    println!("{wrong} with a wrong prediction or remedy");
     wrong == 0
 }

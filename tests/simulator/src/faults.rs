@@ -6,6 +6,7 @@ mod host;
 mod networks;
 mod restores;
 mod secrets;
+mod stacks;
 mod users;
 mod volumes;
 
@@ -17,6 +18,8 @@ pub use host::Host;
 pub(crate) use networks::{create_network, remove_network};
 pub(crate) use restores::restore_action;
 pub use secrets::SecretRequest;
+pub use stacks::Companion;
+pub(crate) use stacks::rename_action;
 pub use users::{ServiceParameters, UserRequest};
 pub use volumes::{DataFault, MountKind};
 
@@ -138,6 +141,7 @@ pub fn generate(parameters: &Parameters) -> Vec<ScheduledAction> {
     deploys::add_deploys(parameters, &mut actions);
     secrets::add_secrets(parameters, &mut actions);
     restores::add_restores(parameters, &mut actions);
+    stacks::add_stacks(parameters, &mut actions);
     actions.retain(|action| action.at_ms < parameters.heal_at_ms);
     actions.sort_by_key(|action| action.at_ms);
     actions

@@ -4,6 +4,7 @@
 //! token, the last state of each task, the first response to each request, and every process that was started.
 
 pub(crate) mod backups;
+pub(crate) mod companions;
 pub(crate) mod data;
 pub(crate) mod deploys;
 mod endpoints;

@@ -75,10 +75,12 @@ pub enum Bug {
     BackupsWithoutLives,
     /// The cluster stays at the format whose transfers stop tasks without successors.
     TransfersWithoutSuccessors,
+    /// A task waits only for earlier writers of its own service, and not for those of a renamed one.
+    WritersByServiceName,
 }
 
 impl Bug {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::NoQuorumCheck,
         Self::NewLeaderDoesNotWait,
         Self::KillTakesNoTime,
@@ -90,6 +92,7 @@ impl Bug {
         Self::FreshRequestIds,
         Self::BackupsWithoutLives,
         Self::TransfersWithoutSuccessors,
+        Self::WritersByServiceName,
     ];
 }
 

@@ -28,9 +28,13 @@ fn no_invariant_is_violated_and_the_cluster_recovers() {
 
 #[test]
 fn services_run_shrink_and_stop_as_what_if_predicts() {
+    let mut remedies = 0;
     for seed in 1..=300 {
-        assert_eq!(predictions::compare(seed, false).errors, [""; 0], "goat-simulator --what-if --seed {seed}");
+        let comparison = predictions::compare(seed, false);
+        assert_eq!(comparison.errors, [""; 0], "goat-simulator --what-if --seed {seed}");
+        remedies += comparison.remedies;
     }
+    assert!(remedies > 0);
 }
 
 #[test]

@@ -65,6 +65,10 @@ pub enum UserRequest {
     Remove {
         service: u64,
     },
+    /// Replaces a service with one that has another name and the same volume.
+    Rename {
+        service: u64,
+    },
     Drain {
         worker: usize,
     },
@@ -148,6 +152,8 @@ pub struct ServiceParameters {
     pub membership: Option<Membership>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mount: Option<super::MountKind>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub companion: Option<super::Companion>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -230,6 +236,7 @@ impl ServiceParameters {
         };
         self.mount.inspect(|mount| mount.apply(&mut spec));
         self.membership.inspect(|membership| membership.apply(&mut spec));
+        self.companion.inspect(|companion| companion.apply(&mut spec));
         spec
     }
 
@@ -275,6 +282,7 @@ impl UserRequest {
             job,
             membership: None,
             mount: None,
+            companion: None,
         }))
     }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use goat_core::codec::SAFETY_FORMAT;
 use goat_core::model::transfer::{Transfer, TransferChange, TransferPhase};
-use goat_core::model::{Mode, Mount, NodeId, Task, TaskId, TaskState, TransferId, Version, volume};
+use goat_core::model::{Mode, Mount, NodeId, ServiceId, Task, TaskId, TaskState, TransferId, Version, volume};
 use goat_core::state::change::ChangeSet;
 use goat_core::state::command::{Action, Outcome};
 use goat_core::state::{State, volumes_of};
@@ -21,6 +21,8 @@ pub(crate) struct DataHistory {
     written: BTreeMap<String, BTreeMap<NodeId, Version>>,
     /// The replicated clock at the upgrade. Older services may leave their paths behind.
     upgraded_at_ms: Option<u64>,
+    /// The version at which each service was removed, unless a restore has brought it back.
+    removed_at: BTreeMap<ServiceId, Version>,
     /// For each volume, its last move that has copied it, and the machine whose copy must not be written since.
     copied: BTreeMap<String, (TransferId, usize)>,
 }
@@ -43,6 +45,13 @@ pub(super) fn observe(world: &mut World, action: &Action, outcome: &Outcome, cha
         return;
     }
     history.upgraded_at_ms.get_or_insert(state.clock_ms());
+    for id in &changes.services {
+        if state.service(*id).is_none_or(|service| service.removed) {
+            history.removed_at.entry(*id).or_insert(state.newest_version());
+        } else {
+            history.removed_at.remove(id);
+        }
+    }
     let mut add = |name: String, node: NodeId| {
         history.written.entry(name).or_default().entry(node).or_insert(state.newest_version());
     };
@@ -75,6 +84,7 @@ pub(super) fn observe(world: &mut World, action: &Action, outcome: &Outcome, cha
 /// Checks a task that is about to start with these mounts.
 pub(crate) fn check_start(world: &mut World, worker: usize, id: TaskId, data: &TaskData) {
     world.coverage.count("tasks started with data");
+    world.coverage.add("tasks started after a rename", u64::from(data.service.ends_with("-renamed")));
     let state = &world.checker.committed_state;
     let machine = &world.machines[worker];
     // A task that was given up in the meantime is about to be stopped.
@@ -90,9 +100,14 @@ pub(crate) fn check_start(world: &mut World, worker: usize, id: TaskId, data: &T
         return world
             .fail(format!("{} starts on w{worker} as {id} with the copy of {name} that has moved", data.service));
     }
-    let is_rival = |(_, other): &(TaskId, &TaskData)| {
+    let is_rival = |(other_id, other): &(TaskId, &TaskData)| {
         let is_contended = data.is_contended || other.is_contended;
-        !is_contended && other.exclusive.iter().any(|name| data.exclusive.contains(name))
+        // A user may let two services write one volume. One that was removed before this task was assigned must have ended.
+        let its_service = machine.local_tasks[other_id].service;
+        let was_removed = world.checker.data.removed_at.get(&its_service).is_some_and(|at| *at < task.fencing_token);
+        (its_service == task.service || was_removed)
+            && !is_contended
+            && other.exclusive.iter().any(|name| data.exclusive.contains(name))
     };
     // A task that was assigned before its service was scaled down may still start.
     let is_current = state.service(task.service).is_some_and(|service| task.fencing_token > service.version);

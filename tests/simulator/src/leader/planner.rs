@@ -4,7 +4,7 @@ use goat_core::check::check_plan;
 use goat_core::orchestrator::Planner;
 use goat_core::state::command::{Action, Answer, Command, Outcome, Step};
 
-use crate::invariants::leaders;
+use crate::invariants::{companions, leaders};
 use crate::leader;
 use crate::world::{LeaderEvent, Purpose, World, log};
 
@@ -48,6 +48,9 @@ pub(crate) fn run_planner(world: &mut World, manager: usize) {
     let (is_checked, term) = (world.random.once_in(PLANS_PER_CHECK), leadership.term);
     if is_checked && let Some(violation) = check_plan(&replica.state, &plan).first() {
         return world.fail(format!("m{manager} made an invalid plan: {violation}"));
+    }
+    if let Some(problem) = companions::check_plan(&replica.state, &plan.steps, &mut world.coverage) {
+        return world.fail(format!("m{manager} breaks a promise: {problem}"));
     }
     if plan.is_empty() {
         return sleep_until(world, manager, plan.wake_at_ms);

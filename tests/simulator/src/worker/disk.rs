@@ -48,10 +48,13 @@ impl Machine {
     }
 
     /// Whether the task waits for the end of an earlier writer, or task of its slot, that should not run, as in the real reconciler.
-    pub(super) fn awaits_former_writer(&self, task: TaskId) -> bool {
+    pub(super) fn awaits_former_writer(&self, task: TaskId, knows_only_names: bool) -> bool {
         let has_former_writer =
             self.assigned_data(task).filter(|data| !data.exclusive.is_empty()).is_some_and(|data| {
-                self.mounted_data().any(|(other, its)| its.service == data.service && !self.is_wanted(other))
+                let has_its_data =
+                    |its: &TaskData| !knows_only_names && its.exclusive.iter().any(|it| data.exclusive.contains(it));
+                self.mounted_data()
+                    .any(|(other, its)| (its.service == data.service || has_its_data(its)) && !self.is_wanted(other))
             });
         let slot = self.assignment(task).map(|assignment| (assignment.service, assignment.slot));
         let mut of_slot = self.local_tasks.iter().filter(|(_, local)| Some((local.service, local.slot)) == slot);

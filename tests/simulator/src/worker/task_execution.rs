@@ -8,6 +8,7 @@ use goat_core::state::command::TaskReport;
 use super::{Activity, LocalTask, Machine, TrackedTask};
 use crate::faults::Defect;
 use crate::invariants;
+use crate::script::Bug;
 use crate::world::World;
 
 /// A random number that depends only on the seed, the task and `purpose`, so that other events do not change how a task
@@ -22,9 +23,10 @@ const NEVER_MS: u64 = 1 << 50;
 pub(super) fn run_tasks(world: &mut World, worker: usize) {
     super::policies::follow_assignments(world, worker);
     advance_tasks(world, worker);
+    let knows_only_names = world.has_bug(Bug::WritersByServiceName);
     for action in world.machines[worker].plan(world.now_ms) {
         match action {
-            Action::Start { task } if world.machines[worker].awaits_former_writer(task) => {}
+            Action::Start { task } if world.machines[worker].awaits_former_writer(task, knows_only_names) => {}
             Action::Start { task } => start_task(world, worker, task),
             Action::Stop { task, grace_ms, reason } => {
                 stop_task(world, worker, task, grace_ms, reason == StopReason::LeaseExpired)

@@ -14,7 +14,7 @@ use goat_core::volumes::transfers::{MoveRequest, plan_move};
 
 use super::{Event, ManagerEvent, Purpose, World, elections, log};
 use crate::faults::{
-    Host, ServiceParameters, UserRequest, create_network, remove_network, restore_action, updated_spec,
+    Host, ServiceParameters, UserRequest, create_network, remove_network, rename_action, restore_action, updated_spec,
 };
 use crate::invariants;
 use crate::script::Bug;
@@ -151,6 +151,7 @@ fn build_action(world: &World, manager: usize, request_index: usize) -> Option<A
         UserRequest::RestartTask { service } => Action::RestartTask { id: running_task(state, find(service)?.id)? },
         UserRequest::Scale { service, replicas } => Action::ScaleService { id: find(service)?.id, replicas },
         UserRequest::Remove { service } => Action::RemoveService { id: find(service)?.id },
+        UserRequest::Rename { service } => rename_action(state, service, ServiceId::from_bits(1_000 + number))?,
         UserRequest::Drain { worker } => set_availability(worker, Availability::Drain)?,
         UserRequest::Pause { worker } => set_availability(worker, Availability::Pause)?,
         UserRequest::Activate { worker } => set_availability(worker, Availability::Active)?,
