@@ -8,6 +8,7 @@
 //! | `web` | start-first, secrets; healthy only after it has reached `pinned` through the network |
 //! | `one` | one replica with `--on-disconnect stop` that often runs in slot 2 |
 //! | `shop-api` | deployed with `apply` |
+//! | `notes-db` | one replica with a writable directory of its project, whose files change, go back and move |
 //! | `batch`, `sweep` | a job with replicas, and a global job with a schedule |
 //!
 //! In rounds with autolock, an operator unlocks the managers every few seconds.
@@ -16,6 +17,7 @@ mod backups;
 mod changes;
 mod jobs;
 mod owner;
+mod sent_files;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -66,7 +68,7 @@ struct Deployment {
     changes: &'static [Change],
 }
 
-const DEPLOYMENTS: [Deployment; 6] = [
+const DEPLOYMENTS: [Deployment; 7] = [
     Deployment {
         name: "db",
         mobility: Mobility::Tied,
@@ -136,6 +138,14 @@ const DEPLOYMENTS: [Deployment; 6] = [
         options: "",
         changes: &[Change::Apply, Change::Relabel, Change::ApplyMissingImage],
     },
+    Deployment {
+        name: sent_files::SERVICE,
+        mobility: Mobility::Tied,
+        replicas: 1,
+        surge: 0,
+        options: "",
+        changes: &[Change::SendFiles, Change::SendFilesAndRollBack, Change::MoveSentFiles],
+    },
 ];
 
 /// Whether the service is one of these. Their checks assume that nobody changes their containers by hand.
@@ -179,6 +189,7 @@ impl Deployments {
             let common = format!("--replicas {replicas} --memory {MEMORY} {COMMON_OPTIONS} {UPDATE_OPTIONS}");
             commands.push(match name {
                 STACK_SERVICE => format!("{} --detach", deployments.apply_command(echo::image(), "0")?),
+                sent_files::SERVICE => format!("{} --detach", sent_files::apply_command(&deployments, 0)?),
                 _ => format!("service create --name {name} {common} {options} {}", echo::image()),
             });
         }

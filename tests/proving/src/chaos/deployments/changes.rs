@@ -9,7 +9,7 @@ use rand::seq::SliceRandom;
 use super::super::checks::specs::{self, VERSION};
 use super::super::expectations::Success;
 use super::owner::{Owner, SettledService};
-use super::{DB_VOLUME, Deployment, MEMORY, backups};
+use super::{DB_VOLUME, Deployment, MEMORY, backups, sent_files};
 
 const WAIT: &str = "--monitor 500ms --wait-timeout 20s";
 /// No daemon has this image, and the services never pull.
@@ -33,6 +33,9 @@ pub(super) enum Change {
     /// Makes a backup, and restores it into another volume.
     SaveVolume,
     Apply,
+    SendFiles,
+    SendFilesAndRollBack,
+    MoveSentFiles,
     /// Adds a label through the Docker API.
     Relabel,
     MissingImage,
@@ -55,7 +58,8 @@ impl Change {
             Self::Restore => "user: restore from a snapshot",
             Self::Scale => "user: scale",
             Self::Rebalance => "user: rebalance",
-            Self::MoveVolume => "user: move a volume",
+            Self::MoveVolume | Self::MoveSentFiles => "user: move a volume",
+            Self::SendFiles | Self::SendFilesAndRollBack => "user: send files",
             Self::SaveVolume => "user: save and restore a volume",
             Self::Apply => "user: apply",
             Self::Relabel => "user: docker service update",
@@ -115,6 +119,9 @@ impl ServiceUser<'_> {
         }
         let settled = self.owner.settle().await;
         let problem = specs::check(&self.settled.spec, &settled.spec, change.may_replace());
+        let has_sent_files = self.deployment.name == sent_files::SERVICE;
+        let problem =
+            problem.or_else(|| has_sent_files.then(|| sent_files::check(&env.deployments, &settled.spec)).flatten());
         problem.into_iter().for_each(|text| self.owner.violation(format!("after {change:?}, {text}")));
         self.settled = settled;
         self.expect_settled();
@@ -151,7 +158,7 @@ impl ServiceUser<'_> {
             }
             Change::RollBack => {
                 self.owner.goatctl(&self.update("--detach")).await;
-                self.owner.goatctl(&format!("service rollback {name} --to {} {WAIT}", self.settled.revision)).await;
+                self.roll_back().await;
             }
             Change::Restore => self.restore().await?,
             Change::Scale => self.scale(if replicas == 2 { 3 } else { 2 }).await,
@@ -162,6 +169,16 @@ impl ServiceUser<'_> {
             Change::Apply => {
                 let apply = deployments.apply_command(echo::image(), &self.version.to_string())?;
                 self.deploy(&format!("{apply} {WAIT}"), replicas).await;
+            }
+            Change::SendFiles => {
+                self.deploy(&format!("{} {WAIT}", sent_files::apply_command(deployments, self.version)?), 1).await;
+            }
+            Change::SendFilesAndRollBack => {
+                self.owner.goatctl(&format!("{} {WAIT}", sent_files::apply_command(deployments, self.version)?)).await;
+                self.roll_back().await;
+            }
+            Change::MoveSentFiles => {
+                self.deploy(&format!("volume move {} --force --monitor 500ms", sent_files::VOLUME), 1).await
             }
             Change::Relabel => {
                 self.owner.docker(&format!("service update --detach --label-add change={} {name}", self.version)).await;
@@ -181,6 +198,11 @@ impl ServiceUser<'_> {
             }
         }
         Ok(())
+    }
+
+    async fn roll_back(&self) {
+        let name = self.deployment.name;
+        self.owner.goatctl(&format!("service rollback {name} --to {} {WAIT}", self.settled.revision)).await;
     }
 
     /// Returns the command for an update to the next version.
