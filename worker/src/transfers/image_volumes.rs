@@ -8,19 +8,25 @@ use goat_proto::v1::TransferOrder;
 
 use super::job::{Error, Machine, blocking};
 
+/// Directories whose files no program needs after a restart. Many images declare one of them.
+const SCRATCH: [&str; 6] = ["/tmp", "/var/tmp", "/run", "/var/run", "/var/log", "/var/cache"];
+
 /// Fails if a container with the volume has written a file at one of the order's paths.
 pub(super) async fn check(machine: &Machine, order: &TransferOrder, name: &str) -> Result<(), Error> {
-    if order.image_volumes.is_empty() {
+    let is_scratch = |path: &str| SCRATCH.iter().any(|scratch| Path::new(path).starts_with(scratch));
+    let paths: Vec<&String> = order.image_volumes.iter().filter(|path| !is_scratch(path)).collect();
+    if paths.is_empty() {
         return Ok(());
     }
     for user in machine.volumes().users_of(name).await? {
-        for (target, volume) in user.volumes.iter().filter(|(target, _)| order.image_volumes.contains(target)) {
+        for (target, volume) in user.volumes.iter().filter(|(target, _)| paths.contains(target)) {
             let (_, dir) = machine.volume(volume).await?;
             let since_s = user.created_at_s;
             if blocking(move || Ok(has_file_since(&dir, since_s))).await? {
                 return Err(Error::permanent(format!(
                     "{} keeps files in {target:?}, which is not a part of {name}: only its image declares a volume there, and the \
-                     next task starts without them; save them with `goatctl cp`, and mount a named volume at exactly that path",
+                     next task starts without them; save them with `goatctl cp`, and mount a named volume at exactly that path, or \
+                     a tmpfs if they do not matter",
                     user.name
                 )));
             }
