@@ -26,9 +26,9 @@ pub async fn ls(context: &CommandContext, name: Option<&str>) -> Result<(), Fail
 
 pub async fn rm(context: &CommandContext, name: &str, node: Option<String>, forget: bool) -> Result<(), Failure> {
     let volumes = context.client.list_volumes().await?;
-    let spare = volumes.iter().find(|volume| volume.name == name && volume.is_spare).cloned();
+    let spares = nodes_with_spares(&volumes, name);
     match &named(volumes, name, node)?[..] {
-        [volume] => remove(context, volume, forget, spare.as_ref()).await,
+        [volume] => remove(context, volume, forget, &spares).await,
         several => {
             Err(Failure::usage(format!("{} nodes have a volume {name}", several.len()))
                 .with_hint("choose one with --node"))
@@ -46,7 +46,7 @@ pub async fn prune(context: &CommandContext, force: bool) -> Result<(), Failure>
     }
     let mut left = 0;
     for volume in &volumes {
-        if let Err(failure) = remove(context, volume, false, None).await {
+        if let Err(failure) = remove(context, volume, false, &[]).await {
             print_stderr(&format!("{} on {}: {}", volume.name, volume.node, failure.message));
             left += 1;
         }
@@ -69,13 +69,12 @@ fn named(mut volumes: Vec<Volume>, name: &str, node: Option<String>) -> Result<V
     Ok(volumes)
 }
 
+fn nodes_with_spares(volumes: &[Volume], name: &str) -> Vec<String> {
+    volumes.iter().filter(|volume| volume.name == name && volume.is_spare).map(|volume| volume.node.clone()).collect()
+}
+
 /// Deletes the data before the record, so that an interrupted removal can be repeated.
-async fn remove(
-    context: &CommandContext,
-    volume: &Volume,
-    keeps_data: bool,
-    spare: Option<&Volume>,
-) -> Result<(), Failure> {
+async fn remove(context: &CommandContext, volume: &Volume, keeps_data: bool, spares: &[String]) -> Result<(), Failure> {
     let Volume { name, node, node_id, .. } = volume.clone();
     if !keeps_data {
         let request = RemoveVolumeRequest { node_id: node_id.clone(), volume: name.clone() };
@@ -85,7 +84,10 @@ async fn remove(
     let request = ForgetVolumeRequest { request_id: new_request_id(), name, node_id };
     context.client.unary(request, Control::forget_volume).await?;
     if !volume.services.is_empty() && !volume.is_spare {
-        let data = spare.map_or("without the data".into(), |spare| format!("on {} with the earlier copy", spare.node));
+        let data = match spares {
+            [] => "without the data".into(),
+            nodes => format!("on {} with the earlier copy", nodes.join(" or ")),
+        };
         print_stderr(&format!("warning: {} may now start {data} of {}", volume.services.join(", "), volume.name));
     }
     report(context, &volume.name, &format!("{} on {node}", if keeps_data { "forgotten" } else { "deleted" }))

@@ -210,7 +210,11 @@ def test_a_dump_is_loaded_after_damaged_files_were_emptied(cluster: Cluster, dir
     cluster.goatctl("task", "stop", "db.1")
     wait_until("db has failed", lambda: cluster.read("task", "ls", "--all", "--service", "db", "--state", "failed"))
     (directory / "empty").mkdir()
+    cluster.goatctl("service", "scale", "db", "0")
+    cluster.goatctl("volume", "export", "data", directory / "damaged.tar")
+    expect(run("tar", "-tf", directory / "damaged.tar"), "junk")
     cluster.goatctl("volume", "import", "data", directory / "empty", "--force", "--monitor", "0")
+    cluster.goatctl("service", "scale", "db", "1", "--monitor", "0")
     assert cluster.files("data").stat().st_uid == 999
     expect(cluster.refusal("volume", "backup", "data"), "as after an empty start")
     cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")

@@ -101,7 +101,9 @@ async fn download(
     mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let request = ExportVolumeRequest { node: volume.node_id.clone(), volume: volume.name.clone() };
-    client.download(request, NodeOperationsClient::export_volume, |part: ArchivePart| write(&part.data)).await
+    client.download(request, NodeOperationsClient::export_volume, |part: ArchivePart| write(&part.data)).await.map_err(|failure| {
+        failure.with_hint("the export is incomplete; if a task has changed a file, scale its service to 0 and repeat this command")
+    })
 }
 
 /// Keeps modes, and owners if this user may set them. No file keeps its set-user-ID bit, since a task has chosen it.

@@ -53,8 +53,9 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
     let started = context.client.unary(request, TransfersClient::restore_volume).await?;
     transfer::finish(context, started, &wait).await.map_err(|failure| match failure.message.contains(NO_TASK) {
         true => failure.with_hint(format!(
-            "if damaged files keep the task from starting, save them with `goatctl volume export {name} damaged.tar`, empty the \
-             volume with `goatctl volume import {name} \"$(mktemp -d)\" --force`, and repeat this command when a task runs"
+            "if damaged files keep the task from starting, save them and start empty: `goatctl service scale SERVICE 0 && \
+             goatctl volume export {name} damaged.tar && goatctl volume import {name} \"$(mktemp -d)\" --force && \
+             goatctl service scale SERVICE 1`; then repeat this command"
         )),
         false => failure,
     })
@@ -89,6 +90,13 @@ fn check_empty_start(lost: &Volume, volumes: &[Volume], force: bool) -> Result<(
         ));
     }
     // Tasks would start with that copy, and the dump would be loaded over older data.
+    if let several @ [_, _, ..] = &super::nodes_with_spares(volumes, name)[..] {
+        return Err(Failure::failed(format!("{} have earlier copies of {name}, so no task would start empty", several.join(", ")))
+            .with_hint(format!(
+                "one may be newer than the dump: save each with `goatctl volume export {name} FILE.tar --node NODE`, delete those \
+                 that you do not want with `goatctl volume rm {name} --node NODE`, and repeat this command"
+            )));
+    }
     if let Some(spare) = volumes.iter().find(|other| other.name == *name && other.is_spare) {
         return Err(Failure::failed(format!(
             "{} has an earlier copy of {name}, so no task would start empty",

@@ -72,7 +72,12 @@ pub(super) async fn follow(
         return Ok((WaitOutcome::Detached, transfer));
     }
     let done = format!("{} was {}", transfer.volumes.join(", "), result_text(&transfer));
-    let running = wait_for_services(context, &services_with_data(context, &transfer).await?, flags).await;
+    let services = services_with_data(context, &transfer).await?;
+    // They may wait for another service, whose volume the user restores next.
+    if transfer.kind == TransferKind::Restore.as_str() && !services.is_empty() && !flags.wait.quiet {
+        print_stderr(&format!("{done}; waiting for {}, which Ctrl-C does not affect", services.join(", ")));
+    }
+    let running = wait_for_services(context, &services, flags).await;
     if [TransferKind::Restore, TransferKind::Import].iter().any(|kind| transfer.kind == kind.as_str()) {
         sent_files::report_displaced(client, &transfer.volumes[0]).await;
     }
