@@ -256,3 +256,19 @@ def test_a_viewer_does_not_read_the_output_of_a_failed_dump(cluster: Cluster, di
         shown = cluster.goatctl(*viewer, "-o", "json", *words)
         assert "private rows" not in shown
         expect(shown, "exit code 1")
+
+
+def test_a_copy_that_a_dump_has_filled_keeps_its_life_when_it_is_found_again(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "rows")
+    back_up(cluster, *store_flags(directory), *DUMP, "--load", LOAD)
+    life = life_of(cluster)
+    cluster.remove_services()
+    cluster.remove_volumes()
+    create_database(cluster, "")
+    cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
+    home = cluster.node_of("data")
+    cluster.remove_services()
+    cluster.testcluster("kill", home)
+    cluster.goatctl("volume", "rm", "data", "--forget")
+    cluster.repair()
+    assert wait_until("the node has reported its copy", lambda: life_of(cluster) if cluster.read("volume", "ls") else None) == life

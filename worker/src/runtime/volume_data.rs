@@ -47,6 +47,9 @@ pub trait VolumeData: Send + Sync {
         transfer: TransferId,
     ) -> Result<LocalVolume, Error>;
 
+    /// Records the life of a volume whose data has been replaced. Reports of the volume then have it.
+    async fn set_life(&self, name: &str, life: LifeId) -> Result<(), Error>;
+
     /// Returns the directory of a transfer's staging volume, which is on the file system of all volumes. Creates it if necessary.
     async fn staging_dir(&self, transfer: TransferId) -> Result<PathBuf, Error>;
 

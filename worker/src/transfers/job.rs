@@ -74,6 +74,15 @@ impl Machine {
         }
     }
 
+    /// Lets the node report the life of the data that a volume has got, in case its row is given up. The transfer goes on without that.
+    pub async fn set_life(&self, name: &str, life: Option<LifeId>) {
+        if let Some(life) = life
+            && let Err(error) = self.volumes().set_life(name, life).await
+        {
+            warn!(volume = name, %error, "the life of a volume could not be recorded on its node");
+        }
+    }
+
     /// Returns the id of this node's cluster.
     pub fn cluster(&self) -> String {
         self.identity.cluster_id().map(|id| id.to_string()).unwrap_or_default()

@@ -71,7 +71,11 @@ pub(super) async fn run(
         });
     }
     match phase {
-        TransferPhase::Copying if is_load => load(job, order, &staged.dir).await,
+        TransferPhase::Copying if is_load => {
+            load(job, order, &staged.dir).await?;
+            job.machine.set_life(name, job.progress().life.parse().ok()).await;
+            Ok(())
+        }
         TransferPhase::Copying => staged.commit(job, order, name, HashMap::new()).await,
         _ if is_load => Ok(()),
         _ => staging::pin_present(job, order, name).await,

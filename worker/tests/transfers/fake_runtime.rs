@@ -65,6 +65,10 @@ impl VolumeData for FakeRuntime {
         Ok(self.add_volume(name, labels, Some(transfer)))
     }
 
+    async fn set_life(&self, _name: &str, _life: LifeId) -> Result<(), Error> {
+        Ok(())
+    }
+
     async fn staging_dir(&self, transfer: TransferId) -> Result<PathBuf, Error> {
         let dir = self.root.join("staging").join(transfer.to_string());
         fs::create_dir_all(&dir).expect("created");

@@ -10,6 +10,7 @@ use super::container::labels;
 use super::daemon::error::{DockerError, into_exec_error};
 use super::daemon::timeouts::{self, call_if_exists, with_timeout};
 use super::{DockerRuntime, pins, volumes};
+use crate::persistence::durable;
 use crate::runtime::{Error, LocalVolume, VolumeData, VolumeUser};
 
 fn staging_name(transfer: TransferId) -> String {
@@ -48,6 +49,14 @@ impl VolumeData for DockerRuntime {
         labels.extend(cluster.map(|cluster| (labels::CLUSTER.into(), cluster.to_string())));
         labels.extend(life.map(|life| (labels::LIFE.into(), life.to_string())));
         create(self, name.to_owned(), labels).await.map(local)
+    }
+
+    async fn set_life(&self, name: &str, life: LifeId) -> Result<(), Error> {
+        let Some(dir) = self.find_volume(name).await?.and_then(|volume| volume.dir) else { return Ok(()) };
+        let write = move || durable::write(&dir.with_file_name(volumes::LIFE_FILE), &volumes::LifeRecord { life });
+        let written = tokio::task::spawn_blocking(write).await;
+        self.volumes.is_outdated.notify_one();
+        written.map_err(|panic| Error::agent(panic.to_string()))?.map_err(|error| Error::agent(error.to_string()))
     }
 
     async fn staging_dir(&self, transfer: TransferId) -> Result<PathBuf, Error> {

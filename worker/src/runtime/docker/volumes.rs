@@ -22,6 +22,7 @@ use super::container::{foreign, labels};
 use super::daemon::error::into_exec_error;
 use super::daemon::list_containers;
 use super::daemon::timeouts::{self, call_daemon, call_if_exists, with_timeout};
+use crate::persistence::durable;
 use crate::runtime::Error;
 use crate::task::StartRequest;
 
@@ -207,18 +208,29 @@ fn is_reported(found: &Volume) -> bool {
         && volume::is_volume_name(&found.name)
 }
 
+/// The file next to a volume's directory with its present life. Docker cannot change the label, and deletes this file with the volume.
+pub(super) const LIFE_FILE: &str = "goat-life.json";
+
+#[derive(Debug, serde::Serialize, serde::Deserialize)]
+pub(super) struct LifeRecord {
+    pub life: LifeId,
+}
+
+/// Returns the life that a transfer has given to a volume, or else the one with which it was created.
+fn life_of(volume: &Volume) -> Option<LifeId> {
+    // The mount point of another driver may be on a server that does not answer.
+    let path = (volume.driver == "local").then(|| Path::new(&volume.mountpoint).with_file_name(LIFE_FILE));
+    let record: Option<LifeRecord> = path.and_then(|path| durable::read(&path).ok().flatten());
+    record.map(|record| record.life).or_else(|| volume.labels.get(labels::LIFE)?.parse().ok())
+}
+
 /// Returns as many volumes as a report may have, those with a cluster's label first.
 fn most_important(mut volumes: Vec<Volume>) -> Vec<FoundVolume> {
     volumes.sort_by_cached_key(|volume| (!volume.labels.contains_key(labels::CLUSTER), volume.name.clone()));
     let found = |volume: Volume| FoundVolume {
         cluster_id: labels::read_cluster(&volume.labels).map(|id| id.to_string()).unwrap_or_default(),
         node_id: labels::read_node(&volume.labels).map(|id| id.to_string()).unwrap_or_default(),
-        life: volume
-            .labels
-            .get(labels::LIFE)
-            .filter(|life| life.parse::<LifeId>().is_ok())
-            .cloned()
-            .unwrap_or_default(),
+        life: life_of(&volume).map(|life| life.to_string()).unwrap_or_default(),
         name: volume.name,
         is_empty: false,
     };
