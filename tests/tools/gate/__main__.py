@@ -24,7 +24,7 @@ import records
 import reuse
 from job import ROOT, Job, Need, Network, output_of
 from records import Records
-from runner import HEADER, Result, log_of, run_job, run_jobs
+from runner import HEADER, Result, log_of, reasons, run_job, run_jobs
 
 BUILD_LIMIT_MINUTES = 90
 # The tests have no route to a mirror.
@@ -97,6 +97,8 @@ class Run:
         announce(f"{minutes}:{seconds:02} of wall time, {processor_s:.0f} s of processor time")
         for name in self.failed():
             print(f"failed: {name}  ({log_of(name)})")
+            for line in reasons(log_of(name).read_text(errors="replace")):
+                print(f"    {line}")
         if self.failed():
             print("to repeat the failed jobs: tests/run quick --failed")
         print(f"jobs: {len(self.results) - len(self.failed())} passed, {len(self.failed())} failed")

@@ -87,6 +87,13 @@ def test_a_test_that_did_not_run_fails_only_in_ci(output: str, monkeypatch: pyte
     assert runner.judge(0, output) == (False, ["not run: requires root"])
 
 
+def test_the_reason_of_a_failure_is_found_among_the_logs_of_its_cluster() -> None:
+    logs = "INFO a line\n" * 100
+    assert runner.reasons(f"{logs}thread 'a' panicked at a.rs:1:\nwrong\n\n{logs}") == ["thread 'a' panicked at a.rs:1:", "wrong"]
+    assert runner.reasons(f"{logs}E   assert 1 == 2\n{logs}") == ["E   assert 1 == 2"]
+    assert runner.reasons(f"{logs}timeout: sending signal TERM")[-1] == "timeout: sending signal TERM"
+
+
 def test_full_resumes_only_on_the_same_files_and_repeats_what_did_not_pass(tmp_path: Path) -> None:
     records = Records()
     records.begin_full("one")

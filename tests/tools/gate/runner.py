@@ -23,6 +23,8 @@ LOGS = TARGET / "test-runs/logs"
 # Root has no CAP_SYS_RESOURCE on the machines of CI.
 MAY_NOT_RUN = {"not run: this user may not lower an OOM score"}
 HEADER = f"{'':6} {'wall':>7} {'processor':>9}  job"
+MAX_REASON_LINES = 12
+MAX_REASON_WIDTH = 400
 
 
 @dataclass(frozen=True)
@@ -70,6 +72,13 @@ def totals(output: str) -> str:
     """Returns the last count of tests that cargo or pytest has printed."""
     counts = re.findall(r"^(?:test result: \S+|=+) (\d+ (?:passed|failed)(?:[;,] \d+ (?:failed|passed))?)", output, re.MULTILINE)
     return counts[-1] if counts else ""
+
+
+def reasons(output: str) -> list[str]:
+    """Returns the lines that say why a job has failed: panics and failed assertions, or else the end of its output."""
+    found = re.findall(r"^(?:thread .* panicked at .*(?:\n.+){0,3}|E   .*|FAILED .*)", output, re.MULTILINE)
+    lines = "\n".join(found).splitlines()[:MAX_REASON_LINES] or output.splitlines()[-MAX_REASON_LINES:]
+    return [line[:MAX_REASON_WIDTH] for line in lines]
 
 
 def run_job(job: Job) -> Result:
