@@ -13,12 +13,14 @@
 mod tests;
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
 use goat_core::lease::WATCHDOG_AFTER_MS;
 use goat_core::model::{NodeId, TaskId};
 use goat_system::clock;
+use nix::fcntl::Flock;
 use nix::sys::time::TimeSpec;
 use nix::time::{ClockId, ClockNanosleepFlags, clock_nanosleep};
 use tracing::{info, warn};
@@ -43,10 +45,9 @@ pub fn run(root: &Path, node: NodeId, docker: &DockerDaemon) -> Result<(), Error
     // Only fails for the leader of a process group, which is already detached.
     let _ = nix::unistd::setsid();
     lower_oom_score();
-    let lock = acquire_lock(root, docker)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|source| Error::Io { path: root.to_owned(), source })?;
-    let mut watchdog = Watchdog::open(root, node, docker)?;
+    let (mut watchdog, lock) = start_watching(root, node, docker)?;
     while let Some(wake_ms) = runtime.block_on(watchdog.tick(clock::boot_ms())) {
         sleep_until(wake_ms);
     }
@@ -55,6 +56,12 @@ pub fn run(root: &Path, node: NodeId, docker: &DockerDaemon) -> Result<(), Error
     drop(lock);
     drop(watchdog.agent_lock);
     Ok(())
+}
+
+/// The lock says that this process watches, so the directory is opened first: somebody may remove it at any time.
+fn start_watching(root: &Path, node: NodeId, docker: &DockerDaemon) -> Result<(Watchdog, Flock<File>), Error> {
+    let watchdog = Watchdog::open(root, node, docker)?;
+    Ok((watchdog, acquire_lock(root, docker)?))
 }
 
 /// Makes the OOM killer prefer other processes. Needs a privilege; without it nothing changes.

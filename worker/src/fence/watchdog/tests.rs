@@ -94,3 +94,15 @@ async fn the_list_of_leased_tasks_is_cleared_when_they_have_ended_without_an_age
     assert!(watchdog.tick(4 * STEP_MS).await.is_some());
     assert_eq!(list.all(), []);
 }
+
+#[test]
+fn a_watchdog_that_cannot_open_its_directory_does_not_announce_itself() {
+    let root = tempfile::tempdir().expect("a directory");
+    FenceList::open(root.path()).expect("opened");
+    for entry in root.path().read_dir().expect("listed") {
+        let list = entry.expect("listed").path();
+        std::fs::remove_dir(&list).and_then(|()| std::fs::write(&list, "")).expect("replaced by a file");
+    }
+    assert!(start_watching(root.path(), NodeId::from_bits(1), &DockerDaemon::default()).is_err());
+    assert!(!root.path().join("watchdog.lock").exists());
+}
