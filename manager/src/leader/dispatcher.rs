@@ -31,7 +31,7 @@ use std::time::Duration;
 use futures::stream::{self, PollNext};
 use futures::{StreamExt, TryStreamExt};
 use goat_core::lease::LeasePolicy;
-use goat_core::model::NodeId;
+use goat_core::model::{NodeId, NodeState};
 use goat_proto::v1::dispatcher_server::Dispatcher as DispatcherService;
 use goat_proto::v1::{self, manager_message, worker_message};
 use goat_system::task_set::TaskSet;
@@ -65,6 +65,8 @@ pub use session_manager::SessionManager;
 
 /// Timeout of a worker's first message.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for which a client's request waits for a node without a session, as after an election.
+const SESSION_WAIT: Duration = Duration::from_secs(5);
 /// Messages queued for a slow worker; when the queue is full, its session waits.
 const MESSAGE_QUEUE: usize = 64;
 /// Messages with assignments that are queued for a slow worker.
@@ -122,6 +124,17 @@ impl LeaderSessions {
 
     fn session_of(&self, node: NodeId) -> Option<Arc<SessionHandle>> {
         self.sessions.lock().by_node.get(&node).cloned()
+    }
+
+    /// Like [`Self::session_of`], but gives a node that is not down some time to find this leader.
+    async fn wait_for_session(&self, node: NodeId) -> Option<Arc<SessionHandle>> {
+        let is_expected = self.group.view().read().node(node).is_some_and(|node| node.state != NodeState::Down);
+        let deadline = tokio::time::Instant::now() + SESSION_WAIT;
+        let mut registrations = self.registrations.subscribe();
+        while is_expected && self.session_of(node).is_none() {
+            tokio::time::timeout_at(deadline, registrations.changed()).await.ok()?.ok()?;
+        }
+        self.session_of(node)
     }
 
     fn sessions(&self) -> Vec<Arc<SessionHandle>> {

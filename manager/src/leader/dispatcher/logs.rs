@@ -100,7 +100,7 @@ pub(super) async fn open_logs(
     node: NodeId,
     wanted: v1::LogsWanted,
 ) -> Result<LogChunks, Status> {
-    let session = active.session_of(node).ok_or_else(|| {
+    let session = active.wait_for_session(node).await.ok_or_else(|| {
         Status::unavailable(
             "the task's worker is not connected to the leader at present; the output is still on the worker",
         )

@@ -102,7 +102,7 @@ impl SessionManager {
     /// Sends a request to a worker over its session; this manager must lead.
     pub async fn send(&self, node: NodeId, message: manager_message::Message) -> Result<(), Status> {
         let active = self.leading()?;
-        let session = active.session_of(node);
+        let session = active.wait_for_session(node).await;
         let session = session.ok_or_else(|| Status::unavailable("the task's worker is not connected to the leader"))?;
         let sent = session.to_worker.send(Ok(active.message(message))).await;
         sent.map_err(|_| Status::unavailable("the task's worker has disconnected"))
