@@ -37,10 +37,10 @@ pub async fn status(context: &CommandContext, read: &ReadFlags) -> Result<(), Fa
     Err(failure)
 }
 
-/// Uses a quarter of the request timeout, so that both attempts fit and the user does not wait long if there is a
-/// problem.
+/// Uses two fifths of the request timeout, so that both attempts fit. By default, that outlasts a manager's wait for another one
+/// whose machine is off.
 async fn ask(context: &CommandContext, stale: bool) -> Result<Status, Failure> {
-    let within = context.client.timeout() / 4;
+    let within = context.client.timeout() * 2 / 5;
     let request = GetStatusRequest { read: Some(ReadOptions { stale }) };
     context.client.unary_with_timeout(within, request, Control::get_status).await
 }
