@@ -2,4 +2,5 @@
 
 pub mod catalogue;
 pub mod node_data;
+pub mod targets;
 pub mod transfers;

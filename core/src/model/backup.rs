@@ -1,5 +1,7 @@
 //! Backups of volumes. restic has their data and their list; the state has their settings, and the result of the last one.
 
+use std::path::Path;
+
 use serde::{Deserialize, Serialize};
 
 use super::text::size;
@@ -104,6 +106,12 @@ impl BackupStore {
         self.repository.starts_with('/')
     }
 
+    /// Whether the repository is in the directory in which Docker keeps the files of a volume.
+    pub fn is_inside(&self, volume: &str) -> bool {
+        let files = Path::new(volume).join("_data");
+        self.is_directory() && Path::new(&self.repository).ancestors().any(|dir| dir.ends_with(&files))
+    }
+
     /// Returns the names of the secrets.
     pub fn secrets(&self) -> impl Iterator<Item = &String> {
         [&self.password_secret, &self.credentials_secret].into_iter().filter(|name| !name.is_empty())
@@ -140,7 +148,7 @@ impl VolumeBackups {
 /// Returns why a volume that has started empty is not saved, and both ways out.
 pub fn empty_start_text(volume: &str) -> String {
     format!(
-        "{volume} does not have the data of its backups, as after an empty start, so none is made or deleted; bring the data back \
+        "{volume} does not have the data of its backups, as after an empty start or a failed load, so none is made or deleted; bring the data back \
          with `goatctl volume restore {volume} --force`, or keep the new data with `goatctl volume backup {volume} --confirm`"
     )
 }

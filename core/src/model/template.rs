@@ -61,6 +61,15 @@ pub fn expand(text: &str, value: impl Fn(Placeholder) -> String) -> String {
     replace(text, |name| Placeholder::of(name).map(&value))
 }
 
+/// Returns a text that has the same value for the tasks of any service as this one has for those of the named service.
+pub fn for_service(text: &str, service: &str) -> String {
+    replace(text, |name| match Placeholder::of(name)? {
+        Placeholder::ServiceName => Some(service.to_owned()),
+        Placeholder::TaskName => Some(format!("{service}.{{{{.Task.Slot}}}}")),
+        _ => Some(format!("{{{{{name}}}}}")),
+    })
+}
+
 /// Replaces each pair of double braces for whose content `value` returns a text. Inserted texts are not examined.
 pub fn replace(text: &str, mut value: impl FnMut(&str) -> Option<String>) -> String {
     let (mut expanded, mut rest) = (String::with_capacity(text.len()), text);

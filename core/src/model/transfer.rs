@@ -119,7 +119,8 @@ pub struct Transfer {
     /// The tasks that start on `node` when the transfer holds no tasks any more. Empty afterwards.
     #[serde(default, skip_serializing_if = "is_default")]
     pub successors: Vec<TaskId>,
-    /// Of a backup: whether a user has said that the data is right, although it has started empty or has shrunk.
+    /// Of a backup: whether a user has said that the data is right, although it has started empty or has shrunk. Of work that
+    /// overwrites: whether a user has chosen the node, so that a volume of it that has no row may be replaced, too.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_confirmed: bool,
     /// Of a backup: whether a user has made it next to those of a schedule.

@@ -12,7 +12,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::id::{LifeId, NodeId, TaskId};
+use super::id::{LifeId, NodeId, ServiceId, TaskId};
 use super::node::Node;
 use super::spec::{Mode, Mount, ServiceSpec};
 use super::task::Task;
@@ -60,6 +60,12 @@ pub struct Volume {
     /// `None` if neither an empty start, a restore nor a label has named one. See [`Volume::life`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<LifeId>,
+    /// Whether a restore or an import made this copy a spare one, so that no other copy has its last writes.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_diverged: bool,
+    /// Whether only tasks have used this copy that take the volume of any node, such as those of a global service.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_untied: bool,
 }
 
 /// A volume or a path that a worker has found on its machine.
@@ -72,7 +78,7 @@ pub struct FoundVolume {
     pub creator: Option<NodeId>,
     /// Whether a path contains nothing. Always `false` for a volume.
     pub is_empty: bool,
-    /// The life that the volume's labels name. Docker cannot change them, so a restore in place may have outdated it.
+    /// The life that the node has recorded with the volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<LifeId>,
 }
@@ -109,7 +115,14 @@ impl Volume {
             is_spare: false,
             left_at_ms: 0,
             life: None,
+            is_diverged: false,
+            is_untied: false,
         }
+    }
+
+    /// Whether this is a spare copy whose data no move has taken along.
+    pub const fn has_own_data(&self) -> bool {
+        self.is_spare && (self.is_diverged || self.left_at_ms == 0)
     }
 
     /// Returns the life of the data in this copy.
@@ -257,6 +270,13 @@ fn depends_on(mount: &Mount, placeholders: &[Placeholder]) -> bool {
 pub fn name_of(mount: &Mount, spec: &ServiceSpec, task: &Task, node: Option<&Node>) -> String {
     let node = node.map_or((NodeId::from_bits(0), ""), |node| (node.id, &node.name));
     let values = template::Values { service: (task.service, &spec.name), node, task: task.id, slot: task.slot };
+    template::expand(&mount.source, |placeholder| values.of(placeholder))
+}
+
+/// Returns the name that one of the [`binding_mounts`] has in a slot, which need not have a task.
+pub fn name_in_slot(mount: &Mount, spec: &ServiceSpec, service: ServiceId, slot: u32) -> String {
+    let node = (NodeId::from_bits(0), "");
+    let values = template::Values { service: (service, &spec.name), node, task: TaskId::from_bits(0), slot };
     template::expand(&mount.source, |placeholder| values.of(placeholder))
 }
 

@@ -35,6 +35,13 @@ fn warning(state: &State, row: &VolumeBackups, now_ms: u64) -> Option<String> {
     if let Some(problem) = problem {
         return Some(format!("{problem}; `goatctl volume backup {volume}` repeats it"));
     }
+    let is_unmounted = state.only_copy(volume).is_ok() && state.services_mounting(volume).next().is_none();
+    if row.settings.schedule.is_some() && is_unmounted {
+        return Some(format!(
+            "a schedule saves the volume {volume}, which no service mounts; if another volume has taken its place, set up backups \
+             for that; `goatctl volume backup {volume} --forget` ends these"
+        ));
+    }
     let last = row.last.as_ref().filter(|last| last.earlier_bytes > 0)?;
     Some(shrunk_text(volume, last.size_bytes, last.earlier_bytes))
 }

@@ -184,7 +184,7 @@ fn exceeds_first_format(spec: &ServiceSpec) -> bool {
 
 impl Versioned for Volume {
     fn format(&self) -> u8 {
-        if self.life.is_some() {
+        if self.life.is_some() || self.is_diverged || self.is_untied {
             return LIVES_FORMAT;
         }
         let is_path = volume::split_path_record(&self.name).is_some();

@@ -38,8 +38,12 @@ pub struct VolumeHome {
 impl Volumes {
     /// Returns the volumes after a key, in order; all for `None`.
     pub fn after(&self, key: Option<(String, NodeId)>) -> impl Iterator<Item = &Volume> {
-        let rows = self.0.range((key.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
-        rows.map(|(_, row)| row).filter(|row| volume::split_path_record(&row.name).is_none())
+        self.with_paths_after(key).filter(|row| volume::split_path_record(&row.name).is_none())
+    }
+
+    /// Like [`Self::after`], with the records of paths.
+    pub fn with_paths_after(&self, key: Option<(String, NodeId)>) -> impl Iterator<Item = &Volume> {
+        self.0.range((key.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).map(|(_, row)| row)
     }
 
     /// Returns the rows of a volume or a path on all nodes.
@@ -62,7 +66,21 @@ impl Volumes {
         let left = volume::path_mounts(spec).flat_map(|mount| self.unused_paths(state, task, spec, mount));
         let left: Vec<NodeId> = left.map(|row| row.node).collect();
         let newest_copy = earlier_nodes(state, task).find(|node| left.contains(node));
+        if left.is_empty() {
+            return volume::path_mounts(spec)
+                .flat_map(|mount| self.inherited_paths(state, task, spec, mount))
+                .collect();
+        }
         newest_copy.into_iter().chain(left).collect()
+    }
+
+    /// Returns the nodes on which a path has data of a removed service, as before a rename, or of the owner of this step.
+    fn inherited_paths(&self, state: &State, task: &Task, spec: &ServiceSpec, mount: &Mount) -> Vec<NodeId> {
+        let prefix = volume::path_record(&volume::name_of(mount, spec, task, None), "");
+        let rows = self.0.range((prefix.clone(), NodeId::from_bits(0))..).map(|(_, row)| row);
+        let records = rows.map_while(|row| Some((row.name.strip_prefix(&prefix)?, row.node))).take(MAX_PATH_COPIES);
+        let is_passed_on = |service: &Service| service.removed || service.spec.placement.after.contains(&spec.name);
+        records.filter(|(name, _)| state.service_by_name(name).is_none_or(is_passed_on)).map(|(_, node)| node).collect()
     }
 
     /// Returns the nodes' copies of a path that no other replica is using.
@@ -88,6 +106,10 @@ impl Volumes {
                 all.retain(|row| !row.is_spare);
             }
             let own = earlier_nodes(state, task).find_map(|node| all.iter().copied().find(|row| row.node == node));
+            // A global service that reads the volume has created an empty one on every other node.
+            if all.iter().any(|row| !row.is_untied) {
+                all.retain(|row| !row.is_untied);
+            }
             let rows = own.map_or(all, |own| vec![own]);
             Some(VolumeHome {
                 node_name: location(state, rows.first()?),
@@ -187,6 +209,12 @@ pub fn volumes_of(state: &State, task: &Task) -> Vec<String> {
         .collect()
 }
 
+/// Whether a task runs only on a node that has this volume.
+fn is_bound_to(state: &State, task: &Task, name: &str) -> bool {
+    let Some(spec) = state.spec_of(task) else { return false };
+    volume::binding_mounts(spec).any(|mount| volume::name_of(mount, spec, task, None) == name)
+}
+
 /// Records the volumes of a task on its node. `is_new`: the node has not begun to start the task.
 pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, is_new: bool) {
     if state.has_first_format() {
@@ -200,10 +228,24 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
     let arriving = state.arriving_volumes(task);
     for name in volumes_of(state, task).into_iter().filter(|name| !arriving.contains(name)) {
         let Some(node) = task.node.and_then(|id| state.node(id)) else { return };
+        let is_untied = state.format() >= LIVES_FORMAT && !is_bound_to(state, task, &name);
         let row = match state.volumes.get(&name, node.id) {
-            Some(row) if row.claimed_by.is_none() && !row.is_spare => continue,
-            Some(row) => Volume { claimed_by: None, is_spare: false, left_at_ms: 0, ..row.clone() },
+            Some(row) => {
+                let is_untied = is_untied && (row.is_untied || row.is_spare);
+                if row.claimed_by.is_none() && !row.is_spare && row.is_untied == is_untied {
+                    continue;
+                }
+                Volume {
+                    claimed_by: None,
+                    is_spare: false,
+                    left_at_ms: 0,
+                    is_diverged: false,
+                    is_untied,
+                    ..row.clone()
+                }
+            }
             None => Volume {
+                is_untied,
                 claimed_by: is_new.then_some(task.id),
                 is_unconfirmed: is_new && state.format() >= SAFETY_FORMAT,
                 // The task starts empty. Otherwise it was found running, and its node will report the life.

@@ -1,4 +1,4 @@
-//! The leader's decisions about [transfers](crate::model::transfer): what a move includes and where it goes, what a worker has to
+//! The leader's decisions about [transfers](crate::model::transfer): what a move includes, what a worker has to
 //! do, and what follows from its report.
 
 use std::collections::BTreeSet;
@@ -12,9 +12,7 @@ use crate::model::transfer::{
 };
 use crate::model::validate::transfers::validate_volume_name;
 use crate::model::volume::{self, may_be_named};
-use crate::model::{
-    Mount, Node, NodeId, NodeState, RestartCondition, ServiceSpec, Task, TaskState, TransferId, Volume, text,
-};
+use crate::model::{Mount, Node, NodeId, NodeState, RestartCondition, ServiceSpec, Task, TaskState, TransferId, text};
 use crate::scheduler::{RecentFailures, Scheduler};
 use crate::state::{Service, State};
 
@@ -22,8 +20,6 @@ use crate::state::{Service, State};
 pub const NODE_WAIT_MS: u64 = 600_000;
 /// Time for which a transfer waits for a service that runs once, and after which such a task counts as a server.
 pub const ONE_OFF_WAIT_MS: u64 = 3_600_000;
-/// Nodes that are tried for a move without a target, those with the most free disk first.
-const MAX_TRIED_TARGETS: usize = 32;
 
 /// A user's request to move volumes.
 #[derive(Debug, Clone, Default)]
@@ -79,7 +75,7 @@ fn companion_slots<'a>(state: &'a State, volumes: &[String]) -> Vec<(&'a Task, &
     incumbents.filter_map(|task| Some((task, &**state.spec_of(task)?))).collect()
 }
 
-fn binding_names<'a>(task: &'a Task, spec: &'a ServiceSpec) -> impl Iterator<Item = String> {
+pub(super) fn binding_names<'a>(task: &'a Task, spec: &'a ServiceSpec) -> impl Iterator<Item = String> {
     volume::binding_mounts(spec).map(move |mount| volume::name_of(mount, spec, task, None))
 }
 
@@ -96,10 +92,14 @@ pub fn untied_service<'a>(state: &'a State, name: &'a str) -> Option<&'a Service
 fn companion(state: &State, volumes: &[String], to: Option<NodeId>) -> Option<(String, String)> {
     let of_slots =
         slots_mounting(state, volumes).into_iter().map(|(task, spec)| (spec, binding_names(task, spec).collect()));
-    // A service may have no task now.
-    let of_specs = volumes.iter().flat_map(|name| state.services_mounting(name)).map(|service| {
-        let names: Vec<String> = volume::binding_mounts(&service.spec).map(|mount| mount.source.clone()).collect();
-        (&*service.spec, names)
+    // A service may have no task now, and still have the volumes of the slots that it had.
+    let of_specs = volumes.iter().flat_map(|name| state.services_mounting(name)).flat_map(|service| {
+        let spec = &*service.spec;
+        let slots = if state.slots(service.id).next().is_none() { volume::MAX_PER_SERVICE as u32 } else { 1 };
+        (1..=slots).map(move |slot| {
+            let name = |mount| volume::name_in_slot(mount, spec, service.id, slot);
+            (spec, Vec::from_iter(volume::binding_mounts(spec).map(name)))
+        })
     });
     for (spec, names) in of_slots.chain(of_specs) {
         let is_affected = names.iter().any(|name| volumes.contains(name));
@@ -165,7 +165,7 @@ pub fn check_target(state: &State, volumes: &[String], node: &Node) -> Result<()
 }
 
 /// Returns the volumes of a move, which may be more than those of the request.
-fn volumes_to_move(state: &State, request: &MoveRequest) -> Result<Vec<String>, String> {
+pub(super) fn volumes_to_move(state: &State, request: &MoveRequest) -> Result<Vec<String>, String> {
     let mut volumes = Vec::from_iter(request.volumes.iter().cloned());
     volumes.iter().try_for_each(|name| validate_volume_name(name)).map_err(|invalid| invalid.problem)?;
     while let Some((service, other)) = companion(state, &volumes, request.to) {
@@ -201,57 +201,6 @@ fn volumes_to_move(state: &State, request: &MoveRequest) -> Result<Vec<String>, 
         ));
     }
     Ok(volumes)
-}
-
-/// Returns the start of a move, or why it is refused.
-pub fn plan_move(state: &State, id: TransferId, request: &MoveRequest) -> Result<TransferChange, String> {
-    let volumes = volumes_to_move(state, request)?;
-    let first = volumes.first().ok_or("no volume is named")?;
-    let from = state.only_copy(first).map_err(|refusal| refusal.to_string())?.node;
-    let work = TransferWork::Move { from, overwrites: request.overwrites };
-    let is_candidate = |node: &&Node| request.to.map_or(node.id != from, |to| node.id == to);
-    let mut targets: Vec<&Node> = state.nodes().filter(is_candidate).collect();
-    targets.sort_by_key(|node| (node.state != NodeState::Ready, std::cmp::Reverse(node.inventory.disk_free_bytes)));
-    let mut first_problem = None;
-    for node in targets.into_iter().take(MAX_TRIED_TARGETS) {
-        let checked = state.check_transfer(&volumes, node.id, &work).map_err(|refusal| refusal.to_string());
-        match checked.and_then(|()| check_target(state, &volumes, node)) {
-            Ok(()) => return Ok(TransferChange::start(id, volumes, node.id, work)),
-            Err(problem) => drop(first_problem.get_or_insert(problem)),
-        }
-    }
-    Err(first_problem.unwrap_or_else(|| format!("no other node can take the volume {first}")))
-}
-
-/// Returns the node for a restore without a target: the volume's own if that is ready, otherwise one on which its tasks fit,
-/// if possible with their other volumes, and without an earlier copy.
-pub fn restore_target(state: &State, name: &str) -> Result<NodeId, String> {
-    let volumes = [name.to_owned()];
-    let mut nodes: Vec<&Node> = state.nodes().filter(|node| node.state == NodeState::Ready).collect();
-    let slots = slots_mounting(state, &volumes);
-    let names = slots.iter().flat_map(|(task, spec)| binding_names(task, spec));
-    let homes: BTreeSet<NodeId> = names.flat_map(|name| Vec::from_iter(state.volumes().nodes_with(&name))).collect();
-    nodes.sort_by_key(|node| {
-        let copy = state.volumes().get(name, node.id);
-        let is_own = copy.is_some_and(|row| !row.is_spare);
-        (!is_own, !homes.contains(&node.id), copy.is_some(), std::cmp::Reverse(node.inventory.disk_free_bytes))
-    });
-    // `--force` is about the copy in use. Only `--to` names another one.
-    let newer: Vec<&Volume> = state.copies_newer_than_backup(name).collect();
-    nodes.retain(|node| newer.iter().all(|copy| copy.node != node.id));
-    let mut first_problem = newer.first().map(|Volume { node_name: on, .. }| {
-        format!(
-            "no node but {on} fits {name}, and its earlier copy may be newer than the backup; save that with \
-             `goatctl volume export {name} {name}.tar --node {on}`, or replace it with `--to {on} --force`"
-        )
-    });
-    for node in nodes.into_iter().take(MAX_TRIED_TARGETS) {
-        match check_restore(state, &volumes, node) {
-            Ok(()) => return Ok(node.id),
-            Err(problem) => drop(first_problem.get_or_insert(problem)),
-        }
-    }
-    Err(first_problem.unwrap_or_else(|| "no node is ready".into()))
 }
 
 /// Checks that a restore leaves tasks that can run now with a node. Those that wait for their volumes lose nothing, and the

@@ -14,7 +14,8 @@ use crate::orchestrator::{Planner, Policy};
 use crate::scheduler::{self, mix};
 use crate::state::command::{Action, Command, LeaseConfirmation, Outcome, Refusal, TaskReport};
 use crate::state::{LogPosition, State, required_data};
-use crate::volumes::transfers::{MoveRequest, plan_move};
+use crate::volumes::targets::plan_move;
+use crate::volumes::transfers::MoveRequest;
 
 /// Plans after which the model counts as being at rest.
 const MAX_PLANS: usize = 20_000;

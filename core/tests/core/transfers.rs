@@ -4,6 +4,7 @@ pub mod backups;
 mod catalogue;
 mod lives;
 mod successors;
+mod targets;
 
 use goat_core::codec::FORMAT;
 use goat_core::model::transfer::{TransferChange, TransferPhase};
@@ -12,9 +13,8 @@ use goat_core::model::{
 };
 use goat_core::orchestrator::Policy;
 use goat_core::state::command::Action;
-use goat_core::volumes::transfers::{
-    MoveRequest, NODE_WAIT_MS, TransferReport, plan_move, plan_report, plan_timed, restore_target,
-};
+use goat_core::volumes::targets::{plan_move, restore_target};
+use goat_core::volumes::transfers::{MoveRequest, NODE_WAIT_MS, TransferReport, plan_report, plan_timed};
 
 use crate::support::{Leader, Registration, on_node, restarting, roomy};
 use crate::volumes::mounting;

@@ -2,11 +2,14 @@
 
 mod node_data;
 
+use std::collections::BTreeSet;
+
 use goat_core::codec::FORMAT;
-use goat_core::model::{Mount, NodeId, ServiceId, ServiceSpec, TaskState, VolumeOptions};
+use goat_core::model::volume::FoundVolume;
+use goat_core::model::{Mode, Mount, NodeId, ServiceId, ServiceSpec, TaskState, VolumeOptions};
 use goat_core::state::command::{Action, Answer, Step};
 
-use crate::support::{Leader, W1, data_mount, roomy, spec};
+use crate::support::{Leader, W1, data_mount, on_node, roomy, spec};
 
 const DB: ServiceId = ServiceId::from_bits(1);
 
@@ -53,6 +56,43 @@ fn all_tasks_with_one_volume_meet_on_its_node_also_after_the_service_was_removed
     leader.run_workers();
     let again = leader.start(2, mounting("data", 3));
     assert_eq!(leader.nodes_of(again), home);
+}
+
+#[test]
+fn a_service_finds_its_data_among_the_empty_volumes_of_a_global_reader() {
+    let mut leader = Leader::running(5, mounting("data", 1));
+    let home = leader.nodes_of(DB);
+    let mut reader = ServiceSpec { name: "reader".into(), mode: Mode::Global, ..mounting("data", 1) };
+    reader.mounts[0].read_only = true;
+    leader.start(2, reader);
+    // The node with the data becomes the last choice.
+    leader.start(3, busy_on(&home));
+    for replicas in [0, 1] {
+        leader.done(Action::ScaleService { id: DB, replicas });
+        leader.run_workers();
+    }
+    assert_eq!(leader.nodes_of(DB), home);
+    assert_eq!(leader.reload().rows(), leader.state.rows());
+}
+
+#[test]
+fn a_renamed_service_prefers_the_node_with_the_data_of_its_path() {
+    let mut leader = Leader::running(5, mounting("/srv/db", 1));
+    let home = leader.nodes_of(DB);
+    let found = vec![FoundVolume { name: "/srv/db:db".into(), creator: None, is_empty: false, life: None }];
+    leader.done(Action::ReportVolumes { node: *home.first().expect("it runs"), found });
+    leader.start(3, busy_on(&home));
+    leader.done(Action::RemoveService { id: DB });
+    leader.run_workers();
+    let renamed = leader.start(2, ServiceSpec { name: "postgres".into(), ..mounting("/srv/db", 1) });
+    assert_eq!(leader.nodes_of(renamed), home);
+}
+
+/// Returns a service with some tasks on the first of these nodes.
+fn busy_on(nodes: &BTreeSet<NodeId>) -> ServiceSpec {
+    let mut busy = spec("busy", 3);
+    busy.placement.constraints = vec![on_node(&format!("w{}", nodes.first().expect("there is one").bits()))];
+    busy
 }
 
 #[test]

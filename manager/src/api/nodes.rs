@@ -156,7 +156,8 @@ pub(super) async fn list_volumes(
     let (group, _) = control.group_for_read(None).await?;
     let state = group.view().read();
     let most = (MAX_WORK / state.services().len().max(1)).clamp(1, 500);
-    let volumes: Vec<_> = state.volumes().after(after).take(most).map(|row| read_model::volume(&state, row)).collect();
+    let rows = state.volumes().with_paths_after(after).filter(|row| request.with_paths || !row.name.starts_with('/'));
+    let volumes: Vec<_> = rows.take(most).map(|row| read_model::volume(&state, row)).collect();
     let next = volumes.get(most - 1).map(|last| format!("{}/{}", last.node_id, last.name)).unwrap_or_default();
     Ok(v1::ListVolumesReply { volumes, next })
 }

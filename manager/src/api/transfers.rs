@@ -2,7 +2,9 @@
 
 use goat_core::model::access::{Grant, HIDDEN};
 use goat_core::model::backup::{BackupSettings, BackupStore, VolumeBackups};
-use goat_core::model::transfer::{BackupReference, COMMAND_FAILURE, Transfer, TransferChange, TransferWork};
+use goat_core::model::transfer::{
+    BackupReference, COMMAND_FAILURE, Transfer, TransferChange, TransferPhase, TransferWork,
+};
 use goat_core::model::validate::Invalid;
 use goat_core::model::validate::transfers::{
     validate_backup_settings, validate_store, validate_transfer, validate_volume_name,
@@ -10,6 +12,7 @@ use goat_core::model::validate::transfers::{
 use goat_core::model::{NodeId, TransferId, volume};
 use goat_core::state::State;
 use goat_core::state::command::{Action, Refusal};
+use goat_core::volumes::targets;
 use goat_core::volumes::transfers::{self, MoveRequest};
 use goat_proto::convert::WireEnum;
 use goat_proto::v1::transfers_server::Transfers as TransfersService;
@@ -80,6 +83,13 @@ fn describe(state: &State, row: &Transfer) -> v1::Transfer {
     let mut services: Vec<String> = specs.map(|spec| spec.name.clone()).collect();
     services.dedup();
     services.truncate(MAX_SHOWN_SERVICES);
+    let mut progress = row.progress.clone();
+    // A service without tasks has no say in the check of a named target.
+    let has_placed = row.phase == TransferPhase::Done && row.work.kind().properties().places_volumes;
+    let target = state.node(row.node).filter(|_| has_placed && progress.warning.is_empty());
+    if let Some(reason) = target.and_then(|node| targets::unfit_reason(state, &row.volumes, node)) {
+        progress.warning = format!("{reason}, so tasks cannot start with the data until you change that");
+    }
     v1::Transfer {
         id: row.id.to_string(),
         kind: row.work.as_str().into(),
@@ -87,7 +97,7 @@ fn describe(state: &State, row: &Transfer) -> v1::Transfer {
         node: name(row.node),
         from_node: row.source().map(name).unwrap_or_default(),
         phase: row.phase.wire_name().into(),
-        progress: Some(row.progress.clone().into()),
+        progress: Some(progress.into()),
         waits_for: transfers::awaited(state, row).unwrap_or_default(),
         error: row.error.clone().unwrap_or_default(),
         started_at_ms: row.started_at_ms,
@@ -157,34 +167,23 @@ fn plan_restore(state: &State, id: TransferId, request: v1::RestoreVolumeRequest
     };
     let volumes = vec![volume.clone()];
     validate_transfer(&volumes, &work).map_err(invalid)?;
-    if is_load && !request.force {
+    let to = optional_node(state, &request.node)?;
+    if !is_load {
+        return targets::plan_replacement(state, id, volume, to, work).map_err(Status::failed_precondition);
+    }
+    if !request.force {
         return Err(Status::failed_precondition(format!("the load command changes the data of {volume}; add --force")));
     }
-    let node = match optional_node(state, &request.node)? {
-        Some(node) => node,
-        None if is_load => node_of(state, &volume)?,
-        None => transfers::restore_target(state, &volume).map_err(Status::failed_precondition)?,
-    };
+    let node = to.map_or_else(|| node_of(state, &volume), Ok)?;
     state.check_transfer(&volumes, node, &work).map_err(|refusal| refusal_status(&refusal))?;
-    if let Some(target) = state.node(node).filter(|_| !is_load) {
-        transfers::check_restore(state, &volumes, target).map_err(Status::failed_precondition)?;
-    }
     Ok(TransferChange::start(id, volumes, node, work))
 }
 
 fn plan_import(state: &State, id: TransferId, request: v1::ImportVolumeRequest) -> Result<TransferChange, Status> {
     validate_volume_name(&request.volume).map_err(invalid)?;
-    let node = match optional_node(state, &request.node)? {
-        Some(node) => node,
-        None => transfers::restore_target(state, &request.volume).map_err(Status::failed_precondition)?,
-    };
-    let volumes = vec![request.volume];
+    let to = optional_node(state, &request.node)?;
     let work = TransferWork::Import { overwrites: request.force };
-    state.check_transfer(&volumes, node, &work).map_err(|refusal| refusal_status(&refusal))?;
-    if let Some(target) = state.node(node) {
-        transfers::check_restore(state, &volumes, target).map_err(Status::failed_precondition)?;
-    }
-    Ok(TransferChange::start(id, volumes, node, work))
+    targets::plan_replacement(state, id, request.volume, to, work).map_err(Status::failed_precondition)
 }
 
 impl Transfers {
@@ -224,7 +223,7 @@ impl TransfersService for Transfers {
         let plan = |state: &State, id| {
             let to = optional_node(state, &node)?;
             let request = MoveRequest { volumes: volumes.into_iter().collect(), to, overwrites: force, takes_all: all };
-            transfers::plan_move(state, id, &request).map_err(Status::failed_precondition)
+            targets::plan_move(state, id, &request).map_err(Status::failed_precondition)
         };
         self.start(&self.0.group_cell.linearized().await?, &request_id, plan).await
     }

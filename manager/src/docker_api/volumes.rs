@@ -81,6 +81,8 @@ mod tests {
             is_spare: false,
             left_at_ms: 0,
             life: None,
+            is_diverged: false,
+            is_untied: false,
         };
         let described = describe(&row);
         assert_eq!(described["Labels"][NODE_LABEL], "w1");

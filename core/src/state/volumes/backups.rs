@@ -30,6 +30,18 @@ impl State {
         self.format() >= LIVES_FORMAT && saved != copy.life()
     }
 
+    /// Refuses to delete or replace the files of a volume whose directory contains a store of backups.
+    pub fn check_has_no_store(&self, volume: &str, further: Option<&BackupStore>) -> Result<(), Refusal> {
+        let mut stores = self.all_backups().map(|row| &row.settings.store).chain(further);
+        let Some(store) = stores.find(|store| store.is_inside(volume)) else { return Ok(()) };
+        let what = format!(
+            "the volume {volume} contains the store {}, whose backups would be deleted; move that directory, and name its new place \
+             with --store, or run `goatctl volume backup NAME --forget`",
+            store.repository
+        );
+        Err(Refusal::Impossible { what })
+    }
+
     /// Returns a volume whose backups need a secret.
     pub(in crate::state) fn volume_saved_with(&self, secret: &str) -> Option<&String> {
         let needs_secret = |store: &BackupStore| store.secrets().any(|name| name == secret);

@@ -3,7 +3,7 @@
 //! | the worker has found | effect |
 //! | --- | --- |
 //! | a volume of its former identity, by the volume's label or the node's name | the row moves to the worker |
-//! | a volume that is recorded for it | the row is confirmed, and gets the life of the label if it has none |
+//! | a volume that is recorded for it | the row is confirmed, and gets the life that the worker has recorded |
 //! | an unknown volume with the label of this cluster, as after a restore | a new row; a spare one if another node has the volume |
 //! | an unknown volume without that label, or one of another node that may return | none |
 //! | a path with data, or without | its row is written, or deleted |
@@ -11,11 +11,15 @@
 //! A volume that a report lacks keeps its row: its tasks fail until a user gives up the data.
 
 use crate::codec::SAFETY_FORMAT;
+use crate::model::transfer::{Transfer, TransferKind};
 use crate::model::volume::{FoundVolume, MAX_REPORTED, path_mounts, split_path_record};
-use crate::model::{Node, NodeId, Volume};
+use crate::model::{LifeId, Node, NodeId, Volume};
 use crate::state::apply::{Apply, ApplyResult};
 use crate::state::command::Answer;
 use crate::state::{State, volumes};
+
+/// Time after the end of a transfer for which a worker's report may still have the life from before it.
+const LATE_REPORT_MS: u64 = 60_000;
 
 enum Effect {
     TakeOver(Volume),
@@ -58,7 +62,7 @@ fn effect_of_volume(state: &State, node: &Node, found: &FoundVolume) -> Option<E
     }
     // A recorded volume is now known to exist.
     if let Some(row) = state.volumes.get(&found.name, node.id) {
-        let names_life = row.life.is_none() && found.life.is_some();
+        let names_life = life_after(state, row, found) != row.life;
         return if row.is_unconfirmed || names_life { Some(Effect::Confirm(row.clone())) } else { None };
     }
     // A volume without a creator is not this cluster's.
@@ -67,28 +71,41 @@ fn effect_of_volume(state: &State, node: &Node, found: &FoundVolume) -> Option<E
     if is_own_creation || state.is_node_gone(creator) { Some(Effect::Add) } else { None }
 }
 
+/// Returns the life of a recorded volume after a report. The node knows best: a task that was taken to start empty may have found
+/// data, and recovered managers may lack an empty start.
+fn life_after(state: &State, row: &Volume, found: &FoundVolume) -> Option<LifeId> {
+    if found.life.is_none() || found.life == row.life {
+        return row.life;
+    }
+    let has_set_life = |transfer: &Transfer| {
+        let is_recent = transfer.is_active() || state.clock_ms() < transfer.phase_since_ms + LATE_REPORT_MS;
+        let is_of_row = transfer.volumes.contains(&row.name) && transfer.node == row.node;
+        let is_row_newer = !transfer.is_active() && row.created_at_ms > transfer.phase_since_ms;
+        transfer.work.kind() != TransferKind::Backup && is_recent && is_of_row && !is_row_newer
+    };
+    if state.transfers().any(has_set_life) { row.life.or(found.life) } else { found.life }
+}
+
 pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found: &[FoundVolume]) -> ApplyResult {
     let node = apply.node(id)?.clone();
     let mut quota = Quota::of(apply.state, id);
     let mut affects_placement = false;
     for found in found {
         let is_path = split_path_record(&found.name).is_some();
-        let confirmed = |created_at_ms, is_spare| Volume {
-            is_spare,
-            life: found.life,
-            ..Volume::confirmed(found.name.clone(), id, node.name.clone(), created_at_ms)
+        let confirmed = |row: Volume| Volume {
+            node: id,
+            node_name: node.name.clone(),
+            claimed_by: None,
+            is_unconfirmed: false,
+            ..row
         };
         let row = match effect(apply.state, &node, found) {
             Some(Effect::TakeOver(former)) => {
-                volumes::delete(apply.state, apply.rows, former.name, former.node);
+                volumes::delete(apply.state, apply.rows, former.name.clone(), former.node);
                 affects_placement = true;
-                let life = former.life.or(found.life);
-                Volume { left_at_ms: former.left_at_ms, life, ..confirmed(former.created_at_ms, former.is_spare) }
+                Volume { life: found.life.or(former.life), ..confirmed(former) }
             }
-            Some(Effect::Confirm(row)) => {
-                let life = row.life.or(found.life);
-                Volume { left_at_ms: row.left_at_ms, life, ..confirmed(row.created_at_ms, row.is_spare) }
-            }
+            Some(Effect::Confirm(row)) => Volume { life: life_after(apply.state, &row, found), ..confirmed(row) },
             Some(Effect::Add) => {
                 if !quota.take(apply, is_path) {
                     continue;
@@ -96,7 +113,8 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
                 affects_placement |= !is_path;
                 // The copy that the cluster knew first stays the one that tasks use. Every node has its own paths.
                 let is_spare = !is_path && apply.state.volumes.copies(found.name.clone()).next().is_some();
-                confirmed(apply.now_ms, is_spare)
+                let row = Volume::confirmed(found.name.clone(), id, node.name.clone(), apply.now_ms);
+                Volume { is_spare, life: found.life, ..row }
             }
             Some(Effect::Delete) => {
                 volumes::delete(apply.state, apply.rows, found.name.clone(), id);

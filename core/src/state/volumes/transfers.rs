@@ -8,10 +8,11 @@ use crate::codec::LIVES_FORMAT;
 use crate::model::backup::{CompletedBackup, VolumeBackups};
 use crate::model::text::truncated;
 use crate::model::transfer::{
-    KEPT_TRANSFERS, MAX_TRANSFER_TEXT_BYTES, Transfer, TransferChange, TransferPhase, TransferProgress, TransferWork,
+    KEPT_TRANSFERS, MAX_TRANSFER_TEXT_BYTES, Transfer, TransferChange, TransferKind, TransferPhase, TransferProgress,
+    TransferWork,
 };
 use crate::model::validate::transfers::validate_transfer;
-use crate::model::{Cause, Desired, LifeId, NodeId, Task, TransferId, Version, Volume, volume};
+use crate::model::{Cause, Desired, LifeId, NodeId, Task, TransferId, Version, Volume};
 use crate::state::apply::{Apply, ApplyResult};
 use crate::state::command::{Answer, Refusal};
 use crate::state::keys::Key;
@@ -157,18 +158,18 @@ fn complete_phase(apply: &mut Apply<'_>, row: Transfer) {
             TransferPhase::Finishing
         }
         (TransferPhase::Copying, TransferWork::Move { .. }) => {
-            row.volumes.iter().for_each(|name| switch_node(apply, name, row.node));
+            row.volumes.iter().for_each(|name| switch_node(apply, name, row.node, false));
             TransferPhase::Done
         }
         (TransferPhase::Copying, TransferWork::Restore { .. }) => {
-            switch_node(apply, &row.volumes[0], row.node);
+            switch_node(apply, &row.volumes[0], row.node, true);
             continue_restored_life(apply, &row);
             TransferPhase::Done
         }
         (TransferPhase::Copying, TransferWork::Import { .. }) => {
             let name = &row.volumes[0];
             let life = row.progress.life.unwrap_or_else(|| apply.state.life_after_import(&row));
-            switch_node(apply, name, row.node);
+            switch_node(apply, name, row.node, true);
             set_life(apply, name, row.node, life);
             TransferPhase::Done
         }
@@ -212,8 +213,9 @@ impl State {
     }
 }
 
-/// Makes a node's copy of a volume the one that tasks use. The others stay as spare ones.
-fn switch_node(apply: &mut Apply<'_>, name: &str, node: NodeId) {
+/// Makes a node's copy of a volume the one that tasks use. The others stay as spare ones. `has_other_data`: the copy was not made
+/// from them.
+fn switch_node(apply: &mut Apply<'_>, name: &str, node: NodeId, has_other_data: bool) {
     let used: Vec<Volume> = apply.state.volumes.copies(name.to_owned()).filter(|row| !row.is_spare).cloned().collect();
     // The data keeps its age on the new node.
     let created_at_ms = used.iter().map(|row| row.created_at_ms).min().unwrap_or(apply.now_ms);
@@ -221,8 +223,9 @@ fn switch_node(apply: &mut Apply<'_>, name: &str, node: NodeId) {
     // A restore in place replaces only that node's files, so the copies of other nodes stay in use.
     let is_in_place = used.iter().any(|row| row.node == node);
     if !is_in_place {
+        let is_diverged = has_other_data && apply.state.format() >= LIVES_FORMAT;
         for row in used {
-            let left = Volume { is_spare: true, left_at_ms: apply.now_ms, claimed_by: None, ..row };
+            let left = Volume { is_spare: true, left_at_ms: apply.now_ms, claimed_by: None, is_diverged, ..row };
             volumes::put(apply.state, apply.rows, left);
         }
     }
@@ -250,6 +253,11 @@ fn enter(apply: &mut Apply<'_>, before: Transfer, phase: TransferPhase) {
         for task in apply.state.tasks_mounting(&row.volumes).map(|task| task.id).collect::<Vec<_>>() {
             apply.set_desired(task, Desired::Stopped, Cause::Transfer);
         }
+    }
+    // A load that breaks off leaves data that is neither the earlier one nor the backup's, and must displace no backup.
+    let was_loading = before.phase == TransferPhase::Copying && before.work.kind() == TransferKind::Load;
+    if was_loading && phase == TransferPhase::Failed && apply.state.format() >= LIVES_FORMAT {
+        set_life(apply, &row.volumes[0], row.node, LifeId::beginning_with(row.id.bits(), &row.volumes[0]));
     }
     // The planner must place the tasks that have waited for the transfer.
     if before.holds_tasks() && !row.holds_tasks() {
@@ -348,7 +356,8 @@ pub(in crate::state) fn follow_lost_moves(apply: &mut Apply<'_>, restored: Versi
     for copy in targets {
         // As a spare copy it makes the switch set all others aside, and take their age.
         volumes::put(apply.state, apply.rows, Volume { is_spare: true, ..copy.clone() });
-        switch_node(apply, &copy.name, copy.node);
+        // The lost transfer may have been a restore.
+        switch_node(apply, &copy.name, copy.node, true);
         // The lost transfer may have been the restore of another life. The labels of a copy that it has created name that.
         if let Some(life) = copy.life.filter(|_| copy.created_at_ms >= restored_at_ms) {
             set_life(apply, &copy.name, copy.node, life);
@@ -374,10 +383,6 @@ fn is_in_use_since(state: &State, copy: &Volume, restored: Version) -> bool {
 
 /// Returns the task that was assigned last of those that are bound to a volume, on the nodes that have a copy of it.
 fn newest_task_bound_to<'a>(state: &'a State, name: &str) -> Option<&'a Task> {
-    let is_bound = |task: &&Task| {
-        let Some(spec) = state.spec_of(task) else { return false };
-        volume::binding_mounts(spec).any(|mount| volume::name_of(mount, spec, task, None) == name)
-    };
     let tasks = state.volumes.copies(name.to_owned()).flat_map(|copy| state.tasks_of_node(copy.node));
-    tasks.filter(is_bound).max_by_key(|task| task.fencing_token)
+    tasks.filter(|task| volumes::is_bound_to(state, task, name)).max_by_key(|task| task.fencing_token)
 }

@@ -3,17 +3,17 @@
 use goat_core::codec::{FORMAT, SAFETY_FORMAT};
 use goat_core::model::backup::BackupMethod;
 use goat_core::model::notice::NoticeKind;
-use goat_core::model::transfer::{TransferChange, TransferPhase, TransferProgress, TransferWork};
+use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferProgress, TransferWork};
 use goat_core::model::volume::FoundVolume;
-use goat_core::model::{LifeId, TransferId};
+use goat_core::model::{LifeId, NodeId, TransferId};
 use goat_core::problems::backups::backup_warnings;
 use goat_core::state::command::Action;
 use goat_core::volumes::transfers::plan_timed;
 
-use super::backups::{follow_schedule, restore, scheduled, with_schedule};
-use super::{SOURCE, TARGET, TRANSFER, advance_to, lose, running, running_in, start_move};
+use super::backups::{follow_schedule, restore, scheduled, store, with_schedule};
+use super::{DB, SOURCE, TARGET, TRANSFER, advance_to, lose, running, running_in, start_move};
 use crate::notices::waiting;
-use crate::support::{HOUR_MS, Leader, Registration};
+use crate::support::{HOUR_MS, Leader, Registration, on_node};
 use crate::volumes::mounting;
 
 const SECOND: TransferId = TransferId::from_bits(2);
@@ -130,18 +130,59 @@ fn a_backup_that_is_far_smaller_is_reported() {
     assert_eq!(waiting(&leader), [NoticeKind::BackupShrunk]);
 }
 
+fn report_life(leader: &mut Leader, node: NodeId, life: LifeId) {
+    let found = FoundVolume { name: "data".into(), creator: Some(node), is_empty: false, life: Some(life) };
+    leader.done(Action::ReportVolumes { node, found: vec![found] });
+}
+
 #[test]
-fn a_label_names_the_life_of_a_volume_only_if_the_state_has_none() {
-    let mut leader = Leader::new();
-    let node = leader.register(Registration::current(1));
-    for bits in [7, 8] {
-        let found = FoundVolume {
-            name: "data".into(),
-            creator: Some(node),
-            is_empty: false,
-            life: Some(LifeId::from_bits(bits)),
-        };
-        leader.done(Action::ReportVolumes { node, found: vec![found] });
-        assert_eq!(life(&leader), LifeId::from_bits(7));
+fn a_volume_that_was_given_up_has_its_life_again_if_the_next_task_finds_it() {
+    let mut pinned = mounting("data", 1);
+    pinned.placement.constraints = vec![on_node("w1")];
+    let mut leader = scheduled(running(pinned), BackupMethod::Pause);
+    let saved = start_empty(&mut leader);
+    leader.register(Registration::current(SOURCE.bits()));
+    leader.run_workers();
+    report_life(&mut leader, SOURCE, saved);
+    assert_eq!((life(&leader), warnings(&leader)), (saved, String::new()));
+}
+
+#[test]
+fn a_report_from_before_a_restore_does_not_take_its_life_back() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    let before = life(&leader);
+    leader.done(restore(SOURCE, true));
+    advance_to(&mut leader, TransferPhase::Done);
+    let restored = life(&leader);
+    assert_ne!(restored, before);
+    report_life(&mut leader, SOURCE, before);
+    assert_eq!(life(&leader), restored);
+}
+
+#[test]
+fn nothing_is_saved_after_a_load_that_has_broken_off() {
+    for (phase, is_saved) in [(TransferPhase::Preparing, true), (TransferPhase::Copying, false)] {
+        let mut leader = with_schedule(BackupMethod::Pause);
+        follow_schedule(&mut leader, 1);
+        advance_to(&mut leader, TransferPhase::Done);
+        let backup = BackupReference { store: store(), volume: "data".into(), snapshot: String::new() };
+        let work = TransferWork::Load { backup, command: vec!["load".into()], service: String::new() };
+        leader.done(Action::ChangeTransfers(TransferChange::start(SECOND, vec!["data".into()], SOURCE, work)));
+        if phase == TransferPhase::Copying {
+            let prepared =
+                TransferChange::Complete { id: SECOND, phase: TransferPhase::Preparing, progress: Default::default() };
+            leader.done(Action::ChangeTransfers(prepared));
+        }
+        leader.done(Action::ChangeTransfers(TransferChange::Cancel { id: SECOND }));
+        assert_eq!(starts_backup(&mut leader), is_saved, "{phase:?}");
     }
+}
+
+#[test]
+fn a_schedule_for_a_volume_that_its_service_has_left_is_reported() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    assert_eq!(warnings(&leader), "");
+    leader.done(Action::RemoveService { id: DB });
+    leader.run_workers();
+    assert!(warnings(&leader).contains("which no service mounts"), "{}", warnings(&leader));
 }

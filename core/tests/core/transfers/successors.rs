@@ -5,7 +5,8 @@ use goat_core::model::node::{DISK_PRESSURE, FORMAT_LABEL};
 use goat_core::model::transfer::{TransferChange, TransferPhase};
 use goat_core::model::{Availability, Inventory, Mode, Mount, RestartCondition, ServiceSpec, TaskState};
 use goat_core::state::command::Action;
-use goat_core::volumes::transfers::{MoveRequest, plan_move, restore_target};
+use goat_core::volumes::targets::{plan_move, restore_target};
+use goat_core::volumes::transfers::MoveRequest;
 
 use super::backups::{follow_schedule, restore, scheduled, with_schedule};
 use super::{DB, SOURCE, TARGET, TRANSFER, advance_to, home, lose, phase, report, running, start_move};

@@ -113,6 +113,7 @@ pub(super) fn target_of(state: &State, start: &ExecStart) -> Result<(TaskId, Nod
 fn check_volume_is_unused(state: &State, name: &str, node: NodeId) -> Result<(), Status> {
     let row = state.volumes().get(name, node).ok_or_else(|| Status::not_found("there is no such volume"))?;
     state.check_no_transfer(name).map_err(|refusal| refusal_status(&refusal))?;
+    state.check_has_no_store(name, None).map_err(|refusal| refusal_status(&refusal))?;
     let volume = read_model::volume(state, row);
     match volume.services.first().filter(|_| !volume.is_spare) {
         None => Ok(()),

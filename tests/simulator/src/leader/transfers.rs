@@ -106,9 +106,7 @@ fn restore(world: &mut World, row: &Transfer, progress: &mut TransferProgress) -
         }
         let has_lives = world.committed_state().format() >= LIVES_FORMAT;
         let disk = &mut world.machines[machine].disk;
-        // Docker cannot change the labels of a volume.
-        let kept = disk.data.get(name).filter(|_| disk.contents.contains_key(name)).map(|data| data.label);
-        disk.data.insert(name.clone(), VolumeData { origin, label: kept.unwrap_or(Some(life).filter(|_| has_lives)) });
+        disk.data.insert(name.clone(), VolumeData { origin, label: has_lives.then_some(life) });
         disk.contents.entry(name.clone()).or_insert(row.node);
         invariants::data::record_restore(world, name);
     }
@@ -135,7 +133,11 @@ fn move_volumes(world: &mut World, row: &Transfer) -> PhaseResult {
         }
         world.machines[target].disk.contents.extend(row.volumes.iter().map(|name| (name.clone(), row.node)));
         for name in &row.volumes {
-            let data = world.machines[source].disk.data.get(name).copied();
+            let data = world.machines[source]
+                .disk
+                .data
+                .get(name)
+                .map(|data| VolumeData { label: life_of(world, name), ..*data });
             world.machines[target].disk.data.extend(data.map(|data| (name.clone(), data)));
         }
         invariants::data::record_copy(world, row, source);

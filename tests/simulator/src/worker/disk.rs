@@ -28,7 +28,7 @@ pub(crate) struct Disk {
 pub(crate) struct VolumeData {
     /// The task whose empty start has begun it.
     pub origin: TaskId,
-    /// The life in the volume's labels.
+    /// The life that the machine has recorded with the volume.
     pub label: Option<LifeId>,
 }
 

@@ -10,7 +10,8 @@ use goat_core::model::{
 use goat_core::scheduler::mix;
 use goat_core::state::command::{Action, Command, Outcome};
 use goat_core::state::{Service, State};
-use goat_core::volumes::transfers::{MoveRequest, plan_move};
+use goat_core::volumes::targets::plan_move;
+use goat_core::volumes::transfers::MoveRequest;
 
 use super::{Event, ManagerEvent, Purpose, World, elections, log};
 use crate::faults::{

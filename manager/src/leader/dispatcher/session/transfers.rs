@@ -9,6 +9,7 @@ use goat_core::model::transfer::{BackupReference, Transfer, TransferPhase, Trans
 use goat_core::model::{LifeId, NodeId, PullPolicy, Volume};
 use goat_core::state::State;
 use goat_core::state::command::Action;
+use goat_core::volumes::targets::spared_volumes;
 use goat_core::volumes::transfers::{
     TransferReport, command_task, endangered_image_volumes, is_being_read, plan_report, slots_moving, transfers_of,
 };
@@ -130,6 +131,9 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
     let state = group.view().read();
     order.task_id = command_task(&state, row).and_then(Result::ok).map(|task| task.id.to_string()).unwrap_or_default();
     order.lives = lives(&state, row).map(|(name, life)| (name.clone(), life.to_string())).collect();
+    if row.work.kind().properties().places_volumes {
+        order.spared_volumes = spared_volumes(&state, row);
+    }
     order.work = Some(match &row.work {
         TransferWork::Import { overwrites } => {
             order.overwrites = *overwrites;

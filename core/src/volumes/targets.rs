@@ -1,0 +1,153 @@
+//! Chooses the node for a move, a restore or an import. `--force` is about the data that a user knows of, so a node that the leader
+//! has chosen keeps any other.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use super::transfers::{MoveRequest, binding_names, check_restore, check_target, slots_mounting, volumes_to_move};
+use crate::codec::LIVES_FORMAT;
+use crate::model::transfer::{Transfer, TransferChange, TransferWork};
+use crate::model::{Availability, Node, NodeId, NodeState, TransferId, Volume, text};
+use crate::state::{State, allows_node};
+
+/// Nodes that are tried for a transfer without a target, the best first.
+const MAX_TRIED_TARGETS: usize = 32;
+
+/// Returns why the services of some volumes could get no task on a node, whether or not they want one now.
+pub fn unfit_reason(state: &State, volumes: &[String], node: &Node) -> Option<String> {
+    if node.availability == Availability::Drain {
+        return Some(format!("node {} is drained", node.name));
+    }
+    let mut services = volumes.iter().flat_map(|name| state.services_mounting(name));
+    let excluded = services.find(|service| !service.removed && !allows_node(&service.spec, node))?;
+    Some(format!("the constraints of {} exclude node {}", excluded.spec.name, node.name))
+}
+
+/// Returns the volumes that a transfer must not replace if its node has them: those of other programs and clusters.
+pub fn spared_volumes(state: &State, row: &Transfer) -> Vec<String> {
+    if row.is_confirmed || state.format() < LIVES_FORMAT {
+        return Vec::new();
+    }
+    row.volumes.iter().filter(|name| state.volumes().get(name, row.node).is_none()).cloned().collect()
+}
+
+/// `is_named`: a user has named the node.
+fn start(
+    state: &State,
+    id: TransferId,
+    volumes: Vec<String>,
+    node: NodeId,
+    work: TransferWork,
+    is_named: bool,
+) -> TransferChange {
+    let overwrites = match work {
+        TransferWork::Move { overwrites, .. }
+        | TransferWork::Restore { overwrites, .. }
+        | TransferWork::Import { overwrites } => overwrites,
+        TransferWork::Backup(_) | TransferWork::Load { .. } => false,
+    };
+    let is_chosen_by_user = is_named || state.nodes().len() == 1;
+    let is_confirmed = overwrites && is_chosen_by_user && state.format() >= LIVES_FORMAT;
+    TransferChange::Start { id, volumes, node, work, is_confirmed }
+}
+
+/// Returns the start of a move, or why it is refused.
+pub fn plan_move(state: &State, id: TransferId, request: &MoveRequest) -> Result<TransferChange, String> {
+    let volumes = volumes_to_move(state, request)?;
+    let first = volumes.first().ok_or("no volume is named")?;
+    let from = state.only_copy(first).map_err(|refusal| refusal.to_string())?.node;
+    let work = TransferWork::Move { from, overwrites: request.overwrites };
+    let is_candidate = |node: &&Node| request.to.map_or(node.id != from, |to| node.id == to);
+    let mut targets: Vec<&Node> = state.nodes().filter(is_candidate).collect();
+    targets.sort_by_key(|node| {
+        let has_copy = volumes.iter().any(|name| state.volumes().get(name, node.id).is_some());
+        let is_active = node.availability == Availability::Active;
+        (node.state != NodeState::Ready, !is_active, has_copy, Reverse(node.inventory.disk_free_bytes))
+    });
+    let check = |node: &Node| {
+        state.check_transfer(&volumes, node.id, &work).map_err(|refusal| refusal.to_string())?;
+        check_target(state, &volumes, node)?;
+        // A user may move the volume of a stopped service first, and change its constraints afterwards.
+        if request.to.is_some() {
+            return Ok(());
+        }
+        let mut copies = volumes.iter().filter_map(|name| state.volumes().get(name, node.id));
+        if let Some(copy) = copies.find(|copy| copy.has_own_data()) {
+            return Err(own_data_text(copy, "may have data that the volume lacks"));
+        }
+        unfit_reason(state, &volumes, node).map_or(Ok(()), Err)
+    };
+    let mut first_problem = None;
+    for node in targets.into_iter().take(MAX_TRIED_TARGETS) {
+        match check(node) {
+            Ok(()) => return Ok(start(state, id, volumes, node.id, work, request.to.is_some())),
+            Err(problem) => drop(first_problem.get_or_insert(problem)),
+        }
+    }
+    Err(first_problem.unwrap_or_else(|| format!("no other node can take the volume {first}")))
+}
+
+fn own_data_text(Volume { name, node_name: on, .. }: &Volume, risk: &str) -> String {
+    format!(
+        "no node but {on} fits {name}, and its earlier copy {risk}; save that with \
+         `goatctl volume export {name} {name}.tar --node {on}`, or replace it with `--to {on} --force`"
+    )
+}
+
+/// Returns the start of a restore of files or of an import, or why it is refused. `to` is `None` if the leader chooses.
+pub fn plan_replacement(
+    state: &State,
+    id: TransferId,
+    name: String,
+    to: Option<NodeId>,
+    work: TransferWork,
+) -> Result<TransferChange, String> {
+    let node = to.map_or_else(|| restore_target(state, &name), Ok)?;
+    if state.volumes().get(&name, node).is_some() {
+        state.check_has_no_store(&name, work.store()).map_err(|refusal| refusal.to_string())?;
+    }
+    let volumes = vec![name];
+    state.check_transfer(&volumes, node, &work).map_err(|refusal| refusal.to_string())?;
+    if let Some(target) = state.node(node) {
+        check_restore(state, &volumes, target)?;
+    }
+    Ok(start(state, id, volumes, node, work, to.is_some()))
+}
+
+/// Returns the node for a restore without a target: the volume's own if that is ready, otherwise one on which its tasks fit,
+/// if possible with their other volumes, and without an earlier copy.
+pub fn restore_target(state: &State, name: &str) -> Result<NodeId, String> {
+    let used: Vec<&Volume> = state.volumes().copies(name.to_owned()).filter(|copy| !copy.is_spare).collect();
+    if used.len() > 1 {
+        let nodes = text::list(used.iter().map(|copy| &copy.node_name));
+        return Err(format!("{nodes} have a volume {name} each; name the one that gets the files with --to"));
+    }
+    let volumes = [name.to_owned()];
+    let slots = slots_mounting(state, &volumes);
+    let names = slots.iter().flat_map(|(task, spec)| binding_names(task, spec));
+    let homes: BTreeSet<NodeId> = names.flat_map(|name| Vec::from_iter(state.volumes().nodes_with(&name))).collect();
+    let mut nodes: Vec<&Node> = state.nodes().filter(|node| node.state == NodeState::Ready).collect();
+    nodes.sort_by_cached_key(|node| {
+        let copy = state.volumes().get(name, node.id);
+        let is_own = copy.is_some_and(|row| !row.is_spare);
+        let is_unfit = node.availability != Availability::Active || unfit_reason(state, &volumes, node).is_some();
+        (!is_own, !homes.contains(&node.id), is_unfit, copy.is_some(), Reverse(node.inventory.disk_free_bytes))
+    });
+
+    // `--force` is about the copy in use. Only `--to` names another one that may have unsaved data.
+    let newer = state.copies_newer_than_backup(name).map(|copy| (copy, "may be newer than the backup"));
+    let diverged =
+        nodes.iter().filter_map(|node| state.volumes().get(name, node.id)).filter(|copy| copy.has_own_data());
+    let kept: Vec<(&Volume, &str)> =
+        newer.chain(diverged.map(|copy| (copy, "may have data that no backup has"))).collect();
+    nodes.retain(|node| kept.iter().all(|(copy, _)| copy.node != node.id));
+
+    let mut first_problem = kept.first().map(|(copy, risk)| own_data_text(copy, risk));
+    for node in nodes.into_iter().take(MAX_TRIED_TARGETS) {
+        match check_restore(state, &volumes, node) {
+            Ok(()) => return Ok(node.id),
+            Err(problem) => drop(first_problem.get_or_insert(problem)),
+        }
+    }
+    Err(first_problem.unwrap_or_else(|| "no node is ready".into()))
+}
