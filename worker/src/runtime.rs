@@ -7,6 +7,7 @@
 mod access;
 pub mod docker;
 pub(crate) mod host;
+pub(crate) mod mount_points;
 pub mod process;
 pub mod relay;
 mod volume_data;

@@ -13,6 +13,7 @@ mod error;
 mod image_volumes;
 mod import;
 mod job;
+mod load;
 mod output;
 mod pauses;
 mod receive;

@@ -1,5 +1,6 @@
 //! The phases of a backup. No snapshot stays whose files were written while they were read, or whose dump has failed.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::TryStreamExt;
@@ -115,12 +116,16 @@ async fn follow(job: &Job<'_>, restic: &mut Process, stall: Duration) -> Result<
 async fn save_files(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) -> Result<(), Error> {
     let machine = job.machine;
     let (_, dir) = machine.volume(name).await?;
+    let writers = async || -> Result<BTreeSet<(String, bool)>, Error> {
+        let users = machine.volumes().users_of(name).await?.into_iter();
+        Ok(users.filter(|user| user.can_write).map(|user| (user.container_id, user.is_paused)).collect())
+    };
+    let before = writers().await?;
     machine.check_unwritten(name).await?;
-    let users = machine.volumes().users_of(name).await?;
     let saved = async {
         follow(job, &mut restic.start_backup(name, tags, Some(&dir))?, HOLD_STALL).await?;
-        let is_unchanged =
-            machine.volumes().users_of(name).await?.iter().all(|user| !user.can_write || users.contains(user));
+        // A paused task that is stopped continues, and writes until its end.
+        let is_unchanged = writers().await? == before;
         if is_unchanged {
             Ok(())
         } else {
@@ -140,7 +145,7 @@ async fn save_files(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) 
 async fn save_dump(job: &Job<'_>, mut restic: Process, order: &TransferOrder) -> Result<(), Error> {
     let mut input = restic.input()?;
     let spool = Spool::new(job.machine.identity.root())?;
-    let mut command = job.machine.start_command(order).await?;
+    let mut command = job.machine.start_command(&job.machine.command_task(order).await?, order.command.clone()).await?;
     // This ends its input.
     command.streams().input = Box::pin(tokio::io::sink());
     let dump = async {

@@ -18,6 +18,7 @@ pub(super) use super::error::Error;
 use super::restic::process::Abandoned;
 use crate::persistence::identity::Identity;
 use crate::runtime::{AttachedCommand, LocalVolume, Runtime, UserCommand, VolumeData};
+use crate::task::TaskMeta;
 
 pub(super) type Orders = BTreeMap<TransferId, TransferOrder>;
 pub type Reports = BTreeMap<TransferId, TransferReport>;
@@ -120,14 +121,16 @@ impl Machine {
         Ok(())
     }
 
-    /// Starts the order's command in its task.
-    pub async fn start_command(&self, order: &TransferOrder) -> Result<TransferCommand, Error> {
-        let tasks = self.runtime.list().await?;
-        let task = tasks.iter().find(|task| task.is_running() && task.meta.task.to_string() == order.task_id);
-        let task =
-            task.ok_or_else(|| Error::passing("no running task mounts the volume, so the command cannot run"))?;
-        let command = UserCommand { argv: order.command.clone(), ..UserCommand::default() };
-        Ok(TransferCommand::new(self.runtime.attach(&task.meta, &command).await?, self.abandoned_commands.clone()))
+    /// Returns the task in which the order's command runs.
+    pub async fn command_task(&self, order: &TransferOrder) -> Result<TaskMeta, Error> {
+        let mut tasks = self.runtime.list().await?.into_iter();
+        let task = tasks.find(|task| task.is_running() && task.meta.task.to_string() == order.task_id);
+        Ok(task.ok_or_else(|| Error::passing("no running task mounts the volume, so the command cannot run"))?.meta)
+    }
+
+    pub async fn start_command(&self, task: &TaskMeta, argv: Vec<String>) -> Result<TransferCommand, Error> {
+        let command = UserCommand { argv, ..UserCommand::default() };
+        Ok(TransferCommand::new(self.runtime.attach(task, &command).await?, self.abandoned_commands.clone()))
     }
 }
 

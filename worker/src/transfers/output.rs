@@ -23,6 +23,8 @@ const FAILURES: [&str; 11] = [
     ": no such file or directory",
     ": no space left on device",
 ];
+/// The beginnings of lines with which psql after `2>&1`, mysql and redis-cli report a failure on their standard output.
+const STANDARD_FAILURES: [&str; 5] = ["ERROR:", "ERROR ", "psql:", "ERR ", "(error) "];
 /// The beginnings and ends of errors after which all data is there. Each load of `pg_dumpall` has some of the first three, and
 /// `mysqldump` has the last one for a user who is not root.
 const HARMLESS: [(&str, &str); 4] = [
@@ -39,6 +41,8 @@ pub(super) struct ErrorOutput {
     line: Vec<u8>,
     first_failure: Option<String>,
     failures: u64,
+    /// Standard output may have rows and results, so only the beginnings of its lines count.
+    is_standard_output: bool,
 }
 
 fn reports_failure(line: &str) -> bool {
@@ -52,10 +56,15 @@ fn reports_failure(line: &str) -> bool {
     };
     // A shell says so of a program in a pipe that has got SIGKILL, as for lack of memory.
     let is_killed = line == "killed" || line.contains(" killed    ");
-    is_killed || line.starts_with("error ") || FAILURES.iter().any(|text| line.match_indices(text).any(is_word))
+    let begins_as_error = ["error ", "err ", "(error) "].iter().any(|start| line.starts_with(start));
+    is_killed || begins_as_error || FAILURES.iter().any(|text| line.match_indices(text).any(is_word))
 }
 
 impl ErrorOutput {
+    pub fn of_standard_output() -> Self {
+        Self { is_standard_output: true, ..Self::default() }
+    }
+
     pub fn add(&mut self, bytes: &[u8]) {
         self.tail.extend_from_slice(bytes);
         self.tail.drain(..self.tail.len().saturating_sub(MAX_TAIL_BYTES));
@@ -70,7 +79,8 @@ impl ErrorOutput {
 
     fn end_line(&mut self) {
         let line = String::from_utf8_lossy(&std::mem::take(&mut self.line)).into_owned();
-        if reports_failure(&line) {
+        let may_report = !self.is_standard_output || STANDARD_FAILURES.iter().any(|start| line.starts_with(start));
+        if may_report && reports_failure(&line) {
             self.failures += 1;
             self.first_failure.get_or_insert(line);
         }
@@ -139,6 +149,25 @@ mod tests {
         ] {
             assert_eq!(verdict(line), Ok(()), "{line}");
         }
+    }
+
+    #[test]
+    fn standard_output_fails_a_load_only_by_the_beginning_of_a_line() {
+        let is_failure = |line: &str| {
+            let mut output = ErrorOutput::of_standard_output();
+            output.add(line.as_bytes());
+            output.check("load", 0).is_err()
+        };
+        assert!(
+            ["ERROR:  no such table", "psql:<stdin>:4: ERROR:  no such table", "ERR unknown command"]
+                .into_iter()
+                .all(is_failure)
+        );
+        assert!(
+            !["1 | error: a row of a log", "psql:<stdin>:4: NOTICE:  skipping", "errors: 0, replies: 9"]
+                .into_iter()
+                .any(is_failure)
+        );
     }
 
     #[test]

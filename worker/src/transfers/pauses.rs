@@ -46,11 +46,18 @@ pub(super) async fn begin(job: &Job<'_>, name: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Ends the pauses of some transfers.
+/// Ends the pauses of some transfers. Neither a full disk nor the error of one container keeps another one paused.
 pub(super) async fn end(machine: &Machine, is_over: impl Fn(TransferId) -> bool) -> Result<(), Error> {
+    let mut ended = Vec::new();
+    let mut result = Ok(());
     for pause in read(machine).into_iter().filter(|pause| is_over(pause.transfer)) {
-        machine.volumes().set_paused(pause.task, &pause.container_id, false).await?;
-        change(machine, |pauses| pauses.retain(|other| *other != pause))?;
+        match machine.volumes().set_paused(pause.task, &pause.container_id, false).await {
+            Ok(()) => ended.push(pause),
+            Err(error) => result = Err(error.into()),
+        }
     }
-    Ok(())
+    if !ended.is_empty() {
+        change(machine, |pauses| pauses.retain(|pause| !ended.contains(pause)))?;
+    }
+    result
 }

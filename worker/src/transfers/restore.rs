@@ -4,17 +4,15 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::time::Duration;
 
-use futures::TryStreamExt;
 use goat_core::model::transfer::TransferPhase;
 use goat_core::volumes::catalogue::{StoredBackup, Wanted};
 use goat_proto::v1::{RestoreOrder, TransferOrder};
 use goat_tree_copy::Tree;
-use tokio::io::AsyncWriteExt;
 
 use super::job::{Error, Job, blocking, life_of, log_step};
-use super::output::ErrorOutput;
+use super::load;
+use super::restic::Restic;
 use super::restic::snapshot::{Snapshot, catalogue};
-use super::restic::{DUMP_FILE, Restic};
 use super::staging::{self, Staged};
 
 /// Interval at which the disk is measured during a download.
@@ -71,11 +69,7 @@ pub(super) async fn run(
         });
     }
     match phase {
-        TransferPhase::Copying if is_load => {
-            load(job, order, &staged.dir).await?;
-            job.machine.set_life(name, job.progress().life.parse().ok()).await;
-            Ok(())
-        }
+        TransferPhase::Copying if is_load => load::run(job, order, name, &staged.dir).await,
         TransferPhase::Copying => staged.commit(job, order, name, HashMap::new()).await,
         _ if is_load => Ok(()),
         _ => staging::pin_present(job, order, name).await,
@@ -142,35 +136,4 @@ async fn download(job: &Job<'_>, restic: &Restic<'_>, backup: &StoredBackup, dir
     std::fs::rename(files, dir)?;
     log_step(job.id, "rename");
     blocking(move || Ok(tree.sync()?)).await
-}
-
-/// Runs the command at most once: a second run would find what the first one has loaded.
-async fn load(job: &Job<'_>, order: &TransferOrder, dir: &Path) -> Result<(), Error> {
-    let started = dir.with_extension("started");
-    if started.exists() {
-        return Err(Error::permanent(
-            "the load command was interrupted, and may have loaded a part; check the data, then repeat it",
-        ));
-    }
-    let mut dump = tokio::fs::File::open(dir.join(DUMP_FILE)).await?;
-    let mut command = job.machine.start_command(order).await?;
-    tokio::fs::File::create(&started).await?.sync_all().await?;
-    job.note("loading the dump");
-    let mut errors = ErrorOutput::default();
-    let streams = command.streams();
-    let write = async {
-        tokio::io::copy(&mut dump, &mut streams.input).await?;
-        streams.input.shutdown().await
-    };
-    let read = (&mut streams.output).try_for_each(|chunk| {
-        errors.add(if chunk.is_stderr { &chunk.data } else { &[] });
-        std::future::ready(Ok(()))
-    });
-    let (written, read) = tokio::join!(write, read);
-    read?;
-    job.set_progress(|progress| progress.output = errors.tail());
-    let loaded = errors.check("load", command.exit_code().await?);
-    loaded
-        .map_err(|error| Error::permanent(format!("{}; it may have loaded a part, so check the data", error.text)))?;
-    written.map_err(|error| Error::permanent(format!("the load command has not read the whole dump: {error}")))
 }

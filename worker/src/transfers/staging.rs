@@ -23,7 +23,7 @@ use tracing::info;
 use super::image_volumes;
 use super::job::{Error, Job, Machine, blocking, dir_of, log_step, mebibytes};
 use crate::persistence::durable;
-use crate::runtime::LocalVolume;
+use crate::runtime::{LocalVolume, mount_points};
 
 /// Disk space that a transfer leaves to the node's tasks, and the part of a small disk that it leaves instead.
 const RESERVE_BYTES: u64 = 256 << 20;
@@ -79,10 +79,14 @@ pub(super) fn check_space(tree: &Tree, bytes: u64) -> Result<(), Error> {
 /// Refuses a volume of this machine that the transfer must not replace.
 pub(super) async fn check_replaceable(job: &Job<'_>, order: &TransferOrder, name: &str) -> Result<(), Error> {
     let Some(present) = job.machine.volumes().find_volume(name).await? else { return Ok(()) };
-    if !order.overwrites && present.transfer != Some(job.id) {
-        return Err(Error::permanent(format!("the target has a volume {name} already; --force replaces its data")));
+    let may_overwrite = order.overwrites && !order.spared_volumes.iter().any(|spared| spared == name);
+    // The managers have checked the copies that they know.
+    if !may_overwrite && present.transfer != Some(job.id) {
+        return Err(Error::permanent(format!(
+            "the target has a volume {name} already, of another program or cluster; --force replaces its data if --to names the node"
+        )));
     }
-    dir_of(name, present)?;
+    mount_points::check_has_none(name, &dir_of(name, present)?).map_err(Error::permanent)?;
     job.machine.check_no_foreign_writer(name).await
 }
 

@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use goat_core::model::{ServiceSpec, TaskId};
+use goat_proto::v1;
 use goat_system::clock;
 use goat_worker::resources::gc;
-use goat_worker::runtime::Runtime;
+use goat_worker::runtime::{Runtime, VolumeData};
 use goat_worker::task::{StartRequest, samples};
 
 use crate::daemon::{self, Daemon, IMAGE, Options};
@@ -147,4 +148,26 @@ async fn a_container_whose_start_the_daemon_has_forgotten_is_killed() {
     let listed = eventually("the daemon answers", async || runtime.list().await.ok()).await;
     assert!(!listed[0].is_running(), "{listed:?}");
     wait_until("the process has ended", async || !processes::is_running(pid)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_task_that_ended_on_a_full_disk_does_not_hold_up_the_move_of_its_volume() {
+    let Some((daemon, mut worker)) = ready_on(Options { disk_mib: Some(192), ..Options::default() }).await else {
+        return;
+    };
+    let mounts = vec![v1::Mount { source: "data".into(), target: "/data".into(), ..Default::default() }];
+    let task = worker.run(Job { mounts, ..Job::endless(IMAGE) }).await;
+    let container = worker.until(&task, "running").await.container_id;
+    let runtime = worker.runtime.clone();
+    assert_eq!(runtime.users_of("data").await.expect("the daemon answers").len(), 1);
+    // An agent would remove the container to make room.
+    worker.stop().await;
+    fill(&daemon, 0);
+    processes::send(daemon.pid_of(&container).await, nix::sys::signal::Signal::SIGKILL);
+    eventually("the container has ended", async || {
+        (daemon.inspect(&container).await.state?.running == Some(false)).then_some(())
+    })
+    .await;
+    assert_eq!(runtime.users_of("data").await.expect("the daemon answers"), []);
+    std::fs::remove_file(filler_path(&daemon)).expect("removed");
 }

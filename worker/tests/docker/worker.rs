@@ -96,6 +96,7 @@ pub struct Job {
     pub is_held: bool,
     /// `missing` if empty.
     pub pull: String,
+    pub mounts: Vec<v1::Mount>,
 }
 
 impl Job {
@@ -236,6 +237,7 @@ impl Worker {
                 init: job.init,
                 pids_limit: job.pids_limit,
                 health: job.health,
+                mounts: job.mounts,
                 ..Default::default()
             }),
             ..Default::default()

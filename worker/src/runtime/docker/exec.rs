@@ -27,7 +27,7 @@ use super::daemon::error::{DockerError, into_exec_error};
 use super::daemon::timeouts::{self, call_daemon, with_timeout};
 use crate::runtime::host::Host;
 use crate::runtime::relay::{Relay, TaskAddress};
-use crate::runtime::{Access, AttachedCommand, Error, ExecOutput, LogStream, UserCommand};
+use crate::runtime::{Access, AttachedCommand, Error, ExecOutput, LogStream, UserCommand, VolumeData, mount_points};
 use crate::task::TaskMeta;
 use attach::attach;
 
@@ -99,6 +99,9 @@ impl Access for DockerRuntime {
     }
 
     async fn remove_volume(&self, name: &str) -> Result<(), Error> {
+        if let Some(dir) = self.find_volume(name).await?.and_then(|volume| volume.dir) {
+            mount_points::check_has_none(name, &dir).map_err(Error::agent)?;
+        }
         // The managers allow this only after the volume's transfer, whose pin may still be there.
         super::pins::remove(self, |pin| super::pins::volume_of(pin) == Some(name)).await?;
         super::volumes::remove_ended_users(self, name).await?;
@@ -112,7 +115,7 @@ impl Access for DockerRuntime {
         Ok(volumes.into_iter().map(|volume| volume.name).filter(|name| names.contains(name)).collect())
     }
 
-    fn volume_data(&self) -> Option<&dyn crate::runtime::VolumeData> {
+    fn volume_data(&self) -> Option<&dyn VolumeData> {
         Some(self)
     }
 

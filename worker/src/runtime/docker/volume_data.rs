@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use bollard::models::{ContainerSummary, ContainerSummaryStateEnum, Volume, VolumeCreateRequest};
 use goat_core::model::{ClusterId, LifeId, TaskId, TransferId};
 
-use super::container::labels;
+use super::container::{inspect, labels};
 use super::daemon::error::{DockerError, into_exec_error};
 use super::daemon::timeouts::{self, call_if_exists, with_timeout};
 use super::{DockerRuntime, pins, volumes};
@@ -24,9 +24,14 @@ fn local(mut volume: Volume) -> LocalVolume {
     LocalVolume { dir: is_plain.then(|| volume.mountpoint.into()), labels: volume.labels, transfer }
 }
 
-async fn create(runtime: &DockerRuntime, name: String, mut labels: HashMap<String, String>) -> Result<Volume, Error> {
+async fn create(
+    runtime: &DockerRuntime,
+    name: String,
+    mut labels: HashMap<String, String>,
+    driver_opts: Option<HashMap<String, String>>,
+) -> Result<Volume, Error> {
     labels.insert(labels::NODE.into(), runtime.node.to_string());
-    let request = VolumeCreateRequest { name: Some(name), labels: Some(labels), ..VolumeCreateRequest::default() };
+    let request = VolumeCreateRequest { name: Some(name), labels: Some(labels), driver_opts, ..Default::default() };
     with_timeout(timeouts::INSPECT, runtime.client()?.create_volume(request)).await.map_err(into_exec_error)
 }
 
@@ -48,7 +53,7 @@ impl VolumeData for DockerRuntime {
         labels.insert(labels::TRANSFER.into(), transfer.to_string());
         labels.extend(cluster.map(|cluster| (labels::CLUSTER.into(), cluster.to_string())));
         labels.extend(life.map(|life| (labels::LIFE.into(), life.to_string())));
-        create(self, name.to_owned(), labels).await.map(local)
+        create(self, name.to_owned(), labels, Some(volumes::options_against_prunes())).await.map(local)
     }
 
     async fn set_life(&self, name: &str, life: LifeId) -> Result<(), Error> {
@@ -61,7 +66,7 @@ impl VolumeData for DockerRuntime {
 
     async fn staging_dir(&self, transfer: TransferId) -> Result<PathBuf, Error> {
         let labels = [(labels::STAGING.into(), transfer.to_string())].into();
-        Ok(create(self, staging_name(transfer), labels).await?.mountpoint.into())
+        Ok(create(self, staging_name(transfer), labels, None).await?.mountpoint.into())
     }
 
     async fn staged_transfers(&self) -> Result<Vec<TransferId>, Error> {
@@ -103,12 +108,12 @@ impl VolumeData for DockerRuntime {
                 volumes: mounts.into_iter().filter_map(|mount| mount.destination.zip(mount.name)).collect(),
             }
         };
-        Ok(volumes::containers_with(self, name, &["running", "paused", "restarting"])
-            .await?
-            .into_iter()
-            .filter(|container| pins::transfer_of(container).is_none())
-            .map(user)
-            .collect())
+        let mut listed = volumes::containers_with(self, name, &["running", "paused", "restarting"]).await?;
+        let ended = inspect::ended_among(self, &listed).await?;
+        listed.retain(|container| {
+            pins::transfer_of(container).is_none() && container.id.as_ref().is_none_or(|id| !ended.contains(id))
+        });
+        Ok(listed.into_iter().map(user).collect())
     }
 
     async fn set_paused(&self, task: TaskId, container_id: &str, is_paused: bool) -> Result<(), Error> {

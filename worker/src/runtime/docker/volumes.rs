@@ -63,7 +63,12 @@ impl VolumeMonitor {
     }
 }
 
-/// Adds the labels that a named volume gets if this mount creates it.
+/// Docker's prunes leave a local volume alone if it has any option. This one sets no limit.
+pub(super) fn options_against_prunes() -> HashMap<String, String> {
+    [("size".into(), "0".into())].into()
+}
+
+/// Adds the labels and options that a named volume gets if this mount creates it.
 pub(super) fn with_labels(mut converted: Mount, mount: &model::Mount, request: &StartRequest) -> Mount {
     if converted.typ == Some(MountType::VOLUME) && converted.source.is_some() {
         let own = converted.volume_options.get_or_insert_default().labels.get_or_insert_default();
@@ -76,6 +81,11 @@ pub(super) fn with_labels(mut converted: Mount, mount: &model::Mount, request: &
             own.extend(
                 request.volume_lives.get(&request.source_of(mount)).map(|life| (labels::LIFE.into(), life.clone())),
             );
+        }
+        let has_options = mount.volume.as_ref().is_some_and(|volume| !volume.options.is_empty());
+        if !has_options && volume::lasting_mounts(&request.spec).any(|lasting| lasting == mount) {
+            let driver = converted.volume_options.get_or_insert_default().driver_config.get_or_insert_default();
+            driver.options = Some(options_against_prunes());
         }
     }
     converted
@@ -112,7 +122,42 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
         };
         return Err(Error::failed(FailureReason::VolumeMissing, problem));
     }
+    check_devices(runtime, request).await?;
     check_former_writers(runtime, request).await
+}
+
+/// Docker ignores the options of a mount whose volume exists, and the task would get other data than its spec names.
+async fn check_devices(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
+    for mount in request.spec.mounts.iter().filter(|mount| !mount.source.is_empty()) {
+        let Some(wanted) = mount.volume.as_ref().map(|volume| &volume.options) else { continue };
+        let Some(device) = wanted.get("device") else { continue };
+        let name = request.source_of(mount);
+        let Some(found) = call_if_exists(timeouts::INSPECT, runtime.client()?.inspect_volume(&name)).await? else {
+            continue;
+        };
+        let is_same = found.options.get("device") == Some(device)
+            && server_of(found.options.get("o")) == server_of(wanted.get("o"));
+        if is_same || found.driver != "local" {
+            continue;
+        }
+        // A service that has used the volume here keeps its data.
+        let users = containers_with(runtime, &name, &["running", "paused", "restarting", "exited"]).await?;
+        let mut services = users.iter().filter_map(|user| labels::read(user.labels.as_ref()?)).map(|meta| meta.service);
+        if !services.any(|service| service == request.meta.service) {
+            return Err(Error::failed(
+                FailureReason::CreateFailed,
+                format!(
+                    "the volume {name} exists on this node, and is not the device {device:?} of the mount; give the volume a new name"
+                ),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the address in the options of a network file system.
+fn server_of(options: Option<&String>) -> Option<&str> {
+    options?.split(',').find_map(|option| option.strip_prefix("addr="))
 }
 
 async fn check_former_writers(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 use std::mem::discriminant;
 
-use bollard::models::ContainerInspectResponse;
+use bollard::models::{ContainerInspectResponse, ContainerSummary};
 use goat_core::model::TaskId;
 use tracing::info;
 
@@ -93,6 +93,19 @@ pub(crate) async fn list_labelled(runtime: &DockerRuntime, label: Option<String>
     wanted.extend(label);
     let listed = list_containers(runtime, wanted, true).await?;
     Ok(listed.into_iter().rev().filter_map(container::from_summary).collect())
+}
+
+/// Returns the ids of the tasks' containers that have ended, of some that the daemon lists as running.
+pub(crate) async fn ended_among(runtime: &DockerRuntime, listed: &[ContainerSummary]) -> Result<Vec<String>, Error> {
+    let tasks: Vec<ObservedTask> = listed.iter().cloned().filter_map(container::from_summary).collect();
+    let mut ended = Vec::new();
+    // A container with a process is not inspected: Docker 20.10 can deadlock over that while it is paused.
+    for id in runtime.outage.visibility.suspects(&tasks).await {
+        if !inspect_by_name(runtime, &id).await?.is_some_and(|found| found.is_running()) {
+            ended.push(id);
+        }
+    }
+    Ok(ended)
 }
 
 /// This node's containers in their real state.

@@ -1,0 +1,111 @@
+//! Passes a downloaded dump to the user's command, and judges the result.
+//!
+//! Docker takes all input whether or not the command reads it. If the image has `sh` and `wc`, these count what the command has left.
+
+use std::path::Path;
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use goat_core::model::LifeId;
+use goat_proto::v1::TransferOrder;
+use tokio::io::AsyncWriteExt;
+
+use super::job::{Error, Job};
+use super::output::ErrorOutput;
+use super::restic::DUMP_FILE;
+use crate::task::TaskMeta;
+
+/// Runs its arguments, and ends its output with the number of bytes that they have not read.
+const COUNTING_SCRIPT: &str = r#""$@" || exit; echo; echo "goat-unread $(wc -c)""#;
+const COUNT_PREFIX: &str = "goat-unread ";
+const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A program may end without reading the padding of an archive.
+const MAX_UNREAD_BYTES: u64 = 64 << 10;
+
+/// Runs the command at most once: a second run would find what the first one has loaded.
+pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &Path) -> Result<(), Error> {
+    let in_doubt = |problem: &str| {
+        Error::permanent(format!(
+            "{problem}; it may have loaded a part, so check the data; no backup is made until a restore succeeds, or until \
+             `goatctl volume backup {name} --confirm`"
+        ))
+    };
+    let started = dir.with_extension("started");
+    if started.exists() {
+        return Err(in_doubt("the load command was interrupted"));
+    }
+    let dump = tokio::fs::File::open(dir.join(DUMP_FILE)).await?;
+    let task = job.machine.command_task(order).await?;
+    let mut argv = order.command.clone();
+    if can_count(job, &task).await? {
+        argv.splice(..0, ["sh", "-c", COUNTING_SCRIPT, "sh"].map(String::from));
+    }
+    tokio::fs::File::create(&started).await?.sync_all().await?;
+    // Until the command has succeeded, the data is of no life that has backups. The managers assume the same after a failure.
+    job.machine.set_life(name, Some(LifeId::beginning_with(job.id.bits(), name))).await;
+    job.note("loading the dump");
+    pass(job, &task, argv, dump).await.map_err(|error| in_doubt(&error.text))?;
+    job.machine.set_life(name, job.progress().life.parse().ok()).await;
+    Ok(())
+}
+
+async fn can_count(job: &Job<'_>, task: &TaskMeta) -> Result<bool, Error> {
+    let probe = ["sh", "-c", "wc -c </dev/null"].map(String::from);
+    match job.machine.runtime.exec(task, &probe, PROBE_TIMEOUT).await.map_err(Error::from) {
+        Ok(ended) => Ok(ended.code == Some(0)),
+        // Some versions of Docker refuse a program that the image lacks.
+        Err(error) if error.is_permanent => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+async fn pass(job: &Job<'_>, task: &TaskMeta, argv: Vec<String>, mut dump: tokio::fs::File) -> Result<(), Error> {
+    let mut command = job.machine.start_command(task, argv).await?;
+    let mut errors = ErrorOutput::default();
+    let mut output = ErrorOutput::of_standard_output();
+    let streams = command.streams();
+    let write = async {
+        let bytes = tokio::io::copy(&mut dump, &mut streams.input).await?;
+        streams.input.shutdown().await.map(|()| bytes)
+    };
+    let read = (&mut streams.output).try_for_each(|chunk| {
+        let stream = if chunk.is_stderr { &mut errors } else { &mut output };
+        stream.add(&chunk.data);
+        std::future::ready(Ok(()))
+    });
+    let (written, read) = tokio::join!(write, read);
+    read?;
+    job.set_progress(|progress| progress.output = errors.tail());
+    errors.check("load", command.exit_code().await?)?;
+    output.check("load", 0)?;
+    let dump_bytes =
+        written.map_err(|error| Error::permanent(format!("the load command has not read the whole dump: {error}")))?;
+    check_count(&output.tail(), dump_bytes)
+}
+
+/// Fails if the output ends with a count, and the command has left the dump or much of it unread.
+fn check_count(output: &str, dump_bytes: u64) -> Result<(), Error> {
+    let count = output.lines().last().and_then(|line| line.strip_prefix(COUNT_PREFIX));
+    let Some(unread_bytes) = count.and_then(|count| count.trim().parse::<u64>().ok()) else { return Ok(()) };
+    if unread_bytes < dump_bytes && unread_bytes <= MAX_UNREAD_BYTES {
+        return Ok(());
+    }
+    Err(Error::permanent(format!(
+        "the load command has read only {} of the dump's {dump_bytes} bytes from its standard input",
+        dump_bytes.saturating_sub(unread_bytes)
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_padding_of_a_dump_may_stay_unread() {
+        let is_read = |output: &str, dump_bytes| check_count(output, dump_bytes).is_ok();
+        assert!(
+            is_read("COPY 3\n\ngoat-unread 0", 10) && is_read("goat-unread     512", 10_240) && is_read("COPY 3", 10)
+        );
+        assert!(!is_read("goat-unread 10", 10) && !is_read("goat-unread 900000", 1_000_000));
+    }
+}
