@@ -382,6 +382,12 @@ impl Client {
         Ok(all_pages!(self, v1::ListVolumesRequest::default(), Control::list_volumes, volumes).volumes)
     }
 
+    /// Returns the volumes, and the records of the paths with data.
+    pub async fn list_volumes_and_paths(&self) -> Result<Vec<v1::Volume>, Failure> {
+        let request = v1::ListVolumesRequest { with_paths: true, page: String::new() };
+        Ok(all_pages!(self, request, Control::list_volumes, volumes).volumes)
+    }
+
     pub async fn list_routes(&self) -> Result<v1::ListRoutesReply, Failure> {
         Ok(all_pages!(self, v1::ListRoutesRequest::default(), RoutesClient::list_routes, hosts))
     }

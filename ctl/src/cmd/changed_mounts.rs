@@ -4,7 +4,7 @@
 //! | the mount had | and gets | result |
 //! | --- | --- | --- |
 //! | a writable volume or path that the cluster has recorded, or a volume on a server | anything else | needs `--force` |
-//! | such data, read-only | a volume that does not exist | needs `--force` |
+//! | such data, read-only | a volume that does not exist; sent files in place of a volume | needs `--force` |
 //! | such data | a new volume below it, which hides a part | needs `--force` |
 //! | a volume with a driver or options | its name with others, which Docker ignores where it exists | needs `--force` |
 //! | a writable path or a node's own volume, without a record | anything else | a warning |
@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 
-use goat_core::model::template::{self, Placeholder};
+use goat_core::model::template;
 use goat_core::model::volume::{self, may_be_named, split_path_record};
 use goat_core::model::{Mount, ServiceSpec, VolumeOptions};
 
@@ -27,7 +27,7 @@ pub struct KnownData(pub BTreeSet<String>);
 
 impl KnownData {
     pub async fn read(client: &Client) -> Result<Self, Failure> {
-        match client.list_volumes().await {
+        match client.list_volumes_and_paths().await {
             // An older manager records no volumes.
             Err(failure) if failure.is_unsupported() => Ok(Self::default()),
             volumes => Ok(Self(volumes?.into_iter().map(|volume| volume.name).collect())),
@@ -82,8 +82,12 @@ pub fn compare(before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> 
         if !is_recorded && volume::binding_mounts(before).any(|binding| binding == old) {
             continue;
         }
-        // A reader leaves nothing behind. It is only harmed by an empty volume.
-        if old.read_only && !new.is_some_and(|new| known.lacks(new, after)) {
+        // A reader leaves nothing behind. It is only harmed by an empty volume, and by files that lack what others wrote.
+        let gets_files = new.is_none() && has_files_at(after, &old.target);
+        if old.read_only
+            && !(gets_files && is_local_volume(old, before))
+            && !new.is_some_and(|new| known.lacks(new, after))
+        {
             continue;
         }
         let is_on_server = !old.source.starts_with('/') && !is_local_volume(old, before);
@@ -153,11 +157,12 @@ pub fn mount_at<'a>(spec: &'a ServiceSpec, target: &str) -> Option<&'a Mount> {
 
 /// Returns a source in a form that can be compared with those of other services.
 pub fn source_of(mount: &Mount, spec: &ServiceSpec) -> String {
-    template::replace(&mount.source, |name| match Placeholder::of(name)? {
-        Placeholder::ServiceName => Some(spec.name.clone()),
-        Placeholder::TaskName => Some(format!("{}.{{{{.Task.Slot}}}}", spec.name)),
-        _ => Some(format!("{{{{{name}}}}}")),
-    })
+    template::for_service(&mount.source, &spec.name)
+}
+
+/// Returns the mount through which a service writes a source that it does not declare as shared.
+pub fn writer_of<'a>(spec: &'a ServiceSpec, source: &str) -> Option<&'a Mount> {
+    volume::exclusive_mounts(spec).find(|mount| Path::new(&source_of(mount, spec)) == Path::new(source))
 }
 
 pub fn describe(source: &str) -> String {
@@ -175,9 +180,13 @@ fn describe_target(spec: &ServiceSpec, target: &str, known: &KnownData) -> Strin
         Some(mount) if mount.source.is_empty() => "an anonymous volume".into(),
         Some(mount) if known.lacks(mount, spec) => format!("the new volume {}", source_of(mount, spec)),
         Some(mount) => part(mount) + &describe(&source_of(mount, spec)),
-        None if spec.files.iter().any(|file| Path::new(&file.target) == Path::new(target)) => "read-only files".into(),
+        None if has_files_at(spec, target) => "read-only files".into(),
         None => "no mount".into(),
     }
+}
+
+fn has_files_at(spec: &ServiceSpec, target: &str) -> bool {
+    spec.files.iter().any(|file| Path::new(&file.target) == Path::new(target))
 }
 
 fn is_local_volume(mount: &Mount, spec: &ServiceSpec) -> bool {

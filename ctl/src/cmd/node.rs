@@ -12,9 +12,8 @@ use goat_proto::v1::{
 use serde_json::json;
 
 use super::service::name_or_reference;
-use super::volume::transfer;
 use super::what_if::Preview;
-use crate::cli::{ConvergeFlags, DrainFlags, ListFlags, ReadFlags, WaitFlags};
+use crate::cli::{DrainFlags, ListFlags, ReadFlags, WaitFlags};
 use crate::client::{Control, new_request_id};
 use crate::command_context::CommandContext;
 use crate::describe::key_value_lines;
@@ -152,7 +151,7 @@ pub async fn prepare_drain(
     flags: &WaitFlags,
 ) -> Result<bool, Failure> {
     if options.move_volumes && !options.dry_run {
-        transfer::move_volumes_off(context, reference, &ConvergeFlags::for_move(flags)).await?;
+        stranded::move_volumes(context, reference, flags).await?;
     }
     let change =
         WhatIfRequest { drained_node: reference.into(), moves_volumes: options.move_volumes, ..Default::default() };
@@ -182,7 +181,7 @@ pub async fn drain(
 ) -> Result<(), Failure> {
     let (client, out) = (&context.client, context.out);
     if stranded::confirm(context, &reference, drain.force, !flags.detach).await? == Choice::MoveVolumes {
-        transfer::move_volumes_off(context, &reference, &ConvergeFlags::for_move(flags)).await?;
+        stranded::move_volumes(context, &reference, flags).await?;
     }
     let reply = set_availability(context, &reference, "drain", drain).await?;
     if flags.quiet {

@@ -64,6 +64,12 @@ pub async fn restart(context: &CommandContext, reference: String, flags: &Conver
     update(context, reference, SpecPatch { force: true, ..SpecPatch::default() }, "restart".into(), flags).await
 }
 
+/// Like [`restart`], without a wait and without output.
+pub async fn request_restart(context: &CommandContext, reference: &str) -> Result<ServiceReply, Failure> {
+    let patch = SpecPatch { force: true, ..SpecPatch::default() };
+    update_with_retries(context, reference, &patch, "restart").await.map(|(.., reply)| reply)
+}
+
 pub async fn update(
     context: &CommandContext,
     reference: String,

@@ -79,7 +79,8 @@ async fn remove(context: &CommandContext, volume: &Volume, keeps_data: bool, spa
     if !keeps_data {
         let request = RemoveVolumeRequest { node_id: node_id.clone(), volume: name.clone() };
         let deleted = context.client.operate(request, NodeOperationsClient::remove_volume).await;
-        deleted.map_err(|failure| failure.with_hint(format!("if {node} is lost, --forget deletes only the record")))?;
+        let hint = format!("if {node} is lost, --forget deletes only the record");
+        deleted.map_err(|failure| if volume.node_state == "ready" { failure } else { failure.with_hint(hint) })?;
     }
     let request = ForgetVolumeRequest { request_id: new_request_id(), name, node_id };
     context.client.unary(request, Control::forget_volume).await?;
@@ -89,6 +90,11 @@ async fn remove(context: &CommandContext, volume: &Volume, keeps_data: bool, spa
             nodes => format!("on {} with the earlier copy", nodes.join(" or ")),
         };
         print_stderr(&format!("warning: {} may now start {data} of {}", volume.services.join(", "), volume.name));
+    }
+    if keeps_data && volume.node_state == "ready" {
+        print_stderr(&format!(
+            "note: if {node} still has the files, they stay, and a task that starts there finds them"
+        ));
     }
     report(context, &volume.name, &format!("{} on {node}", if keeps_data { "forgotten" } else { "deleted" }))
 }

@@ -1,6 +1,7 @@
 //! `pre_start` of a service. Each step is a service that runs once for each change of its spec, with the mounts, networks and
 //! variables of its owner. The managers start the next step, and finally the owner, when it has completed.
 
+use goat_core::model::template::for_service;
 use goat_proto::v1;
 
 use super::field::Field;
@@ -33,8 +34,10 @@ fn template(owner: &v1::ServiceSpec, number: u32, stack: &str) -> v1::ServiceSpe
     container.hostname.clear();
     container.no_healthcheck = true;
     let is_global = is_global_mode(&owner.mode);
+    let of_owner = |mount: &v1::Mount| v1::Mount { source: for_service(&mount.source, &owner.name), ..mount.clone() };
     v1::ServiceSpec {
         name,
+        mounts: owner.mounts.iter().map(of_owner).collect(),
         replicas: u32::from(!is_global),
         mode: if is_global { "global".into() } else { String::new() },
         restart: Some(v1::RestartPolicy { condition: "no".into(), ..Default::default() }),

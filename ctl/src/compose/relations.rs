@@ -136,6 +136,13 @@ pub fn place_together(services: &mut [StackService], context: &Context<'_>) {
         volumes.extend(connected.into_iter().flatten());
         groups.push(volumes);
     }
+    // The owner of a namespace may be created before its followers, whose volumes then cannot draw it.
+    let mut of_followers: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for service in services.iter().filter(|_| context.follows_compose()) {
+        for (_, owner) in service.spec.container.joined_services() {
+            of_followers.entry(owner.to_owned()).or_default().extend(own(service));
+        }
+    }
     for service in services.iter_mut().filter(|service| service.spec.placement.near_volumes.is_empty()) {
         let volumes = own(service);
         let current = context.target.current.iter().find(|now| now.name == service.spec.name);
@@ -146,6 +153,12 @@ pub fn place_together(services: &mut [StackService], context: &Context<'_>) {
             (None, Some(group)) if context.follows_compose() => group.difference(&volumes).cloned().collect(),
             (None, _) => Vec::new(),
         };
+        let near = &mut service.spec.placement.near_volumes;
+        for name in of_followers.remove(&service.spec.name).into_iter().flatten().filter(|_| current.is_none()) {
+            if !near.contains(&name) && !volumes.contains(&name) {
+                near.push(name);
+            }
+        }
     }
 }
 

@@ -124,7 +124,7 @@ impl<'a> Volumes<'a> {
             return source;
         }
         if sends_paths {
-            field.warn("stays a path of the nodes, since one of them has data there; see `goatctl volume ls`");
+            field.warn("stays a path of the nodes, since one of them has data there");
         } else if self.target.rules == Rules::First {
             field.warn(
                 "must exist on each node that runs the service; `x-goat: {paths: project}` at the top level sends it",

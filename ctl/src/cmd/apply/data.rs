@@ -81,13 +81,17 @@ async fn search(client: &Client, stack: &Stack, names: &BTreeSet<&String>) -> Re
                     .with_hint(format!("run `docker volume create {name}` on one, or remove `external`")));
             }
             [node] => found.push(Found { name: (*name).clone(), node: (*node).clone() }),
-            several if !several.is_empty() && several.len() < nodes.len() => {
+            [] if silent.is_empty() => {}
+            [] => print_stderr(&format!(
+                "warning: the volume {name} starts empty; {} did not answer, and may have one with data",
+                silent.join(", ")
+            )),
+            several => {
                 let places = several.iter().map(|node| &*node.name).collect::<Vec<_>>().join(", ");
                 print_stderr(&format!(
                     "warning: a volume {name} exists on {places}; choose one of them with a constraint"
                 ));
             }
-            _ => {}
         }
     }
     Ok(found)

@@ -139,5 +139,5 @@ fn warn_about_first_rules((first, name): (&Project, &str), (composed, own_name):
 
 async fn known_data(context: &CommandContext, current: &[ServiceSpec]) -> Result<BTreeSet<String>, Failure> {
     let mounted = current.iter().flat_map(|spec| &spec.mounts).map(|mount| mount.source.clone());
-    Ok(context.client.list_volumes().await?.into_iter().map(|volume| volume.name).chain(mounted).collect())
+    Ok(context.client.list_volumes_and_paths().await?.into_iter().map(|volume| volume.name).chain(mounted).collect())
 }

@@ -1,7 +1,5 @@
 //! Refuses a stack that would give data two writers, before anything is changed.
 
-use std::path::Path;
-
 use goat_core::model::validate::{data_warnings, docker_socket_warning, name_warnings, validate_writers};
 use goat_core::model::volume::exclusive_mounts;
 use goat_core::model::{Mode, Mount, RestartCondition, ServiceSpec};
@@ -11,7 +9,7 @@ use goat_proto::v1::{ChangeSettingsRequest, ListTasksRequest};
 use super::findings::Findings;
 use super::mounts::{has_same_program, is_twin};
 use crate::client::{Control, new_request_id};
-use crate::cmd::changed_mounts::{describe, source_of};
+use crate::cmd::changed_mounts::{describe, source_of, writer_of};
 use crate::command_context::CommandContext;
 use crate::compose::plan::{Effect, PlannedService, current_spec};
 use crate::compose::{STACK_LABEL, Stack};
@@ -54,7 +52,9 @@ pub(super) async fn check_other_services(
         for other in current.iter().filter(is_outside) {
             let is_new = |own: &&Mount| before.is_none_or(|before| writer_of(before, &source_of(own, spec)).is_none());
             let mut new_mounts = exclusive_mounts(spec).filter(is_new);
-            let shared = new_mounts.find_map(|own| Some((own, writer_of(&other.spec, &source_of(own, spec))?)));
+            let rival =
+                |own| writer_of(&other.spec, &source_of(own, spec)).or_else(|| writer_on_server(&other.spec, own));
+            let shared = new_mounts.find_map(|own| Some((own, rival(own)?)));
             if let Some((own, its)) = shared
                 && is_writing(context, other).await?
             {
@@ -135,9 +135,12 @@ pub(super) fn follow_earlier_writers(planned: &mut [PlannedService], current: &[
     }
 }
 
-/// Returns the mount through which a service writes a source that it does not declare as shared.
-fn writer_of<'a>(spec: &'a ServiceSpec, source: &str) -> Option<&'a Mount> {
-    exclusive_mounts(spec).find(|mount| Path::new(&source_of(mount, spec)) == Path::new(source))
+/// Returns the mount through which a service writes the directory on a server that another mount names, under any name of a volume.
+fn writer_on_server<'a>(spec: &'a ServiceSpec, other: &Mount) -> Option<&'a Mount> {
+    // The forms of NFS and CIFS.
+    let is_remote = |device: &String| device.contains(":/") || device.starts_with("//");
+    let wanted = other.volume.as_ref().filter(|volume| volume.options.get("device").is_some_and(is_remote))?;
+    exclusive_mounts(spec).find(|mount| mount.volume.as_ref().is_some_and(|volume| volume.options == wanted.options))
 }
 
 fn has_tasks(spec: &ServiceSpec) -> bool {

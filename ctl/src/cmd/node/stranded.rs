@@ -7,8 +7,10 @@ use goat_core::model::text::list;
 use goat_core::model::volume::{binding_mounts, may_be_named, path_mounts, split_path_record};
 use goat_proto::v1::{ListTasksRequest, Volume};
 
+use crate::cli::{ConvergeFlags, WaitFlags};
 use crate::client::Client;
 use crate::cmd::confirmation;
+use crate::cmd::volume::transfer;
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
 use crate::rows::spec_of;
@@ -59,9 +61,20 @@ pub async fn confirm(context: &CommandContext, node: &str, force: bool, can_move
     }
 }
 
+/// Moves the volumes of a node. Fails if a service still needs one there, since the drain would stop it.
+pub async fn move_volumes(context: &CommandContext, node: &str, flags: &WaitFlags) -> Result<(), Failure> {
+    transfer::move_volumes_off(context, node, &ConvergeFlags::for_move(flags)).await?;
+    let left = find(&context.client, node).await?.by_volumes;
+    if left.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::failed(format!("{node} was not drained, since a volume of {} cannot move", list(&left)))
+        .with_hint("`goatctl volume move NAME` names the reason; a drain without --move-volumes stops these tasks"))
+}
+
 async fn find(client: &Client, node: &str) -> Result<Stranded, Failure> {
     let mut stranded = Stranded::default();
-    let mut data = match client.list_volumes().await {
+    let mut data = match client.list_volumes_and_paths().await {
         // An older manager ties no task to a node.
         Err(failure) if failure.is_unsupported() => Vec::new(),
         volumes => volumes?,

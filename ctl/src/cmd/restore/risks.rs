@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use goat_core::model::volume::{is_anonymous, local_mounts, may_be_named};
+use goat_core::model::volume::{exclusive_mounts, is_anonymous, local_mounts, may_be_named};
 use goat_core::model::{Mode, RestartCondition, ServiceSpec};
-use goat_core::service_restore::{CurrentService, RestorePlan};
+use goat_core::service_restore::{CurrentService, RestoreOutcome, RestorePlan};
 use goat_core::state::{State, can_keep_tasks};
 
-use crate::cmd::changed_mounts::{self, KnownData};
+use crate::cmd::changed_mounts::{self, KnownData, describe, source_of, writer_of};
 
 /// The present state of the cluster.
 #[derive(Debug, Default)]
@@ -21,7 +21,7 @@ pub(super) struct ClusterView {
 
 /// Returns one sentence for each risk. `saved_volumes` are the names of the volumes in the snapshot.
 pub(super) fn risks(plan: &RestorePlan, saved_volumes: &BTreeSet<String>, cluster: &ClusterView) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut found = second_writers(plan, cluster);
     for (name, change) in plan.services.iter().filter_map(|service| Some((&service.name, service.change.as_ref()?))) {
         let now = cluster.services.iter().find(|now| now.id == change.id);
         let saved = change.spec.as_deref();
@@ -54,6 +54,30 @@ pub(super) fn risks(plan: &RestorePlan, saved_volumes: &BTreeSet<String>, cluste
     found
 }
 
+/// Names the data that a restored service would begin to write next to one that the snapshot lacks, as after a rename.
+fn second_writers(plan: &RestorePlan, cluster: &ClusterView) -> Vec<String> {
+    let running = |name: &str| {
+        let service = cluster.services.iter().find(|now| now.spec.name == name && !now.removed)?;
+        (service.spec.mode != Mode::Replicated { replicas: 0 }).then_some(&service.spec)
+    };
+    let extra = plan.services.iter().filter(|service| service.outcome == RestoreOutcome::NotInSnapshot);
+    let extra: Vec<&ServiceSpec> = extra.filter_map(|service| running(&service.name)).collect();
+    let mut found = Vec::new();
+    for saved in plan.services.iter().filter_map(|service| service.change.as_ref()?.spec.as_deref()) {
+        let sources = exclusive_mounts(saved).map(|mount| source_of(mount, saved));
+        for source in sources.filter(|source| running(&saved.name).is_none_or(|now| writer_of(now, source).is_none())) {
+            found.extend(extra.iter().filter(|other| writer_of(other, &source).is_some()).map(|other| {
+                let (name, other) = (&saved.name, &other.name);
+                format!(
+                    "{name} and {other} would both write {}; `goatctl service rm {other}` avoids that",
+                    describe(&source)
+                )
+            }));
+        }
+    }
+    found
+}
+
 pub(super) fn volume_names(saved: &State) -> BTreeSet<String> {
     saved.volumes().after(None).map(|volume| volume.name.clone()).collect()
 }
@@ -69,7 +93,7 @@ fn runs_once(spec: &ServiceSpec) -> bool {
 #[cfg(test)]
 mod tests {
     use goat_core::model::{Job, Mount, ServiceId, Version};
-    use goat_core::service_restore::{RestoreOutcome, ServiceRestore};
+    use goat_core::service_restore::ServiceRestore;
     use goat_core::state::command::ServiceChange;
 
     use super::*;

@@ -278,7 +278,7 @@ fn to_json(row: &VolumeBackups) -> serde_json::Value {
 
 fn problem(row: &VolumeBackups) -> String {
     if row.awaits_restore {
-        "the volume has started empty; see `goatctl status`".into()
+        "the volume has other data than its backups; see `goatctl status`".into()
     } else if row.is_late {
         format!("late {}", row.error)
     } else if row.error.is_empty() && row.earlier_bytes > 0 {

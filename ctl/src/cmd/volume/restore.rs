@@ -1,17 +1,23 @@
 //! `volume restore`. Files replace those of the volume. A dump needs a running task, which may have to start empty first.
 
 use goat_core::model::LifeId;
+use goat_core::service_restore::CurrentService;
 use goat_core::volumes::catalogue::{Catalogue, StoredBackup, Wanted};
 use goat_proto::convert::DUMP_METHOD;
-use goat_proto::v1::{Backup, BackupSettings, BackupStore, ForgetVolumeRequest, RestoreVolumeRequest, Volume};
+use goat_proto::v1::{
+    Backup, BackupSettings, BackupStore, ForgetVolumeRequest, RestoreVolumeRequest, ServiceReply, Volume,
+};
 
 use super::backup::{read_store, store_of, stored_settings};
 use super::transfer::{self, is_lost};
 use crate::cli::{ConvergeFlags, RestoreArgs};
 use crate::client::{Control, TransfersClient, new_request_id};
+use crate::cmd::restore::current_services;
+use crate::cmd::service::wait_until_converged;
+use crate::cmd::update;
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
-use crate::wait::WaitOutcome;
+use crate::wait::{ChangeKind, CompletionWait, WaitOutcome, wait};
 
 /// A part of the error of a load without a task.
 const NO_TASK: &str = "no running task mounts";
@@ -142,11 +148,55 @@ fn check_dump(backups: &[Backup], lost: &Volume, id: &str) -> Result<(), Failure
 async fn start_empty(context: &CommandContext, lost: &Volume, flags: &ConvergeFlags) -> Result<(), Failure> {
     let Volume { name, node, node_id, services, .. } = lost.clone();
     print_stderr(&format!("giving up {name} on {node}; {} starts empty, and then loads the dump", services.join(", ")));
+    let Repetition { steps, owners } = repeat_steps(context, &services).await?;
     let request = ForgetVolumeRequest { request_id: new_request_id(), name, node_id };
     context.client.unary(request, Control::forget_volume).await?;
+    let started = async {
+        for mut step in steps {
+            if wait(&context.client, &mut step, flags.wait.wait_timeout, 0, flags.wait.quiet).await?
+                == WaitOutcome::Detached
+            {
+                return Ok(WaitOutcome::Detached);
+            }
+        }
+        for reply in &owners {
+            if wait_until_converged(context, reply, &reply.name, (ChangeKind::Update, flags)).await?.0
+                == WaitOutcome::Detached
+            {
+                return Ok(WaitOutcome::Detached);
+            }
+        }
+        transfer::wait_for_services(context, &services, flags).await
+    };
     let hint = "nothing is loaded yet; repeat the command when a task runs";
-    match transfer::wait_for_services(context, &services, flags).await.map_err(|failure| failure.with_hint(hint))? {
+    match started.await.map_err(|failure| failure.with_hint(hint))? {
         WaitOutcome::Reached => Ok(()),
         WaitOutcome::Detached => Err(Failure::failed("interrupted before a task had started").with_hint(hint)),
     }
+}
+
+/// The restarts that run the steps of `pre_start` again.
+#[derive(Default)]
+struct Repetition {
+    /// In their order.
+    steps: Vec<CompletionWait>,
+    /// Only the first task of a revision waits for its steps, so their owners get a new one.
+    owners: Vec<ServiceReply>,
+}
+
+/// Lets the steps among these services prepare the empty volume, as they have the lost one.
+async fn repeat_steps(context: &CommandContext, names: &[String]) -> Result<Repetition, Failure> {
+    let mut services = current_services(context).await?;
+    services.retain(|service| !service.removed && names.contains(&service.spec.name));
+    services.sort_by_key(|service| service.spec.placement.after.len());
+    let mut repetition = Repetition::default();
+    for CurrentService { id, spec, .. } in &services {
+        if services.iter().any(|other| other.spec.placement.after.contains(&spec.name)) {
+            update::request_restart(context, &spec.name).await?;
+            repetition.steps.push(CompletionWait::new(&id.to_string(), &spec.name));
+        } else if spec.placement.after.iter().any(|step| names.contains(step)) {
+            repetition.owners.push(update::request_restart(context, &spec.name).await?);
+        }
+    }
+    Ok(repetition)
 }
