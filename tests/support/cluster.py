@@ -111,6 +111,17 @@ class Cluster:
         self.wait_for_managers()
         self.wait_until_ready()
 
+    def reset(self) -> "Cluster":
+        """Makes a shared cluster whole and active, and removes its services, its volumes and their settings for backups."""
+        self.repair()
+        self.remove_services()
+        for row in self.read("volume", "backups"):
+            self.goatctl("volume", "backup", row["volume"], "--forget")
+        self.remove_volumes()
+        for worker in WORKERS:
+            self.goatctl("node", "activate", worker)
+        return self
+
     def what_if(self, *words: str) -> Any:
         ended = self.attempt("-o", "json", "what-if", *words)
         assert ended.returncode in (0, AT_RISK), ended.stderr

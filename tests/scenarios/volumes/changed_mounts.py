@@ -187,6 +187,53 @@ def test_a_snapshot_changes_a_volume_only_with_force(cluster: Cluster, directory
     wait_until("the task has the saved volume", lambda: cluster.goatctl("exec", "pg.1", "cat", "/data/db") == "rows\n")
 
 
+def test_a_snapshot_from_before_a_rename_gives_a_volume_no_second_writer(cluster: Cluster, project: Project) -> None:
+    project.write({"db": service("data:/data")}, volumes={"data": {}})
+    project.apply()
+    cluster.goatctl("operator", "snapshot", "save", project.directory / "snapshot")
+    project.write({"postgres": service("data:/data")}, volumes={"data": {}})
+    project.apply("--prune")
+    refusal = cluster.refusal("operator", "snapshot", "restore", project.directory / "snapshot", "--yes")
+    expect(refusal, f"would both write the volume {project.name}_data")
+
+
+def test_a_path_with_data_is_given_up_only_with_force(project: Project) -> None:
+    for name in ("old", "new"):
+        project.put(f"nodes/{name}/db", name)
+    project.write({"db": service(f"{project.directory}/nodes/old:/data")})
+    project.apply()
+    project.write({"db": service(f"{project.directory}/nodes/new:/data")})
+    wait_until("the node has reported the path", lambda: "data is at stake" in project.cluster.attempt(*project.words("--dry-run")).stderr)
+    expect(project.refusal(), "nodes/old to the path")
+    assert project.inside("db", "cat /data/db") == "old"
+
+
+def test_a_step_has_the_volume_of_its_owner_although_that_has_the_service_in_its_name(project: Project) -> None:
+    steps = [{"command": ["touch", "/data/migrated"]}]
+    project.write({"db": service("data:/data", pre_start=steps)}, volumes={"data": {"name": "{{.Service.Name}}-rows"}})
+    project.apply()
+    assert project.inside("db", "ls /data") == "migrated"
+
+
+def test_a_reader_keeps_generated_files_when_their_writer_is_left_out(project: Project) -> None:
+    project.put("site/index", "sent")
+    project.write({"web": service("./site:/www:ro"), "generator": service("./site:/site", profiles=["tools"])})
+    project.apply("--profile", "tools")
+    project.inside("generator", "touch /site/page")
+    expect(project.refusal(), "/www of", "to read-only files")
+
+
+def test_a_second_stack_does_not_write_the_same_directory_of_a_server(cluster: Cluster, project: Project) -> None:
+    volumes: dict[str, object] = {"data": {"driver_opts": {"type": "nfs", "o": "addr=192.0.2.99", "device": ":/pg"}}}
+    # No node has this name, so nothing mounts the directory.
+    unplaced = service("data:/data", deploy={"placement": {"constraints": ["node.name==none"]}}, restart="always")
+    project.write({"db": unplaced}, volumes=volumes)
+    project.apply("--detach")
+    checkout = Project(cluster, project.directory, "checkout")
+    checkout.write({"db": unplaced}, volumes=volumes)
+    expect(checkout.refusal("--detach"), "would both write")
+
+
 def on_terminal(cluster: Cluster, answer: str, *words: object) -> int:
     """Runs goatctl on a terminal, types an answer, and returns the exit code."""
     keyboard, terminal = os.openpty()

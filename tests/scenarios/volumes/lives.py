@@ -34,12 +34,7 @@ def shared_cluster(programs: Path) -> Iterator[Cluster]:
 
 @pytest.fixture
 def cluster(shared_cluster: Cluster) -> Cluster:
-    """The shared cluster, whole, and without services, volumes and settings for backups."""
-    shared_cluster.repair()
-    shared_cluster.remove_services()
-    shared_cluster.goatctl("volume", "backup", "data", "--forget")
-    shared_cluster.remove_volumes()
-    return shared_cluster
+    return shared_cluster.reset()
 
 
 def create_database(cluster: Cluster, rows: str) -> None:

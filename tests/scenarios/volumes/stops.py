@@ -39,14 +39,7 @@ def shared_cluster(programs: Path) -> Iterator[Cluster]:
 
 @pytest.fixture
 def cluster(shared_cluster: Cluster) -> Cluster:
-    """The shared cluster, whole and active, and without services, volumes and settings for backups."""
-    shared_cluster.repair()
-    shared_cluster.remove_services()
-    shared_cluster.goatctl("volume", "backup", "data", "--forget")
-    shared_cluster.remove_volumes()
-    for worker in WORKERS:
-        shared_cluster.goatctl("node", "activate", worker)
-    return shared_cluster
+    return shared_cluster.reset()
 
 
 def backup(directory: Path, *options: str) -> list[object]:

@@ -11,6 +11,7 @@ import pytest
 from support.cluster import SHELL, Cluster, started_cluster
 from support.programs import expect, run, temporary_directory
 from support.restic import PASSWORD, restic
+from support.waiting import wait_until
 
 pytestmark = [pytest.mark.docker, pytest.mark.requires("restic")]
 
@@ -80,6 +81,21 @@ def test_a_write_to_a_mapped_page_is_in_the_backup_after_a_pause(cluster: Cluste
         page[:] = b"new"
     back_up(cluster, directory, "--stop")
     assert restored(cluster) == "new"
+
+
+def test_a_paused_backup_is_repeated_if_its_task_ends_meanwhile(cluster: Cluster, directory: Path, hook: Path) -> None:
+    files = cluster.files("data")
+    (files / "db").write_text("torn")
+    # The first backup reads the files, and ends only after the task has.
+    once = f'if [ "$1" = backup ] && mkdir {directory}/began 2>/dev/null; then {shutil.which("restic")} "$@"; touch {directory}/read'
+    hook.write_text(f"{once}; until [ -e {directory}/ended ]; do sleep 0.1; done; exit; fi")
+    back_up(cluster, directory, "--pause", "--detach")
+    wait_until("restic has read the files", (directory / "read").exists)
+    cluster.goatctl("service", "scale", "db", 0)
+    (files / "db").write_text("whole")
+    (directory / "ended").touch()
+    wait_until("the backup has ended", lambda: not cluster.active_transfers())
+    assert restic(directory / "store", "dump", "latest", "_data/db") == "whole"
 
 
 def test_a_backup_from_a_clock_that_was_ahead_does_not_stay_the_newest(cluster: Cluster, directory: Path, hook: Path) -> None:

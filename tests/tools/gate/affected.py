@@ -39,6 +39,7 @@ FEATURES = {
     r"transfer|tree-copy|what_if": ["scenarios/volumes/moves"],
     r"backups?\.rs|restic": ["scenarios/volumes/backups"],
     r"catalogue|retention|volume/(import|export|restore)|transfers/(import|tar|output)": ["scenarios/volumes/lives"],
+    r"volumes/targets|transfers/load|mount_points": ["scenarios/volumes/overwrites"],
     r"successors|namespaces|pins": ["scenarios/volumes/stops"],
     r"webhook|notice|alert": ["scenarios/services/notices"],
     r"route|worker/proxy|sites": ["scenarios/routes/protocols"],

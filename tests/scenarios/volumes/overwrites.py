@@ -1,0 +1,138 @@
+"""No command replaces, deletes or saves data other than the one that its user has in mind."""
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from support.cluster import WORKERS, Cluster
+from support.programs import expect
+from support.projects import Project, project_cluster, service
+from support.restic import PASSWORD
+from support.sample_data import other_than
+from support.waiting import wait_until
+
+pytestmark = [pytest.mark.docker, pytest.mark.requires("restic")]
+
+DUMP = ["--dump", "cat /data/db", "--load", "sh -c 'cat >/data/db'"]
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(programs: Path) -> Iterator[Cluster]:
+    with project_cluster(programs) as cluster:
+        cluster.goatctl("secret", "create", "password", "-", stdin=PASSWORD)
+        yield cluster
+
+
+@pytest.fixture
+def cluster(shared_cluster: Cluster) -> Cluster:
+    return shared_cluster.reset()
+
+
+def create_database(cluster: Cluster, *options: object) -> str:
+    """Returns its node."""
+    cluster.create_container_service("db", ":", "--mount", "data:/data", *options)
+    (cluster.files("data") / "db").write_text("rows")
+    return cluster.node_of("data")
+
+
+def backup(directory: Path, *options: object, volume: str = "data") -> list[object]:
+    return ["volume", "backup", volume, "--store", directory / "store", "--password-secret", "password", "--monitor", "0", *options]
+
+
+def rows_of(cluster: Cluster) -> str:
+    return cluster.goatctl("exec", "db.1", "cat", "/data/db")
+
+
+def test_a_prune_of_docker_spares_the_volume_of_a_service_without_tasks(cluster: Cluster) -> None:
+    def prune(worker: str) -> None:
+        cluster.goatctl("service", "scale", "db", 0)
+        wait_until("the container is gone", lambda: not json.loads(cluster.docker(worker, "/containers/json?all=1")))
+        cluster.docker(worker, "/v1.41/volumes/prune", "-X", "POST")
+        cluster.goatctl("service", "scale", "db", 1, "--monitor", "0")
+        assert rows_of(cluster) == "rows"
+
+    home = create_database(cluster)
+    prune(home)
+    cluster.goatctl("volume", "move", "data", "--to", other_than(home), "--monitor", "0")
+    prune(other_than(home))
+
+
+def test_force_replaces_the_volume_of_another_program_only_on_a_named_node(cluster: Cluster) -> None:
+    home = create_database(cluster)
+    target = other_than(home)
+    cluster.goatctl("node", "pause", other_than(home, target))
+    cluster.docker(target, "/volumes/create", "-H", "Content-Type: application/json", "-d", '{"Name": "data"}')
+    (cluster.files("data", target) / "db").write_text("rows of Compose")
+    expect(cluster.refusal("volume", "move", "data", "--force"), "of another program", "--to")
+    assert (cluster.files("data", target) / "db").read_text() == "rows of Compose"
+    cluster.goatctl("volume", "move", "data", "--to", target, "--force", "--monitor", "0")
+    assert (cluster.node_of("data"), rows_of(cluster)) == (target, "rows")
+
+
+def test_a_volume_that_contains_a_store_is_neither_restored_nor_removed(cluster: Cluster) -> None:
+    create_database(cluster)
+    cluster.goatctl(*backup(cluster.files("data"), *DUMP))
+    cluster.remove_services()
+    expect(cluster.refusal("volume", "rm", "data"), "contains the store")
+    (cluster.root / "empty").mkdir()
+    expect(cluster.refusal("volume", "import", "data", cluster.root / "empty", "--force"), "contains the store")
+    assert len(cluster.read("volume", "backups", "data")) == 1
+
+
+def test_a_load_that_fails_or_reads_nothing_holds_up_the_backups(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster)
+    cluster.goatctl(*backup(directory, *DUMP, "--keep-last", 1))
+    restore = ["volume", "restore", "data", "--force", "--monitor", "0"]
+    expect(cluster.refusal(*restore, "--load", "true"), "has read only 0 of the dump's 4 bytes")
+    expect(cluster.refusal(*restore, "--load", "sh -c 'head -c 2 >/data/db; echo ERROR: broken'"), "ERROR: broken")
+    expect(cluster.refusal("volume", "backup", "data"), "a failed load", "--confirm")
+    cluster.goatctl(*restore)
+    assert rows_of(cluster) == "rows"
+    cluster.goatctl("volume", "backup", "data", "--monitor", "0")
+
+
+def test_a_volume_that_was_given_up_is_saved_again_when_its_node_returns(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "--constraint", "node.name==w1")
+    cluster.goatctl(*backup(directory, *DUMP))
+    cluster.testcluster("kill", "w1", "--with-tasks")
+    cluster.wait_until_ready(len(WORKERS) - 1)
+    wait_until("w1 is down", lambda: cluster.read("volume", "ls")[0]["node_state"] == "down")
+    cluster.goatctl("volume", "rm", "data", "--forget")
+    cluster.repair()
+    assert wait_until("db runs", lambda: rows_of(cluster)) == "rows"
+    wait_until("the volume has its life", lambda: not cluster.read("volume", "backups")[0]["awaits_restore"])
+    cluster.goatctl("volume", "backup", "data", "--monitor", "0")
+
+
+def test_the_steps_of_a_service_prepare_the_empty_volume_for_its_dump(cluster: Cluster, directory: Path) -> None:
+    project = Project(cluster, directory, "shop")
+    script = "[ -e /data/prepared ] || exit 1; trap exit TERM; while sleep 0.1; do :; done"
+    steps = [{"command": ["touch", "/data/prepared"]}]
+    project.write({"db": service("data:/data", script=script, pre_start=steps)}, volumes={"data": {}})
+    project.apply()
+    project.inside("db", "echo rows >/data/db")
+    cluster.goatctl(*backup(directory, *DUMP, volume="shop_data"))
+    cluster.testcluster("kill", cluster.node_of("shop_data"), "--with-tasks")
+    wait_until("status names the way back", lambda: "volume restore shop_data --force" in cluster.goatctl("status"))
+    cluster.goatctl("volume", "restore", "shop_data", "--force", "--monitor", "0")
+    assert project.inside("db", "cat /data/db") == "rows"
+    expect(project.apply(), "nothing to do")
+    cluster.repair()
+    wait_until("the old copy is set aside", lambda: len(cluster.read("volume", "ls")) == 2)
+
+
+def test_a_drain_that_cannot_take_a_volume_along_stops_nothing(cluster: Cluster) -> None:
+    home = create_database(cluster)
+    cluster.create_container_service("agent", ":", "--mount", "data:/data:ro", "--mode", "global")
+    expect(cluster.refusal("node", "drain", home, "--move-volumes"), "a volume of db cannot move")
+    assert rows_of(cluster) == "rows"
+
+
+def test_a_mount_with_a_device_does_not_get_the_plain_volume_of_its_name(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster)
+    cluster.remove_services()
+    project = Project(cluster, directory, "shop")
+    device = {"name": "data", "driver_opts": {"type": "none", "o": "bind", "device": str(directory)}}
+    project.write({"db": service("data:/data")}, volumes={"data": device})
+    expect(project.refusal(), "is not the device")
