@@ -105,8 +105,13 @@ pub(super) fn plan_update(builder: &mut PlanBuilder<'_>, service: &Service) {
     let policy = revision.map_or(WITHOUT_REVISION, |revision| revision.policy(&service.spec));
     let mut progress = update_progress(builder, service, policy.monitor_ms);
     builder.evaluations += progress.slots as usize / SLOTS_PER_EVALUATION;
-    // A cancelled successor is no longer the newest task of its slot if the incumbent was readopted.
-    let has_leftover = || state.successors(service.id).any(|task| task.spec_version != service.spec_version);
+    // A readopted task has taken the place of a later one, which may be a successor, or may still be stopping.
+    let is_left_out = |task: &Task| service.spec.mode == Mode::Global && !state.requires_slot(service, task.slot);
+    let is_stopping = |task: &&Task| !task.state.is_terminal() && !is_left_out(task);
+    let has_leftover = || {
+        let mut others = state.successors(service.id).chain(state.tasks_of_service(service.id).filter(is_stopping));
+        others.any(|task| task.spec_version != service.spec_version)
+    };
     let is_untried = || progress.slots == 0 && waits_for_a_node(state, service);
     if let Some(revision) = revision.filter(|_| progress.is_complete() && !has_leftover() && !is_untried()) {
         builder.plan.steps.push(Step::CompleteUpdate { service: service.id, revision: revision.number });

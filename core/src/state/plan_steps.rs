@@ -4,6 +4,7 @@ use super::apply::Apply;
 use super::command::{Answer, NewTask, Step};
 use super::queries::allows_node;
 use super::{State, addresses, handovers, runs, services, updates};
+use crate::codec::LIVES_FORMAT;
 use crate::model::{Availability, Desired, Node, NodeId, NodeState, ResourceUnit, Task, TaskId, TaskState, Version};
 
 pub(super) fn apply_plan(apply: &mut Apply<'_>, steps: &[Step]) -> Answer {
@@ -20,7 +21,8 @@ fn apply_step(apply: &mut Apply<'_>, step: &Step) -> bool {
         Step::Assign { task, seen_version, node } => assign(apply, *task, *seen_version, *node),
         Step::SetPendingReason { task, seen_version, error } => set_pending_reason(apply, *task, *seen_version, error),
         Step::SetDesired { task, seen_version, desired, cause } => {
-            unchanged_task(apply, *task, *seen_version).is_some() && apply.set_desired(*task, *desired, *cause)
+            let is_current = unchanged_task(apply, *task, *seen_version).is_some();
+            (is_current || is_of_removed_service(apply, *task, *desired)) && apply.set_desired(*task, *desired, *cause)
         }
         Step::SetLease { task, policy } => super::task_leases::set_policy(apply, *task, *policy),
         Step::StopIncumbent { task, seen_version, successor } => {
@@ -62,6 +64,15 @@ fn set_pending_reason(apply: &mut Apply<'_>, id: TaskId, seen_version: Version, 
     }
     apply.update_task(Task { error: Some(error.to_owned()), ..task.clone() });
     true
+}
+
+/// Whether a step removes a task of a removed service. No report of the task changes that decision, and a later step of the plan may
+/// give its data to another service, as after a rename.
+fn is_of_removed_service(apply: &Apply<'_>, task: TaskId, desired: Desired) -> bool {
+    let service = apply.state.task(task).and_then(|task| apply.state.service(task.service));
+    desired == Desired::Removed
+        && service.is_some_and(|service| service.removed)
+        && apply.state.format() >= LIVES_FORMAT
 }
 
 fn unchanged_task<'a>(apply: &'a Apply<'_>, task: TaskId, seen_version: Version) -> Option<&'a Task> {
