@@ -133,6 +133,7 @@ pub fn volume(state: &State, row: &Volume) -> v1::Volume {
         created_at_ms: row.created_at_ms,
         life: row.life().to_string(),
         is_spare: row.is_spare && state.volumes().nodes_with(&row.name).next().is_some(),
+        is_older_than_backup: state.is_older_than_backup(row) && !row.has_own_data(),
         is_per_node: goat_core::volumes::transfers::untied_service(state, &row.name).is_some(),
         services: state
             .services_mounting(&row.name)

@@ -78,6 +78,9 @@ pub struct VolumeBackups {
     /// The life that was saved to that store last, or restored from it. See [`VolumeBackups::saved_life`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<LifeId>,
+    /// Whether tasks have gone back to a copy that is older than `last`. It has the same life, and still must displace no backup.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_ahead: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -148,8 +151,9 @@ impl VolumeBackups {
 /// Returns why a volume that has started empty is not saved, and both ways out.
 pub fn empty_start_text(volume: &str) -> String {
     format!(
-        "{volume} does not have the data of its backups, as after an empty start or a failed load, so none is made or deleted; bring the data back \
-         with `goatctl volume restore {volume} --force`, or keep the new data with `goatctl volume backup {volume} --confirm`"
+        "{volume} does not have the data of its backups, as after an empty start, a failed load or the return to an earlier copy, so \
+         none is made or deleted; bring the data back with `goatctl volume restore {volume} --force`, or keep the new data with \
+         `goatctl volume backup {volume} --confirm`"
     )
 }
 
@@ -157,7 +161,7 @@ pub fn empty_start_text(volume: &str) -> String {
 pub fn shrunk_text(volume: &str, size_bytes: u64, earlier_bytes: u64) -> String {
     format!(
         "the last backup of {volume} has {}, and an earlier one {}; all are kept; if the data is right, run `goatctl volume backup \
-         {volume} --confirm`",
+         {volume} --confirm`; if it is not, `goatctl volume backups {volume}` lists the backups for a restore",
         size(size_bytes),
         size(earlier_bytes)
     )

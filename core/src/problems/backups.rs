@@ -32,15 +32,16 @@ fn warning(state: &State, row: &VolumeBackups, now_ms: u64) -> Option<String> {
     if let Some(way_back) = way_back(state, row, now_ms) {
         return Some(Vec::from_iter(problem.into_iter().chain([way_back])).join("; "));
     }
-    if let Some(problem) = problem {
-        return Some(format!("{problem}; `goatctl volume backup {volume}` repeats it"));
-    }
     let is_unmounted = state.only_copy(volume).is_ok() && state.services_mounting(volume).next().is_none();
     if row.settings.schedule.is_some() && is_unmounted {
-        return Some(format!(
+        let unused = format!(
             "a schedule saves the volume {volume}, which no service mounts; if another volume has taken its place, set up backups \
              for that; `goatctl volume backup {volume} --forget` ends these"
-        ));
+        );
+        return Some(Vec::from_iter(problem.into_iter().chain([unused])).join("; "));
+    }
+    if let Some(problem) = problem {
+        return Some(format!("{problem}; `goatctl volume backup {volume}` repeats it"));
     }
     let last = row.last.as_ref().filter(|last| last.earlier_bytes > 0)?;
     Some(shrunk_text(volume, last.size_bytes, last.earlier_bytes))
@@ -57,16 +58,18 @@ fn way_back(state: &State, row: &VolumeBackups, now_ms: u64) -> Option<String> {
     }
     let needs_command =
         matches!(row.settings.method, BackupMethod::Dump { .. }) && row.settings.load_command.is_empty();
-    let newer = state.copies_newer_than_backup(volume).next().map(|spare| {
+    let left_last_ms = state.volumes().left_last_ms(volume);
+    let newer = state.copies_newer_than_backup(volume).find(|spare| spare.left_at_ms == left_last_ms).map(|spare| {
         format!(
             "; but the earlier copy on {} may be newer, and tasks start with it after `goatctl volume rm {volume} --node {} --forget`",
             spare.node_name, copy.node_name
         )
     });
     Some(format!(
-        "the volume {volume} is on {}, which is down, and has a backup that is {} old; if that machine is off and will not return, \
+        "the volume {volume} is on {}, which {}, and has a backup that is {} old; if that machine is off and will not return, \
          run `goatctl volume restore {volume} --force{}`{}",
         copy.node_name,
+        if state.is_node_gone(copy.node) { "has left the cluster with it" } else { "is down" },
         rough_duration(now_ms.saturating_sub(last.at_ms)),
         if needs_command { " --load COMMAND" } else { "" },
         newer.unwrap_or_default()

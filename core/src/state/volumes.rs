@@ -14,6 +14,7 @@ use super::change::RowChange;
 use super::keys::Key;
 use super::{Service, State};
 use crate::codec::{LIVES_FORMAT, SAFETY_FORMAT};
+use crate::model::backup::VolumeBackups;
 use crate::model::volume::RequiredData;
 use crate::model::{
     Availability, LifeId, Mount, NodeId, NodeState, ServiceSpec, Task, TaskState, Version, Volume, volume,
@@ -98,12 +99,25 @@ impl Volumes {
         self.0.get(&(name.to_owned(), node))
     }
 
+    /// Returns the time at which tasks have left the newest spare copy of a volume; 0 if none is known.
+    pub fn left_last_ms(&self, name: &str) -> u64 {
+        self.copies(name.to_owned())
+            .filter(|row| row.is_spare && !row.is_untied)
+            .map(|row| row.left_at_ms)
+            .max()
+            .unwrap_or(0)
+    }
+
     /// Returns the homes of those volumes of a task that exist. If several nodes have a volume, the slot keeps the one that it had.
     pub fn homes(&self, state: &State, task: &Task, spec: &ServiceSpec) -> Vec<VolumeHome> {
         let home = |name: String| {
             let mut all: Vec<&Volume> = self.copies(name.clone()).collect();
             if all.iter().any(|row| !row.is_spare) {
                 all.retain(|row| !row.is_spare);
+            } else if state.format() >= LIVES_FORMAT {
+                // The slot's history may be too short to tell which copy was left last.
+                let left_last_ms = self.left_last_ms(&name);
+                all.retain(|row| row.is_untied || row.left_at_ms == left_last_ms);
             }
             let own = earlier_nodes(state, task).find_map(|node| all.iter().copied().find(|row| row.node == node));
             // A global service that reads the volume has created an empty one on every other node.
@@ -253,7 +267,23 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
                 ..Volume::confirmed(name, node.id, node.name.clone(), state.clock_ms())
             },
         };
+        if let Some(spare) = state.volumes.get(&row.name, row.node).filter(|before| before.is_spare).cloned() {
+            record_return(state, rows, &spare);
+        }
         put(state, rows, row);
+    }
+}
+
+/// Records whether a spare copy that takes the place of the one in use lacks data of the last backup.
+fn record_return(state: &mut State, rows: &mut Vec<RowChange>, spare: &Volume) {
+    if state.format() < LIVES_FORMAT || state.volumes.nodes_with(&spare.name).next().is_some() {
+        return;
+    }
+    let is_ahead = state.is_older_than_backup(spare);
+    if let Some(row) = state.backups_of(&spare.name).filter(|row| row.is_ahead != is_ahead).cloned() {
+        let row = VolumeBackups { is_ahead, ..row };
+        rows.push(Key::Backups(&row.volume).write(&row));
+        state.backups.insert(row.volume.clone(), row);
     }
 }
 

@@ -43,6 +43,19 @@ pub struct Wanted<'a> {
     pub is_dump: bool,
 }
 
+impl StoredBackup {
+    /// Refuses a backup that nobody has named, if it is of another life than the wanted one. Older agents record no life.
+    pub fn check_life(&self, Wanted { volume, id, life, .. }: Wanted<'_>) -> Result<(), String> {
+        if !id.is_empty() || self.life == LifeId::ADOPTED || Some(self.life) == life {
+            return Ok(());
+        }
+        Err(format!(
+            "the store has no backup of the data that {volume} has had last; `goatctl volume backups {volume}` lists those of \
+             other data, and --backup ID restores one"
+        ))
+    }
+}
+
 impl Catalogue {
     /// Refuses the first backup of a life if the volume's name has backups of another one.
     pub fn check_life(&self, volume: &str, life: LifeId) -> Result<(), String> {
@@ -100,6 +113,33 @@ impl Catalogue {
         expired
     }
 
+    /// Returns the last backup of another cluster that has gone on saving the same life after this backup's cluster had begun.
+    fn rival_of(&self, backup: &StoredBackup) -> Option<&StoredBackup> {
+        let of_life = || self.0.iter().filter(|other| other.life == backup.life);
+        let since_first = of_life().skip_while(|other| other.cluster != backup.cluster);
+        since_first.filter(|other| other.cluster != backup.cluster).last()
+    }
+
+    /// Returns what a user should know about a backup that [`Self::choose`] has chosen among others.
+    pub fn remark_on(&self, chosen: &StoredBackup, wanted: Wanted<'_>) -> Option<String> {
+        let newest = self.0.last().filter(|_| wanted.id.is_empty())?;
+        if newest.id != chosen.id {
+            return Some(format!(
+                "the store has a newer backup of another cluster, life or method, which only `--backup {:.8}` restores",
+                newest.id
+            ));
+        }
+        let other = self
+            .0
+            .iter()
+            .rfind(|other| other.cluster != chosen.cluster)
+            .filter(|_| chosen.cluster != wanted.cluster)?;
+        Some(format!(
+            "several clusters have saved {} in this store; if the last one was a rehearsal, restore `--backup {:.8}` of {:.16}",
+            wanted.volume, other.id, other.time
+        ))
+    }
+
     /// Returns the named backup, or the newest one. Those of other lives and other clusters count only if there is no better one.
     pub fn choose(&self, wanted: Wanted<'_>) -> Result<&StoredBackup, String> {
         let Wanted { volume, id, .. } = wanted;
@@ -117,6 +157,13 @@ impl Catalogue {
             let what = if id.is_empty() { "backup".to_owned() } else { format!("backup {id}") };
             return Err(format!("the store has no {what} of {volume}; see `goatctl volume backups {volume}`"));
         };
+        if let Some(rival) = self.rival_of(backup).filter(|_| id.is_empty() && backup.cluster != wanted.cluster) {
+            return Err(format!(
+                "two other clusters have saved {volume} in the same days, and one may be a rehearsal; their last backups are {:.8} \
+                 of {:.16} and {:.8} of {:.16}; choose one with --backup",
+                backup.id, backup.time, rival.id, rival.time
+            ));
+        }
         if let Some(larger) = self.larger_before(backup).filter(|_| id.is_empty()) {
             let [own, earlier] = [backup, larger].map(|it| size(it.size_bytes.unwrap_or(0)));
             return Err(format!(

@@ -12,7 +12,10 @@ use crate::model::transfer::{
 };
 use crate::model::validate::transfers::validate_volume_name;
 use crate::model::volume::{self, may_be_named};
-use crate::model::{Mount, Node, NodeId, NodeState, RestartCondition, ServiceSpec, Task, TaskState, TransferId, text};
+use crate::model::{
+    Availability, Mount, Node, NodeId, NodeState, RestartCondition, ServiceSpec, Task, TaskState, TransferId, Volume,
+    text,
+};
 use crate::scheduler::{RecentFailures, Scheduler};
 use crate::state::{Service, State};
 
@@ -90,6 +93,14 @@ pub fn untied_service<'a>(state: &'a State, name: &'a str) -> Option<&'a Service
 
 /// Returns a volume that a service needs next to one of these, and that would stay on another node than `to`.
 fn companion(state: &State, volumes: &[String], to: Option<NodeId>) -> Option<(String, String)> {
+    companion_on(state, volumes, |copy| Some(copy.node) != to)
+}
+
+/// Returns a service, and a volume that it needs next to one of these, with a certain copy in use.
+fn companion_on(state: &State, volumes: &[String], is_meant: impl Fn(&Volume) -> bool) -> Option<(String, String)> {
+    let stays_behind = |name: &String| {
+        !volumes.contains(name) && state.volumes().copies(name.clone()).any(|copy| !copy.is_spare && is_meant(copy))
+    };
     let of_slots =
         slots_mounting(state, volumes).into_iter().map(|(task, spec)| (spec, binding_names(task, spec).collect()));
     // A service may have no task now, and still have the volumes of the slots that it had.
@@ -106,17 +117,13 @@ fn companion(state: &State, volumes: &[String], to: Option<NodeId>) -> Option<(S
         if !is_affected {
             continue;
         }
-        for name in names.into_iter().filter(|name| !volumes.contains(name)) {
-            let stays_behind = state.volumes().nodes_with(&name).any(|node| Some(node) != to);
-            if stays_behind {
-                return Some((spec.name.clone(), name));
-            }
+        if let Some(name) = names.into_iter().find(stays_behind) {
+            return Some((spec.name.clone(), name));
         }
     }
     // A task that only shares a namespace with them takes its own volumes along.
     for (task, spec) in companion_slots(state, volumes) {
-        let stays_behind = |name: &String| state.volumes().nodes_with(name).any(|node| Some(node) != to);
-        if let Some(name) = binding_names(task, spec).find(|name| !volumes.contains(name) && stays_behind(name)) {
+        if let Some(name) = binding_names(task, spec).find(stays_behind) {
             return Some((spec.name.clone(), name));
         }
     }
@@ -208,7 +215,13 @@ pub(super) fn volumes_to_move(state: &State, request: &MoveRequest) -> Result<Ve
 pub fn check_restore(state: &State, volumes: &[String], node: &Node) -> Result<(), String> {
     let is_moved = state.tasks_mounting(volumes).any(|task| task.node != Some(node.id));
     let is_placeable = companion(state, volumes, Some(node.id)).is_none();
-    if is_moved || is_placeable { check_target(state, volumes, node) } else { Ok(()) }
+    let is_other_home = |copy: &Volume| {
+        let is_usable = |other: &Node| other.state == NodeState::Ready && other.availability != Availability::Drain;
+        copy.node != node.id && !copy.is_untied && state.node(copy.node).is_some_and(is_usable)
+    };
+    let is_in_place = volumes.iter().all(|name| state.volumes().nodes_with(name).any(|home| home == node.id));
+    let is_split = !is_in_place && companion_on(state, volumes, is_other_home).is_some();
+    if is_moved || is_placeable || is_split { check_target(state, volumes, node) } else { Ok(()) }
 }
 
 /// Returns the transfer or the task that a transfer waits for, as text.

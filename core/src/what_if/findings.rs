@@ -109,7 +109,6 @@ impl Search<'_> {
     }
 
     fn remedy(&self, effect: &ServiceEffect, spec: &ServiceSpec) -> Remedy {
-        let name = &effect.name;
         let is_excluded = |node: &Node| spec.placement.constraints.iter().any(|constraint| !constraint.holds_on(node));
         let has_only_excluded = self.nodes_left().next().is_some() && self.nodes_left().all(is_excluded);
         let is_lost = |row: &&Volume| {
@@ -133,7 +132,7 @@ impl Search<'_> {
                 format!("goatctl image push {}", spec.image).into()
             }
             _ if volume::path_mounts(spec).next().is_some() && !effect.reason.starts_with(NO_NODE_FITS) => {
-                remedies::path_to_volume(name).into()
+                remedies::path_to_volume(spec)
             }
             _ => ADD_MACHINE.into(),
         }
@@ -159,9 +158,9 @@ impl Search<'_> {
         let on = &row.node_name;
         if let Some((path, service)) = split_path_record(&row.name) {
             let has_copy = self.nodes_left().any(|node| self.state.volumes().get(&row.name, node.id).is_some());
-            self.state.service_by_name(service).filter(|_| !has_copy)?;
+            let spec = &self.state.service_by_name(service).filter(|_| !has_copy)?.spec;
             let text = format!("the data of {service} in {path:?} was seen only on {on}");
-            return Some(Finding::new(FindingKind::Volume, path, text, remedies::path_to_volume(service)));
+            return Some(Finding::new(FindingKind::Volume, path, text, remedies::path_to_volume(spec)));
         }
         let name = &row.name;
         if untied_service(self.state, name).is_some() {

@@ -2,7 +2,7 @@
 
 use super::{Finding, Prediction, Predictor};
 use crate::model::backup::BackupMethod;
-use crate::model::{Constraint, OnDisconnect, Port, Protocol, ServiceId, ServiceSpec, volume};
+use crate::model::{Constraint, Mode, OnDisconnect, Port, Protocol, ServiceId, ServiceSpec, volume};
 use crate::state::State;
 use crate::state::command::Action;
 
@@ -107,8 +107,18 @@ pub(super) fn publish_on_all_nodes(id: ServiceId, spec: &ServiceSpec, port: Port
     .with_caution("an ingress port is open on all addresses of all nodes")
 }
 
-pub(super) fn path_to_volume(service: &str) -> String {
-    format!("goatctl volume import VOLUME DIRECTORY && goatctl service update {service} --mount-add VOLUME:TARGET")
+/// The service stops first: the copy of a directory that is being written is torn, and lacks the last writes. Pasted with its
+/// placeholders, the line would only stop the service, so it is a comment.
+pub(super) fn path_to_volume(spec: &ServiceSpec) -> Remedy {
+    let name = &spec.name;
+    let Mode::Replicated { replicas } = spec.mode else {
+        return format!("# no remedy: each task of {name} has the data of its own node").into();
+    };
+    Remedy::from(format!(
+        "# with your names: goatctl service scale {name} 0 && goatctl volume import VOLUME DIRECTORY && \
+         goatctl service update {name} --mount-add VOLUME:TARGET && goatctl service scale {name} {replicas}"
+    ))
+    .with_caution("the import reads the directory on the machine on which goatctl runs")
 }
 
 /// A restore must not run if the line is pasted now, so it stands in a comment.

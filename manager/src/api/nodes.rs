@@ -81,7 +81,9 @@ pub(super) async fn set_availability(
     let (group, node, name) = resolve_node(control, &request.request_id, &request.reference).await?;
     let availability: Availability = convert::parse_enum("availability", &request.availability)?;
     let remedy = match request.is_leaving {
-        true => "save the data first, or leave without it: `goatctl cluster leave --force`",
+        true => {
+            "save the data first, move volumes with `goatctl node drain NODE --move-volumes`, or leave without it: `goatctl cluster leave --force`"
+        }
         false => "name the volume to keep its data, or drain without it: `goatctl node drain --force`",
     };
     let at_stake = |state: &State, node: &Node| match availability {

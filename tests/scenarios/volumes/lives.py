@@ -2,12 +2,13 @@
 
 import json
 import os
+import signal
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from support.cluster import Cluster, docker_cluster
-from support.programs import expect, run
+from support.programs import TIMEOUT_SECONDS, expect, run
 from support.restic import PASSWORD, locks, restic
 from support.sample_data import (
     add_odd_files,
@@ -267,3 +268,41 @@ def test_a_copy_that_a_dump_has_filled_keeps_its_life_when_it_is_found_again(clu
     cluster.goatctl("volume", "rm", "data", "--forget")
     cluster.repair()
     assert wait_until("the node has reported its copy", lambda: life_of(cluster) if cluster.read("volume", "ls") else None) == life
+
+
+def test_a_volume_that_has_got_the_backup_of_another_one_is_saved(cluster: Cluster, directory: Path) -> None:
+    (directory / "old").mkdir()
+    (directory / "old/db").write_text("rows")
+    cluster.goatctl("volume", "import", "old", directory / "old")
+    cluster.goatctl("volume", "backup", "old", "--pause", *store_flags(directory))
+    create_database(cluster, "")
+    back_up(cluster, "--pause", *store_flags(directory))
+    cluster.goatctl("volume", "restore", "old", "--as", "data", "--force", "--monitor", "0")
+    expect(cluster.refusal("volume", "restore", "data", "--force"), "--backup ID")
+    back_up(cluster)
+    cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
+    assert rows_of(cluster) == "rows"
+
+
+def test_a_backup_that_the_user_stops_waiting_for_is_no_success(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "rows")
+    dump = "sh -c 'touch /data/begun; until [ -e /data/go ]; do sleep 0.05; done; cat /data/db'"
+    with cluster.in_background("volume", "backup", "data", "--dump", dump, *store_flags(directory), log=directory / "log") as waiting:
+        wait_until("the dump runs", (cluster.files("data") / "begun").exists)
+        waiting.send_signal(signal.SIGINT)
+        assert waiting.wait(TIMEOUT_SECONDS) == 1
+    (cluster.files("data") / "go").touch()
+    wait_until("the backup has ended", lambda: not cluster.active_transfers())
+    assert restic(directory / "store", "dump", "latest", "dump") == "rows"
+
+
+def test_a_load_that_no_other_node_can_take_leaves_the_data_of_the_lost_one(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", DATABASE, "--mount", "data:/data", "--constraint", "node.name==w1")
+    wait_until("db has started", lambda: rows_of(cluster))
+    back_up(cluster, *DUMP, "--load", LOAD, *store_flags(directory))
+    (cluster.files("data") / "db").write_text("later rows")
+    cluster.testcluster("kill", "w1", "--with-tasks")
+    wait_until("status names the way back", lambda: "`goatctl volume restore data --force`" in cluster.goatctl("status"))
+    expect(cluster.refusal("volume", "restore", "data", "--force"), "on another node than w1")
+    cluster.repair()
+    wait_until("db has its data", lambda: cluster.attempt("exec", "db.1", "cat", "/data/db").stdout == "later rows")

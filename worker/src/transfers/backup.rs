@@ -57,7 +57,8 @@ pub(super) async fn run(
             restic.open(backup.may_create).await?;
             // No task stops while the store is locked. Only the store knows the backups of another cluster.
             let earlier = catalogue(&restic.snapshots_with_lock(name).await?);
-            if !origin.is_confirmed {
+            // A restore from the backups of another volume brings a life that this one's do not have yet.
+            if !origin.is_confirmed && !order.is_life_recorded {
                 earlier.check_life(name, origin.life).map_err(Error::permanent)?;
             }
             if method == BackupMethod::Stop {

@@ -49,12 +49,10 @@ pub(super) async fn run(
         };
         let catalogue = catalogue(&snapshots);
         let backup = catalogue.choose(wanted).map_err(Error::permanent)?.clone();
-        if let Some(newest) = catalogue.0.last().filter(|newest| restore.snapshot.is_empty() && newest.id != backup.id)
-        {
-            let text = format!(
-                "the store has a newer backup of another cluster, life or method, which only `--backup {:.8}` restores",
-                newest.id
-            );
+        if order.is_life_recorded {
+            backup.check_life(wanted).map_err(Error::permanent)?;
+        }
+        if let Some(text) = catalogue.remark_on(&backup, wanted) {
             job.set_progress(|progress| progress.warning = text);
         }
         job.note(format!("downloading the backup {:.8}", backup.id));

@@ -8,7 +8,7 @@ use crate::model::backup::{
 use crate::model::notice::NoticeKind;
 use crate::model::transfer::TransferProgress;
 use crate::model::validate::transfers::{validate_backup_settings, validate_volume_name};
-use crate::model::{FileKind, LifeId};
+use crate::model::{FileKind, LifeId, Volume};
 use crate::state::apply::{Apply, ApplyResult};
 use crate::state::command::{Answer, Refusal};
 use crate::state::keys::Key;
@@ -24,10 +24,18 @@ impl State {
         self.backups.get(volume)
     }
 
-    /// Whether the volume in use is not the one that its backups have: it has started empty since. Nothing is saved or deleted then.
+    /// Whether the volume in use is not the one that its backups have: it has started empty since, or is an earlier copy. Nothing
+    /// is saved or deleted then.
     pub fn awaits_restore(&self, row: &VolumeBackups) -> bool {
         let (Some(saved), Ok(copy)) = (row.saved_life(), self.only_copy(&row.volume)) else { return false };
-        self.format() >= LIVES_FORMAT && saved != copy.life()
+        self.format() >= LIVES_FORMAT && (saved != copy.life() || row.is_ahead)
+    }
+
+    /// Whether a spare copy was set aside, or found, before the last backup.
+    pub fn is_older_than_backup(&self, copy: &Volume) -> bool {
+        let since_ms = if copy.left_at_ms > 0 { copy.left_at_ms } else { copy.created_at_ms };
+        copy.is_spare
+            && self.backups_of(&copy.name).and_then(|row| row.last.as_ref()).is_some_and(|last| since_ms < last.at_ms)
     }
 
     /// Refuses to delete or replace the files of a volume whose directory contains a store of backups.
@@ -91,6 +99,7 @@ pub(in crate::state) fn set_backups(
         last: None,
         failure: None,
         life: None,
+        is_ahead: false,
     };
     if let Some(before) = before {
         // The same schedule continues, so that a backup that is due stays due. Another one begins now.
@@ -102,6 +111,7 @@ pub(in crate::state) fn set_backups(
         if before.settings.store.repository == settings.store.repository {
             row.last = before.last.clone();
             row.life = before.life;
+            row.is_ahead = before.is_ahead;
             row.failure = before.failure.clone();
         }
     }
@@ -135,7 +145,7 @@ pub(in crate::state) fn record_success(
     }
     if let Some(row) = row_of_store(apply, volume, settings) {
         let life = apply.state.only_copy(volume).ok().and_then(|copy| copy.life);
-        put(apply, VolumeBackups { last: Some(last), failure: None, life, ..row });
+        put(apply, VolumeBackups { last: Some(last), failure: None, life, is_ahead: false, ..row });
     }
 }
 
@@ -164,7 +174,7 @@ pub(in crate::state) fn record_restore(apply: &mut Apply<'_>, volume: &str, life
     if let Some(row) = apply.state.backups_of(volume).cloned() {
         // A refusal since the empty start has lost its reason.
         let failure = row.failure.clone().filter(|failure| failure.error != empty_start_text(volume));
-        put(apply, VolumeBackups { life: Some(life), failure, ..row });
+        put(apply, VolumeBackups { life: Some(life), is_ahead: false, failure, ..row });
     }
 }
 

@@ -7,6 +7,7 @@ use crate::model::backup::empty_start_text;
 use crate::model::transfer::{MAX_ACTIVE_TRANSFERS, Transfer, TransferKind, TransferWork};
 use crate::model::{Driver, LifeId, Mount, NodeId, NodeState, ServiceId, Task, TransferId, Volume, text, volume};
 use crate::state::command::Refusal;
+use crate::state::volumes::is_bound_to;
 use crate::state::{State, volumes_of};
 
 fn refuse<T>(what: String) -> Result<T, Refusal> {
@@ -76,7 +77,7 @@ impl State {
         tasks.filter(|task| task.node.is_some_and(|node| nodes.contains(&node))).collect()
     }
 
-    /// Whether a lost task must not return, since a transfer has its data or has put it on another node.
+    /// Whether a lost task must not return, since a transfer has its data, or tasks use that on another node.
     pub(in crate::state) fn has_lost_its_data(&self, task: &Task) -> bool {
         // A transfer that stops tasks relies on none of them writing.
         if self.transfer_holding(task).is_some_and(|transfer| transfer.work.stops_tasks()) {
@@ -85,7 +86,12 @@ impl State {
         // After a switch, the task would write a copy that no later task reads.
         let Some(node) = task.node else { return false };
         let was_left = |name: &String| self.volumes.get(name, node).is_some_and(|copy| copy.left_at_ms > 0);
-        volumes_of(self, task).iter().any(was_left)
+        let was_given_up = |name: &String| {
+            let mut used = self.volumes.copies(name.clone()).filter(|copy| !copy.is_spare && !copy.is_untied);
+            let is_elsewhere = self.volumes.nodes_with(name).all(|home| home != node) && used.next().is_some();
+            self.format() >= LIVES_FORMAT && is_elsewhere && is_bound_to(self, task, name)
+        };
+        volumes_of(self, task).iter().any(|name| was_left(name) || was_given_up(name))
     }
 
     /// Returns the live tasks that mount one of the volumes, on the nodes that have them.
@@ -196,6 +202,14 @@ impl State {
         self.check_node(from, name)?;
         match self.volumes.get(name, to) {
             Some(row) if from == to => refuse(format!("the volume {name} is on {} already", row.node_name)),
+            Some(row @ Volume { node_name, .. })
+                if !overwrites && row.has_own_data() && self.format() >= LIVES_FORMAT =>
+            {
+                refuse(format!(
+                    "{node_name} has an earlier copy of {name}, which may have data that the volume lacks; save it with `goatctl volume \
+                 export {name} {name}.tar --node {node_name}`, then replace it with `goatctl volume move {name} --to {node_name} --force`"
+                ))
+            }
             Some(Volume { node_name, .. }) if !overwrites => refuse(format!(
                 "{node_name} has an earlier copy of {name}; delete it with `goatctl volume rm {name} --node {node_name}`, or \
                  replace it with `goatctl volume move {name} --to {node_name} --force`"

@@ -97,3 +97,17 @@ fn a_backup_by_hand_displaces_none_of_the_schedule() {
     backups.push(backup("2027-01-03T03", 100));
     assert_eq!(kept(&backups, two_days), ["2027-01-02T03", "2027-01-03T03"]);
 }
+
+#[test]
+fn a_new_cluster_does_not_choose_between_two_that_have_saved_a_volume_in_turns() {
+    let of = |cluster: &str, time| StoredBackup { cluster: cluster.into(), ..backup(time, 100) };
+    let mut backups = vec![of("first", "2027-01-01T03"), of("second", "2027-01-02T03")];
+    assert_eq!(chosen(&backups, "", SECOND).as_deref(), Ok("2027-01-02T03"));
+    let wanted = Wanted { volume: "data", id: "", cluster: "own", life: None, is_dump: false };
+    let remark = Catalogue(backups.clone()).remark_on(&backups[1], wanted);
+    assert!(remark.is_some_and(|text| text.ends_with("of 2027-01-01T03:00")));
+
+    backups.extend([of("first", "2027-01-03T03"), of("second", "2027-01-04T03")]);
+    assert!(chosen(&backups, "", SECOND).is_err_and(|text| text.contains("one may be a rehearsal")));
+    assert_eq!(chosen(&backups, "2027-01-03", SECOND).as_deref(), Ok("2027-01-03T03"));
+}

@@ -186,3 +186,26 @@ fn a_schedule_for_a_volume_that_its_service_has_left_is_reported() {
     leader.run_workers();
     assert!(warnings(&leader).contains("which no service mounts"), "{}", warnings(&leader));
 }
+
+#[test]
+fn an_earlier_copy_that_is_older_than_the_backup_is_not_saved() {
+    for is_saved_later in [false, true] {
+        let mut leader = with_schedule(BackupMethod::Pause);
+        start_move(&mut leader);
+        advance_to(&mut leader, TransferPhase::Done);
+        leader.run_workers();
+        if is_saved_later {
+            leader.advance_clock(1);
+            let work = TransferWork::Backup(
+                leader.state.backups_of("data").expect("it has a schedule").settings.clone().into(),
+            );
+            leader.done(Action::ChangeTransfers(TransferChange::start(SECOND, vec!["data".into()], TARGET, work)));
+            complete_second(&mut leader, &TransferProgress::default());
+        }
+        lose(&mut leader, TARGET);
+        leader.done(Action::RemoveVolume { name: "data".into(), node: TARGET });
+        leader.run_workers();
+        assert_eq!(leader.state.only_copy("data").map(|copy| copy.node), Ok(SOURCE));
+        assert_eq!(warnings(&leader).contains("the return to an earlier copy"), is_saved_later);
+    }
+}

@@ -7,8 +7,8 @@ use goat_core::state::command::Action;
 use goat_core::volumes::targets::{plan_move, plan_replacement, restore_target, spared_volumes};
 use goat_core::volumes::transfers::MoveRequest;
 
-use super::backups::{follow_schedule, hourly, restore, store, with_schedule};
-use super::{DB, SOURCE, TARGET, TRANSFER, advance_to, lose, running};
+use super::backups::{follow_schedule, hourly, restore, scheduled, store, with_schedule};
+use super::{DB, SOURCE, TARGET, TRANSFER, advance_to, lose, running, with_logs};
 use crate::support::{Leader, Registration, on_node};
 use crate::volumes::mounting;
 
@@ -47,6 +47,10 @@ fn a_copy_that_a_restore_has_set_aside_is_replaced_only_by_name() {
     leader.run_workers();
     assert!(forced_move(&leader, None).is_err_and(|text| text.ends_with("`--to w1 --force`")));
     assert!(forced_move(&leader, Some(SOURCE)).is_ok());
+    let unforced = MoveRequest { volumes: ["data".into()].into(), ..MoveRequest::default() };
+    assert!(
+        plan_move(&leader.state, TransferId::from_bits(2), &unforced).is_err_and(|text| text.contains("volume export"))
+    );
 
     // A later backup does not have the last writes of that copy either.
     leader.advance_clock(1);
@@ -116,4 +120,49 @@ fn a_volume_that_contains_a_store_is_not_replaced() {
         settings: Some(settings.into()),
     }));
     assert!(forced_restore(&leader, None).is_err_and(|text| text.contains("contains the store")));
+}
+
+#[test]
+fn a_restore_does_not_part_the_volumes_of_a_service_on_a_living_node() {
+    let mut leader = scheduled(scaled_to_0(with_logs()), BackupMethod::Pause);
+    assert_eq!(forced_restore(&leader, Some(TARGET)), Err("db also mounts logs, which is not on w2".into()));
+    assert!(forced_restore(&leader, None).is_ok());
+    lose(&mut leader, SOURCE);
+    assert!(forced_restore(&leader, Some(TARGET)).is_ok());
+}
+
+#[test]
+fn the_copies_of_a_global_reader_do_not_hold_up_the_restore_of_a_lost_node() {
+    let mut leader = scheduled(running(with_logs()), BackupMethod::Pause);
+    leader.register(Registration::current(3));
+    let mounts = vec![Mount { read_only: true, ..with_logs().mounts.remove(1) }];
+    let reader = ServiceSpec { name: "reader".into(), mode: Mode::Global, mounts, ..mounting("logs", 1) };
+    leader.start(9, reader);
+    lose(&mut leader, SOURCE);
+    assert!(forced_restore(&leader, Some(TARGET)).is_ok());
+}
+
+#[test]
+fn tasks_go_back_to_the_copy_that_they_have_left_last() {
+    let mut leader = running(mounting("data", 1));
+    let third = leader.register(Registration::current(3));
+    for (number, to) in [(2, TARGET), (3, third)] {
+        let id = TransferId::from_bits(number);
+        let request = MoveRequest { volumes: ["data".into()].into(), to: Some(to), ..MoveRequest::default() };
+        leader.advance_clock(1);
+        leader.done(Action::ChangeTransfers(plan_move(&leader.state, id, &request).expect("it can move")));
+        for phase in [TransferPhase::Preparing, TransferPhase::Copying, TransferPhase::Finishing] {
+            leader.done(Action::ChangeTransfers(TransferChange::Complete { id, phase, progress: Default::default() }));
+            leader.run_workers();
+        }
+    }
+    // The tasks of the second node leave the slot's history.
+    for number in 0..12 {
+        leader.update(DB, |spec| drop(spec.env.insert("NUMBER".into(), number.to_string())));
+        leader.run_workers();
+    }
+    lose(&mut leader, third);
+    leader.done(Action::RemoveVolume { name: "data".into(), node: third });
+    leader.run_workers();
+    assert_eq!(leader.state.only_copy("data").map(|copy| copy.node), Ok(TARGET));
 }

@@ -104,16 +104,18 @@ fn check_empty_start(lost: &Volume, volumes: &[Volume], force: bool) -> Result<(
             )));
     }
     if let Some(spare) = volumes.iter().find(|other| other.name == *name && other.is_spare) {
-        return Err(Failure::failed(format!(
-            "{} has an earlier copy of {name}, so no task would start empty",
-            spare.node
-        ))
-        .with_hint(format!(
-            "that copy may be newer than the dump: `goatctl volume rm {name} --node {node} --forget` starts the tasks with it; \
-             or save it with `goatctl volume export {name} {name}.tar --node {0}`, and delete it with \
-             `goatctl volume rm {name} --node {0}` (with --forget if that node is lost)",
-            spare.node
-        )));
+        let on = &spare.node;
+        let removal = format!("`goatctl volume rm {name} --node {on}` (with --forget if that node is lost)");
+        let hint = if spare.is_older_than_backup {
+            format!("that copy is older than the last backup: delete it with {removal}, and repeat this command")
+        } else {
+            format!(
+                "that copy may be newer than the dump: `goatctl volume rm {name} --node {node} --forget` starts the tasks with it; \
+                 or save it with `goatctl volume export {name} {name}.tar --node {on}`, and delete it with {removal}"
+            )
+        };
+        return Err(Failure::failed(format!("{on} has an earlier copy of {name}, so no task would start empty"))
+            .with_hint(hint));
     }
     let is_needed = |other: &&Volume| other.name != *name && other.services.iter().any(|it| lost.services.contains(it));
     if let Some(other) = volumes.iter().filter(is_needed).find(|other| is_lost(other) && !other.is_per_node) {
@@ -168,11 +170,30 @@ async fn start_empty(context: &CommandContext, lost: &Volume, flags: &ConvergeFl
         }
         transfer::wait_for_services(context, &services, flags).await
     };
-    let hint = "nothing is loaded yet; repeat the command when a task runs";
-    match started.await.map_err(|failure| failure.with_hint(hint))? {
-        WaitOutcome::Reached => Ok(()),
+    let hint = format!(
+        "nothing is loaded yet; repeat the command when a task runs on another node than {node}; if {node} returns first, the task \
+         finds its data there, and a load would replace that"
+    );
+    match started.await.map_err(|failure| failure.with_hint(&hint))? {
+        WaitOutcome::Reached => check_has_not_returned(context, lost).await,
         WaitOutcome::Detached => Err(Failure::failed("interrupted before a task had started").with_hint(hint)),
     }
+}
+
+/// Refuses to load a dump over the data that the user has given up only because its node was lost.
+async fn check_has_not_returned(context: &CommandContext, lost: &Volume) -> Result<(), Failure> {
+    let Volume { name, node, .. } = lost;
+    // An empty machine may have got the name of the lost one, and the lost one may have got a new identity.
+    let has_own_life = lost.life.parse::<LifeId>().is_ok_and(|life| life != LifeId::ADOPTED);
+    let is_same = |copy: &Volume| copy.node_id == lost.node_id || (has_own_life && copy.life == lost.life);
+    let volumes = context.client.list_volumes().await?;
+    if volumes.iter().any(|it| it.name == *name && !it.is_spare && is_same(it)) {
+        return Err(Failure::failed(format!(
+            "{node} has returned, and the task runs with its {name}, so nothing was loaded"
+        ))
+        .with_hint("check that data: it may be newer than the dump; repeating the command replaces it"));
+    }
+    Ok(())
 }
 
 /// The restarts that run the steps of `pre_start` again.

@@ -144,7 +144,11 @@ pub(super) async fn finish(context: &CommandContext, started: Transfer, flags: &
     if flags.wait.quiet {
         context.out.line(&started.id)?;
     }
-    let (_, transfer) = follow(context, started, flags).await?;
+    let (outcome, transfer) = follow(context, started, flags).await?;
+    // The next command of a script may rely on the data.
+    if outcome == WaitOutcome::Detached && !flags.wait.detach && is_active(&transfer) {
+        return Err(Failure::failed(format!("interrupted before the {} was complete", transfer.kind)));
+    }
     if flags.wait.quiet {
         return Ok(());
     }

@@ -96,6 +96,19 @@ fn lives<'a>(state: &'a State, row: &'a Transfer) -> impl Iterator<Item = (&'a S
     row.volumes.iter().filter(|_| state.format() >= LIVES_FORMAT).filter_map(move |name| Some((name, life(name)?)))
 }
 
+/// Whether a backup or a restore has recorded the life that [`lives`] returns.
+fn is_life_recorded(state: &State, row: &Transfer) -> bool {
+    let known = match &row.work {
+        TransferWork::Backup(settings) => {
+            let is_of_store = |known: &&VolumeBackups| known.settings.store.repository == settings.store.repository;
+            state.backups_of(&row.volumes[0]).filter(is_of_store)
+        }
+        TransferWork::Restore { backup, .. } | TransferWork::Load { backup, .. } => backups_in_store(state, backup),
+        TransferWork::Move { .. } | TransferWork::Import { .. } => None,
+    };
+    known.and_then(|known| known.life).is_some_and(|recorded| lives(state, row).any(|(_, life)| life == recorded))
+}
+
 fn order(group: &Group, node: NodeId, row: &Transfer) -> v1::TransferOrder {
     let mut order = v1::TransferOrder {
         id: row.id.to_string(),
@@ -131,6 +144,7 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
     let state = group.view().read();
     order.task_id = command_task(&state, row).and_then(Result::ok).map(|task| task.id.to_string()).unwrap_or_default();
     order.lives = lives(&state, row).map(|(name, life)| (name.clone(), life.to_string())).collect();
+    order.is_life_recorded = is_life_recorded(&state, row);
     if row.work.kind().properties().places_volumes {
         order.spared_volumes = spared_volumes(&state, row);
     }
