@@ -26,7 +26,14 @@ pub const SENT_FILES_LIST: &str = ".goat-files";
 pub const ARCHIVE_WITH_MODES: &str = "modes";
 /// The same, if the user has changed the directory's owner or mode. It is applied even if the volume has no record of the earlier one.
 pub const ARCHIVE_WITH_OWNERS: &str = "owners";
+/// The gzip comment of an archive for a volume whose owner the sender does not know. Its owners are only those of a checkout.
+pub const ARCHIVE_OF_CHECKOUT: &str = "checkout";
 const MAX_NAME_BYTES: usize = 64;
+
+/// Whether a directory's new mode is one that git gives to all, and only takes a right to write away.
+pub const fn is_narrowed_by_checkout(before: u32, mode: u32) -> bool {
+    matches!(mode, 0o755 | 0o775) && before & 0o022 & !mode != 0 && mode & !before == 0
+}
 
 named_enum! {
     #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

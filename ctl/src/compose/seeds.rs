@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use goat_core::model::ServiceFile;
-use goat_core::model::file::{ARCHIVE_WITH_MODES, ARCHIVE_WITH_OWNERS};
+use goat_core::model::file::{ARCHIVE_OF_CHECKOUT, ARCHIVE_WITH_MODES, ARCHIVE_WITH_OWNERS, is_narrowed_by_checkout};
 use goat_proto::v1;
 
 use super::archive::{self, Access, Covered, Packed, PackedFile, Selection};
@@ -117,7 +117,14 @@ impl<'a> Seeds<'a> {
         let present = present.or((exists && !takes_files).then_some(DOCKER_DEFAULT));
         let access = present.map_or(local, |present| self.meant_access(one, local, present, spec));
         let is_corrected = present.is_some_and(|present| present != access);
-        let comment = if is_corrected { ARCHIVE_WITH_OWNERS } else { ARCHIVE_WITH_MODES };
+        let comment = if is_corrected {
+            ARCHIVE_WITH_OWNERS
+        } else if exists && present.is_none() && self.is_of_checkout(local) && task_user(spec) != Some(local.0) {
+            // No service has the volume, as after `stack rm`, so only its node knows the owner.
+            ARCHIVE_OF_CHECKOUT
+        } else {
+            ARCHIVE_WITH_MODES
+        };
         let file = |data| {
             let Access(user_id, group_id, mode) = access;
             let named = self.files.add_path(relative, data);
@@ -167,21 +174,27 @@ impl<'a> Seeds<'a> {
         Ok(Some(seed))
     }
 
+    fn is_of_checkout(&self, Access(user, group, _): Access) -> bool {
+        self.project_dir.metadata().is_ok_and(|dir| (dir.uid(), dir.gid()) == (user, group))
+    }
+
     /// Returns the owner and the mode that a directory in use is meant to have. Those that only come from the user's checkout differ
     /// between machines, and say nothing about the cluster.
     fn meant_access(&self, one: &ProjectPath<'_>, local: Access, present: Access, spec: &v1::ServiceSpec) -> Access {
         let (Access(user, group, mode), Access(present_user, present_group, present_mode)) = (local, present);
-        let is_of_checkout = self.project_dir.metadata().is_ok_and(|dir| (dir.uid(), dir.gid()) == (user, group));
-        if !is_of_checkout {
-            return local;
+        if !self.is_of_checkout(local) {
+            // A local `docker compose up` creates a missing directory like that.
+            return if local == DOCKER_DEFAULT { present } else { local };
         }
 
-        // The umask decides whether the group may write. A checkout never lets everybody write.
+        // The umask decides whether the group may write. A checkout never lets everybody write, since git keeps no such modes.
         let is_same_owner = (user, group) == (present_user, present_group);
-        let is_mode_meant = if is_same_owner { mode ^ present_mode != 0o020 } else { mode & 0o002 != 0 };
+        let is_narrowed = is_narrowed_by_checkout(present_mode, mode);
+        let is_mode_meant =
+            if is_same_owner { mode ^ present_mode != 0o020 && !is_narrowed } else { mode & 0o002 != 0 };
         let mode = if is_mode_meant { mode } else { present_mode };
 
-        let task_user = spec.container.as_ref().and_then(|options| options.user.split(':').next()?.parse::<u32>().ok());
+        let task_user = task_user(spec);
         if user != present_user && task_user == Some(user) {
             return Access(user, group, mode);
         }
@@ -196,11 +209,19 @@ impl<'a> Seeds<'a> {
     }
 }
 
+/// Returns the user of a service's tasks, if it is given as a number.
+fn task_user(spec: &v1::ServiceSpec) -> Option<u32> {
+    spec.container.as_ref()?.user.split(':').next()?.parse().ok()
+}
+
 /// Returns the other archives that an `apply` may have made of the same files.
 fn equivalents(dir: &Path, selection: Selection<'_>, packed: &Packed) -> Vec<Vec<u8>> {
     // Earlier versions sent ignored files, and wrote no comment.
     let released = archive::pack(dir, &Selection { ignored: None, ..selection }).and_then(|all| all.compress(""));
-    [released, packed.compress(ARCHIVE_WITH_OWNERS)].into_iter().flatten().collect()
+    [released, packed.compress(ARCHIVE_WITH_OWNERS), packed.compress(ARCHIVE_OF_CHECKOUT)]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 fn remedy(relative: &str) -> String {

@@ -358,3 +358,73 @@ def test_a_move_succeeds_after_a_failed_step(project: Project) -> None:
     project.refusal()
     project.cluster.goatctl("volume", "move", "app__copy.src", "--all", "--monitor", "0")
     assert project.inside("web", "cat /src/code") == "1"
+
+
+def test_a_second_checkout_leaves_a_directory_writable(project: Project) -> None:
+    project.define(web=service("./data:/data"))
+    data = project.write("data/README", "one").parent
+    for path in [project.directory, data]:
+        os.chown(path, 1001, 1001)
+    data.chmod(0o777)
+    project.apply()
+    data.chmod(0o755)
+    project.apply()
+    assert project.inside("web", "stat -c %u:%a /data") == "1001:777"
+    # A local run of Compose has created it.
+    os.chown(data, 0, 0)
+    project.apply()
+    assert project.inside("web", "stat -c %u:%a /data") == "1001:777"
+
+
+def test_a_second_checkout_leaves_inner_directories_writable(project: Project) -> None:
+    project.define(web=service("./src:/src"))
+    cache, storage = (project.write(f"src/{name}/README", "").parent for name in ("cache", "storage"))
+    cache.chmod(0o777)
+    os.chown(storage, 33, 33)
+    project.apply()
+    cache.chmod(0o755)
+    os.chown(storage, 0, 0)
+    project.write("src/code", "2")
+    expect(project.apply(), "gets from src: code\n")
+    assert project.inside("web", "stat -c %u:%a /src/cache /src/storage").split() == ["0:777", "33:755"]
+
+
+def test_the_owner_of_a_checkout_replaces_none_after_the_stack_was_removed(project: Project) -> None:
+    project.define(web=service("./conf:/conf"))
+    settings, key = project.write("conf/settings", "one"), project.write("conf/key", "")
+    for path in [settings.parent, settings, key]:
+        os.chown(path, 472, 472)
+    project.apply()
+    project.cluster.goatctl("stack", "rm", "app")
+    settings.write_text("two")
+    for path in [project.directory, settings.parent, settings]:
+        os.chown(path, 1001, 1001)
+    os.chown(key, 33, 33)
+    project.apply()
+    assert project.inside("web", "stat -c %u /conf /conf/*; cat /conf/settings").split() == ["472", "33", "472", "two"]
+    expect(project.apply(), "nothing to do")
+
+
+def test_the_old_files_return_after_a_step_has_changed_those_of_a_failed_revision(project: Project) -> None:
+    project.define(web=service("./src:/src", pre_start=[step("chown -R 472 /src"), step("grep 1 /src/code")]))
+    project.write("src/code", "1")
+    project.apply()
+    project.write("src/code", "2")
+    added = project.write("src/added", "")
+    expect(project.refusal(), "app-web-pre-start-2")
+    project.write("src/code", "1")
+    added.unlink()
+    project.apply()
+    assert project.inside("web", "cat /src/code") == "1"
+
+
+@pytest.mark.parametrize("placeholder", ["dist/.gitkeep", "dist/assets/.gitkeep"])
+def test_a_fresh_checkout_is_refused_although_it_was_deployed_once(project: Project, placeholder: str) -> None:
+    project.define(web=service("./dist:/www:ro"))
+    project.write(placeholder, "")
+    project.apply()
+    page = project.write("dist/index.html", "page")
+    project.apply()
+    page.unlink()
+    expect(project.refusal(), "its source is missing or empty here")
+    assert project.inside("web", "cat /www/index.html") == "page"

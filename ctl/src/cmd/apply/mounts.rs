@@ -11,10 +11,10 @@ use goat_core::model::{Mount, ServiceFile, ServiceSpec};
 use goat_core::service_restore::CurrentService;
 
 use super::findings::Findings;
-use super::versions::NewFile;
 use crate::cmd::changed_mounts::{self, KnownData, MountChange, mount_at, source_of};
+use crate::cmd::file::version;
 use crate::compose::plan::{Effect, PlannedService, current_spec};
-use crate::compose::{STACK_LABEL, Stack};
+use crate::compose::{STACK_LABEL, Stack, StackFile};
 
 /// A plan, and the cluster for which it was made.
 pub struct Comparison<'a> {
@@ -22,7 +22,6 @@ pub struct Comparison<'a> {
     pub planned: &'a [PlannedService],
     pub current: &'a [CurrentService],
     pub known: &'a KnownData,
-    pub new_files: &'a [NewFile],
 }
 
 impl Comparison<'_> {
@@ -101,8 +100,9 @@ impl Comparison<'_> {
             return new_mount.is_some_and(is_of_project) && (old_mount.is_none() || old_mount == new_mount);
         };
         // An empty source is sent as an archive without files.
-        let is_emptied = |new: &NewFile| new.file.name == sent.name && !has_content(&new.file.data, &sent.target, spec);
-        sent.is_archive && old_mount.is_none() && self.new_files.iter().any(is_emptied)
+        let is_emptied =
+            |own: &StackFile| version(&sent.name, &own.name).is_some() && !has_content(&own.data, &sent.target, spec);
+        sent.is_archive && sent.name != file.name && old_mount.is_none() && self.stack.files.iter().any(is_emptied)
     }
 
     fn add_missing_source(&self, spec: &ServiceSpec, file: &ServiceFile, findings: &mut Findings) {
@@ -176,7 +176,7 @@ pub fn is_twin(a: &ServiceSpec, b: &ServiceSpec) -> bool {
     a.name != b.name && key(a).is_some() && key(a) == key(b) && has_same_program(a, b)
 }
 
-/// Whether an archive for a target has more than the points on which the service mounts other things.
+/// Whether an archive for a target has more than directories, and the points on which the service mounts other things.
 fn has_content(packed: &[u8], target: &str, spec: &ServiceSpec) -> bool {
     let targets = || spec.mounts.iter().map(|mount| &mount.target).chain(spec.files.iter().map(|file| &file.target));
     let is_mount_point =
@@ -184,6 +184,9 @@ fn has_content(packed: &[u8], target: &str, spec: &ServiceSpec) -> bool {
     let mut archive = tar::Archive::new(GzDecoder::new(packed));
     let Ok(mut entries) = archive.entries() else { return true };
     entries.any(|entry| {
-        !entry.is_ok_and(|entry| entry.size() == 0 && entry.path().is_ok_and(|path| is_mount_point(&path)))
+        !entry.is_ok_and(|entry| {
+            entry.header().entry_type().is_dir()
+                || (entry.size() == 0 && entry.path().is_ok_and(|path| is_mount_point(&path)))
+        })
     })
 }

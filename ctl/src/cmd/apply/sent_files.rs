@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use goat_core::model::file::{MAX_UNPACKED_BYTES, SENT_FILES_LIST};
+use goat_core::model::file::{MAX_UNPACKED_BYTES, SENT_FILES_LIST, is_narrowed_by_checkout};
 use goat_core::model::{FileKind, ServiceSpec};
 use goat_proto::v1::{ArchivePart, CopyFromRequest, GetTaskRequest};
 use serde::Deserialize;
@@ -80,10 +80,13 @@ impl List {
         }
         let listed = self.sent.get(path)?.access.as_ref()?;
         let (user, group, mode) = (file.access.0, file.access.1, file.access.2);
-        if listed.owner != (user, group) {
+        // The node does not apply what may only come from a fresh checkout.
+        let root_owner = self.sent.get(Path::new("")).and_then(|root| root.access.as_ref()).map(|root| root.owner);
+        if listed.owner != (user, group) && (root_owner != Some((user, group)) || listed.owner == (0, 0)) {
             return Some(format!("{name} (owner {user}:{group})"));
         }
-        (listed.mode != mode && !file.is_link).then(|| format!("{name} (mode {mode:o})"))
+        let is_kept = file.is_link || (file.hash.is_none() && is_narrowed_by_checkout(listed.mode, mode));
+        (listed.mode != mode && !is_kept).then(|| format!("{name} (mode {mode:o})"))
     }
 }
 

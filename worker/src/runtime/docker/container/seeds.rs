@@ -121,8 +121,10 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
             let more = if conflicts.len() > 1 { format!(", like {} more", conflicts.len() - 1) } else { String::new() };
             return Err(target.failed(format_args!(
                 "{} has changed in the project and in the task{more}; get the task's version with \
-                 `goatctl cp {task}:{path} .`, or delete it there with `goatctl exec {task} -- rm -r {path}`",
-                first.display()
+                 `goatctl cp {task}:{path} .`, or delete it there with `goatctl exec {task} -- rm -r {path}`; then \
+                 `goatctl service resume {}` continues the update",
+                first.display(),
+                predecessor.meta.service
             )));
         }
     }
@@ -196,6 +198,10 @@ async fn settle_one(access: &VolumeAccess<'_>, own: &TaskMeta, state: TaskState)
     // The last borrower decides.
     if borrowers.len() > 1 {
         return directory.leave_loan(own.task).await;
+    }
+    // The step has brought back the files of the running revision, for which the service merges nothing.
+    if owner_of_step(&own.service).is_some_and(|owner| directory.has_files_of(owner)) {
+        return directory.commit().await;
     }
     // The service merges for itself, and its update may fail or have been rolled back. But it needs what a borrower has done to the files.
     let is_undone = state != TaskState::Complete || !directory.has_changed_since_merge().await?;

@@ -60,6 +60,10 @@ impl<'a> Directory<'a> {
         self.open_merge().map(|open| &open.borrowers[..])
     }
 
+    pub(super) fn has_files_of(&self, service: &str) -> bool {
+        self.list.as_ref().is_some_and(|list| list.has_files_of(service))
+    }
+
     /// Returns the paths that the seed and the program have both changed. A rollback has none: it must not be refused.
     pub(super) async fn conflicts(&self, seed: &Seed) -> Result<Vec<PathBuf>, Error> {
         let Some(list) = &self.list else { return Ok(Vec::new()) };
@@ -180,6 +184,8 @@ impl<'a> Directory<'a> {
             sent: Some(&open.written),
             wanted: &wanted,
             intent: Intent::Owners,
+            is_rollback: true,
+            task_user: None,
             unwanted: open.added.iter().filter(|path| volume_access::is_inside(path)).cloned().collect(),
             has_writers: true,
             kept_dir: kept_dir(task),

@@ -14,7 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use flate2::read::GzDecoder;
-use goat_core::model::file::{ARCHIVE_WITH_MODES, ARCHIVE_WITH_OWNERS, SENT_FILES_LIST};
+use goat_core::model::file::{ARCHIVE_OF_CHECKOUT, ARCHIVE_WITH_MODES, ARCHIVE_WITH_OWNERS, SENT_FILES_LIST};
 use goat_core::model::{ServiceFile, TaskId};
 use goat_proto::images::Hash;
 use serde::{Deserialize, Serialize};
@@ -103,6 +103,8 @@ pub(super) enum Intent {
     /// A goatctl of format 13 sends the owners and modes of whichever machine it runs on.
     Contents,
     Modes,
+    /// Like `Modes`, from a sender who does not know the owner of the volume.
+    Checkout,
     /// The user has changed the owner or the mode of the directory.
     Owners,
 }
@@ -139,6 +141,8 @@ pub(super) struct Seed {
     pub service_id: String,
     /// Whether a new volume gets the directory's owner. Agents of format 13 could not set it for a read-only container.
     pub sets_first_owner: bool,
+    /// The user of the task, if it is given as a number.
+    pub task_user: Option<u64>,
 }
 
 impl Seed {
@@ -157,6 +161,7 @@ impl Seed {
         let intent = match GzDecoder::new(bytes).header().and_then(|header| header.comment()) {
             Some(comment) if comment == ARCHIVE_WITH_OWNERS.as_bytes() => Intent::Owners,
             Some(comment) if comment == ARCHIVE_WITH_MODES.as_bytes() => Intent::Modes,
+            Some(comment) if comment == ARCHIVE_OF_CHECKOUT.as_bytes() => Intent::Checkout,
             _ => Intent::Contents,
         };
         let name = format!(
@@ -175,6 +180,7 @@ impl Seed {
             service: request.meta.service.clone(),
             slot: format!("{}.{}", request.meta.service, request.meta.slot),
             service_id: request.meta.service_id.to_string(),
+            task_user: request.spec.container.user.split(':').next().and_then(|user| user.parse().ok()),
             sets_first_owner: intent != Intent::Contents || !request.spec.container.read_only,
         })
     }
@@ -283,6 +289,13 @@ impl List {
         // An agent of format 13 has recorded no slots.
         let mut revisions = self.history.iter().map(|merge| &merge.from).chain([&self.revision]);
         seed.intent == Intent::Contents && revisions.any(|revision| revision.name.is_none() && seed.is(revision))
+    }
+
+    /// Whether all slots of a service have last started with the files of the last merge.
+    pub(super) fn has_files_of(&self, service: &str) -> bool {
+        let is_own = |name: &str| name.rsplit_once('.').is_some_and(|(name, _)| name == service);
+        let mut own = self.slots.iter().filter(|(name, _)| is_own(name)).peekable();
+        own.peek().is_some() && own.all(|(_, slot)| slot.revision == self.revision)
     }
 
     /// Returns the place in the history to which the seed's slot goes back, if it does.

@@ -3,7 +3,7 @@
 //! | in the project | in the volume | effect |
 //! | --- | --- | --- |
 //! | as it was sent | any | none: the program's changes stay |
-//! | another owner or mode | present | it gets them |
+//! | another owner or mode | present | it gets them, unless they may only be those of a fresh checkout |
 //! | new, or other content or type | missing, or as it was sent | it is written |
 //! | new, or other content or type | changed by the program | a conflict: the program's version is set aside, then it is written |
 //! | removed | any | none |
@@ -12,6 +12,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
+
+use goat_core::model::file::is_narrowed_by_checkout;
 
 use super::list::{Access, Intent, List, Node, Nodes, Outcome, Seed};
 use crate::runtime::docker::container::volume_access::is_inside;
@@ -43,6 +45,8 @@ pub(super) struct Merge<'a> {
     /// Parents come before their children.
     pub wanted: &'a [Entry],
     pub intent: Intent,
+    pub is_rollback: bool,
+    pub task_user: Option<u64>,
     /// The paths to delete, unless they are wanted.
     pub unwanted: BTreeSet<PathBuf>,
     /// Whether a program may have files open. A file that only gets another mode is written again, which would lose its writes.
@@ -83,6 +87,8 @@ impl<'a> Merge<'a> {
             wanted: &seed.entries,
             // The modes that a later revision has set go back, too.
             intent: if taken_back.is_some() && seed.intent == Intent::Contents { Intent::Modes } else { seed.intent },
+            is_rollback: taken_back.is_some(),
+            task_user: seed.task_user,
             unwanted: taken_back
                 .into_iter()
                 .flatten()
@@ -181,7 +187,7 @@ impl<'a> Merge<'a> {
         plan.replaced.extend(found.tree(path).cloned());
         let keeps_access = present.header.entry_type() == wanted.header.entry_type();
         match sent.and_then(|sent| sent.access).filter(|_| keeps_access) {
-            Some(sent) => Some(with_access(wanted, changed_access(sent, wanted, present))),
+            Some(sent) => Some(with_access(wanted, self.changed_access(sent, wanted, present))),
             None => Some(wanted.clone()),
         }
     }
@@ -193,12 +199,36 @@ impl<'a> Merge<'a> {
         let is_root = wanted.path.as_os_str().is_empty();
         match (self.intent, sent) {
             (Intent::Contents, _) => now,
-            (Intent::Modes | Intent::Owners, Some(sent)) => changed_access(sent, wanted, present),
+            (Intent::Modes | Intent::Checkout | Intent::Owners, Some(sent)) => {
+                self.changed_access(sent, wanted, present)
+            }
             // Without a record, a difference may be the program's work. Only what is likely the project's is applied.
             (Intent::Owners, None) if is_right => new,
-            (Intent::Modes, None) if is_dir(present) && now == Access::DEFAULT => new,
-            (Intent::Modes, None) if is_right && !is_root && now.owner == new.owner => new,
-            (Intent::Modes | Intent::Owners, None) => now,
+            (Intent::Modes | Intent::Checkout, None) if is_dir(present) && now == Access::DEFAULT => new,
+            (Intent::Modes | Intent::Checkout, None) if is_right && !is_root && now.owner == new.owner => new,
+            (Intent::Modes | Intent::Checkout | Intent::Owners, None) => now,
+        }
+    }
+
+    /// Returns the project's owner and mode where they have changed since they were sent, and otherwise the present ones.
+    fn changed_access(&self, sent: Access, wanted: &Entry, present: &Entry) -> Access {
+        let (new, now) = (Access::of(wanted), Access::of(present));
+        // A checkout gives each path its own owner, and each directory one mode. Those of a rollback were meant.
+        let may_be_of_checkout = matches!(self.intent, Intent::Checkout | Intent::Modes) && !self.is_rollback;
+        let checkout_owner = match self.intent {
+            Intent::Checkout => self.wanted.first().map(Access::of),
+            Intent::Contents | Intent::Modes | Intent::Owners => self.sent(Path::new("")).and_then(|root| root.access),
+        };
+        let is_owner_of_checkout = may_be_of_checkout
+            && checkout_owner.is_some_and(|root| root.owner == new.owner)
+            && self.task_user != Some(new.owner.0);
+        // No task needs root as the owner, so that one is replaced.
+        let keeps_owner = new.owner == sent.owner || (is_owner_of_checkout && now.owner != Access::DEFAULT.owner);
+        let keeps_mode = new.mode == sent.mode
+            || (may_be_of_checkout && is_dir(present) && is_narrowed_by_checkout(now.mode, new.mode));
+        Access {
+            owner: if keeps_owner { now.owner } else { new.owner },
+            mode: if keeps_mode { now.mode } else { new.mode },
         }
     }
 
@@ -227,14 +257,5 @@ impl<'a> Merge<'a> {
             plan.outcome.kept.insert(path.to_owned(), self.kept_dir.join(path));
         }
         is_complete
-    }
-}
-
-/// Returns the project's owner and mode where they have changed since they were sent, and otherwise the present ones.
-fn changed_access(sent: Access, wanted: &Entry, present: &Entry) -> Access {
-    let (new, now) = (Access::of(wanted), Access::of(present));
-    Access {
-        owner: if new.owner == sent.owner { now.owner } else { new.owner },
-        mode: if new.mode == sent.mode { now.mode } else { new.mode },
     }
 }
