@@ -13,6 +13,7 @@ mod default_network;
 mod findings;
 mod mounts;
 mod project;
+mod renames;
 mod rollout;
 pub(super) mod sent_files;
 pub(super) mod versions;
@@ -71,7 +72,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     let volumes = data::find(context, &stack, &specs).await?;
     let backups = backups::BackupChanges::plan(context, &stack, &files).await?;
     let preview = check::check(&context.client, &planned, &networks, &files, args.dry_run).await?;
-    check_data(context, &stack, &planned, &current, &volumes, &files).await?.report(args.force)?;
+    check_data(context, &stack, &planned, &current, &volumes).await?.report(args.force)?;
     let sent = sent_files::SentFiles::plan(&context.client, &stack, args.dry_run).await?;
     let additions = Additions { networks, files, volumes, backups, sent, preview };
     let (is_quiet, mut applied) = (args.wait.wait.quiet, BTreeSet::new());
@@ -110,12 +111,11 @@ async fn check_data(
     planned: &[PlannedService],
     current: &[CurrentService],
     found: &[data::Found],
-    new_files: &[versions::NewFile],
 ) -> Result<Findings, Failure> {
     let mut known = KnownData::read(&context.client).await?;
     known.0.extend(found.iter().map(|volume| volume.name.clone()));
     let mut findings = Findings::default();
-    mounts::Comparison { stack, planned, current, known: &known, new_files }.check(&mut findings);
+    mounts::Comparison { stack, planned, current, known: &known }.check(&mut findings);
     writers::check_other_services(context, stack, planned, current, &mut findings).await?;
     Ok(findings)
 }
@@ -148,6 +148,7 @@ async fn make_plan(
     let mut planned = planned.map_err(|problem| Failure::failed(problem).with_hint(hint))?;
     if !args.wait.wait.detach {
         writers::follow_earlier_writers(&mut planned, current);
+        renames::delay_removals(&mut planned, current);
     }
     Ok(planned)
 }

@@ -55,7 +55,15 @@ impl PlannedService {
 
     /// Delays the change until that of another service has taken effect.
     pub fn follow(&mut self, service: &str) {
-        self.dependencies.insert(service.to_owned(), DependencyCondition::Running);
+        self.depend_on(service, DependencyCondition::Running);
+    }
+
+    pub fn depend_on(&mut self, service: &str, on: DependencyCondition) {
+        self.dependencies.insert(service.to_owned(), on);
+    }
+
+    pub fn dependencies(&self) -> impl Iterator<Item = &String> {
+        self.dependencies.keys()
     }
 
     /// Returns the services that must be healthy or have completed before this one changes.

@@ -60,6 +60,22 @@ def test_a_renamed_service_writes_only_after_the_old_one(project: Project, optio
     assert writers_in_turn(project, "postgres") == ["db", "postgres"]
 
 
+def test_a_renamed_service_runs_on_if_the_migration_of_its_new_name_fails(project: Project) -> None:
+    def write(key: str, migration: str) -> None:
+        migrated = {"migrate": {"condition": "service_completed_successfully"}}
+        web = writer(key, "data:/data") | {"depends_on": migrated}
+        project.write({key: web, "migrate": service(script=migration, restart="no")}, volumes={"data": {}})
+
+    write("web", "true")
+    project.apply()
+    write("app", "false")
+    expect(project.refusal("--prune"), "not applied")
+    assert writers_in_turn(project, "web") == ["web"]
+    write("app", "echo mended")
+    project.apply("--prune")
+    assert writers_in_turn(project, "app") == ["web", "app"]
+
+
 def test_a_volume_passes_to_another_service_after_its_writer(project: Project) -> None:
     # The volume `home` keeps both services on one node.
     volumes: dict[str, object] = {"data": {}, "home": {}}

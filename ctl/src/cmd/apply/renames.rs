@@ -1,0 +1,52 @@
+//! Keeps a renamed service until the conditions of its new name hold, so that a failed migration leaves it running.
+
+use std::collections::BTreeSet;
+
+use goat_core::model::{Route, ServiceSpec};
+use goat_core::service_restore::CurrentService;
+
+use super::mounts::has_same_program;
+use crate::compose::plan::{Effect, PlannedService, current_spec};
+
+/// Gives each removal the conditions of the new services with its program.
+pub(super) fn delay_removals(planned: &mut [PlannedService], current: &[CurrentService]) {
+    let later = removals_and_dependents(planned);
+    let changes = planned.to_vec();
+    for removal in planned.iter_mut().filter(|service| service.effect == Effect::Removed) {
+        let Some(old) = current_spec(current, &removal.name) else { continue };
+        let is_heir = |service: &&PlannedService| {
+            service.effect == Effect::Created && service.new_spec().is_some_and(|new| has_same_program(old, new))
+        };
+        let needs_address = |service: &&PlannedService| service.new_spec().is_some_and(|new| shares_address(old, new));
+        let heirs = changes.iter().filter(is_heir).flat_map(PlannedService::conditions);
+        let mut conditions: Vec<_> = heirs.filter(|(name, _)| !later.contains(*name)).collect();
+        // A service that gets a port or a route of the old one cannot start before the removal, which must not wait for more.
+        for service in changes.iter().filter(needs_address) {
+            conditions.retain(|condition| service.conditions().any(|own| own == *condition));
+        }
+        for (name, on) in conditions {
+            removal.depend_on(name, on);
+        }
+    }
+}
+
+/// Returns the names of the removed services, and of all that wait for one of them.
+fn removals_and_dependents(planned: &[PlannedService]) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    let is_next = |service: &PlannedService, names: &BTreeSet<String>| {
+        let waits = service.dependencies().chain(&service.after).any(|name| names.contains(name));
+        !names.contains(&service.name) && (service.effect == Effect::Removed || waits)
+    };
+    while let Some(next) = planned.iter().find(|service| is_next(service, &names)) {
+        names.insert(next.name.clone());
+    }
+    names
+}
+
+fn shares_address(a: &ServiceSpec, b: &ServiceSpec) -> bool {
+    let addresses = |spec: &ServiceSpec| -> BTreeSet<String> {
+        let ports = spec.ports.iter().chain(&spec.routing.ingress_ports).map(|port| port.host_port.to_string());
+        ports.chain(spec.routing.routes.iter().map(Route::location)).collect()
+    };
+    !addresses(a).is_disjoint(&addresses(b))
+}
