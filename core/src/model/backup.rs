@@ -81,6 +81,9 @@ pub struct VolumeBackups {
     /// Whether tasks have gone back to a copy that is older than `last`. It has the same life, and still must displace no backup.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_ahead: bool,
+    /// When a user has last given up the copy in use; 0 if none has.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub given_up_at_ms: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -273,6 +273,15 @@ pub fn name_of(mount: &Mount, spec: &ServiceSpec, task: &Task, node: Option<&Nod
     template::expand(&mount.source, |placeholder| values.of(placeholder))
 }
 
+/// Returns how a user says that one directory may start empty. The option for that would untie the service from its other data.
+pub fn way_to_start_empty(spec: &ServiceSpec) -> &'static str {
+    if binding_mounts(spec).chain(path_mounts(spec)).next().is_some() {
+        "mount one there that has {{.Task.ID}} in its name, and ends with its task"
+    } else {
+        "confirm this with --allow-empty-volumes"
+    }
+}
+
 /// Returns the name that one of the [`binding_mounts`] has in a slot, which need not have a task.
 pub fn name_in_slot(mount: &Mount, spec: &ServiceSpec, service: ServiceId, slot: u32) -> String {
     let node = (NodeId::from_bits(0), "");

@@ -78,7 +78,11 @@ impl Versioned for BackupSettings {
 impl Versioned for VolumeBackups {
     fn format(&self) -> u8 {
         let has_results = |last: &CompletedBackup| last.earlier_bytes > 0 || !last.output.is_empty();
-        if self.life.is_some() || self.is_ahead || self.last.as_ref().is_some_and(has_results) {
+        if self.life.is_some()
+            || self.is_ahead
+            || self.given_up_at_ms > 0
+            || self.last.as_ref().is_some_and(has_results)
+        {
             LIVES_FORMAT
         } else {
             self.settings.format()

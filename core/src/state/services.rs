@@ -113,7 +113,7 @@ pub(super) fn remove_volume(apply: &mut Apply<'_>, name: &str, node: NodeId) -> 
             what: format!("task {} mounts the volume {name}; remove its service first", task.id),
         });
     }
-    volumes::delete(apply.state, apply.rows, name.to_owned(), node);
+    volumes::give_up(apply.state, apply.rows, name, node);
     // Their pending tasks may have waited for the volume.
     for service in apply.state.services().filter(|service| !service.spec.mounts.is_empty()) {
         apply.changes.add_service(service.id);

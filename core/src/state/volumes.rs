@@ -196,11 +196,14 @@ pub fn required_data(state: &State, task: &Task) -> Vec<RequiredData> {
     volumes.chain(paths).collect()
 }
 
-/// Returns the lives with which a task's worker labels the volumes that the task creates.
+/// Returns the lives that a task's worker gives to the volumes with which the task starts empty.
 pub fn lives_of(state: &State, task: &Task) -> Vec<(String, LifeId)> {
     let Some(node) = task.node.filter(|_| task.state < TaskState::Running) else { return Vec::new() };
     let life = |name: String| {
-        let life = state.volumes.get(&name, node)?.life?;
+        let row = state.volumes.get(&name, node)?;
+        // A volume that has existed and is created again has lost its data.
+        let has_existed = !row.is_unconfirmed && state.format() >= LIVES_FORMAT;
+        let life = if has_existed { LifeId::beginning_with(task.id.bits(), &name) } else { row.life? };
         Some((name, life))
     };
     volumes_of(state, task).into_iter().filter_map(life).collect()
@@ -281,10 +284,22 @@ fn record_return(state: &mut State, rows: &mut Vec<RowChange>, spare: &Volume) {
     }
     let is_ahead = state.is_older_than_backup(spare);
     if let Some(row) = state.backups_of(&spare.name).filter(|row| row.is_ahead != is_ahead).cloned() {
-        let row = VolumeBackups { is_ahead, ..row };
-        rows.push(Key::Backups(&row.volume).write(&row));
-        state.backups.insert(row.volume.clone(), row);
+        put_backups(state, rows, VolumeBackups { is_ahead, ..row });
     }
+}
+
+/// Deletes the row of a copy for a user. If tasks have used it, the time tells later whether it is older than a backup.
+pub(super) fn give_up(state: &mut State, rows: &mut Vec<RowChange>, name: &str, node: NodeId) {
+    let is_in_use = state.volumes.get(name, node).is_some_and(|copy| !copy.is_spare && !copy.is_untied);
+    if let Some(row) = state.backups_of(name).filter(|_| is_in_use && state.format() >= LIVES_FORMAT).cloned() {
+        put_backups(state, rows, VolumeBackups { given_up_at_ms: state.clock_ms(), ..row });
+    }
+    delete(state, rows, name.to_owned(), node);
+}
+
+fn put_backups(state: &mut State, rows: &mut Vec<RowChange>, row: VolumeBackups) {
+    rows.push(Key::Backups(&row.volume).write(&row));
+    state.backups.insert(row.volume.clone(), row);
 }
 
 /// Records that the volumes of a task exist, once the task has a container.

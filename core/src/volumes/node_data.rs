@@ -181,7 +181,8 @@ pub fn image_volume_warning(state: &State, service: &Service) -> Option<String> 
     )?;
     Some(format!(
         "the image of {} keeps data in {path:?}, where each new task starts empty, also after an update or a reboot; mount a named volume \
-         there, or confirm this with --allow-empty-volumes",
-        service.spec.name
+         there, or {}",
+        service.spec.name,
+        volume::way_to_start_empty(&service.spec)
     ))
 }

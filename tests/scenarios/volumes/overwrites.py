@@ -136,3 +136,36 @@ def test_a_mount_with_a_device_does_not_get_the_plain_volume_of_its_name(cluster
     device = {"name": "data", "driver_opts": {"type": "none", "o": "bind", "device": str(directory)}}
     project.write({"db": service("data:/data")}, volumes={"data": device})
     expect(project.refusal(), "is not the device")
+
+
+@pytest.mark.parametrize("creator", ["person", "reader"])
+def test_a_volume_that_is_gone_and_created_again_displaces_no_backup(cluster: Cluster, directory: Path, creator: str) -> None:
+    home = create_database(cluster)
+    cluster.goatctl(*backup(directory, "--stop", "--keep-last", 1))
+    cluster.remove_services()
+    cluster.docker(home, "/volumes/data", "-X", "DELETE")
+    if creator == "person":
+        cluster.docker(home, "/volumes/create", "--json", '{"Name": "data"}')
+    else:
+        reading = ["--mount", "data:/data:ro", "--allow-empty-volumes", "--constraint", f"node.name=={home}"]
+        cluster.create_container_service("reader", ":", *reading)
+    cluster.create_container_service("db", ":", "--mount", "data:/data")
+    wait_until("status warns", lambda: "as after an empty start" in cluster.goatctl("status"))
+    expect(cluster.refusal("volume", "backup", "data"), "--confirm")
+    cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
+    assert rows_of(cluster) == "rows"
+
+
+def test_a_dump_is_loaded_on_an_empty_machine_with_the_name_of_the_lost_one(cluster: Cluster, directory: Path) -> None:
+    home = create_database(cluster, "--constraint", "node.name==w1")
+    cluster.goatctl(*backup(directory, *DUMP))
+    cluster.testcluster("kill", home, "--with-tasks")
+    wait_until("status names the way back", lambda: "volume restore data --force" in cluster.goatctl("status"))
+    cluster.goatctl("node", "rm", "--force", home)
+    for container in json.loads(wait_until("Docker answers", lambda: cluster.docker(home, "/containers/json?all=1"))):
+        cluster.docker(home, f"/containers/{container['Id']}?force=1", "-X", "DELETE")
+    cluster.docker(home, "/volumes/data", "-X", "DELETE")
+    cluster.testcluster("join", home)
+    cluster.wait_until_ready()
+    cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
+    assert rows_of(cluster) == "rows"

@@ -54,8 +54,8 @@ pub fn data_warnings(spec: &ServiceSpec) -> Vec<String> {
     if let Some(mount) = volume::anonymous_data(spec).next() {
         warnings.push(format!(
             "each new task of {} starts with an empty anonymous volume at {:?}, also after an update or a restart; name the \
-             volume to keep its data, or confirm this with --allow-empty-volumes",
-            spec.name, mount.target
+             volume to keep its data, or {}",
+            spec.name, mount.target, volume::way_to_start_empty(spec)
         ));
     }
     warnings

@@ -100,6 +100,7 @@ pub(in crate::state) fn set_backups(
         failure: None,
         life: None,
         is_ahead: false,
+        given_up_at_ms: before.map_or(0, |before| before.given_up_at_ms),
     };
     if let Some(before) = before {
         // The same schedule continues, so that a backup that is due stays due. Another one begins now.

@@ -114,7 +114,10 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
                 // The copy that the cluster knew first stays the one that tasks use. Every node has its own paths.
                 let is_spare = !is_path && apply.state.volumes.copies(found.name.clone()).next().is_some();
                 let row = Volume::confirmed(found.name.clone(), id, node.name.clone(), apply.now_ms);
-                Volume { is_spare, life: found.life, ..row }
+                // No task has written the copy of a node that returns since it was given up.
+                let backups = apply.state.backups_of(&found.name).filter(|_| is_spare);
+                let left_at_ms = backups.map_or(0, |backups| backups.given_up_at_ms);
+                Volume { is_spare, life: found.life, left_at_ms, is_diverged: left_at_ms > 0, ..row }
             }
             Some(Effect::Delete) => {
                 volumes::delete(apply.state, apply.rows, found.name.clone(), id);

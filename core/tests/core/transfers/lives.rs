@@ -209,3 +209,31 @@ fn an_earlier_copy_that_is_older_than_the_backup_is_not_saved() {
         assert_eq!(warnings(&leader).contains("the return to an earlier copy"), is_saved_later);
     }
 }
+
+#[test]
+fn a_copy_that_returns_is_as_old_as_its_loss() {
+    for is_saved_later in [false, true] {
+        let mut leader = with_schedule(BackupMethod::Pause);
+        let saved = start_empty(&mut leader);
+        leader.advance_clock(1);
+        if is_saved_later {
+            let work = TransferWork::Backup(
+                leader.state.backups_of("data").expect("it has a schedule").settings.clone().into(),
+            );
+            let start = TransferChange::Start {
+                id: SECOND,
+                volumes: vec!["data".into()],
+                node: TARGET,
+                work,
+                is_confirmed: true,
+            };
+            leader.done(Action::ChangeTransfers(start));
+            complete_second(&mut leader, &TransferProgress::default());
+        }
+        leader.advance_clock(1);
+        leader.register(Registration::current(SOURCE.bits()));
+        report_life(&mut leader, SOURCE, saved);
+        let copy = leader.state.volumes().get("data", SOURCE).expect("it was reported");
+        assert_eq!((copy.has_own_data(), leader.state.is_older_than_backup(copy)), (true, is_saved_later));
+    }
+}

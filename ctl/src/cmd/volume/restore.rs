@@ -110,7 +110,7 @@ fn check_empty_start(lost: &Volume, volumes: &[Volume], force: bool) -> Result<(
             format!("that copy is older than the last backup: delete it with {removal}, and repeat this command")
         } else {
             format!(
-                "that copy may be newer than the dump: `goatctl volume rm {name} --node {node} --forget` starts the tasks with it; \
+                "that copy may have data that the dump lacks: `goatctl volume rm {name} --node {node} --forget` starts the tasks with it; \
                  or save it with `goatctl volume export {name} {name}.tar --node {on}`, and delete it with {removal}"
             )
         };

@@ -15,7 +15,7 @@ use goat_core::model::{self, FailureReason, LifeId};
 use goat_proto::v1::{FoundVolume, RequiredData, VolumeReport};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use super::DockerRuntime;
 use super::container::{foreign, labels};
@@ -123,7 +123,32 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
         return Err(Error::failed(FailureReason::VolumeMissing, problem));
     }
     check_devices(runtime, request).await?;
-    check_former_writers(runtime, request).await
+    check_former_writers(runtime, request).await?;
+    begin_lives(runtime, request).await
+}
+
+/// Gives a life to each empty volume that a person has created. It would otherwise pass for the data that its name has had before.
+async fn begin_lives(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
+    for (name, life) in &request.volume_lives {
+        let Some(volume) = call_if_exists(timeouts::INSPECT, runtime.client()?.inspect_volume(name)).await? else {
+            continue;
+        };
+        let is_plain = volume.driver == "local" && !volume.options.contains_key("device");
+        let Some(life) = life.parse().ok().filter(|_| is_plain && !volume.labels.contains_key(labels::NODE)) else {
+            continue;
+        };
+        let begin = move || {
+            let dir = Path::new(&volume.mountpoint);
+            let is_new = has_data(dir) == Some(false) && life_of(&volume).is_none();
+            is_new.then(|| durable::write(&dir.with_file_name(LIFE_FILE), &LifeRecord { life }))
+        };
+        match tokio::task::spawn_blocking(begin).await.ok().flatten() {
+            Some(Ok(())) => runtime.volumes.is_outdated.notify_one(),
+            Some(Err(error)) => warn!(volume = name, %error, "the life of a volume could not be recorded on its node"),
+            None => {}
+        }
+    }
+    Ok(())
 }
 
 /// Docker ignores the options of a mount whose volume exists, and the task would get other data than its spec names.
