@@ -11,6 +11,7 @@ use std::path::Path;
 use goat_core::archive::SnapshotHeader;
 use goat_core::model::{ServiceSpec, Version};
 use goat_core::service_restore::{CurrentService, RestoreOptions, RestoreOutcome, RestorePlan, ServiceRestore, plan};
+use goat_core::state::State;
 use goat_core::state::command::{MAX_REQUEST_ITEMS_BYTES, ServiceChange as Change, split_into_parts};
 use goat_proto::convert;
 use goat_proto::known_fields::declare;
@@ -47,7 +48,7 @@ pub async fn restore(context: &CommandContext, restore: RestoreSnapshotArgs) -> 
         plan(&saved, current, &wish).map_err(|unknown| Failure::failed(unknown.to_string()))
     };
     let saved_volumes = volume_names(&saved);
-    let cluster = view_cluster(context, !saved_volumes.is_empty()).await?;
+    let cluster = view_cluster(context, &saved, !saved_volumes.is_empty()).await?;
     let unlock_key_file = restore.unlock_key_file.as_deref();
     let source = Source { saved: &saved, unlock_key_file, is_other_cluster: cluster_id != head.cluster_id };
     let versions = Versions::find(context, &source, &plan_by_names(&cluster.services)?).await?;
@@ -89,14 +90,16 @@ struct Proposal {
     risks: Vec<String>,
 }
 
-async fn view_cluster(context: &CommandContext, with_volumes: bool) -> Result<ClusterView, Failure> {
+async fn view_cluster(context: &CommandContext, saved: &State, with_volumes: bool) -> Result<ClusterView, Failure> {
     let services = context.client.list_services(None).await?.services;
     let running = services.iter().filter(|service| is_run_in_progress(service));
     let running_jobs = running.map(|service| name_of(service).to_owned()).collect();
     let has_mounts = services.iter().flat_map(|service| &service.spec).any(|spec| !spec.mounts.is_empty());
     let volumes =
         if with_volumes || has_mounts { KnownData::read(&context.client).await? } else { KnownData::default() };
-    Ok(ClusterView { services: read_services(services)?, running_jobs, volumes })
+    let is_saved = |name: &&str| saved.service_by_name(name).is_some_and(|service| !service.removed);
+    let later_services = services.iter().map(name_of).filter(|name| !is_saved(name)).map(str::to_owned).collect();
+    Ok(ClusterView { services: read_services(services)?, running_jobs, volumes, later_services })
 }
 
 fn accept_risks(risks: &[String], force: bool) -> Result<(), Failure> {

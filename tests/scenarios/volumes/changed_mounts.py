@@ -209,8 +209,9 @@ def test_a_snapshot_from_before_a_rename_gives_a_volume_no_second_writer(cluster
     cluster.goatctl("operator", "snapshot", "save", project.directory / "snapshot")
     project.write({"postgres": service("data:/data")}, volumes={"data": {}})
     project.apply("--prune")
-    refusal = cluster.refusal("operator", "snapshot", "restore", project.directory / "snapshot", "--yes")
-    expect(refusal, f"would both write the volume {project.name}_data")
+    for names in ([], [f"{project.name}-db"]):
+        refusal = cluster.refusal("operator", "snapshot", "restore", project.directory / "snapshot", *names, "--yes")
+        expect(refusal, f"would both write the volume {project.name}_data")
 
 
 def test_a_path_with_data_is_given_up_only_with_force(project: Project) -> None:

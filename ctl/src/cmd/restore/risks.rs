@@ -17,6 +17,8 @@ pub(super) struct ClusterView {
     pub running_jobs: BTreeSet<String>,
     /// All volumes, if the snapshot has any, or a service has mounts.
     pub volumes: KnownData,
+    /// Names of the services that the snapshot lacks. A plan for some names does not list them.
+    pub later_services: BTreeSet<String>,
 }
 
 /// Returns one sentence for each risk. `saved_volumes` are the names of the volumes in the snapshot.
@@ -60,8 +62,10 @@ fn second_writers(plan: &RestorePlan, cluster: &ClusterView) -> Vec<String> {
         let service = cluster.services.iter().find(|now| now.spec.name == name && !now.removed)?;
         (service.spec.mode != Mode::Replicated { replicas: 0 }).then_some(&service.spec)
     };
-    let extra = plan.services.iter().filter(|service| service.outcome == RestoreOutcome::NotInSnapshot);
-    let extra: Vec<&ServiceSpec> = extra.filter_map(|service| running(&service.name)).collect();
+    let is_removed =
+        |name: &String| plan.services.iter().any(|it| it.name == *name && it.outcome == RestoreOutcome::Removed);
+    let extra: Vec<&ServiceSpec> =
+        cluster.later_services.iter().filter(|name| !is_removed(name)).filter_map(|name| running(name)).collect();
     let mut found = Vec::new();
     for saved in plan.services.iter().filter_map(|service| service.change.as_ref()?.spec.as_deref()) {
         let sources = exclusive_mounts(saved).map(|mount| source_of(mount, saved));
