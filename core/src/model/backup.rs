@@ -112,6 +112,11 @@ impl BackupStore {
         self.repository.starts_with('/')
     }
 
+    /// Returns the repository in the spelling in which two of them are compared.
+    pub fn place(&self) -> &str {
+        self.repository.trim_end_matches('/')
+    }
+
     /// Whether the repository is in the directory in which Docker keeps the files of a volume.
     pub fn is_inside(&self, volume: &str) -> bool {
         let files = Path::new(volume).join("_data");

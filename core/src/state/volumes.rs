@@ -115,9 +115,9 @@ impl Volumes {
             if all.iter().any(|row| !row.is_spare) {
                 all.retain(|row| !row.is_spare);
             } else if state.format() >= LIVES_FORMAT {
-                // The slot's history may be too short to tell which copy was left last.
+                // The slot's history may be too short to tell which copy was left last. One that a node has reported may be any.
                 let left_last_ms = self.left_last_ms(&name);
-                all.retain(|row| row.is_untied || row.left_at_ms == left_last_ms);
+                all.retain(|row| row.is_untied || [0, left_last_ms].contains(&row.left_at_ms));
             }
             let own = earlier_nodes(state, task).find_map(|node| all.iter().copied().find(|row| row.node == node));
             // A global service that reads the volume has created an empty one on every other node.

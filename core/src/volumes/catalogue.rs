@@ -120,6 +120,23 @@ impl Catalogue {
         since_first.filter(|other| other.cluster != backup.cluster).last()
     }
 
+    /// Refuses a backup that nobody has named, if the volume's present life has a later one. Recovered managers may not know that.
+    pub fn check_is_not_superseded(
+        &self,
+        chosen: &StoredBackup,
+        present: LifeId,
+        wanted: Wanted<'_>,
+    ) -> Result<(), String> {
+        let later =
+            self.0.iter().skip_while(|other| other.id != chosen.id).filter(|other| other.life == present).last();
+        let Some(later) = later.filter(|_| wanted.id.is_empty() && chosen.life != present) else { return Ok(()) };
+        Err(format!(
+            "the present data of {0} has the backup {1:.8}, which is newer than {2:.8} of its earlier data; choose one with --backup, \
+             or keep the data with `goatctl volume backup {0} --confirm`",
+            wanted.volume, later.id, chosen.id
+        ))
+    }
+
     /// Returns what a user should know about a backup that [`Self::choose`] has chosen among others.
     pub fn remark_on(&self, chosen: &StoredBackup, wanted: Wanted<'_>) -> Option<String> {
         let newest = self.0.last().filter(|_| wanted.id.is_empty())?;

@@ -305,7 +305,7 @@ pub fn endangered_image_volumes(state: &State, row: &Transfer) -> BTreeSet<Strin
 /// Returns a backup to the same store that comes first. restic needs a repository for itself while it deletes backups.
 fn earlier_backup<'a>(state: &'a State, row: &Transfer) -> Option<&'a Transfer> {
     let repository = |transfer: &Transfer| match &transfer.work {
-        TransferWork::Backup(settings) => Some(settings.store.repository.clone()),
+        TransferWork::Backup(settings) => Some(settings.store.place().to_owned()),
         _ => None,
     };
     // A backup that is read loses its packs if they are rewritten. Those that finish later leave their old ones in place.
@@ -314,7 +314,7 @@ fn earlier_backup<'a>(state: &'a State, row: &Transfer) -> Option<&'a Transfer> 
             |other: &Transfer| other.phase == TransferPhase::Finishing && other.phase_since_ms <= row.started_at_ms;
         return state
             .active_transfers()
-            .find(|other| is_deleting(other) && repository(other).as_ref() == Some(&backup.store.repository));
+            .find(|other| is_deleting(other) && repository(other).as_deref() == Some(backup.store.place()));
     }
     let own = repository(row)?;
     let place = |transfer: &Transfer| (transfer.phase == TransferPhase::Preparing, transfer.started_at_ms, transfer.id);
@@ -324,7 +324,8 @@ fn earlier_backup<'a>(state: &'a State, row: &Transfer) -> Option<&'a Transfer> 
 /// Whether a restore or a load reads a store now, so that no backup in it may be deleted.
 pub fn is_being_read(state: &State, repository: &str) -> bool {
     let reads = |row: &Transfer| {
-        row.work.kind() != TransferKind::Backup && row.work.store().is_some_and(|store| store.repository == repository)
+        row.work.kind() != TransferKind::Backup
+            && row.work.store().is_some_and(|store| store.place() == repository.trim_end_matches('/'))
     };
     state
         .active_transfers()

@@ -9,7 +9,7 @@ from unittest import mock
 
 import pytest
 from support.cluster import SHELL, Cluster, started_cluster
-from support.programs import expect, run, temporary_directory
+from support.programs import expect, output_of_failure, run, temporary_directory
 from support.restic import PASSWORD, restic
 from support.waiting import wait_until
 
@@ -130,3 +130,33 @@ def test_a_dump_with_a_pipe_gets_a_warning_and_fails_if_its_program_is_killed(cl
     (cluster.files("data") / "dumper").write_text("seq 1000; kill -9 $$")
     store = ["--store", directory / "store", "--password-secret", "password"]
     expect(cluster.refusal("volume", "backup", "data", *store, "--dump", "sh -c 'sh /data/dumper | gzip'"), "pipefail", "Killed")
+
+
+def test_what_a_failed_backup_has_left_in_the_store_is_not_restored(cluster: Cluster, directory: Path, hook: Path) -> None:
+    save(cluster, directory, "whole")
+    (cluster.files("data") / "db").write_text("part")
+    # restic ends with 3 if it could not read a file. `forget` fails while another program uses the store.
+    hook.write_text(f'case "$1" in backup) {shutil.which("restic")} "$@"; exit 3;; forget) exit 1;; esac')
+    expect(cluster.refusal("volume", "backup", "data"), "the incomplete backup is still in the store")
+    hook.unlink()
+    assert len(cluster.read("volume", "backups", "data")) == 2
+    assert restored(cluster) == "whole"
+
+
+def test_a_link_is_not_saved_in_place_of_the_files(cluster: Cluster, directory: Path) -> None:
+    files = cluster.files("data")
+    cluster.goatctl("service", "scale", "db", 0)
+    moved = files.rename(files.with_name("disk"))
+    files.symlink_to(moved)
+    refusal = cluster.attempt("volume", "backup", "data", "--stop", "--store", directory / "store", "--password-secret", "password")
+    files.unlink()
+    moved.rename(files)
+    expect(output_of_failure(refusal), "is a link")
+
+
+def test_the_first_backup_of_a_volume_does_not_replace_a_store_that_is_missing(cluster: Cluster, directory: Path) -> None:
+    save(cluster, directory, "rows")
+    (directory / "store").rename(directory / "unmounted")
+    cluster.goatctl("volume", "restore", "data", "--as", "other", "--to", cluster.node_of("data"), "--store", directory / "unmounted")
+    cluster.refusal("volume", "backup", "other", "--stop", "--store", f"{directory}/store/", "--password-secret", "password")
+    assert not (directory / "store/config").exists()

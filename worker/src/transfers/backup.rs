@@ -49,7 +49,13 @@ pub(super) async fn run(
     let result = match (phase, settings.method) {
         (TransferPhase::Preparing, method) => {
             if !matches!(method, BackupMethod::Dump { .. }) {
-                job.machine.volume(name).await?;
+                let (_, dir) = job.machine.volume(name).await?;
+                if dir.is_symlink() {
+                    return Err(Error::permanent(format!(
+                        "{} is a link, and restic would save only that; mount its target there instead, or use --dump",
+                        dir.display()
+                    )));
+                }
                 job.machine.check_no_foreign_writer(name).await?;
                 image_volumes::check(job.machine, order, name).await?;
             }
@@ -136,8 +142,15 @@ async fn save_files(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) 
     let saved = saved.await;
     // restic also keeps a snapshot that lacks files.
     let snapshot = job.progress().snapshot;
-    if saved.is_err() && !snapshot.is_empty() {
-        restic.forget(&snapshot).await?;
+    if let Err(error) = &saved
+        && !snapshot.is_empty()
+        && let Err(kept) = restic.forget(&snapshot).await
+    {
+        // Each further attempt would leave another one.
+        return Err(Error::permanent(format!(
+            "{}; the incomplete backup is still in the store, so delete it with `restic forget {snapshot:.8}`: {}",
+            error.text, kept.text
+        )));
     }
     saved
 }

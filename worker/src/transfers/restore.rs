@@ -37,6 +37,7 @@ pub(super) async fn run(
         restic.open(false).await?;
         let mut snapshots = restic.snapshots(&restore.volume).await?;
         if restore.snapshot.is_empty() {
+            leave_out_failed(job, restore, &mut snapshots);
             check_last_is_listed(restore, &snapshots)?;
             restic.measure(&mut snapshots).await;
         }
@@ -50,6 +51,9 @@ pub(super) async fn run(
         let catalogue = catalogue(&snapshots);
         let backup = catalogue.choose(wanted).map_err(Error::permanent)?.clone();
         if order.is_life_recorded {
+            if let Ok(present) = restore.present_life.parse() {
+                catalogue.check_is_not_superseded(&backup, present, wanted).map_err(Error::permanent)?;
+            }
             backup.check_life(wanted).map_err(Error::permanent)?;
         }
         if let Some(text) = catalogue.remark_on(&backup, wanted) {
@@ -71,6 +75,18 @@ pub(super) async fn run(
         TransferPhase::Copying => staged.commit(job, order, name, HashMap::new()).await,
         _ if is_load => Ok(()),
         _ => staging::pin_present(job, order, name).await,
+    }
+}
+
+/// A failed backup stays in the store if another program has a lock, or if its node is lost at that moment.
+fn leave_out_failed(job: &Job<'_>, restore: &RestoreOrder, snapshots: &mut Vec<Snapshot>) {
+    let has_failed = |snapshot: &mut Snapshot| {
+        restore.failed_transfers.iter().any(|id| id.parse().is_ok_and(|id| snapshot.is_of(id)))
+    };
+    if let Some(newest) = snapshots.extract_if(.., has_failed).last() {
+        let text =
+            format!("a newer backup has failed and may lack files, so only `--backup {:.8}` restores it", newest.id);
+        job.set_progress(|progress| progress.warning = text);
     }
 }
 

@@ -114,8 +114,11 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
                 // The copy that the cluster knew first stays the one that tasks use. Every node has its own paths.
                 let is_spare = !is_path && apply.state.volumes.copies(found.name.clone()).next().is_some();
                 let row = Volume::confirmed(found.name.clone(), id, node.name.clone(), apply.now_ms);
-                // No task has written the copy of a node that returns since it was given up.
-                let backups = apply.state.backups_of(&found.name).filter(|_| is_spare);
+                // No task has written the copy of a node that returns since it was given up. After a recovery, it may be any copy.
+                let backups = apply
+                    .state
+                    .backups_of(&found.name)
+                    .filter(|_| is_spare && apply.state.meta.pending_restore.is_none());
                 let left_at_ms = backups.map_or(0, |backups| backups.given_up_at_ms);
                 Volume { is_spare, life: found.life, left_at_ms, is_diverged: left_at_ms > 0, ..row }
             }

@@ -111,3 +111,13 @@ fn a_new_cluster_does_not_choose_between_two_that_have_saved_a_volume_in_turns()
     assert!(chosen(&backups, "", SECOND).is_err_and(|text| text.contains("one may be a rehearsal")));
     assert_eq!(chosen(&backups, "2027-01-03", SECOND).as_deref(), Ok("2027-01-03T03"));
 }
+
+#[test]
+fn an_earlier_life_does_not_replace_one_with_a_later_backup_unasked() {
+    let old = backup("2027-01-01T03", 100);
+    let catalogue = Catalogue(vec![old.clone(), StoredBackup { life: SECOND, ..backup("2027-01-02T03", 100) }]);
+    let wanted = Wanted { volume: "data", id: "", cluster: "own", life: Some(FIRST), is_dump: false };
+    assert!(catalogue.check_is_not_superseded(&old, SECOND, wanted).is_err_and(|text| text.ends_with("--confirm`")));
+    assert_eq!(catalogue.check_is_not_superseded(&old, SECOND, Wanted { id: "2027-01-01", ..wanted }), Ok(()));
+    assert_eq!(catalogue.check_is_not_superseded(&old, FIRST, wanted), Ok(()));
+}

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use goat_core::codec::LIVES_FORMAT;
-use goat_core::model::backup::VolumeBackups;
+use goat_core::model::backup::{BackupStore, VolumeBackups};
 use goat_core::model::transfer::{BackupReference, Transfer, TransferPhase, TransferWork};
 use goat_core::model::{LifeId, NodeId, PullPolicy, Volume};
 use goat_core::state::State;
@@ -109,6 +109,43 @@ fn is_life_recorded(state: &State, row: &Transfer) -> bool {
     known.and_then(|known| known.life).is_some_and(|recorded| lives(state, row).any(|(_, life)| life == recorded))
 }
 
+/// Whether no backup is known in a store. One that has had backups and is empty now is on a server that is not mounted.
+fn may_create(state: &State, row: &Transfer, store: &BackupStore) -> bool {
+    // Each node may have a directory of its own with that path.
+    let is_seen_here =
+        |volume: &str| !store.is_directory() || state.volumes().nodes_with(volume).any(|node| node == row.node);
+    !state.all_backups().any(|known| {
+        known.last.is_some() && known.settings.store.place() == store.place() && is_seen_here(&known.volume)
+    })
+}
+
+/// Returns the backups of a volume that have begun after a time, and failed before their data was saved.
+fn failed_backups<'a>(state: &'a State, volume: &'a String, since_ms: u64) -> impl Iterator<Item = &'a Transfer> {
+    state.transfers().filter(move |row| {
+        let is_own = matches!(row.work, TransferWork::Backup(_)) && row.volumes.contains(volume);
+        is_own && row.phase == TransferPhase::Failed && since_ms > 0 && row.started_at_ms > since_ms
+    })
+}
+
+fn restore_order(state: &State, backup: &BackupReference, environment: Vec<String>) -> v1::RestoreOrder {
+    let last = backups_in_store(state, backup).and_then(|known| known.last.as_ref());
+    let last_at_ms = last.map_or(0, |last| last.at_ms);
+    v1::RestoreOrder {
+        environment,
+        volume: backup.volume.clone(),
+        snapshot: backup.snapshot.clone(),
+        last_snapshot: last.map(|last| last.snapshot.clone()).unwrap_or_default(),
+        last_at_ms,
+        present_life: state
+            .only_copy(&backup.volume)
+            .ok()
+            .and_then(|copy| copy.life)
+            .map(|life| life.to_string())
+            .unwrap_or_default(),
+        failed_transfers: failed_backups(state, &backup.volume, last_at_ms).map(|row| row.id.to_string()).collect(),
+    }
+}
+
 fn order(group: &Group, node: NodeId, row: &Transfer) -> v1::TransferOrder {
     let mut order = v1::TransferOrder {
         id: row.id.to_string(),
@@ -159,9 +196,7 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
             Work::Receive(v1::ReceiveOrder { sender_address })
         }
         TransferWork::Backup(settings) => {
-            // A directory that has had backups and is empty now is a server that is not mounted.
-            let known = state.backups_of(&row.volumes[0]).filter(|known| known.last.is_some());
-            let may_create = known.is_none_or(|known| known.settings.store.repository != settings.store.repository);
+            let may_create = may_create(&state, row, &settings.store);
             let is_store_read = is_being_read(&state, &settings.store.repository);
             let settings = v1::BackupSettings::from(*settings.clone());
             order.command.clone_from(&settings.dump_command);
@@ -180,14 +215,7 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
             if let TransferWork::Load { command, .. } = &row.work {
                 order.command.clone_from(command);
             }
-            let last = backups_in_store(&state, backup).and_then(|known| known.last.as_ref());
-            Work::Restore(v1::RestoreOrder {
-                environment,
-                volume: backup.volume.clone(),
-                snapshot: backup.snapshot.clone(),
-                last_snapshot: last.map(|last| last.snapshot.clone()).unwrap_or_default(),
-                last_at_ms: last.map_or(0, |last| last.at_ms),
-            })
+            Work::Restore(restore_order(&state, backup, environment))
         }
     });
     Ok(())
