@@ -143,6 +143,7 @@ def test_a_volume_that_is_gone_and_created_again_displaces_no_backup(cluster: Cl
     home = create_database(cluster)
     cluster.goatctl(*backup(directory, "--stop", "--keep-last", 1))
     cluster.remove_services()
+    wait_until("the agent has removed its containers", lambda: json.loads(cluster.docker(home, "/containers/json?all=1")) == [])
     cluster.docker(home, "/volumes/data", "-X", "DELETE")
     if creator == "person":
         cluster.docker(home, "/volumes/create", "--json", '{"Name": "data"}')

@@ -136,7 +136,8 @@ def test_what_a_failed_backup_has_left_in_the_store_is_not_restored(cluster: Clu
     save(cluster, directory, "whole")
     (cluster.files("data") / "db").write_text("part")
     # restic ends with 3 if it could not read a file. `forget` fails while another program uses the store.
-    hook.write_text(f'case "$1" in backup) {shutil.which("restic")} "$@"; exit 3;; forget) exit 1;; esac')
+    once = f'if [ "$1" = backup ] && mkdir {directory}/began 2>/dev/null; then {shutil.which("restic")} "$@"; exit 3; fi'
+    hook.write_text(f'{once}; [ "$1" != forget ] || exit 1')
     expect(cluster.refusal("volume", "backup", "data"), "the incomplete backup is still in the store")
     hook.unlink()
     assert len(cluster.read("volume", "backups", "data")) == 2
