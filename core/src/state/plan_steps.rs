@@ -5,7 +5,9 @@ use super::command::{Answer, NewTask, Step};
 use super::queries::allows_node;
 use super::{State, addresses, handovers, runs, services, updates};
 use crate::codec::LIVES_FORMAT;
-use crate::model::{Availability, Desired, Node, NodeId, NodeState, ResourceUnit, Task, TaskId, TaskState, Version};
+use crate::model::{
+    Availability, Cause, Desired, Node, NodeId, NodeState, ResourceUnit, Task, TaskId, TaskState, Version,
+};
 
 pub(super) fn apply_plan(apply: &mut Apply<'_>, steps: &[Step]) -> Answer {
     let (mut applied, mut stale) = (0, 0);
@@ -21,8 +23,7 @@ fn apply_step(apply: &mut Apply<'_>, step: &Step) -> bool {
         Step::Assign { task, seen_version, node } => assign(apply, *task, *seen_version, *node),
         Step::SetPendingReason { task, seen_version, error } => set_pending_reason(apply, *task, *seen_version, error),
         Step::SetDesired { task, seen_version, desired, cause } => {
-            let is_current = unchanged_task(apply, *task, *seen_version).is_some();
-            (is_current || is_of_removed_service(apply, *task, *desired)) && apply.set_desired(*task, *desired, *cause)
+            set_desired(apply, *task, *seen_version, *desired, *cause)
         }
         Step::SetLease { task, policy } => super::task_leases::set_policy(apply, *task, *policy),
         Step::StopIncumbent { task, seen_version, successor } => {
@@ -64,6 +65,17 @@ fn set_pending_reason(apply: &mut Apply<'_>, id: TaskId, seen_version: Version, 
     }
     apply.update_task(Task { error: Some(error.to_owned()), ..task.clone() });
     true
+}
+
+fn set_desired(apply: &mut Apply<'_>, id: TaskId, seen_version: Version, desired: Desired, cause: Cause) -> bool {
+    if unchanged_task(apply, id, seen_version).is_some() || is_of_removed_service(apply, id, desired) {
+        return apply.set_desired(id, desired, cause);
+    }
+    // The task's change may have made another slot the one that is too many, and nothing else would bring that to the planner.
+    if let Some(task) = apply.state.task(id).filter(|_| cause == Cause::Scale) {
+        apply.changes.add_service(task.service);
+    }
+    false
 }
 
 /// Whether a step removes a task of a removed service. No report of the task changes that decision, and a later step of the plan may
