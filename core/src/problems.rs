@@ -2,4 +2,5 @@
 
 pub mod alerts;
 pub mod backups;
+pub mod copies;
 pub mod warnings;

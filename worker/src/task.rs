@@ -81,6 +81,8 @@ pub struct Assignment {
     pub is_job: bool,
     /// The lives of the task's volumes, by their names.
     pub volume_lives: std::collections::HashMap<String, String>,
+    /// Whether the node records the task with the volumes that tie it. The spec does not say that a service is global.
+    pub records_use: bool,
     /// The task's address in each network of the cluster.
     pub addresses: Vec<TaskAddress>,
     /// The task's name in Swarm, unless that is `SERVICE.SLOT.ID`.
@@ -139,6 +141,7 @@ impl Assignment {
             updated_archives: wire.updated_archives,
             is_job: wire.is_job,
             volume_lives: wire.volume_lives,
+            records_use: wire.records_use,
             addresses: wire.addresses.into_iter().map(Into::into).collect(),
         })
     }

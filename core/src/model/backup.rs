@@ -5,12 +5,14 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::text::size;
-use super::{LifeId, Schedule};
+use super::{LifeId, Schedule, TransferId};
 use crate::codec::is_default;
 use crate::schedule::Timetable;
 
 /// Maximum number of volumes with settings for backups.
 pub const MAX_BACKUP_SETTINGS: usize = 1_000;
+/// Number of failed backups of a volume that are remembered, so that no restore takes what they have left in the store.
+pub const KEPT_INCOMPLETE_BACKUPS: usize = 64;
 /// Time after its due time at which a backup counts as late.
 pub const LATE_AFTER_MS: u64 = 3_600_000;
 
@@ -84,6 +86,9 @@ pub struct VolumeBackups {
     /// When a user has last given up the copy in use; 0 if none has.
     #[serde(default, skip_serializing_if = "is_default")]
     pub given_up_at_ms: u64,
+    /// The backups since `last` that have failed while they wrote to the store, oldest first.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub incomplete: Vec<TransferId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,7 +119,7 @@ impl BackupStore {
 
     /// Returns the repository in the spelling in which two of them are compared.
     pub fn place(&self) -> &str {
-        self.repository.trim_end_matches('/')
+        place_of(&self.repository)
     }
 
     /// Whether the repository is in the directory in which Docker keeps the files of a volume.
@@ -127,6 +132,11 @@ impl BackupStore {
     pub fn secrets(&self) -> impl Iterator<Item = &String> {
         [&self.password_secret, &self.credentials_secret].into_iter().filter(|name| !name.is_empty())
     }
+}
+
+/// See [`BackupStore::place`].
+pub fn place_of(repository: &str) -> &str {
+    repository.trim_end_matches('/')
 }
 
 impl VolumeBackups {

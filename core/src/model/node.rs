@@ -110,12 +110,22 @@ impl Node {
 
     /// Returns the value of a label, or of an attribute that every node has: `node.id`, `node.name` or `node.role`.
     pub fn attribute(&self, name: &str) -> Option<Cow<'_, str>> {
-        match name {
-            "node.id" => Some(Cow::Owned(self.id.to_string())),
-            "node.name" => Some(Cow::Borrowed(&self.name)),
-            "node.role" => Some(if self.labels.contains_key(MANAGER_LABEL) { "manager" } else { "worker" }.into()),
-            label => self.labels.get(label).map(|value| Cow::Borrowed(value.as_str())),
-        }
+        attribute(&self.id, &self.name, |label| self.labels.get(label), name)
+    }
+}
+
+/// [`Node::attribute`] for a node in any form.
+pub fn attribute<'a>(
+    id: &impl ToString,
+    node_name: &'a str,
+    label: impl Fn(&str) -> Option<&'a String>,
+    name: &str,
+) -> Option<Cow<'a, str>> {
+    match name {
+        "node.id" => Some(Cow::Owned(id.to_string())),
+        "node.name" => Some(Cow::Borrowed(node_name)),
+        "node.role" => Some(if label(MANAGER_LABEL).is_some() { "manager" } else { "worker" }.into()),
+        key => label(key).map(|value| Cow::Borrowed(value.as_str())),
     }
 }
 

@@ -123,7 +123,7 @@ impl Constraint {
     }
 
     /// A value that is missing or not a version is neither less nor greater nor equal.
-    fn holds_for(&self, actual: Option<&str>) -> bool {
+    pub fn holds_for(&self, actual: Option<&str>) -> bool {
         let order = || Some(parse_version(actual?)?.cmp(&parse_version(&self.value)?));
         let matches = |actual| self.value.split('|').any(|pattern| matches_pattern(pattern, actual));
         let result = match self.comparison {

@@ -126,6 +126,9 @@ pub struct Transfer {
     /// Of a backup: whether a user has made it next to those of a schedule.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_extra: bool,
+    /// The nodes whose copies a restore or an import sets aside, and that were ready at its start. No user has said that they are off.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub live_homes: Vec<NodeId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,7 +12,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::id::{LifeId, NodeId, ServiceId, TaskId};
+use super::id::{LifeId, NodeId, ServiceId, TaskId, Version};
 use super::node::Node;
 use super::spec::{Mode, Mount, ServiceSpec};
 use super::task::Task;
@@ -36,6 +36,8 @@ pub const SHARED_CONSISTENCY: &str = "shared";
 /// Paths of a node that contain devices, sockets and the kernel's interfaces instead of data.
 const SYSTEM_PATHS: [&str; 9] =
     ["/dev", "/proc", "/sys", "/run", "/var/run", "/var/lock", "/tmp/.X11-unix", "/etc/localtime", "/etc/timezone"];
+/// Directories of a container whose files no program needs after a restart. Many images declare a volume for one of them.
+const SCRATCH_PATHS: [&str; 6] = ["/tmp", "/var/tmp", "/run", "/var/run", "/var/log", "/var/cache"];
 
 /// A volume on a node. The row outlives its service and its node, until a user removes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,10 +68,13 @@ pub struct Volume {
     /// Whether only tasks have used this copy that take the volume of any node, such as those of a global service.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_untied: bool,
+    /// The last version at which managers have chosen this copy, for a task or in a transfer; 0 if none is known.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub last_use: Version,
 }
 
 /// A volume or a path that a worker has found on its machine.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FoundVolume {
     /// The name of a volume, or a [`path_record`].
     pub name: String,
@@ -81,6 +86,9 @@ pub struct FoundVolume {
     /// The life that the node has recorded with the volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<LifeId>,
+    /// The fencing token of the last task that was tied to this copy; 0 if the node has recorded none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub last_use: Version,
 }
 
 /// Data that a task must find on its node.
@@ -117,6 +125,7 @@ impl Volume {
             life: None,
             is_diverged: false,
             is_untied: false,
+            last_use: Version(0),
         }
     }
 
@@ -158,6 +167,18 @@ fn holds_data(mount: &Mount) -> bool {
 /// Whether the mount has another source for each task.
 pub fn is_of_one_task(mount: &Mount) -> bool {
     depends_on(mount, &[Placeholder::TaskId])
+}
+
+/// Whether the files at a path of a container may be lost with it.
+pub fn is_scratch_path(target: &str) -> bool {
+    SCRATCH_PATHS.iter().any(|scratch| Path::new(target).starts_with(scratch))
+}
+
+/// Whether each task of a service loses its data in a volume that the image declares at a path.
+pub fn loses_image_volume(spec: &ServiceSpec, path: &str) -> bool {
+    // A mount below the path is where the user keeps the data. One above it is covered by the new volume.
+    let is_mounted = spec.mounts.iter().any(|mount| Path::new(&mount.target).starts_with(path));
+    spec.job.is_none() && !spec.placement.allow_empty_volumes && !is_mounted
 }
 
 fn is_system_path(source: &str) -> bool {

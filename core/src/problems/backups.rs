@@ -58,8 +58,8 @@ fn way_back(state: &State, row: &VolumeBackups, now_ms: u64) -> Option<String> {
     }
     let needs_command =
         matches!(row.settings.method, BackupMethod::Dump { .. }) && row.settings.load_command.is_empty();
-    let left_last_ms = state.volumes().left_last_ms(volume);
-    let newer = state.copies_newer_than_backup(volume).find(|spare| spare.left_at_ms == left_last_ms).map(|spare| {
+    let latest = state.volumes().latest_spares(volume);
+    let newer = state.copies_newer_than_backup(volume).find(|spare| latest.contains(spare)).map(|spare| {
         format!(
             "; but the earlier copy on {} may be newer, and tasks start with it after `goatctl volume rm {volume} --node {} --forget`",
             spare.node_name, copy.node_name

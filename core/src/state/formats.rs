@@ -81,6 +81,7 @@ impl Versioned for VolumeBackups {
         if self.life.is_some()
             || self.is_ahead
             || self.given_up_at_ms > 0
+            || !self.incomplete.is_empty()
             || self.last.as_ref().is_some_and(has_results)
         {
             LIVES_FORMAT
@@ -102,8 +103,11 @@ impl Versioned for TransferWork {
 
 impl Versioned for Transfer {
     fn format(&self) -> u8 {
-        let has_later_field =
-            !self.successors.is_empty() || self.is_confirmed || self.is_extra || self.progress.has_results();
+        let has_later_field = !self.successors.is_empty()
+            || self.is_confirmed
+            || self.is_extra
+            || !self.live_homes.is_empty()
+            || self.progress.has_results();
         if has_later_field { LIVES_FORMAT } else { self.work.format() }
     }
 }
@@ -188,7 +192,7 @@ fn exceeds_first_format(spec: &ServiceSpec) -> bool {
 
 impl Versioned for Volume {
     fn format(&self) -> u8 {
-        if self.life.is_some() || self.is_diverged || self.is_untied {
+        if self.life.is_some() || self.is_diverged || self.is_untied || self.last_use.0 > 0 {
             return LIVES_FORMAT;
         }
         let is_path = volume::split_path_record(&self.name).is_some();
@@ -250,7 +254,11 @@ impl Versioned for Action {
             Action::ChangeWebhook(change) => change.format(),
             #[cfg(debug_assertions)]
             Action::ProbeFormat { .. } => NEXT_FORMAT,
-            Action::ReportVolumes { found, .. } if found.iter().any(|found| found.life.is_some()) => LIVES_FORMAT,
+            Action::ReportVolumes { found, .. }
+                if found.iter().any(|found| found.life.is_some() || found.last_use.0 > 0) =>
+            {
+                LIVES_FORMAT
+            }
             Action::ReportVolumes { .. } | Action::ConfirmLeases { .. } | Action::GiveUpUnleased { .. } => {
                 SAFETY_FORMAT
             }

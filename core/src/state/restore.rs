@@ -61,6 +61,7 @@ pub(super) fn finish_restore(apply: &mut Apply<'_>, seen: Version) -> ApplyResul
     };
     check_version(seen, restored.version)?;
     set_pending_restore(apply, None);
+    super::volumes::last_use::follow_all(apply);
     super::volumes::transfers::follow_lost_moves(apply, restored.version, restored.at_ms);
     apply.changes.restore_finished = true;
     Ok(Answer::Nothing)

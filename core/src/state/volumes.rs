@@ -2,6 +2,7 @@
 //! worker [reports](reports) the volume. The table also has the paths in which workers have seen data.
 
 mod backups;
+pub(super) mod last_use;
 pub(super) mod reports;
 mod successors;
 mod transfer_rules;
@@ -99,15 +100,6 @@ impl Volumes {
         self.0.get(&(name.to_owned(), node))
     }
 
-    /// Returns the time at which tasks have left the newest spare copy of a volume; 0 if none is known.
-    pub fn left_last_ms(&self, name: &str) -> u64 {
-        self.copies(name.to_owned())
-            .filter(|row| row.is_spare && !row.is_untied)
-            .map(|row| row.left_at_ms)
-            .max()
-            .unwrap_or(0)
-    }
-
     /// Returns the homes of those volumes of a task that exist. If several nodes have a volume, the slot keeps the one that it had.
     pub fn homes(&self, state: &State, task: &Task, spec: &ServiceSpec) -> Vec<VolumeHome> {
         let home = |name: String| {
@@ -115,9 +107,8 @@ impl Volumes {
             if all.iter().any(|row| !row.is_spare) {
                 all.retain(|row| !row.is_spare);
             } else if state.format() >= LIVES_FORMAT {
-                // The slot's history may be too short to tell which copy was left last. One that a node has reported may be any.
-                let left_last_ms = self.left_last_ms(&name);
-                all.retain(|row| row.is_untied || [0, left_last_ms].contains(&row.left_at_ms));
+                // The slot's history may be too short to tell which copy was left last.
+                all = self.latest_spares(&name);
             }
             let own = earlier_nodes(state, task).find_map(|node| all.iter().copied().find(|row| row.node == node));
             // A global service that reads the volume has created an empty one on every other node.
@@ -246,10 +237,13 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
     for name in volumes_of(state, task).into_iter().filter(|name| !arriving.contains(name)) {
         let Some(node) = task.node.and_then(|id| state.node(id)) else { return };
         let is_untied = state.format() >= LIVES_FORMAT && !is_bound_to(state, task, &name);
+        // A task that was found running may have another spec than its row says. Its node reports what it uses.
+        let is_chosen = is_new && !is_untied && state.format() >= LIVES_FORMAT;
+        let last_use = if is_chosen { task.fencing_token } else { Version(0) };
         let row = match state.volumes.get(&name, node.id) {
             Some(row) => {
                 let is_untied = is_untied && (row.is_untied || row.is_spare);
-                if row.claimed_by.is_none() && !row.is_spare && row.is_untied == is_untied {
+                if row.claimed_by.is_none() && !row.is_spare && row.is_untied == is_untied && last_use <= row.last_use {
                     continue;
                 }
                 Volume {
@@ -258,11 +252,13 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
                     left_at_ms: 0,
                     is_diverged: false,
                     is_untied,
+                    last_use: last_use.max(row.last_use),
                     ..row.clone()
                 }
             }
             None => Volume {
                 is_untied,
+                last_use,
                 claimed_by: is_new.then_some(task.id),
                 is_unconfirmed: is_new && state.format() >= SAFETY_FORMAT,
                 // The task starts empty. Otherwise it was found running, and its node will report the life.

@@ -1,7 +1,6 @@
 //! Names the data that the drain or the removal of a node puts at stake.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use crate::model::image::listed_reference;
 use crate::model::text::truncated;
@@ -145,14 +144,16 @@ pub fn unmounted_image_volume<'a>(state: &'a State, task: &Task) -> Option<&'a s
 }
 
 pub(super) fn unmounted_image_volumes<'a>(state: &'a State, task: &Task) -> impl Iterator<Item = &'a str> + use<'a> {
-    let spec = state.spec_of(task).filter(|spec| spec.job.is_none() && !spec.placement.allow_empty_volumes);
+    let spec = state.spec_of(task);
     let node = task.node.and_then(|id| state.node(id));
     spec.zip(node).into_iter().flat_map(|(spec, node)| {
         let reference = listed_reference(&spec.image_reference());
         let image = node.inventory.images.iter().find(|image| image.reference == reference);
-        // A mount below the path is where the user keeps the data. One above it is covered by the new volume.
-        let is_mounted = |path: &str| spec.mounts.iter().any(|mount| Path::new(&mount.target).starts_with(path));
-        image.into_iter().flat_map(|image| &image.volumes).map(String::as_str).filter(move |path| !is_mounted(path))
+        image
+            .into_iter()
+            .flat_map(|image| &image.volumes)
+            .map(String::as_str)
+            .filter(move |path| volume::loses_image_volume(spec, path))
     })
 }
 
@@ -181,7 +182,7 @@ pub fn image_volume_warning(state: &State, service: &Service) -> Option<String> 
     )?;
     Some(format!(
         "the image of {} keeps data in {path:?}, where each new task starts empty, also after an update or a reboot; mount a named volume \
-         there, or {}",
+         there, after `goatctl cp` and `goatctl volume import` have filled it, or {}",
         service.spec.name,
         volume::way_to_start_empty(&service.spec)
     ))

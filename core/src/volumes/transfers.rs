@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::node_data::unmounted_image_volumes;
 use crate::codec::LIVES_FORMAT;
-use crate::model::backup::BackupMethod;
+use crate::model::backup::{BackupMethod, place_of};
 use crate::model::transfer::{
     MAX_ACTIVE_TRANSFERS, Transfer, TransferChange, TransferKind, TransferPhase, TransferProgress, TransferWork,
 };
@@ -325,7 +325,7 @@ fn earlier_backup<'a>(state: &'a State, row: &Transfer) -> Option<&'a Transfer> 
 pub fn is_being_read(state: &State, repository: &str) -> bool {
     let reads = |row: &Transfer| {
         row.work.kind() != TransferKind::Backup
-            && row.work.store().is_some_and(|store| store.place() == repository.trim_end_matches('/'))
+            && row.work.store().is_some_and(|store| store.place() == place_of(repository))
     };
     state
         .active_transfers()

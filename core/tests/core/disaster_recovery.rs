@@ -196,7 +196,7 @@ fn a_volume_that_has_moved_after_the_snapshot_stays_with_its_task() {
         let mut leader = restored(&saved);
         for at in [transfers::SOURCE, transfers::TARGET] {
             returns(&mut leader, at, all_of(&truth, at));
-            let found = vec![FoundVolume { name: "data".into(), creator: Some(at), is_empty: false, life: None }];
+            let found = vec![FoundVolume { name: "data".into(), creator: Some(at), ..Default::default() }];
             leader.done(Action::ReportVolumes { node: at, found });
         }
         settle(&mut leader);

@@ -79,7 +79,7 @@ fn a_service_finds_its_data_among_the_empty_volumes_of_a_global_reader() {
 fn a_renamed_service_prefers_the_node_with_the_data_of_its_path() {
     let mut leader = Leader::running(5, mounting("/srv/db", 1));
     let home = leader.nodes_of(DB);
-    let found = vec![FoundVolume { name: "/srv/db:db".into(), creator: None, is_empty: false, life: None }];
+    let found = vec![FoundVolume { name: "/srv/db:db".into(), ..Default::default() }];
     leader.done(Action::ReportVolumes { node: *home.first().expect("it runs"), found });
     leader.start(3, busy_on(&home));
     leader.done(Action::RemoveService { id: DB });

@@ -108,7 +108,7 @@ impl StacksService for Stacks {
             return Err(Status::invalid_argument(format!("name: \"{name:.80}\" is not the name of a volume")));
         }
         let node = convert::parse("node_id", &node_id)?;
-        let found = vec![FoundVolume { name, creator: Some(node), is_empty: false, life: None }];
+        let found = vec![FoundVolume { name, creator: Some(node), ..Default::default() }];
         propose(&self.0.joined()?, &request_id, Action::ReportVolumes { node, found }).await?;
         Ok(Response::new(v1::RecordVolumeReply {}))
     }

@@ -83,6 +83,7 @@ mod tests {
             life: None,
             is_diverged: false,
             is_untied: false,
+            last_use: Default::default(),
         };
         let described = describe(&row);
         assert_eq!(described["Labels"][NODE_LABEL], "w1");

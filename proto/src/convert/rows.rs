@@ -127,6 +127,7 @@ pub fn assignment(row: &Task, service: &str, desired: Desired) -> v1::Assignment
         updated_archives: Vec::new(),
         is_job: false,
         volume_lives: Default::default(),
+        records_use: false,
         addresses: Vec::new(),
         units: row.units.iter().map(|unit| format!("{}={}", unit.kind, unit.id)).collect(),
         spec_version: row.spec_version.0,

@@ -88,6 +88,8 @@ pub struct TaskData {
     pub stored: Vec<String>,
     /// The lives with which it labels the volumes that it creates.
     pub lives: Vec<(String, goat_core::model::LifeId)>,
+    /// The fencing token that the machine records with the volumes, if they tie the task to it.
+    pub recorded_use: Option<goat_core::model::Version>,
     /// Those that must be there already.
     pub required: Vec<String>,
     /// The sources that only one task may write.

@@ -276,6 +276,7 @@ impl Reconciler {
             updated_archives: assignment.updated_archives.clone(),
             is_job: assignment.is_job,
             volume_lives: assignment.volume_lives.clone(),
+            records_use: assignment.records_use,
             secret_env: Vec::new(),
             outgoing_address: None,
             docker_name: assignment.docker_name.clone(),

@@ -13,6 +13,7 @@ pub(crate) mod networks;
 mod options;
 mod pins;
 mod volume_data;
+mod volume_records;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -230,6 +231,7 @@ impl Runtime for DockerRuntime {
         followers::check_owners(self, request, handle).await?;
         // The volume may have been restored or changed while the task was held.
         subpaths::prepare(self, request).await?;
+        volume_records::record_use(self, request).await?;
         seeds::fill(self, request).await
     }
 

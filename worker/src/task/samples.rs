@@ -51,6 +51,7 @@ pub fn request(task: u64, spec: ServiceSpec) -> StartRequest {
         updated_archives: Vec::new(),
         is_job: false,
         volume_lives: Default::default(),
+        records_use: false,
         secret_env: Vec::new(),
         outgoing_address: None,
         docker_name: None,

@@ -44,6 +44,8 @@ pub struct StartRequest {
     pub is_job: bool,
     /// The lives of the task's volumes, by their names.
     pub volume_lives: std::collections::HashMap<String, String>,
+    /// Whether the node records the task with the volumes that tie it. The spec does not say that a service is global.
+    pub records_use: bool,
     /// The variables whose values are secrets. A stage of the start adds them.
     pub secret_env: Vec<(String, Secret)>,
 }

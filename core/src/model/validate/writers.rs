@@ -58,6 +58,17 @@ pub fn data_warnings(spec: &ServiceSpec) -> Vec<String> {
             spec.name, mount.target, volume::way_to_start_empty(spec)
         ));
     }
+    let data: Vec<&Mount> = volume::exclusive_mounts(spec).filter(|mount| !volume::is_of_one_node(mount)).collect();
+    let count = data.len() + spec.mounts.iter().filter(|mount| volume::is_anonymous(mount)).count();
+    // The user may have meant only one of them.
+    if let Some(mount) = data.first().filter(|_| spec.placement.allow_empty_volumes && count > 1) {
+        warnings.push(format!(
+            "{} allows empty volumes for all its mounts, so a task can also start on another node without {}; to give up only \
+             one volume, remove that option, and put {{{{.Node.ID}}}} into that volume's name",
+            spec.name,
+            name(mount)
+        ));
+    }
     warnings
 }
 

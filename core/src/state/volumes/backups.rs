@@ -2,11 +2,11 @@
 
 use crate::codec::LIVES_FORMAT;
 use crate::model::backup::{
-    BackupFailure, BackupSettings, BackupStore, CompletedBackup, MAX_BACKUP_SETTINGS, VolumeBackups, empty_start_text,
-    shrunk_text,
+    BackupFailure, BackupSettings, BackupStore, CompletedBackup, KEPT_INCOMPLETE_BACKUPS, MAX_BACKUP_SETTINGS,
+    VolumeBackups, empty_start_text, shrunk_text,
 };
 use crate::model::notice::NoticeKind;
-use crate::model::transfer::TransferProgress;
+use crate::model::transfer::{Transfer, TransferProgress, TransferWork};
 use crate::model::validate::transfers::{validate_backup_settings, validate_volume_name};
 use crate::model::{FileKind, LifeId, Volume};
 use crate::state::apply::{Apply, ApplyResult};
@@ -22,6 +22,11 @@ impl State {
 
     pub fn backups_of(&self, volume: &str) -> Option<&VolumeBackups> {
         self.backups.get(volume)
+    }
+
+    /// Returns the row of a volume's backups if it is about this store.
+    pub fn backups_in(&self, volume: &str, store: &BackupStore) -> Option<&VolumeBackups> {
+        self.backups_of(volume).filter(|row| row.settings.store.place() == store.place())
     }
 
     /// Whether the volume in use is not the one that its backups have: it has started empty since, or is an earlier copy. Nothing
@@ -101,6 +106,7 @@ pub(in crate::state) fn set_backups(
         life: None,
         is_ahead: false,
         given_up_at_ms: before.map_or(0, |before| before.given_up_at_ms),
+        incomplete: Vec::new(),
     };
     if let Some(before) = before {
         // The same schedule continues, so that a backup that is due stays due. Another one begins now.
@@ -109,7 +115,8 @@ pub(in crate::state) fn set_backups(
             row.scheduled_until_ms = before.scheduled_until_ms;
         }
         // The last backup and the last failure say nothing about another repository.
-        if before.settings.store.repository == settings.store.repository {
+        if before.settings.store.place() == settings.store.place() {
+            row.incomplete.clone_from(&before.incomplete);
             row.last = before.last.clone();
             row.life = before.life;
             row.is_ahead = before.is_ahead;
@@ -121,13 +128,12 @@ pub(in crate::state) fn set_backups(
 }
 
 pub(in crate::state) fn put(apply: &mut Apply<'_>, row: VolumeBackups) {
-    apply.write(Key::Backups(&row.volume), &row);
-    apply.state.backups.insert(row.volume.clone(), row);
+    super::put_backups(apply.state, apply.rows, row);
 }
 
 /// Returns the volume's row if it is about the store of these settings.
 fn row_of_store(apply: &Apply<'_>, volume: &str, settings: &BackupSettings) -> Option<VolumeBackups> {
-    apply.state.backups_of(volume).filter(|row| row.settings.store.repository == settings.store.repository).cloned()
+    apply.state.backups_in(volume, &settings.store).cloned()
 }
 
 /// Records a backup. Its settings have worked, so they become those of a volume without a schedule.
@@ -146,7 +152,10 @@ pub(in crate::state) fn record_success(
     }
     if let Some(row) = row_of_store(apply, volume, settings) {
         let life = apply.state.only_copy(volume).ok().and_then(|copy| copy.life);
-        put(apply, VolumeBackups { last: Some(last), failure: None, life, is_ahead: false, ..row });
+        put(
+            apply,
+            VolumeBackups { last: Some(last), failure: None, life, is_ahead: false, incomplete: Vec::new(), ..row },
+        );
     }
 }
 
@@ -185,4 +194,16 @@ pub(in crate::state) fn record_failure(apply: &mut Apply<'_>, volume: &str, sett
         put(apply, VolumeBackups { failure, ..row });
     }
     notices::notify(apply, NoticeKind::BackupFailed, volume, format!("the backup of {volume} has failed: {error}"));
+}
+
+/// Records a transfer that has failed or was cancelled while it copied, if it is a backup.
+pub(super) fn record_incomplete(apply: &mut Apply<'_>, transfer: &Transfer) {
+    if let TransferWork::Backup(settings) = &transfer.work
+        && apply.state.format() >= LIVES_FORMAT
+        && let Some(mut row) = row_of_store(apply, &transfer.volumes[0], settings)
+    {
+        row.incomplete.push(transfer.id);
+        row.incomplete.drain(..row.incomplete.len().saturating_sub(KEPT_INCOMPLETE_BACKUPS));
+        put(apply, row);
+    }
 }

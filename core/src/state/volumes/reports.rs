@@ -5,6 +5,7 @@
 //! | a volume of its former identity, by the volume's label or the node's name | the row moves to the worker |
 //! | a volume that is recorded for it | the row is confirmed, and gets the life that the worker has recorded |
 //! | an unknown volume with the label of this cluster, as after a restore | a new row; a spare one if another node has the volume |
+//! | a spare copy that was [used last](super::last_use) | tasks use it from now on, unless some use another already |
 //! | an unknown volume without that label, or one of another node that may return | none |
 //! | a path with data, or without | its row is written, or deleted |
 //!
@@ -13,7 +14,7 @@
 use crate::codec::SAFETY_FORMAT;
 use crate::model::transfer::{Transfer, TransferKind};
 use crate::model::volume::{FoundVolume, MAX_REPORTED, path_mounts, split_path_record};
-use crate::model::{LifeId, Node, NodeId, Volume};
+use crate::model::{LifeId, Node, NodeId, Version, Volume};
 use crate::state::apply::{Apply, ApplyResult};
 use crate::state::command::Answer;
 use crate::state::{State, volumes};
@@ -63,7 +64,8 @@ fn effect_of_volume(state: &State, node: &Node, found: &FoundVolume) -> Option<E
     // A recorded volume is now known to exist.
     if let Some(row) = state.volumes.get(&found.name, node.id) {
         let names_life = life_after(state, row, found) != row.life;
-        return if row.is_unconfirmed || names_life { Some(Effect::Confirm(row.clone())) } else { None };
+        let names_use = use_of(state, found) > row.last_use;
+        return if row.is_unconfirmed || names_life || names_use { Some(Effect::Confirm(row.clone())) } else { None };
     }
     // A volume without a creator is not this cluster's.
     let creator = found.creator?;
@@ -128,13 +130,34 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
             }
             None => continue,
         };
-        volumes::put(apply.state, apply.rows, row);
+        affects_placement |= put_with_use(apply, row, found);
     }
     if affects_placement {
         // The planner tries pending tasks again after a change of a node.
         crate::state::nodes::put_node(apply, node);
     }
     Ok(Answer::Nothing)
+}
+
+/// Returns the reported use of a volume. No manager has issued a token above the newest version.
+fn use_of(state: &State, found: &FoundVolume) -> Version {
+    if found.last_use <= state.newest_version() { found.last_use } else { Version(0) }
+}
+
+/// Writes the row of a reported volume. Returns whether tasks use another copy now.
+fn put_with_use(apply: &mut Apply<'_>, row: Volume, found: &FoundVolume) -> bool {
+    let last_use = use_of(apply.state, found);
+    if last_use <= row.last_use {
+        volumes::put(apply.state, apply.rows, row);
+        return false;
+    }
+    // A task that the row does not know has written this copy, so no move that the row knows has taken that data along.
+    volumes::put(apply.state, apply.rows, Volume { last_use, is_diverged: row.is_spare, ..row });
+    let state = &*apply.state;
+    let has_tasks = state.tasks_mounting(std::slice::from_ref(&found.name)).next().is_some();
+    // The end of a restore decides with the reports of all nodes.
+    let must_stay = has_tasks || state.transfer_of(&found.name).is_some() || state.pending_restore().is_some();
+    !must_stay && volumes::last_use::follow(apply, &found.name)
 }
 
 /// The number of rows that the reports of a node may still add.

@@ -170,7 +170,7 @@ impl State {
         let has_life = self.volumes.get(name, node).is_some_and(|copy| copy.life() != LifeId::ADOPTED);
         let needs_lives = match work {
             TransferWork::Backup(settings) => {
-                let of_store = known.filter(|row| row.settings.store.repository == settings.store.repository);
+                let of_store = self.backups_in(name, &settings.store);
                 if !is_confirmed && of_store.is_some_and(|row| self.awaits_restore(row)) {
                     return refuse(empty_start_text(name));
                 }

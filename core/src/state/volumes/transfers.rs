@@ -12,7 +12,7 @@ use crate::model::transfer::{
     TransferWork,
 };
 use crate::model::validate::transfers::validate_transfer;
-use crate::model::{Cause, Desired, LifeId, NodeId, Task, TransferId, Version, Volume};
+use crate::model::{Cause, Desired, LifeId, NodeId, NodeState, Task, TransferId, Version, Volume};
 use crate::state::apply::{Apply, ApplyResult};
 use crate::state::command::{Answer, Refusal};
 use crate::state::keys::Key;
@@ -102,9 +102,20 @@ fn start(
         successors: Vec::new(),
         is_confirmed,
         is_extra: is_backup_by_hand && has_schedule && apply.state.format() >= LIVES_FORMAT,
+        live_homes: live_homes(apply.state, &volumes[0], node, work),
     };
     write(apply, row);
     Ok(())
+}
+
+/// Returns [`Transfer::live_homes`].
+fn live_homes(state: &State, name: &str, target: NodeId, work: &TransferWork) -> Vec<NodeId> {
+    let replaces_data = matches!(work, TransferWork::Restore { .. } | TransferWork::Import { .. });
+    if state.format() < LIVES_FORMAT || !replaces_data || state.volumes.nodes_with(name).any(|home| home == target) {
+        return Vec::new();
+    }
+    let is_ready = |id: &NodeId| state.node(*id).is_some_and(|node| node.state == NodeState::Ready);
+    state.volumes.nodes_with(name).filter(is_ready).collect()
 }
 
 fn start_scheduled(apply: &mut Apply<'_>, id: TransferId, volume: &str, due_at_ms: u64) {
@@ -230,10 +241,11 @@ fn switch_node(apply: &mut Apply<'_>, name: &str, node: NodeId, has_other_data: 
         }
     }
     let node_name = apply.state.node(node).map(|node| node.name.clone()).unwrap_or_default();
+    let last_use = if apply.state.format() >= LIVES_FORMAT { apply.version } else { Version(0) };
     volumes::put(
         apply.state,
         apply.rows,
-        Volume { life, ..Volume::confirmed(name.to_owned(), node, node_name, created_at_ms) },
+        Volume { life, last_use, ..Volume::confirmed(name.to_owned(), node, node_name, created_at_ms) },
     );
 }
 
@@ -258,6 +270,9 @@ fn enter(apply: &mut Apply<'_>, before: Transfer, phase: TransferPhase) {
     let was_loading = before.phase == TransferPhase::Copying && before.work.kind() == TransferKind::Load;
     if was_loading && phase == TransferPhase::Failed && apply.state.format() >= LIVES_FORMAT {
         set_life(apply, &row.volumes[0], row.node, LifeId::beginning_with(row.id.bits(), &row.volumes[0]));
+    }
+    if before.phase == TransferPhase::Copying && phase == TransferPhase::Failed {
+        backups::record_incomplete(apply, &row);
     }
     // The planner must place the tasks that have waited for the transfer.
     if before.holds_tasks() && !row.holds_tasks() {
@@ -299,7 +314,19 @@ fn loss_of_node(state: &State, row: &Transfer) -> Option<String> {
             return Some(format!("node {} was lost", node.name));
         }
     }
-    None
+    // The switch would end the wait for a task that no lease has stopped.
+    let may_run = |task: &Task| {
+        state.is_awaited(task) && volumes::volumes_of(state, task).iter().any(|name| row.volumes.contains(name))
+    };
+    let home = row
+        .live_homes
+        .iter()
+        .filter_map(|id| state.node(*id))
+        .find(|node| state.tasks_of_node(node.id).any(may_run))?;
+    Some(format!(
+        "node {} was lost, and may still run a task with the volume; if that machine is off, repeat the command",
+        home.name
+    ))
 }
 
 /// Ends the phases that a command has made impossible or complete.
@@ -343,7 +370,7 @@ pub(in crate::state) fn abandon_all(apply: &mut Apply<'_>) {
 }
 
 /// Repeats the switches of the moves that a snapshot lacks: a volume is where its newest task was found after the restore.
-/// Otherwise the next task would start with the old copy.
+/// Otherwise the next task would start with the old copy, if its agent was too old to record [its use](super::last_use).
 pub(in crate::state) fn follow_lost_moves(apply: &mut Apply<'_>, restored: Version, restored_at_ms: u64) {
     let mut targets = Vec::new();
     for copy in apply.state.volumes.after(None) {

@@ -18,7 +18,7 @@ pub fn actions() -> Vec<Action> {
         Action::ChangeSettings(SettingsChange::default()),
         Action::ReportVolumes {
             node: W1,
-            found: vec![FoundVolume { name: text("data"), creator: Some(W2), is_empty: false, life: None }],
+            found: vec![FoundVolume { name: text("data"), creator: Some(W2), ..Default::default() }],
         },
         Action::RestartTask { id: TaskId::from_bits(1) },
         crate::transfers::backups::hourly(goat_core::model::backup::BackupMethod::Pause),

@@ -58,7 +58,7 @@ pub fn life_actions() -> Vec<Action> {
     let work = TransferWork::Import { overwrites: true };
     let start =
         TransferChange::Start { id: TRANSFER, volumes: vec![text("data")], node: TARGET, work, is_confirmed: true };
-    let found = vec![FoundVolume { name: text("data"), creator: None, is_empty: false, life }];
+    let found = vec![FoundVolume { name: text("data"), life, ..Default::default() }];
     let images = vec![ImageInfo { reference: text("a:1"), size_bytes: 5, volumes: vec![text("/data")] }];
     let mut with_load = backups::hourly(BackupMethod::Dump { command: vec![text("dump")], service: String::new() });
     if let Action::ChangeTransfers(TransferChange::SetBackups { settings: Some(settings), .. }) = &mut with_load {

@@ -131,7 +131,7 @@ fn a_backup_that_is_far_smaller_is_reported() {
 }
 
 fn report_life(leader: &mut Leader, node: NodeId, life: LifeId) {
-    let found = FoundVolume { name: "data".into(), creator: Some(node), is_empty: false, life: Some(life) };
+    let found = FoundVolume { name: "data".into(), creator: Some(node), life: Some(life), ..Default::default() };
     leader.done(Action::ReportVolumes { node, found: vec![found] });
 }
 
@@ -236,4 +236,39 @@ fn a_copy_that_returns_is_as_old_as_its_loss() {
         let copy = leader.state.volumes().get("data", SOURCE).expect("it was reported");
         assert_eq!((copy.has_own_data(), leader.state.is_older_than_backup(copy)), (true, is_saved_later));
     }
+}
+
+#[test]
+fn a_restore_gives_no_rival_to_a_task_whose_node_is_lost_meanwhile() {
+    for (is_lost_first, expected) in [(false, "1 pending -"), (true, "1 running w2")] {
+        let mut leader = with_schedule(BackupMethod::Pause);
+        if is_lost_first {
+            lose(&mut leader, SOURCE);
+            leader.done(restore(TARGET, true));
+            advance_to(&mut leader, TransferPhase::Done);
+        } else {
+            leader.done(restore(TARGET, true));
+            lose(&mut leader, SOURCE);
+            assert_eq!(super::phase(&leader), TransferPhase::Failed);
+        }
+        leader.run_workers();
+        assert_eq!(leader.picture(DB), [expected]);
+    }
+}
+
+#[test]
+fn a_backup_that_is_cancelled_while_it_writes_is_remembered_until_the_next_one() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    let known = |leader: &Leader| leader.state.backups_of("data").expect("it has a schedule").clone();
+    follow_schedule(&mut leader, 1);
+    advance_to(&mut leader, TransferPhase::Copying);
+    leader.done(Action::ChangeTransfers(TransferChange::Cancel { id: TRANSFER }));
+    assert_eq!(known(&leader).incomplete, [TRANSFER]);
+    // Another spelling names the same store.
+    let mut settings = known(&leader).settings;
+    settings.store.repository.push('/');
+    let work = TransferWork::Backup(settings.into());
+    leader.done(Action::ChangeTransfers(TransferChange::start(SECOND, vec!["data".into()], SOURCE, work)));
+    complete_second(&mut leader, &TransferProgress::default());
+    assert_eq!(known(&leader).incomplete, []);
 }

@@ -30,7 +30,7 @@ fn lose(leader: &mut Leader, node: NodeId) {
 }
 
 fn report(leader: &mut Leader, node: NodeId, name: &str, creator: Option<NodeId>) {
-    let found = vec![FoundVolume { name: name.into(), creator, is_empty: false, life: None }];
+    let found = vec![FoundVolume { name: name.into(), creator, ..Default::default() }];
     leader.done(Action::ReportVolumes { node, found });
     leader.settle();
 }
@@ -160,7 +160,7 @@ fn a_volume_stays_with_a_node_that_may_return() {
 fn the_reports_of_a_node_add_a_limited_number_of_rows() {
     let mut leader = Leader::new();
     let node = leader.node(1, roomy());
-    let found = |number| FoundVolume { name: format!("v{number}"), creator: Some(node), is_empty: false, life: None };
+    let found = |number| FoundVolume { name: format!("v{number}"), creator: Some(node), ..Default::default() };
     leader.done(Action::ReportVolumes { node, found: (0..=MAX_REPORTED).map(found).collect() });
     report(&mut leader, node, "more", Some(node));
     assert_eq!(leader.state.volumes().after(None).count(), MAX_REPORTED);
@@ -186,7 +186,7 @@ fn a_task_keeps_the_node_of_its_path_and_needs_data_on_another() {
 fn a_path_without_data_or_of_an_older_service_holds_up_no_task() {
     let (mut leader, home) = running(mounting("/srv", 1));
     report(&mut leader, home, "/srv:db", None);
-    let found = vec![FoundVolume { name: "/srv:db".into(), creator: None, is_empty: true, life: None }];
+    let found = vec![FoundVolume { name: "/srv:db".into(), is_empty: true, ..Default::default() }];
     leader.done(Action::ReportVolumes { node: home, found });
     lose(&mut leader, home);
     assert!(leader.newest(DB, 1).node.is_some() && required(&leader, 1).is_empty());

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use goat_core::model::FileKind;
-use goat_core::model::backup::BackupSettings;
+use goat_core::model::backup::{BackupSettings, place_of};
 use goat_proto::v1;
 
 use super::versions::NewFile;
@@ -84,7 +84,7 @@ fn wanted_settings(
     let Some(stored) = stored else { return Some(wanted) };
     let store = wanted.store.get_or_insert_default();
     let stored_store = stored.store.clone().unwrap_or_default();
-    let is_same_store = store.repository == stored_store.repository;
+    let is_same_store = place_of(&store.repository) == place_of(&stored_store.repository);
     let mut kept = Vec::new();
 
     let mut texts = vec![("schedule", &mut wanted.schedule, &stored.schedule)];

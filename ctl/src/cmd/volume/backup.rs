@@ -1,6 +1,6 @@
 //! `volume backup` and `backups`.
 
-use goat_core::model::backup::empty_start_text;
+use goat_core::model::backup::{empty_start_text, place_of};
 use goat_proto::convert::{DUMP_METHOD, PAUSE_METHOD, STOP_METHOD};
 use goat_proto::v1::{
     BackUpVolumeRequest, Backup, BackupSettings, BackupStore, ListBackupsRequest, SetBackupsRequest, VolumeBackups,
@@ -29,7 +29,8 @@ pub(super) async fn stored_settings(client: &Client, name: &str) -> Result<Backu
 pub(super) fn store_of(flags: StoreFlags, known: Option<BackupStore>, name: &str) -> Result<BackupStore, Failure> {
     let known = known.unwrap_or_default();
     let repository = flags.repository.unwrap_or_else(|| known.repository.clone());
-    let known_credentials = if repository == known.repository { known.credentials_secret } else { String::new() };
+    let known_credentials =
+        if place_of(&repository) == place_of(&known.repository) { known.credentials_secret } else { String::new() };
     let store = BackupStore {
         repository,
         password_secret: flags.password_secret.unwrap_or(known.password_secret),
@@ -94,9 +95,8 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
     let known_load = if method == DUMP_METHOD { known.load_command } else { Vec::new() };
     let store = store_of(args.store, known.store.clone(), &name)?;
     // The retention of one store must not delete the backups in another.
-    let kept = |count: u32| {
-        if known.store.as_ref().is_some_and(|known| known.repository == store.repository) { count } else { 0 }
-    };
+    let is_same = known.store.is_some_and(|known| place_of(&known.repository) == place_of(&store.repository));
+    let kept = |count: u32| if is_same { count } else { 0 };
     let settings = BackupSettings {
         method,
         dump_command,

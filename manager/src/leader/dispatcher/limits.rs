@@ -7,7 +7,7 @@ use goat_core::codec::LIVES_FORMAT;
 use goat_core::model::pushed_image::MAX_HELD_IMAGES;
 use goat_core::model::validate::node;
 use goat_core::model::volume::{self, FoundVolume};
-use goat_core::model::{ClusterId, Inventory, MAX_NODE_TASKS};
+use goat_core::model::{ClusterId, Inventory, MAX_NODE_TASKS, Version};
 use goat_proto::v1::{self, worker_message};
 use goat_tls::{Caller, Role};
 use prost::Message as _;
@@ -120,6 +120,7 @@ pub(super) fn volumes(wire: v1::VolumeReport, cluster: ClusterId, format: u8) ->
         at_most("volumes.cluster_id", "bytes", found.cluster_id.len(), MAX_NAME_BYTES)?;
         at_most("volumes.node_id", "bytes", found.node_id.len(), MAX_NAME_BYTES)?;
         at_most("volumes.life", "bytes", found.life.len(), MAX_NAME_BYTES)?;
+        at_most("volumes.last_use_cluster_id", "bytes", found.last_use_cluster_id.len(), MAX_NAME_BYTES)?;
         if !is_path && !volume::is_volume_name(&found.name) {
             return Err(Status::invalid_argument(format!(
                 "volumes.name: {:?} is not the name of a volume",
@@ -128,7 +129,9 @@ pub(super) fn volumes(wire: v1::VolumeReport, cluster: ClusterId, format: u8) ->
         }
         let creator = found.node_id.parse().ok().filter(|_| found.cluster_id == cluster);
         let life = found.life.parse().ok().filter(|_| format >= LIVES_FORMAT);
-        Ok(FoundVolume { name: found.name, creator, is_empty: found.is_empty, life })
+        let has_use = format >= LIVES_FORMAT && found.last_use_cluster_id == cluster;
+        let last_use = Version(if has_use { found.last_use } else { 0 });
+        Ok(FoundVolume { name: found.name, creator, is_empty: found.is_empty, life, last_use })
     };
     wire.volumes.into_iter().map(parse).collect()
 }

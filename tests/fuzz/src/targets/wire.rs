@@ -109,6 +109,7 @@ pub(super) fn manager_message_samples() -> Vec<Vec<u8>> {
         updated_archives: Vec::new(),
         is_job: false,
         volume_lives: Default::default(),
+        records_use: false,
         units: Vec::new(),
         addresses: Vec::new(),
     };

@@ -18,6 +18,7 @@ pub(super) fn task_data(state: &State, task: &Task) -> Option<TaskData> {
         service: spec.name.clone(),
         stored: volumes_of(state, task).into_iter().chain(volume::path_mounts(spec).map(source).map(on_disk)).collect(),
         lives: lives_of(state, task),
+        recorded_use: state.counts_uses_of(spec).then_some(task.fencing_token),
         required: required_data(state, task).into_iter().map(|data| on_disk(data.source)).collect(),
         exclusive: volume::exclusive_mounts(spec).map(source).collect(),
         is_contended: is_of_several || [spec, &service.spec].iter().any(|spec| volume::contended_mount(spec).is_some()),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use goat_core::model::volume::{self, FoundVolume};
-use goat_core::model::{Desired, LifeId, NodeId, TaskId};
+use goat_core::model::{Desired, LifeId, NodeId, TaskId, Version};
 use goat_core::state::command::Action;
 use goat_core::state::is_new_volume;
 
@@ -19,6 +19,8 @@ pub(crate) struct Disk {
     pub contents: BTreeMap<String, NodeId>,
     /// The data in each volume. An entry outlives the volume, for a user who brings it back by hand.
     pub data: BTreeMap<String, VolumeData>,
+    /// The last use that the machine has recorded with each volume.
+    uses: BTreeMap<String, Version>,
     /// The mounts of the tasks that were started here.
     pub mounted: BTreeMap<TaskId, TaskData>,
 }
@@ -83,6 +85,10 @@ pub(super) fn mount(world: &mut World, worker: usize, task: TaskId) -> bool {
         if !disk.contents.contains_key(name) {
             let label = data.lives.iter().find(|(other, _)| other == name).map(|(_, life)| *life);
             disk.data.insert(name.clone(), VolumeData { origin: task, label });
+            disk.uses.remove(name);
+        }
+        if let Some(token) = data.recorded_use.filter(|_| volume::split_path_record(name).is_none()) {
+            disk.uses.insert(name.clone(), token);
         }
         disk.contents.entry(name.clone()).or_insert(node);
     }
@@ -98,6 +104,7 @@ pub(crate) fn report(world: &mut World, manager: usize, term: u64, node: NodeId)
         creator: Some(*creator).filter(|_| volume::split_path_record(name).is_none()),
         is_empty: false,
         life: machine.disk.data.get(name).and_then(|data| data.label),
+        last_use: machine.disk.uses.get(name).copied().unwrap_or_default(),
     });
     let found: Vec<_> = found.filter(|found| is_new_volume(&world.managers[manager].state, node, found)).collect();
     if !found.is_empty() {

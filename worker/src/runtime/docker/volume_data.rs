@@ -9,8 +9,7 @@ use goat_core::model::{ClusterId, LifeId, TaskId, TransferId};
 use super::container::{inspect, labels};
 use super::daemon::error::{DockerError, into_exec_error};
 use super::daemon::timeouts::{self, call_if_exists, with_timeout};
-use super::{DockerRuntime, pins, volumes};
-use crate::persistence::durable;
+use super::{DockerRuntime, pins, volume_records, volumes};
 use crate::runtime::{Error, LocalVolume, VolumeData, VolumeUser};
 
 fn staging_name(transfer: TransferId) -> String {
@@ -20,8 +19,7 @@ fn staging_name(transfer: TransferId) -> String {
 fn local(mut volume: Volume) -> LocalVolume {
     let transfer = volume.labels.get(labels::TRANSFER).and_then(|id| id.parse().ok());
     volume.labels.retain(|key, _| !key.starts_with(labels::PREFIX));
-    let is_plain = volume.driver == "local" && !volume.options.contains_key("device");
-    LocalVolume { dir: is_plain.then(|| volume.mountpoint.into()), labels: volume.labels, transfer }
+    LocalVolume { dir: volume_records::plain_dir(&volume).map(Into::into), labels: volume.labels, transfer }
 }
 
 async fn create(
@@ -58,10 +56,7 @@ impl VolumeData for DockerRuntime {
 
     async fn set_life(&self, name: &str, life: LifeId) -> Result<(), Error> {
         let Some(dir) = self.find_volume(name).await?.and_then(|volume| volume.dir) else { return Ok(()) };
-        let write = move || durable::write(&dir.with_file_name(volumes::LIFE_FILE), &volumes::LifeRecord { life });
-        let written = tokio::task::spawn_blocking(write).await;
-        self.volumes.is_outdated.notify_one();
-        written.map_err(|panic| Error::agent(panic.to_string()))?.map_err(|error| Error::agent(error.to_string()))
+        volume_records::set_life(self, &dir, life).await
     }
 
     async fn staging_dir(&self, transfer: TransferId) -> Result<PathBuf, Error> {

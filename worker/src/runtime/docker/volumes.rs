@@ -11,18 +11,17 @@ use std::time::Duration;
 use bollard::models::{ContainerSummary, Mount, MountType, Volume};
 use bollard::query_parameters as query;
 use goat_core::model::volume::{self, MAX_PATH_RECORD_BYTES, MAX_REPORTED, split_path_record};
-use goat_core::model::{self, FailureReason, LifeId};
+use goat_core::model::{self, FailureReason};
 use goat_proto::v1::{FoundVolume, RequiredData, VolumeReport};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 
-use super::DockerRuntime;
 use super::container::{foreign, labels};
 use super::daemon::error::into_exec_error;
 use super::daemon::list_containers;
 use super::daemon::timeouts::{self, call_daemon, call_if_exists, with_timeout};
-use crate::persistence::durable;
+use super::{DockerRuntime, volume_records};
 use crate::runtime::Error;
 use crate::task::StartRequest;
 
@@ -107,9 +106,14 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
             if tokio::task::spawn_blocking(move || has_data(Path::new(&path))).await.ok().flatten() != Some(false) {
                 continue;
             }
+            // The option would untie the service from its other data, too.
+            let way = if volume::binding_mounts(&request.spec).chain(volume::path_mounts(&request.spec)).count() > 1 {
+                "create any file in that path".into()
+            } else {
+                format!("`goatctl service update {service} --allow-empty-volumes`")
+            };
             format!(
-                "the path {source:?} is empty on this node, but has data on {node}; copy the data, or start without it: \
-                 `goatctl service update {service} --allow-empty-volumes`"
+                "the path {source:?} is empty on this node, but has data on {node}; copy the data, or start without it: {way}"
             )
         } else {
             if call_if_exists(timeouts::INSPECT, runtime.client()?.inspect_volume(source)).await?.is_some() {
@@ -124,31 +128,7 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
     }
     check_devices(runtime, request).await?;
     check_former_writers(runtime, request).await?;
-    begin_lives(runtime, request).await
-}
-
-/// Gives a life to each empty volume that a person has created. It would otherwise pass for the data that its name has had before.
-async fn begin_lives(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
-    for (name, life) in &request.volume_lives {
-        let Some(volume) = call_if_exists(timeouts::INSPECT, runtime.client()?.inspect_volume(name)).await? else {
-            continue;
-        };
-        let is_plain = volume.driver == "local" && !volume.options.contains_key("device");
-        let Some(life) = life.parse().ok().filter(|_| is_plain && !volume.labels.contains_key(labels::NODE)) else {
-            continue;
-        };
-        let begin = move || {
-            let dir = Path::new(&volume.mountpoint);
-            let is_new = has_data(dir) == Some(false) && life_of(&volume).is_none();
-            is_new.then(|| durable::write(&dir.with_file_name(LIFE_FILE), &LifeRecord { life }))
-        };
-        match tokio::task::spawn_blocking(begin).await.ok().flatten() {
-            Some(Ok(())) => runtime.volumes.is_outdated.notify_one(),
-            Some(Err(error)) => warn!(volume = name, %error, "the life of a volume could not be recorded on its node"),
-            None => {}
-        }
-    }
-    Ok(())
+    volume_records::begin_lives(runtime, request).await
 }
 
 /// Docker ignores the options of a mount whose volume exists, and the task would get other data than its spec names.
@@ -204,7 +184,7 @@ async fn check_former_writers(runtime: &DockerRuntime, request: &StartRequest) -
 
 /// Whether a directory has an entry or a file has content. `None` if the agent cannot see the path. A directory that the
 /// agent may not read is taken to have data: its program has protected it.
-fn has_data(path: &Path) -> Option<bool> {
+pub(super) fn has_data(path: &Path) -> Option<bool> {
     match std::fs::read_dir(path) {
         Ok(mut entries) => Some(entries.any(|entry| !entry.is_ok_and(|entry| entry.file_name() == "lost+found"))),
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Some(true),
@@ -254,7 +234,8 @@ async fn refresh(runtime: &DockerRuntime) -> Result<bool, Error> {
     let count = volumes.len();
     volumes.retain(|volume| !held.contains(&volume.name));
     let is_complete = volumes.len() == count;
-    runtime.volumes.publish(false, most_important(volumes));
+    let found = tokio::task::spawn_blocking(move || most_important(volumes)).await;
+    runtime.volumes.publish(false, found.map_err(|panic| Error::agent(panic.to_string()))?);
 
     let containers = list_containers(runtime, vec![labels::node_filter(runtime.node), PATHS.into()], true).await?;
     let records =
@@ -278,31 +259,20 @@ fn is_reported(found: &Volume) -> bool {
         && volume::is_volume_name(&found.name)
 }
 
-/// The file next to a volume's directory with its present life. Docker cannot change the label, and deletes this file with the volume.
-pub(super) const LIFE_FILE: &str = "goat-life.json";
-
-#[derive(Debug, serde::Serialize, serde::Deserialize)]
-pub(super) struct LifeRecord {
-    pub life: LifeId,
-}
-
-/// Returns the life that a transfer has given to a volume, or else the one with which it was created.
-fn life_of(volume: &Volume) -> Option<LifeId> {
-    // The mount point of another driver may be on a server that does not answer.
-    let path = (volume.driver == "local").then(|| Path::new(&volume.mountpoint).with_file_name(LIFE_FILE));
-    let record: Option<LifeRecord> = path.and_then(|path| durable::read(&path).ok().flatten());
-    record.map(|record| record.life).or_else(|| volume.labels.get(labels::LIFE)?.parse().ok())
-}
-
 /// Returns as many volumes as a report may have, those with a cluster's label first.
 fn most_important(mut volumes: Vec<Volume>) -> Vec<FoundVolume> {
     volumes.sort_by_cached_key(|volume| (!volume.labels.contains_key(labels::CLUSTER), volume.name.clone()));
-    let found = |volume: Volume| FoundVolume {
-        cluster_id: labels::read_cluster(&volume.labels).map(|id| id.to_string()).unwrap_or_default(),
-        node_id: labels::read_node(&volume.labels).map(|id| id.to_string()).unwrap_or_default(),
-        life: life_of(&volume).map(|life| life.to_string()).unwrap_or_default(),
-        name: volume.name,
-        is_empty: false,
+    let found = |volume: Volume| {
+        let last_use = volume_records::last_use_of(&volume);
+        FoundVolume {
+            cluster_id: labels::read_cluster(&volume.labels).map(|id| id.to_string()).unwrap_or_default(),
+            node_id: labels::read_node(&volume.labels).map(|id| id.to_string()).unwrap_or_default(),
+            life: volume_records::life_of(&volume).map(|life| life.to_string()).unwrap_or_default(),
+            last_use: last_use.map_or(0, |record| record.fencing_token),
+            last_use_cluster_id: last_use.map(|record| record.cluster.to_string()).unwrap_or_default(),
+            name: volume.name,
+            is_empty: false,
+        }
     };
     volumes.into_iter().take(MAX_REPORTED).map(found).collect()
 }

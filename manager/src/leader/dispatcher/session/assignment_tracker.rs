@@ -194,6 +194,7 @@ fn items(state: &State, tasks: Vec<NodeTask<'_>>, trace_links: &TraceLinks) -> V
         assignment.is_job = spec.job.is_some();
         let lives = goat_core::state::lives_of(state, task).into_iter();
         assignment.volume_lives = lives.map(|(name, life)| (name, life.to_string())).collect();
+        assignment.records_use = state.counts_uses_of(spec);
         assignment.lease_policy = lease.policy.map(convert::WireEnum::wire_name).unwrap_or_default().into();
         assignment.unconfirmed_version = lease.unconfirmed_version.map_or(0, |version| version.0);
         assignment.docker_name = spec.unusual_task_name(task.slot, task.node, task.id).unwrap_or_default();

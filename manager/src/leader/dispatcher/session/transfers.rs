@@ -79,7 +79,7 @@ fn images(state: &State, row: &Transfer) -> BTreeMap<String, (String, PullPolicy
 }
 
 fn backups_in_store<'a>(state: &'a State, backup: &BackupReference) -> Option<&'a VolumeBackups> {
-    state.backups_of(&backup.volume).filter(|known| known.settings.store.repository == backup.store.repository)
+    state.backups_in(&backup.volume, &backup.store)
 }
 
 /// Returns the life that each volume of a transfer has, will have after an import, or should get back by a restore.
@@ -99,10 +99,7 @@ fn lives<'a>(state: &'a State, row: &'a Transfer) -> impl Iterator<Item = (&'a S
 /// Whether a backup or a restore has recorded the life that [`lives`] returns.
 fn is_life_recorded(state: &State, row: &Transfer) -> bool {
     let known = match &row.work {
-        TransferWork::Backup(settings) => {
-            let is_of_store = |known: &&VolumeBackups| known.settings.store.repository == settings.store.repository;
-            state.backups_of(&row.volumes[0]).filter(is_of_store)
-        }
+        TransferWork::Backup(settings) => state.backups_in(&row.volumes[0], &settings.store),
         TransferWork::Restore { backup, .. } | TransferWork::Load { backup, .. } => backups_in_store(state, backup),
         TransferWork::Move { .. } | TransferWork::Import { .. } => None,
     };
@@ -119,16 +116,9 @@ fn may_create(state: &State, row: &Transfer, store: &BackupStore) -> bool {
     })
 }
 
-/// Returns the backups of a volume that have begun after a time, and failed before their data was saved.
-fn failed_backups<'a>(state: &'a State, volume: &'a String, since_ms: u64) -> impl Iterator<Item = &'a Transfer> {
-    state.transfers().filter(move |row| {
-        let is_own = matches!(row.work, TransferWork::Backup(_)) && row.volumes.contains(volume);
-        is_own && row.phase == TransferPhase::Failed && since_ms > 0 && row.started_at_ms > since_ms
-    })
-}
-
 fn restore_order(state: &State, backup: &BackupReference, environment: Vec<String>) -> v1::RestoreOrder {
-    let last = backups_in_store(state, backup).and_then(|known| known.last.as_ref());
+    let known = backups_in_store(state, backup);
+    let last = known.and_then(|known| known.last.as_ref());
     let last_at_ms = last.map_or(0, |last| last.at_ms);
     v1::RestoreOrder {
         environment,
@@ -142,7 +132,7 @@ fn restore_order(state: &State, backup: &BackupReference, environment: Vec<Strin
             .and_then(|copy| copy.life)
             .map(|life| life.to_string())
             .unwrap_or_default(),
-        failed_transfers: failed_backups(state, &backup.volume, last_at_ms).map(|row| row.id.to_string()).collect(),
+        failed_transfers: known.iter().flat_map(|known| &known.incomplete).map(ToString::to_string).collect(),
     }
 }
 

@@ -1,0 +1,86 @@
+"""Of several copies of a volume, tasks get the one that was used last, also if the managers have lost that knowledge."""
+
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from support.cluster import WORKERS, Cluster
+from support.programs import expect, run
+from support.projects import project_cluster
+from support.waiting import wait_until
+
+pytestmark = pytest.mark.docker
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(programs: Path) -> Iterator[Cluster]:
+    with project_cluster(programs) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def cluster(shared_cluster: Cluster) -> Cluster:
+    """The shared cluster, with a service `db` on a volume `data`."""
+    shared_cluster.reset().create_container_service("db", ":", "--mount", "data:/data")
+    (shared_cluster.files("data") / "db").write_text("old")
+    return shared_cluster
+
+
+def move_and_write(cluster: Cluster) -> str:
+    """Returns the target."""
+    target = next(worker for worker in WORKERS if worker != cluster.node_of("data"))
+    cluster.goatctl("volume", "move", "data", "--to", target, "--monitor", "0")
+    (cluster.files("data") / "db").write_text("new")
+    return target
+
+
+def recover(cluster: Cluster, snapshot: Path) -> None:
+    cluster.testcluster("kill", "m1")
+    shutil.rmtree(cluster.directory / "m1")
+    place = ["--data-dir", cluster.directory / "m1", "--name", "m1", "--advertise", cluster.environment["GOAT_ADDR"]]
+    run(cluster.programs / "goat-manager", "init", "--from-snapshot", snapshot, *place)
+    cluster.testcluster("start", "m1")
+    wait_until("the recovery has ended", lambda: "restored from a snapshot" not in cluster.goatctl("status"))
+
+
+def rows(cluster: Cluster) -> str:
+    cluster.goatctl("service", "scale", "db", 1, "--monitor", "0")
+    return cluster.goatctl("exec", "db.1", "cat", "/data/db")
+
+
+def has_copy(cluster: Cluster, worker: str) -> bool:
+    return any(row["node"] == worker for row in cluster.read("volume", "ls"))
+
+
+def test_recovered_managers_find_a_move_of_a_service_that_they_do_not_know(cluster: Cluster, directory: Path) -> None:
+    cluster.goatctl("operator", "snapshot", "save", directory / "snapshot")
+    cluster.remove_services()
+    cluster.create_container_service("renamed", ":", "--mount", "data:/data")
+    move_and_write(cluster)
+    recover(cluster, directory / "snapshot")
+    assert rows(cluster) == "new"
+
+
+def test_a_newer_copy_that_was_away_during_the_recovery_is_named(cluster: Cluster, directory: Path) -> None:
+    cluster.goatctl("operator", "snapshot", "save", directory / "snapshot")
+    target = move_and_write(cluster)
+    cluster.testcluster("kill", target, "--with-tasks")
+    recover(cluster, directory / "snapshot")
+    assert rows(cluster) == "old"
+    cluster.repair()
+    wait_until("the node has reported its copy", lambda: has_copy(cluster, target))
+    expect(cluster.goatctl("status"), f"{target} has an unused copy of data")
+
+
+def test_a_copy_that_was_given_up_returns_before_an_older_one(cluster: Cluster) -> None:
+    target = move_and_write(cluster)
+    cluster.remove_services()
+    cluster.testcluster("kill", target)
+    cluster.goatctl("volume", "rm", "data", "--node", target, "--forget")
+    cluster.repair()
+    wait_until("the node has reported its copy", lambda: has_copy(cluster, target))
+    # The scheduler would now prefer the node with the older copy.
+    cluster.create_container_service("load", ":", "--cpu", "0.5", "--constraint", f"node.name=={target}")
+    cluster.create_container_service("db", ":", "--mount", "data:/data")
+    assert rows(cluster) == "new"
