@@ -10,6 +10,7 @@
 mod backup;
 mod commands;
 mod error;
+mod file_search;
 mod image_volumes;
 mod import;
 mod job;

@@ -88,7 +88,7 @@ def test_no_transfer_drops_files_in_a_volume_that_only_the_image_declares(cluste
     wait_until("the node has reported the image", lambda: "/data/rows" in cluster.attempt("service", "scale", "db", "1").stderr)
     cluster.goatctl("exec", "db.1", "touch", "/tmp/scratch")
     cluster.goatctl(*backup(directory, "--stop"))
-    cluster.goatctl("exec", "db.1", "touch", "/data/rows/row")
+    cluster.goatctl("exec", "db.1", "--", "touch", "-d", "2001-01-01", "/data/rows/row")
     for words in (backup(directory, "--stop"), backup(directory, "--pause"), ["volume", "move", "data"]):
         expect(cluster.refusal(*words), 'keeps files in "/data/rows"')
     expect(cluster.refusal("volume", "restore", "data", "--force"), 'keeps files in "/data/rows"')

@@ -161,3 +161,22 @@ def test_the_first_backup_of_a_volume_does_not_replace_a_store_that_is_missing(c
     cluster.goatctl("volume", "restore", "data", "--as", "other", "--to", cluster.node_of("data"), "--store", directory / "unmounted")
     cluster.refusal("volume", "backup", "other", "--stop", "--store", f"{directory}/store/", "--password-secret", "password")
     assert not (directory / "store/config").exists()
+
+
+def test_no_backup_succeeds_in_a_store_that_has_lost_its_data(cluster: Cluster, directory: Path) -> None:
+    rows = os.urandom(100_000).hex()
+    save(cluster, directory, rows)
+    max((directory / "store/data").glob("*/*"), key=lambda pack: pack.stat().st_size).unlink()
+    expect(cluster.refusal("volume", "backup", "data"), "the store has lost a file", "rebuild-index")
+    restic(directory / "store", "rebuild-index")
+    cluster.goatctl("volume", "backup", "data")
+    assert restored(cluster) == rows
+
+
+def test_a_path_that_no_restore_could_create_is_not_saved(cluster: Cluster, directory: Path) -> None:
+    longest = "/".join(["d" * 199] * 19) + "d"
+    cluster.goatctl("exec", "db.1", "--", "mkdir", "-p", f"/data/{longest}")
+    save(cluster, directory, "rows")
+    assert restored(cluster) == "rows"
+    cluster.goatctl("exec", "db.1", "touch", f"/data/{longest}/{'f' * 200}")
+    expect(cluster.refusal("volume", "backup", "data"), "a path of more than 3800 bytes")

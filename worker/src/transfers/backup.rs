@@ -17,11 +17,13 @@ use super::restic::process::{Process, is_locked};
 use super::restic::snapshot::{Origin, catalogue};
 use super::restic::{BackupStatus, Restic};
 use super::spool::Spool;
-use super::{image_volumes, pauses, retention};
+use super::{file_search, image_volumes, pauses, retention};
 
 /// Time without progress after which a backup is given up: while tasks are stopped or paused, and during a dump.
 const HOLD_STALL: Duration = Duration::from_secs(120);
 const DUMP_STALL: Duration = Duration::from_secs(3_600);
+/// Maximum length of a path in a volume. With the directory of a restore before it, it stays below the 4,096 bytes of Linux.
+const MAX_PATH_BYTES: usize = 3_800;
 
 pub(super) async fn run(
     job: &Job<'_>,
@@ -49,13 +51,7 @@ pub(super) async fn run(
     let result = match (phase, settings.method) {
         (TransferPhase::Preparing, method) => {
             if !matches!(method, BackupMethod::Dump { .. }) {
-                let (_, dir) = job.machine.volume(name).await?;
-                if dir.is_symlink() {
-                    return Err(Error::permanent(format!(
-                        "{} is a link, and restic would save only that; mount its target there instead, or use --dump",
-                        dir.display()
-                    )));
-                }
+                check_is_restorable(job, name).await?;
                 job.machine.check_no_foreign_writer(name).await?;
                 image_volumes::check(job.machine, order, name).await?;
             }
@@ -67,6 +63,7 @@ pub(super) async fn run(
             if !origin.is_confirmed && !order.is_life_recorded {
                 earlier.check_life(name, origin.life).map_err(Error::permanent)?;
             }
+            check_store(job, &restic).await?;
             if method == BackupMethod::Stop {
                 job.machine.pin(name, job.id).await;
             }
@@ -98,6 +95,42 @@ pub(super) async fn run(
         restic.unlock().await?;
     }
     result
+}
+
+/// Refuses files that restic would save without an error, and that no restore would bring back.
+async fn check_is_restorable(job: &Job<'_>, name: &str) -> Result<(), Error> {
+    let (_, dir) = job.machine.volume(name).await?;
+    if dir.is_symlink() {
+        return Err(Error::permanent(format!(
+            "{} is a link, and restic would save only that; mount its target there instead, or use --dump",
+            dir.display()
+        )));
+    }
+    let most_bytes = dir.as_os_str().len() + 1 + MAX_PATH_BYTES;
+    let find = move || Ok(file_search::find(&dir, |entry| Ok(entry.path().as_os_str().len() > most_bytes))?);
+    match blocking(find).await? {
+        Some(path) => Err(Error::permanent(format!(
+            "{name} has a path of more than {MAX_PATH_BYTES} bytes, which restic could not restore; shorten or delete {:.80}...",
+            path.to_string_lossy().escape_debug().to_string()
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Refuses a store that has lost data which the new backup may refer to.
+async fn check_store(job: &Job<'_>, restic: &Restic<'_>) -> Result<(), Error> {
+    match restic.lost_pack().await {
+        Ok(None) => {}
+        Ok(Some(report)) => {
+            return Err(Error::permanent(format!(
+                "the store has lost a file ({report}), so a new backup could not be restored; run `restic -r STORE rebuild-index`, \
+                 and repeat the backup; `restic check` names the damaged ones"
+            )));
+        }
+        // A backup in a store that is too large for the check is better than none.
+        Err(error) => job.warn(&format!("the store could not be checked for lost files: {}", error.text)),
+    }
+    Ok(())
 }
 
 /// A write to a mapped page that is dirty already changes no time of its file, so that restic would not read the file again.

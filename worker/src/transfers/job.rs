@@ -199,6 +199,16 @@ impl<'a> Job<'a> {
         });
     }
 
+    /// Adds a warning, unless an earlier attempt has added it.
+    pub fn warn(&self, text: &str) {
+        self.set_progress(|progress| {
+            if !progress.warning.contains(text) {
+                let separator = if progress.warning.is_empty() { "" } else { "; " };
+                progress.warning = truncated(format!("{}{separator}{text}", progress.warning), MAX_TRANSFER_TEXT_BYTES);
+            }
+        });
+    }
+
     pub fn note(&self, text: impl Into<String>) {
         self.set_progress(|progress| progress.note = truncated(text.into(), MAX_TRANSFER_TEXT_BYTES));
     }

@@ -212,6 +212,15 @@ impl<'a> Restic<'a> {
         self.run(&[&arguments[..], holes].concat(), LONG_TIMEOUT).await.map(drop)
     }
 
+    /// Returns restic's report of a file that the store has lost. A backup relies on the index, and does not store that data again.
+    pub async fn lost_pack(&self) -> Result<Option<String>, Error> {
+        let check = async || {
+            self.start(&["--no-lock", "check", "--with-cache"], Path::new("/"))?.follow_check(LIST_TIMEOUT).await
+        };
+        // Without a lock, a file that another program has just pruned seems to be lost once.
+        if check().await?.is_none() { Ok(None) } else { check().await }
+    }
+
     /// Deletes a backup that must not be restored.
     pub async fn forget(&self, snapshot: &str) -> Result<(), Error> {
         self.run_locking(&["forget", snapshot], LIST_TIMEOUT).await.map(drop)

@@ -57,7 +57,7 @@ pub(super) async fn run(
             backup.check_life(wanted).map_err(Error::permanent)?;
         }
         if let Some(text) = catalogue.remark_on(&backup, wanted) {
-            job.set_progress(|progress| progress.warning = text);
+            job.warn(&text);
         }
         job.note(format!("downloading the backup {:.8}", backup.id));
         download(job, &restic, &backup, &staged.dir).await?;
@@ -86,7 +86,7 @@ fn leave_out_failed(job: &Job<'_>, restore: &RestoreOrder, snapshots: &mut Vec<S
     if let Some(newest) = snapshots.extract_if(.., has_failed).last() {
         let text =
             format!("a newer backup has failed and may lack files, so only `--backup {:.8}` restores it", newest.id);
-        job.set_progress(|progress| progress.warning = text);
+        job.warn(&text);
     }
 }
 

@@ -76,5 +76,5 @@ async fn record_size(job: &Job<'_>, restic: &Restic<'_>, snapshots: &[Snapshot])
 
 /// Leaves the old backups to the next one. A wait would hold up all other backups of the store.
 fn postpone(job: &Job<'_>, reason: &str) {
-    job.set_progress(|progress| progress.warning = format!("old backups stay until the next one, since {reason}"));
+    job.warn(&format!("old backups stay until the next one, since {reason}"));
 }

@@ -32,6 +32,8 @@ pub(in crate::transfers) struct Process {
     environment: Vec<String>,
     takes_lock: bool,
     errors: ErrorOutput,
+    /// The first line of `restic check` about a file that the store lacks, or has only in part.
+    lost_pack: Option<String>,
     abandoned: mpsc::Sender<Abandoned>,
 }
 
@@ -61,6 +63,11 @@ pub(in crate::transfers) fn is_locked(error: &Error) -> bool {
     error.text.contains(LOCKED)
 }
 
+fn lost_pack_in(errors: &str) -> Option<String> {
+    let is_loss = |line: &&str| line.contains(": does not exist") || line.contains(": unexpected file size");
+    errors.lines().filter(|line| line.starts_with("pack ")).find(is_loss).map(str::to_owned)
+}
+
 impl Process {
     pub(super) fn new(
         child: Child,
@@ -73,6 +80,7 @@ impl Process {
             environment: environment.to_vec(),
             takes_lock,
             errors: ErrorOutput::default(),
+            lost_pack: None,
             abandoned,
         }
     }
@@ -113,7 +121,10 @@ impl Process {
                 },
                 bytes = stderr.read(&mut buffer), if is_open[1] => {
                     let bytes = bytes?;
-                    self.errors.add(&buffer[..bytes]);
+                    for line in buffer[..bytes].split_inclusive(|byte| *byte == b'\n') {
+                        self.errors.add(line);
+                        self.lost_pack = self.lost_pack.take().or_else(|| lost_pack_in(&self.errors.tail()));
+                    }
                     is_open[1] = bytes > 0;
                 }
                 () = sleep_until(deadline) => {
@@ -124,6 +135,24 @@ impl Process {
         }
         let status = child.wait().await?;
         if status.success() { Ok(()) } else { Err(self.error(status.code())) }
+    }
+
+    /// Follows `restic check` until it has compared the store's files with its index, and returns its first report of a lost one.
+    /// The later steps would read the directories of all backups.
+    pub async fn follow_check(&mut self, limit: Duration) -> Result<Option<String>, Error> {
+        let id = self.child().id();
+        let mut has_compared = false;
+        let read = |line: &str| {
+            if let Some(id) = id.filter(|_| line.starts_with("check snapshots")) {
+                has_compared = true;
+                let _ = kill(Pid::from_raw(id as i32), Signal::SIGKILL);
+            }
+            true
+        };
+        match self.follow(limit, read).await {
+            Err(error) if !has_compared => Err(error),
+            _ => Ok(self.lost_pack.take()),
+        }
     }
 
     fn error(&self, code: Option<i32>) -> Error {
@@ -139,6 +168,8 @@ impl Process {
             _ if text.contains("already locked") => Error::passing(format!(
                 "{LOCKED} {store}; if none is using it, the lock ends after 30 min, or with `restic unlock --remove-all`"
             )),
+            // After a repair of the index, restic 0.14 stores the lost data again, and still fails.
+            _ if text.contains("storing the file again") => Error::passing(format!("the store {store}: {text}")),
             None => Error::passing("restic was killed"),
             _ => Error::permanent(format!("the store {store}: {text}")),
         }

@@ -1,0 +1,30 @@
+//! Searches a directory that a task is writing. Links are not followed.
+
+use std::fs::DirEntry;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+/// Returns the path, below `root`, of an entry that is wanted.
+pub(super) fn find(root: &Path, is_wanted: impl Fn(&DirEntry) -> io::Result<bool>) -> io::Result<Option<PathBuf>> {
+    let mut unread = vec![root.to_owned()];
+    while let Some(dir) = unread.pop() {
+        for entry in unless_deleted(dir.read_dir())?.into_iter().flatten() {
+            let Some(entry) = unless_deleted(entry)? else { break };
+            if unless_deleted(is_wanted(&entry))? == Some(true) {
+                return Ok(entry.path().strip_prefix(root).ok().map(Path::to_owned));
+            }
+            if unless_deleted(entry.file_type())?.is_some_and(|kind| kind.is_dir()) {
+                unread.push(entry.path());
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// The task may delete what is being read. Any other error must not pass for an absence of files.
+fn unless_deleted<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        result => result.map(Some),
+    }
+}
