@@ -11,6 +11,7 @@ mod check;
 mod data;
 mod default_network;
 mod findings;
+mod image_volumes;
 mod mounts;
 mod project;
 mod renames;
@@ -69,10 +70,12 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     }
     let specs: Vec<_> = planned.iter().filter_map(|service| service.change.as_ref()?.spec.as_deref()).collect();
     let networks: Vec<_> = network::missing(context, &stack.networks).await?.into_iter().cloned().collect();
-    let volumes = data::find(context, &stack, &specs).await?;
+    let mut findings = Findings::default();
+    let volumes = data::find(context, &stack, &specs, &mut findings).await?;
     let backups = backups::BackupChanges::plan(context, &stack, &files).await?;
     let preview = check::check(&context.client, &planned, &networks, &files, args.dry_run).await?;
-    check_data(context, &stack, &planned, &current, &volumes).await?.report(args.force)?;
+    check_data(context, &stack, &planned, &current, &volumes, &mut findings).await?;
+    findings.report(args.force)?;
     let sent = sent_files::SentFiles::plan(&context.client, &stack, args.dry_run).await?;
     let additions = Additions { networks, files, volumes, backups, sent, preview };
     let (is_quiet, mut applied) = (args.wait.wait.quiet, BTreeSet::new());
@@ -104,20 +107,21 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     Err(Failure::failed("the services are being changed continuously by other clients").with_hint(hint))
 }
 
-/// Returns the risks of a plan to data: mounts that get other data, and data that gets a second writer.
+/// Adds the risks of a plan to data: mounts that get other data, and data that gets a second writer.
 async fn check_data(
     context: &CommandContext,
     stack: &Stack,
     planned: &[PlannedService],
     current: &[CurrentService],
     found: &[data::Found],
-) -> Result<Findings, Failure> {
+    findings: &mut Findings,
+) -> Result<(), Failure> {
     let mut known = KnownData::read(&context.client).await?;
     known.0.extend(found.iter().map(|volume| volume.name.clone()));
-    let mut findings = Findings::default();
-    mounts::Comparison { stack, planned, current, known: &known }.check(&mut findings);
-    writers::check_other_services(context, stack, planned, current, &mut findings).await?;
-    Ok(findings)
+    let comparison = mounts::Comparison { stack, planned, current, known: &known };
+    comparison.check(findings);
+    image_volumes::check(&context.client, &comparison, findings).await?;
+    writers::check_other_services(context, stack, planned, current, findings).await
 }
 
 async fn add(context: &CommandContext, stack: &Stack, additions: &Additions) -> Result<(), Failure> {

@@ -1,11 +1,13 @@
 """Changes that would give a mount other data, or data a second writer, and drains that would stop a service for its data."""
 
 import itertools
+import json
 import os
 import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from urllib.parse import quote
 
 import pytest
 from support.cluster import WORKERS, Cluster
@@ -289,3 +291,46 @@ def test_a_drain_in_a_script_warns_and_goes_on(cluster: Cluster) -> None:
     assert drained.returncode == 0
     expect(drained.stderr, "the drain stops tasks of pg", f"goatctl node drain {home} --move-volumes")
     assert not cluster.running("pg")
+
+
+def test_the_volume_of_an_image_gets_a_name_without_losing_its_data(cluster: Cluster, project: Project, directory: Path) -> None:
+    for worker in WORKERS:
+        query = f"fromSrc=-&repo=declaring&changes={quote('VOLUME /data')}"
+        cluster.docker(worker, f"/images/create?{query}", "-X", "POST", "-T", cluster.root / "image.tar")
+    project.write({"db": service(image="declaring")})
+    project.apply()
+    name = f"{project.name}-db"
+    wait_until("the node has reported the image", lambda: "/data" in cluster.attempt("service", "scale", name, "1").stderr)
+    project.inside("db", "echo row >/data/db")
+    project.write({"db": service(image="declaring", environment={"CHANGED": "1"})})
+    expect(project.apply("--dry-run"), 'starts without the data in "/data"')
+    project.write({"db": service("data:/data", image="declaring")}, volumes={"data": {}})
+    expect(project.refusal(), f"goatctl cp {name}.1:/data ./saved", f"goatctl volume import {project.name}_data ./saved")
+    cluster.goatctl("cp", f"{name}.1:/data", directory / "saved")
+    cluster.goatctl("volume", "import", f"{project.name}_data", directory / "saved", "--owner", "0:0")
+    project.apply()
+    assert project.inside("db", "cat /data/db") == "row"
+
+
+def test_of_several_external_volumes_a_constraint_chooses_one(cluster: Cluster, project: Project) -> None:
+    for worker in ("w2", "w3"):
+        cluster.docker(worker, "/volumes/create", "--json", json.dumps({"Name": "twice"}))
+        (cluster.files("twice", worker) / "db").write_text(worker)
+    db = service("twice:/data")
+    project.write({"db": db}, volumes={"twice": {"external": True}})
+    expect(project.refusal(), "a volume twice exists on", "would start empty")
+    db["deploy"]["placement"] = {"constraints": ["node.hostname != w2"]}
+    project.write({"db": db}, volumes={"twice": {"external": True}})
+    project.apply()
+    assert project.inside("db", "cat /data/db") == "w3"
+
+
+def test_a_global_service_does_not_create_its_external_volume(project: Project) -> None:
+    project.write({"db": service("mistyped:/data", deploy={"mode": "global"})}, volumes={"mistyped": {"external": True}})
+    expect(project.refusal(), "the external volume mistyped exists on no node")
+
+
+def test_allowing_empty_volumes_names_the_other_data_of_the_service(cluster: Cluster) -> None:
+    cluster.create_container_service("db", ":", "--mount", "rows:/data", "--mount", "cache:/cache", *AT_ONCE)
+    warned = cluster.attempt("service", "update", "db", "--allow-empty-volumes", "--monitor", "0")
+    expect(warned.stderr, "allows empty volumes for all its mounts")

@@ -5,17 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, stream};
 use goat_core::codec::LIVES_FORMAT;
-use goat_core::model::node::FORMAT_LABEL;
+use goat_core::model::node::{FORMAT_LABEL, attribute};
+use goat_core::model::text::list;
 use goat_core::model::{ServiceSpec, volume as mounts};
 use goat_proto::v1::{FindVolumesRequest, Node, RecordVolumeRequest, Volume};
 use tokio::time::timeout;
 
+use super::findings::Findings;
 use crate::client::{Client, NodeOperationsClient, StacksClient, new_request_id};
 use crate::cmd::clients::identify;
 use crate::cmd::node::has_docker;
 use crate::command_context::CommandContext;
 use crate::compose::{Rules, Stack};
-use crate::exit::{Failure, print_stderr};
+use crate::exit::Failure;
 
 /// Nodes that are asked at the same time.
 const PARALLEL_NODES: usize = 8;
@@ -27,16 +29,24 @@ pub struct Found {
 }
 
 /// Fails if an external volume is missing, or if a service would wait for volumes of two nodes. `specs` are the changed ones.
-pub async fn find(context: &CommandContext, stack: &Stack, specs: &[&ServiceSpec]) -> Result<Vec<Found>, Failure> {
+pub async fn find(
+    context: &CommandContext,
+    stack: &Stack,
+    specs: &[&ServiceSpec],
+    findings: &mut Findings,
+) -> Result<Vec<Found>, Failure> {
     let names_of = |spec| mounts::binding_mounts(spec).map(|mount| &mount.source).filter(|name| !name.contains("{{"));
     let mut unknown: BTreeSet<&String> = specs.iter().copied().flat_map(names_of).collect();
+    let local = specs.iter().flat_map(|spec| mounts::local_mounts(spec)).map(|mount| &mount.source);
+    unknown.extend(local.filter(|name| stack.external_volumes.contains(*name) && !name.contains("{{")));
     if unknown.is_empty() || stack.rules == Rules::First {
         return Ok(Vec::new());
     }
     let mut recorded = context.client.list_volumes().await?;
     recorded.retain(|volume| !volume.is_spare);
     unknown.retain(|name| recorded.iter().all(|volume| volume.name != **name));
-    let found = if unknown.is_empty() { Vec::new() } else { search(&context.client, stack, &unknown).await? };
+    let found =
+        if unknown.is_empty() { Vec::new() } else { search(&context.client, stack, &unknown, findings).await? };
     recorded.extend(found.iter().map(|it| Volume {
         name: it.name.clone(),
         node: it.node.name.clone(),
@@ -61,40 +71,102 @@ pub async fn find(context: &CommandContext, stack: &Stack, specs: &[&ServiceSpec
     Ok(found)
 }
 
-async fn search(client: &Client, stack: &Stack, names: &BTreeSet<&String>) -> Result<Vec<Found>, Failure> {
+async fn search(
+    client: &Client,
+    stack: &Stack,
+    names: &BTreeSet<&String>,
+    findings: &mut Findings,
+) -> Result<Vec<Found>, Failure> {
     let mut nodes = client.list_nodes(None).await?.nodes;
     nodes.retain(has_docker);
     let answers: Vec<_> =
         stream::iter(&nodes).map(|node| ask(client, node, names)).buffered(PARALLEL_NODES).collect().await;
-    let silent: Vec<&str> =
-        nodes.iter().zip(&answers).filter(|(_, answer)| answer.is_none()).map(|(node, _)| &*node.name).collect();
     let mut found = Vec::new();
     for name in names {
-        let has_it =
-            |(_, answer): &(&Node, &Option<Vec<String>>)| answer.iter().flatten().any(|volume| volume == *name);
-        match &nodes.iter().zip(&answers).filter(has_it).map(|(node, _)| node).collect::<Vec<_>>()[..] {
-            [] if stack.external_volumes.contains(*name) => {
-                let unknown =
-                    if silent.is_empty() { String::new() } else { format!(" (no answer from {})", silent.join(", ")) };
-                let message = format!("the external volume {name} exists on no node{unknown}");
-                return Err(Failure::failed(message)
-                    .with_hint(format!("run `docker volume create {name}` on one, or remove `external`")));
-            }
-            [node] => found.push(Found { name: (*name).clone(), node: (*node).clone() }),
-            [] if silent.is_empty() => {}
-            [] => print_stderr(&format!(
-                "warning: the volume {name} starts empty; {} did not answer, and may have one with data",
-                silent.join(", ")
-            )),
-            several => {
-                let places = several.iter().map(|node| &*node.name).collect::<Vec<_>>().join(", ");
-                print_stderr(&format!(
-                    "warning: a volume {name} exists on {places}; choose one of them with a constraint"
-                ));
+        let mut places = Places::default();
+        for (node, answer) in nodes.iter().zip(&answers) {
+            match answer {
+                Some(volumes) if volumes.contains(name) => places.with.push(node),
+                Some(_) => places.without.push(node),
+                None => places.silent.push(node),
             }
         }
+        found.extend(
+            places.choose(stack, name, findings)?.map(|node| Found { name: (*name).clone(), node: node.clone() }),
+        );
     }
     Ok(found)
+}
+
+/// The nodes by their answers about one volume.
+#[derive(Default)]
+struct Places<'a> {
+    with: Vec<&'a Node>,
+    without: Vec<&'a Node>,
+    silent: Vec<&'a Node>,
+}
+
+impl<'a> Places<'a> {
+    /// Returns the node whose volume tasks will use, if that is certain.
+    fn choose(&self, stack: &Stack, name: &str, findings: &mut Findings) -> Result<Option<&'a Node>, Failure> {
+        let specs = || stack.services.iter().map(|service| &service.spec);
+        let tied: Vec<_> = specs().filter(|spec| mounts::binding_mounts(spec).any(|it| it.source == name)).collect();
+        if self.with.is_empty() {
+            return self.check_absent(stack, name, !tied.is_empty(), findings).map(|()| None);
+        }
+        // A global service, or one that allows empty volumes, takes that of its node.
+        if tied.is_empty() {
+            let users = || specs().filter(|spec| spec.mounts.iter().any(|mount| mount.source == name));
+            let lacking: Vec<_> =
+                self.without.iter().copied().filter(|node| users().any(|spec| allows(spec, node))).collect();
+            if !lacking.is_empty() {
+                findings.warn(format!(
+                    "the external volume {name} is missing on {}, so a task starts empty there",
+                    node_names(&lacking)
+                ));
+            }
+            return Ok(None);
+        }
+        let is_allowed = |node: &&Node| tied.iter().all(|spec| allows(spec, node));
+        let allowed: Vec<&Node> = self.with.iter().copied().filter(is_allowed).collect();
+        if let ([node], _) | (_, [node]) = (&self.with[..], &allowed[..]) {
+            return Ok(Some(node));
+        }
+        let text = format!("a volume {name} exists on {}", node_names(&self.with));
+        if self.without.iter().any(is_allowed) {
+            let remedy = "choose one of them with `deploy: {placement: {constraints: [node.hostname == NODE]}}`";
+            findings.refuse(format!("{text}, and a task would start empty on another node"), remedy.into());
+        } else {
+            findings.warn(format!("{text}; choose one of them with a constraint"));
+        }
+        Ok(None)
+    }
+
+    fn check_absent(&self, stack: &Stack, name: &str, is_tied: bool, findings: &mut Findings) -> Result<(), Failure> {
+        let silent = node_names(&self.silent);
+        if stack.external_volumes.contains(name) {
+            let unknown = if self.silent.is_empty() { String::new() } else { format!(" (no answer from {silent})") };
+            let message = format!("the external volume {name} exists on no node{unknown}");
+            let remedy = format!("run `docker volume create {name}` on one, or remove `external`");
+            if is_tied {
+                return Err(Failure::failed(message).with_hint(remedy));
+            }
+            findings.refuse(message, remedy);
+        } else if !self.silent.is_empty() {
+            findings
+                .warn(format!("the volume {name} starts empty; {silent} did not answer, and may have one with data"));
+        }
+        Ok(())
+    }
+}
+
+fn node_names(nodes: &[&Node]) -> String {
+    list(nodes.iter().map(|node| &node.name))
+}
+
+fn allows(spec: &ServiceSpec, node: &Node) -> bool {
+    let value = |name: &str| attribute(&node.id, &node.name, |key| node.labels.get(key), name);
+    spec.placement.constraints.iter().all(|constraint| constraint.holds_for(value(&constraint.label).as_deref()))
 }
 
 /// Returns the volumes that a node has; `None` if it does not say so.

@@ -29,8 +29,7 @@ impl Comparison<'_> {
         // The steps of `pre_start` repeat the mounts of their owner, which comes first.
         let mut reported = BTreeSet::new();
         for spec in self.planned.iter().filter_map(PlannedService::new_spec) {
-            let before = current_spec(self.current, &spec.name).or_else(|| self.renamed_from(spec));
-            let Some(before) = before else {
+            let Some(before) = self.spec_before(spec) else {
                 self.warn_about_new_volumes(spec, findings);
                 continue;
             };
@@ -46,6 +45,11 @@ impl Comparison<'_> {
             }
         }
         self.warn_about_missing_sources(findings);
+    }
+
+    /// Returns the present spec of a service, under this name or an earlier one.
+    pub fn spec_before(&self, spec: &ServiceSpec) -> Option<&ServiceSpec> {
+        current_spec(self.current, &spec.name).or_else(|| self.renamed_from(spec))
     }
 
     /// Returns the service that the file no longer contains, and whose program and targets a new service has.
