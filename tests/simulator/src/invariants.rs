@@ -70,6 +70,7 @@ pub(crate) fn on_committed(world: &mut World, entry: &CommittedEntry) {
     backups::observe(world, &changes);
     count_changes(world, action, &outcome, &changes);
     fencing::follow(world, &changes);
+    fencing::follow_restore(world, action, &outcome);
     if !matches!(action, Action::Plan { .. }) {
         world.checker.consecutive_plans = 0;
     }

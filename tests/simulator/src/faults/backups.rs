@@ -3,7 +3,7 @@
 use goat_core::codec::SAFETY_FORMAT;
 use goat_core::model::backup::{BackupMethod, BackupSettings, BackupStore, Retention};
 use goat_core::model::transfer::{BackupReference, TransferChange, TransferWork};
-use goat_core::model::{NodeId, TransferId};
+use goat_core::model::{NodeId, NodeState, TransferId};
 use goat_core::state::State;
 use goat_core::state::command::Action;
 use goat_core::volumes::transfers::{check_restore, untied_service};
@@ -33,6 +33,16 @@ pub enum BackupRequest {
         service: u64,
         worker: usize,
     },
+    /// Like `Save`, for one of the volumes that exist at that moment.
+    SaveAny {
+        choice: usize,
+        stops: bool,
+    },
+    /// Like `Restore`, for one of the volumes that have a backup. Prefers one whose node is lost.
+    RestoreAny {
+        choice: usize,
+        worker: usize,
+    },
 }
 
 fn store() -> BackupStore {
@@ -53,42 +63,49 @@ impl BackupRequest {
         // A volume that each node has for itself is no single piece of data.
         let volumes = state.volumes().after(None).filter(|row| untied_service(state, &row.name).is_none());
         let volumes: Vec<&String> = volumes.map(|row| &row.name).collect();
-        let chosen = |service: u64| {
+        let of_service = |service: u64| {
             let prefix = format!("{}-", ServiceParameters::name(service));
-            volumes.iter().find(|name| name.starts_with(&prefix)).map(|name| vec![(*name).clone()])
+            volumes.iter().find(|name| name.starts_with(&prefix))
         };
         let change = match self {
             Self::CreatePassword => return Some(create_secret(PASSWORD.into())),
-            Self::Save { service, stops, is_confirmed } => {
-                let volumes = chosen(service)?;
-                let settings = BackupSettings {
-                    store: store(),
-                    method: if stops { BackupMethod::Stop } else { BackupMethod::Pause },
-                    schedule: None,
-                    retention: Retention { last: 1, ..Retention::default() },
-                    stack: String::new(),
-                    load_command: Vec::new(),
-                };
-                let node = state.only_copy(&volumes[0]).ok()?.node;
-                let is_confirmed = is_confirmed && state.format() > SAFETY_FORMAT;
-                TransferChange::Start {
-                    id,
-                    volumes,
-                    node,
-                    work: TransferWork::Backup(Box::new(settings)),
-                    is_confirmed,
-                }
-            }
-            Self::Restore { service, worker } => {
-                let volumes = chosen(service)?;
-                let node = state.node(node_of(worker)?)?;
-                check_restore(state, &volumes, node).ok()?;
-                let backup = BackupReference { store: store(), volume: volumes[0].clone(), snapshot: String::new() };
-                TransferChange::start(id, volumes, node.id, TransferWork::Restore { backup, overwrites: true })
+            Self::Save { service, stops, is_confirmed } => save(state, id, of_service(service)?, stops, is_confirmed),
+            Self::SaveAny { choice, stops } => save(state, id, volumes.iter().cycle().nth(choice)?, stops, false),
+            Self::Restore { service, worker } => restore(state, id, of_service(service)?, node_of(worker)?),
+            Self::RestoreAny { choice, worker } => {
+                let saved = || volumes.iter().filter(|name| state.backups_of(name).is_some());
+                let is_lost = |node| state.node(node).is_none_or(|node| node.state != NodeState::Ready);
+                let lost = saved().find(|name| state.volumes().nodes_with(name).any(is_lost));
+                restore(state, id, lost.or_else(|| saved().cycle().nth(choice))?, node_of(worker)?)
             }
         };
-        Some(Action::ChangeTransfers(change))
+        change.map(Action::ChangeTransfers)
     }
+}
+
+fn save(state: &State, id: TransferId, name: &str, stops: bool, is_confirmed: bool) -> Option<TransferChange> {
+    let settings = BackupSettings {
+        store: store(),
+        method: if stops { BackupMethod::Stop } else { BackupMethod::Pause },
+        schedule: None,
+        retention: Retention { last: 1, ..Retention::default() },
+        stack: String::new(),
+        load_command: Vec::new(),
+    };
+    Some(TransferChange::Start {
+        id,
+        volumes: vec![name.into()],
+        node: state.only_copy(name).ok()?.node,
+        work: TransferWork::Backup(Box::new(settings)),
+        is_confirmed: is_confirmed && state.format() > SAFETY_FORMAT,
+    })
+}
+
+fn restore(state: &State, id: TransferId, name: &str, node: NodeId) -> Option<TransferChange> {
+    let volumes = vec![name.to_owned()];
+    check_restore(state, &volumes, state.node(node)?).ok()?;
+    let backup = BackupReference { store: store(), volume: name.into(), snapshot: String::new() };
+    Some(TransferChange::start(id, volumes, node, TransferWork::Restore { backup, overwrites: true }))
 }
 
 pub(super) fn add_backups(parameters: &Parameters, actions: &mut Vec<ScheduledAction>) {
@@ -112,6 +129,17 @@ pub(super) fn add_backups(parameters: &Parameters, actions: &mut Vec<ScheduledAc
             }
             at_ms += STEP_MS;
         }
+    }
+    // Most stories find their service without a volume, or their volume without a backup.
+    let count = if random.once_in(2) { random.below(80) } else { 0 };
+    for _ in 0..count {
+        let choice = random.index(16);
+        let request = if random.once_in(3) {
+            BackupRequest::SaveAny { choice, stops: random.once_in(2) }
+        } else {
+            BackupRequest::RestoreAny { choice, worker: random.index(parameters.workers) }
+        };
+        schedule(actions, random.between(3_000, parameters.heal_at_ms), ask(UserRequest::ChangeBackups(request)));
     }
 }
 

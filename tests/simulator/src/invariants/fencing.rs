@@ -3,12 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use goat_core::codec::SAFETY_FORMAT;
+use goat_core::codec::{LIVES_FORMAT, SAFETY_FORMAT};
+use goat_core::model::transfer::{TransferChange, TransferPhase, TransferWork};
 use goat_core::model::{
-    Availability, Mode, Node, NodeState, OnDisconnect, ServiceId, ServiceSpec, Task, TaskId, TaskState,
+    Availability, Mode, Node, NodeId, NodeState, OnDisconnect, ServiceId, ServiceSpec, Task, TaskId, TaskState,
+    TransferId,
 };
-use goat_core::state::State;
 use goat_core::state::change::ChangeSet;
+use goat_core::state::command::{Action, Outcome};
+use goat_core::state::{State, volumes_of};
 
 use crate::script::FaultModel;
 use crate::worker::Machine;
@@ -21,10 +24,12 @@ pub(super) struct FencingHistory {
     unrivalled: BTreeSet<TaskId>,
     /// Tasks that were assigned while their service allowed two instances.
     may_be_second: BTreeSet<TaskId>,
-    /// Tasks that were given up while their service allowed two instances, or by the removal of their node.
+    /// Tasks that were given up while their service allowed two instances, by the removal of their node, or by [a restore](follow_restore).
     given_up: BTreeSet<TaskId>,
     /// Awaited tasks whose service was removed. Only their own machine still knows of them when a restore brings it back.
     removed: BTreeSet<TaskId>,
+    /// The nodes that did not respond when a user forced a restore.
+    declared_off: BTreeMap<TransferId, Vec<NodeId>>,
     policies: BTreeMap<ServiceId, OnDisconnect>,
 }
 
@@ -65,6 +70,27 @@ pub(super) fn follow(world: &mut World, changes: &ChangeSet) {
     for machine in world.machines.iter().filter(|machine| state.node(machine.id).is_none()) {
         let unleased = machine.local_tasks.iter().filter(|(_, local)| local.on_disconnect != OnDisconnect::Stop);
         history.given_up.extend(unleased.map(|(task, _)| *task));
+    }
+}
+
+/// Records a forced restore of a volume whose node does not respond. With it, a user says that the machine is off. Managers of
+/// format 13 take that for said of any node.
+pub(super) fn follow_restore(world: &mut World, action: &Action, outcome: &Outcome) {
+    let (Action::ChangeTransfers(change), Outcome::Done(_)) = (action, outcome) else { return };
+    let state = &world.checker.committed_state;
+    let history = &mut world.checker.fencing;
+    match change {
+        TransferChange::Start { id, work: TransferWork::Restore { .. }, .. } => {
+            let off = state.nodes().filter(|node| node.state != NodeState::Ready || state.format() < LIVES_FORMAT);
+            history.declared_off.entry(*id).or_insert_with(|| off.map(|node| node.id).collect());
+        }
+        TransferChange::Complete { id, phase: TransferPhase::Copying, .. } => {
+            let (Some(row), Some(off)) = (state.transfer(*id), history.declared_off.get(id)) else { return };
+            let tasks = off.iter().flat_map(|node| state.tasks_of_node(*node)).filter(|task| task.lease.is_awaited);
+            let mounting = tasks.filter(|task| volumes_of(state, task).contains(&row.volumes[0]));
+            history.given_up.extend(mounting.map(|task| task.id));
+        }
+        _ => {}
     }
 }
 
