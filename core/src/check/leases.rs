@@ -76,7 +76,9 @@ pub(super) fn may_still_run(state: &State, rows: &Rows<'_>, service: ServiceId, 
     let Some(last) = placed.max_by_key(|task| task.attempt).filter(|last| last.lease.is_awaited) else { return false };
     let Some(node) = last.node.and_then(|node| rows.nodes.get(&node)) else { return false };
     let volumes = volumes_of(state, last);
+    // An operator gives up a volume by forgetting it, or by restoring it elsewhere.
+    let is_kept = |name: &String| state.volumes().get(name, node.id).is_some_and(|copy| copy.left_at_ms == 0);
     rows.services.get(&service).is_some_and(|row| row.spec.on_disconnect() != OnDisconnect::Keep)
         && !node.has_lost_its_name()
-        && (volumes.is_empty() || volumes.iter().any(|name| state.volumes().get(name, node.id).is_some()))
+        && (volumes.is_empty() || volumes.iter().any(is_kept))
 }
