@@ -80,9 +80,9 @@ pub struct VolumeBackups {
     /// The life that was saved to that store last, or restored from it. See [`VolumeBackups::saved_life`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<LifeId>,
-    /// Whether tasks have gone back to a copy that is older than `last`. It has the same life, and still must displace no backup.
+    /// The paths at which tasks mounted the volume when a dump was made last.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub is_ahead: bool,
+    pub dump_targets: Vec<String>,
     /// When a user has last given up the copy in use; 0 if none has.
     #[serde(default, skip_serializing_if = "is_default")]
     pub given_up_at_ms: u64,
@@ -169,8 +169,8 @@ impl VolumeBackups {
 /// Returns why a volume that has started empty is not saved, and both ways out.
 pub fn empty_start_text(volume: &str) -> String {
     format!(
-        "{volume} does not have the data of its backups, as after an empty start, a failed load or the return to an earlier copy, so \
-         none is made or deleted; bring the data back with `goatctl volume restore {volume} --force`, or keep the new data with \
+        "{volume} does not have the data of its backups, as after an empty start, an import, a failed load or the return to an \
+         earlier copy, so none is made or deleted; bring the data back with `goatctl volume restore {volume} --force`, or keep the new data with \
          `goatctl volume backup {volume} --confirm`"
     )
 }

@@ -129,6 +129,9 @@ pub struct Transfer {
     /// The nodes whose copies a restore or an import sets aside, and that were ready at its start. No user has said that they are off.
     #[serde(default, skip_serializing_if = "is_default")]
     pub live_homes: Vec<NodeId>,
+    /// Whether no copy of the volume was in use at the start.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub creates_volume: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -308,11 +311,16 @@ impl Transfer {
             (
                 TransferPhase::Preparing,
                 TransferWork::Restore { overwrites, .. } | TransferWork::Import { overwrites },
-            ) => !overwrites,
+            ) => !overwrites || self.creates_volume,
             (TransferPhase::Copying, TransferWork::Backup(settings)) if settings.method == BackupMethod::Pause => true,
             (TransferPhase::Stopping | TransferPhase::Copying, work) => work.stops_tasks(),
             _ => false,
         }
+    }
+
+    /// Returns the life that an import or a failed load begins. Nothing shows that their data is that of the backups.
+    pub fn new_life(&self) -> LifeId {
+        LifeId::beginning_with(self.id.bits(), &self.volumes[0])
     }
 
     /// Returns the node that a move copies from.
@@ -336,4 +344,13 @@ impl Transfer {
         let more = if self.volumes.len() > 1 { " and others" } else { "" };
         format!("the {} of {}{more}", self.work.as_str(), self.volumes.first().map_or("", String::as_str))
     }
+}
+
+/// Returns the warnings of a transfer with one more, unless they have it.
+pub fn with_warning(warnings: &str, new: &str) -> String {
+    if warnings.contains(new) {
+        return warnings.to_owned();
+    }
+    let separator = if warnings.is_empty() { "" } else { "; " };
+    super::text::truncated(format!("{warnings}{separator}{new}"), MAX_TRANSFER_TEXT_BYTES)
 }

@@ -62,6 +62,9 @@ pub struct Volume {
     /// `None` if neither an empty start, a restore nor a label has named one. See [`Volume::life`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<LifeId>,
+    /// The life that the node still reports for a copy that has begun another one, since tasks have gone back to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_life: Option<LifeId>,
     /// Whether a restore or an import made this copy a spare one, so that no other copy has its last writes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_diverged: bool,
@@ -123,6 +126,7 @@ impl Volume {
             is_spare: false,
             left_at_ms: 0,
             life: None,
+            former_life: None,
             is_diverged: false,
             is_untied: false,
             last_use: Version(0),

@@ -1,4 +1,4 @@
-//! Warnings about copies of volumes that were set aside with data of their own, for `goatctl status`.
+//! Warnings about copies of volumes that tasks do not use, and whose data may be the only or the newest one, for `goatctl status`.
 
 use crate::model::{NodeState, Volume};
 use crate::state::State;
@@ -6,24 +6,35 @@ use crate::state::State;
 /// Copies that are shown one by one.
 const MAX_WARNINGS: usize = 5;
 
-/// Returns one warning for each such copy that a user can export now.
+/// Returns one warning for each such copy on a node that is ready.
 pub fn copy_warnings(state: &State) -> Vec<String> {
-    let needs_person = |row: &&Volume| {
-        row.is_spare
-            && row.is_diverged
-            && !row.is_untied
-            && state.node(row.node).is_some_and(|node| node.state == NodeState::Ready)
-            && state.volumes().nodes_with(&row.name).next().is_some()
-    };
-    let describe = |Volume { name, node_name, .. }: &Volume| {
-        format!(
-            "{node_name} has an unused copy of {name}, which may have data that the volume lacks; save it with `goatctl volume \
-             export {name} {name}.tar --node {node_name}`, then delete it with `goatctl volume rm {name} --node {node_name}`"
-        )
-    };
-    let mut copies = state.volumes().after(None).filter(needs_person);
-    let mut warnings: Vec<String> = copies.by_ref().take(MAX_WARNINGS).map(describe).collect();
+    let is_ready = |row: &&Volume| state.node(row.node).is_some_and(|node| node.state == NodeState::Ready);
+    let spares = state.volumes().after(None).filter(|row| row.is_spare && !row.is_untied).filter(is_ready);
+    let mut copies = spares.filter_map(|spare| warning(state, spare));
+    let mut warnings: Vec<String> = copies.by_ref().take(MAX_WARNINGS).collect();
     let more = Some(copies.count()).filter(|count| *count > 0);
-    warnings.extend(more.map(|count| format!("{count} more unused copies may have such data: `goatctl volume ls`")));
+    warnings.extend(more.map(|count| format!("{count} more unused copies need attention: `goatctl volume ls`")));
     warnings
+}
+
+fn warning(state: &State, spare: &Volume) -> Option<String> {
+    let Volume { name, node_name: on, .. } = spare;
+    let used = state.only_copy(name).ok()?;
+    if state.node(used.node).is_none_or(|node| node.state == NodeState::Down) {
+        // The warning about a backup compares it with this copy.
+        let has_backup = state.backups_of(name).is_some_and(|row| row.last.is_some());
+        return (!has_backup && state.volumes().latest_spares(name).contains(&spare)).then(|| {
+            format!(
+                "the volume {name} is on the lost node {0}, and has no backup; if that machine is off and will not return, \
+                 `goatctl volume rm {name} --node {0} --forget` gives tasks the earlier copy on {on}",
+                used.node_name
+            )
+        });
+    }
+    spare.is_diverged.then(|| {
+        format!(
+            "{on} has an unused copy of {name}, which may have data that the volume lacks; save it with `goatctl volume \
+             export {name} {name}.tar --node {on}`, then delete it with `goatctl volume rm {name} --node {on}`"
+        )
+    })
 }

@@ -79,7 +79,7 @@ impl Versioned for VolumeBackups {
     fn format(&self) -> u8 {
         let has_results = |last: &CompletedBackup| last.earlier_bytes > 0 || !last.output.is_empty();
         if self.life.is_some()
-            || self.is_ahead
+            || !self.dump_targets.is_empty()
             || self.given_up_at_ms > 0
             || !self.incomplete.is_empty()
             || self.last.as_ref().is_some_and(has_results)
@@ -106,6 +106,7 @@ impl Versioned for Transfer {
         let has_later_field = !self.successors.is_empty()
             || self.is_confirmed
             || self.is_extra
+            || self.creates_volume
             || !self.live_homes.is_empty()
             || self.progress.has_results();
         if has_later_field { LIVES_FORMAT } else { self.work.format() }

@@ -16,6 +16,7 @@ use super::keys::Key;
 use super::{Service, State};
 use crate::codec::{LIVES_FORMAT, SAFETY_FORMAT};
 use crate::model::backup::VolumeBackups;
+use crate::model::id::mix;
 use crate::model::volume::RequiredData;
 use crate::model::{
     Availability, LifeId, Mount, NodeId, NodeState, ServiceSpec, Task, TaskState, Version, Volume, volume,
@@ -266,22 +267,20 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
                 ..Volume::confirmed(name, node.id, node.name.clone(), state.clock_ms())
             },
         };
-        if let Some(spare) = state.volumes.get(&row.name, row.node).filter(|before| before.is_spare).cloned() {
-            record_return(state, rows, &spare);
-        }
+        let row = with_life_after_return(state, task, row);
         put(state, rows, row);
     }
 }
 
-/// Records whether a spare copy that takes the place of the one in use lacks data of the last backup.
-fn record_return(state: &mut State, rows: &mut Vec<RowChange>, spare: &Volume) {
-    if state.format() < LIVES_FORMAT || state.volumes.nodes_with(&spare.name).next().is_some() {
-        return;
+/// Gives a new life to a spare copy that takes the place of the one in use, and lacks data of the last backup. Its own backups
+/// then never displace that one.
+fn with_life_after_return(state: &State, task: &Task, row: Volume) -> Volume {
+    let is_stale = state.volumes.get(&row.name, row.node).is_some_and(|before| state.is_older_than_backup(before));
+    if state.format() < LIVES_FORMAT || !is_stale || state.volumes.nodes_with(&row.name).next().is_some() {
+        return row;
     }
-    let is_ahead = state.is_older_than_backup(spare);
-    if let Some(row) = state.backups_of(&spare.name).filter(|row| row.is_ahead != is_ahead).cloned() {
-        put_backups(state, rows, VolumeBackups { is_ahead, ..row });
-    }
+    let life = Some(LifeId::beginning_with(mix(task.id.bits()), &row.name));
+    Volume { life, former_life: Some(row.former_life.unwrap_or(row.life())), ..row }
 }
 
 /// Deletes the row of a copy for a user. If tasks have used it, the time tells later whether it is older than a backup.

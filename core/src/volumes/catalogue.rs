@@ -1,7 +1,8 @@
 //! Decides about the backups of one volume in a store: whether a new one may be made, which are deleted, and which is restored.
 //!
-//! A *small* backup has less than a quarter of the size of the last *good* one of its life and its kind, files or dump. All others
-//! are good, and so is one that a user has confirmed. Only good backups count for the retention.
+//! A *small* backup has less than a quarter of the size of the last *good* one of its life and its kind, files or dump. Those of the
+//! other kind that follow it count as small, too. All others are good, and so is one that a user has confirmed.
+//! Only good backups count for the retention.
 
 use jiff::civil::Date;
 
@@ -65,18 +66,30 @@ impl Catalogue {
 
     /// Returns the last good backup before a small one; `None` if the backup is good.
     pub fn larger_before(&self, backup: &StoredBackup) -> Option<&StoredBackup> {
-        let mut good: Option<&StoredBackup> = None;
-        for other in self.0.iter().filter(|other| other.life == backup.life && other.is_dump == backup.is_dump) {
-            let is_small = match (other.size_bytes, good.and_then(|good| good.size_bytes)) {
-                (Some(own), Some(earlier)) => !other.is_confirmed && own.saturating_mul(SMALL_PARTS) < earlier,
+        // The last good backup of files, and the last good dump.
+        let mut good: [Option<&StoredBackup>; 2] = [None; 2];
+        // The measure of the last backup, if that is small.
+        let mut larger: Option<&StoredBackup> = None;
+        for other in self.0.iter().filter(|other| other.life == backup.life) {
+            let measure = &mut good[usize::from(other.is_dump)];
+            let has_shrunk = match (other.size_bytes, measure.and_then(|good| good.size_bytes)) {
+                (Some(own), Some(earlier)) => own.saturating_mul(SMALL_PARTS) < earlier,
                 _ => false,
             };
+            larger = if other.is_confirmed {
+                None
+            } else if has_shrunk {
+                *measure
+            } else {
+                // The files of a database do not shrink with its dump, so the other kind ends no doubt.
+                larger.filter(|larger| larger.is_dump != other.is_dump)
+            };
             if other.id == backup.id {
-                return good.filter(|_| is_small);
+                return larger;
             }
             // A backup of unknown size is no measure for later ones.
-            if !is_small && (other.size_bytes.is_some() || other.is_confirmed) {
-                good = Some(other);
+            if larger.is_none() && (other.size_bytes.is_some() || other.is_confirmed) {
+                *measure = Some(other);
             }
         }
         None
@@ -90,6 +103,10 @@ impl Catalogue {
             return Vec::new();
         }
         let own = || self.0.iter().rev().filter(|other| other.life == new.life && other.cluster == new.cluster);
+        // The first backup of its kind could not be compared.
+        if !new.is_confirmed && own().all(|other| other.id == new.id || other.is_dump != new.is_dump) {
+            return Vec::new();
+        }
         let mut rules = Rule::all(retention);
         let mut rules_of_schedule = Rule::all(retention);
         let mut expired = Vec::new();

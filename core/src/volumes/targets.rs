@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use super::transfers::{MoveRequest, binding_names, check_restore, check_target, slots_mounting, volumes_to_move};
 use crate::codec::LIVES_FORMAT;
 use crate::model::transfer::{Transfer, TransferChange, TransferWork};
-use crate::model::{Availability, Node, NodeId, NodeState, TransferId, Volume, text};
+use crate::model::{Availability, Node, NodeId, NodeState, ServiceSpec, TransferId, Volume, text, volume};
 use crate::state::{State, allows_node};
 
 /// Nodes that are tried for a transfer without a target, the best first.
@@ -102,6 +102,16 @@ pub fn plan_replacement(
     to: Option<NodeId>,
     work: TransferWork,
 ) -> Result<TransferChange, String> {
+    // The files would go into a local volume of that name, on a node that has not mounted it yet.
+    let is_on_server = |spec: &ServiceSpec| {
+        spec.mounts.iter().any(|mount| mount.source == name && !volume::local_mounts(spec).any(|local| local == mount))
+    };
+    if let Some(service) = state.services_mounting(&name).find(|service| is_on_server(&service.spec)) {
+        return Err(format!(
+            "{} mounts {name} from a server or with a driver, whose files GOAT does not replace; copy them in with `goatctl cp`",
+            service.spec.name
+        ));
+    }
     let node = to.map_or_else(|| restore_target(state, &name), Ok)?;
     if state.volumes().get(&name, node).is_some() {
         state.check_has_no_store(&name, work.store()).map_err(|refusal| refusal.to_string())?;

@@ -9,12 +9,13 @@ use crate::codec::LIVES_FORMAT;
 use crate::model::backup::{BackupMethod, place_of};
 use crate::model::transfer::{
     MAX_ACTIVE_TRANSFERS, Transfer, TransferChange, TransferKind, TransferPhase, TransferProgress, TransferWork,
+    with_warning,
 };
 use crate::model::validate::transfers::validate_volume_name;
 use crate::model::volume::{self, may_be_named};
 use crate::model::{
-    Availability, Mount, Node, NodeId, NodeState, RestartCondition, ServiceSpec, Task, TaskState, TransferId, Volume,
-    text,
+    Availability, Cause, Mount, Node, NodeId, NodeState, RestartCondition, ServiceSpec, Task, TaskState, TransferId,
+    Volume, text,
 };
 use crate::scheduler::{RecentFailures, Scheduler};
 use crate::state::{Service, State};
@@ -23,6 +24,8 @@ use crate::state::{Service, State};
 pub const NODE_WAIT_MS: u64 = 600_000;
 /// Time for which a transfer waits for a service that runs once, and after which such a task counts as a server.
 pub const ONE_OFF_WAIT_MS: u64 = 3_600_000;
+/// The exit code of a container after SIGKILL.
+const KILLED_CODE: i32 = 137;
 
 /// A user's request to move volumes.
 #[derive(Debug, Clone, Default)]
@@ -376,6 +379,9 @@ pub fn plan_report(state: &State, node: NodeId, report: &TransferReport) -> Opti
     if progress.output.is_empty() {
         progress.output.clone_from(&row.progress.output);
     }
+    if let Some(warning) = unclean_stop(state, row).filter(|_| state.format() >= LIVES_FORMAT) {
+        progress.warning = with_warning(&progress.warning, &warning);
+    }
     match result {
         Some(Err(error)) => Some(TransferChange::Fail { id, phase, error }),
         Some(Ok(())) if blocker(state, row).is_none() => match check_next_phase(state, row) {
@@ -398,8 +404,44 @@ fn check_next_phase(state: &State, row: &Transfer) -> Result<(), String> {
     match row.work {
         TransferWork::Move { .. } => check_target(state, &row.volumes, node),
         TransferWork::Restore { .. } | TransferWork::Import { .. } => check_restore(state, &row.volumes, node),
-        TransferWork::Backup(_) | TransferWork::Load { .. } => command_task(state, row).transpose().map(drop),
+        TransferWork::Backup(_) | TransferWork::Load { .. } => match command_task(state, row) {
+            Some(task) => check_dump_target(state, row, task?),
+            None => Ok(()),
+        },
     }
+}
+
+/// A command knows only its program. If that has got other data in place of the volume, as for a major upgrade, a dump would be filed
+/// under the wrong volume, and a load would replace the wrong one.
+fn check_dump_target(state: &State, row: &Transfer, task: &Task) -> Result<(), String> {
+    let name = &row.volumes[0];
+    let (Some(known), Some(spec)) = (state.backups_of(name), state.spec_of(task)) else { return Ok(()) };
+    let at_targets = || spec.mounts.iter().filter(|mount| known.dump_targets.contains(&mount.target));
+    if row.is_confirmed || at_targets().any(|mount| may_be_named(mount, spec, name)) {
+        return Ok(());
+    }
+    let Some(Mount { source, target, .. }) = at_targets().next() else { return Ok(()) };
+    Err(format!(
+        "{} has {source:?} at {target:?}, where {name} was at its last dump, so the command may reach other data; back up that \
+         volume, or restore into it with --as; if the command does reach {name}, run `goatctl volume backup {name} --confirm`",
+        spec.name
+    ))
+}
+
+/// Returns the warning about a task that a backup has stopped, and that did not end by itself.
+fn unclean_stop(state: &State, row: &Transfer) -> Option<String> {
+    if row.phase != TransferPhase::Finishing || !row.work.stops_tasks() {
+        return None;
+    }
+    slots_mounting(state, &row.volumes).into_iter().find_map(|(task, spec)| {
+        let ended = state.tasks_of_slot(task.service, task.slot).rev().find(|it| it.exit_code.is_some())?;
+        (ended.stop_cause == Some(Cause::Transfer) && ended.exit_code == Some(KILLED_CODE)).then(|| {
+            format!(
+                "{}.{} was killed, so the backup has its files as after a crash; give it a longer --stop-grace",
+                spec.name, task.slot
+            )
+        })
+    })
 }
 
 /// Returns the next change that time alone causes: a scheduled backup, or the end of the wait for a lost node.

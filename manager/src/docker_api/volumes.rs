@@ -81,6 +81,7 @@ mod tests {
             is_spare: false,
             left_at_ms: 0,
             life: None,
+            former_life: None,
             is_diverged: false,
             is_untied: false,
             last_use: Default::default(),

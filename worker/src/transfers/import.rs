@@ -5,7 +5,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-use goat_core::model::LifeId;
 use goat_core::model::transfer::TransferPhase;
 use goat_proto::operations::END_OF_IMPORT;
 use goat_proto::v1::TransferOrder;
@@ -65,10 +64,7 @@ pub(super) async fn run(
         let received = receive(job, name, archive, &staged.dir).await.map_err(|error| error.text);
         let _ = result.send(received.clone());
         received.map_err(Error::permanent)?;
-        // An import without files is an empty start, whose backups must not displace the earlier ones.
-        let is_empty = staged.dir.read_dir()?.next().is_none();
-        let life = if is_empty { Some(LifeId::beginning_with(job.id.bits(), name)) } else { life_of(order, name) };
-        staged.set_complete(name, String::new(), life).await?;
+        staged.set_complete(name, String::new(), life_of(order, name)).await?;
         log_step(job.id, "mark");
     }
     if let Some(life) = staged.mark()?.and_then(|mark| mark.life) {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use goat_core::model::text::truncated;
-use goat_core::model::transfer::{MAX_TRANSFER_TEXT_BYTES, TransferPhase};
+use goat_core::model::transfer::{MAX_TRANSFER_TEXT_BYTES, TransferPhase, with_warning};
 use goat_core::model::{LifeId, PullPolicy, ServiceSpec, TransferId};
 use goat_proto::convert::WireEnum;
 use goat_proto::v1::{TransferOrder, TransferProgress, TransferReport};
@@ -201,12 +201,7 @@ impl<'a> Job<'a> {
 
     /// Adds a warning, unless an earlier attempt has added it.
     pub fn warn(&self, text: &str) {
-        self.set_progress(|progress| {
-            if !progress.warning.contains(text) {
-                let separator = if progress.warning.is_empty() { "" } else { "; " };
-                progress.warning = truncated(format!("{}{separator}{text}", progress.warning), MAX_TRANSFER_TEXT_BYTES);
-            }
-        });
+        self.set_progress(|progress| progress.warning = with_warning(&progress.warning, text));
     }
 
     pub fn note(&self, text: impl Into<String>) {

@@ -1,13 +1,16 @@
 //! The table of [backups](crate::model::backup): their settings, and the result of the last one of each volume.
 
+use std::collections::BTreeSet;
+
 use crate::codec::LIVES_FORMAT;
 use crate::model::backup::{
-    BackupFailure, BackupSettings, BackupStore, CompletedBackup, KEPT_INCOMPLETE_BACKUPS, MAX_BACKUP_SETTINGS,
-    VolumeBackups, empty_start_text, shrunk_text,
+    BackupFailure, BackupMethod, BackupSettings, BackupStore, CompletedBackup, KEPT_INCOMPLETE_BACKUPS,
+    MAX_BACKUP_SETTINGS, VolumeBackups, empty_start_text, shrunk_text,
 };
 use crate::model::notice::NoticeKind;
 use crate::model::transfer::{Transfer, TransferProgress, TransferWork};
 use crate::model::validate::transfers::{validate_backup_settings, validate_volume_name};
+use crate::model::volume::{MAX_PER_SERVICE, may_be_named};
 use crate::model::{FileKind, LifeId, Volume};
 use crate::state::apply::{Apply, ApplyResult};
 use crate::state::command::{Answer, Refusal};
@@ -33,7 +36,7 @@ impl State {
     /// is saved or deleted then.
     pub fn awaits_restore(&self, row: &VolumeBackups) -> bool {
         let (Some(saved), Ok(copy)) = (row.saved_life(), self.only_copy(&row.volume)) else { return false };
-        self.format() >= LIVES_FORMAT && (saved != copy.life() || row.is_ahead)
+        self.format() >= LIVES_FORMAT && saved != copy.life()
     }
 
     /// Whether a spare copy was set aside, or found, before the last backup.
@@ -104,7 +107,7 @@ pub(in crate::state) fn set_backups(
         last: None,
         failure: None,
         life: None,
-        is_ahead: false,
+        dump_targets: Vec::new(),
         given_up_at_ms: before.map_or(0, |before| before.given_up_at_ms),
         incomplete: Vec::new(),
     };
@@ -119,7 +122,7 @@ pub(in crate::state) fn set_backups(
             row.incomplete.clone_from(&before.incomplete);
             row.last = before.last.clone();
             row.life = before.life;
-            row.is_ahead = before.is_ahead;
+            row.dump_targets.clone_from(&before.dump_targets);
             row.failure = before.failure.clone();
         }
     }
@@ -152,11 +155,22 @@ pub(in crate::state) fn record_success(
     }
     if let Some(row) = row_of_store(apply, volume, settings) {
         let life = apply.state.only_copy(volume).ok().and_then(|copy| copy.life);
+        let is_dump = matches!(settings.method, BackupMethod::Dump { .. }) && apply.state.format() >= LIVES_FORMAT;
+        let dump_targets = if is_dump { targets_of(apply.state, volume) } else { row.dump_targets.clone() };
         put(
             apply,
-            VolumeBackups { last: Some(last), failure: None, life, is_ahead: false, incomplete: Vec::new(), ..row },
+            VolumeBackups { last: Some(last), failure: None, life, dump_targets, incomplete: Vec::new(), ..row },
         );
     }
+}
+
+/// Returns the first few paths at which tasks mount a volume.
+fn targets_of(state: &State, name: &str) -> Vec<String> {
+    let names = [name.to_owned()];
+    let specs = state.tasks_mounting(&names).filter_map(|task| state.spec_of(task));
+    let mounts = specs.flat_map(|spec| spec.mounts.iter().filter(|mount| may_be_named(mount, spec, name)));
+    let targets: BTreeSet<&String> = mounts.map(|mount| &mount.target).collect();
+    targets.into_iter().take(MAX_PER_SERVICE).cloned().collect()
 }
 
 /// Records what the worker has learned about a saved backup from the store: its final id, and whether it is far smaller.
@@ -184,7 +198,7 @@ pub(in crate::state) fn record_restore(apply: &mut Apply<'_>, volume: &str, life
     if let Some(row) = apply.state.backups_of(volume).cloned() {
         // A refusal since the empty start has lost its reason.
         let failure = row.failure.clone().filter(|failure| failure.error != empty_start_text(volume));
-        put(apply, VolumeBackups { life: Some(life), is_ahead: false, failure, ..row });
+        put(apply, VolumeBackups { life: Some(life), failure, ..row });
     }
 }
 

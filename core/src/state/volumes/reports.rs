@@ -76,7 +76,7 @@ fn effect_of_volume(state: &State, node: &Node, found: &FoundVolume) -> Option<E
 /// Returns the life of a recorded volume after a report. The node knows best: a task that was taken to start empty may have found
 /// data, and recovered managers may lack an empty start.
 fn life_after(state: &State, row: &Volume, found: &FoundVolume) -> Option<LifeId> {
-    if found.life.is_none() || found.life == row.life {
+    if found.life.is_none() || found.life == row.life || found.life == row.former_life {
         return row.life;
     }
     let has_set_life = |transfer: &Transfer| {
@@ -105,7 +105,7 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
             Some(Effect::TakeOver(former)) => {
                 volumes::delete(apply.state, apply.rows, former.name.clone(), former.node);
                 affects_placement = true;
-                Volume { life: found.life.or(former.life), ..confirmed(former) }
+                Volume { life: life_after(apply.state, &former, found), ..confirmed(former) }
             }
             Some(Effect::Confirm(row)) => Volume { life: life_after(apply.state, &row, found), ..confirmed(row) },
             Some(Effect::Add) => {

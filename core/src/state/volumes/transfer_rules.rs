@@ -169,9 +169,9 @@ impl State {
         let known = self.backups_of(name);
         let has_life = self.volumes.get(name, node).is_some_and(|copy| copy.life() != LifeId::ADOPTED);
         let needs_lives = match work {
-            TransferWork::Backup(settings) => {
-                let of_store = self.backups_in(name, &settings.store);
-                if !is_confirmed && of_store.is_some_and(|row| self.awaits_restore(row)) {
+            TransferWork::Backup(_) => {
+                // A backup to another store would become the one that a restore takes.
+                if !is_confirmed && known.is_some_and(|row| self.awaits_restore(row)) {
                     return refuse(empty_start_text(name));
                 }
                 has_life

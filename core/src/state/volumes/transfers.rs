@@ -103,6 +103,8 @@ fn start(
         is_confirmed,
         is_extra: is_backup_by_hand && has_schedule && apply.state.format() >= LIVES_FORMAT,
         live_homes: live_homes(apply.state, &volumes[0], node, work),
+        creates_volume: apply.state.format() >= LIVES_FORMAT
+            && apply.state.volumes.nodes_with(&volumes[0]).next().is_none(),
     };
     write(apply, row);
     Ok(())
@@ -179,9 +181,8 @@ fn complete_phase(apply: &mut Apply<'_>, row: Transfer) {
         }
         (TransferPhase::Copying, TransferWork::Import { .. }) => {
             let name = &row.volumes[0];
-            let life = row.progress.life.unwrap_or_else(|| apply.state.life_after_import(&row));
             switch_node(apply, name, row.node, true);
-            set_life(apply, name, row.node, life);
+            set_life(apply, name, row.node, row.progress.life.unwrap_or(row.new_life()));
             TransferPhase::Done
         }
         (TransferPhase::Copying, TransferWork::Load { .. }) => {
@@ -212,15 +213,7 @@ fn continue_restored_life(apply: &mut Apply<'_>, row: &Transfer) {
 
 fn set_life(apply: &mut Apply<'_>, name: &str, node: NodeId, life: LifeId) {
     if let Some(copy) = apply.state.volumes.get(name, node).cloned() {
-        volumes::put(apply.state, apply.rows, Volume { life: Some(life), ..copy });
-    }
-}
-
-impl State {
-    /// An import with files continues the life of the volume that it replaces, or begins one.
-    pub fn life_after_import(&self, row: &Transfer) -> LifeId {
-        let name = &row.volumes[0];
-        self.only_copy(name).map_or_else(|_| LifeId::beginning_with(row.id.bits(), name), Volume::life)
+        volumes::put(apply.state, apply.rows, Volume { life: Some(life), former_life: None, ..copy });
     }
 }
 
@@ -269,7 +262,7 @@ fn enter(apply: &mut Apply<'_>, before: Transfer, phase: TransferPhase) {
     // A load that breaks off leaves data that is neither the earlier one nor the backup's, and must displace no backup.
     let was_loading = before.phase == TransferPhase::Copying && before.work.kind() == TransferKind::Load;
     if was_loading && phase == TransferPhase::Failed && apply.state.format() >= LIVES_FORMAT {
-        set_life(apply, &row.volumes[0], row.node, LifeId::beginning_with(row.id.bits(), &row.volumes[0]));
+        set_life(apply, &row.volumes[0], row.node, row.new_life());
     }
     if before.phase == TransferPhase::Copying && phase == TransferPhase::Failed {
         backups::record_incomplete(apply, &row);

@@ -5,7 +5,7 @@ use goat_core::model::backup::BackupMethod;
 use goat_core::model::notice::NoticeKind;
 use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferProgress, TransferWork};
 use goat_core::model::volume::FoundVolume;
-use goat_core::model::{LifeId, NodeId, TransferId};
+use goat_core::model::{LifeId, NodeId, OnDisconnect, ServiceSpec, TASK_LEASES_LABEL, TransferId};
 use goat_core::problems::backups::backup_warnings;
 use goat_core::state::command::Action;
 use goat_core::volumes::transfers::plan_timed;
@@ -241,7 +241,11 @@ fn a_copy_that_returns_is_as_old_as_its_loss() {
 #[test]
 fn a_restore_gives_no_rival_to_a_task_whose_node_is_lost_meanwhile() {
     for (is_lost_first, expected) in [(false, "1 pending -"), (true, "1 running w2")] {
-        let mut leader = with_schedule(BackupMethod::Pause);
+        let mut leader = Leader::of_format(FORMAT, Default::default());
+        leader.register(Registration::current(SOURCE.bits()).labelled(TASK_LEASES_LABEL, "true"));
+        leader.start(1, ServiceSpec { on_disconnect: Some(OnDisconnect::StopIfIsolated), ..mounting("data", 1) });
+        leader.register(Registration::current(TARGET.bits()));
+        let mut leader = scheduled(leader, BackupMethod::Pause);
         if is_lost_first {
             lose(&mut leader, SOURCE);
             leader.done(restore(TARGET, true));
@@ -271,4 +275,18 @@ fn a_backup_that_is_cancelled_while_it_writes_is_remembered_until_the_next_one()
     leader.done(Action::ChangeTransfers(TransferChange::start(SECOND, vec!["data".into()], SOURCE, work)));
     complete_second(&mut leader, &TransferProgress::default());
     assert_eq!(known(&leader).incomplete, []);
+}
+
+#[test]
+fn no_task_creates_a_volume_while_a_forced_restore_downloads_it() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    leader.done(Action::RemoveService { id: DB });
+    leader.run_workers();
+    leader.done(Action::RemoveVolume { name: "data".into(), node: SOURCE });
+    leader.done(restore(TARGET, true));
+    let service = leader.start(2, mounting("data", 1));
+    assert_eq!(leader.picture(service), ["1 pending -"]);
+    advance_to(&mut leader, TransferPhase::Done);
+    leader.run_workers();
+    assert_eq!(leader.picture(service), ["1 running w2"]);
 }

@@ -87,7 +87,7 @@ fn lives<'a>(state: &'a State, row: &'a Transfer) -> impl Iterator<Item = (&'a S
     let present = |name: &str| state.only_copy(name).ok().map(Volume::life);
     let life = move |name: &str| match &row.work {
         TransferWork::Move { .. } | TransferWork::Backup(_) => present(name),
-        TransferWork::Import { .. } => Some(state.life_after_import(row)),
+        TransferWork::Import { .. } => Some(row.new_life()),
         // After an empty start, the backups know better than the volume.
         TransferWork::Restore { backup, .. } | TransferWork::Load { backup, .. } => {
             backups_in_store(state, backup).and_then(|known| known.saved_life()).or_else(|| present(&backup.volume))
