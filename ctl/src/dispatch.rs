@@ -168,7 +168,7 @@ async fn run_volume(context: &CommandContext, command: VolumeCommand) -> Result<
     match command {
         VolumeCommand::Ls => volume::ls(context, None).await,
         VolumeCommand::Inspect { name } => volume::ls(context, Some(&name)).await,
-        VolumeCommand::Rm { name, node, forget } => volume::rm(context, &name, node, forget).await,
+        VolumeCommand::Rm { name, node, forget, force } => volume::rm(context, &name, node, forget, force).await,
         VolumeCommand::Prune { force } => volume::prune(context, force).await,
         VolumeCommand::Move(args) => transfer::move_volumes(context, args).await,
         VolumeCommand::Backup(args) => backup::back_up(context, *args).await,

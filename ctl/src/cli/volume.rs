@@ -33,6 +33,9 @@ pub enum VolumeCommand {
         /// Only delete the record, as for a lost node: tasks that wait for the volume start with an empty one
         #[arg(long)]
         forget: bool,
+        /// Delete an earlier copy although the node with the volume does not respond
+        #[arg(short, long)]
+        force: bool,
     },
     /// List the volumes that no service or earlier revision mounts; with --force, delete them with their data
     Prune {

@@ -5,7 +5,7 @@
 //! | --- | --- | --- |
 //! | a writable volume or path that the cluster has recorded, or a volume on a server | anything else | needs `--force` |
 //! | such data, read-only | a volume that does not exist; sent files in place of a volume | needs `--force` |
-//! | such data | a new volume below it, which hides a part | needs `--force` |
+//! | such data | a new volume, a writable path or a server below it, which hides a part | needs `--force` |
 //! | a volume with a driver or options | its name with others, which Docker ignores where it exists | needs `--force` |
 //! | a writable path or a node's own volume, without a record | anything else | a warning |
 //! | a volume that no task has created, or one that may start empty | anything | nothing |
@@ -117,7 +117,7 @@ fn other_options(old: &Mount, before: &ServiceSpec, after: &ServiceSpec) -> Opti
     })
 }
 
-/// Returns the directories of a mount with data that new, empty volumes will cover.
+/// Returns the directories of a mount with data that new mounts will cover.
 fn hidden_parts(old: &Mount, before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> Vec<MountChange> {
     if old.read_only || !known.has(old, before) {
         return Vec::new();
@@ -138,7 +138,9 @@ fn hidden_parts(old: &Mount, before: &ServiceSpec, after: &ServiceSpec, known: &
             needs_consent: !after.placement.allow_empty_volumes,
         })
     };
-    after.mounts.iter().filter(|inner| known.lacks(inner, after)).filter_map(hidden).collect()
+    // A volume that the cluster knows may have been filled for this. Of a path or a server, it knows nothing.
+    let is_elsewhere = |inner: &Mount| !inner.read_only && !is_local_volume(inner, after) && is_lasting(inner, after);
+    after.mounts.iter().filter(|inner| known.lacks(inner, after) || is_elsewhere(inner)).filter_map(hidden).collect()
 }
 
 /// Fails with the risks unless the user has accepted them, in which case they become warnings.
@@ -194,7 +196,7 @@ fn is_local_volume(mount: &Mount, spec: &ServiceSpec) -> bool {
 }
 
 /// Whether the mount can have data that later tasks expect: it is no cache, memory, socket or path of the system.
-fn is_lasting(mount: &Mount, spec: &ServiceSpec) -> bool {
+pub fn is_lasting(mount: &Mount, spec: &ServiceSpec) -> bool {
     if is_local_volume(mount, spec) {
         return volume::lasting_mounts(spec).any(|lasting| lasting == mount);
     }
@@ -246,6 +248,7 @@ mod tests {
         assert_eq!(changes("data+old:/d", "data:/d"), "the volume data!");
         assert_eq!(changes("data:/d:ro", "dtaa:/d:ro"), "the new volume dtaa!");
         assert_eq!(changes("data:/d", "data:/d up:/d/uploads"), "the new volume up!");
+        assert_eq!(changes("data:/d", "data:/d /disk:/d/up nfs:/d/nas"), "the path /disk!, the volume nfs!");
         assert_eq!(changes("/srv/unseen:/d", ""), "no mount");
     }
 

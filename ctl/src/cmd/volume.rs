@@ -5,6 +5,7 @@ pub mod export;
 pub mod import;
 pub mod restore;
 mod sizes;
+mod steps;
 pub mod transfer;
 
 use goat_core::model::LifeId;
@@ -24,10 +25,27 @@ pub async fn ls(context: &CommandContext, name: Option<&str>) -> Result<(), Fail
     print(context, &if let Some(name) = name { named(volumes, name, None)? } else { volumes }).await
 }
 
-pub async fn rm(context: &CommandContext, name: &str, node: Option<String>, forget: bool) -> Result<(), Failure> {
+pub async fn rm(
+    context: &CommandContext,
+    name: &str,
+    node: Option<String>,
+    forget: bool,
+    force: bool,
+) -> Result<(), Failure> {
     let volumes = context.client.list_volumes().await?;
     let spares = nodes_with_spares(&volumes, name);
+    let absent = volumes.iter().find(|it| it.name == name && !it.is_spare && it.node_state != "ready").cloned();
     match &named(volumes, name, node)?[..] {
+        [copy] if copy.is_spare && !copy.is_older_than_backup && absent.is_some() && !forget && !force => {
+            let home = absent.unwrap_or_default().node;
+            let on = &copy.node;
+            Err(Failure::failed(format!(
+                "the copy on {on} may be the last one of {name}, since {home} does not respond"
+            ))
+            .with_hint(format!(
+                "save it with `goatctl volume export {name} {name}.tar --node {on}`; --force deletes it"
+            )))
+        }
         [volume] => remove(context, volume, forget, &spares).await,
         several => {
             Err(Failure::usage(format!("{} nodes have a volume {name}", several.len()))

@@ -17,7 +17,7 @@ use crate::exit::{Failure, print_stderr};
 use crate::output::{age, format_bytes, local_time, or_dash, rfc3339, time_until};
 use crate::rows::non_empty;
 
-async fn stored(client: &Client, name: &str) -> Result<Option<VolumeBackups>, Failure> {
+pub(super) async fn stored(client: &Client, name: &str) -> Result<Option<VolumeBackups>, Failure> {
     Ok(client.list_backup_settings().await?.volumes.into_iter().find(|row| row.volume == name))
 }
 

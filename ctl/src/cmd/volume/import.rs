@@ -7,17 +7,19 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use goat_core::model::backup::empty_start_text;
 use goat_proto::operations::END_OF_IMPORT;
-use goat_proto::v1::{CancelTransferRequest, ImportVolumeRequest, UploadVolumeRequest};
+use goat_proto::v1::{CancelTransferRequest, ImportVolumeRequest, Transfer, UploadVolumeRequest};
 use tar::{Archive, Builder, EntryType, Header};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::transfer;
+use super::{backup, steps, transfer};
 use crate::cli::VolumeImportArgs;
 use crate::client::{NodeOperationsClient, TransfersClient, UPLOAD_PART_BYTES, new_request_id};
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
+use crate::wait::{TransferWait, WaitOutcome, wait};
 
 /// Parts that are read ahead.
 const QUEUED_PARTS: usize = 16;
@@ -36,8 +38,8 @@ pub async fn import(context: &CommandContext, args: VolumeImportArgs) -> Result<
     let source = Source::open(&args.source, args.owner, args.force)?;
     let request = ImportVolumeRequest {
         request_id: new_request_id(),
-        volume: args.name,
-        node: args.to.unwrap_or_default(),
+        volume: args.name.clone(),
+        node: args.to.clone().unwrap_or_default(),
         force: args.force,
     };
     let started = client.unary(request, TransfersClient::import_volume).await?;
@@ -52,7 +54,7 @@ pub async fn import(context: &CommandContext, args: VolumeImportArgs) -> Result<
     // The reader's pipe breaks when the node gives up, which has a better reason.
     let read = read.or_else(|error| if error.kind() == io::ErrorKind::BrokenPipe { Ok(()) } else { Err(error) });
     let Err(failure) = read.map_err(|error| Failure::failed(error.to_string())).and(uploaded) else {
-        return transfer::finish(context, started, &args.wait).await;
+        return finish(context, started, &args).await;
     };
     // A cancellation is refused if the node has ended the import. Its row then has the reason.
     let cancel = CancelTransferRequest { request_id: new_request_id(), id: started.id.clone() };
@@ -62,6 +64,43 @@ pub async fn import(context: &CommandContext, args: VolumeImportArgs) -> Result<
     Err(failure.with_hint("the import has not replaced any file"))
 }
 
+fn is_empty_dir(path: &Path) -> bool {
+    path.read_dir().is_ok_and(|mut entries| entries.next().is_none())
+}
+
+/// Waits for an import whose files have arrived, and says what follows from it.
+async fn finish(context: &CommandContext, started: Transfer, args: &VolumeImportArgs) -> Result<(), Failure> {
+    let VolumeImportArgs { name, wait: flags, .. } = args;
+    let volumes = context.client.list_volumes().await?;
+    let mut services = steps::services_of(context, name).await?;
+    if let Some(other) = volumes.iter().find(|it| services.is_empty() && it.name.ends_with(&format!("_{name}"))) {
+        print_stderr(&format!(
+            "warning: {name} is not {}: the volume of a stack has the stack in its name",
+            other.name
+        ));
+    }
+    if is_empty_dir(&args.source) && !flags.wait.detach {
+        let mut import = TransferWait(started.clone());
+        if wait(&context.client, &mut import, flags.wait.wait_timeout, u64::MAX, flags.wait.quiet).await?
+            == WaitOutcome::Detached
+        {
+            return Err(Failure::failed("interrupted before the import was complete"));
+        }
+        let repetition = steps::repeat(context, &services).await?;
+        services.clone_from(&repetition.others);
+        let repeated = repetition.wait(context, flags).await;
+        if repeated.map_err(|failure| failure.with_hint(format!("{name} was emptied")))? == WaitOutcome::Detached {
+            return Err(Failure::failed(format!("{name} was emptied; interrupted before its steps were complete")));
+        }
+    }
+    steps::name_completed(context, name, &services).await?;
+    transfer::finish(context, started, flags).await?;
+    if backup::stored(&context.client, name).await?.is_some_and(|row| row.awaits_restore) {
+        print_stderr(&format!("warning: {}", empty_start_text(name)));
+    }
+    Ok(())
+}
+
 fn named(path: &Path) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
@@ -69,7 +108,7 @@ fn named(path: &Path) -> impl Fn(io::Error) -> io::Error {
 impl Source {
     fn open(path: &Path, owner: Option<(u32, u32)>, replaces: bool) -> Result<Self, Failure> {
         // An empty directory only empties a volume. Its owner and its mode would keep the tasks from writing.
-        if replaces && owner.is_none() && path.read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
+        if replaces && owner.is_none() && is_empty_dir(path) {
             return Ok(Self::Archive(Box::new(io::repeat(0).take(END_OF_ARCHIVE_BYTES))));
         }
         if path.is_dir() {

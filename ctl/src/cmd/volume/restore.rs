@@ -1,23 +1,20 @@
 //! `volume restore`. Files replace those of the volume. A dump needs a running task, which may have to start empty first.
 
-use goat_core::model::LifeId;
-use goat_core::service_restore::CurrentService;
+use goat_core::model::transfer::TransferKind;
+use goat_core::model::{LifeId, Mode};
 use goat_core::volumes::catalogue::{Catalogue, StoredBackup, Wanted};
 use goat_proto::convert::DUMP_METHOD;
-use goat_proto::v1::{
-    Backup, BackupSettings, BackupStore, ForgetVolumeRequest, RestoreVolumeRequest, ServiceReply, Volume,
-};
+use goat_proto::v1::{Backup, BackupSettings, BackupStore, ForgetVolumeRequest, RestoreVolumeRequest, Volume};
 
 use super::backup::{read_store, store_of, stored_settings};
+use super::steps;
 use super::transfer::{self, is_lost};
 use crate::cli::{ConvergeFlags, RestoreArgs};
 use crate::client::{Control, TransfersClient, new_request_id};
 use crate::cmd::restore::current_services;
-use crate::cmd::service::wait_until_converged;
-use crate::cmd::update;
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
-use crate::wait::{ChangeKind, CompletionWait, WaitOutcome, wait};
+use crate::wait::WaitOutcome;
 
 /// A part of the error of a load without a task.
 const NO_TASK: &str = "no running task mounts";
@@ -42,6 +39,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
             // The record is the only thing that waits for the machine, so it stays unless there is a dump to load.
             check_dump(&read_store(context, &name, None, store.clone()).await?, lost, &snapshot)?;
             check_empty_start(lost, &volumes, force)?;
+            check_wants_task(context, lost).await?;
             start_empty(context, lost, &wait).await?;
         }
     }
@@ -57,11 +55,16 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         volume: name.clone(),
     };
     let started = context.client.unary(request, TransfersClient::restore_volume).await?;
+    if started.kind == TransferKind::Restore.as_str()
+        && let Some(volume) = started.volumes.first()
+    {
+        steps::name_completed(context, volume, &steps::services_of(context, volume).await?).await?;
+    }
     transfer::finish(context, started, &wait).await.map_err(|failure| match failure.message.contains(NO_TASK) {
         true => failure.with_hint(format!(
             "if damaged files keep the task from starting, save them and start empty: `goatctl service scale SERVICE 0 && \
              goatctl volume export {name} damaged.tar && goatctl volume import {name} \"$(mktemp -d)\" --force && \
-             goatctl service scale SERVICE 1`; then repeat this command"
+             goatctl service scale SERVICE 1`; if the volume is gone, run `goatctl volume rm {name} --forget`; then repeat this command"
         )),
         false => failure,
     })
@@ -100,12 +103,12 @@ fn check_empty_start(lost: &Volume, volumes: &[Volume], force: bool) -> Result<(
         return Err(Failure::failed(format!("{} have earlier copies of {name}, so no task would start empty", several.join(", ")))
             .with_hint(format!(
                 "one may be newer than the dump: save each with `goatctl volume export {name} FILE.tar --node NODE`, delete those \
-                 that you do not want with `goatctl volume rm {name} --node NODE`, and repeat this command"
+                 that you do not want with `goatctl volume rm {name} --node NODE --force`, and repeat this command"
             )));
     }
     if let Some(spare) = volumes.iter().find(|other| other.name == *name && other.is_spare) {
         let on = &spare.node;
-        let removal = format!("`goatctl volume rm {name} --node {on}` (with --forget if that node is lost)");
+        let removal = format!("`goatctl volume rm {name} --node {on} --force` (with --forget if that node is lost)");
         let hint = if spare.is_older_than_backup {
             format!("that copy is older than the last backup: delete it with {removal}, and repeat this command")
         } else {
@@ -130,6 +133,21 @@ fn check_empty_start(lost: &Volume, volumes: &[Volume], force: bool) -> Result<(
     Ok(())
 }
 
+/// Refuses to give up a lost volume whose services would start no task.
+async fn check_wants_task(context: &CommandContext, lost: &Volume) -> Result<(), Failure> {
+    let services = current_services(context).await?;
+    let mounting = || services.iter().map(|it| &it.spec).filter(|spec| lost.services.contains(&spec.name));
+    let is_step = |name: &String| mounting().any(|owner| owner.placement.after.contains(name));
+    let servers: Vec<_> = mounting().filter(|spec| spec.job.is_none() && !is_step(&spec.name)).collect();
+    match servers.first() {
+        Some(first) if servers.iter().all(|spec| spec.mode == Mode::Replicated { replicas: 0 }) => {
+            Err(Failure::failed(format!("{} has 0 replicas, so no task would load the dump", first.name))
+                .with_hint(format!("run `goatctl service scale {} 1 --detach`, and repeat this command", first.name)))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Refuses what the node would refuse after the empty start.
 fn check_dump(backups: &[Backup], lost: &Volume, id: &str) -> Result<(), Failure> {
     let stored = |it: &Backup| StoredBackup {
@@ -150,23 +168,13 @@ fn check_dump(backups: &[Backup], lost: &Volume, id: &str) -> Result<(), Failure
 async fn start_empty(context: &CommandContext, lost: &Volume, flags: &ConvergeFlags) -> Result<(), Failure> {
     let Volume { name, node, node_id, services, .. } = lost.clone();
     print_stderr(&format!("giving up {name} on {node}; {} starts empty, and then loads the dump", services.join(", ")));
-    let Repetition { steps, owners } = repeat_steps(context, &services).await?;
+    let repetition = steps::repeat(context, &services).await?;
+    steps::name_completed(context, &name, &repetition.others).await?;
     let request = ForgetVolumeRequest { request_id: new_request_id(), name, node_id };
     context.client.unary(request, Control::forget_volume).await?;
     let started = async {
-        for mut step in steps {
-            if wait(&context.client, &mut step, flags.wait.wait_timeout, 0, flags.wait.quiet).await?
-                == WaitOutcome::Detached
-            {
-                return Ok(WaitOutcome::Detached);
-            }
-        }
-        for reply in &owners {
-            if wait_until_converged(context, reply, &reply.name, (ChangeKind::Update, flags)).await?.0
-                == WaitOutcome::Detached
-            {
-                return Ok(WaitOutcome::Detached);
-            }
+        if repetition.wait(context, flags).await? == WaitOutcome::Detached {
+            return Ok(WaitOutcome::Detached);
         }
         transfer::wait_for_services(context, &services, flags).await
     };
@@ -194,30 +202,4 @@ async fn check_has_not_returned(context: &CommandContext, lost: &Volume) -> Resu
         .with_hint("check that data: it may be newer than the dump; repeating the command replaces it"));
     }
     Ok(())
-}
-
-/// The restarts that run the steps of `pre_start` again.
-#[derive(Default)]
-struct Repetition {
-    /// In their order.
-    steps: Vec<CompletionWait>,
-    /// Only the first task of a revision waits for its steps, so their owners get a new one.
-    owners: Vec<ServiceReply>,
-}
-
-/// Lets the steps among these services prepare the empty volume, as they have the lost one.
-async fn repeat_steps(context: &CommandContext, names: &[String]) -> Result<Repetition, Failure> {
-    let mut services = current_services(context).await?;
-    services.retain(|service| !service.removed && names.contains(&service.spec.name));
-    services.sort_by_key(|service| service.spec.placement.after.len());
-    let mut repetition = Repetition::default();
-    for CurrentService { id, spec, .. } in &services {
-        if services.iter().any(|other| other.spec.placement.after.contains(&spec.name)) {
-            update::request_restart(context, &spec.name).await?;
-            repetition.steps.push(CompletionWait::new(&id.to_string(), &spec.name));
-        } else if spec.placement.after.iter().any(|step| names.contains(step)) {
-            repetition.owners.push(update::request_restart(context, &spec.name).await?);
-        }
-    }
-    Ok(repetition)
 }

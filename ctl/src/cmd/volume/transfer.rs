@@ -9,6 +9,8 @@ use serde_json::json;
 use crate::cli::{ConvergeFlags, MoveArgs};
 use crate::client::{TransfersClient, new_request_id};
 use crate::cmd::apply::sent_files;
+use crate::cmd::changed_mounts::is_lasting;
+use crate::cmd::restore::current_services;
 use crate::cmd::service::wait_for_convergence;
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
@@ -173,7 +175,20 @@ fn lines(transfer: &Transfer) -> impl Iterator<Item = String> {
 
 async fn start_move(context: &CommandContext, request: MoveVolumesRequest) -> Result<Transfer, Failure> {
     let request = MoveVolumesRequest { request_id: new_request_id(), ..request };
-    context.client.unary(request, TransfersClient::move_volumes).await
+    let services = current_services(context).await?;
+    let started = context.client.unary(request, TransfersClient::move_volumes).await?;
+    // The managers know only the data of paths that tasks write.
+    for spec in services.iter().map(|it| &it.spec).filter(|spec| started.services.contains(&spec.name)) {
+        let paths =
+            spec.mounts.iter().filter(|mount| mount.read_only && !mount.is_shared && mount.source.starts_with('/'));
+        for mount in paths.filter(|mount| is_lasting(mount, spec)) {
+            print_stderr(&format!(
+                "warning: the path {:?} does not move, so {} reads that of {} at {}",
+                mount.source, spec.name, started.node, mount.target
+            ));
+        }
+    }
+    Ok(started)
 }
 
 pub async fn move_volumes(context: &CommandContext, args: MoveArgs) -> Result<(), Failure> {

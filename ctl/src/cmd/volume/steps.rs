@@ -1,0 +1,89 @@
+//! The services that have prepared a volume once, and whose work is gone when it gets other data. The steps of `pre_start` run again
+//! on an empty volume. Otherwise the user decides: a migration may be the reason for a restore.
+
+use goat_core::model::{RestartCondition, TaskState};
+use goat_core::service_restore::CurrentService;
+use goat_proto::v1::{ListTasksRequest, ServiceReply};
+
+use crate::cli::ConvergeFlags;
+use crate::cmd::restore::current_services;
+use crate::cmd::service::wait_until_converged;
+use crate::cmd::update;
+use crate::command_context::CommandContext;
+use crate::exit::{Failure, print_stderr};
+use crate::wait::{ChangeKind, CompletionWait, WaitOutcome, wait};
+
+/// The restarts that run the steps of `pre_start` again.
+#[derive(Default)]
+pub(super) struct Repetition {
+    /// In their order.
+    steps: Vec<CompletionWait>,
+    /// Only the first task of a revision waits for its steps, so their owners get a new one.
+    owners: Vec<ServiceReply>,
+    /// The services that are neither.
+    pub others: Vec<String>,
+}
+
+/// Lets the steps among these services prepare the empty volume, as they have the earlier one.
+pub(super) async fn repeat(context: &CommandContext, names: &[String]) -> Result<Repetition, Failure> {
+    let mut services = current_services(context).await?;
+    services.retain(|service| !service.removed && names.contains(&service.spec.name));
+    services.sort_by_key(|service| service.spec.placement.after.len());
+    let mut repetition = Repetition::default();
+    for CurrentService { id, spec, .. } in &services {
+        if services.iter().any(|other| other.spec.placement.after.contains(&spec.name)) {
+            update::request_restart(context, &spec.name).await?;
+            repetition.steps.push(CompletionWait::new(&id.to_string(), &spec.name));
+        } else if spec.placement.after.iter().any(|step| names.contains(step)) {
+            repetition.owners.push(update::request_restart(context, &spec.name).await?);
+        } else {
+            repetition.others.push(spec.name.clone());
+        }
+    }
+    Ok(repetition)
+}
+
+impl Repetition {
+    pub async fn wait(self, context: &CommandContext, flags: &ConvergeFlags) -> Result<WaitOutcome, Failure> {
+        for mut step in self.steps {
+            if wait(&context.client, &mut step, flags.wait.wait_timeout, 0, flags.wait.quiet).await?
+                == WaitOutcome::Detached
+            {
+                return Ok(WaitOutcome::Detached);
+            }
+        }
+        for reply in &self.owners {
+            if wait_until_converged(context, reply, &reply.name, (ChangeKind::Update, flags)).await?.0
+                == WaitOutcome::Detached
+            {
+                return Ok(WaitOutcome::Detached);
+            }
+        }
+        Ok(WaitOutcome::Reached)
+    }
+}
+
+/// Names those of the services that have completed, with the command that repeats each.
+pub(super) async fn name_completed(context: &CommandContext, volume: &str, names: &[String]) -> Result<(), Failure> {
+    let mut services = current_services(context).await?;
+    services.retain(|it| names.contains(&it.spec.name) && it.spec.job.is_none() && !it.removed);
+    services.retain(|it| matches!(it.spec.restart.condition, RestartCondition::No | RestartCondition::OnFailure));
+    services.sort_by_key(|service| service.spec.placement.after.len());
+    for CurrentService { id, spec, .. } in services {
+        let request = ListTasksRequest { service: id.to_string(), all: true, ..Default::default() };
+        let tasks = context.client.find_tasks(request).await?.unwrap_or_default().tasks;
+        if tasks.iter().max_by_key(|task| task.attempt).is_some_and(|task| task.state == TaskState::Complete.as_str()) {
+            print_stderr(&format!(
+                "warning: {0} has completed with the earlier data of {volume}; if the new data needs it, run `goatctl service restart {0}`",
+                spec.name
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the services that mount a volume, whether or not they have tasks.
+pub(super) async fn services_of(context: &CommandContext, name: &str) -> Result<Vec<String>, Failure> {
+    let volumes = context.client.list_volumes().await?;
+    Ok(volumes.into_iter().find(|it| it.name == name && !it.is_spare).unwrap_or_default().services)
+}

@@ -1,0 +1,127 @@
+"""Data that passes for a volume's own: an earlier copy, an import, another volume at its path. Its backups displace no good one."""
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from support.cluster import WORKERS, Cluster
+from support.programs import expect
+from support.projects import IDLE, Project, project_cluster, service
+from support.restic import PASSWORD, restic
+from support.waiting import wait_until
+
+pytestmark = [pytest.mark.docker, pytest.mark.requires("restic")]
+
+NOW = ["--monitor", "0"]
+DUMP = ["--dump", "cat /data/db", "--load", "sh -c 'cat >/data/db'", "--keep-last", "1"]
+VOLUMES = {"data": {"name": "data"}, "new": {"name": "new"}}
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(programs: Path) -> Iterator[Cluster]:
+    with project_cluster(programs) as cluster:
+        cluster.goatctl("secret", "create", "password", "-", stdin=PASSWORD)
+        yield cluster
+
+
+@pytest.fixture
+def cluster(shared_cluster: Cluster) -> Cluster:
+    return shared_cluster.reset()
+
+
+@pytest.fixture
+def project(cluster: Cluster, directory: Path) -> Project:
+    return Project(cluster, directory / "shop", "shop")
+
+
+def deploy(project: Project, db: dict[str, object], rows: str) -> None:
+    project.write({"db": db}, volumes=VOLUMES)
+    project.apply("--force")
+    project.inside("db", f"echo -n {rows} >/data/db")
+
+
+def backup(store: Path, *options: str) -> list[object]:
+    return ["volume", "backup", "data", "--store", store, "--password-secret", "password", *NOW, *options]
+
+
+def dumps(store: Path) -> list[str]:
+    return [restic(store, "dump", snapshot["id"], "dump") for snapshot in json.loads(restic(store, "snapshots", "--json"))]
+
+
+def other_node(cluster: Cluster) -> str:
+    return next(worker for worker in WORKERS if worker != cluster.node_of("data"))
+
+
+def test_an_earlier_copy_displaces_no_backup_of_the_newer_data(cluster: Cluster, project: Project, directory: Path) -> None:
+    store = directory / "store"
+    deploy(project, service("data:/data"), "old")
+    target = other_node(cluster)
+    cluster.goatctl("volume", "move", "data", "--to", target, *NOW)
+    project.inside("db", "echo -n new >/data/db")
+    cluster.goatctl(*backup(store, *DUMP))
+    cluster.remove_services()
+    cluster.goatctl("volume", "rm", "data", "--node", target)
+    project.apply()
+    expect(cluster.refusal(*backup(directory / "other-store")), "--confirm")
+    cluster.goatctl("volume", "backup", "data", "--forget")
+    expect(cluster.refusal(*backup(store, *DUMP)), "--confirm")
+    cluster.goatctl(*backup(store, *DUMP, "--confirm"))
+    assert dumps(store) == ["new", "old"]
+
+
+def test_imported_files_are_saved_only_after_a_confirmation(cluster: Cluster, project: Project, directory: Path) -> None:
+    deploy(project, service("data:/data"), "rows")
+    cluster.goatctl(*backup(directory / "store", *DUMP))
+    project.put("wrong/db", "none")
+    expect(cluster.attempt("volume", "import", "data", project.directory / "wrong", "--force", *NOW).stderr, "--confirm")
+    expect(cluster.refusal("volume", "backup", "data"), "--confirm")
+
+
+def test_a_dump_is_not_filed_under_the_volume_that_its_program_has_left(cluster: Cluster, project: Project, directory: Path) -> None:
+    deploy(project, service("data:/data"), "rows")
+    cluster.goatctl(*backup(directory / "store", *DUMP))
+    deploy(project, service("new:/data", "data:/old:ro"), "none")
+    expect(cluster.refusal("volume", "backup", "data"), 'has "new" at "/data"')
+    cluster.goatctl("volume", "restore", "data", "--as", "new", "--load", "sh -c 'cat >/data/db'", "--force", *NOW)
+    assert project.inside("db", "cat /data/db") == "rows"
+
+
+@pytest.mark.parametrize("replicas", [0, 1])
+def test_steps_prepare_a_volume_that_was_emptied(cluster: Cluster, project: Project, directory: Path, replicas: int) -> None:
+    step = {"command": ["touch", "/data/prepared"]}
+    deploy(project, service("data:/data", script=f"[ -e /data/prepared ] || exit 1; {IDLE}", pre_start=[step]), "rows")
+    (directory / "empty").mkdir()
+    cluster.goatctl("service", "scale", "shop-db", replicas, *NOW)
+    cluster.goatctl("volume", "import", "data", directory / "empty", "--force", *NOW)
+    cluster.goatctl("service", "scale", "shop-db", 1, *NOW)
+    assert project.inside("db", "ls /data") == "prepared"
+
+
+def test_a_restore_names_the_step_that_its_files_may_lack(cluster: Cluster, project: Project, directory: Path) -> None:
+    deploy(project, service("data:/data"), "rows")
+    cluster.goatctl(*backup(directory / "store", "--pause"))
+    deploy(project, service("data:/data", pre_start=[{"command": ["touch", "/data/migrated"]}]), "rows")
+    remedy = "service restart shop-db-pre-start-1"
+    expect(cluster.attempt("volume", "restore", "data", "--force", *NOW).stderr, f"`goatctl {remedy}`")
+    assert project.inside("db", "ls /data") == "db"
+    cluster.goatctl(*remedy.split(), *NOW)
+    wait_until("the step has run", lambda: "migrated" in project.inside("db", "ls /data"))
+
+
+def test_no_import_goes_into_a_local_twin_of_a_volume_on_a_server(cluster: Cluster, directory: Path) -> None:
+    mount = "type=volume,source=data,target=/data,volume-opt=type=nfs,volume-opt=device=:/export"
+    cluster.create_container_service("db", ":", "--mount", mount, "--replicas", 0)
+    expect(cluster.refusal("volume", "import", "data", directory, "--force"), "db mounts data from a server")
+
+
+def test_the_last_copy_is_named_and_not_removed_unasked(cluster: Cluster, project: Project) -> None:
+    deploy(project, service("data:/data"), "rows")
+    source = cluster.node_of("data")
+    target = other_node(cluster)
+    cluster.goatctl("volume", "move", "data", "--to", target, *NOW)
+    cluster.testcluster("kill", target, "--with-tasks")
+    wait_until("status names the copy", lambda: f"the earlier copy on {source}" in cluster.goatctl("status"))
+    expect(cluster.refusal("volume", "rm", "data", "--node", source), "may be the last one")
+    assert (cluster.files("data", source) / "db").read_text() == "rows"
+    cluster.goatctl("volume", "rm", "data", "--node", source, "--force")
