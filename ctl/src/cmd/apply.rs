@@ -72,6 +72,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     let networks: Vec<_> = network::missing(context, &stack.networks).await?.into_iter().cloned().collect();
     let mut findings = Findings::default();
     let volumes = data::find(context, &stack, &specs, &mut findings).await?;
+    data::check_global(&context.client, &specs, &mut findings).await?;
     let backups = backups::BackupChanges::plan(context, &stack, &files).await?;
     let preview = check::check(&context.client, &planned, &networks, &files, args.dry_run).await?;
     check_data(context, &stack, &planned, &current, &volumes, &mut findings).await?;

@@ -334,3 +334,31 @@ def test_allowing_empty_volumes_names_the_other_data_of_the_service(cluster: Clu
     cluster.create_container_service("db", ":", "--mount", "rows:/data", "--mount", "cache:/cache", *AT_ONCE)
     warned = cluster.attempt("service", "update", "db", "--allow-empty-volumes", "--monitor", "0")
     expect(warned.stderr, "allows empty volumes for all its mounts")
+
+
+def test_a_renamed_service_with_another_image_does_not_leave_its_data_to_a_reader(project: Project) -> None:
+    volumes: dict[str, object] = {"data": {}, "new": {}}
+    reader = {"saver": service("data:/source:ro")}
+    project.write({"redis": service("data:/data"), **reader}, volumes=volumes)
+    project.apply()
+    project.write({"valkey": service("new:/data", image="other:1"), **reader}, volumes=volumes)
+    expect(project.refusal("--prune", "--dry-run"), f"from the volume {project.name}_data to the new volume")
+
+
+def test_services_with_a_common_volume_are_renamed_together(project: Project) -> None:
+    volumes: dict[str, object] = {"logs": {}, "aa": {}, "bb": {}}
+    project.write({key: service("logs:/logs", f"{key}:/{key}") for key in ("aa", "bb")}, volumes=volumes)
+    project.apply()
+    project.write({f"{key}2": service("logs:/logs", f"{key}:/{key}") for key in ("aa", "bb")}, volumes=volumes)
+    assert "changes from" not in project.apply("--prune", "--dry-run")
+
+
+def test_a_global_service_does_not_leave_the_node_with_its_data(project: Project) -> None:
+    def write(node: str) -> None:
+        deploy = {"mode": "global", "placement": {"constraints": [f"node.hostname == {node}"]}}
+        project.write({"db": service("data:/data", deploy=deploy)}, volumes={"data": {}})
+
+    write("w1")
+    project.apply()
+    write("w2")
+    expect(project.refusal(), f"starts without the data of {project.name}_data")

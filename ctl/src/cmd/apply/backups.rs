@@ -31,7 +31,7 @@ impl BackupChanges {
         let resolved = |settings: &v1::BackupSettings| BackupSettings::try_from(settings.clone()).ok();
         let mut changes = BTreeMap::new();
         for (name, declared) in &stack.backups {
-            let wanted = wanted_settings(name, declared, stored.get(name));
+            let wanted = wanted_settings(stack, name, declared, stored.get(name));
             if let Some(wanted) = &wanted {
                 warn_about_unused_options(stack, name, wanted, new_files);
             }
@@ -75,6 +75,7 @@ impl BackupChanges {
 
 /// Returns the settings of the file with the stored options that it omits, and names those.
 fn wanted_settings(
+    stack: &Stack,
     volume: &str,
     declared: &DeclaredBackup,
     stored: Option<&v1::BackupSettings>,
@@ -91,6 +92,9 @@ fn wanted_settings(
     // The managers store the default zone by its name.
     if stored.time_zone != goat_proto::convert::DEFAULT_TIME_ZONE {
         texts.push(("time_zone", &mut wanted.time_zone, &stored.time_zone));
+    }
+    if !wanted.dump_command.is_empty() && stack.services.iter().any(|it| it.spec.name == stored.dump_service) {
+        texts.push(("service", &mut wanted.dump_service, &stored.dump_service));
     }
     // The credentials of one store are not sent to another.
     if is_same_store {

@@ -7,7 +7,7 @@ use futures::{StreamExt, stream};
 use goat_core::codec::LIVES_FORMAT;
 use goat_core::model::node::{FORMAT_LABEL, attribute};
 use goat_core::model::text::list;
-use goat_core::model::{ServiceSpec, volume as mounts};
+use goat_core::model::{Mode, ServiceSpec, volume as mounts};
 use goat_proto::v1::{FindVolumesRequest, Node, RecordVolumeRequest, Volume};
 use tokio::time::timeout;
 
@@ -69,6 +69,33 @@ pub async fn find(
         }
     }
     Ok(found)
+}
+
+/// Finds the global services that will run on no node with their data. No volume ties their tasks, which would start empty.
+pub async fn check_global(client: &Client, specs: &[&ServiceSpec], findings: &mut Findings) -> Result<(), Failure> {
+    let confined = specs.iter().filter(|spec| spec.mode == Mode::Global && !spec.placement.constraints.is_empty());
+    let lasting: Vec<_> =
+        confined.flat_map(|spec| mounts::lasting_mounts(spec).map(move |it| (spec, &it.source))).collect();
+    if lasting.is_empty() {
+        return Ok(());
+    }
+    let volumes = client.list_volumes().await?;
+    let nodes = client.list_nodes(None).await?.nodes;
+    for (spec, name) in lasting {
+        let has_it = |node: &&Node| volumes.iter().any(|it| it.name == *name && !it.is_spare && it.node_id == node.id);
+        let homes: Vec<&Node> = nodes.iter().filter(has_it).collect();
+        if !homes.is_empty() && !homes.iter().any(|node| allows(spec, node)) {
+            findings.refuse(
+                format!(
+                    "{} starts without the data of {name}: its constraints exclude {}",
+                    spec.name,
+                    node_names(&homes)
+                ),
+                format!("to keep the data, remove the service, and run `goatctl volume move {name} --to NODE` first"),
+            );
+        }
+    }
+    Ok(())
 }
 
 async fn search(

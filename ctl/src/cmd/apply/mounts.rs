@@ -52,24 +52,29 @@ impl Comparison<'_> {
         current_spec(self.current, &spec.name).or_else(|| self.renamed_from(spec))
     }
 
-    /// Returns the service that the file no longer contains, and whose program and targets a new service has.
+    /// Returns the service that the file no longer contains, and that is most like a new one in its program, data and targets.
     fn renamed_from(&self, spec: &ServiceSpec) -> Option<&ServiceSpec> {
         let left = self.planned.iter().filter(|service| matches!(service.effect, Effect::Removed | Effect::NotInFile));
-        let mut candidates: Vec<&ServiceSpec> = left.filter_map(|it| current_spec(self.current, &it.name)).collect();
-        candidates.retain(|old| has_same_program(old, spec));
-        let has_source = |old: &ServiceSpec, mount: &Mount| {
-            !mount.source.is_empty() && spec.mounts.iter().any(|new| source_of(new, spec) == source_of(mount, old))
+        let candidates: Vec<&ServiceSpec> = left.filter_map(|it| current_spec(self.current, &it.name)).collect();
+        let likeness = |old: &&ServiceSpec| {
+            let has_source = |mount: &&Mount| {
+                !mount.source.is_empty() && spec.mounts.iter().any(|new| source_of(new, spec) == source_of(mount, old))
+            };
+            let sources = old.mounts.iter().filter(has_source).count();
+            let at_targets = || old.mounts.iter().filter(|mount| mount_at(spec, &mount.target).is_some());
+            let is_same_program = has_same_program(old, spec);
+            // Another program can take the place of one, as Valkey that of Redis.
+            let leaves_data = at_targets().any(|mount| !self.is_still_used(mount, old));
+            (leaves_data || (is_same_program && sources > 0)).then(|| (is_same_program, sources, at_targets().count()))
         };
-        // Of several renamed services with one image, the one with the same data is the predecessor.
-        let by_data = candidates.iter().find(|old| old.mounts.iter().any(|mount| has_source(old, mount)));
-        let has_target = |old: &ServiceSpec| old.mounts.iter().any(|mount| mount_at(spec, &mount.target).is_some());
-        by_data.or_else(|| candidates.iter().find(|old| has_target(old) && !self.keeps_data_of(old))).copied()
+        candidates.into_iter().filter(|old| likeness(old).is_some()).max_by_key(likeness)
     }
 
-    /// Whether the file still mounts all data of a service.
-    fn keeps_data_of(&self, old: &ServiceSpec) -> bool {
-        let sources = self.mounts().map(|(spec, mount)| source_of(mount, spec)).collect::<BTreeSet<_>>();
-        old.mounts.iter().all(|mount| mount.source.is_empty() || sources.contains(&source_of(mount, old)))
+    /// Whether the file still mounts some data, and writes it if `old` does. A reader, such as a backup, does not take it over.
+    fn is_still_used(&self, mount: &Mount, old: &ServiceSpec) -> bool {
+        let source = source_of(mount, old);
+        source.is_empty()
+            || self.mounts().any(|(spec, new)| source_of(new, spec) == source && (mount.read_only || !new.read_only))
     }
 
     fn mounts(&self) -> impl Iterator<Item = (&ServiceSpec, &Mount)> {
@@ -158,7 +163,10 @@ impl Comparison<'_> {
             start.replace('_', "-") == self.stack.name && rest.starts_with('_')
         };
         let is_mounted = |name: &str| {
-            let present = self.current.iter().filter(|now| !now.removed).map(|now| &now.spec);
+            let is_pruned =
+                |name: &str| self.planned.iter().any(|it| it.name == name && matches!(it.effect, Effect::Removed));
+            let present =
+                self.current.iter().filter(|now| !now.removed && !is_pruned(&now.spec.name)).map(|now| &now.spec);
             let mut specs = present.chain(self.stack.services.iter().map(|service| &service.spec));
             specs.any(|spec| spec.mounts.iter().any(|mount| may_be_named(mount, spec, name)))
         };
