@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 import pytest
 from support.cluster import SHELL, WORKERS, Cluster, docker_cluster
-from support.programs import expect
+from support.programs import expect, output_of_failure, run
 from support.restic import PASSWORD, locked, locks, restic
 from support.sample_data import count, create_db, other_than, wait_for_writer
 from support.waiting import wait_until
@@ -169,3 +169,26 @@ def test_a_move_stops_nothing_while_the_managers_are_locked(programs: Path) -> N
         expect(cluster.refusal("volume", "move", "data"), "nothing was stopped", "secrets")
         assert [row["id"] for row in cluster.running("db")] == [task["id"]]
         assert count(cluster.files("data")) > 0
+
+
+def test_a_move_stops_nothing_if_another_program_has_the_port(cluster: Cluster) -> None:
+    cluster.create_container_service("db", ":", "--mount", "data:/data", "--publish", "8080:80")
+    (task,) = cluster.running("db")
+    target = next(worker for worker in WORKERS if worker != task["node"])
+    docker = ["docker", "--host", f"unix://{cluster.daemon_of(target)}/docker.sock"]
+    run(*docker, "run", "--detach", "--name", "other", "--publish", "8080:80", SHELL, "sleep", "999")
+    moved = cluster.attempt("volume", "move", "data", "--to", target)
+    run(*docker, "rm", "--force", "other")
+    expect(output_of_failure(moved), "nothing was stopped", "another program listens")
+    assert cluster.running("db")[0]["id"] == task["id"]
+
+
+def test_a_backup_says_that_its_task_was_killed(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", "trap '' TERM; touch /data/deaf", "--mount", "data:/data", "--stop-grace", "1s")
+    wait_until("db ignores the signal", (cluster.files("data") / "deaf").exists)
+    expect(cluster.attempt(*backup(directory, "--stop")).stderr, "db.1 was killed", "--stop-grace")
+
+
+def test_a_move_names_a_path_that_its_task_reads(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", ":", "--mount", "data:/data", "--mount", f"{directory}:/media:ro")
+    expect(cluster.attempt("volume", "move", "data", "--monitor", "0").stderr, f'the path "{directory}" does not move')

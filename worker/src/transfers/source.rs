@@ -5,8 +5,8 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::stream::BoxStream;
+use futures::{StreamExt, TryFutureExt};
 use goat_core::model::transfer::TransferPhase;
 use goat_proto::convert::WireEnum;
 use goat_proto::v1::transfer_order::Work;
@@ -32,7 +32,9 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_STREAMS: usize = 16;
 const QUEUE: usize = 4;
 
-#[derive(Debug)]
+type Messages<M> = BoxStream<'static, Result<M, Status>>;
+
+#[derive(Debug, Clone)]
 pub(super) struct Source {
     orders: watch::Receiver<Option<Orders>>,
     machine: Arc<OnceLock<Machine>>,
@@ -135,7 +137,7 @@ impl Source {
         &self,
         first: M,
         work: impl FnOnce(&mut Batches<M>) -> io::Result<()> + Send + 'static,
-    ) -> Result<BoxStream<'static, Result<M, Status>>, Status> {
+    ) -> Result<Messages<M>, Status> {
         let permit = self.streams.clone().try_acquire_owned();
         let permit = permit.map_err(|_| Status::unavailable(format!("{MAX_STREAMS} other volumes are being read")))?;
         let (sender, messages) = mpsc::channel(QUEUE);
@@ -149,30 +151,25 @@ impl Source {
         });
         Ok(ReceiverStream::new(messages).boxed())
     }
-}
 
-#[async_trait]
-impl VolumeSource for Source {
-    type ScanStream = BoxStream<'static, Result<TreeEntries, Status>>;
-    type ReadStream = BoxStream<'static, Result<FileParts, Status>>;
-
-    async fn scan(&self, request: Request<VolumeSelection>) -> Result<Response<Self::ScanStream>, Status> {
+    async fn entries(self, request: Request<VolumeSelection>) -> Result<Messages<TreeEntries>, Status> {
         let (tree, labels) = self.open(request.extensions().get().cloned(), request.get_ref()).await?;
         self.pin(request.get_ref()).await;
         let writers = if request.get_ref().is_final { Writers::Stopped } else { Writers::Running };
-        let entries = self.in_thread(TreeEntries { entries: Vec::new(), labels }, move |batches| {
+        self.in_thread(TreeEntries { entries: Vec::new(), labels }, move |batches| {
             scan(&tree, writers, |entry| batches.add(entry.encoded_len(), |message| message.entries.push(entry)))
-        });
-        entries.map(Response::new)
+        })
     }
 
-    async fn read(&self, request: Request<Streaming<ReadRequest>>) -> Result<Response<Self::ReadStream>, Status> {
-        let caller = request.extensions().get().cloned();
-        let mut requests = request.into_inner();
-        let first = requests.message().await?.unwrap_or_default();
+    async fn parts(
+        self,
+        caller: Option<Caller>,
+        first: ReadRequest,
+        mut requests: Streaming<ReadRequest>,
+    ) -> Result<Messages<FileParts>, Status> {
         let (tree, _) = self.open(caller, &first.selection.unwrap_or_default()).await?;
         let runtime = tokio::runtime::Handle::current();
-        let parts = self.in_thread(FileParts::default(), move |batches| {
+        self.in_thread(FileParts::default(), move |batches| {
             let mut ranges: Vec<FileRange> = first.ranges;
             loop {
                 for range in &ranges {
@@ -188,7 +185,24 @@ impl VolumeSource for Source {
                     None => return Ok(()),
                 }
             }
-        });
-        parts.map(Response::new)
+        })
+    }
+}
+
+/// All work is done in the streams. The agent's server limits the time until a response to that of a ping, and Docker may need more.
+#[async_trait]
+impl VolumeSource for Source {
+    type ScanStream = Messages<TreeEntries>;
+    type ReadStream = Messages<FileParts>;
+
+    async fn scan(&self, request: Request<VolumeSelection>) -> Result<Response<Self::ScanStream>, Status> {
+        Ok(Response::new(self.clone().entries(request).try_flatten_stream().boxed()))
+    }
+
+    async fn read(&self, request: Request<Streaming<ReadRequest>>) -> Result<Response<Self::ReadStream>, Status> {
+        let caller = request.extensions().get().cloned();
+        let mut requests = request.into_inner();
+        let first = requests.message().await?.unwrap_or_default();
+        Ok(Response::new(self.clone().parts(caller, first, requests).try_flatten_stream().boxed()))
     }
 }

@@ -9,6 +9,7 @@ pub(super) mod forgotten;
 pub(super) mod inspect;
 pub(super) mod labels;
 mod permit;
+mod ports;
 pub(super) mod seeds;
 pub(super) mod settings;
 pub(super) mod stop;

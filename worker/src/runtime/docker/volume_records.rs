@@ -5,6 +5,7 @@
 //! | `goat-life.json` | the volume's present life, if that is not the one in its label |
 //! | `goat-use.json` | the last task that the volume has tied to this node, by which managers find the newest of several copies |
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use bollard::models::Volume;
@@ -16,7 +17,6 @@ use tracing::warn;
 use super::DockerRuntime;
 use super::container::labels;
 use super::daemon::timeouts::{self, call_if_exists};
-use super::volumes::has_data;
 use crate::persistence::durable;
 use crate::runtime::Error;
 use crate::task::StartRequest;
@@ -38,6 +38,16 @@ pub(super) struct UseRecord {
 /// Returns the directory with the files of a volume; `None` if it is mounted from elsewhere, perhaps from a server that hangs.
 pub(super) fn plain_dir(volume: &Volume) -> Option<&Path> {
     (volume.driver == "local" && !volume.options.contains_key("device")).then(|| Path::new(&volume.mountpoint))
+}
+
+/// Whether a directory has an entry or a file has content. `None` if the agent cannot see the path. A directory that the
+/// agent may not read is taken to have data: its program has protected it.
+pub(super) fn has_data(path: &Path) -> Option<bool> {
+    match std::fs::read_dir(path) {
+        Ok(mut entries) => Some(entries.any(|entry| !entry.is_ok_and(|entry| entry.file_name() == "lost+found"))),
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => Some(true),
+        Err(_) => path.metadata().ok().filter(|file| file.is_file()).map(|file| file.len() > 0),
+    }
 }
 
 fn read<T: DeserializeOwned>(volume: &Volume, file: &str) -> Option<T> {

@@ -4,7 +4,6 @@
 //! A volume with a task's id in its name is deleted when the task's container is gone.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
@@ -17,11 +16,12 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 
+use super::DockerRuntime;
 use super::container::{foreign, labels};
 use super::daemon::error::into_exec_error;
 use super::daemon::list_containers;
 use super::daemon::timeouts::{self, call_daemon, call_if_exists, with_timeout};
-use super::{DockerRuntime, volume_records};
+use super::volume_records::{self, has_data};
 use crate::runtime::Error;
 use crate::task::StartRequest;
 
@@ -179,16 +179,6 @@ async fn check_former_writers(runtime: &DockerRuntime, request: &StartRequest) -
                 other.meta.task, other.node
             ),
         }),
-    }
-}
-
-/// Whether a directory has an entry or a file has content. `None` if the agent cannot see the path. A directory that the
-/// agent may not read is taken to have data: its program has protected it.
-pub(super) fn has_data(path: &Path) -> Option<bool> {
-    match std::fs::read_dir(path) {
-        Ok(mut entries) => Some(entries.any(|entry| !entry.is_ok_and(|entry| entry.file_name() == "lost+found"))),
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => Some(true),
-        Err(_) => path.metadata().ok().filter(|file| file.is_file()).map(|file| file.len() > 0),
     }
 }
 

@@ -6,7 +6,7 @@ use bollard::query_parameters as query;
 use goat_core::model::{HealthCheck, HealthProbe, ProbeRequest};
 use tracing::warn;
 
-use super::{agent_mounts, followers, inspect, permit, seeds, subpaths};
+use super::{agent_mounts, followers, inspect, permit, ports, seeds, subpaths};
 use crate::runtime::docker::daemon::daemon_info::daemon_info;
 use crate::runtime::docker::daemon::error::DockerError;
 use crate::runtime::docker::daemon::timeouts;
@@ -18,6 +18,9 @@ use crate::task::StartRequest;
 pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartRequest) -> Result<CreateOutcome, Error> {
     let name = container::name(request);
     volumes::check(runtime, request).await?;
+    if request.is_trial() {
+        ports::check_are_free(runtime, request).await?;
+    }
     // Try again after removing a container that never ran and blocked the name.
     for _ in 0..2 {
         let error = match create_named(runtime, &name, request).await {
