@@ -13,7 +13,7 @@ use goat_tree_copy::Tree;
 
 use super::job::{Error, Job, blocking, life_of};
 use super::output::ErrorOutput;
-use super::restic::process::{Process, is_locked};
+use super::restic::process::{Process, has_stored_again, is_locked};
 use super::restic::snapshot::{Origin, catalogue};
 use super::restic::{BackupStatus, Restic};
 use super::spool::Spool;
@@ -153,7 +153,17 @@ async fn follow(job: &Job<'_>, restic: &mut Process, stall: Duration) -> Result<
     restic.follow(stall, read).await
 }
 
+/// Makes a second attempt if the first one has only mended the store, and has left no backup in it.
 async fn save_files(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) -> Result<(), Error> {
+    match save_files_once(job, restic, name, tags).await {
+        Err(error) if has_stored_again(&error) && job.progress().snapshot.is_empty() => {
+            save_files_once(job, restic, name, tags).await
+        }
+        saved => saved,
+    }
+}
+
+async fn save_files_once(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) -> Result<(), Error> {
     let machine = job.machine;
     let (_, dir) = machine.volume(name).await?;
     let writers = async || -> Result<BTreeSet<(String, bool)>, Error> {
@@ -184,6 +194,9 @@ async fn save_files(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) 
             "{}; the incomplete backup is still in the store, so delete it with `restic forget {snapshot:.8}`: {}",
             error.text, kept.text
         )));
+    }
+    if saved.is_err() {
+        job.set_progress(|progress| progress.snapshot.clear());
     }
     saved
 }

@@ -63,6 +63,11 @@ pub(in crate::transfers) fn is_locked(error: &Error) -> bool {
     error.text.contains(LOCKED)
 }
 
+/// Whether restic may have failed only because it had to store lost data again. The JSON of 0.14 lacks the text of that error.
+pub(in crate::transfers) fn has_stored_again(error: &Error) -> bool {
+    error.text.contains("storing the file again") || error.text.contains(r#""error":{},"during":"archival""#)
+}
+
 fn lost_pack_in(errors: &str) -> Option<String> {
     let is_loss = |line: &&str| line.contains(": does not exist") || line.contains(": unexpected file size");
     errors.lines().filter(|line| line.starts_with("pack ")).find(is_loss).map(str::to_owned)
@@ -168,8 +173,6 @@ impl Process {
             _ if text.contains("already locked") => Error::passing(format!(
                 "{LOCKED} {store}; if none is using it, the lock ends after 30 min, or with `restic unlock --remove-all`"
             )),
-            // After a repair of the index, restic 0.14 stores the lost data again, and still fails.
-            _ if text.contains("storing the file again") => Error::passing(format!("the store {store}: {text}")),
             None => Error::passing("restic was killed"),
             _ => Error::permanent(format!("the store {store}: {text}")),
         }
