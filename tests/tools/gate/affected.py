@@ -39,6 +39,8 @@ FEATURES = {
     r"transfer|tree-copy|what_if": ["scenarios/volumes/moves"],
     r"backups?\.rs|restic": ["scenarios/volumes/backups"],
     r"catalogue|retention|volume/(import|export|restore)|transfers/(import|tar|output)": ["scenarios/volumes/lives"],
+    r"last_use|volume_records|problems/copies": ["scenarios/volumes/copies"],
+    r"volume/steps|volumes/backups": ["scenarios/volumes/other_data"],
     r"volumes/targets|transfers/load|mount_points": ["scenarios/volumes/overwrites"],
     r"successors|namespaces|pins": ["scenarios/volumes/stops"],
     r"webhook|notice|alert": ["scenarios/services/notices"],
@@ -70,6 +72,7 @@ READERS = {
     "tests/clustersim/": ["clustersim/seeds"],
     "README.md": ["scenarios/manual"],
     "docs/tutorial.md": ["scenarios/manual"],
+    "docs/guides/": ["scenarios/manual"],
     "examples/": ["scenarios/manual"],
 }
 

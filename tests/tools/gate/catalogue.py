@@ -29,6 +29,7 @@ NEEDS = {
     "simulator/runs": Need.REST,
     "scenarios/site/everyday": Need.ONE_CORE,
     "scenarios/dashboard/pages": Need.ONE_CORE,
+    "scenarios/manual/commands": Need.ONE_CORE,
     "manager/manager": Need.ONE_CORE,
 }
 # Tests that put a cluster under load.
