@@ -5,7 +5,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::text::size;
-use super::{LifeId, Schedule, TransferId};
+use super::{LifeId, NodeId, Schedule, TransferId, Version};
 use crate::codec::is_default;
 use crate::schedule::Timetable;
 
@@ -86,9 +86,20 @@ pub struct VolumeBackups {
     /// When a user has last given up the copy in use; 0 if none has.
     #[serde(default, skip_serializing_if = "is_default")]
     pub given_up_at_ms: u64,
-    /// The backups since `last` that have failed while they wrote to the store, oldest first.
+    /// The last backups that have failed while they wrote to the store, oldest first.
     #[serde(default, skip_serializing_if = "is_default")]
     pub incomplete: Vec<TransferId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub saved_copy: Option<SavedCopy>,
+}
+
+/// The copy of a volume that was saved or restored last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedCopy {
+    pub node: NodeId,
+    /// Its [`last_use`](super::Volume::last_use) at the last backup; 0 after a restore.
+    pub last_use: Version,
+    pub at_ms: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

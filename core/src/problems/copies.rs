@@ -34,7 +34,7 @@ fn warning(state: &State, spare: &Volume) -> Option<String> {
     spare.is_diverged.then(|| {
         format!(
             "{on} has an unused copy of {name}, which may have data that the volume lacks; save it with `goatctl volume \
-             export {name} {name}.tar --node {on}`, then delete it with `goatctl volume rm {name} --node {on}`"
+             export {name} {name}-{on}.tar --node {on}`, then delete it with `goatctl volume rm {name} --node {on}`"
         )
     })
 }

@@ -103,10 +103,10 @@ impl Catalogue {
             return Vec::new();
         }
         let own = || self.0.iter().rev().filter(|other| other.life == new.life && other.cluster == new.cluster);
-        // The first backup of its kind could not be compared.
-        if !new.is_confirmed && own().all(|other| other.id == new.id || other.is_dump != new.is_dump) {
-            return Vec::new();
-        }
+        // Dumps cannot be compared with files, so the last good one of the other kind goes only on a user's word.
+        let other_kind = own()
+            .find(|other| other.is_dump != new.is_dump && self.larger_before(other).is_none())
+            .filter(|_| !new.is_confirmed);
         let mut rules = Rule::all(retention);
         let mut rules_of_schedule = Rule::all(retention);
         let mut expired = Vec::new();
@@ -127,6 +127,7 @@ impl Catalogue {
             }
         }
         expired.extend(newer_small);
+        expired.retain(|backup| Some(*backup) != other_kind);
         expired
     }
 

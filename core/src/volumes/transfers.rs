@@ -416,7 +416,10 @@ fn check_next_phase(state: &State, row: &Transfer) -> Result<(), String> {
 fn check_dump_target(state: &State, row: &Transfer, task: &Task) -> Result<(), String> {
     let name = &row.volumes[0];
     let (Some(known), Some(spec)) = (state.backups_of(name), state.spec_of(task)) else { return Ok(()) };
-    let at_targets = || spec.mounts.iter().filter(|mount| known.dump_targets.contains(&mount.target));
+    let overlaps =
+        |own: &str, earlier: &str| Path::new(own).starts_with(earlier) || Path::new(earlier).starts_with(own);
+    let at_targets =
+        || spec.mounts.iter().filter(|mount| known.dump_targets.iter().any(|earlier| overlaps(&mount.target, earlier)));
     if row.is_confirmed || at_targets().any(|mount| may_be_named(mount, spec, name)) {
         return Ok(());
     }

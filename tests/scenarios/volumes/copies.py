@@ -8,14 +8,16 @@ import pytest
 from support.cluster import WORKERS, Cluster
 from support.programs import expect, run
 from support.projects import project_cluster
+from support.restic import PASSWORD
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.docker
+pytestmark = [pytest.mark.docker, pytest.mark.requires("restic")]
 
 
 @pytest.fixture(scope="module")
 def shared_cluster(programs: Path) -> Iterator[Cluster]:
     with project_cluster(programs) as cluster:
+        cluster.goatctl("secret", "create", "password", "-", stdin=PASSWORD)
         yield cluster
 
 
@@ -49,6 +51,11 @@ def rows(cluster: Cluster) -> str:
     return cluster.goatctl("exec", "db.1", "cat", "/data/db")
 
 
+def back_up(cluster: Cluster, directory: Path) -> None:
+    store = ["--store", directory / "store", "--password-secret", "password"]
+    cluster.goatctl("volume", "backup", "data", "--pause", "--keep-last", 1, "--monitor", "0", *store)
+
+
 def has_copy(cluster: Cluster, worker: str) -> bool:
     return any(row["node"] == worker for row in cluster.read("volume", "ls"))
 
@@ -63,11 +70,17 @@ def test_recovered_managers_find_a_move_of_a_service_that_they_do_not_know(clust
 
 
 def test_a_newer_copy_that_was_away_during_the_recovery_is_named(cluster: Cluster, directory: Path) -> None:
+    back_up(cluster, directory)
     cluster.goatctl("operator", "snapshot", "save", directory / "snapshot")
     target = move_and_write(cluster)
+    back_up(cluster, directory)
     cluster.testcluster("kill", target, "--with-tasks")
     recover(cluster, directory / "snapshot")
     assert rows(cluster) == "old"
+    expect(cluster.refusal("volume", "backup", "data"), "which the managers do not know")
+    cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
+    assert rows(cluster) == "new"
+    back_up(cluster, directory)
     cluster.repair()
     wait_until("the node has reported its copy", lambda: has_copy(cluster, target))
     expect(cluster.goatctl("status"), f"{target} has an unused copy of data")
@@ -84,3 +97,17 @@ def test_a_copy_that_was_given_up_returns_before_an_older_one(cluster: Cluster) 
     cluster.create_container_service("load", ":", "--cpu", "0.5", "--constraint", f"node.name=={target}")
     cluster.create_container_service("db", ":", "--mount", "data:/data")
     assert rows(cluster) == "new"
+
+
+def test_an_old_copy_that_was_forgotten_is_still_older_than_the_backup(cluster: Cluster, directory: Path) -> None:
+    source = cluster.node_of("data")
+    target = move_and_write(cluster)
+    cluster.testcluster("kill", source)
+    cluster.goatctl("volume", "rm", "data", "--node", source, "--forget")
+    back_up(cluster, directory)
+    cluster.repair()
+    wait_until("the node has reported its copy", lambda: has_copy(cluster, source))
+    cluster.remove_services()
+    cluster.goatctl("volume", "rm", "data", "--node", target)
+    cluster.create_container_service("db", ":", "--mount", "data:/data")
+    expect(cluster.refusal("volume", "backup", "data"), "the return to an earlier copy")

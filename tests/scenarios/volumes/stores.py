@@ -142,6 +142,8 @@ def test_what_a_failed_backup_has_left_in_the_store_is_not_restored(cluster: Clu
     hook.unlink()
     assert len(cluster.read("volume", "backups", "data")) == 2
     assert restored(cluster) == "whole"
+    save(cluster, directory, "later", "--keep-last", 2)
+    assert restored(cluster, "--backup", cluster.read("volume", "backups", "data")[0]["id"]) == "whole"
 
 
 def test_a_link_is_not_saved_in_place_of_the_files(cluster: Cluster, directory: Path) -> None:
@@ -163,14 +165,26 @@ def test_the_first_backup_of_a_volume_does_not_replace_a_store_that_is_missing(c
     assert not (directory / "store/config").exists()
 
 
-def test_no_backup_succeeds_in_a_store_that_has_lost_its_data(cluster: Cluster, directory: Path) -> None:
+@pytest.mark.parametrize("part", ["contents", "directories", "index"])
+def test_no_backup_succeeds_in_a_store_that_has_lost_a_file(cluster: Cluster, directory: Path, part: str) -> None:
     rows = os.urandom(100_000).hex()
     save(cluster, directory, rows)
-    max((directory / "store/data").glob("*/*"), key=lambda pack: pack.stat().st_size).unlink()
+    directories, contents = sorted((directory / "store/data").glob("*/*"), key=lambda pack: pack.stat().st_size)
+    if part == "index":
+        os.truncate(next((directory / "store/index").iterdir()), 50)
+    else:
+        (contents if part == "contents" else directories).unlink()
+    (cluster.files("data") / "added").touch()
     expect(cluster.refusal("volume", "backup", "data"), "the store has lost a file", "rebuild-index")
     restic(directory / "store", "rebuild-index")
     cluster.goatctl("volume", "backup", "data")
-    assert restored(cluster) == rows
+    assert restic(directory / "store", "dump", "latest", "/_data/db") == rows
+
+
+def test_a_backup_whose_data_is_pruned_meanwhile_is_no_success(cluster: Cluster, directory: Path, hook: Path) -> None:
+    hook.write_text(f'if [ "$1" = backup ]; then {shutil.which("restic")} "$@"; rm {directory}/store/data/*/*; exit; fi')
+    store = ["--store", directory / "store", "--password-secret", "password"]
+    expect(cluster.refusal("volume", "backup", "data", "--pause", *store), "the store has lost a file")
 
 
 def test_a_path_that_no_restore_could_create_is_not_saved(cluster: Cluster, directory: Path) -> None:
@@ -180,3 +194,13 @@ def test_a_path_that_no_restore_could_create_is_not_saved(cluster: Cluster, dire
     assert restored(cluster) == "rows"
     cluster.goatctl("exec", "db.1", "touch", f"/data/{longest}/{'f' * 200}")
     expect(cluster.refusal("volume", "backup", "data"), "a path of more than 3800 bytes")
+
+
+def test_a_damaged_backup_displaces_no_good_one(cluster: Cluster, directory: Path) -> None:
+    save(cluster, directory, "good", "--keep-last", 2)
+    save(cluster, directory, os.urandom(100_000).hex())
+    max((directory / "store/data").glob("*/*"), key=lambda pack: pack.stat().st_size).unlink()
+    restic(directory / "store", "rebuild-index")
+    (cluster.files("data") / "db").write_text(os.urandom(100_000).hex())
+    expect(cluster.refusal("volume", "backup", "data"), "old ones were not deleted", "restic check")
+    assert restored(cluster, "--backup", cluster.read("volume", "backups", "data")[0]["id"]) == "good"

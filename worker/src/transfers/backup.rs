@@ -13,8 +13,8 @@ use goat_tree_copy::Tree;
 
 use super::job::{Error, Job, blocking, life_of};
 use super::output::ErrorOutput;
-use super::restic::process::{Process, has_stored_again, is_locked};
-use super::restic::snapshot::{Origin, catalogue};
+use super::restic::process::{Process, is_locked};
+use super::restic::snapshot::{Origin, Snapshot, catalogue};
 use super::restic::{BackupStatus, Restic};
 use super::spool::Spool;
 use super::{file_search, image_volumes, pauses, retention};
@@ -42,6 +42,7 @@ pub(super) async fn run(
         method: &method,
         life: life.unwrap_or(LifeId::ADOPTED),
         transfer: job.id,
+        node: job.machine.identity.node_id(),
         started_at_ms: backup.started_at_ms,
         is_extra: backup.is_extra,
         // Managers that know no lives cannot pass on a confirmation, so none is needed.
@@ -55,15 +56,7 @@ pub(super) async fn run(
                 job.machine.check_no_foreign_writer(name).await?;
                 image_volumes::check(job.machine, order, name).await?;
             }
-            job.note("opening the store");
-            restic.open(backup.may_create).await?;
-            // No task stops while the store is locked. Only the store knows the backups of another cluster.
-            let earlier = catalogue(&restic.snapshots_with_lock(name).await?);
-            // A restore from the backups of another volume brings a life that this one's do not have yet.
-            if !origin.is_confirmed && !order.is_life_recorded {
-                earlier.check_life(name, origin.life).map_err(Error::permanent)?;
-            }
-            check_store(job, &restic).await?;
+            open_store(job, &restic, order, backup, name, &origin).await?;
             if method == BackupMethod::Stop {
                 job.machine.pin(name, job.id).await;
             }
@@ -80,9 +73,11 @@ pub(super) async fn run(
             pauses::end(job.machine, |id| id == job.id).await.and(saved)
         }
         (TransferPhase::Copying, BackupMethod::Dump { .. }) => {
-            save_dump(job, restic.start_backup(name, &tags, None)?, order).await
+            save_dump(job, restic.start_backup(name, &tags, None, true)?, order).await
         }
         _ => {
+            // Another program may have removed the lock, and pruned the new data.
+            check_store(job, &restic, true).await?;
             let deleted = retention::run(job, &restic, backup, name, settings.retention).await;
             deleted.map_err(|error| Error {
                 text: format!("it was saved, but old ones were not deleted: {}", error.text),
@@ -95,6 +90,37 @@ pub(super) async fn run(
         restic.unlock().await?;
     }
     result
+}
+
+/// Refuses a store that is locked or damaged, or whose backups are of other data.
+async fn open_store(
+    job: &Job<'_>,
+    restic: &Restic<'_>,
+    order: &TransferOrder,
+    backup: &BackupOrder,
+    name: &str,
+    origin: &Origin<'_>,
+) -> Result<(), Error> {
+    job.note("opening the store");
+    restic.open(backup.may_create).await?;
+    let mut earlier = restic.snapshots_with_lock(name).await?;
+    earlier.retain(|snapshot| !snapshot.is_of_any(&backup.failed_transfers));
+    // Only the store knows the backups of another cluster. A restore from those of another volume brings a life that these lack.
+    if !origin.is_confirmed && !order.is_life_recorded {
+        catalogue(&earlier).check_life(name, origin.life).map_err(Error::permanent)?;
+    }
+    // Managers that were recovered from a snapshot may have gone back to the copy that a move has left.
+    let last = earlier.iter().rfind(|it| it.stored().life == origin.life && it.stored().cluster == origin.cluster);
+    let is_unknown = |it: &&Snapshot| backup.known_until_ms > 0 && it.at_ms() > backup.known_until_ms;
+    if let Some(newer) = last.filter(is_unknown).filter(|it| !origin.is_confirmed && it.is_of_other_node(origin.node)) {
+        return Err(Error::permanent(format!(
+            "the store has the backup {0:.8} of another node's copy, which the managers do not know, so {name} may be older; bring \
+             that data back with `goatctl volume restore {name} --force --backup {0:.8}`, or let it expire with `goatctl volume \
+             backup {name} --confirm`",
+            newer.id
+        )));
+    }
+    check_store(job, restic, false).await
 }
 
 /// Refuses files that restic would save without an error, and that no restore would bring back.
@@ -118,8 +144,8 @@ async fn check_is_restorable(job: &Job<'_>, name: &str) -> Result<(), Error> {
 }
 
 /// Refuses a store that has lost data which the new backup may refer to.
-async fn check_store(job: &Job<'_>, restic: &Restic<'_>) -> Result<(), Error> {
-    match restic.lost_pack().await {
+async fn check_store(job: &Job<'_>, restic: &Restic<'_>, uses_cache: bool) -> Result<(), Error> {
+    match restic.lost_pack(uses_cache).await {
         Ok(None) => {}
         Ok(Some(report)) => {
             return Err(Error::permanent(format!(
@@ -153,17 +179,7 @@ async fn follow(job: &Job<'_>, restic: &mut Process, stall: Duration) -> Result<
     restic.follow(stall, read).await
 }
 
-/// Makes a second attempt if the first one has only mended the store, and has left no backup in it.
 async fn save_files(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) -> Result<(), Error> {
-    match save_files_once(job, restic, name, tags).await {
-        Err(error) if has_stored_again(&error) && job.progress().snapshot.is_empty() => {
-            save_files_once(job, restic, name, tags).await
-        }
-        saved => saved,
-    }
-}
-
-async fn save_files_once(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) -> Result<(), Error> {
     let machine = job.machine;
     let (_, dir) = machine.volume(name).await?;
     let writers = async || -> Result<BTreeSet<(String, bool)>, Error> {
@@ -172,33 +188,41 @@ async fn save_files_once(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &
     };
     let before = writers().await?;
     machine.check_unwritten(name).await?;
-    let saved = async {
-        follow(job, &mut restic.start_backup(name, tags, Some(&dir))?, HOLD_STALL).await?;
-        // A paused task that is stopped continues, and writes until its end.
-        let is_unchanged = writers().await? == before;
-        if is_unchanged {
-            Ok(())
-        } else {
-            Err(Error::passing(format!("a container has written {name} during the backup")))
-        }
-    };
-    let saved = saved.await;
-    // restic also keeps a snapshot that lacks files.
-    let snapshot = job.progress().snapshot;
+    let mut process = restic.start_backup(name, tags, Some(&dir), false)?;
+    let mut saved = follow(job, &mut process, HOLD_STALL).await;
     if let Err(error) = &saved
-        && !snapshot.is_empty()
-        && let Err(kept) = restic.forget(&snapshot).await
+        && process.has_damaged_parent()
     {
-        // Each further attempt would leave another one.
-        return Err(Error::permanent(format!(
-            "{}; the incomplete backup is still in the store, so delete it with `restic forget {snapshot:.8}`: {}",
-            error.text, kept.text
-        )));
+        forget_incomplete(job, restic, error).await?;
+        job.warn("an earlier backup in the store is damaged, so all files were read; `restic check` names it");
+        process = restic.start_backup(name, tags, Some(&dir), true)?;
+        saved = follow(job, &mut process, HOLD_STALL).await;
     }
-    if saved.is_err() {
-        job.set_progress(|progress| progress.snapshot.clear());
+    drop(process);
+    // A paused task that is stopped continues, and writes until its end.
+    if saved.is_ok() {
+        let written = Error::passing(format!("a container has written {name} during the backup"));
+        saved = writers().await.and_then(|after| if after == before { Ok(()) } else { Err(written) });
+    }
+    if let Err(error) = &saved {
+        forget_incomplete(job, restic, error).await?;
     }
     saved
+}
+
+/// Deletes the snapshot of an attempt that has failed. restic also keeps one that lacks files.
+async fn forget_incomplete(job: &Job<'_>, restic: &Restic<'_>, cause: &Error) -> Result<(), Error> {
+    let snapshot = job.progress().snapshot;
+    if snapshot.is_empty() {
+        return Ok(());
+    }
+    // Each further attempt would leave another one.
+    restic.forget(&snapshot).await.map_err(|kept| {
+        Error::permanent(format!(
+            "{}; the incomplete backup is still in the store, so delete it with `restic forget {snapshot:.8}`: {}",
+            cause.text, kept.text
+        ))
+    })
 }
 
 /// restic sees the end of its input only after the command has succeeded.

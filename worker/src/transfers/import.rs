@@ -106,7 +106,10 @@ async fn receive(job: &Job<'_>, name: &str, archive: DuplexStream, dir: &Path) -
     };
     let input = unpacking.stdin.take().expect("it is piped");
     let (passed, unpacked) = tokio::join!(pass_archive(archive, input, count), tar::wait(unpacking));
-    passed.and(unpacked)?;
+    let warnings = passed.and(unpacked)?;
+    if warnings.contains("Cannot ") {
+        job.warn(&warnings);
+    }
     blocking(move || Ok(tree.sync()?)).await
 }
 

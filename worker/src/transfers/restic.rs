@@ -6,6 +6,7 @@
 //! | `goat`, `cluster=ID`, `method=METHOD` | on every backup |
 //! | `life=ID` | the life of the volume; without it, the adopted one |
 //! | `transfer=ID` | the transfer that has made it |
+//! | `node=ID` | the node whose copy it has |
 //! | `at=MS` | the start of that transfer by the replicated clock, which orders the backups |
 //! | `extra` | a user has made it next to those of a schedule |
 //! | `confirmed` | a user has said that its data is right |
@@ -14,6 +15,7 @@
 //! restic dies with the agent. Otherwise it would go on reading the files of a task that the next agent starts, or take the end of
 //! its input for the end of a dump.
 
+mod damage;
 pub(super) mod process;
 pub(super) mod snapshot;
 
@@ -26,9 +28,9 @@ use tokio::process::Command;
 use tokio::sync::mpsc;
 use tracing::debug;
 
-use super::job::{Error, Machine};
+use super::job::{Error, Machine, blocking};
 use crate::runtime::process::supervise::reset_oom_score;
-use process::{Abandoned, Process, is_locked};
+use process::{Abandoned, Process, is_locked, repository_in};
 use snapshot::{SIZE_TAG, Snapshot, TAG};
 
 pub(super) const DUMP_FILE: &str = "dump";
@@ -149,11 +151,27 @@ impl<'a> Restic<'a> {
         check_version(&version).map_err(|problem| Error::permanent(format!("{problem}; upgrade it on the node")))?;
         match self.run(&["--no-lock", "cat", "config"], OPEN_TIMEOUT).await {
             Err(error) if may_create && ABSENT.iter().any(|text| error.text.contains(text)) => {
+                self.check_has_no_keys().await?;
                 self.run(&["init"], OPEN_TIMEOUT).await
             }
             opened => opened,
         }
         .map(drop)
+    }
+
+    /// Refuses a directory that has lost only its file `config`. Before 0.17, restic would give it a second master key.
+    async fn check_has_no_keys(&self) -> Result<(), Error> {
+        let store = repository_in(self.environment).to_owned();
+        blocking(move || {
+            let keys = Path::new(&store).join("keys");
+            if keys.is_absolute() && keys.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+                return Err(Error::permanent(format!(
+                    "the store {store} lacks its file config; put that back, or name another store"
+                )));
+            }
+            Ok(())
+        })
+        .await
     }
 
     /// Returns the backups of a volume, oldest first. Also works if the store is locked or cannot be written.
@@ -177,9 +195,16 @@ impl<'a> Restic<'a> {
         }
     }
 
-    /// Starts a backup of a directory, or without one of standard input.
-    pub fn start_backup(&self, volume: &str, tags: &str, dir: Option<&Path>) -> Result<Process, Error> {
-        let arguments = ["backup", "--json", "--host", volume, "--tag", tags];
+    /// Starts a backup of a directory, or without one of standard input. `reads_all`: it is not compared with an earlier one.
+    pub fn start_backup(
+        &self,
+        volume: &str,
+        tags: &str,
+        dir: Option<&Path>,
+        reads_all: bool,
+    ) -> Result<Process, Error> {
+        let mut arguments = vec!["backup", "--json", "--host", volume, "--tag", tags];
+        arguments.extend(reads_all.then_some("--force"));
         match dir.and_then(|dir| dir.parent().zip(dir.file_name()?.to_str())) {
             // The directory itself has an owner and a mode, too.
             Some((parent, name)) => self.start(&[&arguments[..], &[name]].concat(), parent),
@@ -189,9 +214,10 @@ impl<'a> Restic<'a> {
 
     pub async fn size_of(&self, snapshot: &str) -> Result<u64, Error> {
         let stats = self.run(&["--no-lock", "stats", "--json", snapshot], LONG_TIMEOUT).await?;
-        let size =
-            serde_json::from_str::<serde_json::Value>(&stats).ok().and_then(|stats| stats["total_size"].as_u64());
-        Ok(size.unwrap_or(0))
+        // restic 0.19.0 prints its progress first.
+        let json = serde_json::from_str::<serde_json::Value>(stats.trim_start_matches(|c| c != '{'));
+        let size = json.ok().and_then(|stats| stats["total_size"].as_u64());
+        size.ok_or_else(|| Error::permanent(format!("restic has named no size: {stats:.200}")))
     }
 
     /// Stores the size of a backup in the store. The backup gets a new id.
@@ -213,10 +239,11 @@ impl<'a> Restic<'a> {
     }
 
     /// Returns restic's report of a file that the store has lost. A backup relies on the index, and does not store that data again.
-    pub async fn lost_pack(&self) -> Result<Option<String>, Error> {
-        let check = async || {
-            self.start(&["--no-lock", "check", "--with-cache"], Path::new("/"))?.follow_check(LIST_TIMEOUT).await
-        };
+    /// The node's cache saves the download of the index, and hides damage to it.
+    pub async fn lost_pack(&self, uses_cache: bool) -> Result<Option<String>, Error> {
+        let cache = if uses_cache { "--with-cache" } else { "--no-cache" };
+        let check =
+            async || self.start(&["--no-lock", "check", cache], Path::new("/"))?.follow_check(LIST_TIMEOUT).await;
         // Without a lock, a file that another program has just pruned seems to be lost once.
         if check().await?.is_none() { Ok(None) } else { check().await }
     }
@@ -228,7 +255,16 @@ impl<'a> Restic<'a> {
 
     /// Deletes backups, and the data that only they have.
     pub async fn prune(&self, snapshots: &[&str]) -> Result<(), Error> {
-        self.run_locking(&[&["forget", "--prune", "--quiet"], snapshots].concat(), LONG_TIMEOUT).await.map(drop)
+        let arguments = [&["forget", "--prune", "--quiet"], snapshots].concat();
+        // restic forgets first, and only then finds that the backups which stay lack data.
+        match self.run_locking(&[&arguments[..], &["--dry-run"]].concat(), LONG_TIMEOUT).await {
+            Err(error) if error.is_permanent => {
+                let remedy = "`restic check` names damaged backups, and `restic forget ID` deletes one";
+                return Err(Error::permanent(format!("{remedy}; {}", error.text)));
+            }
+            tried => tried?,
+        };
+        self.run_locking(&arguments, LONG_TIMEOUT).await.map(drop)
     }
 }
 

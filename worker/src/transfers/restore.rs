@@ -80,14 +80,12 @@ pub(super) async fn run(
 
 /// A failed backup stays in the store if another program has a lock, or if its node is lost at that moment.
 fn leave_out_failed(job: &Job<'_>, restore: &RestoreOrder, snapshots: &mut Vec<Snapshot>) {
-    let has_failed = |snapshot: &mut Snapshot| {
-        restore.failed_transfers.iter().any(|id| id.parse().is_ok_and(|id| snapshot.is_of(id)))
-    };
-    if let Some(newest) = snapshots.extract_if(.., has_failed).last() {
+    if let Some(newest) = snapshots.last().filter(|it| it.is_of_any(&restore.failed_transfers)) {
         let text =
             format!("a newer backup has failed and may lack files, so only `--backup {:.8}` restores it", newest.id);
         job.warn(&text);
     }
+    snapshots.retain(|it| !it.is_of_any(&restore.failed_transfers));
 }
 
 /// restic leaves a damaged backup out of its list, and the one before it would pass for the newest.
@@ -116,11 +114,17 @@ async fn download(job: &Job<'_>, restic: &Restic<'_>, backup: &StoredBackup, dir
     });
     let tree = tree.await?;
     log_step(job.id, "clear");
-    let damaged =
-        |error: Error| Error { text: format!("the backup {:.8} cannot be read: {}", backup.id, error.text), ..error };
+    let damaged = |error: Error| Error {
+        text: format!(
+            "the backup {:.8} cannot be read: {}; --backup ID restores another, and `restic check --read-data` finds damage",
+            backup.id, error.text
+        ),
+        ..error
+    };
     let total_bytes = match backup.size_bytes {
-        Some(bytes) => bytes,
-        None => restic.size_of(&backup.id).await.map_err(damaged)?,
+        Some(bytes) if staging::check_space(&tree, bytes).is_ok() => bytes,
+        // The recorded size counts a file once for each of its hard links.
+        _ => restic.size_of(&backup.id).await.map_err(damaged)?,
     };
     let keeps_holes = restic.keeps_holes().await?;
     staging::check_space(&tree, if keeps_holes { 0 } else { total_bytes })?;

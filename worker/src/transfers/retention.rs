@@ -27,6 +27,8 @@ pub(super) async fn run(
         postpone(job, "the new backup was not found in the store");
         return Ok(());
     };
+    // A backup that has failed takes the place of no other, and goes with the next one that expires.
+    let failed: Vec<Snapshot> = snapshots.extract_if(.., |it| it.is_of_any(&order.failed_transfers)).collect();
     let catalogue = catalogue(&snapshots);
     job.set_progress(|progress| {
         progress.snapshot = format!("{:.8}", new.id);
@@ -35,7 +37,7 @@ pub(super) async fn run(
     if let Some(size_bytes) = new.size_bytes {
         job.set_bytes(size_bytes, size_bytes);
     }
-    let expired: Vec<&str> = catalogue.expired(&new, retention).iter().map(|backup| backup.id.as_str()).collect();
+    let mut expired: Vec<&str> = catalogue.expired(&new, retention).iter().map(|backup| backup.id.as_str()).collect();
     if expired.is_empty() {
         return Ok(());
     }
@@ -43,6 +45,7 @@ pub(super) async fn run(
         postpone(job, "a restore reads the store");
         return Ok(());
     }
+    expired.extend(failed.iter().map(|it| it.id.as_str()));
     job.note("deleting old backups");
     match restic.prune(&expired).await {
         Err(error) if is_locked(&error) => postpone(job, &error.text),

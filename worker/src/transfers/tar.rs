@@ -42,13 +42,13 @@ pub(super) fn pack(dir: &Path) -> Result<LogStream, Error> {
     Ok(chunks.map_err(|error| runtime::Error::agent(error.text)).boxed())
 }
 
-/// Fails unless tar ends with 0.
-pub(super) async fn wait(mut child: Child) -> Result<(), Error> {
+/// Fails unless tar ends with 0. Returns its warnings, as about an attribute that the file system has refused.
+pub(super) async fn wait(mut child: Child) -> Result<String, Error> {
     let mut stderr = child.stderr.take().expect("it is piped");
     let mut errors = ErrorOutput::default();
     let mut buffer = [0; 4_096];
     while let bytes @ 1.. = stderr.read(&mut buffer).await? {
         errors.add(&buffer[..bytes]);
     }
-    if child.wait().await?.success() { Ok(()) } else { Err(Error::permanent(errors.text())) }
+    if child.wait().await?.success() { Ok(errors.text()) } else { Err(Error::permanent(errors.text())) }
 }

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use crate::codec::LIVES_FORMAT;
 use crate::model::backup::{
     BackupFailure, BackupMethod, BackupSettings, BackupStore, CompletedBackup, KEPT_INCOMPLETE_BACKUPS,
-    MAX_BACKUP_SETTINGS, VolumeBackups, empty_start_text, shrunk_text,
+    MAX_BACKUP_SETTINGS, SavedCopy, VolumeBackups, empty_start_text, shrunk_text,
 };
 use crate::model::notice::NoticeKind;
 use crate::model::transfer::{Transfer, TransferProgress, TransferWork};
 use crate::model::validate::transfers::{validate_backup_settings, validate_volume_name};
 use crate::model::volume::{MAX_PER_SERVICE, may_be_named};
-use crate::model::{FileKind, LifeId, Volume};
+use crate::model::{FileKind, LifeId, Version, Volume};
 use crate::state::apply::{Apply, ApplyResult};
 use crate::state::command::{Answer, Refusal};
 use crate::state::keys::Key;
@@ -42,8 +42,11 @@ impl State {
     /// Whether a spare copy was set aside, or found, before the last backup.
     pub fn is_older_than_backup(&self, copy: &Volume) -> bool {
         let since_ms = if copy.left_at_ms > 0 { copy.left_at_ms } else { copy.created_at_ms };
-        copy.is_spare
-            && self.backups_of(&copy.name).and_then(|row| row.last.as_ref()).is_some_and(|last| since_ms < last.at_ms)
+        let Some(row) = self.backups_of(&copy.name).filter(|_| copy.is_spare) else { return false };
+        // A copy that was forgotten and found again has only its last use.
+        let was_left =
+            |saved: SavedCopy| saved.node != copy.node && (Version(1)..saved.last_use).contains(&copy.last_use);
+        row.last.as_ref().is_some_and(|last| since_ms < last.at_ms) || row.saved_copy.is_some_and(was_left)
     }
 
     /// Refuses to delete or replace the files of a volume whose directory contains a store of backups.
@@ -110,6 +113,7 @@ pub(in crate::state) fn set_backups(
         dump_targets: Vec::new(),
         given_up_at_ms: before.map_or(0, |before| before.given_up_at_ms),
         incomplete: Vec::new(),
+        saved_copy: None,
     };
     if let Some(before) = before {
         // The same schedule continues, so that a backup that is due stays due. Another one begins now.
@@ -122,8 +126,12 @@ pub(in crate::state) fn set_backups(
             row.incomplete.clone_from(&before.incomplete);
             row.last = before.last.clone();
             row.life = before.life;
+            row.saved_copy = before.saved_copy;
             row.dump_targets.clone_from(&before.dump_targets);
             row.failure = before.failure.clone();
+        } else if apply.state.awaits_restore(before) {
+            // Another store does not make the data right.
+            row.life = before.saved_life();
         }
     }
     put(apply, row);
@@ -159,9 +167,21 @@ pub(in crate::state) fn record_success(
         let dump_targets = if is_dump { targets_of(apply.state, volume) } else { row.dump_targets.clone() };
         put(
             apply,
-            VolumeBackups { last: Some(last), failure: None, life, dump_targets, incomplete: Vec::new(), ..row },
+            VolumeBackups {
+                last: Some(last),
+                failure: None,
+                life,
+                dump_targets,
+                saved_copy: saved_copy(apply, volume),
+                ..row
+            },
         );
     }
+}
+
+fn saved_copy(apply: &Apply<'_>, volume: &str) -> Option<SavedCopy> {
+    let copy = apply.state.only_copy(volume).ok().filter(|_| apply.state.format() >= LIVES_FORMAT)?;
+    Some(SavedCopy { node: copy.node, last_use: copy.last_use, at_ms: apply.now_ms })
 }
 
 /// Returns the first few paths at which tasks mount a volume.
@@ -198,7 +218,9 @@ pub(in crate::state) fn record_restore(apply: &mut Apply<'_>, volume: &str, life
     if let Some(row) = apply.state.backups_of(volume).cloned() {
         // A refusal since the empty start has lost its reason.
         let failure = row.failure.clone().filter(|failure| failure.error != empty_start_text(volume));
-        put(apply, VolumeBackups { life: Some(life), failure, ..row });
+        // A copy that the restore has set aside may be newer than the backup.
+        let saved_copy = saved_copy(apply, volume).map(|saved| SavedCopy { last_use: Version(0), ..saved });
+        put(apply, VolumeBackups { life: Some(life), failure, saved_copy, ..row });
     }
 }
 

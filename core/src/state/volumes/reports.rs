@@ -122,7 +122,10 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
                     .backups_of(&found.name)
                     .filter(|_| is_spare && apply.state.meta.pending_restore.is_none());
                 let left_at_ms = backups.map_or(0, |backups| backups.given_up_at_ms);
-                Volume { is_spare, life: found.life, left_at_ms, is_diverged: left_at_ms > 0, ..row }
+                let is_other_life = |used: &Volume| found.life.is_some_and(|life| life != used.life());
+                let is_diverged =
+                    left_at_ms > 0 || (is_spare && apply.state.only_copy(&found.name).is_ok_and(is_other_life));
+                Volume { is_spare, life: found.life, left_at_ms, is_diverged, ..row }
             }
             Some(Effect::Delete) => {
                 volumes::delete(apply.state, apply.rows, found.name.clone(), id);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::codec::LIVES_FORMAT;
-use crate::model::backup::empty_start_text;
+use crate::model::backup::{empty_start_text, shrunk_text};
 use crate::model::transfer::{MAX_ACTIVE_TRANSFERS, Transfer, TransferKind, TransferWork};
 use crate::model::{Driver, LifeId, Mount, NodeId, NodeState, ServiceId, Task, TransferId, Volume, text, volume};
 use crate::state::command::Refusal;
@@ -119,9 +119,9 @@ impl State {
     pub fn copies_newer_than_backup(&self, name: &str) -> impl Iterator<Item = &Volume> {
         let saved_at_ms = self.backups_of(name).and_then(|row| row.last.as_ref()).map_or(0, |last| last.at_ms);
         let is_ready = |row: &Volume| self.node(row.node).is_some_and(|node| node.state == NodeState::Ready);
-        self.volumes
-            .copies(name.to_owned())
-            .filter(move |row| row.is_spare && row.left_at_ms > saved_at_ms && is_ready(row))
+        self.volumes.copies(name.to_owned()).filter(move |row| {
+            row.is_spare && row.left_at_ms > saved_at_ms && is_ready(row) && !self.is_older_than_backup(row)
+        })
     }
 
     fn check_node(&self, id: NodeId, name: &str) -> Result<(), Refusal> {
@@ -169,10 +169,17 @@ impl State {
         let known = self.backups_of(name);
         let has_life = self.volumes.get(name, node).is_some_and(|copy| copy.life() != LifeId::ADOPTED);
         let needs_lives = match work {
-            TransferWork::Backup(_) => {
+            TransferWork::Backup(settings) => {
                 // A backup to another store would become the one that a restore takes.
                 if !is_confirmed && known.is_some_and(|row| self.awaits_restore(row)) {
                     return refuse(empty_start_text(name));
+                }
+                // Another store has nothing to compare it with.
+                let is_compared = is_confirmed || self.backups_in(name, &settings.store).is_some();
+                if let Some(small) =
+                    known.and_then(|row| row.last.as_ref()).filter(|last| last.earlier_bytes > 0 && !is_compared)
+                {
+                    return refuse(shrunk_text(name, small.size_bytes, small.earlier_bytes));
                 }
                 has_life
             }

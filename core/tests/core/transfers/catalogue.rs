@@ -126,7 +126,10 @@ fn an_earlier_life_does_not_replace_one_with_a_later_backup_unasked() {
 fn another_method_does_not_get_emptied_data_past_the_comparison() {
     let dump = |time, size_bytes| StoredBackup { is_dump: true, ..backup(time, size_bytes) };
     let files = ["2027-01-01T03", "2027-01-01T04"].map(|time| backup(time, 500));
-    assert_eq!(kept(&[dump("2027-01-01T01", 100), files[0].clone()], last(1)).len(), 2);
+    assert_eq!(
+        kept(&[dump("2027-01-01T01", 100), files[0].clone(), files[1].clone()], last(1)),
+        ["2027-01-01T01", "2027-01-01T04"]
+    );
     let mut backups = [[dump("2027-01-01T01", 100), dump("2027-01-01T02", 1)], files].concat();
     assert_eq!(kept(&backups, last(1)).len(), 4);
     assert!(chosen(&backups, "", FIRST).is_err());

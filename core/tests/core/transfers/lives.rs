@@ -261,7 +261,7 @@ fn a_restore_gives_no_rival_to_a_task_whose_node_is_lost_meanwhile() {
 }
 
 #[test]
-fn a_backup_that_is_cancelled_while_it_writes_is_remembered_until_the_next_one() {
+fn a_backup_that_is_cancelled_while_it_writes_is_remembered_after_the_next_one() {
     let mut leader = with_schedule(BackupMethod::Pause);
     let known = |leader: &Leader| leader.state.backups_of("data").expect("it has a schedule").clone();
     follow_schedule(&mut leader, 1);
@@ -274,7 +274,8 @@ fn a_backup_that_is_cancelled_while_it_writes_is_remembered_until_the_next_one()
     let work = TransferWork::Backup(settings.into());
     leader.done(Action::ChangeTransfers(TransferChange::start(SECOND, vec!["data".into()], SOURCE, work)));
     complete_second(&mut leader, &TransferProgress::default());
-    assert_eq!(known(&leader).incomplete, []);
+    assert!(known(&leader).last.is_some());
+    assert_eq!(known(&leader).incomplete, [TRANSFER]);
 }
 
 #[test]

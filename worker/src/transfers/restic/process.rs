@@ -14,6 +14,7 @@ use tokio::process::{Child, ChildStdin};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
+use super::damage::{DamageKind, DamageReport};
 use crate::transfers::error::Error;
 use crate::transfers::output::ErrorOutput;
 
@@ -32,8 +33,7 @@ pub(in crate::transfers) struct Process {
     environment: Vec<String>,
     takes_lock: bool,
     errors: ErrorOutput,
-    /// The first line of `restic check` about a file that the store lacks, or has only in part.
-    lost_pack: Option<String>,
+    damage: DamageReport,
     abandoned: mpsc::Sender<Abandoned>,
 }
 
@@ -63,14 +63,8 @@ pub(in crate::transfers) fn is_locked(error: &Error) -> bool {
     error.text.contains(LOCKED)
 }
 
-/// Whether restic may have failed only because it had to store lost data again. The JSON of 0.14 lacks the text of that error.
-pub(in crate::transfers) fn has_stored_again(error: &Error) -> bool {
-    error.text.contains("storing the file again") || error.text.contains(r#""error":{},"during":"archival""#)
-}
-
-fn lost_pack_in(errors: &str) -> Option<String> {
-    let is_loss = |line: &&str| line.contains(": does not exist") || line.contains(": unexpected file size");
-    errors.lines().filter(|line| line.starts_with("pack ")).find(is_loss).map(str::to_owned)
+pub(super) fn repository_in(environment: &[String]) -> &str {
+    environment.iter().find_map(|pair| pair.strip_prefix("RESTIC_REPOSITORY=")).unwrap_or_default()
 }
 
 impl Process {
@@ -85,7 +79,7 @@ impl Process {
             environment: environment.to_vec(),
             takes_lock,
             errors: ErrorOutput::default(),
-            lost_pack: None,
+            damage: DamageReport::default(),
             abandoned,
         }
     }
@@ -105,7 +99,7 @@ impl Process {
     }
 
     fn repository(&self) -> &str {
-        self.environment.iter().find_map(|pair| pair.strip_prefix("RESTIC_REPOSITORY=")).unwrap_or_default()
+        repository_in(&self.environment)
     }
 
     /// Reads the output until its end. `read` gets each line, and returns whether it shows progress, which renews the time limit.
@@ -126,10 +120,8 @@ impl Process {
                 },
                 bytes = stderr.read(&mut buffer), if is_open[1] => {
                     let bytes = bytes?;
-                    for line in buffer[..bytes].split_inclusive(|byte| *byte == b'\n') {
-                        self.errors.add(line);
-                        self.lost_pack = self.lost_pack.take().or_else(|| lost_pack_in(&self.errors.tail()));
-                    }
+                    self.errors.add(&buffer[..bytes]);
+                    self.damage.add(&buffer[..bytes]);
                     is_open[1] = bytes > 0;
                 }
                 () = sleep_until(deadline) => {
@@ -139,7 +131,11 @@ impl Process {
             }
         }
         let status = child.wait().await?;
-        if status.success() { Ok(()) } else { Err(self.error(status.code())) }
+        if status.success() && self.damage.of(DamageKind::Undeleted).is_none() {
+            Ok(())
+        } else {
+            Err(self.error(status.code()))
+        }
     }
 
     /// Follows `restic check` until it has compared the store's files with its index, and returns its first report of a lost one.
@@ -154,10 +150,16 @@ impl Process {
             }
             true
         };
-        match self.follow(limit, read).await {
-            Err(error) if !has_compared => Err(error),
-            _ => Ok(self.lost_pack.take()),
+        let ended = self.follow(limit, read).await;
+        match self.damage.of(DamageKind::Index) {
+            None if !has_compared => ended.map(|()| None),
+            report => Ok(report),
         }
+    }
+
+    /// Whether a backup has failed over an earlier one.
+    pub fn has_damaged_parent(&self) -> bool {
+        self.damage.of(DamageKind::Parent).is_some()
     }
 
     fn error(&self, code: Option<i32>) -> Error {

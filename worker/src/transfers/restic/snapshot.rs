@@ -1,6 +1,6 @@
 //! A backup as restic lists it, and its [tags](super).
 
-use goat_core::model::{LifeId, TransferId};
+use goat_core::model::{LifeId, NodeId, TransferId};
 use goat_core::volumes::catalogue::{Catalogue, StoredBackup};
 use goat_proto::convert::DUMP_METHOD;
 use goat_proto::v1::Backup;
@@ -14,6 +14,7 @@ const CLUSTER_TAG: &str = "cluster=";
 const METHOD_TAG: &str = "method=";
 const LIFE_TAG: &str = "life=";
 const TRANSFER_TAG: &str = "transfer=";
+const NODE_TAG: &str = "node=";
 const TIME_TAG: &str = "at=";
 const CONFIRMED_TAG: &str = "confirmed";
 const EXTRA_TAG: &str = "extra";
@@ -46,6 +47,7 @@ pub(in crate::transfers) struct Origin<'a> {
     pub method: &'a str,
     pub life: LifeId,
     pub transfer: TransferId,
+    pub node: NodeId,
     /// By the replicated clock; 0 if the leader is too old to send it.
     pub started_at_ms: u64,
     pub is_confirmed: bool,
@@ -54,9 +56,9 @@ pub(in crate::transfers) struct Origin<'a> {
 
 impl Origin<'_> {
     pub fn tags(&self) -> String {
-        let Self { cluster, method, life, transfer, started_at_ms, is_confirmed, is_extra } = self;
+        let Self { cluster, method, life, transfer, node, started_at_ms, is_confirmed, is_extra } = self;
         let mut tags = vec![format!(
-            "{TAG},{CLUSTER_TAG}{cluster},{METHOD_TAG}{method},{LIFE_TAG}{life},{TRANSFER_TAG}{transfer}"
+            "{TAG},{CLUSTER_TAG}{cluster},{METHOD_TAG}{method},{LIFE_TAG}{life},{TRANSFER_TAG}{transfer},{NODE_TAG}{node}"
         )];
         tags.extend((*started_at_ms > 0).then(|| format!("{TIME_TAG}{started_at_ms}")));
         tags.extend(is_confirmed.then(|| CONFIRMED_TAG.into()));
@@ -76,7 +78,7 @@ impl Snapshot {
     }
 
     /// restic's time is that of the node. One backup from a clock that was ahead would stay the newest.
-    fn at_ms(&self) -> u64 {
+    pub fn at_ms(&self) -> u64 {
         let of_node = || self.time.parse::<jiff::Timestamp>().ok()?.as_millisecond().try_into().ok();
         self.value(TIME_TAG).parse().ok().or_else(of_node).unwrap_or(0)
     }
@@ -92,6 +94,14 @@ impl Snapshot {
 
     pub fn is_of(&self, transfer: TransferId) -> bool {
         self.value(TRANSFER_TAG).parse() == Ok(transfer)
+    }
+
+    pub fn is_of_any(&self, transfers: &[String]) -> bool {
+        transfers.iter().any(|id| id.parse().is_ok_and(|id| self.is_of(id)))
+    }
+
+    pub fn is_of_other_node(&self, own: NodeId) -> bool {
+        self.value(NODE_TAG).parse::<NodeId>().is_ok_and(|node| node != own)
     }
 
     pub fn recorded_bytes(&self) -> Option<u64> {

@@ -116,6 +116,10 @@ fn may_create(state: &State, row: &Transfer, store: &BackupStore) -> bool {
     })
 }
 
+fn failed_transfers(known: Option<&VolumeBackups>) -> Vec<String> {
+    known.iter().flat_map(|known| &known.incomplete).map(ToString::to_string).collect()
+}
+
 fn restore_order(state: &State, backup: &BackupReference, environment: Vec<String>) -> v1::RestoreOrder {
     let known = backups_in_store(state, backup);
     let last = known.and_then(|known| known.last.as_ref());
@@ -132,7 +136,7 @@ fn restore_order(state: &State, backup: &BackupReference, environment: Vec<Strin
             .and_then(|copy| copy.life)
             .map(|life| life.to_string())
             .unwrap_or_default(),
-        failed_transfers: known.iter().flat_map(|known| &known.incomplete).map(ToString::to_string).collect(),
+        failed_transfers: failed_transfers(known),
     }
 }
 
@@ -186,6 +190,7 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
             Work::Receive(v1::ReceiveOrder { sender_address })
         }
         TransferWork::Backup(settings) => {
+            let known = state.backups_in(&row.volumes[0], &settings.store);
             let may_create = may_create(&state, row, &settings.store);
             let is_store_read = is_being_read(&state, &settings.store.repository);
             let settings = v1::BackupSettings::from(*settings.clone());
@@ -198,6 +203,8 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
                 is_store_read,
                 started_at_ms: row.started_at_ms,
                 is_extra: row.is_extra,
+                failed_transfers: failed_transfers(known),
+                known_until_ms: known.and_then(|known| known.saved_copy).map_or(0, |saved| saved.at_ms),
             })
         }
         TransferWork::Restore { backup, .. } | TransferWork::Load { backup, .. } => {

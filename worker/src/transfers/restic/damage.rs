@@ -1,0 +1,80 @@
+//! The lines of restic's error output that report a damaged store. Its exit codes do not tell them from other failures, and a stack
+//! trace can follow them.
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::transfers) enum DamageKind {
+    /// The index is damaged, or lists data that is gone. A new backup may refer to that.
+    Index,
+    /// The backup with which a new one is compared cannot be read, or lacks data.
+    Parent,
+    /// A backup could not be deleted. restic 0.17 and 0.18 end with 0 then.
+    Undeleted,
+}
+
+/// The beginning of a line, and a further part.
+const PATTERNS: [(&str, &str, DamageKind); 8] = [
+    ("pack ", ": does not exist", DamageKind::Index),
+    ("pack ", ": unexpected file size", DamageKind::Index),
+    ("error: error loading index", "invalid data", DamageKind::Index),
+    ("", "storing the file again", DamageKind::Parent),
+    ("", "the repository could be damaged", DamageKind::Parent),
+    // Before 0.17.1, the JSON lacks the text of both.
+    ("{", r#""error":{},"during":"archival""#, DamageKind::Parent),
+    ("", "Error loading snapshot", DamageKind::Parent),
+    ("unable to remove ", "snapshot/", DamageKind::Undeleted),
+];
+/// The beginning of a line that is searched. It may name a long path first.
+const MAX_LINE_BYTES: usize = 8_192;
+
+/// The first such line of a process.
+#[derive(Debug, Default)]
+pub(super) struct DamageReport {
+    line: Vec<u8>,
+    kind: Option<DamageKind>,
+}
+
+impl DamageReport {
+    pub fn add(&mut self, bytes: &[u8]) {
+        for byte in bytes {
+            if self.kind.is_some() {
+                return;
+            }
+            if *byte == b'\n' {
+                self.end_line();
+            } else if self.line.len() < MAX_LINE_BYTES {
+                self.line.push(*byte);
+            }
+        }
+    }
+
+    fn end_line(&mut self) {
+        let line = String::from_utf8_lossy(&self.line);
+        self.kind = PATTERNS
+            .iter()
+            .find(|(start, part, _)| line.starts_with(start) && line.contains(part))
+            .map(|(.., kind)| *kind);
+        if self.kind.is_none() {
+            self.line.clear();
+        }
+    }
+
+    /// Returns the beginning of the line if it is of this kind.
+    pub fn of(&self, kind: DamageKind) -> Option<String> {
+        (self.kind == Some(kind)).then(|| format!("{:.200}", String::from_utf8_lossy(&self.line)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_is_found_in_any_pieces_and_before_any_output() {
+        let line = "unable to remove snapshot/ad464f3c from the repository";
+        let mut report = DamageReport::default();
+        let output = format!("pack 12: not referenced in any index\n{line}\n{}", "later\n".repeat(2_000));
+        output.as_bytes().chunks(7).for_each(|piece| report.add(piece));
+        assert_eq!(report.of(DamageKind::Undeleted).as_deref(), Some(line));
+        assert_eq!(report.of(DamageKind::Index), None);
+    }
+}
